@@ -12,7 +12,7 @@ use quorate_data::table::Table;
 use quorate_log::Log;
 use std::collections::VecDeque;
 
-mod worker;
+pub(crate) mod worker;
 
 /// The internal command that carries an archiver's request to a leader.
 pub(crate) const ARCHIVE: &[u8] = b"archive";

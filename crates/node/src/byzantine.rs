@@ -12,7 +12,7 @@
 //! ```
 
 pub(crate) mod admin;
-mod keyspace;
+pub(crate) mod keyspace;
 pub(crate) mod requests;
 pub(crate) mod spaces;
 #[cfg(test)]

@@ -31,7 +31,7 @@
 //! | | `refusals.rs` | commands that need consensus |
 //! | | `report.rs` | lag, conflicts, WAIT |
 
-mod access;
+pub(crate) mod access;
 pub(crate) mod cache;
 pub(crate) mod delivery;
 pub(crate) mod handler;

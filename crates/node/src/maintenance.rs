@@ -5,30 +5,35 @@ pub(crate) mod eviction;
 pub(crate) mod loading;
 pub(crate) mod read_ahead;
 pub(crate) mod script_misses;
-mod sole_copy;
+pub(crate) mod sole_copy;
 
+use crate::archive::worker::forget_archivers;
+use crate::clients::blocked::wake_waiters;
 use crate::disk::Disk;
-use quorate_cluster::Feature;
-use quorate_cluster::config::Config;
-
+use crate::maintenance::eviction::{evict, set_goals};
 use crate::maintenance::read_ahead::Reader;
 use crate::redis_sync::RedisSync;
+use crate::redis_sync::worker::hand_out_table;
+use crate::replication::snapshot::worker::on_chunk_written;
 use crate::shards::Shards;
 use crate::topology::Topology;
 use crate::turn::Turn;
-use crate::worker::Worker;
-use crate::worker::comparison;
 use crate::worker::dispatch::RESERVE_COMMAND_BYTES_MAX;
+use crate::worker::execute::bound_turn;
+use crate::worker::handlers::{eventual_view, flush_view, loader, maintainer, scheduler};
+use crate::worker::log_outputs::resume_after_flush;
+use crate::worker::repair::{check_damage, repair_after_flush, tick_repairs};
+use crate::worker::{WorkerState, comparison, persist_standalone};
 use quorate_base::limits::COMMAND_BYTES_MAX;
 use quorate_base::rare::RarePath;
 use quorate_base::{Millis, ShardId};
+use quorate_cluster::Feature;
+use quorate_cluster::config::Config;
 use quorate_cluster::stats::Stats;
 use quorate_data::Keyspace;
 use quorate_data::keyspace::sweep::SweepPhase;
-use quorate_data::table::Patch;
-use quorate_data::table::{Checkpoint, TableError};
-use quorate_protocol::event::Effect;
-use quorate_protocol::event::PatchRead;
+use quorate_data::table::{Checkpoint, Patch, TableError};
+use quorate_protocol::event::{Effect, PatchRead};
 use quorate_protocol::ids::{WorkerId, home};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -137,272 +142,306 @@ impl Maintenance {
     }
 }
 
-impl Worker {
-    pub(crate) fn maintenance_deadline(&self) -> Option<Millis> {
-        if self.maintenance.hurry || !self.maintenance.cutting.is_empty() {
-            return Some(self.turn.now.mono);
-        }
-        if let Some(since) = self.maintenance.stopping_since {
-            let ends = [STOP_TIMEOUT, FLUSH_TIMEOUT].map(|timeout| since + timeout);
-            if let Some(end) = ends.into_iter().find(|&end| self.turn.now.mono < end) {
-                return Some(end);
-            }
-        }
-        let expires = |k: &Keyspace| k.has_expiries() && self.shards.is_primary(k.shard());
-        let wanted = self.maintenance.budget.is_exceeded
-            || self.maintenance.has_repairs
-            || self.maintenance.reclaim_at.is_some()
-            || self.maintenance.sizes.has_news()
-            || self.maintenance.looked != self.journal.last_ticket()
-            || !self.maintenance.loading.is_idle()
-            || self.maintenance.idle_at != Some(self.shards.db.insertions())
-                && self.shards.db.iter().any(|k| expires(k) || !k.resident() || k.needs_recount());
-        let next = self.maintenance.next;
-        wanted.then_some(next).or(comparison::deadline(self).map(|at| at.max(next)))
+pub(crate) fn maintenance_deadline(worker: &WorkerState) -> Option<Millis> {
+    if worker.replicas.maintenance.hurry || !worker.replicas.maintenance.cutting.is_empty() {
+        return Some(worker.cx.turn.now.mono);
     }
-
-    /// Runs the maintenance tasks that are due.
-    pub(crate) fn tick_maintenance(&mut self) {
-        if self.flush_view().is_impatient() {
-            self.maintainer().flush_more();
+    if let Some(since) = worker.replicas.maintenance.stopping_since {
+        let ends = [STOP_TIMEOUT, FLUSH_TIMEOUT].map(|timeout| since + timeout);
+        if let Some(end) = ends.into_iter().find(|&end| worker.cx.turn.now.mono < end) {
+            return Some(end);
         }
-        if self.turn.now.mono < self.maintenance.next && !self.maintenance.hurry {
-            return;
-        }
-        let interval_over = self.turn.now.mono >= self.maintenance.next;
-        self.maintenance.hurry = false;
-        self.expire();
-        if interval_over {
-            self.maintenance.next = self.turn.now.mono + INTERVAL_MS;
-            self.maintenance.sizes.try_again();
-            self.set_goals();
-        }
-        self.evict();
-        self.sweep(interval_over);
-
-        self.maintainer().enforce_memory_budget();
-        self.maintainer().unloader().free_garbage();
-        if interval_over {
-            self.maintenance.looked = self.journal.last_ticket();
-            crate::worker::loading::tick(self);
-            self.maintainer().reclaim();
-            self.maintainer().sample();
-            comparison::tick(self);
-            let may_overwrite = self.topology.all_have(&self.links, Feature::OverwriteLostKeys);
-            // Background reads may have found corruption.
-            for shard in self.shards.ids() {
-                self.check_damage(shard);
-                sole_copy::update_lost(&mut self.shards, shard, may_overwrite, self.turn.now.mono);
-                if sole_copy::recount(&mut self.shards, &mut self.maintenance.loading, shard) {
-                    self.maintainer().want_flush(shard);
-                }
-                self.forget_archivers(shard);
-            }
-        }
-        self.tick_repairs(interval_over);
-        self.maintainer().load();
-        let is_idle = |it: &Keyspace| it.resident() && !it.has_expiries() && !it.needs_recount();
-        let is_idle = self.shards.db.iter().all(is_idle);
-        self.maintenance.idle_at = is_idle.then(|| self.shards.db.insertions());
     }
-
-    /// Whether expired keys may be removed. On a full disk, expiry frees space, so it continues
-    /// while the reserve lasts.
-    fn may_expire(&self) -> bool {
-        let has_space = !self.disk.is_full || !self.disk.reserve_used && !self.journal.is_behind();
-        let is_own = self.redis_sync.source().is_none();
-        has_space
-            && is_own
-            && !self.disk.throttled
-            && self.clients.pause.is_none()
-            && !self.stopping
-    }
-
-    /// Removes the keys and hash fields that have expired.
-    fn expire(&mut self) {
-        if !self.may_expire() {
-            return;
-        }
-        let (count, first, mut limit) =
-            (self.shards.len(), self.maintenance.expiring, EXPIRE_KEYS_MAX);
-        for shard in (0..count).map(|step| ((first + step) % count) as ShardId) {
-            self.bound_turn();
-            let now = self.turn.now.wall;
-            let due = self
+    let expires = |k: &Keyspace| k.has_expiries() && worker.replicas.shards.is_primary(k.shard());
+    let wanted = worker.replicas.maintenance.budget.is_exceeded
+        || worker.replicas.maintenance.has_repairs
+        || worker.replicas.maintenance.reclaim_at.is_some()
+        || worker.replicas.maintenance.sizes.has_news()
+        || worker.replicas.maintenance.looked != worker.replicas.journal.last_ticket()
+        || !worker.replicas.maintenance.loading.is_idle()
+        || worker.replicas.maintenance.idle_at != Some(worker.replicas.shards.db.insertions())
+            && worker
+                .replicas
                 .shards
                 .db
-                .get(shard)
-                .and_then(Keyspace::next_expiry)
-                .is_some_and(|at| at <= now);
-            if !due || !self.shards.is_at_home(shard) || !self.shards.is_primary(shard) {
-                continue;
+                .iter()
+                .any(|k| expires(k) || !k.resident() || k.needs_recount());
+    let next = worker.replicas.maintenance.next;
+    wanted.then_some(next).or(comparison::deadline(worker).map(|at| at.max(next)))
+}
+
+/// Runs the maintenance tasks that are due.
+pub(crate) fn tick_maintenance(worker: &mut WorkerState) {
+    if flush_view(worker).is_impatient() {
+        maintainer(worker).flush_more();
+    }
+    if worker.cx.turn.now.mono < worker.replicas.maintenance.next
+        && !worker.replicas.maintenance.hurry
+    {
+        return;
+    }
+    let interval_over = worker.cx.turn.now.mono >= worker.replicas.maintenance.next;
+    worker.replicas.maintenance.hurry = false;
+    expire(worker);
+    if interval_over {
+        worker.replicas.maintenance.next = worker.cx.turn.now.mono + INTERVAL_MS;
+        worker.replicas.maintenance.sizes.try_again();
+        set_goals(worker);
+    }
+    evict(worker);
+    sweep(worker, interval_over);
+
+    maintainer(worker).enforce_memory_budget();
+    maintainer(worker).unloader().free_garbage();
+    if interval_over {
+        worker.replicas.maintenance.looked = worker.replicas.journal.last_ticket();
+        crate::worker::loading::tick(worker);
+        maintainer(worker).reclaim();
+        maintainer(worker).sample();
+        comparison::tick(worker);
+        let may_overwrite =
+            worker.cx.topology.all_have(&worker.cx.links, Feature::OverwriteLostKeys);
+        // Background reads may have found corruption.
+        for shard in worker.replicas.shards.ids() {
+            check_damage(worker, shard);
+            sole_copy::update_lost(
+                &mut worker.replicas.shards,
+                shard,
+                may_overwrite,
+                worker.cx.turn.now.mono,
+            );
+            if sole_copy::recount(
+                &mut worker.replicas.shards,
+                &mut worker.replicas.maintenance.loading,
+                shard,
+            ) {
+                maintainer(worker).want_flush(shard);
             }
-            self.shards.touch(&mut self.turn, shard);
-            let before = self.shards.batch_bytes(shard);
-            let (replica, keyspace) =
-                (&self.shards.logs[shard].replica, self.shards.db.shard(shard));
-            let is_held =
-                |key: &[u8]| replica.as_ref().is_some_and(|it| it.holds.holder(key).is_some());
-            let removed = keyspace.expire_due(limit, &is_held);
-            self.metrics.stats.expired += removed as u64;
-            let removed = removed + keyspace.expire_fields(limit.saturating_sub(removed), &is_held);
-            self.loader().note_reads(shard);
-            self.shards.trace(&mut self.turn, shard, before);
-            self.wake_waiters(shard);
-            limit = limit.saturating_sub(removed);
-            if limit == 0 {
-                (self.maintenance.hurry, self.maintenance.expiring) = (true, shard as usize + 1);
-                return;
-            }
+            forget_archivers(worker, shard);
         }
     }
+    tick_repairs(worker, interval_over);
+    maintainer(worker).load();
+    let is_idle = |it: &Keyspace| it.resident() && !it.has_expiries() && !it.needs_recount();
+    let is_idle = worker.replicas.shards.db.iter().all(is_idle);
+    worker.replicas.maintenance.idle_at = is_idle.then(|| worker.replicas.shards.db.insertions());
+}
 
-    /// Expires and evicts keys that are only on disk. Each interval begins a step in one more shard.
-    fn sweep(&mut self, interval_over: bool) {
-        if !self.may_expire() {
-            return;
-        }
-        let (count, first) = (self.shards.len(), self.maintenance.sweeping);
-        let mut reading =
-            self.shards.db.iter().filter(|it| it.sweep_phase() == SweepPhase::Reading).count();
-        let (mut may_probe, mut may_finish) = (interval_over, true);
-        for shard in (0..count).map(|step| ((first + step) % count) as ShardId) {
-            let Some(phase) =
-                self.shards.db.get(shard).filter(|it| !it.resident()).map(Keyspace::sweep_phase)
-            else {
-                continue;
-            };
-            if phase == SweepPhase::Paused && !may_probe
-                || !self.shards.is_at_home(shard)
-                || self.shards.is_held(shard)
-                || !(self.shards.is_primary(shard) || self.eventual_view().is_evictor(shard))
-            {
-                continue;
-            }
-            let goal = self.maintenance.sizes.goal_on_disk(shard);
-            self.maintenance.hurry |= phase == SweepPhase::Read;
-            if phase == SweepPhase::Read && std::mem::take(&mut may_finish) {
-                self.bound_turn();
-                self.shards.touch(&mut self.turn, shard);
-                let before = self.shards.batch_bytes(shard);
-                // A read error is reported to the next command that needs the data.
-                let swept = self.shards.db.shard(shard).finish_sweep(goal).unwrap_or_default();
-                self.metrics.stats.expired += swept.expired as u64;
-                self.metrics.stats.evicted += swept.evicted as u64;
-                self.shards.trace(&mut self.turn, shard, before);
-                self.wake_waiters(shard);
-            } else if matches!(phase, SweepPhase::Paused | SweepPhase::Productive)
-                && reading < SWEEPS_MAX
-                && self.shards.db.shard(shard).begin_sweep(
-                    self.turn.now.wall,
-                    SWEEP_PAIRS_MAX,
-                    goal,
-                )
-            {
-                self.maintenance.loading.expect(shard);
-                reading += 1;
-                if phase == SweepPhase::Paused {
-                    (may_probe, self.maintenance.sweeping) = (false, shard as usize + 1);
-                }
-            }
-        }
+/// Whether expired keys may be removed. On a full disk, expiry frees space, so it continues
+/// while the reserve lasts.
+fn may_expire(worker: &WorkerState) -> bool {
+    let has_space = !worker.cx.disk.is_full
+        || !worker.cx.disk.reserve_used && !worker.replicas.journal.is_behind();
+    let is_own = worker.cx.redis_sync.source().is_none();
+    has_space
+        && is_own
+        && !worker.cx.disk.throttled
+        && worker.sessions.clients.pause.is_none()
+        && !worker.cx.stopping
+}
+
+/// Removes the keys and hash fields that have expired.
+fn expire(worker: &mut WorkerState) {
+    if !may_expire(worker) {
+        return;
     }
-
-    // --- flushing ----------------------------------------------------------------------------
-
-    pub(crate) fn on_flushed(&mut self, shard: ShardId, mark: Checkpoint) {
-        if self.on_chunk_written(shard)
-            || crate::worker::repair::lost::on_flushed(self, shard, mark)
+    let (count, first, mut limit) =
+        (worker.replicas.shards.len(), worker.replicas.maintenance.expiring, EXPIRE_KEYS_MAX);
+    for shard in (0..count).map(|step| ((first + step) % count) as ShardId) {
+        bound_turn(worker);
+        let now = worker.cx.turn.now.wall;
+        let due = worker
+            .replicas
+            .shards
+            .db
+            .get(shard)
+            .and_then(Keyspace::next_expiry)
+            .is_some_and(|at| at <= now);
+        if !due
+            || !worker.replicas.shards.is_at_home(shard)
+            || !worker.replicas.shards.is_primary(shard)
         {
+            continue;
+        }
+        worker.replicas.shards.touch(&mut worker.cx.turn, shard);
+        let before = worker.replicas.shards.batch_bytes(shard);
+        let (replica, keyspace) =
+            (&worker.replicas.shards.logs[shard].replica, worker.replicas.shards.db.shard(shard));
+        let is_held =
+            |key: &[u8]| replica.as_ref().is_some_and(|it| it.holds.holder(key).is_some());
+        let removed = keyspace.expire_due(limit, &is_held);
+        worker.cx.metrics.stats.expired += removed as u64;
+        let removed = removed + keyspace.expire_fields(limit.saturating_sub(removed), &is_held);
+        loader(worker).note_reads(shard);
+        worker.replicas.shards.trace(&mut worker.cx.turn, shard, before);
+        wake_waiters(worker, shard);
+        limit = limit.saturating_sub(removed);
+        if limit == 0 {
+            (worker.replicas.maintenance.hurry, worker.replicas.maintenance.expiring) =
+                (true, shard as usize + 1);
             return;
         }
-        let Some(local) = self.shards.get_mut(shard) else {
-            self.maintenance.flushed_late.push((shard, mark));
-            return;
-        };
-        let is_cut = std::mem::take(&mut local.is_cut);
-        self.shards.db.shard(shard).flushed(mark);
-        self.maintenance.hurry |= self.shards.db.shard(shard).has_garbage();
-        self.maintenance.flushes -= 1;
-        if is_cut {
-            self.hand_out_table(shard);
-        }
-
-        self.repair_after_flush(shard);
-        comparison::advance(self, shard);
-        if !self.shards.is_serving(shard) {
-            self.resume_after_flush(shard);
-        }
-        // The shard cannot unload once its next flush has begun.
-        self.maintainer().unloader().unload_flushed(shard);
-        self.maintainer().flush_more();
     }
+}
 
-    /// Handles flushes that completed while their shards were lent.
-    pub(crate) fn note_late_flushes(&mut self) {
-        for (shard, mark) in std::mem::take(&mut self.maintenance.flushed_late) {
-            self.on_flushed(shard, mark);
-        }
+/// Expires and evicts keys that are only on disk. Each interval begins a step in one more shard.
+fn sweep(worker: &mut WorkerState, interval_over: bool) {
+    if !may_expire(worker) {
+        return;
     }
-
-    pub(crate) fn on_flush_wanted(&mut self, shard: ShardId) {
-        self.forget_archivers(shard);
-        if self.flush_view().is_contained(shard) {
-            self.write_rest_again(shard);
-        }
-        self.maintainer().want_flush(shard);
-    }
-
-    /// Rewrites a flushed shard's uncommitted entries to the newest journal segment, so that they
-    /// no longer pin old segments.
-    fn write_rest_again(&mut self, shard: ShardId) {
-        let Some(durable) = self.shards.db.get(shard).map(|keyspace| keyspace.durable().applied)
+    let (count, first) = (worker.replicas.shards.len(), worker.replicas.maintenance.sweeping);
+    let mut reading = worker
+        .replicas
+        .shards
+        .db
+        .iter()
+        .filter(|it| it.sweep_phase() == SweepPhase::Reading)
+        .count();
+    let (mut may_probe, mut may_finish) = (interval_over, true);
+    for shard in (0..count).map(|step| ((first + step) % count) as ShardId) {
+        let Some(phase) = worker
+            .replicas
+            .shards
+            .db
+            .get(shard)
+            .filter(|it| !it.resident())
+            .map(Keyspace::sweep_phase)
         else {
-            return;
+            continue;
         };
-        // One at a time: all that a turn writes is one frame.
-        if let Some(local) = self.shards.get_mut(shard)
-            && local.persists == 0
-            && local.log.last_index() > durable
-            && self.maintenance.written_again != Some(self.turn.now.mono)
+        if phase == SweepPhase::Paused && !may_probe
+            || !worker.replicas.shards.is_at_home(shard)
+            || worker.replicas.shards.is_held(shard)
+            || !(worker.replicas.shards.is_primary(shard)
+                || eventual_view(worker).is_evictor(shard))
         {
-            self.maintenance.written_again = Some(self.turn.now.mono);
-            local.log.write_again(durable);
-            self.turn.mark(RarePath::WrittenAgain);
-            if self.topology.in_cluster() {
-                self.shards.mark_ready(shard);
-            } else {
-                self.persist_standalone(shard);
-                self.journal.submit(&mut self.turn);
+            continue;
+        }
+        let goal = worker.replicas.maintenance.sizes.goal_on_disk(shard);
+        worker.replicas.maintenance.hurry |= phase == SweepPhase::Read;
+        if phase == SweepPhase::Read && std::mem::take(&mut may_finish) {
+            bound_turn(worker);
+            worker.replicas.shards.touch(&mut worker.cx.turn, shard);
+            let before = worker.replicas.shards.batch_bytes(shard);
+            // A read error is reported to the next command that needs the data.
+            let swept =
+                worker.replicas.shards.db.shard(shard).finish_sweep(goal).unwrap_or_default();
+            worker.cx.metrics.stats.expired += swept.expired as u64;
+            worker.cx.metrics.stats.evicted += swept.evicted as u64;
+            worker.replicas.shards.trace(&mut worker.cx.turn, shard, before);
+            wake_waiters(worker, shard);
+        } else if matches!(phase, SweepPhase::Paused | SweepPhase::Productive)
+            && reading < SWEEPS_MAX
+            && worker.replicas.shards.db.shard(shard).begin_sweep(
+                worker.cx.turn.now.wall,
+                SWEEP_PAIRS_MAX,
+                goal,
+            )
+        {
+            worker.replicas.maintenance.loading.expect(shard);
+            reading += 1;
+            if phase == SweepPhase::Paused {
+                (may_probe, worker.replicas.maintenance.sweeping) = (false, shard as usize + 1);
             }
         }
     }
+}
 
-    // --- disk space --------------------------------------------------------------------------
+// --- flushing ----------------------------------------------------------------------------
 
-    /// Enters or leaves disk-full mode, in which commands that free space may log only a little,
-    /// and reads log nothing.
-    pub(crate) fn on_disk_full(&mut self, full: bool) {
-        self.disk.is_full = full;
-        // Only on the transition: if all disks are full, leadership would otherwise circulate
-        // forever.
-        if full && self.topology.in_cluster() {
-            self.scheduler().lead_nothing();
+pub(crate) fn on_flushed(worker: &mut WorkerState, shard: ShardId, mark: Checkpoint) {
+    if on_chunk_written(worker, shard)
+        || crate::worker::repair::lost::on_flushed(worker, shard, mark)
+    {
+        return;
+    }
+    let Some(local) = worker.replicas.shards.get_mut(shard) else {
+        worker.replicas.maintenance.flushed_late.push((shard, mark));
+        return;
+    };
+    let is_cut = std::mem::take(&mut local.is_cut);
+    worker.replicas.shards.db.shard(shard).flushed(mark);
+    worker.replicas.maintenance.hurry |= worker.replicas.shards.db.shard(shard).has_garbage();
+    worker.replicas.maintenance.flushes -= 1;
+    if is_cut {
+        hand_out_table(worker, shard);
+    }
+
+    repair_after_flush(worker, shard);
+    comparison::advance(worker, shard);
+    if !worker.replicas.shards.is_serving(shard) {
+        resume_after_flush(worker, shard);
+    }
+    // The shard cannot unload once its next flush has begun.
+    maintainer(worker).unloader().unload_flushed(shard);
+    maintainer(worker).flush_more();
+}
+
+/// Handles flushes that completed while their shards were lent.
+pub(crate) fn note_late_flushes(worker: &mut WorkerState) {
+    for (shard, mark) in std::mem::take(&mut worker.replicas.maintenance.flushed_late) {
+        on_flushed(worker, shard, mark);
+    }
+}
+
+pub(crate) fn on_flush_wanted(worker: &mut WorkerState, shard: ShardId) {
+    forget_archivers(worker, shard);
+    if flush_view(worker).is_contained(shard) {
+        write_rest_again(worker, shard);
+    }
+    maintainer(worker).want_flush(shard);
+}
+
+/// Rewrites a flushed shard's uncommitted entries to the newest journal segment, so that they
+/// no longer pin old segments.
+fn write_rest_again(worker: &mut WorkerState, shard: ShardId) {
+    let Some(durable) =
+        worker.replicas.shards.db.get(shard).map(|keyspace| keyspace.durable().applied)
+    else {
+        return;
+    };
+    // One at a time: all that a turn writes is one frame.
+    if let Some(local) = worker.replicas.shards.get_mut(shard)
+        && local.persists == 0
+        && local.log.last_index() > durable
+        && worker.replicas.maintenance.written_again != Some(worker.cx.turn.now.mono)
+    {
+        worker.replicas.maintenance.written_again = Some(worker.cx.turn.now.mono);
+        local.log.write_again(durable);
+        worker.cx.turn.mark(RarePath::WrittenAgain);
+        if worker.cx.topology.in_cluster() {
+            worker.replicas.shards.mark_ready(shard);
+        } else {
+            persist_standalone(worker, shard);
+            worker.replicas.journal.submit(&mut worker.cx.turn);
         }
-        self.settings.records_counts = !full;
-        self.settings.command_bytes_max =
-            if full { RESERVE_COMMAND_BYTES_MAX } else { COMMAND_BYTES_MAX };
-        // Throttled writes are now rejected.
-        self.clients.release_held();
-        self.maintainer().flush_more();
     }
+}
 
-    /// Holds or releases writes while the tables catch up with the journal. Nothing that a flush
-    /// needs is held.
-    pub(crate) fn on_throttled(&mut self, on: bool) {
-        self.disk.throttled = on && !self.stopping;
-        self.clients.release_held();
+// --- disk space --------------------------------------------------------------------------
+
+/// Enters or leaves disk-full mode, in which commands that free space may log only a little,
+/// and reads log nothing.
+pub(crate) fn on_disk_full(worker: &mut WorkerState, full: bool) {
+    worker.cx.disk.is_full = full;
+    // Only on the transition: if all disks are full, leadership would otherwise circulate
+    // forever.
+    if full && worker.cx.topology.in_cluster() {
+        scheduler(worker).lead_nothing();
     }
+    worker.cx.settings.records_counts = !full;
+    worker.cx.settings.command_bytes_max =
+        if full { RESERVE_COMMAND_BYTES_MAX } else { COMMAND_BYTES_MAX };
+    // Throttled writes are now rejected.
+    worker.sessions.clients.release_held();
+    maintainer(worker).flush_more();
+}
+
+/// Holds or releases writes while the tables catch up with the journal. Nothing that a flush
+/// needs is held.
+pub(crate) fn on_throttled(worker: &mut WorkerState, on: bool) {
+    worker.cx.disk.throttled = on && !worker.cx.stopping;
+    worker.sessions.clients.release_held();
 }
 
 /// Flushes shards, loads values from tables and enforces the memory budget.

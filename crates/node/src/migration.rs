@@ -7,7 +7,7 @@
 //! cancel.rs    how both sides cancel one
 //! ```
 
-mod cancel;
+pub(crate) mod cancel;
 pub(crate) mod precheck;
 pub(crate) mod source;
 pub(crate) mod target;

@@ -17,7 +17,7 @@
 use quorate_cluster::definitions::Authority;
 use quorate_protocol::redis_sync::{SaveFacts, SourceFacts};
 
-mod worker;
+pub(crate) mod worker;
 
 /// The state of `REPLICAOF` and `BGSAVE`.
 #[derive(Debug, Default)]

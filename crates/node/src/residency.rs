@@ -12,7 +12,7 @@
 
 pub(crate) mod admission;
 pub(crate) mod exports;
-mod purge;
+pub(crate) mod purge;
 pub(crate) mod wipe;
 pub(crate) mod worker;
 

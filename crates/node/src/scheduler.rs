@@ -16,23 +16,26 @@
 //! dropped, so no step runs twice or out of order. None of this state is durable: a new leader of
 //! the meta group collects reports and plans again.
 
-mod catch_up;
-mod eventual;
-mod input;
+pub(crate) mod catch_up;
+pub(crate) mod eventual;
+pub(crate) mod input;
 pub(crate) mod leader_balance;
-mod meta_group;
+pub(crate) mod meta_group;
 pub(crate) mod meter;
 pub(crate) mod origins;
 pub(crate) mod sizing;
 pub(crate) mod slow_node;
-mod split_point;
+pub(crate) mod split_point;
 
 pub(crate) use input::{Reports, state};
 
 use crate::disk::Disk;
 use crate::executor::Done;
 use crate::links::Links;
+use crate::membership::founding::replace_founders;
+use crate::membership::hosting::worker::tick_hosting;
 use crate::membership::members::MembershipState;
+use crate::migration::source::worker::submit_change;
 use crate::scheduler::catch_up::near;
 use crate::scheduler::leader_balance::{Balance, LeadershipBackoff};
 use crate::scheduler::meta_group::{Suitability, next_members, wanted_voters};
@@ -41,7 +44,9 @@ use crate::scheduler::slow_node::Slowness;
 use crate::shards::Shards;
 use crate::topology::Topology;
 use crate::turn::Turn;
-use crate::worker::Worker;
+use crate::worker::WorkerState;
+use crate::worker::handlers::{proposer, scheduler};
+use crate::worker::log_outputs::drain;
 use quorate_base::ids::NodeId;
 use quorate_base::mutation::NodeGuard;
 use quorate_base::{Millis, ShardId};
@@ -243,369 +248,369 @@ fn is_under_way(order: &Order, until: Millis, now: Millis, map: &KnownMap) -> bo
     !is_done && now < until
 }
 
-impl Worker {
-    // --- at a shard's leader -----------------------------------------------------------------
+// --- at a shard's leader -----------------------------------------------------------------
 
-    /// Executes an order, unless the shard has changed since it was planned.
-    pub(crate) fn on_order(&mut self, order: Order) {
-        let lasts_ms = ORDERED_MS + STEP_ROUND_TRIPS * farthest_ms(&self.links);
-        self.carry_out_order(order, self.turn.now.mono + lasts_ms);
+/// Executes an order, unless the shard has changed since it was planned.
+pub(crate) fn on_order(worker: &mut WorkerState, order: Order) {
+    let lasts_ms = ORDERED_MS + STEP_ROUND_TRIPS * farthest_ms(&worker.cx.links);
+    carry_out_order(worker, order, worker.cx.turn.now.mono + lasts_ms);
+}
+
+/// Executes an order, and checks its progress frequently until `until`.
+fn carry_out_order(worker: &mut WorkerState, order: Order, until: Millis) {
+    let Order { shard, epoch, action } = order;
+    if matches!(action, Action::Transfer { .. })
+        && worker.cx.topology.all_know(&worker.cx.links, Feature::MigratingWatches)
+    {
+        worker.replicas.shards.log_watches(&mut worker.cx.turn, shard);
     }
-
-    /// Executes an order, and checks its progress frequently until `until`.
-    fn carry_out_order(&mut self, order: Order, until: Millis) {
-        let Order { shard, epoch, action } = order;
-        if matches!(action, Action::Transfer { .. })
-            && self.topology.all_know(&self.links, Feature::MigratingWatches)
+    proposer(worker).propose_one(shard);
+    let Some(local) = worker.replicas.shards.get_mut(shard) else { return };
+    if !local.log.is_leader() || local.log.members_index() != epoch {
+        return;
+    }
+    let mut members = local.log.members();
+    let Members { voters, learners, .. } = &mut members;
+    let Some(map) = worker.cx.topology.cluster_map() else { return };
+    match action {
+        // The planner repeats the order.
+        Action::AddReplica { .. } | Action::AddReader { .. }
+            if !worker.control.residency.may_seed(shard) =>
         {
-            self.shards.log_watches(&mut self.turn, shard);
-        }
-        self.proposer().propose_one(shard);
-        let Some(local) = self.shards.get_mut(shard) else { return };
-        if !local.log.is_leader() || local.log.members_index() != epoch {
             return;
         }
-        let mut members = local.log.members();
-        let Members { voters, learners, .. } = &mut members;
-        let Some(map) = self.topology.cluster_map() else { return };
-        match action {
-            // The planner repeats the order.
-            Action::AddReplica { .. } | Action::AddReader { .. }
-                if !self.cluster.residency.may_seed(shard) =>
-            {
-                return;
-            }
-            Action::AddReplica { node, .. } | Action::AddReader { node } => learners.push(node),
-            // The order predates a change of the space's settings.
-            Action::Promote { node } | Action::Replace { new: node, .. }
-                if map.only_reads(shard, node) && NodeGuard::ReaderStaysLearner.is_on() =>
-            {
-                return;
-            }
-            Action::Promote { node } => {
-                learners.retain(|learner| *learner != node);
-                voters.push(node);
-            }
-            Action::Replace { old, new } => {
-                learners.retain(|learner| *learner != new);
-                voters.retain(|voter| *voter != old);
-                voters.push(new);
-                // As a reader it keeps serving its region, which then needs no snapshot.
-                if old != self.links.node && map.only_reads(shard, old) {
-                    learners.push(old);
-                }
-            }
-            Action::Remove { node } => {
-                learners.retain(|learner| *learner != node);
-                voters.retain(|voter| *voter != node);
-            }
-            Action::Transfer { to, .. } => {
-                local.log.transfer(to);
-                return self.drain(shard);
-            }
-            // The meta group's leader executes these by changing the map.
-            Action::Split { .. } | Action::Merge { .. } => return,
-        }
-        if voters.is_empty() {
+        Action::AddReplica { node, .. } | Action::AddReader { node } => learners.push(node),
+        // The order predates a change of the space's settings.
+        Action::Promote { node } | Action::Replace { new: node, .. }
+            if map.only_reads(shard, node) && NodeGuard::ReaderStaysLearner.is_on() =>
+        {
             return;
         }
-        // The log rejects this early in a leadership or during another change. The order is then
-        // retried.
-        let is_refused = !matches!(local.log.reconfigure(&members), Ok(Some(_)));
-        self.drain(shard);
-        if let Some(dynamic) = &mut self.cluster.dynamic {
-            dynamic.ordered.insert(shard, (until, is_refused.then_some(order)));
-            dynamic.next_ordered = self.turn.now.mono + SOON_MS;
+        Action::Promote { node } => {
+            learners.retain(|learner| *learner != node);
+            voters.push(node);
         }
+        Action::Replace { old, new } => {
+            learners.retain(|learner| *learner != new);
+            voters.retain(|voter| *voter != old);
+            voters.push(new);
+            // As a reader it keeps serving its region, which then needs no snapshot.
+            if old != worker.cx.links.node && map.only_reads(shard, old) {
+                learners.push(old);
+            }
+        }
+        Action::Remove { node } => {
+            learners.retain(|learner| *learner != node);
+            voters.retain(|voter| *voter != node);
+        }
+        Action::Transfer { to, .. } => {
+            local.log.transfer(to);
+            return drain(worker, shard);
+        }
+        // The meta group's leader executes these by changing the map.
+        Action::Split { .. } | Action::Merge { .. } => return,
     }
-
-    /// Returns the time of the next order check or early plan.
-    pub(crate) fn moving_deadline(&self) -> Option<Millis> {
-        let dynamic = self.cluster.dynamic.as_ref()?;
-        let ordered = (!dynamic.ordered.is_empty()).then_some(dynamic.next_ordered);
-        ordered.into_iter().chain(dynamic.moving.soon).min()
+    if voters.is_empty() {
+        return;
     }
-
-    /// Checks shards whose membership is changing, because each step waits for the previous one's
-    /// report.
-    pub(crate) fn tick_ordered(&mut self) {
-        let now = self.turn.now.mono;
-        let Some(dynamic) = self.cluster.dynamic.as_mut() else { return };
-        if dynamic.ordered.is_empty() || now < dynamic.next_ordered {
-            return;
-        }
-        dynamic.next_ordered = now + SOON_MS;
-        dynamic.ordered.retain(|_, (until, _)| now < *until);
-        let ordered = dynamic.ordered.iter_mut();
-        let ordered: Vec<_> =
-            ordered.map(|(shard, (until, refused))| (*shard, *until, refused.take())).collect();
-        for (shard, until, refused) in ordered {
-            if let Some(order) = refused {
-                self.carry_out_order(order, until);
-            }
-            self.tick_hosting(shard);
-            self.scheduler().report(shard);
-        }
+    // The log rejects this early in a leadership or during another change. The order is then
+    // retried.
+    let is_refused = !matches!(local.log.reconfigure(&members), Ok(Some(_)));
+    drain(worker, shard);
+    if let Some(dynamic) = &mut worker.control.dynamic {
+        dynamic.ordered.insert(shard, (until, is_refused.then_some(order)));
+        dynamic.next_ordered = worker.cx.turn.now.mono + SOON_MS;
     }
+}
 
-    // --- at the meta group's leader ----------------------------------------------------------
+/// Returns the time of the next order check or early plan.
+pub(crate) fn moving_deadline(worker: &WorkerState) -> Option<Millis> {
+    let dynamic = worker.control.dynamic.as_ref()?;
+    let ordered = (!dynamic.ordered.is_empty()).then_some(dynamic.next_ordered);
+    ordered.into_iter().chain(dynamic.moving.soon).min()
+}
 
-    /// Plans moves and issues the orders.
-    pub(crate) fn plan_moves(&mut self, meta: ShardId) {
-        let now = self.turn.now.mono;
-        let leads = self.shards.is_primary(meta);
-        let linked: Vec<NodeId> = self.links.reachable().collect();
-        let node = self.links.node;
-        let disks_free = self.links.disks_free(self.disk.free_bytes);
-        let Some(dynamic) = self.cluster.dynamic.as_mut() else { return };
-        let moving = &mut dynamic.moving;
-        if !leads {
-            if moving.since.is_some() {
-                *moving = Moving::default();
-            }
-            return;
-        }
-        let since = *moving.since.get_or_insert(now);
-        for &other in self.topology.dynamic_map().nodes.keys().filter(|other| **other != node) {
-            if linked.contains(&other) {
-                moving.gone.remove(&other);
-            } else {
-                moving.gone.entry(other).or_insert(now);
-            }
-        }
-        let is_gathering =
-            now < since + GATHER_MS && !moving.may_plan_early(self.topology.dynamic_map());
-        if self.topology.dynamic_map().version == 0 || is_gathering || now < moving.next {
-            return;
-        }
-        (moving.next, moving.soon) = (now + PLAN_MS, None);
-        let map = Arc::clone(self.topology.dynamic_map());
-        moving.give_up_steps(&map, now);
-        for (&shard, report) in &moving.reports {
-            moving.calm.note(&map, shard, (report.bytes, report.load), now);
-            if report.work.is_some_and(|work| !work.is_light()) {
-                moving.calm.note_costly(shard);
-            }
-        }
-        let window = self.config.load_window_ms;
-        let reports = &moving.reports;
-        let has = |shard| reports.get(&shard).map(|report| (report.bytes, report.load));
-        moving.calm.judge_splits(&map, has, now, window);
-        let reports = Reports {
-            moving,
-            disks_free: &disks_free,
-            load_window: window,
-            workers: self.config.workers,
-        };
-        let state = state(&map, &reports, now);
-        let moves = match plan(&state, &limits(&map)) {
-            Ok(plan) => {
-                moving.failure = None;
-                (moving.stuck, moving.planned_by) = (plan.stuck, Some(map.version));
-                plan.moves
-            }
-            Err(invalid) => {
-                moving.failure = Some(invalid.to_string());
-                return;
-            }
-        };
-        for m in moves.iter().filter(|m| m.urgency == Urgency::Balance) {
-            if matches!(m.action, Action::Transfer { .. }) {
-                moving.rebalanced.entry(m.shard).or_default().begin(now);
-            }
-        }
-        let changes = moving.plan_eventual(&map, &state, &limits(&map));
-        if let Some(order) = moving.resize_eventual(&map, &limits(&map), (now, window)) {
-            self.send_order(order, now);
-        }
-        changes.into_iter().for_each(|change| self.submit_change(change));
-        for m in moves {
-            if matches!(m.action, Action::Split { .. } | Action::Merge { .. }) {
-                self.turn.effects.push(Effect::Notice(m.to_string()));
-            }
-            self.send_order(Order { shard: m.shard, epoch: m.epoch, action: m.action }, now);
-        }
-        self.plan_meta(meta, &map);
-        self.replace_founders();
+/// Checks shards whose membership is changing, because each step waits for the previous one's
+/// report.
+pub(crate) fn tick_ordered(worker: &mut WorkerState) {
+    let now = worker.cx.turn.now.mono;
+    let Some(dynamic) = worker.control.dynamic.as_mut() else { return };
+    if dynamic.ordered.is_empty() || now < dynamic.next_ordered {
+        return;
     }
+    dynamic.next_ordered = now + SOON_MS;
+    dynamic.ordered.retain(|_, (until, _)| now < *until);
+    let ordered = dynamic.ordered.iter_mut();
+    let ordered: Vec<_> =
+        ordered.map(|(shard, (until, refused))| (*shard, *until, refused.take())).collect();
+    for (shard, until, refused) in ordered {
+        if let Some(order) = refused {
+            carry_out_order(worker, order, until);
+        }
+        tick_hosting(worker, shard);
+        scheduler(worker).report(shard);
+    }
+}
 
-    fn send_order(&mut self, order: Order, now: Millis) {
-        let shard = order.shard;
-        let Some(dynamic) = self.cluster.dynamic.as_mut() else { return };
-        let moving = &mut dynamic.moving;
-        let Some(leader) = moving.reports.get(&shard).map(|report| report.leader) else { return };
-        if let Action::AddReplica { node, instead_of } = order.action {
-            moving.seats.insert((shard, node), instead_of);
-            if moving.reports[&shard].members.learners.contains(&node) {
-                // It was a reader, so the shard's membership stays the same.
-                moving.soon.get_or_insert(now + SOON_MS);
-                return;
-            }
+// --- at the meta group's leader ----------------------------------------------------------
+
+/// Plans moves and issues the orders.
+pub(crate) fn plan_moves(worker: &mut WorkerState, meta: ShardId) {
+    let now = worker.cx.turn.now.mono;
+    let leads = worker.replicas.shards.is_primary(meta);
+    let linked: Vec<NodeId> = worker.cx.links.reachable().collect();
+    let node = worker.cx.links.node;
+    let disks_free = worker.cx.links.disks_free(worker.cx.disk.free_bytes);
+    let Some(dynamic) = worker.control.dynamic.as_mut() else { return };
+    let moving = &mut dynamic.moving;
+    if !leads {
+        if moving.since.is_some() {
+            *moving = Moving::default();
         }
-        let until = now + STEP_MS + STEP_ROUND_TRIPS * farthest_ms(&self.links);
-        moving.steps.insert(shard, (order, until));
-        match order.action {
-            Action::AddReader { node } => {
-                moving.seats.remove(&(shard, node));
-            }
-            Action::Split { at } => {
-                moving.calm.on_split(shard, at, now);
-                return self.submit_change(Change::Split { shard, at, founder: leader });
-            }
-            Action::Merge { with } => {
-                moving.calm.disturb(shard, now);
-                return self.submit_change(Change::Merge { left: shard, right: with });
-            }
-            _ => {}
-        }
-        if leader != self.links.node {
-            return self.links.post(leader, Address::Shard(shard), &PeerMessage::Order(order));
-        }
-        let worker = quorate_protocol::ids::home(shard, self.config.workers);
-        if worker == self.id {
-            self.on_order(order);
+        return;
+    }
+    let since = *moving.since.get_or_insert(now);
+    for &other in worker.cx.topology.dynamic_map().nodes.keys().filter(|other| **other != node) {
+        if linked.contains(&other) {
+            moving.gone.remove(&other);
         } else {
-            self.turn.send(worker, Message::Order(order));
+            moving.gone.entry(other).or_insert(now);
         }
     }
-
-    /// Places the meta group's own replicas.
-    fn plan_meta(&mut self, meta: ShardId, map: &ClusterMap) {
-        // Propose this turn's map changes first, because the steps below may end this leadership.
-        self.proposer().propose_one(meta);
-        let local = &mut self.shards[meta];
-        let members = local.log.members();
-        if !members.outgoing.is_empty() {
+    let is_gathering =
+        now < since + GATHER_MS && !moving.may_plan_early(worker.cx.topology.dynamic_map());
+    if worker.cx.topology.dynamic_map().version == 0 || is_gathering || now < moving.next {
+        return;
+    }
+    (moving.next, moving.soon) = (now + PLAN_MS, None);
+    let map = Arc::clone(worker.cx.topology.dynamic_map());
+    moving.give_up_steps(&map, now);
+    for (&shard, report) in &moving.reports {
+        moving.calm.note(&map, shard, (report.bytes, report.load), now);
+        if report.work.is_some_and(|work| !work.is_light()) {
+            moving.calm.note_costly(shard);
+        }
+    }
+    let window = worker.cx.config.load_window_ms;
+    let reports = &moving.reports;
+    let has = |shard| reports.get(&shard).map(|report| (report.bytes, report.load));
+    moving.calm.judge_splits(&map, has, now, window);
+    let reports = Reports {
+        moving,
+        disks_free: &disks_free,
+        load_window: window,
+        workers: worker.cx.config.workers,
+    };
+    let state = state(&map, &reports, now);
+    let moves = match plan(&state, &limits(&map)) {
+        Ok(plan) => {
+            moving.failure = None;
+            (moving.stuck, moving.planned_by) = (plan.stuck, Some(map.version));
+            plan.moves
+        }
+        Err(invalid) => {
+            moving.failure = Some(invalid.to_string());
             return;
         }
-        let near = near(local, &self.links, self.turn.now.mono);
-        let (epoch, now) = (local.log.members_index(), self.turn.now.mono);
-        let Some(dynamic) = &self.cluster.dynamic else { return };
-        let gone = |node: NodeId, ms: Millis| {
-            dynamic.moving.gone.get(&node).is_some_and(|since| now >= since + ms)
-        };
-        let may = |node: NodeId| {
-            map.nodes.get(&node).is_some_and(|member| member.weight > 0 && !member.draining)
-        };
-        let stays = |node: NodeId| may(node) && !gone(node, map.repair_after_ms);
-        // Draining must not shrink the group, unless the spaces ask for fewer replicas too.
-        let replicas =
-            map.spaces.iter().map(|space| usize::from(space.replicas)).max().unwrap_or(1);
-        let wanted =
-            wanted_voters(map, stays, replicas).max(members.voters.len().min(replicas).min(3));
-        let voting = Vec::from_iter(members.voters.iter().copied().filter(|node| stays(*node)));
-        let is_spare = |node: &NodeId| may(*node) && !voting.contains(node) && !gone(*node, 0);
-        let spare = Vec::from_iter(map.nodes.keys().copied().filter(is_spare));
-        let yields = if voting.len() > wanted {
-            let mut by_merit = voting.clone();
-            by_merit.sort_by_key(|node| (*node != self.links.node, gone(*node, 0)));
-            meta_group::newcomers(map, Vec::new(), &by_merit).skip(wanted).collect()
-        } else {
-            let crowded = meta_group::crowded_voter(map, &voting, &spare, self.links.node);
-            Vec::from_iter(crowded.filter(|_| voting.len() == wanted))
-        };
-        let standing = |node: NodeId| Suitability {
-            stays: stays(node) && !yields.contains(&node),
-            here: node == self.links.node || !gone(node, 0),
-            near: node == self.links.node || near.contains(&node),
-        };
-        let kept = all(&members).filter(|node| standing(*node).stays).collect();
-        let next =
-            next_members(&members, wanted, standing, meta_group::newcomers(map, kept, &spare));
-        let Some(next) = next else { return };
-        let local = &mut self.shards[meta];
-        if !next.voters.contains(&self.links.node) {
-            // A remaining voter completes the change.
-            let heir = next.voters.iter().find(|voter| members.voters.contains(voter));
-            if let Some(heir) = heir {
-                local.log.transfer(*heir);
-                return self.drain(meta);
-            }
-        }
-        if local.log.members_index() == epoch {
-            let _ = local.log.reconfigure(&next);
-            self.drain(meta);
+    };
+    for m in moves.iter().filter(|m| m.urgency == Urgency::Balance) {
+        if matches!(m.action, Action::Transfer { .. }) {
+            moving.rebalanced.entry(m.shard).or_default().begin(now);
         }
     }
-
-    /// Returns replica counts and stuck replicas, if this worker is the planner and has a plan.
-    pub(crate) fn placement_status(&self) -> Option<PlacementStatus> {
-        let dynamic = self.cluster.dynamic.as_ref()?;
-        let (map, moving) = (self.topology.dynamic_map(), &dynamic.moving);
-        let version = moving.planned_by.filter(|_| moving.unknown_shards(map) == 0)?;
-        let mut copies: BTreeMap<NodeId, usize> = BTreeMap::new();
-        let members = moving.reports.values().flat_map(|report| all(&report.members));
-        members
-            .chain(self.shards.members_of(map.meta))
-            .for_each(|n| *copies.entry(n).or_default() += 1);
-        let copies = copies.into_iter().map(|(node, copies)| ReplicaSetStatus { node, copies });
-        let stuck = moving.stuck.iter().filter_map(|stuck| {
-            let space = map.spaces.iter().find(|space| space.id == stuck.space)?;
-            Some(StuckStatus {
-                node: stuck.node,
-                space: space.name.clone(),
-                regions: space.voter_regions().to_vec(),
-                copies: stuck.replicas,
-                cause: match stuck.cause {
-                    Cause::Gone => StuckCause::Gone,
-                    Cause::Region => StuckCause::Region,
-                    Cause::Drain => StuckCause::Drain,
-                },
-                lacks_room: stuck.lacks_room,
-            })
-        });
-        Some(PlacementStatus { version, copies: copies.collect(), stuck: stuck.collect() })
+    let changes = moving.plan_eventual(&map, &state, &limits(&map));
+    if let Some(order) = moving.resize_eventual(&map, &limits(&map), (now, window)) {
+        send_order(worker, order, now);
     }
-
-    /// Returns the planner's explanation of a shard's placement.
-    pub(crate) fn explain_shard(&self, shard: ShardId) -> Result<Option<Explanation>, String> {
-        let Some(dynamic) = &self.cluster.dynamic else { return Ok(None) };
-        let window = self.config.load_window_ms;
-        let disks_free = self.links.disks_free(self.disk.free_bytes);
-        let reports = Reports {
-            moving: &dynamic.moving,
-            disks_free: &disks_free,
-            load_window: window,
-            workers: self.config.workers,
-        };
-        let state = state(self.topology.dynamic_map(), &reports, self.turn.now.mono);
-        explain(&state, &limits(self.topology.dynamic_map()), shard)
-            .map_err(|invalid| invalid.to_string())
+    changes.into_iter().for_each(|change| submit_change(worker, change));
+    for m in moves {
+        if matches!(m.action, Action::Split { .. } | Action::Merge { .. }) {
+            worker.cx.turn.effects.push(Effect::Notice(m.to_string()));
+        }
+        send_order(worker, Order { shard: m.shard, epoch: m.epoch, action: m.action }, now);
     }
+    plan_meta(worker, meta, &map);
+    replace_founders(worker);
+}
 
-    /// Explains a shard's placement as text. Returns `None` unless this worker leads the meta
-    /// group.
-    pub fn explanation(&self, shard: ShardId) -> Option<String> {
-        // A former leader may have received late reports.
-        self.cluster.dynamic.as_ref()?.moving.since?;
-        match self.explain_shard(shard) {
-            Ok(explanation) => explanation.map(|explanation| explanation.to_string()),
-            Err(invalid) => Some(invalid),
+fn send_order(worker: &mut WorkerState, order: Order, now: Millis) {
+    let shard = order.shard;
+    let Some(dynamic) = worker.control.dynamic.as_mut() else { return };
+    let moving = &mut dynamic.moving;
+    let Some(leader) = moving.reports.get(&shard).map(|report| report.leader) else { return };
+    if let Action::AddReplica { node, instead_of } = order.action {
+        moving.seats.insert((shard, node), instead_of);
+        if moving.reports[&shard].members.learners.contains(&node) {
+            // It was a reader, so the shard's membership stays the same.
+            moving.soon.get_or_insert(now + SOON_MS);
+            return;
         }
     }
+    let until = now + STEP_MS + STEP_ROUND_TRIPS * farthest_ms(&worker.cx.links);
+    moving.steps.insert(shard, (order, until));
+    match order.action {
+        Action::AddReader { node } => {
+            moving.seats.remove(&(shard, node));
+        }
+        Action::Split { at } => {
+            moving.calm.on_split(shard, at, now);
+            return submit_change(worker, Change::Split { shard, at, founder: leader });
+        }
+        Action::Merge { with } => {
+            moving.calm.disturb(shard, now);
+            return submit_change(worker, Change::Merge { left: shard, right: with });
+        }
+        _ => {}
+    }
+    if leader != worker.cx.links.node {
+        return worker.cx.links.post(leader, Address::Shard(shard), &PeerMessage::Order(order));
+    }
+    let worker_id = quorate_protocol::ids::home(shard, worker.cx.config.workers);
+    if worker_id == worker.cx.id {
+        on_order(worker, order);
+    } else {
+        worker.cx.turn.send(worker_id, Message::Order(order));
+    }
+}
 
-    /// Answers a client's request to explain a shard, on the meta group's leader.
-    pub(crate) fn explain(&mut self, meta: ShardId, shard: ShardId) -> Done {
-        self.shards.touch(&mut self.turn, meta);
-        let mut done = Done { reply: Vec::new(), changed: false, observed: 0 };
-        let mut reply = Reply::new(&mut done.reply, Proto::Resp2);
-        match (self.explain_shard(shard), self.topology.kind(shard)) {
-            (Ok(Some(explanation)), _) => reply.bulk(explanation.to_string().as_bytes()),
-            (Ok(None), SpaceKind::Eventual) => {
-                reply.bulk(self.scheduler().explain_replica_set(shard).as_bytes());
-            }
-            (Ok(None), SpaceKind::Strong) if Some(shard) == self.shards.db.map().meta() => reply.error(
+/// Places the meta group's own replicas.
+fn plan_meta(worker: &mut WorkerState, meta: ShardId, map: &ClusterMap) {
+    // Propose this turn's map changes first, because the steps below may end this leadership.
+    proposer(worker).propose_one(meta);
+    let local = &mut worker.replicas.shards[meta];
+    let members = local.log.members();
+    if !members.outgoing.is_empty() {
+        return;
+    }
+    let near = near(local, &worker.cx.links, worker.cx.turn.now.mono);
+    let (epoch, now) = (local.log.members_index(), worker.cx.turn.now.mono);
+    let Some(dynamic) = &worker.control.dynamic else { return };
+    let gone = |node: NodeId, ms: Millis| {
+        dynamic.moving.gone.get(&node).is_some_and(|since| now >= since + ms)
+    };
+    let may = |node: NodeId| {
+        map.nodes.get(&node).is_some_and(|member| member.weight > 0 && !member.draining)
+    };
+    let stays = |node: NodeId| may(node) && !gone(node, map.repair_after_ms);
+    // Draining must not shrink the group, unless the spaces ask for fewer replicas too.
+    let replicas = map.spaces.iter().map(|space| usize::from(space.replicas)).max().unwrap_or(1);
+    let wanted = wanted_voters(map, stays, replicas).max(members.voters.len().min(replicas).min(3));
+    let voting = Vec::from_iter(members.voters.iter().copied().filter(|node| stays(*node)));
+    let is_spare = |node: &NodeId| may(*node) && !voting.contains(node) && !gone(*node, 0);
+    let spare = Vec::from_iter(map.nodes.keys().copied().filter(is_spare));
+    let yields = if voting.len() > wanted {
+        let mut by_merit = voting.clone();
+        by_merit.sort_by_key(|node| (*node != worker.cx.links.node, gone(*node, 0)));
+        meta_group::newcomers(map, Vec::new(), &by_merit).skip(wanted).collect()
+    } else {
+        let crowded = meta_group::crowded_voter(map, &voting, &spare, worker.cx.links.node);
+        Vec::from_iter(crowded.filter(|_| voting.len() == wanted))
+    };
+    let standing = |node: NodeId| Suitability {
+        stays: stays(node) && !yields.contains(&node),
+        here: node == worker.cx.links.node || !gone(node, 0),
+        near: node == worker.cx.links.node || near.contains(&node),
+    };
+    let kept = all(&members).filter(|node| standing(*node).stays).collect();
+    let next = next_members(&members, wanted, standing, meta_group::newcomers(map, kept, &spare));
+    let Some(next) = next else { return };
+    let local = &mut worker.replicas.shards[meta];
+    if !next.voters.contains(&worker.cx.links.node) {
+        // A remaining voter completes the change.
+        let heir = next.voters.iter().find(|voter| members.voters.contains(voter));
+        if let Some(heir) = heir {
+            local.log.transfer(*heir);
+            return drain(worker, meta);
+        }
+    }
+    if local.log.members_index() == epoch {
+        let _ = local.log.reconfigure(&next);
+        drain(worker, meta);
+    }
+}
+
+/// Returns replica counts and stuck replicas, if this worker is the planner and has a plan.
+pub(crate) fn placement_status(worker: &WorkerState) -> Option<PlacementStatus> {
+    let dynamic = worker.control.dynamic.as_ref()?;
+    let (map, moving) = (worker.cx.topology.dynamic_map(), &dynamic.moving);
+    let version = moving.planned_by.filter(|_| moving.unknown_shards(map) == 0)?;
+    let mut copies: BTreeMap<NodeId, usize> = BTreeMap::new();
+    let members = moving.reports.values().flat_map(|report| all(&report.members));
+    members
+        .chain(worker.replicas.shards.members_of(map.meta))
+        .for_each(|n| *copies.entry(n).or_default() += 1);
+    let copies = copies.into_iter().map(|(node, copies)| ReplicaSetStatus { node, copies });
+    let stuck = moving.stuck.iter().filter_map(|stuck| {
+        let space = map.spaces.iter().find(|space| space.id == stuck.space)?;
+        Some(StuckStatus {
+            node: stuck.node,
+            space: space.name.clone(),
+            regions: space.voter_regions().to_vec(),
+            copies: stuck.replicas,
+            cause: match stuck.cause {
+                Cause::Gone => StuckCause::Gone,
+                Cause::Region => StuckCause::Region,
+                Cause::Drain => StuckCause::Drain,
+            },
+            lacks_room: stuck.lacks_room,
+        })
+    });
+    Some(PlacementStatus { version, copies: copies.collect(), stuck: stuck.collect() })
+}
+
+/// Returns the planner's explanation of a shard's placement.
+pub(crate) fn explain_shard(
+    worker: &WorkerState,
+    shard: ShardId,
+) -> Result<Option<Explanation>, String> {
+    let Some(dynamic) = &worker.control.dynamic else { return Ok(None) };
+    let window = worker.cx.config.load_window_ms;
+    let disks_free = worker.cx.links.disks_free(worker.cx.disk.free_bytes);
+    let reports = Reports {
+        moving: &dynamic.moving,
+        disks_free: &disks_free,
+        load_window: window,
+        workers: worker.cx.config.workers,
+    };
+    let state = state(worker.cx.topology.dynamic_map(), &reports, worker.cx.turn.now.mono);
+    explain(&state, &limits(worker.cx.topology.dynamic_map()), shard)
+        .map_err(|invalid| invalid.to_string())
+}
+
+/// Explains a shard's placement as text. Returns `None` unless this worker leads the meta
+/// group.
+pub(crate) fn explanation(worker: &WorkerState, shard: ShardId) -> Option<String> {
+    // A former leader may have received late reports.
+    worker.control.dynamic.as_ref()?.moving.since?;
+    match explain_shard(worker, shard) {
+        Ok(explanation) => explanation.map(|explanation| explanation.to_string()),
+        Err(invalid) => Some(invalid),
+    }
+}
+
+/// Answers a client's request to explain a shard, on the meta group's leader.
+pub(crate) fn reply_explanation(worker: &mut WorkerState, meta: ShardId, shard: ShardId) -> Done {
+    worker.replicas.shards.touch(&mut worker.cx.turn, meta);
+    let mut done = Done { reply: Vec::new(), changed: false, observed: 0 };
+    let mut reply = Reply::new(&mut done.reply, Proto::Resp2);
+    match (explain_shard(worker, shard), worker.cx.topology.kind(shard)) {
+        (Ok(Some(explanation)), _) => reply.bulk(explanation.to_string().as_bytes()),
+        (Ok(None), SpaceKind::Eventual) => {
+            reply.bulk(scheduler(worker).explain_replica_set(shard).as_bytes());
+        }
+        (Ok(None), SpaceKind::Strong) if Some(shard) == worker.replicas.shards.db.map().meta() => {
+            reply.error(
                 b"ERR The meta group is not placed like other shards: it has up to five voters, \
                   on nodes that hold data, in as many regions and zones as there are",
-            ),
-            (Ok(None), SpaceKind::Strong) => reply.error(
-                b"ERR No leader of this shard has reported yet, or there is no such shard; `quorate \
-                  status --shards` lists them",
-            ),
-            (Err(error), _) => reply.error(format!("ERR {error}").as_bytes()),
+            )
         }
-        done
+        (Ok(None), SpaceKind::Strong) => reply.error(
+            b"ERR No leader of this shard has reported yet, or there is no such shard; `quorate \
+                  status --shards` lists them",
+        ),
+        (Err(error), _) => reply.error(format!("ERR {error}").as_bytes()),
     }
+    done
 }
 
 /// Reports shards to the meta group, balances leaders and detects that this node is slow.

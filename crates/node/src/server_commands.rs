@@ -5,42 +5,42 @@ pub(crate) mod ask;
 pub(crate) use catalog::{CATEGORIES, is_in_slot, with_categories};
 
 use crate::clients::conn::{Conn, ReplyMode};
-use crate::worker::Worker;
+use crate::worker::WorkerState;
 use crate::worker::command::Command;
 use quorate_data::command::{Channels, Family, Keys, Spec};
 use quorate_resp::Reply;
 
 pub(crate) mod acl;
-mod admin;
-mod answers;
-mod archive;
-mod catalog;
-mod client;
+pub(crate) mod admin;
+pub(crate) mod answers;
+pub(crate) mod archive;
+pub(crate) mod catalog;
+pub(crate) mod client;
 pub(crate) mod cluster;
 pub(crate) mod config;
 pub(crate) mod connection;
-mod docs;
-mod eventual;
+pub(crate) mod docs;
+pub(crate) mod eventual;
 pub(crate) mod info;
-mod latency;
-mod ledger;
-mod membership;
-mod memory;
+pub(crate) mod latency;
+pub(crate) mod ledger;
+pub(crate) mod membership;
+pub(crate) mod memory;
 pub(crate) mod monitor;
-mod quorate;
-mod redis_sync;
-mod rotate_ca;
+pub(crate) mod quorate;
+pub(crate) mod redis_sync;
+pub(crate) mod rotate_ca;
 pub(crate) mod sentinel;
-mod server;
+pub(crate) mod server;
 pub(crate) mod slowlog;
-mod spaces;
-mod tracking;
+pub(crate) mod spaces;
+pub(crate) mod tracking;
 
 /// The Redis version reported to clients.
 pub(crate) const REDIS_VERSION: &str = "7.4.0";
 
 /// Executes a server command: writes its reply to `conn`, or parks the connection.
-pub(crate) type Run = fn(&mut Worker, &mut Conn, &[&[u8]]);
+pub(crate) type Run = fn(&mut WorkerState, &mut Conn, &[&[u8]]);
 
 /// A command about the connection or the server.
 pub(crate) type ServerSpec = Spec<Run>;
@@ -102,32 +102,30 @@ pub(crate) fn wrong_subcommand(command: &str, sub: &[u8]) -> String {
     format!("ERR unknown subcommand or wrong number of arguments for '{sub}'. Try {command} HELP.")
 }
 
-impl Worker {
-    /// Drops a finished command's reply if `CLIENT REPLY` suppresses it.
-    pub(crate) fn silence(&mut self, conn: &mut Conn) {
-        let next = match conn.reply_mode {
-            ReplyMode::SkipNext => ReplyMode::Skip,
-            ReplyMode::Skip => ReplyMode::On,
-            mode => mode,
+/// Drops a finished command's reply if `CLIENT REPLY` suppresses it.
+pub(crate) fn silence(conn: &mut Conn) {
+    let next = match conn.reply_mode {
+        ReplyMode::SkipNext => ReplyMode::Skip,
+        ReplyMode::Skip => ReplyMode::On,
+        mode => mode,
+    };
+    if conn.output.is_muted() {
+        // Confirmations of subscriptions are messages, not replies.
+        let confirms = |command: Command| {
+            matches!(
+                command.channels(),
+                Channels::Subscribed | Channels::SubscribedPatterns | Channels::Unsubscribed
+            )
         };
-        if conn.output.is_muted() {
-            // Confirmations of subscriptions are messages, not replies.
-            let confirms = |command: Command| {
-                matches!(
-                    command.channels(),
-                    Channels::Subscribed | Channels::SubscribedPatterns | Channels::Unsubscribed
-                )
-            };
-            let confirmed = conn.last.is_some_and(confirms);
-            conn.output.unmute(confirmed || conn.reply_mode == ReplyMode::On);
-        }
-        conn.reply_mode = next;
+        let confirmed = conn.last.is_some_and(confirms);
+        conn.output.unmute(confirmed || conn.reply_mode == ReplyMode::On);
     }
+    conn.reply_mode = next;
 }
 
 /// Runs the subcommand of `command` that `args` name, or its action (`quorate/actions.rs`).
 pub(crate) fn run_sub(
-    worker: &mut Worker,
+    worker: &mut WorkerState,
     conn: &mut Conn,
     command: &'static ServerSpec,
     args: &[&[u8]],

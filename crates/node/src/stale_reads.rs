@@ -14,10 +14,10 @@
 //!
 //! `worker/stale_reads.rs` executes the reads. A shard that gets none causes no messages.
 
-mod freshness;
+pub(crate) mod freshness;
 pub(crate) mod handler;
 pub(crate) mod queue;
-mod serving;
+pub(crate) mod serving;
 pub(crate) mod setting;
 
 use crate::gateway::Gateway;

@@ -8,7 +8,7 @@ use super::requests::{check, execute, park, submit};
 use super::spaces::Awaited;
 use crate::clients::conn::Conn;
 use crate::clients::scan::literal_prefix;
-use crate::worker::Worker;
+use crate::worker::WorkerState;
 use crate::worker::command::Command;
 use quorate_base::Millis;
 use quorate_data::command::Split;
@@ -31,12 +31,12 @@ const OMIT: &str =
 
 /// Returns whether it has taken over the command.
 pub(super) fn divert(
-    worker: &mut Worker,
+    worker: &mut WorkerState,
     conn: &mut Conn,
     command: Command,
     args: &[&[u8]],
 ) -> Result<bool, ErrorReply> {
-    let spaces = &worker.clients.byzantine;
+    let spaces = &worker.sessions.clients.byzantine;
     match (command.name(), conn.selected.number) {
         _ if conn.byzantine.omits || conn.is_trusted => {}
         (_, 0) if command.lists_by_pattern() => return list(worker, conn, command, args),
@@ -78,12 +78,12 @@ pub(super) fn pattern_start(command: Command, args: &[&[u8]]) -> Vec<u8> {
 }
 
 fn list(
-    worker: &mut Worker,
+    worker: &mut WorkerState,
     conn: &mut Conn,
     command: Command,
     args: &[&[u8]],
 ) -> Result<bool, ErrorReply> {
-    let (start, spaces) = (pattern_start(command, args), &worker.clients.byzantine);
+    let (start, spaces) = (pattern_start(command, args), &worker.sessions.clients.byzantine);
     if let Some(space) = spaces.of_key(&start).cloned() {
         return execute(&space, worker, conn, command, args);
     }
@@ -124,13 +124,13 @@ pub(super) fn rewrite_cursor(reply: &mut Vec<u8>, tag: u64, next: u64) {
     Value::Array(page).write(&mut Reply::new(reply, Proto::Resp2));
 }
 
-fn log_omission(worker: &mut Worker, command: Command) {
-    let (now, spaces) = (worker.turn.now.mono, &mut worker.clients.byzantine);
+fn log_omission(worker: &mut WorkerState, command: Command) {
+    let (now, spaces) = (worker.cx.turn.now.mono, &mut worker.sessions.clients.byzantine);
     let due = spaces.logs_at.entry(command.name()).or_default();
     if now >= *due {
         *due = now + LOG_INTERVAL_MS;
         let (command, names) = (command.name().to_uppercase(), spaces.names().join(", "));
-        worker.turn.effects.push(Effect::Notice(format!(
+        worker.cx.turn.effects.push(Effect::Notice(format!(
             "a client's {command} leaves out byzantine spaces ({names}); see docs/byzantine.md"
         )));
     }

@@ -1,37 +1,42 @@
 //! Hands commands, transactions and receipts to the runtime, and takes their replies.
 
-use super::keyspace;
-use super::spaces::{Awaited, crosses, no_scripts};
+use crate::byzantine::keyspace;
+use crate::byzantine::spaces::{Awaited, crosses, no_scripts};
 use crate::clients::conn::{Conn, Parked};
 use crate::clients::memory;
+use crate::clients::transaction::unwatch_all;
+use crate::server_commands::acl::log::log_denied;
 use crate::server_commands::acl::refusal;
-use crate::worker::Worker;
+use crate::server_commands::client::is_paused_for;
+use crate::users::rights::check_access;
+use crate::worker::WorkerState;
 use crate::worker::command::Command;
-use crate::worker::dispatch::{READ_ONLY, queue};
+use crate::worker::dispatch::{READ_ONLY, queue, refuse};
+use crate::worker::execute::note_call;
 use quorate_data::Error;
 use quorate_data::command::flag;
 use quorate_protocol::byzantine::{Request, Space, Task};
 use quorate_protocol::event::Effect;
-use quorate_protocol::ids::ConnId;
-use quorate_protocol::ids::ReplyId;
+use quorate_protocol::ids::{ConnId, ReplyId};
 use quorate_protocol::request::Args;
 use quorate_resp::{ErrorReply, Value, error_reply};
 use std::sync::Arc;
 
 /// Takes over an authorized command if it concerns a byzantine space. Returns whether it did.
 pub(crate) fn divert(
-    worker: &mut Worker,
+    worker: &mut WorkerState,
     conn: &mut Conn,
     command: Command,
     args: &[&[u8]],
 ) -> bool {
-    let result = match worker.clients.byzantine.of_command(conn.selected.number, command, args) {
-        Ok(Some(space)) => execute(&Arc::clone(space), worker, conn, command, args),
-        Ok(None) => keyspace::divert(worker, conn, command, args),
-        Err(text) => Err(text),
-    };
+    let result =
+        match worker.sessions.clients.byzantine.of_command(conn.selected.number, command, args) {
+            Ok(Some(space)) => execute(&Arc::clone(space), worker, conn, command, args),
+            Ok(None) => keyspace::divert(worker, conn, command, args),
+            Err(text) => Err(text),
+        };
     result.unwrap_or_else(|text| {
-        worker.refuse(conn, text.as_bytes());
+        refuse(worker, conn, text.as_bytes());
         true
     })
 }
@@ -39,7 +44,7 @@ pub(crate) fn divert(
 /// Submits or queues a command. Returns false if the ordinary path has the right error for it.
 pub(super) fn execute(
     space: &Arc<Space>,
-    worker: &mut Worker,
+    worker: &mut WorkerState,
     conn: &mut Conn,
     command: Command,
     args: &[&[u8]],
@@ -86,7 +91,7 @@ pub(super) fn check(space: &Space, conn: &Conn, command: Command) -> Result<(), 
 
 fn watch(
     space: &Arc<Space>,
-    worker: &mut Worker,
+    worker: &mut WorkerState,
     conn: &mut Conn,
     keys: &[&[u8]],
 ) -> Result<(), ErrorReply> {
@@ -94,7 +99,7 @@ fn watch(
         return Err(crosses(space));
     }
     let cost = keys.iter().map(|key| memory::cost(key, 2)).sum();
-    worker.clients.memory.admit(conn.charges(), cost)?;
+    worker.sessions.clients.memory.admit(conn.charges(), cost)?;
     conn.memory.watched += cost;
     let keys = Args::new(keys);
     let reply_id = submit(space, worker, conn, Request::Watch(keys.clone()));
@@ -103,7 +108,7 @@ fn watch(
 }
 
 /// Submits a transaction that has watched or queued keys of `space`.
-pub(crate) fn exec(space: &Arc<Space>, worker: &mut Worker, conn: &mut Conn) {
+pub(crate) fn exec(space: &Arc<Space>, worker: &mut WorkerState, conn: &mut Conn) {
     let multi = conn.end_multi().expect("EXEC follows MULTI");
     let is_constant = |(command, args): &&(Command, Args)| match command.name() {
         "select" => args.slices()[1] == b"0" && conn.selected.number == 0,
@@ -113,7 +118,7 @@ pub(crate) fn exec(space: &Arc<Space>, worker: &mut Worker, conn: &mut Conn) {
     if inside + multi.queued.iter().filter(is_constant).count() < multi.queued.len()
         || !conn.watched.is_empty()
     {
-        worker.unwatch(conn);
+        unwatch_all(worker, conn);
         return conn.error(&crosses(space));
     }
     multi.queued.iter().for_each(|(command, args)| count(worker, *command, &args.slices()));
@@ -123,16 +128,20 @@ pub(crate) fn exec(space: &Arc<Space>, worker: &mut Worker, conn: &mut Conn) {
 }
 
 /// `QUORATE RECEIPT command [arg ...]`.
-pub(crate) fn receipt(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
+pub(crate) fn receipt(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
     if let Err(text) = submit_receipt(worker, conn, args) {
         conn.error(&text);
     }
 }
 
-fn submit_receipt(worker: &mut Worker, conn: &mut Conn, whole: &[&[u8]]) -> Result<(), ErrorReply> {
+fn submit_receipt(
+    worker: &mut WorkerState,
+    conn: &mut Conn,
+    whole: &[&[u8]],
+) -> Result<(), ErrorReply> {
     const USAGE: &str = "ERR QUORATE RECEIPT needs a command on keys of a byzantine space";
     let args = &whole[2..];
-    let Some(command @ Command::Data(_)) = worker.commands.of_client(args[0]) else {
+    let Some(command @ Command::Data(_)) = worker.cx.commands.of_client(args[0]) else {
         return Err(USAGE.into());
     };
     if !command.accepts(args.len()) {
@@ -140,17 +149,18 @@ fn submit_receipt(worker: &mut Worker, conn: &mut Conn, whole: &[&[u8]]) -> Resu
     } else if command.is(flag::CONTAINER) && args.len() > 1 {
         command.for_sub(args)?;
     }
-    if let Err(denied) = worker.check_access(&conn.access, command, args) {
-        worker.log_denied(conn, "toplevel", &denied);
+    if let Err(denied) = check_access(&conn.access, command, args) {
+        log_denied(worker, conn, "toplevel", &denied);
         return Err(refusal(&conn.user, &denied));
     }
-    let space = worker.clients.byzantine.of_command(conn.selected.number, command, args)?;
+    let space =
+        worker.sessions.clients.byzantine.of_command(conn.selected.number, command, args)?;
     let space = space.cloned().ok_or(USAGE)?;
     check(&space, conn, command)?;
-    if command.may_write() && worker.redis_sync.source().is_some() {
+    if command.may_write() && worker.cx.redis_sync.source().is_some() {
         return Err(READ_ONLY.into());
-    } else if worker.is_paused_for(conn, command, args) {
-        worker.clients.hold(conn, whole);
+    } else if is_paused_for(worker, conn, command, args) {
+        worker.sessions.clients.hold(conn, whole);
     } else {
         submit(&space, worker, conn, Request::Receipt(Args::new(args)));
     }
@@ -160,7 +170,7 @@ fn submit_receipt(worker: &mut Worker, conn: &mut Conn, whole: &[&[u8]]) -> Resu
 /// Returns the reply id.
 pub(super) fn submit(
     space: &Arc<Space>,
-    worker: &mut Worker,
+    worker: &mut WorkerState,
     conn: &mut Conn,
     request: Request,
 ) -> ReplyId {
@@ -172,7 +182,7 @@ pub(super) fn submit(
         Request::Exec { commands, .. } => commands.iter().map(Args::memory_bytes).sum(),
     });
     let task = Box::new(Task::Request(Arc::clone(space), conn.proto, request));
-    worker.turn.effects.push(Effect::Byzantine { conn: conn.id, reply_id, task });
+    worker.cx.turn.effects.push(Effect::Byzantine { conn: conn.id, reply_id, task });
     reply_id
 }
 
@@ -181,17 +191,22 @@ pub(super) fn park(conn: &mut Conn, reply_id: ReplyId, awaited: Awaited) {
     conn.byzantine.awaited = Some(Box::new((reply_id, awaited)));
 }
 
-fn count(worker: &mut Worker, command: Command, args: &[&[u8]]) {
+fn count(worker: &mut WorkerState, command: Command, args: &[&[u8]]) {
     if let Command::Data(spec) = command {
-        worker.note_call(spec, args, &[], None);
+        note_call(worker, spec, args, &[], None);
     }
 }
 
-pub(crate) fn on_reply(worker: &mut Worker, id: ConnId, reply_id: ReplyId, mut reply: Vec<u8>) {
+pub(crate) fn on_reply(
+    worker: &mut WorkerState,
+    id: ConnId,
+    reply_id: ReplyId,
+    mut reply: Vec<u8>,
+) {
     if let Some(error) = reply.strip_prefix(b"-") {
-        worker.metrics.count_error(error);
+        worker.cx.metrics.count_error(error);
     }
-    let Some(client) = worker.clients.connected.get_mut(&id) else { return };
+    let Some(client) = worker.sessions.clients.connected.get_mut(&id) else { return };
     let session = &mut client.conn.byzantine;
     match session.awaited.take_if(|it| it.0 == reply_id).map(|it| it.1) {
         Some(Awaited::Watch(space, keys)) => {
@@ -211,5 +226,5 @@ pub(crate) fn on_reply(worker: &mut Worker, id: ConnId, reply_id: ReplyId, mut r
         Some(Awaited::Scan { tag, next }) => keyspace::rewrite_cursor(&mut reply, tag, next),
         None => {}
     }
-    worker.on_reply(id, reply_id, reply);
+    crate::worker::on_reply(worker, id, reply_id, reply);
 }

@@ -1,12 +1,17 @@
 //! Commands over the whole keyspace. Each shard executes its part independently.
 
 use crate::clients::conn::{Conn, Parked};
+use crate::clients::databases::worker::is_ready;
 use crate::clients::scan;
+use crate::clients::wait::worker::on_replica_count;
+use crate::eventual::handler::tokens::on_seen;
 use crate::gateway::REQUEST_MS;
 use crate::migration::precheck;
+use crate::migration::source::worker::{request_from_shard, submit_change};
 use crate::residency::admission::RuleCheck;
 use crate::server_commands::cluster::own_slots;
-use crate::worker::Worker;
+use crate::worker::handlers::driver;
+use crate::worker::{WorkerState, on_reply};
 use quorate_base::ids::NodeId;
 use quorate_base::rare::RarePath;
 use quorate_base::{Millis, ShardId, SpaceId};
@@ -20,8 +25,7 @@ use quorate_protocol::peer::answer::ShardAnswer;
 use quorate_protocol::peer::message::Body;
 use quorate_protocol::replies;
 use quorate_protocol::request::{Args, Origin};
-use quorate_resp::{ErrorCode, ErrorReply, error_reply};
-use quorate_resp::{Proto, Reply};
+use quorate_resp::{ErrorCode, ErrorReply, Proto, Reply, error_reply};
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
@@ -87,8 +91,8 @@ enum Phase {
 }
 
 impl FanOutCommand {
-    fn new(worker: &Worker, origin: Origin, how: How, scope: Scope, command: Args) -> Self {
-        let writes = worker.commands.get(command.first()).is_some_and(|it| it.is(flag::WRITE));
+    fn new(worker: &WorkerState, origin: Origin, how: How, scope: Scope, command: Args) -> Self {
+        let writes = worker.cx.commands.get(command.first()).is_some_and(|it| it.is(flag::WRITE));
         Self {
             origin,
             share: None,
@@ -98,7 +102,7 @@ impl FanOutCommand {
             how,
             scope,
             command,
-            until: worker.turn.now.mono + REQUEST_MS,
+            until: worker.cx.turn.now.mono + REQUEST_MS,
             then: None,
             scanned: scan::Progress::default(),
             has_deleted: false,
@@ -106,12 +110,14 @@ impl FanOutCommand {
         }
     }
 
-    fn answer(&self, worker: &mut Worker, reply: Vec<u8>) {
+    fn answer(&self, worker: &mut WorkerState, reply: Vec<u8>) {
         match self.origin {
-            Origin::Reply { conn, reply_id } if worker.clients.connected.contains_key(&conn) => {
-                worker.on_reply(conn, reply_id, reply);
+            Origin::Reply { conn, reply_id }
+                if worker.sessions.clients.connected.contains_key(&conn) =>
+            {
+                on_reply(worker, conn, reply_id, reply);
             }
-            origin => worker.turn.replies.push((origin, reply)),
+            origin => worker.cx.turn.replies.push((origin, reply)),
         }
     }
 
@@ -223,225 +229,233 @@ pub(crate) enum How {
     Page { database: u8, end: u64, seed: u64 },
 }
 
-impl Worker {
-    /// Executes a command that needs the whole keyspace.
-    pub(crate) fn fan_out(&mut self, conn: &mut Conn, spec: &'static Spec, args: &[&[u8]]) {
-        match plan(self, spec, args) {
-            Ok((how, scope, command)) => self.begin_gather(conn, how, scope, command, None),
-            Err(text) => conn.error(&text),
+/// Executes a command that needs the whole keyspace.
+pub(crate) fn fan_out(
+    worker: &mut WorkerState,
+    conn: &mut Conn,
+    spec: &'static Spec,
+    args: &[&[u8]],
+) {
+    match plan(worker, spec, args) {
+        Ok((how, scope, command)) => begin_gather(worker, conn, how, scope, command, None),
+        Err(text) => conn.error(&text),
+    }
+}
+
+/// Sends the internal command `args` to all shards with keys of a hash slot. Array replies are
+/// truncated to `count` elements.
+pub(crate) fn ask_slot(
+    worker: &mut WorkerState,
+    conn: &mut Conn,
+    slot: u16,
+    args: &[&[u8]],
+    count: usize,
+) {
+    if conn.in_exec {
+        return conn.error("ERR The keys of a slot cannot be queried in a transaction or script");
+    }
+    let how = if args.len() == 2 { How::Sum } else { How::Some(count) };
+    begin_gather(worker, conn, how, Scope::Slot(slot), Args::new(args), None);
+}
+
+/// Proposes `change` if the space is empty or, with `deletes`, after deleting its keys.
+pub(crate) fn change_without_keys(
+    worker: &mut WorkerState,
+    conn: &mut Conn,
+    space: SpaceId,
+    deletes: bool,
+    change: Change,
+) {
+    let (how, command) =
+        if deletes { (How::Same, &b"FLUSHALL"[..]) } else { (How::Sum, &b"DBSIZE"[..]) };
+    let then = Some(Box::new(change));
+    begin_gather(worker, conn, how, Scope::Space(space), Args::new(&[command]), then);
+}
+
+/// Proposes `change` unless the search `command` finds a key that would block it.
+pub(crate) fn change_without_blockers(
+    worker: &mut WorkerState,
+    conn: &mut Conn,
+    command: Args,
+    change: Change,
+) {
+    begin_gather(worker, conn, How::Sum, Scope::Precheck, command, Some(Box::new(change)));
+}
+
+pub(crate) fn begin_gather(
+    worker: &mut WorkerState,
+    conn: &mut Conn,
+    how: How,
+    scope: Scope,
+    command: Args,
+    then: Option<Box<Change>>,
+) {
+    let reply_id = conn.output.reserve(0);
+    conn.parked = Some(Parked::Soon(reply_id));
+    let counts = matches!(scope, Scope::Matching(0) | Scope::Place(0, _))
+        || (scope, how) == (Scope::Database(0), How::Sum);
+    let share =
+        (counts && worker.sessions.clients.splits_answers(conn)).then(|| own_slots(worker, conn));
+    let whole =
+        FanOutCommand::new(worker, Origin::Reply { conn: conn.id, reply_id }, how, scope, command);
+    send_parts(worker, FanOutCommand { proto: conn.proto, share, then, ..whole });
+}
+
+fn send_parts(worker: &mut WorkerState, mut whole: FanOutCommand) {
+    if let Scope::Database(database) = whole.scope
+        && !is_ready(worker, database)
+    {
+        // A script has selected it.
+        submit_change(worker, Change::UseDatabase(database));
+        return worker.router.gathers.later.push(whole);
+    }
+    let map = worker.replicas.shards.db.map();
+    let mut shards: Vec<ShardId> = match whole.scope {
+        _ if whole.phase == Phase::Change => Vec::from_iter(map.meta()),
+        Scope::All => map.user_shards().collect(),
+        // A read leaves out the targets of migrations, which may have no replica yet.
+        Scope::Database(database) if whole.how == How::Any => map.shards_with_prefix(database, b""),
+        Scope::Database(database) => map.shards_of(database).collect(),
+        Scope::Matching(database) => {
+            map.shards_with_prefix(database, &scan::literal_prefix(whole.command.slices()[1]))
+        }
+        Scope::Cursor(cursor) => vec![worker.replicas.shards.db.shard_at(cursor)],
+        Scope::Place(database, place) => {
+            let prefix = scan::prefix_of(&whole.command);
+            let (shards, end) = map.holders_with_prefix(database, &prefix, place);
+            whole.how = How::Page { database, end, seed: map.seed() };
+            shards.to_vec()
+        }
+        Scope::Slot(slot) => map.holders(0, u64::from(slot) << HASH_BITS).0.to_vec(),
+        Scope::Space(id) => {
+            let space = map.spaces().iter().find(|space| space.id == id);
+            space.map_or(Vec::new(), |space| space.shards().collect())
+        }
+        Scope::Precheck => precheck::shards(worker.cx.topology.dynamic_map(), &whole.command),
+    };
+    if shards.is_empty() && whole.scope == Scope::Precheck {
+        return send_parts(worker, FanOutCommand { phase: Phase::Change, how: How::Same, ..whole });
+    } else if shards.is_empty() && matches!(whole.scope, Scope::Place(..)) {
+        // Nobody has used the database yet.
+        return whole.answer(worker, b"*2\r\n$1\r\n0\r\n*0\r\n".to_vec());
+    } else if shards.is_empty() {
+        let text = "ERR the space no longer exists; see `quorate space list`";
+        return whole.answer(worker, replies::error(text));
+    }
+    if let Some(rules) = RuleCheck::local(&worker.cx.topology, &worker.cx.commands)
+        && let Err(text) = whole.apply_rules(rules, &mut shards)
+    {
+        return worker.cx.turn.replies.push((whole.origin, replies::error(&text)));
+    }
+    if let Some(share) = &whole.share {
+        let is_own = |slot| share.iter().any(|(first, last)| (*first..=*last).contains(&slot));
+        shards.retain(|shard| map.slots(*shard).is_some_and(|(first, _)| is_own(first)));
+        if shards.is_empty() {
+            return end_round(
+                worker,
+                Gather {
+                    whole,
+                    parts: BTreeMap::new(),
+                    missing: 0,
+                    must_restart: false,
+                    request: None,
+                    continued: BTreeMap::new(),
+                },
+            );
         }
     }
-
-    /// Sends the internal command `args` to all shards with keys of a hash slot. Array replies are
-    /// truncated to `count` elements.
-    pub(crate) fn ask_slot(&mut self, conn: &mut Conn, slot: u16, args: &[&[u8]], count: usize) {
-        if conn.in_exec {
-            return conn
-                .error("ERR The keys of a slot cannot be queried in a transaction or script");
-        }
-        let how = if args.len() == 2 { How::Sum } else { How::Some(count) };
-        self.begin_gather(conn, how, Scope::Slot(slot), Args::new(args), None);
-    }
-
-    /// Proposes `change` if the space is empty or, with `deletes`, after deleting its keys.
-    pub(crate) fn change_without_keys(
-        &mut self,
-        conn: &mut Conn,
-        space: SpaceId,
-        deletes: bool,
-        change: Change,
-    ) {
-        let (how, command) =
-            if deletes { (How::Same, &b"FLUSHALL"[..]) } else { (How::Sum, &b"DBSIZE"[..]) };
-        let then = Some(Box::new(change));
-        self.begin_gather(conn, how, Scope::Space(space), Args::new(&[command]), then);
-    }
-
-    /// Proposes `change` unless the search `command` finds a key that would block it.
-    pub(crate) fn change_without_blockers(
-        &mut self,
-        conn: &mut Conn,
-        command: Args,
-        change: Change,
-    ) {
-        self.begin_gather(conn, How::Sum, Scope::Precheck, command, Some(Box::new(change)));
-    }
-
-    pub(crate) fn begin_gather(
-        &mut self,
-        conn: &mut Conn,
-        how: How,
-        scope: Scope,
-        command: Args,
-        then: Option<Box<Change>>,
-    ) {
-        let reply_id = conn.output.reserve(0);
-        conn.parked = Some(Parked::Soon(reply_id));
-        let counts = matches!(scope, Scope::Matching(0) | Scope::Place(0, _))
-            || (scope, how) == (Scope::Database(0), How::Sum);
-        let share = (counts && self.clients.splits_answers(conn)).then(|| own_slots(self, conn));
-        let whole = FanOutCommand::new(
-            self,
-            Origin::Reply { conn: conn.id, reply_id },
-            how,
-            scope,
-            command,
-        );
-        self.gather(FanOutCommand { proto: conn.proto, share, then, ..whole });
-    }
-
-    fn gather(&mut self, mut whole: FanOutCommand) {
-        if let Scope::Database(database) = whole.scope
-            && !self.is_ready(database)
-        {
-            // A script has selected it.
-            self.submit_change(Change::UseDatabase(database));
-            return self.cluster.gathers.later.push(whole);
-        }
-        let map = self.shards.db.map();
-        let mut shards: Vec<ShardId> = match whole.scope {
-            _ if whole.phase == Phase::Change => Vec::from_iter(map.meta()),
-            Scope::All => map.user_shards().collect(),
-            // A read leaves out the targets of migrations, which may have no replica yet.
-            Scope::Database(database) if whole.how == How::Any => {
-                map.shards_with_prefix(database, b"")
-            }
-            Scope::Database(database) => map.shards_of(database).collect(),
-            Scope::Matching(database) => {
-                map.shards_with_prefix(database, &scan::literal_prefix(whole.command.slices()[1]))
-            }
-            Scope::Cursor(cursor) => vec![self.shards.db.shard_at(cursor)],
-            Scope::Place(database, place) => {
-                let prefix = scan::prefix_of(&whole.command);
-                let (shards, end) = map.holders_with_prefix(database, &prefix, place);
-                whole.how = How::Page { database, end, seed: map.seed() };
-                shards.to_vec()
-            }
-            Scope::Slot(slot) => map.holders(0, u64::from(slot) << HASH_BITS).0.to_vec(),
-            Scope::Space(id) => {
-                let space = map.spaces().iter().find(|space| space.id == id);
-                space.map_or(Vec::new(), |space| space.shards().collect())
-            }
-            Scope::Precheck => precheck::shards(self.topology.dynamic_map(), &whole.command),
+    if whole.phase == Phase::Probe {
+        let needs_meta = |shard: &ShardId| match worker.cx.topology.kind(*shard) {
+            SpaceKind::Strong => false,
+            SpaceKind::Eventual => true,
         };
-        if shards.is_empty() && whole.scope == Scope::Precheck {
-            return self.gather(FanOutCommand { phase: Phase::Change, how: How::Same, ..whole });
-        } else if shards.is_empty() && matches!(whole.scope, Scope::Place(..)) {
-            // Nobody has used the database yet.
-            return whole.answer(self, b"*2\r\n$1\r\n0\r\n*0\r\n".to_vec());
-        } else if shards.is_empty() {
-            let text = "ERR the space no longer exists; see `quorate space list`";
-            return whole.answer(self, replies::error(text));
+        if shards.iter().any(needs_meta) {
+            shards.extend(map.meta());
+        } else {
+            whole.phase = Phase::Execute;
         }
-        if let Some(rules) = RuleCheck::local(&self.topology, &self.commands)
-            && let Err(text) = whole.apply_rules(rules, &mut shards)
-        {
-            return self.turn.replies.push((whole.origin, replies::error(&text)));
-        }
-        if let Some(share) = &whole.share {
-            let is_own = |slot| share.iter().any(|(first, last)| (*first..=*last).contains(&slot));
-            shards.retain(|shard| map.slots(*shard).is_some_and(|(first, _)| is_own(first)));
-            if shards.is_empty() {
-                return end_round(
-                    self,
-                    Gather {
-                        whole,
-                        parts: BTreeMap::new(),
-                        missing: 0,
-                        must_restart: false,
-                        request: None,
-                        continued: BTreeMap::new(),
-                    },
-                );
-            }
-        }
-        if whole.phase == Phase::Probe {
-            let needs_meta = |shard: &ShardId| match self.topology.kind(*shard) {
-                SpaceKind::Strong => false,
-                SpaceKind::Eventual => true,
-            };
-            if shards.iter().any(needs_meta) {
-                shards.extend(map.meta());
-            } else {
-                whole.phase = Phase::Execute;
-            }
-        }
-        let body =
-            whole.request(self.topology.cluster_map().map_or(0, |map| map.version), shards.len());
-        let own_body = |shard: &ShardId| Some((*shard, whole.with_own_keys(&body, map, *shard)?));
-        let continued = BTreeMap::from_iter(shards.iter().filter_map(own_body));
-        let gathers = &mut self.cluster.gathers;
-        gathers.last += 1;
-        let (gather, proto) = (gathers.last, whole.proto);
-        let (parts, missing, must_restart) = (BTreeMap::new(), shards.len(), false);
-        gathers.running.insert(
-            gather,
-            Gather {
-                whole,
-                parts,
-                missing,
-                must_restart,
-                request: Some(body.clone()),
-                continued: continued.clone(),
-            },
+    }
+    let body =
+        whole.request(worker.cx.topology.cluster_map().map_or(0, |map| map.version), shards.len());
+    let own_body = |shard: &ShardId| Some((*shard, whole.with_own_keys(&body, map, *shard)?));
+    let continued = BTreeMap::from_iter(shards.iter().filter_map(own_body));
+    let gathers = &mut worker.router.gathers;
+    gathers.last += 1;
+    let (gather, proto) = (gathers.last, whole.proto);
+    let (parts, missing, must_restart) = (BTreeMap::new(), shards.len(), false);
+    gathers.running.insert(
+        gather,
+        Gather {
+            whole,
+            parts,
+            missing,
+            must_restart,
+            request: Some(body.clone()),
+            continued: continued.clone(),
+        },
+    );
+    for shard in shards {
+        let origin = Origin::Gather { worker: worker.cx.id, gather, shard };
+        request_from_shard(
+            worker,
+            shard,
+            origin,
+            proto,
+            continued.get(&shard).unwrap_or(&body).clone(),
         );
-        for shard in shards {
-            let origin = Origin::Gather { worker: self.id, gather, shard };
-            self.request(shard, origin, proto, continued.get(&shard).unwrap_or(&body).clone());
-        }
     }
+}
 
-    /// Handles one shard's reply.
-    pub(crate) fn on_part(&mut self, number: u64, shard: ShardId, reply: Vec<u8>) {
-        if self.cluster.waits.has(number) {
-            return self.on_replica_count(number, shard, &reply);
-        } else if self.cluster.tokens.has(number) {
-            return self.on_seen(number, shard, &reply);
-        } else if let Some(gather) = self.cluster.gathers.running.get(&number)
-            && let Some(client) = gather.whole.origin.client().map(Origin::Local)
-        {
-            self.driver().note_session_request(client, shard);
-        }
-        let gathers = &mut self.cluster.gathers;
-        let Some(gather) = gathers.running.get_mut(&number) else { return };
-        if let Some(body) = gather.next_request(shard, &reply, self.turn.now.mono) {
-            let (origin, proto) =
-                (Origin::Gather { worker: self.id, gather: number, shard }, gather.whole.proto);
-            return self.request(shard, origin, proto, body);
-        }
-        gather.must_restart |= ShardAnswer::decode(&reply) == ShardAnswer::Restart;
-        // Only FLUSHDB and FLUSHALL are answered like this.
-        gather.whole.has_deleted |= gather.whole.phase == Phase::Execute
-            && (reply.starts_with(b"+OK") || ErrorCode::Unknown.matches(&reply));
-        gather.parts.insert(shard, reply);
-        gather.missing -= 1;
-        if gather.missing > 0 {
-            return;
-        }
-        let gather = gathers.running.remove(&number).expect("it was just seen");
-        if gather.must_restart {
-            self.turn.mark(RarePath::FanoutRestarted);
-            return self.cluster.gathers.later.push(gather.whole);
-        }
-        end_round(self, gather);
+/// Handles one shard's reply.
+pub(crate) fn on_part(worker: &mut WorkerState, number: u64, shard: ShardId, reply: Vec<u8>) {
+    if worker.router.waits.has(number) {
+        return on_replica_count(worker, number, shard, &reply);
+    } else if worker.router.tokens.has(number) {
+        return on_seen(worker, number, shard, &reply);
+    } else if let Some(gather) = worker.router.gathers.running.get(&number)
+        && let Some(client) = gather.whole.origin.client().map(Origin::Local)
+    {
+        driver(worker).note_session_request(client, shard);
     }
+    let gathers = &mut worker.router.gathers;
+    let Some(gather) = gathers.running.get_mut(&number) else { return };
+    if let Some(body) = gather.next_request(shard, &reply, worker.cx.turn.now.mono) {
+        let (origin, proto) =
+            (Origin::Gather { worker: worker.cx.id, gather: number, shard }, gather.whole.proto);
+        return request_from_shard(worker, shard, origin, proto, body);
+    }
+    gather.must_restart |= ShardAnswer::decode(&reply) == ShardAnswer::Restart;
+    // Only FLUSHDB and FLUSHALL are answered like this.
+    gather.whole.has_deleted |= gather.whole.phase == Phase::Execute
+        && (reply.starts_with(b"+OK") || ErrorCode::Unknown.matches(&reply));
+    gather.parts.insert(shard, reply);
+    gather.missing -= 1;
+    if gather.missing > 0 {
+        return;
+    }
+    let gather = gathers.running.remove(&number).expect("it was just seen");
+    if gather.must_restart {
+        worker.cx.turn.mark(RarePath::FanoutRestarted);
+        return worker.router.gathers.later.push(gather.whole);
+    }
+    end_round(worker, gather);
+}
 
-    /// Restarts the fan-outs that a migration interrupted. Runs periodically.
-    pub(crate) fn restart_gathers(&mut self) {
-        for whole in std::mem::take(&mut self.cluster.gathers.later) {
-            if self.turn.now.mono < whole.until {
-                self.gather(whole);
-            } else {
-                let text = "TRYAGAIN keys are migrating between shards";
-                whole.answer(self, whole.failure(replies::error(text)));
-            }
+/// Restarts the fan-outs that a migration interrupted. Runs periodically.
+pub(crate) fn restart_gathers(worker: &mut WorkerState) {
+    for whole in std::mem::take(&mut worker.router.gathers.later) {
+        if worker.cx.turn.now.mono < whole.until {
+            send_parts(worker, whole);
+        } else {
+            let text = "TRYAGAIN keys are migrating between shards";
+            whole.answer(worker, whole.failure(replies::error(text)));
         }
     }
 }
 
 /// Executes a command over the whole keyspace for a transaction. The reply is in RESP2.
 pub(crate) fn fan_out_for(
-    worker: &mut Worker,
+    worker: &mut WorkerState,
     origin: Origin,
     (client_node, time): (Option<NodeId>, Option<Millis>),
     spec: &Spec,
@@ -449,17 +463,24 @@ pub(crate) fn fan_out_for(
 ) {
     match plan(worker, spec, args) {
         Ok((how, scope, command)) => {
-            worker.gather(FanOutCommand {
-                client_node,
-                time,
-                ..FanOutCommand::new(worker, origin, how, scope, command)
-            });
+            send_parts(
+                worker,
+                FanOutCommand {
+                    client_node,
+                    time,
+                    ..FanOutCommand::new(worker, origin, how, scope, command)
+                },
+            );
         }
-        Err(text) => worker.turn.replies.push((origin, replies::error(&text))),
+        Err(text) => worker.cx.turn.replies.push((origin, replies::error(&text))),
     }
 }
 
-fn plan(worker: &Worker, spec: &Spec, args: &[&[u8]]) -> Result<(How, Scope, Args), ErrorReply> {
+fn plan(
+    worker: &WorkerState,
+    spec: &Spec,
+    args: &[&[u8]],
+) -> Result<(How, Scope, Args), ErrorReply> {
     let how = match spec.split {
         Split::Sum => How::Sum,
         Split::Join => How::Join,
@@ -483,17 +504,20 @@ fn plan(worker: &Worker, spec: &Spec, args: &[&[u8]]) -> Result<(How, Scope, Arg
 }
 
 /// Replies, or begins the next round.
-fn end_round(worker: &mut Worker, gather: Gather) {
-    let start = worker.turn.prng.below(gather.parts.len().max(1) as u64) as usize;
+fn end_round(worker: &mut WorkerState, gather: Gather) {
+    let start = worker.cx.turn.prng.below(gather.parts.len().max(1) as u64) as usize;
     let mut whole = gather.whole.clone();
     let mut reply = gather.conclude(start);
     if let How::Page { database, end, .. } = whole.how
         && !reply.starts_with(b"-")
     {
-        match whole.scanned.add(&reply, &whole.command, end, worker.turn.now.mono < whole.until) {
+        match whole.scanned.add(&reply, &whole.command, end, worker.cx.turn.now.mono < whole.until)
+        {
             ControlFlow::Continue(place) => {
-                return worker
-                    .gather(FanOutCommand { scope: Scope::Place(database, place), ..whole });
+                return send_parts(
+                    worker,
+                    FanOutCommand { scope: Scope::Place(database, place), ..whole },
+                );
             }
             ControlFlow::Break(page) => reply = page,
         }
@@ -501,13 +525,13 @@ fn end_round(worker: &mut Worker, gather: Gather) {
     match whole.phase {
         _ if reply.first() == Some(&b'-') => whole.answer(worker, reply),
         Phase::Probe => {
-            let until = worker.turn.now.mono + REQUEST_MS;
-            worker.gather(FanOutCommand { phase: Phase::Execute, until, ..whole });
+            let until = worker.cx.turn.now.mono + REQUEST_MS;
+            send_parts(worker, FanOutCommand { phase: Phase::Execute, until, ..whole });
         }
         Phase::Change => whole.answer(worker, reply),
         Phase::Execute if whole.then.is_none() => whole.answer(worker, reply),
         Phase::Execute if reply == b":0\r\n" || reply.first() == Some(&b'+') => {
-            worker.gather(FanOutCommand { phase: Phase::Change, how: How::Same, ..whole });
+            send_parts(worker, FanOutCommand { phase: Phase::Change, how: How::Same, ..whole });
         }
         Phase::Execute if whole.scope == Scope::Precheck => {
             whole.answer(worker, replies::error(precheck::FOUND_UNNAMED));

@@ -10,7 +10,7 @@ use quorate_cluster::Feature;
 use std::ops::ControlFlow;
 
 use crate::clients::fanout::{How, Scope};
-use crate::worker::Worker;
+use crate::worker::WorkerState;
 use quorate_data::commands::element_scan::KeyWalk;
 use quorate_data::database;
 use quorate_data::db::scan::{cursor_at, place_at};
@@ -38,10 +38,10 @@ pub(crate) struct Progress {
     names: Vec<u8>,
 }
 
-pub(crate) fn plan(worker: &Worker, args: &[&[u8]]) -> Result<(How, Scope, Args), ErrorReply> {
+pub(crate) fn plan(worker: &WorkerState, args: &[&[u8]]) -> Result<(How, Scope, Args), ErrorReply> {
     let cursor = KeyWalk::parse(args)?.cursor;
     let place = place_at(cursor);
-    if worker.topology.cluster_map().is_some_and(|map| map.has(Feature::ScanAllSpaces)) {
+    if worker.cx.topology.cluster_map().is_some_and(|map| map.has(Feature::ScanAllSpaces)) {
         let scope = Scope::Place(database::of_command(args), place.unwrap_or(0));
         return Ok((How::Same, scope, Args::new(args)));
     }

@@ -5,23 +5,28 @@
 //! nothing. A failure of the server aborts it without effect (`worker/atomic_unit.rs`).
 
 use crate::byzantine;
+use crate::clients::acquire::{may_use, park, park_aside};
+use crate::clients::blocked::release_waiter;
 use crate::clients::conn::{Conn, Watched};
+use crate::clients::databases::worker::check_access_inside;
 use crate::clients::job::Work;
 use crate::clients::{key_names, memory};
 use crate::executor::{Call, Mode};
-use crate::notify::tracking::worker::changes_tracking;
+use crate::notify::tracking::worker::{changes_tracking, note_queued_read};
 use crate::script::functions;
 use crate::server_commands::{ServerSpec, command, is_in_slot};
 use crate::shards::lending::Release;
 use crate::users::rights::Access;
-use crate::worker::Worker;
-use crate::worker::atomic_unit::abort_text;
+use crate::worker::atomic_unit::{abort_text, commit_unit, publish_at_commit, publish_deferred};
 use crate::worker::command::Command;
-use crate::worker::dispatch::ShardList;
-use crate::worker::execute::Dependencies;
+use crate::worker::dispatch::{ShardList, begin_multi, check_all_writable, shards_of};
+use crate::worker::execute::{
+    Dependencies, bound_turn, execute_in_unit, hold_reply, run_server_command,
+};
+use crate::worker::handlers::{loader, space_rules};
 use crate::worker::loading::is_exec_loaded;
-use crate::worker::routing::CROSS_SLOT;
-use crate::worker::{definition_changes, listings};
+use crate::worker::routing::{CROSS_SLOT, exec_replicated, watch_replicated};
+use crate::worker::{WorkerState, definition_changes, listings};
 use quorate_base::ShardId;
 use quorate_cluster::Feature;
 use quorate_data::command::{Channels, KeyUse, Keys, Trait, flag};
@@ -36,7 +41,7 @@ const SWAPPED: &str = "EXECABORT Transaction discarded because of: SWAPDB renumb
 
 /// The commands of transactions.
 pub(crate) const COMMANDS: &[ServerSpec] = &[
-    command("multi", 1, QUICK | flag::UNQUEUED, |worker, conn, _| worker.begin_multi(conn))
+    command("multi", 1, QUICK | flag::UNQUEUED, |_, conn, _| begin_multi(conn))
         .marked(Trait::Independent)
         .marked(Trait::KeepsCaching)
         .doc("", "Begins a transaction."),
@@ -50,20 +55,20 @@ const DISCARD: ServerSpec = command("discard", 1, QUICK | flag::UNQUEUED, discar
     .marked(Trait::Independent)
     .doc("", "Discards a transaction.");
 
-fn discard(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
+fn discard(worker: &mut WorkerState, conn: &mut Conn, _: &[&[u8]]) {
     if conn.end_multi().is_none() {
         conn.error("ERR DISCARD without MULTI");
         return;
     }
-    worker.unwatch(conn);
+    unwatch_all(worker, conn);
     conn.reply().ok();
 }
 
 const UNWATCH: ServerSpec =
     command("unwatch", 1, QUICK, unwatch).doc("", "Stops watching all keys.");
 
-fn unwatch(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
-    worker.unwatch(conn);
+fn unwatch(worker: &mut WorkerState, conn: &mut Conn, _: &[&[u8]]) {
+    unwatch_all(worker, conn);
     conn.reply().ok();
 }
 
@@ -72,7 +77,7 @@ const WATCH: ServerSpec = command("watch", -2, QUICK | flag::UNQUEUED, watch)
     .uses(KeyUse::LOOK)
     .doc("key...", "Aborts the next transaction if one of the keys changes.");
 
-fn watch(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
+fn watch(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
     if conn.multi.is_some() {
         conn.error("ERR WATCH inside MULTI is not allowed");
         return;
@@ -80,10 +85,10 @@ fn watch(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     let inside = conn.selected.inside;
     let keys: Vec<Vec<u8>> = args[1..].iter().map(|key| database::key(inside, key)).collect();
     let args: Vec<&[u8]> = [args[0]].into_iter().chain(keys.iter().map(Vec::as_slice)).collect();
-    let may_escape = worker.topology.all_know(&worker.links, Feature::EscapedKeys);
-    let checked = key_names::check(worker.shards.db.map(), may_escape, &WATCH, &args);
+    let may_escape = worker.cx.topology.all_know(&worker.cx.links, Feature::EscapedKeys);
+    let checked = key_names::check(worker.replicas.shards.db.map(), may_escape, &WATCH, &args);
     let cost = keys.iter().map(|key| memory::cost(key, 2)).sum();
-    match checked.and_then(|()| worker.clients.memory.admit(conn.charges(), cost)) {
+    match checked.and_then(|()| worker.sessions.clients.memory.admit(conn.charges(), cost)) {
         Ok(()) => {
             conn.memory.watched += cost;
             watch_keys(worker, conn, &args[1..]);
@@ -92,24 +97,25 @@ fn watch(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     }
 }
 
-fn watch_keys(worker: &mut Worker, conn: &mut Conn, keys: &[&[u8]]) {
-    if let Err(text) = worker.space_rules().check_watched_spaces(keys) {
+fn watch_keys(worker: &mut WorkerState, conn: &mut Conn, keys: &[&[u8]]) {
+    if let Err(text) = space_rules(worker).check_watched_spaces(keys) {
         return conn.error(&text);
     }
-    if worker.topology.in_cluster() {
-        return worker.watch_replicated(conn, keys);
+    if worker.cx.topology.in_cluster() {
+        return watch_replicated(worker, conn, keys);
     }
     let mut shards: ShardList =
-        keys.iter().map(|key| worker.shards.db.map().place(key).shard).collect();
+        keys.iter().map(|key| worker.replicas.shards.db.map().place(key).shard).collect();
     shards.sort_unstable();
     shards.dedup();
-    if !worker.may_use(conn, &shards) {
-        worker.park(conn, Work::Watch(Args::new(keys)), &shards);
-    } else if worker.shards.are_resident(&shards) || worker.loader().are_heads_loaded(&shards, keys)
+    if !may_use(worker, conn, &shards) {
+        park(worker, conn, Work::Watch(Args::new(keys)), &shards);
+    } else if worker.replicas.shards.are_resident(&shards)
+        || loader(worker).are_heads_loaded(&shards, keys)
     {
-        worker.watch_here(conn, keys);
+        watch_here(worker, conn, keys);
     } else {
-        worker.park_aside(conn, Work::Watch(Args::new(keys)), &shards);
+        park_aside(worker, conn, Work::Watch(Args::new(keys)), &shards);
     }
 }
 
@@ -122,13 +128,13 @@ const EXEC: ServerSpec = command(
 .with(flag::EXECUTES_QUEUED)
 .doc("", "Executes the commands of a transaction.");
 
-fn exec(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
+fn exec(worker: &mut WorkerState, conn: &mut Conn, _: &[&[u8]]) {
     if conn.multi.is_none() {
         conn.error("ERR EXEC without MULTI");
         return;
     }
 
-    let alone = !worker.topology.in_cluster();
+    let alone = !worker.cx.topology.in_cluster();
     let multi = conn.multi.as_ref().expect("EXEC follows MULTI");
     let changes_definitions =
         multi.queued.iter().any(|it| definition_changes::is_change(worker, it));
@@ -142,8 +148,7 @@ fn exec(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
         Some("EXECABORT Transaction discarded because of previous errors.".into())
     } else if multi.swapped {
         Some(SWAPPED.into())
-    } else if let Err(text) = worker
-        .space_rules()
+    } else if let Err(text) = space_rules(worker)
         .check_queued_spaces(&multi.queued, conn.watched.iter().map(|it| it.key.clone()))
     {
         Some(text)
@@ -152,10 +157,10 @@ fn exec(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
         let commands = multi.queued.iter().map(|(command, args)| (*command, args.memory_bytes()));
         let change = changes_definitions.then_some((Command::Data(&functions::INTERNAL), 0));
         let commands = commands.chain(change);
-        let refused = if alone { worker.check_all_writable(commands).err() } else { None };
+        let refused = if alone { check_all_writable(worker, commands).err() } else { None };
         // ACL rules may have changed since the command was queued.
         let denied = |(command, args): &(Command, Args)| {
-            if let Err(denied) = worker.check_access_inside(&conn.access, *command, args) {
+            if let Err(denied) = check_access_inside(&conn.access, *command, args) {
                 return Some(crate::server_commands::acl::refusal(&conn.user, &denied));
             }
             // A queued script carries its user, unless that user was unrestricted at the time.
@@ -169,7 +174,7 @@ fn exec(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
     };
     if let Some(text) = refused {
         conn.end_multi();
-        worker.unwatch(conn);
+        unwatch_all(worker, conn);
         conn.error(&text);
         return;
     }
@@ -193,164 +198,163 @@ fn exec(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
             shards.extend_from_slice(&some);
         }
     }
-    shards.extend(conn.watched.iter().map(|w| worker.shards.db.map().place(&w.key).shard));
+    shards.extend(conn.watched.iter().map(|w| worker.replicas.shards.db.map().place(&w.key).shard));
     if alone && changes_definitions {
-        shards.push(worker.shards.db.map().place(functions::KEY).shard);
+        shards.push(worker.replicas.shards.db.map().place(functions::KEY).shard);
     }
     shards.sort_unstable();
     shards.dedup();
-    if worker.topology.in_cluster() {
-        return worker.exec_replicated(conn, &shards, changes_definitions);
+    if worker.cx.topology.in_cluster() {
+        return exec_replicated(worker, conn, &shards, changes_definitions);
     }
-    if !worker.may_use(conn, &shards) {
-        worker.park(conn, Work::Exec, &shards);
+    if !may_use(worker, conn, &shards) {
+        park(worker, conn, Work::Exec, &shards);
     } else if is_exec_loaded(worker, conn, &shards) {
-        worker.execute_queued(conn, &shards);
+        execute_queued(worker, conn, &shards);
     } else {
-        worker.park_aside(conn, Work::Exec, &shards);
+        park_aside(worker, conn, Work::Exec, &shards);
     }
 }
 
 /// A standalone node cannot rerun a transaction whose script turns out to need another worker's shard.
 /// So the script gets its whole database.
-fn shards_in_exec(worker: &mut Worker, spec: &Spec, args: &[&[u8]], out: &mut ShardList) {
-    if spec.is(flag::SCRIPT) && worker.config.workers > 1 && !worker.topology.in_cluster() {
-        out.extend(worker.shards.db.map().shards_of(database::of_command(args)));
+fn shards_in_exec(worker: &mut WorkerState, spec: &Spec, args: &[&[u8]], out: &mut ShardList) {
+    if spec.is(flag::SCRIPT) && worker.cx.config.workers > 1 && !worker.cx.topology.in_cluster() {
+        out.extend(worker.replicas.shards.db.map().shards_of(database::of_command(args)));
     } else {
-        worker.shards_of(spec, args, out);
+        shards_of(worker, spec, args, out);
     }
 }
 
-impl Worker {
-    /// Executes what the client queued; all shards that it needs are here.
-    pub(crate) fn execute_queued(&mut self, conn: &mut Conn, shards: &[ShardId]) {
-        self.bound_turn();
-        for &shard in shards {
-            self.shards.touch(&mut self.turn, shard);
-        }
-        let multi = conn.end_multi().expect("EXEC was seen to follow MULTI");
-        let watched = std::mem::take(&mut conn.watched);
-        let mut broken = false;
-        for w in watched {
-            let shard = self.shards.db.map().place(&w.key).shard;
-            let changed = self.shards.db.shard(shard).interest().has_changed(&w.key, w.token);
-            // A key that expired since it was watched counts as changed.
-            broken |= changed || w.live && !self.is_live(&w.key);
-            self.shards.db.shard(shard).interest().unwatch(&w.key);
-        }
-        if broken {
-            conn.reply().null_array();
-            return;
-        }
-        if !self.topology.in_cluster()
-            && multi.queued.iter().any(|it| definition_changes::is_change(self, it))
-        {
-            definition_changes::begin(self, conn);
-        }
-        let (start, proto) = (conn.output.mark(), conn.proto);
-        conn.in_exec = true;
-        let result = self.run_queued(conn, &multi.queued, shards);
-        if self.functions.is_staging() {
-            definition_changes::end(self, result.is_ok());
-        }
-        if let Err(failure) = result {
-            self.unit.roll_back(&mut self.shards.db);
-            (conn.selected, conn.proto) = (multi.began_in, proto);
-            conn.output.buffer().truncate(start);
-            conn.error(&abort_text(true, &failure));
-        }
-        conn.in_exec = false;
-        conn.end_caching_mark();
+/// Executes what the client queued; all shards that it needs are here.
+pub(crate) fn execute_queued(worker: &mut WorkerState, conn: &mut Conn, shards: &[ShardId]) {
+    bound_turn(worker);
+    for &shard in shards {
+        worker.replicas.shards.touch(&mut worker.cx.turn, shard);
     }
+    let multi = conn.end_multi().expect("EXEC was seen to follow MULTI");
+    let watched = std::mem::take(&mut conn.watched);
+    let mut broken = false;
+    for w in watched {
+        let shard = worker.replicas.shards.db.map().place(&w.key).shard;
+        let changed =
+            worker.replicas.shards.db.shard(shard).interest().has_changed(&w.key, w.token);
+        // A key that expired since it was watched counts as changed.
+        broken |= changed || w.live && !is_live(worker, &w.key);
+        worker.replicas.shards.db.shard(shard).interest().unwatch(&w.key);
+    }
+    if broken {
+        conn.reply().null_array();
+        return;
+    }
+    if !worker.cx.topology.in_cluster()
+        && multi.queued.iter().any(|it| definition_changes::is_change(worker, it))
+    {
+        definition_changes::begin(worker, conn);
+    }
+    let (start, proto) = (conn.output.mark(), conn.proto);
+    conn.in_exec = true;
+    let result = run_queued(worker, conn, &multi.queued, shards);
+    if worker.cx.functions.is_staging() {
+        definition_changes::end(worker, result.is_ok());
+    }
+    if let Err(failure) = result {
+        worker.executor.unit.roll_back(&mut worker.replicas.shards.db);
+        (conn.selected, conn.proto) = (multi.began_in, proto);
+        conn.output.buffer().truncate(start);
+        conn.error(&abort_text(true, &failure));
+    }
+    conn.in_exec = false;
+    conn.end_caching_mark();
+}
 
-    /// Executes the commands and writes the reply. A failure leaves the atomic unit open.
-    fn run_queued(
-        &mut self,
-        conn: &mut Conn,
-        queued: &[(Command, Args)],
-        shards: &[ShardId],
-    ) -> Result<(), Error> {
-        let (start, mut dependencies) = (conn.output.mark(), Dependencies::new());
-        conn.reply().array(queued.len());
-        // Only data commands can fail, so the unit ends with the last one.
-        let last = queued.iter().rposition(|(command, _)| matches!(command, Command::Data(_)));
-        if last.is_some() {
-            self.unit.begin();
+/// Executes the commands and writes the reply. A failure leaves the atomic unit open.
+fn run_queued(
+    worker: &mut WorkerState,
+    conn: &mut Conn,
+    queued: &[(Command, Args)],
+    shards: &[ShardId],
+) -> Result<(), Error> {
+    let (start, mut dependencies) = (conn.output.mark(), Dependencies::new());
+    conn.reply().array(queued.len());
+    // Only data commands can fail, so the unit ends with the last one.
+    let last = queued.iter().rposition(|(command, _)| matches!(command, Command::Data(_)));
+    if last.is_some() {
+        worker.executor.unit.begin();
+    }
+    let mut may_track_now = false;
+    for (at, (command, args)) in queued.iter().enumerate() {
+        let args = args.slices();
+        may_track_now |= changes_tracking(*command);
+        if may_track_now {
+            note_queued_read(worker, conn, *command, &args);
         }
-        let mut may_track_now = false;
-        for (at, (command, args)) in queued.iter().enumerate() {
-            let args = args.slices();
-            may_track_now |= changes_tracking(*command);
-            if may_track_now {
-                self.note_queued_read(conn, *command, &args);
+        match command {
+            Command::Data(spec) => {
+                let mut list = ShardList::new();
+                shards_in_exec(worker, spec, &args, &mut list);
+                // Since EXEC waited for its shards another client may have shown that a script
+                // needs more.
+                list.retain(|shard| shards.contains(shard));
+                let mode = Mode { in_transaction: true, ..Mode::default() };
+                let (proto, now) = (conn.proto, worker.cx.turn.now.wall);
+                let call = Call { spec, args: &args, shards: &list, proto, now, mode };
+                execute_in_unit(worker, &mut conn.output, &call, &mut dependencies)?;
             }
-            match command {
-                Command::Data(spec) => {
-                    let mut list = ShardList::new();
-                    shards_in_exec(self, spec, &args, &mut list);
-                    // Since EXEC waited for its shards another client may have shown that a script
-                    // needs more.
-                    list.retain(|shard| shards.contains(shard));
-                    let mode = Mode { in_transaction: true, ..Mode::default() };
-                    let (proto, now) = (conn.proto, self.turn.now.wall);
-                    let call = Call { spec, args: &args, shards: &list, proto, now, mode };
-                    self.execute_in_unit(&mut conn.output, &call, &mut dependencies)?;
+            Command::Server(spec)
+                if spec.channels == Channels::Published
+                    && (worker.executor.unit.is_open() || worker.cx.functions.is_staging()) =>
+            {
+                conn.reply().int(publish_at_commit(worker, spec, &args));
+            }
+            Command::Server(spec) => {
+                use Channels::{Subscribed, SubscribedPatterns, Unsubscribed};
+                if matches!(spec.channels, Subscribed | SubscribedPatterns | Unsubscribed) {
+                    // A message goes to the subscribers that its reply has counted.
+                    publish_deferred(worker);
                 }
-                Command::Server(spec)
-                    if spec.channels == Channels::Published
-                        && (self.unit.is_open() || self.functions.is_staging()) =>
-                {
-                    conn.reply().int(self.publish_at_commit(spec, &args));
-                }
-                Command::Server(spec) => {
-                    use Channels::{Subscribed, SubscribedPatterns, Unsubscribed};
-                    if matches!(spec.channels, Subscribed | SubscribedPatterns | Unsubscribed) {
-                        // A message goes to the subscribers that its reply has counted.
-                        self.publish_deferred();
-                    }
-                    self.run_server_command(conn, spec, &args);
-                }
-            }
-            if last == Some(at) {
-                self.commit_unit();
-                self.hold_reply(&mut conn.output, start, &dependencies);
+                run_server_command(worker, conn, spec, &args);
             }
         }
-        Ok(())
-    }
-
-    /// Watches keys whose shards are here.
-    pub(crate) fn watch_here(&mut self, conn: &mut Conn, keys: &[&[u8]]) {
-        for &key in keys {
-            if conn.watched.iter().any(|w| w.key == key) {
-                continue;
-            }
-            let shard = self.shards.db.map().place(key).shard;
-            self.shards.touch(&mut self.turn, shard);
-            let live = self.is_live(key);
-            let token = self.shards.db.shard(shard).interest().watch(key);
-            conn.watched.push(Watched { key: key.to_vec(), token, live });
+        if last == Some(at) {
+            commit_unit(worker);
+            hold_reply(worker, &mut conn.output, start, &dependencies);
         }
-        conn.reply().ok();
     }
+    Ok(())
+}
 
-    /// Whether `key` exists. A table that cannot be read counts as a change later, when a command
-    /// reports it.
-    fn is_live(&mut self, key: &[u8]) -> bool {
-        let shard = self.shards.db.map().place(key).shard;
-        self.shards.db.shard(shard).watch_token(key).is_ok_and(|(is_live, _)| is_live)
+/// Watches keys whose shards are here.
+pub(crate) fn watch_here(worker: &mut WorkerState, conn: &mut Conn, keys: &[&[u8]]) {
+    for &key in keys {
+        if conn.watched.iter().any(|w| w.key == key) {
+            continue;
+        }
+        let shard = worker.replicas.shards.db.map().place(key).shard;
+        worker.replicas.shards.touch(&mut worker.cx.turn, shard);
+        let live = is_live(worker, key);
+        let token = worker.replicas.shards.db.shard(shard).interest().watch(key);
+        conn.watched.push(Watched { key: key.to_vec(), token, live });
     }
+    conn.reply().ok();
+}
 
-    /// Forgets all watched keys of a client.
-    pub(crate) fn unwatch(&mut self, conn: &mut Conn) {
-        conn.byzantine.watched = None;
-        if self.topology.in_cluster() {
-            // A cluster compares tokens at EXEC, so shards keep no watch state.
-            return conn.watched.clear();
-        }
-        for w in std::mem::take(&mut conn.watched) {
-            let shard = self.shards.db.map().place(&w.key).shard;
-            self.release_waiter(Release { shard, key: w.key, worker: self.id, job: None });
-        }
+/// Whether `key` exists. A table that cannot be read counts as a change later, when a command
+/// reports it.
+fn is_live(worker: &mut WorkerState, key: &[u8]) -> bool {
+    let shard = worker.replicas.shards.db.map().place(key).shard;
+    worker.replicas.shards.db.shard(shard).watch_token(key).is_ok_and(|(is_live, _)| is_live)
+}
+
+/// Forgets all watched keys of a client.
+pub(crate) fn unwatch_all(worker: &mut WorkerState, conn: &mut Conn) {
+    conn.byzantine.watched = None;
+    if worker.cx.topology.in_cluster() {
+        // A cluster compares tokens at EXEC, so shards keep no watch state.
+        return conn.watched.clear();
+    }
+    for w in std::mem::take(&mut conn.watched) {
+        let shard = worker.replicas.shards.db.map().place(&w.key).shard;
+        release_waiter(worker, Release { shard, key: w.key, worker: worker.cx.id, job: None });
     }
 }

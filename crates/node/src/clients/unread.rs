@@ -18,8 +18,8 @@
 
 use crate::clients::conn::{BACKLOG_BYTES_MAX, BLOCKED_BACKLOG_BYTES_MAX, Conn, Parked};
 use crate::server_commands::info::CLIENTS_MAX;
-use crate::worker::Worker;
 use crate::worker::command::Command;
+use crate::worker::{WorkerState, on_disconnected};
 use quorate_base::Millis;
 use quorate_cluster::config::Config;
 use quorate_protocol::event::Effect;
@@ -132,72 +132,70 @@ impl Unread {
     }
 }
 
-impl Worker {
-    /// Broadcasts this worker's unread bytes if they have changed significantly.
-    pub(crate) fn report_unread(&mut self) {
-        let unread = &mut self.clients.unread;
-        if unread.here.abs_diff(unread.reported) <= unread.total_max / REPORTED_FRACTION {
-            return;
-        }
-        unread.reported = unread.here;
-        let here = unread.here;
-        for worker in 0..self.config.workers {
-            if worker != self.id {
-                self.turn.send(worker, Message::Unread(here));
-            }
+/// Broadcasts this worker's unread bytes if they have changed significantly.
+pub(crate) fn report_unread(worker: &mut WorkerState) {
+    let unread = &mut worker.sessions.clients.unread;
+    if unread.here.abs_diff(unread.reported) <= unread.total_max / REPORTED_FRACTION {
+        return;
+    }
+    unread.reported = unread.here;
+    let here = unread.here;
+    for worker_id in 0..worker.cx.config.workers {
+        if worker_id != worker.cx.id {
+            worker.cx.turn.send(worker_id, Message::Unread(here));
         }
     }
+}
 
-    /// Re-evaluates clients over their limit, resuming or closing them.
-    pub(crate) fn check_unread(&mut self) {
-        let now = self.turn.now.mono;
-        if self.clients.unread.deadline().is_none_or(|at| now < at) {
-            return;
-        }
-        self.clients.unread.looked = now;
-        let mut silent = Vec::new();
-        for id in self.clients.unread.full.clone() {
-            let Some(client) = self.clients.connected.get_mut(&id) else { continue };
-            let conn = &mut client.conn;
-            self.clients.unread.note(conn, now, &mut self.clients.resumed);
-            if conn.unsent > 0 && now >= conn.took + TIMEOUT_MS {
-                silent.push((conn.unread, id));
-            }
-        }
-        silent.sort_unstable();
-        while let Some((bytes, id)) = silent.pop() {
-            if bytes > self.clients.unread.client_max {
-                self.cut_off(id, "that exceeds the limit per client (client-output-buffer-limit)");
-            } else if self.clients.unread.total() > self.clients.unread.total_max {
-                self.cut_off(id, "that exceeds the limit for all clients (maxmemory-clients)");
-            } else {
-                break;
-            }
-        }
-        if self.clients.unread.stopped && !self.clients.unread.stops_all() {
-            self.clients.unread.stopped = false;
-            self.clients.release_held();
+/// Re-evaluates clients over their limit, resuming or closing them.
+pub(crate) fn check_unread(worker: &mut WorkerState) {
+    let now = worker.cx.turn.now.mono;
+    if worker.sessions.clients.unread.deadline().is_none_or(|at| now < at) {
+        return;
+    }
+    worker.sessions.clients.unread.looked = now;
+    let mut silent = Vec::new();
+    for id in worker.sessions.clients.unread.full.clone() {
+        let Some(client) = worker.sessions.clients.connected.get_mut(&id) else { continue };
+        let conn = &mut client.conn;
+        worker.sessions.clients.unread.note(conn, now, &mut worker.sessions.clients.resumed);
+        if conn.unsent > 0 && now >= conn.took + TIMEOUT_MS {
+            silent.push((conn.unread, id));
         }
     }
-
-    /// Whether the node-wide limit holds this command.
-    pub(crate) fn waits_for_readers(&mut self, command: Command) -> bool {
-        let waits = self.clients.unread.stops_all() && command.needs_shards();
-        self.clients.unread.stopped |= waits;
-        waits
+    silent.sort_unstable();
+    while let Some((bytes, id)) = silent.pop() {
+        if bytes > worker.sessions.clients.unread.client_max {
+            cut_off(worker, id, "that exceeds the limit per client (client-output-buffer-limit)");
+        } else if worker.sessions.clients.unread.total() > worker.sessions.clients.unread.total_max
+        {
+            cut_off(worker, id, "that exceeds the limit for all clients (maxmemory-clients)");
+        } else {
+            break;
+        }
     }
+    if worker.sessions.clients.unread.stopped && !worker.sessions.clients.unread.stops_all() {
+        worker.sessions.clients.unread.stopped = false;
+        worker.sessions.clients.release_held();
+    }
+}
 
-    /// Closes a stalled client immediately, discarding its output.
-    pub(crate) fn cut_off(&mut self, id: ConnId, why: &str) {
-        let Some(client) = self.clients.connected.get(&id) else { return };
-        let (peer, mib) =
-            (&client.conn.peer, (client.conn.unsent + client.conn.output.len()) >> 20);
-        let text = format!(
-            "the client {peer} was closed: it left {mib} MiB of replies unread, \
+/// Whether the node-wide limit holds this command.
+pub(crate) fn waits_for_readers(worker: &mut WorkerState, command: Command) -> bool {
+    let waits = worker.sessions.clients.unread.stops_all() && command.needs_shards();
+    worker.sessions.clients.unread.stopped |= waits;
+    waits
+}
+
+/// Closes a stalled client immediately, discarding its output.
+pub(crate) fn cut_off(worker: &mut WorkerState, id: ConnId, why: &str) {
+    let Some(client) = worker.sessions.clients.connected.get(&id) else { return };
+    let (peer, mib) = (&client.conn.peer, (client.conn.unsent + client.conn.output.len()) >> 20);
+    let text = format!(
+        "the client {peer} was closed: it left {mib} MiB of replies unread, \
                  and {why}"
-        );
-        self.turn.effects.push(Effect::Notice(text));
-        self.turn.effects.push(Effect::CutOff { conn: id });
-        self.on_disconnected(id);
-    }
+    );
+    worker.cx.turn.effects.push(Effect::Notice(text));
+    worker.cx.turn.effects.push(Effect::CutOff { conn: id });
+    on_disconnected(worker, id);
 }

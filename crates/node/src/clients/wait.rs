@@ -8,7 +8,7 @@
 //! is the index and the number of followers that have it. A leader of an older release rejects the
 //! command and counts as having no followers.
 
-mod worker;
+pub(crate) mod worker;
 
 use quorate_base::{Index, Millis, ShardId};
 use quorate_protocol::ids::ConnId;

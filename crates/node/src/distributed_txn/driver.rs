@@ -3,13 +3,21 @@
 
 use crate::clients::conn::{Conn, Parked};
 use crate::clients::registry::Clients;
+use crate::distributed_txn::multi_pop::{on_taken, take_whole, takes_at_coordinator};
 use crate::distributed_txn::one_by_one::OneByOne;
+use crate::distributed_txn::order::worker::begin_after_earlier;
 use crate::distributed_txn::order::{Departed, take_in_order};
-use crate::distributed_txn::read_set::{ActiveReadSet, Outcome};
+use crate::distributed_txn::read_set::{ActiveReadSet, Outcome, execute_together};
+use crate::distributed_txn::recovery::worker::{on_outcome, on_settled};
 use crate::distributed_txn::resharded::Parted;
-use crate::distributed_txn::script_batches::ScriptQueues;
+use crate::distributed_txn::script_batches::{ScriptQueues, enter_line};
+use crate::distributed_txn::waiting::{
+    await_change, on_awaited, report_blocked, withdraw_requests,
+};
 use crate::gateway::{REQUEST_MS, extra_timeout_ms, is_same_client};
 use crate::links::Links;
+use crate::migration::source::worker::on_delivered;
+use crate::migration::target::request_elsewhere;
 use crate::redis_sync::RedisSync;
 use crate::residency::admission::RuleCheck;
 use crate::script::instances::ExecutionId;
@@ -17,8 +25,10 @@ use crate::shards::Shards;
 use crate::topology::Topology;
 use crate::turn::Turn;
 use crate::worker::command::{Command, Commands};
-use crate::worker::routing::{CROSS_SLOT, has_key_patterns};
-use crate::worker::{Worker, coordinator, listings, ordered};
+use crate::worker::forwarding::{on_client_request, on_named_request};
+use crate::worker::handlers::{driver, membership};
+use crate::worker::routing::{CROSS_SLOT, has_key_patterns, replan_division};
+use crate::worker::{WorkerState, coordinator, listings, ordered};
 use quorate_base::codec::{Reader, put_varint};
 use quorate_base::rare::RarePath;
 use quorate_base::{Millis, ShardId};
@@ -34,12 +44,10 @@ use quorate_protocol::ids::{ConnId, WorkerId, home};
 use quorate_protocol::message::{Message, Requested, Returned, TransactionRequest};
 use quorate_protocol::peer::answer::ShardAnswer;
 use quorate_protocol::peer::message::Body;
-use quorate_protocol::plan::args_of;
-use quorate_protocol::plan::{Division, Part, ReadSetCommands, Replies};
+use quorate_protocol::plan::{Division, Part, ReadSetCommands, Replies, args_of};
 use quorate_protocol::replies;
 use quorate_protocol::request::{Args, InternalRequest, Origin};
-use quorate_resp::ErrorCode;
-use quorate_resp::{Proto, Reply};
+use quorate_resp::{ErrorCode, Proto, Reply};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// Optimistic attempts of a distributed transaction.
@@ -484,341 +492,350 @@ fn tokens_in_order(order: &[ShardId], seen: &BTreeMap<ShardId, Vec<u8>>) -> Vec<
     reply
 }
 
-impl Worker {
-    /// Starts a distributed transaction after the client's earlier commands, and parks the client
-    /// until it ends.
-    pub(crate) fn transaction(&mut self, conn: &mut Conn, division: Division) {
-        if !self.topology.has(Feature::DistributedTransactions) {
-            conn.watching.clear();
-            return conn.error(&format!("{CROSS_SLOT}: not before all nodes are upgraded"));
-        }
-        let kept = division.whole.iter().flat_map(|whole| &whole.commands);
-        let reply_id = conn.output.reserve(kept.map(Args::memory_bytes).sum());
-        conn.parked = Some(Parked::Soon(reply_id));
-        let worker = home(division.coordinator(), self.config.workers);
-        if !conn.forwarded.contains(&worker) {
-            conn.forwarded.push(worker);
-        }
-        self.begin_after_earlier(conn, reply_id, division);
+/// Starts a distributed transaction after the client's earlier commands, and parks the client
+/// until it ends.
+pub(crate) fn transaction(worker: &mut WorkerState, conn: &mut Conn, division: Division) {
+    if !worker.cx.topology.has(Feature::DistributedTransactions) {
+        conn.watching.clear();
+        return conn.error(&format!("{CROSS_SLOT}: not before all nodes are upgraded"));
     }
-
-    /// Starts a distributed transaction for a request. `origin` is relative to this worker.
-    pub(crate) fn transaction_request(&mut self, origin: Origin, proto: Proto, division: Division) {
-        let what = self.driver().new_request(origin, proto, division);
-        self.submit_transaction(what);
+    let kept = division.whole.iter().flat_map(|whole| &whole.commands);
+    let reply_id = conn.output.reserve(kept.map(Args::memory_bytes).sum());
+    conn.parked = Some(Parked::Soon(reply_id));
+    let worker_id = home(division.coordinator(), worker.cx.config.workers);
+    if !conn.forwarded.contains(&worker_id) {
+        conn.forwarded.push(worker_id);
     }
+    begin_after_earlier(worker, conn, reply_id, division);
+}
 
-    /// Hands a transaction to the home of its coordinator. Its origin is relative to this worker.
-    pub(crate) fn submit_transaction(&mut self, mut what: TransactionRequest) {
-        let worker = home(what.division.coordinator(), self.config.workers);
-        what.origin = what.origin.seen_from(self.id, worker);
-        if worker == self.id {
-            self.on_transaction(what);
-        } else {
-            self.turn.send(worker, Message::Transaction(Box::new(what)));
-        }
+/// Starts a distributed transaction for a request. `origin` is relative to this worker.
+pub(crate) fn transaction_request(
+    worker: &mut WorkerState,
+    origin: Origin,
+    proto: Proto,
+    division: Division,
+) {
+    let what = driver(worker).new_request(origin, proto, division);
+    submit_transaction(worker, what);
+}
+
+/// Hands a transaction to the home of its coordinator. Its origin is relative to this worker.
+pub(crate) fn submit_transaction(worker: &mut WorkerState, mut what: TransactionRequest) {
+    let worker_id = home(what.division.coordinator(), worker.cx.config.workers);
+    what.origin = what.origin.seen_from(worker.cx.id, worker_id);
+    if worker_id == worker.cx.id {
+        on_transaction(worker, what);
+    } else {
+        worker.cx.turn.send(worker_id, Message::Transaction(Box::new(what)));
     }
+}
 
-    /// Accepts a transaction whose coordinator's home is this worker.
-    pub(crate) fn on_transaction(&mut self, what: TransactionRequest) {
-        if what.division.coordinator() as usize >= self.shards.len() {
-            return self.membership().keep_early(Message::Transaction(Box::new(what)));
-        }
-        if self.driver().is_second(&what) {
-            return self.cluster.transactions.behind.push(what);
-        }
-        self.enter_line(what);
+/// Accepts a transaction whose coordinator's home is this worker.
+pub(crate) fn on_transaction(worker: &mut WorkerState, what: TransactionRequest) {
+    if what.division.coordinator() as usize >= worker.replicas.shards.len() {
+        return membership(worker).keep_early(Message::Transaction(Box::new(what)));
     }
-
-    /// Whether a client's request that took the unordered path can go to a coordinator after all.
-    pub(crate) fn is_for_coordinator(&self, what: &TransactionRequest) -> bool {
-        let division = &what.division;
-        what.origin.reply_id().is_some()
-            && what.limits.is_none()
-            && division.watching.is_empty()
-            && division.whole.as_ref().is_none_or(|whole| !whole.is_alone)
-            && ordered::may_coordinate(self, &Vec::from_iter(division.parts.keys().copied()))
+    if driver(worker).is_second(&what) {
+        return worker.router.transactions.behind.push(what);
     }
+    enter_line(worker, what);
+}
 
-    pub(crate) fn hand_to_pipeline(&mut self, what: TransactionRequest) {
-        let TransactionRequest { origin, proto, division, .. } = what;
-        let part = Part { watched: division.watched(), commands: division.commands() };
-        let body = Body::Transact { exec: division.is_exec(), part };
-        self.driver().note_departure(origin);
-        self.turn.returned.push(Returned { origin, proto, body, answer: Vec::new() });
+/// Whether a client's request that took the unordered path can go to a coordinator after all.
+pub(crate) fn is_for_coordinator(worker: &WorkerState, what: &TransactionRequest) -> bool {
+    let division = &what.division;
+    what.origin.reply_id().is_some()
+        && what.limits.is_none()
+        && division.watching.is_empty()
+        && division.whole.as_ref().is_none_or(|whole| !whole.is_alone)
+        && ordered::may_coordinate(worker, &Vec::from_iter(division.parts.keys().copied()))
+}
+
+pub(crate) fn hand_to_pipeline(worker: &mut WorkerState, what: TransactionRequest) {
+    let TransactionRequest { origin, proto, division, .. } = what;
+    let part = Part { watched: division.watched(), commands: division.commands() };
+    let body = Body::Transact { exec: division.is_exec(), part };
+    driver(worker).note_departure(origin);
+    worker.cx.turn.returned.push(Returned { origin, proto, body, answer: Vec::new() });
+}
+
+pub(crate) fn begin_transaction(worker: &mut WorkerState, mut what: TransactionRequest) {
+    if let Some(cutoff) =
+        what.origin.client().and_then(|it| worker.sessions.clients.departures.cutoff(it))
+    {
+        what.limit(|limits| limits.on_departure(cutoff));
     }
+    worker.router.transactions.last += 1;
+    let number = worker.router.transactions.last;
+    // An optimistic read would send `keymiss` events even if a watched key then aborts it.
+    let parts = &what.division.parts;
+    let locks = worker.replicas.shards.db.wanted_events().classes.has(Classes::MISS)
+        && what.division.plan.exec
+        && what.division.whole.is_none()
+        && parts.values().any(|part| !part.watched.is_empty())
+        && parts.keys().all(|shard| match worker.cx.topology.kind(*shard) {
+            SpaceKind::Strong => true,
+            SpaceKind::Eventual => false,
+        });
+    let rules = RuleCheck::local(&worker.cx.topology, &worker.cx.commands);
+    let next = match rules.and_then(|rules| rules.check_transaction(&what.division).err()) {
+        Some(text) => Next::Answer(replies::error(&text)),
+        None if what.division.writes || locks => Next::Name,
+        None => Next::Look,
+    };
+    let stage = Stage::Naming;
+    let (looks, widened, patient, outcome) = (0, 0, false, None);
+    let line = driver(worker).line_of(&what);
+    let due = what.limits.and_then(|limits| limits.next_limit(worker.cx.turn.now.mono));
+    let mut transaction = Transaction {
+        what,
+        line,
+        looks,
+        widened,
+        patient,
+        orderly: false,
+        versions: Versions::new(),
+        still_seen: BTreeMap::new(),
+        stage,
+        outcome,
+        committed: None,
+        due: None,
+    };
+    worker.router.transactions.set_due(number, &mut transaction, due);
+    continue_transaction(worker, number, transaction, next);
+}
 
-    pub(crate) fn begin_transaction(&mut self, mut what: TransactionRequest) {
-        if let Some(cutoff) = what.origin.client().and_then(|it| self.clients.departures.cutoff(it))
-        {
-            what.limit(|limits| limits.on_departure(cutoff));
-        }
-        self.cluster.transactions.last += 1;
-        let number = self.cluster.transactions.last;
-        // An optimistic read would send `keymiss` events even if a watched key then aborts it.
-        let parts = &what.division.parts;
-        let locks = self.shards.db.wanted_events().classes.has(Classes::MISS)
-            && what.division.plan.exec
-            && what.division.whole.is_none()
-            && parts.values().any(|part| !part.watched.is_empty())
-            && parts.keys().all(|shard| match self.topology.kind(*shard) {
-                SpaceKind::Strong => true,
-                SpaceKind::Eventual => false,
-            });
-        let rules = RuleCheck::local(&self.topology, &self.commands);
-        let next = match rules.and_then(|rules| rules.check_transaction(&what.division).err()) {
-            Some(text) => Next::Answer(replies::error(&text)),
-            None if what.division.writes || locks => Next::Name,
-            None => Next::Look,
-        };
-        let stage = Stage::Naming;
-        let (looks, widened, patient, outcome) = (0, 0, false, None);
-        let line = self.driver().line_of(&what);
-        let due = what.limits.and_then(|limits| limits.next_limit(self.turn.now.mono));
-        let mut transaction = Transaction {
-            what,
-            line,
-            looks,
-            widened,
-            patient,
-            orderly: false,
-            versions: Versions::new(),
-            still_seen: BTreeMap::new(),
-            stage,
-            outcome,
-            committed: None,
-            due: None,
-        };
-        self.cluster.transactions.set_due(number, &mut transaction, due);
-        self.continue_transaction(number, transaction, next);
-    }
-
-    pub(crate) fn on_participant_answer(&mut self, number: u64, shard: ShardId, reply: Vec<u8>) {
-        if let Some(mut transaction) = self.cluster.transactions.running.remove(&number) {
-            let next = match transaction.stage {
-                Stage::OneByOne(_) => {
-                    self.driver().on_step_answer(number, &mut transaction, shard, reply)
-                }
-                _ => {
-                    self.driver().note_session_request(transaction.what.origin, shard);
-                    transaction.on_answer(shard, reply)
-                }
-            };
-            self.continue_transaction(number, transaction, next);
-        }
-    }
-
-    pub(crate) fn continue_transaction(
-        &mut self,
-        number: u64,
-        mut transaction: Transaction,
-        mut next: Next,
-    ) {
-        let now = self.turn.now.mono;
-        if let Some(execution) = transaction.committed.take() {
-            self.functions.commit_execution(execution);
-        }
-        loop {
-            if matches!(next, Next::Answer(_) | Next::Replan) {
-                self.cluster.transactions.set_due(number, &mut transaction, None);
+pub(crate) fn on_participant_answer(
+    worker: &mut WorkerState,
+    number: u64,
+    shard: ShardId,
+    reply: Vec<u8>,
+) {
+    if let Some(mut transaction) = worker.router.transactions.running.remove(&number) {
+        let next = match transaction.stage {
+            Stage::OneByOne(_) => {
+                driver(worker).on_step_answer(number, &mut transaction, shard, reply)
             }
-            next = match next {
-                Next::Wait => break,
-                Next::Answer(reply) if transaction.what.is_shared() => {
-                    self.cluster.transactions.lines.free.extend(transaction.line);
-                    return self.driver().answer_members(transaction, &reply);
+            _ => {
+                driver(worker).note_session_request(transaction.what.origin, shard);
+                transaction.on_answer(shard, reply)
+            }
+        };
+        continue_transaction(worker, number, transaction, next);
+    }
+}
+
+pub(crate) fn continue_transaction(
+    worker: &mut WorkerState,
+    number: u64,
+    mut transaction: Transaction,
+    mut next: Next,
+) {
+    let now = worker.cx.turn.now.mono;
+    if let Some(execution) = transaction.committed.take() {
+        worker.cx.functions.commit_execution(execution);
+    }
+    loop {
+        if matches!(next, Next::Answer(_) | Next::Replan) {
+            worker.router.transactions.set_due(number, &mut transaction, None);
+        }
+        next = match next {
+            Next::Wait => break,
+            Next::Answer(reply) if transaction.what.is_shared() => {
+                worker.router.transactions.lines.free.extend(transaction.line);
+                return driver(worker).answer_members(transaction, &reply);
+            }
+            Next::Answer(reply) => {
+                worker.router.transactions.lines.free.extend(transaction.line);
+                let origin = transaction.what.origin;
+                worker.cx.turn.replies.push((origin, reply));
+                // Starting the next one here could recurse through a long pipeline of expired
+                // requests.
+                return worker.router.transactions.note_end(origin);
+            }
+            Next::Replan => {
+                worker.cx.turn.mark(RarePath::TransactionMoved);
+                if let Some(line) = transaction.line {
+                    return driver(worker).move_line(line, transaction.what);
                 }
-                Next::Answer(reply) => {
-                    self.cluster.transactions.lines.free.extend(transaction.line);
-                    let origin = transaction.what.origin;
-                    self.turn.replies.push((origin, reply));
-                    // Starting the next one here could recurse through a long pipeline of expired
-                    // requests.
-                    return self.cluster.transactions.note_end(origin);
-                }
-                Next::Replan => {
-                    self.turn.mark(RarePath::TransactionMoved);
-                    if let Some(line) = transaction.line {
-                        return self.driver().move_line(line, transaction.what);
-                    }
-                    let (origin, transactions) =
-                        (transaction.what.origin, &mut self.cluster.transactions);
-                    transactions.moved.push(transaction.what);
-                    let of_it = |what: &mut TransactionRequest| is_same_client(what.origin, origin);
-                    let follow = transactions.behind.extract_if(.., of_it);
-                    return transactions.moved.extend(follow);
-                }
-                Next::Look | Next::Name if self.driver().is_late(&transaction.what) => {
-                    let text = "TRYAGAIN timed out on conflicting commands or unreachable \
+                let (origin, transactions) =
+                    (transaction.what.origin, &mut worker.router.transactions);
+                transactions.moved.push(transaction.what);
+                let of_it = |what: &mut TransactionRequest| is_same_client(what.origin, origin);
+                let follow = transactions.behind.extract_if(.., of_it);
+                return transactions.moved.extend(follow);
+            }
+            Next::Look | Next::Name if driver(worker).is_late(&transaction.what) => {
+                let text = "TRYAGAIN timed out on conflicting commands or unreachable \
                          nodes; the command was not executed";
-                    Next::Answer(give_up(&transaction.what, &self.commands, now, text))
+                Next::Answer(give_up(&transaction.what, &worker.cx.commands, now, text))
+            }
+            Next::Execute | Next::Ask(_) | Next::Decide if transaction.what.is_cancelled(now) => {
+                let reply = transaction.what.unexecuted_reply();
+                match transaction.stage {
+                    Stage::Preparing(_) => Next::Abort(AbortReason::Answer(reply)),
+                    _ => Next::Answer(reply),
                 }
-                Next::Execute | Next::Ask(_) | Next::Decide
-                    if transaction.what.is_cancelled(now) =>
-                {
-                    let reply = transaction.what.unexecuted_reply();
-                    match transaction.stage {
-                        Stage::Preparing(_) => Next::Abort(AbortReason::Answer(reply)),
-                        _ => Next::Answer(reply),
-                    }
+            }
+            Next::Look | Next::Name if transaction.what.division.missing_listing().is_some() => {
+                listings::fetch(worker, number, &mut transaction)
+            }
+            Next::Name | Next::Await if driver(worker).runs_one_by_one(&transaction) => {
+                driver(worker).begin_one_by_one(number, &mut transaction)
+            }
+            Next::Name if takes_at_coordinator(worker, &transaction) => {
+                take_whole(worker, number, &mut transaction)
+            }
+            Next::Look => driver(worker).read_all(number, &mut transaction),
+            Next::Await => await_change(worker, number, &mut transaction),
+            Next::Execute => execute_together(worker, number, &mut transaction),
+            Next::Check => driver(worker).check_all(number, &mut transaction),
+            Next::Name => driver(worker).name_transaction(number, &mut transaction),
+            Next::Ask(shard) => {
+                for (shard, patient) in transaction.next_to_prepare(shard) {
+                    driver(worker).ask_to_prepare(number, &mut transaction, shard, patient);
                 }
-                Next::Look | Next::Name
-                    if transaction.what.division.missing_listing().is_some() =>
-                {
-                    listings::fetch(self, number, &mut transaction)
-                }
-                Next::Name | Next::Await if self.driver().runs_one_by_one(&transaction) => {
-                    self.driver().begin_one_by_one(number, &mut transaction)
-                }
-                Next::Name if self.takes_at_coordinator(&transaction) => {
-                    self.take_whole(number, &mut transaction)
-                }
-                Next::Look => self.driver().read_all(number, &mut transaction),
-                Next::Await => self.await_change(number, &mut transaction),
-                Next::Execute => self.execute_together(number, &mut transaction),
-                Next::Check => self.driver().check_all(number, &mut transaction),
-                Next::Name => self.driver().name_transaction(number, &mut transaction),
-                Next::Ask(shard) => {
-                    for (shard, patient) in transaction.next_to_prepare(shard) {
-                        self.driver().ask_to_prepare(number, &mut transaction, shard, patient);
-                    }
-                    Next::Wait
-                }
-                Next::Decide => self.ask_to_decide(number, &mut transaction),
-                Next::Abort(reason) => self.driver().abort_transaction(&mut transaction, reason),
-            };
-        }
-        let origin = transaction.what.origin;
-        let awaits = matches!(transaction.stage, Stage::Awaiting { .. });
-        self.cluster.transactions.running.insert(number, transaction);
-        if awaits {
-            self.report_blocked(origin);
-        }
+                Next::Wait
+            }
+            Next::Decide => ask_to_decide(worker, number, &mut transaction),
+            Next::Abort(reason) => driver(worker).abort_transaction(&mut transaction, reason),
+        };
     }
-
-    fn ask_to_decide(&mut self, number: u64, transaction: &mut Transaction) -> Next {
-        let Stage::Preparing(preparing) = &mut transaction.stage else { return Next::Wait };
-        let (id, held) = (preparing.id, std::mem::take(&mut preparing.held));
-        let mut replies = std::mem::take(&mut preparing.replies);
-        if transaction.outcome.is_some() {
-            // The reply is already computed; the coordinator needs only the participants.
-            replies = held.iter().map(|shard| (*shard, Vec::new())).collect();
-        }
-        let coordinator = transaction.what.division.coordinator();
-        let division = transaction.deal();
-        let part = division.parts.get(&coordinator).cloned().unwrap_or_default();
-        let (plan, patient) = (division.plan.clone(), transaction.patient);
-        let patient = patient && transaction.what.may_wait(self.turn.now.mono);
-        let body = Body::Decide { patient, part, plan, replies };
-        transaction.stage = Stage::Deciding { id, held };
-        let (shard, client) = (coordinator, transaction.client());
-        let origin =
-            self.driver().internal(InternalRequest::Part { transaction: number, shard, client });
-        self.on_named_request(coordinator, origin, transaction.what.proto, body, Some(id), None);
-        if transaction.what.limits.is_some_and(|limits| limits.is_over(self.turn.now.mono)) {
-            // The decision must not wait for a leader.
-            self.withdraw_requests(number, transaction);
-        }
-        Next::Wait
+    let origin = transaction.what.origin;
+    let awaits = matches!(transaction.stage, Stage::Awaiting { .. });
+    worker.router.transactions.running.insert(number, transaction);
+    if awaits {
+        report_blocked(worker, origin);
     }
+}
 
-    // --- keys that move ----------------------------------------------------------------------
+fn ask_to_decide(worker: &mut WorkerState, number: u64, transaction: &mut Transaction) -> Next {
+    let Stage::Preparing(preparing) = &mut transaction.stage else { return Next::Wait };
+    let (id, held) = (preparing.id, std::mem::take(&mut preparing.held));
+    let mut replies = std::mem::take(&mut preparing.replies);
+    if transaction.outcome.is_some() {
+        // The reply is already computed; the coordinator needs only the participants.
+        replies = held.iter().map(|shard| (*shard, Vec::new())).collect();
+    }
+    let coordinator = transaction.what.division.coordinator();
+    let division = transaction.deal();
+    let part = division.parts.get(&coordinator).cloned().unwrap_or_default();
+    let (plan, patient) = (division.plan.clone(), transaction.patient);
+    let patient = patient && transaction.what.may_wait(worker.cx.turn.now.mono);
+    let body = Body::Decide { patient, part, plan, replies };
+    transaction.stage = Stage::Deciding { id, held };
+    let (shard, client) = (coordinator, transaction.client());
+    let origin =
+        driver(worker).internal(InternalRequest::Part { transaction: number, shard, client });
+    on_named_request(worker, coordinator, origin, transaction.what.proto, body, Some(id), None);
+    if transaction.what.limits.is_some_and(|limits| limits.is_over(worker.cx.turn.now.mono)) {
+        // The decision must not wait for a leader.
+        withdraw_requests(worker, number, transaction);
+    }
+    Next::Wait
+}
 
-    /// Replans transactions that a migration interrupted. Runs periodically and after a map change.
-    pub(crate) fn replan_transactions(&mut self) {
-        self.cluster.transactions.replanned_at = self.turn.now.mono;
-        self.driver().resume_resharded();
-        for what in take_in_order(&mut self.cluster.transactions.behind) {
-            self.on_transaction(what);
-        }
-        for mut what in take_in_order(&mut self.cluster.transactions.moved) {
-            let origin = what.origin;
-            if self.driver().is_late(&what) {
-                let text = "TRYAGAIN keys of this command are migrating to another shard; it \
+// --- keys that move ----------------------------------------------------------------------
+
+/// Replans transactions that a migration interrupted. Runs periodically and after a map change.
+pub(crate) fn replan_transactions(worker: &mut WorkerState) {
+    worker.router.transactions.replanned_at = worker.cx.turn.now.mono;
+    driver(worker).resume_resharded();
+    for what in take_in_order(&mut worker.router.transactions.behind) {
+        on_transaction(worker, what);
+    }
+    for mut what in take_in_order(&mut worker.router.transactions.moved) {
+        let origin = what.origin;
+        if driver(worker).is_late(&what) {
+            let text = "TRYAGAIN keys of this command are migrating to another shard; it \
                      was not executed";
-                let reply = give_up(&what, &self.commands, self.turn.now.mono, text);
-                self.turn.replies.push((origin, reply));
-                continue;
+            let reply = give_up(&what, &worker.cx.commands, worker.cx.turn.now.mono, text);
+            worker.cx.turn.replies.push((origin, reply));
+            continue;
+        }
+        if worker.router.transactions.departed.precedes(origin) {
+            worker.router.transactions.moved.push(what);
+            continue;
+        }
+        let division = match what.division.whole.take() {
+            // Keep the original deadline, even if all keys are now in one shard.
+            Some(whole) if what.limits.is_some() || !whole.more.is_empty() => {
+                driver(worker).plan_read_set(ReadSetCommands { coordinator: None, ..whole })
             }
-            if self.cluster.transactions.departed.precedes(origin) {
-                self.cluster.transactions.moved.push(what);
-                continue;
+            whole => {
+                what.division.whole = whole;
+                replan_division(worker, &what.division)
             }
-            let division = match what.division.whole.take() {
-                // Keep the original deadline, even if all keys are now in one shard.
-                Some(whole) if what.limits.is_some() || !whole.more.is_empty() => {
-                    self.driver().plan_read_set(ReadSetCommands { coordinator: None, ..whole })
-                }
-                whole => {
-                    what.division.whole = whole;
-                    self.replan_division(&what.division)
-                }
-            };
-            match division {
-                Ok(division) => self.send_replanned(TransactionRequest { division, ..what }),
-                Err(text) => self.turn.replies.push((origin, replies::error(&text))),
-            }
+        };
+        match division {
+            Ok(division) => send_replanned(worker, TransactionRequest { division, ..what }),
+            Err(text) => worker.cx.turn.replies.push((origin, replies::error(&text))),
         }
     }
+}
 
-    /// Dispatches a replanned transaction. Only a client's oldest may leave this worker.
-    fn send_replanned(&mut self, what: TransactionRequest) {
-        let mut commands = what.division.whole.iter().flat_map(|whole| &whole.commands);
-        let is_transaction = what.division.parts.len() > 1
-            || what.limits.is_some() && what.division.whole.is_some()
-            || commands.any(|args| has_key_patterns(&self.commands, args));
-        let worker = home(what.division.coordinator(), self.config.workers);
-        if is_transaction && worker == self.id {
-            return self.on_transaction(what);
-        } else if self.driver().has_earlier(what.origin) {
-            return self.cluster.transactions.moved.push(what);
-        }
-        self.driver().note_departure(what.origin);
-        if is_transaction {
-            self.submit_transaction(what);
-        } else {
-            let (shard, body) = what.division.into_request();
-            self.request_elsewhere(shard, (what.origin, what.proto, body));
-        }
+/// Dispatches a replanned transaction. Only a client's oldest may leave this worker.
+fn send_replanned(worker: &mut WorkerState, what: TransactionRequest) {
+    let mut commands = what.division.whole.iter().flat_map(|whole| &whole.commands);
+    let is_transaction = what.division.parts.len() > 1
+        || what.limits.is_some() && what.division.whole.is_some()
+        || commands.any(|args| has_key_patterns(&worker.cx.commands, args));
+    let worker_id = home(what.division.coordinator(), worker.cx.config.workers);
+    if is_transaction && worker_id == worker.cx.id {
+        return on_transaction(worker, what);
+    } else if driver(worker).has_earlier(what.origin) {
+        return worker.router.transactions.moved.push(what);
     }
-
-    /// Hands a request of this node to the home of its shard.
-    pub(crate) fn run_internal_request(&mut self, requested: Requested) {
-        let worker: WorkerId = home(requested.shard, self.config.workers);
-        if worker == self.id {
-            let Requested { shard, origin, proto, body } = requested;
-            self.on_client_request(shard, origin, proto, body);
-        } else {
-            self.turn.send(worker, Message::Request(Box::new(requested)));
-        }
+    driver(worker).note_departure(what.origin);
+    if is_transaction {
+        submit_transaction(worker, what);
+    } else {
+        let (shard, body) = what.division.into_request();
+        request_elsewhere(worker, shard, (what.origin, what.proto, body));
     }
+}
 
-    /// Handles the reply to an internal request.
-    pub(crate) fn on_internal_request(&mut self, internal: InternalRequest, reply: Vec<u8>) {
-        match internal {
-            InternalRequest::Part { transaction, shard, .. } => {
-                self.on_participant_answer(transaction, shard, reply);
-            }
-            InternalRequest::Batch { batch, shard, .. } => {
-                coordinator::on_answer(self, batch, shard, reply);
-            }
-            InternalRequest::BatchListing(batch) => coordinator::on_listed(self, batch, reply),
-            InternalRequest::Taken { transaction, .. } => self.on_taken(transaction, reply),
-            InternalRequest::Awaited { transaction, round, shard } => {
-                self.on_awaited(transaction, round, shard, reply);
-            }
-            InternalRequest::Settled { coordinator, request, shard } => {
-                self.on_settled(TransactionId { coordinator, request }, shard, &reply);
-            }
-            InternalRequest::RequestState { shard, id } => self.on_outcome(shard, id, &reply),
-            InternalRequest::Deliver { from, attempt } => self.on_delivered(from, attempt, &reply),
-            InternalRequest::MayFound(shard) => self.membership().on_may_found(shard, &reply),
-            InternalRequest::Listed { transaction } => {
-                listings::on_listed(self, transaction, reply);
-            }
-            InternalRequest::FetchUsers => crate::worker::users::on_fetch_answer(self, &reply),
-            InternalRequest::Nothing => {}
+/// Hands a request of this node to the home of its shard.
+pub(crate) fn run_internal_request(worker: &mut WorkerState, requested: Requested) {
+    let worker_id: WorkerId = home(requested.shard, worker.cx.config.workers);
+    if worker_id == worker.cx.id {
+        let Requested { shard, origin, proto, body } = requested;
+        on_client_request(worker, shard, origin, proto, body);
+    } else {
+        worker.cx.turn.send(worker_id, Message::Request(Box::new(requested)));
+    }
+}
+
+/// Handles the reply to an internal request.
+pub(crate) fn on_internal_request(
+    worker: &mut WorkerState,
+    internal: InternalRequest,
+    reply: Vec<u8>,
+) {
+    match internal {
+        InternalRequest::Part { transaction, shard, .. } => {
+            on_participant_answer(worker, transaction, shard, reply);
         }
+        InternalRequest::Batch { batch, shard, .. } => {
+            coordinator::on_answer(worker, batch, shard, reply);
+        }
+        InternalRequest::BatchListing(batch) => coordinator::on_listed(worker, batch, reply),
+        InternalRequest::Taken { transaction, .. } => on_taken(worker, transaction, reply),
+        InternalRequest::Awaited { transaction, round, shard } => {
+            on_awaited(worker, transaction, round, shard, reply);
+        }
+        InternalRequest::Settled { coordinator, request, shard } => {
+            on_settled(worker, TransactionId { coordinator, request }, shard, &reply);
+        }
+        InternalRequest::RequestState { shard, id } => on_outcome(worker, shard, id, &reply),
+        InternalRequest::Deliver { from, attempt } => on_delivered(worker, from, attempt, &reply),
+        InternalRequest::MayFound(shard) => membership(worker).on_may_found(shard, &reply),
+        InternalRequest::Listed { transaction } => {
+            listings::on_listed(worker, transaction, reply);
+        }
+        InternalRequest::FetchUsers => crate::worker::users::on_fetch_answer(worker, &reply),
+        InternalRequest::Nothing => {}
     }
 }
 

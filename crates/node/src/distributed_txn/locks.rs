@@ -17,7 +17,7 @@
 //! waiters leave it until the key changes or the offer ends. A client woken by two shards pops from
 //! one, and the other offer ends within `OFFER_MS`.
 
-mod worker;
+pub(crate) mod worker;
 
 use crate::distributed_txn::holds::Holds;
 use quorate_base::{Millis, ShardId};

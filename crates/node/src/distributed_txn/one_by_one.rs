@@ -5,7 +5,7 @@
 //! Strong shards go first: without a majority they refuse, and then nothing has changed. The client gets
 //! a shard's refusal only if no part may have been executed, and `UNKNOWN PARTIAL` otherwise.
 
-mod handler;
+pub(crate) mod handler;
 
 use quorate_base::ShardId;
 use quorate_protocol::parts::members_of;

@@ -8,7 +8,7 @@
 //! onto different workers. Each therefore waits for those with lower reply ids. If one moves to
 //! another worker, the client's worker reports when it is answered.
 
-mod worker;
+pub(crate) mod worker;
 
 use crate::gateway::is_same_client;
 use quorate_protocol::ids::ReplyId;

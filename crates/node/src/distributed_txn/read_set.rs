@@ -28,15 +28,18 @@
 //! instead, see `waiting.rs`.
 
 pub(crate) mod answered;
-mod execution;
-mod key_counts;
-mod trials;
+pub(crate) mod execution;
+pub(crate) mod key_counts;
+pub(crate) mod trials;
 
 pub(crate) use execution::Execution;
 
 use crate::distributed_txn::driver::{
     AbortReason, Driver, LOOKS_MAX, Next, Stage, Transaction, Versions, tokens_of,
 };
+use crate::distributed_txn::multi_pop::pick;
+use crate::distributed_txn::read_set::key_counts::KeyCounts;
+use crate::distributed_txn::read_set::trials::Trials;
 use crate::distributed_txn::remote_key::RemoteKey;
 use crate::distributed_txn::scouting::Scouting;
 use crate::distributed_txn::script_batches::Stopwatch;
@@ -45,13 +48,13 @@ use crate::executor::keys_of;
 use crate::gateway::REQUEST_MS;
 use crate::long_work;
 use crate::residency::admission::RuleCheck;
+use crate::script::functions::lacks_functions;
 use crate::script::instances::ExecutionId;
-use crate::worker::Worker;
+use crate::worker::WorkerState;
 use crate::worker::atomic_unit::abort_text;
 use crate::worker::command::Command;
-use crate::worker::routing::CROSS_SLOT;
-use crate::worker::routing::has_key_patterns;
-use key_counts::KeyCounts;
+use crate::worker::handlers::driver;
+use crate::worker::routing::{CROSS_SLOT, has_key_patterns};
 use quorate_base::codec::Reader;
 use quorate_base::ids::NodeId;
 use quorate_base::rare::RarePath;
@@ -66,14 +69,12 @@ use quorate_data::remote_key::{encode, is_on_one_key};
 use quorate_data::settings::Settings;
 use quorate_data::value::entry::Kind;
 use quorate_data::{Db, Error, Spec};
-use quorate_protocol::plan::Listings;
-use quorate_protocol::plan::{Division, Part, ReadSetCommands, Step};
+use quorate_protocol::plan::{Division, Listings, Part, ReadSetCommands, Step};
 use quorate_protocol::replies;
 use quorate_protocol::request::Args;
 use quorate_resp::{ErrorReply, Proto, error_reply};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use trials::Trials;
 
 /// The internal command that applies effects to a shard.
 pub(crate) const ADOPT: &[u8] = quorate_data::read_set::ADOPT.name.as_bytes();
@@ -353,127 +354,127 @@ impl Executed {
     }
 }
 
-impl Worker {
-    /// Executes the commands on the fetched read set and returns the next step.
-    pub(crate) fn execute_together(&mut self, number: u64, transaction: &mut Transaction) -> Next {
-        let locked = matches!(transaction.stage, Stage::Preparing(_));
-        let or_abort = |next, reason| if locked { Next::Abort(reason) } else { next };
-        let end =
-            |reply: Vec<u8>| or_abort(Next::Answer(reply.clone()), AbortReason::Answer(reply));
-        let division = &transaction.what.division;
-        let whole = division.whole.as_ref().expect("only indivisible commands have a read set");
-        if whole.commands.iter().any(|args| self.lacks_functions(args)) {
-            return or_abort(Next::Look, AbortReason::Busy);
-        }
-        let is_at = |shard: ShardId, key: &Vec<u8>| self.shards.db.map().place(key).shard == shard;
-        let mut parts = division.parts.iter();
-        if !parts
-            .all(|(at, part)| self.commands.keys_of_part(part).iter().all(|key| is_at(*at, key)))
-        {
-            // The cluster map has changed.
-            return or_abort(Next::Replan, AbortReason::Moved);
-        }
-        let command = whole.commands.first().and_then(|args| self.commands.get(args.first()));
-        let is_read = command.is_some_and(|command| command.is(flag::READONLY));
-        let picks = self.driver().picks(whole);
-        if picks && let Some(next) = self.pick(number, transaction) {
-            return next;
-        }
-        let copied = if picks {
-            Ok(answered::empty_read_set(&transaction.what.division))
+/// Executes the commands on the fetched read set and returns the next step.
+pub(crate) fn execute_together(
+    worker: &mut WorkerState,
+    number: u64,
+    transaction: &mut Transaction,
+) -> Next {
+    let locked = matches!(transaction.stage, Stage::Preparing(_));
+    let or_abort = |next, reason| if locked { Next::Abort(reason) } else { next };
+    let end = |reply: Vec<u8>| or_abort(Next::Answer(reply.clone()), AbortReason::Answer(reply));
+    let division = &transaction.what.division;
+    let whole = division.whole.as_ref().expect("only indivisible commands have a read set");
+    if whole.commands.iter().any(|args| lacks_functions(worker, args)) {
+        return or_abort(Next::Look, AbortReason::Busy);
+    }
+    let is_at =
+        |shard: ShardId, key: &Vec<u8>| worker.replicas.shards.db.map().place(key).shard == shard;
+    let mut parts = division.parts.iter();
+    if !parts
+        .all(|(at, part)| worker.cx.commands.keys_of_part(part).iter().all(|key| is_at(*at, key)))
+    {
+        // The cluster map has changed.
+        return or_abort(Next::Replan, AbortReason::Moved);
+    }
+    let command = whole.commands.first().and_then(|args| worker.cx.commands.get(args.first()));
+    let is_read = command.is_some_and(|command| command.is(flag::READONLY));
+    let picks = driver(worker).picks(whole);
+    if picks && let Some(next) = pick(worker, number, transaction) {
+        return next;
+    }
+    let copied = if picks {
+        Ok(answered::empty_read_set(&transaction.what.division))
+    } else {
+        transaction.copied()
+    };
+    let copied = match copied {
+        Ok(copied) => copied,
+        Err(refusal) => return end(refusal),
+    };
+    let (mode, is_shared) =
+        ((transaction.what.proto, transaction.what.has_blocked()), transaction.what.is_shared());
+    let whole = transaction.what.division.whole.as_mut().expect("it was just seen");
+    let stopwatch = Stopwatch::new(worker.cx.config.script_watch.filter(|_| is_shared));
+    let Some(execution) = Execution::new(worker, whole, mode, copied, None) else {
+        return end(replies::error(INVALID));
+    };
+    let mut executed =
+        execution.run(worker, whole, &stopwatch).finish(&worker.cx.config.limits, whole);
+    if is_shared {
+        worker.router.transactions.lines.learn(&stopwatch);
+    }
+    let division = &mut transaction.what.division;
+    if let Some(failure) = &executed.failure {
+        return end(replies::error(&abort_text(division.is_exec(), failure)));
+    }
+    if division.whole.as_ref().is_some_and(|all| executed.replies.len() < all.commands.len()) {
+        return end(replies::error("TRYAGAIN the batch of concurrent scripts took too long"));
+    }
+    if division.missing_listing().is_some() {
+        // The keys come after the last listing, which locks would delay.
+        transaction.widened += 1;
+        transaction.what.until = worker.cx.turn.now.mono + REQUEST_MS;
+        let is_endless = transaction.widened > worker.cx.config.limits.script_rounds;
+        return if is_endless {
+            end(replies::error(TOO_MANY_PAGES))
         } else {
-            transaction.copied()
+            or_abort(Next::Look, AbortReason::Busy)
         };
-        let copied = match copied {
-            Ok(copied) => copied,
-            Err(refusal) => return end(refusal),
-        };
-        let (mode, is_shared) = (
-            (transaction.what.proto, transaction.what.has_blocked()),
-            transaction.what.is_shared(),
-        );
-        let whole = transaction.what.division.whole.as_mut().expect("it was just seen");
-        let stopwatch = Stopwatch::new(self.config.script_watch.filter(|_| is_shared));
-        let Some(execution) = Execution::new(self, whole, mode, copied, None) else {
-            return end(replies::error(INVALID));
-        };
-        let mut executed =
-            execution.run(self, whole, &stopwatch).finish(&self.config.limits, whole);
-        if is_shared {
-            self.cluster.transactions.lines.learn(&stopwatch);
-        }
-        let division = &mut transaction.what.division;
-        if let Some(failure) = &executed.failure {
-            return end(replies::error(&abort_text(division.is_exec(), failure)));
-        }
-        if division.whole.as_ref().is_some_and(|all| executed.replies.len() < all.commands.len()) {
-            return end(replies::error("TRYAGAIN the batch of concurrent scripts took too long"));
-        }
-        if division.missing_listing().is_some() {
-            // The keys come after the last listing, which locks would delay.
-            transaction.widened += 1;
-            transaction.what.until = self.turn.now.mono + REQUEST_MS;
-            let is_endless = transaction.widened > self.config.limits.script_rounds;
-            return if is_endless {
-                end(replies::error(TOO_MANY_PAGES))
-            } else {
-                or_abort(Next::Look, AbortReason::Busy)
-            };
-        }
-        if let Some(lacked) = executed.lacks {
-            return self.driver().fetch_missing(number, transaction, lacked).unwrap_or_else(end);
-        }
-        if executed.effects.values().map(Vec::len).sum::<usize>() > PREPARED_BYTES_MAX {
-            return end(replies::error(READ_SET_TOO_LARGE));
-        }
-        if let (true, None, Some(Ok(reply))) = (picks, &executed.again, executed.replies.first()) {
-            // Its arguments are wrong.
-            return Next::Answer(reply.clone());
-        }
-        if executed.again.is_some() && !self.topology.has(Feature::CrossShardBlocking) {
-            let text = format!("{CROSS_SLOT}: cannot block on them before all nodes are upgraded");
-            return end(replies::error(&text));
-        }
-        if executed.again.is_some() && transaction.what.has_blocked() {
-            self.turn.mark(RarePath::SpuriousWakeup);
-            if is_read {
-                // These are `keymiss` events. Committing them would trigger another read,
-                // endlessly.
-                executed.effects.clear();
-            }
-        }
-        // The stream ends that XREAD resolves `$` to must be validated as one snapshot.
-        let at_once = |(_, block): &mut Again| locked || block.rewritten.is_none();
-        if executed.effects.is_empty()
-            && let Some(again) = executed.again.take_if(at_once)
-        {
-            transaction.begin_to_wait(again);
-            return or_abort(Next::Await, AbortReason::Nothing);
-        }
-        if locked {
-            return self.driver().amend_all(number, transaction, executed);
-        }
-        self.driver().commit_or_check(transaction, executed)
     }
-
-    // --- scripts -----------------------------------------------------------------------------
-
-    /// Whether commands are executing on a read set.
-    pub(crate) fn has_read_set(&self) -> bool {
-        self.cluster.transactions.read_set.is_some()
+    if let Some(lacked) = executed.lacks {
+        return driver(worker).fetch_missing(number, transaction, lacked).unwrap_or_else(end);
     }
-
-    /// Runs `act` on the worker's own data, swapping out any read set.
-    pub(crate) fn with_own_data(&mut self, act: impl FnOnce(&mut Self)) {
-        let Some(mut read_set) = self.cluster.transactions.read_set.take() else {
-            return act(self);
-        };
-        read_set.end_trials();
-        std::mem::swap(&mut self.shards.db, &mut read_set.db);
-        act(self);
-        std::mem::swap(&mut self.shards.db, &mut read_set.db);
-        self.cluster.transactions.read_set = Some(read_set);
+    if executed.effects.values().map(Vec::len).sum::<usize>() > PREPARED_BYTES_MAX {
+        return end(replies::error(READ_SET_TOO_LARGE));
     }
+    if let (true, None, Some(Ok(reply))) = (picks, &executed.again, executed.replies.first()) {
+        // Its arguments are wrong.
+        return Next::Answer(reply.clone());
+    }
+    if executed.again.is_some() && !worker.cx.topology.has(Feature::CrossShardBlocking) {
+        let text = format!("{CROSS_SLOT}: cannot block on them before all nodes are upgraded");
+        return end(replies::error(&text));
+    }
+    if executed.again.is_some() && transaction.what.has_blocked() {
+        worker.cx.turn.mark(RarePath::SpuriousWakeup);
+        if is_read {
+            // These are `keymiss` events. Committing them would trigger another read,
+            // endlessly.
+            executed.effects.clear();
+        }
+    }
+    // The stream ends that XREAD resolves `$` to must be validated as one snapshot.
+    let at_once = |(_, block): &mut Again| locked || block.rewritten.is_none();
+    if executed.effects.is_empty()
+        && let Some(again) = executed.again.take_if(at_once)
+    {
+        transaction.begin_to_wait(again);
+        return or_abort(Next::Await, AbortReason::Nothing);
+    }
+    if locked {
+        return driver(worker).amend_all(number, transaction, executed);
+    }
+    driver(worker).commit_or_check(transaction, executed)
+}
+
+// --- scripts -----------------------------------------------------------------------------
+
+/// Whether commands are executing on a read set.
+pub(crate) fn has_read_set(worker: &WorkerState) -> bool {
+    worker.router.transactions.read_set.is_some()
+}
+
+/// Runs `act` on the worker's own data, swapping out any read set.
+pub(crate) fn with_own_data(worker: &mut WorkerState, act: impl FnOnce(&mut WorkerState)) {
+    let Some(mut read_set) = worker.router.transactions.read_set.take() else {
+        return act(worker);
+    };
+    read_set.end_trials();
+    std::mem::swap(&mut worker.replicas.shards.db, &mut read_set.db);
+    act(worker);
+    std::mem::swap(&mut worker.replicas.shards.db, &mut read_set.db);
+    worker.router.transactions.read_set = Some(read_set);
 }
 
 impl Driver<'_> {

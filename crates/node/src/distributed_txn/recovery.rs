@@ -6,7 +6,7 @@
 //! aborts an undecided transaction, so in a far cluster it is put off while the gateway stays linked.
 //! A new leader resumes both duties from the shard's state.
 
-mod worker;
+pub(crate) mod worker;
 
 use crate::links::Links;
 use quorate_base::{Index, Millis, ShardId};

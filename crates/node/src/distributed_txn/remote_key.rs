@@ -26,23 +26,25 @@
 //! A multi-key command on a remote key is decomposed into single-key commands if possible.
 //! Otherwise the key is fetched after all, up to the size limit of a read set.
 
-use super::multi_pop::with_key;
-use super::scouting::FIRST_ROUND;
-use crate::executor::{self, Call, Mode, keys_of};
-use crate::worker::Worker;
+use crate::distributed_txn::multi_pop::with_key;
+use crate::distributed_txn::scouting::FIRST_ROUND;
+use crate::executor;
+use crate::executor::{Call, Mode, keys_of};
 use crate::worker::command::Command;
-use crate::worker::listings::{self, needs_whole_keyspace};
+use crate::worker::execute::run_data_call;
+use crate::worker::listings::needs_whole_keyspace;
+use crate::worker::{WorkerState, listings};
 use quorate_cluster::config::Limits;
 use quorate_data::Error;
 use quorate_data::command::{Block, Halves, Keys, Split, Trait, Wait, flag};
-use quorate_data::commands::{ByStream, demand::key_positions};
+use quorate_data::commands::ByStream;
+use quorate_data::commands::demand::key_positions;
 use quorate_data::db::READ_SET_BYTES_MAX;
 use quorate_data::remote_key::{TRY, encode, is_on_one_key};
 use quorate_protocol::parts::{bulks, members_of, number_of};
 use quorate_protocol::plan::ReadSetCommands;
 use quorate_protocol::request::Args;
-use quorate_resp::ErrorCode;
-use quorate_resp::Reply;
+use quorate_resp::{ErrorCode, Reply};
 use std::collections::{BTreeMap, VecDeque};
 
 /// The rounds on remote keys after which keys of twice the size are worth fetching.
@@ -207,139 +209,137 @@ pub(crate) fn ask_to_try(
     Args::new(&args)
 }
 
-impl Worker {
-    /// Executes a command on the read set, using the shard's replies for remote keys.
-    pub(crate) fn run_on_read_set(
-        &mut self,
-        call: &Call<'_>,
-        out: &mut Vec<u8>,
-    ) -> Result<Option<Block>, Error> {
-        let result = self.run_whole_or_in_pieces(call, out);
-        let read_set = self.cluster.transactions.read_set.as_mut().expect("a read set is active");
-        read_set.failed_piece.take().map_or(result, Err)
-    }
+/// Executes a command on the read set, using the shard's replies for remote keys.
+pub(crate) fn run_on_read_set(
+    worker: &mut WorkerState,
+    call: &Call<'_>,
+    out: &mut Vec<u8>,
+) -> Result<Option<Block>, Error> {
+    let result = run_whole_or_in_pieces(worker, call, out);
+    let read_set = worker.router.transactions.read_set.as_mut().expect("a read set is active");
+    read_set.failed_piece.take().map_or(result, Err)
+}
 
-    fn run_whole_or_in_pieces(
-        &mut self,
-        call: &Call<'_>,
-        out: &mut Vec<u8>,
-    ) -> Result<Option<Block>, Error> {
-        if needs_whole_keyspace(call.spec, call.args) {
-            return listings::run(self, call, out).map(|()| None);
-        }
-        let read_set = self.cluster.transactions.read_set.as_mut().expect("a read set is active");
-        if call.args[1..].iter().any(|key| read_set.may_drop(call.spec, key)) {
-            listings::delete(self, call, out);
-            return Ok(None);
-        } else if read_set.remote.is_empty() {
-            return self.run_data_call(call, out);
-        }
-        let (spec, args) = (call.spec, call.args);
-        let mut big = keys_of(spec, args);
-        big.retain(|key| read_set.remote.contains_key(key));
-        let Some(key) = big.first() else { return self.run_data_call(call, out) };
-        if is_on_one_key(spec, args) {
-            let remote = read_set.remote.get_mut(key).expect("it was just seen");
-            let known = remote.reply_to(encode(args, call.proto), spec.is(flag::WRITE)).cloned();
-            read_set.lacks_reply |= remote.is_guess();
-            if spec.flags & flag::WRITES != 0 {
-                read_set.counts.on_remote_write(key);
-            }
-            match read_set.predict(key, &self.settings).map(Ok).or(known) {
-                Some(reply) => out.extend(reply?),
-                None => return self.run_data_call(call, out),
-            }
-        } else if let Some(halves) = spec.halve.and_then(|halve| halve(args)) {
-            if spec.wait.is_some() && !call.mode.in_transaction {
-                let count = self.run_piece(call, &[halves.count, args[1]]);
-                if count == b":0\r\n" || call.mode.retried && ErrorCode::WrongType.matches(&count) {
-                    // The command blocks.
-                    return self.run_data_call(call, out);
-                }
-            }
-            let reply = self.run_halves(call, &halves);
-            out.extend(reply);
-        } else if let Some(step) = step_of(call) {
-            self.run_pieces(call, step, out);
-        } else if spec.wait == Some(Wait::ToRead) {
-            let piece = Call { mode: Mode { in_transaction: true, ..call.mode }, ..*call };
-            let run = &mut |args: &[&[u8]]| self.run_piece(&piece, args);
-            let (may_block, retried) = (!call.mode.in_transaction, call.mode.retried);
-            return ByStream { run, proto: call.proto, may_block, retried }.read(spec, args, out);
-        } else if pops_first(call) {
-            let keys = key_positions(spec, args);
-            let mut replies = keys
-                .iter()
-                .map(|at| self.run_piece(call, &with_key(spec, args, &keys, *at).slices()));
-            match replies.find(|reply| !matches!(&reply[..], b"*-1\r\n" | b"_\r\n")) {
-                Some(reply) => out.extend(reply),
-                None => Reply::new(out, call.proto).null_array(),
-            }
-        } else {
-            read_set.bulky.extend(big);
-            return self.run_data_call(call, out);
-        }
-        Ok(None)
+fn run_whole_or_in_pieces(
+    worker: &mut WorkerState,
+    call: &Call<'_>,
+    out: &mut Vec<u8>,
+) -> Result<Option<Block>, Error> {
+    if needs_whole_keyspace(call.spec, call.args) {
+        return listings::run(worker, call, out).map(|()| None);
     }
-
-    /// Executes one piece of a decomposed command and returns its reply. A failure of the server
-    /// fails the whole command.
-    pub(crate) fn run_piece(&mut self, call: &Call<'_>, args: &[&[u8]]) -> Vec<u8> {
-        let Some(Command::Data(spec)) = self.commands.get(args[0]) else {
-            unreachable!("commands decompose into known data commands")
-        };
-        let mut reply = Vec::new();
-        if let Err(error) = self.run_whole_or_in_pieces(&Call { spec, args, ..*call }, &mut reply) {
-            executor::refuse(&mut reply, 0, call.proto, &error);
-            if error.is_failure() {
-                let read_set = self.cluster.transactions.read_set.as_mut();
-                read_set.expect("a read set is active").failed_piece.get_or_insert(error);
-            }
-        }
-        reply
+    let read_set = worker.router.transactions.read_set.as_mut().expect("a read set is active");
+    if call.args[1..].iter().any(|key| read_set.may_drop(call.spec, key)) {
+        listings::delete(worker, call, out);
+        return Ok(None);
+    } else if read_set.remote.is_empty() {
+        return run_data_call(worker, call, out);
     }
-
-    /// Moves an element from the first key to the second.
-    fn run_halves(&mut self, call: &Call<'_>, halves: &Halves<'_>) -> Vec<u8> {
-        let [from, to] = [call.args[1], call.args[2]];
-        let wrong = self.run_piece(call, &[halves.count, to]);
-        if wrong.starts_with(b"-") {
-            // The destination's type does not matter if the source is empty.
-            let count = self.run_piece(call, &[halves.count, from]);
-            if count != b":0\r\n" {
-                return if count.starts_with(b"-") { count } else { wrong };
+    let (spec, args) = (call.spec, call.args);
+    let mut big = keys_of(spec, args);
+    big.retain(|key| read_set.remote.contains_key(key));
+    let Some(key) = big.first() else { return run_data_call(worker, call, out) };
+    if is_on_one_key(spec, args) {
+        let remote = read_set.remote.get_mut(key).expect("it was just seen");
+        let known = remote.reply_to(encode(args, call.proto), spec.is(flag::WRITE)).cloned();
+        read_set.lacks_reply |= remote.is_guess();
+        if spec.flags & flag::WRITES != 0 {
+            read_set.counts.on_remote_write(key);
+        }
+        match read_set.predict(key, &worker.cx.settings).map(Ok).or(known) {
+            Some(reply) => out.extend(reply?),
+            None => return run_data_call(worker, call, out),
+        }
+    } else if let Some(halves) = spec.halve.and_then(|halve| halve(args)) {
+        if spec.wait.is_some() && !call.mode.in_transaction {
+            let count = run_piece(worker, call, &[halves.count, args[1]]);
+            if count == b":0\r\n" || call.mode.retried && ErrorCode::WrongType.matches(&count) {
+                // The command blocks.
+                return run_data_call(worker, call, out);
             }
         }
-        let taken = self.run_piece(call, &halves.take);
-        if matches!(&taken[..], b"$-1\r\n" | b"_\r\n" | b":0\r\n") || taken.starts_with(b"-") {
-            return taken;
+        let reply = run_halves(worker, call, &halves);
+        out.extend(reply);
+    } else if let Some(step) = step_of(call) {
+        run_pieces(worker, call, step, out);
+    } else if spec.wait == Some(Wait::ToRead) {
+        let piece = Call { mode: Mode { in_transaction: true, ..call.mode }, ..*call };
+        let run = &mut |args: &[&[u8]]| run_piece(worker, &piece, args);
+        let (may_block, retried) = (!call.mode.in_transaction, call.mode.retried);
+        return ByStream { run, proto: call.proto, may_block, retried }.read(spec, args, out);
+    } else if pops_first(call) {
+        let keys = key_positions(spec, args);
+        let mut replies = keys
+            .iter()
+            .map(|at| run_piece(worker, call, &with_key(spec, args, &keys, *at).slices()));
+        match replies.find(|reply| !matches!(&reply[..], b"*-1\r\n" | b"_\r\n")) {
+            Some(reply) => out.extend(reply),
+            None => Reply::new(out, call.proto).null_array(),
         }
-        let mut put = halves.put.clone();
-        put.extend(bulks(&taken));
-        let done = self.run_piece(call, &put);
-        if done.starts_with(b"-") { done } else { taken }
+    } else {
+        read_set.bulky.extend(big);
+        return run_data_call(worker, call, out);
     }
+    Ok(None)
+}
 
-    /// Executes a command key by key.
-    fn run_pieces(&mut self, call: &Call<'_>, step: usize, out: &mut Vec<u8>) {
-        let pieces = call.args[1..].chunks(step);
-        let replies: Vec<Vec<u8>> =
-            pieces.map(|piece| self.run_piece(call, &[&call.args[..1], piece].concat())).collect();
-        if let Some(error) = replies.iter().find(|reply| reply.starts_with(b"-")) {
-            return out.extend_from_slice(error);
+/// Executes one piece of a decomposed command and returns its reply. A failure of the server
+/// fails the whole command.
+pub(crate) fn run_piece(worker: &mut WorkerState, call: &Call<'_>, args: &[&[u8]]) -> Vec<u8> {
+    let Some(Command::Data(spec)) = worker.cx.commands.get(args[0]) else {
+        unreachable!("commands decompose into known data commands")
+    };
+    let mut reply = Vec::new();
+    if let Err(error) = run_whole_or_in_pieces(worker, &Call { spec, args, ..*call }, &mut reply) {
+        executor::refuse(&mut reply, 0, call.proto, &error);
+        if error.is_failure() {
+            let read_set = worker.router.transactions.read_set.as_mut();
+            read_set.expect("a read set is active").failed_piece.get_or_insert(error);
         }
-        match call.spec.split {
-            Split::Sum => {
-                let numbers = replies.iter().filter_map(|reply| number_of(reply));
-                Reply::new(out, call.proto).int(numbers.sum());
-            }
-            Split::PerKey => {
-                Reply::new(out, call.proto).array(replies.len());
-                let members = replies.iter().filter_map(|reply| members_of(reply));
-                members.for_each(|(_, member)| out.extend_from_slice(member));
-            }
-            _ => out.extend_from_slice(&replies[0]),
+    }
+    reply
+}
+
+/// Moves an element from the first key to the second.
+fn run_halves(worker: &mut WorkerState, call: &Call<'_>, halves: &Halves<'_>) -> Vec<u8> {
+    let [from, to] = [call.args[1], call.args[2]];
+    let wrong = run_piece(worker, call, &[halves.count, to]);
+    if wrong.starts_with(b"-") {
+        // The destination's type does not matter if the source is empty.
+        let count = run_piece(worker, call, &[halves.count, from]);
+        if count != b":0\r\n" {
+            return if count.starts_with(b"-") { count } else { wrong };
         }
+    }
+    let taken = run_piece(worker, call, &halves.take);
+    if matches!(&taken[..], b"$-1\r\n" | b"_\r\n" | b":0\r\n") || taken.starts_with(b"-") {
+        return taken;
+    }
+    let mut put = halves.put.clone();
+    put.extend(bulks(&taken));
+    let done = run_piece(worker, call, &put);
+    if done.starts_with(b"-") { done } else { taken }
+}
+
+/// Executes a command key by key.
+fn run_pieces(worker: &mut WorkerState, call: &Call<'_>, step: usize, out: &mut Vec<u8>) {
+    let pieces = call.args[1..].chunks(step);
+    let replies: Vec<Vec<u8>> =
+        pieces.map(|piece| run_piece(worker, call, &[&call.args[..1], piece].concat())).collect();
+    if let Some(error) = replies.iter().find(|reply| reply.starts_with(b"-")) {
+        return out.extend_from_slice(error);
+    }
+    match call.spec.split {
+        Split::Sum => {
+            let numbers = replies.iter().filter_map(|reply| number_of(reply));
+            Reply::new(out, call.proto).int(numbers.sum());
+        }
+        Split::PerKey => {
+            Reply::new(out, call.proto).array(replies.len());
+            let members = replies.iter().filter_map(|reply| members_of(reply));
+            members.for_each(|(_, member)| out.extend_from_slice(member));
+        }
+        _ => out.extend_from_slice(&replies[0]),
     }
 }
 

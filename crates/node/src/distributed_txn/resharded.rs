@@ -13,7 +13,7 @@
 //! The second rule also covers a command that its shard returns without having given up the keys, for
 //! example because the command's session expired while they were sealed.
 
-mod handler;
+pub(crate) mod handler;
 
 use quorate_protocol::ids::ConnId;
 use quorate_protocol::ids::ReplyId;

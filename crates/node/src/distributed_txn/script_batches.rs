@@ -11,12 +11,15 @@
 //! transactions.
 
 use crate::clients::conn::{Conn, Parked};
-use crate::distributed_txn::driver::{Driver, Transaction};
+use crate::distributed_txn::driver::{
+    Driver, Transaction, begin_transaction, hand_to_pipeline, is_for_coordinator, transaction,
+};
 use crate::executor::keys_of;
 use crate::gateway::REQUEST_MS;
 use crate::script::functions::user_of_call;
 use crate::worker::command::Command;
-use crate::worker::{Worker, ordered};
+use crate::worker::handlers::driver;
+use crate::worker::{WorkerState, ordered};
 use quorate_base::ShardId;
 use quorate_base::rare::RarePath;
 use quorate_data::command::flag;
@@ -25,8 +28,7 @@ use quorate_protocol::parts::members_of;
 use quorate_protocol::plan::{BatchMember, Division, ReadSetCommands};
 use quorate_protocol::replies;
 use quorate_protocol::request::{Args, InternalRequest, Origin};
-use quorate_resp::ErrorCode;
-use quorate_resp::{Proto, take_value};
+use quorate_resp::{ErrorCode, Proto, take_value};
 use std::collections::{BTreeMap, VecDeque};
 
 /// Scripts in one batch.
@@ -102,83 +104,78 @@ fn user_of(what: &TransactionRequest) -> Option<Vec<u8>> {
     user_of_call(what.division.whole.as_ref()?.commands.first()?)
 }
 
-impl Worker {
-    /// Begins a transaction, or appends it to its script queue if that is busy.
-    pub(crate) fn enter_line(&mut self, what: TransactionRequest) {
-        if self.is_for_coordinator(&what) {
-            return self.hand_to_pipeline(what);
-        } else if let Some(line) = self.driver().line_of(&what) {
-            let lines = &mut self.cluster.transactions.lines.waiting;
-            if let Some(waiting) = lines.get_mut(&line) {
-                return waiting.push_back(what);
-            }
-            lines.insert(line, VecDeque::new());
+/// Begins a transaction, or appends it to its script queue if that is busy.
+pub(crate) fn enter_line(worker: &mut WorkerState, what: TransactionRequest) {
+    if is_for_coordinator(worker, &what) {
+        return hand_to_pipeline(worker, what);
+    } else if let Some(line) = driver(worker).line_of(&what) {
+        let lines = &mut worker.router.transactions.lines.waiting;
+        if let Some(waiting) = lines.get_mut(&line) {
+            return waiting.push_back(what);
         }
-        self.begin_transaction(what);
+        lines.insert(line, VecDeque::new());
     }
+    begin_transaction(worker, what);
+}
 
-    /// Begins the next batch of a script queue.
-    pub(crate) fn begin_next_in(&mut self, line: ShardId) {
-        let ScriptQueues { count: most, waiting: lines, .. } = &mut self.cluster.transactions.lines;
-        let (most, Some(waiting)) = (*most, lines.get_mut(&line)) else { return };
-        let is_alone = |what: &TransactionRequest| {
-            what.division.whole.as_ref().is_none_or(|whole| whole.is_alone)
-        };
-        // Each client can ask for the replies of the whole batch.
-        let user = waiting.front().and_then(user_of);
-        let may_join = |what: &&TransactionRequest| !is_alone(what) && user_of(what) == user;
-        let count = waiting.iter().take(most).take_while(may_join).count();
-        let mut next: Vec<TransactionRequest> =
-            waiting.drain(..count.max(1).min(waiting.len())).collect();
-        // Extend the deadlines while the queue progresses.
-        let until = self.turn.now.mono + REQUEST_MS;
-        next.iter_mut().for_each(|what| what.until = what.until.max(until));
-        match next.len() {
-            0 => _ = lines.remove(&line),
-            1 => self.begin_transaction(next.remove(0)),
-            _ => self.begin_shared(line, next),
-        }
+/// Begins the next batch of a script queue.
+pub(crate) fn begin_next_in(worker: &mut WorkerState, line: ShardId) {
+    let ScriptQueues { count: most, waiting: lines, .. } = &mut worker.router.transactions.lines;
+    let (most, Some(waiting)) = (*most, lines.get_mut(&line)) else { return };
+    let is_alone =
+        |what: &TransactionRequest| what.division.whole.as_ref().is_none_or(|whole| whole.is_alone);
+    // Each client can ask for the replies of the whole batch.
+    let user = waiting.front().and_then(user_of);
+    let may_join = |what: &&TransactionRequest| !is_alone(what) && user_of(what) == user;
+    let count = waiting.iter().take(most).take_while(may_join).count();
+    let mut next: Vec<TransactionRequest> =
+        waiting.drain(..count.max(1).min(waiting.len())).collect();
+    // Extend the deadlines while the queue progresses.
+    let until = worker.cx.turn.now.mono + REQUEST_MS;
+    next.iter_mut().for_each(|what| what.until = what.until.max(until));
+    match next.len() {
+        0 => _ = lines.remove(&line),
+        1 => begin_transaction(worker, next.remove(0)),
+        _ => begin_shared(worker, line, next),
     }
+}
 
-    fn begin_shared(&mut self, line: ShardId, all: Vec<TransactionRequest>) {
-        self.turn.mark(RarePath::ScriptsTogether);
-        let until = all.iter().map(|what| what.until).max().expect("there are several");
-        let mut shared = ReadSetCommands { coordinator: Some(line), ..ReadSetCommands::default() };
-        for &TransactionRequest { origin, proto, ref division, until, .. } in &all {
-            let whole = division.whole.as_ref().expect("a script has a read set");
-            shared.commands.extend_from_slice(&whole.commands);
-            shared.more.extend(whole.more.iter().cloned());
-            shared.members.push(BatchMember { origin, proto, until, more: whole.more.clone() });
-        }
-        let internal = InternalRequest::Nothing;
-        let origin = Origin::InternalRequest { worker: self.id, internal };
-        match self.driver().plan_read_set(shared) {
-            Ok(division) => self.begin_transaction(TransactionRequest::new(
-                origin,
-                Proto::Resp2,
-                division,
-                until,
-            )),
-            // A rule that rejects the batch may admit some or all of its scripts.
-            Err(_) => {
-                self.driver().retry_alone(line, all);
-                self.cluster.transactions.lines.free.push(line);
-            }
+fn begin_shared(worker: &mut WorkerState, line: ShardId, all: Vec<TransactionRequest>) {
+    worker.cx.turn.mark(RarePath::ScriptsTogether);
+    let until = all.iter().map(|what| what.until).max().expect("there are several");
+    let mut shared = ReadSetCommands { coordinator: Some(line), ..ReadSetCommands::default() };
+    for &TransactionRequest { origin, proto, ref division, until, .. } in &all {
+        let whole = division.whole.as_ref().expect("a script has a read set");
+        shared.commands.extend_from_slice(&whole.commands);
+        shared.more.extend(whole.more.iter().cloned());
+        shared.members.push(BatchMember { origin, proto, until, more: whole.more.clone() });
+    }
+    let internal = InternalRequest::Nothing;
+    let origin = Origin::InternalRequest { worker: worker.cx.id, internal };
+    match driver(worker).plan_read_set(shared) {
+        Ok(division) => begin_transaction(
+            worker,
+            TransactionRequest::new(origin, Proto::Resp2, division, until),
+        ),
+        // A rule that rejects the batch may admit some or all of its scripts.
+        Err(_) => {
+            driver(worker).retry_alone(line, all);
+            worker.router.transactions.lines.free.push(line);
         }
     }
+}
 
-    // --- at the client's worker --------------------------------------------------------------
+// --- at the client's worker --------------------------------------------------------------
 
-    /// Starts a script. The client may pipeline further scripts for the same queue.
-    pub(crate) fn transaction_in_line(&mut self, conn: &mut Conn, division: Division) {
-        let line = division.coordinator();
-        let is_coordinated =
-            ordered::may_coordinate(self, &Vec::from_iter(division.parts.keys().copied()));
-        self.transaction(conn, division);
-        let has_begun = conn.deferred.is_none() && !is_coordinated;
-        if conn.parked.take_if(|parked| has_begun && matches!(parked, Parked::Soon(_))).is_some() {
-            (conn.unsettled, conn.line) = (true, Some(line));
-        }
+/// Starts a script. The client may pipeline further scripts for the same queue.
+pub(crate) fn transaction_in_line(worker: &mut WorkerState, conn: &mut Conn, division: Division) {
+    let line = division.coordinator();
+    let is_coordinated =
+        ordered::may_coordinate(worker, &Vec::from_iter(division.parts.keys().copied()));
+    transaction(worker, conn, division);
+    let has_begun = conn.deferred.is_none() && !is_coordinated;
+    if conn.parked.take_if(|parked| has_begun && matches!(parked, Parked::Soon(_))).is_some() {
+        (conn.unsettled, conn.line) = (true, Some(line));
     }
 }
 

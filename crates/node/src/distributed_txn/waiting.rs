@@ -21,18 +21,21 @@
 //! - *Nil is final*: it is sent only when no request of the command can commit.
 
 use crate::clients::conn::Parked;
-use crate::distributed_txn::driver::{Next, Stage, Transaction, tokens_of};
-use crate::worker::Worker;
+use crate::distributed_txn::driver::{
+    Next, Stage, Transaction, continue_transaction, run_internal_request, tokens_of,
+};
+use crate::worker::WorkerState;
 use crate::worker::command::Command;
 use crate::worker::dispatch::STOPPING;
+use crate::worker::forwarding::{forget_requests_at, on_withdrawal};
+use crate::worker::routing::forget_client;
 use quorate_base::codec::Reader;
 use quorate_base::{Millis, ShardId};
 use quorate_data::Spec;
 use quorate_data::command::{Block, Wait};
 use quorate_data::value::entry::Kind;
 use quorate_protocol::blocking::WaitLimits;
-use quorate_protocol::ids::ReplyId;
-use quorate_protocol::ids::{ConnId, WorkerId, home};
+use quorate_protocol::ids::{ConnId, ReplyId, WorkerId, home};
 use quorate_protocol::message::{
     CancelledRequest, Message, Requested, TransactionRequest, Withdrawal,
 };
@@ -81,245 +84,260 @@ pub(crate) fn awaits_element(args: &[&[u8]]) -> bool {
     args[0] == AWAIT && args[1] != b"any"
 }
 
-impl Worker {
-    /// Asks the command's shards to reply when one of its keys changes.
-    pub(crate) fn await_change(&mut self, number: u64, transaction: &mut Transaction) -> Next {
-        let (Stage::Looking { seen, .. } | Stage::Checking { seen, .. }) = &transaction.stage
-        else {
-            return Next::Look;
-        };
-        if !transaction.what.may_wait(self.turn.now.mono) {
-            return Next::Look;
-        }
-        if self.stopping {
-            return Next::Answer(replies::error(STOPPING));
-        }
-        let division = &transaction.what.division;
-        let whole = division.whole.as_ref().expect("only commands on a read set can block");
-        let command = whole.commands[0].slices();
-        let Some(Command::Data(spec)) = self.commands.get(command[0]) else { return Next::Look };
-        let (kind, only_first) = awaited(spec);
-        let mut queries = Vec::new();
-        for (&shard, part) in &division.parts {
-            let mut tokens = Reader::new(tokens_of(&seen[&shard]));
-            let mut args = vec![AWAIT.to_vec(), kind.into()];
-            for key in self.commands.keys_of_part(part) {
-                let (Some(live), Some(token)) = (tokens.u8(), tokens.varint()) else { break };
-                if !only_first || key == command[1] {
-                    let numbers = [u64::from(live), token].map(|n| n.to_string().into_bytes());
-                    args.push(key);
-                    args.extend(numbers);
-                }
-            }
-            if args.len() > 2 {
-                queries.push((shard, quorate_protocol::plan::args_of(&args)));
+/// Asks the command's shards to reply when one of its keys changes.
+pub(crate) fn await_change(
+    worker: &mut WorkerState,
+    number: u64,
+    transaction: &mut Transaction,
+) -> Next {
+    let (Stage::Looking { seen, .. } | Stage::Checking { seen, .. }) = &transaction.stage else {
+        return Next::Look;
+    };
+    if !transaction.what.may_wait(worker.cx.turn.now.mono) {
+        return Next::Look;
+    }
+    if worker.cx.stopping {
+        return Next::Answer(replies::error(STOPPING));
+    }
+    let division = &transaction.what.division;
+    let whole = division.whole.as_ref().expect("only commands on a read set can block");
+    let command = whole.commands[0].slices();
+    let Some(Command::Data(spec)) = worker.cx.commands.get(command[0]) else { return Next::Look };
+    let (kind, only_first) = awaited(spec);
+    let mut queries = Vec::new();
+    for (&shard, part) in &division.parts {
+        let mut tokens = Reader::new(tokens_of(&seen[&shard]));
+        let mut args = vec![AWAIT.to_vec(), kind.into()];
+        for key in worker.cx.commands.keys_of_part(part) {
+            let (Some(live), Some(token)) = (tokens.u8(), tokens.varint()) else { break };
+            if !only_first || key == command[1] {
+                let numbers = [u64::from(live), token].map(|n| n.to_string().into_bytes());
+                args.push(key);
+                args.extend(numbers);
             }
         }
-        drop(command);
-        // Blocking may have brought the deadline forward.
-        let due = transaction.what.limits.and_then(|limits| limits.next_limit(self.turn.now.mono));
-        self.cluster.transactions.set_due(number, transaction, due);
-        self.cluster.transactions.rounds += 1;
-        let round = self.cluster.transactions.rounds;
-        let shards = queries.iter().map(|(shard, _)| *shard).collect();
-        transaction.stage = Stage::Awaiting { round, shards };
-        self.metrics.stats.blocked += 1;
-        for (shard, args) in queries {
-            let internal = InternalRequest::Awaited { transaction: number, round, shard };
-            let origin = Origin::InternalRequest { worker: self.id, internal };
-            let (proto, body) = (Proto::Resp2, Body::Command(args));
-            // Send immediately, so that a cancellation cannot overtake it.
-            self.run_internal_request(Requested { shard, origin, proto, body });
-        }
-        Next::Wait
-    }
-
-    /// Handles a shard's change notification or error.
-    pub(crate) fn on_awaited(&mut self, number: u64, round: u64, shard: ShardId, reply: Vec<u8>) {
-        let running = &mut self.cluster.transactions.running;
-        let is_awaited = |transaction: &mut Transaction| matches!(transaction.stage, Stage::Awaiting { round: of, .. } if of == round);
-        if !running.get_mut(&number).is_some_and(is_awaited) {
-            // Another shard was faster, so release this shard's offer.
-            return self.cancel_internal_request(
-                shard,
-                InternalRequest::Awaited { transaction: number, round, shard },
-            );
-        }
-        let transaction = running.remove(&number).expect("it was just seen");
-        self.end_awaiting(number, &transaction, Some(shard));
-        let next = if reply.starts_with(b"-") { Next::Answer(reply) } else { Next::Look };
-        self.continue_transaction(number, transaction, next);
-    }
-
-    /// Cancels the await requests at all shards but `answered`.
-    fn end_awaiting(&mut self, number: u64, transaction: &Transaction, answered: Option<ShardId>) {
-        let Stage::Awaiting { round, shards } = &transaction.stage else { return };
-        self.metrics.stats.blocked -= 1;
-        for &shard in shards.iter().filter(|shard| Some(**shard) != answered) {
-            self.cancel_internal_request(
-                shard,
-                InternalRequest::Awaited { transaction: number, round: *round, shard },
-            );
+        if args.len() > 2 {
+            queries.push((shard, quorate_protocol::plan::args_of(&args)));
         }
     }
-
-    /// Cancels an internal request, or its offer if it was answered.
-    fn cancel_internal_request(&mut self, shard: ShardId, internal: InternalRequest) {
-        let (worker, unneeded) =
-            (home(shard, self.config.workers), CancelledRequest { shard, internal });
-        if worker == self.id {
-            self.forget_internal_request(worker, &unneeded);
-        } else {
-            self.turn.send(worker, Message::CancelInternal(unneeded));
-        }
+    drop(command);
+    // Blocking may have brought the deadline forward.
+    let due = transaction.what.limits.and_then(|limits| limits.next_limit(worker.cx.turn.now.mono));
+    worker.router.transactions.set_due(number, transaction, due);
+    worker.router.transactions.rounds += 1;
+    let round = worker.router.transactions.rounds;
+    let shards = queries.iter().map(|(shard, _)| *shard).collect();
+    transaction.stage = Stage::Awaiting { round, shards };
+    worker.cx.metrics.stats.blocked += 1;
+    for (shard, args) in queries {
+        let internal = InternalRequest::Awaited { transaction: number, round, shard };
+        let origin = Origin::InternalRequest { worker: worker.cx.id, internal };
+        let (proto, body) = (Proto::Resp2, Body::Command(args));
+        // Send immediately, so that a cancellation cannot overtake it.
+        run_internal_request(worker, Requested { shard, origin, proto, body });
     }
+    Next::Wait
+}
 
-    /// Drops a worker's internal request from the shard's gateway.
-    pub(crate) fn forget_internal_request(
-        &mut self,
-        worker: WorkerId,
-        unneeded: &CancelledRequest,
-    ) {
-        let &CancelledRequest { shard, internal } = unneeded;
-        let origin = Origin::InternalRequest { worker, internal };
-        self.forget_requests_at(shard, |of| *of == origin);
-    }
-
-    /// Ends the matching transactions with `reply` or nil, and returns whether a client's matched.
-    /// One whose decision is under way may still commit.
-    pub(crate) fn end_transactions(
-        &mut self,
-        which: impl Fn(&TransactionRequest) -> bool,
-        reply: Option<&[u8]>,
-    ) -> bool {
-        let mut found = false;
-        self.restrict_transactions(which, |what| {
-            found |= what.origin.reply_id().is_some();
-            what.until = 0;
-            what.limit(WaitLimits::expire);
-            let nil = || replies::nil(what.proto);
-            what.interruption = Some(reply.map_or_else(nil, <[u8]>::to_vec));
-        });
-        found
-    }
-
-    /// Cancels the blocking command of a client that has left.
-    pub(crate) fn cut_off_transactions(&mut self, client: ConnId, cutoff: Millis) {
-        self.restrict_transactions(
-            |what| what.limits.is_some() && what.origin.client() == Some(client),
-            |what| what.limit(|limits| limits.on_departure(cutoff)),
+/// Handles a shard's change notification or error.
+pub(crate) fn on_awaited(
+    worker: &mut WorkerState,
+    number: u64,
+    round: u64,
+    shard: ShardId,
+    reply: Vec<u8>,
+) {
+    let running = &mut worker.router.transactions.running;
+    let is_awaited = |transaction: &mut Transaction| matches!(transaction.stage, Stage::Awaiting { round: of, .. } if of == round);
+    if !running.get_mut(&number).is_some_and(is_awaited) {
+        // Another shard was faster, so release this shard's offer.
+        return cancel_internal_request(
+            worker,
+            shard,
+            InternalRequest::Awaited { transaction: number, round, shard },
         );
     }
+    let transaction = running.remove(&number).expect("it was just seen");
+    end_awaiting(worker, number, &transaction, Some(shard));
+    let next = if reply.starts_with(b"-") { Next::Answer(reply) } else { Next::Look };
+    continue_transaction(worker, number, transaction, next);
+}
 
-    /// Tightens the limits of the matching transactions, wherever they wait.
-    fn restrict_transactions(
-        &mut self,
-        which: impl Fn(&TransactionRequest) -> bool,
-        mut restrict: impl FnMut(&mut TransactionRequest),
-    ) {
-        let transactions = &mut self.cluster.transactions;
-        let waiting = transactions.moved.iter_mut().chain(&mut transactions.behind);
-        let resharded = transactions.resharded.values_mut().flat_map(|kept| kept.values_mut());
-        waiting.chain(resharded).filter(|what| which(what)).for_each(&mut restrict);
-        let running = transactions.running.extract_if(.., |_, it| which(&it.what));
-        for (number, mut transaction) in running.collect::<Vec<_>>() {
-            restrict(&mut transaction.what);
-            if matches!(transaction.stage, Stage::Awaiting { .. }) {
-                self.enforce_limits(number, transaction);
-                continue;
+/// Cancels the await requests at all shards but `answered`.
+fn end_awaiting(
+    worker: &mut WorkerState,
+    number: u64,
+    transaction: &Transaction,
+    answered: Option<ShardId>,
+) {
+    let Stage::Awaiting { round, shards } = &transaction.stage else { return };
+    worker.cx.metrics.stats.blocked -= 1;
+    for &shard in shards.iter().filter(|shard| Some(**shard) != answered) {
+        cancel_internal_request(
+            worker,
+            shard,
+            InternalRequest::Awaited { transaction: number, round: *round, shard },
+        );
+    }
+}
+
+/// Cancels an internal request, or its offer if it was answered.
+fn cancel_internal_request(worker: &mut WorkerState, shard: ShardId, internal: InternalRequest) {
+    let (worker_id, unneeded) =
+        (home(shard, worker.cx.config.workers), CancelledRequest { shard, internal });
+    if worker_id == worker.cx.id {
+        forget_internal_request(worker, worker_id, &unneeded);
+    } else {
+        worker.cx.turn.send(worker_id, Message::CancelInternal(unneeded));
+    }
+}
+
+/// Drops a worker's internal request from the shard's gateway.
+pub(crate) fn forget_internal_request(
+    worker: &mut WorkerState,
+    worker_id: WorkerId,
+    unneeded: &CancelledRequest,
+) {
+    let &CancelledRequest { shard, internal } = unneeded;
+    let origin = Origin::InternalRequest { worker: worker_id, internal };
+    forget_requests_at(worker, shard, |of| *of == origin);
+}
+
+/// Ends the matching transactions with `reply` or nil, and returns whether a client's matched.
+/// One whose decision is under way may still commit.
+pub(crate) fn end_transactions(
+    worker: &mut WorkerState,
+    which: impl Fn(&TransactionRequest) -> bool,
+    reply: Option<&[u8]>,
+) -> bool {
+    let mut found = false;
+    restrict_transactions(worker, which, |what| {
+        found |= what.origin.reply_id().is_some();
+        what.until = 0;
+        what.limit(WaitLimits::expire);
+        let nil = || replies::nil(what.proto);
+        what.interruption = Some(reply.map_or_else(nil, <[u8]>::to_vec));
+    });
+    found
+}
+
+/// Cancels the blocking command of a client that has left.
+pub(crate) fn cut_off_transactions(worker: &mut WorkerState, client: ConnId, cutoff: Millis) {
+    restrict_transactions(
+        worker,
+        |what| what.limits.is_some() && what.origin.client() == Some(client),
+        |what| what.limit(|limits| limits.on_departure(cutoff)),
+    );
+}
+
+/// Tightens the limits of the matching transactions, wherever they wait.
+fn restrict_transactions(
+    worker: &mut WorkerState,
+    which: impl Fn(&TransactionRequest) -> bool,
+    mut restrict: impl FnMut(&mut TransactionRequest),
+) {
+    let transactions = &mut worker.router.transactions;
+    let waiting = transactions.moved.iter_mut().chain(&mut transactions.behind);
+    let resharded = transactions.resharded.values_mut().flat_map(|kept| kept.values_mut());
+    waiting.chain(resharded).filter(|what| which(what)).for_each(&mut restrict);
+    let running = transactions.running.extract_if(.., |_, it| which(&it.what));
+    for (number, mut transaction) in running.collect::<Vec<_>>() {
+        restrict(&mut transaction.what);
+        if matches!(transaction.stage, Stage::Awaiting { .. }) {
+            enforce_limits(worker, number, transaction);
+            continue;
+        }
+        // Its requests may still be in this worker's queue, where a withdrawal would miss them.
+        let due = transaction.what.limits.map(|_| worker.cx.turn.now.mono);
+        worker.router.transactions.set_due(number, &mut transaction, due);
+        worker.router.transactions.running.insert(number, transaction);
+    }
+}
+
+/// Handles the blocking commands that have reached a limit.
+pub(crate) fn time_out_transactions(worker: &mut WorkerState) {
+    while let Some(&(at, number)) = worker.router.transactions.due.first()
+        && at <= worker.cx.turn.now.mono
+    {
+        let transaction = worker.router.transactions.running.remove(&number);
+        enforce_limits(worker, number, transaction.expect("an ended transaction is not due"));
+    }
+}
+
+/// Ends whatever a blocking command waits for, after its timeout or its client's departure.
+fn enforce_limits(worker: &mut WorkerState, number: u64, mut transaction: Transaction) {
+    let now = worker.cx.turn.now.mono;
+    let limits = transaction.what.limits.expect("only blocking commands have limits");
+    worker.router.transactions.set_due(number, &mut transaction, limits.next_limit(now));
+    let is_over = limits.is_over(now);
+    let next = match transaction.stage {
+        Stage::Awaiting { .. } => {
+            end_awaiting(worker, number, &transaction, None);
+            Next::Look
+        }
+        // Reads consume nothing, so their replies are not awaited.
+        Stage::Looking { .. } | Stage::Checking { .. } | Stage::Naming if is_over => Next::Look,
+        _ => {
+            if is_over || transaction.patient {
+                withdraw_requests(worker, number, &transaction);
             }
-            // Its requests may still be in this worker's queue, where a withdrawal would miss them.
-            let due = transaction.what.limits.map(|_| self.turn.now.mono);
-            self.cluster.transactions.set_due(number, &mut transaction, due);
-            self.cluster.transactions.running.insert(number, transaction);
+            Next::Wait
+        }
+    };
+    continue_transaction(worker, number, transaction, next);
+}
+
+/// Takes the requests of a blocking command out of the queues for locks and leaders. The attempt
+/// aborts if any was still queued.
+pub(crate) fn withdraw_requests(worker: &mut WorkerState, number: u64, transaction: &Transaction) {
+    let Some(limits) = transaction.what.limits else { return };
+    let client = transaction.client();
+    let part = |shard| (shard, InternalRequest::Part { transaction: number, shard, client });
+    let requests = match &transaction.stage {
+        Stage::Preparing(preparing) => preparing.held.iter().copied().map(part).collect(),
+        Stage::Deciding { .. } => vec![part(transaction.what.division.coordinator())],
+        Stage::Taking { shard: Some(shard), .. } => {
+            vec![(*shard, InternalRequest::Taken { transaction: number, client })]
+        }
+        _ => Vec::new(),
+    };
+    let mut cancellation = limits.cancellation(worker.cx.turn.now.mono);
+    if matches!(transaction.stage, Stage::Taking { is_coordinated: true, .. })
+        && transaction.what.is_cancelled(worker.cx.turn.now.mono)
+    {
+        // This also stops a batch that has started.
+        cancellation.how = Cancel::TimeOut;
+    }
+    for (shard, internal) in requests {
+        let origin = Origin::InternalRequest { worker: worker.cx.id, internal };
+        let withdrawal = Withdrawal { shard, origin, cancellation };
+        match home(shard, worker.cx.config.workers) {
+            worker_id if worker_id == worker.cx.id => on_withdrawal(worker, &withdrawal),
+            worker_id => worker.cx.turn.send(worker_id, Message::Withdraw(Box::new(withdrawal))),
         }
     }
+}
 
-    /// Handles the blocking commands that have reached a limit.
-    pub(crate) fn time_out_transactions(&mut self) {
-        while let Some(&(at, number)) = self.cluster.transactions.due.first()
-            && at <= self.turn.now.mono
-        {
-            let transaction = self.cluster.transactions.running.remove(&number);
-            self.enforce_limits(number, transaction.expect("an ended transaction is not due"));
+/// Notifies the client's worker that the command has blocked.
+pub(crate) fn report_blocked(worker: &mut WorkerState, origin: Origin) {
+    match origin {
+        Origin::Reply { conn, reply_id } => on_waits(worker, worker.cx.id, conn, reply_id),
+        Origin::Remote { worker: worker_id, conn, reply_id } => {
+            worker.cx.turn.send(worker_id, Message::Waits { conn, reply_id });
         }
+        _ => {}
     }
+}
 
-    /// Ends whatever a blocking command waits for, after its timeout or its client's departure.
-    fn enforce_limits(&mut self, number: u64, mut transaction: Transaction) {
-        let now = self.turn.now.mono;
-        let limits = transaction.what.limits.expect("only blocking commands have limits");
-        self.cluster.transactions.set_due(number, &mut transaction, limits.next_limit(now));
-        let is_over = limits.is_over(now);
-        let next = match transaction.stage {
-            Stage::Awaiting { .. } => {
-                self.end_awaiting(number, &transaction, None);
-                Next::Look
-            }
-            // Reads consume nothing, so their replies are not awaited.
-            Stage::Looking { .. } | Stage::Checking { .. } | Stage::Naming if is_over => Next::Look,
-            _ => {
-                if is_over || transaction.patient {
-                    self.withdraw_requests(number, &transaction);
-                }
-                Next::Wait
-            }
-        };
-        self.continue_transaction(number, transaction, next);
-    }
-
-    /// Takes the requests of a blocking command out of the queues for locks and leaders. The attempt
-    /// aborts if any was still queued.
-    pub(crate) fn withdraw_requests(&mut self, number: u64, transaction: &Transaction) {
-        let Some(limits) = transaction.what.limits else { return };
-        let client = transaction.client();
-        let part = |shard| (shard, InternalRequest::Part { transaction: number, shard, client });
-        let requests = match &transaction.stage {
-            Stage::Preparing(preparing) => preparing.held.iter().copied().map(part).collect(),
-            Stage::Deciding { .. } => vec![part(transaction.what.division.coordinator())],
-            Stage::Taking { shard: Some(shard), .. } => {
-                vec![(*shard, InternalRequest::Taken { transaction: number, client })]
-            }
-            _ => Vec::new(),
-        };
-        let mut cancellation = limits.cancellation(self.turn.now.mono);
-        if matches!(transaction.stage, Stage::Taking { is_coordinated: true, .. })
-            && transaction.what.is_cancelled(self.turn.now.mono)
-        {
-            // This also stops a batch that has started.
-            cancellation.how = Cancel::TimeOut;
+/// Marks a local client as blocked in a transaction that worker `from` drives.
+pub(crate) fn on_waits(worker: &mut WorkerState, from: WorkerId, id: ConnId, reply_id: ReplyId) {
+    match worker.sessions.clients.connected.get_mut(&id) {
+        Some(client) if client.conn.parked == Some(Parked::Soon(reply_id)) => {
+            client.conn.parked = Some(Parked::Reply(reply_id));
         }
-        for (shard, internal) in requests {
-            let origin = Origin::InternalRequest { worker: self.id, internal };
-            let withdrawal = Withdrawal { shard, origin, cancellation };
-            match home(shard, self.config.workers) {
-                worker if worker == self.id => self.on_withdrawal(&withdrawal),
-                worker => self.turn.send(worker, Message::Withdraw(Box::new(withdrawal))),
-            }
-        }
-    }
-
-    /// Notifies the client's worker that the command has blocked.
-    pub(crate) fn report_blocked(&mut self, origin: Origin) {
-        match origin {
-            Origin::Reply { conn, reply_id } => self.on_waits(self.id, conn, reply_id),
-            Origin::Remote { worker, conn, reply_id } => {
-                self.turn.send(worker, Message::Waits { conn, reply_id });
-            }
-            _ => {}
-        }
-    }
-
-    /// Marks a local client as blocked in a transaction that worker `from` drives.
-    pub(crate) fn on_waits(&mut self, from: WorkerId, id: ConnId, reply_id: ReplyId) {
-        match self.clients.connected.get_mut(&id) {
-            Some(client) if client.conn.parked == Some(Parked::Soon(reply_id)) => {
-                client.conn.parked = Some(Parked::Reply(reply_id));
-            }
-            Some(_) => {}
-            // The client disconnected while its command was in transit.
-            None if from == self.id => self.forget_client(from, id),
-            None => self.turn.send(from, Message::Gone { conn: id }),
-        }
+        Some(_) => {}
+        // The client disconnected while its command was in transit.
+        None if from == worker.cx.id => forget_client(worker, from, id),
+        None => worker.cx.turn.send(from, Message::Gone { conn: id }),
     }
 }

@@ -14,8 +14,11 @@
 //! - A shard neither counts nor evicts until it has deleted the keys that it migrated away.
 //! - The reports of a node are dropped when its link breaks, and sent again on a new link.
 
-use crate::maintenance::Maintainer;
-use crate::worker::Worker;
+use crate::clients::blocked::wake_waiters;
+use crate::maintenance::{Maintainer, may_expire};
+use crate::worker::WorkerState;
+use crate::worker::execute::bound_turn;
+use crate::worker::handlers::eventual_view;
 use quorate_base::ids::NodeId;
 use quorate_base::{Millis, ShardId, SpaceId};
 use quorate_cluster::known::KnownMap;
@@ -177,144 +180,154 @@ struct Led {
     incoming: u64,
 }
 
-impl Worker {
-    /// Recomputes the goal of each shard.
-    pub(crate) fn set_goals(&mut self) {
-        self.maintenance.sizes.news = false;
-        let now = self.turn.now.mono;
-        self.maintenance.sizes.held.retain(|_, (_, until)| now < *until);
-        let limits: Vec<_> = self.config.spaces.iter().map(|space| space.size).collect();
-        if !limits.iter().any(|limit| limit.applies()) && self.maintenance.sizes.goals.is_empty() {
-            return;
+/// Recomputes the goal of each shard.
+pub(crate) fn set_goals(worker: &mut WorkerState) {
+    worker.replicas.maintenance.sizes.news = false;
+    let now = worker.cx.turn.now.mono;
+    worker.replicas.maintenance.sizes.held.retain(|_, (_, until)| now < *until);
+    let limits: Vec<_> = worker.cx.config.spaces.iter().map(|space| space.size).collect();
+    if !limits.iter().any(|limit| limit.applies())
+        && worker.replicas.maintenance.sizes.goals.is_empty()
+    {
+        return;
+    }
+    let limit = |space: SpaceId| limits.get(usize::from(space)).copied().unwrap_or_default();
+    let mut led: Vec<Led> = Vec::new();
+    for shard in worker.replicas.shards.ids() {
+        if !eventual_view(worker).reports_size(shard) {
+            continue;
         }
-        let limit = |space: SpaceId| limits.get(usize::from(space)).copied().unwrap_or_default();
-        let mut led: Vec<Led> = Vec::new();
-        for shard in self.shards.ids() {
-            if !self.eventual_view().reports_size(shard) {
-                continue;
-            }
-            let space = self.config.map.space_of_shard(shard).map(|space| self.counted_with(space));
-            let Some((space, keyspace)) = space.zip(self.shards.db.get(shard)) else { continue };
-            let is_current =
-                self.topology.cluster_map().is_none_or(|map| agrees_with_map(keyspace, map));
-            let bytes = keyspace.data_bytes().filter(|_| is_current);
-            let incoming = bytes.map_or(0, |bytes| incoming_bytes(keyspace, bytes));
-            self.shards.db.shard(shard).count_uses(limit(space).eviction.counts_uses());
-            if let Some(bytes) = bytes.filter(|_| limit(space).applies()) {
-                led.push(Led { shard, space, bytes: bytes - incoming, incoming });
-            }
-        }
-        let own = ShardSizes {
-            epoch: self.topology.cluster_map().map(KnownMap::migration_epoch).unwrap_or_default(),
-            bytes: led.iter().map(|it| (it.shard, it.bytes)).collect(),
+        let space =
+            worker.cx.config.map.space_of_shard(shard).map(|space| counted_with(worker, space));
+        let Some((space, keyspace)) = space.zip(worker.replicas.shards.db.get(shard)) else {
+            continue;
         };
-        let map = &self.config.map;
-        let space_of = |shard| map.space_of_shard(shard).map(|space| self.counted_with(space));
-        let is_reachable = |node: NodeId| node == 0 || self.links.is_up(node);
-        let totals = self.maintenance.sizes.totals(&own, map.moving(), space_of, is_reachable);
-        self.maintenance.sizes.goals.clear();
-        for &Led { shard, space, bytes, incoming } in &led {
-            if !self.eventual_view().is_evictor(shard) {
-                continue;
-            }
-            let (limit, all) = (limit(space), totals[&space]);
-            let spaces = self.config.map.spaces().iter().chain(self.config.map.databases());
-            let shards = spaces.filter(|other| self.counted_with(other) == space);
-            let shards: u32 = shards.map(SpaceShards::count).sum();
-            let mut goal = if all > limit.bytes {
-                let left = limit.bytes - limit.bytes / FREED_PART;
-                (u128::from(bytes) * u128::from(left) / u128::from(all)) as u64
-            } else {
-                bytes + (limit.bytes - all) / u64::from(shards.max(1))
-            };
-            let holds_goal = match self.topology.kind(shard) {
-                SpaceKind::Strong => false,
-                SpaceKind::Eventual => all > limit.bytes,
-            };
-            if holds_goal {
-                goal = goal.max(
-                    self.maintenance
-                        .sizes
-                        .held
-                        .entry(shard)
-                        .or_insert((goal, now + HOLD_GOAL_MS))
-                        .0,
-                );
-            }
-            self.maintenance
-                .sizes
-                .goals
-                .insert(shard, (limit.eviction, goal.saturating_add(incoming)));
-        }
-        if !self.maintenance.sizes.is_reported(&own, &led, |space| limit(space).bytes) {
-            self.report_sizes(own, &led);
+        let is_current =
+            worker.cx.topology.cluster_map().is_none_or(|map| agrees_with_map(keyspace, map));
+        let bytes = keyspace.data_bytes().filter(|_| is_current);
+        let incoming = bytes.map_or(0, |bytes| incoming_bytes(keyspace, bytes));
+        worker.replicas.shards.db.shard(shard).count_uses(limit(space).eviction.counts_uses());
+        if let Some(bytes) = bytes.filter(|_| limit(space).applies()) {
+            led.push(Led { shard, space, bytes: bytes - incoming, incoming });
         }
     }
-
-    /// Returns the space whose limit applies: all databases count toward the default space.
-    fn counted_with(&self, space: &SpaceShards) -> SpaceId {
-        if space.database() > 0 { self.shards.default_space().id } else { space.id }
+    let own = ShardSizes {
+        epoch: worker.cx.topology.cluster_map().map(KnownMap::migration_epoch).unwrap_or_default(),
+        bytes: led.iter().map(|it| (it.shard, it.bytes)).collect(),
+    };
+    let map = &worker.cx.config.map;
+    let space_of = |shard| map.space_of_shard(shard).map(|space| counted_with(worker, space));
+    let is_reachable = |node: NodeId| node == 0 || worker.cx.links.is_up(node);
+    let totals =
+        worker.replicas.maintenance.sizes.totals(&own, map.moving(), space_of, is_reachable);
+    worker.replicas.maintenance.sizes.goals.clear();
+    for &Led { shard, space, bytes, incoming } in &led {
+        if !eventual_view(worker).is_evictor(shard) {
+            continue;
+        }
+        let (limit, all) = (limit(space), totals[&space]);
+        let spaces = worker.cx.config.map.spaces().iter().chain(worker.cx.config.map.databases());
+        let shards = spaces.filter(|other| counted_with(worker, other) == space);
+        let shards: u32 = shards.map(SpaceShards::count).sum();
+        let mut goal = if all > limit.bytes {
+            let left = limit.bytes - limit.bytes / FREED_PART;
+            (u128::from(bytes) * u128::from(left) / u128::from(all)) as u64
+        } else {
+            bytes + (limit.bytes - all) / u64::from(shards.max(1))
+        };
+        let holds_goal = match worker.cx.topology.kind(shard) {
+            SpaceKind::Strong => false,
+            SpaceKind::Eventual => all > limit.bytes,
+        };
+        if holds_goal {
+            goal = goal.max(
+                worker
+                    .replicas
+                    .maintenance
+                    .sizes
+                    .held
+                    .entry(shard)
+                    .or_insert((goal, now + HOLD_GOAL_MS))
+                    .0,
+            );
+        }
+        worker
+            .replicas
+            .maintenance
+            .sizes
+            .goals
+            .insert(shard, (limit.eviction, goal.saturating_add(incoming)));
     }
-
-    fn report_sizes(&mut self, own: ShardSizes, led: &[Led]) {
-        let (worker, report) = (self.id, SizeReport::ByShard(own.clone()));
-        self.turn.broadcast(&self.topology, &|| Message::Sizes {
-            node: 0,
-            worker,
-            report: report.clone(),
-        });
-        let mut messages = vec![PeerMessage::ShardSizes { worker, sizes: own.clone() }];
-        if !self.topology.all_know(&self.links, Feature::ShardSizes) {
-            let sizes = sum_by_space(led.iter().map(|it| (it.space, it.bytes)));
-            messages.push(PeerMessage::Sizes { worker, sizes: sizes.into_iter().collect() });
-        }
-        for node in Vec::from_iter(self.links.reachable()) {
-            for message in &messages {
-                self.links.post(node, Address::Worker(0), message);
-            }
-        }
-        self.maintenance.sizes.reported = Some(own);
+    if !worker.replicas.maintenance.sizes.is_reported(&own, &led, |space| limit(space).bytes) {
+        report_sizes(worker, own, &led);
     }
+}
 
-    /// Evicts keys from shards that exceed their goals.
-    pub(crate) fn evict(&mut self) {
-        let sizes = &self.maintenance.sizes;
-        if !self.shards.db.iter().any(|keyspace| sizes.is_full(keyspace)) || !self.may_expire() {
-            return;
+/// Returns the space whose limit applies: all databases count toward the default space.
+fn counted_with(worker: &WorkerState, space: &SpaceShards) -> SpaceId {
+    if space.database() > 0 { worker.replicas.shards.default_space().id } else { space.id }
+}
+
+fn report_sizes(worker: &mut WorkerState, own: ShardSizes, led: &[Led]) {
+    let (worker_id, report) = (worker.cx.id, SizeReport::ByShard(own.clone()));
+    worker.cx.turn.broadcast(&worker.cx.topology, &|| Message::Sizes {
+        node: 0,
+        worker: worker_id,
+        report: report.clone(),
+    });
+    let mut messages = vec![PeerMessage::ShardSizes { worker: worker_id, sizes: own.clone() }];
+    if !worker.cx.topology.all_know(&worker.cx.links, Feature::ShardSizes) {
+        let sizes = sum_by_space(led.iter().map(|it| (it.space, it.bytes)));
+        messages.push(PeerMessage::Sizes { worker: worker_id, sizes: sizes.into_iter().collect() });
+    }
+    for node in Vec::from_iter(worker.cx.links.reachable()) {
+        for message in &messages {
+            worker.cx.links.post(node, Address::Worker(0), message);
         }
-        // Another shard may have unused headroom.
-        self.set_goals();
-        for shard in self.shards.ids() {
-            self.bound_turn();
-            let (policy, goal) = self.maintenance.sizes.goal(shard);
-            let Some(keyspace) = self.shards.db.get(shard) else { continue };
-            let slack = if keyspace.resident() { 0 } else { goal / UNLOADED_PART };
-            let Some(bytes) = keyspace.data_bytes() else { continue };
-            // Round to whole keys, which matters in small shards.
-            let half_a_key = bytes / keyspace.keys().max(1) / 2;
-            if bytes <= goal.saturating_add(slack + half_a_key)
-                || !self.shards.is_at_home(shard)
-                || self.shards.is_held(shard)
-                || !self.eventual_view().is_evictor(shard)
-            {
-                continue;
-            }
-            self.shards.touch(&mut self.turn, shard);
-            let before = self.shards.batch_bytes(shard);
-            let keyspace = self.shards.db.shard(shard);
-            // A read error is reported to the next command that needs the data.
-            let evicted = keyspace
-                .evict(policy, goal + slack, EVICT_KEYS_MAX, &mut self.turn.prng)
-                .unwrap_or(0);
-            if evicted == 0 {
-                // Nothing is evictable; avoid searching again on every write.
-                self.maintenance.sizes.stuck.insert(shard);
-            }
-            self.metrics.stats.evicted += evicted as u64;
-            self.maintenance.hurry |= evicted >= EVICT_KEYS_MAX;
-            self.shards.trace(&mut self.turn, shard, before);
-            self.wake_waiters(shard);
+    }
+    worker.replicas.maintenance.sizes.reported = Some(own);
+}
+
+/// Evicts keys from shards that exceed their goals.
+pub(crate) fn evict(worker: &mut WorkerState) {
+    let sizes = &worker.replicas.maintenance.sizes;
+    if !worker.replicas.shards.db.iter().any(|keyspace| sizes.is_full(keyspace))
+        || !may_expire(worker)
+    {
+        return;
+    }
+    // Another shard may have unused headroom.
+    set_goals(worker);
+    for shard in worker.replicas.shards.ids() {
+        bound_turn(worker);
+        let (policy, goal) = worker.replicas.maintenance.sizes.goal(shard);
+        let Some(keyspace) = worker.replicas.shards.db.get(shard) else { continue };
+        let slack = if keyspace.resident() { 0 } else { goal / UNLOADED_PART };
+        let Some(bytes) = keyspace.data_bytes() else { continue };
+        // Round to whole keys, which matters in small shards.
+        let half_a_key = bytes / keyspace.keys().max(1) / 2;
+        if bytes <= goal.saturating_add(slack + half_a_key)
+            || !worker.replicas.shards.is_at_home(shard)
+            || worker.replicas.shards.is_held(shard)
+            || !eventual_view(worker).is_evictor(shard)
+        {
+            continue;
         }
+        worker.replicas.shards.touch(&mut worker.cx.turn, shard);
+        let before = worker.replicas.shards.batch_bytes(shard);
+        let keyspace = worker.replicas.shards.db.shard(shard);
+        // A read error is reported to the next command that needs the data.
+        let evicted = keyspace
+            .evict(policy, goal + slack, EVICT_KEYS_MAX, &mut worker.cx.turn.prng)
+            .unwrap_or(0);
+        if evicted == 0 {
+            // Nothing is evictable; avoid searching again on every write.
+            worker.replicas.maintenance.sizes.stuck.insert(shard);
+        }
+        worker.cx.metrics.stats.evicted += evicted as u64;
+        worker.replicas.maintenance.hurry |= evicted >= EVICT_KEYS_MAX;
+        worker.replicas.shards.trace(&mut worker.cx.turn, shard, before);
+        wake_waiters(worker, shard);
     }
 }
 

@@ -11,19 +11,20 @@
 //!
 //! Correctness never depends on read-ahead: the data may have changed or left the cache.
 
-use super::budget::SLACK_PARTS;
 use crate::maintenance::Maintainer;
+use crate::maintenance::budget::SLACK_PARTS;
 use crate::replication::snapshot::Sending;
-use crate::worker::Worker;
-use crate::worker::comparison;
+use crate::replication::snapshot::worker::send_chunks;
+use crate::worker::handlers::{loader, migrator};
+use crate::worker::repair::{on_holdings_read, on_patch_read, on_supply_read};
+use crate::worker::{WorkerState, comparison};
 use crate::{ReadAhead, ReadAheadResult};
 use quorate_base::ids::NodeId;
 use quorate_base::{Index, Millis, ShardId};
 use quorate_cluster::config::LOAD_PAIRS;
 use quorate_data::eventual::Backlog;
 use quorate_data::keyspace::sweep::SweepPhase;
-use quorate_protocol::event::Effect;
-use quorate_protocol::event::ReadTask;
+use quorate_protocol::event::{Effect, ReadTask};
 use std::collections::BTreeMap;
 
 /// How long prefetched data is assumed to stay cached.
@@ -117,53 +118,55 @@ impl Ahead {
     }
 }
 
-impl Worker {
-    pub(crate) fn on_read_ahead(&mut self, read: ReadAheadResult) {
-        let ReadAheadResult { ticket, stretch, fetched, patch, digest, supply, holdings } = read;
-        if let Some((of, hashed)) = digest.map(|it| *it) {
-            return comparison::on_hashed(self, of, hashed);
-        }
-        if let Some((read, patch)) = patch.map(|it| *it) {
-            return self.on_patch_read(read, patch);
-        } else if let Some((read, supply)) = supply.map(|it| *it) {
-            return self.on_supply_read(read, supply);
-        } else if let Some((read, holdings)) = holdings.map(|it| *it) {
-            return self.on_holdings_read(read, holdings);
-        }
-        for fetched in fetched {
-            let shard = fetched.shard;
-            self.loader().on_fetched(fetched);
-            self.maintenance.hurry |= self.maintenance.loading.added_bytes
-                > self.config.worker_memory_bytes() / SLACK_PARTS;
-            self.maintenance.hurry |=
-                self.shards.db.get(shard).is_some_and(|it| it.sweep_phase() == SweepPhase::Read);
-        }
-        let mut windows = self.maintenance.ahead.windows.iter_mut();
-        let Some((&(shard, reader), window)) =
-            windows.find(|(_, window)| window.ticket_in_flight == Some(ticket))
-        else {
-            return;
-        };
-        (window.until, window.ticket_in_flight) =
-            (Some((stretch.until.clone(), self.turn.now.mono)), None);
-        match reader {
-            Reader::Sample => {
-                // Only a read yields a sample, so the next one must not count as read already.
-                self.maintenance.ahead.windows.remove(&(shard, reader));
-                if self.shards.db.get(shard).is_some() {
-                    self.shards.db.shard(shard).note_sample(&stretch);
-                }
+pub(crate) fn on_read_ahead(worker: &mut WorkerState, read: ReadAheadResult) {
+    let ReadAheadResult { ticket, stretch, fetched, patch, digest, supply, holdings } = read;
+    if let Some((of, hashed)) = digest.map(|it| *it) {
+        return comparison::on_hashed(worker, of, hashed);
+    }
+    if let Some((read, patch)) = patch.map(|it| *it) {
+        return on_patch_read(worker, read, patch);
+    } else if let Some((read, supply)) = supply.map(|it| *it) {
+        return on_supply_read(worker, read, supply);
+    } else if let Some((read, holdings)) = holdings.map(|it| *it) {
+        return on_holdings_read(worker, read, holdings);
+    }
+    for fetched in fetched {
+        let shard = fetched.shard;
+        loader(worker).on_fetched(fetched);
+        worker.replicas.maintenance.hurry |= worker.replicas.maintenance.loading.added_bytes
+            > worker.cx.config.worker_memory_bytes() / SLACK_PARTS;
+        worker.replicas.maintenance.hurry |= worker
+            .replicas
+            .shards
+            .db
+            .get(shard)
+            .is_some_and(|it| it.sweep_phase() == SweepPhase::Read);
+    }
+    let mut windows = worker.replicas.maintenance.ahead.windows.iter_mut();
+    let Some((&(shard, reader), window)) =
+        windows.find(|(_, window)| window.ticket_in_flight == Some(ticket))
+    else {
+        return;
+    };
+    (window.until, window.ticket_in_flight) =
+        (Some((stretch.until.clone(), worker.cx.turn.now.mono)), None);
+    match reader {
+        Reader::Sample => {
+            // Only a read yields a sample, so the next one must not count as read already.
+            worker.replicas.maintenance.ahead.windows.remove(&(shard, reader));
+            if worker.replicas.shards.db.get(shard).is_some() {
+                worker.replicas.shards.db.shard(shard).note_sample(&stretch);
             }
-            Reader::Load => self.maintenance.hurry(),
-            // An archiver polls.
-            Reader::Archive(_) | Reader::Unshared => {}
-            Reader::Migration | Reader::Backlog(_) => self.migrator().hurry(shard),
-            Reader::Snapshot(peer) => {
-                let now = self.turn.now.mono;
-                let sending = self.shards.replica(shard).sending.get_mut(&peer);
-                sending.into_iter().for_each(|sending| sending.was_read(now));
-                self.send_chunks(shard, peer);
-            }
+        }
+        Reader::Load => worker.replicas.maintenance.hurry(),
+        // An archiver polls.
+        Reader::Archive(_) | Reader::Unshared => {}
+        Reader::Migration | Reader::Backlog(_) => migrator(worker).hurry(shard),
+        Reader::Snapshot(peer) => {
+            let now = worker.cx.turn.now.mono;
+            let sending = worker.replicas.shards.replica(shard).sending.get_mut(&peer);
+            sending.into_iter().for_each(|sending| sending.was_read(now));
+            send_chunks(worker, shard, peer);
         }
     }
 }

@@ -22,8 +22,9 @@
 //! stays unreachable, the shard gets a new id and a new founder (`cluster/layout.rs`).
 
 use crate::membership::Membership;
+use crate::migration::source::worker::{send_internal_request, submit_change};
 use crate::replication::replica::Phase;
-use crate::worker::Worker;
+use crate::worker::WorkerState;
 use quorate_base::ids::NodeId;
 use quorate_base::rare::RarePath;
 use quorate_base::{Millis, ShardId};
@@ -36,47 +37,45 @@ use quorate_protocol::request::InternalRequest;
 /// A founder that is unreachable for this long is replaced.
 const FOUNDER_GONE_MS: Millis = 5_000;
 
-impl Worker {
-    /// Advances the founding of a shard, if this node is its founder.
-    pub(crate) fn tick_founding(&mut self, shard: ShardId) {
-        let node = self.links.node;
-        let Some(map) = self.topology.cluster_map() else { return };
-        if map.founders.get(&shard) != Some(&node) {
-            return;
-        }
-        if self.shards.may_execute(shard) {
-            return self.submit_change(Change::Founded(shard, node));
-        }
-        let replica = self.shards.replica(shard);
-        if matches!(replica.phase, Phase::Absent) && !replica.dropping && !replica.moves.asks {
-            replica.moves.asks = true;
-            if let Some(meta) = self.shards.db.map().meta() {
-                let body = Body::Change(Box::new(Change::MayFound(shard, node)));
-                self.send_internal_request(meta, InternalRequest::MayFound(shard), body);
-            }
+/// Advances the founding of a shard, if this node is its founder.
+pub(crate) fn tick_founding(worker: &mut WorkerState, shard: ShardId) {
+    let node = worker.cx.links.node;
+    let Some(map) = worker.cx.topology.cluster_map() else { return };
+    if map.founders.get(&shard) != Some(&node) {
+        return;
+    }
+    if worker.replicas.shards.may_execute(shard) {
+        return submit_change(worker, Change::Founded(shard, node));
+    }
+    let replica = worker.replicas.shards.replica(shard);
+    if matches!(replica.phase, Phase::Absent) && !replica.dropping && !replica.moves.asks {
+        replica.moves.asks = true;
+        if let Some(meta) = worker.replicas.shards.db.map().meta() {
+            let body = Body::Change(Box::new(Change::MayFound(shard, node)));
+            send_internal_request(worker, meta, InternalRequest::MayFound(shard), body);
         }
     }
+}
 
-    /// On the meta group's leader: replaces one founder that is gone.
-    pub(crate) fn replace_founders(&mut self) {
-        let now = self.turn.now.mono;
-        let Some(dynamic) = &self.cluster.dynamic else { return };
-        let (map, moving) = (self.topology.dynamic_map(), &dynamic.moving);
-        let is_gone = |node: &NodeId| {
-            !map.nodes.contains_key(node)
-                || moving.gone.get(node).is_some_and(|since| now >= since + FOUNDER_GONE_MS)
-        };
-        let may = |shard: ShardId| -> Vec<NodeId> {
-            let anywhere = Space::default();
-            map.founders_for(map.space_of(shard).unwrap_or(&anywhere), |node| !is_gone(node))
-        };
-        let waiting = map.founders.iter().filter(|(_, node)| is_gone(node));
-        let mut waiting = waiting.map(|(&shard, _)| (shard, may(shard)));
-        let Some((shard, may)) = waiting.find(|(_, may)| !may.is_empty()) else { return };
-        let node = may[self.turn.prng.below(may.len() as u64) as usize];
-        self.turn.mark(RarePath::FounderReplaced);
-        self.submit_change(Change::FoundElsewhere(shard, node));
-    }
+/// On the meta group's leader: replaces one founder that is gone.
+pub(crate) fn replace_founders(worker: &mut WorkerState) {
+    let now = worker.cx.turn.now.mono;
+    let Some(dynamic) = &worker.control.dynamic else { return };
+    let (map, moving) = (worker.cx.topology.dynamic_map(), &dynamic.moving);
+    let is_gone = |node: &NodeId| {
+        !map.nodes.contains_key(node)
+            || moving.gone.get(node).is_some_and(|since| now >= since + FOUNDER_GONE_MS)
+    };
+    let may = |shard: ShardId| -> Vec<NodeId> {
+        let anywhere = Space::default();
+        map.founders_for(map.space_of(shard).unwrap_or(&anywhere), |node| !is_gone(node))
+    };
+    let waiting = map.founders.iter().filter(|(_, node)| is_gone(node));
+    let mut waiting = waiting.map(|(&shard, _)| (shard, may(shard)));
+    let Some((shard, may)) = waiting.find(|(_, may)| !may.is_empty()) else { return };
+    let node = may[worker.cx.turn.prng.below(may.len() as u64) as usize];
+    worker.cx.turn.mark(RarePath::FounderReplaced);
+    submit_change(worker, Change::FoundElsewhere(shard, node));
 }
 
 impl Membership<'_> {

@@ -35,7 +35,7 @@
 //! The leader saves that membership first. After a crash it would otherwise campaign under the one
 //! before, in which it may need the vote of the deleted replica.
 
-mod worker;
+pub(crate) mod worker;
 
 use quorate_base::ids::NodeId;
 use quorate_base::{Index, Millis, Term};

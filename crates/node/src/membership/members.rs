@@ -6,23 +6,35 @@
 //! scheduler.rs   moves that the meta group's leader plans and shard leaders execute
 //! ```
 
-use crate::byzantine;
+use crate::clients::blocked::unregister;
 use crate::clients::conn::{Conn, Parked};
+use crate::clients::databases::worker::{follow_numbers, tick_database, tick_databases};
+use crate::clients::fanout::restart_gathers;
 use crate::clients::job::{State, Work};
 use crate::clients::registry::Pause;
+use crate::distributed_txn::driver::{replan_transactions, transaction_request};
+use crate::eventual::handler::{follow_replica_sets, tick_eventual};
 use crate::executor::Done;
-use crate::ledger;
 use crate::links::Links;
+use crate::maintenance::on_flush_wanted;
 use crate::membership::Membership;
+use crate::membership::founding::tick_founding;
+use crate::membership::hosting::worker::{check_reachability, leave, tick_hosting};
 use crate::membership::map_repair::MapRepair;
+use crate::migration::source::worker::{submit_change, tick_migrations};
+use crate::migration::target::{end_if_over, retry_unroutable};
 use crate::replication::replica::Replica;
-use crate::residency;
-use crate::scheduler::Moving;
-use crate::scheduler::origins;
+use crate::scheduler::slow_node::transfer_leaderships;
+use crate::scheduler::{Moving, moving_deadline, origins, plan_moves, tick_ordered};
+use crate::script::functions::follow_map_functions;
 use crate::topology::Topology;
-use crate::worker::Worker;
-use crate::worker::handlers::signer;
-use crate::worker::log_outputs::ClusterParts;
+use crate::users::fetch::UserFetch;
+use crate::worker::dispatch::shards_of;
+use crate::worker::forwarding::on_client_request;
+use crate::worker::handlers::{membership, migrator, scheduler, signer};
+use crate::worker::routing::divide_command;
+use crate::worker::{WorkerState, on_message};
+use crate::{byzantine, ledger, residency};
 use quorate_base::ids::NodeId;
 use quorate_base::rare::RarePath;
 use quorate_base::text::shell_quote;
@@ -143,396 +155,401 @@ impl MembershipState {
     }
 }
 
-impl Worker {
-    pub(crate) fn dynamic_deadline(&self) -> Option<Millis> {
-        let dynamic = self.cluster.dynamic.as_ref()?;
-        if !dynamic.hurried.is_empty() {
-            return Some(self.turn.now.mono);
-        }
-        self.moving_deadline().into_iter().chain([dynamic.next]).min()
+pub(crate) fn dynamic_deadline(worker: &WorkerState) -> Option<Millis> {
+    let dynamic = worker.control.dynamic.as_ref()?;
+    if !dynamic.hurried.is_empty() {
+        return Some(worker.cx.turn.now.mono);
     }
+    moving_deadline(worker).into_iter().chain([dynamic.next]).min()
+}
 
-    /// Runs the periodic work of creating, removing and moving replicas.
-    pub(crate) fn tick_dynamic(&mut self) {
-        let now = self.turn.now.mono;
-        let Some(dynamic) = self.cluster.dynamic.as_mut() else { return };
-        for shard in std::mem::take(&mut dynamic.hurried) {
-            self.tick_eventual(shard);
-            self.tick_migrations(shard);
+/// Runs the periodic work of creating, removing and moving replicas.
+pub(crate) fn tick_dynamic(worker: &mut WorkerState) {
+    let now = worker.cx.turn.now.mono;
+    let Some(dynamic) = worker.control.dynamic.as_mut() else { return };
+    for shard in std::mem::take(&mut dynamic.hurried) {
+        tick_eventual(worker, shard);
+        tick_migrations(worker, shard);
+    }
+    tick_ordered(worker);
+    let Some(dynamic) = worker.control.dynamic.as_mut() else { return };
+    let has_news = dynamic.moving.has_news(now);
+    if now < dynamic.next {
+        if let Some(meta) = worker.replicas.shards.meta_here().filter(|_| has_news) {
+            plan_moves(worker, meta);
         }
-        self.tick_ordered();
-        let Some(dynamic) = self.cluster.dynamic.as_mut() else { return };
-        let has_news = dynamic.moving.has_news(now);
-        if now < dynamic.next {
-            if let Some(meta) = self.shards.meta_here().filter(|_| has_news) {
-                self.plan_moves(meta);
+        return;
+    }
+    dynamic.next = now + LOOK_MS;
+    for shard in worker.replicas.shards.ids() {
+        if worker.replicas.shards.get(shard).is_some() {
+            tick_hosting(worker, shard);
+            tick_founding(worker, shard);
+            tick_database(worker, shard);
+            tick_migrations(worker, shard);
+            scheduler(worker).report(shard);
+            let window = worker.cx.config.load_window_ms;
+            if let Some(change) =
+                origins::tick(&mut worker.replicas.shards, &worker.cx.topology, shard, now, window)
+            {
+                submit_change(worker, change);
             }
-            return;
+            end_if_over(worker, shard);
         }
-        dynamic.next = now + LOOK_MS;
-        for shard in self.shards.ids() {
-            if self.shards.get(shard).is_some() {
-                self.tick_hosting(shard);
-                self.tick_founding(shard);
-                self.tick_database(shard);
-                self.tick_migrations(shard);
-                self.scheduler().report(shard);
-                let window = self.config.load_window_ms;
-                if let Some(change) =
-                    origins::tick(&mut self.shards, &self.topology, shard, now, window)
-                {
-                    self.submit_change(change);
-                }
-                self.end_if_over(shard);
+    }
+    if worker.cx.stopping
+        && let Some(dynamic) = &mut worker.control.dynamic
+        && now < *dynamic.transfers_until.get_or_insert(now + STOP_TRANSFERS_MS)
+    {
+        // The planner may not know of the shutdown, and may have made this node a leader.
+        transfer_leaderships(worker, RarePath::TransferBeforeStop);
+    }
+    tick_databases(worker);
+    retry_unroutable(worker);
+    restart_gathers(worker);
+    residency::worker::tick(worker);
+    byzantine::admin::tick(worker);
+    crate::worker::users::tick(worker);
+    replan_transactions(worker);
+    if let Some(request) = signer(worker).tick() {
+        submit_change(worker, Change::Ledger(request));
+    }
+    if let Some(change) = membership(worker).remove_lost() {
+        submit_change(worker, change);
+    }
+    if let Some(meta) = worker.replicas.shards.meta_here() {
+        found_cluster(worker, meta);
+        plan_moves(worker, meta);
+    }
+}
+
+// --- the map -----------------------------------------------------------------------------
+
+/// Submits a map change from the runtime or from this node.
+pub(crate) fn on_change(worker: &mut WorkerState, ticket: u64, change: Box<Change>) {
+    match worker.replicas.shards.meta_here() {
+        Some(meta) => {
+            let (origin, body) = (Origin::Runtime(ticket), Body::Change(change));
+            on_client_request(worker, meta, origin, Proto::Resp2, body);
+        }
+        None => {
+            let mut reply = Vec::new();
+            let text = b"ERR this node is not part of a cluster that nodes can join or leave";
+            Reply::new(&mut reply, Proto::Resp2).error(text);
+            membership(worker).on_changed(ticket, reply);
+        }
+    }
+}
+
+/// Gives the meta group a map if it has none: the first one, or the newest that a node knows.
+fn found_cluster(worker: &mut WorkerState, meta: ShardId) {
+    let leads = worker.replicas.shards.is_primary(meta);
+    let Some(dynamic) = worker.control.dynamic.as_mut() else { return };
+    if let Some(map) =
+        dynamic.tick_repair(worker.cx.topology.dynamic_map(), leads, &mut worker.cx.links)
+    {
+        return on_change(worker, FOUNDING, Box::new(Change::Found(Box::new(map))));
+    }
+    if worker.cx.topology.dynamic_map().version > 0 || dynamic.founding || !leads {
+        return;
+    }
+    dynamic.founding = true;
+    let mut first =
+        ClusterMap { version: 1, ..ClusterMap::clone(worker.cx.topology.dynamic_map()) };
+    let definitions = &worker.cx.functions.known.definitions;
+    if *definitions != Definitions::default() {
+        first.functions = (1, definitions.encode());
+    }
+    on_change(worker, FOUNDING, Box::new(Change::Found(Box::new(first))));
+}
+
+/// Broadcasts a new map after the meta group's log has been drained, if this node leads the
+/// group and the map is committed.
+pub(crate) fn check_map(worker: &mut WorkerState, shard: ShardId) {
+    if worker.replicas.shards.db.map().meta() != Some(shard) {
+        return;
+    }
+    let Some(map) = membership(worker).take_committed_map(shard) else { return };
+    let bytes = map.encode();
+    let old = worker.cx.links.nodes.clone();
+    adopt_map(worker, map);
+    let message = PeerMessage::Map(bytes);
+    let mut all = [old, worker.cx.links.nodes.clone()].concat();
+    all.sort_unstable();
+    all.dedup();
+    for to in all {
+        worker.cx.links.post(to, Address::Shard(shard), &message);
+    }
+}
+
+/// Adopts a peer's map, or replies with this node's if that is newer.
+pub(crate) fn on_map(worker: &mut WorkerState, from: NodeId, bytes: &[u8]) {
+    let Some(map) = ClusterMap::decode(bytes) else { return };
+    worker.sessions.user_fetch.on_peer_map();
+    if let Some(repair) = worker.control.dynamic.as_mut().and_then(|d| d.repair.as_mut()) {
+        repair.on_map(from, &map);
+    }
+    if worker.cx.topology.cluster_map().is_some_and(|known| known.version > map.version) {
+        membership(worker).send_map(from);
+    } else {
+        adopt_map(worker, map);
+    }
+}
+
+/// Installs a newer map in this worker, the other workers and the runtime.
+pub(crate) fn adopt_map(worker: &mut WorkerState, map: ClusterMap) {
+    let known = worker.cx.topology.cluster_map();
+    let Some(known) = known.filter(|known| known.version < map.version) else { return };
+    let places = |map: &ClusterMap| -> Vec<(NodeId, String)> {
+        map.nodes.iter().map(|(node, member)| (*node, member.peer_address.clone())).collect()
+    };
+    let has_moved = places(&map) != places(known);
+    let map = Arc::new(map);
+    worker.cx.turn.broadcast(&worker.cx.topology, &|| Message::Map(Arc::clone(&map)));
+    worker.cx.turn.effects.push(Effect::Map(Arc::clone(&map)));
+    follow_map(worker, &map);
+    // If a node and the leader both restart at new addresses, neither can reach the other. So
+    // the members of the meta group relay the map.
+    if has_moved && worker.replicas.shards.members_of(map.meta).contains(&worker.cx.links.node) {
+        for node in worker.cx.links.reachable().collect::<Vec<_>>() {
+            membership(worker).send_map(node);
+        }
+    }
+}
+
+/// Applies a map that the meta group's home worker has received.
+pub(crate) fn follow_map(worker: &mut WorkerState, map: &Arc<ClusterMap>) {
+    if worker.cx.topology.cluster_map().is_none_or(|known| known.version >= map.version) {
+        return;
+    }
+    let new = Arc::new(KnownMap::new(Arc::clone(map)));
+    let old = worker.cx.topology.replace_map(Arc::clone(&new));
+    worker.cx.links.fence.follow(&new);
+    worker.sessions.clients.byzantine.follow(map);
+    follow_map_functions(worker, &map.functions);
+    worker.cx.turn.request_ids = RequestIds::of(map);
+    worker.cx.links.link(map.nodes.keys().copied().collect());
+    if (&old.spaces, &old.moving) != (&map.spaces, &map.moving) {
+        follow_places(worker, map);
+    }
+    if old.copies != map.copies {
+        follow_replica_sets(worker);
+    }
+    if old.level != map.level {
+        follow_numbers(worker, worker.cx.databases.numbers);
+    }
+    tick_databases(worker);
+    membership(worker).forget_locations();
+    if let Some(dynamic) = &mut worker.control.dynamic {
+        dynamic.moving.forget_all_but(worker.cx.topology.dynamic_map());
+    }
+    for shard in worker.replicas.shards.ids() {
+        check_reachability(worker, shard);
+        if let Some(local) = worker.replicas.shards.logs.get_mut(shard) {
+            local.log.set_election_rule(new.elections_of(shard));
+        }
+    }
+}
+
+/// Applies a change to spaces, shards or migrations.
+fn follow_places(worker: &mut WorkerState, map: &ClusterMap) {
+    let mut config = (*worker.cx.config).clone();
+    (config.map, config.spaces) = (map.places(), map.space_settings());
+    worker.replicas.shards.db.set_map(config.map.clone());
+    worker.cx.config = Arc::new(config);
+    worker.replicas.maintenance.reschedule_all();
+    let first_new = worker.replicas.shards.len();
+    membership(worker).fill_absent(first_new);
+    follow_replica_sets(worker);
+    let early = worker.control.dynamic.as_mut().map(|dynamic| std::mem::take(&mut dynamic.early));
+    early.into_iter().flatten().for_each(|message| on_message(worker, worker.cx.id, message));
+    for client in worker.sessions.clients.connected.values_mut() {
+        // The next command must not overtake one that took the old route.
+        client.conn.wait_for_all();
+    }
+    for shard in worker.replicas.shards.ids() {
+        if worker.replicas.shards.get(shard).is_some() {
+            migrator(worker).hurry(shard);
+        }
+    }
+    retry_unroutable(worker);
+    replan_transactions(worker);
+}
+
+/// Holds a command until the client's earlier ones are answered, as when a new map may have
+/// changed routes. Returns false if all are answered.
+pub(crate) fn waits_for_answers(conn: &mut Conn, args: &[&[u8]]) -> bool {
+    let awaits = conn.output.awaits();
+    conn.unsettled = awaits.is_some();
+    let Some(reply_id) = awaits else { return false };
+    conn.held = Some(Args::new(args));
+    conn.parked = Some(Parked::Soon(reply_id));
+    true
+}
+
+// --- from standalone to cluster ----------------------------------------------------------
+
+/// The node is about to become part of a cluster: see [`Quiescing`].
+pub(crate) fn on_quiesce(worker: &mut WorkerState) {
+    let quiescing = worker.control.quiescing.get_or_insert_default();
+    quiescing.is_announced = false;
+    if quiescing.from.is_empty() {
+        let shards = worker.replicas.shards.iter();
+        quiescing.from = shards.map(|local| (local.id, local.log.commit())).collect();
+    }
+}
+
+/// Advances quiescing, and notifies the runtime once nothing is in flight.
+pub(crate) fn resume_quiescing(worker: &mut WorkerState) {
+    let Some(quiescing) =
+        worker.control.quiescing.as_ref().filter(|quiescing| !quiescing.is_announced)
+    else {
+        return;
+    };
+    if !worker.sessions.clients.pause.is_some_and(Pause::is_own) {
+        // A shard that is not served never flushes again.
+        let lacks = |(shard, from): (&ShardId, &Index)| {
+            let keyspace = worker.replicas.shards.db.get(*shard);
+            worker.replicas.shards.is_serving(*shard)
+                && keyspace.is_none_or(|k| k.durable().applied < *from)
+        };
+        let lack: Vec<ShardId> =
+            quiescing.from.iter().filter(|known| lacks(*known)).map(|(s, _)| *s).collect();
+        if !lack.is_empty() {
+            return lack.into_iter().for_each(|shard| on_flush_wanted(worker, shard));
+        }
+        worker.sessions.clients.pause = Some(Pause::own(worker.cx.turn.now.wall));
+    }
+    let quiet = worker.replicas.journal.is_idle()
+        && worker.executor.jobs.by_id.values().all(|job| job.state == State::Blocked)
+        && worker.replicas.shards.is_nothing_lent()
+        && worker.replicas.shards.ids().all(|shard| match worker.replicas.shards.get(shard) {
+            Some(local) => {
+                worker.replicas.shards.is_home(shard)
+                    && local.persists == 0
+                    && !worker.replicas.shards.has_changes(shard)
             }
-        }
-        if self.stopping
-            && let Some(dynamic) = &mut self.cluster.dynamic
-            && now < *dynamic.transfers_until.get_or_insert(now + STOP_TRANSFERS_MS)
-        {
-            // The planner may not know of the shutdown, and may have made this node a leader.
-            self.transfer_leaderships(RarePath::TransferBeforeStop);
-        }
-        self.tick_databases();
-        self.retry_unroutable();
-        self.restart_gathers();
-        residency::worker::tick(self);
-        byzantine::admin::tick(self);
-        crate::worker::users::tick(self);
-        self.replan_transactions();
-        if let Some(request) = signer(self).tick() {
-            self.submit_change(Change::Ledger(request));
-        }
-        if let Some(change) = self.membership().remove_lost() {
-            self.submit_change(change);
-        }
-        if let Some(meta) = self.shards.meta_here() {
-            self.found_cluster(meta);
-            self.plan_moves(meta);
-        }
+            None => !worker.replicas.shards.is_home(shard),
+        });
+    if quiet {
+        worker.control.quiescing.get_or_insert_default().is_announced = true;
+        let used = worker.replicas.shards.db.iter().filter(|keyspace| keyspace.keys_held() > 0);
+        let databases =
+            used.map(|keyspace| worker.replicas.shards.db.map().database_of(keyspace.shard()));
+        let databases = databases.filter(|database| *database > 0).collect();
+        let may_have_keys = |shard: ShardId| {
+            let keys = worker.replicas.shards.db.get(shard).map(quorate_data::Keyspace::keys_held);
+            worker.replicas.shards.is_home(shard)
+                && (!worker.replicas.shards.is_serving(shard) || keys != Some(0))
+        };
+        // A blocked command must stay at its worker, where its client would cancel it.
+        let is_spread = !worker.executor.jobs.by_id.is_empty()
+            || worker.replicas.shards.default_space().shards().skip(1).any(may_have_keys);
+        worker.cx.turn.effects.push(Effect::Quiet { databases, is_spread });
     }
+}
 
-    // --- the map -----------------------------------------------------------------------------
+/// Makes this node the first of a cluster. All its workers must be quiescent.
+pub(crate) fn on_convert(worker: &mut WorkerState, cluster: Cluster) {
+    let Some(map) = &cluster.map else { return };
+    assert!(!worker.cx.topology.in_cluster(), "only a standalone node is converted");
+    let places = map.places();
+    let waiting = end_waits(worker);
+    let mut config = (*worker.cx.config).clone();
+    (config.map, config.spaces) = (places.clone(), map.space_settings());
+    config.cluster = Some(cluster);
 
-    /// Submits a map change from the runtime or from this node.
-    pub(crate) fn on_change(&mut self, ticket: u64, change: Box<Change>) {
-        match self.shards.meta_here() {
-            Some(meta) => {
-                let (origin, body) = (Origin::Runtime(ticket), Body::Change(change));
-                self.on_client_request(meta, origin, Proto::Resp2, body);
-            }
-            None => {
-                let mut reply = Vec::new();
-                let text = b"ERR this node is not part of a cluster that nodes can join or leave";
-                Reply::new(&mut reply, Proto::Resp2).error(text);
-                self.membership().on_changed(ticket, reply);
-            }
-        }
-    }
-
-    /// Gives the meta group a map if it has none: the first one, or the newest that a node knows.
-    fn found_cluster(&mut self, meta: ShardId) {
-        let leads = self.shards.is_primary(meta);
-        let Some(dynamic) = self.cluster.dynamic.as_mut() else { return };
-        if let Some(map) = dynamic.tick_repair(self.topology.dynamic_map(), leads, &mut self.links)
-        {
-            return self.on_change(FOUNDING, Box::new(Change::Found(Box::new(map))));
-        }
-        if self.topology.dynamic_map().version > 0 || dynamic.founding || !leads {
-            return;
-        }
-        dynamic.founding = true;
-        let mut first = ClusterMap { version: 1, ..ClusterMap::clone(self.topology.dynamic_map()) };
-        let definitions = &self.functions.known.definitions;
-        if *definitions != Definitions::default() {
-            first.functions = (1, definitions.encode());
-        }
-        self.on_change(FOUNDING, Box::new(Change::Found(Box::new(first))));
-    }
-
-    /// Broadcasts a new map after the meta group's log has been drained, if this node leads the
-    /// group and the map is committed.
-    pub(crate) fn check_map(&mut self, shard: ShardId) {
-        if self.shards.db.map().meta() != Some(shard) {
-            return;
-        }
-        let Some(map) = self.membership().take_committed_map(shard) else { return };
-        let bytes = map.encode();
-        let old = self.links.nodes.clone();
-        self.adopt_map(map);
-        let message = PeerMessage::Map(bytes);
-        let mut all = [old, self.links.nodes.clone()].concat();
-        all.sort_unstable();
-        all.dedup();
-        for to in all {
-            self.links.post(to, Address::Shard(shard), &message);
-        }
-    }
-
-    /// Adopts a peer's map, or replies with this node's if that is newer.
-    pub(crate) fn on_map(&mut self, from: NodeId, bytes: &[u8]) {
-        let Some(map) = ClusterMap::decode(bytes) else { return };
-        self.cluster.user_fetch.on_peer_map();
-        if let Some(repair) = self.cluster.dynamic.as_mut().and_then(|d| d.repair.as_mut()) {
-            repair.on_map(from, &map);
-        }
-        if self.topology.cluster_map().is_some_and(|known| known.version > map.version) {
-            self.membership().send_map(from);
+    worker.replicas.shards.ready.clear();
+    worker.cx.topology = Topology::new(worker.cx.id, &config);
+    worker.cx.links = Links::new(worker.cx.id, &config);
+    worker.cx.config = Arc::new(config);
+    worker.control.dynamic = Some(Box::new(MembershipState::new()));
+    worker.sessions.user_fetch = UserFetch::new(&worker.cx.config);
+    for local in worker.replicas.shards.logs.iter_mut() {
+        let commit = local.log.commit();
+        worker.replicas.shards.commits[local.id as usize] = commit;
+        let replica = if local.damage.is_unserved() {
+            Replica::without_table(
+                worker.replicas.shards.db.get(local.id).map_or(0, |k| k.durable().applied),
+            )
         } else {
-            self.adopt_map(map);
-        }
-    }
-
-    /// Installs a newer map in this worker, the other workers and the runtime.
-    pub(crate) fn adopt_map(&mut self, map: ClusterMap) {
-        let known = self.topology.cluster_map();
-        let Some(known) = known.filter(|known| known.version < map.version) else { return };
-        let places = |map: &ClusterMap| -> Vec<(NodeId, String)> {
-            map.nodes.iter().map(|(node, member)| (*node, member.peer_address.clone())).collect()
+            Replica::new(commit)
         };
-        let has_moved = places(&map) != places(known);
-        let map = Arc::new(map);
-        self.turn.broadcast(&self.topology, &|| Message::Map(Arc::clone(&map)));
-        self.turn.effects.push(Effect::Map(Arc::clone(&map)));
-        self.follow_map(&map);
-        // If a node and the leader both restart at new addresses, neither can reach the other. So
-        // the members of the meta group relay the map.
-        if has_moved && self.shards.members_of(map.meta).contains(&self.links.node) {
-            for node in self.links.reachable().collect::<Vec<_>>() {
-                self.membership().send_map(node);
-            }
+        local.replica = Some(Box::new(replica));
+    }
+    worker.replicas.shards.db.set_map(places);
+    let first_new = worker.replicas.shards.len();
+    membership(worker).fill_absent(first_new);
+    follow_replica_sets(worker);
+    for shard in worker.replicas.shards.ids() {
+        if worker.replicas.shards.get(shard).is_none() || !worker.replicas.shards.hosts(shard) {
+            continue;
+        }
+        if worker.cx.topology.cluster_map().is_none_or(|map| map.is_in_use(shard)) {
+            worker.replicas.shards.mark_ready(shard);
+        } else {
+            // The shard belongs to an unused database.
+            leave(worker, shard);
         }
     }
-
-    /// Applies a map that the meta group's home worker has received.
-    pub(crate) fn follow_map(&mut self, map: &Arc<ClusterMap>) {
-        if self.topology.cluster_map().is_none_or(|known| known.version >= map.version) {
-            return;
-        }
-        let new = Arc::new(KnownMap::new(Arc::clone(map)));
-        let old = self.topology.replace_map(Arc::clone(&new));
-        self.links.fence.follow(&new);
-        self.clients.byzantine.follow(map);
-        self.follow_map_functions(&map.functions);
-        self.turn.request_ids = RequestIds::of(map);
-        self.links.link(map.nodes.keys().copied().collect());
-        if (&old.spaces, &old.moving) != (&map.spaces, &map.moving) {
-            self.follow_places(map);
-        }
-        if old.copies != map.copies {
-            self.follow_replica_sets();
-        }
-        if old.level != map.level {
-            self.follow_numbers(self.databases.numbers);
-        }
-        self.tick_databases();
-        self.membership().forget_locations();
-        if let Some(dynamic) = &mut self.cluster.dynamic {
-            dynamic.moving.forget_all_but(self.topology.dynamic_map());
-        }
-        for shard in self.shards.ids() {
-            self.check_reachability(shard);
-            if let Some(local) = self.shards.logs.get_mut(shard) {
-                local.log.set_election_rule(new.elections_of(shard));
-            }
-        }
+    if let Some(meta) = worker.replicas.shards.meta_here() {
+        membership(worker).found_shard(meta, None);
     }
-
-    /// Applies a change to spaces, shards or migrations.
-    fn follow_places(&mut self, map: &ClusterMap) {
-        let mut config = (*self.config).clone();
-        (config.map, config.spaces) = (map.places(), map.space_settings());
-        self.shards.db.set_map(config.map.clone());
-        self.config = Arc::new(config);
-        self.maintenance.reschedule_all();
-        let first_new = self.shards.len();
-        self.membership().fill_absent(first_new);
-        self.follow_replica_sets();
-        let early = self.cluster.dynamic.as_mut().map(|dynamic| std::mem::take(&mut dynamic.early));
-        early.into_iter().flatten().for_each(|message| self.on_message(self.id, message));
-        for client in self.clients.connected.values_mut() {
-            // The next command must not overtake one that took the old route.
-            client.conn.wait_for_all();
-        }
-        for shard in self.shards.ids() {
-            if self.shards.get(shard).is_some() {
-                self.migrator().hurry(shard);
-            }
-        }
-        self.retry_unroutable();
-        self.replan_transactions();
-    }
-
-    /// Holds a command until the client's earlier ones are answered, as when a new map may have
-    /// changed routes. Returns false if all are answered.
-    pub(crate) fn waits_for_answers(&mut self, conn: &mut Conn, args: &[&[u8]]) -> bool {
-        let awaits = conn.output.awaits();
-        conn.unsettled = awaits.is_some();
-        let Some(reply_id) = awaits else { return false };
-        conn.held = Some(Args::new(args));
-        conn.parked = Some(Parked::Soon(reply_id));
-        true
-    }
-
-    // --- from standalone to cluster ----------------------------------------------------------
-
-    /// The node is about to become part of a cluster: see [`Quiescing`].
-    pub(crate) fn on_quiesce(&mut self) {
-        let quiescing = self.quiescing.get_or_insert_default();
-        quiescing.is_announced = false;
-        if quiescing.from.is_empty() {
-            let shards = self.shards.iter();
-            quiescing.from = shards.map(|local| (local.id, local.log.commit())).collect();
-        }
-    }
-
-    /// Advances quiescing, and notifies the runtime once nothing is in flight.
-    pub(crate) fn resume_quiescing(&mut self) {
-        let Some(quiescing) = self.quiescing.as_ref().filter(|quiescing| !quiescing.is_announced)
-        else {
-            return;
-        };
-        if !self.clients.pause.is_some_and(Pause::is_own) {
-            // A shard that is not served never flushes again.
-            let lacks = |(shard, from): (&ShardId, &Index)| {
-                let keyspace = self.shards.db.get(*shard);
-                self.shards.is_serving(*shard)
-                    && keyspace.is_none_or(|k| k.durable().applied < *from)
-            };
-            let lack: Vec<ShardId> =
-                quiescing.from.iter().filter(|known| lacks(*known)).map(|(s, _)| *s).collect();
-            if !lack.is_empty() {
-                return lack.into_iter().for_each(|shard| self.on_flush_wanted(shard));
-            }
-            self.clients.pause = Some(Pause::own(self.turn.now.wall));
-        }
-        let quiet = self.journal.is_idle()
-            && self.jobs.by_id.values().all(|job| job.state == State::Blocked)
-            && self.shards.is_nothing_lent()
-            && self.shards.ids().all(|shard| match self.shards.get(shard) {
-                Some(local) => {
-                    self.shards.is_home(shard)
-                        && local.persists == 0
-                        && !self.shards.has_changes(shard)
+    worker.control.quiescing = None;
+    worker.sessions.clients.end_pause();
+    for (origin, proto, args) in waiting {
+        let keyed = worker.cx.commands.get(args.slices()[0]);
+        let Some(crate::worker::command::Command::Data(spec)) = keyed else { continue };
+        let mut shards = crate::worker::dispatch::ShardList::new();
+        shards_of(worker, spec, &args.slices(), &mut shards);
+        // The keys of a forwarded command may span several shards of this worker.
+        match shards[..] {
+            [shard] => on_client_request(worker, shard, origin, proto, Body::Command(args)),
+            _ => match divide_command(worker, spec, &args.slices()) {
+                Ok(division) => transaction_request(worker, origin, proto, division),
+                Err(text) => {
+                    worker.cx.turn.replies.push((origin, replies::error(&text)));
                 }
-                None => !self.shards.is_home(shard),
-            });
-        if quiet {
-            self.quiescing.get_or_insert_default().is_announced = true;
-            let used = self.shards.db.iter().filter(|keyspace| keyspace.keys_held() > 0);
-            let databases = used.map(|keyspace| self.shards.db.map().database_of(keyspace.shard()));
-            let databases = databases.filter(|database| *database > 0).collect();
-            let may_have_keys = |shard: ShardId| {
-                let keys = self.shards.db.get(shard).map(quorate_data::Keyspace::keys_held);
-                self.shards.is_home(shard) && (!self.shards.is_serving(shard) || keys != Some(0))
-            };
-            // A blocked command must stay at its worker, where its client would cancel it.
-            let is_spread = !self.jobs.by_id.is_empty()
-                || self.shards.default_space().shards().skip(1).any(may_have_keys);
-            self.turn.effects.push(Effect::Quiet { databases, is_spread });
+            },
         }
     }
-
-    /// Makes this node the first of a cluster. All its workers must be quiescent.
-    pub(crate) fn on_convert(&mut self, cluster: Cluster) {
-        let Some(map) = &cluster.map else { return };
-        assert!(!self.topology.in_cluster(), "only a standalone node is converted");
-        let places = map.places();
-        let waiting = self.end_waits();
-        let mut config = (*self.config).clone();
-        (config.map, config.spaces) = (places.clone(), map.space_settings());
-        config.cluster = Some(cluster);
-        self.cluster = ClusterParts::new(config.cluster.as_ref());
-        self.shards.ready.clear();
-        self.topology = Topology::new(self.id, &config);
-        self.links = Links::new(self.id, &config);
-        self.config = Arc::new(config);
-        for local in self.shards.logs.iter_mut() {
-            let commit = local.log.commit();
-            self.shards.commits[local.id as usize] = commit;
-            let replica = if local.damage.is_unserved() {
-                Replica::without_table(
-                    self.shards.db.get(local.id).map_or(0, |k| k.durable().applied),
-                )
-            } else {
-                Replica::new(commit)
-            };
-            local.replica = Some(Box::new(replica));
-        }
-        self.shards.db.set_map(places);
-        let first_new = self.shards.len();
-        self.membership().fill_absent(first_new);
-        self.follow_replica_sets();
-        for shard in self.shards.ids() {
-            if self.shards.get(shard).is_none() || !self.shards.hosts(shard) {
-                continue;
-            }
-            if self.topology.cluster_map().is_none_or(|map| map.is_in_use(shard)) {
-                self.shards.mark_ready(shard);
-            } else {
-                // The shard belongs to an unused database.
-                self.leave(shard);
-            }
-        }
-        if let Some(meta) = self.shards.meta_here() {
-            self.membership().found_shard(meta, None);
-        }
-        self.quiescing = None;
-        self.clients.end_pause();
-        for (origin, proto, args) in waiting {
-            let keyed = self.commands.get(args.slices()[0]);
-            let Some(crate::worker::command::Command::Data(spec)) = keyed else { continue };
-            let mut shards = crate::worker::dispatch::ShardList::new();
-            self.shards_of(spec, &args.slices(), &mut shards);
-            // The keys of a forwarded command may span several shards of this worker.
-            match shards[..] {
-                [shard] => self.on_client_request(shard, origin, proto, Body::Command(args)),
-                _ => match self.divide_command(spec, &args.slices()) {
-                    Ok(division) => self.transaction_request(origin, proto, division),
-                    Err(text) => {
-                        self.turn.replies.push((origin, replies::error(&text)));
-                    }
-                },
-            }
-        }
-        for (from, message) in std::mem::take(&mut self.early) {
-            self.on_message(from, message);
-        }
+    for (from, message) in std::mem::take(&mut worker.control.early) {
+        on_message(worker, from, message);
     }
+}
 
-    /// Cancels blocked commands. Those of this worker's clients are dispatched again; the others
-    /// are returned for resubmission. Watched keys count as changed.
-    fn end_waits(&mut self) -> Vec<(Origin, Proto, Args)> {
-        let mut waiting = Vec::new();
-        let ids: Vec<JobId> = self.jobs.by_id.keys().copied().collect();
-        for id in ids {
-            let Some(mut job) = self.jobs.by_id.remove(&id) else { continue };
-            self.unregister(&mut job);
-            let Work::Command { command, args } = job.work else { continue };
-            match job.origin {
-                Origin::Local(conn) => {
-                    if let Some(client) = self.clients.connected.get_mut(&conn)
-                        && client.conn.parked == Some(Parked::Job(id))
-                    {
-                        // Dispatch the command again in its original form.
-                        let crate::worker::command::Command::Data(spec) = command else { continue };
-                        let args = args.slices();
-                        let args = Args::new(&in_database::without(spec, &args).1);
-                        (client.conn.parked, client.conn.held) = (None, Some(args));
-                        self.clients.resumed.push(conn);
-                    }
+/// Cancels blocked commands. Those of this worker's clients are dispatched again; the others
+/// are returned for resubmission. Watched keys count as changed.
+fn end_waits(worker: &mut WorkerState) -> Vec<(Origin, Proto, Args)> {
+    let mut waiting = Vec::new();
+    let ids: Vec<JobId> = worker.executor.jobs.by_id.keys().copied().collect();
+    for id in ids {
+        let Some(mut job) = worker.executor.jobs.by_id.remove(&id) else { continue };
+        unregister(worker, &mut job);
+        let Work::Command { command, args } = job.work else { continue };
+        match job.origin {
+            Origin::Local(conn) => {
+                if let Some(client) = worker.sessions.clients.connected.get_mut(&conn)
+                    && client.conn.parked == Some(Parked::Job(id))
+                {
+                    // Dispatch the command again in its original form.
+                    let crate::worker::command::Command::Data(spec) = command else { continue };
+                    let args = args.slices();
+                    let args = Args::new(&in_database::without(spec, &args).1);
+                    (client.conn.parked, client.conn.held) = (None, Some(args));
+                    worker.sessions.clients.resumed.push(conn);
                 }
-                Origin::Remote { .. } => waiting.push((job.origin, job.proto, args)),
-                _ => {}
             }
+            Origin::Remote { .. } => waiting.push((job.origin, job.proto, args)),
+            _ => {}
         }
-        for client in self.clients.connected.values_mut() {
-            for watched in &mut client.conn.watched {
-                watched.token = NEVER;
-            }
-        }
-        waiting
     }
+    for client in worker.sessions.clients.connected.values_mut() {
+        for watched in &mut client.conn.watched {
+            watched.token = NEVER;
+        }
+    }
+    waiting
 }
 
 impl Membership<'_> {

@@ -17,128 +17,125 @@
 
 use crate::membership::Membership;
 use crate::membership::hosting::Locations;
+use crate::membership::hosting::worker::reaches_quorum;
 use crate::replication::replica::Phase;
-use crate::worker::Worker;
+use crate::worker::WorkerState;
+use crate::worker::handlers::membership;
 use crate::worker::status::lacks_leader;
 use quorate_base::ShardId;
 use quorate_base::ids::NodeId;
 use quorate_cluster::SpaceKind;
 
-impl Worker {
-    /// Returns one line of recovery state for each of this worker's strong shards.
-    pub(crate) fn recovery_lines(&self) -> Vec<(u64, String)> {
-        let Some(map) = self.topology.cluster_map() else { return Vec::new() };
-        let line = |local: &crate::shards::shard::Shard| {
-            let replica = local.replica.as_ref()?;
-            let shard = local.id;
-            let is_usable = matches!(replica.phase, Phase::Serving);
-            let whole = is_usable && !local.log.is_lost();
-            let last = local.log.last_index();
-            let members: Vec<String> =
-                replica.locations.all().map(|node| node.to_string()).collect();
-            let text = format!(
-                "shard={shard} meta={} holds={} whole={} quorum={} term={} last={last} members={} \
+/// Returns one line of recovery state for each of this worker's strong shards.
+pub(crate) fn recovery_lines(worker: &WorkerState) -> Vec<(u64, String)> {
+    let Some(map) = worker.cx.topology.cluster_map() else { return Vec::new() };
+    let line = |local: &crate::shards::shard::Shard| {
+        let replica = local.replica.as_ref()?;
+        let shard = local.id;
+        let is_usable = matches!(replica.phase, Phase::Serving);
+        let whole = is_usable && !local.log.is_lost();
+        let last = local.log.last_index();
+        let members: Vec<String> = replica.locations.all().map(|node| node.to_string()).collect();
+        let text = format!(
+            "shard={shard} meta={} holds={} whole={} quorum={} term={} last={last} members={} \
                  restricted={} allowed={} founded={}{}{}{} commit={}",
-                u8::from(self.shards.db.map().meta() == Some(shard)),
-                u8::from(replica.is_here()),
-                u8::from(whole),
-                u8::from(self.reaches_quorum(shard)),
-                local.log.term_at(last).unwrap_or(0),
-                members.join(","),
-                u8::from(!map.regions_of(shard).is_empty()),
-                u8::from(map.region_allows(shard, self.links.node)),
-                u8::from(map.is_founded(shard)),
-                map.strict_space_of_shard(shard).map_or("", |_| " strict=1"),
-                if lacks_leader(self, local) { " leaderless=1" } else { "" },
-                if is_usable && !whole { " usable=1" } else { "" },
-                local.log.commit(),
-            );
-            Some((u64::from(shard), text))
-        };
-        let in_use = self.shards.iter().filter(|local| match self.topology.kind(local.id) {
+            u8::from(worker.replicas.shards.db.map().meta() == Some(shard)),
+            u8::from(replica.is_here()),
+            u8::from(whole),
+            u8::from(reaches_quorum(worker, shard)),
+            local.log.term_at(last).unwrap_or(0),
+            members.join(","),
+            u8::from(!map.regions_of(shard).is_empty()),
+            u8::from(map.region_allows(shard, worker.cx.links.node)),
+            u8::from(map.is_founded(shard)),
+            map.strict_space_of_shard(shard).map_or("", |_| " strict=1"),
+            if lacks_leader(worker, local) { " leaderless=1" } else { "" },
+            if is_usable && !whole { " usable=1" } else { "" },
+            local.log.commit(),
+        );
+        Some((u64::from(shard), text))
+    };
+    let in_use =
+        worker.replicas.shards.iter().filter(|local| match worker.cx.topology.kind(local.id) {
             SpaceKind::Strong => !map.is_over(local.id),
             SpaceKind::Eventual => false,
         });
-        in_use.filter_map(line).collect()
-    }
+    in_use.filter_map(line).collect()
+}
 
-    /// Recovers a shard from the local replica, or as an empty shard if `empty`. Returns `None` if
-    /// this worker is not the shard's home.
-    pub(crate) fn recover_shard(
-        &mut self,
-        shard: ShardId,
-        empty: bool,
-    ) -> Option<Result<(), String>> {
-        let local = self.shards.get(shard)?;
-        local.replica.as_ref()?;
-        Some(self.recover(shard, empty))
-    }
+/// Recovers a shard from the local replica, or as an empty shard if `empty`. Returns `None` if
+/// this worker is not the shard's home.
+pub(crate) fn recover_shard(
+    worker: &mut WorkerState,
+    shard: ShardId,
+    empty: bool,
+) -> Option<Result<(), String>> {
+    let local = worker.replicas.shards.get(shard)?;
+    local.replica.as_ref()?;
+    Some(recover(worker, shard, empty))
+}
 
-    fn recover(&mut self, shard: ShardId, empty: bool) -> Result<(), String> {
-        let Some(map) = self.topology.shared_map() else {
-            return Err("the nodes of this cluster are fixed by --peers".into());
-        };
-        match self.topology.kind(shard) {
-            SpaceKind::Strong => {}
-            SpaceKind::Eventual => {
-                return Err("the shard is eventual and works with any one replica; if none is \
+fn recover(worker: &mut WorkerState, shard: ShardId, empty: bool) -> Result<(), String> {
+    let Some(map) = worker.cx.topology.shared_map() else {
+        return Err("the nodes of this cluster are fixed by --peers".into());
+    };
+    match worker.cx.topology.kind(shard) {
+        SpaceKind::Strong => {}
+        SpaceKind::Eventual => {
+            return Err("the shard is eventual and works with any one replica; if none is \
                      left, forget their nodes"
-                    .into());
-            }
+                .into());
         }
-        let members: Vec<NodeId> = self.shards.replica(shard).locations.all().collect();
-        // Reachable replicas elect no leader if most of them have lost their votes.
-        let is_stranded = self.shards.hosts(shard) && lacks_leader(self, &self.shards[shard]);
-        if !members.is_empty() && self.reaches_quorum(shard) && !is_stranded {
-            return Err(format!("a majority of the replicas of shard {shard} is reachable"));
-        }
-        if self.shards.hosts(shard) {
-            if empty {
-                return Err(
-                    "this node has a replica of the shard, so it need not be recreated".into()
-                );
-            }
-            if !matches!(self.shards.replica(shard).phase, Phase::Serving) {
-                return Err("this node's replica is incomplete".into());
-            }
-            let local = &mut self.shards[shard];
-            if local.log.is_leader() {
-                return Err(
-                    "this node has not stepped down as the shard's leader yet; try again".into()
-                );
-            }
-            if local.log.force_sole_voter().is_none() {
-                return Err(
-                    "this node's replica is incomplete or not on disk yet; try again".into()
-                );
-            }
-            self.shards.replica(shard).moves.has_led = false;
-            self.shards.mark_ready(shard);
-            return Ok(());
-        }
-        if !empty {
-            return Err("this node has no replica of the shard".into());
-        }
-        if map.nodes.get(&self.links.node).is_none_or(|own| own.weight == 0) {
-            return Err("this node is a gateway, which holds no data".into());
-        }
-        // Forgetting nodes needs the meta group, so it is recreated while they are still listed.
-        let is_meta = shard == map.meta;
-        let may_have_it = |node: &&NodeId| match is_meta {
-            true => self.links.is_up(**node),
-            false => map.nodes.contains_key(node),
-        };
-        if let Some(node) = members.iter().find(may_have_it) {
-            return Err(format!("node {node} may have a copy; forget it first if it is gone"));
-        }
-        let replica = self.shards.replica(shard);
-        if !matches!(replica.phase, Phase::Absent) || replica.dropping {
-            return Err("a replica is being created or removed on this node; try again".into());
-        }
-        replica.locations = Locations::default();
-        self.membership().found_shard(shard, None);
-        Ok(())
     }
+    let members: Vec<NodeId> = worker.replicas.shards.replica(shard).locations.all().collect();
+    // Reachable replicas elect no leader if most of them have lost their votes.
+    let is_stranded =
+        worker.replicas.shards.hosts(shard) && lacks_leader(worker, &worker.replicas.shards[shard]);
+    if !members.is_empty() && reaches_quorum(worker, shard) && !is_stranded {
+        return Err(format!("a majority of the replicas of shard {shard} is reachable"));
+    }
+    if worker.replicas.shards.hosts(shard) {
+        if empty {
+            return Err("this node has a replica of the shard, so it need not be recreated".into());
+        }
+        if !matches!(worker.replicas.shards.replica(shard).phase, Phase::Serving) {
+            return Err("this node's replica is incomplete".into());
+        }
+        let local = &mut worker.replicas.shards[shard];
+        if local.log.is_leader() {
+            return Err(
+                "this node has not stepped down as the shard's leader yet; try again".into()
+            );
+        }
+        if local.log.force_sole_voter().is_none() {
+            return Err("this node's replica is incomplete or not on disk yet; try again".into());
+        }
+        worker.replicas.shards.replica(shard).moves.has_led = false;
+        worker.replicas.shards.mark_ready(shard);
+        return Ok(());
+    }
+    if !empty {
+        return Err("this node has no replica of the shard".into());
+    }
+    if map.nodes.get(&worker.cx.links.node).is_none_or(|own| own.weight == 0) {
+        return Err("this node is a gateway, which holds no data".into());
+    }
+    // Forgetting nodes needs the meta group, so it is recreated while they are still listed.
+    let is_meta = shard == map.meta;
+    let may_have_it = |node: &&NodeId| match is_meta {
+        true => worker.cx.links.is_up(**node),
+        false => map.nodes.contains_key(node),
+    };
+    if let Some(node) = members.iter().find(may_have_it) {
+        return Err(format!("node {node} may have a copy; forget it first if it is gone"));
+    }
+    let replica = worker.replicas.shards.replica(shard);
+    if !matches!(replica.phase, Phase::Absent) || replica.dropping {
+        return Err("a replica is being created or removed on this node; try again".into());
+    }
+    replica.locations = Locations::default();
+    membership(worker).found_shard(shard, None);
+    Ok(())
 }
 
 impl Membership<'_> {

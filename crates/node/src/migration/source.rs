@@ -45,9 +45,9 @@
 //! seal. A value that is repeatedly overwritten is sent once, after the seal. Pieces grow only if a
 //! migration would otherwise take long (`source/pace.rs`).
 
-mod lock_drain;
-mod pace;
-mod worker;
+pub(crate) mod lock_drain;
+pub(crate) mod pace;
+pub(crate) mod worker;
 
 use super::cancel::Fence;
 use lock_drain::LockDrain;

@@ -1,13 +1,18 @@
 //! The target's side of a migration (`migration/source.rs`), and the check that a shard owns a
 //! request's keys.
 
+use crate::distributed_txn::locks::worker::wait_for_seal;
 use crate::executor::Done;
 use crate::gateway::REQUEST_MS;
+use crate::membership::hosting::worker::leave;
 use crate::migration::Migrator;
+use crate::migration::source::worker::request_from_shard;
 use crate::migration::source::{AGAIN, OPENED, ParkedRequest, READY, TAKEN};
 use crate::replication::replica::Phase;
-use crate::worker::Worker;
+use crate::worker::WorkerState;
 use crate::worker::dispatch::ShardList;
+use crate::worker::handlers::{driver, membership, migrator};
+use crate::worker::leader::{finish, hold_answer, hold_behind_all, serve};
 use quorate_base::ids::NodeId;
 use quorate_base::mutation::{Mutation, NodeGuard, active};
 use quorate_base::rare::RarePath;
@@ -42,183 +47,188 @@ enum KeyOwner {
     Mixed,
 }
 
-impl Worker {
-    // --- key ownership -----------------------------------------------------------------------
+// --- key ownership -----------------------------------------------------------------------
 
-    /// Returns true if this shard serves the request's keys, or if it has none. Otherwise parks,
-    /// redirects or rejects the request.
-    pub(crate) fn serve_or_redirect(
-        &mut self,
-        request: PendingRequest,
-        proto: Proto,
-        body: &Body,
-    ) -> Result<bool, Refusal> {
-        let shard = request.shard;
-        let Some(map) = self.topology.cluster_map() else { return Ok(true) };
-        let ownership = self.shards.db.get(shard).expect("log and data stay together").ownership();
-        if map.last_migration == 0 && ownership.is_plain() && ownership.floor == 0 {
+/// Returns true if this shard serves the request's keys, or if it has none. Otherwise parks,
+/// redirects or rejects the request.
+pub(crate) fn serve_or_redirect(
+    worker: &mut WorkerState,
+    request: PendingRequest,
+    proto: Proto,
+    body: &Body,
+) -> Result<bool, Refusal> {
+    let shard = request.shard;
+    let Some(map) = worker.cx.topology.cluster_map() else { return Ok(true) };
+    let ownership =
+        worker.replicas.shards.db.get(shard).expect("log and data stay together").ownership();
+    if map.last_migration == 0 && ownership.is_plain() && ownership.floor == 0 {
+        return Ok(true);
+    }
+    if map.version < ownership.floor && NodeGuard::MapFloor.is_on() {
+        worker.cx.turn.mark(RarePath::MapTooOld);
+        return Err(Refusal::NotLeader);
+    }
+    migrator(worker).seal_after_recovery(shard);
+    let ownership =
+        worker.replicas.shards.db.get(shard).expect("log and data stay together").ownership();
+    if let Body::Part { map, .. } = body {
+        if *map >= ownership.floor && ownership.is_settled() {
             return Ok(true);
         }
-        if map.version < ownership.floor && NodeGuard::MapFloor.is_on() {
-            self.turn.mark(RarePath::MapTooOld);
-            return Err(Refusal::NotLeader);
+        give_back(worker, request, ShardAnswer::Restart.encode());
+        return Ok(false);
+    }
+    let whose = match body {
+        Body::Fetch { hold: Hold::Shard, .. } if !ownership.is_settled() => KeyOwner::Mixed,
+        _ => migrator(worker).whose(shard, body),
+    };
+    if (whose != KeyOwner::Ours || migrator(worker).delays_seal(shard, body))
+        && matches!(
+            body,
+            Body::Look { .. }
+                | Body::Prepare { .. }
+                | Body::Decide { .. }
+                | Body::Fetch { .. }
+                | Body::Release { .. }
+        )
+    {
+        // It cannot wait or follow its keys, because other shards already have their parts.
+        worker.replicas.shards.touch(&mut worker.cx.turn, shard);
+        finish(
+            worker,
+            request,
+            Done { reply: ShardAnswer::Moved.encode(), changed: false, observed: 0 },
+        );
+        return Ok(false);
+    }
+    match whose {
+        KeyOwner::Ours => return Ok(true),
+        KeyOwner::Sealed | KeyOwner::PartlySealed if request.sequence.is_some() => {
+            worker.cx.turn.mark(RarePath::RequestParked);
+            wait_for_seal(worker, request, proto, body.clone());
         }
-        self.migrator().seal_after_recovery(shard);
-        let ownership = self.shards.db.get(shard).expect("log and data stay together").ownership();
-        if let Body::Part { map, .. } = body {
-            if *map >= ownership.floor && ownership.is_settled() {
-                return Ok(true);
-            }
-            self.give_back(request, ShardAnswer::Restart.encode());
-            return Ok(false);
+        KeyOwner::Sealed | KeyOwner::PartlySealed => {
+            worker.cx.turn.mark(RarePath::RequestParked);
+            let has_other_keys = whose == KeyOwner::PartlySealed;
+            let parked = ParkedRequest { request, proto, body: body.clone(), has_other_keys };
+            worker.replicas.shards.replica(shard).moves.parked.push(parked);
         }
-        let whose = match body {
-            Body::Fetch { hold: Hold::Shard, .. } if !ownership.is_settled() => KeyOwner::Mixed,
-            _ => self.migrator().whose(shard, body),
-        };
-        if (whose != KeyOwner::Ours || self.migrator().delays_seal(shard, body))
-            && matches!(
-                body,
-                Body::Look { .. }
-                    | Body::Prepare { .. }
-                    | Body::Decide { .. }
-                    | Body::Fetch { .. }
-                    | Body::Release { .. }
-            )
-        {
-            // It cannot wait or follow its keys, because other shards already have their parts.
-            self.shards.touch(&mut self.turn, shard);
-            self.finish(
-                request,
-                Done { reply: ShardAnswer::Moved.encode(), changed: false, observed: 0 },
+        KeyOwner::Early => return Err(Refusal::NotLeader),
+        KeyOwner::Theirs(other) => redirect_to_shard(worker, request, other),
+        KeyOwner::Mixed => give_back(worker, request, ShardAnswer::Moved.encode()),
+    }
+    Ok(false)
+}
+
+/// Retries the requests that are parked on sealed keys.
+pub(crate) fn serve_parked(worker: &mut WorkerState, shard: ShardId) {
+    for parked in std::mem::take(&mut worker.replicas.shards.replica(shard).moves.parked) {
+        let ParkedRequest { request, proto, body, has_other_keys } = parked;
+        if has_other_keys && migrator(worker).whose(shard, &body) == KeyOwner::Ours {
+            // Only its own node knows whether a command of its pipeline has overtaken it.
+            give_back(worker, request, ShardAnswer::Moved.encode());
+        } else if serve(worker, request, proto, body).is_err() {
+            redirect_to_shard(worker, request, shard);
+        }
+    }
+}
+
+/// Redirects a request to shard `to`.
+pub(crate) fn redirect_to_shard(worker: &mut WorkerState, request: PendingRequest, to: ShardId) {
+    worker.cx.turn.mark(RarePath::RequestSentOn);
+    give_back(worker, request, ShardAnswer::Elsewhere(to).encode());
+}
+
+/// Returns a request to its gateway and voids its request id, so that a duplicate in flight
+/// cannot execute if the keys ever migrate back. Requests are returned in arrival order, so
+/// that a client's reads and writes are not reordered on the way to the other shard.
+pub(crate) fn give_back(worker: &mut WorkerState, request: PendingRequest, reply: Vec<u8>) {
+    let shard = request.shard;
+    let Some((id, _)) = request.name else { return hold_behind_all(worker, request, reply) };
+    worker.replicas.shards.touch(&mut worker.cx.turn, shard);
+    let before = worker.replicas.shards.batch_bytes(shard);
+    worker.replicas.shards.db.shard(shard).void_request(id);
+    worker.replicas.shards.trace(&mut worker.cx.turn, shard, before);
+    worker.replicas.shards.mark_ready(shard);
+    let local = &worker.replicas.shards[shard];
+    let index = local.log.next_index();
+    hold_answer(worker, request, index, 0, reply);
+}
+
+// --- at the gateway ----------------------------------------------------------------------
+
+/// Resends a redirected request to its new shard.
+pub(crate) fn resend(worker: &mut WorkerState, shard: ShardId, ticket: u64, to: ShardId) {
+    let now = worker.cx.turn.now.mono;
+    let Some(request) = worker.replicas.shards.gateway(shard).take_back(now, ticket) else {
+        return;
+    };
+    if let Origin::InternalRequest { internal: InternalRequest::Awaited { .. }, .. } = request.0 {
+        // The keys must be checked again on their new shard first.
+        return worker.cx.turn.replies.push((request.0, ShardAnswer::Elsewhere(to).encode()));
+    }
+    if to as usize >= worker.replicas.shards.len() {
+        // This node has not received the map with that shard yet.
+        let until = worker.cx.turn.now.mono + REQUEST_MS;
+        if let Some(dynamic) = &mut worker.control.dynamic {
+            dynamic.unroutable.push((until, to, request));
+        }
+        return;
+    }
+    request_elsewhere(worker, to, request);
+}
+
+/// Retries or times out requests for unknown shards. Runs periodically and on each new map.
+pub(crate) fn retry_unroutable(worker: &mut WorkerState) {
+    let (now, known) = (worker.cx.turn.now.mono, worker.replicas.shards.len());
+    let Some(dynamic) = worker.control.dynamic.as_mut().filter(|d| !d.unroutable.is_empty()) else {
+        return;
+    };
+    for (until, to, request) in std::mem::take(&mut dynamic.unroutable) {
+        if (to as usize) < known {
+            request_elsewhere(worker, to, request);
+        } else if until <= now {
+            let reply = quorate_protocol::replies::no_quorum(
+                "the cluster map with its shard did not arrive in time",
             );
-            return Ok(false);
-        }
-        match whose {
-            KeyOwner::Ours => return Ok(true),
-            KeyOwner::Sealed | KeyOwner::PartlySealed if request.sequence.is_some() => {
-                self.turn.mark(RarePath::RequestParked);
-                self.wait_for_seal(request, proto, body.clone());
-            }
-            KeyOwner::Sealed | KeyOwner::PartlySealed => {
-                self.turn.mark(RarePath::RequestParked);
-                let has_other_keys = whose == KeyOwner::PartlySealed;
-                let parked = ParkedRequest { request, proto, body: body.clone(), has_other_keys };
-                self.shards.replica(shard).moves.parked.push(parked);
-            }
-            KeyOwner::Early => return Err(Refusal::NotLeader),
-            KeyOwner::Theirs(other) => self.redirect_to_shard(request, other),
-            KeyOwner::Mixed => self.give_back(request, ShardAnswer::Moved.encode()),
-        }
-        Ok(false)
-    }
-
-    /// Retries the requests that are parked on sealed keys.
-    pub(crate) fn serve_parked(&mut self, shard: ShardId) {
-        for parked in std::mem::take(&mut self.shards.replica(shard).moves.parked) {
-            let ParkedRequest { request, proto, body, has_other_keys } = parked;
-            if has_other_keys && self.migrator().whose(shard, &body) == KeyOwner::Ours {
-                // Only its own node knows whether a command of its pipeline has overtaken it.
-                self.give_back(request, ShardAnswer::Moved.encode());
-            } else if self.serve(request, proto, body).is_err() {
-                self.redirect_to_shard(request, shard);
-            }
+            worker.cx.turn.replies.push((request.0, reply));
+        } else if let Some(dynamic) = &mut worker.control.dynamic {
+            dynamic.unroutable.push((until, to, request));
         }
     }
+}
 
-    /// Redirects a request to shard `to`.
-    pub(crate) fn redirect_to_shard(&mut self, request: PendingRequest, to: ShardId) {
-        self.turn.mark(RarePath::RequestSentOn);
-        self.give_back(request, ShardAnswer::Elsewhere(to).encode());
-    }
+pub(crate) fn request_elsewhere(
+    worker: &mut WorkerState,
+    to: ShardId,
+    request: (Origin, Proto, Body),
+) {
+    let (origin, proto, body) = request;
+    driver(worker).note_session_request(origin, to);
+    let origin = origin.seen_from(worker.cx.id, home(to, worker.cx.config.workers));
+    request_from_shard(worker, to, origin, proto, body);
+}
 
-    /// Returns a request to its gateway and voids its request id, so that a duplicate in flight
-    /// cannot execute if the keys ever migrate back. Requests are returned in arrival order, so
-    /// that a client's reads and writes are not reordered on the way to the other shard.
-    pub(crate) fn give_back(&mut self, request: PendingRequest, reply: Vec<u8>) {
-        let shard = request.shard;
-        let Some((id, _)) = request.name else { return self.hold_behind_all(request, reply) };
-        self.shards.touch(&mut self.turn, shard);
-        let before = self.shards.batch_bytes(shard);
-        self.shards.db.shard(shard).void_request(id);
-        self.shards.trace(&mut self.turn, shard, before);
-        self.shards.mark_ready(shard);
-        let local = &self.shards[shard];
-        let index = local.log.next_index();
-        self.hold_answer(request, index, 0, reply);
-    }
-
-    // --- at the gateway ----------------------------------------------------------------------
-
-    /// Resends a redirected request to its new shard.
-    pub(crate) fn resend(&mut self, shard: ShardId, ticket: u64, to: ShardId) {
-        let now = self.turn.now.mono;
-        let Some(request) = self.shards.gateway(shard).take_back(now, ticket) else { return };
-        if let Origin::InternalRequest { internal: InternalRequest::Awaited { .. }, .. } = request.0
-        {
-            // The keys must be checked again on their new shard first.
-            return self.turn.replies.push((request.0, ShardAnswer::Elsewhere(to).encode()));
-        }
-        if to as usize >= self.shards.len() {
-            // This node has not received the map with that shard yet.
-            let until = self.turn.now.mono + REQUEST_MS;
-            if let Some(dynamic) = &mut self.cluster.dynamic {
-                dynamic.unroutable.push((until, to, request));
-            }
-            return;
-        }
-        self.request_elsewhere(to, request);
-    }
-
-    /// Retries or times out requests for unknown shards. Runs periodically and on each new map.
-    pub(crate) fn retry_unroutable(&mut self) {
-        let (now, known) = (self.turn.now.mono, self.shards.len());
-        let Some(dynamic) = self.cluster.dynamic.as_mut().filter(|d| !d.unroutable.is_empty())
-        else {
-            return;
-        };
-        for (until, to, request) in std::mem::take(&mut dynamic.unroutable) {
-            if (to as usize) < known {
-                self.request_elsewhere(to, request);
-            } else if until <= now {
-                let reply = quorate_protocol::replies::no_quorum(
-                    "the cluster map with its shard did not arrive in time",
-                );
-                self.turn.replies.push((request.0, reply));
-            } else if let Some(dynamic) = &mut self.cluster.dynamic {
-                dynamic.unroutable.push((until, to, request));
-            }
-        }
-    }
-
-    pub(crate) fn request_elsewhere(&mut self, to: ShardId, request: (Origin, Proto, Body)) {
-        let (origin, proto, body) = request;
-        self.driver().note_session_request(origin, to);
-        let origin = origin.seen_from(self.id, home(to, self.config.workers));
-        self.request(to, origin, proto, body);
-    }
-
-    /// Removes the replica of a shard that is over, and later forgets the shard.
-    pub(crate) fn end_if_over(&mut self, shard: ShardId) {
-        /// How long gateways may still ask for the outcome of their requests.
-        const LINGER_MS: Millis = 15 * 60 * 1_000;
-        let Some(map) = self.topology.cluster_map() else { return };
-        let (in_use, now) = (map.is_in_use(shard), self.turn.now.mono);
-        let is_lost = !in_use && self.migrator().has_lost_its_members(shard);
-        let replica = self.shards.replica(shard);
-        if in_use || !matches!(replica.phase, Phase::Serving | Phase::Absent) {
-            replica.over_since = None;
-        } else if replica.is_here() && is_lost {
-            // The shard can never elect a leader, and its uncommitted entries would block journal
-            // trimming.
-            self.leave(shard);
-        } else if now < *replica.over_since.get_or_insert(now) + LINGER_MS {
-            // A gateway may still ask for an outcome.
-        } else if replica.is_here() {
-            self.leave(shard);
-        } else {
-            self.membership().forget_shard(shard);
-        }
+/// Removes the replica of a shard that is over, and later forgets the shard.
+pub(crate) fn end_if_over(worker: &mut WorkerState, shard: ShardId) {
+    /// How long gateways may still ask for the outcome of their requests.
+    const LINGER_MS: Millis = 15 * 60 * 1_000;
+    let Some(map) = worker.cx.topology.cluster_map() else { return };
+    let (in_use, now) = (map.is_in_use(shard), worker.cx.turn.now.mono);
+    let is_lost = !in_use && migrator(worker).has_lost_its_members(shard);
+    let replica = worker.replicas.shards.replica(shard);
+    if in_use || !matches!(replica.phase, Phase::Serving | Phase::Absent) {
+        replica.over_since = None;
+    } else if replica.is_here() && is_lost {
+        // The shard can never elect a leader, and its uncommitted entries would block journal
+        // trimming.
+        leave(worker, shard);
+    } else if now < *replica.over_since.get_or_insert(now) + LINGER_MS {
+        // A gateway may still ask for an outcome.
+    } else if replica.is_here() {
+        leave(worker, shard);
+    } else {
+        membership(worker).forget_shard(shard);
     }
 }
 

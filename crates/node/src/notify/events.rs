@@ -3,7 +3,7 @@
 //! The data layer records them with each change (`data/src/keyspace/events.rs`). The worker that
 //! commits the change publishes them to all nodes; followers publish nothing.
 
-mod worker;
+pub(crate) mod worker;
 
 use quorate_base::{Index, ShardId};
 use quorate_data::events::{Classes, Event, in_order};

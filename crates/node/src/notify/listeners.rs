@@ -11,7 +11,7 @@
 //!
 //! All workers exchange this information. Any other subscriber gets all events.
 
-mod handler;
+pub(crate) mod handler;
 
 use quorate_base::ids::NodeId;
 use quorate_protocol::ids::WorkerId;

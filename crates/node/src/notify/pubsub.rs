@@ -7,11 +7,13 @@
 
 use crate::clients::conn::{Conn, Parked};
 use crate::clients::memory;
+use crate::clients::unread::cut_off;
 use crate::notify::subscribers::Shape;
 use crate::notify::{Notifier, sentinel_events};
 use crate::server_commands::{ServerSpec, command, container, run_sub};
-use crate::worker::Worker;
-use crate::worker::inquiries::{self, Total};
+use crate::worker::handlers::notifier;
+use crate::worker::inquiries::Total;
+use crate::worker::{WorkerState, inquiries};
 use quorate_cluster::config::Config;
 use quorate_data::command::{Channels, KeyUse, Keys, Spec, Trait, flag};
 use quorate_data::parse::{glob, is_word};
@@ -129,31 +131,31 @@ const COMMON: u32 = flag::PUBSUB | flag::NOSCRIPT | flag::LOADING | flag::STALE;
 /// The commands of publish and subscribe.
 pub(crate) const COMMANDS: &[ServerSpec] = &[
     command("subscribe", -2, COMMON | flag::FOR_SUBSCRIBERS, |worker, conn, args| {
-        worker.notifier().subscribe(conn, Kind::Channel, &args[1..]);
+        notifier(worker).subscribe(conn, Kind::Channel, &args[1..]);
     })
     .channels(Channels::Subscribed)
     .with(flag::NO_MULTI_IN_CLUSTER)
     .doc("channel...", "Subscribes to channels."),
     command("unsubscribe", -1, COMMON | flag::FOR_SUBSCRIBERS, |worker, conn, args| {
-        worker.notifier().unsubscribe(conn, Kind::Channel, &args[1..]);
+        notifier(worker).unsubscribe(conn, Kind::Channel, &args[1..]);
     })
     .channels(Channels::Unsubscribed)
     .with(flag::NO_MULTI_IN_CLUSTER)
     .doc("[channel]...", "Unsubscribes from channels."),
     command("psubscribe", -2, COMMON | flag::FOR_SUBSCRIBERS, |worker, conn, args| {
-        worker.notifier().subscribe(conn, Kind::Pattern, &args[1..]);
+        notifier(worker).subscribe(conn, Kind::Pattern, &args[1..]);
     })
     .channels(Channels::SubscribedPatterns)
     .with(flag::NO_MULTI_IN_CLUSTER)
     .doc("pattern...", "Subscribes to channel patterns."),
     command("punsubscribe", -1, COMMON | flag::FOR_SUBSCRIBERS, |worker, conn, args| {
-        worker.notifier().unsubscribe(conn, Kind::Pattern, &args[1..]);
+        notifier(worker).unsubscribe(conn, Kind::Pattern, &args[1..]);
     })
     .channels(Channels::Unsubscribed)
     .with(flag::NO_MULTI_IN_CLUSTER)
     .doc("[pattern]...", "Unsubscribes from channel patterns."),
     command("ssubscribe", -2, COMMON | flag::FOR_SUBSCRIBERS, |worker, conn, args| {
-        worker.notifier().subscribe(conn, Kind::Sharded, &args[1..]);
+        notifier(worker).subscribe(conn, Kind::Sharded, &args[1..]);
     })
     .keys(Keys::EVERY)
     .uses(KeyUse::NOT_KEY)
@@ -161,7 +163,7 @@ pub(crate) const COMMANDS: &[ServerSpec] = &[
     .with(flag::NO_MULTI_IN_CLUSTER)
     .doc("shardchannel...", "Subscribes to sharded channels."),
     command("sunsubscribe", -1, COMMON | flag::FOR_SUBSCRIBERS, |worker, conn, args| {
-        worker.notifier().unsubscribe(conn, Kind::Sharded, &args[1..]);
+        notifier(worker).unsubscribe(conn, Kind::Sharded, &args[1..]);
     })
     .keys(Keys::EVERY)
     .uses(KeyUse::NOT_KEY)
@@ -172,7 +174,7 @@ pub(crate) const COMMANDS: &[ServerSpec] = &[
         "publish",
         3,
         flag::PUBSUB | flag::LOADING | flag::STALE | flag::FAST,
-        |worker, conn, args| worker.publish(conn, false, args[1], args[2]),
+        |worker, conn, args| publish(worker, conn, false, args[1], args[2]),
     )
     .channels(Channels::Published)
     .with(flag::COUNTS_AS_WRITE)
@@ -182,7 +184,7 @@ pub(crate) const COMMANDS: &[ServerSpec] = &[
         "spublish",
         3,
         flag::PUBSUB | flag::LOADING | flag::STALE | flag::FAST,
-        |worker, conn, args| worker.publish(conn, true, args[1], args[2]),
+        |worker, conn, args| publish(worker, conn, true, args[1], args[2]),
     )
     .keys(Keys::FIRST)
     .uses(KeyUse::NOT_KEY)
@@ -220,100 +222,115 @@ fn cost(config: &Config, name: &[u8]) -> usize {
     memory::cost(name, usize::from(config.workers) + 1)
 }
 
-impl Worker {
-    fn publish(&mut self, conn: &mut Conn, sharded: bool, channel: &[u8], payload: &[u8]) {
-        if self.is_forged(sharded, channel, payload) {
-            return conn.reply().int(0);
-        }
-        let mut workers = BTreeMap::new();
-        for (_, subscribers) in self.notifications.pubsub.concerned(sharded, channel) {
-            workers.extend(subscribers.elsewhere.iter().map(|(&w, _)| (w, ())));
-        }
-        let total = Total::Count(self.notifications.pubsub.receivers(sharded, channel) as u64);
-        inquiries::reply(
-            self,
-            conn,
-            &[if sharded { SHARD_RECEIVERS } else { RECEIVERS }, channel],
-            total,
-        );
-        self.notifier().publish_elsewhere(sharded, channel, payload);
-        self.deliver(sharded, channel, payload, false);
-        for worker in workers.into_keys() {
-            let (channel, payload, foreign) = (channel.to_vec(), payload.to_vec(), false);
-            self.turn.send(worker, Message::Publish { sharded, channel, payload, foreign });
-        }
+fn publish(
+    worker: &mut WorkerState,
+    conn: &mut Conn,
+    sharded: bool,
+    channel: &[u8],
+    payload: &[u8],
+) {
+    if is_forged(worker, sharded, channel, payload) {
+        return conn.reply().int(0);
     }
-
-    /// Counts the clients of this node that would get the message of a `PUBLISH` or `SPUBLISH`.
-    pub(crate) fn count_receivers(&self, sharded: bool, args: &[&[u8]]) -> i64 {
-        if self.is_forged(sharded, args[1], args[2]) {
-            return 0;
-        }
-        self.notifications.pubsub.receivers(sharded, args[1])
+    let mut workers = BTreeMap::new();
+    for (_, subscribers) in worker.sessions.notifications.pubsub.concerned(sharded, channel) {
+        workers.extend(subscribers.elsewhere.iter().map(|(&w, _)| (w, ())));
     }
-
-    /// Whether a published message imitates a Sentinel event. Nobody receives such a message.
-    fn is_forged(&self, sharded: bool, channel: &[u8], payload: &[u8]) -> bool {
-        !sharded && sentinel_events::is_event(channel, payload, &self.clients.settings.master_name)
+    let total =
+        Total::Count(worker.sessions.notifications.pubsub.receivers(sharded, channel) as u64);
+    inquiries::reply(
+        worker,
+        conn,
+        &[if sharded { SHARD_RECEIVERS } else { RECEIVERS }, channel],
+        total,
+    );
+    notifier(worker).publish_elsewhere(sharded, channel, payload);
+    deliver(worker, sharded, channel, payload, false);
+    for worker_id in workers.into_keys() {
+        let (channel, payload, foreign) = (channel.to_vec(), payload.to_vec(), false);
+        worker.cx.turn.send(worker_id, Message::Publish { sharded, channel, payload, foreign });
     }
+}
 
-    /// Publishes to the subscribers of this node only. `foreign` marks another node's keyspace
-    /// event, which may be deduplicated.
-    pub(crate) fn publish_here(
-        &mut self,
-        sharded: bool,
-        channel: &[u8],
-        payload: &[u8],
-        foreign: bool,
-    ) {
-        let concerned = self.notifications.pubsub.concerned(sharded, channel);
-        let workers: BTreeSet<WorkerId> =
-            concerned.flat_map(|(_, s)| s.elsewhere.keys().copied()).collect();
-        self.deliver(sharded, channel, payload, foreign);
-        for worker in workers {
-            let (channel, payload) = (channel.to_vec(), payload.to_vec());
-            self.turn.send(worker, Message::Publish { sharded, channel, payload, foreign });
-        }
+/// Counts the clients of this node that would get the message of a `PUBLISH` or `SPUBLISH`.
+pub(crate) fn count_receivers(worker: &WorkerState, sharded: bool, args: &[&[u8]]) -> i64 {
+    if is_forged(worker, sharded, args[1], args[2]) {
+        return 0;
     }
+    worker.sessions.notifications.pubsub.receivers(sharded, args[1])
+}
 
-    /// Sends a message to the subscribers of this worker.
-    pub(crate) fn deliver(&mut self, sharded: bool, channel: &[u8], payload: &[u8], foreign: bool) {
-        // Older releases pass on whatever their clients publish.
-        if self.is_forged(sharded, channel, payload) {
-            return;
-        }
-        let mut receivers = Vec::new();
-        for (pattern, subscribers) in self.notifications.pubsub.concerned(sharded, channel) {
-            let pattern = pattern.map(<[u8]>::to_vec);
-            receivers.extend(subscribers.here.iter().map(|&conn| (conn, pattern.clone())));
-        }
-        if foreign {
-            let notifier = self.notifier();
-            receivers.retain(|(id, pattern)| {
-                let (kind, name) = match pattern {
-                    Some(pattern) => (Kind::Pattern, pattern.as_slice()),
-                    None => (Kind::Channel, channel),
-                };
-                let client = notifier.clients.connected.get(id);
-                !client
-                    .is_some_and(|client| notifier.hears_elsewhere(&client.conn.peer, kind, name))
-            });
-        }
-        for (id, pattern) in receivers {
-            let (channel, payload) = (channel.to_vec(), payload.to_vec());
-            let message = Published { sharded, pattern, channel, payload };
-            // A client is not in the map while it executes.
-            let Some(client) = self.clients.connected.get_mut(&id) else {
-                self.notifications.pubsub.held.push((id, message));
-                continue;
+/// Whether a published message imitates a Sentinel event. Nobody receives such a message.
+fn is_forged(worker: &WorkerState, sharded: bool, channel: &[u8], payload: &[u8]) -> bool {
+    !sharded
+        && sentinel_events::is_event(
+            channel,
+            payload,
+            &worker.sessions.clients.settings.master_name,
+        )
+}
+
+/// Publishes to the subscribers of this node only. `foreign` marks another node's keyspace
+/// event, which may be deduplicated.
+pub(crate) fn publish_here(
+    worker: &mut WorkerState,
+    sharded: bool,
+    channel: &[u8],
+    payload: &[u8],
+    foreign: bool,
+) {
+    let concerned = worker.sessions.notifications.pubsub.concerned(sharded, channel);
+    let workers: BTreeSet<WorkerId> =
+        concerned.flat_map(|(_, s)| s.elsewhere.keys().copied()).collect();
+    deliver(worker, sharded, channel, payload, foreign);
+    for worker_id in workers {
+        let (channel, payload) = (channel.to_vec(), payload.to_vec());
+        worker.cx.turn.send(worker_id, Message::Publish { sharded, channel, payload, foreign });
+    }
+}
+
+/// Sends a message to the subscribers of this worker.
+pub(crate) fn deliver(
+    worker: &mut WorkerState,
+    sharded: bool,
+    channel: &[u8],
+    payload: &[u8],
+    foreign: bool,
+) {
+    // Older releases pass on whatever their clients publish.
+    if is_forged(worker, sharded, channel, payload) {
+        return;
+    }
+    let mut receivers = Vec::new();
+    for (pattern, subscribers) in worker.sessions.notifications.pubsub.concerned(sharded, channel) {
+        let pattern = pattern.map(<[u8]>::to_vec);
+        receivers.extend(subscribers.here.iter().map(|&conn| (conn, pattern.clone())));
+    }
+    if foreign {
+        let notifier = notifier(worker);
+        receivers.retain(|(id, pattern)| {
+            let (kind, name) = match pattern {
+                Some(pattern) => (Kind::Pattern, pattern.as_slice()),
+                None => (Kind::Channel, channel),
             };
-            let conn = &mut client.conn;
-            if conn.is_subscriber_full() {
-                self.cut_off(id, "that exceeds the limit for a subscriber");
-            } else {
-                push_message(conn, &message);
-                self.clients.activate(id);
-            }
+            let client = notifier.clients.connected.get(id);
+            !client.is_some_and(|client| notifier.hears_elsewhere(&client.conn.peer, kind, name))
+        });
+    }
+    for (id, pattern) in receivers {
+        let (channel, payload) = (channel.to_vec(), payload.to_vec());
+        let message = Published { sharded, pattern, channel, payload };
+        // A client is not in the map while it executes.
+        let Some(client) = worker.sessions.clients.connected.get_mut(&id) else {
+            worker.sessions.notifications.pubsub.held.push((id, message));
+            continue;
+        };
+        let conn = &mut client.conn;
+        if conn.is_subscriber_full() {
+            cut_off(worker, id, "that exceeds the limit for a subscriber");
+        } else {
+            push_message(conn, &message);
+            worker.sessions.clients.activate(id);
         }
     }
 }
@@ -462,7 +479,7 @@ fn write_message(mut reply: Reply<'_>, message: &Published) {
     reply.bulk(&message.payload);
 }
 
-fn pubsub(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
+fn pubsub(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
     let (sub, rest) = (args[1], &args[2..]);
     let query = |kind, exact| {
         let names = rest.iter().map(|name| name.to_vec()).collect();
@@ -481,7 +498,7 @@ fn pubsub(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
         s if is_word(s, "help") => return help(conn),
         s => return conn.error(&crate::server_commands::wrong_subcommand("PUBSUB", s)),
     };
-    worker.notifier().reply_subscribers(conn, query, shape);
+    notifier(worker).reply_subscribers(conn, query, shape);
 }
 
 fn help(conn: &mut Conn) {

@@ -3,7 +3,7 @@
 //! A node that does not answer in time counts as one without subscribers, and so does one of an
 //! older release.
 
-mod worker;
+pub(crate) mod worker;
 
 use quorate_base::Millis;
 use quorate_base::ids::NodeId;

@@ -1,9 +1,13 @@
 //! Follows a Redis server, and takes the consistent cut for an RDB file.
 
+use crate::clients::acquire::{release_shards_of, set_aside, start};
 use crate::clients::job::{Job, Work};
 use crate::redis_sync::RedisSync;
+use crate::server_commands::client::unblock_clients;
 use crate::users::rights::Access;
-use crate::worker::Worker;
+use crate::worker::handlers::maintainer;
+use crate::worker::repair::refuse_unserved;
+use crate::worker::{WorkerState, propose_changes};
 use quorate_base::ShardId;
 use quorate_base::ids::NodeId;
 use quorate_cluster::Feature;
@@ -19,173 +23,179 @@ use quorate_protocol::redis_sync::{CutTable, SaveFacts, SourceFacts};
 use quorate_protocol::request::Origin;
 use quorate_resp::Proto;
 
-impl Worker {
-    /// Marks a connection as the runtime's own.
-    pub(crate) fn on_trusted(&mut self, id: ConnId) {
-        if let Some(client) = self.clients.connected.get_mut(&id) {
-            (client.conn.is_trusted, client.conn.access) = (true, Access::Free);
-        }
+/// Marks a connection as the runtime's own.
+pub(crate) fn on_trusted(worker: &mut WorkerState, id: ConnId) {
+    if let Some(client) = worker.sessions.clients.connected.get_mut(&id) {
+        (client.conn.is_trusted, client.conn.access) = (true, Access::Free);
     }
+}
 
-    /// Handles the runtime's report on the source; `None` means that it stopped following.
-    pub(crate) fn on_following(&mut self, source: Option<Box<SourceFacts>>) {
-        self.redis_sync.is_followed_here = source.is_some();
-        if !self.topology.in_cluster() {
-            return self.set_source(source);
-        }
-        // Whether the cluster follows is a setting.
-        self.on_source(self.links.node, &source.unwrap_or_default());
-        let linked: Vec<NodeId> = self.links.reachable().collect();
-        linked.into_iter().for_each(|node| self.send_source(node));
+/// Handles the runtime's report on the source; `None` means that it stopped following.
+pub(crate) fn on_following(worker: &mut WorkerState, source: Option<Box<SourceFacts>>) {
+    worker.cx.redis_sync.is_followed_here = source.is_some();
+    if !worker.cx.topology.in_cluster() {
+        return set_source(worker, source);
     }
+    // Whether the cluster follows is a setting.
+    on_source(worker, worker.cx.links.node, &source.unwrap_or_default());
+    let linked: Vec<NodeId> = worker.cx.links.reachable().collect();
+    linked.into_iter().for_each(|node| send_source(worker, node));
+}
 
-    /// Sends the source's state to a peer, if this node holds the connection.
-    pub(crate) fn send_source(&mut self, node: NodeId) {
-        let server = self.redis_sync.authority.server.as_ref();
-        let is_here = server.is_some_and(|server| server.node == self.links.node);
-        if let (0, true, Some(facts)) = (self.id, is_here, &self.redis_sync.source) {
-            let mut facts = facts.clone();
-            if !self.topology.has(Feature::RedisSourceDetails) {
-                // The closest that the older message has: it also makes REPLICAOF NO ONE refuse.
-                facts.is_syncing |= !std::mem::take(&mut facts.incomplete).is_empty();
-                facts.primaries.clear();
-            }
-            self.links.post(node, Address::Worker(0), &PeerMessage::Source(facts));
+/// Sends the source's state to a peer, if this node holds the connection.
+pub(crate) fn send_source(worker: &mut WorkerState, node: NodeId) {
+    let server = worker.cx.redis_sync.authority.server.as_ref();
+    let is_here = server.is_some_and(|server| server.node == worker.cx.links.node);
+    if let (0, true, Some(facts)) = (worker.cx.id, is_here, &worker.cx.redis_sync.source) {
+        let mut facts = facts.clone();
+        if !worker.cx.topology.has(Feature::RedisSourceDetails) {
+            // The closest that the older message has: it also makes REPLICAOF NO ONE refuse.
+            facts.is_syncing |= !std::mem::take(&mut facts.incomplete).is_empty();
+            facts.primaries.clear();
         }
+        worker.cx.links.post(node, Address::Worker(0), &PeerMessage::Source(facts));
     }
+}
 
-    /// Passes a peer's report on the source to all workers.
-    pub(crate) fn on_source_of_node(&mut self, node: NodeId, facts: &SourceFacts) {
-        self.turn.broadcast(&self.topology, &|| Message::Source(node, Box::new(facts.clone())));
-        self.on_source(node, facts);
-    }
+/// Passes a peer's report on the source to all workers.
+pub(crate) fn on_source_of_node(worker: &mut WorkerState, node: NodeId, facts: &SourceFacts) {
+    worker
+        .cx
+        .turn
+        .broadcast(&worker.cx.topology, &|| Message::Source(node, Box::new(facts.clone())));
+    on_source(worker, node, facts);
+}
 
-    /// Records the source's state, if `node` holds the cluster's connection to it.
-    pub(crate) fn on_source(&mut self, node: NodeId, facts: &SourceFacts) {
-        let server = self.redis_sync.authority.server.as_ref();
-        if let Some(Server { host, port, .. }) = server.filter(|server| server.node == node) {
-            let (host, port) = (host.clone(), *port);
-            let mut facts = SourceFacts { host, port, ..facts.clone() };
-            // Missing data stays missing when that node is unreachable or has restarted.
-            let is_blank = facts.id.is_empty() && !facts.is_up && facts.missing().is_none();
-            if let Some(last) = self.redis_sync.source.take().filter(|_| is_blank) {
-                (facts.left_out, facts.incomplete) = (last.left_out, last.incomplete);
-            }
-            self.redis_sync.source = Some(Box::new(facts));
+/// Records the source's state, if `node` holds the cluster's connection to it.
+pub(crate) fn on_source(worker: &mut WorkerState, node: NodeId, facts: &SourceFacts) {
+    let server = worker.cx.redis_sync.authority.server.as_ref();
+    if let Some(Server { host, port, .. }) = server.filter(|server| server.node == node) {
+        let (host, port) = (host.clone(), *port);
+        let mut facts = SourceFacts { host, port, ..facts.clone() };
+        // Missing data stays missing when that node is unreachable or has restarted.
+        let is_blank = facts.id.is_empty() && !facts.is_up && facts.missing().is_none();
+        if let Some(last) = worker.cx.redis_sync.source.take().filter(|_| is_blank) {
+            (facts.left_out, facts.incomplete) = (last.left_out, last.incomplete);
         }
+        worker.cx.redis_sync.source = Some(Box::new(facts));
     }
+}
 
-    /// Applies a change of the server that the cluster follows.
-    pub(crate) fn follow_authority(&mut self, authority: Authority) {
-        if authority.number <= self.redis_sync.authority.number {
-            return;
-        }
-        self.set_source(authority.server.as_ref().map(facts_of));
-        let is_here = |authority: &Authority| {
-            authority.server.as_ref().is_some_and(|server| server.node == self.links.node)
-        };
-        if self.id == 0 && is_here(&self.redis_sync.authority) && !is_here(&authority) {
-            self.turn.effects.push(Effect::Unfollow);
-        }
-        self.redis_sync.authority = authority;
-        if let (0, false, Some(server)) =
-            (self.id, self.redis_sync.is_followed_here, &self.redis_sync.authority.server)
-            && server.node == self.links.node
-        {
-            let why = "this node has restarted and no longer follows";
-            self.turn.effects.push(Effect::Notice(ended(why, server)));
-        }
+/// Applies a change of the server that the cluster follows.
+pub(crate) fn follow_authority(worker: &mut WorkerState, authority: Authority) {
+    if authority.number <= worker.cx.redis_sync.authority.number {
+        return;
     }
+    set_source(worker, authority.server.as_ref().map(facts_of));
+    let is_here = |authority: &Authority| {
+        authority.server.as_ref().is_some_and(|server| server.node == worker.cx.links.node)
+    };
+    if worker.cx.id == 0 && is_here(&worker.cx.redis_sync.authority) && !is_here(&authority) {
+        worker.cx.turn.effects.push(Effect::Unfollow);
+    }
+    worker.cx.redis_sync.authority = authority;
+    if let (0, false, Some(server)) = (
+        worker.cx.id,
+        worker.cx.redis_sync.is_followed_here,
+        &worker.cx.redis_sync.authority.server,
+    ) && server.node == worker.cx.links.node
+    {
+        let why = "this node has restarted and no longer follows";
+        worker.cx.turn.effects.push(Effect::Notice(ended(why, server)));
+    }
+}
 
-    /// Handles a lost link to a node, which may have held the connection to the source.
-    pub(crate) fn on_follower_gone(&mut self, node: NodeId) {
-        let server = self.redis_sync.authority.server.as_ref();
-        if let (0, Some(server)) = (self.id, server.filter(|server| server.node == node)) {
-            let why =
-                format!("node {node} is unreachable, and it held the cluster's connection to");
-            self.turn.effects.push(Effect::Notice(ended(&why, server)));
-        }
-        self.on_source(node, &SourceFacts::default());
+/// Handles a lost link to a node, which may have held the connection to the source.
+pub(crate) fn on_follower_gone(worker: &mut WorkerState, node: NodeId) {
+    let server = worker.cx.redis_sync.authority.server.as_ref();
+    if let (0, Some(server)) = (worker.cx.id, server.filter(|server| server.node == node)) {
+        let why = format!("node {node} is unreachable, and it held the cluster's connection to");
+        worker.cx.turn.effects.push(Effect::Notice(ended(&why, server)));
     }
+    on_source(worker, node, &SourceFacts::default());
+}
 
-    pub(crate) fn following_status(&self) -> Option<FollowingStatus> {
-        let RedisSync { source, authority, is_followed_here, .. } = &self.redis_sync;
-        let SourceFacts { host, port, .. } = &**source.as_ref()?;
-        let node = authority.server.as_ref().map_or(0, |server| server.node);
-        let ended = node != 0 && node == self.links.node && !is_followed_here;
-        Some(FollowingStatus { host: host.clone(), port: *port, node, ended })
-    }
+pub(crate) fn following_status(worker: &WorkerState) -> Option<FollowingStatus> {
+    let RedisSync { source, authority, is_followed_here, .. } = &worker.cx.redis_sync;
+    let SourceFacts { host, port, .. } = &**source.as_ref()?;
+    let node = authority.server.as_ref().map_or(0, |server| server.node);
+    let ended = node != 0 && node == worker.cx.links.node && !is_followed_here;
+    Some(FollowingStatus { host: host.clone(), port: *port, node, ended })
+}
 
-    /// Sets the source. Following suspends local expiry and unblocks waiting clients, which would
-    /// otherwise consume replicated data.
-    fn set_source(&mut self, source: Option<Box<SourceFacts>>) {
-        let (follows, followed) = (source.is_some(), self.redis_sync.source.is_some());
-        self.redis_sync.source = source;
-        if follows != followed {
-            self.shards.db.keep_expired(follows);
-        }
-        if follows && !followed {
-            self.unblock_clients();
-        }
+/// Sets the source. Following suspends local expiry and unblocks waiting clients, which would
+/// otherwise consume replicated data.
+fn set_source(worker: &mut WorkerState, source: Option<Box<SourceFacts>>) {
+    let (follows, followed) = (source.is_some(), worker.cx.redis_sync.source.is_some());
+    worker.cx.redis_sync.source = source;
+    if follows != followed {
+        worker.replicas.shards.db.keep_expired(follows);
     }
+    if follows && !followed {
+        unblock_clients(worker);
+    }
+}
 
-    pub(crate) fn on_saving(&mut self, facts: SaveFacts) {
-        self.redis_sync.save = facts;
-    }
+pub(crate) fn on_saving(worker: &mut WorkerState, facts: SaveFacts) {
+    worker.cx.redis_sync.save = facts;
+}
 
-    /// Starts or ends a cut. Worker 0 takes it.
-    pub(crate) fn on_cut(&mut self, on: bool) {
-        self.redis_sync.cuts = on;
-        if !on {
-            self.maintainer().flush_more();
-        } else if self.id == 0 && self.topology.in_cluster() {
-            self.turn.effects.push(Effect::CutByBackup);
-        } else if self.id == 0 {
-            let shards: Vec<ShardId> = self.shards.db.map().user_shards().collect();
-            let job = self.jobs.new_job(Origin::Runtime(0), Proto::Resp2, Work::Cut, &shards);
-            self.start(job);
-        }
+/// Starts or ends a cut. Worker 0 takes it.
+pub(crate) fn on_cut(worker: &mut WorkerState, on: bool) {
+    worker.cx.redis_sync.cuts = on;
+    if !on {
+        maintainer(worker).flush_more();
+    } else if worker.cx.id == 0 && worker.cx.topology.in_cluster() {
+        worker.cx.turn.effects.push(Effect::CutByBackup);
+    } else if worker.cx.id == 0 {
+        let shards: Vec<ShardId> = worker.replicas.shards.db.map().user_shards().collect();
+        let job =
+            worker.executor.jobs.new_job(Origin::Runtime(0), Proto::Resp2, Work::Cut, &shards);
+        start(worker, job);
     }
+}
 
-    /// Begins a flush of every shard in one turn, if none is under way. `job` holds them all.
-    pub(crate) fn cut_tables(&mut self, job: Job) {
-        if let Some(refusal) = self.refuse_unserved(&job.shards) {
-            let why =
-                String::from_utf8_lossy(&refusal).trim().trim_start_matches("-ERR ").to_owned();
-            self.turn.effects.push(Effect::NoCut(why));
-            return self.release_shards_of(&job.shards, job.id);
-        }
-        // The cut includes everything executed so far, and nothing later.
-        self.propose_changes();
-        self.turn.number += 1;
-        if job.shards.iter().any(|&s| self.shards.db.get(s).is_some_and(Keyspace::is_flushing)) {
-            self.release_shards_of(&job.shards, job.id);
-            return self.set_aside(job);
-        }
-        for &shard in &job.shards {
-            let local = &mut self.shards.logs[shard];
-            let (index, term) = local.applied();
-            let keyspace = self.shards.db.shard(shard);
-            if keyspace.durable().applied == index {
-                self.hand_out_table(shard);
-                continue;
-            }
-            local.is_cut = true;
-            keyspace.begin_flush(index, term);
-            if self.shards.is_home(shard) {
-                self.maintainer().resume_flush(shard);
-            }
-        }
-        self.release_shards_of(&job.shards, job.id);
+/// Begins a flush of every shard in one turn, if none is under way. `job` holds them all.
+pub(crate) fn cut_tables(worker: &mut WorkerState, job: Job) {
+    if let Some(refusal) = refuse_unserved(worker, &job.shards) {
+        let why = String::from_utf8_lossy(&refusal).trim().trim_start_matches("-ERR ").to_owned();
+        worker.cx.turn.effects.push(Effect::NoCut(why));
+        return release_shards_of(worker, &job.shards, job.id);
     }
+    // The cut includes everything executed so far, and nothing later.
+    propose_changes(worker);
+    worker.cx.turn.number += 1;
+    if job
+        .shards
+        .iter()
+        .any(|&s| worker.replicas.shards.db.get(s).is_some_and(Keyspace::is_flushing))
+    {
+        release_shards_of(worker, &job.shards, job.id);
+        return set_aside(worker, job);
+    }
+    for &shard in &job.shards {
+        let local = &mut worker.replicas.shards.logs[shard];
+        let (index, term) = local.applied();
+        let keyspace = worker.replicas.shards.db.shard(shard);
+        if keyspace.durable().applied == index {
+            hand_out_table(worker, shard);
+            continue;
+        }
+        local.is_cut = true;
+        keyspace.begin_flush(index, term);
+        if worker.replicas.shards.is_home(shard) {
+            maintainer(worker).resume_flush(shard);
+        }
+    }
+    release_shards_of(worker, &job.shards, job.id);
+}
 
-    /// Gives the runtime a snapshot of a table that is exactly at the cut.
-    pub(crate) fn hand_out_table(&mut self, shard: ShardId) {
-        let inside = self.shards.db.map().database_of(shard);
-        let database = self.databases.database_inside(inside).number;
-        let table = self.shards.db.shard(shard).table_snapshot();
-        self.turn.effects.push(Effect::Cut(CutTable { shard, database, inside, table }));
-    }
+/// Gives the runtime a snapshot of a table that is exactly at the cut.
+pub(crate) fn hand_out_table(worker: &mut WorkerState, shard: ShardId) {
+    let inside = worker.replicas.shards.db.map().database_of(shard);
+    let database = worker.cx.databases.database_inside(inside).number;
+    let table = worker.replicas.shards.db.shard(shard).table_snapshot();
+    worker.cx.turn.effects.push(Effect::Cut(CutTable { shard, database, inside, table }));
 }
 
 /// Formats the notice that replication from the source has stopped.

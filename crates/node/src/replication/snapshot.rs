@@ -25,7 +25,7 @@
 //! falls further behind, or if they exceed [`KEPT_BYTES_MAX`]. It keeps them when the link breaks,
 //! because their size alone can cause that.
 
-mod worker;
+pub(crate) mod worker;
 
 use crate::links::Links;
 use crate::replication::replica::Phase;

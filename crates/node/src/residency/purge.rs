@@ -4,8 +4,12 @@
 //! its table includes that entry and its log has nothing older. Any shard may have recorded the reply of
 //! a transaction with the space, so all but the meta shard are purged, and one purge serves all rules.
 
+use crate::maintenance::on_flush_wanted;
+use crate::membership::hosting::worker::leave;
 use crate::replication::replica::Phase;
-use crate::worker::Worker;
+use crate::worker::WorkerState;
+use crate::worker::handlers::{eventual_view, proposer, replicator};
+use crate::worker::log_outputs::drain;
 use quorate_base::{Index, Millis, ShardId};
 use quorate_cluster::SpaceKind;
 use quorate_cluster::known::KnownMap;
@@ -52,12 +56,12 @@ impl Purge {
 
 /// Advances the purge. It continues after this node has confirmed, which may still gain replicas, or
 /// lead shards that others wait for.
-pub(super) fn tick(worker: &mut Worker, map: &KnownMap) {
-    let mut before = std::mem::take(&mut worker.cluster.residency.purge);
-    let Some(id) = newest_id(map).filter(|_| !worker.stopping) else { return };
+pub(super) fn tick(worker: &mut WorkerState, map: &KnownMap) {
+    let mut before = std::mem::take(&mut worker.control.residency.purge);
+    let Some(id) = newest_id(map).filter(|_| !worker.cx.stopping) else { return };
     let mut purge = Purge { id, replicas: BTreeMap::new(), is_complete: true };
-    for shard in worker.shards.ids().filter(|shard| *shard != map.meta) {
-        let Some(local) = worker.shards.get(shard) else { continue };
+    for shard in worker.replicas.shards.ids().filter(|shard| *shard != map.meta) {
+        let Some(local) = worker.replicas.shards.get(shard) else { continue };
         let Some(replica) = &local.replica else { continue };
         purge.is_complete &= match replica.phase {
             Phase::Absent => !replica.dropping,
@@ -75,7 +79,7 @@ pub(super) fn tick(worker: &mut Worker, map: &KnownMap) {
             _ => false,
         };
     }
-    worker.cluster.residency.purge = purge;
+    worker.control.residency.purge = purge;
 }
 
 /// Identifies the newest round that needs a purge. Its time is included because a restored cluster
@@ -87,27 +91,33 @@ fn newest_id(map: &KnownMap) -> Option<u64> {
 }
 
 /// Removes the replica of an ended shard early. It may have no leader left to purge it.
-fn drop_ended(worker: &mut Worker, shard: ShardId) {
-    let (now, replica) = (worker.turn.now.mono, worker.shards.replica(shard));
+fn drop_ended(worker: &mut WorkerState, shard: ShardId) {
+    let (now, replica) = (worker.cx.turn.now.mono, worker.replicas.shards.replica(shard));
     let may_leave = match &replica.phase {
         Phase::Serving => replica.over_since.is_some_and(|since| now >= since + PURGE_GRACE_MS),
         Phase::Incomplete | Phase::Damaged { .. } => true,
         Phase::Installing(install) => !install.is_writing(),
         _ => false,
     };
-    if may_leave && !worker.cluster.residency.rounds.is_empty() {
-        worker.leave(shard);
+    if may_leave && !worker.control.residency.rounds.is_empty() {
+        leave(worker, shard);
     }
 }
 
 impl ReplicaPurge {
     /// Returns whether the replica is clean.
-    fn advance(&mut self, worker: &mut Worker, map: &KnownMap, shard: ShardId, id: u64) -> bool {
+    fn advance(
+        &mut self,
+        worker: &mut WorkerState,
+        map: &KnownMap,
+        shard: ShardId,
+        id: u64,
+    ) -> bool {
         // This turn's changes must precede the purge entry, and would prevent a flush.
-        worker.proposer().propose_one(shard);
-        let entry = match worker.shards.kind(shard) {
+        proposer(worker).propose_one(shard);
+        let entry = match worker.replicas.shards.kind(shard) {
             SpaceKind::Strong => {
-                let logged = worker.shards.db.shard(shard).purge_index(id);
+                let logged = worker.replicas.shards.db.shard(shard).purge_index(id);
                 logged.or_else(|| self.purge_strong(worker, map, shard, id))
             }
             SpaceKind::Eventual => self.entry.or_else(|| self.purge_eventual(worker, map, shard)),
@@ -119,68 +129,73 @@ impl ReplicaPurge {
     /// On the leader: logs the purge entry once nothing older is pending, and returns its index.
     fn purge_strong(
         &mut self,
-        worker: &mut Worker,
+        worker: &mut WorkerState,
         map: &KnownMap,
         shard: ShardId,
         id: u64,
     ) -> Option<Index> {
-        if !worker.shards.is_primary(shard) {
+        if !worker.replicas.shards.is_primary(shard) {
             self.prepared = None;
             return None;
         }
-        let keyspace = worker.shards.db.shard(shard);
+        let keyspace = worker.replicas.shards.db.shard(shard);
         let prepared = self.prepared.get_or_insert_with(|| keyspace.prepared().collect());
         prepared.retain(|transaction| keyspace.is_prepared(*transaction));
-        if !prepared.is_empty() || has_migrated_keys(keyspace, map) || worker.disk.is_full {
+        if !prepared.is_empty() || has_migrated_keys(keyspace, map) || worker.cx.disk.is_full {
             return None;
         }
-        worker.shards.touch(&mut worker.turn, shard);
-        worker.shards.db.shard(shard).log_purge(id);
-        worker.proposer().propose_one(shard);
-        worker.shards.db.shard(shard).purge_index(id)
+        worker.replicas.shards.touch(&mut worker.cx.turn, shard);
+        worker.replicas.shards.db.shard(shard).log_purge(id);
+        proposer(worker).propose_one(shard);
+        worker.replicas.shards.db.shard(shard).purge_index(id)
     }
 
     /// Purges the local state once the deletions are compacted. An empty batch serves as the purge
     /// entry, whose index is returned. A restart repeats this, since replay restores the residue.
     fn purge_eventual(
         &mut self,
-        worker: &mut Worker,
+        worker: &mut WorkerState,
         map: &KnownMap,
         shard: ShardId,
     ) -> Option<Index> {
-        let view = worker.eventual_view();
+        let view = eventual_view(worker);
         let may_log = view.may_make_batches(shard) && view.can_log_batches(shard);
-        if !may_log || has_migrated_keys(worker.shards.db.shard(shard), map) {
+        if !may_log || has_migrated_keys(worker.replicas.shards.db.shard(shard), map) {
             return None;
         }
-        let upto = *self.deleted_by.get_or_insert(worker.shards[shard].log.last_index());
+        let upto = *self.deleted_by.get_or_insert(worker.replicas.shards[shard].log.last_index());
         let others = map
             .rules()
             .filter(|(space, rule)| rule.stage != Stage::Moving && !space.places().has(shard));
         let others = Vec::from_iter(others.map(|(space, _)| &space.name));
         let is_foreign =
             |key: &[u8]| map.strict_space_of_key(key).is_some_and(|it| others.contains(&&it.name));
-        if worker.shards.db.shard(shard).purge_eventual(upto, is_foreign) {
-            worker.replicator().make_batch(shard, Keyspace::acknowledge);
-            self.entry = Some(worker.shards[shard].log.last_index());
+        if worker.replicas.shards.db.shard(shard).purge_eventual(upto, is_foreign) {
+            replicator(worker).make_batch(shard, Keyspace::acknowledge);
+            self.entry = Some(worker.replicas.shards[shard].log.last_index());
         }
         self.entry
     }
 
     /// Drops the table state, snapshots and entries from before `index`. Returns whether all are gone.
-    fn drop_before(&mut self, worker: &mut Worker, shard: ShardId, index: Index) -> bool {
-        if worker.shards.db.shard(shard).durable().applied < index {
-            worker.on_flush_wanted(shard);
+    fn drop_before(&mut self, worker: &mut WorkerState, shard: ShardId, index: Index) -> bool {
+        if worker.replicas.shards.db.shard(shard).durable().applied < index {
+            on_flush_wanted(worker, shard);
             return false;
         }
         // Their receivers ask again.
-        worker.shards.replica(shard).sending.retain(|_, snapshot| snapshot.includes(index));
-        worker.shards[shard].archived.drop_copies_before(index);
-        if worker.shards[shard].log.journal_from() < index {
+        worker
+            .replicas
+            .shards
+            .replica(shard)
+            .sending
+            .retain(|_, snapshot| snapshot.includes(index));
+        worker.replicas.shards[shard].archived.drop_copies_before(index);
+        if worker.replicas.shards[shard].log.journal_from() < index {
             // An idle log has not been compacted since the flush.
-            worker.drain(shard);
+            drain(worker, shard);
         }
-        let (now, log) = (worker.turn.now.mono, &mut worker.shards[shard].log);
+        let (now, log) = (worker.cx.turn.now.mono, &mut worker.replicas.shards[shard].log);
         if now >= *self.flushed_at.get_or_insert(now) + PURGE_GRACE_MS {
             log.discard(index);
         }

@@ -4,26 +4,26 @@
 //! from before the purge, which a new outside replica would receive.
 
 use super::Round;
-use crate::worker::Worker;
+use crate::worker::WorkerState;
 use quorate_cluster::residency::Stage;
 use quorate_protocol::event::{Effect, Wipe};
 
 /// Starts the wipe of a round, unless one is running.
-pub(super) fn request(worker: &mut Worker, round: Round) {
-    let Some(map) = worker.topology.shared_map() else { return };
-    if worker.cluster.residency.wiping.is_some() {
+pub(super) fn request(worker: &mut WorkerState, round: Round) {
+    let Some(map) = worker.cx.topology.shared_map() else { return };
+    if worker.control.residency.wiping.is_some() {
         return;
     }
     let mut rules = map.rules().filter(|(_, rule)| (rule.stage, rule.round) == round);
-    let is_outside = rules.any(|(space, _)| !map.is_inside(&space.regions, worker.links.node));
+    let is_outside = rules.any(|(space, _)| !map.is_inside(&space.regions, worker.cx.links.node));
     let wipe = if is_outside && round.0 == Stage::Wiping { Wipe::AllFiles } else { Wipe::Journal };
-    worker.cluster.residency.wiping = Some(round);
-    worker.turn.effects.push(Effect::Wipe(wipe));
+    worker.control.residency.wiping = Some(round);
+    worker.cx.turn.effects.push(Effect::Wipe(wipe));
 }
 
 /// Lets the next tick confirm the round, unless the rule has changed meanwhile.
-pub(crate) fn on_wiped(worker: &mut Worker) {
-    let residency = &mut worker.cluster.residency;
+pub(crate) fn on_wiped(worker: &mut WorkerState) {
+    let residency = &mut worker.control.residency;
     if let Some(progress) = residency.wiping.take().and_then(|it| residency.rounds.get_mut(&it)) {
         progress.is_wiped = true;
     }

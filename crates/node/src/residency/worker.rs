@@ -1,9 +1,13 @@
 //! Does this node's part of a rule's stage, and confirms it once all workers have.
 
-use super::admission::RuleCheck;
-use super::{Round, purge, wipe};
+use crate::distributed_txn::waiting::end_transactions;
+use crate::migration::source::worker::submit_change;
+use crate::notify::tracking::worker::on_changes;
 use crate::replication::replica::Phase;
-use crate::worker::Worker;
+use crate::residency::admission::RuleCheck;
+use crate::residency::{Round, purge, wipe};
+use crate::worker::WorkerState;
+use crate::worker::forwarding::{blocked_requests, cancel_request};
 use quorate_base::{Millis, ShardId};
 use quorate_cluster::Change;
 use quorate_cluster::known::KnownMap;
@@ -21,78 +25,81 @@ use std::collections::BTreeSet;
 const RETRY_MS: Millis = 2_000;
 
 /// Advances the rounds that wait for this node. Runs periodically.
-pub(crate) fn tick(worker: &mut Worker) {
-    let Some(map) = worker.topology.shared_map() else { return };
+pub(crate) fn tick(worker: &mut WorkerState) {
+    let Some(map) = worker.cx.topology.shared_map() else { return };
     let rules = map.rules().map(|(_, rule)| rule);
-    let pending = rules.filter(|rule| map.awaited_by(rule).any(|node| node == worker.links.node));
+    let pending =
+        rules.filter(|rule| map.awaited_by(rule).any(|node| node == worker.cx.links.node));
     let rounds: BTreeSet<Round> = pending.map(|rule| (rule.stage, rule.round)).collect();
-    worker.cluster.residency.rounds.retain(|round, _| rounds.contains(round));
+    worker.control.residency.rounds.retain(|round, _| rounds.contains(round));
     purge::tick(worker, &map);
     for round in rounds {
-        let done = &worker.cluster.residency.rounds.entry(round).or_default().done;
-        if done.contains(&worker.id) || work(worker, &map, round) {
-            on_done(worker, worker.id, round);
+        let done = &worker.control.residency.rounds.entry(round).or_default().done;
+        if done.contains(&worker.cx.id) || work(worker, &map, round) {
+            on_done(worker, worker.cx.id, round);
         }
     }
 }
 
 /// Records that worker `by` has done its part of a round.
-pub(crate) fn on_done(worker: &mut Worker, by: WorkerId, (stage, round): Round) {
-    let Some(progress) = worker.cluster.residency.rounds.get_mut(&(stage, round)) else { return };
+pub(crate) fn on_done(worker: &mut WorkerState, by: WorkerId, (stage, round): Round) {
+    let Some(progress) = worker.control.residency.rounds.get_mut(&(stage, round)) else { return };
     progress.done.insert(by);
-    let now = worker.turn.now.mono;
-    if worker.id != 0 {
-        worker.turn.send(0, Message::StageDone { stage, round });
-    } else if progress.done.len() == usize::from(worker.config.workers) && now >= progress.retry_at
+    let now = worker.cx.turn.now.mono;
+    if worker.cx.id != 0 {
+        worker.cx.turn.send(0, Message::StageDone { stage, round });
+    } else if progress.done.len() == usize::from(worker.cx.config.workers)
+        && now >= progress.retry_at
     {
         if stage != Stage::Moving && !progress.is_wiped {
             return wipe::request(worker, (stage, round));
         }
         progress.retry_at = now + RETRY_MS;
-        let node = worker.links.node;
-        worker.submit_change(Change::Residency(ResidencyChange::Confirm { node, stage, round }));
+        let node = worker.cx.links.node;
+        submit_change(worker, Change::Residency(ResidencyChange::Confirm { node, stage, round }));
     }
 }
 
 /// Continues this worker's part of a round. Returns whether it is done.
-fn work(worker: &mut Worker, map: &KnownMap, round: Round) -> bool {
+fn work(worker: &mut WorkerState, map: &KnownMap, round: Round) -> bool {
     match round.0 {
         Stage::Moving => {
             let is_done = end_forbidden_requests(worker, map) && has_moved(worker, map, round);
-            if is_done && map.rule_index.restricts(worker.links.node) {
+            if is_done && map.rule_index.restricts(worker.cx.links.node) {
                 // Client-side caches get no further invalidations of the space's keys here.
-                worker.on_changes(Changes { all: true, ..Changes::default() });
+                on_changes(worker, Changes { all: true, ..Changes::default() });
             }
             is_done
         }
-        Stage::Purging | Stage::Wiping => worker.cluster.residency.purge.is_complete,
+        Stage::Purging | Stage::Wiping => worker.control.residency.purge.is_complete,
         Stage::Enforced => true,
     }
 }
 
 /// Ends the requests that predate a rule and break it. Returns whether none was left.
-fn end_forbidden_requests(worker: &mut Worker, map: &KnownMap) -> bool {
-    let rules = RuleCheck::new(map, &worker.commands, worker.links.node);
+fn end_forbidden_requests(worker: &mut WorkerState, map: &KnownMap) -> bool {
+    let rules = RuleCheck::new(map, &worker.cx.commands, worker.cx.links.node);
     let mut requests = Vec::new();
-    for local in worker.shards.iter() {
+    for local in worker.replicas.shards.iter() {
         let pending = local.replica.iter().flat_map(|replica| replica.gateway.bodies());
         let forbidden = pending.filter(|(_, body)| rules.check_request(local.id, body).is_err());
         requests.extend(forbidden.map(|(ticket, _)| (local.id, ticket)));
     }
-    let running = worker.cluster.transactions.running.values().map(|it| &it.what);
+    let running = worker.router.transactions.running.values().map(|it| &it.what);
     let transactions: Vec<_> = running
         .filter_map(|what| Some((what.origin, rules.check_transaction(&what.division).err()?)))
         .collect();
     // Requests that are not blocked end by themselves.
-    for (shard, ticket) in worker.blocked_requests(|_| true) {
+    for (shard, ticket) in blocked_requests(worker, |_| true) {
         if requests.contains(&(shard, ticket)) {
             // Only a leader's reply is replaced with the rule's error.
             let how = Cancellation { keeps_attempt: true, ..Cancellation::unblock(Cancel::Error) };
-            worker.cancel_request(shard, ticket, how);
+            cancel_request(worker, shard, ticket, how);
         }
     }
     for (origin, text) in &transactions {
-        worker.end_transactions(
+        end_transactions(
+            worker,
             |what| what.origin == *origin && what.limits.is_some(),
             Some(&replies::error(text)),
         );
@@ -103,7 +110,7 @@ fn end_forbidden_requests(worker: &mut Worker, map: &KnownMap) -> bool {
 /// Returns the rule's error for a blocked request that [`end_forbidden_requests`] has cancelled.
 #[inline]
 pub(crate) fn explain_unblocking(
-    worker: &mut Worker,
+    worker: &mut WorkerState,
     shard: ShardId,
     ticket: u64,
     reply: &[u8],
@@ -111,19 +118,21 @@ pub(crate) fn explain_unblocking(
     if !ErrorCode::Unblocked.matches(reply) {
         return None;
     }
-    let body = worker.shards.gateway(shard).client_body(ticket)?;
-    let text =
-        RuleCheck::local(&worker.topology, &worker.commands)?.check_request(shard, body).err()?;
+    let body = worker.replicas.shards.gateway(shard).client_body(ticket)?;
+    let text = RuleCheck::local(&worker.cx.topology, &worker.cx.commands)?
+        .check_request(shard, body)
+        .err()?;
     Some(replies::error(&text))
 }
 
 /// Whether all keys are in the shards of the round's spaces, and this worker has no forbidden replica.
-fn has_moved(worker: &Worker, map: &KnownMap, round: Round) -> bool {
-    let node = worker.links.node;
+fn has_moved(worker: &WorkerState, map: &KnownMap, round: Round) -> bool {
+    let node = worker.cx.links.node;
     map.rules().filter(|(_, rule)| (rule.stage, rule.round) == round).all(|(space, _)| {
         let places = space.places();
         let is_hosted = |shard| {
-            let replica = worker.shards.get(shard).and_then(|local| local.replica.as_ref());
+            let replica =
+                worker.replicas.shards.get(shard).and_then(|local| local.replica.as_ref());
             replica.is_some_and(|it| !matches!(it.phase, Phase::Absent) || it.dropping)
         };
         !map.moving.iter().any(|it| places.has(it.to) != places.has(it.from))

@@ -16,7 +16,9 @@
 //! send nor answer them, and keep their leaderships.
 
 use crate::scheduler::{Scheduler, near};
-use crate::worker::Worker;
+use crate::worker::WorkerState;
+use crate::worker::handlers::proposer;
+use crate::worker::log_outputs::drain;
 use quorate_base::ids::NodeId;
 use quorate_base::rare::RarePath;
 use quorate_base::{Millis, ShardId};
@@ -94,23 +96,22 @@ pub(crate) fn heir(
     None
 }
 
-impl Worker {
-    /// Handles a claim from a node that reaches the nodes in `reaches`.
-    pub(crate) fn on_claim(&mut self, from: NodeId, shard: ShardId, reaches: &[NodeId]) {
-        // A peer that cannot reach the claimant would be left without a leader.
-        let all_reach_it =
-            self.links.reachable().all(|node| node == from || reaches.contains(&node));
-        if self.topology.is_dynamic() || !self.shards.is_primary(shard) || !all_reach_it {
-            return;
-        }
-        self.proposer().propose_one(shard);
-        let local = &mut self.shards[shard];
-        if near(local, &self.links, self.turn.now.mono).contains(&from) {
-            local.log.transfer(from);
-            self.turn.mark(RarePath::TransferForBalance);
-            self.turn.report_shard_event(shard, ShardEventKind::LeadershipTransferred, Some(from));
-            self.drain(shard);
-        }
+/// Handles a claim from a node that reaches the nodes in `reaches`.
+pub(crate) fn on_claim(worker: &mut WorkerState, from: NodeId, shard: ShardId, reaches: &[NodeId]) {
+    // A peer that cannot reach the claimant would be left without a leader.
+    let all_reach_it =
+        worker.cx.links.reachable().all(|node| node == from || reaches.contains(&node));
+    if worker.cx.topology.is_dynamic() || !worker.replicas.shards.is_primary(shard) || !all_reach_it
+    {
+        return;
+    }
+    proposer(worker).propose_one(shard);
+    let local = &mut worker.replicas.shards[shard];
+    if near(local, &worker.cx.links, worker.cx.turn.now.mono).contains(&from) {
+        local.log.transfer(from);
+        worker.cx.turn.mark(RarePath::TransferForBalance);
+        worker.cx.turn.report_shard_event(shard, ShardEventKind::LeadershipTransferred, Some(from));
+        drain(worker, shard);
     }
 }
 

@@ -3,7 +3,10 @@
 //! disk, which would reject writes that others could accept.
 
 use crate::scheduler::Scheduler;
-use crate::worker::Worker;
+use crate::worker::WorkerState;
+use crate::worker::forwarding::refuse_without_quorum;
+use crate::worker::handlers::{proposer, scheduler};
+use crate::worker::log_outputs::drain;
 use quorate_base::Millis;
 use quorate_base::rare::RarePath;
 use quorate_protocol::shard_event::ShardEventKind;
@@ -52,68 +55,66 @@ impl Slowness {
     }
 }
 
-impl Worker {
-    pub(crate) fn slowness_deadline(&self) -> Option<Millis> {
-        let slow = self.journal.late_at(SLOW_SYNC_MS);
-        // The retries already cover a frame that is overdue.
-        let slow = slow.filter(|at| *at > self.turn.now.mono);
-        [slow, self.cluster.slowness.next, self.cluster.slowness.wakes_until]
-            .into_iter()
-            .flatten()
-            .min()
-    }
+pub(crate) fn slowness_deadline(worker: &WorkerState) -> Option<Millis> {
+    let slow = worker.replicas.journal.late_at(SLOW_SYNC_MS);
+    // The retries already cover a frame that is overdue.
+    let slow = slow.filter(|at| *at > worker.cx.turn.now.mono);
+    [slow, worker.control.slowness.next, worker.control.slowness.wakes_until]
+        .into_iter()
+        .flatten()
+        .min()
+}
 
-    pub(crate) fn check_slowness(&mut self) {
-        // Long work is not slowness: another leader would be no faster, and would have to restart
-        // it.
-        let (now, has_long_work) =
-            (self.turn.now.mono, self.links.has_long_work(self.turn.now.mono));
-        if self.cluster.slowness.wakes_until.take_if(|until| *until <= now).is_some() {
-            self.shards.ids().for_each(|shard| self.refuse_without_quorum(shard));
-        }
-        let slowness = &mut self.cluster.slowness;
-        if now.saturating_sub(slowness.late_since) > FORGET_MS {
-            (slowness.late, slowness.late_since) = (0, now);
-        }
-        let stalled = self.journal.late_at(SLOW_SYNC_MS).is_some_and(|at| now >= at);
-        if stalled && !has_long_work || slowness.late >= LATE_TICKS {
-            self.scheduler().lead_nothing();
-        }
-        let slowness = &mut self.cluster.slowness;
-        if slowness.next.is_none_or(|at| at > now) {
-            return;
-        }
-        slowness.next = (now < slowness.until).then_some(now + RETRY_MS);
-        if self.transfer_leaderships(RarePath::TransferBySlowNode) {
-            self.scheduler().balance_after_slowness();
-        }
+pub(crate) fn check_slowness(worker: &mut WorkerState) {
+    // Long work is not slowness: another leader would be no faster, and would have to restart
+    // it.
+    let (now, has_long_work) =
+        (worker.cx.turn.now.mono, worker.cx.links.has_long_work(worker.cx.turn.now.mono));
+    if worker.control.slowness.wakes_until.take_if(|until| *until <= now).is_some() {
+        worker.replicas.shards.ids().for_each(|shard| refuse_without_quorum(worker, shard));
     }
+    let slowness = &mut worker.control.slowness;
+    if now.saturating_sub(slowness.late_since) > FORGET_MS {
+        (slowness.late, slowness.late_since) = (0, now);
+    }
+    let stalled = worker.replicas.journal.late_at(SLOW_SYNC_MS).is_some_and(|at| now >= at);
+    if stalled && !has_long_work || slowness.late >= LATE_TICKS {
+        scheduler(worker).lead_nothing();
+    }
+    let slowness = &mut worker.control.slowness;
+    if slowness.next.is_none_or(|at| at > now) {
+        return;
+    }
+    slowness.next = (now < slowness.until).then_some(now + RETRY_MS);
+    if transfer_leaderships(worker, RarePath::TransferBySlowNode) {
+        scheduler(worker).balance_after_slowness();
+    }
+}
 
-    /// Transfers the leaderships of shards that have a successor. Returns false if none has.
-    pub(crate) fn transfer_leaderships(&mut self, why: RarePath) -> bool {
-        let mut transfers = 0;
-        for shard in self.shards.ids() {
-            if transfers == TRANSFERS_MAX && why == RarePath::TransferBySlowNode {
-                break;
-            } else if !self.shards.is_primary(shard) {
-                continue;
-            }
-            self.proposer().propose_one(shard);
-            let local = &mut self.shards[shard];
-            if let Some(to) = local.log.successor() {
-                local.log.transfer(to);
-                self.turn.mark(why);
-                self.turn.report_shard_event(
-                    shard,
-                    ShardEventKind::LeadershipTransferred,
-                    Some(to),
-                );
-                self.drain(shard);
-                transfers += 1;
-            }
+/// Transfers the leaderships of shards that have a successor. Returns false if none has.
+pub(crate) fn transfer_leaderships(worker: &mut WorkerState, why: RarePath) -> bool {
+    let mut transfers = 0;
+    for shard in worker.replicas.shards.ids() {
+        if transfers == TRANSFERS_MAX && why == RarePath::TransferBySlowNode {
+            break;
+        } else if !worker.replicas.shards.is_primary(shard) {
+            continue;
         }
-        transfers > 0
+        proposer(worker).propose_one(shard);
+        let local = &mut worker.replicas.shards[shard];
+        if let Some(to) = local.log.successor() {
+            local.log.transfer(to);
+            worker.cx.turn.mark(why);
+            worker.cx.turn.report_shard_event(
+                shard,
+                ShardEventKind::LeadershipTransferred,
+                Some(to),
+            );
+            drain(worker, shard);
+            transfers += 1;
+        }
     }
+    transfers > 0
 }
 
 impl Scheduler<'_> {
@@ -163,7 +164,7 @@ mod tests {
         cluster.elect();
         let led = |it: &Cluster| (0..600).filter(|shard| it.leader(*shard) == Some(0)).count();
         let before = led(&cluster);
-        cluster.nodes[0].workers[0].scheduler().lead_nothing();
+        crate::worker::handlers::scheduler(&mut cluster.nodes[0].workers[0].state).lead_nothing();
         cluster.advance(RETRY_MS / 2);
         assert_eq!(led(&cluster), before - TRANSFERS_MAX);
         cluster.advance(2 * RETRY_MS);

@@ -1,9 +1,11 @@
 //! The EVAL, FCALL, SCRIPT and FUNCTION commands.
 
-use super::functions;
 use crate::clients::conn::Conn;
+use crate::script::functions::{change_functions, load_library, restore_libraries};
+use crate::script::{functions, learn_script};
+use crate::server_commands::ask::ask;
 use crate::server_commands::{ServerSpec, command, container, run_sub};
-use crate::worker::Worker;
+use crate::worker::WorkerState;
 use quorate_cluster::libraries::{Change, Policy};
 use quorate_data::command::{Family, Keys, Trait, flag};
 use quorate_data::parse::{glob, is_word};
@@ -19,7 +21,7 @@ const EITHER: u32 = flag::NOSCRIPT
 const WRITES: u32 = EITHER | flag::MAY_REPLICATE;
 const READS: u32 = EITHER | flag::READONLY;
 
-/// Declares a command that [`Worker::run_script`] executes.
+/// Declares a command that `run_script` executes.
 const fn script(name: &'static str, flags: u32) -> Spec {
     Spec::new(name, -3, flags, Keys::counted(2), not_here)
 }
@@ -110,9 +112,9 @@ const LOAD: ServerSpec = command("load", 3, flag::NOSCRIPT | flag::STALE, load)
     .marked(Trait::LoadsScript)
     .doc("script", "Caches a script without running it.");
 
-fn load(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
-    match worker.learn_script(args[2]) {
-        Ok(_) => worker.ask(conn, &Question::KeepScript(args[2].to_vec())),
+fn load(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
+    match learn_script(worker, args[2]) {
+        Ok(_) => ask(worker, conn, &Question::KeepScript(args[2].to_vec())),
         Err(error) => conn.error(&error.to_string()),
     }
 }
@@ -120,10 +122,10 @@ fn load(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
 const EXISTS: ServerSpec = command("exists", -3, flag::NOSCRIPT, exists)
     .doc("sha1...", "Checks whether scripts are cached.");
 
-fn exists(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
+fn exists(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
     let known: Vec<bool> = args[2..]
         .iter()
-        .map(|sha| worker.scripts.has(&String::from_utf8_lossy(sha).to_ascii_lowercase()))
+        .map(|sha| worker.executor.scripts.has(&String::from_utf8_lossy(sha).to_ascii_lowercase()))
         .collect();
     let mut reply = conn.reply();
     reply.array(known.len());
@@ -133,7 +135,7 @@ fn exists(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
 const FLUSH: ServerSpec =
     command("flush", -2, flag::NOSCRIPT, flush).doc("[ASYNC|SYNC]", "Empties the script cache.");
 
-fn flush(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
+fn flush(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
     let valid = match args {
         [_, _] => true,
         [_, _, mode] => is_word(mode, "sync") || is_word(mode, "async"),
@@ -142,7 +144,7 @@ fn flush(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     if !valid {
         return conn.error("ERR SCRIPT FLUSH only support SYNC|ASYNC option");
     }
-    worker.ask(conn, &Question::FlushScripts);
+    ask(worker, conn, &Question::FlushScripts);
 }
 
 const FUNCTION_KILL: ServerSpec =
@@ -152,18 +154,18 @@ const KILL: ServerSpec =
     command("kill", 2, flag::NOSCRIPT | flag::ALLOW_BUSY, kill).doc("", "Always replies NOTBUSY.");
 
 /// No script is ever running while this worker executes another command.
-fn kill(_: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
+fn kill(_: &mut WorkerState, conn: &mut Conn, _: &[&[u8]]) {
     conn.error("NOTBUSY No scripts in execution right now.");
 }
 
 const DEBUG: ServerSpec = command("debug", 3, flag::NOSCRIPT, debug)
     .doc("YES|SYNC|NO", "Not supported: there is no script debugger.");
 
-fn debug(_: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
+fn debug(_: &mut WorkerState, conn: &mut Conn, _: &[&[u8]]) {
     conn.error("ERR Scripts cannot be debugged on this server: try them on a Redis server");
 }
 
-fn help(_: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
+fn help(_: &mut WorkerState, conn: &mut Conn, _: &[&[u8]]) {
     crate::server_commands::help(
         &mut conn.reply(),
         "SCRIPT",
@@ -184,14 +186,14 @@ const FUNCTION_LOAD: ServerSpec = command("load", -3, CHANGES | flag::DENYOOM, l
     .doc("[REPLACE] code", "Loads a library.");
 
 /// `FUNCTION LOAD [REPLACE] code`.
-fn load_functions(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
+fn load_functions(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
     let (code, options) = args[2..].split_last().expect("the arity asks for it");
     match options.iter().find(|option| !is_word(option, "replace")) {
         Some(option) => {
             let option = String::from_utf8_lossy(option).into_owned();
             conn.error(&format!("ERR Unknown option given: {option}"));
         }
-        None => worker.load_library(conn, code, !options.is_empty()),
+        None => load_library(worker, conn, code, !options.is_empty()),
     }
 }
 
@@ -200,8 +202,8 @@ const FUNCTION_DELETE: ServerSpec = command("delete", 3, CHANGES, delete)
     .doc("library", "Deletes a library.");
 
 /// `FUNCTION DELETE library`.
-fn delete(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
-    worker.change_functions(conn, Change::Delete(args[2].to_vec()));
+fn delete(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
+    change_functions(worker, conn, Change::Delete(args[2].to_vec()));
 }
 
 const FUNCTION_FLUSH: ServerSpec = command("flush", -2, CHANGES, flush_functions)
@@ -209,11 +211,11 @@ const FUNCTION_FLUSH: ServerSpec = command("flush", -2, CHANGES, flush_functions
     .doc("[ASYNC|SYNC]", "Deletes all libraries.");
 
 /// `FUNCTION FLUSH [ASYNC|SYNC]`.
-fn flush_functions(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
+fn flush_functions(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
     match &args[2..] {
-        [] => worker.change_functions(conn, Change::Flush),
+        [] => change_functions(worker, conn, Change::Flush),
         [mode] if is_word(mode, "sync") || is_word(mode, "async") => {
-            worker.change_functions(conn, Change::Flush);
+            change_functions(worker, conn, Change::Flush);
         }
         _ => conn.error("ERR FUNCTION FLUSH only supports SYNC|ASYNC option"),
     }
@@ -223,7 +225,7 @@ const FUNCTION_LIST: ServerSpec = command("list", -2, flag::NOSCRIPT, list)
     .doc("[LIBRARYNAME pattern] [WITHCODE]", "Shows libraries and their functions.");
 
 /// `FUNCTION LIST [LIBRARYNAME pattern] [WITHCODE]`.
-fn list(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
+fn list(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
     let (mut pattern, mut with_code) = (None, false);
     let mut rest = &args[2..];
     while let [option, more @ ..] = rest {
@@ -240,7 +242,7 @@ fn list(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
             return conn.error(&format!("ERR Unknown argument {option}"));
         }
     }
-    let libraries = worker.functions.known.definitions.libraries.0.iter();
+    let libraries = worker.cx.functions.known.definitions.libraries.0.iter();
     let fits = |name: &[u8]| {
         pattern.as_ref().is_none_or(|pattern| glob(pattern, &name.to_ascii_lowercase()))
     };
@@ -279,8 +281,8 @@ const FUNCTION_STATS: ServerSpec = command("stats", 2, flag::NOSCRIPT | flag::AL
     .doc("", "Counts libraries and functions.");
 
 /// No function is ever running when another command executes.
-fn stats(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
-    let libraries = &worker.functions.known.definitions.libraries.0;
+fn stats(worker: &mut WorkerState, conn: &mut Conn, _: &[&[u8]]) {
+    let libraries = &worker.cx.functions.known.definitions.libraries.0;
     let functions: usize = libraries.values().map(|library| library.functions.len()).sum();
     let mut reply = conn.reply();
     reply.map(2);
@@ -299,9 +301,9 @@ fn stats(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
 const FUNCTION_DUMP: ServerSpec = command("dump", 2, flag::NOSCRIPT, dump)
     .doc("", "Serializes all libraries for FUNCTION RESTORE.");
 
-fn dump(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
+fn dump(worker: &mut WorkerState, conn: &mut Conn, _: &[&[u8]]) {
     let codes =
-        worker.functions.known.definitions.libraries.0.values().map(|library| &library.code[..]);
+        worker.cx.functions.known.definitions.libraries.0.values().map(|library| &library.code[..]);
     conn.reply().bulk(&quorate_data::commands::dump_libraries(codes));
 }
 
@@ -310,7 +312,7 @@ const FUNCTION_RESTORE: ServerSpec = command("restore", -3, CHANGES | flag::DENY
     .doc("payload [FLUSH|APPEND|REPLACE]", "Loads libraries from a FUNCTION DUMP payload.");
 
 /// `FUNCTION RESTORE payload [FLUSH|APPEND|REPLACE]`.
-fn restore(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
+fn restore(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
     let policy = match &args[3..] {
         [] => Policy::Append,
         [word] if is_word(word, "append") => Policy::Append,
@@ -323,10 +325,10 @@ fn restore(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
         }
         _ => return conn.error(&crate::server_commands::wrong_subcommand("FUNCTION", args[1])),
     };
-    worker.restore_libraries(conn, args[2], policy);
+    restore_libraries(worker, conn, args[2], policy);
 }
 
-fn help_functions(_: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
+fn help_functions(_: &mut WorkerState, conn: &mut Conn, _: &[&[u8]]) {
     crate::server_commands::help(
         &mut conn.reply(),
         "FUNCTION",

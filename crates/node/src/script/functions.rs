@@ -18,26 +18,33 @@
 //! The reply also waits for all reachable nodes (`cluster/rollout.rs`). A forwarded call carries
 //! the sender's version of the libraries, and a leader with an older one makes the sender retry.
 
-use super::SINCE;
-use super::commands::name_since;
-use super::instances::{ExecutionId, Instances};
-use super::staging::{Staging, UNREADABLE};
 use crate::clients::conn::{Conn, Parked};
+use crate::clients::databases::worker::follow_numbers;
+use crate::clients::swap::worker::follow_swaps;
 use crate::membership::rollout::{Sequel, worker as rollout};
-use crate::users::rights::Rights;
-use crate::worker::Worker;
+use crate::redis_sync::worker::follow_authority;
+use crate::script::commands::name_since;
+use crate::script::instances::{ExecutionId, Instances};
+use crate::script::staging::{Staging, UNREADABLE};
+use crate::script::{SINCE, learn_script, script_limits};
+use crate::server_commands::ask::ask;
+use crate::server_commands::config::follow_settings;
+use crate::server_commands::membership::ask_meta;
+use crate::users::rights::{Rights, follow_users};
 use crate::worker::command::Command;
-use quorate_base::ShardId;
-use quorate_base::mutation::{self, Mutation};
-use quorate_cluster::Feature;
+use crate::worker::dispatch::check_writable;
+use crate::worker::handlers::authenticator;
+use crate::worker::routing::ask_shard;
+use crate::worker::{WorkerState, put_back};
+use quorate_base::mutation::Mutation;
+use quorate_base::{ShardId, mutation};
 use quorate_cluster::definitions::{Change, Definitions, Known, Numbers, SWAP_BEGUN, Version};
-use quorate_cluster::libraries;
 use quorate_cluster::libraries::{Function, Libraries, Library, Policy};
 use quorate_cluster::swaps::SwapOutcome;
+use quorate_cluster::{Feature, libraries};
 use quorate_data::command::{Keys, Trait, flag};
 use quorate_data::{Ctx, Error, Keyspace, Spec, database};
-use quorate_protocol::ids::ReplyId;
-use quorate_protocol::ids::{ConnId, WorkerId, home};
+use quorate_protocol::ids::{ConnId, ReplyId, WorkerId, home};
 use quorate_protocol::message::{Forwarded, Message, Question};
 use quorate_protocol::peer::answer::NewDefinitions;
 use quorate_protocol::peer::message::Body;
@@ -230,299 +237,315 @@ impl Functions {
     }
 }
 
-impl Worker {
-    /// Installs these definitions if they are newer.
-    pub(crate) fn follow_functions(&mut self, known: &Known) {
-        if known.version <= self.functions.known.version {
-            return;
+/// Installs these definitions if they are newer.
+pub(crate) fn follow_functions(worker: &mut WorkerState, known: &Known) {
+    if known.version <= worker.cx.functions.known.version {
+        return;
+    }
+    assert!(!worker.cx.functions.is_staging(), "staging ends within its step");
+    if known.definitions.users != worker.cx.functions.known.definitions.users {
+        crate::worker::users::on_changed(worker, known.version);
+    }
+    follow_users(worker, &known.definitions);
+    follow_settings(worker, &known.definitions.settings);
+    follow_numbers(worker, known.definitions.numbers());
+    follow_swaps(worker, known.definitions.swaps());
+    follow_authority(worker, known.definitions.authority());
+    worker.cx.functions.replace_definitions(known.definitions.clone());
+    worker.cx.functions.known.version = known.version;
+    worker.cx.functions.wide.clear();
+    rollout::confirm_known(worker);
+}
+
+pub(crate) fn broadcast_definitions(worker: &mut WorkerState, known: &Known) {
+    follow_functions(worker, known);
+    let own = worker.cx.id;
+    for worker_id in (0..worker.cx.config.workers).filter(|worker_id| *worker_id != own) {
+        worker.cx.turn.send(worker_id, Message::Functions(known.clone()));
+    }
+}
+
+/// Sends a shard's definitions to every worker if they are new and committed.
+pub(crate) fn check_functions(worker: &mut WorkerState, shard: ShardId) {
+    let Some(keyspace) = worker.replicas.shards.db.get(shard) else { return };
+    let (index, bytes) = keyspace.metadata();
+    if index == 0
+        || (0, index) <= worker.cx.functions.known.version
+        || index > worker.replicas.shards.commits[shard as usize]
+    {
+        return;
+    }
+    if worker.cx.topology.in_cluster() && Definitions::decode(bytes).is_none() {
+        // Written by a newer release. Safe to ignore, since a static cluster has no users.
+        return;
+    }
+    broadcast_definitions(worker, &Known::read((0, index), bytes));
+}
+
+/// Installs the definitions from a cluster map.
+pub(crate) fn follow_map_functions(worker: &mut WorkerState, (version, bytes): &(u64, Vec<u8>)) {
+    if *version > 0 {
+        follow_functions(worker, &Known::read((1, *version), bytes));
+    }
+}
+
+/// Whether a request needs newer definitions than this worker has.
+pub(crate) fn lags_behind(worker: &WorkerState, body: &Body) -> bool {
+    body.commands().iter().any(|args| lacks_functions(worker, args))
+}
+
+/// Whether a command needs newer definitions than this worker has.
+pub(crate) fn lacks_functions(worker: &WorkerState, args: &Args) -> bool {
+    args.first().ends_with(SINCE.as_bytes())
+        && Since::parse(args.slices()[1])
+            .is_some_and(|since| since.version > worker.cx.functions.known.version)
+}
+
+/// Formats the [`Since`] argument of a forwarded call.
+pub(super) fn since(worker: &WorkerState, version: Version) -> String {
+    let mut since = show_version(version);
+    if sends_numbers(worker) {
+        since = since + ":" + &worker.cx.databases.numbers.show();
+    }
+    since
+}
+
+/// Whether forwarded scripts carry the database numbering.
+pub(super) fn sends_numbers(worker: &WorkerState) -> bool {
+    worker.cx.topology.is_dynamic() && worker.cx.topology.has(Feature::DatabaseNumbers)
+}
+
+/// Returns the caller's database numbering, which may differ from this node's.
+pub(super) fn numbers_of_caller(worker: &WorkerState, spec: &Spec, args: &[&[u8]]) -> Numbers {
+    let since = spec.is(flag::INTERNAL).then(|| Since::parse(args[1])).flatten();
+    since.and_then(|since| since.numbers).unwrap_or(worker.cx.databases.numbers)
+}
+
+/// Returns the calling user's permissions; `None` if unrestricted.
+pub(super) fn rights_of_caller(
+    worker: &mut WorkerState,
+    spec: &Spec,
+    args: &[&[u8]],
+) -> Result<Option<Arc<Rights>>, Error> {
+    let since = spec.is(flag::INTERNAL).then(|| Since::parse(args[1])).flatten();
+    let Some(name) = since.and_then(|since| since.user) else { return Ok(None) };
+    let user = worker.cx.functions.known.definitions.users.get(name).cloned();
+    let user = user.ok_or(Error::text("ERR The user who called the script has been deleted"))?;
+    Ok(Some(authenticator(worker).rights_of(&user)))
+}
+
+/// Caches the script of a restricted user's queued `EVAL` or `SCRIPT LOAD`, because a later `EVALSHA`
+/// of the transaction is rewritten when it is queued.
+pub(crate) fn learn_queued_script(worker: &mut WorkerState, command: Command, args: &[&[u8]]) {
+    let is_eval =
+        command.is(flag::SCRIPT) && !command.is(flag::FUNCTION) && !command.is(flag::BY_SHA);
+    let is_load = command.with_args(args).has(Trait::LoadsScript);
+    if let Some(body) = args.get(if is_load { 2 } else { 1 }).filter(|_| is_eval || is_load) {
+        // `EXEC` reports compile errors.
+        let _ = learn_script(worker, body);
+    }
+}
+
+/// Rewrites a script call to carry its restricted user. Returns `None` for an unknown SHA-1.
+pub(crate) fn script_of_user(
+    worker: &mut WorkerState,
+    user: &[u8],
+    command: Command,
+    args: &[&[u8]],
+) -> Option<Args> {
+    let by_sha = command.is(flag::BY_SHA);
+    let body = if by_sha { worker.executor.scripts.body(args[1])? } else { args[1].into() };
+    let name = name_since(command.flags());
+    let since = [since(worker, worker.cx.functions.known.version).as_bytes(), b" ", user].concat();
+    let first: [&[u8]; 3] = [name.as_bytes(), &since, &body];
+    Some(Args::new(&[&first, &args[2..]].concat()))
+}
+
+/// Rewrites an FCALL for forwarding to another node.
+pub(super) fn travelling_call(worker: &WorkerState, spec: &Spec, args: &[&[u8]]) -> Option<Args> {
+    if !worker.cx.topology.in_cluster() || spec.is(flag::INTERNAL) {
+        return None;
+    }
+    let name = database::key(database::of_command(args), name_since(spec.flags).as_bytes());
+    let since = since(worker, worker.cx.functions.known.version);
+    let all: Vec<&[u8]> =
+        [&*name, since.as_bytes()].into_iter().chain(args[1..].iter().copied()).collect();
+    Some(Args::new(&all))
+}
+
+/// Looks up a function and its library's name.
+pub(super) fn find_function(worker: &WorkerState, name: &[u8]) -> Option<(Vec<u8>, Function)> {
+    let found = worker.cx.functions.known.definitions.libraries.function(name);
+    found.map(|(library, function)| (library.to_vec(), function.clone()))
+}
+
+/// Returns a function's callback, loading its library into the engine if needed.
+pub(super) fn callback(
+    worker: &mut WorkerState,
+    library: &[u8],
+    function: &[u8],
+    limits: Limits,
+) -> Result<Registered, Error> {
+    let execution = worker.router.transactions.read_set.as_ref().map(|it| it.execution);
+    let mut engine = worker.executor.scripts.take_engine();
+    let found =
+        worker.cx.functions.instantiate(&mut engine, (library, function), limits, execution);
+    worker.executor.scripts.put_engine(engine);
+    let found = found?;
+    found.ok_or(Error::text("ERR The library does not register this function any more"))
+}
+
+/// Builds the stored form of a library from its code.
+fn read_library(worker: &mut WorkerState, code: &[u8]) -> Result<(Vec<u8>, Library), ErrorReply> {
+    let limits = script_limits(worker);
+    let (name, start) = header::library(code)?;
+    let mut engine = worker.executor.scripts.take_engine();
+    let registered = engine.load_library(&code[start..], limits);
+    worker.executor.scripts.put_engine(engine);
+    let function = |registered: Registered| Function {
+        name: registered.name,
+        description: registered.description,
+        flags: registered
+            .flags
+            .iter()
+            .filter_map(|flag| flag_of(flag))
+            .fold(header::Flags::default(), header::Flags::with),
+    };
+    let functions = registered?.into_iter().map(function).collect();
+    Ok((name, Library { code: code.to_vec(), functions }))
+}
+
+/// `FUNCTION LOAD [REPLACE] code`.
+pub(super) fn load_library(worker: &mut WorkerState, conn: &mut Conn, code: &[u8], replace: bool) {
+    let policy = match (replace, worker.cx.topology.in_cluster()) {
+        (true, _) => Policy::LoadReplace,
+        (false, true) => Policy::LoadAgain,
+        (false, false) => Policy::Load,
+    };
+    // Redis reports this before it compiles the code.
+    if let (Ok((name, _)), Policy::Load) = (header::library(code), policy)
+        && worker.cx.functions.known.definitions.libraries.0.contains_key(&name)
+    {
+        let name = String::from_utf8_lossy(&name).into_owned();
+        return conn.error(&format!("ERR Library '{name}' already exists"));
+    }
+    match read_library(worker, code) {
+        Ok(library) => {
+            let change = libraries::Change::Load(policy, Libraries([library].into()));
+            change_functions(worker, conn, change);
         }
-        assert!(!self.functions.is_staging(), "staging ends within its step");
-        if known.definitions.users != self.functions.known.definitions.users {
-            crate::worker::users::on_changed(self, known.version);
-        }
-        self.follow_users(&known.definitions);
-        self.follow_settings(&known.definitions.settings);
-        self.follow_numbers(known.definitions.numbers());
-        self.follow_swaps(known.definitions.swaps());
-        self.follow_authority(known.definitions.authority());
-        self.functions.replace_definitions(known.definitions.clone());
-        self.functions.known.version = known.version;
-        self.functions.wide.clear();
-        rollout::confirm_known(self);
+        Err(text) => conn.error(&text),
     }
+}
 
-    pub(crate) fn broadcast_definitions(&mut self, known: &Known) {
-        self.follow_functions(known);
-        let own = self.id;
-        for worker in (0..self.config.workers).filter(|worker| *worker != own) {
-            self.turn.send(worker, Message::Functions(known.clone()));
-        }
-    }
-
-    /// Sends a shard's definitions to every worker if they are new and committed.
-    pub(crate) fn check_functions(&mut self, shard: ShardId) {
-        let Some(keyspace) = self.shards.db.get(shard) else { return };
-        let (index, bytes) = keyspace.metadata();
-        if index == 0
-            || (0, index) <= self.functions.known.version
-            || index > self.shards.commits[shard as usize]
-        {
-            return;
-        }
-        if self.topology.in_cluster() && Definitions::decode(bytes).is_none() {
-            // Written by a newer release. Safe to ignore, since a static cluster has no users.
-            return;
-        }
-        self.broadcast_definitions(&Known::read((0, index), bytes));
-    }
-
-    /// Installs the definitions from a cluster map.
-    pub(crate) fn follow_map_functions(&mut self, (version, bytes): &(u64, Vec<u8>)) {
-        if *version > 0 {
-            self.follow_functions(&Known::read((1, *version), bytes));
+/// `FUNCTION RESTORE payload [policy]`.
+pub(super) fn restore_libraries(
+    worker: &mut WorkerState,
+    conn: &mut Conn,
+    payload: &[u8],
+    policy: Policy,
+) {
+    let codes = match quorate_data::commands::read_libraries(payload) {
+        Ok(codes) => codes,
+        Err(error) => return conn.error(&error.to_string()),
+    };
+    let mut libraries = Libraries::default();
+    for code in codes {
+        match read_library(worker, &code) {
+            Ok((name, library)) => drop(libraries.0.insert(name, library)),
+            Err(text) => return conn.error(&text),
         }
     }
+    change_functions(worker, conn, libraries::Change::Load(policy, libraries));
+}
 
-    /// Whether a request needs newer definitions than this worker has.
-    pub(crate) fn lags_behind(&self, body: &Body) -> bool {
-        body.commands().iter().any(|args| self.lacks_functions(args))
+pub(super) fn change_functions(
+    worker: &mut WorkerState,
+    conn: &mut Conn,
+    change: libraries::Change,
+) {
+    submit_definitions(worker, conn, &Change::Libraries(change));
+}
+
+/// Proposes a change and parks the client until it commits. A transaction stages it instead.
+pub(crate) fn submit_definitions(worker: &mut WorkerState, conn: &mut Conn, change: &Change) {
+    let may_stage = worker.cx.functions.is_staging()
+        && matches!(
+            change,
+            Change::Libraries(_)
+                | Change::Users(_)
+                | Change::NumberedUsers(_)
+                | Change::Setting(..)
+        );
+    if conn.in_exec && !may_stage {
+        return conn.error("ERR Functions and users cannot be changed in a transaction");
     }
-
-    /// Whether a command needs newer definitions than this worker has.
-    pub(crate) fn lacks_functions(&self, args: &Args) -> bool {
-        args.first().ends_with(SINCE.as_bytes())
-            && Since::parse(args.slices()[1])
-                .is_some_and(|since| since.version > self.functions.known.version)
-    }
-
-    /// Formats the [`Since`] argument of a forwarded call.
-    pub(super) fn since(&self, version: Version) -> String {
-        let mut since = show_version(version);
-        if self.sends_numbers() {
-            since = since + ":" + &self.databases.numbers.show();
-        }
-        since
-    }
-
-    /// Whether forwarded scripts carry the database numbering.
-    pub(super) fn sends_numbers(&self) -> bool {
-        self.topology.is_dynamic() && self.topology.has(Feature::DatabaseNumbers)
-    }
-
-    /// Returns the caller's database numbering, which may differ from this node's.
-    pub(super) fn numbers_of_caller(&self, spec: &Spec, args: &[&[u8]]) -> Numbers {
-        let since = spec.is(flag::INTERNAL).then(|| Since::parse(args[1])).flatten();
-        since.and_then(|since| since.numbers).unwrap_or(self.databases.numbers)
-    }
-
-    /// Returns the calling user's permissions; `None` if unrestricted.
-    pub(super) fn rights_of_caller(
-        &mut self,
-        spec: &Spec,
-        args: &[&[u8]],
-    ) -> Result<Option<Arc<Rights>>, Error> {
-        let since = spec.is(flag::INTERNAL).then(|| Since::parse(args[1])).flatten();
-        let Some(name) = since.and_then(|since| since.user) else { return Ok(None) };
-        let user = self.functions.known.definitions.users.get(name).cloned();
-        let user =
-            user.ok_or(Error::text("ERR The user who called the script has been deleted"))?;
-        Ok(Some(self.authenticator().rights_of(&user)))
-    }
-
-    /// Caches the script of a restricted user's queued `EVAL` or `SCRIPT LOAD`, because a later `EVALSHA`
-    /// of the transaction is rewritten when it is queued.
-    pub(crate) fn learn_queued_script(&mut self, command: Command, args: &[&[u8]]) {
-        let is_eval =
-            command.is(flag::SCRIPT) && !command.is(flag::FUNCTION) && !command.is(flag::BY_SHA);
-        let is_load = command.with_args(args).has(Trait::LoadsScript);
-        if let Some(body) = args.get(if is_load { 2 } else { 1 }).filter(|_| is_eval || is_load) {
-            // `EXEC` reports compile errors.
-            let _ = self.learn_script(body);
-        }
-    }
-
-    /// Rewrites a script call to carry its restricted user. Returns `None` for an unknown SHA-1.
-    pub(crate) fn script_of_user(
-        &mut self,
-        user: &[u8],
-        command: Command,
-        args: &[&[u8]],
-    ) -> Option<Args> {
-        let by_sha = command.is(flag::BY_SHA);
-        let body = if by_sha { self.scripts.body(args[1])? } else { args[1].into() };
-        let name = name_since(command.flags());
-        let since = [self.since(self.functions.known.version).as_bytes(), b" ", user].concat();
-        let first: [&[u8]; 3] = [name.as_bytes(), &since, &body];
-        Some(Args::new(&[&first, &args[2..]].concat()))
-    }
-
-    /// Rewrites an FCALL for forwarding to another node.
-    pub(super) fn travelling_call(&self, spec: &Spec, args: &[&[u8]]) -> Option<Args> {
-        if !self.topology.in_cluster() || spec.is(flag::INTERNAL) {
-            return None;
-        }
-        let name = database::key(database::of_command(args), name_since(spec.flags).as_bytes());
-        let since = self.since(self.functions.known.version);
-        let all: Vec<&[u8]> =
-            [&*name, since.as_bytes()].into_iter().chain(args[1..].iter().copied()).collect();
-        Some(Args::new(&all))
-    }
-
-    /// Looks up a function and its library's name.
-    pub(super) fn find_function(&self, name: &[u8]) -> Option<(Vec<u8>, Function)> {
-        let found = self.functions.known.definitions.libraries.function(name);
-        found.map(|(library, function)| (library.to_vec(), function.clone()))
-    }
-
-    /// Returns a function's callback, loading its library into the engine if needed.
-    pub(super) fn callback(
-        &mut self,
-        library: &[u8],
-        function: &[u8],
-        limits: Limits,
-    ) -> Result<Registered, Error> {
-        let execution = self.cluster.transactions.read_set.as_ref().map(|it| it.execution);
-        let mut engine = self.scripts.take_engine();
-        let found = self.functions.instantiate(&mut engine, (library, function), limits, execution);
-        self.scripts.put_engine(engine);
-        let found = found?;
-        found.ok_or(Error::text("ERR The library does not register this function any more"))
-    }
-
-    /// Builds the stored form of a library from its code.
-    fn read_library(&mut self, code: &[u8]) -> Result<(Vec<u8>, Library), ErrorReply> {
-        let limits = self.script_limits();
-        let (name, start) = header::library(code)?;
-        let mut engine = self.scripts.take_engine();
-        let registered = engine.load_library(&code[start..], limits);
-        self.scripts.put_engine(engine);
-        let function = |registered: Registered| Function {
-            name: registered.name,
-            description: registered.description,
-            flags: registered
-                .flags
-                .iter()
-                .filter_map(|flag| flag_of(flag))
-                .fold(header::Flags::default(), header::Flags::with),
-        };
-        let functions = registered?.into_iter().map(function).collect();
-        Ok((name, Library { code: code.to_vec(), functions }))
-    }
-
-    /// `FUNCTION LOAD [REPLACE] code`.
-    pub(super) fn load_library(&mut self, conn: &mut Conn, code: &[u8], replace: bool) {
-        let policy = match (replace, self.topology.in_cluster()) {
-            (true, _) => Policy::LoadReplace,
-            (false, true) => Policy::LoadAgain,
-            (false, false) => Policy::Load,
-        };
-        // Redis reports this before it compiles the code.
-        if let (Ok((name, _)), Policy::Load) = (header::library(code), policy)
-            && self.functions.known.definitions.libraries.0.contains_key(&name)
-        {
-            let name = String::from_utf8_lossy(&name).into_owned();
-            return conn.error(&format!("ERR Library '{name}' already exists"));
-        }
-        match self.read_library(code) {
-            Ok(library) => {
-                let change = libraries::Change::Load(policy, Libraries([library].into()));
-                self.change_functions(conn, change);
-            }
+    let (bytes, is_standalone) = (change.encode(), !worker.cx.topology.in_cluster());
+    if !is_standalone
+        && !worker.cx.topology.is_dynamic()
+        && matches!(change, Change::Users(_) | Change::NumberedUsers(_))
+    {
+        conn.error("ERR A static cluster (--peers) does not support users");
+    } else if conn.in_exec {
+        match worker.cx.functions.stage(quorate_cluster::Change::Functions(bytes)) {
+            Ok(()) => conn.reply().raw(&change.reply()),
             Err(text) => conn.error(&text),
         }
+    } else if is_standalone
+        && let Err(text) = check_writable(worker, Command::Data(&INTERNAL), bytes.len())
+    {
+        conn.error(&text);
+    } else {
+        send_change(worker, conn, bytes);
     }
+}
 
-    /// `FUNCTION RESTORE payload [policy]`.
-    pub(super) fn restore_libraries(&mut self, conn: &mut Conn, payload: &[u8], policy: Policy) {
-        let codes = match quorate_data::commands::read_libraries(payload) {
-            Ok(codes) => codes,
-            Err(error) => return conn.error(&error.to_string()),
-        };
-        let mut libraries = Libraries::default();
-        for code in codes {
-            match self.read_library(&code) {
-                Ok((name, library)) => drop(libraries.0.insert(name, library)),
-                Err(text) => return conn.error(&text),
-            }
-        }
-        self.change_functions(conn, libraries::Change::Load(policy, libraries));
+/// Sends an encoded change to the shard that stores the definitions, and parks the client.
+pub(crate) fn send_change(worker: &mut WorkerState, conn: &mut Conn, bytes: Vec<u8>) {
+    if worker.replicas.shards.db.map().meta().is_some() {
+        return ask_meta(worker, conn, quorate_cluster::Change::Functions(bytes), true);
     }
-
-    pub(super) fn change_functions(&mut self, conn: &mut Conn, change: libraries::Change) {
-        self.change_definitions(conn, &Change::Libraries(change));
+    let shard = worker.replicas.shards.db.map().place(KEY).shard;
+    let args = Args::new(&[INTERNAL.name.as_bytes(), KEY, &bytes]);
+    if worker.cx.topology.in_cluster() {
+        return ask_shard(worker, conn, shard, Body::Command(args), true);
     }
+    let reply_id = conn.output.reserve(args.memory_bytes());
+    conn.parked = Some(Parked::Reply(reply_id));
+    let worker_id = home(shard, worker.cx.config.workers);
+    if !conn.forwarded.contains(&worker_id) {
+        conn.forwarded.push(worker_id);
+    }
+    // Send a message even to this worker, so that the result takes the same path.
+    let forwarded = Forwarded { conn: conn.id, reply_id, args, proto: Proto::Resp2, user: None };
+    worker.cx.turn.send(worker_id, Message::Forward(forwarded));
+}
 
-    /// Proposes a change and parks the client until it commits. A transaction stages it instead.
-    pub(crate) fn change_definitions(&mut self, conn: &mut Conn, change: &Change) {
-        let may_stage = self.functions.is_staging()
-            && matches!(
-                change,
-                Change::Libraries(_)
-                    | Change::Users(_)
-                    | Change::NumberedUsers(_)
-                    | Change::Setting(..)
-            );
-        if conn.in_exec && !may_stage {
-            return conn.error("ERR Functions and users cannot be changed in a transaction");
-        }
-        let (bytes, is_standalone) = (change.encode(), !self.topology.in_cluster());
-        if !is_standalone
-            && !self.topology.is_dynamic()
-            && matches!(change, Change::Users(_) | Change::NumberedUsers(_))
+/// Handles the commit of a client's change.
+pub(crate) fn on_functions_changed(
+    worker: &mut WorkerState,
+    id: ConnId,
+    reply_id: ReplyId,
+    answer: &[u8],
+) {
+    match read_answer(answer) {
+        Some((known, reply))
+            if reply != SWAP_BEGUN && !mutation::active(Mutation::SwapInOnePhase) =>
         {
-            conn.error("ERR A static cluster (--peers) does not support users");
-        } else if conn.in_exec {
-            match self.functions.stage(quorate_cluster::Change::Functions(bytes)) {
-                Ok(()) => conn.reply().raw(&change.reply()),
-                Err(text) => conn.error(&text),
-            }
-        } else if is_standalone
-            && let Err(text) = self.check_writable(Command::Data(&INTERNAL), bytes.len())
-        {
-            conn.error(&text);
-        } else {
-            self.send_change(conn, bytes);
+            rollout::begin(worker, Sequel::Change(id, reply_id, answer.to_vec()), known.version);
         }
-    }
-
-    /// Sends an encoded change to the shard that stores the definitions, and parks the client.
-    pub(crate) fn send_change(&mut self, conn: &mut Conn, bytes: Vec<u8>) {
-        if self.shards.db.map().meta().is_some() {
-            return self.ask_meta(conn, quorate_cluster::Change::Functions(bytes), true);
-        }
-        let shard = self.shards.db.map().place(KEY).shard;
-        let args = Args::new(&[INTERNAL.name.as_bytes(), KEY, &bytes]);
-        if self.topology.in_cluster() {
-            return self.ask_shard(conn, shard, Body::Command(args), true);
-        }
-        let reply_id = conn.output.reserve(args.memory_bytes());
-        conn.parked = Some(Parked::Reply(reply_id));
-        let worker = home(shard, self.config.workers);
-        if !conn.forwarded.contains(&worker) {
-            conn.forwarded.push(worker);
-        }
-        // Send a message even to this worker, so that the result takes the same path.
-        let forwarded =
-            Forwarded { conn: conn.id, reply_id, args, proto: Proto::Resp2, user: None };
-        self.turn.send(worker, Message::Forward(forwarded));
-    }
-
-    /// Handles the commit of a client's change.
-    pub(crate) fn on_functions_changed(&mut self, id: ConnId, reply_id: ReplyId, answer: &[u8]) {
-        match read_answer(answer) {
-            Some((known, reply))
-                if reply != SWAP_BEGUN && !mutation::active(Mutation::SwapInOnePhase) =>
-            {
-                rollout::begin(self, Sequel::Change(id, reply_id, answer.to_vec()), known.version);
-            }
-            _ => reply_to_change(self, id, reply_id, answer),
-        }
+        _ => reply_to_change(worker, id, reply_id, answer),
     }
 }
 
 /// Answers a client whose change is committed, once every worker of this node knows it.
-pub(crate) fn reply_to_change(worker: &mut Worker, id: ConnId, reply_id: ReplyId, answer: &[u8]) {
-    let Some(mut client) = worker.clients.connected.remove(&id) else { return };
+pub(crate) fn reply_to_change(
+    worker: &mut WorkerState,
+    id: ConnId,
+    reply_id: ReplyId,
+    answer: &[u8],
+) {
+    let Some(mut client) = worker.sessions.clients.connected.remove(&id) else { return };
     let conn = &mut client.conn;
     if conn.held_reply.is_none() {
         conn.output.fill(reply_id, Vec::new());
@@ -532,13 +555,13 @@ pub(crate) fn reply_to_change(worker: &mut Worker, id: ConnId, reply_id: ReplyId
         Some((known, reply)) if reply == SWAP_BEGUN => {
             let (reply_id, swap) = (conn.output.reserve(0), known.definitions.swaps().last_id());
             conn.parked = Some(Parked::Reply(reply_id));
-            worker.swapping.wait(id, reply_id, swap, worker.turn.now.mono);
+            worker.cx.swapping.wait(id, reply_id, swap, worker.cx.turn.now.mono);
         }
-        Some((known, reply)) => worker.ask(conn, &Question::Functions { known, reply }),
+        Some((known, reply)) => ask(worker, conn, &Question::Functions { known, reply }),
         None => conn.end_change(b"-ERR invalid answer from another node\r\n"),
     }
     if conn.parked.is_none() {
-        worker.clients.resumed.push(id);
+        worker.sessions.clients.resumed.push(id);
     }
-    worker.put_back(client);
+    put_back(worker, client);
 }

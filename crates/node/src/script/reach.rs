@@ -17,12 +17,20 @@
 //! script is known to stay within its shard. If it later needs other shards while commands follow
 //! it, it is rejected.
 
-use super::own_args;
+use crate::clients::blocked::wake_waiters;
 use crate::clients::conn::Conn;
+use crate::distributed_txn::driver::transaction_request;
+use crate::distributed_txn::locks::worker::refuse_part;
+use crate::distributed_txn::script_batches::transaction_in_line;
 use crate::residency::admission::RuleCheck;
+use crate::script::{own_args, travelling_args, travelling_script};
 use crate::worker::command::Command;
 use crate::worker::dispatch::ShardList;
-use crate::worker::{Worker, coordinator, ordered};
+use crate::worker::execute::execute_now;
+use crate::worker::handlers::driver;
+use crate::worker::redirects::redirect;
+use crate::worker::routing::ask_shard;
+use crate::worker::{WorkerState, coordinator, ordered};
 use quorate_base::ShardId;
 use quorate_base::hash::hash64;
 use quorate_base::slot::hash_tag;
@@ -72,193 +80,210 @@ impl Reaches {
     }
 }
 
-impl Worker {
-    /// Routes a script or function call in a cluster.
-    pub(crate) fn route_script(
-        &mut self,
-        conn: &mut Conn,
-        spec: &'static Spec,
-        args: &[&[u8]],
-        positions: &KeyPositions,
-        shards: &ShardList,
-    ) {
-        let shard = match shards[..] {
-            [] => return self.execute_without_keys(conn, spec, args),
-            [shard] => shard,
-            _ if is_ordered(self, conn, shards) => {
-                return self.order_script(conn, args, shards);
-            }
-            _ => return self.execute_together_with(conn, args, BTreeSet::new()),
-        };
-        if let Some(text) = self.redirect(conn, spec, args, positions, shard) {
-            return conn.error(&text);
+/// Routes a script or function call in a cluster.
+pub(crate) fn route_script(
+    worker: &mut WorkerState,
+    conn: &mut Conn,
+    spec: &'static Spec,
+    args: &[&[u8]],
+    positions: &KeyPositions,
+    shards: &ShardList,
+) {
+    let shard = match shards[..] {
+        [] => return execute_without_keys(worker, conn, spec, args),
+        [shard] => shard,
+        _ if is_ordered(worker, conn, shards) => {
+            return order_script(worker, conn, args, shards);
         }
-        if is_ordered(self, conn, shards) {
-            return self.order_script(conn, args, shards);
-        }
-        let id = self.script_id(spec, args);
-        let reach = self.scripts.reaches.0.get(&id).copied();
-        let has_tag = |at: &usize| args.get(*at).is_some_and(|key| hash_tag(key).len() < key.len());
-        let may_be_content = match self.topology.kind(shard) {
-            SpaceKind::Strong => positions.iter().any(has_tag),
-            SpaceKind::Eventual => true,
-        };
-        if reach == Some(Reach::Others) && !may_be_content {
-            return self.execute_together_with(conn, args, BTreeSet::new());
-        }
-        let script = self.travelling_script(spec, args);
-        let args = script.unwrap_or_else(|| Args::new(args));
-        self.ask_shard(conn, shard, Body::Command(args), false);
-        if reach != Some(Reach::Named) {
-            conn.wait_for_last();
-        }
-        if reach.is_none() {
-            self.scripts.reaches.note(id, Reach::Named);
-        }
+        _ => return execute_together_with(worker, conn, args, BTreeSet::new()),
+    };
+    if let Some(text) = redirect(worker, conn, spec, args, positions, shard) {
+        return conn.error(&text);
     }
-
-    /// Executes a script without declared keys locally, and retries it if it needs keys.
-    fn execute_without_keys(&mut self, conn: &mut Conn, spec: &'static Spec, args: &[&[u8]]) {
-        if conn.pipeline.is_busy() {
-            return self.order_script(conn, args, &[]);
-        }
-        self.scripts.wanted = Some(BTreeSet::new());
-        self.execute_now(conn, spec, args, &ShardList::new());
-        let Some(wanted) = self.scripts.take_wanted() else { return };
-        let first = wanted.first().map(|key| self.shards.db.map().place(key).shard);
-        if is_ordered(self, conn, first.as_slice()) {
-            conn.written.note(first.as_slice());
-            self.order_script(conn, args, first.as_slice());
-        } else {
-            self.execute_together_with(conn, args, wanted);
-        }
+    if is_ordered(worker, conn, shards) {
+        return order_script(worker, conn, args, shards);
     }
-
-    fn order_script(&mut self, conn: &mut Conn, args: &[&[u8]], shards: &[ShardId]) {
-        let args = self.travelling_args(Args::new(args));
-        ordered::submit(self, conn, Body::Command(args), shards);
+    let id = script_id(worker, spec, args);
+    let reach = worker.executor.scripts.reaches.0.get(&id).copied();
+    let has_tag = |at: &usize| args.get(*at).is_some_and(|key| hash_tag(key).len() < key.len());
+    let may_be_content = match worker.cx.topology.kind(shard) {
+        SpaceKind::Strong => positions.iter().any(has_tag),
+        SpaceKind::Eventual => true,
+    };
+    if reach == Some(Reach::Others) && !may_be_content {
+        return execute_together_with(worker, conn, args, BTreeSet::new());
     }
-
-    /// Executes a script on a read set of its declared keys and `more`.
-    fn execute_together_with(&mut self, conn: &mut Conn, args: &[&[u8]], more: BTreeSet<Vec<u8>>) {
-        let commands = vec![self.travelling_args(Args::new(args))];
-        match self.driver().plan_read_set(ReadSetCommands {
-            commands,
-            more,
-            ..ReadSetCommands::default()
-        }) {
-            Ok(division) => self.transaction_in_line(conn, division),
-            Err(text) => conn.error(&text),
-        }
+    let script = travelling_script(worker, spec, args);
+    let args = script.unwrap_or_else(|| Args::new(args));
+    ask_shard(worker, conn, shard, Body::Command(args), false);
+    if reach != Some(Reach::Named) {
+        conn.wait_for_last();
     }
-
-    fn script_id(&self, spec: &Spec, args: &[&[u8]]) -> u64 {
-        let text = own_args(spec, args)[1];
-        if spec.is(flag::FUNCTION) {
-            return hash64(1, &text.to_ascii_lowercase());
-        }
-        let body = if spec.is(flag::BY_SHA) { self.scripts.body(text) } else { None };
-        hash64(0, body.as_deref().unwrap_or(text))
-    }
-
-    /// Records that a script uses undeclared keys of other shards.
-    pub(crate) fn note_reach(&mut self, id: u64) {
-        self.scripts.reaches.note(id, Reach::Others);
-    }
-
-    // --- at the leader -----------------------------------------------------------------------
-
-    /// Decides, before a request executes, whether its scripts may be returned to the gateway.
-    pub(crate) fn expect_wanted<'a>(
-        &mut self,
-        request: &PendingRequest,
-        mut commands: impl Iterator<Item = &'a [u8]>,
-    ) {
-        let is_script =
-            |name| matches!(self.commands.get(name), Some(command) if command.is(flag::SCRIPT));
-        let may_give_back =
-            commands.any(is_script) && takes_scripts_back(self, request) != Some(false);
-        self.scripts.wanted = may_give_back.then(BTreeSet::new);
-    }
-
-    /// Passes on a script that was rolled back because it needs the keys `wanted`.
-    pub(crate) fn widen_script(
-        &mut self,
-        request: PendingRequest,
-        proto: Proto,
-        body: Body,
-        wanted: BTreeSet<Vec<u8>>,
-    ) {
-        match request.sequence {
-            Some(_) => coordinator::enqueue(self, request, proto, body, wanted),
-            None => self.give_script_back(request, &wanted),
-        }
-        self.wake_waiters(request.shard);
-    }
-
-    /// Returns a script to its gateway with the additional keys that it needs.
-    pub(crate) fn give_script_back(&mut self, request: PendingRequest, wanted: &BTreeSet<Vec<u8>>) {
-        let mut reply = more_keys(wanted);
-        if takes_scripts_back(self, &request).is_none() {
-            reply = replies::error(NOT_INTRODUCED);
-        } else if let Some(rules) = RuleCheck::local(&self.topology, &self.commands)
-            && let ReplyTo::Peer { node, .. } = request.reply_to
-            && let Some(text) =
-                wanted.iter().find_map(|key| rules.of_peer(node).check_key(key).err())
-        {
-            reply = replies::error(&text);
-        }
-        self.refuse_part(request, reply);
-    }
-
-    // --- at the gateway ----------------------------------------------------------------------
-
-    /// Retries on a read set a script that its leader has returned.
-    pub(crate) fn widen_request(&mut self, shard: ShardId, ticket: u64, keys: EncodedKeys<'_>) {
-        let gateway = self.shards.gateway(shard);
-        let is_followed = gateway.is_followed(ticket);
-        let taken = gateway.take_back(self.turn.now.mono, ticket);
-        let Some((origin, proto, body)) = taken else { return };
-        let whole = ReadSetCommands { more: keys.decode(), ..ReadSetCommands::default() };
-        let whole = match body {
-            Body::Command(args) => ReadSetCommands { commands: vec![args], ..whole },
-            Body::Exec { watched, commands } => {
-                ReadSetCommands { exec: true, watched, commands, ..whole }
-            }
-            _ => unreachable!("scripts are commands, or in transactions"),
-        };
-        for args in &whole.commands {
-            let Some(Command::Data(spec)) = self.commands.get(args.first()) else { continue };
-            if spec.flags & flag::SCRIPT != 0 {
-                let id = self.script_id(spec, &args.slices());
-                self.note_reach(id);
-                let others = (0..self.config.workers).filter(|worker| *worker != self.id);
-                others.collect::<Vec<_>>().into_iter().for_each(|worker| {
-                    self.turn.send(worker, Message::Reaches(id));
-                });
-            }
-        }
-        let division =
-            if is_followed { Err(FOLLOWED.into()) } else { self.driver().plan_read_set(whole) };
-        match division {
-            Ok(division) => self.transaction_request(origin, proto, division),
-            Err(text) => self.turn.replies.push((origin, replies::error(&text))),
-        }
+    if reach.is_none() {
+        worker.executor.scripts.reaches.note(id, Reach::Named);
     }
 }
 
-fn is_ordered(worker: &Worker, conn: &Conn, shards: &[ShardId]) -> bool {
+/// Executes a script without declared keys locally, and retries it if it needs keys.
+fn execute_without_keys(
+    worker: &mut WorkerState,
+    conn: &mut Conn,
+    spec: &'static Spec,
+    args: &[&[u8]],
+) {
+    if conn.pipeline.is_busy() {
+        return order_script(worker, conn, args, &[]);
+    }
+    worker.executor.scripts.wanted = Some(BTreeSet::new());
+    execute_now(worker, conn, spec, args, &ShardList::new());
+    let Some(wanted) = worker.executor.scripts.take_wanted() else { return };
+    let first = wanted.first().map(|key| worker.replicas.shards.db.map().place(key).shard);
+    if is_ordered(worker, conn, first.as_slice()) {
+        conn.written.note(first.as_slice());
+        order_script(worker, conn, args, first.as_slice());
+    } else {
+        execute_together_with(worker, conn, args, wanted);
+    }
+}
+
+fn order_script(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]], shards: &[ShardId]) {
+    let args = travelling_args(worker, Args::new(args));
+    ordered::submit(worker, conn, Body::Command(args), shards);
+}
+
+/// Executes a script on a read set of its declared keys and `more`.
+fn execute_together_with(
+    worker: &mut WorkerState,
+    conn: &mut Conn,
+    args: &[&[u8]],
+    more: BTreeSet<Vec<u8>>,
+) {
+    let commands = vec![travelling_args(worker, Args::new(args))];
+    match driver(worker).plan_read_set(ReadSetCommands {
+        commands,
+        more,
+        ..ReadSetCommands::default()
+    }) {
+        Ok(division) => transaction_in_line(worker, conn, division),
+        Err(text) => conn.error(&text),
+    }
+}
+
+fn script_id(worker: &WorkerState, spec: &Spec, args: &[&[u8]]) -> u64 {
+    let text = own_args(spec, args)[1];
+    if spec.is(flag::FUNCTION) {
+        return hash64(1, &text.to_ascii_lowercase());
+    }
+    let body = if spec.is(flag::BY_SHA) { worker.executor.scripts.body(text) } else { None };
+    hash64(0, body.as_deref().unwrap_or(text))
+}
+
+/// Records that a script uses undeclared keys of other shards.
+pub(crate) fn note_reach(worker: &mut WorkerState, id: u64) {
+    worker.executor.scripts.reaches.note(id, Reach::Others);
+}
+
+// --- at the leader -----------------------------------------------------------------------
+
+/// Decides, before a request executes, whether its scripts may be returned to the gateway.
+pub(crate) fn expect_wanted<'a>(
+    worker: &mut WorkerState,
+    request: &PendingRequest,
+    mut commands: impl Iterator<Item = &'a [u8]>,
+) {
+    let is_script =
+        |name| matches!(worker.cx.commands.get(name), Some(command) if command.is(flag::SCRIPT));
+    let may_give_back =
+        commands.any(is_script) && takes_scripts_back(worker, request) != Some(false);
+    worker.executor.scripts.wanted = may_give_back.then(BTreeSet::new);
+}
+
+/// Passes on a script that was rolled back because it needs the keys `wanted`.
+pub(crate) fn widen_script(
+    worker: &mut WorkerState,
+    request: PendingRequest,
+    proto: Proto,
+    body: Body,
+    wanted: BTreeSet<Vec<u8>>,
+) {
+    match request.sequence {
+        Some(_) => coordinator::enqueue(worker, request, proto, body, wanted),
+        None => give_script_back(worker, request, &wanted),
+    }
+    wake_waiters(worker, request.shard);
+}
+
+/// Returns a script to its gateway with the additional keys that it needs.
+pub(crate) fn give_script_back(
+    worker: &mut WorkerState,
+    request: PendingRequest,
+    wanted: &BTreeSet<Vec<u8>>,
+) {
+    let mut reply = more_keys(wanted);
+    if takes_scripts_back(worker, &request).is_none() {
+        reply = replies::error(NOT_INTRODUCED);
+    } else if let Some(rules) = RuleCheck::local(&worker.cx.topology, &worker.cx.commands)
+        && let ReplyTo::Peer { node, .. } = request.reply_to
+        && let Some(text) = wanted.iter().find_map(|key| rules.of_peer(node).check_key(key).err())
+    {
+        reply = replies::error(&text);
+    }
+    refuse_part(worker, request, reply);
+}
+
+// --- at the gateway ----------------------------------------------------------------------
+
+/// Retries on a read set a script that its leader has returned.
+pub(crate) fn widen_request(
+    worker: &mut WorkerState,
+    shard: ShardId,
+    ticket: u64,
+    keys: EncodedKeys<'_>,
+) {
+    let gateway = worker.replicas.shards.gateway(shard);
+    let is_followed = gateway.is_followed(ticket);
+    let taken = gateway.take_back(worker.cx.turn.now.mono, ticket);
+    let Some((origin, proto, body)) = taken else { return };
+    let whole = ReadSetCommands { more: keys.decode(), ..ReadSetCommands::default() };
+    let whole = match body {
+        Body::Command(args) => ReadSetCommands { commands: vec![args], ..whole },
+        Body::Exec { watched, commands } => {
+            ReadSetCommands { exec: true, watched, commands, ..whole }
+        }
+        _ => unreachable!("scripts are commands, or in transactions"),
+    };
+    for args in &whole.commands {
+        let Some(Command::Data(spec)) = worker.cx.commands.get(args.first()) else { continue };
+        if spec.flags & flag::SCRIPT != 0 {
+            let id = script_id(worker, spec, &args.slices());
+            note_reach(worker, id);
+            let others =
+                (0..worker.cx.config.workers).filter(|worker_id| *worker_id != worker.cx.id);
+            others.collect::<Vec<_>>().into_iter().for_each(|worker_id| {
+                worker.cx.turn.send(worker_id, Message::Reaches(id));
+            });
+        }
+    }
+    let division =
+        if is_followed { Err(FOLLOWED.into()) } else { driver(worker).plan_read_set(whole) };
+    match division {
+        Ok(division) => transaction_request(worker, origin, proto, division),
+        Err(text) => worker.cx.turn.replies.push((origin, replies::error(&text))),
+    }
+}
+
+fn is_ordered(worker: &WorkerState, conn: &Conn, shards: &[ShardId]) -> bool {
     !conn.is_trusted && ordered::may_coordinate(worker, shards)
 }
 
 /// Whether the gateway of a request understands `ShardAnswer::MoreKeys`, if that is known yet.
-fn takes_scripts_back(worker: &Worker, request: &PendingRequest) -> Option<bool> {
+fn takes_scripts_back(worker: &WorkerState, request: &PendingRequest) -> Option<bool> {
     match request.reply_to {
         ReplyTo::Here(_) => Some(true),
-        ReplyTo::Peer { node, .. } => worker.links.supports(
+        ReplyTo::Peer { node, .. } => worker.cx.links.supports(
             node,
             Feature::UndeclaredScriptKeys,
-            worker.topology.cluster_map(),
+            worker.cx.topology.cluster_map(),
         ),
     }
 }

@@ -400,7 +400,7 @@ mod in_a_cluster {
     #[test]
     fn what_a_script_did_outlives_its_leader() {
         let (mut cluster, clients) = cluster();
-        let shard = cluster.nodes[0].workers[0].shards.db.map().place(b"a").shard;
+        let shard = cluster.nodes[0].workers[0].state.replicas.shards.db.map().place(b"a").shard;
         let leader = cluster.leader(shard).unwrap();
         let at = (leader + 1) % 3;
         assert_eq!(cluster.wait(at, clients[at], &format!("{INCR} a"), 5_000), ":1|");
@@ -466,7 +466,7 @@ mod in_a_cluster {
     #[test]
     fn functions_outlive_the_leader_that_took_them() {
         let (mut cluster, clients) = cluster();
-        let shard = cluster.nodes[0].workers[0].shards.db.map().place(b"").shard;
+        let shard = cluster.nodes[0].workers[0].state.replicas.shards.db.map().place(b"").shard;
         for round in 0..3 {
             let name = format!("f{round}");
             let code = super::library("l", &[&name]);

@@ -1,10 +1,15 @@
 //! ACL: users and permissions. Like functions, they are replicated to every node.
 
-use super::{CATEGORIES, ServerSpec, command, container, run_sub, wrong_subcommand};
 use crate::clients::conn::{Conn, Parked};
-use crate::users::rights::{Access, Denied};
-use crate::worker::Worker;
+use crate::script::functions::submit_definitions;
+use crate::server_commands::membership::log_request;
+use crate::server_commands::{
+    CATEGORIES, ServerSpec, command, container, run_sub, wrong_subcommand,
+};
+use crate::users::rights::{Access, Denied, check_access};
+use crate::worker::WorkerState;
 use crate::worker::command::Command;
+use crate::worker::handlers::authenticator;
 use quorate_cluster::users::{Change, DEFAULT, KeyPattern, Selector, User, digest, is_action_rule};
 use quorate_cluster::{Feature, definitions};
 use quorate_data::command::{Spec, Trait, flag};
@@ -54,7 +59,7 @@ fn who(conn: &mut Conn) {
 const CAT: ServerSpec = command("cat", -2, USER, cat)
     .doc("[category]", "Lists the ACL categories, or the commands in one.");
 
-fn cat(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
+fn cat(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
     let [category] = &args[2..] else {
         if args.len() > 3 {
             return conn.error(&wrong_subcommand("ACL", args[1]));
@@ -76,8 +81,8 @@ fn cat(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
 
 const LIST: ServerSpec = command("list", 2, ADMIN, list).doc("", "Shows all users as rules.");
 
-fn list(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
-    let users = &worker.functions.known.definitions.users;
+fn list(worker: &mut WorkerState, conn: &mut Conn, _: &[&[u8]]) {
+    let users = &worker.cx.functions.known.definitions.users;
     let mut reply = conn.reply();
     reply.array(users.iter().len());
     for user in users.iter() {
@@ -88,8 +93,8 @@ fn list(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
 
 const USERS: ServerSpec = command("users", 2, ADMIN, names).doc("", "Lists all usernames.");
 
-fn names(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
-    let users = &worker.functions.known.definitions.users;
+fn names(worker: &mut WorkerState, conn: &mut Conn, _: &[&[u8]]) {
+    let users = &worker.cx.functions.known.definitions.users;
     let mut reply = conn.reply();
     reply.array(users.iter().len());
     users.iter().for_each(|user| reply.bulk(&user.name));
@@ -98,8 +103,8 @@ fn names(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
 const GETUSER: ServerSpec =
     command("getuser", 3, ADMIN, get).doc("username", "Shows what a user may do.");
 
-fn get(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
-    let Some(user) = worker.functions.known.definitions.users.get(args[2]).cloned() else {
+fn get(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
+    let Some(user) = worker.cx.functions.known.definitions.users.get(args[2]).cloned() else {
         return conn.reply().null();
     };
     let mut reply = conn.reply();
@@ -168,62 +173,61 @@ fn without_password(rule: &[u8]) -> Vec<u8> {
     }
 }
 
-impl Worker {
-    /// Checks that every command and category in the rules exists.
-    fn check_rules(&self, user: &User) -> Result<(), ErrorReply> {
-        for rule in user.selectors.iter().flat_map(|selector| &selector.commands) {
-            let known = match rule.what.strip_prefix('@') {
-                Some(category) => category == "all" || CATEGORIES.contains(&category),
-                None => {
-                    let mut words = rule.what.split('|').map(str::as_bytes);
-                    let command = words.next().and_then(|name| self.commands.get(name));
-                    let command = command.filter(|command| !command.is(flag::INTERNAL));
-                    command.and_then(|it| words.try_fold(it, Command::sub_named)).is_some()
-                }
-            };
-            if !known {
-                let sign = if rule.allow { '+' } else { '-' };
-                return Err(error_reply!(
-                    "ERR Error in ACL SETUSER modifier '{sign}{}': Unknown command or category name \
+/// Checks that every command and category in the rules exists.
+fn check_rules(worker: &WorkerState, user: &User) -> Result<(), ErrorReply> {
+    for rule in user.selectors.iter().flat_map(|selector| &selector.commands) {
+        let known = match rule.what.strip_prefix('@') {
+            Some(category) => category == "all" || CATEGORIES.contains(&category),
+            None => {
+                let mut words = rule.what.split('|').map(str::as_bytes);
+                let command = words.next().and_then(|name| worker.cx.commands.get(name));
+                let command = command.filter(|command| !command.is(flag::INTERNAL));
+                command.and_then(|it| words.try_fold(it, Command::sub_named)).is_some()
+            }
+        };
+        if !known {
+            let sign = if rule.allow { '+' } else { '-' };
+            return Err(error_reply!(
+                "ERR Error in ACL SETUSER modifier '{sign}{}': Unknown command or category name \
                      in ACL",
-                    rule.what
-                ));
-            }
+                rule.what
+            ));
         }
-        Ok(())
     }
+    Ok(())
+}
 
-    /// Creates or modifies a user.
-    pub(super) fn set_user(&mut self, conn: &mut Conn, name: &[u8], words: &[&[u8]]) {
-        let changed = rules_of(words).and_then(|rules| {
-            let user = self.functions.known.definitions.users.changed(name, &rules)?;
-            self.check_rules(&user)?;
-            if self.config.level < Feature::ActionRules.level()
-                && rules.iter().any(|it| is_action_rule(it))
-            {
-                return Err(error_reply!(
-                    "ERR rules for actions and SENTINEL subcommands need feature level \
+/// Creates or modifies a user.
+pub(super) fn set_user(worker: &mut WorkerState, conn: &mut Conn, name: &[u8], words: &[&[u8]]) {
+    let changed = rules_of(words).and_then(|rules| {
+        let user = worker.cx.functions.known.definitions.users.changed(name, &rules)?;
+        check_rules(worker, &user)?;
+        if worker.cx.config.level < Feature::ActionRules.level()
+            && rules.iter().any(|it| is_action_rule(it))
+        {
+            return Err(error_reply!(
+                "ERR rules for actions and SENTINEL subcommands need feature level \
                      {level}, and this node runs with a lower --level",
-                    level = Feature::ActionRules.level()
-                ));
-            }
-            Ok(rules.iter().map(|rule| without_password(rule)).collect())
-        });
-        match changed {
-            Ok(rules) => {
-                // Omit the rules, which may contain a password.
-                self.log_request(conn, &[b"ACL SETUSER", name]);
-                // The client that sets a password stays authenticated.
-                conn.logged_in = true;
-                let change = Change::Set(name.to_vec(), rules);
-                let change = match self.topology.all_have(&self.links, Feature::Coordinators) {
-                    true => definitions::Change::NumberedUsers(change),
-                    false => definitions::Change::Users(change),
-                };
-                self.change_definitions(conn, &change);
-            }
-            Err(text) => conn.error(&text),
+                level = Feature::ActionRules.level()
+            ));
         }
+        Ok(rules.iter().map(|rule| without_password(rule)).collect())
+    });
+    match changed {
+        Ok(rules) => {
+            // Omit the rules, which may contain a password.
+            log_request(worker, conn, &[b"ACL SETUSER", name]);
+            // The client that sets a password stays authenticated.
+            conn.logged_in = true;
+            let change = Change::Set(name.to_vec(), rules);
+            let change = match worker.cx.topology.all_have(&worker.cx.links, Feature::Coordinators)
+            {
+                true => definitions::Change::NumberedUsers(change),
+                false => definitions::Change::Users(change),
+            };
+            submit_definitions(worker, conn, &change);
+        }
+        Err(text) => conn.error(&text),
     }
 }
 
@@ -232,22 +236,22 @@ const SETUSER: ServerSpec = command("setuser", -3, ADMIN, set)
     .marked(Trait::ChangesDefinitions)
     .doc("username [rule...]", "Creates or modifies a user.");
 
-fn set(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
+fn set(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
     if args[2].is_empty() || args[2].iter().any(|byte| byte.is_ascii_whitespace() || *byte == 0) {
         return conn.error("ERR Usernames can't contain spaces or null characters");
     }
-    worker.set_user(conn, args[2], &args[3..]);
+    set_user(worker, conn, args[2], &args[3..]);
 }
 
 const DELUSER: ServerSpec = command("deluser", -3, ADMIN, remove)
     .marked(Trait::ChangesDefinitions)
     .doc("username...", "Removes users, and closes their connections.");
 
-fn remove(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
+fn remove(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
     if args[2..].contains(&DEFAULT) {
         return conn.error("ERR The 'default' user cannot be removed");
     }
-    let users = &worker.functions.known.definitions.users;
+    let users = &worker.cx.functions.known.definitions.users;
     let mut names: Vec<Vec<u8>> = args[2..].iter().map(|name| name.to_vec()).collect();
     names.sort_unstable();
     names.dedup();
@@ -255,28 +259,28 @@ fn remove(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     if names.is_empty() {
         return conn.reply().int(0);
     }
-    worker.log_request(conn, args);
-    worker.change_definitions(conn, &definitions::Change::Users(Change::Remove(names)));
+    log_request(worker, conn, args);
+    submit_definitions(worker, conn, &definitions::Change::Users(Change::Remove(names)));
 }
 
 const DRYRUN: ServerSpec = command("dryrun", -4, ADMIN, dry_run)
     .doc("username command [arg...]", "Checks whether a user may execute a command.");
 
-fn dry_run(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
+fn dry_run(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
     let (name, args) = (args[2], &args[3..]);
     let show = |text: &[u8]| String::from_utf8_lossy(text).into_owned();
-    let Some(user) = worker.functions.known.definitions.users.get(name).cloned() else {
+    let Some(user) = worker.cx.functions.known.definitions.users.get(name).cloned() else {
         return conn.error(&format!("ERR User '{}' not found", show(name)));
     };
-    let Some(command) = worker.commands.get(args[0]).filter(|c| !c.is(flag::INTERNAL)) else {
+    let Some(command) = worker.cx.commands.get(args[0]).filter(|c| !c.is(flag::INTERNAL)) else {
         return conn.error(&format!("ERR Command '{}' not found", show(args[0])));
     };
     if !command.accepts(args.len()) {
         let name = command.name();
         return conn.error(&format!("ERR wrong number of arguments for '{name}' command"));
     }
-    let access = Access::Bound(worker.authenticator().rights_of(&user));
-    match worker.check_access(&access, command, args) {
+    let access = Access::Bound(authenticator(worker).rights_of(&user));
+    match check_access(&access, command, args) {
         Ok(()) => conn.reply().ok(),
         Err(denied) => conn.reply().bulk(denied.text(name, true).as_bytes()),
     }
@@ -286,7 +290,7 @@ const GENPASS: ServerSpec = command("genpass", -2, USER | flag::NO_MULTI, draw_p
     .doc("[bits]", "Generates a random password.");
 
 /// Asks the runtime for a password, because the worker's PRNG is predictable.
-fn draw_password(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
+fn draw_password(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
     let bits = match args[2..] {
         [] => Some(PASSWORD_BITS),
         [bits] => match integer(bits) {
@@ -304,16 +308,16 @@ fn draw_password(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     let reply_id = conn.output.reserve(0);
     conn.parked = Some(Parked::Reply(reply_id));
     let control = Control::Password { digits: (bits as usize).div_ceil(4) };
-    worker.turn.effects.push(Effect::Control { conn: conn.id, reply_id, control });
+    worker.cx.turn.effects.push(Effect::Control { conn: conn.id, reply_id, control });
 }
 
-fn no_file(_: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
+fn no_file(_: &mut WorkerState, conn: &mut Conn, _: &[&[u8]]) {
     conn.error(
         "ERR There is no ACL file: users are stored with the data and replicated to every node",
     );
 }
 
-fn help(_: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
+fn help(_: &mut WorkerState, conn: &mut Conn, _: &[&[u8]]) {
     super::help(
         &mut conn.reply(),
         "ACL",
@@ -346,4 +350,4 @@ pub(crate) fn refusal(user: &[u8], denied: &Denied) -> ErrorReply {
 
 #[cfg(test)]
 #[path = "acl/tests.rs"]
-mod tests;
+pub(crate) mod tests;

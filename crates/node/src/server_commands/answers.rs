@@ -1,10 +1,22 @@
 //! Each worker's answer to a node-wide question, and the merging of answers into one reply.
 
-use super::client::matches_filter;
 use crate::clients::conn::{Conn, Parked};
 use crate::membership::members::NEVER;
-use crate::worker::Worker;
-use crate::worker::inquiries::{self, Total};
+use crate::membership::recovery::{recover_shard, recovery_lines};
+use crate::script::functions::follow_functions;
+use crate::script::script_limits;
+use crate::server_commands::client::{
+    begin_pause, client_line, kill_clients, matches_filter, unblock_client,
+};
+use crate::server_commands::config::apply_settings;
+use crate::server_commands::info::info;
+use crate::server_commands::monitor::set_monitor;
+use crate::server_commands::quorate::replica_lines;
+use crate::server_commands::tracking::conclude_tracking;
+use crate::worker::handlers::{authenticator, notifier};
+use crate::worker::inquiries::Total;
+use crate::worker::status::status;
+use crate::worker::{WorkerState, inquiries};
 use quorate_cluster::stats::spikes::Spikes;
 use quorate_cluster::stats::{Gauges, Stats};
 use quorate_cluster::status::{NodeStatus, RuntimeFacts};
@@ -16,304 +28,328 @@ use quorate_protocol::peer::inquiry::{FLUSH, KILL, LIST, LOAD};
 use quorate_script::sha1_hex;
 use serde::Serialize as _;
 
-impl Worker {
-    /// Answers a question for this worker. `asker` is the requesting client if it is local: it is
-    /// absent from the client map while it executes.
-    pub(crate) fn answer(&mut self, question: &Question, asker: Option<&mut Conn>) -> Answer {
-        let asker = asker.map(|conn| &*conn);
-        match question {
-            Question::Memory { .. } => Answer::Stats(Box::new(self.stats_now(asker))),
-            Question::Info(_) => {
-                self.note_memory_peak();
-                let stats = self.stats_now(asker);
-                let rates = self.metrics.recent.rates(self.turn.now.mono, &stats);
-                let calls = self.metrics.calls.counts.clone();
-                Answer::Info(Box::new(InfoNumbers { stats, rates, calls }))
+/// Answers a question for this worker. `asker` is the requesting client if it is local: it is
+/// absent from the client map while it executes.
+pub(crate) fn answer(
+    worker: &mut WorkerState,
+    question: &Question,
+    asker: Option<&mut Conn>,
+) -> Answer {
+    let asker = asker.map(|conn| &*conn);
+    match question {
+        Question::Memory { .. } => Answer::Stats(Box::new(stats_now(worker, asker))),
+        Question::Info(_) => {
+            note_memory_peak(worker);
+            let stats = stats_now(worker, asker);
+            let rates = worker.cx.metrics.recent.rates(worker.cx.turn.now.mono, &stats);
+            let calls = worker.cx.metrics.calls.counts.clone();
+            Answer::Info(Box::new(InfoNumbers { stats, rates, calls }))
+        }
+        Question::Monitor { worker: worker_id, conn, on } => {
+            set_monitor(worker, *worker_id, *conn, *on);
+            Answer::Count(1)
+        }
+        Question::Latency(_) => Answer::Calls(Box::new(worker.cx.metrics.calls.counts.clone())),
+        Question::Spikes(_) => Answer::Spikes(worker.cx.metrics.spikes.clone()),
+        Question::ForgetSpikes(events) => Answer::Spikes(worker.cx.metrics.spikes.take(events)),
+        Question::SlowLog(count) => Answer::Slow(worker.cx.metrics.slow_log.newest(*count)),
+        Question::SlowLogLen => Answer::Count(worker.cx.metrics.slow_log.len() as u64),
+        Question::Denials(count) => Answer::Denials(worker.sessions.clients.denials.newest(*count)),
+        Question::ForgetDenials => {
+            worker.sessions.clients.denials.clear();
+            Answer::Count(1)
+        }
+        Question::ForgetSlow => {
+            worker.cx.metrics.slow_log.clear();
+            Answer::Count(1)
+        }
+        Question::ClientList(filter) => Answer::Lines(client_lines(worker, filter, asker)),
+        Question::Replicas => Answer::Lines(replica_lines(worker)),
+        Question::Recovery => Answer::Lines(recovery_lines(worker)),
+        Question::Recover(shard, as_empty) => {
+            let done = recover_shard(worker, *shard, *as_empty);
+            let done = done.map(|done| done.err().unwrap_or_default());
+            Answer::Lines(done.into_iter().map(|why| (u64::from(*shard), why)).collect())
+        }
+        Question::Status => {
+            let mut status = status(worker, worker.cx.turn.now);
+            status.stats = stats_now(worker, asker);
+            Answer::Status(Box::new(status))
+        }
+        Question::ClientKill(filter, _) => Answer::Count(kill_clients(worker, filter, asker)),
+        Question::Unblock(conn, with_error) => {
+            Answer::Count(unblock_client(worker, *conn, *with_error))
+        }
+        Question::Pause(ms, all) => {
+            begin_pause(worker, *ms, *all);
+            Answer::Count(1)
+        }
+        Question::Unpause => {
+            worker.sessions.clients.end_pause();
+            Answer::Count(1)
+        }
+        Question::ConfigSet(values) => {
+            apply_settings(worker, values);
+            Answer::Count(1)
+        }
+        Question::Track { worker: worker_id, client, options } => {
+            notifier(worker).listen_here(*worker_id, *client, options.as_ref());
+            let wanted = options.as_ref().map_or(NO_CONN, |options| options.redirect);
+            let is_asker = asker.is_some_and(|conn| conn.id == wanted);
+            let has = is_asker || worker.sessions.clients.connected.contains_key(&wanted);
+            // The 1-based worker number.
+            Answer::Count(if has { u64::from(worker.cx.id) + 1 } else { 0 })
+        }
+        Question::LoadScript(body) | Question::KeepScript(body) => {
+            // The worker that asks has compiled it.
+            let limits = script_limits(worker);
+            let _ = worker.executor.scripts.load(sha1_hex(body), body, &limits);
+            if matches!(question, Question::KeepScript(_)) {
+                worker.executor.scripts.keep(&sha1_hex(body));
             }
-            Question::Monitor { worker, conn, on } => {
-                self.set_monitor(*worker, *conn, *on);
-                Answer::Count(1)
-            }
-            Question::Latency(_) => Answer::Calls(Box::new(self.metrics.calls.counts.clone())),
-            Question::Spikes(_) => Answer::Spikes(self.metrics.spikes.clone()),
-            Question::ForgetSpikes(events) => Answer::Spikes(self.metrics.spikes.take(events)),
-            Question::SlowLog(count) => Answer::Slow(self.metrics.slow_log.newest(*count)),
-            Question::SlowLogLen => Answer::Count(self.metrics.slow_log.len() as u64),
-            Question::Denials(count) => Answer::Denials(self.clients.denials.newest(*count)),
-            Question::ForgetDenials => {
-                self.clients.denials.clear();
-                Answer::Count(1)
-            }
-            Question::ForgetSlow => {
-                self.metrics.slow_log.clear();
-                Answer::Count(1)
-            }
-            Question::ClientList(filter) => Answer::Lines(self.client_lines(filter, asker)),
-            Question::Replicas => Answer::Lines(self.replica_lines()),
-            Question::Recovery => Answer::Lines(self.recovery_lines()),
-            Question::Recover(shard, as_empty) => {
-                let done = self.recover_shard(*shard, *as_empty);
-                let done = done.map(|done| done.err().unwrap_or_default());
-                Answer::Lines(done.into_iter().map(|why| (u64::from(*shard), why)).collect())
-            }
-            Question::Status => {
-                let mut status = self.status(self.turn.now);
-                status.stats = self.stats_now(asker);
-                Answer::Status(Box::new(status))
-            }
-            Question::ClientKill(filter, _) => Answer::Count(self.kill_clients(filter, asker)),
-            Question::Unblock(conn, with_error) => {
-                Answer::Count(self.unblock_client(*conn, *with_error))
-            }
-            Question::Pause(ms, all) => {
-                self.begin_pause(*ms, *all);
-                Answer::Count(1)
-            }
-            Question::Unpause => {
-                self.clients.end_pause();
-                Answer::Count(1)
-            }
-            Question::ConfigSet(values) => {
-                self.apply_settings(values);
-                Answer::Count(1)
-            }
-            Question::Track { worker, client, options } => {
-                self.notifier().listen_here(*worker, *client, options.as_ref());
-                let wanted = options.as_ref().map_or(NO_CONN, |options| options.redirect);
-                let is_asker = asker.is_some_and(|conn| conn.id == wanted);
-                let has = is_asker || self.clients.connected.contains_key(&wanted);
-                // The 1-based worker number.
-                Answer::Count(if has { u64::from(self.id) + 1 } else { 0 })
-            }
-            Question::LoadScript(body) | Question::KeepScript(body) => {
-                // The worker that asks has compiled it.
-                let limits = self.script_limits();
-                let _ = self.scripts.load(sha1_hex(body), body, &limits);
-                if matches!(question, Question::KeepScript(_)) {
-                    self.scripts.keep(&sha1_hex(body));
-                }
-                Answer::Count(1)
-            }
-            Question::FlushScripts => {
-                self.scripts.flush();
-                Answer::Count(1)
-            }
-            Question::Functions { known, .. } => {
-                self.follow_functions(known);
-                Answer::Count(1)
-            }
-            Question::ResetStats => {
-                let blocked = self.metrics.stats.blocked;
-                self.metrics.stats = Stats { blocked, ..Stats::default() };
-                self.metrics.recent.reset(self.turn.now.mono);
-                self.metrics.calls.reset();
-                Answer::Count(1)
-            }
+            Answer::Count(1)
+        }
+        Question::FlushScripts => {
+            worker.executor.scripts.flush();
+            Answer::Count(1)
+        }
+        Question::Functions { known, .. } => {
+            follow_functions(worker, known);
+            Answer::Count(1)
+        }
+        Question::ResetStats => {
+            let blocked = worker.cx.metrics.stats.blocked;
+            worker.cx.metrics.stats = Stats { blocked, ..Stats::default() };
+            worker.cx.metrics.recent.reset(worker.cx.turn.now.mono);
+            worker.cx.metrics.calls.reset();
+            Answer::Count(1)
         }
     }
+}
 
-    /// Merges the answers of all workers and replies.
-    pub(crate) fn conclude(&mut self, conn: &mut Conn, question: &Question, answers: Vec<Answer>) {
-        match question {
-            Question::Info(sections) => self.conclude_info(conn, sections, answers),
-            Question::Monitor { .. } => {
-                conn.is_monitor = true;
-                conn.reply().ok();
-            }
-            Question::Latency(names) => {
-                let mut all = CallCounts::default();
-                for answer in &answers {
-                    if let Answer::Calls(one) = answer {
-                        all.add(one);
-                    }
-                }
-                super::latency::write_histograms(conn, &all, names);
-            }
-            Question::Spikes(_) | Question::ForgetSpikes(_) => {
-                let mut all = Spikes::default();
-                for answer in &answers {
-                    if let Answer::Spikes(one) = answer {
-                        all.add(one);
-                    }
-                }
-                match question {
-                    Question::Spikes(view) => super::latency::write_spikes(self, conn, &all, view),
-                    _ => conn.reply().int(all.iter().len() as i64),
+/// Merges the answers of all workers and replies.
+pub(crate) fn conclude(
+    worker: &mut WorkerState,
+    conn: &mut Conn,
+    question: &Question,
+    answers: Vec<Answer>,
+) {
+    match question {
+        Question::Info(sections) => conclude_info(worker, conn, sections, answers),
+        Question::Monitor { .. } => {
+            conn.is_monitor = true;
+            conn.reply().ok();
+        }
+        Question::Latency(names) => {
+            let mut all = CallCounts::default();
+            for answer in &answers {
+                if let Answer::Calls(one) = answer {
+                    all.add(one);
                 }
             }
-            Question::SlowLog(count) => {
-                let slow = answers.into_iter().filter_map(|answer| match answer {
-                    Answer::Slow(slow) => Some(slow),
-                    _ => None,
-                });
-                let count = (*count).min(self.settings.slowlog_max_len);
-                super::slowlog::write(conn, slow.flatten().collect(), count);
-            }
-            Question::Denials(count) => {
-                let denials = answers.into_iter().filter_map(|answer| match answer {
-                    Answer::Denials(denials) => Some(denials),
-                    _ => None,
-                });
-                let (all, now) = (denials.flatten().collect(), self.turn.now.wall);
-                super::acl::log::write(conn, all, *count, now);
-            }
-            Question::SlowLogLen => {
-                let len = sum(&answers).min(self.settings.slowlog_max_len as u64);
-                conn.reply().int(len as i64);
-            }
-            Question::Status => self.conclude_status(conn, answers),
-            Question::Memory { doctor } => super::memory::write(self, conn, &answers, *doctor),
-            Question::Recover(shard, _) => match lines_of(answers).pop() {
-                Some((_, why)) if why.is_empty() => conn.reply().ok(),
-                Some((_, why)) => {
-                    conn.error(&format!("ERR Shard {shard} was not recovered: {why}"));
-                }
-                None => {
-                    conn.error("ERR There is no such shard, or this node is not in a cluster");
-                }
-            },
-            Question::Replicas | Question::Recovery => {
-                let lines = lines_of(answers);
-                let mut reply = conn.reply();
-                reply.array(lines.len());
-                lines.iter().for_each(|(_, line)| reply.bulk(line.as_bytes()));
-            }
-            Question::ClientList(filter) => {
-                let text: String =
-                    lines_of(answers).into_iter().map(|(_, line)| line + "\n").collect();
-                inquiries::reply(self, conn, &[LIST, &filter.encode()], Total::Lines(text));
-            }
-            Question::ClientKill(filter, old_form) => {
-                let total = if *old_form { Total::Found } else { Total::Count };
-                inquiries::reply(self, conn, &[KILL, &filter.encode()], total(sum(&answers)));
-                if matches_filter(filter, conn, true, self.turn.now.mono) {
-                    conn.parked = Some(Parked::Closing);
+            super::latency::write_histograms(conn, &all, names);
+        }
+        Question::Spikes(_) | Question::ForgetSpikes(_) => {
+            let mut all = Spikes::default();
+            for answer in &answers {
+                if let Answer::Spikes(one) = answer {
+                    all.add(one);
                 }
             }
-            Question::Unblock(..) => conn.reply().int(sum(&answers) as i64),
-            Question::Functions { reply, .. } => self.conclude_change(conn, reply),
-            Question::KeepScript(body) => {
-                inquiries::reply(self, conn, &[LOAD, body], Total::Digest(sha1_hex(body)));
+            match question {
+                Question::Spikes(view) => super::latency::write_spikes(worker, conn, &all, view),
+                _ => conn.reply().int(all.iter().len() as i64),
             }
-            Question::FlushScripts => inquiries::reply(self, conn, &[FLUSH], Total::Ok),
-            Question::Track { options, .. } => {
-                let options = options.clone().unwrap_or_default();
-                self.conclude_tracking(conn, options, sum(&answers));
+        }
+        Question::SlowLog(count) => {
+            let slow = answers.into_iter().filter_map(|answer| match answer {
+                Answer::Slow(slow) => Some(slow),
+                _ => None,
+            });
+            let count = (*count).min(worker.cx.settings.slowlog_max_len);
+            super::slowlog::write(conn, slow.flatten().collect(), count);
+        }
+        Question::Denials(count) => {
+            let denials = answers.into_iter().filter_map(|answer| match answer {
+                Answer::Denials(denials) => Some(denials),
+                _ => None,
+            });
+            let (all, now) = (denials.flatten().collect(), worker.cx.turn.now.wall);
+            super::acl::log::write(conn, all, *count, now);
+        }
+        Question::SlowLogLen => {
+            let len = sum(&answers).min(worker.cx.settings.slowlog_max_len as u64);
+            conn.reply().int(len as i64);
+        }
+        Question::Status => conclude_status(worker, conn, answers),
+        Question::Memory { doctor } => super::memory::write(worker, conn, &answers, *doctor),
+        Question::Recover(shard, _) => match lines_of(answers).pop() {
+            Some((_, why)) if why.is_empty() => conn.reply().ok(),
+            Some((_, why)) => {
+                conn.error(&format!("ERR Shard {shard} was not recovered: {why}"));
             }
-            Question::LoadScript(_)
-            | Question::Pause(..)
-            | Question::Unpause
-            | Question::ConfigSet(_)
-            | Question::ForgetSlow
-            | Question::ForgetDenials
-            | Question::ResetStats => conn.reply().ok(),
+            None => {
+                conn.error("ERR There is no such shard, or this node is not in a cluster");
+            }
+        },
+        Question::Replicas | Question::Recovery => {
+            let lines = lines_of(answers);
+            let mut reply = conn.reply();
+            reply.array(lines.len());
+            lines.iter().for_each(|(_, line)| reply.bulk(line.as_bytes()));
+        }
+        Question::ClientList(filter) => {
+            let text: String = lines_of(answers).into_iter().map(|(_, line)| line + "\n").collect();
+            inquiries::reply(worker, conn, &[LIST, &filter.encode()], Total::Lines(text));
+        }
+        Question::ClientKill(filter, old_form) => {
+            let total = if *old_form { Total::Found } else { Total::Count };
+            inquiries::reply(worker, conn, &[KILL, &filter.encode()], total(sum(&answers)));
+            if matches_filter(filter, conn, true, worker.cx.turn.now.mono) {
+                conn.parked = Some(Parked::Closing);
+            }
+        }
+        Question::Unblock(..) => conn.reply().int(sum(&answers) as i64),
+        Question::Functions { reply, .. } => conclude_change(worker, conn, reply),
+        Question::KeepScript(body) => {
+            inquiries::reply(worker, conn, &[LOAD, body], Total::Digest(sha1_hex(body)));
+        }
+        Question::FlushScripts => inquiries::reply(worker, conn, &[FLUSH], Total::Ok),
+        Question::Track { options, .. } => {
+            let options = options.clone().unwrap_or_default();
+            conclude_tracking(worker, conn, options, sum(&answers));
+        }
+        Question::LoadScript(_)
+        | Question::Pause(..)
+        | Question::Unpause
+        | Question::ConfigSet(_)
+        | Question::ForgetSlow
+        | Question::ForgetDenials
+        | Question::ResetStats => conn.reply().ok(),
+    }
+}
+
+fn conclude_info(
+    worker: &mut WorkerState,
+    conn: &mut Conn,
+    sections: &[Vec<u8>],
+    answers: Vec<Answer>,
+) {
+    let (mut all, mut runtime) = (InfoNumbers::default(), RuntimeFacts::default());
+    for answer in answers {
+        match answer {
+            Answer::Info(one) => {
+                all.stats.add(&one.stats);
+                all.rates.add(&one.rates);
+                all.calls.add(&one.calls);
+            }
+            Answer::RuntimeFacts(facts) => runtime = *facts,
+            _ => {}
         }
     }
+    let text = info(worker, sections, &all, &runtime);
+    conn.reply().verbatim("txt", &text);
+}
 
-    fn conclude_info(&mut self, conn: &mut Conn, sections: &[Vec<u8>], answers: Vec<Answer>) {
-        let (mut all, mut runtime) = (InfoNumbers::default(), RuntimeFacts::default());
-        for answer in answers {
-            match answer {
-                Answer::Info(one) => {
-                    all.stats.add(&one.stats);
-                    all.rates.add(&one.rates);
-                    all.calls.add(&one.calls);
-                }
-                Answer::RuntimeFacts(facts) => runtime = *facts,
-                _ => {}
-            }
-        }
-        let text = self.info(sections, &all, &runtime);
-        conn.reply().verbatim("txt", &text);
-    }
-
-    fn conclude_status(&self, conn: &mut Conn, answers: Vec<Answer>) {
-        let (mut workers, mut runtime) = (Vec::new(), None);
-        for answer in answers {
-            match answer {
-                Answer::Status(status) => workers.push(*status),
-                Answer::RuntimeFacts(facts) => runtime = Some(*facts),
-                _ => {}
-            }
-        }
-        let status = NodeStatus::new(&self.config, workers, runtime);
-        let status = status.expect("this worker has answered");
-        status.serialize(&mut conn.reply()).expect("a status has no maps of its own");
-    }
-
-    /// Replies to a change of definitions, which may have affected its own client.
-    fn conclude_change(&mut self, conn: &mut Conn, reply: &[u8]) {
-        conn.end_change(reply);
-        let (before, now) = (conn.selected, self.databases.database(conn.selected.number));
-        if before != now {
-            // The client swapped its own database.
-            conn.selected = now;
-            conn.watched.iter_mut().for_each(|watched| watched.token = NEVER);
-        }
-        if !self.authenticator().renew_access(conn) {
-            // The client deleted its own user.
-            conn.parked = Some(Parked::Closing);
+fn conclude_status(worker: &WorkerState, conn: &mut Conn, answers: Vec<Answer>) {
+    let (mut workers, mut runtime) = (Vec::new(), None);
+    for answer in answers {
+        match answer {
+            Answer::Status(status) => workers.push(*status),
+            Answer::RuntimeFacts(facts) => runtime = Some(*facts),
+            _ => {}
         }
     }
+    let status = NodeStatus::new(&worker.cx.config, workers, runtime);
+    let status = status.expect("this worker has answered");
+    status.serialize(&mut conn.reply()).expect("a status has no maps of its own");
+}
 
-    fn client_lines(&self, filter: &ClientFilter, asker: Option<&Conn>) -> Vec<(u64, String)> {
-        let here = self.clients.connected.values().map(|client| (&client.conn, false));
-        here.chain(asker.map(|conn| (conn, true)))
-            .filter(|(conn, asks)| matches_filter(filter, conn, *asks, self.turn.now.mono))
-            .map(|(conn, _)| (conn.id.0, self.client_line(conn)))
-            .collect()
+/// Replies to a change of definitions, which may have affected its own client.
+fn conclude_change(worker: &mut WorkerState, conn: &mut Conn, reply: &[u8]) {
+    conn.end_change(reply);
+    let (before, now) = (conn.selected, worker.cx.databases.database(conn.selected.number));
+    if before != now {
+        // The client swapped its own database.
+        conn.selected = now;
+        conn.watched.iter_mut().for_each(|watched| watched.token = NEVER);
     }
-
-    /// Updates the peak of data memory.
-    pub(crate) fn note_memory_peak(&mut self) {
-        let now: usize = self.shards.db.iter().map(Keyspace::memory_bytes).sum();
-        self.metrics.stats.memory_peak_bytes = self.metrics.stats.memory_peak_bytes.max(now as u64);
+    if !authenticator(worker).renew_access(conn) {
+        // The client deleted its own user.
+        conn.parked = Some(Parked::Closing);
     }
+}
 
-    pub(crate) fn stats_now(&self, asker: Option<&Conn>) -> Stats {
-        let mut now = Gauges::default();
-        for conn in self.clients.connected.values().map(|client| &client.conn).chain(asker) {
-            now.clients += 1;
-            now.subscribers += u64::from(conn.subscription_count() > 0);
-            now.watching += u64::from(!conn.watched.is_empty());
-            now.unsent_bytes += (conn.output.len() + conn.unsent) as u64;
+fn client_lines(
+    worker: &WorkerState,
+    filter: &ClientFilter,
+    asker: Option<&Conn>,
+) -> Vec<(u64, String)> {
+    let here = worker.sessions.clients.connected.values().map(|client| (&client.conn, false));
+    here.chain(asker.map(|conn| (conn, true)))
+        .filter(|(conn, asks)| matches_filter(filter, conn, *asks, worker.cx.turn.now.mono))
+        .map(|(conn, _)| (conn.id.0, client_line(worker, conn)))
+        .collect()
+}
+
+/// Updates the peak of data memory.
+pub(crate) fn note_memory_peak(worker: &mut WorkerState) {
+    let now: usize = worker.replicas.shards.db.iter().map(Keyspace::memory_bytes).sum();
+    worker.cx.metrics.stats.memory_peak_bytes =
+        worker.cx.metrics.stats.memory_peak_bytes.max(now as u64);
+}
+
+pub(crate) fn stats_now(worker: &WorkerState, asker: Option<&Conn>) -> Stats {
+    let mut now = Gauges::default();
+    for conn in worker.sessions.clients.connected.values().map(|client| &client.conn).chain(asker) {
+        now.clients += 1;
+        now.subscribers += u64::from(conn.subscription_count() > 0);
+        now.watching += u64::from(!conn.watched.is_empty());
+        now.unsent_bytes += (conn.output.len() + conn.unsent) as u64;
+    }
+    now.tracking = (
+        worker.sessions.notifications.tracking.clients() as u64,
+        worker.sessions.notifications.tracking.keys() as u64,
+    );
+    now.keys = vec![0; worker.cx.config.spaces.len()];
+    now.keys_with_expiry.clone_from(&now.keys);
+    now.key_bytes = now.keys.clone();
+    for keyspace in worker.replicas.shards.db.iter() {
+        // The meta group's keys are not counted.
+        if let Some(space) = worker.replicas.shards.db.map().space_of_shard(keyspace.shard()) {
+            now.keys[space.id as usize] += keyspace.keys();
+            now.keys_with_expiry[space.id as usize] += keyspace.keys_with_expiry() as u64;
+            now.key_bytes[space.id as usize] += keyspace.data_bytes().unwrap_or(0);
         }
-        now.tracking = (
-            self.notifications.tracking.clients() as u64,
-            self.notifications.tracking.keys() as u64,
-        );
-        now.keys = vec![0; self.config.spaces.len()];
-        now.keys_with_expiry.clone_from(&now.keys);
-        now.key_bytes = now.keys.clone();
-        for keyspace in self.shards.db.iter() {
-            // The meta group's keys are not counted.
-            if let Some(space) = self.shards.db.map().space_of_shard(keyspace.shard()) {
-                now.keys[space.id as usize] += keyspace.keys();
-                now.keys_with_expiry[space.id as usize] += keyspace.keys_with_expiry() as u64;
-                now.key_bytes[space.id as usize] += keyspace.data_bytes().unwrap_or(0);
-            }
-            now.memory_bytes += keyspace.memory_bytes() as u64;
-            if self.shards.db.map().database_of(keyspace.shard()) > 0 && keyspace.keys_held() == 0 {
-                // Skip the shards of unused databases.
-                continue;
-            }
-            now.shards += 1;
-            now.resident_shards += u64::from(keyspace.resident());
-            now.flushing_shards += u64::from(keyspace.is_flushing());
-            now.dirty_bytes += keyspace.dirty_bytes() as u64;
+        now.memory_bytes += keyspace.memory_bytes() as u64;
+        if worker.replicas.shards.db.map().database_of(keyspace.shard()) > 0
+            && keyspace.keys_held() == 0
+        {
+            // Skip the shards of unused databases.
+            continue;
         }
-        for local in self.shards.iter() {
-            let last = local.log.last_index();
-            let flushed = self.shards.db.get(local.id).map_or(0, |k| k.durable().applied);
-            now.log_entries += last;
-            now.log_entries_unflushed += last.saturating_sub(flushed);
-        }
-        // The size of Lua's heap varies with its addresses, so a simulated node leaves it out.
-        let heap_bytes = self.config.script_watch.map_or(0, |_| self.scripts.heap_bytes());
-        now.script_bytes = (self.scripts.source_bytes() + heap_bytes) as u64;
-        (now.frames_in_flight, now.bytes_in_flight) = self.journal.backlog();
-        let paused = self.clients.pause.map_or(0, |_| self.clients.paused_clients());
-        Stats { now, blocked: self.metrics.stats.blocked + paused, ..self.metrics.stats.clone() }
+        now.shards += 1;
+        now.resident_shards += u64::from(keyspace.resident());
+        now.flushing_shards += u64::from(keyspace.is_flushing());
+        now.dirty_bytes += keyspace.dirty_bytes() as u64;
+    }
+    for local in worker.replicas.shards.iter() {
+        let last = local.log.last_index();
+        let flushed = worker.replicas.shards.db.get(local.id).map_or(0, |k| k.durable().applied);
+        now.log_entries += last;
+        now.log_entries_unflushed += last.saturating_sub(flushed);
+    }
+    // The size of Lua's heap varies with its addresses, so a simulated node leaves it out.
+    let heap_bytes =
+        worker.cx.config.script_watch.map_or(0, |_| worker.executor.scripts.heap_bytes());
+    now.script_bytes = (worker.executor.scripts.source_bytes() + heap_bytes) as u64;
+    (now.frames_in_flight, now.bytes_in_flight) = worker.replicas.journal.backlog();
+    let paused =
+        worker.sessions.clients.pause.map_or(0, |_| worker.sessions.clients.paused_clients());
+    Stats {
+        now,
+        blocked: worker.cx.metrics.stats.blocked + paused,
+        ..worker.cx.metrics.stats.clone()
     }
 }
 

@@ -1,9 +1,10 @@
 //! `QUORATE ARCHIVE`: parses the requests of `quorate backup`, which `archive/worker.rs` serves.
 
 use crate::archive::number;
+use crate::archive::worker::{about_without_map, ask_for_archive, begin_marker};
 use crate::clients::conn::Conn;
 use crate::residency::exports;
-use crate::worker::Worker;
+use crate::worker::WorkerState;
 use quorate_base::{Millis, ShardId};
 use quorate_cluster::Feature;
 use quorate_cluster::change::NOT_YET;
@@ -19,38 +20,38 @@ pub(super) const USAGE: &str = "ERR QUORATE ARCHIVE has these actions: ABOUT, MO
     UNSHARED shard context, REGION name, RULES, HISTORY and DATABASES";
 
 /// `QUORATE ARCHIVE verb …`.
-pub(super) fn archive(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
-    if worker.topology.in_cluster()
-        && !worker.topology.all_know(&worker.links, Feature::BackupMarkers)
+pub(super) fn archive(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
+    if worker.cx.topology.in_cluster()
+        && !worker.cx.topology.all_know(&worker.cx.links, Feature::BackupMarkers)
     {
         return conn.error(NOT_YET);
     }
     let (verb, rest) = (args[2], &args[3..]);
     let numbers: Vec<u64> = rest.iter().map_while(|arg| number(arg)).collect();
     let shard = numbers.first().copied();
-    let is_known = shard.is_some_and(|shard| shard < worker.shards.len() as u64);
-    let knows_copies = worker.topology.has_eventual;
+    let is_known = shard.is_some_and(|shard| shard < worker.replicas.shards.len() as u64);
+    let knows_copies = worker.cx.topology.has_eventual;
     let mut ask = |verb: &[u8]| match shard.filter(|_| is_known) {
         Some(shard) => {
             if let Err(text) = check_rules(worker, conn, Some(shard as ShardId)) {
                 return conn.error(&text);
             }
             let args = [&[verb], rest].concat();
-            worker.ask_for_archive(conn, shard as ShardId, &args);
+            ask_for_archive(worker, conn, shard as ShardId, &args);
         }
         None => conn.error("ERR There is no such shard"),
     };
     match (rest.len(), numbers.len()) {
-        (0, _) if is_word(verb, "about") => match worker.shards.db.map().meta() {
+        (0, _) if is_word(verb, "about") => match worker.replicas.shards.db.map().meta() {
             Some(meta) => {
                 if let Err(text) = check_rules(worker, conn, None) {
                     return conn.error(&text);
                 }
                 let shard = meta.to_string();
-                worker.ask_for_archive(conn, meta, &[b"about", shard.as_bytes()]);
+                ask_for_archive(worker, conn, meta, &[b"about", shard.as_bytes()]);
             }
             None => {
-                let about = worker.about_without_map().encode();
+                let about = about_without_map(worker).encode();
                 conn.reply().bulk(&about);
             }
         },
@@ -62,22 +63,24 @@ pub(super) fn archive(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
             Err(text) => conn.error(&text),
         },
         (0, _) if is_word(verb, "rules") => {
-            let rules = exports::rules(&worker.topology);
+            let rules = exports::rules(&worker.cx.topology);
             conn.reply().bulk(&rules.map(|map| map.encode()).unwrap_or_default());
         }
-        (0, _) if is_word(verb, "history") => conn.reply().bulk(&worker.backup_history.encode()),
+        (0, _) if is_word(verb, "history") => {
+            conn.reply().bulk(&worker.replicas.backup_history.encode())
+        }
         (0, _) if is_word(verb, "databases") => {
-            conn.reply().bulk(worker.databases.numbers.show().as_bytes());
+            conn.reply().bulk(worker.cx.databases.numbers.show().as_bytes());
         }
         (1, 1) | (3, 3) if is_word(verb, "moment") => {
             let (time, of) = (numbers[0], |at: usize| numbers.get(at).copied().unwrap_or(0));
-            if time > worker.turn.now.wall + AHEAD_MS {
+            if time > worker.cx.turn.now.wall + AHEAD_MS {
                 return conn.error(
                     "ERR The marker's time is more than a minute ahead of this node's clock: \
                      synchronize the clocks",
                 );
             }
-            let marker = worker.begin_marker(Marker { time, backed_up: of(1), verified: of(2) });
+            let marker = begin_marker(worker, Marker { time, backed_up: of(1), verified: of(2) });
             conn.reply().int(marker as i64);
         }
         (2, 2) | (4, 4) if is_word(verb, "log") => ask(b"log"),
@@ -87,7 +90,11 @@ pub(super) fn archive(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     }
 }
 
-fn check_rules(worker: &Worker, conn: &Conn, shard: Option<ShardId>) -> Result<(), ErrorReply> {
+fn check_rules(
+    worker: &WorkerState,
+    conn: &Conn,
+    shard: Option<ShardId>,
+) -> Result<(), ErrorReply> {
     let archiver = (conn.is_trusted, conn.backup_region.as_deref());
-    exports::check_archiver(&worker.topology, archiver, shard)
+    exports::check_archiver(&worker.cx.topology, archiver, shard)
 }

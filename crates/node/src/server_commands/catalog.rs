@@ -2,7 +2,7 @@
 
 use super::{ServerSpec, command, docs, run_sub};
 use crate::clients::conn::Conn;
-use crate::worker::Worker;
+use crate::worker::WorkerState;
 use crate::worker::command::{Command, Entry};
 use quorate_base::slot::slot_of;
 use quorate_data::command::{KeyPositions, KeyUse, Keys, Spec, Split, flag};
@@ -131,8 +131,8 @@ fn categories(entry: Entry, command: Command) -> Vec<&'static str> {
 }
 
 /// The names of the commands of an ACL category, with subcommands as `container|sub`.
-pub(super) fn names_in_category(worker: &Worker, category: &[u8]) -> Vec<String> {
-    let all = worker.commands.all().into_iter().flat_map(with_categories);
+pub(super) fn names_in_category(worker: &WorkerState, category: &[u8]) -> Vec<String> {
+    let all = worker.cx.commands.all().into_iter().flat_map(with_categories);
     all.filter(|(_, categories)| categories.iter().any(|c| is_word(category, c)))
         .map(|(name, _)| name)
         .collect()
@@ -142,16 +142,16 @@ pub(super) fn names_in_category(worker: &Worker, category: &[u8]) -> Vec<String>
 
 const COUNT: ServerSpec = command("count", 2, ANY, count).doc("", "Counts the commands.");
 
-fn count(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
-    let count = worker.commands.all().len();
+fn count(worker: &mut WorkerState, conn: &mut Conn, _: &[&[u8]]) {
+    let count = worker.cx.commands.all().len();
     conn.reply().int(count as i64);
 }
 
 const INFO: ServerSpec = command("info", -2, ANY, info)
     .doc("[command...]", "Describes commands: flags, keys, categories.");
 
-fn info(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
-    let all = worker.commands.all();
+fn info(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
+    let all = worker.cx.commands.all();
     let mut reply = conn.reply();
     if args.len() <= 2 {
         reply.array(all.len());
@@ -337,9 +337,9 @@ pub(crate) fn is_in_slot(slot: &mut Option<u16>, command: Command, args: &[&[u8]
 }
 
 /// `COMMAND GETKEYS command [arg ...]`.
-fn keys(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]], with_flags: bool) {
+fn keys(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]], with_flags: bool) {
     let args = &args[2..];
-    let known = worker.commands.get(args[0]).filter(|command| !command.is(flag::INTERNAL));
+    let known = worker.cx.commands.get(args[0]).filter(|command| !command.is(flag::INTERNAL));
     let named = known.and_then(|command| match args.get(1) {
         Some(name) if command.is(flag::CONTAINER) => command.sub_named(name),
         _ => Some(command),
@@ -375,7 +375,7 @@ fn keys(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]], with_flags: bool) 
 const LIST: ServerSpec = command("list", -2, ANY, list)
     .doc("[FILTERBY MODULE|ACLCAT|PATTERN value]", "Lists command names.");
 
-fn list(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
+fn list(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
     let mut names: Vec<String>;
     match &args[2..] {
         [] => names = all_names(worker),
@@ -398,17 +398,17 @@ fn list(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
 }
 
 /// All commands, and the subcommands as `container|sub`.
-fn all_names(worker: &Worker) -> Vec<String> {
-    let all = worker.commands.all().into_iter();
+fn all_names(worker: &WorkerState) -> Vec<String> {
+    let all = worker.cx.commands.all().into_iter();
     all.flat_map(|entry| named(entry.command)).map(|(name, _)| name).collect()
 }
 
 const DOCS: ServerSpec =
     command("docs", -2, ANY, document).doc("[command...]", "Documents commands.");
 
-fn document(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
+fn document(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
     let mut wanted = Vec::new();
-    for Entry { command, group, .. } in worker.commands.all() {
+    for Entry { command, group, .. } in worker.cx.commands.all() {
         if args.len() == 2 {
             wanted.push((group, command.name().to_owned(), command));
         } else {
@@ -425,7 +425,7 @@ fn document(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     }
 }
 
-fn help(_: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
+fn help(_: &mut WorkerState, conn: &mut Conn, _: &[&[u8]]) {
     super::help(
         &mut conn.reply(),
         "COMMAND",
@@ -489,7 +489,7 @@ mod tests {
         ];
         known.extend(own.map(|(name, categories)| (name, categories.to_vec())));
         let node = Node::new(1);
-        let all = node.workers[0].commands.all().into_iter();
+        let all = node.workers[0].state.cx.commands.all().into_iter();
         for (name, categories) in all.flat_map(with_categories) {
             // Actions and the subcommands of SENTINEL are listed only if they differ from their parent.
             let inherits = name.starts_with("sentinel|") || name.matches('|').count() == 2;

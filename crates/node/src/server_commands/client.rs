@@ -1,15 +1,19 @@
 //! CLIENT.
 
-use super::connection::{BAD_NAME, is_printable};
-use super::tracking::{CACHING, GETREDIR, TRACKING, TRACKINGINFO, redirect_of};
-use super::{ServerSpec, command, container, run_sub, wrong_subcommand};
+use crate::clients::blocked::give_up;
 use crate::clients::conn::{Conn, Parked, ReplyMode};
 use crate::clients::interruptions::Interrupted;
 use crate::clients::job::State;
 use crate::clients::registry::Pause;
-use crate::worker::Worker;
+use crate::distributed_txn::waiting::end_transactions;
+use crate::script::is_script_without_writes;
+use crate::server_commands::ask::ask;
+use crate::server_commands::connection::{BAD_NAME, is_printable};
+use crate::server_commands::tracking::{CACHING, GETREDIR, TRACKING, TRACKINGINFO, redirect_of};
+use crate::server_commands::{ServerSpec, command, container, run_sub, wrong_subcommand};
 use crate::worker::command::Command;
-use crate::worker::departure;
+use crate::worker::forwarding::{blocked_requests, cancel_request};
+use crate::worker::{WorkerState, departure};
 use crate::{ConnId, JobId};
 use quorate_base::Millis;
 use quorate_cluster::users::Users;
@@ -62,7 +66,7 @@ const SUBS: &[ServerSpec] = &[
     TRACKINGINFO,
     UNBLOCK,
     command("unpause", 2, ADMIN | flag::IN_PAUSE, |worker, conn, _| {
-        worker.ask(conn, &Question::Unpause);
+        ask(worker, conn, &Question::Unpause);
     })
     .doc("", "Ends a pause."),
 ];
@@ -72,7 +76,7 @@ pub(super) const SYNTAX: &str = "ERR syntax error";
 const GETNAME: ServerSpec =
     command("getname", 2, ANY, getname).doc("", "Returns the name of this connection.");
 
-fn getname(_: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
+fn getname(_: &mut WorkerState, conn: &mut Conn, _: &[&[u8]]) {
     let name = std::mem::take(&mut conn.name);
     if name.is_empty() {
         conn.reply().null();
@@ -85,7 +89,7 @@ fn getname(_: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
 const SETNAME: ServerSpec =
     command("setname", 3, ANY, setname).doc("name", "Names this connection.");
 
-fn setname(_: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
+fn setname(_: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
     if is_printable(args[2]) {
         conn.name = args[2].to_vec();
         conn.reply().ok();
@@ -97,7 +101,7 @@ fn setname(_: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
 const SETINFO: ServerSpec = command("setinfo", 4, ANY, setinfo)
     .doc("LIB-NAME|LIB-VER value", "Sets the client library's name or version.");
 
-fn setinfo(_: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
+fn setinfo(_: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
     let (name, field) = match args[2] {
         option if is_word(option, "lib-name") => ("lib-name", &mut conn.lib_name),
         option if is_word(option, "lib-ver") => ("lib-ver", &mut conn.lib_version),
@@ -128,7 +132,7 @@ fn switch(conn: &mut Conn, args: &[&[u8]], field: fn(&mut Conn) -> &mut bool) {
 const REPLY: ServerSpec =
     command("reply", 3, ANY, reply).doc("ON|OFF|SKIP", "Chooses whether commands are replied to.");
 
-fn reply(_: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
+fn reply(_: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
     match args[2] {
         word if is_word(word, "on") => {
             conn.reply_mode = ReplyMode::On;
@@ -152,15 +156,15 @@ fn reply(_: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
 const INFO: ServerSpec =
     command("info", 2, ANY, info).doc("", "Describes this connection in a line.");
 
-fn info(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
-    let line = worker.client_line(conn);
+fn info(worker: &mut WorkerState, conn: &mut Conn, _: &[&[u8]]) {
+    let line = client_line(worker, conn);
     conn.reply().verbatim("txt", &format!("{line}\n"));
 }
 
 const LIST: ServerSpec = command("list", -2, ADMIN, list)
     .doc("[TYPE type] [ID id...]", "Lists connections, one per line.");
 
-fn list(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
+fn list(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
     let mut filter = ClientFilter::default();
     match &args[2..] {
         [] => {}
@@ -179,7 +183,7 @@ fn list(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
         }
         _ => return conn.error(SYNTAX),
     }
-    worker.ask(conn, &Question::ClientList(filter));
+    ask(worker, conn, &Question::ClientList(filter));
 }
 
 /// Parses a client type into whether it means subscribers; `None` matches no client.
@@ -213,67 +217,65 @@ pub(super) fn matches_filter(
         && now.saturating_sub(conn.created) / 1_000 >= filter.age_s
 }
 
-impl Worker {
-    /// Formats a CLIENT LIST line. Fields that are not measured are 0.
-    pub(crate) fn client_line(&self, conn: &Conn) -> String {
-        let now = self.turn.now.mono;
-        let [sub, psub, ssub] = &conn.subscriptions;
-        let multi_bytes: usize =
-            conn.multi.iter().flat_map(|m| &m.queued).map(|(_, args)| args.len_bytes()).sum();
-        let output = conn.output.len() + conn.unsent;
-        let mut line = String::new();
-        let shown = String::from_utf8_lossy;
-        let _ = write!(
-            line,
-            "id={} addr={} laddr={} fd=-1 name={} age={} idle={} flags={} db={} sub={} psub={} \
+/// Formats a CLIENT LIST line. Fields that are not measured are 0.
+pub(crate) fn client_line(worker: &WorkerState, conn: &Conn) -> String {
+    let now = worker.cx.turn.now.mono;
+    let [sub, psub, ssub] = &conn.subscriptions;
+    let multi_bytes: usize =
+        conn.multi.iter().flat_map(|m| &m.queued).map(|(_, args)| args.len_bytes()).sum();
+    let output = conn.output.len() + conn.unsent;
+    let mut line = String::new();
+    let shown = String::from_utf8_lossy;
+    let _ = write!(
+        line,
+        "id={} addr={} laddr={} fd=-1 name={} age={} idle={} flags={} db={} sub={} psub={} \
              ssub={} multi={} qbuf={} qbuf-free=0 argv-mem=0 multi-mem={multi_bytes} rbs=0 rbp=0 \
              obl={} oll=0 omem={} tot-mem={} events={} cmd={} user={} redir={} resp={} \
              lib-name={} lib-ver={}",
-            conn.id,
-            conn.peer,
-            conn.local,
-            shown(&conn.name),
-            now.saturating_sub(conn.created) / 1000,
-            now.saturating_sub(conn.used) / 1000,
-            self.client_flags(conn),
-            conn.selected.number,
-            sub.len(),
-            psub.len(),
-            ssub.len(),
-            conn.multi.as_ref().map_or(-1, |m| m.queued.len() as i64),
-            conn.backlog.len(),
-            conn.output.len(),
-            conn.unsent,
-            conn.backlog.len() + multi_bytes + output,
-            if output > 0 { "rw" } else { "r" },
-            last_command(conn),
-            shown(&conn.user),
-            redirect_of(conn),
-            if conn.proto == Proto::Resp3 { 3 } else { 2 },
-            shown(&conn.lib_name),
-            shown(&conn.lib_version),
-        );
-        line
-    }
+        conn.id,
+        conn.peer,
+        conn.local,
+        shown(&conn.name),
+        now.saturating_sub(conn.created) / 1000,
+        now.saturating_sub(conn.used) / 1000,
+        client_flags(worker, conn),
+        conn.selected.number,
+        sub.len(),
+        psub.len(),
+        ssub.len(),
+        conn.multi.as_ref().map_or(-1, |m| m.queued.len() as i64),
+        conn.backlog.len(),
+        conn.output.len(),
+        conn.unsent,
+        conn.backlog.len() + multi_bytes + output,
+        if output > 0 { "rw" } else { "r" },
+        last_command(conn),
+        shown(&conn.user),
+        redirect_of(conn),
+        if conn.proto == Proto::Resp3 { 3 } else { 2 },
+        shown(&conn.lib_name),
+        shown(&conn.lib_version),
+    );
+    line
+}
 
-    fn client_flags(&self, conn: &Conn) -> String {
-        let mode = conn.tracking.as_ref().map(|tracking| tracking.options.mode);
-        let broadcasts = mode == Some(TrackingMode::Broadcast);
-        let flags = [
-            ('O', conn.is_monitor),
-            ('P', conn.subscription_count() > 0),
-            ('x', conn.multi.is_some()),
-            ('b', self.jobs.is_blocked(conn)),
-            ('t', conn.tracking.is_some()),
-            ('R', conn.tracking.as_ref().is_some_and(|tracking| tracking.is_broken)),
-            ('B', broadcasts),
-            ('c', conn.parked == Some(Parked::Closing)),
-            ('e', conn.no_evict),
-            ('T', conn.no_touch),
-        ];
-        let set: String = flags.iter().filter(|(_, on)| *on).map(|(letter, _)| letter).collect();
-        if set.is_empty() { "N".into() } else { set }
-    }
+fn client_flags(worker: &WorkerState, conn: &Conn) -> String {
+    let mode = conn.tracking.as_ref().map(|tracking| tracking.options.mode);
+    let broadcasts = mode == Some(TrackingMode::Broadcast);
+    let flags = [
+        ('O', conn.is_monitor),
+        ('P', conn.subscription_count() > 0),
+        ('x', conn.multi.is_some()),
+        ('b', worker.executor.jobs.is_blocked(conn)),
+        ('t', conn.tracking.is_some()),
+        ('R', conn.tracking.as_ref().is_some_and(|tracking| tracking.is_broken)),
+        ('B', broadcasts),
+        ('c', conn.parked == Some(Parked::Closing)),
+        ('e', conn.no_evict),
+        ('T', conn.no_touch),
+    ];
+    let set: String = flags.iter().filter(|(_, on)| *on).map(|(letter, _)| letter).collect();
+    if set.is_empty() { "N".into() } else { set }
 }
 
 fn last_command(conn: &Conn) -> String {
@@ -289,20 +291,20 @@ fn last_command(conn: &Conn) -> String {
 const KILL: ServerSpec =
     command("kill", -3, ADMIN, kill).doc("address|[filter value]...", "Closes connections.");
 
-fn kill(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
+fn kill(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
     if let [_, _, address] = args {
         let filter = ClientFilter { peer: Some(address.to_vec()), ..ClientFilter::default() };
-        return worker.ask(conn, &Question::ClientKill(filter, true));
+        return ask(worker, conn, &Question::ClientKill(filter, true));
     }
     let mut filter = ClientFilter { skip_asker: true, ..ClientFilter::default() };
     for pair in args[2..].chunks(2) {
         if let Err(text) =
-            add_kill_filter(&mut filter, pair, &worker.functions.known.definitions.users)
+            add_kill_filter(&mut filter, pair, &worker.cx.functions.known.definitions.users)
         {
             return conn.error(&text);
         }
     }
-    worker.ask(conn, &Question::ClientKill(filter, false));
+    ask(worker, conn, &Question::ClientKill(filter, false));
 }
 
 fn add_kill_filter(
@@ -343,38 +345,41 @@ fn add_kill_filter(
     Ok(())
 }
 
-impl Worker {
-    /// Returns the current commands of this worker's clients that `question` kills or unblocks.
-    pub(super) fn interrupted_by(&self, question: &Question) -> Vec<Interrupted> {
-        let (now, clients) = (self.turn.now.mono, &self.clients.connected);
-        let affected = match question {
-            Question::ClientKill(filter, _) => Vec::from_iter(
-                clients.values().filter(|it| matches_filter(filter, &it.conn, false, now)),
-            ),
-            Question::Unblock(id, _) => Vec::from_iter(clients.get(id)),
-            _ => Vec::new(),
-        };
-        let conns = affected.into_iter().map(|client| &client.conn);
-        conns.map(|conn| Interrupted { client: conn.id, command: conn.commands }).collect()
-    }
+/// Returns the current commands of this worker's clients that `question` kills or unblocks.
+pub(super) fn interrupted_by(worker: &WorkerState, question: &Question) -> Vec<Interrupted> {
+    let (now, clients) = (worker.cx.turn.now.mono, &worker.sessions.clients.connected);
+    let affected = match question {
+        Question::ClientKill(filter, _) => Vec::from_iter(
+            clients.values().filter(|it| matches_filter(filter, &it.conn, false, now)),
+        ),
+        Question::Unblock(id, _) => Vec::from_iter(clients.get(id)),
+        _ => Vec::new(),
+    };
+    let conns = affected.into_iter().map(|client| &client.conn);
+    conns.map(|conn| Interrupted { client: conn.id, command: conn.commands }).collect()
+}
 
-    /// Closes this worker's matching clients. The returned count includes the asker, which is
-    /// closed after its reply.
-    pub(super) fn kill_clients(&mut self, filter: &ClientFilter, asker: Option<&Conn>) -> u64 {
-        let mut ids: Vec<_> = self
-            .clients
-            .connected
-            .values()
-            .filter(|c| matches_filter(filter, &c.conn, false, self.turn.now.mono))
-            .map(|c| c.conn.id)
-            .collect();
-        ids.sort_unstable();
-        ids.iter().for_each(|&id| departure::kill(self, id));
-        ids.len() as u64
-            + u64::from(
-                asker.is_some_and(|conn| matches_filter(filter, conn, true, self.turn.now.mono)),
-            )
-    }
+/// Closes this worker's matching clients. The returned count includes the asker, which is
+/// closed after its reply.
+pub(super) fn kill_clients(
+    worker: &mut WorkerState,
+    filter: &ClientFilter,
+    asker: Option<&Conn>,
+) -> u64 {
+    let mut ids: Vec<_> = worker
+        .sessions
+        .clients
+        .connected
+        .values()
+        .filter(|c| matches_filter(filter, &c.conn, false, worker.cx.turn.now.mono))
+        .map(|c| c.conn.id)
+        .collect();
+    ids.sort_unstable();
+    ids.iter().for_each(|&id| departure::kill(worker, id));
+    ids.len() as u64
+        + u64::from(
+            asker.is_some_and(|conn| matches_filter(filter, conn, true, worker.cx.turn.now.mono)),
+        )
 }
 
 // --- UNBLOCK ---------------------------------------------------------------------------------
@@ -382,7 +387,7 @@ impl Worker {
 const UNBLOCK: ServerSpec =
     command("unblock", -3, ADMIN, unblock).doc("id [TIMEOUT|ERROR]", "Unblocks a blocked client.");
 
-fn unblock(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
+fn unblock(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
     let with_error = match &args[3..] {
         [] => false,
         [word] if is_word(word, "timeout") => false,
@@ -391,51 +396,53 @@ fn unblock(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
         _ => return conn.error(&wrong_subcommand("CLIENT", args[1])),
     };
     match integer(args[2]) {
-        Some(id) => worker.ask(conn, &Question::Unblock(ConnId(id.max(0) as u64), with_error)),
+        Some(id) => ask(worker, conn, &Question::Unblock(ConnId(id.max(0) as u64), with_error)),
         None => conn.error("ERR value is not an integer or out of range"),
     }
 }
 
-impl Worker {
-    /// Unblocks a client's command. Returns 1 if it was blocked on this worker, else 0.
-    pub(super) fn unblock_client(&mut self, id: ConnId, with_error: bool) -> u64 {
-        let is_its = |client| client == id;
-        u64::from(self.end_waits_of(is_its, with_error))
-    }
+/// Unblocks a client's command. Returns 1 if it was blocked on this worker, else 0.
+pub(super) fn unblock_client(worker: &mut WorkerState, id: ConnId, with_error: bool) -> u64 {
+    let is_its = |client| client == id;
+    u64::from(end_waits_of(worker, is_its, with_error))
+}
 
-    /// Unblocks all clients with an error.
-    pub(crate) fn unblock_clients(&mut self) {
-        self.end_waits_of(|_| true, true);
-    }
+/// Unblocks all clients with an error.
+pub(crate) fn unblock_clients(worker: &mut WorkerState) {
+    end_waits_of(worker, |_| true, true);
+}
 
-    /// Unblocks the matching clients. Returns whether any was blocked.
-    fn end_waits_of(&mut self, which: impl Fn(ConnId) -> bool, with_error: bool) -> bool {
-        let is_its = |origin: &Origin| match origin {
-            Origin::Local(conn) | Origin::Reply { conn, .. } | Origin::Remote { conn, .. } => {
-                which(*conn)
-            }
-            Origin::Gather { .. }
-            | Origin::PendingRequest(_)
-            | Origin::Runtime(_)
-            | Origin::InternalRequest { .. } => false,
-        };
-        let requests = self.blocked_requests(is_its);
-        for &(shard, ticket) in &requests {
-            let how = if with_error { Cancel::Error } else { Cancel::TimeOut };
-            self.cancel_request(shard, ticket, Cancellation::unblock(how));
+/// Unblocks the matching clients. Returns whether any was blocked.
+fn end_waits_of(
+    worker: &mut WorkerState,
+    which: impl Fn(ConnId) -> bool,
+    with_error: bool,
+) -> bool {
+    let is_its = |origin: &Origin| match origin {
+        Origin::Local(conn) | Origin::Reply { conn, .. } | Origin::Remote { conn, .. } => {
+            which(*conn)
         }
-        let error = with_error.then(|| replies::error(replies::UNBLOCKED));
-        let waits = |what: &TransactionRequest| {
-            what.limits.is_some() && what.origin.client().is_some_and(&which)
-        };
-        let ended = self.end_transactions(waits, error.as_deref());
-        let jobs = self.jobs.by_id.values();
-        let blocked = jobs.filter(|job| is_its(&job.origin) && job.state == State::Blocked);
-        let blocked: Vec<JobId> = blocked.map(|job| job.id).collect();
-        let error = with_error.then_some(replies::UNBLOCKED);
-        blocked.iter().for_each(|job| self.give_up(*job, error));
-        !requests.is_empty() || ended || !blocked.is_empty()
+        Origin::Gather { .. }
+        | Origin::PendingRequest(_)
+        | Origin::Runtime(_)
+        | Origin::InternalRequest { .. } => false,
+    };
+    let requests = blocked_requests(worker, is_its);
+    for &(shard, ticket) in &requests {
+        let how = if with_error { Cancel::Error } else { Cancel::TimeOut };
+        cancel_request(worker, shard, ticket, Cancellation::unblock(how));
     }
+    let error = with_error.then(|| replies::error(replies::UNBLOCKED));
+    let waits = |what: &TransactionRequest| {
+        what.limits.is_some() && what.origin.client().is_some_and(&which)
+    };
+    let ended = end_transactions(worker, waits, error.as_deref());
+    let jobs = worker.executor.jobs.by_id.values();
+    let blocked = jobs.filter(|job| is_its(&job.origin) && job.state == State::Blocked);
+    let blocked: Vec<JobId> = blocked.map(|job| job.id).collect();
+    let error = with_error.then_some(replies::UNBLOCKED);
+    blocked.iter().for_each(|job| give_up(worker, *job, error));
+    !requests.is_empty() || ended || !blocked.is_empty()
 }
 
 // --- PAUSE -----------------------------------------------------------------------------------
@@ -443,7 +450,7 @@ impl Worker {
 const PAUSE: ServerSpec = command("pause", -3, ADMIN, pause)
     .doc("timeout [WRITE|ALL]", "Suspends commands for a time in milliseconds.");
 
-fn pause(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
+fn pause(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
     let all = match &args[3..] {
         [] => true,
         [word] if is_word(word, "all") => true,
@@ -454,43 +461,44 @@ fn pause(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     match integer(args[2]) {
         None => conn.error("ERR timeout is not an integer or out of range"),
         Some(ms) if ms < 0 => conn.error("ERR timeout is negative"),
-        Some(ms) => worker.ask(conn, &Question::Pause(ms as u64, all)),
+        Some(ms) => ask(worker, conn, &Question::Pause(ms as u64, all)),
     }
 }
 
-impl Worker {
-    /// Begins a pause, or makes a running one longer and stricter.
-    pub(super) fn begin_pause(&mut self, ms: Millis, all: bool) {
-        let now = self.turn.now;
-        let new = Pause { since: now.wall, until: now.mono.saturating_add(ms), all };
-        let running = self.clients.pause.unwrap_or(new);
-        self.clients.pause = Some(Pause {
-            since: running.since,
-            until: new.until.max(running.until),
-            all: all || running.all,
-        });
-    }
-
-    /// True if a pause keeps this client from executing this command now.
-    pub(crate) fn is_paused_for(&self, conn: &Conn, command: Command, args: &[&[u8]]) -> bool {
-        let Some(pause) = self.clients.pause else { return false };
-        if !pause.is_own()
-            && (command.is(flag::NO_AUTH) || command.with_args(args).is(flag::IN_PAUSE))
-        {
-            return false;
-        }
-        let writes = |command: Command, args: &[&[u8]]| {
-            command.may_replicate() && !self.is_script_without_writes(command, args)
-        };
-        let mut queued = conn.multi.iter().flat_map(|m| &m.queued);
-        pause.all
-            || writes(command, args)
-            || command.is(flag::EXECUTES_QUEUED)
-                && queued.any(|(c, args)| writes(*c, &args.slices()))
-    }
+/// Begins a pause, or makes a running one longer and stricter.
+pub(super) fn begin_pause(worker: &mut WorkerState, ms: Millis, all: bool) {
+    let now = worker.cx.turn.now;
+    let new = Pause { since: now.wall, until: now.mono.saturating_add(ms), all };
+    let running = worker.sessions.clients.pause.unwrap_or(new);
+    worker.sessions.clients.pause = Some(Pause {
+        since: running.since,
+        until: new.until.max(running.until),
+        all: all || running.all,
+    });
 }
 
-fn help(_: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
+/// True if a pause keeps this client from executing this command now.
+pub(crate) fn is_paused_for(
+    worker: &WorkerState,
+    conn: &Conn,
+    command: Command,
+    args: &[&[u8]],
+) -> bool {
+    let Some(pause) = worker.sessions.clients.pause else { return false };
+    if !pause.is_own() && (command.is(flag::NO_AUTH) || command.with_args(args).is(flag::IN_PAUSE))
+    {
+        return false;
+    }
+    let writes = |command: Command, args: &[&[u8]]| {
+        command.may_replicate() && !is_script_without_writes(worker, command, args)
+    };
+    let mut queued = conn.multi.iter().flat_map(|m| &m.queued);
+    pause.all
+        || writes(command, args)
+        || command.is(flag::EXECUTES_QUEUED) && queued.any(|(c, args)| writes(*c, &args.slices()))
+}
+
+fn help(_: &mut WorkerState, conn: &mut Conn, _: &[&[u8]]) {
     super::help(
         &mut conn.reply(),
         "CLIENT",

@@ -11,9 +11,12 @@
 #[cfg(test)]
 mod tests;
 
-use super::{ServerSpec, command, container, run_sub};
 use crate::clients::conn::{Conn, Redirects};
-use crate::worker::Worker;
+use crate::clients::fanout::ask_slot;
+use crate::server_commands::{ServerSpec, command, container, run_sub};
+use crate::worker::WorkerState;
+use crate::worker::handlers::notifier;
+use crate::worker::redirects::{client_address, route_to};
 use quorate_base::ids::NodeId;
 use quorate_base::limits::SLOTS;
 use quorate_base::slot::slot_of;
@@ -36,7 +39,7 @@ pub(crate) const COMMANDS: &[ServerSpec] = &[
         .categories(&["connection"])
         .doc("", "Enables redirects for this connection."),
     command("readonly", 1, ANY | flag::FAST, |worker, conn, _| {
-        conn.staleness.is_readonly = worker.topology.in_cluster();
+        conn.staleness.is_readonly = worker.cx.topology.in_cluster();
         set_redirects(worker, conn, Redirects::Writes);
     })
     .categories(&["connection"])
@@ -53,7 +56,7 @@ pub(crate) const COMMANDS: &[ServerSpec] = &[
 ];
 
 const CLUSTER: ServerSpec =
-    container("cluster", SUBS, |worker, conn, args| match worker.topology.in_cluster() {
+    container("cluster", SUBS, |worker, conn, args| match worker.cx.topology.in_cluster() {
         true => run_sub(worker, conn, &CLUSTER, args),
         false => conn.error(DISABLED),
     })
@@ -92,7 +95,7 @@ const SUBS: &[ServerSpec] = &[
     command("meet", -4, CHANGES, unsupported)
         .doc("ip port", "Not supported: use quorate serve --join."),
     command("myid", 2, SEES, |worker, conn, _| {
-        conn.reply().bulk(name(worker.links.node).as_bytes());
+        conn.reply().bulk(name(worker.cx.links.node).as_bytes());
     })
     .doc("", "Returns the id of this node."),
     MYSHARDID,
@@ -113,13 +116,13 @@ const SUBS: &[ServerSpec] = &[
     SHOW_SLOTS,
 ];
 
-fn unsupported(_: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
+fn unsupported(_: &mut WorkerState, conn: &mut Conn, _: &[&[u8]]) {
     conn.error(UNSUPPORTED);
 }
 
 /// Records that the client understands redirects.
-fn set_redirects(worker: &mut Worker, conn: &mut Conn, redirects: Redirects) {
-    if !worker.topology.in_cluster() {
+fn set_redirects(worker: &mut WorkerState, conn: &mut Conn, redirects: Redirects) {
+    if !worker.cx.topology.in_cluster() {
         return conn.error(DISABLED);
     }
     if conn.selected.number == 0 {
@@ -129,8 +132,8 @@ fn set_redirects(worker: &mut Worker, conn: &mut Conn, redirects: Redirects) {
 }
 
 /// Enables redirects for a client that reads the slot map.
-fn note_slot_map_read(worker: &mut Worker, conn: &mut Conn) {
-    worker.notifier().note_map_reader(&conn.peer);
+fn note_slot_map_read(worker: &mut WorkerState, conn: &mut Conn) {
+    notifier(worker).note_map_reader(&conn.peer);
     // The slots are those of database 0.
     if conn.redirects == Redirects::Never && conn.selected.number == 0 {
         conn.redirects = Redirects::All;
@@ -160,21 +163,21 @@ pub(super) fn name(node: NodeId) -> String {
 }
 
 /// Builds the Redis Cluster view of all nodes.
-fn cluster_view(worker: &Worker, conn: &Conn) -> BTreeMap<NodeId, NodeView> {
-    let own = worker.links.node;
+fn cluster_view(worker: &WorkerState, conn: &Conn) -> BTreeMap<NodeId, NodeView> {
+    let own = worker.cx.links.node;
     let see = |&node: &NodeId| {
-        let up = node == own || worker.links.is_up(node);
-        let address = worker.client_address(node, conn);
+        let up = node == own || worker.cx.links.is_up(node);
+        let address = client_address(worker, node, conn);
         (node, NodeView { address, up, ..NodeView::default() })
     };
-    let mut all: BTreeMap<NodeId, NodeView> = worker.links.nodes.iter().map(see).collect();
-    let space = worker.shards.default_space();
+    let mut all: BTreeMap<NodeId, NodeView> = worker.cx.links.nodes.iter().map(see).collect();
+    let space = worker.replicas.shards.default_space();
     let mut copies = Vec::new();
     let mut first = 0;
     while first < SLOTS {
         let shard = space.shard_at(first);
-        let end = (worker.shards.db.map().places(shard).end >> HASH_BITS) as u16;
-        let leader = worker.route_to(shard);
+        let end = (worker.replicas.shards.db.map().places(shard).end >> HASH_BITS) as u16;
+        let leader = route_to(worker, shard);
         let leader = leader.filter(|leader| all.get(leader).is_some_and(|l| l.address.is_some()));
         let leader = leader.unwrap_or(own);
         let slots = &mut all.entry(leader).or_default().slots;
@@ -189,7 +192,7 @@ fn cluster_view(worker: &Worker, conn: &Conn) -> BTreeMap<NodeId, NodeView> {
         all.iter().filter(|(_, seen)| !seen.slots.is_empty()).map(|(node, _)| *node).collect();
     for (node, seen) in all.iter_mut().filter(|(node, _)| !leads.contains(node)) {
         let has_replica = |&&(shard, _): &&(_, NodeId)| {
-            let route = worker.cluster.routes.get(&shard);
+            let route = worker.router.routes.get(&shard);
             route.is_some_and(|r| r.replicas.is_empty() || r.replicas.contains(node))
         };
         seen.master = copies.iter().find(has_replica).map(|&(_, leader)| leader);
@@ -206,7 +209,7 @@ fn replicas_of(all: &BTreeMap<NodeId, NodeView>, master: NodeId) -> Vec<(NodeId,
 const SHOW_SLOTS: ServerSpec =
     command("slots", 2, SEES, slots).doc("", "Shows which node leads which slots.");
 
-fn slots(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
+fn slots(worker: &mut WorkerState, conn: &mut Conn, _: &[&[u8]]) {
     note_slot_map_read(worker, conn);
     let all = cluster_view(worker, conn);
     let mut ranges: Vec<(Range, NodeId)> = Vec::new();
@@ -240,7 +243,7 @@ fn slots(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
 const SHARDS: ServerSpec =
     command("shards", 2, SEES, shards).doc("", "Shows the masters with their slots and replicas.");
 
-fn shards(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
+fn shards(worker: &mut WorkerState, conn: &mut Conn, _: &[&[u8]]) {
     note_slot_map_read(worker, conn);
     let all = cluster_view(worker, conn);
     let masters: Vec<_> = all.iter().filter(|(_, seen)| seen.master.is_none()).collect();
@@ -284,10 +287,10 @@ fn describe(reply: &mut Reply<'_>, node: NodeId, seen: &NodeView) {
 
 /// A node in the reply to CLUSTER NODES:
 /// `id host:port@port flags master ping pong epoch link slots`.
-fn line(worker: &Worker, node: NodeId, seen: &NodeView) -> String {
+fn line(worker: &WorkerState, node: NodeId, seen: &NodeView) -> String {
     let (host, port) = seen.address.clone().unwrap_or_default();
     let mut flags = vec![if seen.master.is_some() { "slave" } else { "master" }];
-    if node == worker.links.node {
+    if node == worker.cx.links.node {
         flags.insert(0, "myself");
     }
     if !seen.up {
@@ -298,7 +301,7 @@ fn line(worker: &Worker, node: NodeId, seen: &NodeView) -> String {
     }
     let flags = flags.join(",");
     let master = seen.master.map_or_else(|| "-".into(), name);
-    let heard = if seen.up && node != worker.links.node { worker.turn.now.wall } else { 0 };
+    let heard = if seen.up && node != worker.cx.links.node { worker.cx.turn.now.wall } else { 0 };
     let link = if seen.up { "connected" } else { "disconnected" };
     let mut text = format!("{} {host}:{port}@0 {flags} {master} 0 {heard} 0 {link}", name(node));
     for (first, last) in &seen.slots {
@@ -313,7 +316,7 @@ fn line(worker: &Worker, node: NodeId, seen: &NodeView) -> String {
 const NODES: ServerSpec =
     command("nodes", 2, SEES, nodes).doc("", "Describes each node in a line.");
 
-fn nodes(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
+fn nodes(worker: &mut WorkerState, conn: &mut Conn, _: &[&[u8]]) {
     note_slot_map_read(worker, conn);
     let all = cluster_view(worker, conn);
     let text: String = all.iter().map(|(node, seen)| line(worker, *node, seen)).collect();
@@ -321,7 +324,7 @@ fn nodes(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
 }
 
 /// `CLUSTER REPLICAS id`.
-fn replicas(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
+fn replicas(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
     let all = cluster_view(worker, conn);
     match all.iter().find(|(node, _)| name(**node).as_bytes() == args[2]) {
         None => unknown_node(conn, args[2]),
@@ -347,8 +350,8 @@ const COUNT_FAILURE_REPORTS: ServerSpec = command("count-failure-reports", 3, LO
     .doc("node", "Returns 0: nodes exchange no failure reports.");
 
 /// Always replies 0 for a known node: each node detects failures independently.
-fn count_reports(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
-    match worker.links.nodes.iter().any(|node| name(*node).as_bytes() == args[2]) {
+fn count_reports(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
+    match worker.cx.links.nodes.iter().any(|node| name(*node).as_bytes() == args[2]) {
         true => conn.reply().int(0),
         false => unknown_node(conn, args[2]),
     }
@@ -357,8 +360,8 @@ fn count_reports(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
 const MYSHARDID: ServerSpec = command("myshardid", 2, SEES, my_shard)
     .doc("", "Returns the id of this node's master, or its own.");
 
-fn my_shard(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
-    let own = worker.links.node;
+fn my_shard(worker: &mut WorkerState, conn: &mut Conn, _: &[&[u8]]) {
+    let own = worker.cx.links.node;
     let master = cluster_view(worker, conn).get(&own).and_then(|seen| seen.master);
     conn.reply().bulk(name(master.unwrap_or(own)).as_bytes());
 }
@@ -366,12 +369,12 @@ fn my_shard(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
 const INFO: ServerSpec =
     command("info", 2, SEES, info).doc("", "Reports whether every slot has a leader.");
 
-fn info(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
+fn info(worker: &mut WorkerState, conn: &mut Conn, _: &[&[u8]]) {
     let all = cluster_view(worker, conn);
-    let space = worker.shards.default_space();
-    let led = (0..SLOTS).filter(|slot| worker.route_to(space.shard_at(*slot)).is_some()).count();
+    let space = worker.replicas.shards.default_space();
+    let led = (0..SLOTS).filter(|slot| route_to(worker, space.shard_at(*slot)).is_some()).count();
     let masters = all.values().filter(|seen| !seen.slots.is_empty()).count();
-    let version = worker.topology.cluster_map().map_or(0, |map| map.version);
+    let version = worker.cx.topology.cluster_map().map_or(0, |map| map.version);
     let state = if led == usize::from(SLOTS) { "ok" } else { "fail" };
     let mut text = format!("cluster_state:{state}\r\n");
     for (name, value) in [
@@ -395,8 +398,8 @@ fn info(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
 const LINKS: ServerSpec =
     command("links", 2, SEES, links).doc("", "Shows the links of this node to others.");
 
-fn links(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
-    let mut links = worker.links.status(worker.metrics.started.wall);
+fn links(worker: &mut WorkerState, conn: &mut Conn, _: &[&[u8]]) {
+    let mut links = worker.cx.links.status(worker.cx.metrics.started.wall);
     links.retain(|link| link.up);
     let mut reply = conn.reply();
     reply.array(links.len());
@@ -423,12 +426,12 @@ const COUNTKEYSINSLOT: ServerSpec =
     command("countkeysinslot", 3, SEES, count_keys).doc("slot", "Counts the keys of a slot.");
 
 /// `CLUSTER COUNTKEYSINSLOT slot`.
-fn count_keys(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
+fn count_keys(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
     match integer(args[2]).map(slot) {
         None => conn.error("ERR value is not an integer or out of range"),
         Some(None) => conn.error("ERR Invalid slot"),
         Some(Some(slot)) => {
-            worker.ask_slot(conn, slot, &[b"cluster|countkeysinslot", args[2]], usize::MAX);
+            ask_slot(worker, conn, slot, &[b"cluster|countkeysinslot", args[2]], usize::MAX);
         }
     }
 }
@@ -437,12 +440,12 @@ const GETKEYSINSLOT: ServerSpec =
     command("getkeysinslot", 4, SEES, get_keys).doc("slot count", "Lists keys in a slot.");
 
 /// `CLUSTER GETKEYSINSLOT slot count`.
-fn get_keys(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
+fn get_keys(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
     match (integer(args[2]), integer(args[3])) {
         (Some(number), Some(count)) => match (slot(number), usize::try_from(count)) {
             (Some(slot), Ok(count)) => {
                 let command: &[&[u8]] = &[b"cluster|getkeysinslot", args[2], args[3]];
-                worker.ask_slot(conn, slot, command, count);
+                ask_slot(worker, conn, slot, command, count);
             }
             _ => conn.error("ERR Invalid slot or number of keys"),
         },
@@ -454,7 +457,7 @@ fn slot(number: i64) -> Option<u16> {
     u16::try_from(number).ok().filter(|slot| *slot < SLOTS)
 }
 
-fn help(_: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
+fn help(_: &mut WorkerState, conn: &mut Conn, _: &[&[u8]]) {
     super::help(
         &mut conn.reply(),
         "CLUSTER",
@@ -478,6 +481,6 @@ fn help(_: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
 }
 
 /// Returns the ranges of slots that the slot map assigns to this node.
-pub(crate) fn own_slots(worker: &Worker, conn: &Conn) -> Vec<(u16, u16)> {
-    cluster_view(worker, conn).remove(&worker.links.node).map_or(Vec::new(), |own| own.slots)
+pub(crate) fn own_slots(worker: &WorkerState, conn: &Conn) -> Vec<(u16, u16)> {
+    cluster_view(worker, conn).remove(&worker.cx.links.node).map_or(Vec::new(), |own| own.slots)
 }

@@ -1,21 +1,28 @@
 //! CONFIG. Settings are of three kinds: changeable at run time, accepted without effect, and
 //! read-only views of the node's configuration under Redis' names.
 
-use super::acl::log::DENIALS_MAX;
-use super::slowlog::SLOW_COMMANDS_MAX;
-use super::{ServerSpec, command, container, run_sub};
 use crate::clients::conn::{Conn, SUBSCRIBER_BYTES_MAX};
-use crate::clients::shared_settings::{self, CHOICES, ClientSettings, PipelineOrder};
+use crate::clients::shared_settings;
+use crate::clients::shared_settings::{CHOICES, ClientSettings, PipelineOrder};
+use crate::script::functions::submit_definitions;
 use crate::script::limits;
+use crate::server_commands::acl::log::DENIALS_MAX;
+use crate::server_commands::acl::set_user;
+use crate::server_commands::ask::ask;
+use crate::server_commands::config::accepted::{ACCEPTED, Accepted};
+use crate::server_commands::info::default_durability;
+use crate::server_commands::membership::ask_meta;
+use crate::server_commands::slowlog::SLOW_COMMANDS_MAX;
+use crate::server_commands::{ServerSpec, command, container, run_sub};
 use crate::topology::Topology;
-use crate::worker::Worker;
-use accepted::{ACCEPTED, Accepted};
+use crate::worker::WorkerState;
+use crate::worker::handlers::notifier;
 use quorate_base::limits::VALUE_BYTES_MAX;
 use quorate_cluster::config::{Config, Durability, SizeLimit};
-use quorate_cluster::definitions::{self, SharedSettings};
+use quorate_cluster::definitions::SharedSettings;
 use quorate_cluster::layout::NewSize;
 use quorate_cluster::users::DEFAULT;
-use quorate_cluster::{Change, Feature};
+use quorate_cluster::{Change, Feature, definitions};
 use quorate_data::command::{Spec, Trait, flag};
 use quorate_data::events::Classes;
 use quorate_data::eviction::Eviction;
@@ -37,7 +44,7 @@ const ADMIN: u32 = flag::ADMIN | flag::NOSCRIPT | flag::LOADING | flag::STALE;
 const SUBS: &[ServerSpec] = &[
     GET,
     Spec::help(help),
-    command("resetstat", 2, ADMIN, |worker, conn, _| worker.ask(conn, &Question::ResetStats))
+    command("resetstat", 2, ADMIN, |worker, conn, _| ask(worker, conn, &Question::ResetStats))
         .doc("", "Resets the statistics that INFO reports."),
     REWRITE,
     SET,
@@ -157,74 +164,70 @@ pub(super) fn size(text: &[u8]) -> Option<i64> {
     quorate_base::units::size(std::str::from_utf8(text).ok()?)?.try_into().ok()
 }
 
-impl Worker {
-    /// Proposes a change to a cluster-wide setting.
-    fn set_shared(&mut self, conn: &mut Conn, (name, value): (String, String)) {
-        let is_known = if limits::Setting::find(&name).is_some() {
-            self.topology.all_know(&self.links, Feature::ScriptLimits)
-        } else if CHOICES.iter().any(|it| it.0 == name) {
-            self.topology.has(Feature::Listings)
-        } else {
-            self.topology.has(Feature::KeyspaceEvents)
-        };
-        if !is_known {
-            return conn.error(&format!("ERR {name} cannot change before all nodes are upgraded"));
-        }
-        self.change_definitions(
-            conn,
-            &definitions::Change::Setting(name.into_bytes(), value.into_bytes()),
-        );
+/// Proposes a change to a cluster-wide setting.
+fn set_shared(worker: &mut WorkerState, conn: &mut Conn, (name, value): (String, String)) {
+    let is_known = if limits::Setting::find(&name).is_some() {
+        worker.cx.topology.all_know(&worker.cx.links, Feature::ScriptLimits)
+    } else if CHOICES.iter().any(|it| it.0 == name) {
+        worker.cx.topology.has(Feature::Listings)
+    } else {
+        worker.cx.topology.has(Feature::KeyspaceEvents)
+    };
+    if !is_known {
+        return conn.error(&format!("ERR {name} cannot change before all nodes are upgraded"));
     }
+    submit_definitions(
+        worker,
+        conn,
+        &definitions::Change::Setting(name.into_bytes(), value.into_bytes()),
+    );
+}
 
-    /// Applies the cluster-wide settings.
-    pub(crate) fn follow_settings(&mut self, settings: &SharedSettings) {
-        self.clients.settings = ClientSettings::new(settings);
-        let tags = self.topology.cluster_map().is_some_and(|map| map.has(Feature::EventTags));
-        self.notifier().set_events(event_classes(settings), tags);
-        self.notifications.listeners.by_address = dedupes_by_address(settings);
+/// Applies the cluster-wide settings.
+pub(crate) fn follow_settings(worker: &mut WorkerState, settings: &SharedSettings) {
+    worker.sessions.clients.settings = ClientSettings::new(settings);
+    let tags = worker.cx.topology.cluster_map().is_some_and(|map| map.has(Feature::EventTags));
+    notifier(worker).set_events(event_classes(settings), tags);
+    worker.sessions.notifications.listeners.by_address = dedupes_by_address(settings);
+}
+
+/// Returns the size limit of the default space.
+pub(super) fn default_size(worker: &WorkerState) -> SizeLimit {
+    let size = worker.cx.config.spaces[usize::from(worker.replicas.shards.default_space().id)].size;
+    let NewSize { bytes, eviction } = worker.cx.functions.staged_size();
+    SizeLimit { bytes: bytes.unwrap_or(size.bytes), eviction: eviction.unwrap_or(size.eviction) }
+}
+
+/// Returns the default space's size limit, or else the memory budget.
+pub(super) fn maxmemory(worker: &WorkerState) -> u64 {
+    match default_size(worker).bytes {
+        0 => worker.cx.config.memory_bytes_max,
+        bytes => bytes,
     }
+}
 
-    /// Returns the size limit of the default space.
-    pub(super) fn default_size(&self) -> SizeLimit {
-        let size = self.config.spaces[usize::from(self.shards.default_space().id)].size;
-        let NewSize { bytes, eviction } = self.functions.staged_size();
-        SizeLimit {
-            bytes: bytes.unwrap_or(size.bytes),
-            eviction: eviction.unwrap_or(size.eviction),
+/// Applies values that [`valid`] accepted.
+pub(super) fn apply_settings(worker: &mut WorkerState, values: &[(String, String)]) {
+    for (name, value) in values {
+        if let Some(setting) = Setting::find(name) {
+            let value = setting.parse(value.as_bytes()).expect("it was found valid");
+            (setting.set)(&mut worker.cx.settings, value);
+        } else if let Some(setting) = Accepted::find(name) {
+            worker.admin.accepted_settings.insert(setting.name, value.clone());
+        } else if name == APPENDFSYNC {
+            worker.admin.accepted_settings.insert(APPENDFSYNC, value.clone());
         }
     }
-
-    /// Returns the default space's size limit, or else the memory budget.
-    pub(super) fn maxmemory(&self) -> u64 {
-        match self.default_size().bytes {
-            0 => self.config.memory_bytes_max,
-            bytes => bytes,
-        }
+    if worker.cx.settings.idle_timeout_s > 0 {
+        worker.sessions.clients.sweep_at = Some(worker.cx.turn.now.mono);
     }
-
-    /// Applies values that [`valid`] accepted.
-    pub(super) fn apply_settings(&mut self, values: &[(String, String)]) {
-        for (name, value) in values {
-            if let Some(setting) = Setting::find(name) {
-                let value = setting.parse(value.as_bytes()).expect("it was found valid");
-                (setting.set)(&mut self.settings, value);
-            } else if let Some(setting) = Accepted::find(name) {
-                self.accepted_settings.insert(setting.name, value.clone());
-            } else if name == APPENDFSYNC {
-                self.accepted_settings.insert(APPENDFSYNC, value.clone());
-            }
-        }
-        if self.settings.idle_timeout_s > 0 {
-            self.clients.sweep_at = Some(self.turn.now.mono);
-        }
-        let size = new_size(values);
-        if size != NewSize::default() {
-            let default = usize::from(self.shards.default_space().id);
-            let limit = &mut Arc::make_mut(&mut self.config).spaces[default].size;
-            limit.bytes = size.bytes.unwrap_or(limit.bytes);
-            limit.eviction = size.eviction.unwrap_or(limit.eviction);
-            self.maintenance.reschedule_all();
-        }
+    let size = new_size(values);
+    if size != NewSize::default() {
+        let default = usize::from(worker.replicas.shards.default_space().id);
+        let limit = &mut Arc::make_mut(&mut worker.cx.config).spaces[default].size;
+        limit.bytes = size.bytes.unwrap_or(limit.bytes);
+        limit.eviction = size.eviction.unwrap_or(limit.eviction);
+        worker.replicas.maintenance.reschedule_all();
     }
 }
 
@@ -282,14 +285,14 @@ fn why_fixed(name: &str) -> &'static str {
 }
 
 /// Returns the settings that are in neither table, with their current values.
-fn fixed(worker: &Worker) -> Vec<(&'static str, String)> {
-    let shared = &*worker.functions.known.definitions.settings;
-    let config = &worker.config;
-    let sync = match worker.default_durability() {
+fn fixed(worker: &WorkerState) -> Vec<(&'static str, String)> {
+    let shared = &*worker.cx.functions.known.definitions.settings;
+    let config = &worker.cx.config;
+    let sync = match default_durability(worker) {
         Durability::Sync => "always",
         Durability::Relaxed => "everysec",
     };
-    let sync = worker.accepted_settings.get(APPENDFSYNC).map_or(sync, String::as_str);
+    let sync = worker.admin.accepted_settings.get(APPENDFSYNC).map_or(sync, String::as_str);
     let text = |text: &str| text.to_owned();
     let mut all = vec![
         ("aclfile", String::new()),
@@ -297,15 +300,15 @@ fn fixed(worker: &Worker) -> Vec<(&'static str, String)> {
         ("bind", text("* -::*")),
         ("client-output-buffer-limit", output_limits(config)),
         ("client-query-buffer-limit", config.query_buffer_bytes_max.to_string()),
-        ("cluster-enabled", text(if worker.topology.in_cluster() { "yes" } else { "no" })),
+        ("cluster-enabled", text(if worker.cx.topology.in_cluster() { "yes" } else { "no" })),
         ("databases", text("16")),
         ("dbfilename", text(RDB_FILE)),
         ("dir", config.about.data_dir.clone()),
         ("io-threads", config.workers.to_string()),
         ("maxclients", super::info::CLIENTS_MAX.to_string()),
-        (MAXMEMORY, worker.maxmemory().to_string()),
+        (MAXMEMORY, maxmemory(worker).to_string()),
         ("maxmemory-clients", config.unread_bytes_total.to_string()),
-        (MAXMEMORY_POLICY, text(worker.default_size().eviction.name())),
+        (MAXMEMORY_POLICY, text(default_size(worker).eviction.name())),
         ("min-replicas-to-write", text("0")),
         ("min-slaves-to-write", text("0")),
         (NOTIFY, event_classes(shared).letters()),
@@ -313,18 +316,24 @@ fn fixed(worker: &Worker) -> Vec<(&'static str, String)> {
         ("protected-mode", text("no")),
         (
             "replicaof",
-            worker.redis_sync.source().map_or(String::new(), |s| format!("{} {}", s.host, s.port)),
+            worker
+                .cx
+                .redis_sync
+                .source()
+                .map_or(String::new(), |s| format!("{} {}", s.host, s.port)),
         ),
         ("requirepass", String::new()),
         ("unixsocket", config.about.unix_socket.clone()),
         (BY_ADDRESS, text(if dedupes_by_address(shared) { "yes" } else { "no" })),
     ];
-    let settings = &worker.functions.known.definitions.settings;
+    let settings = &worker.cx.functions.known.definitions.settings;
     all.extend(
         limits::SETTINGS.map(|limit| (limit.name, limit.value(settings, config).to_string())),
     );
     let mut shared = shared_settings::values(settings);
-    if !can_order_pipelines(worker) && worker.clients.settings.order == PipelineOrder::Strong {
+    if !can_order_pipelines(worker)
+        && worker.sessions.clients.settings.order == PipelineOrder::Strong
+    {
         shared[0].1 = text("signals");
     }
     all.extend(shared);
@@ -349,19 +358,19 @@ fn output_limits(config: &Config) -> String {
 const GET: ServerSpec =
     command("get", -3, ADMIN, get).doc("pattern...", "Shows the settings whose names match.");
 
-fn get(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
+fn get(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
     let patterns: Vec<Vec<u8>> = args[2..].iter().map(|p| p.to_ascii_lowercase()).collect();
     let wanted = |name: &str| patterns.iter().any(|p| glob(p, name.as_bytes()));
     let mut found = fixed(worker);
     for setting in SETTINGS {
-        let value = (setting.get)(&worker.settings).to_string();
+        let value = (setting.get)(&worker.cx.settings).to_string();
         found.push((setting.name, value.clone()));
         if !setting.alias.is_empty() {
             found.push((setting.alias, value));
         }
     }
     for setting in ACCEPTED {
-        let value = worker.accepted_settings.get(setting.name).map_or(setting.default, |v| v);
+        let value = worker.admin.accepted_settings.get(setting.name).map_or(setting.default, |v| v);
         found.push((setting.name, value.to_owned()));
         if !setting.alias.is_empty() {
             found.push((setting.alias, value.to_owned()));
@@ -385,18 +394,18 @@ const SET: ServerSpec = command("set", -4, ADMIN, set)
     .doc("(setting value)...", "Changes settings until the next start.");
 
 /// Nothing changes unless every name and value is valid.
-fn set(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
+fn set(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
     if let [_, _, name, password] = args
         && is_word(name, "requirepass")
     {
         let rule =
             if password.is_empty() { b"nopass".to_vec() } else { [b">", *password].concat() };
-        return worker.set_user(conn, DEFAULT, &[b"resetpass", &rule]);
+        return set_user(worker, conn, DEFAULT, &[b"resetpass", &rule]);
     }
     if !args.len().is_multiple_of(2) {
         return conn.error("ERR syntax error");
     }
-    let is_refused = conn.in_exec && !worker.functions.is_staging();
+    let is_refused = conn.in_exec && !worker.cx.functions.is_staging();
     match valid(worker, &pairs_of(args)) {
         Ok(values) if values.is_empty() => conn.reply().ok(),
         Ok(values) => match values.iter().find(|(name, _)| is_refused && is_shared(name)) {
@@ -416,16 +425,16 @@ pub(crate) fn is_persistent(topology: &Topology, args: &[&[u8]]) -> bool {
 }
 
 /// Changes settings at all workers of this node, without waiting for the others.
-pub(crate) fn set_on_node(worker: &mut Worker, values: Vec<(String, String)>) {
+pub(crate) fn set_on_node(worker: &mut WorkerState, values: Vec<(String, String)>) {
     if !values.is_empty() {
-        worker.apply_settings(&values);
-        worker.turn.broadcast_question(&worker.topology, &Question::ConfigSet(values));
+        apply_settings(worker, &values);
+        worker.cx.turn.broadcast_question(&worker.cx.topology, &Question::ConfigSet(values));
     }
 }
 
 /// Whether `pipeline-order strong` has an effect, which it has not during an upgrade.
-fn can_order_pipelines(worker: &Worker) -> bool {
-    !worker.topology.in_cluster() || worker.topology.has_coordinators(&worker.links)
+fn can_order_pipelines(worker: &WorkerState) -> bool {
+    !worker.cx.topology.in_cluster() || worker.cx.topology.has_coordinators(&worker.cx.links)
 }
 
 /// Whether a setting is stored with the users and functions.
@@ -441,16 +450,16 @@ fn pairs_of<'a>(args: &[&'a [u8]]) -> Vec<(String, &'a [u8])> {
 }
 
 /// Changes settings whose values are valid.
-fn change(worker: &mut Worker, conn: &mut Conn, mut values: Vec<(String, String)>) {
+fn change(worker: &mut WorkerState, conn: &mut Conn, mut values: Vec<(String, String)>) {
     let size = new_size(&values);
     // An eviction policy without a limit uses the node's memory budget.
     if size.eviction.is_some_and(|policy| policy != Eviction::Never)
         && size.bytes.is_none()
-        && worker.default_size().bytes == 0
+        && default_size(worker).bytes == 0
     {
-        values.push((MAXMEMORY.into(), worker.config.memory_bytes_max.to_string()));
+        values.push((MAXMEMORY.into(), worker.cx.config.memory_bytes_max.to_string()));
     }
-    if size != NewSize::default() && worker.topology.cluster_map().is_some() {
+    if size != NewSize::default() && worker.cx.topology.cluster_map().is_some() {
         if values.iter().any(|(name, _)| ![MAXMEMORY, MAXMEMORY_POLICY].contains(&&**name)) {
             return conn.error(
                 "ERR CONFIG SET failed - maxmemory and maxmemory-policy are settings of the \
@@ -458,10 +467,10 @@ fn change(worker: &mut Worker, conn: &mut Conn, mut values: Vec<(String, String)
             );
         }
         let change = Change::SizeDefault(new_size(&values));
-        if !worker.functions.is_staging() {
-            return worker.ask_meta(conn, change, true);
+        if !worker.cx.functions.is_staging() {
+            return ask_meta(worker, conn, change, true);
         }
-        return match worker.functions.stage(change) {
+        return match worker.cx.functions.stage(change) {
             Ok(()) => conn.reply().ok(),
             Err(text) => conn.error(&text),
         };
@@ -472,21 +481,21 @@ fn change(worker: &mut Worker, conn: &mut Conn, mut values: Vec<(String, String)
         return conn.error(&format!("ERR CONFIG SET failed - set {one} and {other} one at a time"));
     }
     match values.iter().position(is_shared) {
-        None => worker.ask(conn, &Question::ConfigSet(values)),
+        None => ask(worker, conn, &Question::ConfigSet(values)),
         Some(at) => {
             let shared = values.remove(at);
-            if worker.functions.is_staging() && worker.topology.in_cluster() {
-                worker.functions.staged().node_settings = values;
+            if worker.cx.functions.is_staging() && worker.cx.topology.in_cluster() {
+                worker.cx.functions.staged().node_settings = values;
             } else {
                 set_on_node(worker, values);
             }
-            worker.set_shared(conn, shared);
+            set_shared(worker, conn, shared);
         }
     }
 }
 
 /// Validates a `CONFIG SET`. Returns the normalized changes, or Redis' error.
-fn valid(worker: &Worker, pairs: &[(String, &[u8])]) -> Result<Vec<(String, String)>, String> {
+fn valid(worker: &WorkerState, pairs: &[(String, &[u8])]) -> Result<Vec<(String, String)>, String> {
     let failed = |name: &str, why: &str| {
         format!("ERR CONFIG SET failed (possibly related to argument '{name}') - {why}")
     };
@@ -547,11 +556,11 @@ fn notify(letters: &[u8]) -> Result<String, String> {
 }
 
 /// Validates `appendfsync`: the actual durability may be stronger than requested, but not weaker.
-fn appendfsync(worker: &Worker, text: &[u8]) -> Result<String, String> {
+fn appendfsync(worker: &WorkerState, text: &[u8]) -> Result<String, String> {
     let words = ["everysec", "always", "no"];
     let word = accepted::one_of(&words, text)
         .ok_or_else(|| format!("argument(s) must be one of the following: {}", words.join(", ")))?;
-    if word == "always" && worker.default_durability() == Durability::Relaxed {
+    if word == "always" && default_durability(worker) == Durability::Relaxed {
         return Err(why_fixed(APPENDFSYNC).into());
     }
     Ok(word)
@@ -561,15 +570,15 @@ const REWRITE: ServerSpec = command("rewrite", 2, ADMIN, rewrite)
     .doc("", "Not supported: the server never writes its configuration file.");
 
 /// The configuration file is the operator's: what `CONFIG SET` changed lasts until a restart.
-fn rewrite(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
-    if worker.config.about.config_file.is_empty() {
+fn rewrite(worker: &mut WorkerState, conn: &mut Conn, _: &[&[u8]]) {
+    if worker.cx.config.about.config_file.is_empty() {
         conn.error("ERR The server is running without a config file");
     } else {
         conn.error("ERR Rewriting config file: this server does not write its configuration file");
     }
 }
 
-fn help(_: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
+fn help(_: &mut WorkerState, conn: &mut Conn, _: &[&[u8]]) {
     super::help(
         &mut conn.reply(),
         "CONFIG",

@@ -1,10 +1,16 @@
 //! PING, ECHO, HELLO, AUTH, SELECT, QUIT, RESET.
 
-use super::{REDIS_VERSION, ServerSpec, command};
 use crate::clients::conn::{Conn, Parked, Redirects, ReplyMode};
+use crate::clients::databases::worker::{await_database, selectable, swap_databases};
+use crate::clients::transaction::unwatch_all;
+use crate::server_commands::acl::log::log_wrong_password;
+use crate::server_commands::info::redis_mode;
+use crate::server_commands::monitor::end_monitor;
+use crate::server_commands::{REDIS_VERSION, ServerSpec, command};
 use crate::users::rights::Access;
-use crate::worker::Worker;
+use crate::worker::WorkerState;
 use crate::worker::command::Command;
+use crate::worker::handlers::{authenticator, notifier};
 use quorate_cluster::users::DEFAULT;
 use quorate_data::command::{Trait, flag};
 use quorate_data::parse::{integer, is_word};
@@ -34,7 +40,7 @@ pub(crate) const PING: ServerSpec = command("ping", -1, flag::FAST | flag::FOR_S
     .marked(Trait::Independent)
     .doc("[message]", "Checks that the server responds.");
 
-fn ping(_: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
+fn ping(_: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
     if args.len() > 2 {
         conn.error("ERR wrong number of arguments for 'ping' command");
     } else if conn.proto == Proto::Resp2 && conn.subscription_count() > 0 {
@@ -56,7 +62,7 @@ const HELLO: ServerSpec = command("hello", -1, BEFORE_AUTH, hello).with(flag::HA
 );
 
 /// `HELLO [2|3 [AUTH user password] [SETNAME name]]`. Nothing changes unless all of it is valid.
-fn hello(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
+fn hello(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
     let mut proto = conn.proto;
     if let Some(version) = args.get(1) {
         proto = match integer(version) {
@@ -89,9 +95,9 @@ fn hello(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
         };
     }
     if let Some((user, password)) = login
-        && !worker.authenticator().log_in(conn, user, password)
+        && !authenticator(worker).log_in(conn, user, password)
     {
-        worker.log_wrong_password(conn, args[0], user);
+        log_wrong_password(worker, conn, args[0], user);
         return conn.error(WRONG_PASSWORD);
     }
     if matches!(conn.access, Access::LoggedOut) {
@@ -116,7 +122,7 @@ fn hello(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     reply.int(if proto == Proto::Resp3 { 3 } else { 2 });
     reply.bulk(b"id");
     reply.int(id.0 as i64);
-    for (field, value) in [("mode", worker.redis_mode()), ("role", "master")] {
+    for (field, value) in [("mode", redis_mode(worker)), ("role", "master")] {
         reply.bulk(field.as_bytes());
         reply.bulk(value.as_bytes());
     }
@@ -137,8 +143,8 @@ const AUTH: ServerSpec = command("auth", -2, BEFORE_AUTH, auth)
     .with(flag::HAS_SECRETS)
     .doc("[username] password", "Logs in.");
 
-fn auth(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
-    let default = worker.functions.known.definitions.users.get(DEFAULT);
+fn auth(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
+    let default = worker.cx.functions.known.definitions.users.get(DEFAULT);
     let accepted = match args {
         [_, _] if default.is_some_and(|user| user.any_password) => {
             return conn.error(
@@ -146,15 +152,15 @@ fn auth(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
                  Are you sure your configuration is correct?",
             );
         }
-        [_, password] => worker.authenticator().log_in(conn, DEFAULT, password),
-        [_, user, password] => worker.authenticator().log_in(conn, user, password),
+        [_, password] => authenticator(worker).log_in(conn, DEFAULT, password),
+        [_, user, password] => authenticator(worker).log_in(conn, user, password),
         _ => return conn.error("ERR syntax error"),
     };
     if accepted {
         return conn.reply().ok();
     }
     let user = if args.len() > 2 { args[1] } else { DEFAULT };
-    worker.log_wrong_password(conn, args[0], user);
+    log_wrong_password(worker, conn, args[0], user);
     conn.error(WRONG_PASSWORD);
 }
 
@@ -163,15 +169,15 @@ pub(crate) const SELECT: ServerSpec =
         .marked(Trait::Independent)
         .doc("index", "Chooses the database, 0 to 15.");
 
-fn select(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
+fn select(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
     if !conn.in_exec {
-        match worker.await_database(conn, Command::Server(&SELECT), args) {
+        match await_database(worker, conn, Command::Server(&SELECT), args) {
             Ok(false) => {}
             Ok(true) => return,
             Err(text) => return conn.error(text),
         }
     }
-    match worker.selectable(conn, args[1]) {
+    match selectable(worker, conn, args[1]) {
         Ok(selected) => {
             conn.selected = selected;
             conn.reply().ok();
@@ -182,7 +188,7 @@ fn select(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
 
 const SWAPDB: ServerSpec =
     command("swapdb", 3, flag::WRITE | flag::FAST | flag::NO_MULTI, |worker, conn, args| {
-        worker.swap_databases(conn, args);
+        swap_databases(worker, conn, args);
     })
     .categories(&["keyspace", "dangerous"])
     .marked(Trait::SwapsDatabases)
@@ -195,7 +201,7 @@ const QUIT: ServerSpec =
     command("quit", -1, BEFORE_AUTH | flag::FOR_SUBSCRIBERS | flag::UNQUEUED, quit)
         .doc("", "Closes the connection.");
 
-fn quit(_: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
+fn quit(_: &mut WorkerState, conn: &mut Conn, _: &[&[u8]]) {
     conn.reply().ok();
     conn.parked = Some(Parked::Closing);
 }
@@ -204,13 +210,13 @@ const RESET: ServerSpec =
     command("reset", 1, BEFORE_AUTH | flag::FOR_SUBSCRIBERS | flag::UNQUEUED, reset)
         .doc("", "Resets the connection to its initial state.");
 
-fn reset(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
+fn reset(worker: &mut WorkerState, conn: &mut Conn, _: &[&[u8]]) {
     conn.end_multi();
-    conn.selected = worker.databases.database(0);
-    worker.unwatch(conn);
-    worker.notifier().unsubscribe_all(conn);
-    worker.end_monitor(conn);
-    worker.notifier().end_tracking(conn);
+    conn.selected = worker.cx.databases.database(0);
+    unwatch_all(worker, conn);
+    notifier(worker).unsubscribe_all(conn);
+    end_monitor(worker, conn);
+    notifier(worker).end_tracking(conn);
     conn.proto = Proto::Resp2;
     conn.name.clear();
     conn.byzantine = Default::default();
@@ -219,7 +225,7 @@ fn reset(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
     conn.splits_answers = None;
     conn.redirects = Redirects::Never;
     (conn.staleness.own, conn.staleness.is_readonly) = (None, false);
-    worker.authenticator().log_out(conn);
+    authenticator(worker).log_out(conn);
     conn.reply().simple("RESET");
 }
 

@@ -1,17 +1,18 @@
 //! `QUORATE SEEN`, `AFTER` and `CONFLICTS`: the commands about eventual spaces.
 
 use crate::clients::conn::Conn;
-use crate::clients::fanout::{How, Scope};
+use crate::clients::fanout::{How, Scope, begin_gather};
 use crate::eventual::handler::CONFLICTS;
+use crate::eventual::handler::tokens::wait_for_token;
 use crate::eventual::tokens::Token;
 use crate::gateway::REQUEST_MS;
-use crate::worker::Worker;
+use crate::worker::WorkerState;
 use quorate_base::{Millis, SpaceId, units};
 use quorate_cluster::SpaceKind;
 use quorate_protocol::request::Args;
 
 /// `QUORATE AFTER token [timeout]`; as for WAIT, a bare timeout is in milliseconds, and 0 is none.
-pub(super) fn after(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
+pub(super) fn after(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
     let Some(token) = Token::parse(args[2]) else {
         return conn.error("ERR Invalid token: expected the complete reply of QUORATE SEEN");
     };
@@ -21,23 +22,23 @@ pub(super) fn after(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
         _ => return conn.error("ERR syntax error"),
     };
     match timeout_ms {
-        Ok(0) => worker.wait_for_token(conn, token, Millis::MAX),
-        Ok(ms) => worker.wait_for_token(conn, token, ms),
+        Ok(0) => wait_for_token(worker, conn, token, Millis::MAX),
+        Ok(ms) => wait_for_token(worker, conn, token, ms),
         Err(why) => conn
             .error(&format!("ERR The timeout is a number of milliseconds, or 0 for none; {why}")),
     }
 }
 
 /// `QUORATE CONFLICTS space`.
-pub(super) fn conflicts(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
-    let mut spaces = (0..=SpaceId::MAX).zip(&worker.config.spaces);
+pub(super) fn conflicts(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
+    let mut spaces = (0..=SpaceId::MAX).zip(&worker.cx.config.spaces);
     match spaces.find(|(_, space)| !args[2].is_empty() && space.name.as_bytes() == args[2]) {
         None => conn.error("ERR no such space; `quorate space list` shows all"),
         Some((_, space)) if space.kind == SpaceKind::Strong => {
             conn.error("ERR This space is strong: only eventual spaces have conflicts");
         }
-        Some((id, _)) if worker.topology.in_cluster() => {
-            worker.begin_gather(conn, How::Join, Scope::Space(id), Args::new(&[CONFLICTS]), None);
+        Some((id, _)) if worker.cx.topology.in_cluster() => {
+            begin_gather(worker, conn, How::Join, Scope::Space(id), Args::new(&[CONFLICTS]), None);
         }
         Some(_) => conn.reply().array(0),
     }

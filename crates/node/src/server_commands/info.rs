@@ -3,14 +3,16 @@
 //! Inside a transaction the numbers are those of the client's own worker, because the others
 //! cannot be waited for there.
 
-use super::REDIS_VERSION;
 use crate::clients::conn::Conn;
-use crate::worker::Worker;
+use crate::server_commands::REDIS_VERSION;
+use crate::server_commands::ask::ask;
+use crate::server_commands::config::{default_size, maxmemory};
+use crate::server_commands::redis_sync::last_save_s;
+use crate::worker::WorkerState;
 use quorate_base::text::{printable, printable_field};
 use quorate_cluster::config::Durability;
 use quorate_cluster::stats::{Rates, Stats};
-use quorate_cluster::status::RuntimeFacts;
-use quorate_cluster::status::{Fallback, StaleReadsStatus};
+use quorate_cluster::status::{Fallback, RuntimeFacts, StaleReadsStatus};
 use quorate_data::database::DATABASES;
 use quorate_data::parse::is_word;
 use quorate_protocol::calls::CallCounts;
@@ -21,7 +23,7 @@ use std::fmt::Write as _;
 /// At the bound: rejected with `ERR max number of clients reached`.
 pub const CLIENTS_MAX: usize = 10_000;
 
-type Section = fn(&Worker, &Facts<'_>, &mut String);
+type Section = fn(&WorkerState, &Facts<'_>, &mut String);
 
 /// The figures collected from all workers and the runtime.
 struct Facts<'a> {
@@ -44,14 +46,16 @@ const SECTIONS: &[(&str, bool, Section)] = &[
     ("Commandstats", false, command_stats),
     ("Errorstats", true, error_stats),
     ("Latencystats", false, latency_stats),
-    ("Cluster", true, |w, _, out| line(out, "cluster_enabled", u8::from(w.topology.in_cluster()))),
+    ("Cluster", true, |w, _, out| {
+        line(out, "cluster_enabled", u8::from(w.cx.topology.in_cluster()))
+    }),
     ("Keyspace", true, keyspace),
     ("Quorate", true, quorate),
 ];
 
-pub(super) fn info_command(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
+pub(super) fn info_command(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
     let sections = args[1..].iter().map(|section| section.to_vec()).collect();
-    worker.ask(conn, &Question::Info(sections));
+    ask(worker, conn, &Question::Info(sections));
 }
 
 fn line(out: &mut String, name: &str, value: impl std::fmt::Display) {
@@ -63,74 +67,72 @@ fn field(text: &[u8]) -> String {
     printable_field(&String::from_utf8_lossy(text), &[',', '='])
 }
 
-impl Worker {
-    /// The text of INFO for these sections, with the numbers of all workers.
-    pub(super) fn info(
-        &self,
-        wanted: &[Vec<u8>],
-        numbers: &InfoNumbers,
-        runtime: &RuntimeFacts,
-    ) -> String {
-        let InfoNumbers { stats, rates, calls } = numbers;
-        let facts = Facts { stats, rates, calls, runtime };
-        let any = |words: &[&str]| wanted.iter().any(|w| words.iter().any(|word| is_word(w, word)));
-        let everything = any(&["all", "everything"]);
-        let default = wanted.is_empty() || any(&["default"]);
-        let mut out = String::new();
-        for (title, by_default, section) in SECTIONS {
-            if everything || default && *by_default || any(&[title]) {
-                if !out.is_empty() {
-                    out.push_str("\r\n");
-                }
-                let _ = write!(out, "# {title}\r\n");
-                section(self, &facts, &mut out);
+/// The text of INFO for these sections, with the numbers of all workers.
+pub(super) fn info(
+    worker: &WorkerState,
+    wanted: &[Vec<u8>],
+    numbers: &InfoNumbers,
+    runtime: &RuntimeFacts,
+) -> String {
+    let InfoNumbers { stats, rates, calls } = numbers;
+    let facts = Facts { stats, rates, calls, runtime };
+    let any = |words: &[&str]| wanted.iter().any(|w| words.iter().any(|word| is_word(w, word)));
+    let everything = any(&["all", "everything"]);
+    let default = wanted.is_empty() || any(&["default"]);
+    let mut out = String::new();
+    for (title, by_default, section) in SECTIONS {
+        if everything || default && *by_default || any(&[title]) {
+            if !out.is_empty() {
+                out.push_str("\r\n");
             }
+            let _ = write!(out, "# {title}\r\n");
+            section(worker, &facts, &mut out);
         }
-        out
     }
-
-    pub(super) fn uptime_seconds(&self) -> u64 {
-        (self.turn.now.mono - self.metrics.started.mono) / 1000
-    }
-
-    pub(super) fn redis_mode(&self) -> &'static str {
-        if self.topology.in_cluster() { "cluster" } else { "standalone" }
-    }
-
-    /// Returns the durability of the default space.
-    pub(super) fn default_durability(&self) -> Durability {
-        let spaces = self.shards.db.map().spaces();
-        let default = spaces.iter().find(|s| s.prefix.is_empty());
-        default.map_or(Durability::Sync, |s| self.config.spaces[s.id as usize].durability)
-    }
+    out
 }
 
-fn server(worker: &Worker, _: &Facts<'_>, out: &mut String) {
-    let about = &worker.config.about;
-    let uptime = worker.uptime_seconds();
+pub(super) fn uptime_seconds(worker: &WorkerState) -> u64 {
+    (worker.cx.turn.now.mono - worker.cx.metrics.started.mono) / 1000
+}
+
+pub(super) fn redis_mode(worker: &WorkerState) -> &'static str {
+    if worker.cx.topology.in_cluster() { "cluster" } else { "standalone" }
+}
+
+/// Returns the durability of the default space.
+pub(super) fn default_durability(worker: &WorkerState) -> Durability {
+    let spaces = worker.replicas.shards.db.map().spaces();
+    let default = spaces.iter().find(|s| s.prefix.is_empty());
+    default.map_or(Durability::Sync, |s| worker.cx.config.spaces[s.id as usize].durability)
+}
+
+fn server(worker: &WorkerState, _: &Facts<'_>, out: &mut String) {
+    let about = &worker.cx.config.about;
+    let uptime = uptime_seconds(worker);
     line(out, "redis_version", REDIS_VERSION);
     line(out, "quorate_version", &about.version);
     line(out, "redis_git_sha1", "00000000");
     line(out, "redis_git_dirty", 0);
     line(out, "redis_build_id", "0");
-    line(out, "redis_mode", worker.redis_mode());
+    line(out, "redis_mode", redis_mode(worker));
     line(out, "os", &about.os);
     line(out, "arch_bits", 64);
     line(out, "process_id", about.pid);
     line(out, "process_supervised", "no");
     line(out, "run_id", &about.run_id);
     line(out, "tcp_port", about.port);
-    line(out, "server_time_usec", worker.turn.now.wall_us);
+    line(out, "server_time_usec", worker.cx.turn.now.wall_us);
     line(out, "uptime_in_seconds", uptime);
     line(out, "uptime_in_days", uptime / 86_400);
     line(out, "hz", 10);
     line(out, "configured_hz", 10);
-    line(out, "lru_clock", (worker.turn.now.wall / 1000) & 0xff_ffff);
+    line(out, "lru_clock", (worker.cx.turn.now.wall / 1000) & 0xff_ffff);
     line(out, "config_file", &about.config_file);
-    line(out, "io_threads_active", u8::from(worker.config.workers > 1));
+    line(out, "io_threads_active", u8::from(worker.cx.config.workers > 1));
 }
 
-fn clients(_: &Worker, facts: &Facts<'_>, out: &mut String) {
+fn clients(_: &WorkerState, facts: &Facts<'_>, out: &mut String) {
     let stats = facts.stats;
     line(out, "connected_clients", stats.now.clients);
     line(out, "cluster_connections", 0);
@@ -142,9 +144,9 @@ fn clients(_: &Worker, facts: &Facts<'_>, out: &mut String) {
     line(out, "clients_in_timeout_table", 0);
 }
 
-fn memory(worker: &Worker, facts: &Facts<'_>, out: &mut String) {
+fn memory(worker: &WorkerState, facts: &Facts<'_>, out: &mut String) {
     let stats = facts.stats;
-    let (used, max) = (stats.now.memory_bytes, worker.maxmemory());
+    let (used, max) = (stats.now.memory_bytes, maxmemory(worker));
     line(out, "used_memory", used);
     line(out, "used_memory_human", human(used));
     // Unknown inside a transaction, which cannot wait for it.
@@ -166,7 +168,7 @@ fn memory(worker: &Worker, facts: &Facts<'_>, out: &mut String) {
     line(out, "used_memory_scripts_human", human(scripts));
     line(out, "maxmemory", max);
     line(out, "maxmemory_human", human(max));
-    line(out, "maxmemory_policy", worker.default_size().eviction.name());
+    line(out, "maxmemory_policy", default_size(worker).eviction.name());
     // The allocator has no such figure, and a ratio to the data size would raise false alarms.
     line(out, "mem_fragmentation_ratio", "1.00");
     line(out, "mem_fragmentation_bytes", 0);
@@ -175,17 +177,17 @@ fn memory(worker: &Worker, facts: &Facts<'_>, out: &mut String) {
 }
 
 /// Reports the journal as an append-only file.
-fn persistence(worker: &Worker, facts: &Facts<'_>, out: &mut String) {
+fn persistence(worker: &WorkerState, facts: &Facts<'_>, out: &mut String) {
     let stats = facts.stats;
-    let full = if worker.disk.is_full { "err" } else { "ok" };
-    let save = worker.redis_sync.save();
+    let full = if worker.cx.disk.is_full { "err" } else { "ok" };
+    let save = worker.cx.redis_sync.save();
     let seconds = |seconds: Option<u64>| seconds.map_or(-1, |seconds| seconds as i64);
-    let now_s = worker.turn.now.wall / 1000;
+    let now_s = worker.cx.turn.now.wall / 1000;
     line(out, "loading", 0);
     line(out, "async_loading", 0);
     line(out, "rdb_changes_since_last_save", stats.now.log_entries_unflushed);
     line(out, "rdb_bgsave_in_progress", u8::from(save.begun_s.is_some()));
-    line(out, "rdb_last_save_time", worker.last_save_s());
+    line(out, "rdb_last_save_time", last_save_s(worker));
     line(out, "rdb_last_bgsave_status", if save.has_failed { "err" } else { "ok" });
     line(out, "rdb_last_bgsave_time_sec", seconds(save.took_s));
     let begun_s = save.begun_s.map(|begun_s| now_s.saturating_sub(begun_s));
@@ -200,9 +202,9 @@ fn persistence(worker: &Worker, facts: &Facts<'_>, out: &mut String) {
     line(out, "aof_pending_bio_fsync", stats.now.frames_in_flight);
 }
 
-fn stats(worker: &Worker, facts: &Facts<'_>, out: &mut String) {
+fn stats(worker: &WorkerState, facts: &Facts<'_>, out: &mut String) {
     let stats = facts.stats;
-    let [channels, patterns, sharded] = worker.notifications.pubsub.sizes();
+    let [channels, patterns, sharded] = worker.sessions.notifications.pubsub.sizes();
     line(out, "total_connections_received", stats.connections);
     line(out, "total_commands_processed", stats.commands);
     line(out, "instantaneous_ops_per_sec", facts.rates.commands.round());
@@ -236,11 +238,11 @@ fn stats(worker: &Worker, facts: &Facts<'_>, out: &mut String) {
     }
 }
 
-fn replication(worker: &Worker, _: &Facts<'_>, out: &mut String) {
-    let source = worker.redis_sync.source();
+fn replication(worker: &WorkerState, _: &Facts<'_>, out: &mut String) {
+    let source = worker.cx.redis_sync.source();
     line(out, "role", if source.is_some() { "slave" } else { "master" });
     if let Some(source) = source {
-        let heard_s = (worker.turn.now.wall / 1000).saturating_sub(source.heard_s);
+        let heard_s = (worker.cx.turn.now.wall / 1000).saturating_sub(source.heard_s);
         line(out, "master_host", &source.host);
         line(out, "master_port", source.port);
         line(out, "master_link_status", if source.is_up { "up" } else { "down" });
@@ -252,14 +254,15 @@ fn replication(worker: &Worker, _: &Facts<'_>, out: &mut String) {
         line(out, "slave_read_only", 1);
         line(out, "replica_announced", 1);
         line(out, "quorate_left_out", source.left_out);
-        if let Some(server) = &worker.redis_sync.authority().server {
-            let member = worker.topology.cluster_map().and_then(|map| map.nodes.get(&server.node));
+        if let Some(server) = &worker.cx.redis_sync.authority().server {
+            let member =
+                worker.cx.topology.cluster_map().and_then(|map| map.nodes.get(&server.node));
             line(out, "quorate_followed_by", member.map_or("", |member| &member.name));
         }
     }
     line(out, "connected_slaves", 0);
     line(out, "master_failover_state", "no-failover");
-    let id = source.map_or(&worker.config.about.run_id, |source| &source.id);
+    let id = source.map_or(&worker.cx.config.about.run_id, |source| &source.id);
     line(out, "master_replid", id);
     line(out, "master_replid2", "0".repeat(40));
     line(out, "master_repl_offset", source.map_or(0, |source| source.offset));
@@ -278,14 +281,14 @@ fn replication(worker: &Worker, _: &Facts<'_>, out: &mut String) {
     }
 }
 
-fn cpu(_: &Worker, facts: &Facts<'_>, out: &mut String) {
+fn cpu(_: &WorkerState, facts: &Facts<'_>, out: &mut String) {
     let (own, system) = facts.runtime.cpu_us;
     let seconds = |us: u64| format!("{}.{:06}", us / 1_000_000, us % 1_000_000);
     line(out, "used_cpu_sys", seconds(system));
     line(out, "used_cpu_user", seconds(own));
 }
 
-fn command_stats(_: &Worker, facts: &Facts<'_>, out: &mut String) {
+fn command_stats(_: &WorkerState, facts: &Facts<'_>, out: &mut String) {
     for calls in &facts.calls.commands {
         let us = calls.took.sum_us();
         let each = us as f64 / calls.took.count().max(1) as f64;
@@ -301,7 +304,7 @@ fn command_stats(_: &Worker, facts: &Facts<'_>, out: &mut String) {
     }
 }
 
-fn error_stats(_: &Worker, facts: &Facts<'_>, out: &mut String) {
+fn error_stats(_: &WorkerState, facts: &Facts<'_>, out: &mut String) {
     for (kind, count) in &facts.calls.errors {
         // Scripts choose the first word of their errors.
         let kind = printable_field(kind, &[':', ',', '=']);
@@ -309,7 +312,7 @@ fn error_stats(_: &Worker, facts: &Facts<'_>, out: &mut String) {
     }
 }
 
-fn latency_stats(_: &Worker, facts: &Facts<'_>, out: &mut String) {
+fn latency_stats(_: &WorkerState, facts: &Facts<'_>, out: &mut String) {
     for calls in &facts.calls.commands {
         let quantile = |per_mille| calls.took.quantile(per_mille);
         if let (Some(p50), Some(p99), Some(p999)) = (quantile(500), quantile(990), quantile(999)) {
@@ -322,10 +325,10 @@ fn latency_stats(_: &Worker, facts: &Facts<'_>, out: &mut String) {
     }
 }
 
-fn keyspace(worker: &Worker, facts: &Facts<'_>, out: &mut String) {
-    let (map, now) = (worker.shards.db.map(), &facts.stats.now);
+fn keyspace(worker: &WorkerState, facts: &Facts<'_>, out: &mut String) {
+    let (map, now) = (worker.replicas.shards.db.map(), &facts.stats.now);
     for number in 0..DATABASES {
-        let spaces = map.spaces_of(worker.databases.database(number).inside);
+        let spaces = map.spaces_of(worker.cx.databases.database(number).inside);
         let sum = |counts: &[u64]| -> u64 {
             spaces.iter().filter_map(|space| counts.get(usize::from(space.id))).sum()
         };
@@ -337,13 +340,16 @@ fn keyspace(worker: &Worker, facts: &Facts<'_>, out: &mut String) {
     }
 }
 
-fn quorate(worker: &Worker, facts: &Facts<'_>, out: &mut String) {
+fn quorate(worker: &WorkerState, facts: &Facts<'_>, out: &mut String) {
     let stats = facts.stats;
     let now = &stats.now;
-    line(out, "workers", worker.config.workers);
-    let map = worker.shards.db.map();
-    let shards =
-        if worker.topology.in_cluster() { map.shards() } else { map.shards_of(0).count() as u32 };
+    line(out, "workers", worker.cx.config.workers);
+    let map = worker.replicas.shards.db.map();
+    let shards = if worker.cx.topology.in_cluster() {
+        map.shards()
+    } else {
+        map.shards_of(0).count() as u32
+    };
     line(out, "shards", shards);
     line(out, "shards_in_memory", now.resident_shards);
     line(out, "shards_flushing", now.flushing_shards);
@@ -352,15 +358,15 @@ fn quorate(worker: &Worker, facts: &Facts<'_>, out: &mut String) {
     line(out, "journal_bytes_in_flight", now.bytes_in_flight);
     line(out, "log_entries", now.log_entries);
     line(out, "log_entries_unflushed", now.log_entries_unflushed);
-    line(out, "disk_full", u8::from(worker.disk.is_full));
-    line(out, "throttled", u8::from(worker.disk.throttled));
-    line(out, "stopping", u8::from(worker.stopping));
-    line(out, "reads", worker.config.reads.name());
-    let mut spaces: Vec<_> = worker.shards.db.map().spaces().iter().collect();
+    line(out, "disk_full", u8::from(worker.cx.disk.is_full));
+    line(out, "throttled", u8::from(worker.cx.disk.throttled));
+    line(out, "stopping", u8::from(worker.cx.stopping));
+    line(out, "reads", worker.cx.config.reads.name());
+    let mut spaces: Vec<_> = worker.replicas.shards.db.map().spaces().iter().collect();
     line(out, "spaces", spaces.len());
     spaces.sort_unstable_by_key(|space| space.id);
     for (n, shards) in spaces.iter().enumerate() {
-        let space = &worker.config.spaces[shards.id as usize];
+        let space = &worker.cx.config.spaces[shards.id as usize];
         let durability = space.durability.name();
         let keys = now.keys.get(shards.id as usize).copied().unwrap_or(0);
         let _ = write!(

@@ -1,8 +1,9 @@
 //! LATENCY: how long the commands took that this node has executed.
 
-use super::{ServerSpec, command, container, run_sub};
 use crate::clients::conn::Conn;
-use crate::worker::Worker;
+use crate::server_commands::ask::ask;
+use crate::server_commands::{ServerSpec, command, container, run_sub};
+use crate::worker::WorkerState;
 use quorate_cluster::stats::spikes::Spikes;
 use quorate_data::command::{Spec, flag};
 use quorate_protocol::calls::CallCounts;
@@ -17,23 +18,23 @@ pub(super) const LATENCY: ServerSpec =
 
 const SUBS: &[ServerSpec] = &[
     command("doctor", 2, ADMIN, |worker, conn, _| {
-        worker.ask(conn, &Question::Spikes(SpikeView::Judged));
+        ask(worker, conn, &Question::Spikes(SpikeView::Judged));
     })
     .doc("", "Summarizes latency spikes."),
     Spec::help(help),
     HISTOGRAM,
     command("history", 3, ADMIN, |worker, conn, args| {
         let event = args[2].to_ascii_lowercase();
-        worker.ask(conn, &Question::Spikes(SpikeView::History(event)));
+        ask(worker, conn, &Question::Spikes(SpikeView::History(event)));
     })
     .doc("event", "Shows the latencies of an event."),
     command("latest", 2, ADMIN, |worker, conn, _| {
-        worker.ask(conn, &Question::Spikes(SpikeView::Latest));
+        ask(worker, conn, &Question::Spikes(SpikeView::Latest));
     })
     .doc("", "Shows the last latency of every event."),
     command("reset", -2, ADMIN, |worker, conn, args| {
         let events = args[2..].iter().map(|event| event.to_vec()).collect();
-        worker.ask(conn, &Question::ForgetSpikes(events));
+        ask(worker, conn, &Question::ForgetSpikes(events));
     })
     .doc("[event...]", "Clears the latency history of events."),
 ];
@@ -41,9 +42,9 @@ const SUBS: &[ServerSpec] = &[
 const HISTOGRAM: ServerSpec =
     command("histogram", -2, ADMIN, histogram).doc("[command...]", "Shows how long commands took.");
 
-fn histogram(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
+fn histogram(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
     let names = args[2..].iter().map(|name| name.to_ascii_lowercase()).collect();
-    worker.ask(conn, &Question::Latency(names));
+    ask(worker, conn, &Question::Latency(names));
 }
 
 /// Writes the HISTOGRAM reply: each command's call count and cumulative latency distribution.
@@ -85,7 +86,12 @@ pub(super) fn write_histograms(conn: &mut Conn, counts: &CallCounts, names: &[Ve
 const HISTOGRAM_STEPS: u32 = 26;
 
 /// Writes the reply to LATEST, HISTORY or DOCTOR.
-pub(super) fn write_spikes(worker: &Worker, conn: &mut Conn, spikes: &Spikes, view: &SpikeView) {
+pub(super) fn write_spikes(
+    worker: &WorkerState,
+    conn: &mut Conn,
+    spikes: &Spikes,
+    view: &SpikeView,
+) {
     let mut reply = conn.reply();
     match view {
         SpikeView::Latest => {
@@ -108,7 +114,7 @@ pub(super) fn write_spikes(worker: &Worker, conn: &mut Conn, spikes: &Spikes, vi
             }
         }
         SpikeView::Judged => {
-            let judged = judge(spikes, worker.settings.latency_monitor_threshold);
+            let judged = judge(spikes, worker.cx.settings.latency_monitor_threshold);
             reply.verbatim("txt", &judged);
         }
     }
@@ -131,7 +137,7 @@ fn judge(spikes: &Spikes, threshold_ms: u64) -> String {
     text + "SLOWLOG GET shows which commands these were.\n"
 }
 
-fn help(_: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
+fn help(_: &mut WorkerState, conn: &mut Conn, _: &[&[u8]]) {
     super::help(
         &mut conn.reply(),
         "LATENCY",

@@ -1,7 +1,8 @@
 //! `QUORATE RESIDENCY`: reads and extends the residency ledger.
 
 use crate::clients::conn::Conn;
-use crate::worker::Worker;
+use crate::server_commands::membership::ask_meta;
+use crate::worker::WorkerState;
 use quorate_cluster::Change;
 use quorate_cluster::ledger::LedgerRequest;
 use quorate_data::parse::{integer, is_word};
@@ -15,9 +16,9 @@ const BACKUP_TEXT_BYTES_MAX: usize = 4_096;
 pub(super) const USAGE: &str =
     "ERR QUORATE RESIDENCY has these actions: HEAD, ATTEST, READ index and BACKUP region location";
 
-pub(super) fn residency(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
+pub(super) fn residency(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
     match parse(args[2], &args[3..]) {
-        Ok(request) => worker.ask_meta(conn, Change::Ledger(request), false),
+        Ok(request) => ask_meta(worker, conn, Change::Ledger(request), false),
         Err(text) => conn.error(&text),
     }
 }

@@ -1,10 +1,12 @@
 //! `QUORATE CLUSTER`, `NODE` and `RECOVER`: membership and cluster settings.
 
 use crate::clients::conn::{Conn, Parked};
-use crate::worker::Worker;
+use crate::server_commands::ask::ask;
+use crate::worker::WorkerState;
+use crate::worker::routing::ask_shard;
 use quorate_base::mutation::ResidencyBug;
-use quorate_base::units::{self, SECOND_MS};
-use quorate_base::{Millis, ShardId};
+use quorate_base::units::SECOND_MS;
+use quorate_base::{Millis, ShardId, units};
 use quorate_cluster::change::NOT_YET;
 use quorate_cluster::residency::outside;
 use quorate_cluster::{Change, Feature, SHARD_BYTES_MAX, SHARD_LOAD_MAX, regions};
@@ -38,10 +40,10 @@ pub(super) const CLUSTER_USAGE: &str = "ERR QUORATE CLUSTER has these actions: I
      SET SHARD-LOAD requests, FIND-MARK digest and ROTATE-CA [STATUS]";
 
 /// `QUORATE CLUSTER verb …`.
-pub(super) fn cluster(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
+pub(super) fn cluster(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
     let verb = args[2];
     if !is_word(verb, "explain") {
-        worker.log_request(conn, args);
+        log_request(worker, conn, args);
     }
     match &args[3..] {
         [] if is_word(verb, "init") => init(worker, conn, ""),
@@ -58,9 +60,9 @@ pub(super) fn cluster(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
         [digest] if is_word(verb, "find-mark") => find_mark(worker, conn, digest),
         [shard] if is_word(verb, "explain") => {
             let shard = quorate_data::parse::integer(shard).and_then(|s| ShardId::try_from(s).ok());
-            match (shard, worker.shards.db.map().meta()) {
+            match (shard, worker.replicas.shards.db.map().meta()) {
                 (Some(shard), Some(meta)) => {
-                    worker.ask_shard(conn, meta, Body::Explain(shard), false);
+                    ask_shard(worker, conn, meta, Body::Explain(shard), false);
                 }
                 (None, _) => conn.error("ERR invalid shard: expected a shard number"),
                 (_, None) => conn.error(NO_MAP),
@@ -68,7 +70,7 @@ pub(super) fn cluster(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
         }
         [word, time] if is_word(verb, "set") && is_word(word, "repair-after") => {
             match duration_up_to(time, REPAIR_AFTER_S_MAX) {
-                Ok(ms) => worker.ask_meta(conn, Change::SetRepairAfter(ms), false),
+                Ok(ms) => ask_meta(worker, conn, Change::SetRepairAfter(ms), false),
                 Err(why) => conn.error(&format!(
                     "ERR invalid repair-after: expected 1 to {REPAIR_AFTER_S_MAX} seconds (a \
                      week){why}"
@@ -76,7 +78,7 @@ pub(super) fn cluster(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
             }
         }
         [word, size] if is_word(verb, "set") && is_word(word, "shard-size") => match bytes(size) {
-            Some(bytes) => worker.ask_meta(conn, Change::SetShardBytes(bytes), false),
+            Some(bytes) => ask_meta(worker, conn, Change::SetShardBytes(bytes), false),
             None => conn.error(&format!(
                 "ERR invalid shard-size '{}': expected a size of at least 1 MiB, DEFAULT or OFF",
                 readable(size)
@@ -86,7 +88,7 @@ pub(super) fn cluster(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
             let number = quorate_data::parse::integer(load).and_then(|n| u64::try_from(n).ok());
             let number = number.filter(|load| *load >= SHARD_LOAD_MIN);
             match named_bound(load, SHARD_LOAD_MAX).or(number) {
-                Some(load) => worker.ask_meta(conn, Change::SetShardLoad(load), false),
+                Some(load) => ask_meta(worker, conn, Change::SetShardLoad(load), false),
                 None => conn.error(&format!(
                     "ERR invalid shard-load '{}': expected at least {SHARD_LOAD_MIN} requests \
                      per second, DEFAULT or OFF",
@@ -124,8 +126,8 @@ pub(super) fn region_of(name: &[u8]) -> Result<String, ErrorReply> {
     name.and_then(regions::parse_one).map_err(|why| error_reply!("ERR invalid REGION: {why}"))
 }
 
-fn find_mark(worker: &mut Worker, conn: &mut Conn, digest: &[u8]) {
-    if !worker.topology.is_dynamic() {
+fn find_mark(worker: &mut WorkerState, conn: &mut Conn, digest: &[u8]) {
+    if !worker.cx.topology.is_dynamic() {
         return conn.error(NO_MAP);
     } else if digest.len() != 64 || !digest.iter().all(u8::is_ascii_hexdigit) {
         return conn.error("ERR invalid digest: expected 64 hexadecimal digits");
@@ -158,7 +160,7 @@ fn duration_up_to(text: &[u8], max_s: u64) -> Result<Millis, String> {
 }
 
 /// `QUORATE NODE verb node`.
-pub(super) fn node(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
+pub(super) fn node(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
     let Ok(node) = std::str::from_utf8(args[3]) else {
         return conn.error("ERR invalid node: expected a name or id");
     };
@@ -174,15 +176,15 @@ pub(super) fn node(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     } else {
         return conn.error(NODE_USAGE);
     };
-    worker.log_request(conn, args);
-    worker.ask_meta(conn, change, false);
+    log_request(worker, conn, args);
+    ask_meta(worker, conn, change, false);
 }
 
 /// `QUORATE RECOVER LIST` and `QUORATE RECOVER shard [EMPTY] [FORCE]`.
-pub(super) fn recover(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
+pub(super) fn recover(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
     let shard = quorate_data::parse::integer(args[2]).and_then(|s| ShardId::try_from(s).ok());
     if shard.is_some() {
-        worker.log_request(conn, args);
+        log_request(worker, conn, args);
     }
     let (is_forced, options) = match &args[3..] {
         [options @ .., force] if is_word(force, "force") => (true, options),
@@ -190,51 +192,53 @@ pub(super) fn recover(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     };
     let (shard, as_empty) = match (options, shard) {
         ([], None) if is_word(args[2], "list") && !is_forced => {
-            return worker.ask(conn, &Question::Recovery);
+            return ask(worker, conn, &Question::Recovery);
         }
         ([], Some(shard)) => (shard, false),
         // Release 0.1.0 knows only the second spelling, so `quorate recover` sends that.
         ([word], Some(shard)) if is_word(word, "empty") || is_word(word, "anew") => (shard, true),
         _ => return conn.error("ERR QUORATE RECOVER expects LIST or shard [EMPTY] [FORCE]"),
     };
-    let node = worker.links.node;
-    if let Some(map) = worker.topology.cluster_map()
+    let node = worker.cx.links.node;
+    if let Some(map) = worker.cx.topology.cluster_map()
         && let Some(space) = map.excludes(shard, node)
         && !ResidencyBug::RecoverOutside.is_active()
     {
         return conn.error(&outside(map, space));
     }
-    match worker.topology.cluster_map().filter(|map| !is_forced && !map.region_allows(shard, node))
+    match worker
+        .cx
+        .topology
+        .cluster_map()
+        .filter(|map| !is_forced && !map.region_allows(shard, node))
     {
         Some(map) => conn.error(&format!(
             "ERR Shard {shard} was not recovered: it is restricted to {}, and this node is \
              elsewhere; FORCE starts it here anyway",
             map.regions_of(shard).join(", ")
         )),
-        None => worker.ask(conn, &Question::Recover(shard, as_empty)),
+        None => ask(worker, conn, &Question::Recover(shard, as_empty)),
     }
 }
 
-impl Worker {
-    /// Logs an administrative request. `words` must contain no secrets.
-    pub(super) fn log_request(&mut self, conn: &Conn, words: &[&[u8]]) {
-        let words: Vec<String> = words.iter().map(|word| readable(word)).collect();
-        let text = format!("{} as {}: {}", conn.peer, readable(&conn.user), words.join(" "));
-        self.turn.effects.push(Effect::Notice(text));
-    }
+/// Logs an administrative request. `words` must contain no secrets.
+pub(super) fn log_request(worker: &mut WorkerState, conn: &Conn, words: &[&[u8]]) {
+    let words: Vec<String> = words.iter().map(|word| readable(word)).collect();
+    let text = format!("{} as {}: {}", conn.peer, readable(&conn.user), words.join(" "));
+    worker.cx.turn.effects.push(Effect::Notice(text));
+}
 
-    /// Sends a map change to the meta group and relays its reply. If `parked`, the client's later
-    /// commands wait for it.
-    pub(crate) fn ask_meta(&mut self, conn: &mut Conn, change: Change, parked: bool) {
-        let Some(meta) = self.shards.db.map().meta() else { return conn.error(NO_MAP) };
-        if self.topology.cluster_map().is_some_and(|map| map.level < change.level()) {
-            return conn.error(NOT_YET);
-        } else if conn.in_exec {
-            // The reply would arrive after EXEC's.
-            return conn.error("ERR Settings of the whole cluster cannot change in a transaction");
-        }
-        self.ask_shard(conn, meta, Body::Change(Box::new(change)), parked);
+/// Sends a map change to the meta group and relays its reply. If `parked`, the client's later
+/// commands wait for it.
+pub(crate) fn ask_meta(worker: &mut WorkerState, conn: &mut Conn, change: Change, parked: bool) {
+    let Some(meta) = worker.replicas.shards.db.map().meta() else { return conn.error(NO_MAP) };
+    if worker.cx.topology.cluster_map().is_some_and(|map| map.level < change.level()) {
+        return conn.error(NOT_YET);
+    } else if conn.in_exec {
+        // The reply would arrive after EXEC's.
+        return conn.error("ERR Settings of the whole cluster cannot change in a transaction");
     }
+    ask_shard(worker, conn, meta, Body::Change(Box::new(change)), parked);
 }
 
 /// Escapes client text, so that it cannot inject lines or terminal codes.
@@ -243,22 +247,22 @@ fn readable(text: &[u8]) -> String {
 }
 
 /// Replies with an error and returns true if a standalone node is following a server.
-fn follows(worker: &Worker, conn: &mut Conn) -> bool {
-    let follows = worker.redis_sync.source().is_some() && !worker.topology.in_cluster();
+fn follows(worker: &WorkerState, conn: &mut Conn) -> bool {
+    let follows = worker.cx.redis_sync.source().is_some() && !worker.cx.topology.in_cluster();
     if follows {
         conn.error("ERR This node follows another server: run REPLICAOF NO ONE first");
     }
     follows
 }
 
-fn init(worker: &mut Worker, conn: &mut Conn, name: &str) {
+fn init(worker: &mut WorkerState, conn: &mut Conn, name: &str) {
     if follows(worker, conn) {
         return;
     }
-    if worker.topology.is_dynamic() {
+    if worker.cx.topology.is_dynamic() {
         return conn.error("ERR This node is part of a cluster already");
     }
-    if worker.topology.in_cluster() {
+    if worker.cx.topology.in_cluster() {
         return conn.error(
             "ERR This node is part of a static cluster (--peers), which cannot be converted to \
              one that nodes can join",
@@ -267,16 +271,16 @@ fn init(worker: &mut Worker, conn: &mut Conn, name: &str) {
     ask_runtime(worker, conn, Control::Init { name: name.to_owned() });
 }
 
-fn token(worker: &mut Worker, conn: &mut Conn, lasts: Millis, region: String) {
+fn token(worker: &mut WorkerState, conn: &mut Conn, lasts: Millis, region: String) {
     if follows(worker, conn) {
         return;
     }
-    if worker.topology.in_cluster() && !worker.topology.is_dynamic() {
+    if worker.cx.topology.in_cluster() && !worker.cx.topology.is_dynamic() {
         return conn.error(NO_MAP);
     }
     if !region.is_empty()
-        && worker.topology.in_cluster()
-        && !worker.topology.has(Feature::Residency)
+        && worker.cx.topology.in_cluster()
+        && !worker.cx.topology.has(Feature::Residency)
     {
         return conn.error(NOT_YET);
     }
@@ -284,8 +288,8 @@ fn token(worker: &mut Worker, conn: &mut Conn, lasts: Millis, region: String) {
 }
 
 /// Parks the client until the runtime replies.
-fn ask_runtime(worker: &mut Worker, conn: &mut Conn, control: Control) {
+fn ask_runtime(worker: &mut WorkerState, conn: &mut Conn, control: Control) {
     let reply_id = conn.output.reserve(0);
     conn.parked = Some(Parked::Reply(reply_id));
-    worker.turn.effects.push(Effect::Control { conn: conn.id, reply_id, control });
+    worker.cx.turn.effects.push(Effect::Control { conn: conn.id, reply_id, control });
 }

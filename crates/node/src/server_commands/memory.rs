@@ -1,8 +1,9 @@
 //! The server-wide subcommands of MEMORY. `MEMORY USAGE` takes a key and belongs to the data layer.
 
-use super::{ServerSpec, command, container, run_sub};
 use crate::clients::conn::Conn;
-use crate::worker::Worker;
+use crate::server_commands::ask::ask;
+use crate::server_commands::{ServerSpec, command, container, run_sub};
+use crate::worker::WorkerState;
 use quorate_cluster::stats::Stats;
 use quorate_data::command::flag;
 use quorate_protocol::message::{Answer, Question};
@@ -16,14 +17,14 @@ const NO_MULTI_OR_SCRIPT: u32 = flag::NO_MULTI | flag::NOSCRIPT;
 
 const SUBS: &[ServerSpec] = &[
     command("doctor", 2, NO_MULTI_OR_SCRIPT, |worker, conn, _| {
-        worker.ask(conn, &Question::Memory { doctor: true });
+        ask(worker, conn, &Question::Memory { doctor: true });
     })
     .doc("", "Reports memory problems on this node."),
     MALLOC_STATS,
     command("purge", 2, NO_MULTI_OR_SCRIPT, |_, conn, _| conn.reply().ok())
         .doc("", "Does nothing: free memory is released automatically."),
     command("stats", 2, NO_MULTI_OR_SCRIPT, |worker, conn, _| {
-        worker.ask(conn, &Question::Memory { doctor: false });
+        ask(worker, conn, &Question::Memory { doctor: false });
     })
     .doc("", "Reports this node's memory usage."),
 ];
@@ -31,13 +32,13 @@ const SUBS: &[ServerSpec] = &[
 const MALLOC_STATS: ServerSpec = command("malloc-stats", 2, NO_MULTI_OR_SCRIPT, malloc_stats)
     .doc("", "Says that the allocator keeps no statistics.");
 
-fn malloc_stats(_: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
+fn malloc_stats(_: &mut WorkerState, conn: &mut Conn, _: &[&[u8]]) {
     let text = "The allocator, mimalloc, keeps no statistics here. Use MEMORY STATS.\n";
     conn.reply().verbatim("txt", text);
 }
 
 /// Replies to a [`Question::Memory`] once all workers and the runtime have answered.
-pub(super) fn write(worker: &Worker, conn: &mut Conn, answers: &[Answer], doctor: bool) {
+pub(super) fn write(worker: &WorkerState, conn: &mut Conn, answers: &[Answer], doctor: bool) {
     let (mut stats, mut process_bytes) = (Stats::default(), None);
     for answer in answers {
         match answer {
@@ -47,7 +48,7 @@ pub(super) fn write(worker: &Worker, conn: &mut Conn, answers: &[Answer], doctor
         }
     }
     if doctor {
-        let findings = findings(&stats, worker.config.memory_bytes_max, process_bytes);
+        let findings = findings(&stats, worker.cx.config.memory_bytes_max, process_bytes);
         return conn.reply().verbatim("txt", &findings);
     }
     write_stats(conn, &stats, process_bytes);

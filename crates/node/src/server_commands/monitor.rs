@@ -3,10 +3,12 @@
 //! Every worker knows all monitors. The worker that receives a command formats the line and sends
 //! it to the monitors' workers.
 
-use super::{ServerSpec, command};
 use crate::clients::conn::{Conn, SUBSCRIBER_BYTES_MAX};
+use crate::clients::unread::cut_off;
 use crate::notify::pubsub::write_message_to;
-use crate::worker::Worker;
+use crate::server_commands::ask::ask;
+use crate::server_commands::{ServerSpec, command};
+use crate::worker::WorkerState;
 use crate::worker::command::Command;
 use quorate_data::command::flag;
 use quorate_protocol::ids::{ConnId, WorkerId};
@@ -26,69 +28,67 @@ pub(super) const MONITOR: ServerSpec =
     command("monitor", 1, flag::ADMIN | flag::NOSCRIPT | flag::LOADING | flag::STALE, monitor)
         .doc("", "Shows the commands that the clients of this node send.");
 
-fn monitor(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
+fn monitor(worker: &mut WorkerState, conn: &mut Conn, _: &[&[u8]]) {
     if conn.in_exec {
         return conn.error("ERR MONITOR isn't allowed for DENY BLOCKING client");
     }
-    worker.ask(conn, &Question::Monitor { worker: worker.id, conn: conn.id, on: true });
+    ask(worker, conn, &Question::Monitor { worker: worker.cx.id, conn: conn.id, on: true });
 }
 
-impl Worker {
-    /// Registers or unregisters a monitor.
-    pub(super) fn set_monitor(&mut self, worker: WorkerId, conn: ConnId, on: bool) {
-        self.clients.monitors.retain(|monitor| *monitor != (worker, conn));
-        if on {
-            self.clients.monitors.push((worker, conn));
-        }
+/// Registers or unregisters a monitor.
+pub(super) fn set_monitor(worker: &mut WorkerState, worker_id: WorkerId, conn: ConnId, on: bool) {
+    worker.sessions.clients.monitors.retain(|monitor| *monitor != (worker_id, conn));
+    if on {
+        worker.sessions.clients.monitors.push((worker_id, conn));
     }
+}
 
-    /// Unregisters a client on all workers if it is a monitor.
-    pub(crate) fn end_monitor(&mut self, conn: &mut Conn) {
-        if std::mem::take(&mut conn.is_monitor) {
-            self.set_monitor(self.id, conn.id, false);
-            self.turn.broadcast_question(
-                &self.topology,
-                &Question::Monitor { worker: self.id, conn: conn.id, on: false },
-            );
-        }
+/// Unregisters a client on all workers if it is a monitor.
+pub(crate) fn end_monitor(worker: &mut WorkerState, conn: &mut Conn) {
+    if std::mem::take(&mut conn.is_monitor) {
+        set_monitor(worker, worker.cx.id, conn.id, false);
+        worker.cx.turn.broadcast_question(
+            &worker.cx.topology,
+            &Question::Monitor { worker: worker.cx.id, conn: conn.id, on: false },
+        );
     }
+}
 
-    /// Sends a command to all monitors, unless it is an admin command.
-    #[cold]
-    pub(crate) fn show_command(
-        &mut self,
-        database: u8,
-        from: &str,
-        command: Command,
-        args: &[&[u8]],
-    ) {
-        if command.with_args(args).is(flag::ADMIN) {
-            return;
-        }
-        let line = line(self.turn.now.wall_us, (database, from), args, command.secret_from(args));
-        let line: Arc<[u8]> = line.into_bytes().into();
-        for (worker, conn) in self.clients.monitors.clone() {
-            if worker == self.id {
-                self.show_line(conn, &line);
-            } else {
-                self.turn.send(worker, Message::Monitored { conn, line: Arc::clone(&line) });
-            }
+/// Sends a command to all monitors, unless it is an admin command.
+#[cold]
+pub(crate) fn show_command(
+    worker: &mut WorkerState,
+    database: u8,
+    from: &str,
+    command: Command,
+    args: &[&[u8]],
+) {
+    if command.with_args(args).is(flag::ADMIN) {
+        return;
+    }
+    let line = line(worker.cx.turn.now.wall_us, (database, from), args, command.secret_from(args));
+    let line: Arc<[u8]> = line.into_bytes().into();
+    for (worker_id, conn) in worker.sessions.clients.monitors.clone() {
+        if worker_id == worker.cx.id {
+            show_line(worker, conn, &line);
+        } else {
+            worker.cx.turn.send(worker_id, Message::Monitored { conn, line: Arc::clone(&line) });
         }
     }
+}
 
-    /// Sends a line to a local monitor. A monitor does not see its own commands.
-    pub(crate) fn show_line(&mut self, id: ConnId, line: &[u8]) {
-        let Some(client) = self.clients.connected.get_mut(&id) else { return };
-        let conn = &mut client.conn;
-        if !conn.is_monitor {
-            return;
-        }
-        if conn.unsent + conn.output.len() > SUBSCRIBER_BYTES_MAX {
-            return self.cut_off(id, "that exceeds the limit for a MONITOR client");
-        }
-        write_message_to(conn, |out| out.extend_from_slice(line));
-        self.clients.activate(id);
+/// Sends a line to a local monitor. A monitor does not see its own commands.
+pub(crate) fn show_line(worker: &mut WorkerState, id: ConnId, line: &[u8]) {
+    let Some(client) = worker.sessions.clients.connected.get_mut(&id) else { return };
+    let conn = &mut client.conn;
+    if !conn.is_monitor {
+        return;
     }
+    if conn.unsent + conn.output.len() > SUBSCRIBER_BYTES_MAX {
+        return cut_off(worker, id, "that exceeds the limit for a MONITOR client");
+    }
+    write_message_to(conn, |out| out.extend_from_slice(line));
+    worker.sessions.clients.activate(id);
 }
 
 /// `+1339518083.107412 [0 127.0.0.1:60866] "keys" "*"`
@@ -164,7 +164,9 @@ mod tests {
         node.check(monitor, "RESET", "+RESET|");
         node.run(a, "PING");
         assert_eq!(node.text(monitor), "");
-        assert!(node.workers.iter().all(|worker| worker.clients.monitors.is_empty()));
+        assert!(
+            node.workers.iter().all(|worker| worker.state.sessions.clients.monitors.is_empty())
+        );
     }
 
     #[test]
@@ -175,14 +177,18 @@ mod tests {
         node.check(b, "MONITOR", "+OK|");
         node.disconnect(b);
         node.settle();
-        assert!(node.workers.iter().all(|worker| worker.clients.monitors == [(0, a)]));
+        assert!(
+            node.workers.iter().all(|worker| worker.state.sessions.clients.monitors == [(0, a)])
+        );
         let worker = node.worker_of(a);
         let backlog =
             quorate_protocol::event::Event::Backlog { conn: a, bytes: SUBSCRIBER_BYTES_MAX + 1 };
         node.turn(worker, vec![backlog]);
         node.run(client, "PING");
         assert!(node.is_closed(a));
-        assert!(node.workers.iter().all(|worker| worker.clients.monitors.is_empty()));
+        assert!(
+            node.workers.iter().all(|worker| worker.state.sessions.clients.monitors.is_empty())
+        );
     }
 
     #[test]

@@ -1,13 +1,17 @@
 //! `QUORATE`: the commands that Redis does not have.
 
-mod actions;
+pub(crate) mod actions;
 
-use super::{ServerSpec, command, container, help, run_sub};
 use crate::byzantine;
 use crate::clients::conn::Conn;
+use crate::eventual::handler::tokens::make_token;
 use crate::replication::replica::ReplicaView;
+use crate::server_commands::ask::ask;
+use crate::server_commands::{ServerSpec, command, container, help, run_sub};
 use crate::shards::shard::log_kind;
-use crate::worker::Worker;
+use crate::worker::WorkerState;
+use crate::worker::log_outputs::replicas;
+use crate::worker::routing::ask_outcome;
 use quorate_cluster::SpaceKind;
 use quorate_cluster::staleness::Setting;
 use quorate_data::command::flag;
@@ -56,7 +60,7 @@ const SUBS: &[ServerSpec] = &[
         "DRAIN|UNDRAIN|REMOVE|FORGET node",
         "Drains a node, cancels a drain, or removes a node from the cluster.",
     ),
-    command("outcome", 3, LATER, |worker, conn, args| worker.ask_outcome(conn, args[2]))
+    command("outcome", 3, LATER, |worker, conn, args| ask_outcome(worker, conn, args[2]))
         .categories(&["connection"])
         .doc("id", "Reports whether a command that returned UNKNOWN was executed."),
     command("receipt", -3, LATER, byzantine::requests::receipt).categories(&["connection"]).doc(
@@ -72,18 +76,18 @@ const SUBS: &[ServerSpec] = &[
         "Reads the residency ledger, asks nodes for statements, or records a backup target.",
     ),
     SCOPE,
-    command("seen", 2, LATER, Worker::make_token).categories(&["connection"]).doc(
+    command("seen", 2, LATER, make_token).categories(&["connection"]).doc(
         "",
         "Returns a token for QUORATE AFTER that covers this connection's reads and \
              writes in eventual spaces.",
     ),
-    command("shards", 2, ANY, |worker, conn, _| worker.ask(conn, &Question::Replicas))
+    command("shards", 2, ANY, |worker, conn, _| ask(worker, conn, &Question::Replicas))
         .doc("", "Lists this node's replicas with their leader, term, commit index and state."),
     command("space", -3, ADMIN, |_, conn, _| conn.error(super::spaces::USAGE)).subs(actions::SPACE)
         .doc("action [arg...]", "Lists, shows, creates, alters or drops spaces."),
     STALE,
     command("status", 2, ANY | flag::IN_PAUSE, |worker, conn, _| {
-        worker.ask(conn, &Question::Status);
+        ask(worker, conn, &Question::Status);
     })
     .doc("", "Reports this node's status: peers, shards, load, memory, journal and disk."),
 ];
@@ -92,7 +96,7 @@ const SCOPE: ServerSpec = command("scope", 3, ANY, scope)
     .categories(&["connection"])
     .doc("CLUSTER|NODE", "Sets what DBSIZE, KEYS, SCAN and PUBSUB cover, for this connection.");
 
-fn scope(_: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
+fn scope(_: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
     if !is_word(args[2], "cluster") && !is_word(args[2], "node") {
         return conn.error("ERR The scope must be CLUSTER or NODE");
     }
@@ -107,7 +111,7 @@ const CROSSSLOT: ServerSpec =
     );
 
 /// `QUORATE CROSSSLOT REFUSE|ALLOW`.
-fn cross_slot(_: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
+fn cross_slot(_: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
     conn.one_slot = match args[2] {
         word if is_word(word, "refuse") => true,
         word if is_word(word, "allow") => false,
@@ -121,7 +125,7 @@ const STALE: ServerSpec = command("stale", -2, ANY, stale)
     .doc("[milliseconds|OFF|DEFAULT]", "Sets or shows how stale this connection's reads may be.");
 
 /// `QUORATE STALE [milliseconds|OFF|DEFAULT]`.
-fn stale(_: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
+fn stale(_: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
     conn.staleness.own = match args[2..] {
         [] => {
             let shown = match conn.staleness.setting() {
@@ -147,7 +151,7 @@ const HELP: ServerSpec = command("help", 2, ANY, show_help)
     .categories(&["connection"])
     .doc("", "Describes the subcommands.");
 
-fn show_help(_: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
+fn show_help(_: &mut WorkerState, conn: &mut Conn, _: &[&[u8]]) {
     let lines = [
         ("AFTER <token> [<milliseconds>]", "Wait until reads on this node reflect a SEEN token."),
         (
@@ -225,29 +229,28 @@ fn show_help(_: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
     help(&mut conn.reply(), "QUORATE", &lines);
 }
 
-impl Worker {
-    /// Returns the `QUORATE SHARDS` lines of this worker's replicas.
-    pub(super) fn replica_lines(&self) -> Vec<(u64, String)> {
-        let line = |replica: ReplicaView| {
-            let is_over = self.topology.cluster_map().is_some_and(|map| map.is_over(replica.shard));
-            let state = match (replica.lost, replica.serving) {
-                _ if is_over => "over",
-                (true, _) => "catching-up",
-                (false, false) => "rebuilding",
-                (false, true) => match log_kind(&*self.shards[replica.shard].log) {
-                    SpaceKind::Eventual => "copy",
-                    SpaceKind::Strong if replica.leads => "leader",
-                    SpaceKind::Strong => "follower",
-                },
-            };
-            let ReplicaView { shard, leader, term, commit, memory, .. } = replica;
-            let leader = leader.unwrap_or(0);
-            let line = format!(
-                "shard={shard} leader={leader} term={term} commit={commit} applied={memory} \
-                 state={state}"
-            );
-            (u64::from(shard), line)
+/// Returns the `QUORATE SHARDS` lines of this worker's replicas.
+pub(super) fn replica_lines(worker: &WorkerState) -> Vec<(u64, String)> {
+    let line = |replica: ReplicaView| {
+        let is_over =
+            worker.cx.topology.cluster_map().is_some_and(|map| map.is_over(replica.shard));
+        let state = match (replica.lost, replica.serving) {
+            _ if is_over => "over",
+            (true, _) => "catching-up",
+            (false, false) => "rebuilding",
+            (false, true) => match log_kind(&*worker.replicas.shards[replica.shard].log) {
+                SpaceKind::Eventual => "copy",
+                SpaceKind::Strong if replica.leads => "leader",
+                SpaceKind::Strong => "follower",
+            },
         };
-        self.replicas().into_iter().map(line).collect()
-    }
+        let ReplicaView { shard, leader, term, commit, memory, .. } = replica;
+        let leader = leader.unwrap_or(0);
+        let line = format!(
+            "shard={shard} leader={leader} term={term} commit={commit} applied={memory} \
+                 state={state}"
+        );
+        (u64::from(shard), line)
+    };
+    replicas(worker).into_iter().map(line).collect()
 }

@@ -1,9 +1,11 @@
 //! Commands that transfer data sets from and to Redis: REPLICAOF, BGSAVE, SYNC and related ones.
 
-use super::{ServerSpec, command};
 use crate::clients::conn::{Conn, Parked};
 use crate::residency::exports::check_all_keys;
-use crate::worker::Worker;
+use crate::script::functions::submit_definitions;
+use crate::server_commands::membership::log_request;
+use crate::server_commands::{ServerSpec, command};
+use crate::worker::WorkerState;
 use quorate_cluster::definitions::{Change, Server};
 use quorate_data::command::flag;
 use quorate_data::parse::{integer, is_word};
@@ -41,7 +43,7 @@ const SYNTAX: &str = "ERR syntax error";
 const FIXED: &str = "ERR A static cluster (--peers) cannot follow another server; use a cluster \
      that nodes can join, or import an RDB file with `quorate import`";
 
-fn replicaof(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
+fn replicaof(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
     let ends = is_word(args[1], "no") && is_word(args[2], "one");
     let (replaces, force) = match &args[3..] {
         [] => (false, false),
@@ -50,8 +52,8 @@ fn replicaof(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
         _ => return conn.error(SYNTAX),
     };
     if ends {
-        return match worker.redis_sync.source() {
-            _ if conn.is_trusted => worker.set_authority(conn, None),
+        return match worker.cx.redis_sync.source() {
+            _ if conn.is_trusted => set_authority(worker, conn, None),
             None => conn.reply().ok(),
             Some(source) => {
                 let missing = source.missing();
@@ -63,17 +65,17 @@ fn replicaof(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     let (Ok(host), Some(port)) = (std::str::from_utf8(args[1]), port) else {
         return conn.error("ERR Invalid master port");
     };
-    if let Err(text) = check_all_keys(&worker.topology) {
+    if let Err(text) = check_all_keys(&worker.cx.topology) {
         return conn.error(&text);
     }
     if conn.is_trusted {
-        let (node, host) = (worker.links.node, host.to_owned());
-        return worker.set_authority(conn, Some(Server { node, host, port }));
+        let (node, host) = (worker.cx.links.node, host.to_owned());
+        return set_authority(worker, conn, Some(Server { node, host, port }));
     }
-    if worker.topology.in_cluster() && !worker.topology.is_dynamic() {
+    if worker.cx.topology.in_cluster() && !worker.cx.topology.is_dynamic() {
         return conn.error(FIXED);
     }
-    worker.log_request(conn, args);
+    log_request(worker, conn, args);
     let source = Source { host: host.to_owned(), port, replaces };
     ask_runtime(worker, conn, SyncTask::Follow(source));
 }
@@ -82,9 +84,9 @@ const ROLE: ServerSpec = command("role", 1, QUICK | flag::NOSCRIPT, role)
     .categories(&["admin", "dangerous"])
     .doc("", "Returns the replication role.");
 
-fn role(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
+fn role(worker: &mut WorkerState, conn: &mut Conn, _: &[&[u8]]) {
     let mut reply = conn.reply();
-    if let Some(source) = worker.redis_sync.source() {
+    if let Some(source) = worker.cx.redis_sync.source() {
         reply.array(5);
         reply.bulk(b"slave");
         reply.bulk(source.host.as_bytes());
@@ -105,12 +107,12 @@ const LASTSAVE: ServerSpec = command("lastsave", 1, QUICK, lastsave)
     .nondeterministic()
     .doc("", "Returns the time of the last RDB save, or else of the server's start.");
 
-fn lastsave(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
-    let last = worker.last_save_s();
+fn lastsave(worker: &mut WorkerState, conn: &mut Conn, _: &[&[u8]]) {
+    let last = last_save_s(worker);
     conn.reply().int(last as i64);
 }
 
-fn bgsave(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
+fn bgsave(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
     match &args[1..] {
         [] => save(worker, conn, false),
         [word] if is_word(word, "schedule") => save(worker, conn, false),
@@ -118,24 +120,24 @@ fn bgsave(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     }
 }
 
-fn save(worker: &mut Worker, conn: &mut Conn, waits: bool) {
-    if let Err(text) = check_all_keys(&worker.topology) {
+fn save(worker: &mut WorkerState, conn: &mut Conn, waits: bool) {
+    if let Err(text) = check_all_keys(&worker.cx.topology) {
         return conn.error(&text);
     }
     ask_runtime(worker, conn, SyncTask::Save { waits });
 }
 
 /// Passes the connection to the runtime, which sends the RDB file.
-fn replicate(worker: &mut Worker, conn: &mut Conn, names: bool) {
-    if let Err(text) = check_all_keys(&worker.topology) {
+fn replicate(worker: &mut WorkerState, conn: &mut Conn, names: bool) {
+    if let Err(text) = check_all_keys(&worker.cx.topology) {
         return conn.error(&text);
     }
-    worker.turn.effects.push(Effect::Replicate { conn: conn.id, names });
+    worker.cx.turn.effects.push(Effect::Replicate { conn: conn.id, names });
     conn.parked = Some(Parked::Closing);
 }
 
 /// Accepts and ignores a replica's capabilities: it always gets the full data set.
-fn replconf(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
+fn replconf(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
     match args {
         [_, word] if conn.is_trusted && is_word(word, "databases") => databases(worker, conn),
         [_, word, ..] if is_word(word, "rdb-filter-only") => {
@@ -147,9 +149,9 @@ fn replconf(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
 }
 
 /// Lists the databases that have shards, for the runtime: probing with `SELECT` would create the others.
-fn databases(worker: &Worker, conn: &mut Conn) {
-    let map = worker.shards.db.map();
-    let number = |shard| worker.databases.database_inside(map.database_of(shard)).number;
+fn databases(worker: &WorkerState, conn: &mut Conn) {
+    let map = worker.replicas.shards.db.map();
+    let number = |shard| worker.cx.databases.database_inside(map.database_of(shard)).number;
     let numbers: BTreeSet<u8> = map.user_shards().map(number).collect();
     let mut reply = conn.reply();
     reply.array(numbers.len());
@@ -157,24 +159,22 @@ fn databases(worker: &Worker, conn: &mut Conn) {
 }
 
 /// Parks the client until the runtime replies.
-fn ask_runtime(worker: &mut Worker, conn: &mut Conn, task: SyncTask) {
+fn ask_runtime(worker: &mut WorkerState, conn: &mut Conn, task: SyncTask) {
     let reply_id = conn.output.reserve(0);
     conn.parked = Some(Parked::Reply(reply_id));
-    worker.turn.effects.push(Effect::RedisSync { conn: conn.id, reply_id, task });
+    worker.cx.turn.effects.push(Effect::RedisSync { conn: conn.id, reply_id, task });
 }
 
-impl Worker {
-    /// Records which server the runtime follows. Only a cluster needs to store this.
-    fn set_authority(&mut self, conn: &mut Conn, server: Option<Server>) {
-        if self.topology.in_cluster() {
-            self.change_definitions(conn, &Change::Follow(server));
-        } else {
-            conn.reply().ok();
-        }
+/// Records which server the runtime follows. Only a cluster needs to store this.
+fn set_authority(worker: &mut WorkerState, conn: &mut Conn, server: Option<Server>) {
+    if worker.cx.topology.in_cluster() {
+        submit_definitions(worker, conn, &Change::Follow(server));
+    } else {
+        conn.reply().ok();
     }
+}
 
-    /// When the last RDB file was complete; before the first one, when the node started.
-    pub(super) fn last_save_s(&self) -> u64 {
-        self.redis_sync.save().last_s.unwrap_or(self.metrics.started.wall / 1_000)
-    }
+/// When the last RDB file was complete; before the first one, when the node started.
+pub(super) fn last_save_s(worker: &WorkerState) -> u64 {
+    worker.cx.redis_sync.save().last_s.unwrap_or(worker.cx.metrics.started.wall / 1_000)
 }

@@ -1,7 +1,8 @@
 //! `QUORATE CLUSTER ROTATE-CA [STATUS]`. The runtime answers, because it owns keys and links.
 
 use crate::clients::conn::{Conn, Parked};
-use crate::worker::Worker;
+use crate::server_commands::membership::log_request;
+use crate::worker::WorkerState;
 use quorate_cluster::Feature;
 use quorate_cluster::change::NOT_YET;
 use quorate_data::parse::is_word;
@@ -14,22 +15,26 @@ const STATIC_CLUSTER: &str = "ERR A cluster started with --peers has no certific
                               its own. If its nodes use --peer-cert, replace those files and \
                               restart the nodes one at a time";
 
-pub(super) fn rotate_ca(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
+pub(super) fn rotate_ca(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
     let control = match &args[3..] {
         [] => Control::RotateCa,
         [word] if is_word(word, "status") => Control::RotationStatus { proto: conn.proto },
         _ => return conn.error("ERR Expected QUORATE CLUSTER ROTATE-CA [STATUS]"),
     };
-    if !worker.topology.is_dynamic() {
-        return conn.error(if worker.topology.in_cluster() { STATIC_CLUSTER } else { STANDALONE });
+    if !worker.cx.topology.is_dynamic() {
+        return conn.error(if worker.cx.topology.in_cluster() {
+            STATIC_CLUSTER
+        } else {
+            STANDALONE
+        });
     }
     if control == Control::RotateCa {
-        if !worker.topology.has(Feature::CaRotation) {
+        if !worker.cx.topology.has(Feature::CaRotation) {
             return conn.error(NOT_YET);
         }
-        worker.log_request(conn, args);
+        log_request(worker, conn, args);
     }
     let reply_id = conn.output.reserve(0);
     conn.parked = Some(Parked::Reply(reply_id));
-    worker.turn.effects.push(Effect::Control { conn: conn.id, reply_id, control });
+    worker.cx.turn.effects.push(Effect::Control { conn: conn.id, reply_id, control });
 }

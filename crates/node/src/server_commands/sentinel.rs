@@ -4,11 +4,13 @@
 //! reachable node with the lowest id in the asked node's region. A node that is cut off from the
 //! majority names none, and clients then ask the next.
 
-use super::{ServerSpec, command, container, run_sub};
 use crate::clients::conn::Conn;
 use crate::notify::sentinel_events::SWITCH_MASTER;
+use crate::server_commands::{ServerSpec, command, container, run_sub};
 use crate::topology::Distance;
-use crate::worker::Worker;
+use crate::worker::WorkerState;
+use crate::worker::handlers::notifier;
+use crate::worker::redirects::{client_address, route_to};
 use quorate_base::ids::NodeId;
 use quorate_data::command::flag;
 use quorate_protocol::ids::NO_CONN;
@@ -63,8 +65,8 @@ struct Peer {
     port: u16,
 }
 
-fn sentinel(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
-    let (view, own) = (View::new(worker, conn), worker.links.node);
+fn sentinel(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
+    let (view, own) = (View::new(worker, conn), worker.cx.links.node);
     let Some(master) = view.nodes.first() else {
         return conn.error("ERR This node has no address for clients; start it with --announce");
     };
@@ -95,12 +97,13 @@ fn sentinel(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
 }
 
 /// Sends `+switch-master` if the master has changed.
-pub(crate) fn announce(worker: &mut Worker) {
+pub(crate) fn announce(worker: &mut WorkerState) {
     // Subscribers reach other nodes in the way that they reach this one.
-    let entry = worker.topology.cluster_map().and_then(|map| map.nodes.get(&worker.links.node));
+    let entry =
+        worker.cx.topology.cluster_map().and_then(|map| map.nodes.get(&worker.cx.links.node));
     let own = entry
         .filter(|it| !it.client_address.is_empty())
-        .map_or(&worker.config.about.client_address, |it| &it.client_address)
+        .map_or(&worker.cx.config.about.client_address, |it| &it.client_address)
         .replace("localhost", "127.0.0.1");
     let View { name, nodes, has_quorum } =
         View::new(worker, &Conn::new(NO_CONN, own.clone(), own, 0));
@@ -108,32 +111,34 @@ pub(crate) fn announce(worker: &mut Worker) {
         return;
     };
     let new = (host, port);
-    if let Some(old) = worker.clients.master.replace(new.clone()).filter(|old| *old != new) {
+    if let Some(old) = worker.sessions.clients.master.replace(new.clone()).filter(|old| *old != new)
+    {
         let text = format!("{name} {} {} {} {}", old.0, old.1, new.0, new.1);
-        worker.notifier().send_to_channel(SWITCH_MASTER, text.as_bytes());
+        notifier(worker).send_to_channel(SWITCH_MASTER, text.as_bytes());
     }
 }
 
 impl View {
-    fn new(worker: &Worker, conn: &Conn) -> Self {
-        let mut reached = Vec::from_iter(worker.links.reachable().chain([worker.links.node]));
+    fn new(worker: &WorkerState, conn: &Conn) -> Self {
+        let mut reached = Vec::from_iter(worker.cx.links.reachable().chain([worker.cx.links.node]));
         reached.sort_unstable();
-        let has_quorum = match worker.topology.cluster_map() {
-            None => worker.links.has_quorum(),
+        let has_quorum = match worker.cx.topology.cluster_map() {
+            None => worker.cx.links.has_quorum(),
             Some(map) => {
                 let holders = map.nodes.iter().filter(|(_, member)| member.weight > 0);
                 2 * holders.clone().filter(|it| reached.binary_search(it.0).is_ok()).count()
                     > holders.count()
-                    || worker.route_to(map.meta).is_some_and(|it| it != worker.links.node)
+                    || route_to(worker, map.meta).is_some_and(|it| it != worker.cx.links.node)
             }
         };
-        let near =
-            reached.into_iter().filter(|id| worker.topology.distance(*id) != Distance::OtherRegion);
+        let near = reached
+            .into_iter()
+            .filter(|id| worker.cx.topology.distance(*id) != Distance::OtherRegion);
         let nodes = near.filter_map(|id| {
-            worker.client_address(id, conn).map(|(host, port)| Peer { id, host, port })
+            client_address(worker, id, conn).map(|(host, port)| Peer { id, host, port })
         });
         Self {
-            name: worker.clients.settings.master_name.clone(),
+            name: worker.sessions.clients.settings.master_name.clone(),
             nodes: nodes.collect(),
             has_quorum,
         }

@@ -1,9 +1,10 @@
 //! INFO, TIME, LOLWUT, SHUTDOWN, WAIT and WAITAOF.
 
-use super::{ServerSpec, command};
 use crate::clients::conn::{Conn, Parked};
 use crate::clients::wait::Answer;
-use crate::worker::Worker;
+use crate::membership::members::waits_for_answers;
+use crate::server_commands::{ServerSpec, command};
+use crate::worker::WorkerState;
 use quorate_base::Prng;
 use quorate_cluster::config::Durability;
 use quorate_data::command::{Trait, flag};
@@ -39,8 +40,8 @@ const TIME: ServerSpec = command("time", 1, QUICK, time)
     .marked(Trait::Reversible)
     .doc("", "Returns the server time.");
 
-fn time(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
-    let wall_us = worker.turn.next_time_us() as i64;
+fn time(worker: &mut WorkerState, conn: &mut Conn, _: &[&[u8]]) {
+    let wall_us = worker.cx.turn.next_time_us() as i64;
     let mut reply = conn.reply();
     reply.array(2);
     reply.bulk_int(wall_us / 1_000_000);
@@ -61,7 +62,7 @@ const WAIT: ServerSpec = command("wait", 3, 0, wait)
     .marked(Trait::Waits)
     .doc("numreplicas timeout", "Waits until replicas have the writes of this connection.");
 
-fn wait(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
+fn wait(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
     let Some(wanted) = integer(args[1]) else { return conn.error(NOT_INTEGER) };
     if let Some(text) = timeout_error(args[2]) {
         return conn.error(text);
@@ -71,18 +72,24 @@ fn wait(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
 
 /// `args` ends with the timeout.
 fn wait_for_replicas(
-    worker: &mut Worker,
+    worker: &mut WorkerState,
     conn: &mut Conn,
     args: &[&[u8]],
     wanted: i64,
     answer: Answer,
 ) {
     // The client's earlier writes must reach the logs first.
-    if worker.topology.in_cluster() && !conn.in_exec && worker.waits_for_answers(conn, args) {
+    if worker.cx.topology.in_cluster() && !conn.in_exec && waits_for_answers(conn, args) {
         return;
     }
     let timeout_ms = args.last().and_then(|ms| integer(ms)).unwrap_or(0) as u64;
-    worker.wait_for_replicas(conn, wanted.max(0) as u64, timeout_ms, answer);
+    crate::clients::wait::worker::wait_for_replicas(
+        worker,
+        conn,
+        wanted.max(0) as u64,
+        timeout_ms,
+        answer,
+    );
 }
 
 const WAITAOF: ServerSpec = command("waitaof", 4, flag::NOSCRIPT, waitaof)
@@ -93,7 +100,7 @@ const WAITAOF: ServerSpec = command("waitaof", 4, flag::NOSCRIPT, waitaof)
 
 /// Replies are ordered and each waits for its space's durability. So if all spaces are `sync`, the
 /// client's earlier writes are on disk when this reply is sent.
-fn waitaof(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
+fn waitaof(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
     let refused = match (integer(args[1]), integer(args[2])) {
         (None, _) => Some(NOT_INTEGER),
         (Some(n), _) if !(0..=1).contains(&n) => {
@@ -106,7 +113,7 @@ fn waitaof(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     if let Some(text) = refused {
         return conn.error(text);
     }
-    let durable = worker.config.spaces.iter().all(|s| s.durability == Durability::Sync);
+    let durable = worker.cx.config.spaces.iter().all(|s| s.durability == Durability::Sync);
     let wanted = integer(args[2]).expect("validated above");
     wait_for_replicas(worker, conn, args, wanted, Answer::WaitAof(i64::from(durable)));
 }
@@ -123,7 +130,7 @@ const SHUTDOWN: ServerSpec = command(
 
 /// `SHUTDOWN [NOSAVE|SAVE] [NOW] [FORCE] [ABORT]`. Stopping always saves, and waits for nothing
 /// else; the client is closed without a reply.
-fn shutdown(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
+fn shutdown(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
     let given = |word: &str| args[1..].iter().any(|arg| is_word(arg, word));
     let known = ["nosave", "save", "now", "force", "abort"];
     let all_known = args[1..].iter().all(|arg| known.iter().any(|word| is_word(arg, word)));
@@ -133,7 +140,7 @@ fn shutdown(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
     } else if given("abort") {
         conn.error("ERR No shutdown in progress.");
     } else {
-        worker.turn.effects.push(Effect::Shutdown);
+        worker.cx.turn.effects.push(Effect::Shutdown);
         conn.parked = Some(Parked::Closing);
     }
 }
@@ -146,8 +153,8 @@ const LOLWUT: ServerSpec = command("lolwut", -1, flag::READONLY | flag::FAST, lo
     .doc("[VERSION version]", "Draws a picture and shows the version.");
 
 /// `LOLWUT [VERSION v]`: a meeting, and whether it is quorate.
-fn lolwut(worker: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
-    let text = meeting(&mut worker.turn.prng, &worker.config.about.version);
+fn lolwut(worker: &mut WorkerState, conn: &mut Conn, _: &[&[u8]]) {
+    let text = meeting(&mut worker.cx.turn.prng, &worker.cx.config.about.version);
     conn.reply().verbatim("txt", &text);
 }
 

@@ -3,9 +3,10 @@
 //! Each worker logs its own clients' commands; a worker that executes a forwarded command reports
 //! it back.
 
-use super::{ServerSpec, command, container, run_sub, wrong_subcommand};
 use crate::clients::conn::Conn;
-use crate::worker::Worker;
+use crate::server_commands::ask::ask;
+use crate::server_commands::{ServerSpec, command, container, run_sub, wrong_subcommand};
+use crate::worker::WorkerState;
 use quorate_data::command::{Spec, flag};
 use quorate_data::parse::integer;
 use quorate_protocol::calls::{Caller, SlowCommand};
@@ -40,16 +41,16 @@ pub(super) const SLOWLOG: ServerSpec =
 const SUBS: &[ServerSpec] = &[
     GET,
     Spec::help(help),
-    command("len", 2, ADMIN, |worker, conn, _| worker.ask(conn, &Question::SlowLogLen))
+    command("len", 2, ADMIN, |worker, conn, _| ask(worker, conn, &Question::SlowLogLen))
         .doc("", "Counts the entries of the slow log."),
-    command("reset", 2, ADMIN, |worker, conn, _| worker.ask(conn, &Question::ForgetSlow))
+    command("reset", 2, ADMIN, |worker, conn, _| ask(worker, conn, &Question::ForgetSlow))
         .doc("", "Empties the slow log."),
 ];
 
 const GET: ServerSpec =
     command("get", -2, ADMIN, get).doc("[count]", "Shows the newest entries of the slow log.");
 
-fn get(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
+fn get(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
     let count = match &args[2..] {
         [] => SHOWN,
         [count] => match integer(count) {
@@ -59,46 +60,44 @@ fn get(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
         },
         _ => return conn.error(&wrong_subcommand("SLOWLOG", args[1])),
     };
-    worker.ask(conn, &Question::SlowLog(count));
+    ask(worker, conn, &Question::SlowLog(count));
 }
 
-impl Worker {
-    /// Sends a slow command to the log of its client's worker.
-    #[cold]
-    pub(crate) fn log_slow(&mut self, mut slow: SlowCommand, caller: Option<Caller>) {
-        slow.at = self.turn.latest.wall / 1_000;
-        let client = match caller {
-            Some(Caller::Client(worker, conn)) => Some((worker, conn)),
-            Some(Caller::Owner(Owner::Conn(conn))) => Some((self.id, conn)),
-            Some(Caller::Owner(Owner::Job(job))) => {
-                match self.jobs.by_id.get(&job).map(|job| job.origin) {
-                    Some(Origin::Remote { worker, conn, .. }) => Some((worker, conn)),
-                    _ => None,
-                }
+/// Sends a slow command to the log of its client's worker.
+#[cold]
+pub(crate) fn log_slow(worker: &mut WorkerState, mut slow: SlowCommand, caller: Option<Caller>) {
+    slow.at = worker.cx.turn.latest.wall / 1_000;
+    let client = match caller {
+        Some(Caller::Client(worker_id, conn)) => Some((worker_id, conn)),
+        Some(Caller::Owner(Owner::Conn(conn))) => Some((worker.cx.id, conn)),
+        Some(Caller::Owner(Owner::Job(job))) => {
+            match worker.executor.jobs.by_id.get(&job).map(|job| job.origin) {
+                Some(Origin::Remote { worker: worker_id, conn, .. }) => Some((worker_id, conn)),
+                _ => None,
             }
-            None => None,
-        };
-        match client {
-            Some((worker, conn)) if worker != self.id => {
-                self.turn.send(worker, Message::Slow { conn, command: Box::new(slow) });
-            }
-            here => self.keep_slow(here.map(|(_, conn)| conn), slow),
         }
+        None => None,
+    };
+    match client {
+        Some((worker_id, conn)) if worker_id != worker.cx.id => {
+            worker.cx.turn.send(worker_id, Message::Slow { conn, command: Box::new(slow) });
+        }
+        here => keep_slow(worker, here.map(|(_, conn)| conn), slow),
     }
+}
 
-    /// Logs a slow command of a local client, or of another node's.
-    pub(crate) fn keep_slow(&mut self, conn: Option<ConnId>, mut slow: SlowCommand) {
-        slow.peer = ELSEWHERE.into();
-        if let Some(client) = conn.and_then(|conn| self.clients.connected.get(&conn)) {
-            (slow.peer, slow.name) = (client.conn.peer.clone(), client.conn.name.clone());
-        }
-        let log = &mut self.metrics.slow_log;
-        slow.id = log.count * u64::from(self.config.workers) + u64::from(self.id);
-        log.count += 1;
-        log.kept.push_back(slow);
-        while log.kept.len() > self.settings.slowlog_max_len {
-            log.kept.pop_front();
-        }
+/// Logs a slow command of a local client, or of another node's.
+pub(crate) fn keep_slow(worker: &mut WorkerState, conn: Option<ConnId>, mut slow: SlowCommand) {
+    slow.peer = ELSEWHERE.into();
+    if let Some(client) = conn.and_then(|conn| worker.sessions.clients.connected.get(&conn)) {
+        (slow.peer, slow.name) = (client.conn.peer.clone(), client.conn.name.clone());
+    }
+    let log = &mut worker.cx.metrics.slow_log;
+    slow.id = log.count * u64::from(worker.cx.config.workers) + u64::from(worker.cx.id);
+    log.count += 1;
+    log.kept.push_back(slow);
+    while log.kept.len() > worker.cx.settings.slowlog_max_len {
+        log.kept.pop_front();
     }
 }
 
@@ -135,7 +134,7 @@ pub(super) fn write(conn: &mut Conn, mut all: Vec<SlowCommand>, count: usize) {
     }
 }
 
-fn help(_: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
+fn help(_: &mut WorkerState, conn: &mut Conn, _: &[&[u8]]) {
     super::help(
         &mut conn.reply(),
         "SLOWLOG",

@@ -2,9 +2,11 @@
 
 use crate::byzantine;
 use crate::clients::conn::Conn;
+use crate::clients::fanout::{change_without_blockers, change_without_keys};
 use crate::migration::precheck;
 use crate::server_commands::config::size;
-use crate::worker::Worker;
+use crate::server_commands::membership::{ask_meta, log_request};
+use crate::worker::WorkerState;
 use quorate_base::SpaceId;
 use quorate_base::text::shell_quote;
 use quorate_cluster::config::Durability;
@@ -40,10 +42,10 @@ pub(super) const USAGE: &str = "ERR QUORATE SPACE has LIST, SHOW name, CREATE na
                      which UNDROP name [RELEASE yes] undoes if a key blocks it";
 
 /// `QUORATE SPACE verb …`.
-pub(super) fn space(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
+pub(super) fn space(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
     let verb = args[2];
     if !is_word(verb, "list") && !is_word(verb, "show") {
-        worker.log_request(conn, args);
+        log_request(worker, conn, args);
     }
     if byzantine::admin::space_command(worker, conn, args) {
         return;
@@ -192,19 +194,19 @@ fn name_of(name: &[u8]) -> String {
     String::from_utf8_lossy(name).into_owned()
 }
 
-fn create(worker: &mut Worker, conn: &mut Conn, name: &[u8], options: Options) {
+fn create(worker: &mut WorkerState, conn: &mut Conn, name: &[u8], options: Options) {
     let Some(prefix) = options.prefix.clone() else {
         return conn.error("ERR A space needs a PREFIX, which selects its keys");
     };
     log_empty_regions(worker, &options);
     // `ANY` inherits the parent's regions, but must not silently inherit its rule.
-    let parent = worker.topology.cluster_map().and_then(|map| map.strict_space_of_key(&prefix));
+    let parent = worker.cx.topology.cluster_map().and_then(|map| map.strict_space_of_key(&prefix));
     let mut residency = options.residency;
     if parent.is_some() && options.regions.as_ref().is_some_and(Vec::is_empty) {
         residency.is_strict.get_or_insert(false);
     }
     // Without a map, the change is refused.
-    let map = worker.topology.cluster_map();
+    let map = worker.cx.topology.cluster_map();
     let usual_shards = map.map_or(1, |map| map.initial_shards(&prefix, options.consistency.kind));
     let new = NewSpace {
         name: name_of(name),
@@ -223,7 +225,7 @@ fn create(worker: &mut Worker, conn: &mut Conn, name: &[u8], options: Options) {
     change(worker, conn, Change::CreateSpace(Box::new(new)));
 }
 
-fn alter(worker: &mut Worker, conn: &mut Conn, name: &[u8], options: Options) {
+fn alter(worker: &mut WorkerState, conn: &mut Conn, name: &[u8], options: Options) {
     if options.prefix.is_some() {
         return conn.error("ERR PREFIX cannot be altered");
     }
@@ -252,18 +254,19 @@ fn alter(worker: &mut Worker, conn: &mut Conn, name: &[u8], options: Options) {
 }
 
 /// A region without nodes is allowed, since nodes may join later, but it may well be a typing error.
-fn log_empty_regions(worker: &mut Worker, options: &Options) {
+fn log_empty_regions(worker: &mut WorkerState, options: &Options) {
     let lists = [&options.regions, &options.locality.voters, &options.locality.readers];
     for region in BTreeSet::from_iter(lists.into_iter().flatten().flatten()) {
         let named = std::slice::from_ref(region);
-        if worker.topology.cluster_map().is_some_and(|map| map.nodes_in(named).next().is_none()) {
+        if worker.cx.topology.cluster_map().is_some_and(|map| map.nodes_in(named).next().is_none())
+        {
             let text = format!("region '{region}' has no node that can hold data");
-            worker.turn.effects.push(Effect::Notice(text));
+            worker.cx.turn.effects.push(Effect::Notice(text));
         }
     }
 }
 
-fn drop_space(worker: &mut Worker, conn: &mut Conn, name: &[u8], how: &[&[u8]]) {
+fn drop_space(worker: &mut WorkerState, conn: &mut Conn, name: &[u8], how: &[&[u8]]) {
     let (how, releases) = match how {
         [how @ .., word, value] if is_word(word, "release") && is_word(value, "yes") => (how, true),
         _ => (how, false),
@@ -280,7 +283,7 @@ fn drop_space(worker: &mut Worker, conn: &mut Conn, name: &[u8], how: &[&[u8]]) 
     let name = name_of(name);
     // Changing the keys' consistency model requires explicit confirmation.
     let kinds =
-        worker.topology.cluster_map().and_then(|map| map.kinds_at_drop(&name)).filter(|_| keeps);
+        worker.cx.topology.cluster_map().and_then(|map| map.kinds_at_drop(&name)).filter(|_| keeps);
     if let Some((now, then)) = kinds.filter(|(now, then)| said.unwrap_or(*now) != *then) {
         let (now, then, word) = (now.name(), then.name(), shell_quote(&name));
         return conn.error(&format!(
@@ -289,7 +292,7 @@ fn drop_space(worker: &mut Worker, conn: &mut Conn, name: &[u8], how: &[&[u8]]) 
              {name} KEEP {then}"
         ));
     }
-    let found = worker.topology.cluster_map().and_then(|map| {
+    let found = worker.cx.topology.cluster_map().and_then(|map| {
         let space = map.spaces.iter().find(|space| space.name == name)?;
         let stays = space.prefix.is_empty() || database::of_prefix(&space.prefix).is_some();
         Some((space.id, stays || space.leaving))
@@ -301,20 +304,20 @@ fn drop_space(worker: &mut Worker, conn: &mut Conn, name: &[u8], how: &[&[u8]]) 
     match found {
         // In the other cases, the meta group reports any error.
         Some((id, false)) if !keeps => {
-            let discards = deletes && worker.topology.has(Feature::DiscardSpace);
+            let discards = deletes && worker.cx.topology.has(Feature::DiscardSpace);
             let change = if discards { Change::DiscardSpace(name) } else { drop(name) };
             // A drop that the meta group is going to refuse must not delete the keys first.
-            let mut trial = worker.topology.cluster_map().map(|map| (**map).clone());
-            match change.apply(&mut trial, worker.turn.now.wall) {
+            let mut trial = worker.cx.topology.cluster_map().map(|map| (**map).clone());
+            match change.apply(&mut trial, worker.cx.turn.now.wall) {
                 Err(text) if deletes => conn.error(&text),
-                _ => worker.change_without_keys(conn, id, deletes, change),
+                _ => change_without_keys(worker, conn, id, deletes, change),
             }
         }
         _ => change(worker, conn, drop(name)),
     }
 }
 
-fn undrop(worker: &mut Worker, conn: &mut Conn, name: &[u8], how: &[&[u8]]) {
+fn undrop(worker: &mut WorkerState, conn: &mut Conn, name: &[u8], how: &[&[u8]]) {
     let releases = match how {
         [] => false,
         [word, value] if is_word(word, "release") && is_word(value, "yes") => true,
@@ -323,21 +326,21 @@ fn undrop(worker: &mut Worker, conn: &mut Conn, name: &[u8], how: &[&[u8]]) {
     change(worker, conn, Change::Undo(UndoChange::Undrop { name: name_of(name), releases }));
 }
 
-fn change(worker: &mut Worker, conn: &mut Conn, mut change: Change) {
-    if let Some(map) = worker.topology.cluster_map() {
+fn change(worker: &mut WorkerState, conn: &mut Conn, mut change: Change) {
+    if let Some(map) = worker.cx.topology.cluster_map() {
         if let Err(text) = change.check_rule_prefix(map) {
             return conn.error(&text);
         }
         change.omit_unknown_confirmation(map);
         // `ask_meta` refuses a change in a transaction.
         if let Some(search) =
-            precheck::command(map, worker.topology.node(), &change).filter(|_| !conn.in_exec)
+            precheck::command(map, worker.cx.topology.node(), &change).filter(|_| !conn.in_exec)
         {
-            return worker.change_without_blockers(conn, search, change);
+            return change_without_blockers(worker, conn, search, change);
         }
     }
-    if worker.topology.in_cluster() {
-        return worker.ask_meta(conn, change, false);
+    if worker.cx.topology.in_cluster() {
+        return ask_meta(worker, conn, change, false);
     }
     conn.error(
         "ERR The spaces of a standalone node are fixed at its first start. To change them, run \
@@ -346,12 +349,13 @@ fn change(worker: &mut Worker, conn: &mut Conn, mut change: Change) {
 }
 
 /// Returns the spaces and, in a cluster, the databases other than 0, which have their own settings.
-fn shown(worker: &Worker) -> impl Iterator<Item = &SpaceShards> {
-    let databases = if worker.topology.in_cluster() { worker.config.map.databases() } else { &[] };
-    worker.config.map.spaces().iter().chain(databases)
+fn shown(worker: &WorkerState) -> impl Iterator<Item = &SpaceShards> {
+    let databases =
+        if worker.cx.topology.in_cluster() { worker.cx.config.map.databases() } else { &[] };
+    worker.cx.config.map.spaces().iter().chain(databases)
 }
 
-fn list(worker: &mut Worker, conn: &mut Conn) {
+fn list(worker: &mut WorkerState, conn: &mut Conn) {
     let mut ids: Vec<SpaceId> = shown(worker).map(|space| space.id).collect();
     ids.sort_unstable();
     conn.reply().array(ids.len() + byzantine::admin::spaces(worker).len());
@@ -363,9 +367,9 @@ fn list(worker: &mut Worker, conn: &mut Conn) {
     }
 }
 
-fn show(worker: &mut Worker, conn: &mut Conn, name: &[u8]) {
+fn show(worker: &mut WorkerState, conn: &mut Conn, name: &[u8]) {
     let spaces = shown(worker);
-    let named = |id: SpaceId| worker.config.spaces[usize::from(id)].name.as_bytes() == name;
+    let named = |id: SpaceId| worker.cx.config.spaces[usize::from(id)].name.as_bytes() == name;
     match spaces.map(|space| space.id).find(|id| named(*id)) {
         Some(id) => describe(worker, conn, id, true),
         None => conn.error("ERR no such space; `quorate space list` shows all"),
@@ -373,11 +377,11 @@ fn show(worker: &mut Worker, conn: &mut Conn, name: &[u8]) {
 }
 
 /// Writes a space's settings as a map, with its slot ranges if `whole`.
-fn describe(worker: &Worker, conn: &mut Conn, id: SpaceId, whole: bool) {
+fn describe(worker: &WorkerState, conn: &mut Conn, id: SpaceId, whole: bool) {
     let places: Option<&SpaceShards> = shown(worker).find(|space| space.id == id);
     let Some(places) = places else { return };
-    let settings = &worker.config.spaces[usize::from(id)];
-    let map = worker.topology.cluster_map();
+    let settings = &worker.cx.config.spaces[usize::from(id)];
+    let map = worker.cx.topology.cluster_map();
     let space = map.and_then(|map| map.spaces.iter().find(|space| space.id == id));
     let mut reply = conn.reply();
     let has_locality = match settings.kind {
@@ -418,7 +422,7 @@ fn describe(worker: &Worker, conn: &mut Conn, id: SpaceId, whole: bool) {
         reply.bulk(b"slots");
         reply.array(places.count() as usize);
         for shard in places.shards() {
-            let Some((first, last)) = worker.config.map.slots(shard) else { continue };
+            let Some((first, last)) = worker.cx.config.map.slots(shard) else { continue };
             reply.array(3);
             reply.int(i64::from(first));
             reply.int(i64::from(last));

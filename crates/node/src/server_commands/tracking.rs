@@ -1,14 +1,15 @@
 //! CLIENT TRACKING and related subcommands; see `notify/tracking.rs`.
 
-use super::{ServerSpec, command};
 use crate::clients::conn::Conn;
 use crate::clients::memory;
-use crate::worker::Worker;
+use crate::server_commands::ask::ask;
+use crate::server_commands::{ServerSpec, command};
+use crate::worker::WorkerState;
+use crate::worker::handlers::notifier;
 use quorate_cluster::Feature;
 use quorate_data::command::flag;
 use quorate_data::parse::{integer, is_word};
-use quorate_protocol::ids::WorkerId;
-use quorate_protocol::ids::{ConnId, NO_CONN};
+use quorate_protocol::ids::{ConnId, NO_CONN, WorkerId};
 use quorate_protocol::message::{Question, TrackingMode, TrackingOptions};
 use quorate_resp::{ErrorReply, error_reply};
 use std::collections::BTreeSet;
@@ -20,7 +21,7 @@ pub(super) const TRACKING: ServerSpec = command("tracking", -3, ANY, tracking).d
     "Controls key tracking for client-side caching.",
 );
 
-fn tracking(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
+fn tracking(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
     let options = match parse(&args[3..]) {
         Ok(options) => options,
         Err(text) => return conn.error(&text),
@@ -30,19 +31,23 @@ fn tracking(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
             if let Err(text) = check(conn, &options) {
                 return conn.error(&text);
             }
-            if let Err(text) = worker.clients.memory.admit(conn.charges(), cost(&options)) {
+            if let Err(text) = worker.sessions.clients.memory.admit(conn.charges(), cost(&options))
+            {
                 return conn.error(text);
             }
-            if !worker.topology.has(Feature::KeyspaceEvents) {
+            if !worker.cx.topology.has(Feature::KeyspaceEvents) {
                 return conn
                     .error("ERR CLIENT TRACKING is not available before all nodes are upgraded");
             }
-            let (worker_id, client) = (worker.id, conn.id);
-            worker
-                .ask(conn, &Question::Track { worker: worker_id, client, options: Some(options) });
+            let (worker_id, client) = (worker.cx.id, conn.id);
+            ask(
+                worker,
+                conn,
+                &Question::Track { worker: worker_id, client, options: Some(options) },
+            );
         }
         word if is_word(word, "off") => {
-            worker.notifier().end_tracking(conn);
+            notifier(worker).end_tracking(conn);
             conn.reply().ok();
         }
         _ => conn.error(super::client::SYNTAX),
@@ -144,43 +149,41 @@ fn overlapping<'a>(prefixes: &BTreeSet<&'a [u8]>, prefix: &'a [u8]) -> Option<&'
         .copied()
 }
 
-impl Worker {
-    /// Enables tracking once all workers report changes. `has_redirect` is the 1-based number of
-    /// the worker with the redirect target, or 0.
-    pub(super) fn conclude_tracking(
-        &mut self,
-        conn: &mut Conn,
-        mut options: TrackingOptions,
-        has_redirect: u64,
-    ) {
-        if options.redirect != NO_CONN && has_redirect == 0 {
-            self.notifier().announce_tracking(conn);
-            return conn.error(if self.topology.in_cluster() {
-                NO_REDIRECT_HERE
-            } else {
-                NO_REDIRECT
-            });
-        }
-        if options.mode == TrackingMode::Broadcast {
-            if let Some(old) = &conn.tracking {
-                options.prefixes.splice(..0, old.options.prefixes.iter().cloned());
-            }
-            if options.prefixes.is_empty() {
-                options.prefixes.push(Vec::new());
-            }
-            options.prefixes.sort_unstable();
-            options.prefixes.dedup();
-        }
-        conn.memory.prefixes = cost(&options);
-        let redirect_worker = has_redirect.saturating_sub(1) as WorkerId;
-        self.notifier().begin_tracking(conn, options, redirect_worker);
+/// Enables tracking once all workers report changes. `has_redirect` is the 1-based number of
+/// the worker with the redirect target, or 0.
+pub(super) fn conclude_tracking(
+    worker: &mut WorkerState,
+    conn: &mut Conn,
+    mut options: TrackingOptions,
+    has_redirect: u64,
+) {
+    if options.redirect != NO_CONN && has_redirect == 0 {
+        notifier(worker).announce_tracking(conn);
+        return conn.error(if worker.cx.topology.in_cluster() {
+            NO_REDIRECT_HERE
+        } else {
+            NO_REDIRECT
+        });
     }
+    if options.mode == TrackingMode::Broadcast {
+        if let Some(old) = &conn.tracking {
+            options.prefixes.splice(..0, old.options.prefixes.iter().cloned());
+        }
+        if options.prefixes.is_empty() {
+            options.prefixes.push(Vec::new());
+        }
+        options.prefixes.sort_unstable();
+        options.prefixes.dedup();
+    }
+    conn.memory.prefixes = cost(&options);
+    let redirect_worker = has_redirect.saturating_sub(1) as WorkerId;
+    notifier(worker).begin_tracking(conn, options, redirect_worker);
 }
 
 pub(super) const CACHING: ServerSpec = command("caching", 3, ANY, caching)
     .doc("YES|NO", "Chooses whether the next command's keys are tracked.");
 
-fn caching(_: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
+fn caching(_: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
     let Some(tracking) = &mut conn.tracking else {
         return conn.error(
             "ERR CLIENT CACHING can be called only when the client is in tracking mode with OPTIN \
@@ -219,7 +222,7 @@ pub(super) fn redirect_of(conn: &Conn) -> i64 {
 pub(super) const TRACKINGINFO: ServerSpec =
     command("trackinginfo", 2, ANY, tracking_info).doc("", "Shows the tracking settings.");
 
-fn tracking_info(_: &mut Worker, conn: &mut Conn, _: &[&[u8]]) {
+fn tracking_info(_: &mut WorkerState, conn: &mut Conn, _: &[&[u8]]) {
     let (mut flags, mut prefixes) = (vec!["off"], Vec::new());
     if let Some(tracking) = &conn.tracking {
         flags = vec!["on"];

@@ -68,7 +68,7 @@ impl Bench {
         bench.nodes().iter_mut().for_each(Node::flush_all);
         bench.advance(1_000);
         for worker in bench.nodes().iter_mut().flat_map(|node| &mut node.workers) {
-            worker.settings.load_bytes_max = 10_000;
+            worker.state.cx.settings.load_bytes_max = 10_000;
         }
         bench
     }

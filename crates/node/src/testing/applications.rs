@@ -1,11 +1,13 @@
 //! What applications for one Redis server rely on, in a cluster.
 
-use super::Node;
-use super::cluster::Cluster;
-use super::layout::{check, cluster_of};
+use crate::script::script_limits;
+use crate::testing::Node;
+use crate::testing::cluster::Cluster;
+use crate::testing::layout::{check, cluster_of};
 use quorate_cluster::{Feature, Member};
 use quorate_protocol::event::Event;
-use quorate_protocol::peer::{self, message::PeerMessage};
+use quorate_protocol::peer;
+use quorate_protocol::peer::message::PeerMessage;
 
 fn run(cluster: &mut Cluster, at: usize, line: &str) -> String {
     let client = cluster.nodes[at].client();
@@ -97,7 +99,12 @@ fn a_loaded_script_reaches_every_node_and_outlasts_other_scripts() {
     cluster.advance(1_000);
     for worker in &mut cluster.nodes[1].workers[..1] {
         (0..4_100).for_each(|n| {
-            worker.scripts.load(n.to_string(), b"", &worker.script_limits()).unwrap();
+            worker
+                .state
+                .executor
+                .scripts
+                .load(n.to_string(), b"", &script_limits(&worker.state))
+                .unwrap();
         });
     }
     for at in [1, 1, 2, 2] {

@@ -1,10 +1,11 @@
 //! Keys that no eventual space can hold: a change over them is refused, or else can be undone.
 
-use super::Node;
-use super::cluster::Cluster;
-use super::eventual::{ask, cluster_with, config, everywhere, map, settle, until};
-use super::layout::{check, cluster_of};
-use super::regions::join;
+use crate::migration::source::worker::send_internal_request;
+use crate::testing::Node;
+use crate::testing::cluster::Cluster;
+use crate::testing::eventual::{ask, cluster_with, config, everywhere, map, settle, until};
+use crate::testing::layout::{check, cluster_of};
+use crate::testing::regions::join;
 use quorate_base::ShardId;
 use quorate_base::codec::put_bytes;
 use quorate_cluster::config::Durability;
@@ -56,7 +57,7 @@ fn await_block(cluster: &mut Cluster) {
 
 fn keyspaces(cluster: &Cluster, shard: ShardId) -> impl Iterator<Item = &Keyspace> {
     let workers = cluster.nodes.iter().flat_map(|node| &node.workers);
-    workers.filter_map(move |worker| worker.shards.db.get(shard))
+    workers.filter_map(move |worker| worker.state.replicas.shards.db.get(shard))
 }
 
 /// Waits until no shard has leftovers, then checks that the stream and `value` counts have survived.
@@ -115,7 +116,12 @@ fn deliver_late_key(cluster: &mut Cluster, migration: &Migration) {
         let Migration { id, from, to, part, .. } = migration.clone();
         let delivery = Delivery { id, from, part, attempt: 7, time: 0, voters: 1, piece };
         let body = Body::Deliver(Box::new(delivery));
-        cluster.nodes[0].workers[0].send_internal_request(to, InternalRequest::Nothing, body);
+        send_internal_request(
+            &mut cluster.nodes[0].workers[0].state,
+            to,
+            InternalRequest::Nothing,
+            body,
+        );
         cluster.nodes[0].turn(0, Vec::new());
     }
     cluster.advance(10);
@@ -134,7 +140,7 @@ fn a_space_over_a_stream_or_field_ttls_is_refused_even_if_they_are_on_disk() {
         if is_on_disk {
             cluster.nodes[0].turn(0, vec![Event::FlushWanted { shard: 0 }]);
             cluster.advance(100);
-            cluster.nodes[0].workers[0].shards.db.shard(0).unload();
+            cluster.nodes[0].workers[0].state.replicas.shards.db.shard(0).unload();
             assert!(keyspaces(&cluster, 0).all(|keyspace| !keyspace.resident()));
         }
         let reply = ask(&mut cluster, 0, CREATE);

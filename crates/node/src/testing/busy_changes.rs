@@ -77,7 +77,11 @@ fn a_new_rule_changes_no_reply_of_a_batch_of_scripts() {
         let create = "QUORATE SPACE CREATE people PREFIX user: SHARDS 1 REGIONS eu STRICT yes";
         check(&mut cluster, LEADER, create, ":1|");
         until(&mut cluster, "all scripts have ended", |cluster| {
-            cluster.nodes[GATEWAY].workers[0].clients.connected[&client].conn.output.owed() == 0
+            cluster.nodes[GATEWAY].workers[0].state.sessions.clients.connected[&client]
+                .conn
+                .output
+                .owed()
+                == 0
         });
         let text = cluster.nodes[GATEWAY].text(client);
         let replies = Vec::from_iter(text.split_terminator('|'));

@@ -66,11 +66,11 @@ fn the_tracking_table_keeps_to_its_bytes_and_to_its_length() {
     for number in 0..20 {
         node.ask(client, &["GET", &name(number)]);
     }
-    assert_eq!(node.workers[0].notifications.tracking.keys(), 15);
+    assert_eq!(node.workers[0].state.sessions.notifications.tracking.keys(), 15);
     node.check(client, "CONFIG SET tracking-table-max-keys 10", "+OK|");
     let keys: Vec<String> = (0..100).map(|number| format!("k{number}")).collect();
     node.run(client, &format!("MGET {}", keys.join(" ")));
-    assert_eq!(node.workers[0].notifications.tracking.keys(), 10);
+    assert_eq!(node.workers[0].state.sessions.notifications.tracking.keys(), 10);
 }
 
 #[test]
@@ -83,5 +83,5 @@ fn a_client_that_does_not_read_its_invalidations_is_closed() {
     node.turn(0, vec![Event::Backlog { conn: client, bytes: 17 << 20 }]);
     node.check(writer, "SET k 1", "+OK|");
     assert!(node.is_closed(client));
-    assert_eq!(node.workers[0].notifications.tracking.keys(), 0);
+    assert_eq!(node.workers[0].state.sessions.notifications.tracking.keys(), 0);
 }

@@ -62,7 +62,7 @@ fn check_ttls_after_a_step(cluster: &mut Cluster, at: usize, key: &str, restarts
 #[test]
 fn in_a_strong_shard() {
     let mut cluster = cluster_of(3, 1);
-    let shard = cluster.nodes[0].workers[0].shards.db.map().place(b"k").shard;
+    let shard = cluster.nodes[0].workers[0].state.replicas.shards.db.map().place(b"k").shard;
     for restarts in [false, true] {
         let leader = cluster.leader(shard).unwrap();
         check_ttls_after_a_step(&mut cluster, leader, "k", restarts);

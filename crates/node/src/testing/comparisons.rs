@@ -27,7 +27,10 @@ fn cold(nodes: usize) -> Cluster {
         node.turn(0, vec![Event::FlushWanted { shard: 0 }]);
     }
     cluster.advance(100);
-    cluster.nodes.iter_mut().for_each(|node| node.workers[0].shards.db.shard(0).unload());
+    cluster
+        .nodes
+        .iter_mut()
+        .for_each(|node| node.workers[0].state.replicas.shards.db.shard(0).unload());
     cluster
 }
 
@@ -85,7 +88,8 @@ fn two_replicas_that_differ_are_reported_and_kept_until_a_third_decides() {
     let (wrong, away) = ((leader + 1) % 3, (leader + 2) % 3);
     corrupt(&cluster.nodes[wrong]);
     cluster.isolate(away, true);
-    let is_undecided = |node: &Node| node.workers[0].shards[0].comparisons.is_undecided();
+    let is_undecided =
+        |node: &Node| node.workers[0].state.replicas.shards[0].comparisons.is_undecided();
     cluster.advance(3 * FIRST_MS);
     for node in [leader, wrong].map(|at| &cluster.nodes[at]) {
         assert!(is_undecided(node));

@@ -219,7 +219,8 @@ fn a_contended_read_gets_through_without_a_log_entry() {
         (0..3).for_each(|at| _ = send(&mut cluster, at, &format!("INCR {}", keys[at])));
         cluster.advance(10);
         reply += &cluster.nodes[0].text(reader);
-        let mut keyspaces = cluster.nodes.iter().flat_map(|node| node.workers[0].shards.db.iter());
+        let mut keyspaces =
+            cluster.nodes.iter().flat_map(|node| node.workers[0].state.replicas.shards.db.iter());
         assert!(keyspaces.all(|keyspace| !keyspace.has_locks()));
     }
     assert!(
@@ -328,7 +329,7 @@ fn a_long_script_travels_once_and_again_after_its_leader_has_lost_it() {
     };
     assert!(bytes_of_call(&mut cluster, ":1|") > 2_000);
     assert!(bytes_of_call(&mut cluster, ":2|") < 200);
-    cluster.nodes[1].workers[0].scripts.flush();
+    cluster.nodes[1].workers[0].state.executor.scripts.flush();
     bytes_of_call(&mut cluster, ":3|");
     assert!(bytes_of_call(&mut cluster, ":4|") < 200);
 }
@@ -377,10 +378,18 @@ fn a_space_with_fewer_replicas_decides_no_writes_of_another() {
     let mut cluster = cluster_of(3, 1);
     check(&mut cluster, 0, "QUORATE SPACE CREATE cache PREFIX cache: SHARDS 1 REPLICAS 1", ":1|");
     cluster.advance(30_000);
-    let shard = cluster.nodes[0].workers[0].shards.db.map().place(b"cache:x").shard;
+    let shard = cluster.nodes[0].workers[0].state.replicas.shards.db.map().place(b"cache:x").shard;
     let holder = cluster.leader(shard).unwrap();
     let decisions = |cluster: &Cluster| {
-        cluster.nodes[holder].workers[0].shards.db.get(shard).unwrap().decisions().count()
+        cluster.nodes[holder].workers[0]
+            .state
+            .replicas
+            .shards
+            .db
+            .get(shard)
+            .unwrap()
+            .decisions()
+            .count()
     };
     for at in 0..3 {
         for lines in ["GET cache:x; INCR a; INCR b", "MSET cache:x 1 a 1"] {
@@ -396,7 +405,9 @@ fn a_shard_with_one_replica_decides_no_pipelined_writes_of_another_node() {
     check(&mut cluster, 0, "QUORATE SPACE CREATE cache PREFIX cache: SHARDS 6 REPLICAS 1", ":1|");
     cluster.advance(60_000);
     let holder = |cluster: &Cluster, key: &str| {
-        cluster.leader(cluster.nodes[0].workers[0].shards.db.map().place(key.as_bytes()).shard)
+        cluster.leader(
+            cluster.nodes[0].workers[0].state.replicas.shards.db.map().place(key.as_bytes()).shard,
+        )
     };
     let keys = [0, 1, 2].map(|at| {
         (0..100)
@@ -406,7 +417,8 @@ fn a_shard_with_one_replica_decides_no_pipelined_writes_of_another_node() {
     });
     let [_, a, b] = &keys;
     assert_eq!(call(&mut cluster, 0, &format!("INCR {a}; INCR {b}; INCR {a}")), ":1|:1|:2|");
-    let keyspaces = cluster.nodes.iter().flat_map(|node| node.workers[0].shards.db.iter());
+    let keyspaces =
+        cluster.nodes.iter().flat_map(|node| node.workers[0].state.replicas.shards.db.iter());
     assert_eq!(keyspaces.map(|keyspace| keyspace.decisions().count()).sum::<usize>(), 0);
 
     cluster.set_round_trip(0, 1, ROUND_TRIP_MS);

@@ -175,8 +175,8 @@ fn a_client_that_finds_that_a_table_cannot_be_read_is_answered_by_another_node()
         cluster.advance(3_000);
         let leader = cluster.leader(1).unwrap();
         let worker = &mut cluster.nodes[leader].workers[0];
-        worker.shards.db.shard(1).unload();
-        assert!(!worker.shards.db.shard(1).resident());
+        worker.state.replicas.shards.db.shard(1).unload();
+        assert!(!worker.state.replicas.shards.db.shard(1).resident());
         cluster.nodes[leader].tables[1].damage();
         let line = line.replace("{a}", &keys[0]).replace("{b}", &keys[1]);
         let client = cluster.nodes[leader].client();

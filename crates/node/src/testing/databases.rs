@@ -203,7 +203,7 @@ fn a_database_gets_shards_while_a_node_is_down() {
             let shard = space.places().shards().next().unwrap();
             let voters = |at: usize| {
                 let mut workers = cluster.nodes[at].workers.iter();
-                workers.find_map(|worker| worker.shards.voters_led(shard))
+                workers.find_map(|worker| worker.state.replicas.shards.voters_led(shard))
             };
             assert_eq!(voters(one).or(voters(other)), Some(2));
         }

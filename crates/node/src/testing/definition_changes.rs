@@ -199,8 +199,14 @@ fn a_transaction_in_doubt_does_not_keep_a_user_from_being_deleted() {
         (0..hops).for_each(|_| cluster.advance_one_hop());
         cluster.up[home] = false;
         cluster.advance(3_000);
-        let is_in_doubt =
-            cluster.nodes[other].workers[0].shards.db.get(map.meta).unwrap().has_locks();
+        let is_in_doubt = cluster.nodes[other].workers[0]
+            .state
+            .replicas
+            .shards
+            .db
+            .get(map.meta)
+            .unwrap()
+            .has_locks();
         assert_eq!(call(&mut cluster, other, "ACL DELUSER leaked"), ":1|");
         cluster.restart(home);
         cluster.advance(5_000);

@@ -106,7 +106,9 @@ impl Scene {
         self.cluster.nodes[gateway].feed(client, line.as_bytes());
         let is_locked = |cluster: &Cluster| {
             let mut workers = cluster.nodes[leader].workers.iter();
-            workers.any(|worker| worker.shards.db.get(shard).is_some_and(Keyspace::has_locks))
+            workers.any(|worker| {
+                worker.state.replicas.shards.db.get(shard).is_some_and(Keyspace::has_locks)
+            })
         };
         while !is_locked(&self.cluster) {
             assert!(self.cluster.deliver_one(), "nothing is locked");
@@ -286,8 +288,8 @@ fn a_pop_stays_cancelled_when_a_leadership_transfer_fails() {
             scene.cluster.crash(absent);
         }
         let worker = &mut scene.cluster.nodes[leader].workers[0];
-        worker.shards[1].log.transfer(absent as u64 + 1);
-        assert!(!worker.shards.may_execute(1), "the transfer has begun");
+        worker.state.replicas.shards[1].log.transfer(absent as u64 + 1);
+        assert!(!worker.state.replicas.shards.may_execute(1), "the transfer has begun");
         scene.leave(client, Exit::Close);
         if !is_locked {
             scene.send("RPUSH {b} x", 0);

@@ -104,7 +104,7 @@ fn the_locks_of_an_unreachable_gateway_are_released_early() {
     let shard = (0..SHARDS).find(|shard| cluster.leader(*shard) != Some(gateway)).unwrap();
     let leader = cluster.leader(shard).unwrap();
     let is_locked = |cluster: &Cluster| {
-        cluster.nodes[leader].workers[0].shards.db.get(shard).unwrap().has_locks()
+        cluster.nodes[leader].workers[0].state.replicas.shards.db.get(shard).unwrap().has_locks()
     };
     let client = cluster.nodes[gateway].client();
     cluster.run(gateway, client, &line);

@@ -2,6 +2,7 @@
 
 use crate::testing::Node;
 use crate::testing::cluster::Cluster;
+use crate::worker::forwarding::pump_requests;
 use quorate_base::ShardId;
 use quorate_base::rare::RarePath;
 use quorate_cluster::config::{Config, Durability};
@@ -43,9 +44,10 @@ pub(super) fn reached(cluster: &Cluster, path: RarePath) -> u64 {
 /// True if no shard holds, or has to remember, anything of a transaction.
 pub(super) fn is_at_rest(cluster: &Cluster) -> bool {
     let workers = || cluster.nodes.iter().flat_map(|node| &node.workers);
-    let mut replicas = workers().flat_map(|worker| worker.shards.iter()).flat_map(|it| &it.replica);
+    let mut replicas =
+        workers().flat_map(|worker| worker.state.replicas.shards.iter()).flat_map(|it| &it.replica);
     replicas.all(|it| it.holds.is_empty() && it.recalled.is_empty() && it.coordinator.is_idle())
-        && workers().flat_map(|worker| worker.shards.db.iter()).all(|keyspace| {
+        && workers().flat_map(|worker| worker.state.replicas.shards.db.iter()).all(|keyspace| {
             !keyspace.has_locks()
                 && keyspace.prepared().next().is_none()
                 && keyspace.decisions().next().is_none()
@@ -202,7 +204,14 @@ fn a_crash_at_any_step_leaves_all_or_nothing() {
 }
 
 pub(super) fn deliver_until_locked(cluster: &mut Cluster, at: usize, key: &str) {
-    while !cluster.nodes[at].workers[0].shards.db.iter().any(|k| k.is_locked(key.as_bytes())) {
+    while !cluster.nodes[at].workers[0]
+        .state
+        .replicas
+        .shards
+        .db
+        .iter()
+        .any(|k| k.is_locked(key.as_bytes()))
+    {
         assert!(cluster.deliver_one(), "the key was never locked");
     }
 }
@@ -221,8 +230,8 @@ fn a_pipeline_that_waits_for_a_lock_stays_in_order_when_it_is_sent_again() {
         assert_eq!(cluster.run(at, clients[at], &format!("SET {a} 3\r\nGET {a}")), "");
         let (shard, now) = (shard_of(&cluster, &a), cluster.nodes[at].now.mono);
         let worker = &mut cluster.nodes[at].workers[0];
-        worker.shards.gateway(shard).rewind(now);
-        worker.pump_requests(shard);
+        worker.state.replicas.shards.gateway(shard).rewind(now);
+        pump_requests(&mut worker.state, shard);
         cluster.advance(2_000);
         assert_eq!(cluster.nodes[at].text(clients[at]), "+OK|$1|3|");
     }

@@ -422,7 +422,7 @@ fn a_joining_replica_outlives_every_member_that_its_table_knows() {
     assert_eq!(places(&cluster, SHARD, EventualState::Serving), [first]);
     cluster.delay(first, joiner, 50);
     change(&mut cluster, ReplicaSetChange::Add(joiner as u64 + 1));
-    while cluster.nodes[joiner].workers[0].shards.local_replica(SHARD).is_none() {
+    while cluster.nodes[joiner].workers[0].state.replicas.shards.local_replica(SHARD).is_none() {
         cluster.advance(10);
     }
     cluster.cut(first, joiner, true);
@@ -539,7 +539,7 @@ fn a_replica_whose_table_cannot_be_read_is_rebuilt_from_another() {
 fn replicas_keep_their_tables_through_read_errors_on_all_nodes() {
     let mut cluster = flushed();
     for node in &mut cluster.nodes {
-        node.workers[0].shards.db.shard(SHARD).unload();
+        node.workers[0].state.replicas.shards.db.shard(SHARD).unload();
         node.tables[SHARD as usize].damage();
     }
     for (at, key) in (0..3).flat_map(|at| (0..60).map(move |key| (at, key))) {
@@ -547,7 +547,12 @@ fn replicas_keep_their_tables_through_read_errors_on_all_nodes() {
         cluster.run(at, client, &format!("GET e:k{key}"));
     }
     cluster.advance(15_000);
-    assert!(cluster.nodes.iter().all(|node| node.workers[0].shards[SHARD].damage.is_known()));
+    assert!(
+        cluster
+            .nodes
+            .iter()
+            .all(|node| node.workers[0].state.replicas.shards[SHARD].damage.is_known())
+    );
     cluster.nodes.iter().for_each(|node| node.tables[SHARD as usize].heal());
     cluster.advance(3_000);
     (0..3).for_each(|at| at_once(&mut cluster, at, &format!("SET e:new{at} 1"), "+OK|"));

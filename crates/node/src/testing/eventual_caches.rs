@@ -139,7 +139,7 @@ fn the_keys_of_a_stalled_split_do_not_empty_the_cache() {
     let split = Change::Split { shard: target - 1, at: 1_000, founder: 1 };
     assert_eq!(cluster.change(0, split), format!(":{target}\r\n"));
     let incoming = |cluster: &Cluster| {
-        let keyspace = cluster.nodes[0].workers[0].shards.db.get(target);
+        let keyspace = cluster.nodes[0].workers[0].state.replicas.shards.db.get(target);
         keyspace.map_or(0, |keyspace| keyspace.ownership().hidden_keys())
     };
     assert!((0..20_000).any(|_| {

@@ -1,7 +1,10 @@
 //! Eventual replicas repair unreadable keys from each other, and lose no write in doing so.
 
-use super::cluster::Cluster;
-use super::eventual::{SHARD, at_once, cluster_with, config, everywhere, map, settle, until};
+use crate::testing::cluster::Cluster;
+use crate::testing::eventual::{
+    SHARD, at_once, cluster_with, config, everywhere, map, settle, until,
+};
+use crate::worker::handlers::eventual_view;
 use quorate_cluster::Change;
 use quorate_cluster::config::Config;
 use quorate_cluster::replica_sets::EventualState;
@@ -29,7 +32,7 @@ fn cold() -> Cluster {
     settle(&mut cluster);
     for at in NODES {
         flush(&mut cluster, at);
-        cluster.nodes[at].workers[0].shards.db.shard(SHARD).unload();
+        cluster.nodes[at].workers[0].state.replicas.shards.db.shard(SHARD).unload();
     }
     cluster
 }
@@ -69,7 +72,7 @@ fn assert_repaired(cluster: &mut Cluster, replaced: u16) {
     until(cluster, "repaired", |it| {
         it.nodes.iter().all(|node| {
             let is_readable = !node.tables[SHARD as usize].is_damaged();
-            is_readable && !node.workers[0].shards[SHARD].damage.is_known()
+            is_readable && !node.workers[0].state.replicas.shards[SHARD].damage.is_known()
         }) && map(it).copies[&SHARD].last_id >= 3 + replaced
     });
     settle(cluster);
@@ -194,7 +197,7 @@ fn cold_collections() -> Cluster {
     settle(&mut cluster);
     for at in NODES {
         flush(&mut cluster, at);
-        cluster.nodes[at].workers[0].shards.db.shard(SHARD).unload();
+        cluster.nodes[at].workers[0].state.replicas.shards.db.shard(SHARD).unload();
     }
     cluster
 }
@@ -227,7 +230,7 @@ fn unreadable_elements_of_a_deleted_collection_keep_no_replica_from_supplying() 
     isolate_all(&mut cluster, true);
     for (at, old) in NODES.into_iter().zip(old) {
         flush(&mut cluster, at);
-        cluster.nodes[at].workers[0].shards.db.shard(SHARD).unload();
+        cluster.nodes[at].workers[0].state.replicas.shards.db.shard(SHARD).unload();
         for (key, _) in old.iter().filter(|(key, _)| key[0] < 0x80 && key.ends_with(b"a0")) {
             let range = damage_range(&cluster, at, KeyRange::of(key));
             scrub(&mut cluster, at, range);
@@ -258,7 +261,7 @@ fn elements_are_repaired_although_the_other_replicas_have_overwritten_them() {
             assert!(!super::eventual::ask(&mut cluster, at, &write).starts_with('-'));
         }
         flush(&mut cluster, at);
-        cluster.nodes[at].workers[0].shards.db.shard(SHARD).unload();
+        cluster.nodes[at].workers[0].state.replicas.shards.db.shard(SHARD).unload();
         damage_elements(&mut cluster, at, Some(&at.to_string()));
     }
     isolate_all(&mut cluster, false);
@@ -303,7 +306,7 @@ fn an_emptied_replica_keeps_the_backlog_that_it_cannot_read_at_the_moment() {
     cluster.restart(0);
     cluster.isolate(2, false);
     until(&mut cluster, "all is deleted", |it| {
-        it.nodes[2].workers[0].shards.db.get(SHARD).unwrap().keys_held() == 0
+        it.nodes[2].workers[0].state.replicas.shards.db.get(SHARD).unwrap().keys_held() == 0
     });
 }
 
@@ -338,9 +341,14 @@ fn a_wrong_element_of_a_large_collection_on_disk_is_found() {
     let (key, _) = table.pairs().into_iter().find(|(key, _)| key.ends_with(b"f4400")).unwrap();
     let ops = vec![TableOp::Put(key, b"wrong".to_vec())];
     table.apply(&Flush { shard: SHARD, ops, mark: table.mark(), clear: false, durable: true });
-    cluster.nodes.iter_mut().for_each(|node| node.workers[0].shards.db.shard(SHARD).unload());
+    cluster
+        .nodes
+        .iter_mut()
+        .for_each(|node| node.workers[0].state.replicas.shards.db.shard(SHARD).unload());
     until(&mut cluster, "found", |it| {
-        let held = |node: &super::Node| node.workers[0].shards.db.get(SHARD).unwrap().held_bytes();
+        let held = |node: &super::Node| {
+            node.workers[0].state.replicas.shards.db.get(SHARD).unwrap().held_bytes()
+        };
         assert!(it.nodes.iter().all(|node| held(node) < 4_500 * 10), "all of it was loaded");
         super::eventual::has_told(it, ShardEventKind::ReplicaDiffers)
     });
@@ -421,7 +429,7 @@ fn replicas_that_have_all_lost_other_journal_entries_resume_with_every_write() {
     NODES.into_iter().for_each(|at| cluster.crash(at));
     NODES.into_iter().for_each(|at| restart_with_gap(&mut cluster, at, 2 * at + 1));
     until(&mut cluster, "serving", |it| {
-        it.nodes.iter().all(|node| node.workers[0].shards.is_open(SHARD))
+        it.nodes.iter().all(|node| node.workers[0].state.replicas.shards.is_open(SHARD))
     });
     settle(&mut cluster);
     at_once(&mut cluster, 0, "INCR e:n0", ":110|");
@@ -518,7 +526,7 @@ fn a_replica_refuses_writes_while_it_cannot_read_an_unsent_one() {
 
 /// Damages the batch with changes that is at `position` in the table of a node.
 fn damage_unsent(cluster: &Cluster, at: usize, position: usize) -> KeyRange {
-    let backlog = cluster.nodes[at].workers[0].shards.merged(SHARD).backlog();
+    let backlog = cluster.nodes[at].workers[0].state.replicas.shards.merged(SHARD).backlog();
     let next = |index| backlog.first_stored(index, |_, changes| changes);
     let mut keys = std::iter::successors(next(0), |key| next(Backlog::index_before(key)? + 1));
     let from = keys.nth(position).unwrap();
@@ -646,7 +654,13 @@ fn a_stranded_peer_keeps_its_table_until_a_successor_has_one() {
         for _ in 0..6_000 {
             cluster.advance(10);
             let has_copy = |at: usize| {
-                at != damaged && cluster.nodes[at].workers[0].shards.local_replica(SHARD).is_some()
+                at != damaged
+                    && cluster.nodes[at].workers[0]
+                        .state
+                        .replicas
+                        .shards
+                        .local_replica(SHARD)
+                        .is_some()
             };
             assert!(NODES.into_iter().any(has_copy), "only the damaged disk has the shard");
         }
@@ -658,7 +672,8 @@ fn a_stranded_peer_keeps_its_table_until_a_successor_has_one() {
 #[test]
 fn a_backup_is_refused_the_writes_behind_a_lost_batch_until_the_peers_have_them() {
     let mut cluster = with_stored_writes();
-    let has_gap = |it: &Cluster| it.nodes[0].workers[0].eventual_view().has_unshared_gap(SHARD);
+    let has_gap =
+        |it: &Cluster| eventual_view(&it.nodes[0].workers[0].state).has_unshared_gap(SHARD);
     assert!(!has_gap(&cluster));
     let range = damage_unsent(&cluster, 0, 1);
     scrub(&mut cluster, 0, range);
@@ -881,7 +896,7 @@ fn histories_stay_while_the_log_has_a_concurrent_write_and_a_salvage_names_its_k
     at_once(&mut cluster, 0, "SET e:own 1", "+OK|");
     isolate_all(&mut cluster, false);
     settle(&mut cluster);
-    let shards = &mut cluster.nodes[0].workers[0].shards;
+    let shards = &mut cluster.nodes[0].workers[0].state.replicas.shards;
     let table = shards.db.shard(SHARD).table_snapshot();
     let entries = shards[SHARD].entries_after(table.mark().applied);
     let log = || entries.iter().map(|entry| &entry.payload[..]);
@@ -913,10 +928,11 @@ fn a_node_without_a_replica_leaves_one_that_stays_damaged() {
     let gateway = NODES.into_iter().find(|at| !holders.contains(at)).unwrap();
     assert_eq!(super::eventual::ask(&mut cluster, gateway, "SET e:k 1"), "+OK|");
     settle(&mut cluster);
-    let nearest = &cluster.nodes[gateway].workers[0].shards.eventual(SHARD).unwrap().nearest;
+    let nearest =
+        &cluster.nodes[gateway].workers[0].state.replicas.shards.eventual(SHARD).unwrap().nearest;
     let chosen = nearest.current.unwrap().1 as usize - 1;
     flush(&mut cluster, chosen);
-    cluster.nodes[chosen].workers[0].shards.db.shard(SHARD).unload();
+    cluster.nodes[chosen].workers[0].state.replicas.shards.db.shard(SHARD).unload();
     damage_range(&cluster, chosen, KeyRange::all());
     assert_eq!(super::eventual::ask(&mut cluster, gateway, "GET e:k"), "$1|1|");
 }
@@ -971,7 +987,7 @@ fn a_sole_replica_replaces_and_deletes_unreadable_keys() {
     let keys = ["e:set", "e:deleted", "e:recreated"];
     keys.into_iter().for_each(|key| check(&mut cluster, &format!("HSET {key} old 1"), ":1|"));
     flush(&mut cluster, 0);
-    cluster.nodes[0].workers[0].shards.db.shard(SHARD).unload();
+    cluster.nodes[0].workers[0].state.replicas.shards.db.shard(SHARD).unload();
     for key in keys {
         let range = damage(&cluster, 0, key);
         scrub(&mut cluster, 0, range);

@@ -1,7 +1,8 @@
 //! A cluster that begins as one node, and whose nodes come and go.
 
-use super::Node;
-use super::cluster::Cluster;
+use crate::scheduler::explain_shard;
+use crate::testing::Node;
+use crate::testing::cluster::Cluster;
 use quorate_base::rare::RarePath;
 use quorate_base::{Prng, ShardId};
 use quorate_cluster::config::Durability;
@@ -35,7 +36,7 @@ fn until(cluster: &mut Cluster, what: &str, is_true: impl Fn(&Cluster) -> bool) 
     let holders: Vec<_> = (0..=SHARDS).map(|shard| cluster.holders(shard)).collect();
     let workers = cluster.nodes.iter().flat_map(|node| &node.workers);
     let explained = workers.flat_map(|worker| {
-        (0..SHARDS).filter_map(|shard| worker.explain_shard(shard).ok().flatten())
+        (0..SHARDS).filter_map(|shard| explain_shard(&worker.state, shard).ok().flatten())
     });
     let explained: Vec<String> = explained.map(|shard| format!("\n{shard}")).collect();
     panic!("not {what}: {holders:?}{}", explained.concat());
@@ -83,7 +84,7 @@ fn grown_to(nodes: usize) -> Cluster {
 fn has_voters(cluster: &Cluster, shard: ShardId, count: usize) -> bool {
     let mut workers = cluster.nodes.iter().flat_map(|node| &node.workers);
     cluster.holders(shard).len() == count
-        && workers.any(|it| it.shards.voters_led(shard) == Some(count))
+        && workers.any(|it| it.state.replicas.shards.voters_led(shard) == Some(count))
 }
 
 fn reached(cluster: &Cluster, path: RarePath) -> bool {
@@ -174,7 +175,7 @@ fn a_node_that_is_a_member_again_before_its_replica_has_ended_begins_another() {
     let leader = cluster.leader(shard).unwrap();
     let slow = (0..3).find(|at| *at != leader && cluster.leader(SHARDS) != Some(*at)).unwrap();
     let members = |cluster: &Cluster| {
-        let local = &cluster.nodes[leader].workers[0].shards[shard];
+        let local = &cluster.nodes[leader].workers[0].state.replicas.shards[shard];
         local.log.members()
     };
     cluster.nodes[slow].manual_sync = true;
@@ -182,7 +183,7 @@ fn a_node_that_is_a_member_again_before_its_replica_has_ended_begins_another() {
     assert_eq!(cluster.wait(leader, client, "SET k0 v0", 1_000), "+OK|");
     let mut without = members(&cluster);
     without.voters.retain(|node| *node != slow as u64 + 1);
-    let local = &mut cluster.nodes[leader].workers[0].shards[shard];
+    let local = &mut cluster.nodes[leader].workers[0].state.replicas.shards[shard];
     assert!(matches!(local.log.reconfigure(&without), Ok(Some(_))));
     until(&mut cluster, "a member again", |c| members(c).learners == [slow as u64 + 1]);
     cluster.nodes[slow].manual_sync = false;
@@ -250,7 +251,7 @@ fn replicas_agree_on_the_version_of_a_write_behind_an_entry_of_the_log() {
     let (leader, holders) = (cluster.leader(shard).unwrap(), cluster.holders(shard));
     let node = (1..=4).find(|node| !holders.contains(node)).unwrap();
     let conn = cluster.nodes[leader].client();
-    let local = &cluster.nodes[leader].workers[0].shards[shard];
+    let local = &cluster.nodes[leader].workers[0].state.replicas.shards[shard];
     let action = Action::AddReplica { node, instead_of: None };
     let order = Order { shard, epoch: local.log.members_index(), action };
     let last = local.log.last_index();
@@ -268,9 +269,9 @@ fn replicas_agree_on_the_version_of_a_write_behind_an_entry_of_the_log() {
     let mut tokens = Vec::new();
     for node in holders {
         let worker = &mut cluster.nodes[node as usize - 1].workers[0];
-        let local = &worker.shards[shard];
+        let local = &worker.state.replicas.shards[shard];
         assert!(local.log.last_index() > last + 1, "the log has appended something");
-        tokens.push(worker.shards.db.shard(shard).token(b"k1").unwrap());
+        tokens.push(worker.state.replicas.shards.db.shard(shard).token(b"k1").unwrap());
     }
     assert!(tokens.iter().all(|token| *token == tokens[0]), "{tokens:?}");
 }

@@ -1,6 +1,7 @@
 //! Meetings of two rare things, each of which once left something waiting for ever.
 
-use super::Node;
+use crate::testing::Node;
+use crate::worker::log_outputs::stop_serving;
 use quorate_base::rare::RarePath;
 use quorate_cluster::config::{Config, Durability, Space};
 use quorate_data::place::{SpaceMap, SpaceShards};
@@ -118,7 +119,8 @@ fn a_cold_shard_leaves_memory_though_it_changed_in_that_turn() {
     let has_left = (0..20).any(|_| {
         node.advance(100);
         let worker = &node.workers[0];
-        worker.shards.db.iter().map(|k| k.memory_bytes() as u64).sum::<u64>() < 1 << 16
+        worker.state.replicas.shards.db.iter().map(|k| k.memory_bytes() as u64).sum::<u64>()
+            < 1 << 16
     });
     assert!(has_left, "everything stays in memory");
 }
@@ -157,7 +159,7 @@ fn a_transaction_is_one_frame_or_none_if_it_is_too_long() {
 fn a_copy_that_no_frame_could_hold_is_refused() {
     let mut node = Node::new(2);
     for worker in &mut node.workers {
-        worker.settings.command_bytes_max = 10_000;
+        worker.state.cx.settings.command_bytes_max = 10_000;
     }
     let client = node.client_at(0);
     let (here, there) = (node.key_at(0, "k"), node.key_at(1, "k"));
@@ -237,9 +239,8 @@ fn a_client_that_closed_its_side_does_not_wait_for_a_key() {
             node.settle();
             assert!(node.is_closed(client), "{worker} {keys}");
             assert!(
-                node.workers
-                    .iter()
-                    .all(|w| w.jobs.by_id.is_empty() && w.metrics.stats.blocked == 0)
+                node.workers.iter().all(|w| w.state.executor.jobs.by_id.is_empty()
+                    && w.state.cx.metrics.stats.blocked == 0)
             );
             let other = node.client();
             node.check(other, "RPUSH k v", ":1|");
@@ -256,7 +257,7 @@ fn a_subscriber_that_does_not_read_is_closed_whatever_it_waits_for() {
     node.turn(0, vec![Event::Backlog { conn: subscriber, bytes: 64 << 20 }]);
     node.check(publisher, "PUBLISH c m", ":1|");
     assert!(node.is_closed(subscriber));
-    assert!(node.workers.iter().all(|worker| worker.jobs.by_id.is_empty()));
+    assert!(node.workers.iter().all(|worker| worker.state.executor.jobs.by_id.is_empty()));
     node.check(publisher, "PUBLISH c m", ":0|");
 }
 
@@ -403,7 +404,7 @@ fn a_gateway_goes_on_when_its_leader_has_stopped_serving_several_times() {
     let at = (leader + 1) % 3;
     assert_eq!(cluster.wait(at, clients[at], &format!("SET {key} 1"), 1_000), "+OK|");
     for _ in 0..3 {
-        cluster.nodes[leader].workers[0].stop_serving(0);
+        stop_serving(&mut cluster.nodes[leader].workers[0].state, 0);
     }
     cluster.advance(100);
     assert_eq!(cluster.wait(at, clients[at], &format!("SET {key} 2"), 1_000), "+OK|");

@@ -99,12 +99,13 @@ fn lost_records_are_a_gap_and_the_ledger_continues() {
     let meta = cluster.nodes[0].map().unwrap().meta;
     let leader = cluster.leader(meta).unwrap();
     let node = &mut cluster.nodes[leader];
-    let home = node.workers.iter().position(|it| it.shards.meta_here().is_some()).unwrap();
+    let home =
+        node.workers.iter().position(|it| it.state.replicas.shards.meta_here().is_some()).unwrap();
     let (worker, mut effects) = (&mut node.workers[home], Vec::new());
     worker.step(node.now, Event::Tick, &mut effects);
-    worker.shards.touch(&mut worker.turn, meta);
+    worker.state.replicas.shards.touch(&mut worker.state.cx.turn, meta);
     for key in [MAP_KEY, WRITER_KEY] {
-        assert!(worker.shards.db.delete(key).unwrap());
+        assert!(worker.state.replicas.shards.db.delete(key).unwrap());
     }
     node.end_turn(home as _, effects);
     ask(&mut cluster, 0, "QUORATE RESIDENCY HEAD");

@@ -97,7 +97,7 @@ fn who_waits_for_a_stream_hears_that_it_has_expired() {
         node.check(other, "PEXPIRE s 5000", ":1|");
         node.flush_all();
         node.advance(4_000);
-        let is_in_memory = node.workers[0].shards.db.iter().all(Keyspace::resident);
+        let is_in_memory = node.workers[0].state.replicas.shards.db.iter().all(Keyspace::resident);
         assert_eq!(is_in_memory, memory_bytes_max > 100);
         assert_eq!(node.text(client), "");
         node.advance(1_100);
@@ -193,10 +193,24 @@ fn data_that_fits_is_loaded_and_otherwise_only_what_is_used() {
         node.advance(5_000);
         let client = node.client();
         let whole = |node: &Node| {
-            node.workers[0].shards.db.iter().filter(|keyspace| keyspace.resident()).count()
+            node.workers[0]
+                .state
+                .replicas
+                .shards
+                .db
+                .iter()
+                .filter(|keyspace| keyspace.resident())
+                .count()
         };
         let in_memory = |node: &Node| {
-            node.workers[0].shards.db.iter().map(Keyspace::memory_bytes).sum::<usize>()
+            node.workers[0]
+                .state
+                .replicas
+                .shards
+                .db
+                .iter()
+                .map(Keyspace::memory_bytes)
+                .sum::<usize>()
         };
         assert_eq!(whole(&node), count);
         let before = in_memory(&node);
@@ -213,7 +227,7 @@ fn reads_keep_to_the_memory_budget_beside_unused_shards() {
     let mut config = Node::config(1, 8, Durability::Sync);
     config.memory_bytes_max = BUDGET;
     let mut node = Node::with_config(config);
-    let map = node.workers[0].shards.db.map().clone();
+    let map = node.workers[0].state.replicas.shards.db.map().clone();
     let keys = (0..).map(|n| format!("k{n}")).filter(|key| map.place(key.as_bytes()).shard >= 4);
     let keys: Vec<String> = keys.take(100).collect();
     let client = node.client();
@@ -226,13 +240,14 @@ fn reads_keep_to_the_memory_budget_beside_unused_shards() {
     for key in &keys {
         node.check(client, &format!("STRLEN {key}"), ":10000|");
         node.advance(1);
-        let held: usize = node.workers[0].shards.db.iter().map(Keyspace::memory_bytes).sum();
+        let held: usize =
+            node.workers[0].state.replicas.shards.db.iter().map(Keyspace::memory_bytes).sum();
         assert!(held as u64 <= BUDGET / 10 * 11, "{held} bytes after {key}");
     }
 }
 
 fn memory_bytes(node: &Node) -> u64 {
-    node.workers.iter().map(|worker| worker.shards.memory_bytes()).sum()
+    node.workers.iter().map(|worker| worker.state.replicas.shards.memory_bytes()).sum()
 }
 
 fn table_reads(node: &Node) -> u64 {
@@ -382,7 +397,8 @@ fn eventual_replicas_are_compared_without_reads_on_their_workers() {
     }
     eventual::settle(&mut cluster);
     let counts = |node: &Node| {
-        let scrub = &node.workers[0].shards.local_replica(eventual::SHARD).unwrap().scrub;
+        let scrub =
+            &node.workers[0].state.replicas.shards.local_replica(eventual::SHARD).unwrap().scrub;
         (scrub.compared, scrub.differed, node.tables[eventual::SHARD as usize].reads())
     };
     let before = Vec::from_iter(cluster.nodes.iter().map(counts));
@@ -418,7 +434,10 @@ fn one_worker_may_use_the_memory_that_the_others_leave() {
             node.check(client, &format!("SETRANGE {{{tag}}}{n} 999 x"), ":1000|");
         }
         node.advance(3_000);
-        assert_eq!(node.workers[0].shards.db.iter().all(Keyspace::resident), all_fits);
+        assert_eq!(
+            node.workers[0].state.replicas.shards.db.iter().all(Keyspace::resident),
+            all_fits
+        );
         assert!((90_000..=112_000).contains(&memory_bytes(&node)));
     }
 }

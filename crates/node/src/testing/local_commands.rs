@@ -18,7 +18,12 @@ fn in_a_transaction_of_a_cluster_they_act_on_the_caller() {
             "{reply}"
         );
         assert_eq!(cluster.run(at, client, "CLIENT GETNAME"), "$3|app|");
-        assert!(cluster.nodes[at].workers.iter().all(|it| it.settings.slowlog_max_len == 70 + at));
+        assert!(
+            cluster.nodes[at]
+                .workers
+                .iter()
+                .all(|it| it.state.cx.settings.slowlog_max_len == 70 + at)
+        );
     }
 }
 

@@ -41,7 +41,7 @@ fn alter(cluster: &mut Cluster, options: &str) {
 }
 
 fn log(cluster: &Cluster, shard: ShardId) -> Option<&dyn Log> {
-    Some(&*cluster.nodes[cluster.leader(shard)?].workers[0].shards[shard].log)
+    Some(&*cluster.nodes[cluster.leader(shard)?].workers[0].state.replicas.shards[shard].log)
 }
 
 fn shard_of_k(cluster: &Cluster) -> ShardId {
@@ -258,7 +258,10 @@ fn readers_sleep_and_count_in_no_quorum() {
     assert_eq!(cluster.wait(0, client, "SET k v", 1_000), "+OK|");
     assert_eq!(cluster.wait(0, client, "WAIT 4 500", 1_000), ":2|");
     until(&mut cluster, "all sleep", |cluster| {
-        cluster.nodes.iter().all(|it| it.workers[0].shards[shard].log.next_deadline().is_none())
+        cluster
+            .nodes
+            .iter()
+            .all(|it| it.workers[0].state.replicas.shards[shard].log.next_deadline().is_none())
     });
     let leader = cluster.leader(shard).unwrap();
     (0..3).filter(|at| *at != leader).for_each(|at| cluster.crash(at));

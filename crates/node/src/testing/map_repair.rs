@@ -30,10 +30,12 @@ fn damaged(damage: Damage) -> Cluster {
     let node = &mut cluster.nodes[leader];
     let (worker, mut effects) = (&mut node.workers[0], Vec::new());
     worker.step(node.now, Event::Tick, &mut effects);
-    worker.shards.touch(&mut worker.turn, META);
-    assert!(worker.shards.db.delete(MAP_KEY).expect("the table is readable"));
+    worker.state.replicas.shards.touch(&mut worker.state.cx.turn, META);
+    assert!(worker.state.replicas.shards.db.delete(MAP_KEY).expect("the table is readable"));
     if let Damage::WrongType = damage {
         worker
+            .state
+            .replicas
             .shards
             .db
             .open(MAP_KEY, Kind::Hash)
@@ -50,7 +52,9 @@ fn damaged(damage: Damage) -> Cluster {
 /// The map in the key of the meta group, at its leader.
 fn stored(cluster: &mut Cluster) -> Option<ClusterMap> {
     let leader = cluster.leader(META).expect("the meta group has a leader");
-    ClusterMap::decode(cluster.nodes[leader].workers[0].shards.db.string(MAP_KEY).ok()??)
+    ClusterMap::decode(
+        cluster.nodes[leader].workers[0].state.replicas.shards.db.string(MAP_KEY).ok()??,
+    )
 }
 
 fn on_disk(cluster: &Cluster, at: usize) -> ClusterMap {

@@ -28,7 +28,7 @@ fn a_new_user_exists_at_every_worker_of_every_node_when_it_is_acknowledged() {
         let reply = first_reply(&mut cluster, at, client, &format!("ACL SETUSER u{at} on >secret"));
         assert_eq!(reply, "+OK|");
         for worker in cluster.nodes.iter().flat_map(|node| &node.workers) {
-            let users = &worker.functions.known.definitions.users;
+            let users = &worker.state.cx.functions.known.definitions.users;
             assert!(users.get(format!("u{at}").as_bytes()).is_some(), "asked at node {at}");
         }
     }
@@ -140,8 +140,8 @@ fn a_new_database_gets_ready_while_the_meta_group_keeps_changing_its_leader() {
     for round in 0..6 {
         let leader = cluster.leader(meta).unwrap();
         let worker = &mut cluster.nodes[leader].workers[0];
-        worker.shards[meta].log.transfer((leader as u64 + 1) % 3 + 1);
-        worker.shards.mark_ready(meta);
+        worker.state.replicas.shards[meta].log.transfer((leader as u64 + 1) % 3 + 1);
+        worker.state.replicas.shards.mark_ready(meta);
         cluster.nodes[leader].turn(0, Vec::new());
         cluster.settle();
         if round == 0 {

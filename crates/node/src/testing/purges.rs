@@ -54,13 +54,22 @@ fn recorded_replies_and_entries_kept_for_a_backup_are_wiped() {
         let mut cluster = with_parent(options);
         check(&mut cluster, OUTSIDE, "GETSET app:user:secret new", "$6|secret|");
         for worker in cluster.nodes.iter_mut().flat_map(|node| &mut node.workers) {
-            worker.shards.logs.iter_mut().for_each(|local| local.log.keep_for_archive(Some(0)));
+            worker
+                .state
+                .replicas
+                .shards
+                .logs
+                .iter_mut()
+                .for_each(|local| local.log.keep_for_archive(Some(0)));
         }
         enforce(&mut cluster);
         let meta = cluster.nodes[0].map().unwrap().meta;
         for worker in cluster.nodes.iter().flat_map(|node| &node.workers) {
             for replica in worker.replicas().iter().filter(|replica| replica.shard != meta) {
-                assert!(worker.shards[replica.shard].log.journal_from() > 1, "{replica:?}");
+                assert!(
+                    worker.state.replicas.shards[replica.shard].log.journal_from() > 1,
+                    "{replica:?}"
+                );
             }
         }
     }

@@ -13,9 +13,11 @@ fn cluster_in(regions: &[&str]) -> Cluster {
     }
     until(&mut cluster, "three replicas", |cluster| {
         let mut workers = cluster.nodes.iter().flat_map(|node| &node.workers);
-        let is_replicated = |shard| workers.clone().any(|w| w.shards.voters_led(shard) == Some(3));
+        let is_replicated =
+            |shard| workers.clone().any(|w| w.state.replicas.shards.voters_led(shard) == Some(3));
         let meta = cluster.nodes[0].map().unwrap().meta;
-        (0..meta).all(is_replicated) && workers.any(|w| w.shards.voters_led(meta) >= Some(3))
+        (0..meta).all(is_replicated)
+            && workers.any(|w| w.state.replicas.shards.voters_led(meta) >= Some(3))
     });
     cluster
 }

@@ -45,7 +45,10 @@ fn filled(mut cluster: Cluster) -> Cluster {
 /// Like [`stored`], with nothing in memory.
 fn cold() -> Cluster {
     let mut cluster = stored(1);
-    cluster.nodes.iter_mut().for_each(|node| node.workers[0].shards.db.shard(0).unload());
+    cluster
+        .nodes
+        .iter_mut()
+        .for_each(|node| node.workers[0].state.replicas.shards.db.shard(0).unload());
     cluster
 }
 
@@ -66,7 +69,7 @@ fn reached(cluster: &Cluster, path: RarePath) -> u64 {
 }
 
 fn is_degraded(node: &Node) -> bool {
-    node.workers[0].shards[0].damage.is_known()
+    node.workers[0].state.replicas.shards[0].damage.is_known()
 }
 
 /// Checks that the tables are readable and equal, and that none was replaced.
@@ -77,7 +80,7 @@ fn assert_repaired(cluster: &mut Cluster) {
         let mut pairs = node.tables[0].pairs();
         // Summaries depend on what a replica had loaded.
         pairs.retain(|(key, _)| key[0] != 0x91);
-        (pairs, node.workers[0].shards.db.get(0).unwrap().keys())
+        (pairs, node.workers[0].state.replicas.shards.db.get(0).unwrap().keys())
     };
     for node in &cluster.nodes {
         assert!(!node.tables[0].is_damaged() && !is_degraded(node));
@@ -166,7 +169,10 @@ fn replicas_keep_their_tables_while_older_peers_cannot_send_ranges() {
     (1..3).for_each(|_| _ = cluster.join(0, 1));
     cluster.advance(10_000);
     let mut cluster = filled(cluster);
-    cluster.nodes.iter_mut().for_each(|node| node.workers[0].shards.db.shard(0).unload());
+    cluster
+        .nodes
+        .iter_mut()
+        .for_each(|node| node.workers[0].state.replicas.shards.db.shard(0).unload());
     for at in NODES {
         let range = damage(&cluster, at, &format!("k{at}"), None);
         scrub(&mut cluster, at, range);
@@ -188,7 +194,7 @@ fn a_replica_that_cannot_read_what_it_has_prepared_is_not_given_up() {
     let at = NODES.into_iter().find(|at| (0..2).all(|it| cluster.leader(it) != Some(*at))).unwrap();
     let client = cluster.nodes[at].client();
     cluster.nodes[at].feed(client, format!("MSET {} 1 {} 1\r\n", keys[0], keys[1]).as_bytes());
-    while !cluster.nodes[at].workers[0].shards.db.shard(0).has_locks() {
+    while !cluster.nodes[at].workers[0].state.replicas.shards.db.shard(0).has_locks() {
         if !cluster.deliver_one() {
             cluster.advance(1);
         }
@@ -214,8 +220,8 @@ fn a_leader_that_has_stopped_waiting_keeps_a_flush_whose_last_entry_commits_late
     let client = node.client();
     node.feed(client, b"SET late 1\r\n");
     node.turn(0, vec![Event::FlushWanted { shard: 0 }]);
-    assert!(node.workers[0].shards[0].flush.is_some());
-    node.workers[0].maintenance.stopping_since = Some(0);
+    assert!(node.workers[0].state.replicas.shards[0].flush.is_some());
+    node.workers[0].state.replicas.maintenance.stopping_since = Some(0);
     node.turn(0, Vec::new());
     assert_repaired(&mut cluster);
 }
@@ -284,7 +290,7 @@ fn a_source_whose_own_records_are_unreadable_rewrites_them_for_blocked_peers() {
         (at, damage(&cluster, at, "k1", None))
     });
     let last_block = KeyRange { from: vec![0x80], to: vec![0xff] };
-    cluster.nodes[0].workers[0].shards.db.shard(0).unload();
+    cluster.nodes[0].workers[0].state.replicas.shards.db.shard(0).unload();
     cluster.nodes[0].tables[0].damage_range(last_block.clone());
     scrub(&mut cluster, 0, last_block);
     [1, 2].into_iter().for_each(|at| cluster.restart(at));
@@ -300,7 +306,7 @@ fn a_standalone_node_is_degraded_until_it_can_read_again() {
     node.check(client, "SET k v", "+OK|");
     node.turn(0, vec![Event::FlushWanted { shard: 0 }]);
     node.settle();
-    node.workers[0].shards.db.shard(0).unload();
+    node.workers[0].state.replicas.shards.db.shard(0).unload();
     node.tables[0].damage();
     assert!(node.run(client, "GET k").starts_with("-ERR the store failed"));
     node.advance(3_000);

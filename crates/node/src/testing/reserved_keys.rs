@@ -1,7 +1,8 @@
 //! No client reaches the cluster's own keys, or the replies of another user.
 
-use super::layout::{check, cluster_of};
 use crate::clients::key_names::RESERVED;
+use crate::testing::layout::{check, cluster_of};
+use crate::worker::forwarding::on_client_request;
 use quorate_cluster::MAP_KEY;
 use quorate_protocol::ids::home;
 use quorate_protocol::peer::message::Body;
@@ -50,9 +51,16 @@ fn the_meta_shard_refuses_data_commands() {
     let meta = cluster.nodes[0].map().unwrap().meta;
     let conn = cluster.nodes[0].client();
     let worker = &mut cluster.nodes[0].workers[usize::from(home(meta, 1))];
-    let reply_id = worker.clients.connected.get_mut(&conn).unwrap().conn.output.reserve(0);
+    let reply_id =
+        worker.state.sessions.clients.connected.get_mut(&conn).unwrap().conn.output.reserve(0);
     let body = Body::Command(Args::new(&[b"get", MAP_KEY]));
-    worker.on_client_request(meta, Origin::Reply { conn, reply_id }, Proto::Resp2, body);
+    on_client_request(
+        &mut worker.state,
+        meta,
+        Origin::Reply { conn, reply_id },
+        Proto::Resp2,
+        body,
+    );
     cluster.advance(500);
     assert_eq!(cluster.nodes[0].text(conn), format!("-{RESERVED}|"));
 }
@@ -61,7 +69,7 @@ fn the_meta_shard_refuses_data_commands() {
 fn a_restricted_user_gets_only_the_outcomes_of_its_own_requests() {
     let mut cluster = cluster_of(3, 1);
     check(&mut cluster, 0, "ACL SETUSER shop on nopass ~shop:* +@all -@dangerous", "+OK|");
-    let shard = cluster.nodes[0].workers[0].shards.db.map().place(b"{x}").shard;
+    let shard = cluster.nodes[0].workers[0].state.replicas.shards.db.map().place(b"{x}").shard;
     let at = cluster.leader(shard).unwrap();
     check(&mut cluster, at, "SET hr:{x} salary", "+OK|");
     check(&mut cluster, at, "GETDEL hr:{x}", "$6|salary|");

@@ -1,12 +1,13 @@
 //! Scripts of a cluster that use keys which they do not name.
 
-use super::distributed_txn::{
-    GATEWAY_LEVEL, SHARDS, cluster, cluster_at, is_at_rest, key_in, reached,
-};
-use super::layout::cluster_of;
-use super::read_sets::check_as_on_one_node;
 use crate::testing::Node;
 use crate::testing::cluster::Cluster;
+use crate::testing::distributed_txn::{
+    GATEWAY_LEVEL, SHARDS, cluster, cluster_at, is_at_rest, key_in, reached,
+};
+use crate::testing::layout::cluster_of;
+use crate::testing::read_sets::check_as_on_one_node;
+use crate::worker::log_outputs::drain;
 use quorate_base::Prng;
 use quorate_base::rare::RarePath;
 use quorate_cluster::Feature;
@@ -165,8 +166,8 @@ fn a_function_forgets_a_write_that_a_change_of_leader_has_lost() {
     cluster.advance(1_000);
     let new = cluster.leader(0).unwrap();
     let worker = &mut cluster.nodes[new].workers[0];
-    worker.shards[0].log.transfer(old as u64 + 1);
-    worker.drain(0);
+    worker.state.replicas.shards[0].log.transfer(old as u64 + 1);
+    drain(&mut worker.state, 0);
     cluster.nodes[new].turn(0, Vec::new());
     cluster.advance(100);
     assert_eq!(cluster.leader(0), Some(old));

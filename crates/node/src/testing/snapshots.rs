@@ -153,7 +153,7 @@ fn a_follower_gets_entries_though_its_acknowledgement_of_a_snapshot_was_lost() {
     cluster.isolate(BEHIND, true);
     cluster.isolate(BEHIND, false);
     cluster.advance(30_000);
-    let log = &cluster.nodes[cluster.leader(0).unwrap()].workers[0].shards[0].log;
+    let log = &cluster.nodes[cluster.leader(0).unwrap()].workers[0].state.replicas.shards[0].log;
     assert!(log.followers().iter().all(|follower| follower.matched == log.last_index()));
     assert_eq!(count(&cluster, RarePath::SnapshotBegun), 1);
 }

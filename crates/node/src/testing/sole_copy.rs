@@ -1,5 +1,6 @@
 //! Damage to data that has no other copy.
 
+use crate::replication::snapshot::worker::on_want;
 use crate::testing::Node;
 use crate::testing::cluster::Cluster;
 use crate::testing::layout::{SHARDS, check, cluster_of};
@@ -29,7 +30,7 @@ fn damage(node: &mut Node, shards: u32, is_corrupt: bool) {
     let keys = KeyRange { from: Vec::new(), to: vec![0x80] };
     for shard in 0..shards {
         let home = crate::home(shard, node.config.workers);
-        node.workers[usize::from(home)].shards.db.shard(shard).unload();
+        node.workers[usize::from(home)].state.replicas.shards.db.shard(shard).unload();
         node.tables[shard as usize].damage_range(keys.clone());
         let new = if is_corrupt { TableError::corruption } else { TableError::in_range };
         node.turn(
@@ -141,7 +142,7 @@ fn errors_of_the_disk_must_last_longer_and_a_flushall_ends_them() {
     node.check(client, "FLUSHALL", "+OK|");
     advance(&mut node, 5_000);
     node.check(client, "DBSIZE", ":0|");
-    assert!((0..2).all(|shard| !node.workers[0].shards[shard].damage.is_known()));
+    assert!((0..2).all(|shard| !node.workers[0].state.replicas.shards[shard].damage.is_known()));
 }
 
 #[test]
@@ -182,7 +183,7 @@ fn keys_on_disk_expire_around_an_unreadable_one() {
     (0..40).for_each(|n| node.check(client, &format!("SET {{a}}{n} v PX 1000"), "+OK|"));
     flush(&mut node);
     let shard = node.config.map.place(b"{a}").shard;
-    node.workers[0].shards.db.shard(shard).unload();
+    node.workers[0].state.replicas.shards.db.shard(shard).unload();
     let table = &node.tables[shard as usize];
     table.damage_range(KeyRange::of(&table.pairs()[20].0));
     advance(&mut node, 5_000);
@@ -194,7 +195,11 @@ fn the_only_voter_repairs_its_table_from_a_non_voting_replica_while_clients_writ
     for restarts in [false, true] {
         let mut cluster = cluster_of(2, 1);
         cluster.advance(3_000);
-        assert!((0..SHARDS).all(|it| cluster.nodes[0].workers[0].shards.voters_led(it) == Some(1)));
+        assert!(
+            (0..SHARDS)
+                .all(|it| cluster.nodes[0].workers[0].state.replicas.shards.voters_led(it)
+                    == Some(1))
+        );
         check(&mut cluster, 1, FILL, "+OK|");
         flush(&mut cluster.nodes[0]);
         // After a restart, replay stops at this entry.
@@ -237,7 +242,7 @@ fn a_leader_with_an_unreadable_range_sends_no_snapshot() {
         }
         let leader = &mut cluster.nodes[0].workers[0];
         let before = leader.reached().count(RarePath::SnapshotBegun);
-        leader.on_want(0, 2);
+        on_want(&mut leader.state, 0, 2);
         assert_eq!(leader.reached().count(RarePath::SnapshotBegun) == before, is_damaged);
     }
 }

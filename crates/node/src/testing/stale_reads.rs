@@ -38,7 +38,7 @@ fn dynamic_cluster() -> Cluster {
 }
 
 fn shard_of(cluster: &Cluster, key: &str) -> ShardId {
-    cluster.nodes[0].workers[0].shards.db.map().place(key.as_bytes()).shard
+    cluster.nodes[0].workers[0].state.replicas.shards.db.map().place(key.as_bytes()).shard
 }
 
 /// Returns the node that leads a key's shard, and another one.
@@ -58,7 +58,7 @@ fn reader(cluster: &mut Cluster, at: usize, key: &str, bound_ms: Millis) -> Conn
 
 fn status(node: &Node) -> NodeStatus {
     let workers = node.workers.iter().map(|worker| worker.status(node.now));
-    NodeStatus::new(&node.workers[0].config, workers, None).unwrap()
+    NodeStatus::new(&node.workers[0].state.cx.config, workers, None).unwrap()
 }
 
 fn counts(cluster: &Cluster, at: usize) -> StaleReadsStatus {

@@ -71,7 +71,7 @@ fn an_outside_node_counts_and_flushes_but_names_no_key() {
         check(&mut cluster, OUTSIDE, "FLUSHALL", "+OK|");
         check(&mut cluster, INSIDE, "DBSIZE", ":0|");
         let workers = cluster.nodes.iter().flat_map(|node| &node.workers);
-        assert_eq!(workers.map(|worker| worker.links.fence.blocked).sum::<u64>(), 0);
+        assert_eq!(workers.map(|worker| worker.state.cx.links.fence.blocked).sum::<u64>(), 0);
     }
 }
 
@@ -105,7 +105,7 @@ fn assert_two_get_a_seat(cluster: &mut Cluster, pattern: &str, prefix: &str, nod
     replies.sort();
     assert_eq!(replies.concat(), ":0|".repeat(6) + ":1|:1|", "{pattern} {prefix}");
     let workers = cluster.nodes.iter().flat_map(|node| &node.workers);
-    assert_eq!(workers.map(|worker| worker.links.fence.blocked).sum::<u64>(), 0);
+    assert_eq!(workers.map(|worker| worker.state.cx.links.fence.blocked).sum::<u64>(), 0);
 }
 
 #[test]
@@ -216,7 +216,12 @@ fn a_receiver_drops_what_a_sender_should_have_withheld() {
     cluster.settle();
     let heard = cluster.run(OUTSIDE, client, "PING");
     assert!(heard.contains("news") && !heard.contains("user:1"), "{heard}");
-    assert!(cluster.nodes[OUTSIDE].workers.iter().any(|worker| worker.links.fence.blocked == 1));
+    assert!(
+        cluster.nodes[OUTSIDE]
+            .workers
+            .iter()
+            .any(|worker| worker.state.cx.links.fence.blocked == 1)
+    );
 }
 
 #[test]

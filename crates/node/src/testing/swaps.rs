@@ -100,7 +100,7 @@ fn every_worker_uses_the_new_numbers_when_a_swap_is_answered() {
             cluster.nodes[at].text(swapper) == "+OK|"
         }));
         let mut workers = cluster.nodes.iter().flat_map(|node| &node.workers);
-        assert!(workers.all(|worker| !worker.swapping.is_pending()));
+        assert!(workers.all(|worker| !worker.state.cx.swapping.is_pending()));
     }
 }
 
@@ -110,7 +110,7 @@ fn a_swap_ends_though_its_node_dies() {
     let swapper = client_in(&mut cluster, 2, 0);
     let reader = client_in(&mut cluster, 0, 1);
     cluster.nodes[2].feed(swapper, b"SWAPDB 0 1\r\n");
-    while !cluster.nodes[0].workers[0].swapping.is_pending() {
+    while !cluster.nodes[0].workers[0].state.cx.swapping.is_pending() {
         assert!(cluster.deliver_one(), "the swap never began");
     }
     cluster.crash(2);
@@ -120,7 +120,7 @@ fn a_swap_ends_though_its_node_dies() {
 #[test]
 fn a_blocked_command_does_not_hold_a_swap_up_and_outlasts_a_failover() {
     let mut cluster = filled(1);
-    let shard = cluster.nodes[0].workers[0].shards.db.map().place(b"jobs").shard;
+    let shard = cluster.nodes[0].workers[0].state.replicas.shards.db.map().place(b"jobs").shard;
     let leader = cluster.leader(shard).unwrap();
     let at = (leader + 1) % 3;
     let blocked = client_in(&mut cluster, at, 0);

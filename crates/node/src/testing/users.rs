@@ -1,9 +1,10 @@
 //! Users of a cluster.
 
-use super::Node;
-use super::cluster::Cluster;
-use super::layout::{SHARDS, check, cluster_of, settle};
+use crate::testing::Node;
+use crate::testing::cluster::Cluster;
+use crate::testing::layout::{SHARDS, check, cluster_of, settle};
 use crate::users::fetch::USERS_FETCH_MS;
+use crate::worker::redirects::note_about;
 use quorate_cluster::change::NOT_YET;
 use quorate_cluster::config::Durability;
 use quorate_cluster::status::PeerAbout;
@@ -204,7 +205,7 @@ fn a_node_that_has_missed_a_change_is_reported_until_it_catches_up() {
 fn a_release_that_cannot_confirm_is_not_reported() {
     let mut cluster = cluster_at(Feature::Rollouts.level() - 1);
     let about = PeerAbout { level: Feature::Rollouts.level() - 1, ..PeerAbout::default() };
-    cluster.nodes[0].workers[0].note_about(3, about);
+    note_about(&mut cluster.nodes[0].workers[0].state, 3, about);
     check(&mut cluster, 1, "ACL SETUSER a on nopass", "+OK|");
     cluster.advance(2_000);
     assert_eq!(confirmations(&cluster), (vec![2], vec![]));

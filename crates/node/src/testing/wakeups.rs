@@ -4,7 +4,11 @@ use super::Node;
 
 /// How often commands have looked at the shards.
 fn executions(node: &Node) -> u64 {
-    node.workers.iter().flat_map(|worker| worker.shards.iter()).map(|shard| shard.commands).sum()
+    node.workers
+        .iter()
+        .flat_map(|worker| worker.state.replicas.shards.iter())
+        .map(|shard| shard.commands)
+        .sum()
 }
 
 /// The executions until `count` consumers wait, and those for three jobs.

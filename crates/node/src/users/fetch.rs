@@ -5,6 +5,7 @@
 //! the users, whose answer has the current ones. Releases of every level with users answer it.
 
 use quorate_base::Millis;
+use quorate_cluster::config::Config;
 use quorate_protocol::ids::WorkerId;
 
 /// How long the clients of a starting node wait for the users; less than `quorate status` waits.
@@ -39,8 +40,9 @@ pub(crate) enum Step {
 }
 
 impl UserFetch {
-    pub(crate) fn new(is_needed: bool) -> Self {
-        Self { is_pending: is_needed, ..Self::default() }
+    pub(crate) fn new(config: &Config) -> Self {
+        let map = config.cluster.as_ref().and_then(|cluster| cluster.map.as_ref());
+        Self { is_pending: map.is_some_and(|map| map.version > 0), ..Self::default() }
     }
 
     /// Whether clients must wait.

@@ -6,9 +6,12 @@
 //! abort is the transaction's.
 
 use crate::clients::conn::Conn;
+use crate::notify::pubsub::count_receivers;
 use crate::server_commands::ServerSpec;
-use crate::worker::Worker;
+use crate::worker::WorkerState;
 use crate::worker::command::Command;
+use crate::worker::execute::run_server_command;
+use crate::worker::handlers::driver;
 use quorate_base::{Index, ShardId};
 use quorate_data::command::Keys;
 use quorate_data::{Db, Error};
@@ -44,7 +47,7 @@ impl AtomicUnit {
         self.is_open
     }
 
-    /// Opens the unit, which [`Worker::commit_unit`] or [`AtomicUnit::roll_back`] must close within
+    /// Opens the unit, which `commit_unit` or [`AtomicUnit::roll_back`] must close within
     /// the same step.
     pub(crate) fn begin(&mut self) {
         assert!(!self.is_open, "an atomic unit is open already");
@@ -88,42 +91,49 @@ impl AtomicUnit {
     }
 }
 
-impl Worker {
-    /// Closes the unit, keeps its changes and publishes its messages.
-    pub(crate) fn commit_unit(&mut self) {
-        (self.unit.is_open, self.unit.lua) = (false, LuaRuns::None);
-        self.unit.shards.drain(..).for_each(|shard| self.shards.db.shard(shard).keep());
-        self.publish_deferred();
-    }
+/// Closes the unit, keeps its changes and publishes its messages.
+pub(crate) fn commit_unit(worker: &mut WorkerState) {
+    (worker.executor.unit.is_open, worker.executor.unit.lua) = (false, LuaRuns::None);
+    worker
+        .executor
+        .unit
+        .shards
+        .drain(..)
+        .for_each(|shard| worker.replicas.shards.db.shard(shard).keep());
+    publish_deferred(worker);
+}
 
-    /// Publishes the unit's messages so far. Staged definitions may revoke a subscriber, so these go first.
-    pub(crate) fn publish_deferred(&mut self) {
-        if !self.unit.messages.is_empty() && !self.functions.is_staging() {
-            let messages = self.unit.take_messages();
-            self.publish_all(messages);
-        }
+/// Publishes the unit's messages so far. Staged definitions may revoke a subscriber, so these go first.
+pub(crate) fn publish_deferred(worker: &mut WorkerState) {
+    if !worker.executor.unit.messages.is_empty() && !worker.cx.functions.is_staging() {
+        let messages = worker.executor.unit.take_messages();
+        publish_all(worker, messages);
     }
+}
 
-    pub(crate) fn publish_all(&mut self, messages: Vec<Args>) {
-        let mut conn = Conn::new(NO_CONN, String::new(), String::new(), self.turn.now.mono);
-        conn.in_exec = true;
-        for args in messages {
-            let Some(Command::Server(spec)) = self.commands.get(args.first()) else {
-                unreachable!("it is PUBLISH or SPUBLISH")
-            };
-            self.run_server_command(&mut conn, spec, &args.slices());
-            conn.output.take(|_| Index::MAX);
-        }
+pub(crate) fn publish_all(worker: &mut WorkerState, messages: Vec<Args>) {
+    let mut conn = Conn::new(NO_CONN, String::new(), String::new(), worker.cx.turn.now.mono);
+    conn.in_exec = true;
+    for args in messages {
+        let Some(Command::Server(spec)) = worker.cx.commands.get(args.first()) else {
+            unreachable!("it is PUBLISH or SPUBLISH")
+        };
+        run_server_command(worker, &mut conn, spec, &args.slices());
+        conn.output.take(|_| Index::MAX);
     }
+}
 
-    /// Defers a `PUBLISH` or `SPUBLISH` until the unit commits. Returns the number of receivers.
-    pub(crate) fn publish_at_commit(&mut self, spec: &'static ServerSpec, args: &[&[u8]]) -> i64 {
-        if !self.driver().publish_later(args) {
-            self.unit.messages.push(Args::new(args));
-        }
-        let sharded = matches!(spec.keys, Keys::Range { .. });
-        self.count_receivers(sharded, args)
+/// Defers a `PUBLISH` or `SPUBLISH` until the unit commits. Returns the number of receivers.
+pub(crate) fn publish_at_commit(
+    worker: &mut WorkerState,
+    spec: &'static ServerSpec,
+    args: &[&[u8]],
+) -> i64 {
+    if !driver(worker).publish_later(args) {
+        worker.executor.unit.messages.push(Args::new(args));
     }
+    let sharded = matches!(spec.keys, Keys::Range { .. });
+    count_receivers(worker, sharded, args)
 }
 
 /// Returns the error text for a unit that `failure` has aborted.

@@ -1,24 +1,25 @@
 //! Periodic passes over the clients: closes idle ones, and moves blocked ones after `SWAPDB`.
 
-use super::Worker;
+use crate::clients::blocked::cancel;
 use crate::clients::conn::{Blocking, Conn, Parked};
 use crate::clients::job::State;
+use crate::server_commands::answers::answer;
+use crate::worker::WorkerState;
 use quorate_base::Millis;
-use quorate_protocol::ids::ConnId;
-use quorate_protocol::ids::ReplyId;
+use quorate_protocol::ids::{ConnId, ReplyId};
 use quorate_protocol::message::Question;
 use quorate_protocol::replies;
 use quorate_protocol::request::Args;
 
 const INTERVAL_MS: Millis = 250;
 
-pub(crate) fn tick(worker: &mut Worker) {
-    let (now, timeout_ms) = (worker.turn.now.mono, worker.settings.idle_timeout_s * 1_000);
-    if worker.clients.sweep_at.take_if(|at| *at <= now).is_none() {
+pub(crate) fn tick(worker: &mut WorkerState) {
+    let (now, timeout_ms) = (worker.cx.turn.now.mono, worker.cx.settings.idle_timeout_s * 1_000);
+    if worker.sessions.clients.sweep_at.take_if(|at| *at <= now).is_none() {
         return;
     }
     let (mut idle, mut swapped) = (Vec::new(), Vec::new());
-    for conn in worker.clients.connected.values_mut().map(|client| &mut client.conn) {
+    for conn in worker.sessions.clients.connected.values_mut().map(|client| &mut client.conn) {
         swapped.extend(is_swapped(conn).then_some(conn.id));
         if timeout_ms == 0 || conn.is_trusted || conn.is_monitor || conn.subscription_count() > 0 {
             continue;
@@ -28,12 +29,13 @@ pub(crate) fn tick(worker: &mut Worker) {
             idle.push(conn.id);
         }
     }
-    worker.clients.sweep_at = (timeout_ms > 0 || !swapped.is_empty()).then_some(now + INTERVAL_MS);
+    worker.sessions.clients.sweep_at =
+        (timeout_ms > 0 || !swapped.is_empty()).then_some(now + INTERVAL_MS);
     idle.sort_unstable();
     idle.into_iter().for_each(|conn| super::departure::disconnect(worker, conn));
     // The last one resumes first.
     swapped.sort_unstable_by_key(|id| {
-        (worker.clients.connected[id].conn.blocking.as_ref().map(|it| it.since), *id)
+        (worker.sessions.clients.connected[id].conn.blocking.as_ref().map(|it| it.since), *id)
     });
     swapped.into_iter().rev().for_each(|id| interrupt(worker, id));
 }
@@ -65,21 +67,28 @@ fn is_swapped(conn: &Conn) -> bool {
 }
 
 /// A command that has not blocked yet is tried again in the next pass.
-fn interrupt(worker: &mut Worker, id: ConnId) {
-    let Some(conn) = worker.clients.connected.get_mut(&id).map(|it| &mut it.conn) else { return };
+fn interrupt(worker: &mut WorkerState, id: ConnId) {
+    let Some(conn) = worker.sessions.clients.connected.get_mut(&id).map(|it| &mut it.conn) else {
+        return;
+    };
     match conn.parked {
         Some(Parked::Job(job))
-            if worker.jobs.by_id.get(&job).is_some_and(|it| it.state == State::Blocked) =>
+            if worker
+                .executor
+                .jobs
+                .by_id
+                .get(&job)
+                .is_some_and(|it| it.state == State::Blocked) =>
         {
             restart(conn);
             conn.parked = None;
-            worker.clients.resumed.push(id);
-            worker.cancel(job);
+            worker.sessions.clients.resumed.push(id);
+            cancel(worker, job);
         }
         Some(Parked::Reply(_)) => {
             let question = Question::Unblock(id, true);
-            worker.turn.broadcast_question(&worker.topology, &question);
-            worker.answer(&question, None);
+            worker.cx.turn.broadcast_question(&worker.cx.topology, &question);
+            answer(worker, &question, None);
         }
         _ => {}
     }

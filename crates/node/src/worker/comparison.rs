@@ -1,8 +1,11 @@
 //! Drives the comparisons of strong replicas (`shards/comparison.rs`).
 
+use crate::replication::snapshot::worker::abandon_table;
 use crate::shards::Shards;
 use crate::shards::comparison::{Comparison, Stage};
-use crate::worker::Worker;
+use crate::worker::WorkerState;
+use crate::worker::handlers::maintainer;
+use crate::worker::repair::report_damage;
 use quorate_base::ids::NodeId;
 use quorate_base::rare::RarePath;
 use quorate_base::{Millis, ShardId};
@@ -21,22 +24,22 @@ pub(crate) struct Schedule {
 }
 
 /// Returns when [`tick`] has work next.
-pub(crate) fn deadline(worker: &Worker) -> Option<Millis> {
-    worker.maintenance.comparisons.next_at
+pub(crate) fn deadline(worker: &WorkerState) -> Option<Millis> {
+    worker.replicas.maintenance.comparisons.next_at
 }
 
 fn running(shards: &mut Shards, shard: ShardId) -> Option<&mut Comparison> {
     shards.get_mut(shard)?.comparisons.running.as_mut()
 }
 
-fn post(worker: &mut Worker, (shard, to): (ShardId, NodeId), id: u64, says: Comparing) {
+fn post(worker: &mut WorkerState, (shard, to): (ShardId, NodeId), id: u64, says: Comparing) {
     let message = PeerMessage::Comparison(ComparisonMessage { id, says });
-    worker.links.post(to, Address::Shard(shard), &message);
+    worker.cx.links.post(to, Address::Shard(shard), &message);
 }
 
-fn can_compare(worker: &Worker, shard: ShardId) -> bool {
-    let shards = &worker.shards;
-    !worker.stopping
+fn can_compare(worker: &WorkerState, shard: ShardId) -> bool {
+    let shards = &worker.replicas.shards;
+    !worker.cx.stopping
         && shards.hosts(shard)
         && shards.is_serving(shard)
         && !shards[shard].damage.is_known()
@@ -46,83 +49,87 @@ fn can_compare(worker: &Worker, shard: ShardId) -> bool {
         }
 }
 
-fn followers(worker: &Worker, shard: ShardId) -> BTreeSet<NodeId> {
-    worker.shards[shard].log.followers().iter().map(|follower| follower.node).collect()
+fn followers(worker: &WorkerState, shard: ShardId) -> BTreeSet<NodeId> {
+    worker.replicas.shards[shard].log.followers().iter().map(|follower| follower.node).collect()
 }
 
 /// Runs in each maintenance interval: hashes one step, and begins a comparison unless one is running.
-pub(crate) fn tick(worker: &mut Worker) {
-    let now = worker.turn.now.mono;
-    let Some(retry_ms) = worker.config.comparison_ms.filter(|_| worker.topology.in_cluster())
+pub(crate) fn tick(worker: &mut WorkerState) {
+    let now = worker.cx.turn.now.mono;
+    let Some(retry_ms) = worker.cx.config.comparison_ms.filter(|_| worker.cx.topology.in_cluster())
     else {
         return;
     };
-    if *worker.maintenance.comparisons.next_at.get_or_insert(now + retry_ms) > now {
+    if *worker.replicas.maintenance.comparisons.next_at.get_or_insert(now + retry_ms) > now {
         return;
     }
     let mut active = Vec::new();
-    for shard in worker.shards.ids() {
+    for shard in worker.replicas.shards.ids() {
         advance(worker, shard);
-        active.extend(running(&mut worker.shards, shard).map(|_| shard));
+        active.extend(running(&mut worker.replicas.shards, shard).map(|_| shard));
     }
     if let Some(shard) = active.iter().copied().find(|shard| {
-        running(&mut worker.shards, *shard).is_some_and(|it| matches!(it.stage, Stage::Hashing(..)))
+        running(&mut worker.replicas.shards, *shard)
+            .is_some_and(|it| matches!(it.stage, Stage::Hashing(..)))
     }) {
         hash_more(worker, shard);
     }
     let is_due = |shard: &ShardId| {
         can_compare(worker, *shard)
-            && worker.shards.may_execute(*shard)
-            && worker.shards[*shard].comparisons.due_at() <= now
-            && followers(worker, *shard).iter().any(|node| worker.links.is_up(*node))
+            && worker.replicas.shards.may_execute(*shard)
+            && worker.replicas.shards[*shard].comparisons.due_at() <= now
+            && followers(worker, *shard).iter().any(|node| worker.cx.links.is_up(*node))
     };
-    let may_begin = !active.iter().any(|shard| worker.shards[*shard].log.is_leader())
-        && worker.topology.all_know(&worker.links, Feature::ReplicaComparison);
-    let due = worker.shards.ids().filter(|_| may_begin).filter(is_due);
-    if let Some(shard) = due.min_by_key(|shard| worker.shards[*shard].comparisons.due_at()) {
-        let comparison = Comparison::new(worker.turn.prng.next_u64(), worker.links.node, None, now);
-        worker.shards[shard].comparisons.running = Some(comparison);
+    let may_begin = !active.iter().any(|shard| worker.replicas.shards[*shard].log.is_leader())
+        && worker.cx.topology.all_know(&worker.cx.links, Feature::ReplicaComparison);
+    let due = worker.replicas.shards.ids().filter(|_| may_begin).filter(is_due);
+    if let Some(shard) = due.min_by_key(|shard| worker.replicas.shards[*shard].comparisons.due_at())
+    {
+        let comparison =
+            Comparison::new(worker.cx.turn.prng.next_u64(), worker.cx.links.node, None, now);
+        worker.replicas.shards[shard].comparisons.running = Some(comparison);
         advance(worker, shard);
     } else if active.is_empty() {
-        worker.maintenance.comparisons.next_at = Some(now + retry_ms);
+        worker.replicas.maintenance.comparisons.next_at = Some(now + retry_ms);
     }
 }
 
 /// Takes the next step of a shard's comparison, if it can.
 #[inline]
-pub(crate) fn advance(worker: &mut Worker, shard: ShardId) {
-    if running(&mut worker.shards, shard).is_some() && try_advance(worker, shard).is_none() {
+pub(crate) fn advance(worker: &mut WorkerState, shard: ShardId) {
+    if running(&mut worker.replicas.shards, shard).is_some() && try_advance(worker, shard).is_none()
+    {
         end(worker, shard, None);
     }
 }
 
 /// Returns `None` if the comparison is over.
-fn try_advance(worker: &mut Worker, shard: ShardId) -> Option<()> {
-    let (now, local) = (worker.turn.now.mono, &worker.shards[shard]);
+fn try_advance(worker: &mut WorkerState, shard: ShardId) -> Option<()> {
+    let (now, local) = (worker.cx.turn.now.mono, &worker.replicas.shards[shard]);
     let comparison = local.comparisons.running.as_ref()?;
-    let (leads, memory) = (comparison.leader == worker.links.node, local.applied_index());
+    let (leads, memory) = (comparison.leader == worker.cx.links.node, local.applied_index());
     if !can_compare(worker, shard) || leads != local.log.is_leader() || comparison.is_late(now) {
         return None;
     }
     let index = comparison.index.unwrap_or(memory);
-    let keyspace = worker.shards.db.get(shard)?;
+    let keyspace = worker.replicas.shards.db.get(shard)?;
     match comparison.stage {
         Stage::Replaying if memory > index => return None,
-        Stage::Replaying if memory < index || worker.shards.has_changes(shard) => {}
+        Stage::Replaying if memory < index || worker.replicas.shards.has_changes(shard) => {}
         Stage::Replaying if keyspace.is_flushing() => {}
         Stage::Replaying => begin_flush(worker, shard),
         Stage::Flushing if keyspace.is_flushing() => {}
         Stage::Flushing => {
             let table = Some(keyspace.table_snapshot()).filter(|it| it.mark().applied == index)?;
-            running(&mut worker.shards, shard)?.stage =
+            running(&mut worker.replicas.shards, shard)?.stage =
                 Stage::Hashing(table, Some(Digest::default()));
         }
         Stage::Hashing(..) => {}
         Stage::Collecting { .. } => {
             let gone = Vec::from_iter(
-                comparison.missing.iter().copied().filter(|it| !worker.links.is_up(*it)),
+                comparison.missing.iter().copied().filter(|it| !worker.cx.links.is_up(*it)),
             );
-            let comparison = running(&mut worker.shards, shard)?;
+            let comparison = running(&mut worker.replicas.shards, shard)?;
             gone.into_iter().for_each(|node| comparison.add(node, None));
             return (!comparison.is_collected(now)).then_some(());
         }
@@ -131,73 +138,75 @@ fn try_advance(worker: &mut Worker, shard: ShardId) -> Option<()> {
 }
 
 /// Makes the table catch up with memory. On the leader, that decides the index.
-fn begin_flush(worker: &mut Worker, shard: ShardId) {
-    let (index, followers) = (worker.shards[shard].applied_index(), followers(worker, shard));
-    if worker.shards.db.shard(shard).durable().applied != index {
-        worker.maintainer().flush(shard);
-        if !worker.shards.db.shard(shard).is_flushing() {
+fn begin_flush(worker: &mut WorkerState, shard: ShardId) {
+    let (index, followers) =
+        (worker.replicas.shards[shard].applied_index(), followers(worker, shard));
+    if worker.replicas.shards.db.shard(shard).durable().applied != index {
+        maintainer(worker).flush(shard);
+        if !worker.replicas.shards.db.shard(shard).is_flushing() {
             return;
         }
     }
-    let comparison = running(&mut worker.shards, shard).expect("it is being advanced");
+    let comparison = running(&mut worker.replicas.shards, shard).expect("it is being advanced");
     comparison.stage = Stage::Flushing;
     if comparison.index.replace(index).is_none() {
         let id = comparison.id;
         comparison.missing.clone_from(&followers);
         followers.into_iter().for_each(|to| post(worker, (shard, to), id, Comparing::Begin(index)));
     }
-    worker.shards.mark_ready(shard);
+    worker.replicas.shards.mark_ready(shard);
     advance(worker, shard);
 }
 
-fn hash_more(worker: &mut Worker, shard: ShardId) {
+fn hash_more(worker: &mut WorkerState, shard: ShardId) {
     if let Some(Comparison { id, stage: Stage::Hashing(table, digest), .. }) =
-        running(&mut worker.shards, shard)
+        running(&mut worker.replicas.shards, shard)
         && let Some(digest) = digest.take()
     {
         let (table, bytes) = (
             table.snapshot(),
-            worker.config.limits.comparison_step_bytes.div_ceil(worker.config.workers.into()),
+            worker.cx.config.limits.comparison_step_bytes.div_ceil(worker.cx.config.workers.into()),
         );
         let task = ReadTask::Digest { of: (shard, *id), table, digest, bytes };
-        worker.turn.effects.push(Effect::ReadAhead(ReadAhead { ticket: 0, task }));
+        worker.cx.turn.effects.push(Effect::ReadAhead(ReadAhead { ticket: 0, task }));
     }
 }
 
 /// Handles a step that [`hash_more`] has asked for.
 pub(crate) fn on_hashed(
-    worker: &mut Worker,
+    worker: &mut WorkerState,
     (shard, id): (ShardId, u64),
     hashed: Result<Digest, TableError>,
 ) {
-    let Some(comparison) = running(&mut worker.shards, shard).filter(|it| it.id == id) else {
+    let Some(comparison) = running(&mut worker.replicas.shards, shard).filter(|it| it.id == id)
+    else {
         return;
     };
     let Stage::Hashing(_, digest) = &mut comparison.stage else { return };
     match hashed.map(|hashed| digest.insert(hashed).value()) {
         Ok(None) => {}
-        Ok(Some(digest)) if comparison.leader == worker.links.node => {
+        Ok(Some(digest)) if comparison.leader == worker.cx.links.node => {
             comparison.collect(
                 digest,
-                worker.turn.now.mono,
-                worker.config.comparison_ms.unwrap_or(0),
+                worker.cx.turn.now.mono,
+                worker.cx.config.comparison_ms.unwrap_or(0),
             );
             advance(worker, shard);
         }
         Ok(digest) => end(worker, shard, digest),
         Err(error) => {
             end(worker, shard, None);
-            worker.report_damage(shard, &error);
+            report_damage(worker, shard, &error);
         }
     }
 }
 
 /// Ends the running comparison: a follower sends its `digest`, and the leader its verdicts.
-fn end(worker: &mut Worker, shard: ShardId, digest: Option<u64>) {
-    let (now, retry_ms) = (worker.turn.now.mono, worker.config.comparison_ms.unwrap_or(0));
-    let Some(ended) = worker.shards[shard].comparisons.end(now, retry_ms) else { return };
-    let (own, id) = (worker.links.node, ended.id);
-    worker.shards.mark_ready(shard);
+fn end(worker: &mut WorkerState, shard: ShardId, digest: Option<u64>) {
+    let (now, retry_ms) = (worker.cx.turn.now.mono, worker.cx.config.comparison_ms.unwrap_or(0));
+    let Some(ended) = worker.replicas.shards[shard].comparisons.end(now, retry_ms) else { return };
+    let (own, id) = (worker.cx.links.node, ended.id);
+    worker.replicas.shards.mark_ready(shard);
     if ended.leader != own {
         return post(worker, (shard, ended.leader), id, Comparing::Digest(digest));
     }
@@ -210,42 +219,44 @@ fn end(worker: &mut Worker, shard: ShardId, digest: Option<u64>) {
     on_verdict(worker, shard, (own, id), verdict);
 }
 
-fn on_verdict(worker: &mut Worker, shard: ShardId, of: (NodeId, u64), verdict: Verdict) {
-    let was_undecided = worker.shards[shard].comparisons.is_undecided();
+fn on_verdict(worker: &mut WorkerState, shard: ShardId, of: (NodeId, u64), verdict: Verdict) {
+    let was_undecided = worker.replicas.shards[shard].comparisons.is_undecided();
     if !can_compare(worker, shard)
-        || !worker.shards[shard].comparisons.accept(of, verdict, worker.turn.now.wall)
+        || !worker.replicas.shards[shard].comparisons.accept(of, verdict, worker.cx.turn.now.wall)
     {
         return;
     }
-    worker.turn.mark(RarePath::ReplicasCompared);
+    worker.cx.turn.mark(RarePath::ReplicasCompared);
     match verdict {
         Verdict::Outvoted => {
-            worker.abandon_table(shard, "its content differs from that of most replicas");
+            abandon_table(worker, shard, "its content differs from that of most replicas");
         }
-        Verdict::Undecided if !was_undecided => worker.turn.effects.push(Effect::Damage(format!(
-            "the replicas of shard {shard} differ, and no content has a majority. Start any \
+        Verdict::Undecided if !was_undecided => {
+            worker.cx.turn.effects.push(Effect::Damage(format!(
+                "the replicas of shard {shard} differ, and no content has a majority. Start any \
              replicas that are down, or restore a backup"
-        ))),
+            )))
+        }
         Verdict::Equal | Verdict::Undecided => {}
     }
 }
 
 pub(crate) fn on_message(
-    worker: &mut Worker,
+    worker: &mut WorkerState,
     from: NodeId,
     shard: ShardId,
     message: &ComparisonMessage,
 ) {
-    let (id, now) = (message.id, worker.turn.now.mono);
+    let (id, now) = (message.id, worker.cx.turn.now.mono);
     match message.says {
         Comparing::Begin(index) => {
             end(worker, shard, None);
-            worker.shards[shard].comparisons.running =
+            worker.replicas.shards[shard].comparisons.running =
                 Some(Comparison::new(id, from, Some(index), now));
-            worker.maintenance.comparisons.next_at = Some(now);
+            worker.replicas.maintenance.comparisons.next_at = Some(now);
         }
         Comparing::Digest(digest) => {
-            let comparison = running(&mut worker.shards, shard).filter(|it| it.id == id);
+            let comparison = running(&mut worker.replicas.shards, shard).filter(|it| it.id == id);
             comparison.into_iter().for_each(|it| it.add(from, digest));
         }
         Comparing::Verdict(verdict) => on_verdict(worker, shard, (from, id), verdict),

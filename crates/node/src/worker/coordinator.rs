@@ -8,28 +8,30 @@
 //! failure.rs    what becomes of the members of a batch that cannot commit
 //! ```
 
-mod decision;
-mod failure;
-mod rounds;
-mod steps;
+pub(crate) mod decision;
+pub(crate) mod failure;
+pub(crate) mod rounds;
+pub(crate) mod steps;
 
-use quorate_protocol::peer::answer::{HOLDS, ShardAnswer};
-pub(crate) use steps::Scouts;
-
-use super::Worker;
-use super::command::Command;
 use crate::distributed_txn::coordinator::batch::{
     Access, Batch, Class, Cohort, Member, Needs, Stage,
 };
 use crate::distributed_txn::coordinator::{Coordinator, Formed, hash_of};
+use crate::distributed_txn::locks::worker::refuse_part;
 use crate::gateway::{REQUEST_MS, extra_timeout_ms};
 use crate::long_work;
-use crate::worker::definition_commit;
-use failure::{Disposition, Failure};
+use crate::membership::hosting::worker::reaches_quorum;
+use crate::worker::command::Command;
+use crate::worker::coordinator::failure::{Disposition, Failure};
+use crate::worker::handlers::driver;
+use crate::worker::leader::{answer_ended_wait, answer_gateway};
+use crate::worker::log_outputs::set_deadline;
+use crate::worker::{WorkerState, definition_commit};
 use quorate_base::{Millis, ShardId};
 use quorate_data::command::{KeyPositions, Split, flag};
 use quorate_data::prepared::TransactionId;
 use quorate_data::requests::RequestId;
+use quorate_protocol::peer::answer::{HOLDS, ShardAnswer};
 use quorate_protocol::peer::message::{Body, Cancel};
 use quorate_protocol::replies;
 use quorate_protocol::request::{
@@ -38,6 +40,7 @@ use quorate_protocol::request::{
 use quorate_resp::Proto;
 use smallvec::SmallVec;
 use std::collections::BTreeSet;
+pub(crate) use steps::Scouts;
 
 /// How long a batch waits for a shard, beyond a few round trips.
 /// At the bound: the requests that do not need that shard go on without the others.
@@ -68,23 +71,24 @@ enum Step {
     End,
 }
 
-fn state(worker: &mut Worker, shard: ShardId) -> &mut Coordinator {
-    &mut worker.shards.replica(shard).coordinator
+fn state(worker: &mut WorkerState, shard: ShardId) -> &mut Coordinator {
+    &mut worker.replicas.shards.replica(shard).coordinator
 }
 
 /// Queues a client's request. `more` are undeclared keys that its script needs.
 pub(crate) fn enqueue(
-    worker: &mut Worker,
+    worker: &mut WorkerState,
     request: PendingRequest,
     proto: Proto,
     body: Body,
     more: BTreeSet<Vec<u8>>,
 ) {
-    let (now, map, (exec, part)) = (worker.turn.now.mono, worker.shards.db.map(), body.into_unit());
+    let (now, map, (exec, part)) =
+        (worker.cx.turn.now.mono, worker.replicas.shards.db.map(), body.into_unit());
     let (mut keys, mut shards) = (SmallVec::<[u64; 2]>::new(), SmallVec::<[ShardId; 4]>::new());
     let (mut uses_read_set, mut is_script, mut names_all) = (false, false, true);
     for args in part.commands.iter().map(Args::slices) {
-        let Some(Command::Data(spec)) = worker.commands.get(args[0]) else { continue };
+        let Some(Command::Data(spec)) = worker.cx.commands.get(args[0]) else { continue };
         let (mut positions, first) = (KeyPositions::new(), shards.len());
         names_all &= spec.key_positions(&args, &mut positions);
         for place in positions.iter().filter_map(|&at| args.get(at)).map(|key| map.place(key)) {
@@ -103,7 +107,7 @@ pub(crate) fn enqueue(
     keys.extend(more.iter().map(|key| map.place(key).hash));
     shards.sort_unstable();
     shards.dedup();
-    let hot = &worker.cluster.hot_keys;
+    let hot = &worker.router.hot_keys;
     let is_hot =
         || !hot.is_empty(now) && keys.iter().any(|key| hot.coordinator(now, *key).is_some());
     let access = match request.name {
@@ -135,27 +139,27 @@ pub(crate) fn enqueue(
         attempts: 0,
     };
     state(worker, request.shard).push(now, member);
-    worker.shards.mark_ready(request.shard);
+    worker.replicas.shards.mark_ready(request.shard);
 }
 
 /// Starts the requests that wait for nothing. Runs at the end of a turn.
-pub(crate) fn start_batches(worker: &mut Worker, shard: ShardId) {
-    if !worker.shards.may_execute(shard) || !state(worker, shard).is_due() {
+pub(crate) fn start_batches(worker: &mut WorkerState, shard: ShardId) {
+    if !worker.replicas.shards.may_execute(shard) || !state(worker, shard).is_due() {
         return;
     }
     for batch in state(worker, shard).take_batches(|batch| batch.stage == Stage::Deciding) {
         run(worker, batch, Step::Decide);
     }
     let (now, timeout_ms) =
-        (worker.turn.now, REQUEST_MS + extra_timeout_ms(worker.links.farthest_ms()));
+        (worker.cx.turn.now, REQUEST_MS + extra_timeout_ms(worker.cx.links.farthest_ms()));
     let Formed { batches, ended } = state(worker, shard).form_batches(now.mono, timeout_ms);
     // All are registered before any can fail, which also affects later requests of its connections.
     let mut numbers = Vec::new();
     for formed in batches {
-        let coordinator = &mut worker.shards.replica(shard).coordinator;
-        let request = coordinator.next_id(now.wall, || worker.turn.prng.next_u64());
+        let coordinator = &mut worker.replicas.shards.replica(shard).coordinator;
+        let request = coordinator.next_id(now.wall, || worker.cx.turn.prng.next_u64());
         let (claims, first) = (coordinator.claim(formed.0, &formed.1), &formed.1[0].request);
-        let node = first.reply_to.peer().unwrap_or(worker.links.node);
+        let node = first.reply_to.peer().unwrap_or(worker.cx.links.node);
         let lowest = |of: fn(&Member) -> u64| formed.1.iter().map(of).min().unwrap_or(0);
         let (authority, swaps_known) =
             (lowest(|it| it.request.authority), lowest(|it| it.request.swaps_known));
@@ -178,10 +182,13 @@ pub(crate) fn start_batches(worker: &mut Worker, shard: ShardId) {
         state(worker, shard).dismiss(&member, None);
         match member.request.cancelled {
             Some(how) => {
-                worker
-                    .answer_ended_wait(member.request, replies::cancelled(how, member.class.proto));
+                answer_ended_wait(
+                    worker,
+                    member.request,
+                    replies::cancelled(how, member.class.proto),
+                );
             }
-            None => worker.refuse_part(member.request, replies::error(LATE)),
+            None => refuse_part(worker, member.request, replies::error(LATE)),
         }
     }
     for number in numbers {
@@ -189,22 +196,22 @@ pub(crate) fn start_batches(worker: &mut Worker, shard: ShardId) {
         let step = rounds::begin(worker, &mut batch);
         run(worker, batch, step);
     }
-    worker.set_deadline(shard);
+    set_deadline(worker, shard);
 }
 
 /// Makes steps until the batch has to wait or has ended.
-fn run(worker: &mut Worker, mut batch: Batch, mut step: Step) {
+fn run(worker: &mut WorkerState, mut batch: Batch, mut step: Step) {
     let shard = batch.id.coordinator;
     loop {
-        long_work::expect(&worker.config, batch.key_count());
+        long_work::expect(&worker.cx.config, batch.key_count());
         let is_scouting = matches!(step, Step::Scout);
         step = match step {
-            Step::Execute | Step::Scout if !batch.may_work(worker.turn.number, is_scouting) => {
-                let now = worker.turn.now.mono;
+            Step::Execute | Step::Scout if !batch.may_work(worker.cx.turn.number, is_scouting) => {
+                let now = worker.cx.turn.now.mono;
                 batch.begin_stage(Stage::Yielding { is_scouting }, now);
                 state(worker, shard).wake_at(now);
                 state(worker, shard).put(batch);
-                return worker.set_deadline(shard);
+                return set_deadline(worker, shard);
             }
             Step::Wait => return state(worker, shard).put(batch),
             Step::Plan => rounds::plan(worker, &mut batch),
@@ -219,12 +226,12 @@ fn run(worker: &mut Worker, mut batch: Batch, mut step: Step) {
 }
 
 /// Gives up the locks, holds and claims of a batch that has no decision to deliver.
-fn end(worker: &mut Worker, batch: &mut Batch) {
+fn end(worker: &mut WorkerState, batch: &mut Batch) {
     let id = batch.id;
-    worker.cluster.scouts.end(id);
+    worker.router.scouts.end(id);
     for shard in std::mem::take(&mut batch.prepared) {
         batch.held.remove(&shard);
-        worker.driver().ask_shard_for(
+        driver(worker).ask_shard_for(
             InternalRequest::Nothing,
             shard,
             Body::Settle { id, committed: false },
@@ -234,29 +241,36 @@ fn end(worker: &mut Worker, batch: &mut Batch) {
     let coordinator = state(worker, id.coordinator);
     coordinator.end(batch);
     if coordinator.is_due() {
-        worker.shards.mark_ready(id.coordinator);
+        worker.replicas.shards.mark_ready(id.coordinator);
     }
 }
 
-fn release(worker: &mut Worker, id: TransactionId, shard: ShardId) {
+fn release(worker: &mut WorkerState, id: TransactionId, shard: ShardId) {
     let body = Body::Release { id, is_timed: false, keeps_hold: false, keys: Args::default() };
-    worker.driver().ask_shard_for(InternalRequest::Nothing, shard, body);
+    driver(worker).ask_shard_for(InternalRequest::Nothing, shard, body);
 }
 
 /// Takes a batch out, unless it has ended.
-fn take(worker: &mut Worker, batch: BatchId) -> Option<Batch> {
-    worker.shards.get_mut(batch.coordinator)?.replica.as_mut()?.coordinator.take(batch.number)
+fn take(worker: &mut WorkerState, batch: BatchId) -> Option<Batch> {
+    worker
+        .replicas
+        .shards
+        .get_mut(batch.coordinator)?
+        .replica
+        .as_mut()?
+        .coordinator
+        .take(batch.number)
 }
 
 /// Handles a participant's answer.
-pub(crate) fn on_answer(worker: &mut Worker, name: BatchId, shard: ShardId, answer: Vec<u8>) {
+pub(crate) fn on_answer(worker: &mut WorkerState, name: BatchId, shard: ShardId, answer: Vec<u8>) {
     if let Some(mut batch) = take(worker, name) {
         let step = rounds::on_answer(worker, &mut batch, shard, answer);
         run(worker, batch, step);
     } else if matches!(
         ShardAnswer::decode(&answer),
         ShardAnswer::Looked(_) | ShardAnswer::Reply(HOLDS)
-    ) && worker.shards.get(name.coordinator).is_some()
+    ) && worker.replicas.shards.get(name.coordinator).is_some()
     {
         // A resent fetch may have taken its hold after the release.
         let request = state(worker, name.coordinator).id_of(name.number);
@@ -265,17 +279,17 @@ pub(crate) fn on_answer(worker: &mut Worker, name: BatchId, shard: ShardId, answ
 }
 
 /// Handles the reply to a command over all keys.
-pub(crate) fn on_listed(worker: &mut Worker, name: BatchId, reply: Vec<u8>) {
+pub(crate) fn on_listed(worker: &mut WorkerState, name: BatchId, reply: Vec<u8>) {
     if let Some(mut batch) = take(worker, name) {
-        long_work::expect(&worker.config, reply.len() / long_work::KEY_BYTES);
+        long_work::expect(&worker.cx.config, reply.len() / long_work::KEY_BYTES);
         let step = rounds::on_listed(worker, &mut batch, reply);
         run(worker, batch, step);
     }
 }
 
 /// Ends a batch whose decision has committed and is on its way to the participants.
-pub(crate) fn on_committed(worker: &mut Worker, shard: ShardId, id: RequestId) {
-    let (now, coordinator) = (worker.turn.now.mono, state(worker, shard));
+pub(crate) fn on_committed(worker: &mut WorkerState, shard: ShardId, id: RequestId) {
+    let (now, coordinator) = (worker.cx.turn.now.mono, state(worker, shard));
     if !coordinator.is_running(id) {
         return;
     }
@@ -284,12 +298,12 @@ pub(crate) fn on_committed(worker: &mut Worker, shard: ShardId, id: RequestId) {
         ..LINGER_MS_MIN => coordinator.end(&batch),
         linger_ms => coordinator.linger(batch, now + linger_ms),
     }
-    worker.shards.mark_ready(shard);
+    worker.replicas.shards.mark_ready(shard);
 }
 
 /// Splits stalled batches, and keeps the gateways of waiting requests from timing out.
-pub(crate) fn tick(worker: &mut Worker, shard: ShardId) {
-    let now = worker.turn.now.mono;
+pub(crate) fn tick(worker: &mut WorkerState, shard: ShardId) {
+    let now = worker.cx.turn.now.mono;
     if !state(worker, shard).tick(now) {
         return;
     }
@@ -298,7 +312,7 @@ pub(crate) fn tick(worker: &mut Worker, shard: ShardId) {
         let is_scouting = batch.stage == Stage::Yielding { is_scouting: true };
         run(worker, batch, if is_scouting { Step::Scout } else { Step::Execute });
     }
-    let stall_ms = STALL_MS + 4 * worker.links.farthest_ms();
+    let stall_ms = STALL_MS + 4 * worker.cx.links.farthest_ms();
     let is_stalled = |batch: &Batch| {
         let needs_it = |member: &Member| member.shards.iter().any(|it| batch.missing.contains(it));
         now >= batch.requested_at + stall_ms
@@ -310,18 +324,18 @@ pub(crate) fn tick(worker: &mut Worker, shard: ShardId) {
     }
     // A new leader or shard lacks the hold that keeps locks out of a listing's way. The listing has no rank,
     // so its wait for such a lock could close a cycle.
-    let leader_of = |shard| worker.cluster.routes.get(&shard).and_then(|route| route.leader);
-    let map_version = worker.topology.cluster_map().map_or(0, |map| map.version);
+    let leader_of = |shard| worker.router.routes.get(&shard).and_then(|route| route.leader);
+    let map_version = worker.cx.topology.cluster_map().map_or(0, |map| map.version);
     let has_lost_hold = |batch: &Batch| {
         batch.stage == Stage::Listing
             && now >= batch.requested_at + stall_ms
             && (batch.listing_map != map_version
                 || batch.holding_leaders.iter().any(|&(shard, leader)| leader_of(shard) != leader))
     };
-    for batch in worker.shards.replica(shard).coordinator.take_batches(has_lost_hold) {
+    for batch in worker.replicas.shards.replica(shard).coordinator.take_batches(has_lost_hold) {
         failure::abort(worker, batch, &Failure::Conflict);
     }
-    if !worker.reaches_quorum(shard) {
+    if !reaches_quorum(worker, shard) {
         return;
     }
     let mut due = Vec::new();
@@ -330,13 +344,14 @@ pub(crate) fn tick(worker: &mut Worker, shard: ShardId) {
         member.reported_at = now;
         due.push(member.request.reply_to);
     }
-    due.into_iter()
-        .for_each(|reply_to| worker.answer_gateway(shard, reply_to, ShardAnswer::Pending.encode()));
+    due.into_iter().for_each(|reply_to| {
+        answer_gateway(worker, shard, reply_to, ShardAnswer::Pending.encode())
+    });
 }
 
 /// Withdraws the matching requests. After a mere timeout, one that has started may complete.
 pub(crate) fn cancel(
-    worker: &mut Worker,
+    worker: &mut WorkerState,
     shard: ShardId,
     which: impl Fn(&ReplyTo) -> bool,
     how: Cancel,
@@ -358,11 +373,11 @@ pub(crate) fn cancel(
     for member in coordinator.take_queued(|member| member.request.cancelled == Some(Cancel::Gone)) {
         coordinator.dismiss(&member, None);
     }
-    worker.shards.mark_ready(shard);
+    worker.replicas.shards.mark_ready(shard);
 }
 
 /// Aborts the undecided batches of a replica that no longer leads. The gateways retry at the next leader.
-pub(crate) fn stop(worker: &mut Worker, shard: ShardId) {
+pub(crate) fn stop(worker: &mut WorkerState, shard: ShardId) {
     for mut batch in state(worker, shard).clear() {
         if !matches!(batch.stage, Stage::Committing | Stage::Lingering { .. }) {
             end(worker, &mut batch);

@@ -10,12 +10,13 @@
 
 use crate::clients::conn::Conn;
 use crate::long_work;
-use crate::script::functions::{KEY, store};
+use crate::script::functions::{KEY, broadcast_definitions, send_change, store};
 use crate::script::staging::Staged;
 use crate::server_commands::config;
-use crate::worker::Worker;
+use crate::worker::atomic_unit::publish_deferred;
 use crate::worker::command::Command;
-use crate::worker::definition_commit;
+use crate::worker::execute::{begin_next_turn, run_server_command};
+use crate::worker::{WorkerState, definition_commit};
 use quorate_cluster::definitions::{Definitions, Known};
 use quorate_data::command::Trait;
 use quorate_protocol::ids::ReplyId;
@@ -34,18 +35,18 @@ pub(crate) struct Rehearsal {
 }
 
 /// Whether a queued command may change definitions.
-pub(crate) fn is_change(worker: &Worker, (command, args): &(Command, Args)) -> bool {
+pub(crate) fn is_change(worker: &WorkerState, (command, args): &(Command, Args)) -> bool {
     let Command::Server(_) = command else { return false };
     let args = args.slices();
     let sub = command.with_args(&args);
     sub.has(Trait::ChangesDefinitions)
-        || sub.has(Trait::ChangesSettings) && config::is_persistent(&worker.topology, &args)
+        || sub.has(Trait::ChangesSettings) && config::is_persistent(&worker.cx.topology, &args)
 }
 
 /// Makes the client wait until all workers and nodes know the definitions as they are after this step.
 /// Then it gets `reply`, followed by whatever is written meanwhile.
-pub(crate) fn reply_when_known(worker: &mut Worker, conn: &mut Conn, reply: Vec<u8>) {
-    worker.send_change(conn, definition_commit::barrier());
+pub(crate) fn reply_when_known(worker: &mut WorkerState, conn: &mut Conn, reply: Vec<u8>) {
+    send_change(worker, conn, definition_commit::barrier());
     conn.held_reply = conn.output.awaits().map(|reply_id| (reply_id, reply));
 }
 
@@ -68,26 +69,26 @@ pub(crate) fn on_reply(
 // --- a standalone node -----------------------------------------------------------------------
 
 /// Begins a transaction that holds the shard of the definitions.
-pub(crate) fn begin(worker: &mut Worker, conn: &mut Conn) {
-    let shard = worker.shards.db.map().place(KEY).shard;
-    if let Some(stored) = Definitions::decode(worker.shards.db.shard(shard).metadata().1) {
+pub(crate) fn begin(worker: &mut WorkerState, conn: &mut Conn) {
+    let shard = worker.replicas.shards.db.map().place(KEY).shard;
+    if let Some(stored) = Definitions::decode(worker.replicas.shards.db.shard(shard).metadata().1) {
         reply_when_known(worker, conn, Vec::new());
-        worker.functions.begin_staging(stored);
+        worker.cx.functions.begin_staging(stored);
     }
 }
 
 /// Stores what the transaction has staged, unless it was aborted. Others can read its keys before they are
 /// durable, so the workers use its definitions at once too.
-pub(crate) fn end(worker: &mut Worker, is_committed: bool) {
-    let definitions = worker.functions.end_staging();
+pub(crate) fn end(worker: &mut WorkerState, is_committed: bool) {
+    let definitions = worker.cx.functions.end_staging();
     if is_committed {
-        let shard = worker.shards.db.map().place(KEY).shard;
-        store(worker.shards.db.shard(shard), &definitions);
-        let version = (0, worker.shards.db.shard(shard).metadata().0);
-        worker.broadcast_definitions(&Known { version, definitions });
+        let shard = worker.replicas.shards.db.map().place(KEY).shard;
+        store(worker.replicas.shards.db.shard(shard), &definitions);
+        let version = (0, worker.replicas.shards.db.shard(shard).metadata().0);
+        broadcast_definitions(worker, &Known { version, definitions });
         // The next change needs a higher version.
-        worker.begin_next_turn();
-        worker.publish_deferred();
+        begin_next_turn(worker);
+        publish_deferred(worker);
     }
 }
 
@@ -95,23 +96,27 @@ pub(crate) fn end(worker: &mut Worker, is_committed: bool) {
 
 impl Rehearsal {
     /// Executes the commands of `queued` that change definitions, without lasting effect.
-    pub(crate) fn new(worker: &mut Worker, conn: &mut Conn, queued: &[(Command, Args)]) -> Self {
-        let (base, mut steps) = (worker.functions.known.definitions.clone(), BTreeMap::new());
-        worker.functions.begin_staging(base.clone());
+    pub(crate) fn new(
+        worker: &mut WorkerState,
+        conn: &mut Conn,
+        queued: &[(Command, Args)],
+    ) -> Self {
+        let (base, mut steps) = (worker.cx.functions.known.definitions.clone(), BTreeMap::new());
+        worker.cx.functions.begin_staging(base.clone());
         conn.in_exec = true;
         for (at, entry) in queued.iter().enumerate() {
             if let (Command::Server(spec), args) = entry
                 && is_change(worker, entry)
             {
-                long_work::note_progress(&worker.config, steps.len());
+                long_work::note_progress(&worker.cx.config, steps.len());
                 let start = conn.output.mark();
-                worker.run_server_command(conn, spec, &args.slices());
+                run_server_command(worker, conn, spec, &args.slices());
                 let reply = conn.output.buffer().split_off(start);
-                steps.insert(at, (reply, std::mem::take(worker.functions.staged())));
+                steps.insert(at, (reply, std::mem::take(worker.cx.functions.staged())));
             }
         }
         conn.in_exec = false;
-        worker.functions.end_staging();
+        worker.cx.functions.end_staging();
         Self { base, steps }
     }
 
@@ -125,16 +130,16 @@ impl Rehearsal {
     }
 
     /// Starts to show the committed transaction's other commands the definitions of their time.
-    pub(crate) fn begin_replay(&self, worker: &mut Worker) {
-        worker.functions.begin_staging(self.base.clone());
+    pub(crate) fn begin_replay(&self, worker: &mut WorkerState) {
+        worker.cx.functions.begin_staging(self.base.clone());
     }
 
     /// Returns the reply of the command at this position, if it was rehearsed.
-    pub(crate) fn replay(&mut self, worker: &mut Worker, at: usize) -> Option<Vec<u8>> {
+    pub(crate) fn replay(&mut self, worker: &mut WorkerState, at: usize) -> Option<Vec<u8>> {
         let (reply, staged) = self.steps.remove(&at)?;
-        long_work::note_progress(&worker.config, self.steps.len());
+        long_work::note_progress(&worker.cx.config, self.steps.len());
         if let Some(change) = staged.change {
-            worker.functions.stage(change).expect("it was staged on the same definitions");
+            worker.cx.functions.stage(change).expect("it was staged on the same definitions");
         }
         config::set_on_node(worker, staged.node_settings);
         Some(reply)

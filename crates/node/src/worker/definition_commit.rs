@@ -13,12 +13,13 @@
 use crate::long_work;
 use crate::server_commands::connection::PING;
 use crate::server_commands::{ServerSpec, command};
-use crate::worker::Worker;
+use crate::worker::WorkerState;
 use crate::worker::command::Command;
+use crate::worker::handlers::membership;
 use quorate_base::ShardId;
 use quorate_base::codec::Reader;
-use quorate_cluster::definitions::{self, Definitions};
-use quorate_cluster::{Change, ClusterMap, MAP_KEY};
+use quorate_cluster::definitions::Definitions;
+use quorate_cluster::{Change, ClusterMap, MAP_KEY, definitions};
 use quorate_data::Spec;
 use quorate_data::command::{Keys, flag};
 use quorate_data::prepared::TransactionId;
@@ -71,13 +72,13 @@ fn decode(bytes: &[u8]) -> Vec<Change> {
 // --- the coordinator -------------------------------------------------------------------------
 
 /// Shows a transaction's change to the functions that it calls later.
-pub(crate) fn stage(worker: &mut Worker, args: &Args) {
-    if !worker.functions.is_staging() {
-        worker.functions.begin_staging(worker.functions.known.definitions.clone());
+pub(crate) fn stage(worker: &mut WorkerState, args: &Args) {
+    if !worker.cx.functions.is_staging() {
+        worker.cx.functions.begin_staging(worker.cx.functions.known.definitions.clone());
     }
     for change in args.slices().into_iter().skip(1).flat_map(decode) {
         // The meta group rejects a change that does not apply.
-        let _ = worker.functions.stage(change);
+        let _ = worker.cx.functions.stage(change);
     }
 }
 
@@ -105,9 +106,9 @@ fn changes_in<'a>(keys: impl Iterator<Item = &'a [u8]>) -> Vec<Change> {
 }
 
 /// Checks that a part's changes apply. They may not if a concurrent one has come first.
-pub(crate) fn check(worker: &mut Worker, part: &Part) -> Result<(), ErrorReply> {
+pub(crate) fn check(worker: &mut WorkerState, part: &Part) -> Result<(), ErrorReply> {
     let Some(args) = part.commands.first().filter(|args| is_lock(args)) else { return Ok(()) };
-    long_work::expect(&worker.config, args.len_bytes() / long_work::KEY_BYTES);
+    long_work::expect(&worker.cx.config, args.len_bytes() / long_work::KEY_BYTES);
     try_changes(worker, changes_in(args.slices().into_iter()).iter()).map(drop)
 }
 
@@ -118,8 +119,8 @@ pub(crate) fn barrier() -> Vec<u8> {
 
 /// Whether a change may go ahead of the prepared ones, because their order does not matter. A coordinator
 /// that is down must not keep an operator from revoking another password.
-pub(crate) fn may_overtake(worker: &mut Worker, meta: ShardId, change: &Change) -> bool {
-    let keyspace = worker.shards.db.shard(meta);
+pub(crate) fn may_overtake(worker: &mut WorkerState, meta: ShardId, change: &Change) -> bool {
+    let keyspace = worker.replicas.shards.db.shard(meta);
     let (Change::Functions(bytes), Some(holder)) = (change, keyspace.holder(MAP_KEY)) else {
         return true;
     };
@@ -134,23 +135,23 @@ pub(crate) fn may_overtake(worker: &mut Worker, meta: ShardId, change: &Change) 
 }
 
 fn try_changes<'a>(
-    worker: &mut Worker,
+    worker: &mut WorkerState,
     mut changes: impl Iterator<Item = &'a Change>,
 ) -> Result<Option<ClusterMap>, ErrorReply> {
-    let (mut map, now) = (worker.membership().read_map()?, worker.turn.now.wall);
+    let (mut map, now) = (membership(worker).read_map()?, worker.cx.turn.now.wall);
     changes.try_for_each(|change| change.apply(&mut map, now).map(drop))?;
     Ok(map)
 }
 
 /// Applies the changes of a committed transaction, unless it is settled already. Returns the definitions.
-pub(crate) fn commit(worker: &mut Worker, meta: ShardId, id: TransactionId) -> Vec<u8> {
-    let keys = worker.shards.db.shard(meta).locked_by(id);
+pub(crate) fn commit(worker: &mut WorkerState, meta: ShardId, id: TransactionId) -> Vec<u8> {
+    let keys = worker.replicas.shards.db.shard(meta).locked_by(id);
     long_work::expect(
-        &worker.config,
+        &worker.cx.config,
         keys.iter().map(Vec::len).sum::<usize>() / long_work::KEY_BYTES,
     );
     let mut changes = changes_in(keys.iter().map(Vec::as_slice));
     let last = changes.pop().unwrap_or_else(|| Change::Functions(barrier()));
-    changes.iter().for_each(|change| _ = worker.membership().change_map(meta, change));
-    worker.membership().change_map(meta, &last).reply
+    changes.iter().for_each(|change| _ = membership(worker).change_map(meta, change));
+    membership(worker).change_map(meta, &last).reply
 }

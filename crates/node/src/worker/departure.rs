@@ -8,19 +8,22 @@
 //! A client that closes its side right after sending, as `nc` does, has not given up waiting. Redis
 //! executes its command, so here it gets its first attempt.
 
-use super::Worker;
-use super::command::Command;
+use crate::clients::blocked::give_up;
 use crate::clients::conn::{Conn, Parked};
 use crate::clients::job::{Job, State, Work};
+use crate::distributed_txn::waiting::cut_off_transactions;
 use crate::maintenance::STOP_TIMEOUT;
-use crate::worker::command::Commands;
-use quorate_base::Millis;
-use quorate_base::mutation::{self, Mutation};
+use crate::server_commands::monitor::end_monitor;
+use crate::worker::WorkerState;
+use crate::worker::command::{Command, Commands};
+use crate::worker::forwarding::{cancel_request, refuse_ended};
+use crate::worker::handlers::notifier;
+use quorate_base::mutation::Mutation;
+use quorate_base::{Millis, mutation};
 use quorate_data::timeout;
 use quorate_protocol::blocking::Cancellation;
 use quorate_protocol::event::Effect;
-use quorate_protocol::ids::ReplyId;
-use quorate_protocol::ids::{ConnId, JobId};
+use quorate_protocol::ids::{ConnId, JobId, ReplyId};
 use quorate_protocol::message::Message;
 use quorate_protocol::peer::message::Body;
 use quorate_protocol::replies;
@@ -36,52 +39,56 @@ const HALF_CLOSE_MS: Millis = 100;
 const LAST_ATTEMPT_MS: Millis = 2_000;
 
 /// Handles the end of a client's input.
-pub(super) fn on_ended(worker: &mut Worker, id: ConnId) {
-    let now = worker.turn.now.mono;
-    let Some(conn) = worker.clients.connected.get_mut(&id).map(|it| &mut it.conn) else { return };
+pub(super) fn on_ended(worker: &mut WorkerState, id: ConnId) {
+    let now = worker.cx.turn.now.mono;
+    let Some(conn) = worker.sessions.clients.connected.get_mut(&id).map(|it| &mut it.conn) else {
+        return;
+    };
     let has_given_up = now >= conn.arrival + HALF_CLOSE_MS;
     conn.cutoff = Some(if has_given_up { 0 } else { now + LAST_ATTEMPT_MS });
-    let is_owed = worker.topology.in_cluster() && conn.output.awaits().is_some();
+    let is_owed = worker.cx.topology.in_cluster() && conn.output.awaits().is_some();
     let forwarded = if is_owed { conn.forwarded.clone() } else { Vec::new() };
     close_if_ended(worker, id);
     for other in forwarded {
-        if other == worker.id {
-            worker.refuse_ended(other, id);
+        if other == worker.cx.id {
+            refuse_ended(worker, other, id);
         } else {
-            worker.turn.send(other, Message::Ended { conn: id });
+            worker.cx.turn.send(other, Message::Ended { conn: id });
         }
     }
 }
 
 /// Closes a half-closed client after its remaining commands, or at the first that would wait
 /// indefinitely.
-pub(super) fn close_if_ended(worker: &mut Worker, id: ConnId) {
-    let Some(conn) = worker.clients.connected.get_mut(&id).map(|it| &mut it.conn) else { return };
+pub(super) fn close_if_ended(worker: &mut WorkerState, id: ConnId) {
+    let Some(conn) = worker.sessions.clients.connected.get_mut(&id).map(|it| &mut it.conn) else {
+        return;
+    };
     let Some(cutoff) = conn.cutoff else { return };
     match conn.parked {
         _ if conn.is_blocking() => return announce(worker, id, cutoff),
         None if conn.backlog.is_empty() && conn.held.is_none() => {}
-        Some(Parked::Reply(reply_id)) if worker.cluster.waits.has_client(id) => {
+        Some(Parked::Reply(reply_id)) if worker.router.waits.has_client(id) => {
             conn.output.fill(reply_id, Vec::new());
         }
         // Backpressure from the disk or from unread replies ends by itself.
-        Some(Parked::Paused) if worker.clients.pause.is_some() => {}
+        Some(Parked::Paused) if worker.sessions.clients.pause.is_some() => {}
         _ => return,
     }
     conn.parked = Some(Parked::Closing);
-    worker.clients.activate(id);
+    worker.sessions.clients.activate(id);
 }
 
 /// Disconnects a client after the replies that are under way, which may carry popped elements.
-pub(crate) fn kill(worker: &mut Worker, id: ConnId) {
-    let Some(mut client) = worker.clients.connected.remove(&id) else { return };
+pub(crate) fn kill(worker: &mut WorkerState, id: ConnId) {
+    let Some(mut client) = worker.sessions.clients.connected.remove(&id) else { return };
     // It must get no further message.
-    worker.notifier().unsubscribe_all(&mut client.conn);
-    worker.end_monitor(&mut client.conn);
-    let conn = &mut worker.clients.connected.entry(id).or_insert(client).conn;
+    notifier(worker).unsubscribe_all(&mut client.conn);
+    end_monitor(worker, &mut client.conn);
+    let conn = &mut worker.sessions.clients.connected.entry(id).or_insert(client).conn;
     let is_executing = match conn.parked {
         Some(Parked::Job(job)) => {
-            worker.jobs.by_id.get(&job).is_some_and(|it| it.state != State::Blocked)
+            worker.executor.jobs.by_id.get(&job).is_some_and(|it| it.state != State::Blocked)
         }
         Some(Parked::Reply(_) | Parked::Soon(_)) => true,
         _ => false,
@@ -90,27 +97,27 @@ pub(crate) fn kill(worker: &mut Worker, id: ConnId) {
         return disconnect(worker, id);
     }
     (conn.is_killed, conn.cutoff) = (true, Some(0));
-    worker.clients.interruptions.on_killed(worker.turn.now.mono, id);
+    worker.sessions.clients.interruptions.on_killed(worker.cx.turn.now.mono, id);
     if is_executing || conn.is_blocking() {
         return close_if_ended(worker, id);
     }
     conn.parked = Some(Parked::Closing);
-    worker.clients.activate(id);
+    worker.sessions.clients.activate(id);
 }
 
 /// Disconnects a client at once, if it is still connected.
-pub(crate) fn disconnect(worker: &mut Worker, id: ConnId) {
-    if worker.clients.connected.contains_key(&id) {
-        worker.turn.effects.push(Effect::Close { conn: id });
-        worker.on_disconnected(id);
+pub(crate) fn disconnect(worker: &mut WorkerState, id: ConnId) {
+    if worker.sessions.clients.connected.contains_key(&id) {
+        worker.cx.turn.effects.push(Effect::Close { conn: id });
+        crate::worker::on_disconnected(worker, id);
     }
 }
 
 /// Ends the blocking commands at a cluster node that stops. Their leaders keep running, and would
 /// otherwise take elements that reach nobody.
-pub(super) fn on_shutdown(worker: &mut Worker) {
-    let cutoff = worker.turn.now.mono + STOP_TIMEOUT;
-    let conns = worker.clients.connected.values_mut().map(|client| &mut client.conn);
+pub(super) fn on_shutdown(worker: &mut WorkerState) {
+    let cutoff = worker.cx.turn.now.mono + STOP_TIMEOUT;
+    let conns = worker.sessions.clients.connected.values_mut().map(|client| &mut client.conn);
     let blocked = conns.filter(|conn| conn.is_blocking()).map(|conn| {
         conn.cutoff.get_or_insert(cutoff);
         conn.id
@@ -121,16 +128,17 @@ pub(super) fn on_shutdown(worker: &mut Worker) {
 }
 
 /// Whether a leader may still answer a client, for example with an element that it has popped.
-pub(super) fn owes_replies(worker: &Worker) -> bool {
+pub(super) fn owes_replies(worker: &WorkerState) -> bool {
     let is_owed = |conn: &Conn| {
-        conn.is_blocking() || conn.output.owed() > 0 && !worker.cluster.waits.has_client(conn.id)
+        conn.is_blocking() || conn.output.owed() > 0 && !worker.router.waits.has_client(conn.id)
     };
-    worker.topology.in_cluster() && worker.clients.connected.values().any(|it| is_owed(&it.conn))
+    worker.cx.topology.in_cluster()
+        && worker.sessions.clients.connected.values().any(|it| is_owed(&it.conn))
 }
 
 /// Cancels the blocking command of a client whose connection is gone.
-pub(super) fn on_disconnected(worker: &mut Worker, conn: &Conn) {
-    if worker.topology.in_cluster() && conn.is_blocking() {
+pub(super) fn on_disconnected(worker: &mut WorkerState, conn: &Conn) {
+    if worker.cx.topology.in_cluster() && conn.is_blocking() {
         announce(worker, conn.id, 0);
     }
 }
@@ -149,47 +157,53 @@ pub(super) fn is_cancelled(conn: &Conn, reply_id: ReplyId, reply: &[u8]) -> bool
 }
 
 /// Tells all workers, since any of them may run a part of the command.
-fn announce(worker: &mut Worker, conn: ConnId, cutoff: Millis) {
-    worker.turn.broadcast(&worker.topology, &|| Message::Departed { conn, cutoff });
+fn announce(worker: &mut WorkerState, conn: ConnId, cutoff: Millis) {
+    worker.cx.turn.broadcast(&worker.cx.topology, &|| Message::Departed { conn, cutoff });
     on_departed(worker, conn, cutoff);
 }
 
 /// Cancels this worker's share of a client's blocking command.
-pub(super) fn on_departed(worker: &mut Worker, client: ConnId, cutoff: Millis) {
+pub(super) fn on_departed(worker: &mut WorkerState, client: ConnId, cutoff: Millis) {
     if mutation::active(Mutation::PopOutlivesClient) {
         return;
     }
-    worker.clients.departures.record(worker.turn.now.mono, client, cutoff);
+    worker.sessions.clients.departures.record(worker.cx.turn.now.mono, client, cutoff);
     let mut requests = Vec::new();
-    for local in worker.shards.iter() {
+    for local in worker.replicas.shards.iter() {
         let pending = local.replica.iter().flat_map(|replica| replica.gateway.requests_of(client));
-        let blocking = pending.filter(|(_, origin, body)| may_pop(&worker.commands, *origin, body));
+        let blocking =
+            pending.filter(|(_, origin, body)| may_pop(&worker.cx.commands, *origin, body));
         requests.extend(blocking.map(|(ticket, ..)| (local.id, ticket)));
     }
     for (shard, ticket) in requests {
-        worker.cancel_request(shard, ticket, Cancellation::departure(cutoff));
+        cancel_request(worker, shard, ticket, Cancellation::departure(cutoff));
     }
-    worker.cut_off_transactions(client, cutoff);
+    cut_off_transactions(worker, client, cutoff);
     let is_its = |job: &&Job| {
         job.origin.client() == Some(client)
             && matches!(&job.work, Work::Command { command: Command::Data(spec), args }
                 if timeout::of(spec, &args.slices()).is_some())
     };
-    let jobs: Vec<JobId> = worker.jobs.by_id.values().filter(is_its).map(|job| job.id).collect();
+    let jobs: Vec<JobId> =
+        worker.executor.jobs.by_id.values().filter(is_its).map(|job| job.id).collect();
     for id in jobs {
-        let Some(job) = worker.jobs.by_id.get_mut(&id) else { continue };
+        let Some(job) = worker.executor.jobs.by_id.get_mut(&id) else { continue };
         (job.late, job.cutoff) = (true, if job.retried { 0 } else { cutoff });
         if job.state == State::Blocked {
-            worker.give_up(id, None);
+            give_up(worker, id, None);
         }
     }
 }
 
 /// Returns how to cancel a new request, if it would pop for a client that has left.
 #[inline]
-pub(super) fn cancellation(worker: &Worker, origin: Origin, body: &Body) -> Option<Cancellation> {
-    let cutoff = worker.clients.departures.cutoff(origin.client()?)?;
-    may_pop(&worker.commands, origin, body).then(|| Cancellation::departure(cutoff))
+pub(super) fn cancellation(
+    worker: &WorkerState,
+    origin: Origin,
+    body: &Body,
+) -> Option<Cancellation> {
+    let cutoff = worker.sessions.clients.departures.cutoff(origin.client()?)?;
+    may_pop(&worker.cx.commands, origin, body).then(|| Cancellation::departure(cutoff))
 }
 
 /// Whether a request is a blocking command, or the pop of a cross-shard one.

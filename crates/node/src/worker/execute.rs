@@ -1,16 +1,22 @@
 //! Executes commands on local shards (`executor.rs`) and holds each reply until the entries that it
 //! depends on commit.
 
+use crate::clients::acquire::{park, park_aside};
+use crate::clients::blocked::{block_on_keys, wake_waiters};
 use crate::clients::conn::{Conn, Parked};
+use crate::clients::databases::worker::shards_wanted;
 use crate::clients::job::Work;
 use crate::clients::output::Output;
-use crate::executor::{self, Call, Done, Mode, TRANSACTION_TOO_LARGE, keys_of, owned};
+use crate::eventual::handler::refusals::check_mergeable;
+use crate::executor;
+use crate::executor::{Call, Done, Mode, TRANSACTION_TOO_LARGE, keys_of, owned};
 use crate::metrics::calls::Called;
-use crate::script::SINCE;
+use crate::script::{SINCE, run_script};
 use crate::server_commands::ServerSpec;
 use crate::shards::Trace;
-use crate::worker::Worker;
 use crate::worker::dispatch::{Command, ShardList};
+use crate::worker::leader::divide_turn;
+use crate::worker::{WorkerState, propose_changes};
 use quorate_base::{Index, ShardId};
 use quorate_cluster::Feature;
 use quorate_data::command::{Block, flag};
@@ -28,336 +34,355 @@ type SmallCounts = SmallVec<[usize; 4]>;
 /// The uncommitted log entries that a reply depends on.
 pub(crate) type Dependencies = SmallVec<[(ShardId, Index); 4]>;
 
-impl Worker {
-    /// Executes a command all of whose shards are free.
-    #[inline]
-    pub(crate) fn execute_now(
-        &mut self,
-        conn: &mut Conn,
-        spec: &'static Spec,
-        args: &[&[u8]],
-        shards: &ShardList,
-    ) {
-        let proto = conn.proto;
-        let mode = Mode { may_miss: true, ..Mode::default() };
-        let outcome = self.execute(&mut conn.output, proto, spec, args, shards, mode);
-        if spec.flags & flag::SCRIPT != 0 && std::mem::take(&mut self.scripts.wants_data) {
-            let work = Work::Command { command: Command::Data(spec), args: Args::new(args) };
-            return self.park_aside(conn, work, shards);
-        }
-        if spec.flags & flag::SCRIPT != 0 && std::mem::take(&mut self.scripts.wants_all) {
-            let work = Work::Command { command: Command::Data(spec), args: Args::new(args) };
-            let all = self.shards_wanted(args);
-            return self.park(conn, work, &all);
-        }
-        if let Some(block) = outcome {
-            let keys = keys_of(spec, args);
-            let work = Work::Command { command: Command::Data(spec), args: owned(args, &block) };
-            let job = self.jobs.new_job(Origin::Local(conn.id), conn.proto, work, shards);
-            conn.parked = Some(Parked::Job(job.id));
-            self.block(job, keys, &block);
-        }
+/// Executes a command all of whose shards are free.
+#[inline]
+pub(crate) fn execute_now(
+    worker: &mut WorkerState,
+    conn: &mut Conn,
+    spec: &'static Spec,
+    args: &[&[u8]],
+    shards: &ShardList,
+) {
+    let proto = conn.proto;
+    let mode = Mode { may_miss: true, ..Mode::default() };
+    let outcome = execute(worker, &mut conn.output, proto, spec, args, shards, mode);
+    if spec.flags & flag::SCRIPT != 0 && std::mem::take(&mut worker.executor.scripts.wants_data) {
+        let work = Work::Command { command: Command::Data(spec), args: Args::new(args) };
+        return park_aside(worker, conn, work, shards);
     }
-
-    /// Executes a data command on local shards and writes its reply to `output`, unless it blocks.
-    pub(crate) fn execute(
-        &mut self,
-        output: &mut Output,
-        proto: Proto,
-        spec: &Spec,
-        args: &[&[u8]],
-        shards: &[ShardId],
-        mode: Mode,
-    ) -> Option<Block> {
-        self.bound_turn();
-        let (start, mut dependencies) = (output.mark(), Dependencies::new());
-        let call = Call { spec, args, shards, proto, now: self.turn.now.wall, mode };
-        let result = self.execute_unheld(output, &call, &mut dependencies);
-        self.hold_reply(output, start, &dependencies);
-        result.unwrap_or_default()
+    if spec.flags & flag::SCRIPT != 0 && std::mem::take(&mut worker.executor.scripts.wants_all) {
+        let work = Work::Command { command: Command::Data(spec), args: Args::new(args) };
+        let all = shards_wanted(worker, args);
+        return park(worker, conn, work, &all);
     }
-
-    /// Executes a command of the open atomic unit. Fails if that must be aborted.
-    pub(crate) fn execute_in_unit(
-        &mut self,
-        output: &mut Output,
-        call: &Call<'_>,
-        dependencies: &mut Dependencies,
-    ) -> Result<(), Error> {
-        if self.turn.changed_bytes >= self.config.limits.transaction_bytes
-            && call.spec.flags & flag::WRITES != 0
-        {
-            return Err(TRANSACTION_TOO_LARGE);
-        }
-        call.shards.iter().for_each(|&shard| self.unit.enlist(&mut self.shards.db, shard));
-        match self.execute_unheld(output, call, dependencies) {
-            Err(error) if error.is_failure() => Err(error),
-            _ => Ok(()),
-        }
+    if let Some(block) = outcome {
+        let keys = keys_of(spec, args);
+        let work = Work::Command { command: Command::Data(spec), args: owned(args, &block) };
+        let job = worker.executor.jobs.new_job(Origin::Local(conn.id), conn.proto, work, shards);
+        conn.parked = Some(Parked::Job(job.id));
+        block_on_keys(worker, job, keys, &block);
     }
+}
 
-    /// Executes a command and writes its reply, also for an error. The caller must hold the reply.
-    #[inline]
-    fn execute_unheld(
-        &mut self,
-        output: &mut Output,
-        call: &Call<'_>,
-        dependencies: &mut Dependencies,
-    ) -> Result<Option<Block>, Error> {
-        let Call { spec, args, shards, proto, .. } = *call;
-        for &shard in shards {
-            self.shards.touch(&mut self.turn, shard);
-        }
-        let start = output.mark();
-        let before: SmallCounts = shards.iter().map(|&s| self.shards.batch_bytes(s)).collect();
-        let author =
-            output.client.filter(|client| self.notifications.tracking.uses_noloop(*client));
-        let before_it = self.shards.db.change_for(author.map(|client| (self.links.node, client)));
-        let result = self.run_call(call, output.buffer());
-        self.shards.db.change_for(before_it);
-        if self.scripts.is_rolled_back() {
-            output.buffer().truncate(start);
-        } else if !matches!(result, Ok(Some(_))) {
-            if let Err(error) = &result {
-                executor::refuse(output.buffer(), start, proto, error);
-            }
-            let caller = Caller::Owner(output.owner);
-            self.note_call(spec, args, &output.buffer()[start..], Some(caller));
-        }
-        for (&shard, &before) in shards.iter().zip(&before) {
-            self.note_use(shard, before, dependencies);
-        }
-        if spec.flags & flag::SCRIPT != 0 {
-            for (shard, before) in std::mem::take(&mut self.scripts.widened) {
-                self.note_use(shard, before, dependencies);
-            }
-        }
-        result
+/// Executes a data command on local shards and writes its reply to `output`, unless it blocks.
+pub(crate) fn execute(
+    worker: &mut WorkerState,
+    output: &mut Output,
+    proto: Proto,
+    spec: &Spec,
+    args: &[&[u8]],
+    shards: &[ShardId],
+    mode: Mode,
+) -> Option<Block> {
+    bound_turn(worker);
+    let (start, mut dependencies) = (output.mark(), Dependencies::new());
+    let call = Call { spec, args, shards, proto, now: worker.cx.turn.now.wall, mode };
+    let result = execute_unheld(worker, output, &call, &mut dependencies);
+    hold_reply(worker, output, start, &dependencies);
+    result.unwrap_or_default()
+}
+
+/// Executes a command of the open atomic unit. Fails if that must be aborted.
+pub(crate) fn execute_in_unit(
+    worker: &mut WorkerState,
+    output: &mut Output,
+    call: &Call<'_>,
+    dependencies: &mut Dependencies,
+) -> Result<(), Error> {
+    if worker.cx.turn.changed_bytes >= worker.cx.config.limits.transaction_bytes
+        && call.spec.flags & flag::WRITES != 0
+    {
+        return Err(TRANSACTION_TOO_LARGE);
     }
-
-    /// Begins another turn if this one has changed so much that its frame would grow too long, or if its
-    /// time is out of date.
-    #[inline]
-    pub(crate) fn bound_turn(&mut self) {
-        if self.turn.catch_up() || self.turn.changed_bytes >= self.config.limits.turn_bytes {
-            self.begin_next_turn();
-        }
+    call.shards
+        .iter()
+        .for_each(|&shard| worker.executor.unit.enlist(&mut worker.replicas.shards.db, shard));
+    match execute_unheld(worker, output, call, dependencies) {
+        Err(error) if error.is_failure() => Err(error),
+        _ => Ok(()),
     }
+}
 
-    /// Proposes the changes so far, so that later ones get new log entries.
-    pub(crate) fn begin_next_turn(&mut self) {
-        if self.topology.in_cluster() {
-            self.divide_turn();
-        } else {
-            self.propose_changes();
-            self.turn.number += 1;
-        }
+/// Executes a command and writes its reply, also for an error. The caller must hold the reply.
+#[inline]
+fn execute_unheld(
+    worker: &mut WorkerState,
+    output: &mut Output,
+    call: &Call<'_>,
+    dependencies: &mut Dependencies,
+) -> Result<Option<Block>, Error> {
+    let Call { spec, args, shards, proto, .. } = *call;
+    for &shard in shards {
+        worker.replicas.shards.touch(&mut worker.cx.turn, shard);
     }
-
-    /// Adds what a command changed or read in `shard` to its reply's dependencies, and wakes the
-    /// clients that wait for its changes.
-    #[inline]
-    fn note_use(&mut self, shard: ShardId, before: usize, dependencies: &mut Dependencies) {
-        let Trace { changed, observed } = self.shards.trace(&mut self.turn, shard, before);
-        let latest = self.shards.latest_index(shard);
-        let index = if changed { latest } else { observed.min(latest) };
-        if index > self.shards.commits[shard as usize] && !dependencies.contains(&(shard, index)) {
-            dependencies.push((shard, index));
-        }
-        if changed {
-            self.wake_waiters(shard);
-        }
-    }
-
-    /// Holds the output from `start` until `dependencies` commit.
-    #[inline]
-    pub(crate) fn hold_reply(
-        &mut self,
-        output: &mut Output,
-        start: usize,
-        dependencies: &Dependencies,
-    ) {
-        for &(shard, index) in dependencies {
-            let waiting = &mut self.shards.waiting[shard as usize];
-            if output.hold(start, shard, index) && waiting.back() != Some(&(index, output.owner)) {
-                waiting.push_back((index, output.owner));
-            }
-        }
-    }
-
-    /// Executes a command whose keys are all in `shard`, whatever the map says.
-    pub(crate) fn execute_in(
-        &mut self,
-        shard: ShardId,
-        proto: Proto,
-        spec: &Spec,
-        args: &[&[u8]],
-        mode: Mode,
-        caller: Option<Caller>,
-    ) -> (Done, Option<Block>) {
-        let (done, result) = self.try_in(shard, proto, spec, args, mode, caller);
-        (done, result.unwrap_or_default())
-    }
-
-    /// Like [`Self::execute_in`], but also returns the error that it has replied with.
-    #[inline]
-    pub(crate) fn try_in(
-        &mut self,
-        shard: ShardId,
-        proto: Proto,
-        spec: &Spec,
-        args: &[&[u8]],
-        mode: Mode,
-        caller: Option<Caller>,
-    ) -> (Done, Result<Option<Block>, Error>) {
-        self.shards.touch(&mut self.turn, shard);
-        let before = self.shards.batch_bytes(shard);
-        let now = self.shards.db.shard(shard).command_time();
-        let pinned = self.shards.db.pin(Some(shard));
-        let call = Call { spec, args, shards: &[shard], proto, now, mode };
-        let mut reply = Vec::new();
-        let result = self.run_call(&call, &mut reply);
-        self.shards.db.pin(pinned);
+    let start = output.mark();
+    let before: SmallCounts =
+        shards.iter().map(|&s| worker.replicas.shards.batch_bytes(s)).collect();
+    let author =
+        output.client.filter(|client| worker.sessions.notifications.tracking.uses_noloop(*client));
+    let before_it =
+        worker.replicas.shards.db.change_for(author.map(|client| (worker.cx.links.node, client)));
+    let result = run_call(worker, call, output.buffer());
+    worker.replicas.shards.db.change_for(before_it);
+    if worker.executor.scripts.is_rolled_back() {
+        output.buffer().truncate(start);
+    } else if !matches!(result, Ok(Some(_))) {
         if let Err(error) = &result {
-            executor::refuse(&mut reply, 0, proto, error);
+            executor::refuse(output.buffer(), start, proto, error);
         }
-        if !matches!(result, Ok(Some(_))) && !self.scripts.is_rolled_back() {
-            self.note_call(spec, args, &reply, caller);
-        }
-        let Trace { changed, observed } = self.shards.trace(&mut self.turn, shard, before);
-        (Done { reply, changed, observed }, result)
+        let caller = Caller::Owner(output.owner);
+        note_call(worker, spec, args, &output.buffer()[start..], Some(caller));
     }
-
-    /// Executes a command or script on the current data, which may be a read set, and appends the
-    /// reply to `out`. The caller writes the reply for an error.
-    #[inline]
-    pub(crate) fn run_call(
-        &mut self,
-        call: &Call<'_>,
-        out: &mut Vec<u8>,
-    ) -> Result<Option<Block>, Error> {
-        let is_script = call.spec.flags & flag::SCRIPT != 0;
-        let watch =
-            self.config.script_watch.filter(|_| is_script || call.spec.may_be_slow(call.args));
-        watch.iter().for_each(|read| self.turn.begin_timing(*read));
-        let result = if is_script {
-            self.run_script(call, out).map(|()| None)
-        } else {
-            self.run_data_call(call, out)
-        };
-        watch.iter().for_each(|read| self.turn.note_reading(read()));
-        result
+    for (&shard, &before) in shards.iter().zip(&before) {
+        note_use(worker, shard, before, dependencies);
     }
-
-    /// Like [`Self::run_call`], for commands other than scripts.
-    #[inline]
-    pub(crate) fn run_data_call(
-        &mut self,
-        call: &Call<'_>,
-        out: &mut Vec<u8>,
-    ) -> Result<Option<Block>, Error> {
-        self.shards.usage.note_keys(call.spec, call.args);
-        let reads = call.spec.flags & flag::READONLY != 0;
-        if self.topology.has_eventual && !reads {
-            self.check_mergeable(call.spec, call.args, call.shards)
-                .map_err(|text| Error::Failure(text.into()))?;
-        }
-        if self.topology.in_cluster() {
-            let is_known = self.topology.all_know(&self.links, Feature::FieldTtl);
-            self.settings.field_ttl_refusal = (!is_known)
-                .then_some("ERR Hash fields cannot expire before all nodes are upgraded");
-        }
-        let before = if reads { self.shards.look_ups(call.shards) } else { LookUps::default() };
-        // Fetching a read set does not count as a key miss.
-        let reports_misses = reads
-            && self.shards.db.wanted_events().classes.has(Classes::MISS)
-            && !call.spec.is(flag::INTERNAL);
-        if reports_misses {
-            self.shards.db.begin_reading(call.spec, call.args);
-        }
-        let done = call.run(&mut self.shards.db, &mut self.turn.prng, &self.settings, out);
-        if reports_misses {
-            self.shards.db.end_reading(call.args);
-        }
-        if reads {
-            let after = self.shards.look_ups(call.shards);
-            self.metrics.stats.keys_found += after.found - before.found;
-            self.metrics.stats.keys_missed += after.missed - before.missed;
-        }
-        done
-    }
-
-    /// Records an executed data command in the statistics.
-    #[inline]
-    pub(crate) fn note_call(
-        &mut self,
-        spec: &Spec,
-        args: &[&[u8]],
-        reply: &[u8],
-        caller: Option<Caller>,
-    ) {
-        if let Some((spec, [key, moved])) = in_database::moved(spec, args) {
-            // Report MOVE in the form that the client sent.
-            let number =
-                self.databases.database_inside(database::split(moved).0).number.to_string();
-            let args = [b"MOVE", database::name(key), number.as_bytes()];
-            return self.note_call(spec, &args, reply, caller);
-        }
-        if let Some(error) = reply.strip_prefix(b"-") {
-            self.metrics.count_error(error);
-        }
-        let mut called = Called {
-            name: spec.name,
-            sub: "",
-            flags: spec.flags,
-            args,
-            secret_from: None,
-            failed: reply.first() == Some(&b'-'),
-            reply_bytes: reply.len(),
-            caller,
-        };
-        if !spec.subs.is_empty() {
-            let sub = args.get(1).and_then(|name| spec.sub_named(name));
-            called.sub = sub.map_or("", |sub| sub.name);
-        }
-        if spec.flags & flag::INTERNAL == 0 {
-            return self.metrics.calls.called(&called);
-        }
-        // Report a forwarded script under its public name, without the internal argument. Other
-        // internal commands are not reported.
-        if let Some(name) = spec.name.strip_suffix(SINCE) {
-            called.name = name;
-            let args: SmallVec<[&[u8]; 8]> =
-                [name.as_bytes()].into_iter().chain(args[2..].iter().copied()).collect();
-            self.metrics.calls.called(&Called { args: &args, ..called });
+    if spec.flags & flag::SCRIPT != 0 {
+        for (shard, before) in std::mem::take(&mut worker.executor.scripts.widened) {
+            note_use(worker, shard, before, dependencies);
         }
     }
+    result
+}
 
-    /// Executes a server command and records it in the statistics.
-    pub(crate) fn run_server_command(
-        &mut self,
-        conn: &mut Conn,
-        spec: &'static ServerSpec,
-        args: &[&[u8]],
-    ) {
-        let start = conn.output.mark();
-        (spec.run)(self, conn, args);
-        let reply = conn.output.buffer().get(start..).unwrap_or_default();
-        let (reply_bytes, failed) = (reply.len(), reply.first() == Some(&b'-'));
-        if failed {
-            let error = reply[1..].to_vec();
-            self.metrics.count_error(&error);
+/// Begins another turn if this one has changed so much that its frame would grow too long, or if its
+/// time is out of date.
+#[inline]
+pub(crate) fn bound_turn(worker: &mut WorkerState) {
+    if worker.cx.turn.catch_up()
+        || worker.cx.turn.changed_bytes >= worker.cx.config.limits.turn_bytes
+    {
+        begin_next_turn(worker);
+    }
+}
+
+/// Proposes the changes so far, so that later ones get new log entries.
+pub(crate) fn begin_next_turn(worker: &mut WorkerState) {
+    if worker.cx.topology.in_cluster() {
+        divide_turn(worker);
+    } else {
+        propose_changes(worker);
+        worker.cx.turn.number += 1;
+    }
+}
+
+/// Adds what a command changed or read in `shard` to its reply's dependencies, and wakes the
+/// clients that wait for its changes.
+#[inline]
+fn note_use(
+    worker: &mut WorkerState,
+    shard: ShardId,
+    before: usize,
+    dependencies: &mut Dependencies,
+) {
+    let Trace { changed, observed } =
+        worker.replicas.shards.trace(&mut worker.cx.turn, shard, before);
+    let latest = worker.replicas.shards.latest_index(shard);
+    let index = if changed { latest } else { observed.min(latest) };
+    if index > worker.replicas.shards.commits[shard as usize]
+        && !dependencies.contains(&(shard, index))
+    {
+        dependencies.push((shard, index));
+    }
+    if changed {
+        wake_waiters(worker, shard);
+    }
+}
+
+/// Holds the output from `start` until `dependencies` commit.
+#[inline]
+pub(crate) fn hold_reply(
+    worker: &mut WorkerState,
+    output: &mut Output,
+    start: usize,
+    dependencies: &Dependencies,
+) {
+    for &(shard, index) in dependencies {
+        let waiting = &mut worker.replicas.shards.waiting[shard as usize];
+        if output.hold(start, shard, index) && waiting.back() != Some(&(index, output.owner)) {
+            waiting.push_back((index, output.owner));
         }
+    }
+}
+
+/// Executes a command whose keys are all in `shard`, whatever the map says.
+pub(crate) fn execute_in(
+    worker: &mut WorkerState,
+    shard: ShardId,
+    proto: Proto,
+    spec: &Spec,
+    args: &[&[u8]],
+    mode: Mode,
+    caller: Option<Caller>,
+) -> (Done, Option<Block>) {
+    let (done, result) = try_in(worker, shard, proto, spec, args, mode, caller);
+    (done, result.unwrap_or_default())
+}
+
+/// Like [`Self::execute_in`], but also returns the error that it has replied with.
+#[inline]
+pub(crate) fn try_in(
+    worker: &mut WorkerState,
+    shard: ShardId,
+    proto: Proto,
+    spec: &Spec,
+    args: &[&[u8]],
+    mode: Mode,
+    caller: Option<Caller>,
+) -> (Done, Result<Option<Block>, Error>) {
+    worker.replicas.shards.touch(&mut worker.cx.turn, shard);
+    let before = worker.replicas.shards.batch_bytes(shard);
+    let now = worker.replicas.shards.db.shard(shard).command_time();
+    let pinned = worker.replicas.shards.db.pin(Some(shard));
+    let call = Call { spec, args, shards: &[shard], proto, now, mode };
+    let mut reply = Vec::new();
+    let result = run_call(worker, &call, &mut reply);
+    worker.replicas.shards.db.pin(pinned);
+    if let Err(error) = &result {
+        executor::refuse(&mut reply, 0, proto, error);
+    }
+    if !matches!(result, Ok(Some(_))) && !worker.executor.scripts.is_rolled_back() {
+        note_call(worker, spec, args, &reply, caller);
+    }
+    let Trace { changed, observed } =
+        worker.replicas.shards.trace(&mut worker.cx.turn, shard, before);
+    (Done { reply, changed, observed }, result)
+}
+
+/// Executes a command or script on the current data, which may be a read set, and appends the
+/// reply to `out`. The caller writes the reply for an error.
+#[inline]
+pub(crate) fn run_call(
+    worker: &mut WorkerState,
+    call: &Call<'_>,
+    out: &mut Vec<u8>,
+) -> Result<Option<Block>, Error> {
+    let is_script = call.spec.flags & flag::SCRIPT != 0;
+    let watch =
+        worker.cx.config.script_watch.filter(|_| is_script || call.spec.may_be_slow(call.args));
+    watch.iter().for_each(|read| worker.cx.turn.begin_timing(*read));
+    let result = if is_script {
+        run_script(worker, call, out).map(|()| None)
+    } else {
+        run_data_call(worker, call, out)
+    };
+    watch.iter().for_each(|read| worker.cx.turn.note_reading(read()));
+    result
+}
+
+/// Like [`Self::run_call`], for commands other than scripts.
+#[inline]
+pub(crate) fn run_data_call(
+    worker: &mut WorkerState,
+    call: &Call<'_>,
+    out: &mut Vec<u8>,
+) -> Result<Option<Block>, Error> {
+    worker.replicas.shards.usage.note_keys(call.spec, call.args);
+    let reads = call.spec.flags & flag::READONLY != 0;
+    if worker.cx.topology.has_eventual && !reads {
+        check_mergeable(worker, call.spec, call.args, call.shards)
+            .map_err(|text| Error::Failure(text.into()))?;
+    }
+    if worker.cx.topology.in_cluster() {
+        let is_known = worker.cx.topology.all_know(&worker.cx.links, Feature::FieldTtl);
+        worker.cx.settings.field_ttl_refusal =
+            (!is_known).then_some("ERR Hash fields cannot expire before all nodes are upgraded");
+    }
+    let before =
+        if reads { worker.replicas.shards.look_ups(call.shards) } else { LookUps::default() };
+    // Fetching a read set does not count as a key miss.
+    let reports_misses = reads
+        && worker.replicas.shards.db.wanted_events().classes.has(Classes::MISS)
+        && !call.spec.is(flag::INTERNAL);
+    if reports_misses {
+        worker.replicas.shards.db.begin_reading(call.spec, call.args);
+    }
+    let done = call.run(
+        &mut worker.replicas.shards.db,
+        &mut worker.cx.turn.prng,
+        &worker.cx.settings,
+        out,
+    );
+    if reports_misses {
+        worker.replicas.shards.db.end_reading(call.args);
+    }
+    if reads {
+        let after = worker.replicas.shards.look_ups(call.shards);
+        worker.cx.metrics.stats.keys_found += after.found - before.found;
+        worker.cx.metrics.stats.keys_missed += after.missed - before.missed;
+    }
+    done
+}
+
+/// Records an executed data command in the statistics.
+#[inline]
+pub(crate) fn note_call(
+    worker: &mut WorkerState,
+    spec: &Spec,
+    args: &[&[u8]],
+    reply: &[u8],
+    caller: Option<Caller>,
+) {
+    if let Some((spec, [key, moved])) = in_database::moved(spec, args) {
+        // Report MOVE in the form that the client sent.
+        let number =
+            worker.cx.databases.database_inside(database::split(moved).0).number.to_string();
+        let args = [b"MOVE", database::name(key), number.as_bytes()];
+        return note_call(worker, spec, &args, reply, caller);
+    }
+    if let Some(error) = reply.strip_prefix(b"-") {
+        worker.cx.metrics.count_error(error);
+    }
+    let mut called = Called {
+        name: spec.name,
+        sub: "",
+        flags: spec.flags,
+        args,
+        secret_from: None,
+        failed: reply.first() == Some(&b'-'),
+        reply_bytes: reply.len(),
+        caller,
+    };
+    if !spec.subs.is_empty() {
         let sub = args.get(1).and_then(|name| spec.sub_named(name));
-        self.metrics.calls.called(&Called {
-            name: spec.name,
-            sub: sub.map_or("", |sub| sub.name),
-            flags: spec.flags,
-            args,
-            secret_from: Command::Server(spec).secret_from(args),
-            failed,
-            reply_bytes,
-            caller: Some(Caller::Client(self.id, conn.id)),
-        });
+        called.sub = sub.map_or("", |sub| sub.name);
     }
+    if spec.flags & flag::INTERNAL == 0 {
+        return worker.cx.metrics.calls.called(&called);
+    }
+    // Report a forwarded script under its public name, without the internal argument. Other
+    // internal commands are not reported.
+    if let Some(name) = spec.name.strip_suffix(SINCE) {
+        called.name = name;
+        let args: SmallVec<[&[u8]; 8]> =
+            [name.as_bytes()].into_iter().chain(args[2..].iter().copied()).collect();
+        worker.cx.metrics.calls.called(&Called { args: &args, ..called });
+    }
+}
+
+/// Executes a server command and records it in the statistics.
+pub(crate) fn run_server_command(
+    worker: &mut WorkerState,
+    conn: &mut Conn,
+    spec: &'static ServerSpec,
+    args: &[&[u8]],
+) {
+    let start = conn.output.mark();
+    (spec.run)(worker, conn, args);
+    let reply = conn.output.buffer().get(start..).unwrap_or_default();
+    let (reply_bytes, failed) = (reply.len(), reply.first() == Some(&b'-'));
+    if failed {
+        let error = reply[1..].to_vec();
+        worker.cx.metrics.count_error(&error);
+    }
+    let sub = args.get(1).and_then(|name| spec.sub_named(name));
+    worker.cx.metrics.calls.called(&Called {
+        name: spec.name,
+        sub: sub.map_or("", |sub| sub.name),
+        flags: spec.flags,
+        args,
+        secret_from: Command::Server(spec).secret_from(args),
+        failed,
+        reply_bytes,
+        caller: Some(Caller::Client(worker.cx.id, conn.id)),
+    });
 }

@@ -1,11 +1,20 @@
 //! Drives the gateways (`gateway.rs`): chooses each shard's target, sends requests to it, and
 //! delivers the replies.
 
+use crate::clients::fanout::on_part;
+use crate::distributed_txn::driver::on_internal_request;
+use crate::eventual::handler::migration::deliver_to_primary;
 use crate::gateway::{NewRequest, REQUEST_MS, Target, Unwanted};
+use crate::membership::hosting::worker::reaches_quorum;
+use crate::migration::target::resend;
 use crate::residency::admission::RuleCheck;
 use crate::residency::worker::explain_unblocking;
+use crate::script::reach::widen_request;
 use crate::worker::command::Command;
-use crate::worker::{Worker, departure, ordered, script_digests, stale_reads};
+use crate::worker::handlers::{driver, eventual_view, membership, stale_reader};
+use crate::worker::leader::{on_cancel, serve_sent};
+use crate::worker::repair::refuse_unserved;
+use crate::worker::{WorkerState, departure, on_reply, ordered, script_digests, stale_reads};
 use quorate_base::ids::NodeId;
 use quorate_base::{Millis, ShardId};
 use quorate_cluster::{Feature, SpaceKind};
@@ -27,406 +36,439 @@ use quorate_resp::Proto;
 const TICK_SOON_MS: Millis = 500;
 const _: () = assert!(TICK_SOON_MS < REQUEST_MS);
 
-impl Worker {
-    /// Accepts a request for a shard whose home is this worker.
-    pub(crate) fn on_client_request(
-        &mut self,
-        shard: ShardId,
-        origin: Origin,
-        proto: Proto,
-        body: Body,
-    ) {
-        if (shard as usize) < self.shards.len() {
-            return self.on_named_request(shard, origin, proto, body, None, None);
-        }
-        let requested = Requested { shard, origin, proto, body };
-        self.membership().keep_early(Message::Request(Box::new(requested)));
+/// Accepts a request for a shard whose home is this worker.
+pub(crate) fn on_client_request(
+    worker: &mut WorkerState,
+    shard: ShardId,
+    origin: Origin,
+    proto: Proto,
+    body: Body,
+) {
+    if (shard as usize) < worker.replicas.shards.len() {
+        return on_named_request(worker, shard, origin, proto, body, None, None);
     }
+    let requested = Requested { shard, origin, proto, body };
+    membership(worker).keep_early(Message::Request(Box::new(requested)));
+}
 
-    /// Like [`Self::on_client_request`], for a request that keeps the order of its connection.
-    #[inline]
-    pub(crate) fn on_ordered_request(&mut self, requested: Requested, ordering: Ordering) {
-        if (requested.shard as usize) >= self.shards.len() {
-            return self.membership().keep_early(Message::Ordered(Box::new(requested), ordering));
-        }
-        let Requested { shard, origin, proto, body } = requested;
-        self.on_named_request(shard, origin, proto, body, None, Some(ordering));
+/// Like [`Self::on_client_request`], for a request that keeps the order of its connection.
+#[inline]
+pub(crate) fn on_ordered_request(
+    worker: &mut WorkerState,
+    requested: Requested,
+    ordering: Ordering,
+) {
+    if (requested.shard as usize) >= worker.replicas.shards.len() {
+        return membership(worker).keep_early(Message::Ordered(Box::new(requested), ordering));
     }
+    let Requested { shard, origin, proto, body } = requested;
+    on_named_request(worker, shard, origin, proto, body, None, Some(ordering));
+}
 
-    /// Queues a request at its shard's gateway. `id` is a preallocated request id, if any.
-    pub(crate) fn on_named_request(
-        &mut self,
-        shard: ShardId,
-        origin: Origin,
-        proto: Proto,
-        body: Body,
-        id: Option<RequestId>,
-        ordering: Option<Ordering>,
-    ) {
-        if self.shards.get(shard).is_none() {
-            let reply = match body {
-                Body::Outcome(_) => forgotten(),
-                _ => no_quorum("this shard no longer exists after a split or merge"),
-            };
-            return self.turn.replies.push((origin, reply));
-        }
-        if let Some(refusal) = self.refuse_unserved(&[shard]) {
-            return self.turn.replies.push((origin, refusal));
-        }
-        if let Some(rules) = RuleCheck::local(&self.topology, &self.commands)
-            && let Err(text) = rules.check_request(shard, &body)
-        {
-            id.into_iter().for_each(|id| self.shards.gateway(shard).drop_name(id));
-            return self.turn.replies.push((origin, quorate_protocol::replies::error(&text)));
-        }
-        let body = match body {
-            Body::Deliver(delivery) => match self.shards.kind(shard) {
-                SpaceKind::Strong => Body::Deliver(delivery),
-                SpaceKind::Eventual => return self.deliver_to_primary(shard, origin, delivery),
-            },
-            Body::Stale(read) => return self.stale_reader().admit(shard, origin, proto, read),
-            body => body,
+/// Queues a request at its shard's gateway. `id` is a preallocated request id, if any.
+pub(crate) fn on_named_request(
+    worker: &mut WorkerState,
+    shard: ShardId,
+    origin: Origin,
+    proto: Proto,
+    body: Body,
+    id: Option<RequestId>,
+    ordering: Option<Ordering>,
+) {
+    if worker.replicas.shards.get(shard).is_none() {
+        let reply = match body {
+            Body::Outcome(_) => forgotten(),
+            _ => no_quorum("this shard no longer exists after a split or merge"),
         };
-        if self.shards.replica(shard).stale.has_reads() {
-            stale_reads::enqueue_earlier(self, shard, origin, &body);
+        return worker.cx.turn.replies.push((origin, reply));
+    }
+    if let Some(refusal) = refuse_unserved(worker, &[shard]) {
+        return worker.cx.turn.replies.push((origin, refusal));
+    }
+    if let Some(rules) = RuleCheck::local(&worker.cx.topology, &worker.cx.commands)
+        && let Err(text) = rules.check_request(shard, &body)
+    {
+        id.into_iter().for_each(|id| worker.replicas.shards.gateway(shard).drop_name(id));
+        return worker.cx.turn.replies.push((origin, quorate_protocol::replies::error(&text)));
+    }
+    let body = match body {
+        Body::Deliver(delivery) => match worker.replicas.shards.kind(shard) {
+            SpaceKind::Strong => Body::Deliver(delivery),
+            SpaceKind::Eventual => return deliver_to_primary(worker, shard, origin, delivery),
+        },
+        Body::Stale(read) => return stale_reader(worker).admit(shard, origin, proto, read),
+        body => body,
+    };
+    if worker.replicas.shards.replica(shard).stale.has_reads() {
+        stale_reads::enqueue_earlier(worker, shard, origin, &body);
+    }
+    if enqueue(worker, shard, origin, proto, body, id, ordering) {
+        pump_requests(worker, shard);
+        keep_timing_requests(worker, shard);
+    }
+}
+
+/// Returns a request's [`flag::WRITES`] and [`flag::BLOCKING`] flags, and its `Spec` if it is a
+/// single data command.
+fn facts_of(worker: &WorkerState, body: &Body) -> (u32, Option<&'static Spec>) {
+    let of = |args: &Args| worker.cx.commands.get(args.first()).map_or(0, Command::flags);
+    match body {
+        Body::Command(args) => match worker.cx.commands.get(args.first()) {
+            Some(Command::Data(spec)) => (spec.flags, Some(spec)),
+            other => (other.map_or(0, Command::flags), None),
+        },
+        Body::Part { args, .. } => (of(args), None),
+        Body::Exec { .. } | Body::Transact { .. } => {
+            (body.commands().iter().map(of).fold(0, |all, flags| all | flags & flag::WRITES), None)
         }
-        if enqueue(self, shard, origin, proto, body, id, ordering) {
-            self.pump_requests(shard);
-            self.keep_timing_requests(shard);
+        Body::Stale(_)
+        | Body::Probe
+        | Body::Watch(_)
+        | Body::Explain(_)
+        | Body::Look { .. }
+        | Body::Fetch { .. }
+        | Body::Release { .. } => (0, None),
+        Body::Open(_)
+        | Body::Outcome(_)
+        | Body::Change(_)
+        | Body::Prepare { .. }
+        | Body::Decide { .. }
+        | Body::Settle { .. }
+        | Body::RequestState(_)
+        | Body::Deliver(_) => (flag::WRITE, None),
+    }
+}
+
+/// Chooses the node that receives this gateway's requests for `shard`: the leader of a strong
+/// shard, or the current replica of an eventual one. Returns `None` if that node is unreachable.
+fn choose_target(worker: &WorkerState, shard: ShardId) -> Option<Target> {
+    match worker.replicas.shards.kind(shard) {
+        SpaceKind::Strong if worker.replicas.shards.may_execute(shard) && !worker.cx.stopping => {
+            // A local leader can commit only while it reaches a majority.
+            reaches_quorum(worker, shard).then_some(Target::Here)
+        }
+        SpaceKind::Strong => {
+            let node = worker
+                .replicas
+                .shards
+                .leader_of(shard)
+                .filter(|node| *node != worker.cx.links.node)?;
+            worker.cx.links.session(node).map(|link| Target::Peer { node, link })
+        }
+        SpaceKind::Eventual => eventual_view(worker).current_replica_route(shard),
+    }
+}
+
+/// Sends the gateway's unsent requests, if it has a target.
+pub(crate) fn pump_requests(worker: &mut WorkerState, shard: ShardId) {
+    let leader = choose_target(worker, shard);
+    let is_switching = match worker.replicas.shards.kind(shard) {
+        SpaceKind::Strong => false,
+        SpaceKind::Eventual => worker.replicas.shards.eventual_ref(shard).nearest.is_switching(),
+    };
+    if leader.is_some() && is_switching {
+        // In-flight requests finish at the old replica, and the rest wait for the new one.
+        // Clear the backoff: nothing is sent when it expires, so its timer would keep firing.
+        return worker.replicas.shards.gateway(shard).clear_backoff();
+    }
+    let gateway = worker.replicas.shards.gateway(shard);
+    let target = gateway.aim(&mut worker.cx.turn, leader);
+    gateway.end_cancelled(&mut worker.cx.turn, shard);
+    let Some(target) = target else { return refuse_without_quorum(worker, shard) };
+    // Local execution can re-enter the gateway, so take one request at a time.
+    while let Some(request) =
+        worker.replicas.shards.gateway(shard).next(&mut worker.cx.turn, target)
+    {
+        let (ticket, opens) = (request.ticket, matches!(request.body, Body::Open(_)));
+        send_request(worker, shard, target, request);
+        if let Some(how) = worker.replicas.shards.gateway(shard).cancelled_as(ticket) {
+            send_cancel(worker, shard, (ticket, Some(target)), how);
+        }
+        if opens {
+            return;
         }
     }
+}
 
-    /// Returns a request's [`flag::WRITES`] and [`flag::BLOCKING`] flags, and its `Spec` if it is a
-    /// single data command.
-    fn facts_of(&self, body: &Body) -> (u32, Option<&'static Spec>) {
-        let of = |args: &Args| self.commands.get(args.first()).map_or(0, Command::flags);
-        match body {
-            Body::Command(args) => match self.commands.get(args.first()) {
-                Some(Command::Data(spec)) => (spec.flags, Some(spec)),
-                other => (other.map_or(0, Command::flags), None),
-            },
-            Body::Part { args, .. } => (of(args), None),
-            Body::Exec { .. } | Body::Transact { .. } => (
-                body.commands().iter().map(of).fold(0, |all, flags| all | flags & flag::WRITES),
-                None,
-            ),
-            Body::Stale(_)
-            | Body::Probe
-            | Body::Watch(_)
-            | Body::Explain(_)
-            | Body::Look { .. }
-            | Body::Fetch { .. }
-            | Body::Release { .. } => (0, None),
-            Body::Open(_)
-            | Body::Outcome(_)
-            | Body::Change(_)
-            | Body::Prepare { .. }
-            | Body::Decide { .. }
-            | Body::Settle { .. }
-            | Body::RequestState(_)
-            | Body::Deliver(_) => (flag::WRITE, None),
-        }
+fn send_request(worker: &mut WorkerState, shard: ShardId, target: Target, mut request: Request) {
+    let uses_noloop = |client: &ConnId| worker.sessions.notifications.tracking.uses_noloop(*client);
+    request.author = request.author.filter(|it| request.on_behalf_of.is_some() || uses_noloop(it));
+    if worker.cx.swapping.may_renew(request.swaps_known)
+        && facts_of(worker, &request.body).0 & flag::BLOCKING != 0
+    {
+        request.swaps_known = worker.cx.swapping.swaps_known();
     }
-
-    /// Chooses the node that receives this gateway's requests for `shard`: the leader of a strong
-    /// shard, or the current replica of an eventual one. Returns `None` if that node is unreachable.
-    fn choose_target(&self, shard: ShardId) -> Option<Target> {
-        match self.shards.kind(shard) {
-            SpaceKind::Strong if self.shards.may_execute(shard) && !self.stopping => {
-                // A local leader can commit only while it reaches a majority.
-                self.reaches_quorum(shard).then_some(Target::Here)
+    match target {
+        Target::Here => {
+            let reply_to = ReplyTo::Here(request.ticket);
+            let pending = PendingRequest::new(shard, reply_to, worker.cx.links.node, &request);
+            let (ticket, round) = (request.ticket, request.round);
+            if let Err(why) = serve_sent(worker, pending, request) {
+                refused(worker, shard, None, round, ticket, why);
             }
-            SpaceKind::Strong => {
-                let node = self.shards.leader_of(shard).filter(|node| *node != self.links.node)?;
-                self.links.session(node).map(|link| Target::Peer { node, link })
+        }
+        Target::Peer { node, .. } => {
+            if worker.cx.links.supports(
+                node,
+                Feature::Coordinators,
+                worker.cx.topology.cluster_map(),
+            ) == Some(false)
+                && needs_coordinators(&request)
+            {
+                let gateway = worker.replicas.shards.gateway(shard);
+                return gateway.end_unsupported(&mut worker.cx.turn, shard, request.ticket);
             }
-            SpaceKind::Eventual => self.eventual_view().current_replica_route(shard),
+            request.author =
+                request.author.filter(|_| worker.cx.topology.has(Feature::RequestAuthors));
+            script_digests::abbreviate(worker, shard, &mut request);
+            worker.cx.links.post_in_order(
+                node,
+                Address::Shard(shard),
+                PeerMessage::Request(request),
+            );
         }
     }
+}
 
-    /// Sends the gateway's unsent requests, if it has a target.
-    pub(crate) fn pump_requests(&mut self, shard: ShardId) {
-        let leader = self.choose_target(shard);
-        let is_switching = match self.shards.kind(shard) {
-            SpaceKind::Strong => false,
-            SpaceKind::Eventual => self.shards.eventual_ref(shard).nearest.is_switching(),
+/// Fails requests immediately if no majority is reachable, unless links are still being
+/// established.
+pub(crate) fn refuse_without_quorum(worker: &mut WorkerState, shard: ShardId) {
+    let has_replica =
+        worker.replicas.shards.get(shard).is_some_and(|local| local.replica.is_some());
+    let may_come =
+        reaches_quorum(worker, shard) || worker.control.slowness.is_waking(worker.cx.turn.now.mono);
+    if has_replica && !may_come {
+        let lacks = match worker.replicas.shards.kind(shard) {
+            SpaceKind::Strong => "majority",
+            SpaceKind::Eventual => "replica of this shard",
         };
-        if leader.is_some() && is_switching {
-            // In-flight requests finish at the old replica, and the rest wait for the new one.
-            // Clear the backoff: nothing is sent when it expires, so its timer would keep firing.
-            return self.shards.gateway(shard).clear_backoff();
-        }
-        let gateway = self.shards.gateway(shard);
-        let target = gateway.aim(&mut self.turn, leader);
-        gateway.end_cancelled(&mut self.turn, shard);
-        let Some(target) = target else { return self.refuse_without_quorum(shard) };
-        // Local execution can re-enter the gateway, so take one request at a time.
-        while let Some(request) = self.shards.gateway(shard).next(&mut self.turn, target) {
-            let (ticket, opens) = (request.ticket, matches!(request.body, Body::Open(_)));
-            self.send_request(shard, target, request);
-            if let Some(how) = self.shards.gateway(shard).cancelled_as(ticket) {
-                self.send_cancel(shard, (ticket, Some(target)), how);
-            }
-            if opens {
-                return;
-            }
+        worker.replicas.shards.gateway(shard).refuse_unsent(&mut worker.cx.turn, lacks);
+    }
+}
+
+/// Handles a leader's reply to a request.
+pub(crate) fn answered(worker: &mut WorkerState, shard: ShardId, ticket: u64, reply: Vec<u8>) {
+    if worker.replicas.shards.gateway(shard).on_opened(ticket) {
+        return pump_requests(worker, shard);
+    }
+    let answer = ShardAnswer::decode(&reply);
+    if answer == ShardAnswer::Pending {
+        return worker.replicas.shards.gateway(shard).extend(worker.cx.turn.now.mono, ticket);
+    }
+    if answer.is_returned() && worker.replicas.shards.gateway(shard).is_ordered(ticket) {
+        let target = worker.replicas.shards.gateway(shard).target();
+        worker.replicas.shards.gateway(shard).give_back(&mut worker.cx.turn, ticket, reply);
+        // From now on the client's requests say that they are recalled, so the leader can forget it.
+        return send_cancel(worker, shard, (ticket, target), Cancel::Gone);
+    }
+    if worker.replicas.shards.gateway(shard).is_repeated_write(ticket) {
+        stale_reads::on_shown(worker, None);
+    }
+    let is_returned = matches!(answer, ShardAnswer::Moved | ShardAnswer::Elsewhere(_));
+    if is_returned
+        && worker.replicas.shards.gateway(shard).end_if_cancelled(&mut worker.cx.turn, ticket)
+    {
+        return worker.replicas.shards.mark_ready(shard);
+    }
+    // A shard that returns a request but keeps its keys may execute the rest of the pipeline.
+    let may_be_overtaken = answer == ShardAnswer::Moved || answer == ShardAnswer::Elsewhere(shard);
+    let has_unsent = (may_be_overtaken || matches!(answer, ShardAnswer::MoreKeys(_)))
+        && stale_reads::enqueue_later(worker, shard, ticket);
+    if may_be_overtaken && driver(worker).divide_request(shard, ticket) {
+        // It is planned again once the client has nothing else in flight.
+    } else if let ShardAnswer::Elsewhere(to) = answer {
+        resend(worker, shard, ticket, to);
+    } else if let ShardAnswer::MoreKeys(keys) = answer {
+        widen_request(worker, shard, ticket, keys);
+    } else {
+        let reply = explain_unblocking(worker, shard, ticket, &reply).unwrap_or(reply);
+        worker.replicas.shards.gateway(shard).on_answer(&mut worker.cx.turn, shard, ticket, reply);
+        if !has_unsent {
+            return keep_timing_requests(worker, shard);
         }
     }
+    if has_unsent {
+        pump_requests(worker, shard);
+    }
+    worker.replicas.shards.mark_ready(shard);
+}
 
-    fn send_request(&mut self, shard: ShardId, target: Target, mut request: Request) {
-        let uses_noloop = |client: &ConnId| self.notifications.tracking.uses_noloop(*client);
-        request.author =
-            request.author.filter(|it| request.on_behalf_of.is_some() || uses_noloop(it));
-        if self.swapping.may_renew(request.swaps_known)
-            && self.facts_of(&request.body).0 & flag::BLOCKING != 0
-        {
-            request.swaps_known = self.swapping.swaps_known();
-        }
-        match target {
-            Target::Here => {
-                let reply_to = ReplyTo::Here(request.ticket);
-                let pending = PendingRequest::new(shard, reply_to, self.links.node, &request);
-                let (ticket, round) = (request.ticket, request.round);
-                if let Err(why) = self.serve_sent(pending, request) {
-                    self.refused(shard, None, round, ticket, why);
-                }
+/// Schedules a drain after a request was added or removed. For a strong replica only a deadline
+/// seconds away changes, so one that ticks soon can skip it.
+fn keep_timing_requests(worker: &mut WorkerState, shard: ShardId) {
+    let soon = worker.cx.turn.now.mono + TICK_SOON_MS;
+    let replica = worker.replicas.shards.replica(shard);
+    let ticks_soon = replica.deadline.is_some_and(|at| at <= soon);
+    let needs_drain = match replica.kind() {
+        SpaceKind::Strong => !ticks_soon || !replica.is_here(),
+        SpaceKind::Eventual => true,
+    };
+    if needs_drain {
+        worker.replicas.shards.mark_ready(shard);
+    }
+}
+
+/// Handles the rejection of an attempt by node `from`, or by this node.
+pub(crate) fn refused(
+    worker: &mut WorkerState,
+    shard: ShardId,
+    from: Option<NodeId>,
+    round: u64,
+    ticket: u64,
+    why: Refusal,
+) {
+    if let (Some(node), Refusal::NotLeader) = (from, &why) {
+        match worker.replicas.shards.kind(shard) {
+            SpaceKind::Eventual => {
+                worker
+                    .replicas
+                    .shards
+                    .eventual_mut(shard)
+                    .nearest
+                    .on_refused(node, worker.cx.turn.now.mono);
             }
-            Target::Peer { node, .. } => {
-                if self.links.supports(node, Feature::Coordinators, self.topology.cluster_map())
-                    == Some(false)
-                    && needs_coordinators(&request)
-                {
-                    let gateway = self.shards.gateway(shard);
-                    return gateway.end_unsupported(&mut self.turn, shard, request.ticket);
-                }
-                request.author =
-                    request.author.filter(|_| self.topology.has(Feature::RequestAuthors));
-                script_digests::abbreviate(self, shard, &mut request);
-                self.links.post_in_order(
-                    node,
-                    Address::Shard(shard),
-                    PeerMessage::Request(request),
+            SpaceKind::Strong => {}
+        }
+    }
+    let gateway = worker.replicas.shards.gateway(shard);
+    if gateway.on_refused(&mut worker.cx.turn, from, shard, (round, ticket), why) {
+        pump_requests(worker, shard);
+        worker.replicas.shards.mark_ready(shard);
+    }
+}
+
+/// Refreshes the session if due, and fails expired requests.
+pub(crate) fn time_out_requests(worker: &mut WorkerState, shard: ShardId) {
+    if let Some((target, request)) =
+        worker.replicas.shards.gateway(shard).refresh(worker.cx.turn.now.mono)
+    {
+        send_request(worker, shard, target, request);
+    }
+    let late = worker.replicas.shards.gateway(shard).give_up_late(&mut worker.cx.turn, shard);
+    late.into_iter().for_each(|one| send_cancel(worker, shard, one, Cancel::Gone));
+}
+
+/// Fails a half-closed client's unsent requests to shards without a reachable leader.
+pub(crate) fn refuse_ended(worker: &mut WorkerState, from: WorkerId, ended: ConnId) {
+    let is_its = requested(worker, from, ended);
+    for shard in worker.replicas.shards.ids() {
+        let is_here =
+            worker.replicas.shards.get(shard).is_some_and(|local| local.replica.is_some());
+        if is_here && choose_target(worker, shard).is_none() {
+            worker.replicas.shards.gateway(shard).refuse_ended(&mut worker.cx.turn, &is_its);
+        }
+    }
+}
+
+/// Returns a predicate for the requests of `client` at worker `from`.
+pub(crate) fn requested(
+    worker: &WorkerState,
+    from: WorkerId,
+    client: ConnId,
+) -> impl Fn(&Origin) -> bool + use<> {
+    let here = from == worker.cx.id;
+    move |origin| match origin {
+        Origin::Reply { conn, .. } => here && *conn == client,
+        Origin::Remote { worker: worker_id, conn, .. } => (*worker_id, *conn) == (from, client),
+        _ => false,
+    }
+}
+
+/// Drops the requests of disconnected clients from all gateways.
+pub(crate) fn forget_requests_of(worker: &mut WorkerState, gone: impl Fn(&Origin) -> bool) {
+    worker.replicas.shards.ids().for_each(|shard| forget_requests_at(worker, shard, &gone));
+}
+
+/// Drops the matching requests from one shard's gateway.
+pub(crate) fn forget_requests_at(
+    worker: &mut WorkerState,
+    shard: ShardId,
+    gone: impl Fn(&Origin) -> bool,
+) {
+    let local = worker.replicas.shards.get_mut(shard);
+    let Some(replica) = local.and_then(|local| local.replica.as_mut()) else { return };
+    let unwanted = replica.gateway.forget(gone);
+    unwanted.into_iter().for_each(|one| send_cancel(worker, shard, one, Cancel::Gone));
+}
+
+/// Stops a request from waiting, at its leader or for one.
+pub(crate) fn cancel_request(
+    worker: &mut WorkerState,
+    shard: ShardId,
+    ticket: u64,
+    how: Cancellation,
+) {
+    let gateway = worker.replicas.shards.gateway(shard);
+    let at = gateway.cancel(worker.cx.turn.now.mono, ticket, how);
+    gateway.end_cancelled(&mut worker.cx.turn, shard);
+    send_cancel(worker, shard, (ticket, at), how.how);
+}
+
+/// Stops an internal request from waiting.
+pub(crate) fn on_withdrawal(worker: &mut WorkerState, withdrawal: &Withdrawal) {
+    let &Withdrawal { shard, origin, cancellation } = withdrawal;
+    let replica = worker.replicas.shards.get(shard).and_then(|local| local.replica.as_ref());
+    if let Some(ticket) = replica.and_then(|replica| replica.gateway.ticket_of(origin)) {
+        cancel_request(worker, shard, ticket, cancellation);
+    }
+}
+
+fn send_cancel(worker: &mut WorkerState, shard: ShardId, (ticket, at): Unwanted, how: Cancel) {
+    match at {
+        Some(Target::Here) => on_cancel(worker, shard, worker.cx.links.node, ticket, how),
+        Some(Target::Peer { node, .. }) => {
+            let message = PeerMessage::Cancel { ticket, how };
+            worker.cx.links.post_in_order(node, Address::Shard(shard), message);
+        }
+        None => {}
+    }
+    worker.replicas.shards.mark_ready(shard);
+}
+
+/// Returns the shard and ticket of each matching blocked request.
+pub(crate) fn blocked_requests(
+    worker: &WorkerState,
+    of: impl Fn(&Origin) -> bool,
+) -> Vec<(ShardId, u64)> {
+    let replicas =
+        worker.replicas.shards.iter().filter_map(|local| Some((local.id, local.replica.as_ref()?)));
+    let blocked = replicas.flat_map(|(shard, replica)| {
+        replica.gateway.blocked(&of).into_iter().map(move |ticket| (shard, ticket))
+    });
+    blocked.collect()
+}
+
+/// Delivers the turn's replies to their origins.
+pub(crate) fn deliver_answers(worker: &mut WorkerState) {
+    for returned in std::mem::take(&mut worker.cx.turn.returned) {
+        ordered::on_returned(worker, returned);
+    }
+    for (origin, reply) in std::mem::take(&mut worker.cx.turn.replies) {
+        match origin {
+            Origin::Reply { conn, reply_id } => on_reply(worker, conn, reply_id, reply),
+            Origin::Remote { worker: worker_id, conn, reply_id } => {
+                worker.cx.turn.send(worker_id, Message::Reply { conn, reply_id, bytes: reply });
+            }
+            Origin::Gather { worker: worker_id, gather, shard } if worker_id == worker.cx.id => {
+                on_part(worker, gather, shard, reply);
+            }
+            Origin::Gather { worker: worker_id, gather, shard } => {
+                worker.cx.turn.send(worker_id, Message::Part { gather, shard, reply });
+            }
+            Origin::Runtime(ticket) => membership(worker).on_changed(ticket, reply),
+            Origin::InternalRequest { worker: worker_id, internal }
+                if worker_id == worker.cx.id =>
+            {
+                on_internal_request(worker, internal, reply);
+            }
+            Origin::InternalRequest { worker: worker_id, internal } => {
+                worker.cx.turn.send(
+                    worker_id,
+                    Message::InternalRequest(Box::new(Answered { internal, reply })),
                 );
             }
-        }
-    }
-
-    /// Fails requests immediately if no majority is reachable, unless links are still being
-    /// established.
-    pub(crate) fn refuse_without_quorum(&mut self, shard: ShardId) {
-        let has_replica = self.shards.get(shard).is_some_and(|local| local.replica.is_some());
-        let may_come =
-            self.reaches_quorum(shard) || self.cluster.slowness.is_waking(self.turn.now.mono);
-        if has_replica && !may_come {
-            let lacks = match self.shards.kind(shard) {
-                SpaceKind::Strong => "majority",
-                SpaceKind::Eventual => "replica of this shard",
-            };
-            self.shards.gateway(shard).refuse_unsent(&mut self.turn, lacks);
-        }
-    }
-
-    /// Handles a leader's reply to a request.
-    pub(crate) fn answered(&mut self, shard: ShardId, ticket: u64, reply: Vec<u8>) {
-        if self.shards.gateway(shard).on_opened(ticket) {
-            return self.pump_requests(shard);
-        }
-        let answer = ShardAnswer::decode(&reply);
-        if answer == ShardAnswer::Pending {
-            return self.shards.gateway(shard).extend(self.turn.now.mono, ticket);
-        }
-        if answer.is_returned() && self.shards.gateway(shard).is_ordered(ticket) {
-            let target = self.shards.gateway(shard).target();
-            self.shards.gateway(shard).give_back(&mut self.turn, ticket, reply);
-            // From now on the client's requests say that they are recalled, so the leader can forget it.
-            return self.send_cancel(shard, (ticket, target), Cancel::Gone);
-        }
-        if self.shards.gateway(shard).is_repeated_write(ticket) {
-            stale_reads::on_shown(self, None);
-        }
-        let is_returned = matches!(answer, ShardAnswer::Moved | ShardAnswer::Elsewhere(_));
-        if is_returned && self.shards.gateway(shard).end_if_cancelled(&mut self.turn, ticket) {
-            return self.shards.mark_ready(shard);
-        }
-        // A shard that returns a request but keeps its keys may execute the rest of the pipeline.
-        let may_be_overtaken =
-            answer == ShardAnswer::Moved || answer == ShardAnswer::Elsewhere(shard);
-        let has_unsent = (may_be_overtaken || matches!(answer, ShardAnswer::MoreKeys(_)))
-            && stale_reads::enqueue_later(self, shard, ticket);
-        if may_be_overtaken && self.driver().divide_request(shard, ticket) {
-            // It is planned again once the client has nothing else in flight.
-        } else if let ShardAnswer::Elsewhere(to) = answer {
-            self.resend(shard, ticket, to);
-        } else if let ShardAnswer::MoreKeys(keys) = answer {
-            self.widen_request(shard, ticket, keys);
-        } else {
-            let reply = explain_unblocking(self, shard, ticket, &reply).unwrap_or(reply);
-            self.shards.gateway(shard).on_answer(&mut self.turn, shard, ticket, reply);
-            if !has_unsent {
-                return self.keep_timing_requests(shard);
-            }
-        }
-        if has_unsent {
-            self.pump_requests(shard);
-        }
-        self.shards.mark_ready(shard);
-    }
-
-    /// Schedules a drain after a request was added or removed. For a strong replica only a deadline
-    /// seconds away changes, so one that ticks soon can skip it.
-    fn keep_timing_requests(&mut self, shard: ShardId) {
-        let soon = self.turn.now.mono + TICK_SOON_MS;
-        let replica = self.shards.replica(shard);
-        let ticks_soon = replica.deadline.is_some_and(|at| at <= soon);
-        let needs_drain = match replica.kind() {
-            SpaceKind::Strong => !ticks_soon || !replica.is_here(),
-            SpaceKind::Eventual => true,
-        };
-        if needs_drain {
-            self.shards.mark_ready(shard);
-        }
-    }
-
-    /// Handles the rejection of an attempt by node `from`, or by this node.
-    pub(crate) fn refused(
-        &mut self,
-        shard: ShardId,
-        from: Option<NodeId>,
-        round: u64,
-        ticket: u64,
-        why: Refusal,
-    ) {
-        if let (Some(node), Refusal::NotLeader) = (from, &why) {
-            match self.shards.kind(shard) {
-                SpaceKind::Eventual => {
-                    self.shards.eventual_mut(shard).nearest.on_refused(node, self.turn.now.mono);
-                }
-                SpaceKind::Strong => {}
-            }
-        }
-        let gateway = self.shards.gateway(shard);
-        if gateway.on_refused(&mut self.turn, from, shard, (round, ticket), why) {
-            self.pump_requests(shard);
-            self.shards.mark_ready(shard);
-        }
-    }
-
-    /// Refreshes the session if due, and fails expired requests.
-    pub(crate) fn time_out_requests(&mut self, shard: ShardId) {
-        if let Some((target, request)) = self.shards.gateway(shard).refresh(self.turn.now.mono) {
-            self.send_request(shard, target, request);
-        }
-        let late = self.shards.gateway(shard).give_up_late(&mut self.turn, shard);
-        late.into_iter().for_each(|one| self.send_cancel(shard, one, Cancel::Gone));
-    }
-
-    /// Fails a half-closed client's unsent requests to shards without a reachable leader.
-    pub(crate) fn refuse_ended(&mut self, from: WorkerId, ended: ConnId) {
-        let is_its = self.requested(from, ended);
-        for shard in self.shards.ids() {
-            let is_here = self.shards.get(shard).is_some_and(|local| local.replica.is_some());
-            if is_here && self.choose_target(shard).is_none() {
-                self.shards.gateway(shard).refuse_ended(&mut self.turn, &is_its);
-            }
-        }
-    }
-
-    /// Returns a predicate for the requests of `client` at worker `from`.
-    pub(crate) fn requested(
-        &self,
-        from: WorkerId,
-        client: ConnId,
-    ) -> impl Fn(&Origin) -> bool + use<> {
-        let here = from == self.id;
-        move |origin| match origin {
-            Origin::Reply { conn, .. } => here && *conn == client,
-            Origin::Remote { worker, conn, .. } => (*worker, *conn) == (from, client),
-            _ => false,
-        }
-    }
-
-    /// Drops the requests of disconnected clients from all gateways.
-    pub(crate) fn forget_requests_of(&mut self, gone: impl Fn(&Origin) -> bool) {
-        self.shards.ids().for_each(|shard| self.forget_requests_at(shard, &gone));
-    }
-
-    /// Drops the matching requests from one shard's gateway.
-    pub(crate) fn forget_requests_at(&mut self, shard: ShardId, gone: impl Fn(&Origin) -> bool) {
-        let local = self.shards.get_mut(shard);
-        let Some(replica) = local.and_then(|local| local.replica.as_mut()) else { return };
-        let unwanted = replica.gateway.forget(gone);
-        unwanted.into_iter().for_each(|one| self.send_cancel(shard, one, Cancel::Gone));
-    }
-
-    /// Stops a request from waiting, at its leader or for one.
-    pub(crate) fn cancel_request(&mut self, shard: ShardId, ticket: u64, how: Cancellation) {
-        let gateway = self.shards.gateway(shard);
-        let at = gateway.cancel(self.turn.now.mono, ticket, how);
-        gateway.end_cancelled(&mut self.turn, shard);
-        self.send_cancel(shard, (ticket, at), how.how);
-    }
-
-    /// Stops an internal request from waiting.
-    pub(crate) fn on_withdrawal(&mut self, withdrawal: &Withdrawal) {
-        let &Withdrawal { shard, origin, cancellation } = withdrawal;
-        let replica = self.shards.get(shard).and_then(|local| local.replica.as_ref());
-        if let Some(ticket) = replica.and_then(|replica| replica.gateway.ticket_of(origin)) {
-            self.cancel_request(shard, ticket, cancellation);
-        }
-    }
-
-    fn send_cancel(&mut self, shard: ShardId, (ticket, at): Unwanted, how: Cancel) {
-        match at {
-            Some(Target::Here) => self.on_cancel(shard, self.links.node, ticket, how),
-            Some(Target::Peer { node, .. }) => {
-                let message = PeerMessage::Cancel { ticket, how };
-                self.links.post_in_order(node, Address::Shard(shard), message);
-            }
-            None => {}
-        }
-        self.shards.mark_ready(shard);
-    }
-
-    /// Returns the shard and ticket of each matching blocked request.
-    pub(crate) fn blocked_requests(&self, of: impl Fn(&Origin) -> bool) -> Vec<(ShardId, u64)> {
-        let replicas =
-            self.shards.iter().filter_map(|local| Some((local.id, local.replica.as_ref()?)));
-        let blocked = replicas.flat_map(|(shard, replica)| {
-            replica.gateway.blocked(&of).into_iter().map(move |ticket| (shard, ticket))
-        });
-        blocked.collect()
-    }
-
-    /// Delivers the turn's replies to their origins.
-    pub(crate) fn deliver_answers(&mut self) {
-        for returned in std::mem::take(&mut self.turn.returned) {
-            ordered::on_returned(self, returned);
-        }
-        for (origin, reply) in std::mem::take(&mut self.turn.replies) {
-            match origin {
-                Origin::Reply { conn, reply_id } => self.on_reply(conn, reply_id, reply),
-                Origin::Remote { worker, conn, reply_id } => {
-                    self.turn.send(worker, Message::Reply { conn, reply_id, bytes: reply });
-                }
-                Origin::Gather { worker, gather, shard } if worker == self.id => {
-                    self.on_part(gather, shard, reply);
-                }
-                Origin::Gather { worker, gather, shard } => {
-                    self.turn.send(worker, Message::Part { gather, shard, reply });
-                }
-                Origin::Runtime(ticket) => self.membership().on_changed(ticket, reply),
-                Origin::InternalRequest { worker, internal } if worker == self.id => {
-                    self.on_internal_request(internal, reply);
-                }
-                Origin::InternalRequest { worker, internal } => {
-                    self.turn.send(
-                        worker,
-                        Message::InternalRequest(Box::new(Answered { internal, reply })),
-                    );
-                }
-                Origin::Local(_) | Origin::PendingRequest(_) => {
-                    unreachable!("{origin:?} asks no gateway")
-                }
+            Origin::Local(_) | Origin::PendingRequest(_) => {
+                unreachable!("{origin:?} asks no gateway")
             }
         }
     }
@@ -435,7 +477,7 @@ impl Worker {
 /// Adds a request to its shard's gateway without sending it. Returns false if it was rejected.
 #[inline]
 pub(super) fn enqueue(
-    worker: &mut Worker,
+    worker: &mut WorkerState,
     shard: ShardId,
     origin: Origin,
     proto: Proto,
@@ -443,15 +485,15 @@ pub(super) fn enqueue(
     id: Option<RequestId>,
     ordering: Option<Ordering>,
 ) -> bool {
-    let (flags, spec) = worker.facts_of(&body);
+    let (flags, spec) = facts_of(worker, &body);
     let (writes, blocks) = (flags & flag::WRITES != 0, flags & flag::BLOCKING != 0);
     let (authority, swaps_known) = match origin {
         Origin::InternalRequest { internal: InternalRequest::Batch { clients, .. }, .. } => {
             (clients.authority, clients.swaps_known)
         }
-        _ => (worker.redis_sync.authority().number, worker.swapping.swaps_known()),
+        _ => (worker.cx.redis_sync.authority().number, worker.cx.swapping.swaps_known()),
     };
-    let space = origin.client().and_then(|_| worker.shards.db.map().space_of_shard(shard));
+    let space = origin.client().and_then(|_| worker.replicas.shards.db.map().space_of_shard(shard));
     let space = space.map(|space| space.id);
     let cancellation = departure::cancellation(worker, origin, &body);
     let new = NewRequest {
@@ -467,12 +509,12 @@ pub(super) fn enqueue(
         space,
         ordering,
     };
-    let gateway = worker.shards.gateway(shard);
-    gateway.set_distance(worker.links.farthest_ms());
+    let gateway = worker.replicas.shards.gateway(shard);
+    gateway.set_distance(worker.cx.links.farthest_ms());
     let ticket = gateway.next_ticket();
-    let is_admitted = gateway.admit(&mut worker.turn, new);
+    let is_admitted = gateway.admit(&mut worker.cx.turn, new);
     if let Some(cancellation) = cancellation {
-        gateway.cancel(worker.turn.now.mono, ticket, cancellation);
+        gateway.cancel(worker.cx.turn.now.mono, ticket, cancellation);
     }
     is_admitted
 }

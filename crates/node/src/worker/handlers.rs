@@ -18,204 +18,206 @@ use crate::replication::proposer::Proposer;
 use crate::scheduler::Scheduler;
 use crate::stale_reads::handler::StaleReader;
 use crate::users::rights::Authenticator;
-use crate::worker::Worker;
+use crate::worker::WorkerState;
 
-impl Worker {
-    #[inline]
-    pub(crate) fn proposer(&mut self) -> Proposer<'_> {
-        Proposer {
-            config: &self.config,
-            topology: &self.topology,
-            shards: &mut self.shards,
-            links: &self.links,
-            events: &mut self.notifications.events,
-        }
+#[inline]
+pub(crate) fn proposer(worker: &mut WorkerState) -> Proposer<'_> {
+    Proposer {
+        config: &worker.cx.config,
+        topology: &worker.cx.topology,
+        shards: &mut worker.replicas.shards,
+        links: &worker.cx.links,
+        events: &mut worker.sessions.notifications.events,
     }
+}
 
-    #[inline]
-    pub(crate) fn space_rules(&self) -> SpaceRules<'_> {
-        SpaceRules { config: &self.config, topology: &self.topology, redis_sync: &self.redis_sync }
+#[inline]
+pub(crate) fn space_rules(worker: &WorkerState) -> SpaceRules<'_> {
+    SpaceRules {
+        config: &worker.cx.config,
+        topology: &worker.cx.topology,
+        redis_sync: &worker.cx.redis_sync,
     }
+}
 
-    #[inline]
-    pub(crate) fn eventual_view(&self) -> EventualView<'_> {
-        EventualView {
-            stopping: self.stopping,
-            config: &self.config,
-            topology: &self.topology,
-            disk: &self.disk,
-            journal: &self.journal,
-            turn: &self.turn,
-            shards: &self.shards,
-            links: &self.links,
-        }
+#[inline]
+pub(crate) fn eventual_view(worker: &WorkerState) -> EventualView<'_> {
+    EventualView {
+        stopping: worker.cx.stopping,
+        config: &worker.cx.config,
+        topology: &worker.cx.topology,
+        disk: &worker.cx.disk,
+        journal: &worker.replicas.journal,
+        turn: &worker.cx.turn,
+        shards: &worker.replicas.shards,
+        links: &worker.cx.links,
     }
+}
 
-    #[inline]
-    pub(crate) fn replicator(&mut self) -> Replicator<'_> {
-        Replicator {
-            stopping: self.stopping,
-            config: &self.config,
-            topology: &self.topology,
-            disk: &self.disk,
-            journal: &self.journal,
-            turn: &mut self.turn,
-            shards: &mut self.shards,
-            links: &mut self.links,
-            sizes: &mut self.maintenance.sizes,
-            events: &mut self.notifications.events,
-        }
+#[inline]
+pub(crate) fn replicator(worker: &mut WorkerState) -> Replicator<'_> {
+    Replicator {
+        stopping: worker.cx.stopping,
+        config: &worker.cx.config,
+        topology: &worker.cx.topology,
+        disk: &worker.cx.disk,
+        journal: &worker.replicas.journal,
+        turn: &mut worker.cx.turn,
+        shards: &mut worker.replicas.shards,
+        links: &mut worker.cx.links,
+        sizes: &mut worker.replicas.maintenance.sizes,
+        events: &mut worker.sessions.notifications.events,
     }
+}
 
-    #[inline]
-    pub(crate) fn scheduler(&mut self) -> Scheduler<'_> {
-        Scheduler {
-            id: self.id,
-            stopping: self.stopping,
-            config: &self.config,
-            topology: &self.topology,
-            disk: &self.disk,
-            turn: &mut self.turn,
-            shards: &mut self.shards,
-            links: &mut self.links,
-            dynamic: &mut self.cluster.dynamic,
-            balance: &mut self.cluster.balance,
-            slowness: &mut self.cluster.slowness,
-        }
+#[inline]
+pub(crate) fn scheduler(worker: &mut WorkerState) -> Scheduler<'_> {
+    Scheduler {
+        id: worker.cx.id,
+        stopping: worker.cx.stopping,
+        config: &worker.cx.config,
+        topology: &worker.cx.topology,
+        disk: &worker.cx.disk,
+        turn: &mut worker.cx.turn,
+        shards: &mut worker.replicas.shards,
+        links: &mut worker.cx.links,
+        dynamic: &mut worker.control.dynamic,
+        balance: &mut worker.control.balance,
+        slowness: &mut worker.control.slowness,
     }
+}
 
-    #[inline]
-    pub(crate) fn notifier(&mut self) -> Notifier<'_> {
-        Notifier {
-            id: self.id,
-            config: &self.config,
-            topology: &self.topology,
-            turn: &mut self.turn,
-            shards: &mut self.shards,
-            links: &mut self.links,
-            clients: &mut self.clients,
-            notifications: &mut self.notifications,
-            routes: &self.cluster.routes,
-            surveys: &mut self.cluster.surveys,
-        }
+#[inline]
+pub(crate) fn notifier(worker: &mut WorkerState) -> Notifier<'_> {
+    Notifier {
+        id: worker.cx.id,
+        config: &worker.cx.config,
+        topology: &worker.cx.topology,
+        turn: &mut worker.cx.turn,
+        shards: &mut worker.replicas.shards,
+        links: &mut worker.cx.links,
+        clients: &mut worker.sessions.clients,
+        notifications: &mut worker.sessions.notifications,
+        routes: &worker.router.routes,
+        surveys: &mut worker.sessions.surveys,
     }
+}
 
-    #[inline]
-    pub(crate) fn participant(&mut self) -> Participant<'_> {
-        Participant {
-            commands: &self.commands,
-            topology: &self.topology,
-            turn: &mut self.turn,
-            shards: &mut self.shards,
-        }
+#[inline]
+pub(crate) fn participant(worker: &mut WorkerState) -> Participant<'_> {
+    Participant {
+        commands: &worker.cx.commands,
+        topology: &worker.cx.topology,
+        turn: &mut worker.cx.turn,
+        shards: &mut worker.replicas.shards,
     }
+}
 
-    #[inline]
-    pub(crate) fn driver(&mut self) -> Driver<'_> {
-        Driver {
-            id: self.id,
-            config: &self.config,
-            commands: &self.commands,
-            topology: &self.topology,
-            redis_sync: &self.redis_sync,
-            turn: &mut self.turn,
-            shards: &mut self.shards,
-            links: &self.links,
-            clients: &mut self.clients,
-            transactions: &mut self.cluster.transactions,
-            internal_requests: &mut self.cluster.internal_requests,
-        }
+#[inline]
+pub(crate) fn driver(worker: &mut WorkerState) -> Driver<'_> {
+    Driver {
+        id: worker.cx.id,
+        config: &worker.cx.config,
+        commands: &worker.cx.commands,
+        topology: &worker.cx.topology,
+        redis_sync: &worker.cx.redis_sync,
+        turn: &mut worker.cx.turn,
+        shards: &mut worker.replicas.shards,
+        links: &worker.cx.links,
+        clients: &mut worker.sessions.clients,
+        transactions: &mut worker.router.transactions,
+        internal_requests: &mut worker.cx.internal_requests,
     }
+}
 
-    #[inline]
-    pub(crate) fn flush_view(&self) -> FlushView<'_> {
-        FlushView {
-            id: self.id,
-            stopping: self.stopping,
-            config: &self.config,
-            topology: &self.topology,
-            turn: &self.turn,
-            shards: &self.shards,
-            maintenance: &self.maintenance,
-        }
+#[inline]
+pub(crate) fn flush_view(worker: &WorkerState) -> FlushView<'_> {
+    FlushView {
+        id: worker.cx.id,
+        stopping: worker.cx.stopping,
+        config: &worker.cx.config,
+        topology: &worker.cx.topology,
+        turn: &worker.cx.turn,
+        shards: &worker.replicas.shards,
+        maintenance: &worker.replicas.maintenance,
     }
+}
 
-    #[inline]
-    pub(crate) fn loader(&mut self) -> Loader<'_> {
-        Loader {
-            id: self.id,
-            config: &self.config,
-            settings: &self.settings,
-            turn: &mut self.turn,
-            shards: &mut self.shards,
-            loading: &mut self.maintenance.loading,
-        }
+#[inline]
+pub(crate) fn loader(worker: &mut WorkerState) -> Loader<'_> {
+    Loader {
+        id: worker.cx.id,
+        config: &worker.cx.config,
+        settings: &worker.cx.settings,
+        turn: &mut worker.cx.turn,
+        shards: &mut worker.replicas.shards,
+        loading: &mut worker.replicas.maintenance.loading,
     }
+}
 
-    #[inline]
-    pub(crate) fn maintainer(&mut self) -> Maintainer<'_> {
-        Maintainer {
-            id: self.id,
-            stopping: self.stopping,
-            config: &self.config,
-            topology: &self.topology,
-            disk: &self.disk,
+#[inline]
+pub(crate) fn maintainer(worker: &mut WorkerState) -> Maintainer<'_> {
+    Maintainer {
+        id: worker.cx.id,
+        stopping: worker.cx.stopping,
+        config: &worker.cx.config,
+        topology: &worker.cx.topology,
+        disk: &worker.cx.disk,
 
-            redis_sync: &self.redis_sync,
-            turn: &mut self.turn,
-            shards: &mut self.shards,
-            maintenance: &mut self.maintenance,
-            stats: &mut self.metrics.stats,
-        }
+        redis_sync: &worker.cx.redis_sync,
+        turn: &mut worker.cx.turn,
+        shards: &mut worker.replicas.shards,
+        maintenance: &mut worker.replicas.maintenance,
+        stats: &mut worker.cx.metrics.stats,
     }
+}
 
-    #[inline]
-    pub(crate) fn migrator(&mut self) -> Migrator<'_> {
-        Migrator {
-            config: &self.config,
-            commands: &self.commands,
-            topology: &self.topology,
-            disk: &self.disk,
-            turn: &mut self.turn,
-            shards: &mut self.shards,
-            links: &self.links,
-            events: &mut self.notifications.events,
-            dynamic: &mut self.cluster.dynamic,
-        }
+#[inline]
+pub(crate) fn migrator(worker: &mut WorkerState) -> Migrator<'_> {
+    Migrator {
+        config: &worker.cx.config,
+        commands: &worker.cx.commands,
+        topology: &worker.cx.topology,
+        disk: &worker.cx.disk,
+        turn: &mut worker.cx.turn,
+        shards: &mut worker.replicas.shards,
+        links: &worker.cx.links,
+        events: &mut worker.sessions.notifications.events,
+        dynamic: &mut worker.control.dynamic,
     }
+}
 
-    #[inline]
-    pub(crate) fn membership(&mut self) -> Membership<'_> {
-        Membership {
-            id: self.id,
-            config: &self.config,
-            topology: &self.topology,
-            turn: &mut self.turn,
-            shards: &mut self.shards,
-            links: &mut self.links,
-            dynamic: &mut self.cluster.dynamic,
-        }
+#[inline]
+pub(crate) fn membership(worker: &mut WorkerState) -> Membership<'_> {
+    Membership {
+        id: worker.cx.id,
+        config: &worker.cx.config,
+        topology: &worker.cx.topology,
+        turn: &mut worker.cx.turn,
+        shards: &mut worker.replicas.shards,
+        links: &mut worker.cx.links,
+        dynamic: &mut worker.control.dynamic,
     }
+}
 
-    #[inline]
-    pub(crate) fn stale_reader(&mut self) -> StaleReader<'_> {
-        StaleReader {
-            config: &self.config,
-            topology: &self.topology,
-            turn: &mut self.turn,
-            shards: &mut self.shards,
-            links: &mut self.links,
-            stats: &mut self.metrics.stats,
-        }
+#[inline]
+pub(crate) fn stale_reader(worker: &mut WorkerState) -> StaleReader<'_> {
+    StaleReader {
+        config: &worker.cx.config,
+        topology: &worker.cx.topology,
+        turn: &mut worker.cx.turn,
+        shards: &mut worker.replicas.shards,
+        links: &mut worker.cx.links,
+        stats: &mut worker.cx.metrics.stats,
     }
+}
 
-    #[inline]
-    pub(crate) fn authenticator(&mut self) -> Authenticator<'_> {
-        Authenticator {
-            config: &self.config,
-            commands: &self.commands,
-            functions: &mut self.functions,
-        }
+#[inline]
+pub(crate) fn authenticator(worker: &mut WorkerState) -> Authenticator<'_> {
+    Authenticator {
+        config: &worker.cx.config,
+        commands: &worker.cx.commands,
+        functions: &mut worker.cx.functions,
     }
 }
 
@@ -282,25 +284,25 @@ impl Migrator<'_> {
 }
 
 /// Signs statements for the residency ledger, in a dynamic cluster.
-pub(crate) fn signer(worker: &mut Worker) -> Signer<'_> {
+pub(crate) fn signer(worker: &mut WorkerState) -> Signer<'_> {
     Signer {
-        id: worker.id,
-        workers: worker.config.workers,
-        key: &worker.config.signing_key,
-        map: worker.topology.dynamic_map(),
-        shards: &worker.shards,
-        links: &worker.links,
-        turn: &mut worker.turn,
-        statements: &mut worker.cluster.statements,
+        id: worker.cx.id,
+        workers: worker.cx.config.workers,
+        key: &worker.cx.config.signing_key,
+        map: worker.cx.topology.dynamic_map(),
+        shards: &worker.replicas.shards,
+        links: &worker.cx.links,
+        turn: &mut worker.cx.turn,
+        statements: &mut worker.control.statements,
     }
 }
 
-pub(crate) fn catch_up(worker: &mut Worker) -> CatchUp<'_> {
+pub(crate) fn catch_up(worker: &mut WorkerState) -> CatchUp<'_> {
     CatchUp {
-        id: worker.id,
-        links: &worker.links,
-        turn: &mut worker.turn,
-        shards: &mut worker.shards,
-        transfers: &mut worker.cluster.catch_ups,
+        id: worker.cx.id,
+        links: &worker.cx.links,
+        turn: &mut worker.cx.turn,
+        shards: &mut worker.replicas.shards,
+        transfers: &mut worker.replicas.catch_ups,
     }
 }

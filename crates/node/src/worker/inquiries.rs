@@ -3,15 +3,15 @@
 //! The client's worker asks the first worker of each reachable node, which involves the others if
 //! necessary. A node that was unreachable gets the loaded scripts when its link returns.
 
-use super::Worker;
 use crate::clients::conn::Conn;
 use crate::clients::interruptions::{Asker, Inquirer};
 use crate::links::Links;
+use crate::server_commands::ask::answer_to;
+use crate::worker::{WorkerState, on_reply};
 use quorate_base::Millis;
 use quorate_base::ids::NodeId;
 use quorate_cluster::Feature;
-use quorate_protocol::ids::ReplyId;
-use quorate_protocol::ids::{ConnId, WorkerId};
+use quorate_protocol::ids::{ConnId, ReplyId, WorkerId};
 use quorate_protocol::message::{Answer, ClientFilter, Message, Question};
 use quorate_protocol::peer::Address;
 use quorate_protocol::peer::inquiry::{
@@ -96,68 +96,69 @@ impl Total {
 
 /// Replies with this node's `total`, after adding the other nodes if the question covers them. A
 /// transaction cannot wait for them.
-pub(crate) fn reply(worker: &mut Worker, conn: &mut Conn, words: &[&[u8]], total: Total) {
+pub(crate) fn reply(worker: &mut WorkerState, conn: &mut Conn, words: &[&[u8]], total: Total) {
     let changes = [LOAD, FLUSH, KILL].contains(&words[0]);
-    let covers_all = worker.clients.settings.covers_all_nodes || [LOAD, FLUSH].contains(&words[0]);
+    let covers_all =
+        worker.sessions.clients.settings.covers_all_nodes || [LOAD, FLUSH].contains(&words[0]);
     if !covers_all || conn.in_exec && !changes {
         return total.write(conn.reply());
     }
-    let (links, map) = (&worker.links, worker.topology.cluster_map());
+    let (links, map) = (&worker.cx.links, worker.cx.topology.cluster_map());
     let nodes = links
         .reachable()
         .filter(|node| links.supports(*node, Feature::Listings, map) != Some(false));
     let missing = BTreeMap::from_iter(nodes.map(|node| (node, 0)));
-    worker.cluster.inquiries.last += 1;
-    let ticket = worker.cluster.inquiries.last;
+    worker.admin.inquiries.last += 1;
+    let ticket = worker.admin.inquiries.last;
     missing.keys().for_each(|node| ask(worker, *node, ticket, words));
     if missing.is_empty() || conn.in_exec {
         return total.write(conn.reply());
     }
     let reply_id = conn.output.reserve(words.iter().map(|word| word.len()).sum());
-    let until = worker.turn.now.mono + INQUIRY_MS;
+    let until = worker.cx.turn.now.mono + INQUIRY_MS;
     let inquiry = Inquiry { conn: conn.id, reply_id, proto: conn.proto, total, missing, until };
-    worker.cluster.inquiries.running.insert(ticket, inquiry);
+    worker.admin.inquiries.running.insert(ticket, inquiry);
 }
 
 /// Offers the loaded scripts to a node that may have restarted.
-pub(crate) fn on_peer_up(worker: &mut Worker, node: NodeId) {
-    let digests = Vec::from_iter(worker.scripts.loaded().map(|(sha, _)| sha.to_owned()));
-    if worker.id == 0 && !digests.is_empty() {
+pub(crate) fn on_peer_up(worker: &mut WorkerState, node: NodeId) {
+    let digests = Vec::from_iter(worker.executor.scripts.loaded().map(|(sha, _)| sha.to_owned()));
+    if worker.cx.id == 0 && !digests.is_empty() {
         let words = [OFFER].into_iter().chain(digests.iter().map(String::as_bytes));
         ask(worker, node, 0, &Vec::from_iter(words));
     }
 }
 
-pub(crate) fn on_peer_down(worker: &mut Worker, node: NodeId) {
-    worker.cluster.inquiries.running.values_mut().for_each(|it| _ = it.missing.remove(&node));
+pub(crate) fn on_peer_down(worker: &mut WorkerState, node: NodeId) {
+    worker.admin.inquiries.running.values_mut().for_each(|it| _ = it.missing.remove(&node));
     tick(worker);
 }
 
 /// Ends the inquiries that are complete or late.
-pub(crate) fn tick(worker: &mut Worker) {
-    let (now, running) = (worker.turn.now.mono, &worker.cluster.inquiries.running);
+pub(crate) fn tick(worker: &mut WorkerState) {
+    let (now, running) = (worker.cx.turn.now.mono, &worker.admin.inquiries.running);
     let over = running.iter().filter(|(_, it)| it.missing.is_empty() || it.until <= now);
     Vec::from_iter(over.map(|it| *it.0)).into_iter().for_each(|ticket| finish(worker, ticket));
 }
 
-pub(crate) fn on_message(worker: &mut Worker, from: NodeId, message: InquiryMessage) {
+pub(crate) fn on_message(worker: &mut WorkerState, from: NodeId, message: InquiryMessage) {
     match message {
         InquiryMessage::Ask { ticket, worker: asker, ref words } => {
             let (words, inquirer) =
                 (words.slices(), Inquirer { node: from, worker: asker, ticket });
             let Some(question) = question(&words) else {
                 let count = answer_for_node(worker, from, &words);
-                return inquirer.answer(&mut worker.links, 1, Answer::Count(count));
+                return inquirer.answer(&mut worker.cx.links, 1, Answer::Count(count));
             };
-            if worker.id == 0 {
-                worker.turn.broadcast(&worker.topology, &|| {
+            if worker.cx.id == 0 {
+                worker.cx.turn.broadcast(&worker.cx.topology, &|| {
                     Message::Inquiry(from, Box::new(message.clone()))
                 });
             }
-            worker.answer_to(Asker::Node(inquirer), &question);
+            answer_to(worker, Asker::Node(inquirer), &question);
         }
         InquiryMessage::Answer { ticket, of, count, text } => {
-            let Some(inquiry) = worker.cluster.inquiries.running.get_mut(&ticket) else { return };
+            let Some(inquiry) = worker.admin.inquiries.running.get_mut(&ticket) else { return };
             let Some(answered) = inquiry.missing.remove(&from) else { return };
             inquiry.missing.extend((answered + 1 < of).then_some((from, answered + 1)));
             match &mut inquiry.total {
@@ -183,15 +184,16 @@ fn question(words: &[&[u8]]) -> Option<Question> {
     })
 }
 
-fn answer_for_node(worker: &mut Worker, from: NodeId, words: &[&[u8]]) -> u64 {
-    let loaded = |worker: &Worker| {
+fn answer_for_node(worker: &mut WorkerState, from: NodeId, words: &[&[u8]]) -> u64 {
+    let loaded = |worker: &WorkerState| {
         BTreeMap::from_iter(
-            worker.scripts.loaded().map(|(sha, body)| (Vec::from(sha), body.clone())),
+            worker.executor.scripts.loaded().map(|(sha, body)| (Vec::from(sha), body.clone())),
         )
     };
     match *words {
         [kind @ (RECEIVERS | SHARD_RECEIVERS), channel] => {
-            return worker.notifications.pubsub.receivers(kind == SHARD_RECEIVERS, channel) as u64;
+            return worker.sessions.notifications.pubsub.receivers(kind == SHARD_RECEIVERS, channel)
+                as u64;
         }
         [OFFER, ref digests @ ..] => {
             let own = loaded(worker);
@@ -210,14 +212,14 @@ fn answer_for_node(worker: &mut Worker, from: NodeId, words: &[&[u8]]) -> u64 {
     0
 }
 
-fn ask(worker: &mut Worker, node: NodeId, ticket: u64, words: &[&[u8]]) {
-    let message = InquiryMessage::Ask { ticket, worker: worker.id, words: Args::new(words) };
-    worker.links.post_in_order(node, Address::Worker(0), PeerMessage::Inquiry(message));
+fn ask(worker: &mut WorkerState, node: NodeId, ticket: u64, words: &[&[u8]]) {
+    let message = InquiryMessage::Ask { ticket, worker: worker.cx.id, words: Args::new(words) };
+    worker.cx.links.post_in_order(node, Address::Worker(0), PeerMessage::Inquiry(message));
 }
 
-fn finish(worker: &mut Worker, ticket: u64) {
-    let Some(inquiry) = worker.cluster.inquiries.running.remove(&ticket) else { return };
+fn finish(worker: &mut WorkerState, ticket: u64) {
+    let Some(inquiry) = worker.admin.inquiries.running.remove(&ticket) else { return };
     let mut out = Vec::new();
     inquiry.total.write(Reply::new(&mut out, inquiry.proto));
-    worker.on_reply(inquiry.conn, inquiry.reply_id, out);
+    on_reply(worker, inquiry.conn, inquiry.reply_id, out);
 }

@@ -12,15 +12,18 @@
 //! A client's node, which drives the transaction below level 17 or if it
 //! uses an eventual space, isolates nothing.
 
-use super::command::Command;
-use super::dispatch::ShardList;
-use super::routing::refers_to_keys;
-use super::{Worker, ordered};
+use crate::clients::databases::worker::is_ready;
 use crate::clients::{fanout, scan};
-use crate::distributed_txn::driver::{Next, Stage, Transaction};
+use crate::distributed_txn::driver::{Next, Stage, Transaction, continue_transaction};
 use crate::distributed_txn::read_set::ActiveReadSet;
+use crate::distributed_txn::remote_key::run_piece;
 use crate::executor::Call;
 use crate::residency::admission::RuleCheck;
+use crate::worker::command::Command;
+use crate::worker::dispatch::ShardList;
+use crate::worker::handlers::driver;
+use crate::worker::routing::refers_to_keys;
+use crate::worker::{WorkerState, ordered};
 use quorate_base::ShardId;
 use quorate_data::command::{KeyPositions, Keys, Spec, Split};
 use quorate_data::commands::element_scan::KeyWalk;
@@ -68,14 +71,14 @@ pub(crate) fn needs_whole_keyspace(spec: &Spec, args: &[&[u8]]) -> bool {
 /// keep its transaction from a coordinator. One that `is_used` by the connection stays, because only the
 /// client's node knows which replica has the connection's writes.
 pub(crate) fn omit_eventual(
-    worker: &Worker,
+    worker: &WorkerState,
     (spec, args): (&Spec, &[&[u8]]),
     is_used: impl Fn(ShardId) -> bool,
     shards: &mut ShardList,
 ) {
-    let is_strong = |shard: ShardId| worker.topology.are_strong([shard].into_iter());
-    if !worker.topology.has_eventual
-        || !worker.topology.has_coordinators(&worker.links)
+    let is_strong = |shard: ShardId| worker.cx.topology.are_strong([shard].into_iter());
+    if !worker.cx.topology.has_eventual
+        || !worker.cx.topology.has_coordinators(&worker.cx.links)
         || !needs_whole_keyspace(spec, args)
         || !shards.iter().copied().any(is_strong)
     {
@@ -88,7 +91,11 @@ pub(crate) fn omit_eventual(
 }
 
 /// Executes such a command on the active read set.
-pub(crate) fn run(worker: &mut Worker, call: &Call<'_>, out: &mut Vec<u8>) -> Result<(), Error> {
+pub(crate) fn run(
+    worker: &mut WorkerState,
+    call: &Call<'_>,
+    out: &mut Vec<u8>,
+) -> Result<(), Error> {
     let (args, database) = (call.args, database::of_command(call.args));
     let mut reply = Reply::new(out, call.proto);
     let keys = match call.spec.split {
@@ -139,7 +146,7 @@ pub(crate) fn run(worker: &mut Worker, call: &Call<'_>, out: &mut Vec<u8>) -> Re
 }
 
 /// Executes a `DEL` with keys that [need no fetching](ActiveReadSet::may_drop).
-pub(crate) fn delete(worker: &mut Worker, call: &Call<'_>, out: &mut Vec<u8>) {
+pub(crate) fn delete(worker: &mut WorkerState, call: &Call<'_>, out: &mut Vec<u8>) {
     let (active, mut others, mut count) = (read_set(worker), vec![call.args[0]], 0);
     for key in &call.args[1..] {
         match active.may_drop(call.spec, key) {
@@ -148,7 +155,7 @@ pub(crate) fn delete(worker: &mut Worker, call: &Call<'_>, out: &mut Vec<u8>) {
         }
     }
     if others.len() > 1 {
-        let reply = worker.run_piece(call, &others);
+        let reply = run_piece(worker, call, &others);
         let Some(deleted) = number_of(&reply) else { return out.extend(reply) };
         count += deleted;
     }
@@ -157,12 +164,12 @@ pub(crate) fn delete(worker: &mut Worker, call: &Call<'_>, out: &mut Vec<u8>) {
 
 /// Makes the transaction wait for the shards of an unused database, as counting its keys does.
 /// Returns false if it has waited already.
-pub(crate) fn await_database(worker: &mut Worker, database: u8) -> bool {
+pub(crate) fn await_database(worker: &mut WorkerState, database: u8) -> bool {
     listing(worker, &[&database::key(database, b"DBSIZE")]).is_err()
 }
 
 /// Fetches the first listing that a transaction lacks.
-pub(crate) fn fetch(worker: &mut Worker, number: u64, transaction: &mut Transaction) -> Next {
+pub(crate) fn fetch(worker: &mut WorkerState, number: u64, transaction: &mut Transaction) -> Next {
     if needs_coordinator(worker, &transaction.what.division) {
         return Next::Answer(replies::error(NO_COORDINATOR));
     }
@@ -172,18 +179,18 @@ pub(crate) fn fetch(worker: &mut Worker, number: u64, transaction: &mut Transact
 }
 
 /// Whether only a residency rule has kept a transaction from a coordinator, which would isolate it.
-fn needs_coordinator(worker: &Worker, division: &Division) -> bool {
+fn needs_coordinator(worker: &WorkerState, division: &Division) -> bool {
     let listed = division.whole.iter().flat_map(|whole| shards_of(worker, &whole.listings));
     let shards = Vec::from_iter(listed.chain(division.parts.keys().copied()));
-    RuleCheck::local(&worker.topology, &worker.commands).is_some()
+    RuleCheck::local(&worker.cx.topology, &worker.cx.commands).is_some()
         && ordered::may_coordinate(worker, &shards)
 }
 
 /// Requests the first missing listing.
-pub(crate) fn request(worker: &mut Worker, internal: InternalRequest, division: &Division) {
+pub(crate) fn request(worker: &mut WorkerState, internal: InternalRequest, division: &Division) {
     let words = division.missing_listing().expect("the caller has seen one");
     let args = Vec::from_iter(words.iter().map(Vec::as_slice));
-    let Some(Command::Data(spec)) = worker.commands.get(args[0]) else {
+    let Some(Command::Data(spec)) = worker.cx.commands.get(args[0]) else {
         unreachable!("it has executed")
     };
     let whole = division.whole.as_ref().expect("it has a read set");
@@ -191,7 +198,7 @@ pub(crate) fn request(worker: &mut Worker, internal: InternalRequest, division: 
     let time = whole.chance.filter(|_| is_held).map(|inputs| inputs.now);
     fanout::fan_out_for(
         worker,
-        Origin::InternalRequest { worker: worker.id, internal },
+        Origin::InternalRequest { worker: worker.cx.id, internal },
         (whole.client_node, time),
         spec,
         // The number of a draw is no argument.
@@ -200,17 +207,17 @@ pub(crate) fn request(worker: &mut Worker, internal: InternalRequest, division: 
 }
 
 /// Returns the shards of all spaces that may have keys of these listings.
-pub(crate) fn shards_of(worker: &Worker, listings: &Listings) -> BTreeSet<ShardId> {
+pub(crate) fn shards_of(worker: &WorkerState, listings: &Listings) -> BTreeSet<ShardId> {
     let scope_of = |words: &Vec<Vec<u8>>| {
         let args = Vec::from_iter(words.iter().map(Vec::as_slice));
-        let prefix = match worker.commands.get(args[0]).map(Command::split) {
+        let prefix = match worker.cx.commands.get(args[0]).map(Command::split) {
             Some(Split::Join) => scan::literal_prefix(args[1]),
             Some(Split::Walk) => scan::prefix_of(&Args::new(&args)),
             _ => Vec::new(),
         };
         (database::of_command(&args), prefix)
     };
-    let (map, mut shards) = (worker.shards.db.map(), BTreeSet::new());
+    let (map, mut shards) = (worker.replicas.shards.db.map(), BTreeSet::new());
     let space_of = |shard: ShardId| map.space_of_shard(shard).map(|space| space.id);
     for (database, prefix) in BTreeSet::from_iter(listings.keys().map(scope_of)) {
         let matching = map.shards_with_prefix(database, &prefix).into_iter().map(space_of);
@@ -256,11 +263,11 @@ pub(crate) fn record(
     Ok(())
 }
 
-pub(crate) fn on_listed(worker: &mut Worker, number: u64, reply: Vec<u8>) {
-    let Some(mut transaction) = worker.cluster.transactions.running.remove(&number) else { return };
+pub(crate) fn on_listed(worker: &mut WorkerState, number: u64, reply: Vec<u8>) {
+    let Some(mut transaction) = worker.router.transactions.running.remove(&number) else { return };
     let division = &mut transaction.what.division;
-    let rules = RuleCheck::local(&worker.topology, &worker.commands);
-    let checked = record(division, reply, worker.config.limits.listed_keys).and_then(|()| {
+    let rules = RuleCheck::local(&worker.cx.topology, &worker.cx.commands);
+    let checked = record(division, reply, worker.cx.config.limits.listed_keys).and_then(|()| {
         rules.map_or(Ok(()), |it| {
             it.check_transaction(division).map_err(|text| replies::error(&text))
         })
@@ -270,10 +277,10 @@ pub(crate) fn on_listed(worker: &mut Worker, number: u64, reply: Vec<u8>) {
         Ok(()) if transaction.patient => Next::Name,
         Ok(()) => Next::Look,
     };
-    worker.continue_transaction(number, transaction, next);
+    continue_transaction(worker, number, transaction, next);
 }
 
-fn flush(worker: &mut Worker, call: &Call<'_>, selected: u8) -> Result<(), Error> {
+fn flush(worker: &mut WorkerState, call: &Call<'_>, selected: u8) -> Result<(), Error> {
     if !matches!(call.args, [_] | [_, _])
         || call.args[1..].iter().any(|it| !is_word(it, "sync") && !is_word(it, "async"))
     {
@@ -281,15 +288,17 @@ fn flush(worker: &mut Worker, call: &Call<'_>, selected: u8) -> Result<(), Error
     }
     let is_all = matches!(call.spec.keys, Keys::Everywhere);
     let client_node = read_set(worker).client_node;
-    if let Some(rules) = RuleCheck::local(&worker.topology, &worker.commands) {
+    if let Some(rules) = RuleCheck::local(&worker.cx.topology, &worker.cx.commands) {
         rules
             .of_client(client_node)
             .check_all_keys((!is_all).then_some(selected))
             .map_err(|text| Error::Failure(text.into()))?;
     }
-    let Some(Command::Data(del)) = worker.commands.get(b"del") else { unreachable!("DEL exists") };
+    let Some(Command::Data(del)) = worker.cx.commands.get(b"del") else {
+        unreachable!("DEL exists")
+    };
     for database in 0..database::DATABASES {
-        if database != selected && !(is_all && worker.is_ready(database)) {
+        if database != selected && !(is_all && is_ready(worker, database)) {
             continue;
         }
         for key in matching(worker, call, database, b"*")? {
@@ -297,11 +306,11 @@ fn flush(worker: &mut Worker, call: &Call<'_>, selected: u8) -> Result<(), Error
                 read_set(worker).drop_key(&key);
                 continue;
             }
-            worker.driver().extend_read_set(del, &[b"del", &key]);
+            driver(worker).extend_read_set(del, &[b"del", &key]);
             if !read_set(worker).remote.contains_key(&key) {
-                worker.shards.db.delete(&key)?;
+                worker.replicas.shards.db.delete(&key)?;
             } else {
-                worker.run_piece(call, &[b"del", &key]);
+                run_piece(worker, call, &[b"del", &key]);
             }
         }
         let added = added_keys(worker, call, database);
@@ -311,7 +320,7 @@ fn flush(worker: &mut Worker, call: &Call<'_>, selected: u8) -> Result<(), Error
 }
 
 fn random_key(
-    worker: &mut Worker,
+    worker: &mut WorkerState,
     call: &Call<'_>,
     database: u8,
 ) -> Result<Option<Vec<u8>>, Error> {
@@ -339,7 +348,7 @@ fn random_key(
         if pool.is_empty() && std::mem::take(&mut may_fill) {
             pool.extend(matching(worker, call, database, b"*")?);
         }
-        let Some(at) = worker.turn.prng.next_u64().checked_rem(pool.len() as u64) else {
+        let Some(at) = worker.cx.turn.prng.next_u64().checked_rem(pool.len() as u64) else {
             break None;
         };
         if !is_deleted(worker, call, &pool[at as usize]) {
@@ -351,7 +360,7 @@ fn random_key(
     Ok(drawn)
 }
 
-fn is_deleted(worker: &mut Worker, call: &Call<'_>, key: &[u8]) -> bool {
+fn is_deleted(worker: &mut WorkerState, call: &Call<'_>, key: &[u8]) -> bool {
     match read_set(worker).uses(key) {
         true => with_kinds(worker, call, vec![key.to_vec()])[0].1.is_none(),
         false => read_set(worker).has_dropped(key),
@@ -359,7 +368,7 @@ fn is_deleted(worker: &mut Worker, call: &Call<'_>, key: &[u8]) -> bool {
 }
 
 fn matching(
-    worker: &mut Worker,
+    worker: &mut WorkerState,
     call: &Call<'_>,
     database: u8,
     pattern: &[u8],
@@ -378,7 +387,7 @@ fn matching(
 
 /// Whether the execution goes on without a listing that it lacks. A loop over patterns thus takes a
 /// logarithmic number of executions.
-fn guesses_empty(worker: &mut Worker, words: &[Vec<u8>]) -> bool {
+fn guesses_empty(worker: &mut WorkerState, words: &[Vec<u8>]) -> bool {
     let active = read_set(worker);
     let (guessed, all) = (active.guessed_listings.len(), active.listings.len());
     if active.guessed_listings.iter().any(|it| it == words) {
@@ -399,8 +408,8 @@ fn guesses_empty(worker: &mut Worker, words: &[Vec<u8>]) -> bool {
 
 /// Whether a listing needs only shards that the first ones do. One that only a guess leads to must not
 /// reach another space, whose residency rule could fail the script.
-fn is_in_listed_shards(worker: &Worker, words: &[Vec<u8>]) -> bool {
-    let active = worker.cluster.transactions.read_set.as_ref().expect("a read set is active");
+fn is_in_listed_shards(worker: &WorkerState, words: &[Vec<u8>]) -> bool {
+    let active = worker.router.transactions.read_set.as_ref().expect("a read set is active");
     let known =
         active.listings.iter().filter(|(_, reply)| reply.is_some()).take(EXACT_LISTINGS_MAX);
     let listed = shards_of(worker, &known.map(|(words, _)| (words.clone(), None)).collect());
@@ -408,11 +417,14 @@ fn is_in_listed_shards(worker: &Worker, words: &[Vec<u8>]) -> bool {
 }
 
 /// Removes from a listing the keys that the transaction has dropped, and records which others it may.
-fn show(worker: &mut Worker, keys: &mut BTreeSet<Vec<u8>>) {
-    let active = worker.cluster.transactions.read_set.as_mut().expect("a read set is active");
+fn show(worker: &mut WorkerState, keys: &mut BTreeSet<Vec<u8>>) {
+    let active = worker.router.transactions.read_set.as_mut().expect("a read set is active");
     keys.retain(|key| !active.has_dropped(key));
     let is_strong = |key: &&Vec<u8>| {
-        worker.topology.are_strong([worker.shards.db.map().place(key).shard].into_iter())
+        worker
+            .cx
+            .topology
+            .are_strong([worker.replicas.shards.db.map().place(key).shard].into_iter())
     };
     active.note_listed(keys.iter().filter(is_strong));
 }
@@ -420,15 +432,15 @@ fn show(worker: &mut Worker, keys: &mut BTreeSet<Vec<u8>>) {
 /// Returns the `listed` keys that the transaction uses and the `matching` ones that it holds, each with
 /// its type if it exists now. Keys that it merely names cost nothing.
 fn own_keys(
-    worker: &mut Worker,
+    worker: &mut WorkerState,
     call: &Call<'_>,
     listed: &BTreeSet<Vec<u8>>,
     matching: Option<(u8, &[u8])>,
 ) -> Vec<(Vec<u8>, Option<String>)> {
-    let read_set = worker.cluster.transactions.read_set.as_ref().expect("a read set is active");
+    let read_set = worker.router.transactions.read_set.as_ref().expect("a read set is active");
     let mut keys = BTreeSet::from_iter(listed.iter().map(Vec::as_slice));
     if let Some((database, pattern)) = matching {
-        let loaded = worker.shards.db.iter().flat_map(Keyspace::entries).map(Entry::key);
+        let loaded = worker.replicas.shards.db.iter().flat_map(Keyspace::entries).map(Entry::key);
         keys.extend(loaded.chain(read_set.remote.keys().map(Vec::as_slice)).filter(|key| {
             database::split(key).0 == database && glob(pattern, database::name_in(database, key))
         }));
@@ -438,7 +450,7 @@ fn own_keys(
 }
 
 /// Returns the number to which [`added_keys`] adds.
-fn count_before(worker: &mut Worker, command: &[u8], database: u8) -> Result<i64, Error> {
+fn count_before(worker: &mut WorkerState, command: &[u8], database: u8) -> Result<i64, Error> {
     let counts = &read_set(worker).counts;
     if let Some(base) = counts.base(database) {
         return base.ok_or(UNLISTED);
@@ -450,38 +462,42 @@ fn count_before(worker: &mut Worker, command: &[u8], database: u8) -> Result<i64
 }
 
 /// Returns how many more keys a database has than before the transaction.
-fn added_keys(worker: &mut Worker, call: &Call<'_>, database: u8) -> i64 {
+fn added_keys(worker: &mut WorkerState, call: &Call<'_>, database: u8) -> i64 {
     let unchecked = read_set(worker).counts.take_unchecked();
     for (key, kind) in with_kinds(worker, call, unchecked) {
         read_set(worker).counts.on_checked(key, kind.is_some());
     }
-    let active = worker.cluster.transactions.read_set.as_ref().expect("a read set is active");
-    active.counts.added(&worker.shards.db, database)
+    let active = worker.router.transactions.read_set.as_ref().expect("a read set is active");
+    active.counts.added(&worker.replicas.shards.db, database)
 }
 
 fn with_kinds(
-    worker: &mut Worker,
+    worker: &mut WorkerState,
     call: &Call<'_>,
     keys: Vec<Vec<u8>>,
 ) -> Vec<(Vec<u8>, Option<String>)> {
     let with_kind = |key: Vec<u8>| {
         let kind = match read_set(worker).remote.contains_key(&key) {
             true => Some(
-                String::from_utf8_lossy(worker.run_piece(call, &[b"type", &key])[1..].trim_ascii())
-                    .into(),
+                String::from_utf8_lossy(
+                    run_piece(worker, call, &[b"type", &key])[1..].trim_ascii(),
+                )
+                .into(),
             ),
-            false => worker.shards.db.loaded(&key).map(|entry| entry.kind().name().to_owned()),
+            false => {
+                worker.replicas.shards.db.loaded(&key).map(|entry| entry.kind().name().to_owned())
+            }
         };
         (key, kind.filter(|kind| kind != "none"))
     };
     keys.into_iter().map(with_kind).collect()
 }
 
-fn listing(worker: &mut Worker, args: &[&[u8]]) -> Result<Arc<[u8]>, Error> {
+fn listing(worker: &mut WorkerState, args: &[&[u8]]) -> Result<Arc<[u8]>, Error> {
     listing_of(worker, args.iter().map(|arg| arg.to_vec()).collect())
 }
 
-fn listing_of(worker: &mut Worker, words: Vec<Vec<u8>>) -> Result<Arc<[u8]>, Error> {
+fn listing_of(worker: &mut WorkerState, words: Vec<Vec<u8>>) -> Result<Arc<[u8]>, Error> {
     let read_set = read_set(worker);
     if read_set.listings.is_empty() && read_set.is_guess() {
         // The keys that it lacks may show that it need not hold and list the database.
@@ -499,6 +515,6 @@ fn keys_in(database: u8, reply: &[u8]) -> BTreeSet<Vec<u8>> {
     bulks(names.unwrap_or(reply)).into_iter().map(|name| database::key(database, name)).collect()
 }
 
-fn read_set(worker: &mut Worker) -> &mut ActiveReadSet {
-    worker.cluster.transactions.read_set.as_mut().expect("a read set is active")
+fn read_set(worker: &mut WorkerState) -> &mut ActiveReadSet {
+    worker.router.transactions.read_set.as_mut().expect("a read set is active")
 }

@@ -9,13 +9,14 @@
 use crate::clients::conn::{Conn, Parked};
 use crate::notify::tracking::worker::{changes_tracking, invalidate_after_reply};
 use crate::server_commands::connection::{PING, SELECT};
-use crate::worker::Worker;
 use crate::worker::command::Command;
 use crate::worker::definition_changes::{Rehearsal, reply_when_known};
-use quorate_base::mutation::{self, Mutation};
+use crate::worker::execute::run_server_command;
+use crate::worker::{WorkerState, put_back};
+use quorate_base::mutation;
+use quorate_base::mutation::Mutation;
 use quorate_data::command::{Channels, Trait, flag};
-use quorate_protocol::ids::ConnId;
-use quorate_protocol::ids::ReplyId;
+use quorate_protocol::ids::{ConnId, ReplyId};
 use quorate_protocol::request::Args;
 use quorate_resp::{Reply, take_value};
 
@@ -30,7 +31,7 @@ impl LocalCommands {
     /// Replaces the local commands of the client's transaction; none if it has none. With `stages`, its
     /// changes of definitions go with it.
     pub(crate) fn take_from(
-        worker: &mut Worker,
+        worker: &mut WorkerState,
         conn: &mut Conn,
         stages: bool,
     ) -> Option<Box<Self>> {
@@ -61,7 +62,7 @@ impl LocalCommands {
 }
 
 /// Runs the `SCRIPT LOAD`s of a transaction ahead of it, because its `EVALSHA`s travel with their scripts.
-pub(crate) fn load_scripts(worker: &mut Worker, conn: &mut Conn) {
+pub(crate) fn load_scripts(worker: &mut WorkerState, conn: &mut Conn) {
     let queued = conn.multi.iter().flat_map(|multi| &multi.queued);
     let is_load = |(command, args): &&(Command, Args)| {
         command.is(flag::CONTAINER) && command.with_args(&args.slices()).has(Trait::LoadsScript)
@@ -76,31 +77,29 @@ pub(crate) fn load_scripts(worker: &mut Worker, conn: &mut Conn) {
     }
 }
 
-impl Worker {
-    /// If `reply` ends a transaction with local commands, runs these. Returns the client's reply.
-    #[inline]
-    pub(crate) fn run_local_commands(
-        &mut self,
-        id: ConnId,
-        reply_id: ReplyId,
-        reply: Vec<u8>,
-    ) -> Vec<u8> {
-        let conn = self.clients.connected.get_mut(&id).map(|client| &mut client.conn);
-        let waiting = conn.filter(|conn| conn.parked == Some(Parked::Soon(reply_id)));
-        let Some(mut local) = waiting.and_then(|conn| conn.local_commands.take()) else {
-            return reply;
-        };
-        let Some(replies) = elements(&reply, local.queued.len()) else { return reply };
-        let mut client = self.clients.connected.remove(&id).expect("it was just here");
-        let conn = &mut client.conn;
-        let mut merged = run(self, conn, &mut local, &replies);
-        if local.changes_definitions() {
-            conn.selected = conn.selecting.take().unwrap_or(conn.selected);
-            reply_when_known(self, conn, std::mem::take(&mut merged));
-        }
-        self.put_back(client);
-        merged
+/// If `reply` ends a transaction with local commands, runs these. Returns the client's reply.
+#[inline]
+pub(crate) fn run_local_commands(
+    worker: &mut WorkerState,
+    id: ConnId,
+    reply_id: ReplyId,
+    reply: Vec<u8>,
+) -> Vec<u8> {
+    let conn = worker.sessions.clients.connected.get_mut(&id).map(|client| &mut client.conn);
+    let waiting = conn.filter(|conn| conn.parked == Some(Parked::Soon(reply_id)));
+    let Some(mut local) = waiting.and_then(|conn| conn.local_commands.take()) else {
+        return reply;
+    };
+    let Some(replies) = elements(&reply, local.queued.len()) else { return reply };
+    let mut client = worker.sessions.clients.connected.remove(&id).expect("it was just here");
+    let conn = &mut client.conn;
+    let mut merged = run(worker, conn, &mut local, &replies);
+    if local.changes_definitions() {
+        conn.selected = conn.selecting.take().unwrap_or(conn.selected);
+        reply_when_known(worker, conn, std::mem::take(&mut merged));
     }
+    put_back(worker, client);
+    merged
 }
 
 /// The replies of an executed transaction of `count` commands; none for an error or a broken `WATCH`.
@@ -110,7 +109,7 @@ fn elements(reply: &[u8], count: usize) -> Option<Vec<&[u8]>> {
 }
 
 fn run(
-    worker: &mut Worker,
+    worker: &mut WorkerState,
     conn: &mut Conn,
     local: &mut LocalCommands,
     replies: &[&[u8]],
@@ -129,7 +128,7 @@ fn run(
         match command {
             Command::Server(spec) if is_local(*command) => {
                 let start = conn.output.mark();
-                worker.run_server_command(conn, spec, &args.slices());
+                run_server_command(worker, conn, spec, &args.slices());
                 out.extend(conn.output.buffer().drain(start..));
             }
             _ => {
@@ -137,7 +136,7 @@ fn run(
                 if may_track_now {
                     // The keys were read before anybody tracked them.
                     invalidate_after_reply(
-                        &mut worker.notifications.tracking,
+                        &mut worker.sessions.notifications.tracking,
                         conn,
                         *command,
                         &args.slices(),
@@ -147,7 +146,7 @@ fn run(
         }
     }
     if local.changes_definitions() {
-        worker.functions.end_staging();
+        worker.cx.functions.end_staging();
     }
     conn.in_exec = false;
     conn.end_caching_mark();

@@ -13,26 +13,31 @@
 //! A leader that returns a request, because its keys have moved or are contended, returns the
 //! connection's later ones too. Once all are back, they are routed again.
 
-use super::command::Command;
-use super::dispatch::ShardList;
-use super::listings::{needs_whole_keyspace, omit_eventual};
-use super::routing::request_bytes;
-use super::{Worker, stale_reads};
 use crate::clients::conn::Conn;
 use crate::clients::pipeline::{Gathering, Route, Target, Turn, Unsent};
 use crate::clients::shared_settings::PipelineOrder;
 use crate::distributed_txn::coordinator::BATCH_BYTES_MAX;
+use crate::distributed_txn::driver::transaction_request;
 use crate::gateway::{REQUEST_MS, extra_timeout_ms};
+use crate::membership::hosting::worker::reaches_quorum;
+use crate::migration::target::request_elsewhere;
 use crate::residency::admission::RuleCheck;
 use crate::server_commands::ServerSpec;
-use crate::worker::definition_commit;
-use quorate_base::mutation::{self, Mutation};
+use crate::worker::command::Command;
+use crate::worker::dispatch::ShardList;
+use crate::worker::execute::run_server_command;
+use crate::worker::forwarding::on_ordered_request;
+use crate::worker::handlers::{driver, stale_reader};
+use crate::worker::listings::{needs_whole_keyspace, omit_eventual};
+use crate::worker::redirects::route_to;
+use crate::worker::routing::{replan_division, request_bytes};
+use crate::worker::{WorkerState, definition_commit, put_back, stale_reads};
+use quorate_base::mutation::Mutation;
 use quorate_base::rare::RarePath;
-use quorate_base::{Index, ShardId};
+use quorate_base::{Index, ShardId, mutation};
 use quorate_data::command::{Channels, KeyPositions, Trait, flag};
 use quorate_data::{Spec, database, timeout};
-use quorate_protocol::ids::ReplyId;
-use quorate_protocol::ids::{ConnId, home};
+use quorate_protocol::ids::{ConnId, ReplyId, home};
 use quorate_protocol::message::{Message, Ordering, Requested, Returned};
 use quorate_protocol::peer::answer::ShardAnswer;
 use quorate_protocol::peer::message::Body;
@@ -66,14 +71,14 @@ pub(crate) enum Admission {
 
 /// Whether `pipeline-order` covers all commands in strong spaces.
 #[inline]
-pub(crate) fn orders_all(worker: &Worker) -> bool {
-    matches!(worker.clients.settings.order, PipelineOrder::Strong | PipelineOrder::Full)
+pub(crate) fn orders_all(worker: &WorkerState) -> bool {
+    matches!(worker.sessions.clients.settings.order, PipelineOrder::Strong | PipelineOrder::Full)
         && !mutation::active(Mutation::PipelineUnordered)
 }
 
 /// Whether a non-blocking request for these shards is ordered.
 #[inline]
-pub(crate) fn takes(worker: &Worker, conn: &Conn, shards: &[ShardId]) -> bool {
+pub(crate) fn takes(worker: &WorkerState, conn: &Conn, shards: &[ShardId]) -> bool {
     !conn.is_trusted
         && (orders_all(worker) || shards.len() > 1 || conn.pipeline.is_busy())
         && may_coordinate(worker, shards)
@@ -81,15 +86,15 @@ pub(crate) fn takes(worker: &Worker, conn: &Conn, shards: &[ShardId]) -> bool {
 
 /// Whether a coordinator can execute a transaction over these shards.
 #[inline]
-pub(crate) fn may_coordinate(worker: &Worker, shards: &[ShardId]) -> bool {
-    worker.topology.has_coordinators(&worker.links)
-        && worker.topology.are_strong(shards.iter().copied())
+pub(crate) fn may_coordinate(worker: &WorkerState, shards: &[ShardId]) -> bool {
+    worker.cx.topology.has_coordinators(&worker.cx.links)
+        && worker.cx.topology.are_strong(shards.iter().copied())
 }
 
 /// Decides, before a command is routed, whether it would overtake an earlier one.
 #[inline]
 pub(crate) fn admission(
-    worker: &Worker,
+    worker: &WorkerState,
     conn: &Conn,
     command: Command,
     args: &[&[u8]],
@@ -109,7 +114,7 @@ pub(crate) fn admission(
         Admission::Wait
     } else if is_ordered
         && (is_busy || orders_all(worker))
-        && worker.topology.has_coordinators(&worker.links)
+        && worker.cx.topology.has_coordinators(&worker.cx.links)
     {
         Admission::Proceed
     } else if is_busy {
@@ -126,39 +131,39 @@ fn may_publish(conn: &Conn, command: Command) -> bool {
         || queued.any(|(it, _)| it.is(flag::SCRIPT) || it.channels() == Channels::Published)
 }
 
-fn can_order(worker: &Worker, conn: &Conn, spec: &Spec, args: &[&[u8]]) -> bool {
-    let has_rules = RuleCheck::local(&worker.topology, &worker.commands).is_some();
+fn can_order(worker: &WorkerState, conn: &Conn, spec: &Spec, args: &[&[u8]]) -> bool {
+    let has_rules = RuleCheck::local(&worker.cx.topology, &worker.cx.commands).is_some();
     if spec.wait.is_some() && timeout::of(spec, args).is_some() {
         return false;
-    } else if !worker.topology.has_eventual && !has_rules {
+    } else if !worker.cx.topology.has_eventual && !has_rules {
         return true;
     }
-    let (mut positions, map) = (KeyPositions::new(), worker.shards.db.map());
+    let (mut positions, map) = (KeyPositions::new(), worker.replicas.shards.db.map());
     let names_all = spec.key_positions(args, &mut positions) && !spec.names_database;
     let keys = positions.iter().filter_map(|&at| args.get(at));
     let shards = keys.map(|key| map.place(&database::key(conn.selected.inside, key)).shard);
-    names_all && !positions.is_empty() && worker.topology.are_strong(shards)
+    names_all && !positions.is_empty() && worker.cx.topology.are_strong(shards)
 }
 
-fn can_order_exec(worker: &Worker, conn: &Conn) -> bool {
+fn can_order_exec(worker: &WorkerState, conn: &Conn) -> bool {
     let queued = conn.multi.iter().flat_map(|multi| &multi.queued);
     let mut data = queued.filter(|(command, _)| matches!(command, Command::Data(_))).peekable();
     data.peek().is_some()
-        && (!worker.topology.has_eventual
+        && (!worker.cx.topology.has_eventual
             || data.all(|(_, args)| {
                 let mut shards = ShardList::new();
-                worker.commands.for_each_key_of(args, |key| {
-                    shards.push(worker.shards.db.map().place(key).shard);
+                worker.cx.commands.for_each_key_of(args, |key| {
+                    shards.push(worker.replicas.shards.db.map().place(key).shard);
                 });
-                !shards.is_empty() && worker.topology.are_strong(shards.into_iter())
+                !shards.is_empty() && worker.cx.topology.are_strong(shards.into_iter())
             }))
 }
 
-fn can_publish_later(worker: &Worker, spec: &ServerSpec) -> bool {
+fn can_publish_later(worker: &WorkerState, spec: &ServerSpec) -> bool {
     // The other forms may redirect, or ask other nodes for their subscribers.
     spec.channels == Channels::Published
         && !spec.has_keys()
-        && !worker.clients.settings.covers_all_nodes
+        && !worker.sessions.clients.settings.covers_all_nodes
 }
 
 /// Holds a `PUBLISH` until the earlier commands are answered, without holding the later ones.
@@ -176,9 +181,9 @@ pub(crate) fn read_later(conn: &mut Conn, shard: ShardId, body: Body) {
 }
 
 /// Turns the held bounded reads into ordered ones, so that a command behind them need not wait.
-fn order_reads(worker: &mut Worker, conn: &mut Conn) {
+fn order_reads(worker: &mut WorkerState, conn: &mut Conn) {
     let are_first =
-        conn.pipeline.promote_reads(|shard| worker.stale_reader().count_pipelined(shard));
+        conn.pipeline.promote_reads(|shard| stale_reader(worker).count_pipelined(shard));
     if are_first && conn.pipeline.target().is_some() {
         send_unsent(worker, conn);
     }
@@ -186,7 +191,7 @@ fn order_reads(worker: &mut Worker, conn: &mut Conn) {
 
 /// Sends a command or `EXEC` whose keys are in `shards`, or keeps it until it can be sent.
 #[inline]
-pub(crate) fn submit(worker: &mut Worker, conn: &mut Conn, body: Body, shards: &[ShardId]) {
+pub(crate) fn submit(worker: &mut WorkerState, conn: &mut Conn, body: Body, shards: &[ShardId]) {
     if conn.pipeline.first_unsent().is_some() {
         order_reads(worker, conn);
     }
@@ -211,15 +216,15 @@ pub(crate) fn submit(worker: &mut Worker, conn: &mut Conn, body: Body, shards: &
     }
     conn.pipeline.keep(reply_id, request);
     if !is_gathered && conn.output.owed() == 1 {
-        worker.cluster.pipeline_retries.insert((worker.turn.now.mono, conn.id));
+        worker.sessions.pipeline_retries.insert((worker.cx.turn.now.mono, conn.id));
     }
 }
 
 /// Whether to keep a request until the next ones of its input show whether the pipeline needs several
 /// shards. Otherwise sends those that were kept.
-fn gather(worker: &mut Worker, conn: &mut Conn, shards: &[ShardId]) -> bool {
+fn gather(worker: &mut WorkerState, conn: &mut Conn, shards: &[ShardId]) -> bool {
     let has_others = |shard: ShardId| {
-        let space = worker.shards.db.map().space_of_shard(shard);
+        let space = worker.replicas.shards.db.map().space_of_shard(shard);
         space.is_some_and(|space| space.shards().nth(1).is_some())
     };
     match (conn.pipeline.gathering(), shards) {
@@ -248,27 +253,27 @@ fn gather(worker: &mut Worker, conn: &mut Conn, shards: &[ShardId]) -> bool {
 
 /// Prepares for an input with several commands.
 #[inline]
-pub(crate) fn begin_gathering(worker: &Worker, conn: &mut Conn, input: &[u8]) {
-    if worker.topology.in_cluster() && look_ahead(input, |_| false) < input.len() {
+pub(crate) fn begin_gathering(worker: &WorkerState, conn: &mut Conn, input: &[u8]) {
+    if worker.cx.topology.in_cluster() && look_ahead(input, |_| false) < input.len() {
         conn.pipeline.set_gathering(Gathering::Begun);
     }
 }
 
 /// Sends the requests that were kept by [`gather`].
 #[inline]
-pub(crate) fn end_gathering(worker: &mut Worker, conn: &mut Conn) {
+pub(crate) fn end_gathering(worker: &mut WorkerState, conn: &mut Conn) {
     if matches!(conn.pipeline.set_gathering(Gathering::Off), Gathering::For(_))
         && let Some(reply_id) = conn.pipeline.first_unsent()
         && let Some(request) = send_unsent(worker, conn)
     {
         conn.pipeline.keep(reply_id, request);
-        worker.cluster.pipeline_retries.insert((worker.turn.now.mono, conn.id));
+        worker.sessions.pipeline_retries.insert((worker.cx.turn.now.mono, conn.id));
     }
 }
 
 #[inline]
 fn send(
-    worker: &mut Worker,
+    worker: &mut WorkerState,
     conn: &mut Conn,
     reply_id: ReplyId,
     request: Unsent,
@@ -285,18 +290,18 @@ fn send(
         is_guest: !is_local && !shards.contains(&shard),
         uses_eventual: !conn.used_shards.all().is_empty(),
     };
-    let has_writes = target.has_writes || worker.commands.changes_data(&body);
+    let has_writes = target.has_writes || worker.cx.commands.changes_data(&body);
     conn.pipeline.on_sent(reply_id, Target { has_writes, ..target });
-    let to = home(shard, worker.config.workers);
+    let to = home(shard, worker.cx.config.workers);
     if !conn.forwarded.contains(&to) {
         conn.forwarded.push(to);
     }
-    let origin = Origin::Reply { conn: conn.id, reply_id }.seen_from(worker.id, to);
+    let origin = Origin::Reply { conn: conn.id, reply_id }.seen_from(worker.cx.id, to);
     let requested = Requested { shard, origin, proto, body };
-    if to == worker.id {
-        worker.on_ordered_request(requested, ordering);
+    if to == worker.cx.id {
+        on_ordered_request(worker, requested, ordering);
     } else {
-        worker.turn.send(to, Message::Ordered(Box::new(requested), ordering));
+        worker.cx.turn.send(to, Message::Ordered(Box::new(requested), ordering));
     }
 }
 
@@ -304,16 +309,16 @@ fn send(
 
 /// Returns the shards that a request is known to need, ascending. Its connection has `used` these eventual
 /// ones.
-fn shards_of(worker: &mut Worker, body: &Body, used: &[ShardId]) -> ShardList {
+fn shards_of(worker: &mut WorkerState, body: &Body, used: &[ShardId]) -> ShardList {
     let (mut all, mut some) = (ShardList::new(), ShardList::new());
     for args in body.commands().iter().map(Args::slices) {
-        if let Some(Command::Data(spec)) = worker.commands.get(args[0]) {
-            worker.shards_of(spec, &args, &mut some);
+        if let Some(Command::Data(spec)) = worker.cx.commands.get(args[0]) {
+            crate::worker::dispatch::shards_of(worker, spec, &args, &mut some);
             omit_eventual(worker, (spec, &args), |it| used.contains(&it), &mut some);
             all.extend(some.drain(..));
         }
     }
-    body.for_each_watched(|key| all.push(worker.shards.db.map().place(key).shard));
+    body.for_each_watched(|key| all.push(worker.replicas.shards.db.map().place(key).shard));
     all.sort_unstable();
     all.dedup();
     all
@@ -321,18 +326,18 @@ fn shards_of(worker: &mut Worker, body: &Body, used: &[ShardId]) -> ShardList {
 
 /// Returns where a request goes that follows none, or `None` if that shard is not known here yet.
 #[inline]
-fn first_target(worker: &Worker, request: &Unsent, shards: &[ShardId]) -> Option<Target> {
+fn first_target(worker: &WorkerState, request: &Unsent, shards: &[ShardId]) -> Option<Target> {
     let is_script =
-        |args: &Args| worker.commands.get(args.first()).is_some_and(|it| it.is(flag::SCRIPT));
+        |args: &Args| worker.cx.commands.get(args.first()).is_some_and(|it| it.is(flag::SCRIPT));
     let contended = match request.route {
         Route::Shard(shard) => {
-            return ((shard as usize) < worker.shards.len())
+            return ((shard as usize) < worker.replicas.shards.len())
                 .then_some(Target { shard, ..Target::default() });
         }
         Route::Contended(shard) => {
             Some(shard).filter(|it| may_hand_over(worker, *it, &request.body, shards))
         }
-        Route::Usual if worker.cluster.hot_keys.is_empty(worker.turn.now.mono) => None,
+        Route::Usual if worker.router.hot_keys.is_empty(worker.cx.turn.now.mono) => None,
         // Other commands on one shard merely wait for its locks.
         Route::Usual if shards.len() > 1 || request.body.commands().iter().any(is_script) => {
             hot_coordinator(worker, &request.body, shards)
@@ -351,7 +356,12 @@ fn first_target(worker: &Worker, request: &Unsent, shards: &[ShardId]) -> Option
 /// Whether a request can go to the shard of those in flight. If a contended key is in the way, its route
 /// says where it goes once they are answered.
 #[inline]
-fn may_follow(worker: &Worker, target: Target, request: &mut Unsent, shards: &[ShardId]) -> bool {
+fn may_follow(
+    worker: &WorkerState,
+    target: Target,
+    request: &mut Unsent,
+    shards: &[ShardId],
+) -> bool {
     if shards == [target.shard] && !matches!(request.route, Route::Here(_)) {
         return true;
     }
@@ -368,7 +378,7 @@ fn may_follow(worker: &Worker, target: Target, request: &mut Unsent, shards: &[S
         && request_bytes(&request.body) <= BATCH_BYTES_MAX / 4
         && shares_rule(worker, target.shard, shards)
         && match shards {
-            _ if !target.has_writes && !worker.commands.changes_data(&request.body) => true,
+            _ if !target.has_writes && !worker.cx.commands.changes_data(&request.body) => true,
             [] => is_placed_alike(
                 worker,
                 target.shard,
@@ -379,19 +389,19 @@ fn may_follow(worker: &Worker, target: Target, request: &mut Unsent, shards: &[S
 }
 
 /// Returns the coordinator for a request that is not part of a pipeline.
-pub(crate) fn coordinator_for(worker: &Worker, body: &Body, shards: &[ShardId]) -> ShardId {
+pub(crate) fn coordinator_for(worker: &WorkerState, body: &Body, shards: &[ShardId]) -> ShardId {
     hot_coordinator(worker, body, shards).unwrap_or_else(|| own_coordinator(worker, body, shards))
 }
 
 #[inline]
-fn usual_coordinator(worker: &Worker, body: &Body, shards: &[ShardId]) -> ShardId {
+fn usual_coordinator(worker: &WorkerState, body: &Body, shards: &[ShardId]) -> ShardId {
     let local = (shards.len() > 1).then(|| local_coordinator(worker, shards)).flatten();
     local.unwrap_or_else(|| own_coordinator(worker, body, shards))
 }
 
 /// Returns the first shard that this worker leads in the space of `shards`, if they have one space.
-fn local_coordinator(worker: &Worker, shards: &[ShardId]) -> Option<ShardId> {
-    let map = worker.shards.db.map();
+fn local_coordinator(worker: &WorkerState, shards: &[ShardId]) -> Option<ShardId> {
+    let map = worker.replicas.shards.db.map();
     let space = map.space_of_shard(shards[0])?;
     let is_inside =
         |shard: &ShardId| map.space_of_shard(*shard).is_some_and(|it| it.id == space.id);
@@ -399,23 +409,30 @@ fn local_coordinator(worker: &Worker, shards: &[ShardId]) -> Option<ShardId> {
         return None;
     }
     let mut candidates = space.shards().take(COORDINATORS_SEARCHED_MAX);
-    let led = candidates.find(|it| worker.shards.is_home(*it) && worker.shards.may_execute(*it));
-    led.filter(|it| worker.reaches_quorum(*it) && may_host(worker, *it, shards))
+    let led = candidates
+        .find(|it| worker.replicas.shards.is_home(*it) && worker.replicas.shards.may_execute(*it));
+    led.filter(|it| reaches_quorum(worker, *it) && may_host(worker, *it, shards))
 }
 
 /// Chooses among a request's shards: one under the residency rule of its keys, with the most replicas,
 /// and if possible led by this node.
 #[inline]
-fn own_coordinator(worker: &Worker, body: &Body, shards: &[ShardId]) -> ShardId {
+fn own_coordinator(worker: &WorkerState, body: &Body, shards: &[ShardId]) -> ShardId {
     match shards {
         [] => {
             let name = body.commands().first().map_or(&[][..], Args::first);
-            worker.shards.db.map().place(&database::key(database::split(name).0, b"")).shard
+            worker
+                .replicas
+                .shards
+                .db
+                .map()
+                .place(&database::key(database::split(name).0, b""))
+                .shard
         }
         [only] => *only,
         _ => {
             let mut allowed = ShardList::from_slice(shards);
-            if let Some(rules) = RuleCheck::local(&worker.topology, &worker.commands) {
+            if let Some(rules) = RuleCheck::local(&worker.cx.topology, &worker.cx.commands) {
                 let is_allowed = rules.under_rule_of(body);
                 if shards.iter().any(&is_allowed) {
                     allowed.retain(|shard| is_allowed(shard));
@@ -423,29 +440,29 @@ fn own_coordinator(worker: &Worker, body: &Body, shards: &[ShardId]) -> ShardId 
             }
             let most = allowed.iter().map(|shard| replicas_of(worker, *shard)).max();
             allowed.retain(|shard| Some(replicas_of(worker, *shard)) == most);
-            let (node, shards) = (worker.links.node, &allowed[..]);
-            let local = shards.iter().filter(|shard| worker.route_to(**shard) == Some(node));
-            let nearest = local.min_by_key(|shard| !worker.shards.is_home(**shard));
+            let (node, shards) = (worker.cx.links.node, &allowed[..]);
+            let local = shards.iter().filter(|shard| route_to(worker, **shard) == Some(node));
+            let nearest = local.min_by_key(|shard| !worker.replicas.shards.is_home(**shard));
             *nearest.unwrap_or(&shards[node as usize % shards.len()])
         }
     }
 }
 
-fn hot_coordinator(worker: &Worker, body: &Body, shards: &[ShardId]) -> Option<ShardId> {
-    let (hot, now) = (&worker.cluster.hot_keys, worker.turn.now.mono);
+fn hot_coordinator(worker: &WorkerState, body: &Body, shards: &[ShardId]) -> Option<ShardId> {
+    let (hot, now) = (&worker.router.hot_keys, worker.cx.turn.now.mono);
     if hot.is_empty(now) {
         return None;
     }
     let mut lowest = None;
-    worker.commands.for_each_key(body, |key| {
-        let coordinator = hot.coordinator(now, worker.shards.db.map().place(key).hash);
+    worker.cx.commands.for_each_key(body, |key| {
+        let coordinator = hot.coordinator(now, worker.replicas.shards.db.map().place(key).hash);
         lowest = coordinator.into_iter().chain(lowest).min();
     });
     lowest.filter(|shard| may_host(worker, *shard, shards))
 }
 
 /// Whether a shard that may be none of a request's own can coordinate it.
-fn may_host(worker: &Worker, shard: ShardId, shards: &[ShardId]) -> bool {
+fn may_host(worker: &WorkerState, shard: ShardId, shards: &[ShardId]) -> bool {
     is_available(worker, shard)
         && shares_rule(worker, shard, shards)
         && is_placed_alike(worker, shard, shards)
@@ -453,31 +470,31 @@ fn may_host(worker: &Worker, shard: ShardId, shards: &[ShardId]) -> bool {
 
 /// Like [`may_host`], for a coordinator that another has named. A strict one also takes a script
 /// that names none of its keys.
-fn may_hand_over(worker: &Worker, shard: ShardId, body: &Body, shards: &[ShardId]) -> bool {
-    let rules = RuleCheck::local(&worker.topology, &worker.commands);
+fn may_hand_over(worker: &WorkerState, shard: ShardId, body: &Body, shards: &[ShardId]) -> bool {
+    let rules = RuleCheck::local(&worker.cx.topology, &worker.cx.commands);
     may_host(worker, shard, shards)
         || is_available(worker, shard) && rules.is_some_and(|it| it.may_take_over(shard, body))
 }
 
-fn is_available(worker: &Worker, shard: ShardId) -> bool {
-    worker.route_to(shard).is_some()
-        && worker.shards.db.map().space_of_shard(shard).is_some()
-        && worker.topology.are_strong([shard].into_iter())
+fn is_available(worker: &WorkerState, shard: ShardId) -> bool {
+    route_to(worker, shard).is_some()
+        && worker.replicas.shards.db.map().space_of_shard(shard).is_some()
+        && worker.cx.topology.are_strong([shard].into_iter())
 }
 
 /// Returns how many replicas a shard's space can have, or `None` in a static cluster.
-fn replicas_of(worker: &Worker, shard: ShardId) -> Option<usize> {
-    let map = worker.topology.cluster_map()?;
+fn replicas_of(worker: &WorkerState, shard: ShardId) -> Option<usize> {
+    let map = worker.cx.topology.cluster_map()?;
     Some(map.nodes.len().min(map.settings_of(shard)?.replicas.into()))
 }
 
 /// Whether a shard survives the same failures as the best replicated one of `shards`.
-fn is_placed_alike(worker: &Worker, shard: ShardId, shards: &[ShardId]) -> bool {
+fn is_placed_alike(worker: &WorkerState, shard: ShardId, shards: &[ShardId]) -> bool {
     let placement = |shard| {
-        let space = worker.topology.cluster_map()?.settings_of(shard)?;
+        let space = worker.cx.topology.cluster_map()?.settings_of(shard)?;
         let replicas = replicas_of(worker, shard)?;
         // Fewer than three replicas survive no failure, so it matters which node has them.
-        let node = (replicas < 3).then(|| worker.route_to(shard));
+        let node = (replicas < 3).then(|| route_to(worker, shard));
         Some((replicas, node, space.durability, &space.regions, &space.locality.voters))
     };
     let (host, replicas) = (placement(shard), replicas_of(worker, shard));
@@ -487,8 +504,8 @@ fn is_placed_alike(worker: &Worker, shard: ShardId, shards: &[ShardId]) -> bool 
 }
 
 /// Whether a shard's nodes may see the keys in `shards`.
-fn shares_rule(worker: &Worker, shard: ShardId, shards: &[ShardId]) -> bool {
-    let Some(map) = worker.topology.cluster_map().filter(|map| map.rule_index.has_rules) else {
+fn shares_rule(worker: &WorkerState, shard: ShardId, shards: &[ShardId]) -> bool {
+    let Some(map) = worker.cx.topology.cluster_map().filter(|map| map.rule_index.has_rules) else {
         return true;
     };
     let rule = |shard| map.strict_space_of_shard(shard).map(|space| space.id);
@@ -498,21 +515,21 @@ fn shares_rule(worker: &Worker, shard: ShardId, shards: &[ShardId]) -> bool {
 }
 
 /// Steers later transactions on a request's keys to `coordinator`.
-pub(crate) fn note_contended(worker: &mut Worker, body: &Body, coordinator: ShardId) {
-    let (map, now) = (worker.shards.db.map(), worker.turn.now.mono);
-    worker.commands.for_each_key(body, |key| {
-        worker.cluster.hot_keys.note(now, map.place(key).hash, coordinator);
+pub(crate) fn note_contended(worker: &mut WorkerState, body: &Body, coordinator: ShardId) {
+    let (map, now) = (worker.replicas.shards.db.map(), worker.cx.turn.now.mono);
+    worker.cx.commands.for_each_key(body, |key| {
+        worker.router.hot_keys.note(now, map.place(key).hash, coordinator);
     });
 }
 
 // --- returned requests -----------------------------------------------------------------------
 
 /// Takes back a request that has not executed. Its origin is relative to this worker.
-pub(crate) fn on_returned(worker: &mut Worker, mut returned: Returned) {
+pub(crate) fn on_returned(worker: &mut WorkerState, mut returned: Returned) {
     let (id, reply_id) = match returned.origin {
         Origin::Remote { worker: to, .. } => {
-            returned.origin = returned.origin.seen_from(worker.id, to);
-            return worker.turn.send(to, Message::Returned(Box::new(returned)));
+            returned.origin = returned.origin.seen_from(worker.cx.id, to);
+            return worker.cx.turn.send(to, Message::Returned(Box::new(returned)));
         }
         origin => origin.reply_id().expect("only clients send ordered requests"),
     };
@@ -527,65 +544,67 @@ pub(crate) fn on_returned(worker: &mut Worker, mut returned: Returned) {
         ShardAnswer::Reply([]) => Route::Usual,
         _ => Route::Own,
     };
-    let Some(client) = worker.clients.connected.get_mut(&id) else { return };
+    let Some(client) = worker.sessions.clients.connected.get_mut(&id) else { return };
     if client.conn.pipeline.remove_sent(reply_id) {
-        worker.turn.mark(RarePath::PipelineReturned);
+        worker.cx.turn.mark(RarePath::PipelineReturned);
     }
     client.conn.pipeline.keep(reply_id, Unsent { proto, body, route });
     advance(worker, id);
 }
 
-pub(crate) fn tick(worker: &mut Worker) {
-    while let Some(&(at, id)) = worker.cluster.pipeline_retries.first()
-        && at <= worker.turn.now.mono
+pub(crate) fn tick(worker: &mut WorkerState) {
+    while let Some(&(at, id)) = worker.sessions.pipeline_retries.first()
+        && at <= worker.cx.turn.now.mono
     {
-        worker.cluster.pipeline_retries.pop_first();
+        worker.sessions.pipeline_retries.pop_first();
         advance(worker, id);
     }
 }
 
 /// Continues a pipeline with the message or the unsent requests whose turn has come.
-pub(crate) fn advance(worker: &mut Worker, id: ConnId) {
-    let Some(conn) = worker.clients.connected.get_mut(&id).map(|client| &mut client.conn) else {
+pub(crate) fn advance(worker: &mut WorkerState, id: ConnId) {
+    let Some(conn) = worker.sessions.clients.connected.get_mut(&id).map(|client| &mut client.conn)
+    else {
         return;
     };
     let Some(reply_id) = conn.output.first_owed() else { return };
     let origin = Origin::Reply { conn: id, reply_id };
     if let Some(args) = conn.pipeline.pop_message(reply_id) {
         let reply = publish(worker, id, &args);
-        return worker.turn.replies.push((origin, reply));
+        return worker.cx.turn.replies.push((origin, reply));
     } else if conn.pipeline.target().is_some() || conn.pipeline.first_unsent() != Some(reply_id) {
         return;
     }
-    let timeout_ms = REQUEST_MS + extra_timeout_ms(worker.links.farthest_ms());
-    let refusal = match conn.pipeline.turn_of(reply_id, worker.turn.now.mono, timeout_ms) {
-        Turn::WaitUntil(at) => return worker.cluster.pipeline_retries.extend([(at, id)]),
+    let timeout_ms = REQUEST_MS + extra_timeout_ms(worker.cx.links.farthest_ms());
+    let refusal = match conn.pipeline.turn_of(reply_id, worker.cx.turn.now.mono, timeout_ms) {
+        Turn::WaitUntil(at) => return worker.sessions.pipeline_retries.extend([(at, id)]),
         Turn::Overtaken => OVERTAKEN,
         Turn::Late => LATE,
         Turn::Send => {
-            let mut client = worker.clients.connected.remove(&id).expect("it was just here");
+            let mut client =
+                worker.sessions.clients.connected.remove(&id).expect("it was just here");
             let left = send_unsent(worker, &mut client.conn);
-            worker.put_back(client);
+            put_back(worker, client);
             return left.into_iter().for_each(|request| execute_unordered(worker, origin, request));
         }
     };
     conn.pipeline.pop_unsent();
-    worker.turn.replies.push((origin, replies::error(refusal)));
+    worker.cx.turn.replies.push((origin, replies::error(refusal)));
 }
 
-fn publish(worker: &mut Worker, client: ConnId, args: &Args) -> Vec<u8> {
-    let Some(Command::Server(spec)) = worker.commands.get(args.first()) else {
+fn publish(worker: &mut WorkerState, client: ConnId, args: &Args) -> Vec<u8> {
+    let Some(Command::Server(spec)) = worker.cx.commands.get(args.first()) else {
         unreachable!("it is PUBLISH")
     };
-    let mut conn = Conn::new(client, String::new(), String::new(), worker.turn.now.mono);
+    let mut conn = Conn::new(client, String::new(), String::new(), worker.cx.turn.now.mono);
     conn.in_exec = true;
-    worker.run_server_command(&mut conn, spec, &args.slices());
+    run_server_command(worker, &mut conn, spec, &args.slices());
     conn.output.take(|_| Index::MAX)
 }
 
 /// Sends the oldest unsent request and those that can follow it. Returns the oldest instead if no leader
 /// can order it.
-fn send_unsent(worker: &mut Worker, conn: &mut Conn) -> Option<Unsent> {
+fn send_unsent(worker: &mut WorkerState, conn: &mut Conn) -> Option<Unsent> {
     // Unordered requests that a migration has parted may lie in between.
     let has_gaps = conn.output.owed() > conn.pipeline.len();
     while let Some((reply_id, mut request)) = conn.pipeline.pop_unsent() {
@@ -596,8 +615,9 @@ fn send_unsent(worker: &mut Worker, conn: &mut Conn) -> Option<Unsent> {
                 (&request.body, &request.route) =>
             {
                 stale_reads::relay_shown(worker, shard);
-                conn.forwarded = (0..worker.config.workers).collect();
-                worker.request_elsewhere(
+                conn.forwarded = (0..worker.cx.config.workers).collect();
+                request_elsewhere(
+                    worker,
                     shard,
                     (Origin::Reply { conn: conn.id, reply_id }, request.proto, request.body),
                 );
@@ -617,7 +637,7 @@ fn send_unsent(worker: &mut Worker, conn: &mut Conn) -> Option<Unsent> {
                 {
                     return Some(request);
                 } else if target.is_none() {
-                    worker.cluster.pipeline_retries.insert((worker.turn.now.mono + 1, conn.id));
+                    worker.sessions.pipeline_retries.insert((worker.cx.turn.now.mono + 1, conn.id));
                 }
                 target
             }
@@ -632,10 +652,12 @@ fn send_unsent(worker: &mut Worker, conn: &mut Conn) -> Option<Unsent> {
 }
 
 /// Executes a request as a node below level 17 would. The connection's later ones wait for its reply.
-fn execute_unordered(worker: &mut Worker, origin: Origin, request: Unsent) {
+fn execute_unordered(worker: &mut WorkerState, origin: Origin, request: Unsent) {
     let Unsent { proto, mut body, mut route } = request;
     let had_changes = definition_commit::withdraw(body.client_commands_mut());
-    if let Some(client) = origin.client().and_then(|id| worker.clients.connected.get_mut(&id)) {
+    if let Some(client) =
+        origin.client().and_then(|id| worker.sessions.clients.connected.get_mut(&id))
+    {
         client.conn.wait_for_all();
         if let Some(local) = client.conn.local_commands.as_mut().filter(|_| had_changes) {
             local.refuse_changes();
@@ -646,11 +668,11 @@ fn execute_unordered(worker: &mut Worker, origin: Origin, request: Unsent) {
         && shards_of(worker, &body, &[]).is_empty()
     {
         // Without its changes, it would have gone to the shard of its script's first key.
-        route = Route::Shard(worker.shards.db.map().place(key).shard);
+        route = Route::Shard(worker.replicas.shards.db.map().place(key).shard);
     }
     let body = match route {
-        Route::Shard(shard) if (shard as usize) < worker.shards.len() => {
-            return worker.request_elsewhere(shard, (origin, proto, body.into_local()));
+        Route::Shard(shard) if (shard as usize) < worker.replicas.shards.len() => {
+            return request_elsewhere(worker, shard, (origin, proto, body.into_local()));
         }
         _ => body,
     };
@@ -658,23 +680,23 @@ fn execute_unordered(worker: &mut Worker, origin: Origin, request: Unsent) {
     match divide(worker, body, more) {
         Ok(division) if division.parts.len() == 1 && division.whole.is_none() => {
             let (shard, body) = division.into_request();
-            worker.request_elsewhere(shard, (origin, proto, body));
+            request_elsewhere(worker, shard, (origin, proto, body));
         }
         Ok(mut division) => {
             division.whole.iter_mut().for_each(|whole| whole.is_alone = true);
             transaction(worker, origin, proto, division);
         }
-        Err(text) => worker.turn.replies.push((origin, replies::error(&text))),
+        Err(text) => worker.cx.turn.replies.push((origin, replies::error(&text))),
     }
 }
 
-fn transaction(worker: &mut Worker, origin: Origin, proto: Proto, division: Division) {
-    division.parts.keys().for_each(|shard| worker.driver().note_session_request(origin, *shard));
-    worker.transaction_request(origin, proto, division);
+fn transaction(worker: &mut WorkerState, origin: Origin, proto: Proto, division: Division) {
+    division.parts.keys().for_each(|shard| driver(worker).note_session_request(origin, *shard));
+    transaction_request(worker, origin, proto, division);
 }
 
 fn divide(
-    worker: &mut Worker,
+    worker: &mut WorkerState,
     body: Body,
     mut more: BTreeSet<Vec<u8>>,
 ) -> Result<Division, ErrorReply> {
@@ -691,11 +713,11 @@ fn divide(
             more,
             ..ReadSetCommands::default()
         };
-        return worker.driver().plan_read_set(whole);
+        return driver(worker).plan_read_set(whole);
     }
     let mut division = Division::default();
     division.plan.exec = exec;
     division.plan.steps = (0..part.commands.len() as u32).map(|at| Step::Whole((0, at))).collect();
     division.parts.insert(0, part);
-    worker.replan_division(&division)
+    replan_division(worker, &division)
 }

@@ -5,18 +5,20 @@
 //! which each other worker passes once it has executed the client's commands. So these still share a
 //! sync.
 
-use super::Worker;
-use super::command::Command;
-use super::ordered::{self, Admission};
+use crate::clients::acquire::start_again;
 use crate::clients::conn::{Conn, Parked};
 use crate::clients::in_flight::Writes;
 use crate::clients::shared_settings::PipelineOrder;
 use crate::home;
-use quorate_base::mutation::{self, Mutation};
+use crate::membership::members::waits_for_answers;
+use crate::worker::command::Command;
+use crate::worker::ordered::Admission;
+use crate::worker::{WorkerState, ordered};
+use quorate_base::mutation;
+use quorate_base::mutation::Mutation;
 use quorate_data::command::{Channels, Trait, flag};
 use quorate_data::database;
-use quorate_protocol::ids::ConnId;
-use quorate_protocol::ids::ReplyId;
+use quorate_protocol::ids::{ConnId, ReplyId};
 use quorate_protocol::message::Message;
 use quorate_protocol::request::Args;
 
@@ -25,7 +27,7 @@ const AT_BARRIER: Parked = Parked::Soon(ReplyId(0));
 
 /// Holds a command that must not overtake the client's unanswered ones. Returns whether it did.
 pub(crate) fn holds(
-    worker: &mut Worker,
+    worker: &mut WorkerState,
     conn: &mut Conn,
     command: Command,
     args: &[&[u8]],
@@ -33,14 +35,14 @@ pub(crate) fn holds(
     if conn.is_trusted || conn.multi.is_some() && !command.is(flag::EXECUTES_QUEUED) {
         return false;
     }
-    if worker.topology.has_coordinators(&worker.links) || conn.pipeline.is_busy() {
+    if worker.cx.topology.has_coordinators(&worker.cx.links) || conn.pipeline.is_busy() {
         match ordered::admission(worker, conn, command, args) {
             Admission::Proceed => return false,
-            Admission::Wait => return worker.waits_for_answers(conn, args),
+            Admission::Wait => return waits_for_answers(conn, args),
             Admission::Unordered => {}
         }
     }
-    let is_ordered_here = !worker.topology.in_cluster() && ordered::orders_all(worker);
+    let is_ordered_here = !worker.cx.topology.in_cluster() && ordered::orders_all(worker);
     if is_ordered_here && (matches!(command, Command::Data(_)) || command.has(Trait::Independent)) {
         // Routing knows its shards.
         return false;
@@ -49,16 +51,16 @@ pub(crate) fn holds(
         Some(multi) => multi.queued.iter().any(|it| is_signal(it.0)),
         None => is_signal(command),
     };
-    let is_full = match worker.clients.settings.order {
+    let is_full = match worker.sessions.clients.settings.order {
         PipelineOrder::Full => true,
         _ if is_ordered_here => true,
         PipelineOrder::Signals | PipelineOrder::Strong if signals => false,
         _ => return false,
     };
-    let map = worker.shards.db.map();
+    let map = worker.replicas.shards.db.map();
     let place = (!is_full && matches!(command, Command::Data(_)))
         .then(|| map.place(&database::key(conn.selected.inside, args[1])));
-    if worker.topology.in_cluster() {
+    if worker.cx.topology.in_cluster() {
         // One shard is not enough, since a migration can separate its keys at any time.
         let writes = conn.in_flight.writes;
         if !is_full
@@ -67,10 +69,10 @@ pub(crate) fn holds(
             return false;
         }
         (conn.in_flight.writes, conn.line) = (Writes::None, None);
-        return worker.waits_for_answers(conn, args);
+        return waits_for_answers(conn, args);
     }
     let follows = place
-        .is_some_and(|it| conn.in_flight.workers[..] == [home(it.shard, worker.config.workers)]);
+        .is_some_and(|it| conn.in_flight.workers[..] == [home(it.shard, worker.cx.config.workers)]);
     let is_held = !follows && raise_barrier(worker, conn);
     if is_held {
         (conn.held, conn.parked) = (Some(Args::new(args)), Some(AT_BARRIER));
@@ -86,35 +88,37 @@ fn is_signal(command: Command) -> bool {
 }
 
 /// Returns false if no other worker may still have to execute a command of the client.
-pub(crate) fn raise_barrier(worker: &mut Worker, conn: &mut Conn) -> bool {
+pub(crate) fn raise_barrier(worker: &mut WorkerState, conn: &mut Conn) -> bool {
     for other in conn.in_flight.workers.drain(..).filter(|_| conn.output.owed() > 0) {
         conn.in_flight.awaited += 1;
-        worker.turn.send(other, Message::Barrier(conn.id));
+        worker.cx.turn.send(other, Message::Barrier(conn.id));
     }
     conn.in_flight.awaited > 0
 }
 
 /// Passes the barriers of clients that have no delayed jobs here. Runs after the turn's frame is submitted.
 #[inline]
-pub(crate) fn pass_barriers(worker: &mut Worker) {
-    let barriers = &mut worker.jobs.barriers;
+pub(crate) fn pass_barriers(worker: &mut WorkerState) {
+    let barriers = &mut worker.executor.jobs.barriers;
     for (from, conn) in std::mem::take(&mut barriers.waiting) {
         match barriers.first_delayed(conn) {
             Some(_) => barriers.waiting.push((from, conn)),
-            None => worker.turn.send(from, Message::BarrierPassed(conn)),
+            None => worker.cx.turn.send(from, Message::BarrierPassed(conn)),
         }
     }
 }
 
-pub(crate) fn on_passed(worker: &mut Worker, id: ConnId) {
-    let Some(conn) = worker.clients.connected.get_mut(&id).map(|it| &mut it.conn) else { return };
+pub(crate) fn on_passed(worker: &mut WorkerState, id: ConnId) {
+    let Some(conn) = worker.sessions.clients.connected.get_mut(&id).map(|it| &mut it.conn) else {
+        return;
+    };
     conn.in_flight.awaited -= 1;
     match conn.parked {
         _ if conn.in_flight.awaited > 0 => {}
-        Some(Parked::Job(job)) => worker.start_again(vec![job]),
+        Some(Parked::Job(job)) => start_again(worker, vec![job]),
         Some(AT_BARRIER) => {
             conn.parked = None;
-            worker.clients.resumed.push(id);
+            worker.sessions.clients.resumed.push(id);
         }
         _ => {}
     }

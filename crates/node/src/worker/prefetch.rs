@@ -2,8 +2,9 @@
 //! (`quorate_data::db::prefetch`), and their disk reads. This affects only speed.
 
 use crate::clients::conn::Conn;
-use crate::worker::Worker;
+use crate::worker::WorkerState;
 use crate::worker::command::Command;
+use crate::worker::handlers::loader;
 use quorate_data::command::Keys;
 use quorate_data::commands::demand::key_positions;
 use quorate_data::db::prefetch::LookUps;
@@ -20,7 +21,7 @@ const MANY_ARGS: usize = 5;
 const DISK_KEYS_MAX: usize = 256;
 
 /// Requests the keys of the commands behind one that waits for the disk.
-pub(super) fn from_disk(worker: &mut Worker, conn: &mut Conn, pending: &[u8]) {
+pub(super) fn from_disk(worker: &mut WorkerState, conn: &mut Conn, pending: &[u8]) {
     if conn.commands <= conn.prefetched_until {
         return;
     }
@@ -28,13 +29,13 @@ pub(super) fn from_disk(worker: &mut Worker, conn: &mut Conn, pending: &[u8]) {
     for bytes in [pending, &conn.backlog] {
         look_ahead(bytes, |args| {
             until += 1;
-            let positions = match worker.commands.get(args[0]) {
+            let positions = match worker.cx.commands.get(args[0]) {
                 Some(Command::Data(spec)) if spec.accepts(args.len()) => key_positions(spec, args),
                 _ => Default::default(),
             };
             keys += positions.len().max(1);
             positions.iter().for_each(|at| {
-                worker.loader().prefetch(&database::key(conn.selected.inside, args[*at]));
+                loader(worker).prefetch(&database::key(conn.selected.inside, args[*at]));
             });
             keys < DISK_KEYS_MAX
         });
@@ -42,53 +43,51 @@ pub(super) fn from_disk(worker: &mut Worker, conn: &mut Conn, pending: &[u8]) {
     conn.prefetched_until = until;
 }
 
-impl Worker {
-    /// Prefetches for the first command of each input. Call this before passing the inputs to
-    /// [`Worker::step`].
-    pub fn expect_inputs<'a>(&self, inputs: impl Iterator<Item = (ConnId, &'a [u8])>) {
-        let mut wanted = LookUps::default();
-        for (conn, bytes) in inputs {
-            let Some(client) = self.clients.connected.get(&conn) else { continue };
-            look_ahead(bytes, |args| {
-                wanted.add(self.shards.db.map(), client.conn.selected.inside, args);
-                false
-            });
-        }
-        self.shards.db.warm(&wanted);
-    }
-
-    /// Prefetches for the first commands of a pipeline. Returns their length in bytes, or `None` if
-    /// they have fewer than two keys.
-    pub(super) fn warm(&self, database: u8, bytes: &[u8]) -> Option<usize> {
-        let map = self.shards.db.map();
-        let (mut wanted, mut commands) = (LookUps::default(), 0);
-        let len = look_ahead(bytes, |args| {
-            match self.step_between_keys(args) {
-                Some(step) => {
-                    args[1..]
-                        .iter()
-                        .step_by(step)
-                        .for_each(|key| wanted.add_key(map, database, key));
-                }
-                None => wanted.add(map, database, args),
-            }
-            commands += 1;
-            wanted.len().max(commands) < WARM_MAX
+/// Prefetches for the first command of each input. Call this before passing the inputs to
+/// [`Worker::step`].
+pub(crate) fn expect_inputs<'a>(
+    worker: &WorkerState,
+    inputs: impl Iterator<Item = (ConnId, &'a [u8])>,
+) {
+    let mut wanted = LookUps::default();
+    for (conn, bytes) in inputs {
+        let Some(client) = worker.sessions.clients.connected.get(&conn) else { continue };
+        look_ahead(bytes, |args| {
+            wanted.add(worker.replicas.shards.db.map(), client.conn.selected.inside, args);
+            false
         });
-        if wanted.len() < 2 {
-            return None;
-        }
-        self.shards.db.warm(&wanted);
-        Some(len)
     }
+    worker.replicas.shards.db.warm(&wanted);
+}
 
-    /// Returns the stride between the keys of a long command such as `MGET` or `MSET`.
-    fn step_between_keys(&self, args: &[&[u8]]) -> Option<usize> {
-        if args.len() < MANY_ARGS {
-            return None;
+/// Prefetches for the first commands of a pipeline. Returns their length in bytes, or `None` if
+/// they have fewer than two keys.
+pub(super) fn warm(worker: &WorkerState, database: u8, bytes: &[u8]) -> Option<usize> {
+    let map = worker.replicas.shards.db.map();
+    let (mut wanted, mut commands) = (LookUps::default(), 0);
+    let len = look_ahead(bytes, |args| {
+        match step_between_keys(worker, args) {
+            Some(step) => {
+                args[1..].iter().step_by(step).for_each(|key| wanted.add_key(map, database, key));
+            }
+            None => wanted.add(map, database, args),
         }
-        let Command::Data(spec) = self.commands.get(args[0])? else { return None };
-        let Keys::Range { first: 1, last: -1, step } = spec.keys else { return None };
-        Some(step)
+        commands += 1;
+        wanted.len().max(commands) < WARM_MAX
+    });
+    if wanted.len() < 2 {
+        return None;
     }
+    worker.replicas.shards.db.warm(&wanted);
+    Some(len)
+}
+
+/// Returns the stride between the keys of a long command such as `MGET` or `MSET`.
+fn step_between_keys(worker: &WorkerState, args: &[&[u8]]) -> Option<usize> {
+    if args.len() < MANY_ARGS {
+        return None;
+    }
+    let Command::Data(spec) = worker.cx.commands.get(args[0])? else { return None };
+    let Keys::Range { first: 1, last: -1, step } = spec.keys else { return None };
+    Some(step)
 }

@@ -17,7 +17,7 @@
 
 use crate::clients::conn::{Conn, Redirects};
 use crate::users::rights::is_local;
-use crate::worker::Worker;
+use crate::worker::WorkerState;
 use quorate_base::ShardId;
 use quorate_base::ids::NodeId;
 use quorate_base::slot::slot_of;
@@ -28,89 +28,97 @@ use quorate_data::database::unescape;
 use quorate_protocol::event::Effect;
 use quorate_protocol::message::{Message, Route};
 
-impl Worker {
-    /// Broadcasts a home shard's route to the other workers if it has changed.
-    pub(crate) fn note_route(&mut self, shard: ShardId) {
-        let leader = self.shards.leader_of(shard);
-        let replica = self.shards.replica(shard);
-        let now = (leader, replica.locations.since());
-        if replica.routed == now {
-            return;
-        }
-        replica.routed = now;
-        let route = Route { leader, replicas: replica.locations.all().collect() };
-        self.turn.broadcast(&self.topology, &|| Message::Route { shard, route: route.clone() });
-        self.cluster.routes.insert(shard, route);
+/// Broadcasts a home shard's route to the other workers if it has changed.
+pub(crate) fn note_route(worker: &mut WorkerState, shard: ShardId) {
+    let leader = worker.replicas.shards.leader_of(shard);
+    let replica = worker.replicas.shards.replica(shard);
+    let now = (leader, replica.locations.since());
+    if replica.routed == now {
+        return;
     }
+    replica.routed = now;
+    let route = Route { leader, replicas: replica.locations.all().collect() };
+    worker
+        .cx
+        .turn
+        .broadcast(&worker.cx.topology, &|| Message::Route { shard, route: route.clone() });
+    worker.router.routes.insert(shard, route);
+}
 
-    /// Shares a peer's details with all workers, since any of them may redirect to it.
-    pub(crate) fn on_about(&mut self, from: NodeId, about: PeerAbout) {
-        self.turn
-            .broadcast(&self.topology, &|| Message::About { node: from, about: about.clone() });
-        let before = self.topology.static_level(&self.links);
-        self.note_about(from, about);
-        let level = self.topology.static_level(&self.links);
-        if level > before && !self.topology.is_dynamic() {
-            self.turn.effects.push(Effect::StaticLevel(level));
-        }
+/// Shares a peer's details with all workers, since any of them may redirect to it.
+pub(crate) fn on_about(worker: &mut WorkerState, from: NodeId, about: PeerAbout) {
+    worker
+        .cx
+        .turn
+        .broadcast(&worker.cx.topology, &|| Message::About { node: from, about: about.clone() });
+    let before = worker.cx.topology.static_level(&worker.cx.links);
+    note_about(worker, from, about);
+    let level = worker.cx.topology.static_level(&worker.cx.links);
+    if level > before && !worker.cx.topology.is_dynamic() {
+        worker.cx.turn.effects.push(Effect::StaticLevel(level));
     }
+}
 
-    pub(crate) fn note_about(&mut self, node: NodeId, about: PeerAbout) {
-        self.links.on_about(node, about);
-        crate::server_commands::sentinel::announce(self);
-    }
+pub(crate) fn note_about(worker: &mut WorkerState, node: NodeId, about: PeerAbout) {
+    worker.cx.links.on_about(node, about);
+    crate::server_commands::sentinel::announce(worker);
+}
 
-    /// Returns the shard's leader, if reachable.
-    pub(crate) fn route_to(&self, shard: ShardId) -> Option<NodeId> {
-        let leader = self.cluster.routes.get(&shard)?.leader?;
-        let here = leader == self.links.node || self.links.is_up(leader);
-        here.then_some(leader)
-    }
+/// Returns the shard's leader, if reachable.
+pub(crate) fn route_to(worker: &WorkerState, shard: ShardId) -> Option<NodeId> {
+    let leader = worker.router.routes.get(&shard)?.leader?;
+    let here = leader == worker.cx.links.node || worker.cx.links.is_up(leader);
+    here.then_some(leader)
+}
 
-    /// Returns the host and port at which the client `conn` can reach `node`.
-    pub(crate) fn client_address(&self, node: NodeId, conn: &Conn) -> Option<(String, u16)> {
-        if node == self.links.node {
-            let own = &self.config.about.client_address;
-            return parse_address(own).or_else(|| parse_address(&conn.local));
-        }
-        let about = self.links.about(node);
-        let advertised = about.and_then(|about| parse_address(&about.client_address));
-        let address = advertised.or_else(|| {
-            let map = self.topology.cluster_map()?;
-            parse_address(&map.nodes.get(&node)?.client_address)
-        })?;
-        let own = parse_address(&self.config.about.client_address);
-        (!leads_astray(&address, own.as_ref(), is_local(&conn.peer))).then_some(address)
+/// Returns the host and port at which the client `conn` can reach `node`.
+pub(crate) fn client_address(
+    worker: &WorkerState,
+    node: NodeId,
+    conn: &Conn,
+) -> Option<(String, u16)> {
+    if node == worker.cx.links.node {
+        let own = &worker.cx.config.about.client_address;
+        return parse_address(own).or_else(|| parse_address(&conn.local));
     }
+    let about = worker.cx.links.about(node);
+    let advertised = about.and_then(|about| parse_address(&about.client_address));
+    let address = advertised.or_else(|| {
+        let map = worker.cx.topology.cluster_map()?;
+        parse_address(&map.nodes.get(&node)?.client_address)
+    })?;
+    let own = parse_address(&worker.cx.config.about.client_address);
+    (!leads_astray(&address, own.as_ref(), is_local(&conn.peer))).then_some(address)
+}
 
-    /// Returns a `MOVED` error for a single-shard command if the client is cluster-aware and
-    /// another node leads.
-    pub(crate) fn redirect(
-        &self,
-        conn: &Conn,
-        spec: &Spec,
-        args: &[&[u8]],
-        positions: &KeyPositions,
-        shard: ShardId,
-    ) -> Option<String> {
-        match conn.redirects {
-            Redirects::Never => return None,
-            Redirects::Writes if spec.flags & flag::WRITES == 0 => return None,
-            Redirects::Writes | Redirects::All => {}
-        }
-        let leader = self.route_to(shard).filter(|leader| *leader != self.links.node)?;
-        let mut keys = positions.iter().filter_map(|&at| args.get(at)).copied();
-        let first = keys.next()?;
-        let (slot, default) = (slot_of(unescape(first)), self.shards.default_space().id);
-        let fits = |key: &[u8]| {
-            slot_of(unescape(key)) == slot && self.shards.db.map().space_of(key).id == default
-        };
-        if !conn.watched.is_empty() || !fits(first) || !keys.all(fits) {
-            return None;
-        }
-        let (host, port) = self.client_address(leader, conn)?;
-        Some(format!("MOVED {slot} {host}:{port}"))
+/// Returns a `MOVED` error for a single-shard command if the client is cluster-aware and
+/// another node leads.
+pub(crate) fn redirect(
+    worker: &WorkerState,
+    conn: &Conn,
+    spec: &Spec,
+    args: &[&[u8]],
+    positions: &KeyPositions,
+    shard: ShardId,
+) -> Option<String> {
+    match conn.redirects {
+        Redirects::Never => return None,
+        Redirects::Writes if spec.flags & flag::WRITES == 0 => return None,
+        Redirects::Writes | Redirects::All => {}
     }
+    let leader = route_to(worker, shard).filter(|leader| *leader != worker.cx.links.node)?;
+    let mut keys = positions.iter().filter_map(|&at| args.get(at)).copied();
+    let first = keys.next()?;
+    let (slot, default) = (slot_of(unescape(first)), worker.replicas.shards.default_space().id);
+    let fits = |key: &[u8]| {
+        slot_of(unescape(key)) == slot
+            && worker.replicas.shards.db.map().space_of(key).id == default
+    };
+    if !conn.watched.is_empty() || !fits(first) || !keys.all(fits) {
+        return None;
+    }
+    let (host, port) = client_address(worker, leader, conn)?;
+    Some(format!("MOVED {slot} {host}:{port}"))
 }
 
 /// Whether a peer's loopback address would send the client to the wrong place, as when every node

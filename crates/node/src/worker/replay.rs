@@ -1,10 +1,12 @@
 //! Applies committed entries on a follower. An entry that needs stored data waits for it, and so do
 //! those behind it, whose data is read meanwhile.
 
-use super::Worker;
 use crate::long_work;
 use crate::replication::replica::Phase;
 use crate::replication::unapplied::Unapplied;
+use crate::worker::WorkerState;
+use crate::worker::handlers::loader;
+use crate::worker::repair::on_failed_replay;
 use quorate_base::ShardId;
 use quorate_base::rare::RarePath;
 use quorate_data::Keyspace;
@@ -15,8 +17,8 @@ use quorate_log::Entry;
 const WAITING_BYTES_MAX: usize = 16 << 20;
 
 /// Applies the waiting entries and then the `delivered` ones, as far as their data is in memory.
-pub(super) fn committed(worker: &mut Worker, shard: ShardId, delivered: &mut Vec<Entry>) {
-    let replica = worker.shards.replica(shard);
+pub(super) fn committed(worker: &mut WorkerState, shard: ShardId, delivered: &mut Vec<Entry>) {
+    let replica = worker.replicas.shards.replica(shard);
     if delivered.is_empty() && replica.unapplied.entries.is_empty() {
         return;
     }
@@ -30,9 +32,9 @@ pub(super) fn committed(worker: &mut Worker, shard: ShardId, delivered: &mut Vec
     waiting.bytes += delivered.iter().map(|entry| entry.payload.len()).sum::<usize>();
     waiting.entries.extend(delivered.drain(..));
     while let Some(Entry { index, payload, .. }) = waiting.entries.front() {
-        let damage = &worker.shards[shard].damage;
+        let damage = &worker.replicas.shards[shard].damage;
         let (skips, limit) = (damage.replay_target().is_some(), damage.replay_limit());
-        let can_replay = match worker.shards.replica(shard).phase {
+        let can_replay = match worker.replicas.shards.replica(shard).phase {
             Phase::Serving => true,
             Phase::Incomplete => skips,
             _ => false,
@@ -40,32 +42,32 @@ pub(super) fn committed(worker: &mut Worker, shard: ShardId, delivered: &mut Vec
         if !can_replay || limit.is_some_and(|limit| *index > limit) {
             return;
         }
-        let memory = worker.shards.replica(shard).applied_index;
+        let memory = worker.replicas.shards.replica(shard).applied_index;
         assert!(*index == memory + 1, "shard {shard}: entry {index} comes after {memory}");
-        if worker.shards[shard].comparisons.holds_back(*index) {
-            worker.shards.replica(shard).unapplied = waiting;
+        if worker.replicas.shards[shard].comparisons.holds_back(*index) {
+            worker.replicas.shards.replica(shard).unapplied = waiting;
             return;
         } else if waiting.bytes <= WAITING_BYTES_MAX
-            && !worker.loader().is_replayable(shard, payload)
+            && !loader(worker).is_replayable(shard, payload)
         {
-            worker.turn.mark(RarePath::ReplayWaited);
+            worker.cx.turn.mark(RarePath::ReplayWaited);
             for later in waiting.entries.iter().rev().take(new).rev() {
-                worker.loader().is_replayable(shard, &later.payload);
+                loader(worker).is_replayable(shard, &later.payload);
             }
-            worker.shards.replica(shard).unapplied = waiting;
+            worker.replicas.shards.replica(shard).unapplied = waiting;
             return;
         }
-        let keyspace = worker.shards.db.shard(shard);
+        let keyspace = worker.replicas.shards.db.shard(shard);
         // The entry may settle the transaction that has these keys.
-        long_work::expect(&worker.config, keyspace.locked_keys());
+        long_work::expect(&worker.cx.config, keyspace.locked_keys());
         let replay = if skips { Keyspace::replay_skipping } else { Keyspace::replay };
         if let Err(error) = replay(keyspace, *index, payload) {
-            return worker.on_failed_replay(shard, &format!("entry {index}"), &error);
+            return on_failed_replay(worker, shard, &format!("entry {index}"), &error);
         } else if skips && !keyspace.skipped().is_empty() {
-            worker.turn.mark(RarePath::ReplaySkipped);
-            worker.shards.replica(shard).phase = Phase::Incomplete;
+            worker.cx.turn.mark(RarePath::ReplaySkipped);
+            worker.replicas.shards.replica(shard).phase = Phase::Incomplete;
         }
-        worker.shards.replica(shard).applied_index = *index;
+        worker.replicas.shards.replica(shard).applied_index = *index;
         waiting.bytes -= payload.len();
         waiting.entries.pop_front();
     }

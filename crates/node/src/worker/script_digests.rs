@@ -3,8 +3,8 @@
 //! The gateway remembers what it has sent in its current round. A leader that has lost a script refuses
 //! the request, so the next round brings the text again.
 
-use crate::script::own_args;
-use crate::worker::Worker;
+use crate::script::{learn_script, own_args};
+use crate::worker::WorkerState;
 use crate::worker::command::{Command, Commands};
 use quorate_base::ShardId;
 use quorate_data::command::flag;
@@ -31,16 +31,18 @@ fn replace(args: &Args, at: usize, new: &[u8]) -> Args {
 }
 
 /// Replaces the scripts of an ordered request by their digests, if the leader has had them all.
-pub(crate) fn abbreviate(worker: &mut Worker, shard: ShardId, request: &mut Request) {
+pub(crate) fn abbreviate(worker: &mut WorkerState, shard: ShardId, request: &mut Request) {
     if request.sequence.is_none() || request.body.content_bytes() < SHORT_BYTES {
         return;
     }
-    let (commands, sent) =
-        (request.body.client_commands_mut(), &mut worker.shards.replica(shard).sent_scripts);
+    let (commands, sent) = (
+        request.body.client_commands_mut(),
+        &mut worker.replicas.shards.replica(shard).sent_scripts,
+    );
     let (mut shortened, mut are_sent) = (Vec::new(), true);
     for (number, args) in commands.iter().enumerate() {
-        let Some(at) = text_position(&worker.commands, args) else { continue };
-        let Some(digest) = worker.scripts.digest_of(args.slices()[at]) else { return };
+        let Some(at) = text_position(&worker.cx.commands, args) else { continue };
+        let Some(digest) = worker.executor.scripts.digest_of(args.slices()[at]) else { return };
         are_sent &= sent.note(request.round, digest);
         shortened.push((number, replace(args, at, digest.as_bytes())));
     }
@@ -52,18 +54,18 @@ pub(crate) fn abbreviate(worker: &mut Worker, shard: ShardId, request: &mut Requ
 
 /// Restores the scripts of a received request, or caches those that it brings. Returns false if one is
 /// unknown.
-pub(crate) fn expand(worker: &mut Worker, request: &mut Request) -> bool {
+pub(crate) fn expand(worker: &mut WorkerState, request: &mut Request) -> bool {
     let may_bring_text = request.sequence.is_some() && request.body.content_bytes() >= SHORT_BYTES;
     if !request.has_digests && !may_bring_text {
         return true;
     }
     for args in request.body.client_commands_mut() {
-        let Some(at) = text_position(&worker.commands, args) else { continue };
+        let Some(at) = text_position(&worker.cx.commands, args) else { continue };
         let sent = args.slices()[at];
         if !request.has_digests {
             // The request may wait in a queue while the next one arrives. Its execution reports errors.
-            let _ = worker.learn_script(sent);
-        } else if let Some(text) = worker.scripts.body(sent) {
+            let _ = learn_script(worker, sent);
+        } else if let Some(text) = worker.executor.scripts.body(sent) {
             *args = replace(args, at, &text);
         } else {
             return false;

@@ -4,10 +4,14 @@ use crate::executor::{Mode, keys_of};
 use crate::stale_reads::handler::Step;
 use crate::stale_reads::queue::Queued;
 use crate::stale_reads::setting::is_eligible;
-use crate::worker::Worker;
+use crate::worker::WorkerState;
 use crate::worker::command::Command;
-use crate::worker::forwarding::{caller, enqueue};
+use crate::worker::execute::execute_in;
+use crate::worker::forwarding::{answered, caller, enqueue, on_client_request, pump_requests};
+use crate::worker::handlers::{loader, proposer, stale_reader};
 use crate::worker::loading::data_calls;
+use crate::worker::log_outputs::{drain, set_deadline};
+use crate::worker::repair::check_damage;
 use quorate_base::ids::NodeId;
 use quorate_base::{Index, Millis, ShardId, Term};
 use quorate_cluster::SpaceKind;
@@ -16,8 +20,7 @@ use quorate_data::command::KeyPositions;
 use quorate_data::commands::demand::Execution;
 use quorate_data::keyspace::fetching::Wait;
 use quorate_protocol::calls::Caller;
-use quorate_protocol::ids::ReplyId;
-use quorate_protocol::ids::home;
+use quorate_protocol::ids::{ReplyId, home};
 use quorate_protocol::message::Message;
 use quorate_protocol::peer::MESSAGE_BATCH_BYTES_MAX;
 use quorate_protocol::peer::message::Body;
@@ -31,92 +34,103 @@ use std::collections::BTreeMap;
 const SERVED_BYTES_MAX: usize = 1 << 20;
 
 /// Answers or forwards a shard's bounded reads at the end of a turn, after its log was drained.
-pub(super) fn settle(worker: &mut Worker, shard: ShardId) {
-    if worker.stale_reader().update(shard) {
-        worker.stale_reader().expect_probe(shard);
+pub(super) fn settle(worker: &mut WorkerState, shard: ShardId) {
+    if stale_reader(worker).update(shard) {
+        stale_reader(worker).expect_probe(shard);
         let origin =
-            Origin::InternalRequest { worker: worker.id, internal: InternalRequest::Nothing };
-        worker.on_client_request(shard, origin, Proto::Resp2, Body::Probe);
+            Origin::InternalRequest { worker: worker.cx.id, internal: InternalRequest::Nothing };
+        on_client_request(worker, shard, origin, Proto::Resp2, Body::Probe);
     }
-    for client in worker.stale_reader().clients(shard) {
+    for client in stale_reader(worker).clients(shard) {
         loop {
-            let rest = match worker.stale_reader().next_step(shard, client) {
+            let rest = match stale_reader(worker).next_step(shard, client) {
                 Step::Wait => break,
                 Step::Forward(reads) => reads,
                 Step::Execute(origin, needs, reads) => {
-                    let until = worker.stale_reader().deadline_of(shard, client);
+                    let until = stale_reader(worker).deadline_of(shard, client);
                     if awaits_disk(worker, shard, &reads, until) {
                         break;
                     }
-                    let served = execute(worker, shard, needs, &reads, caller(worker.id, origin));
-                    worker.stale_reader().complete(shard, client, served)
+                    let served =
+                        execute(worker, shard, needs, &reads, caller(worker.cx.id, origin));
+                    stale_reader(worker).complete(shard, client, served)
                 }
             };
             forward(worker, shard, rest);
         }
     }
-    for peer_batch in worker.stale_reader().take_peer_batches(shard) {
+    for peer_batch in stale_reader(worker).take_peer_batches(shard) {
         if awaits_disk(worker, shard, &peer_batch.batch.reads, Some(peer_batch.until)) {
-            worker.stale_reader().defer(shard, peer_batch);
+            stale_reader(worker).defer(shard, peer_batch);
             continue;
         }
         let served = execute(worker, shard, peer_batch.batch.needs, &peer_batch.batch.reads, None);
-        worker.stale_reader().answer_peer(shard, &peer_batch, served);
+        stale_reader(worker).answer_peer(shard, &peer_batch, served);
     }
-    worker.stale_reader().report_uses(shard);
-    worker.set_deadline(shard);
+    stale_reader(worker).report_uses(shard);
+    set_deadline(worker, shard);
 }
 
 /// Moves the reads that a request must not overtake to the gateway, without sending them yet.
-pub(super) fn enqueue_earlier(worker: &mut Worker, shard: ShardId, origin: Origin, body: &Body) {
+pub(super) fn enqueue_earlier(
+    worker: &mut WorkerState,
+    shard: ShardId,
+    origin: Origin,
+    body: &Body,
+) {
     let (clients, reply_id) = match (origin.reply_id(), body) {
         (Some((client, reply_id)), _) => (vec![client], reply_id),
         // A part of a command over all shards does not name its client.
-        (None, Body::Part { .. }) => (worker.stale_reader().clients(shard), ReplyId(u64::MAX)),
+        (None, Body::Part { .. }) => (stale_reader(worker).clients(shard), ReplyId(u64::MAX)),
         // A distributed transaction begins only once its client has all earlier replies.
         (None, _) => return,
     };
     for client in clients {
-        let reads = worker.stale_reader().take_before(shard, client, reply_id);
+        let reads = stale_reader(worker).take_before(shard, client, reply_id);
         enqueue_all(worker, shard, reads);
     }
 }
 
 /// Moves the reads behind a request to the gateway before it becomes a distributed transaction, which
 /// checks there what follows it. Returns whether there were any.
-pub(super) fn enqueue_later(worker: &mut Worker, shard: ShardId, ticket: u64) -> bool {
-    let origin = worker.shards.gateway(shard).origin(ticket);
+pub(super) fn enqueue_later(worker: &mut WorkerState, shard: ShardId, ticket: u64) -> bool {
+    let origin = worker.replicas.shards.gateway(shard).origin(ticket);
     let Some((client, _)) = origin.and_then(Origin::reply_id) else { return false };
-    let reads = worker.stale_reader().take_before(shard, client, ReplyId(u64::MAX));
+    let reads = stale_reader(worker).take_before(shard, client, ReplyId(u64::MAX));
     enqueue_all(worker, shard, reads)
 }
 
-pub(super) fn on_message(worker: &mut Worker, from: NodeId, shard: ShardId, message: StaleMessage) {
-    match worker.shards.kind(shard) {
+pub(super) fn on_message(
+    worker: &mut WorkerState,
+    from: NodeId,
+    shard: ShardId,
+    message: StaleMessage,
+) {
+    match worker.replicas.shards.kind(shard) {
         SpaceKind::Strong => {}
         SpaceKind::Eventual => return,
     }
     match message {
         StaleMessage::Answer { ticket, reply, position } => {
-            worker.stale_reader().on_answer(shard, (ticket, &reply), Some(position));
-            worker.answered(shard, ticket, reply);
+            stale_reader(worker).on_answer(shard, (ticket, &reply), Some(position));
+            answered(worker, shard, ticket, reply);
             learn_commit(worker, shard, (position.commit, position.term));
         }
         StaleMessage::Read(batch) => {
             learn_commit(worker, shard, batch.commit);
-            worker.stale_reader().on_peer_batch(shard, from, batch);
+            stale_reader(worker).on_peer_batch(shard, from, batch);
         }
         StaleMessage::Served { client, id, served } => {
-            if worker.stale_reader().awaits(shard, client, id, from) {
-                let rest = worker.stale_reader().complete(shard, client, served);
+            if stale_reader(worker).awaits(shard, client, id, from) {
+                let rest = stale_reader(worker).complete(shard, client, served);
                 forward(worker, shard, rest);
-                worker.shards.mark_ready(shard);
+                worker.replicas.shards.mark_ready(shard);
             }
         }
-        StaleMessage::Used(reads) if worker.shards.may_execute(shard) => {
-            worker.shards.touch(&mut worker.turn, shard);
-            worker.shards.db.shard(shard).apply_reads(&reads);
-            worker.loader().note_reads(shard);
+        StaleMessage::Used(reads) if worker.replicas.shards.may_execute(shard) => {
+            worker.replicas.shards.touch(&mut worker.cx.turn, shard);
+            worker.replicas.shards.db.shard(shard).apply_reads(&reads);
+            loader(worker).note_reads(shard);
         }
         StaleMessage::Used(_) => {}
         StaleMessage::Shown(shown) => on_shown(worker, Some(shown)),
@@ -133,50 +147,56 @@ pub(crate) struct Relay {
 }
 
 /// Tells all workers what the next replies show of shards other than their own; `None` if that is unknown.
-pub(super) fn on_shown(worker: &mut Worker, shown: Option<Vec<Shown>>) {
-    let turn = worker.turn.number;
-    if shown.is_none() && std::mem::replace(&mut worker.cluster.relay.unknown_in, turn) == turn {
+pub(super) fn on_shown(worker: &mut WorkerState, shown: Option<Vec<Shown>>) {
+    let turn = worker.cx.turn.number;
+    if shown.is_none() && std::mem::replace(&mut worker.router.relay.unknown_in, turn) == turn {
         return;
     }
-    worker.turn.broadcast(&worker.topology, &|| Message::Shown(shown.clone()));
+    worker.cx.turn.broadcast(&worker.cx.topology, &|| Message::Shown(shown.clone()));
     note_shown(worker, shown);
 }
 
-pub(super) fn note_shown(worker: &mut Worker, shown: Option<Vec<Shown>>) {
+pub(super) fn note_shown(worker: &mut WorkerState, shown: Option<Vec<Shown>>) {
     let unknown = |shard| Shown { shard, index: Index::MAX, time: 0 };
-    for one in shown.unwrap_or_else(|| worker.shards.ids().map(unknown).collect()) {
-        if !worker.shards.is_home(one.shard) {
-            let known = worker.cluster.relay.shown.entry(one.shard).or_insert(one);
+    for one in shown.unwrap_or_else(|| worker.replicas.shards.ids().map(unknown).collect()) {
+        if !worker.replicas.shards.is_home(one.shard) {
+            let known = worker.router.relay.shown.entry(one.shard).or_insert(one);
             (known.index, known.time) = (known.index.max(one.index), known.time.max(one.time));
-        } else if worker.shards.get(one.shard).is_some_and(|local| local.replica.is_some()) {
-            worker.stale_reader().on_shown(one);
+        } else if worker.replicas.shards.get(one.shard).is_some_and(|local| local.replica.is_some())
+        {
+            stale_reader(worker).on_shown(one);
         }
     }
 }
 
 /// Precedes a bounded read that goes to another worker.
-pub(super) fn relay_shown(worker: &mut Worker, shard: ShardId) {
-    if let Some(shown) = worker.cluster.relay.shown.remove(&shard) {
-        worker.turn.send(home(shard, worker.config.workers), Message::Shown(Some(vec![shown])));
+pub(super) fn relay_shown(worker: &mut WorkerState, shard: ShardId) {
+    if let Some(shown) = worker.router.relay.shown.remove(&shard) {
+        worker
+            .cx
+            .turn
+            .send(home(shard, worker.cx.config.workers), Message::Shown(Some(vec![shown])));
     }
 }
 
 /// Lets a follower apply an entry without waiting for the leader's next heartbeat.
-fn learn_commit(worker: &mut Worker, shard: ShardId, (index, term): (Index, Term)) {
-    if worker.shards.is_serving(shard) && index > worker.shards.commits[shard as usize] {
-        worker.proposer().propose_one(shard);
-        worker.shards[shard].log.learn_commit(index, term);
-        worker.drain(shard);
+fn learn_commit(worker: &mut WorkerState, shard: ShardId, (index, term): (Index, Term)) {
+    if worker.replicas.shards.is_serving(shard)
+        && index > worker.replicas.shards.commits[shard as usize]
+    {
+        proposer(worker).propose_one(shard);
+        worker.replicas.shards[shard].log.learn_commit(index, term);
+        drain(worker, shard);
     }
 }
 
-fn forward(worker: &mut Worker, shard: ShardId, reads: Vec<Queued>) {
+fn forward(worker: &mut WorkerState, shard: ShardId, reads: Vec<Queued>) {
     if enqueue_all(worker, shard, reads) {
-        worker.pump_requests(shard);
+        pump_requests(worker, shard);
     }
 }
 
-fn enqueue_all(worker: &mut Worker, shard: ShardId, reads: Vec<Queued>) -> bool {
+fn enqueue_all(worker: &mut WorkerState, shard: ShardId, reads: Vec<Queued>) -> bool {
     let mut has_any = false;
     for Queued { origin, proto, read, .. } in reads {
         has_any |= enqueue(worker, shard, origin, proto, Body::Command(read.args), None, None);
@@ -186,33 +206,33 @@ fn enqueue_all(worker: &mut Worker, shard: ShardId, reads: Vec<Queued>) -> bool 
 
 /// Requests the stored data of `reads`, and returns whether they should wait for it.
 fn awaits_disk(
-    worker: &mut Worker,
+    worker: &mut WorkerState,
     shard: ShardId,
     reads: &[(Proto, Args)],
     until: Option<Millis>,
 ) -> bool {
-    if !is_cold(worker, shard) || until.is_some_and(|at| at <= worker.turn.latest.mono) {
+    if !is_cold(worker, shard) || until.is_some_and(|at| at <= worker.cx.turn.latest.mono) {
         return false;
     }
     let calls = data_calls(worker, reads.iter().map(|(_, args)| args));
-    worker.loader().request_in(Execution::Final, shard, &calls, &[]) == Wait::Brief
+    loader(worker).request_in(Execution::Final, shard, &calls, &[]) == Wait::Brief
 }
 
-fn is_cold(worker: &Worker, shard: ShardId) -> bool {
-    !worker.shards.are_resident(&[shard]) && worker.shards.is_serving(shard)
+fn is_cold(worker: &WorkerState, shard: ShardId) -> bool {
+    !worker.replicas.shards.are_resident(&[shard]) && worker.replicas.shards.is_serving(shard)
 }
 
 /// Executes reads on the local replica, up to the first that it cannot answer.
 fn execute(
-    worker: &mut Worker,
+    worker: &mut WorkerState,
     shard: ShardId,
     needs: Needs,
     reads: &[(Proto, Args)],
     caller: Option<Caller>,
 ) -> Served {
-    let mut served = Served { applied: worker.shards.applied(shard), ..Served::default() };
+    let mut served = Served { applied: worker.replicas.shards.applied(shard), ..Served::default() };
     let mut bytes = 0;
-    worker.stale_reader().record_uses(shard);
+    stale_reader(worker).record_uses(shard);
     for read in reads {
         match execute_one(worker, shard, needs, read, caller) {
             Ok(reply) => {
@@ -225,14 +245,14 @@ fn execute(
             break;
         }
     }
-    if worker.shards.is_serving(shard) && worker.check_damage(shard) {
+    if worker.replicas.shards.is_serving(shard) && check_damage(worker, shard) {
         return Served { fallback: Some(Fallback::Behind), ..Served::default() };
     }
     served
 }
 
 fn execute_one(
-    worker: &mut Worker,
+    worker: &mut WorkerState,
     shard: ShardId,
     needs: Needs,
     (proto, args): &(Proto, Args),
@@ -240,12 +260,12 @@ fn execute_one(
 ) -> Result<Vec<u8>, Fallback> {
     let args = args.slices();
     // Another node may run another release.
-    let spec = match worker.commands.get(args[0]) {
+    let spec = match worker.cx.commands.get(args[0]) {
         Some(command @ Command::Data(spec))
             if command.accepts(args.len())
                 && is_eligible(spec, &args)
                 && spec.key_positions(&args, &mut KeyPositions::new())
-                && worker.shards.db.map().meta() != Some(shard) =>
+                && worker.replicas.shards.db.map().meta() != Some(shard) =>
         {
             spec
         }
@@ -253,14 +273,14 @@ fn execute_one(
     };
     let keys = keys_of(spec, &args);
     if is_cold(worker, shard)
-        && worker.loader().request_in(Execution::Final, shard, &[(spec, &args)], &[]) != Wait::No
+        && loader(worker).request_in(Execution::Final, shard, &[(spec, &args)], &[]) != Wait::No
     {
         return Err(Fallback::Loading);
     }
-    worker.stale_reader().check(shard, needs, &keys)?;
-    let (done, _) = worker.execute_in(shard, *proto, spec, &args, Mode::default(), caller);
+    stale_reader(worker).check(shard, needs, &keys)?;
+    let (done, _) = execute_in(worker, shard, *proto, spec, &args, Mode::default(), caller);
     assert!(!done.changed, "shard {shard}: the read-only command {} has written", spec.name);
-    worker.stale_reader().check_committed(shard, done.observed)?;
+    stale_reader(worker).check_committed(shard, done.observed)?;
     let fits_message = done.reply.len() < MESSAGE_BATCH_BYTES_MAX / 2;
     if fits_message { Ok(done.reply) } else { Err(Fallback::Ineligible) }
 }

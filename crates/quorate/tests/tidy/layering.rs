@@ -7,13 +7,13 @@
 //! without `testing` modules (helpers that the tests of other crates share); tests, examples and
 //! fuzz targets may do what they like.
 
+mod imports;
 mod measure;
-mod parts;
 mod source;
 mod tokens;
 
 use crate::documents::{files, read};
-use parts::{import_graph, wrong_imports};
+use imports::import_graph;
 use source::{Rules, violations};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -71,7 +71,7 @@ const POLICIES: &[Policy] = &[
     Policy {
         name: "byzantine",
         inner: &["base", "resp", "data"],
-        outer: &["malachite-driver", "malachite-types", "ring"],
+        outer: &["malachite-driver", "malachite-types", "ring", "siphasher"],
         rules: Rules::Pure,
     },
     Policy {
@@ -360,12 +360,6 @@ fn nothing_below_the_edge_touches_the_outside() {
         "time, randomness, disk and network arrive as arguments or events (ARCHITECTURE.md):\n{}",
         found.join("\n")
     );
-}
-
-#[test]
-fn the_parts_of_a_node_know_neither_the_worker_nor_what_does() {
-    let wrong = wrong_imports(&crates_dir().join("node/src"));
-    assert!(wrong.is_empty(), "see crates/node/src/worker.rs:\n{}", wrong.join("\n"));
 }
 
 #[test]

@@ -1,10 +1,11 @@
 //! The worker's entry points for `SWAPDB` in a cluster.
 
-use super::{Admission, CHECK_MS, END_MS, READY_MS, REPEAT_MS, Swapping, is_due};
 use crate::clients::conn::{Conn, Parked};
+use crate::clients::swap::{Admission, CHECK_MS, END_MS, READY_MS, REPEAT_MS, Swapping, is_due};
 use crate::membership::rollout::{Sequel, worker as rollout};
-use crate::worker::Worker;
+use crate::migration::source::worker::submit_change;
 use crate::worker::command::Command;
+use crate::worker::{WorkerState, on_reply};
 use quorate_base::Millis;
 use quorate_cluster::swaps::Swaps;
 use quorate_cluster::{Change, definitions};
@@ -15,54 +16,52 @@ use quorate_protocol::peer::Address;
 use quorate_protocol::peer::message::PeerMessage;
 use quorate_protocol::replies;
 
-impl Worker {
-    /// Follows the agreed state of swaps, after the numbers of the databases.
-    pub(crate) fn follow_swaps(&mut self, swaps: Swaps) {
-        let swapping = &mut self.swapping;
-        if swapping.swaps == swaps {
-            return;
-        }
-        if swaps.ended > swapping.swaps.last_id() {
-            swapping.missed = swaps.ended;
-        }
-        if swaps.last_id() > swapping.swaps.last_id() {
-            let conns = self.clients.connected.values().map(|client| &client.conn);
-            swapping.draining = conns.filter_map(|it| Some((it.id, it.output.awaits()?))).collect();
-        }
-        swapping.swaps = swaps;
-        (swapping.since, swapping.check_at) = (self.turn.now.mono, self.turn.now.mono);
-        (swapping.reported_at, swapping.proposed_at) = (None, None);
-        swapping.ready.clear();
-        if !swapping.holds_commands() {
-            self.clients.release_held();
+/// Follows the agreed state of swaps, after the numbers of the databases.
+pub(crate) fn follow_swaps(worker: &mut WorkerState, swaps: Swaps) {
+    let swapping = &mut worker.cx.swapping;
+    if swapping.swaps == swaps {
+        return;
+    }
+    if swaps.ended > swapping.swaps.last_id() {
+        swapping.missed = swaps.ended;
+    }
+    if swaps.last_id() > swapping.swaps.last_id() {
+        let conns = worker.sessions.clients.connected.values().map(|client| &client.conn);
+        swapping.draining = conns.filter_map(|it| Some((it.id, it.output.awaits()?))).collect();
+    }
+    swapping.swaps = swaps;
+    (swapping.since, swapping.check_at) = (worker.cx.turn.now.mono, worker.cx.turn.now.mono);
+    (swapping.reported_at, swapping.proposed_at) = (None, None);
+    swapping.ready.clear();
+    if !swapping.holds_commands() {
+        worker.sessions.clients.release_held();
+    }
+}
+
+/// Answers `SWAPDB`s that have ended, and takes the next step of those that are pending.
+pub(crate) fn tick_swaps(worker: &mut WorkerState) {
+    let now = worker.cx.turn.now.mono;
+    if worker.cx.swapping.deadline().is_none_or(|at| now < at) {
+        return;
+    }
+    let is_late = now >= worker.cx.swapping.since + READY_MS;
+    worker.cx.swapping.check_at = now + if is_late { REPEAT_MS } else { CHECK_MS };
+    for (caller, error) in worker.cx.swapping.take_answered(now) {
+        let (conn, reply_id, version) =
+            (caller.conn, caller.reply_id, worker.cx.functions.known.version);
+        match error {
+            Some(text) => on_reply(worker, conn, reply_id, replies::error(text)),
+            None => rollout::begin(worker, Sequel::Swapped(conn, reply_id), version),
         }
     }
-
-    /// Answers `SWAPDB`s that have ended, and takes the next step of those that are pending.
-    pub(crate) fn tick_swaps(&mut self) {
-        let now = self.turn.now.mono;
-        if self.swapping.deadline().is_none_or(|at| now < at) {
-            return;
-        }
-        let is_late = now >= self.swapping.since + READY_MS;
-        self.swapping.check_at = now + if is_late { REPEAT_MS } else { CHECK_MS };
-        for (caller, error) in self.swapping.take_answered(now) {
-            let (conn, reply_id, version) =
-                (caller.conn, caller.reply_id, self.functions.known.version);
-            match error {
-                Some(text) => self.on_reply(conn, reply_id, replies::error(text)),
-                None => rollout::begin(self, Sequel::Swapped(conn, reply_id), version),
-            }
-        }
-        drain(self);
-        if self.swapping.is_pending() {
-            report_if_drained(self);
-            end_if_decided(self);
-        }
-        if self.swapping.holds_commands() && now >= self.swapping.since + END_MS {
-            // Held commands now get an error.
-            self.clients.release_held();
-        }
+    drain(worker);
+    if worker.cx.swapping.is_pending() {
+        report_if_drained(worker);
+        end_if_decided(worker);
+    }
+    if worker.cx.swapping.holds_commands() && now >= worker.cx.swapping.since + END_MS {
+        // Held commands now get an error.
+        worker.sessions.clients.release_held();
     }
 }
 
@@ -83,86 +82,90 @@ pub(crate) fn admit(swapping: &Swapping, conn: &Conn, command: Command, now: Mil
 
 /// Handles a report that worker `from` has drained through swap `own`, and all workers through
 /// `all`.
-pub(crate) fn on_drained(worker: &mut Worker, from: WorkerId, own: u64, all: u64) {
-    let swapping = &mut worker.swapping;
+pub(crate) fn on_drained(worker: &mut WorkerState, from: WorkerId, own: u64, all: u64) {
+    let swapping = &mut worker.cx.swapping;
     swapping.drained.insert(from, own);
     let of = |id| swapping.drained.get(&id).copied().unwrap_or(0);
-    let all = (0..worker.config.workers).map(of).min().unwrap_or(0).max(all);
-    let (own, is_news) = (of(worker.id), all > swapping.known);
+    let all = (0..worker.cx.config.workers).map(of).min().unwrap_or(0).max(all);
+    let (own, is_news) = (of(worker.cx.id), all > swapping.known);
     swapping.known = swapping.known.max(all);
     // The others hear of it before this worker sends them a command with the new numbers.
-    if is_news || from == worker.id {
-        worker.turn.broadcast(&worker.topology, &|| Message::SwapDrained { own, all });
+    if is_news || from == worker.cx.id {
+        worker.cx.turn.broadcast(&worker.cx.topology, &|| Message::SwapDrained { own, all });
     }
     if is_news {
-        worker.clients.release_held();
+        worker.sessions.clients.release_held();
     }
 }
 
-fn drain(worker: &mut Worker) {
-    worker.swapping.draining.retain(|(id, last)| {
-        let Some(conn) = worker.clients.connected.get(id).map(|client| &client.conn) else {
+fn drain(worker: &mut WorkerState) {
+    worker.cx.swapping.draining.retain(|(id, last)| {
+        let Some(conn) = worker.sessions.clients.connected.get(id).map(|client| &client.conn)
+        else {
             return false;
         };
         // A blocked command may wait indefinitely. It restarts after the swap.
         let is_blocked = |reply_id| conn.parked == Some(Parked::Reply(reply_id));
         conn.output.first_owed().is_some_and(|first| first <= *last && !is_blocked(first))
     });
-    let (swapping, id) = (&worker.swapping, worker.id);
+    let (swapping, id) = (&worker.cx.swapping, worker.cx.id);
     let last = swapping.swaps.last_id();
     if swapping.draining.is_empty() && swapping.drained.get(&id).is_none_or(|it| *it < last) {
         on_drained(worker, id, last, 0);
     }
 }
 
-fn report_if_drained(worker: &mut Worker) {
-    let leader = worker.cluster.dynamic.as_ref().and_then(|dynamic| dynamic.meta_leader);
-    let (Some(leader), Some((meta, home))) = (leader, worker.shards.meta_home()) else { return };
-    let swapping = &mut worker.swapping;
+fn report_if_drained(worker: &mut WorkerState) {
+    let leader = worker.control.dynamic.as_ref().and_then(|dynamic| dynamic.meta_leader);
+    let (Some(leader), Some((meta, home))) = (leader, worker.replicas.shards.meta_home()) else {
+        return;
+    };
+    let swapping = &mut worker.cx.swapping;
     if swapping.known < swapping.swaps.last_id()
-        || !is_due(&mut swapping.reported_at, worker.turn.now.mono)
+        || !is_due(&mut swapping.reported_at, worker.cx.turn.now.mono)
     {
         return;
     }
     let ready = SwapReady {
         through: swapping.swaps.last_id(),
-        worker: worker.id,
-        workers: worker.config.workers,
-        linked: worker.links.reachable().collect(),
+        worker: worker.cx.id,
+        workers: worker.cx.config.workers,
+        linked: worker.cx.links.reachable().collect(),
     };
-    if leader != worker.links.node {
-        worker.links.post(leader, Address::Shard(meta), &PeerMessage::SwapReady(ready));
-    } else if home == worker.id {
+    if leader != worker.cx.links.node {
+        worker.cx.links.post(leader, Address::Shard(meta), &PeerMessage::SwapReady(ready));
+    } else if home == worker.cx.id {
         swapping.on_ready(leader, ready);
     } else {
-        worker.turn.send(home, Message::SwapReady(ready));
+        worker.cx.turn.send(home, Message::SwapReady(ready));
     }
 }
 
-fn end_if_decided(worker: &mut Worker) {
-    let (Some(dynamic), Some((meta, home))) = (&worker.cluster.dynamic, worker.shards.meta_home())
+fn end_if_decided(worker: &mut WorkerState) {
+    let (Some(dynamic), Some((meta, home))) =
+        (&worker.control.dynamic, worker.replicas.shards.meta_home())
     else {
         return;
     };
-    if home != worker.id || !worker.shards.is_primary(meta) {
+    if home != worker.cx.id || !worker.replicas.shards.is_primary(meta) {
         return;
     }
-    let (swaps, now) = (&worker.swapping.swaps, worker.turn.now.mono);
+    let (swaps, now) = (&worker.cx.swapping.swaps, worker.cx.turn.now.mono);
     let paused: Vec<u8> =
-        swaps.pending_numbers().map(|it| worker.databases.database(it).inside).collect();
+        swaps.pending_numbers().map(|it| worker.cx.databases.database(it).inside).collect();
     let through = swaps.last_id();
     let may_serve_alone = |shard, nodes: &[_]| {
-        dynamic.moving.may_serve_alone(worker.topology.dynamic_map(), shard, nodes)
+        dynamic.moving.may_serve_alone(worker.cx.topology.dynamic_map(), shard, nodes)
     };
-    if let Some(commit) = worker.swapping.decide(
-        worker.topology.dynamic_map(),
+    if let Some(commit) = worker.cx.swapping.decide(
+        worker.cx.topology.dynamic_map(),
         may_serve_alone,
-        worker.links.node,
+        worker.cx.links.node,
         &paused,
         now,
-    ) && is_due(&mut worker.swapping.proposed_at, now)
+    ) && is_due(&mut worker.cx.swapping.proposed_at, now)
     {
         let change = definitions::Change::EndSwaps { through, commit };
-        worker.submit_change(Change::Functions(change.encode()));
+        submit_change(worker, Change::Functions(change.encode()));
     }
 }

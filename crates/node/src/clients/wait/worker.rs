@@ -1,8 +1,11 @@
 //! Both sides of the polling behind WAIT.
 
-use super::{AGAIN_MS, AGAIN_MS_MAX, Answer, COPIES, FIRST, ReplicaWait, write};
 use crate::clients::conn::{Conn, Parked};
-use crate::worker::Worker;
+use crate::clients::wait::{AGAIN_MS, AGAIN_MS_MAX, Answer, COPIES, FIRST, ReplicaWait, write};
+use crate::migration::source::worker::request_from_shard;
+use crate::worker::handlers::replicator;
+use crate::worker::leader::hold_behind_all;
+use crate::worker::{WorkerState, on_reply};
 use quorate_base::{Index, Millis, ShardId};
 use quorate_data::parse::integer;
 use quorate_protocol::parts::{bulks, members_of};
@@ -10,132 +13,139 @@ use quorate_protocol::peer::message::Body;
 use quorate_protocol::request::{Args, Origin, PendingRequest};
 use quorate_resp::{Proto, Reply};
 
-impl Worker {
-    /// Replies once `wanted` other nodes have the client's writes, or after `timeout_ms` (0:
-    /// never). All earlier commands have been answered.
-    pub(crate) fn wait_for_replicas(
-        &mut self,
-        conn: &mut Conn,
-        wanted: u64,
-        timeout_ms: Millis,
-        answer: Answer,
-    ) {
-        conn.written.waited = true;
-        if !self.topology.in_cluster() || conn.in_exec || conn.written.shards.is_empty() {
-            // Without writes, every reachable node is up to date.
-            let others = if conn.in_exec { 0 } else { self.links.reachable().count() };
-            return write(conn.reply(), answer, others as u64);
-        }
-        let reply_id = conn.output.reserve(0);
-        conn.parked = Some(Parked::Reply(reply_id));
-        let waits = &mut self.cluster.waits;
-        let number = FIRST + waits.count;
-        waits.count += 1;
-        let now = self.turn.now.mono;
-        let wait = ReplicaWait {
-            conn: conn.id,
-            reply_id,
-            proto: conn.proto,
-            answer,
-            wanted,
-            until: (timeout_ms > 0).then(|| now.saturating_add(timeout_ms)),
-            shards: conn.written.shards.iter().map(|&shard| (shard, (0, 0))).collect(),
-            missing: 0,
-            again: now,
-            pause_ms: AGAIN_MS,
-        };
-        waits.running.insert(number, wait);
-        self.poll_replica_counts(number);
+/// Replies once `wanted` other nodes have the client's writes, or after `timeout_ms` (0:
+/// never). All earlier commands have been answered.
+pub(crate) fn wait_for_replicas(
+    worker: &mut WorkerState,
+    conn: &mut Conn,
+    wanted: u64,
+    timeout_ms: Millis,
+    answer: Answer,
+) {
+    conn.written.waited = true;
+    if !worker.cx.topology.in_cluster() || conn.in_exec || conn.written.shards.is_empty() {
+        // Without writes, every reachable node is up to date.
+        let others = if conn.in_exec { 0 } else { worker.cx.links.reachable().count() };
+        return write(conn.reply(), answer, others as u64);
     }
+    let reply_id = conn.output.reserve(0);
+    conn.parked = Some(Parked::Reply(reply_id));
+    let waits = &mut worker.router.waits;
+    let number = FIRST + waits.count;
+    waits.count += 1;
+    let now = worker.cx.turn.now.mono;
+    let wait = ReplicaWait {
+        conn: conn.id,
+        reply_id,
+        proto: conn.proto,
+        answer,
+        wanted,
+        until: (timeout_ms > 0).then(|| now.saturating_add(timeout_ms)),
+        shards: conn.written.shards.iter().map(|&shard| (shard, (0, 0))).collect(),
+        missing: 0,
+        again: now,
+        pause_ms: AGAIN_MS,
+    };
+    waits.running.insert(number, wait);
+    poll_replica_counts(worker, number);
+}
 
-    fn poll_replica_counts(&mut self, number: u64) {
-        let Some(wait) = self.cluster.waits.running.get_mut(&number) else { return };
-        let wanted = wait.wanted;
-        let is_short =
-            |(_, (index, nodes)): &(&ShardId, &(Index, u64))| *index == 0 || *nodes < wanted;
-        let short = wait.shards.iter().filter(is_short);
-        let polled: Vec<_> = short.map(|(&shard, &(index, _))| (shard, index)).collect();
-        wait.missing = polled.len();
-        for (shard, index) in polled {
-            let origin = Origin::Gather { worker: self.id, gather: number, shard };
-            let args = Args::new(&[COPIES, index.to_string().as_bytes()]);
-            self.request(shard, origin, Proto::Resp2, Body::Command(args));
-        }
-        self.settle_wait(number);
+fn poll_replica_counts(worker: &mut WorkerState, number: u64) {
+    let Some(wait) = worker.router.waits.running.get_mut(&number) else { return };
+    let wanted = wait.wanted;
+    let is_short = |(_, (index, nodes)): &(&ShardId, &(Index, u64))| *index == 0 || *nodes < wanted;
+    let short = wait.shards.iter().filter(is_short);
+    let polled: Vec<_> = short.map(|(&shard, &(index, _))| (shard, index)).collect();
+    wait.missing = polled.len();
+    for (shard, index) in polled {
+        let origin = Origin::Gather { worker: worker.cx.id, gather: number, shard };
+        let args = Args::new(&[COPIES, index.to_string().as_bytes()]);
+        request_from_shard(worker, shard, origin, Proto::Resp2, Body::Command(args));
     }
+    settle_wait(worker, number);
+}
 
-    /// Handles a leader's reply to a poll.
-    pub(crate) fn on_replica_count(&mut self, number: u64, shard: ShardId, reply: &[u8]) {
-        let now = self.turn.now.mono;
-        let Some(wait) = self.cluster.waits.running.get_mut(&number) else { return };
-        let counts = members_of(reply).map_or(Vec::new(), |(_, members)| bulks(members));
-        let counts: Vec<u64> =
-            counts.into_iter().filter_map(|text| Some(integer(text)? as u64)).collect();
-        if let [index, nodes] = counts[..] {
-            wait.shards.insert(shard, (index, nodes));
-        }
-        wait.missing = wait.missing.saturating_sub(1);
-        wait.again = now + wait.pause_ms;
-        if wait.missing == 0 {
-            wait.pause_ms = (2 * wait.pause_ms).min(AGAIN_MS_MAX);
-        }
-        self.settle_wait(number);
+/// Handles a leader's reply to a poll.
+pub(crate) fn on_replica_count(
+    worker: &mut WorkerState,
+    number: u64,
+    shard: ShardId,
+    reply: &[u8],
+) {
+    let now = worker.cx.turn.now.mono;
+    let Some(wait) = worker.router.waits.running.get_mut(&number) else { return };
+    let counts = members_of(reply).map_or(Vec::new(), |(_, members)| bulks(members));
+    let counts: Vec<u64> =
+        counts.into_iter().filter_map(|text| Some(integer(text)? as u64)).collect();
+    if let [index, nodes] = counts[..] {
+        wait.shards.insert(shard, (index, nodes));
     }
-
-    /// Replies if there is nothing more to wait for.
-    fn settle_wait(&mut self, number: u64) {
-        let now = self.turn.now.mono;
-        let Some(wait) = self.cluster.waits.running.get(&number) else { return };
-        let is_over = wait.until.is_some_and(|until| until <= now);
-        if !is_over && (wait.missing > 0 || wait.nodes() < wait.wanted) {
-            return;
-        }
-        let mut out = Vec::new();
-        write(Reply::new(&mut out, wait.proto), wait.answer, wait.nodes());
-        let (conn, reply_id) = (wait.conn, wait.reply_id);
-        self.cluster.waits.running.remove(&number);
-        self.on_reply(conn, reply_id, out);
+    wait.missing = wait.missing.saturating_sub(1);
+    wait.again = now + wait.pause_ms;
+    if wait.missing == 0 {
+        wait.pause_ms = (2 * wait.pause_ms).min(AGAIN_MS_MAX);
     }
+    settle_wait(worker, number);
+}
 
-    pub(crate) fn tick_waits(&mut self) {
-        let now = self.turn.now.mono;
-        let (waits, clients) = (&mut self.cluster.waits.running, &self.clients.connected);
-        waits.retain(|_, wait| clients.contains_key(&wait.conn));
-        let is_due = |wait: &ReplicaWait| wait.deadline().is_some_and(|at| at <= now);
-        let due: Vec<(u64, bool)> = waits
-            .iter()
-            .filter(|(_, wait)| is_due(wait))
-            .map(|(&number, wait)| (number, wait.until.is_some_and(|until| until <= now)))
-            .collect();
-        for (number, is_over) in due {
-            if is_over {
-                self.settle_wait(number);
-            } else {
-                self.poll_replica_counts(number);
+/// Replies if there is nothing more to wait for.
+fn settle_wait(worker: &mut WorkerState, number: u64) {
+    let now = worker.cx.turn.now.mono;
+    let Some(wait) = worker.router.waits.running.get(&number) else { return };
+    let is_over = wait.until.is_some_and(|until| until <= now);
+    if !is_over && (wait.missing > 0 || wait.nodes() < wait.wanted) {
+        return;
+    }
+    let mut out = Vec::new();
+    write(Reply::new(&mut out, wait.proto), wait.answer, wait.nodes());
+    let (conn, reply_id) = (wait.conn, wait.reply_id);
+    worker.router.waits.running.remove(&number);
+    on_reply(worker, conn, reply_id, out);
+}
+
+pub(crate) fn tick_waits(worker: &mut WorkerState) {
+    let now = worker.cx.turn.now.mono;
+    let (waits, clients) = (&mut worker.router.waits.running, &worker.sessions.clients.connected);
+    waits.retain(|_, wait| clients.contains_key(&wait.conn));
+    let is_due = |wait: &ReplicaWait| wait.deadline().is_some_and(|at| at <= now);
+    let due: Vec<(u64, bool)> = waits
+        .iter()
+        .filter(|(_, wait)| is_due(wait))
+        .map(|(&number, wait)| (number, wait.until.is_some_and(|until| until <= now)))
+        .collect();
+    for (number, is_over) in due {
+        if is_over {
+            settle_wait(worker, number);
+        } else {
+            poll_replica_counts(worker, number);
+        }
+    }
+}
+
+/// Replies with the number of other replicas that have reached the requested index.
+pub(crate) fn reply_replica_count(
+    worker: &mut WorkerState,
+    wanted: PendingRequest,
+    args: &[&[u8]],
+) {
+    let index = args.get(1).and_then(|index| integer(index)).unwrap_or(0) as Index;
+    let (index, nodes) =
+        replicator(worker).count_caught_up_replicas(wanted.shard, index).unwrap_or_else(|| {
+            let index =
+                if index == 0 { worker.replicas.shards.latest_index(wanted.shard) } else { index };
+            let log = &worker.replicas.shards[wanted.shard].log;
+            let mut followers = log.followers();
+            if let Some(map) = worker.cx.topology.cluster_map() {
+                // No failover can use a reader's copy.
+                let readers = map.readers_among(wanted.shard, &log.members());
+                followers.retain(|follower| !readers.contains(&follower.node));
             }
-        }
-    }
-
-    /// Replies with the number of other replicas that have reached the requested index.
-    pub(crate) fn reply_replica_count(&mut self, wanted: PendingRequest, args: &[&[u8]]) {
-        let index = args.get(1).and_then(|index| integer(index)).unwrap_or(0) as Index;
-        let (index, nodes) =
-            self.replicator().count_caught_up_replicas(wanted.shard, index).unwrap_or_else(|| {
-                let index = if index == 0 { self.shards.latest_index(wanted.shard) } else { index };
-                let log = &self.shards[wanted.shard].log;
-                let mut followers = log.followers();
-                if let Some(map) = self.topology.cluster_map() {
-                    // No failover can use a reader's copy.
-                    let readers = map.readers_among(wanted.shard, &log.members());
-                    followers.retain(|follower| !readers.contains(&follower.node));
-                }
-                (index, followers.iter().filter(|follower| follower.matched >= index).count())
-            });
-        let mut reply = Vec::new();
-        let mut out = Reply::new(&mut reply, Proto::Resp2);
-        out.array(2);
-        out.bulk_int(index as i64);
-        out.bulk_int(nodes as i64);
-        self.hold_behind_all(wanted, reply);
-    }
+            (index, followers.iter().filter(|follower| follower.matched >= index).count())
+        });
+    let mut reply = Vec::new();
+    let mut out = Reply::new(&mut reply, Proto::Resp2);
+    out.array(2);
+    out.bulk_int(index as i64);
+    out.bulk_int(nodes as i64);
+    hold_behind_all(worker, wanted, reply);
 }

@@ -1,70 +1,70 @@
 //! The worker's side of `order.rs`.
 
-use super::reply_id_of;
 use crate::clients::conn::Conn;
-use crate::distributed_txn::driver::{Driver, Transactions};
+use crate::distributed_txn::driver::{
+    Driver, Transactions, on_transaction, replan_transactions, submit_transaction,
+};
+use crate::distributed_txn::order::reply_id_of;
 use crate::gateway::{REQUEST_MS, is_same_client};
-use crate::worker::Worker;
-use quorate_protocol::ids::ReplyId;
-use quorate_protocol::ids::{ConnId, WorkerId};
+use crate::worker::WorkerState;
+use crate::worker::handlers::driver;
+use quorate_protocol::ids::{ConnId, ReplyId, WorkerId};
 use quorate_protocol::message::{Message, TransactionRequest};
 use quorate_protocol::plan::Division;
 use quorate_protocol::request::Origin;
 
-impl Worker {
-    /// Begins the client's next queued transaction, unless an earlier one remains.
-    pub(crate) fn begin_next_of(&mut self, origin: Origin) {
-        let Transactions { moved, behind, .. } = &mut self.cluster.transactions;
-        let is_its = |what: &TransactionRequest| is_same_client(what.origin, origin);
-        // Extend the deadlines while the pipeline progresses.
-        let now = self.turn.now.mono;
-        for what in moved.iter_mut().chain(&mut *behind) {
-            if is_its(what) && what.until > now {
-                what.until = what.until.max(now + REQUEST_MS);
-            }
-        }
-        if moved.iter().any(is_its) {
-            return self.replan_transactions();
-        }
-        let its = behind.iter().enumerate().filter(|(_, what)| is_its(what));
-        if let Some((at, _)) = its.min_by_key(|(_, what)| reply_id_of(what.origin)) {
-            let next = behind.remove(at);
-            self.on_transaction(next);
+/// Begins the client's next queued transaction, unless an earlier one remains.
+pub(crate) fn begin_next_of(worker: &mut WorkerState, origin: Origin) {
+    let Transactions { moved, behind, .. } = &mut worker.router.transactions;
+    let is_its = |what: &TransactionRequest| is_same_client(what.origin, origin);
+    // Extend the deadlines while the pipeline progresses.
+    let now = worker.cx.turn.now.mono;
+    for what in moved.iter_mut().chain(&mut *behind) {
+        if is_its(what) && what.until > now {
+            what.until = what.until.max(now + REQUEST_MS);
         }
     }
-
-    // --- at the client's worker --------------------------------------------------------------
-
-    /// Begins a client's transaction, or defers it while earlier commands are not answered.
-    pub(crate) fn begin_after_earlier(
-        &mut self,
-        conn: &mut Conn,
-        reply_id: ReplyId,
-        division: Division,
-    ) {
-        let follows_in_line = conn.unsettled && conn.line.is_some();
-        let origin = Origin::Reply { conn: conn.id, reply_id };
-        let what = self.driver().new_request(origin, conn.proto, division);
-        if conn.output.owed() > 1 && !follows_in_line {
-            conn.deferred = Some(Box::new(what));
-        } else {
-            self.submit_transaction(what);
-        }
+    if moved.iter().any(is_its) {
+        return replan_transactions(worker);
     }
-
-    /// Begins a client's deferred transaction once all earlier replies have arrived.
-    pub(crate) fn begin_deferred(&mut self, client: ConnId) {
-        let conn = self.clients.connected.get_mut(&client).map(|client| &mut client.conn);
-        let ready = conn.and_then(|conn| conn.deferred.take_if(|_| conn.output.owed() == 1));
-        let Some(mut what) = ready else { return };
-        what.until = self.turn.now.mono + REQUEST_MS;
-        if let (Some(limits), Some(cutoff)) =
-            (&mut what.limits, self.clients.connected[&client].conn.cutoff)
-        {
-            limits.on_departure(cutoff);
-        }
-        self.submit_transaction(*what);
+    let its = behind.iter().enumerate().filter(|(_, what)| is_its(what));
+    if let Some((at, _)) = its.min_by_key(|(_, what)| reply_id_of(what.origin)) {
+        let next = behind.remove(at);
+        on_transaction(worker, next);
     }
+}
+
+// --- at the client's worker --------------------------------------------------------------
+
+/// Begins a client's transaction, or defers it while earlier commands are not answered.
+pub(crate) fn begin_after_earlier(
+    worker: &mut WorkerState,
+    conn: &mut Conn,
+    reply_id: ReplyId,
+    division: Division,
+) {
+    let follows_in_line = conn.unsettled && conn.line.is_some();
+    let origin = Origin::Reply { conn: conn.id, reply_id };
+    let what = driver(worker).new_request(origin, conn.proto, division);
+    if conn.output.owed() > 1 && !follows_in_line {
+        conn.deferred = Some(Box::new(what));
+    } else {
+        submit_transaction(worker, what);
+    }
+}
+
+/// Begins a client's deferred transaction once all earlier replies have arrived.
+pub(crate) fn begin_deferred(worker: &mut WorkerState, client: ConnId) {
+    let conn = worker.sessions.clients.connected.get_mut(&client).map(|client| &mut client.conn);
+    let ready = conn.and_then(|conn| conn.deferred.take_if(|_| conn.output.owed() == 1));
+    let Some(mut what) = ready else { return };
+    what.until = worker.cx.turn.now.mono + REQUEST_MS;
+    if let (Some(limits), Some(cutoff)) =
+        (&mut what.limits, worker.sessions.clients.connected[&client].conn.cutoff)
+    {
+        limits.on_departure(cutoff);
+    }
+    submit_transaction(worker, *what);
 }
 
 impl Driver<'_> {

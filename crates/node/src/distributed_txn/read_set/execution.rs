@@ -1,17 +1,18 @@
 //! One execution of commands, with a read set in place of the worker's data.
 
-use super::answered::FetchedKeys;
-use super::key_counts::KeyCounts;
-use super::trials::Trials;
-use super::{ActiveReadSet, Executed, MissingInputs};
-use crate::distributed_txn::remote_key::RemoteKey;
+use crate::distributed_txn::read_set::answered::FetchedKeys;
+use crate::distributed_txn::read_set::key_counts::KeyCounts;
+use crate::distributed_txn::read_set::trials::Trials;
+use crate::distributed_txn::read_set::{ActiveReadSet, Executed, MissingInputs};
+use crate::distributed_txn::remote_key::{RemoteKey, run_on_read_set};
 use crate::distributed_txn::scouting::{Scouting, Step};
 use crate::distributed_txn::script_batches::Stopwatch;
-use crate::executor::{self, Call, Mode, owned};
-use crate::long_work;
-use crate::worker::Worker;
+use crate::executor::{Call, Mode, owned};
 use crate::worker::command::Command;
-use crate::worker::definition_commit;
+use crate::worker::execute::{note_call, run_call};
+use crate::worker::handlers::driver;
+use crate::worker::{WorkerState, definition_commit};
+use crate::{executor, long_work};
 use quorate_base::ShardId;
 use quorate_base::limits::COMMAND_BYTES_MAX;
 use quorate_cluster::config::Limits;
@@ -42,23 +43,23 @@ pub(crate) struct Execution {
 impl Execution {
     /// Returns `None` if the read set is malformed.
     pub(crate) fn new(
-        worker: &mut Worker,
+        worker: &mut WorkerState,
         whole: &mut ReadSetCommands,
         (proto, retried): (Proto, bool),
         copied: FetchedKeys,
         scouting: Option<Scouting>,
     ) -> Option<Self> {
-        long_work::expect(&worker.config, whole.key_count.max(whole.listed.len()));
-        let turn = &mut worker.turn;
+        long_work::expect(&worker.cx.config, whole.key_count.max(whole.listed.len()));
+        let turn = &mut worker.cx.turn;
         let chance = *whole.chance.get_or_insert_with(|| ScriptInputs {
             time_us: turn.next_time_us(),
             now: Db::time_of_read_set(&copied.items, turn.now.wall),
             seed: turn.prng.next_u64(),
         });
-        let mut db = Db::of_read_set(worker.shards.db.map(), &copied.items, chance.now)?;
-        db.want_events(worker.shards.db.wanted_events());
-        db.keep_expired(worker.redis_sync.source().is_some());
-        let keys = worker.driver().keys_of_whole(whole);
+        let mut db = Db::of_read_set(worker.replicas.shards.db.map(), &copied.items, chance.now)?;
+        db.want_events(worker.replicas.shards.db.wanted_events());
+        db.keep_expired(worker.cx.redis_sync.source().is_some());
+        let keys = driver(worker).keys_of_whole(whole);
         let with_kind = |key: &Vec<u8>| {
             let kind = db.loaded(key).map(Entry::kind);
             (kind.is_some() || copied.remote.contains_key(key)).then(|| (key.clone(), kind))
@@ -72,7 +73,7 @@ impl Execution {
             }
         };
         let read_set = ActiveReadSet {
-            execution: worker.functions.begin_execution(worker.id),
+            execution: worker.cx.functions.begin_execution(worker.cx.id),
             trials: None,
             db,
             keys,
@@ -88,7 +89,13 @@ impl Execution {
             listed: None,
             dropped: Arc::default(),
             dropped_before_script: Arc::default(),
-            has_deletion_events: worker.shards.db.wanted_events().classes.has(Classes::GENERIC),
+            has_deletion_events: worker
+                .replicas
+                .shards
+                .db
+                .wanted_events()
+                .classes
+                .has(Classes::GENERIC),
             calls: 0,
             scouting,
             guesses: 0,
@@ -130,18 +137,18 @@ impl Execution {
     /// Executes the remaining commands, until one fails or waits for a step, or the stopwatch is over.
     pub(crate) fn run(
         mut self,
-        worker: &mut Worker,
+        worker: &mut WorkerState,
         whole: &ReadSetCommands,
         stopwatch: &Stopwatch,
     ) -> Self {
-        std::mem::swap(&mut worker.shards.db, &mut self.read_set.db);
-        worker.cluster.transactions.read_set = Some(self.read_set);
-        let real = worker.turn.override_chance(self.chance);
+        std::mem::swap(&mut worker.replicas.shards.db, &mut self.read_set.db);
+        worker.router.transactions.read_set = Some(self.read_set);
+        let real = worker.cx.turn.override_chance(self.chance);
         // A full disk here does not limit effects that the shards' leaders record; they check theirs.
         let local_bytes_max =
-            std::mem::replace(&mut worker.settings.command_bytes_max, COMMAND_BYTES_MAX);
+            std::mem::replace(&mut worker.cx.settings.command_bytes_max, COMMAND_BYTES_MAX);
         for (at, args) in whole.commands.iter().enumerate() {
-            long_work::note_progress(&worker.config, at);
+            long_work::note_progress(&worker.cx.config, at);
             if definition_commit::is_stage(args) {
                 definition_commit::stage(worker, args);
             }
@@ -163,7 +170,7 @@ impl Execution {
             let (has_ended, id) =
                 (std::mem::take(&mut read_set.has_ended_script), read_set.execution);
             if has_ended {
-                worker.functions.discard_execution(id);
+                worker.cx.functions.discard_execution(id);
                 self.ended.extend(reply.iter().map(|reply| (at, reply.clone())));
             }
             self.replies.push(reply);
@@ -174,17 +181,17 @@ impl Execution {
                 break;
             }
         }
-        if worker.functions.is_staging() {
-            worker.functions.end_staging();
+        if worker.cx.functions.is_staging() {
+            worker.cx.functions.end_staging();
         }
-        worker.settings.command_bytes_max = local_bytes_max;
-        worker.turn.restore_chance(real);
-        self.read_set = worker.cluster.transactions.read_set.take().expect("it was put there");
+        worker.cx.settings.command_bytes_max = local_bytes_max;
+        worker.cx.turn.restore_chance(real);
+        self.read_set = worker.router.transactions.read_set.take().expect("it was put there");
         self.read_set.end_trials();
         if self.read_set.is_guess() {
-            worker.functions.discard_execution(self.read_set.execution);
+            worker.cx.functions.discard_execution(self.read_set.execution);
         }
-        std::mem::swap(&mut worker.shards.db, &mut self.read_set.db);
+        std::mem::swap(&mut worker.replicas.shards.db, &mut self.read_set.db);
         self
     }
 
@@ -264,19 +271,19 @@ impl Execution {
     }
 }
 
-fn active(worker: &mut Worker) -> &mut ActiveReadSet {
-    worker.cluster.transactions.read_set.as_mut().expect("a read set is active")
+fn active(worker: &mut WorkerState) -> &mut ActiveReadSet {
+    worker.router.transactions.read_set.as_mut().expect("a read set is active")
 }
 
 /// Executes a data command on the read set. Defers a server command and returns its index.
 fn execute_or_defer(
-    worker: &mut Worker,
+    worker: &mut WorkerState,
     args: &Args,
     shards: &[ShardId],
     mode: Mode,
     proto: Proto,
 ) -> Result<Vec<u8>, usize> {
-    let Some(Command::Data(spec)) = worker.commands.get(args.first()) else {
+    let Some(Command::Data(spec)) = worker.cx.commands.get(args.first()) else {
         let later = &mut active(worker).later;
         later.push(args.clone());
         return Err(later.len() - 1);
@@ -284,10 +291,10 @@ fn execute_or_defer(
     let (args, mut reply, now) = (args.slices(), Vec::new(), active(worker).now);
     let call = Call { spec, args: &args, shards, proto, now, mode };
     let done = match spec.is(flag::SCRIPT) {
-        true => worker.run_call(&call, &mut reply),
-        false => worker.run_on_read_set(&call, &mut reply),
+        true => run_call(worker, &call, &mut reply),
+        false => run_on_read_set(worker, &call, &mut reply),
     };
-    worker.driver().note_referred();
+    driver(worker).note_referred();
     let read_set = active(worker);
     match done {
         Ok(block) => read_set.again = block.map(|block| (owned(&args, &block), block)),
@@ -297,7 +304,7 @@ fn execute_or_defer(
         }
     }
     if !reply.is_empty() {
-        worker.note_call(spec, &args, &reply, None);
+        note_call(worker, spec, &args, &reply, None);
     }
     Ok(reply)
 }

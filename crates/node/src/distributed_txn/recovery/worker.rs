@@ -1,13 +1,16 @@
 //! The worker's side of `recovery.rs`.
 
+use crate::distributed_txn::locks::worker::break_cycles;
 use crate::distributed_txn::participant::Participant;
 use crate::distributed_txn::recovery::{AGAIN_MS, FORGET_MS, Grace, RecoveryTasks, TIMEOUT_MS};
 use crate::executor::Done;
 use crate::gateway::REQUEST_ROUND_TRIPS;
 use crate::membership::rollout::{Sequel, worker as rollout};
 use crate::replication::proposer::Proposer;
-use crate::script::functions::read_answer;
-use crate::worker::{Worker, coordinator};
+use crate::script::functions::{broadcast_definitions, read_answer};
+use crate::worker::atomic_unit::publish_all;
+use crate::worker::handlers::{driver, participant, proposer};
+use crate::worker::{WorkerState, coordinator};
 use quorate_base::mutation::NodeGuard;
 use quorate_base::rare::RarePath;
 use quorate_base::{Index, Millis, ShardId};
@@ -18,135 +21,140 @@ use quorate_protocol::peer::message::Body;
 use quorate_protocol::request::{InternalRequest, PendingRequest};
 use std::collections::{BTreeSet, VecDeque};
 
-impl Worker {
-    /// Performs the shard's recovery work that is due.
-    pub(crate) fn tick_transactions(&mut self, shard: ShardId) {
-        if !self.shards.is_primary(shard) || self.stopping {
-            let duties = &mut self.shards.replica(shard).duties;
-            if duties.taken_up {
-                *duties = RecoveryTasks::default();
-            }
-            return;
+/// Performs the shard's recovery work that is due.
+pub(crate) fn tick_transactions(worker: &mut WorkerState, shard: ShardId) {
+    if !worker.replicas.shards.is_primary(shard) || worker.cx.stopping {
+        let duties = &mut worker.replicas.shards.replica(shard).duties;
+        if duties.taken_up {
+            *duties = RecoveryTasks::default();
         }
-        if !self.shards.replica(shard).duties.taken_up {
-            self.participant().take_up_transactions(shard);
+        return;
+    }
+    if !worker.replicas.shards.replica(shard).duties.taken_up {
+        participant(worker).take_up_transactions(shard);
+    }
+    let (now, commit) = (worker.cx.turn.now.mono, worker.replicas.shards.commits[shard as usize]);
+    let commit = if NodeGuard::DecisionCommitted.is_on() { commit } else { Index::MAX };
+    let duties = &mut worker.replicas.shards.replica(shard).duties;
+    let mut agreed = Vec::new();
+    while let Some((_, id)) = duties.fresh.pop_front_if(|(index, _)| *index <= commit) {
+        agreed.push(id);
+    }
+    let mut again = Vec::new();
+    while let Some((_, id, to)) = duties.again.pop_front_if(|(at, ..)| *at <= now) {
+        again.push((id, to));
+    }
+    let mut queries = Vec::new();
+    while let Some((_, id, grace)) = duties.ask.pop_front_if(|(at, ..)| *at <= now) {
+        queries.push((id, grace));
+    }
+    for id in agreed {
+        send_decision(worker, shard, id);
+        coordinator::on_committed(worker, shard, id);
+    }
+    again.into_iter().for_each(|(id, to)| send_decision_to(worker, shard, id, to));
+    if !queries.is_empty() {
+        break_cycles(worker, shard);
+    }
+    let waiting =
+        (!queries.is_empty()).then(|| worker.replicas.shards.replica(shard).waiting.transactions());
+    for (id, grace) in queries {
+        let is_prepared = worker.replicas.shards.db.get(shard).is_some_and(|it| it.is_prepared(id));
+        let waits = waiting.as_ref().is_some_and(|waiting| waiting.contains(&id));
+        if !is_prepared && !waits && !worker.replicas.shards.replica(shard).holds.has(id) {
+            continue;
         }
-        let (now, commit) = (self.turn.now.mono, self.shards.commits[shard as usize]);
-        let commit = if NodeGuard::DecisionCommitted.is_on() { commit } else { Index::MAX };
-        let duties = &mut self.shards.replica(shard).duties;
-        let mut agreed = Vec::new();
-        while let Some((_, id)) = duties.fresh.pop_front_if(|(index, _)| *index <= commit) {
-            agreed.push(id);
+        worker.replicas.shards.replica(shard).duties.ask.push_back((now + TIMEOUT_MS, id, grace));
+        if grace.is_some_and(|grace| grace.lasts(now, &worker.cx.links)) {
+            continue;
         }
-        let mut again = Vec::new();
-        while let Some((_, id, to)) = duties.again.pop_front_if(|(at, ..)| *at <= now) {
-            again.push((id, to));
-        }
-        let mut queries = Vec::new();
-        while let Some((_, id, grace)) = duties.ask.pop_front_if(|(at, ..)| *at <= now) {
-            queries.push((id, grace));
-        }
-        for id in agreed {
-            self.send_decision(shard, id);
-            coordinator::on_committed(self, shard, id);
-        }
-        again.into_iter().for_each(|(id, to)| self.send_decision_to(shard, id, to));
-        if !queries.is_empty() {
-            self.break_cycles(shard);
-        }
-        let waiting =
-            (!queries.is_empty()).then(|| self.shards.replica(shard).waiting.transactions());
-        for (id, grace) in queries {
-            let is_prepared = self.shards.db.get(shard).is_some_and(|it| it.is_prepared(id));
-            let waits = waiting.as_ref().is_some_and(|waiting| waiting.contains(&id));
-            if !is_prepared && !waits && !self.shards.replica(shard).holds.has(id) {
-                continue;
-            }
-            self.shards.replica(shard).duties.ask.push_back((now + TIMEOUT_MS, id, grace));
-            if grace.is_some_and(|grace| grace.lasts(now, &self.links)) {
-                continue;
-            }
-            self.turn.mark(RarePath::FateAsked);
-            let is_over =
-                self.topology.cluster_map().is_some_and(|map| map.is_over(id.coordinator));
-            if is_over && self.topology.has(Feature::ShardEndsAfterTransactions) {
-                self.on_outcome(shard, id, b":0\r\n");
-            } else {
-                self.driver().ask_shard_for(
-                    InternalRequest::RequestState { shard, id },
-                    id.coordinator,
-                    Body::RequestState(id.request),
-                );
-            }
-        }
-        if self.shards.replica(shard).duties.forget_at.is_some_and(|at| at <= now) {
-            self.shards.touch(&mut self.turn, shard);
-            self.proposer().forget_settled(shard);
+        worker.cx.turn.mark(RarePath::FateAsked);
+        let is_over =
+            worker.cx.topology.cluster_map().is_some_and(|map| map.is_over(id.coordinator));
+        if is_over && worker.cx.topology.has(Feature::ShardEndsAfterTransactions) {
+            on_outcome(worker, shard, id, b":0\r\n");
+        } else {
+            driver(worker).ask_shard_for(
+                InternalRequest::RequestState { shard, id },
+                id.coordinator,
+                Body::RequestState(id.request),
+            );
         }
     }
+    if worker.replicas.shards.replica(shard).duties.forget_at.is_some_and(|at| at <= now) {
+        worker.replicas.shards.touch(&mut worker.cx.turn, shard);
+        proposer(worker).forget_settled(shard);
+    }
+}
 
-    /// Sends a commit decision to all participants.
-    pub(crate) fn send_decision(&mut self, shard: ShardId, id: RequestId) {
-        let Some(decided) = self.shards.db.get(shard).and_then(|keyspace| keyspace.decision(id))
-        else {
-            return;
-        };
-        let missing: BTreeSet<ShardId> = decided.shards.iter().copied().collect();
-        if missing.is_empty() {
-            return self.participant().note_settled(shard, id);
-        }
-        self.shards.replica(shard).duties.missing.insert(id, missing.clone());
-        match self.shards.db.map().meta().filter(|meta| missing.contains(meta)) {
-            Some(meta) => self.send_decision_to(shard, id, meta),
-            None => missing.into_iter().for_each(|to| self.send_decision_to(shard, id, to)),
-        }
+/// Sends a commit decision to all participants.
+pub(crate) fn send_decision(worker: &mut WorkerState, shard: ShardId, id: RequestId) {
+    let Some(decided) =
+        worker.replicas.shards.db.get(shard).and_then(|keyspace| keyspace.decision(id))
+    else {
+        return;
+    };
+    let missing: BTreeSet<ShardId> = decided.shards.iter().copied().collect();
+    if missing.is_empty() {
+        return participant(worker).note_settled(shard, id);
     }
+    worker.replicas.shards.replica(shard).duties.missing.insert(id, missing.clone());
+    match worker.replicas.shards.db.map().meta().filter(|meta| missing.contains(meta)) {
+        Some(meta) => send_decision_to(worker, shard, id, meta),
+        None => missing.into_iter().for_each(|to| send_decision_to(worker, shard, id, to)),
+    }
+}
 
-    /// Handles a participant's reply to a decision. That of the meta group has the new definitions.
-    pub(crate) fn on_settled(&mut self, id: TransactionId, shard: ShardId, reply: &[u8]) {
-        self.participant().on_settled(id.coordinator, id.request, shard, reply);
-        if self.shards.db.map().meta() != Some(shard) || reply.starts_with(b"-") {
-            return;
-        }
-        let known = read_answer(reply).map(|(known, _)| known).unwrap_or_default();
-        self.broadcast_definitions(&known);
-        rollout::begin(self, Sequel::Settle(id), known.version);
+/// Handles a participant's reply to a decision. That of the meta group has the new definitions.
+pub(crate) fn on_settled(
+    worker: &mut WorkerState,
+    id: TransactionId,
+    shard: ShardId,
+    reply: &[u8],
+) {
+    participant(worker).on_settled(id.coordinator, id.request, shard, reply);
+    if worker.replicas.shards.db.map().meta() != Some(shard) || reply.starts_with(b"-") {
+        return;
     }
+    let known = read_answer(reply).map(|(known, _)| known).unwrap_or_default();
+    broadcast_definitions(worker, &known);
+    rollout::begin(worker, Sequel::Settle(id), known.version);
+}
 
-    /// Sends a decision to the other participants, now that all nodes use its definitions.
-    pub(crate) fn settle_after_definitions(&mut self, id: TransactionId) {
-        if self.shards.get(id.coordinator).is_none_or(|it| it.replica.is_none()) {
-            return;
-        }
-        let duties = &mut self.shards.replica(id.coordinator).duties;
-        let (missing, messages) =
-            (duties.missing.get(&id.request).cloned(), duties.messages.remove(&id.request));
-        self.publish_all(messages.unwrap_or_default());
-        for to in missing.into_iter().flatten() {
-            self.send_decision_to(id.coordinator, id.request, to);
-        }
+/// Sends a decision to the other participants, now that all nodes use its definitions.
+pub(crate) fn settle_after_definitions(worker: &mut WorkerState, id: TransactionId) {
+    if worker.replicas.shards.get(id.coordinator).is_none_or(|it| it.replica.is_none()) {
+        return;
     }
+    let duties = &mut worker.replicas.shards.replica(id.coordinator).duties;
+    let (missing, messages) =
+        (duties.missing.get(&id.request).cloned(), duties.messages.remove(&id.request));
+    publish_all(worker, messages.unwrap_or_default());
+    for to in missing.into_iter().flatten() {
+        send_decision_to(worker, id.coordinator, id.request, to);
+    }
+}
 
-    fn send_decision_to(&mut self, shard: ShardId, request: RequestId, to: ShardId) {
-        let internal = InternalRequest::Settled { coordinator: shard, request, shard: to };
-        let id = TransactionId { coordinator: shard, request };
-        self.driver().ask_shard_for(internal, to, Body::Settle { id, committed: true });
-    }
+fn send_decision_to(worker: &mut WorkerState, shard: ShardId, request: RequestId, to: ShardId) {
+    let internal = InternalRequest::Settled { coordinator: shard, request, shard: to };
+    let id = TransactionId { coordinator: shard, request };
+    driver(worker).ask_shard_for(internal, to, Body::Settle { id, committed: true });
+}
 
-    /// Settles a transaction that `shard` has prepared, according to the coordinator's reply.
-    pub(crate) fn on_outcome(&mut self, shard: ShardId, id: TransactionId, reply: &[u8]) {
-        let committed = match reply {
-            b":1\r\n" => true,
-            b":0\r\n" => false,
-            // The query will be repeated.
-            _ => return,
-        };
-        self.driver().ask_shard_for(
-            InternalRequest::Nothing,
-            shard,
-            Body::Settle { id, committed },
-        );
-    }
+/// Settles a transaction that `shard` has prepared, according to the coordinator's reply.
+pub(crate) fn on_outcome(
+    worker: &mut WorkerState,
+    shard: ShardId,
+    id: TransactionId,
+    reply: &[u8],
+) {
+    let committed = match reply {
+        b":1\r\n" => true,
+        b":0\r\n" => false,
+        // The query will be repeated.
+        _ => return,
+    };
+    driver(worker).ask_shard_for(InternalRequest::Nothing, shard, Body::Settle { id, committed });
 }
 
 impl Participant<'_> {

@@ -1,7 +1,8 @@
 //! The replicas of a cache exchange their reads and choose an evictor (`crate::eventual::cache`).
 
 use crate::eventual::handler::{EventualView, Replicator};
-use crate::worker::Worker;
+use crate::worker::WorkerState;
+use crate::worker::handlers::{eventual_view, loader, replicator};
 use quorate_base::ids::NodeId;
 use quorate_base::{Millis, ShardId};
 use quorate_cluster::Feature;
@@ -11,25 +12,23 @@ use quorate_protocol::peer::eventual::{CacheReport, EventualMessage};
 /// A sync that takes this long shows a stalled disk.
 const STALLED_SYNC_MS: Millis = 500;
 
-impl Worker {
-    /// Handles the report of another replica.
-    pub(super) fn on_cache_report(&mut self, shard: ShardId, mut report: CacheReport) {
-        let Some(own) = self.shards.local_replica(shard) else { return };
-        let Some(author) = own.streams.get(report.copy).map(|peer| peer.node) else { return };
-        let yields = report.suspends
-            || report.evicts && (report.copy < own.id || self.eventual_view().is_disk_stalled());
-        let now = self.turn.now.mono;
-        if let Some(own) = self.shards.local_replica_mut(shard).filter(|_| yields) {
-            own.cache.step_down(now, report.evicts.then_some(author));
-            self.maintenance.sizes.on_role_change();
-        }
-        let forward_to = std::mem::take(&mut report.forward_to);
-        self.replicator().send_cache_report(shard, &forward_to, &report);
-        if !report.reads.is_empty() && self.shards.is_open(shard) {
-            self.shards.touch(&mut self.turn, shard);
-            self.shards.db.shard(shard).apply_reads(&report.reads);
-            self.loader().note_reads(shard);
-        }
+/// Handles the report of another replica.
+pub(super) fn on_cache_report(worker: &mut WorkerState, shard: ShardId, mut report: CacheReport) {
+    let Some(own) = worker.replicas.shards.local_replica(shard) else { return };
+    let Some(author) = own.streams.get(report.copy).map(|peer| peer.node) else { return };
+    let yields = report.suspends
+        || report.evicts && (report.copy < own.id || eventual_view(worker).is_disk_stalled());
+    let now = worker.cx.turn.now.mono;
+    if let Some(own) = worker.replicas.shards.local_replica_mut(shard).filter(|_| yields) {
+        own.cache.step_down(now, report.evicts.then_some(author));
+        worker.replicas.maintenance.sizes.on_role_change();
+    }
+    let forward_to = std::mem::take(&mut report.forward_to);
+    replicator(worker).send_cache_report(shard, &forward_to, &report);
+    if !report.reads.is_empty() && worker.replicas.shards.is_open(shard) {
+        worker.replicas.shards.touch(&mut worker.cx.turn, shard);
+        worker.replicas.shards.db.shard(shard).apply_reads(&report.reads);
+        loader(worker).note_reads(shard);
     }
 }
 

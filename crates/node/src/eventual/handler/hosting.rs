@@ -15,13 +15,21 @@
 //! A listed replica that is beyond repair retires itself once a peer is intact (`worker/repair/lost.rs`), so
 //! that its readable batches are adopted. One that the node no longer has is reported as gone.
 
+use crate::eventual::handler::streams::after_merging;
 use crate::eventual::handler::{EventualView, Replicator};
 use crate::eventual::streams::BATCHES_BYTES;
 use crate::eventual::{Leaving, LocalReplica};
+use crate::maintenance::on_flush_wanted;
 use crate::maintenance::read_ahead::Reader;
+use crate::membership::hosting::worker::leave;
+use crate::migration::source::worker::submit_change;
 use crate::replication::replica::Phase;
-use crate::worker::Worker;
-use crate::worker::repair::lost;
+use crate::replication::snapshot::worker::end_snapshots;
+use crate::worker::WorkerState;
+use crate::worker::execute::bound_turn;
+use crate::worker::handlers::{eventual_view, maintainer, migrator, proposer, replicator};
+use crate::worker::log_outputs::stop_serving;
+use crate::worker::repair::{check_damage, lost, on_failed_replay, on_failed_use, reopen};
 use quorate_base::ids::NodeId;
 use quorate_base::mutation::{EventualBug, Mutation, active};
 use quorate_base::{Millis, ShardId};
@@ -46,425 +54,450 @@ const AGAIN_MS: Millis = 2_000;
 /// How long a retired replica keeps a shard's second copy for a successor that is not listed yet.
 const SUCCESSOR_MS: Millis = 5_000;
 
-impl Worker {
-    /// Takes one step towards the state that the cluster map lists for this node.
-    pub(super) fn tick_local_replica(&mut self, shard: ShardId) {
-        let copies = &self.shards.eventual(shard).expect("the shard is eventual").copies;
-        let (wanted, last_id) = (copies.at(self.links.node).copied(), copies.last_id);
-        let has = self.shards[shard].log.copy();
-        let is_dropping = self.shards.replica(shard).dropping;
-        match (&self.shards.replica(shard).phase, has) {
-            (Phase::Absent, _) if !is_dropping => match wanted {
-                Some(wanted) if wanted.state == EventualState::Joining => {
-                    self.replicator().begin_joining(shard, wanted);
-                }
-                Some(wanted) => {
-                    self.ask_meta_for(shard, ReplicaSetChange::Gone(wanted.name.id));
-                }
-                None => {}
-            },
-            // This node's map may be older than its replica.
-            (Phase::Serving | Phase::Damaged { .. } | Phase::Installing(_), Some(name))
-                if name.id <= last_id =>
-            {
-                self.tick_replica(shard, wanted);
+/// Takes one step towards the state that the cluster map lists for this node.
+pub(super) fn tick_local_replica(worker: &mut WorkerState, shard: ShardId) {
+    let copies = &worker.replicas.shards.eventual(shard).expect("the shard is eventual").copies;
+    let (wanted, last_id) = (copies.at(worker.cx.links.node).copied(), copies.last_id);
+    let has = worker.replicas.shards[shard].log.copy();
+    let is_dropping = worker.replicas.shards.replica(shard).dropping;
+    match (&worker.replicas.shards.replica(shard).phase, has) {
+        (Phase::Absent, _) if !is_dropping => match wanted {
+            Some(wanted) if wanted.state == EventualState::Joining => {
+                replicator(worker).begin_joining(shard, wanted);
             }
-            _ => {}
-        }
-        self.end_snapshots(shard);
-    }
-
-    fn tick_replica(&mut self, shard: ShardId, wanted: Option<Listed>) {
-        let has_data = self.shards.local_replica(shard).is_some();
-        let is_damaged = matches!(self.shards.replica(shard).phase, Phase::Damaged { .. });
-        match self.shards.listed(shard) {
-            Some(listed) if listed.state == EventualState::Joining && !is_damaged => {
-                self.join(shard);
+            Some(wanted) => {
+                ask_meta_for(worker, shard, ReplicaSetChange::Gone(wanted.name.id));
             }
-            // It was the last to be left, and serves nothing.
-            _ if has_data && is_damaged && wanted.is_some_and(|it| it.state.writes()) => {
-                self.replicator().end_local_replica(shard);
-            }
-            Some(listed) if listed.state.writes() && has_data => self.serve_as(shard, listed),
-            Some(Listed { state: EventualState::Retired, .. }) | None if has_data => {
-                self.set_open(shard, false);
-                self.offer_writes(shard);
-            }
-            _ => match wanted.filter(|wanted| wanted.state != EventualState::Joining) {
-                Some(wanted) => self.give_up_replica(shard, wanted),
-                None => self.drop_local_replica(shard),
-            },
-        }
-    }
-
-    /// Takes one step to remove an unusable replica. The meta group decides, because the last one must be
-    /// kept.
-    fn give_up_replica(&mut self, shard: ShardId, wanted: Listed) {
-        let id = wanted.name.id;
-        let may_have_writes = self.may_have_writes(shard, id);
-        if may_have_writes && !lost::is_replaceable(self, shard, wanted) {
-            return;
-        }
-        let copies = &self.shards.eventual(shard).expect("the shard is eventual").copies;
-        let other = copies.members().find(|it| it.name.id != id && it.state.writes());
-        let other = other.map(|it| it.name.id);
-        if !may_have_writes {
-            self.ask_meta_for(shard, ReplicaSetChange::Gone(id));
-        } else if wanted.state == EventualState::Retired {
-            self.salvage_backlog(shard, id);
-        } else {
-            let retire = other.map(|other| ReplicaSetChange::Retire(id, other));
-            self.ask_meta_for(shard, retire.unwrap_or(ReplicaSetChange::Gone(id)));
-        }
-    }
-
-    /// Whether this node's table and log are those of replica `id`, and not of a predecessor.
-    fn may_have_writes(&mut self, shard: ShardId, id: ReplicaId) -> bool {
-        let (local, keyspace) = (&self.shards.logs[shard], self.shards.db.shard(shard));
-        match local.log.copy() {
-            _ if local.log.last_index() == 0 && local.log.entries_after_gap().is_empty() => false,
-            Some(ReplicaName::NONE) if keyspace.durable().applied == 0 => true,
-            Some(ReplicaName::NONE) => keyspace.table_knows_replica(id) != Ok(false),
-            name => name.is_some_and(|name| name.id == id) && !local.log.is_lost(),
-        }
-    }
-
-    /// Starts a retired replica that has nothing but its readable batches, to offer those.
-    fn salvage_backlog(&mut self, shard: ShardId, id: ReplicaId) {
-        let is_flushing = self.shards.db.shard(shard).is_flushing();
-        let log = &self.shards[shard].log;
-        if log.commit() < log.last_index() || is_flushing {
-            return;
-        }
-        let (first, durable) = (log.journal_from(), self.reopen(shard));
-        let log = self.shards[shard].entries_after(durable.max(first - 1));
-        let mut loss = std::mem::take(&mut self.shards.eventual_mut(shard).loss);
-        loss.add_own(Vec::from_iter(
-            self.shards[shard].log.entries_after_gap().into_iter().map(|it| it.payload),
-        ));
-        let gathered = (log.last().map_or(durable, |it| it.index) + 1..).zip(loss.batches());
-        let batches = log.iter().map(|it| (it.index, &it.payload[..])).chain(gathered);
-        self.shards.db.shard(shard).salvage_backlog(batches);
-        self.shards.eventual_mut(shard).loss = loss;
-        let own = LocalReplica::new(id, durable, &VersionVector::default());
-        self.shards.eventual_mut(shard).own = Some(own);
-        self.migrator().hurry(shard);
-    }
-
-    /// Requests a change from the meta group. Returns false if it cannot be asked now.
-    pub(super) fn ask_meta_for(&mut self, shard: ShardId, change: ReplicaSetChange) -> bool {
-        if !self.eventual_view().may_ask_meta(shard) {
-            return false;
-        }
-        let (now, eventual) = (self.turn.now.mono, self.shards.eventual_mut(shard));
-        let epoch = eventual.copies.epoch;
-        eventual.last_request = Some((epoch, now));
-        self.submit_change(Change::ReplicaSet { shard, epoch, change });
-        true
-    }
-
-    fn drop_local_replica(&mut self, shard: ShardId) {
-        if !matches!(&self.shards.replica(shard).phase, Phase::Installing(it) if it.is_writing()) {
-            self.turn.report_shard_event(shard, ShardEventKind::ReplicaRemoved, None);
-            self.leave(shard);
-        }
-    }
-
-    // --- joining -----------------------------------------------------------------------------
-
-    fn join(&mut self, shard: ShardId) {
-        let Some(own) = self.shards.local_replica(shard) else {
-            if self.shards.is_serving(shard) {
-                self.replicator().request_replica_snapshot(shard);
-            }
-            return;
-        };
-        let has_caught_up = own.streams.iter().any(|(_, peer)| peer.inflow.has_caught_up());
-        if let Some(name) = self.shards[shard].log.copy().filter(|_| has_caught_up) {
-            self.ask_meta_for(shard, ReplicaSetChange::Ready(name));
-        } else if self.eventual_view().knows_no_source(shard) {
-            // It is still listed, so it starts again with a current table.
-            self.drop_local_replica(shard);
-        }
-    }
-
-    /// Whether the local table is recent enough for the replica joining at `node`. Requests a flush
-    /// if it is not.
-    pub(crate) fn has_table_for(&mut self, shard: ShardId, node: NodeId) -> bool {
-        let joins = |it: &&Listed| {
-            it.state == EventualState::Joining && self.eventual_view().may_make_batches(shard)
-        };
-        let listed =
-            self.shards.eventual(shard).and_then(|eventual| eventual.copies.at(node)).filter(joins);
-        let Some(id) =
-            listed.map(|it| it.name.id).filter(|id| self.shards.merged(shard).roster().has(*id))
-        else {
-            return false;
-        };
-        let is_ready = self.shards.db.shard(shard).table_knows_replica(id) == Ok(true);
-        if !is_ready && !self.check_damage(shard) {
-            self.proposer().propose_one(shard);
-            self.on_flush_wanted(shard);
-        }
-        is_ready
-    }
-
-    // --- serving -----------------------------------------------------------------------------
-
-    fn serve_as(&mut self, shard: ShardId, listed: Listed) {
-        let now = self.turn.now.mono;
-        if self.topology.has(Feature::MergeRules) {
-            // The roster below must not join a batch that began in the older format.
-            self.proposer().propose_one(shard);
-            self.shards.db.shard(shard).upgrade_batch_format();
-        }
-        self.follow_roster(shard);
-        // Stranded peers are replaced from this table, which only an open replica sends.
-        let stays = listed.state == EventualState::Serving
-            || !self.eventual_view().stranded_peers(shard).is_empty();
-        let Some(own) = self.shards.local_replica_mut(shard) else { return };
-        if stays {
-            own.leaving = None;
-            return self.set_open(shard, true);
-        }
-        let until = if own.is_open { now + GRACE_MS } else { now };
-        match *own.leaving.get_or_insert(Leaving::Open(until)) {
-            Leaving::Open(until) if now < until => {}
-            Leaving::Open(_) => {
-                self.set_open(shard, false);
-                let last = Leaving::Closed(self.shards[shard].log.last_index(), now + GRACE_MS);
-                self.shards.local_replica_mut(shard).expect("it was just here").leaving =
-                    Some(last);
-            }
-            Leaving::Closed(index, until) => {
-                let copies = &self.shards.eventual(shard).expect("the shard is eventual").copies;
-                let stays = |it: &&Listed| it.state == EventualState::Serving;
-                let has_all = |other: &Listed| {
-                    self.eventual_view().has_changes_upto(shard, other.name.id, index)
-                };
-                let staying = || copies.members().filter(stays);
-                let Some(holder) = staying().find(|it| has_all(it)) else { return };
-                if staying().all(has_all) {
-                    self.ask_meta_for(shard, ReplicaSetChange::Gone(listed.name.id));
-                } else if now >= until {
-                    // If the holder is lost, adoption needs the timestamps that retirement keeps.
-                    let change = ReplicaSetChange::Retire(listed.name.id, holder.name.id);
-                    self.ask_meta_for(shard, change);
-                }
-            }
-        }
-    }
-
-    fn set_open(&mut self, shard: ShardId, is_open: bool) {
-        let Some(own) = self.shards.local_replica_mut(shard) else { return };
-        if std::mem::replace(&mut own.is_open, is_open) && !is_open {
-            self.proposer().propose_one(shard);
-            self.stop_serving(shard);
-        }
-    }
-
-    /// Logs the replica set in a batch, if the map's epoch is newer than the roster's.
-    fn follow_roster(&mut self, shard: ShardId) {
-        let copies = &self.shards.eventual(shard).expect("the shard is eventual").copies;
-        if copies.epoch > self.shards.merged(shard).roster().epoch()
-            && self.eventual_view().can_log_batches(shard)
+            None => {}
+        },
+        // This node's map may be older than its replica.
+        (Phase::Serving | Phase::Damaged { .. } | Phase::Installing(_), Some(name))
+            if name.id <= last_id =>
         {
-            let (epoch, ids) =
-                (copies.epoch, Vec::from_iter(copies.members().map(|it| it.name.id)));
-            let retired = copies.all.iter().filter(|it| it.state == EventualState::Retired);
-            let retired = Vec::from_iter(retired.map(|it| it.name.id));
-            self.replicator()
-                .make_batch(shard, |keyspace| keyspace.follow_roster(epoch, &ids, &retired));
-            self.check_epoch(shard);
+            tick_replica(worker, shard, wanted);
+        }
+        _ => {}
+    }
+    end_snapshots(worker, shard);
+}
+
+fn tick_replica(worker: &mut WorkerState, shard: ShardId, wanted: Option<Listed>) {
+    let has_data = worker.replicas.shards.local_replica(shard).is_some();
+    let is_damaged = matches!(worker.replicas.shards.replica(shard).phase, Phase::Damaged { .. });
+    match worker.replicas.shards.listed(shard) {
+        Some(listed) if listed.state == EventualState::Joining && !is_damaged => {
+            join(worker, shard);
+        }
+        // It was the last to be left, and serves nothing.
+        _ if has_data && is_damaged && wanted.is_some_and(|it| it.state.writes()) => {
+            replicator(worker).end_local_replica(shard);
+        }
+        Some(listed) if listed.state.writes() && has_data => serve_as(worker, shard, listed),
+        Some(Listed { state: EventualState::Retired, .. }) | None if has_data => {
+            set_open(worker, shard, false);
+            offer_writes(worker, shard);
+        }
+        _ => match wanted.filter(|wanted| wanted.state != EventualState::Joining) {
+            Some(wanted) => give_up_replica(worker, shard, wanted),
+            None => drop_local_replica(worker, shard),
+        },
+    }
+}
+
+/// Takes one step to remove an unusable replica. The meta group decides, because the last one must be
+/// kept.
+fn give_up_replica(worker: &mut WorkerState, shard: ShardId, wanted: Listed) {
+    let id = wanted.name.id;
+    let may_have_writes = may_have_writes(worker, shard, id);
+    if may_have_writes && !lost::is_replaceable(worker, shard, wanted) {
+        return;
+    }
+    let copies = &worker.replicas.shards.eventual(shard).expect("the shard is eventual").copies;
+    let other = copies.members().find(|it| it.name.id != id && it.state.writes());
+    let other = other.map(|it| it.name.id);
+    if !may_have_writes {
+        ask_meta_for(worker, shard, ReplicaSetChange::Gone(id));
+    } else if wanted.state == EventualState::Retired {
+        salvage_backlog(worker, shard, id);
+    } else {
+        let retire = other.map(|other| ReplicaSetChange::Retire(id, other));
+        ask_meta_for(worker, shard, retire.unwrap_or(ReplicaSetChange::Gone(id)));
+    }
+}
+
+/// Whether this node's table and log are those of replica `id`, and not of a predecessor.
+fn may_have_writes(worker: &mut WorkerState, shard: ShardId, id: ReplicaId) -> bool {
+    let (local, keyspace) =
+        (&worker.replicas.shards.logs[shard], worker.replicas.shards.db.shard(shard));
+    match local.log.copy() {
+        _ if local.log.last_index() == 0 && local.log.entries_after_gap().is_empty() => false,
+        Some(ReplicaName::NONE) if keyspace.durable().applied == 0 => true,
+        Some(ReplicaName::NONE) => keyspace.table_knows_replica(id) != Ok(false),
+        name => name.is_some_and(|name| name.id == id) && !local.log.is_lost(),
+    }
+}
+
+/// Starts a retired replica that has nothing but its readable batches, to offer those.
+fn salvage_backlog(worker: &mut WorkerState, shard: ShardId, id: ReplicaId) {
+    let is_flushing = worker.replicas.shards.db.shard(shard).is_flushing();
+    let log = &worker.replicas.shards[shard].log;
+    if log.commit() < log.last_index() || is_flushing {
+        return;
+    }
+    let (first, durable) = (log.journal_from(), reopen(worker, shard));
+    let log = worker.replicas.shards[shard].entries_after(durable.max(first - 1));
+    let mut loss = std::mem::take(&mut worker.replicas.shards.eventual_mut(shard).loss);
+    loss.add_own(Vec::from_iter(
+        worker.replicas.shards[shard].log.entries_after_gap().into_iter().map(|it| it.payload),
+    ));
+    let gathered = (log.last().map_or(durable, |it| it.index) + 1..).zip(loss.batches());
+    let batches = log.iter().map(|it| (it.index, &it.payload[..])).chain(gathered);
+    worker.replicas.shards.db.shard(shard).salvage_backlog(batches);
+    worker.replicas.shards.eventual_mut(shard).loss = loss;
+    let own = LocalReplica::new(id, durable, &VersionVector::default());
+    worker.replicas.shards.eventual_mut(shard).own = Some(own);
+    migrator(worker).hurry(shard);
+}
+
+/// Requests a change from the meta group. Returns false if it cannot be asked now.
+pub(super) fn ask_meta_for(
+    worker: &mut WorkerState,
+    shard: ShardId,
+    change: ReplicaSetChange,
+) -> bool {
+    if !eventual_view(worker).may_ask_meta(shard) {
+        return false;
+    }
+    let (now, eventual) = (worker.cx.turn.now.mono, worker.replicas.shards.eventual_mut(shard));
+    let epoch = eventual.copies.epoch;
+    eventual.last_request = Some((epoch, now));
+    submit_change(worker, Change::ReplicaSet { shard, epoch, change });
+    true
+}
+
+fn drop_local_replica(worker: &mut WorkerState, shard: ShardId) {
+    if !matches!(&worker.replicas.shards.replica(shard).phase, Phase::Installing(it) if it.is_writing())
+    {
+        worker.cx.turn.report_shard_event(shard, ShardEventKind::ReplicaRemoved, None);
+        leave(worker, shard);
+    }
+}
+
+// --- joining -----------------------------------------------------------------------------
+
+fn join(worker: &mut WorkerState, shard: ShardId) {
+    let Some(own) = worker.replicas.shards.local_replica(shard) else {
+        if worker.replicas.shards.is_serving(shard) {
+            replicator(worker).request_replica_snapshot(shard);
+        }
+        return;
+    };
+    let has_caught_up = own.streams.iter().any(|(_, peer)| peer.inflow.has_caught_up());
+    if let Some(name) = worker.replicas.shards[shard].log.copy().filter(|_| has_caught_up) {
+        ask_meta_for(worker, shard, ReplicaSetChange::Ready(name));
+    } else if eventual_view(worker).knows_no_source(shard) {
+        // It is still listed, so it starts again with a current table.
+        drop_local_replica(worker, shard);
+    }
+}
+
+/// Whether the local table is recent enough for the replica joining at `node`. Requests a flush
+/// if it is not.
+pub(crate) fn has_table_for(worker: &mut WorkerState, shard: ShardId, node: NodeId) -> bool {
+    let joins = |it: &&Listed| {
+        it.state == EventualState::Joining && eventual_view(worker).may_make_batches(shard)
+    };
+    let listed = worker
+        .replicas
+        .shards
+        .eventual(shard)
+        .and_then(|eventual| eventual.copies.at(node))
+        .filter(joins);
+    let Some(id) = listed
+        .map(|it| it.name.id)
+        .filter(|id| worker.replicas.shards.merged(shard).roster().has(*id))
+    else {
+        return false;
+    };
+    let is_ready = worker.replicas.shards.db.shard(shard).table_knows_replica(id) == Ok(true);
+    if !is_ready && !check_damage(worker, shard) {
+        proposer(worker).propose_one(shard);
+        on_flush_wanted(worker, shard);
+    }
+    is_ready
+}
+
+// --- serving -----------------------------------------------------------------------------
+
+fn serve_as(worker: &mut WorkerState, shard: ShardId, listed: Listed) {
+    let now = worker.cx.turn.now.mono;
+    if worker.cx.topology.has(Feature::MergeRules) {
+        // The roster below must not join a batch that began in the older format.
+        proposer(worker).propose_one(shard);
+        worker.replicas.shards.db.shard(shard).upgrade_batch_format();
+    }
+    follow_roster(worker, shard);
+    // Stranded peers are replaced from this table, which only an open replica sends.
+    let stays = listed.state == EventualState::Serving
+        || !eventual_view(worker).stranded_peers(shard).is_empty();
+    let Some(own) = worker.replicas.shards.local_replica_mut(shard) else { return };
+    if stays {
+        own.leaving = None;
+        return set_open(worker, shard, true);
+    }
+    let until = if own.is_open { now + GRACE_MS } else { now };
+    match *own.leaving.get_or_insert(Leaving::Open(until)) {
+        Leaving::Open(until) if now < until => {}
+        Leaving::Open(_) => {
+            set_open(worker, shard, false);
+            let last =
+                Leaving::Closed(worker.replicas.shards[shard].log.last_index(), now + GRACE_MS);
+            worker.replicas.shards.local_replica_mut(shard).expect("it was just here").leaving =
+                Some(last);
+        }
+        Leaving::Closed(index, until) => {
+            let copies =
+                &worker.replicas.shards.eventual(shard).expect("the shard is eventual").copies;
+            let stays = |it: &&Listed| it.state == EventualState::Serving;
+            let has_all = |other: &Listed| {
+                eventual_view(worker).has_changes_upto(shard, other.name.id, index)
+            };
+            let staying = || copies.members().filter(stays);
+            let Some(holder) = staying().find(|it| has_all(it)) else { return };
+            if staying().all(has_all) {
+                ask_meta_for(worker, shard, ReplicaSetChange::Gone(listed.name.id));
+            } else if now >= until {
+                // If the holder is lost, adoption needs the timestamps that retirement keeps.
+                let change = ReplicaSetChange::Retire(listed.name.id, holder.name.id);
+                ask_meta_for(worker, shard, change);
+            }
         }
     }
+}
 
-    /// Handles a new roster epoch, in which the primary may have changed.
-    pub(super) fn check_epoch(&mut self, shard: ShardId) {
-        let epoch = self.shards.merged(shard).roster().epoch();
-        let Some(own) = self.shards.local_replica_mut(shard) else { return };
-        if std::mem::replace(&mut own.epoch, epoch) != epoch {
-            self.migrator().end_attempt(shard);
-            self.replicator().follow_peers(shard);
-        }
+fn set_open(worker: &mut WorkerState, shard: ShardId, is_open: bool) {
+    let Some(own) = worker.replicas.shards.local_replica_mut(shard) else { return };
+    if std::mem::replace(&mut own.is_open, is_open) && !is_open {
+        proposer(worker).propose_one(shard);
+        stop_serving(worker, shard);
     }
+}
 
-    // --- former members ----------------------------------------------------------------------
-
-    /// Starts an offer by asking the first reachable replica for its version vector.
-    fn offer_writes(&mut self, shard: ShardId) {
-        if active(Mutation::Eventual(EventualBug::DropRetired)) {
-            return self.drop_local_replica(shard);
-        }
-        let copies = &self.shards.eventual(shard).expect("the shard is eventual").copies;
-        let first = copies.members().find(|it| it.state.writes() && self.links.is_up(it.node));
-        let is_due = |own: &LocalReplica| {
-            own.offered_at.is_none_or(|at| self.turn.now.mono >= at + AGAIN_MS)
-        };
-        if let Some(first) = first.filter(|_| self.shards.local_replica(shard).is_some_and(is_due))
-        {
-            let node = first.node;
-            self.replicator().post_offer(node, shard, Vec::new());
-        }
+/// Logs the replica set in a batch, if the map's epoch is newer than the roster's.
+fn follow_roster(worker: &mut WorkerState, shard: ShardId) {
+    let copies = &worker.replicas.shards.eventual(shard).expect("the shard is eventual").copies;
+    if copies.epoch > worker.replicas.shards.merged(shard).roster().epoch()
+        && eventual_view(worker).can_log_batches(shard)
+    {
+        let (epoch, ids) = (copies.epoch, Vec::from_iter(copies.members().map(|it| it.name.id)));
+        let retired = copies.all.iter().filter(|it| it.state == EventualState::Retired);
+        let retired = Vec::from_iter(retired.map(|it| it.name.id));
+        replicator(worker)
+            .make_batch(shard, |keyspace| keyspace.follow_roster(epoch, &ids, &retired));
+        check_epoch(worker, shard);
     }
+}
 
-    /// Offers the next batches that `seen` lacks, or drops the local replica if there are none.
-    pub(super) fn on_offer_answered(
-        &mut self,
-        from: NodeId,
-        shard: ShardId,
-        adopts: bool,
-        seen: &VersionVector,
-    ) {
-        let is_member =
-            self.shards.listed(shard).is_some_and(|it| it.state != EventualState::Retired);
-        let log = &self.shards[shard].log;
-        let has_offered =
-            self.shards.local_replica(shard).is_some_and(|own| own.offered_at.is_some());
-        if is_member || !has_offered || log.commit() < log.last_index() {
-            return;
-        }
-        let copies = self.shards.eventual(shard).expect("the shard is eventual").copies.clone();
-        // A salvaged replica's log may have lost its name.
-        let is_retired =
-            self.shards.local_replica(shard).is_some_and(|own| copies.get(own.id).is_some());
-        // Timestamps are kept only for retired replicas. Without them a write could replace a later one.
-        let is_adoptable = |author: ReplicaId| {
-            copies.get(author).map_or(is_retired, |it| it.state == EventualState::Retired)
-        };
-        // Tokens and sessions also name a retired replica's batches that change nothing.
-        let offers_all = adopts && is_retired;
-        let lacks = |dot: Dot, changes| {
-            (changes || offers_all) && !seen.has(dot) && is_adoptable(dot.replica)
-        };
-        let has_successor =
-            copies.at(self.links.node).is_some_and(|it| it.state == EventualState::Joining);
-        let stored = self.shards.merged(shard).backlog().first_stored(0, lacks);
-        let Some(upto) = self.maintainer().backlog_until(shard, Reader::Backlog(from), stored)
-        else {
-            // The answer to an empty offer leads back here.
-            return self.replicator().post_offer(from, shard, Vec::new());
-        };
-        let (may_rebuild, keyspace) =
-            (offers_all && self.shards.is_serving(shard), self.shards.db.shard(shard));
-        let mut has_rebuilt = false;
-        let stretch =
-            keyspace.backlog_between((0, upto), BATCHES_BYTES, lacks).and_then(|mut stretch| {
-                if may_rebuild {
-                    let next = stretch.batches.first().map(|batch| &batch[..]);
-                    let rebuilt = keyspace.rebuild_lost(next, seen, is_adoptable)?;
-                    has_rebuilt = !rebuilt.is_empty();
-                    stretch.batches = if has_rebuilt { rebuilt } else { stretch.batches };
-                }
-                Ok(stretch)
-            });
-        if has_rebuilt {
-            self.turn.effects.push(Effect::Damage(format!(
-                "shard {shard} cannot read some writes that no other replica had. It hands on their \
+/// Handles a new roster epoch, in which the primary may have changed.
+pub(super) fn check_epoch(worker: &mut WorkerState, shard: ShardId) {
+    let epoch = worker.replicas.shards.merged(shard).roster().epoch();
+    let Some(own) = worker.replicas.shards.local_replica_mut(shard) else { return };
+    if std::mem::replace(&mut own.epoch, epoch) != epoch {
+        migrator(worker).end_attempt(shard);
+        replicator(worker).follow_peers(shard);
+    }
+}
+
+// --- former members ----------------------------------------------------------------------
+
+/// Starts an offer by asking the first reachable replica for its version vector.
+fn offer_writes(worker: &mut WorkerState, shard: ShardId) {
+    if active(Mutation::Eventual(EventualBug::DropRetired)) {
+        return drop_local_replica(worker, shard);
+    }
+    let copies = &worker.replicas.shards.eventual(shard).expect("the shard is eventual").copies;
+    let first = copies.members().find(|it| it.state.writes() && worker.cx.links.is_up(it.node));
+    let is_due = |own: &LocalReplica| {
+        own.offered_at.is_none_or(|at| worker.cx.turn.now.mono >= at + AGAIN_MS)
+    };
+    if let Some(first) =
+        first.filter(|_| worker.replicas.shards.local_replica(shard).is_some_and(is_due))
+    {
+        let node = first.node;
+        replicator(worker).post_offer(node, shard, Vec::new());
+    }
+}
+
+/// Offers the next batches that `seen` lacks, or drops the local replica if there are none.
+pub(super) fn on_offer_answered(
+    worker: &mut WorkerState,
+    from: NodeId,
+    shard: ShardId,
+    adopts: bool,
+    seen: &VersionVector,
+) {
+    let is_member =
+        worker.replicas.shards.listed(shard).is_some_and(|it| it.state != EventualState::Retired);
+    let log = &worker.replicas.shards[shard].log;
+    let has_offered =
+        worker.replicas.shards.local_replica(shard).is_some_and(|own| own.offered_at.is_some());
+    if is_member || !has_offered || log.commit() < log.last_index() {
+        return;
+    }
+    let copies =
+        worker.replicas.shards.eventual(shard).expect("the shard is eventual").copies.clone();
+    // A salvaged replica's log may have lost its name.
+    let is_retired =
+        worker.replicas.shards.local_replica(shard).is_some_and(|own| copies.get(own.id).is_some());
+    // Timestamps are kept only for retired replicas. Without them a write could replace a later one.
+    let is_adoptable = |author: ReplicaId| {
+        copies.get(author).map_or(is_retired, |it| it.state == EventualState::Retired)
+    };
+    // Tokens and sessions also name a retired replica's batches that change nothing.
+    let offers_all = adopts && is_retired;
+    let lacks =
+        |dot: Dot, changes| (changes || offers_all) && !seen.has(dot) && is_adoptable(dot.replica);
+    let has_successor =
+        copies.at(worker.cx.links.node).is_some_and(|it| it.state == EventualState::Joining);
+    let stored = worker.replicas.shards.merged(shard).backlog().first_stored(0, lacks);
+    let Some(upto) = maintainer(worker).backlog_until(shard, Reader::Backlog(from), stored) else {
+        // The answer to an empty offer leads back here.
+        return replicator(worker).post_offer(from, shard, Vec::new());
+    };
+    let (may_rebuild, keyspace) = (
+        offers_all && worker.replicas.shards.is_serving(shard),
+        worker.replicas.shards.db.shard(shard),
+    );
+    let mut has_rebuilt = false;
+    let stretch =
+        keyspace.backlog_between((0, upto), BATCHES_BYTES, lacks).and_then(|mut stretch| {
+            if may_rebuild {
+                let next = stretch.batches.first().map(|batch| &batch[..]);
+                let rebuilt = keyspace.rebuild_lost(next, seen, is_adoptable)?;
+                has_rebuilt = !rebuilt.is_empty();
+                stretch.batches = if has_rebuilt { rebuilt } else { stretch.batches };
+            }
+            Ok(stretch)
+        });
+    if has_rebuilt {
+        worker.cx.turn.effects.push(Effect::Damage(format!(
+            "shard {shard} cannot read some writes that no other replica had. It hands on their \
                  results, but their deletions are lost. Check the disk"
-            )));
-        }
-        match stretch {
-            Ok(stretch) if stretch.batches.is_empty() => {
-                if has_successor || !self.keeps_second_copy(shard) {
-                    self.drop_local_replica(shard);
-                }
-            }
-            Ok(mut stretch) if offers_all => {
-                stretch.batches.truncate(causal_prefix(&stretch.batches, seen, is_adoptable));
-                if stretch.batches.is_empty() {
-                    return self.drop_after_lost_batch(shard, seen);
-                }
-                self.replicator().post_offer(from, shard, stretch.batches);
-            }
-            Ok(stretch) if adopts => self.replicator().post_offer(from, shard, stretch.batches),
-            // Nothing is adopted until the successor has joined, which waits for this replica to go. One that
-            // the map has dropped has no writes of its own left; retired authors offer theirs themselves.
-            Ok(_) if has_successor => self.drop_local_replica(shard),
-            Ok(_) => {}
-            // The salvaged backlog is loaded again, without that batch.
-            Err(_) if !self.shards.is_serving(shard) => self.replicator().end_local_replica(shard),
-            Err(error) => _ = self.on_failed_use(shard, &error),
-        }
+        )));
     }
-
-    /// Whether a retired replica keeps its table, because only one replica serves and another node is
-    /// about to get a copy.
-    fn keeps_second_copy(&mut self, shard: ShardId) -> bool {
-        let Some(me) = self.shards.listed(shard).filter(|_| self.shards.is_serving(shard)) else {
-            return false;
-        };
-        let (now, all) = (self.turn.now.mono, &self.shards.eventual_ref(shard).copies.all);
-        if all.iter().filter(|it| it.state.writes()).count() > 1 {
-            return false;
+    match stretch {
+        Ok(stretch) if stretch.batches.is_empty() => {
+            if has_successor || !keeps_second_copy(worker, shard) {
+                drop_local_replica(worker, shard);
+            }
         }
-        // Of several retired replicas, the oldest makes room for a successor.
-        let is_awaited =
-            all.iter().filter(|it| self.links.is_up(it.node)).any(|it| match it.state {
-                EventualState::Joining => true,
-                EventualState::Retired => it.name.id < me.name.id,
-                EventualState::Serving | EventualState::Leaving => false,
-            });
-        let Some(own) = self.shards.local_replica_mut(shard) else { return false };
-        let since = own.awaited_successor_at.filter(|_| !is_awaited).unwrap_or(now);
-        own.awaited_successor_at = Some(since);
-        now < since + SUCCESSOR_MS
+        Ok(mut stretch) if offers_all => {
+            stretch.batches.truncate(causal_prefix(&stretch.batches, seen, is_adoptable));
+            if stretch.batches.is_empty() {
+                return drop_after_lost_batch(worker, shard, seen);
+            }
+            replicator(worker).post_offer(from, shard, stretch.batches);
+        }
+        Ok(stretch) if adopts => replicator(worker).post_offer(from, shard, stretch.batches),
+        // Nothing is adopted until the successor has joined, which waits for this replica to go. One that
+        // the map has dropped has no writes of its own left; retired authors offer theirs themselves.
+        Ok(_) if has_successor => drop_local_replica(worker, shard),
+        Ok(_) => {}
+        // The salvaged backlog is loaded again, without that batch.
+        Err(_) if !worker.replicas.shards.is_serving(shard) => {
+            replicator(worker).end_local_replica(shard)
+        }
+        Err(error) => _ = on_failed_use(worker, shard, &error),
     }
+}
 
-    /// Drops a replica whose remaining batches follow one that no replica has.
-    fn drop_after_lost_batch(&mut self, shard: ShardId, seen: &VersionVector) {
-        let changes = self.shards.merged(shard).backlog().lack(seen).changes;
-        self.turn.effects.push(Effect::Damage(format!(
+/// Whether a retired replica keeps its table, because only one replica serves and another node is
+/// about to get a copy.
+fn keeps_second_copy(worker: &mut WorkerState, shard: ShardId) -> bool {
+    let Some(me) =
+        worker.replicas.shards.listed(shard).filter(|_| worker.replicas.shards.is_serving(shard))
+    else {
+        return false;
+    };
+    let (now, all) =
+        (worker.cx.turn.now.mono, &worker.replicas.shards.eventual_ref(shard).copies.all);
+    if all.iter().filter(|it| it.state.writes()).count() > 1 {
+        return false;
+    }
+    // Of several retired replicas, the oldest makes room for a successor.
+    let is_awaited =
+        all.iter().filter(|it| worker.cx.links.is_up(it.node)).any(|it| match it.state {
+            EventualState::Joining => true,
+            EventualState::Retired => it.name.id < me.name.id,
+            EventualState::Serving | EventualState::Leaving => false,
+        });
+    let Some(own) = worker.replicas.shards.local_replica_mut(shard) else { return false };
+    let since = own.awaited_successor_at.filter(|_| !is_awaited).unwrap_or(now);
+    own.awaited_successor_at = Some(since);
+    now < since + SUCCESSOR_MS
+}
+
+/// Drops a replica whose remaining batches follow one that no replica has.
+fn drop_after_lost_batch(worker: &mut WorkerState, shard: ShardId, seen: &VersionVector) {
+    let changes = worker.replicas.shards.merged(shard).backlog().lack(seen).changes;
+    worker.cx.turn.effects.push(Effect::Damage(format!(
             "shard {shard} has lost writes that no other replica had: some are unreadable, and \
              {changes} readable changes of keys after them are dropped to keep causal order. Check the disk"
         )));
-        self.drop_local_replica(shard);
-    }
+    drop_local_replica(worker, shard);
+}
 
-    /// Handles a former member's offer. An empty offer only asks for the version vector.
-    pub(super) fn on_offer(&mut self, from: NodeId, shard: ShardId, epoch: u64, batches: &[Batch]) {
-        // The roster must be recent enough to show which authors are still members.
-        if !self.eventual_view().may_make_batches(shard)
-            || self.shards.merged(shard).roster().epoch() < epoch
-        {
+/// Handles a former member's offer. An empty offer only asks for the version vector.
+pub(super) fn on_offer(
+    worker: &mut WorkerState,
+    from: NodeId,
+    shard: ShardId,
+    epoch: u64,
+    batches: &[Batch],
+) {
+    // The roster must be recent enough to show which authors are still members.
+    if !eventual_view(worker).may_make_batches(shard)
+        || worker.replicas.shards.merged(shard).roster().epoch() < epoch
+    {
+        return;
+    }
+    if eventual_view(worker).may_adopt(shard) && !batches.is_empty() {
+        worker.replicas.maintenance.loading.expect(shard);
+        if !replicator(worker).admit_offer(from, shard, epoch, batches) {
             return;
         }
-        if self.eventual_view().may_adopt(shard) && !batches.is_empty() {
-            self.maintenance.loading.expect(shard);
-            if !self.replicator().admit_offer(from, shard, epoch, batches) {
-                return;
-            }
-            self.bound_turn();
-            self.proposer().propose_one(shard);
-            for batch in batches {
-                let (index, keyspace) =
-                    (self.shards[shard].log.next_index(), self.shards.db.shard(shard));
-                match keyspace.adopt_batch(
-                    index,
-                    clock::advance(keyspace.now(), self.turn.now.wall),
-                    batch,
-                ) {
-                    Ok(own) => {
-                        own.into_iter().for_each(|own| self.replicator().log_merged(shard, own));
-                    }
-                    // The keyspace may hold a part of the batch, which the log lacks.
-                    Err(error) if error.unreadable().is_some() => {
-                        keyspace.take_damage();
-                        return self.on_failed_replay(shard, "an adopted batch", &error);
-                    }
-                    Err(_) if self.check_damage(shard) => return,
-                    // The batch is malformed, so a retry would not help.
-                    Err(_) => return self.after_merging(shard),
+        bound_turn(worker);
+        proposer(worker).propose_one(shard);
+        for batch in batches {
+            let (index, keyspace) = (
+                worker.replicas.shards[shard].log.next_index(),
+                worker.replicas.shards.db.shard(shard),
+            );
+            match keyspace.adopt_batch(
+                index,
+                clock::advance(keyspace.now(), worker.cx.turn.now.wall),
+                batch,
+            ) {
+                Ok(own) => {
+                    own.into_iter().for_each(|own| replicator(worker).log_merged(shard, own));
                 }
-                self.turn.changed_bytes += batch.len();
+                // The keyspace may hold a part of the batch, which the log lacks.
+                Err(error) if error.unreadable().is_some() => {
+                    keyspace.take_damage();
+                    return on_failed_replay(worker, shard, "an adopted batch", &error);
+                }
+                Err(_) if check_damage(worker, shard) => return,
+                // The batch is malformed, so a retry would not help.
+                Err(_) => return after_merging(worker, shard),
             }
-            self.turn.report_shard_event(shard, ShardEventKind::WritesAdopted, Some(from));
-            self.after_merging(shard);
+            worker.cx.turn.changed_bytes += batch.len();
         }
-        let last = self.shards[shard].log.last_index();
-        if let Some(own) = self.shards.local_replica_mut(shard) {
-            own.offers.insert(from, last);
-        }
+        worker.cx.turn.report_shard_event(shard, ShardEventKind::WritesAdopted, Some(from));
+        after_merging(worker, shard);
+    }
+    let last = worker.replicas.shards[shard].log.last_index();
+    if let Some(own) = worker.replicas.shards.local_replica_mut(shard) {
+        own.offers.insert(from, last);
     }
 }
 

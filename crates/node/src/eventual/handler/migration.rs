@@ -17,7 +17,12 @@
 
 use crate::eventual::delivery::PieceSender;
 use crate::eventual::handler::{EventualView, Replicator};
-use crate::worker::Worker;
+use crate::migration::source::worker::park_sealed_waiters;
+use crate::migration::target::serve_parked;
+use crate::worker::WorkerState;
+use crate::worker::execute::bound_turn;
+use crate::worker::handlers::{migrator, replicator};
+use crate::worker::repair::check_damage;
 use quorate_base::ids::NodeId;
 use quorate_base::mutation::{EventualBug, Mutation, active};
 use quorate_base::{Index, Millis, ShardId};
@@ -43,101 +48,106 @@ const REPEAT_MS: Millis = 60_000;
 
 const NOT_NOW: &str = "TRYAGAIN the replicas of this shard cannot accept keys now";
 
-impl Worker {
-    // --- source ------------------------------------------------------------------------------
+// --- source ------------------------------------------------------------------------------
 
-    /// Lifts a seal that a replica has not acknowledged in time.
-    pub(crate) fn lift_late_seal(&mut self, shard: ShardId, id: u64, since: Millis) {
-        if self.shards.eventual(shard).is_some() && self.turn.now.mono >= since + SEAL_MS_MAX {
-            self.migrator().end_attempt(shard);
-            self.migrator().change_ownership(shard, |ownership| ownership.remove(id));
-            self.serve_parked(shard);
-        }
+/// Lifts a seal that a replica has not acknowledged in time.
+pub(crate) fn lift_late_seal(worker: &mut WorkerState, shard: ShardId, id: u64, since: Millis) {
+    if worker.replicas.shards.eventual(shard).is_some()
+        && worker.cx.turn.now.mono >= since + SEAL_MS_MAX
+    {
+        migrator(worker).end_attempt(shard);
+        migrator(worker).change_ownership(shard, |ownership| ownership.remove(id));
+        serve_parked(worker, shard);
     }
+}
 
-    /// Parks or resumes requests after a merged batch has changed slot ownership.
-    pub(super) fn follow_ownership(&mut self, shard: ShardId) {
-        self.park_sealed_waiters(shard);
-        self.serve_parked(shard);
+/// Parks or resumes requests after a merged batch has changed slot ownership.
+pub(super) fn follow_ownership(worker: &mut WorkerState, shard: ShardId) {
+    park_sealed_waiters(worker, shard);
+    serve_parked(worker, shard);
+}
+
+// --- target ------------------------------------------------------------------------------
+
+/// Passes a local worker's migration piece to the primary of an eventual shard.
+pub(crate) fn deliver_to_primary(
+    worker: &mut WorkerState,
+    shard: ShardId,
+    origin: Origin,
+    delivery: Box<Delivery>,
+) {
+    let (now, eventual) = (worker.cx.turn.now.mono, worker.replicas.shards.eventual_mut(shard));
+    let Some(node) = eventual.copies.members().next().map(|primary| primary.node) else {
+        return replicator(worker).answer_piece_sender(
+            shard,
+            PieceSender::Here(origin),
+            replies::error(NOT_NOW),
+        );
+    };
+    if let Some(link) = worker.cx.links.session(node) {
+        let ticket =
+            worker.replicas.shards.eventual_mut(shard).deliveries.send(now, origin, node, link);
+        worker.cx.links.post_to_replica(node, shard, EventualMessage::Deliver { ticket, delivery });
+    } else {
+        take_as_primary(worker, shard, PieceSender::Here(origin), delivery);
     }
+}
 
-    // --- target ------------------------------------------------------------------------------
-
-    /// Passes a local worker's migration piece to the primary of an eventual shard.
-    pub(crate) fn deliver_to_primary(
-        &mut self,
-        shard: ShardId,
-        origin: Origin,
-        delivery: Box<Delivery>,
-    ) {
-        let (now, eventual) = (self.turn.now.mono, self.shards.eventual_mut(shard));
-        let Some(node) = eventual.copies.members().next().map(|primary| primary.node) else {
-            return self.replicator().answer_piece_sender(
-                shard,
-                PieceSender::Here(origin),
-                replies::error(NOT_NOW),
-            );
-        };
-        if let Some(link) = self.links.session(node) {
-            let ticket = self.shards.eventual_mut(shard).deliveries.send(now, origin, node, link);
-            self.links.post_to_replica(node, shard, EventualMessage::Deliver { ticket, delivery });
-        } else {
-            self.take_as_primary(shard, PieceSender::Here(origin), delivery);
-        }
+pub(super) fn on_peer_delivery(
+    worker: &mut WorkerState,
+    node: NodeId,
+    shard: ShardId,
+    ticket: u64,
+    delivery: Box<Delivery>,
+) {
+    if let Some(link) = worker.cx.links.session(node) {
+        take_as_primary(worker, shard, PieceSender::Peer { node, link, ticket }, delivery);
     }
+}
 
-    pub(super) fn on_peer_delivery(
-        &mut self,
-        node: NodeId,
-        shard: ShardId,
-        ticket: u64,
-        delivery: Box<Delivery>,
-    ) {
-        if let Some(link) = self.links.session(node) {
-            self.take_as_primary(shard, PieceSender::Peer { node, link, ticket }, delivery);
-        }
+pub(super) fn take_as_primary(
+    worker: &mut WorkerState,
+    shard: ShardId,
+    piece_sender: PieceSender,
+    delivery: Box<Delivery>,
+) {
+    if !worker.replicas.shards.is_primary(shard)
+        || worker.cx.stopping
+        || !replicator(worker).admits(shard, &delivery)
+    {
+        return replicator(worker).answer_piece_sender(
+            shard,
+            piece_sender,
+            replies::error(NOT_NOW),
+        );
     }
-
-    pub(super) fn take_as_primary(
-        &mut self,
-        shard: ShardId,
-        piece_sender: PieceSender,
-        delivery: Box<Delivery>,
-    ) {
-        if !self.shards.is_primary(shard)
-            || self.stopping
-            || !self.replicator().admits(shard, &delivery)
-        {
-            return self.replicator().answer_piece_sender(
-                shard,
-                piece_sender,
-                replies::error(NOT_NOW),
-            );
+    if !worker.replicas.shards.are_resident(&[shard])
+        && worker
+            .replicas
+            .shards
+            .db
+            .request_items(shard, delivery.piece.items().unwrap_or_default())
+            != Wait::No
+    {
+        worker.replicas.maintenance.loading.expect(shard);
+        let loading = &mut worker.replicas.shards.eventual_mut(shard).deliveries.loading;
+        if let Some((earlier, _)) = loading.insert(delivery.from, (piece_sender, delivery)) {
+            replicator(worker).answer_piece_sender(shard, earlier, replies::error(NOT_NOW));
         }
-        if !self.shards.are_resident(&[shard])
-            && self.shards.db.request_items(shard, delivery.piece.items().unwrap_or_default())
-                != Wait::No
-        {
-            self.maintenance.loading.expect(shard);
-            let loading = &mut self.shards.eventual_mut(shard).deliveries.loading;
-            if let Some((earlier, _)) = loading.insert(delivery.from, (piece_sender, delivery)) {
-                self.replicator().answer_piece_sender(shard, earlier, replies::error(NOT_NOW));
-            }
-            return;
-        }
-        self.bound_turn();
-        let reply = self.migrator().take_delivery(shard, &delivery).reply;
-        if self.check_damage(shard) {
-            return self.replicator().answer_piece_sender(
-                shard,
-                piece_sender,
-                replies::error(NOT_NOW),
-            );
-        }
-        self.replicator().make_batch(shard, Keyspace::request_statements);
-        let (now, index) = (self.turn.now.mono, self.shards[shard].log.last_index());
-        self.shards.eventual_mut(shard).deliveries.hold(now, index, piece_sender, reply);
+        return;
     }
+    bound_turn(worker);
+    let reply = migrator(worker).take_delivery(shard, &delivery).reply;
+    if check_damage(worker, shard) {
+        return replicator(worker).answer_piece_sender(
+            shard,
+            piece_sender,
+            replies::error(NOT_NOW),
+        );
+    }
+    replicator(worker).make_batch(shard, Keyspace::request_statements);
+    let (now, index) = (worker.cx.turn.now.mono, worker.replicas.shards[shard].log.last_index());
+    worker.replicas.shards.eventual_mut(shard).deliveries.hold(now, index, piece_sender, reply);
 }
 
 impl EventualView<'_> {

@@ -1,11 +1,13 @@
 //! Rejects the commands that eventual spaces do not support.
 
+use crate::distributed_txn::read_set::has_read_set;
 use crate::executor::keys_of;
 use crate::redis_sync::RedisSync;
 use crate::shards::repair::Repair;
 use crate::topology::Topology;
-use crate::worker::Worker;
+use crate::worker::WorkerState;
 use crate::worker::command::Command;
+use crate::worker::handlers::{eventual_view, space_rules};
 use quorate_base::ShardId;
 use quorate_cluster::SpaceKind;
 use quorate_cluster::config::{Config, Space};
@@ -33,57 +35,59 @@ const BACKLOG_UNREADABLE: &str = "EVENTUAL The write was not executed: this repl
      earlier writes that no other replica has, so it could not deliver this one. Use another node, \
      and check this node's disk";
 
-impl Worker {
-    /// Rejects an unmergeable command just before it executes on an eventual replica. This catches
-    /// commands in scripts, and keys that have yet to migrate to a new strong space.
-    #[cold]
-    pub(crate) fn check_mergeable(
-        &self,
-        spec: &Spec,
-        args: &[&[u8]],
-        shards: &[ShardId],
-    ) -> Result<(), ErrorReply> {
-        let merging = self.space_rules().merging_of(spec, args);
-        let is_copy =
-            |shard: &&ShardId| self.shards.get(**shard).is_some_and(|it| it.log.copy().is_some());
-        if !matches!(merging, Some(Merging::NeedsAgreement | Merging::Refused))
-            || self.has_read_set()
-        {
-            return Ok(());
-        }
-        let Some(shard) = shards.iter().find(is_copy) else { return Ok(()) };
-        let map = &self.config.map;
-        // A shard that is being merged away belongs to no space.
-        let keys = keys_of(spec, args);
-        let space = map.space_of_shard(*shard).or_else(|| Some(map.space_of(keys.first()?)));
-        let space = space.and_then(|space| self.config.spaces.get(usize::from(space.id)));
-        check(space.unwrap_or(&Space::default()), spec.name, merging)
+/// Rejects an unmergeable command just before it executes on an eventual replica. This catches
+/// commands in scripts, and keys that have yet to migrate to a new strong space.
+#[cold]
+pub(crate) fn check_mergeable(
+    worker: &WorkerState,
+    spec: &Spec,
+    args: &[&[u8]],
+    shards: &[ShardId],
+) -> Result<(), ErrorReply> {
+    let merging = space_rules(worker).merging_of(spec, args);
+    let is_copy = |shard: &&ShardId| {
+        worker.replicas.shards.get(**shard).is_some_and(|it| it.log.copy().is_some())
+    };
+    if !matches!(merging, Some(Merging::NeedsAgreement | Merging::Refused)) || has_read_set(worker)
+    {
+        return Ok(());
     }
+    let Some(shard) = shards.iter().find(is_copy) else { return Ok(()) };
+    let map = &worker.cx.config.map;
+    // A shard that is being merged away belongs to no space.
+    let keys = keys_of(spec, args);
+    let space = map.space_of_shard(*shard).or_else(|| Some(map.space_of(keys.first()?)));
+    let space = space.and_then(|space| worker.cx.config.spaces.get(usize::from(space.id)));
+    check(space.unwrap_or(&Space::default()), spec.name, merging)
+}
 
-    /// Returns the error with which the local replica rejects a request, if any.
-    pub(crate) fn eventual_rejection(&self, shard: ShardId, body: &Body) -> Option<&'static str> {
-        let has_lost_batch =
-            |it: &Repair| self.shards.merged(shard).has_lost_batch(it.unreadable());
-        match body {
-            Body::Prepare { .. }
-            | Body::Decide { .. }
-            | Body::Settle { .. }
-            | Body::Deliver(_)
-            | Body::Transact { .. }
-            | Body::Fetch { .. } => Some(ACROSS_SHARDS),
-            _ if self.links.is_turned_away() => {
-                self.commands.changes_data(body).then_some(TURNED_AWAY)
-            }
-            _ if self.shards.merged(shard).backlog().bytes()
-                > 2 * self.eventual_view().backlog_bytes_max(shard) =>
-            {
-                self.commands.changes_data(body).then_some(BACKLOG_FULL)
-            }
-            _ if self.shards[shard].damage.repair().is_some_and(has_lost_batch) => {
-                self.commands.changes_data(body).then_some(BACKLOG_UNREADABLE)
-            }
-            _ => None,
+/// Returns the error with which the local replica rejects a request, if any.
+pub(crate) fn eventual_rejection(
+    worker: &WorkerState,
+    shard: ShardId,
+    body: &Body,
+) -> Option<&'static str> {
+    let has_lost_batch =
+        |it: &Repair| worker.replicas.shards.merged(shard).has_lost_batch(it.unreadable());
+    match body {
+        Body::Prepare { .. }
+        | Body::Decide { .. }
+        | Body::Settle { .. }
+        | Body::Deliver(_)
+        | Body::Transact { .. }
+        | Body::Fetch { .. } => Some(ACROSS_SHARDS),
+        _ if worker.cx.links.is_turned_away() => {
+            worker.cx.commands.changes_data(body).then_some(TURNED_AWAY)
         }
+        _ if worker.replicas.shards.merged(shard).backlog().bytes()
+            > 2 * eventual_view(worker).backlog_bytes_max(shard) =>
+        {
+            worker.cx.commands.changes_data(body).then_some(BACKLOG_FULL)
+        }
+        _ if worker.replicas.shards[shard].damage.repair().is_some_and(has_lost_batch) => {
+            worker.cx.commands.changes_data(body).then_some(BACKLOG_UNREADABLE)
+        }
+        _ => None,
     }
 }
 

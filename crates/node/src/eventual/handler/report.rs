@@ -2,7 +2,9 @@
 
 use crate::eventual::handler::{EventualView, Replicator};
 use crate::eventual::streams::Peer;
-use crate::worker::Worker;
+use crate::worker::WorkerState;
+use crate::worker::handlers::eventual_view;
+use crate::worker::leader::hold_behind_all;
 use quorate_base::{Index, Millis, ShardId};
 use quorate_cluster::replica_sets::{EventualState, Listed};
 use quorate_cluster::status::{EventualStatus, PeerReplicaStatus};
@@ -17,33 +19,34 @@ pub(crate) const CONFLICTS: &[u8] = b"copies|conflicts";
 /// The low bits of a WAIT position, which hold the log index. The high bits hold the replica id.
 const INDEX_BITS: u32 = 44;
 
-impl Worker {
-    /// Replies with the local replica's recorded conflicts, newest first.
-    pub(crate) fn reply_conflicts(&mut self, last_request: PendingRequest, proto: Proto) {
-        let shard = last_request.shard;
-        let merged = self.shards.db.get(shard).and_then(|keyspace| keyspace.eventual());
-        let conflicts: Vec<_> = merged.into_iter().flat_map(|it| it.conflicts().last()).collect();
-        let mut out = Vec::new();
-        let mut reply = Reply::new(&mut out, proto);
-        reply.array(conflicts.len());
-        for conflict in conflicts {
-            reply.map(8);
-            let kind = conflict.kind.name().as_bytes();
-            let (key, field, value) =
-                (database::name(&conflict.key), &conflict.field, &conflict.value);
-            for (name, text) in [("key", key), ("type", kind), ("field", field), ("lost", value)] {
-                reply.bulk(name.as_bytes());
-                reply.bulk(text);
-            }
-            for (side, dot) in [("lost", conflict.loser), ("won", conflict.winner)] {
-                reply.bulk(format!("{side}-node").as_bytes());
-                reply.bulk(self.eventual_view().author_of(shard, dot).as_bytes());
-                reply.bulk(format!("{side}-at").as_bytes());
-                reply.int(dot.ms() as i64);
-            }
+/// Replies with the local replica's recorded conflicts, newest first.
+pub(crate) fn reply_conflicts(
+    worker: &mut WorkerState,
+    last_request: PendingRequest,
+    proto: Proto,
+) {
+    let shard = last_request.shard;
+    let merged = worker.replicas.shards.db.get(shard).and_then(|keyspace| keyspace.eventual());
+    let conflicts: Vec<_> = merged.into_iter().flat_map(|it| it.conflicts().last()).collect();
+    let mut out = Vec::new();
+    let mut reply = Reply::new(&mut out, proto);
+    reply.array(conflicts.len());
+    for conflict in conflicts {
+        reply.map(8);
+        let kind = conflict.kind.name().as_bytes();
+        let (key, field, value) = (database::name(&conflict.key), &conflict.field, &conflict.value);
+        for (name, text) in [("key", key), ("type", kind), ("field", field), ("lost", value)] {
+            reply.bulk(name.as_bytes());
+            reply.bulk(text);
         }
-        self.hold_behind_all(last_request, out);
+        for (side, dot) in [("lost", conflict.loser), ("won", conflict.winner)] {
+            reply.bulk(format!("{side}-node").as_bytes());
+            reply.bulk(eventual_view(worker).author_of(shard, dot).as_bytes());
+            reply.bulk(format!("{side}-at").as_bytes());
+            reply.int(dot.ms() as i64);
+        }
     }
+    hold_behind_all(worker, last_request, out);
 }
 
 impl EventualView<'_> {

@@ -1,12 +1,18 @@
 //! Sends and merges batches, and compacts stable changes.
 
+use crate::clients::blocked::wake_waiters;
+use crate::eventual::handler::hosting::{ask_meta_for, check_epoch};
+use crate::eventual::handler::migration::follow_ownership;
+use crate::eventual::handler::scrub::compare;
 use crate::eventual::handler::{EventualView, Replicator};
 use crate::eventual::stranded::Remedy;
 use crate::eventual::streams::{BATCHES_BYTES, Peer};
 use crate::maintenance::read_ahead::Reader;
 use crate::shards::repair::{Repair, Step};
-use crate::worker::Worker;
-use crate::worker::repair::lost;
+use crate::worker::WorkerState;
+use crate::worker::execute::bound_turn;
+use crate::worker::handlers::{eventual_view, loader, maintainer, migrator, proposer, replicator};
+use crate::worker::repair::{check_damage, lost, on_failed_replay, on_failed_use};
 use quorate_base::mutation::{EventualBug, Mutation, active};
 use quorate_base::{Millis, ShardId};
 use quorate_cluster::replica_sets::{EventualState, ReplicaSetChange};
@@ -32,280 +38,290 @@ const COMPACT_MS: Millis = 20;
 /// The minimum interval between a replica's requests for statements.
 const ASK_MS: Millis = 1_000;
 
-impl Worker {
-    // --- sending -----------------------------------------------------------------------------
+// --- sending -----------------------------------------------------------------------------
 
-    /// Sends each peer the batches that it needs. Only durable batches are sent: the dot of a batch
-    /// lost in a crash could be reused.
-    pub(super) fn send_batches(&mut self, shard: ShardId) {
-        let log = &self.shards[shard].log;
-        let is_hasty = active(Mutation::Eventual(EventualBug::SendBeforeSync));
-        let commit = if is_hasty { log.last_index() } else { log.commit() };
-        let mut waiting = Vec::new();
-        while let Some(own) = self.shards.local_replica(shard) {
-            let mut peers = own.streams.iter().filter(|(id, _)| !waiting.contains(id));
-            let next = peers.find_map(|(id, it)| Some((id, it, it.wants_after(commit)?)));
-            drop(peers);
-            let Some((id, peer, after)) = next else { return };
-            let (me, node) = (own.id, peer.node);
-            let wants = |peer: &Peer, dot: Dot| dot.replica != id && peer.wants(dot);
-            let stored =
-                self.shards.merged(shard).backlog().first_stored(after, |dot, _| wants(peer, dot));
-            // The repair reads such a backlog again, with pauses.
-            let is_unreadable = stored.is_some()
-                && self.shards[shard]
-                    .damage
-                    .repair()
-                    .is_some_and(|it| Backlog::is_in(it.unreadable()));
-            let upto = (!is_unreadable)
-                .then(|| self.maintainer().backlog_until(shard, Reader::Backlog(node), stored));
-            let Some(upto) = upto.flatten() else {
-                waiting.push(id);
-                continue;
-            };
-            let upto = upto.min(commit);
-            let peer = self.shards.local_replica(shard).and_then(|own| own.streams.get(id));
-            let wanted = |dot, _| peer.is_some_and(|peer| wants(peer, dot));
-            let keyspace = self.shards.db.get(shard).expect("log and data stay together");
-            let stretch = match keyspace.backlog_between((after, upto), BATCHES_BYTES, wanted) {
-                Ok(stretch) => stretch,
-                Err(error) => {
-                    self.on_failed_use(shard, &error);
-                    return;
-                }
-            };
-            let peer = self.shards.peer_mut(shard, node, id).expect("it was just found");
-            if let Some(message) = peer.send(me, stretch.batches, (stretch.upto, commit)) {
-                self.links.post_to_replica(node, shard, message);
-            }
-        }
-    }
-
-    // --- receiving ---------------------------------------------------------------------------
-
-    /// Merges the received batches whose causal dependencies are met.
-    pub(super) fn merge_waiting(&mut self, shard: ShardId) {
-        if !self.eventual_view().can_log_batches(shard) {
-            return;
-        }
-        self.bound_turn();
-        self.proposer().propose_one(shard);
-        let ownership = self.shards.db.shard(shard).ownership().clone();
-        let mut bytes = 0;
-        while let Some((from, batch, is_new)) = self.next_batch(shard) {
-            if bytes >= MERGE_BYTES_MAX {
-                self.migrator().hurry(shard);
-                break;
-            }
-            if is_new && !is_mergeable(self, shard, from, &batch) {
-                break;
-            }
-            bytes += batch.len();
-            if is_new && !self.merge(shard, &batch) {
+/// Sends each peer the batches that it needs. Only durable batches are sent: the dot of a batch
+/// lost in a crash could be reused.
+pub(super) fn send_batches(worker: &mut WorkerState, shard: ShardId) {
+    let log = &worker.replicas.shards[shard].log;
+    let is_hasty = active(Mutation::Eventual(EventualBug::SendBeforeSync));
+    let commit = if is_hasty { log.last_index() } else { log.commit() };
+    let mut waiting = Vec::new();
+    while let Some(own) = worker.replicas.shards.local_replica(shard) {
+        let mut peers = own.streams.iter().filter(|(id, _)| !waiting.contains(id));
+        let next = peers.find_map(|(id, it)| Some((id, it, it.wants_after(commit)?)));
+        drop(peers);
+        let Some((id, peer, after)) = next else { return };
+        let (me, node) = (own.id, peer.node);
+        let wants = |peer: &Peer, dot: Dot| dot.replica != id && peer.wants(dot);
+        let stored = worker
+            .replicas
+            .shards
+            .merged(shard)
+            .backlog()
+            .first_stored(after, |dot, _| wants(peer, dot));
+        // The repair reads such a backlog again, with pauses.
+        let is_unreadable = stored.is_some()
+            && worker.replicas.shards[shard]
+                .damage
+                .repair()
+                .is_some_and(|it| Backlog::is_in(it.unreadable()));
+        let upto = (!is_unreadable)
+            .then(|| maintainer(worker).backlog_until(shard, Reader::Backlog(node), stored));
+        let Some(upto) = upto.flatten() else {
+            waiting.push(id);
+            continue;
+        };
+        let upto = upto.min(commit);
+        let peer = worker.replicas.shards.local_replica(shard).and_then(|own| own.streams.get(id));
+        let wanted = |dot, _| peer.is_some_and(|peer| wants(peer, dot));
+        let keyspace = worker.replicas.shards.db.get(shard).expect("log and data stay together");
+        let stretch = match keyspace.backlog_between((after, upto), BATCHES_BYTES, wanted) {
+            Ok(stretch) => stretch,
+            Err(error) => {
+                on_failed_use(worker, shard, &error);
                 return;
             }
-            let last = self.shards[shard].log.last_index();
-            let peer =
-                self.shards.local_replica_mut(shard).and_then(|own| own.streams.get_mut(from));
-            peer.expect("its batch was just taken").inflow.take(last);
+        };
+        let peer = worker.replicas.shards.peer_mut(shard, node, id).expect("it was just found");
+        if let Some(message) = peer.send(me, stretch.batches, (stretch.upto, commit)) {
+            worker.cx.links.post_to_replica(node, shard, message);
         }
-        if bytes == 0 {
+    }
+}
+
+// --- receiving ---------------------------------------------------------------------------
+
+/// Merges the received batches whose causal dependencies are met.
+pub(super) fn merge_waiting(worker: &mut WorkerState, shard: ShardId) {
+    if !eventual_view(worker).can_log_batches(shard) {
+        return;
+    }
+    bound_turn(worker);
+    proposer(worker).propose_one(shard);
+    let ownership = worker.replicas.shards.db.shard(shard).ownership().clone();
+    let mut bytes = 0;
+    while let Some((from, batch, is_new)) = next_batch(worker, shard) {
+        if bytes >= MERGE_BYTES_MAX {
+            migrator(worker).hurry(shard);
+            break;
+        }
+        if is_new && !is_mergeable(worker, shard, from, &batch) {
+            break;
+        }
+        bytes += batch.len();
+        if is_new && !merge(worker, shard, &batch) {
             return;
         }
-        self.turn.changed_bytes += bytes;
-        self.after_merging(shard);
-        if *self.shards.db.shard(shard).ownership() != ownership {
-            self.follow_ownership(shard);
-        }
-    }
-
-    /// Returns a batch that is ready to merge, with its sender and whether it is new.
-    fn next_batch(&mut self, shard: ShardId) -> Option<(ReplicaId, Batch, bool)> {
-        let roster = self.shards.merged(shard).roster();
-        // Accept nothing from a replica that has left the roster.
-        let peers =
-            self.shards.local_replica(shard)?.streams.iter().filter(|(id, _)| roster.has(*id));
-        let firsts: Vec<_> =
-            peers.filter_map(|(id, peer)| Some((id, peer.inflow.first()?))).collect();
-        let now = self.turn.now.mono;
-        for (from, batch) in firsts {
-            match self.shards.db.shard(shard).arrival(&batch) {
-                Ok(Arrival::Next) => return Some((from, batch, true)),
-                Ok(Arrival::Known) => {
-                    return Some((
-                        from,
-                        batch,
-                        active(Mutation::Eventual(EventualBug::MergeTwice)),
-                    ));
-                }
-                Ok(Arrival::Early) => {
-                    self.shards
-                        .local_replica_mut(shard)?
-                        .streams
-                        .get_mut(from)?
-                        .inflow
-                        .note_early(now);
-                }
-                Ok(Arrival::Forked(author)) => self.retire(shard, author),
-                // No replica creates a malformed batch, so the sender's table may be corrupt.
-                Err(_) => self.retire(shard, from),
-            }
-        }
-        None
-    }
-
-    /// Merges and logs a batch. Returns false if that failed, which suspends the replica.
-    fn merge(&mut self, shard: ShardId, batch: &[u8]) -> bool {
-        let index = self.shards[shard].log.next_index();
-        if let Err(error) = self.shards.db.shard(shard).replay(index, batch) {
-            self.on_failed_replay(shard, "a batch from another replica", &error);
-            return false;
-        }
-        self.replicator().log_merged(shard, batch.to_vec());
-        true
-    }
-
-    /// Resumes everything that may have waited for the merged batches.
-    pub(super) fn after_merging(&mut self, shard: ShardId) {
-        self.proposer().hold_events(&[shard]);
-        self.wake_waiters(shard);
-        self.check_epoch(shard);
-        self.compare(shard);
-        self.replicator().make_statement(shard, false);
-        if self
+        let last = worker.replicas.shards[shard].log.last_index();
+        let peer = worker
+            .replicas
             .shards
-            .local_replica(shard)
-            .is_some_and(|own| self.turn.now.mono >= own.compacted_at + COMPACT_MS)
-        {
-            self.compact_changes(shard);
-        }
-        self.shards.mark_ready(shard);
+            .local_replica_mut(shard)
+            .and_then(|own| own.streams.get_mut(from));
+        peer.expect("its batch was just taken").inflow.take(last);
     }
-
-    // --- stable changes ----------------------------------------------------------------------
-
-    /// Compacts a bounded number of stable changes.
-    pub(super) fn compact_changes(&mut self, shard: ShardId) {
-        let step = self.shards[shard].damage.repair().map(Repair::step);
-        if !self.shards.is_serving(shard) || matches!(step, Some(Step::Requesting(_))) {
-            return;
-        }
-        self.proposer().propose_one(shard);
-        let now = self.turn.now.mono;
-        let Some(own) = self.shards.local_replica_mut(shard) else { return };
-        own.compacted_at = now;
-        if self.shards.db.shard(shard).compact_stable(COMPACT_CHANGES_MAX) {
-            self.migrator().hurry(shard);
-        }
-        self.loader().note_reads(shard);
-        // Compaction reads the table, and may correct a sum that clients track.
-        self.proposer().hold_events(&[shard]);
-        self.check_damage(shard);
+    if bytes == 0 {
+        return;
     }
+    worker.cx.turn.changed_bytes += bytes;
+    after_merging(worker, shard);
+    if *worker.replicas.shards.db.shard(shard).ownership() != ownership {
+        follow_ownership(worker, shard);
+    }
+}
 
-    /// Retires replicas that overflow the backlog, and warns of clocks that are far ahead.
-    pub(super) fn watch_peers(&mut self, shard: ShardId) {
-        self.replicator().share_memory(shard);
-        self.retire_laggard(shard);
-        self.retire_stranded(shard);
-        let peers = self.shards.local_replica(shard).into_iter().flat_map(|own| own.streams.iter());
-        let clocks: Vec<_> = peers
-            .map(|(id, it)| (id, it.node, self.eventual_view().clock_ahead_ms(shard, id) > 0))
-            .collect();
-        for (id, node, is_ahead) in clocks {
-            let Some(peer) = self.shards.peer_mut(shard, node, id) else { continue };
-            if !std::mem::replace(&mut peer.is_ahead, is_ahead) && is_ahead {
-                self.turn.report_shard_event(shard, ShardEventKind::ClockAhead, Some(node));
+/// Returns a batch that is ready to merge, with its sender and whether it is new.
+fn next_batch(worker: &mut WorkerState, shard: ShardId) -> Option<(ReplicaId, Batch, bool)> {
+    let roster = worker.replicas.shards.merged(shard).roster();
+    // Accept nothing from a replica that has left the roster.
+    let peers = worker
+        .replicas
+        .shards
+        .local_replica(shard)?
+        .streams
+        .iter()
+        .filter(|(id, _)| roster.has(*id));
+    let firsts: Vec<_> = peers.filter_map(|(id, peer)| Some((id, peer.inflow.first()?))).collect();
+    let now = worker.cx.turn.now.mono;
+    for (from, batch) in firsts {
+        match worker.replicas.shards.db.shard(shard).arrival(&batch) {
+            Ok(Arrival::Next) => return Some((from, batch, true)),
+            Ok(Arrival::Known) => {
+                return Some((from, batch, active(Mutation::Eventual(EventualBug::MergeTwice))));
             }
-        }
-    }
-
-    /// If the backlog is full, retires the stalled replica that lacks most of it.
-    fn retire_laggard(&mut self, shard: ShardId) {
-        let Some((eventual, own)) =
-            self.shards.eventual(shard).zip(self.shards.local_replica(shard))
-        else {
-            return;
-        };
-        let leader = self.cluster.dynamic.as_ref().and_then(|dynamic| dynamic.meta_leader);
-        let has_majority = leader.is_some_and(|it| it == self.links.node || self.links.is_up(it));
-        let waits = has_majority
-            && self.eventual_view().may_make_batches(shard)
-            && self.shards.merged(shard).backlog().changes() > 0;
-        let observe = |(id, peer): (ReplicaId, &Peer)| {
-            let is_linked = self.links.is_up(peer.node);
-            // A new replica shows no progress until it has its table, and neither would its successor.
-            let joins =
-                eventual.copies.get(id).is_some_and(|it| it.state == EventualState::Joining);
-            (
-                id,
-                self.eventual_view().known_to_have(shard, id),
-                is_linked,
-                waits && !(joins && is_linked),
-            )
-        };
-        let peers: Vec<_> = own.streams.iter().map(observe).collect();
-        let (now, bytes_max, mut last) =
-            (self.turn.now.mono, self.eventual_view().backlog_bytes_max(shard), None);
-        for (id, has, is_linked, is_awaited) in peers {
-            let peer = self.shards.local_replica_mut(shard).and_then(|own| own.streams.get_mut(id));
-            let has_stalled =
-                peer.is_some_and(|it| it.progress.observe(now, &has, is_linked, is_awaited));
-            let backlog = self.shards.merged(shard).backlog();
-            if has_stalled && backlog.bytes() > bytes_max {
-                let bytes = backlog.lack(&has).bytes;
-                last = last.max((bytes > bytes_max / 2).then_some((bytes, id)));
+            Ok(Arrival::Early) => {
+                worker
+                    .replicas
+                    .shards
+                    .local_replica_mut(shard)?
+                    .streams
+                    .get_mut(from)?
+                    .inflow
+                    .note_early(now);
             }
-        }
-        if let Some((_, id)) = last {
-            self.retire(shard, id);
+            Ok(Arrival::Forked(author)) => retire(worker, shard, author),
+            // No replica creates a malformed batch, so the sender's table may be corrupt.
+            Err(_) => retire(worker, shard, from),
         }
     }
+    None
+}
 
-    /// Takes one step towards retiring a stranded peer.
-    fn retire_stranded(&mut self, shard: ShardId) {
-        let may_retire = self.shards.listed(shard).is_some_and(|it| it.state.writes());
-        let peers =
-            if may_retire { self.eventual_view().stranded_peers(shard) } else { Vec::new() };
-        let is_damaged = self.shards[shard].damage.is_known();
-        let Some(own) = self.shards.local_replica_mut(shard) else { return };
-        match own.stranded.observe(self.turn.now.mono, peers, is_damaged) {
+/// Merges and logs a batch. Returns false if that failed, which suspends the replica.
+fn merge(worker: &mut WorkerState, shard: ShardId, batch: &[u8]) -> bool {
+    let index = worker.replicas.shards[shard].log.next_index();
+    if let Err(error) = worker.replicas.shards.db.shard(shard).replay(index, batch) {
+        on_failed_replay(worker, shard, "a batch from another replica", &error);
+        return false;
+    }
+    replicator(worker).log_merged(shard, batch.to_vec());
+    true
+}
+
+/// Resumes everything that may have waited for the merged batches.
+pub(super) fn after_merging(worker: &mut WorkerState, shard: ShardId) {
+    proposer(worker).hold_events(&[shard]);
+    wake_waiters(worker, shard);
+    check_epoch(worker, shard);
+    compare(worker, shard);
+    replicator(worker).make_statement(shard, false);
+    if worker
+        .replicas
+        .shards
+        .local_replica(shard)
+        .is_some_and(|own| worker.cx.turn.now.mono >= own.compacted_at + COMPACT_MS)
+    {
+        compact_changes(worker, shard);
+    }
+    worker.replicas.shards.mark_ready(shard);
+}
+
+// --- stable changes ----------------------------------------------------------------------
+
+/// Compacts a bounded number of stable changes.
+pub(super) fn compact_changes(worker: &mut WorkerState, shard: ShardId) {
+    let step = worker.replicas.shards[shard].damage.repair().map(Repair::step);
+    if !worker.replicas.shards.is_serving(shard) || matches!(step, Some(Step::Requesting(_))) {
+        return;
+    }
+    proposer(worker).propose_one(shard);
+    let now = worker.cx.turn.now.mono;
+    let Some(own) = worker.replicas.shards.local_replica_mut(shard) else { return };
+    own.compacted_at = now;
+    if worker.replicas.shards.db.shard(shard).compact_stable(COMPACT_CHANGES_MAX) {
+        migrator(worker).hurry(shard);
+    }
+    loader(worker).note_reads(shard);
+    // Compaction reads the table, and may correct a sum that clients track.
+    proposer(worker).hold_events(&[shard]);
+    check_damage(worker, shard);
+}
+
+/// Retires replicas that overflow the backlog, and warns of clocks that are far ahead.
+pub(super) fn watch_peers(worker: &mut WorkerState, shard: ShardId) {
+    replicator(worker).share_memory(shard);
+    retire_laggard(worker, shard);
+    retire_stranded(worker, shard);
+    let peers =
+        worker.replicas.shards.local_replica(shard).into_iter().flat_map(|own| own.streams.iter());
+    let clocks: Vec<_> = peers
+        .map(|(id, it)| (id, it.node, eventual_view(worker).clock_ahead_ms(shard, id) > 0))
+        .collect();
+    for (id, node, is_ahead) in clocks {
+        let Some(peer) = worker.replicas.shards.peer_mut(shard, node, id) else { continue };
+        if !std::mem::replace(&mut peer.is_ahead, is_ahead) && is_ahead {
+            worker.cx.turn.report_shard_event(shard, ShardEventKind::ClockAhead, Some(node));
+        }
+    }
+}
+
+/// If the backlog is full, retires the stalled replica that lacks most of it.
+fn retire_laggard(worker: &mut WorkerState, shard: ShardId) {
+    let Some((eventual, own)) =
+        worker.replicas.shards.eventual(shard).zip(worker.replicas.shards.local_replica(shard))
+    else {
+        return;
+    };
+    let leader = worker.control.dynamic.as_ref().and_then(|dynamic| dynamic.meta_leader);
+    let has_majority =
+        leader.is_some_and(|it| it == worker.cx.links.node || worker.cx.links.is_up(it));
+    let waits = has_majority
+        && eventual_view(worker).may_make_batches(shard)
+        && worker.replicas.shards.merged(shard).backlog().changes() > 0;
+    let observe = |(id, peer): (ReplicaId, &Peer)| {
+        let is_linked = worker.cx.links.is_up(peer.node);
+        // A new replica shows no progress until it has its table, and neither would its successor.
+        let joins = eventual.copies.get(id).is_some_and(|it| it.state == EventualState::Joining);
+        (
+            id,
+            eventual_view(worker).known_to_have(shard, id),
+            is_linked,
+            waits && !(joins && is_linked),
+        )
+    };
+    let peers: Vec<_> = own.streams.iter().map(observe).collect();
+    let (now, bytes_max, mut last) =
+        (worker.cx.turn.now.mono, eventual_view(worker).backlog_bytes_max(shard), None);
+    for (id, has, is_linked, is_awaited) in peers {
+        let peer =
+            worker.replicas.shards.local_replica_mut(shard).and_then(|own| own.streams.get_mut(id));
+        let has_stalled =
+            peer.is_some_and(|it| it.progress.observe(now, &has, is_linked, is_awaited));
+        let backlog = worker.replicas.shards.merged(shard).backlog();
+        if has_stalled && backlog.bytes() > bytes_max {
+            let bytes = backlog.lack(&has).bytes;
+            last = last.max((bytes > bytes_max / 2).then_some((bytes, id)));
+        }
+    }
+    if let Some((_, id)) = last {
+        retire(worker, shard, id);
+    }
+}
+
+/// Takes one step towards retiring a stranded peer.
+fn retire_stranded(worker: &mut WorkerState, shard: ShardId) {
+    let may_retire = worker.replicas.shards.listed(shard).is_some_and(|it| it.state.writes());
+    let peers = if may_retire { eventual_view(worker).stranded_peers(shard) } else { Vec::new() };
+    let is_damaged = worker.replicas.shards[shard].damage.is_known();
+    let Some(own) = worker.replicas.shards.local_replica_mut(shard) else { return };
+    match own.stranded.observe(worker.cx.turn.now.mono, peers, is_damaged) {
             Remedy::Wait => {}
-            Remedy::ReadTable => lost::read_holdings(self, (shard, None), VersionVector::default()),
-            Remedy::AskOperator => self.turn.effects.push(Effect::Damage(format!(
+            Remedy::ReadTable => lost::read_holdings(worker, (shard, None), VersionVector::default()),
+            Remedy::AskOperator => worker.cx.turn.effects.push(Effect::Damage(format!(
                 "shard {shard} has writes that its other replicas can get only with a copy of this table, \
                  which is damaged. If no replica can repair it, stop the others and run: quorate recover"
             ))),
-            Remedy::Retire(id) => self.retire(shard, id),
+            Remedy::Retire(id) => retire(worker, shard, id),
         }
-    }
+}
 
-    /// Asks the meta group to retire a replica.
-    fn retire(&mut self, shard: ShardId, id: ReplicaId) {
-        let Some(own) = self.shards.local_replica(shard) else { return };
-        let (me, node) = (own.id, own.streams.get(id).map(|peer| peer.node));
-        if node.is_some() && self.ask_meta_for(shard, ReplicaSetChange::Retire(id, me)) {
-            self.turn.report_shard_event(shard, ShardEventKind::ReplicaRetired, node);
-        }
+/// Asks the meta group to retire a replica.
+fn retire(worker: &mut WorkerState, shard: ShardId, id: ReplicaId) {
+    let Some(own) = worker.replicas.shards.local_replica(shard) else { return };
+    let (me, node) = (own.id, own.streams.get(id).map(|peer| peer.node));
+    if node.is_some() && ask_meta_for(worker, shard, ReplicaSetChange::Retire(id, me)) {
+        worker.cx.turn.report_shard_event(shard, ShardEventKind::ReplicaRetired, node);
     }
 }
 
 /// Returns whether a batch has its data in memory. Otherwise it requests that, and the data of the
 /// sender's following batches.
-fn is_mergeable(worker: &mut Worker, shard: ShardId, from: ReplicaId, batch: &[u8]) -> bool {
-    let queued = worker.shards.db.shard(shard).queued_reads();
-    if worker.loader().is_replayable(shard, batch) {
+fn is_mergeable(worker: &mut WorkerState, shard: ShardId, from: ReplicaId, batch: &[u8]) -> bool {
+    let queued = worker.replicas.shards.db.shard(shard).queued_reads();
+    if loader(worker).is_replayable(shard, batch) {
         return true;
     }
-    let has_new_reads = worker.shards.db.shard(shard).queued_reads() > queued;
-    let peer = worker.shards.local_replica_mut(shard).and_then(|own| own.streams.get_mut(from));
+    let has_new_reads = worker.replicas.shards.db.shard(shard).queued_reads() > queued;
+    let peer =
+        worker.replicas.shards.local_replica_mut(shard).and_then(|own| own.streams.get_mut(from));
     let following =
         peer.map_or(Vec::new(), |it| it.inflow.following(PREFETCHED_BYTES, has_new_reads));
     for later in &following {
-        worker.loader().is_replayable(shard, later);
+        loader(worker).is_replayable(shard, later);
     }
     // A later batch that lacks nothing has unpinned its keys.
-    !following.is_empty() && worker.loader().is_replayable(shard, batch)
+    !following.is_empty() && loader(worker).is_replayable(shard, batch)
 }
 
 impl Replicator<'_> {

@@ -1,12 +1,18 @@
 //! The worker's side of `hosting.rs`.
 
+use crate::eventual::handler::nearest::steer;
+use crate::eventual::handler::tick_eventual;
 use crate::membership::Membership;
 use crate::membership::absent::NoLog;
 use crate::membership::hosting::names;
 use crate::replication::replica::{Phase, Replica};
 use crate::shards::damage::Damage;
 use crate::shards::shard::Shard;
-use crate::worker::Worker;
+use crate::worker::WorkerState;
+use crate::worker::forwarding::pump_requests;
+use crate::worker::handlers::{membership, replicator, scheduler};
+use crate::worker::log_outputs::{check_leader, set_deadline};
+use crate::worker::repair::suspend;
 use quorate_base::ids::NodeId;
 use quorate_base::rare::RarePath;
 use quorate_base::{Index, ShardId, Term};
@@ -24,265 +30,270 @@ use quorate_protocol::peer::Address;
 use quorate_protocol::peer::message::PeerMessage;
 use quorate_protocol::shard_event::ShardEventKind;
 
-impl Worker {
-    /// Whether a majority of a strong shard's replicas is reachable, or any replica of an eventual
-    /// one.
-    pub(crate) fn reaches_quorum(&self, shard: ShardId) -> bool {
-        match self.shards.kind(shard) {
-            SpaceKind::Strong if !self.topology.is_dynamic() => self.links.has_quorum(),
-            // Another process may have the shard's only replica.
-            SpaceKind::Strong if self.links.is_turned_away() => false,
-            SpaceKind::Strong => {
-                let replica = self.shards.get(shard).and_then(|local| local.replica.as_ref());
-                replica.is_none_or(|replica| replica.locations.reaches)
-            }
-            SpaceKind::Eventual => !self.shards.eventual_ref(shard).nearest.is_lost,
+/// Whether a majority of a strong shard's replicas is reachable, or any replica of an eventual
+/// one.
+pub(crate) fn reaches_quorum(worker: &WorkerState, shard: ShardId) -> bool {
+    match worker.replicas.shards.kind(shard) {
+        SpaceKind::Strong if !worker.cx.topology.is_dynamic() => worker.cx.links.has_quorum(),
+        // Another process may have the shard's only replica.
+        SpaceKind::Strong if worker.cx.links.is_turned_away() => false,
+        SpaceKind::Strong => {
+            let replica =
+                worker.replicas.shards.get(shard).and_then(|local| local.replica.as_ref());
+            replica.is_none_or(|replica| replica.locations.reaches)
+        }
+        SpaceKind::Eventual => !worker.replicas.shards.eventual_ref(shard).nearest.is_lost,
+    }
+}
+
+/// Re-evaluates which members are reachable.
+pub(crate) fn check_reachability(worker: &mut WorkerState, shard: ShardId) {
+    let Some(local) = worker.replicas.shards.get(shard) else { return };
+    let Some(replica) = local.replica.as_ref() else { return };
+    match replica.kind() {
+        SpaceKind::Strong => {}
+        SpaceKind::Eventual => {
+            replicator(worker).follow_peers(shard);
+            return steer(worker, shard, false);
         }
     }
+    let here = |node: NodeId| node == worker.cx.links.node || worker.cx.links.is_up(node);
+    let most = |nodes: &[NodeId]| {
+        nodes.is_empty() || nodes.iter().filter(|node| here(**node)).count() * 2 > nodes.len()
+    };
+    let members = &replica.locations.members;
+    let reaches = if worker.cx.topology.is_dynamic() {
+        most(&members.voters) && most(&members.outgoing)
+    } else {
+        worker.cx.links.has_quorum()
+    };
+    let locations = &mut worker.replicas.shards.replica(shard).locations;
+    if std::mem::replace(&mut locations.reaches, reaches) != reaches {
+        let kind =
+            if reaches { ShardEventKind::MajorityReached } else { ShardEventKind::MajorityLost };
+        worker.cx.turn.report_shard_event(shard, kind, None);
+    }
+}
 
-    /// Re-evaluates which members are reachable.
-    pub(crate) fn check_reachability(&mut self, shard: ShardId) {
-        let Some(local) = self.shards.get(shard) else { return };
-        let Some(replica) = local.replica.as_ref() else { return };
-        match replica.kind() {
-            SpaceKind::Strong => {}
-            SpaceKind::Eventual => {
-                self.replicator().follow_peers(shard);
-                return self.steer(shard, false);
-            }
+/// Handles changes of members or leader after a shard's log has been drained.
+pub(crate) fn check_members(worker: &mut WorkerState, shard: ShardId) {
+    let local = &mut worker.replicas.shards[shard];
+    let index = local.log.members_index();
+    let (leads, term) = (local.log.is_leader(), local.log.term());
+    let replica = local.replica.as_mut().expect("shards of a cluster have replicas");
+    let known = replica.locations.index == index && !replica.locations.members.voters.is_empty();
+    if !known {
+        let members = local.log.members();
+        let before: Vec<NodeId> = replica.locations.all().collect();
+        (replica.locations.members, replica.locations.index) = (members, index);
+        let now: Vec<NodeId> = replica.locations.all().collect();
+        if leads {
+            let node = worker.cx.links.node;
+            replica.locations.removed.extend(before);
+            replica.locations.removed.retain(|peer| *peer != node && !now.contains(peer));
+            membership(worker).invite_new_members(shard);
+            scheduler(worker).report(shard);
         }
-        let here = |node: NodeId| node == self.links.node || self.links.is_up(node);
-        let most = |nodes: &[NodeId]| {
-            nodes.is_empty() || nodes.iter().filter(|node| here(**node)).count() * 2 > nodes.len()
-        };
-        let members = &replica.locations.members;
-        let reaches = if self.topology.is_dynamic() {
-            most(&members.voters) && most(&members.outgoing)
-        } else {
-            self.links.has_quorum()
-        };
-        let locations = &mut self.shards.replica(shard).locations;
-        if std::mem::replace(&mut locations.reaches, reaches) != reaches {
-            let kind = if reaches {
-                ShardEventKind::MajorityReached
-            } else {
-                ShardEventKind::MajorityLost
-            };
-            self.turn.report_shard_event(shard, kind, None);
+        check_reachability(worker, shard);
+    }
+    dismiss_removed(worker, shard);
+    let locations = &mut worker.replicas.shards.replica(shard).locations;
+    if leads && locations.announced != (term, index) {
+        locations.announced = (term, index);
+        for node in worker.cx.links.nodes.clone() {
+            membership(worker).announce_leader(shard, node);
         }
     }
+}
 
-    /// Handles changes of members or leader after a shard's log has been drained.
-    pub(crate) fn check_members(&mut self, shard: ShardId) {
-        let local = &mut self.shards[shard];
-        let index = local.log.members_index();
-        let (leads, term) = (local.log.is_leader(), local.log.term());
-        let replica = local.replica.as_mut().expect("shards of a cluster have replicas");
-        let known =
-            replica.locations.index == index && !replica.locations.members.voters.is_empty();
-        if !known {
-            let members = local.log.members();
-            let before: Vec<NodeId> = replica.locations.all().collect();
-            (replica.locations.members, replica.locations.index) = (members, index);
-            let now: Vec<NodeId> = replica.locations.all().collect();
-            if leads {
-                let node = self.links.node;
-                replica.locations.removed.extend(before);
-                replica.locations.removed.retain(|peer| *peer != node && !now.contains(peer));
-                self.membership().invite_new_members(shard);
-                self.scheduler().report(shard);
-            }
-            self.check_reachability(shard);
-        }
-        self.dismiss_removed(shard);
-        let locations = &mut self.shards.replica(shard).locations;
-        if leads && locations.announced != (term, index) {
-            locations.announced = (term, index);
-            for node in self.links.nodes.clone() {
-                self.membership().announce_leader(shard, node);
-            }
-        }
+/// Tells the removed members to delete their replicas, once the leader has saved the membership.
+fn dismiss_removed(worker: &mut WorkerState, shard: ShardId) {
+    let Shard { log, replica: Some(replica), .. } = &mut worker.replicas.shards[shard] else {
+        return;
+    };
+    let removed = &mut replica.locations.removed;
+    if removed.is_empty() || !log.is_leader() {
+        return removed.clear();
+    } else if !log.has_saved_members() {
+        return;
     }
+    let message = PeerMessage::Removed { index: log.members_index() };
+    removed.drain(..).for_each(|gone| worker.cx.links.post(gone, Address::Shard(shard), &message));
+    scheduler(worker).report(shard);
+}
 
-    /// Tells the removed members to delete their replicas, once the leader has saved the membership.
-    fn dismiss_removed(&mut self, shard: ShardId) {
-        let Shard { log, replica: Some(replica), .. } = &mut self.shards[shard] else { return };
-        let removed = &mut replica.locations.removed;
-        if removed.is_empty() || !log.is_leader() {
-            return removed.clear();
-        } else if !log.has_saved_members() {
-            return;
-        }
-        let message = PeerMessage::Removed { index: log.members_index() };
-        removed.drain(..).for_each(|gone| self.links.post(gone, Address::Shard(shard), &message));
-        self.scheduler().report(shard);
+/// Handles a leader's announcement.
+pub(crate) fn on_leads(
+    worker: &mut WorkerState,
+    from: NodeId,
+    shard: ShardId,
+    (term, index): (Term, Index),
+    members: Members,
+) {
+    let (here, node) = (worker.replicas.shards.hosts(shard), worker.cx.links.node);
+    let locations = &mut worker.replicas.shards.replica(shard).locations;
+    if term < locations.term {
+        return;
     }
-
-    /// Handles a leader's announcement.
-    pub(crate) fn on_leads(
-        &mut self,
-        from: NodeId,
-        shard: ShardId,
-        (term, index): (Term, Index),
-        members: Members,
-    ) {
-        let (here, node) = (self.shards.hosts(shard), self.links.node);
-        let locations = &mut self.shards.replica(shard).locations;
-        if term < locations.term {
-            return;
-        }
-        if here && !names(&members, node) {
-            locations.left_out = locations.left_out.max(index);
-        }
-        (locations.leader, locations.term) = (Some(from), term);
-        if !here {
-            if index >= locations.index {
-                (locations.members, locations.index) = (members.clone(), index);
-            }
-            self.check_reachability(shard);
-            self.check_leader(shard);
-            self.pump_requests(shard);
-            self.membership().on_host(shard, index, members);
-        }
-        self.shards.mark_ready(shard);
+    if here && !names(&members, node) {
+        locations.left_out = locations.left_out.max(index);
     }
-
-    /// Periodic work: a leader asks new members to create their replicas. Other nodes look for an
-    /// unknown leader if they have a replica or pending requests.
-    pub(crate) fn tick_hosting(&mut self, shard: ShardId) {
-        self.resume_leaving(shard);
-        self.membership().check_leader_link(shard);
-        let Some(local) = self.shards.get(shard) else { return };
-        let Some(replica) = local.replica.as_ref() else { return };
-        match replica.kind() {
-            SpaceKind::Strong if local.log.is_leader() => {
-                return self.membership().invite_new_members(shard);
-            }
-            SpaceKind::Strong => {}
-            SpaceKind::Eventual => return self.tick_eventual(shard),
+    (locations.leader, locations.term) = (Some(from), term);
+    if !here {
+        if index >= locations.index {
+            (locations.members, locations.index) = (members.clone(), index);
         }
-        let here = replica.is_here();
-        let wanted = here || replica.gateway.has_requests();
-        // The leader that this replica follows may have been removed too while its node stays up,
-        // or may have stopped sending to it. An idle replica notices neither.
-        let is_left_behind = here
-            && (replica.locations.term > local.log.term()
-                || replica.locations.left_out > local.log.members_index()
-                || !names(&local.log.members(), self.links.node));
-        let knows_leader = self.shards.leader_of(shard).is_some_and(|node| self.links.is_up(node));
-        if wanted && (is_left_behind || !knows_leader) {
-            self.membership().ask_who_leads(shard, here);
-        }
+        check_reachability(worker, shard);
+        check_leader(worker, shard);
+        pump_requests(worker, shard);
+        membership(worker).on_host(shard, index, members);
     }
+    worker.replicas.shards.mark_ready(shard);
+}
 
-    /// Starts a new replica once its empty table is open.
-    pub(crate) fn on_table_opened(&mut self, shard: ShardId, table: Box<dyn Table>) {
-        let local = self.shards.get(shard);
-        let replica = local.and_then(|local| local.replica.as_ref());
-        let Some(Phase::Opening { voters, founds, copy }) = replica.map(|replica| &replica.phase)
-        else {
-            return;
-        };
-        let (voters, founds, copy) = (voters.clone(), *founds, *copy);
-        let (node, seed) = (self.links.node, self.turn.prng.next_u64());
-        let restored = Restored { lost: !founds, ..Restored::default() };
-        let (engine, durability) = (Engine::Raft, self.membership().durability_of(shard));
-        let map = self.topology.cluster_map();
-        let elections = map.map_or(ElectionRule::Raft, |map| map.elections_of(shard));
-        let opening =
-            Opening { engine, elections, shard, node, voters: &voters, may_join: true, seed };
-        let log = match copy {
-            Some(name) => {
-                LocalLog::open(shard, name, restored).map(|log| Box::new(log) as Box<dyn Log>)
-            }
-            None => opening.open(restored),
-        };
-        let log = log.expect("an empty log always opens");
-        drop(self.shards.db.remove(shard));
-        self.shards.db.insert(Box::new(Keyspace::new(shard, self.shards.db.map().seed(), table)));
-        let local = &mut self.shards[shard];
-        (local.log, local.durability) = (log, durability);
-        let mut outputs = Outputs::default();
-        local.log.take(&mut outputs);
-        local.log.applied(outputs.commit);
-        self.shards.commits[shard as usize] = outputs.commit;
-        let replica = self.shards.replica(shard);
-        (replica.applied_index, replica.reported_index) = (outputs.commit, outputs.commit);
-        replica.phase = if founds { Phase::Founding } else { Phase::Serving };
-        replica.locations.members = Members::default();
-        if !outputs.persist.is_empty() {
-            let local = &mut self.shards[shard];
-            local.persists += 1;
-            self.journal.write(&mut outputs.persist);
-            self.journal.notify(shard, outputs.seq);
+/// Periodic work: a leader asks new members to create their replicas. Other nodes look for an
+/// unknown leader if they have a replica or pending requests.
+pub(crate) fn tick_hosting(worker: &mut WorkerState, shard: ShardId) {
+    resume_leaving(worker, shard);
+    membership(worker).check_leader_link(shard);
+    let Some(local) = worker.replicas.shards.get(shard) else { return };
+    let Some(replica) = local.replica.as_ref() else { return };
+    match replica.kind() {
+        SpaceKind::Strong if local.log.is_leader() => {
+            return membership(worker).invite_new_members(shard);
         }
-        self.pump_requests(shard);
-        self.shards.mark_ready(shard);
+        SpaceKind::Strong => {}
+        SpaceKind::Eventual => return tick_eventual(worker, shard),
     }
+    let here = replica.is_here();
+    let wanted = here || replica.gateway.has_requests();
+    // The leader that this replica follows may have been removed too while its node stays up,
+    // or may have stopped sending to it. An idle replica notices neither.
+    let is_left_behind = here
+        && (replica.locations.term > local.log.term()
+            || replica.locations.left_out > local.log.members_index()
+            || !names(&local.log.members(), worker.cx.links.node));
+    let knows_leader =
+        worker.replicas.shards.leader_of(shard).is_some_and(|node| worker.cx.links.is_up(node));
+    if wanted && (is_left_behind || !knows_leader) {
+        membership(worker).ask_who_leads(shard, here);
+    }
+}
 
-    /// Starts serving a newly founded shard once it is durable in the journal.
-    pub(crate) fn begin_founded(&mut self, shard: ShardId) {
-        let replica = self.shards.replica(shard);
-        if matches!(replica.phase, Phase::Founding) {
-            replica.phase = Phase::Serving;
-            self.replicator().start_local_replica(shard);
-            self.pump_requests(shard);
+/// Starts a new replica once its empty table is open.
+pub(crate) fn on_table_opened(worker: &mut WorkerState, shard: ShardId, table: Box<dyn Table>) {
+    let local = worker.replicas.shards.get(shard);
+    let replica = local.and_then(|local| local.replica.as_ref());
+    let Some(Phase::Opening { voters, founds, copy }) = replica.map(|replica| &replica.phase)
+    else {
+        return;
+    };
+    let (voters, founds, copy) = (voters.clone(), *founds, *copy);
+    let (node, seed) = (worker.cx.links.node, worker.cx.turn.prng.next_u64());
+    let restored = Restored { lost: !founds, ..Restored::default() };
+    let (engine, durability) = (Engine::Raft, membership(worker).durability_of(shard));
+    let map = worker.cx.topology.cluster_map();
+    let elections = map.map_or(ElectionRule::Raft, |map| map.elections_of(shard));
+    let opening = Opening { engine, elections, shard, node, voters: &voters, may_join: true, seed };
+    let log = match copy {
+        Some(name) => {
+            LocalLog::open(shard, name, restored).map(|log| Box::new(log) as Box<dyn Log>)
         }
-    }
-
-    /// Handles a leader's notice that this node is not a member as of `index`.
-    pub(crate) fn on_removed(&mut self, shard: ShardId, index: Index) {
-        let local = &self.shards[shard];
-        let replica = local.replica.as_ref().expect("shards of a cluster have replicas");
-        let can = match &replica.phase {
-            Phase::Serving | Phase::Incomplete | Phase::Damaged { .. } => true,
-            Phase::Installing(install) => !install.is_writing(),
-            _ => false,
-        };
-        let (members, known) = (local.log.members(), local.log.members_index());
-        let is_member = names(&members, self.links.node);
-        // Makes the replica ask again if it cannot be removed now.
-        let left_out = &mut self.shards.replica(shard).locations.left_out;
-        *left_out = index.max(*left_out);
-        let local = &self.shards[shard];
-        if !can || local.log.is_leader() || index < known || index == known && is_member {
-            return;
-        }
-        self.turn.mark(RarePath::ReplicaRemoved);
-        self.turn.report_shard_event(shard, ShardEventKind::ReplicaRemoved, None);
-        self.shards.replica(shard).locations.index = index;
-        self.leave(shard);
-    }
-
-    /// Starts removing the local replica.
-    pub(crate) fn leave(&mut self, shard: ShardId) {
-        self.shards[shard].damage = Damage::default();
-        self.suspend(shard, Phase::Leaving);
-        self.resume_leaving(shard);
-    }
-
-    /// Finishes removing a replica once it has no journal write or flush in flight.
-    pub(crate) fn resume_leaving(&mut self, shard: ShardId) {
-        let Some(local) = self.shards.logs.get_mut(shard) else { return };
-        let leaves = local.replica.as_ref().is_some_and(|r| matches!(r.phase, Phase::Leaving));
-        if !leaves || local.persists > 0 || self.shards.db.shard(shard).is_flushing() {
-            return;
-        }
-        self.turn.keep_reached(local.log.reached());
-        local.log = Box::new(NoLog::default());
+        None => opening.open(restored),
+    };
+    let log = log.expect("an empty log always opens");
+    drop(worker.replicas.shards.db.remove(shard));
+    worker.replicas.shards.db.insert(Box::new(Keyspace::new(
+        shard,
+        worker.replicas.shards.db.map().seed(),
+        table,
+    )));
+    let local = &mut worker.replicas.shards[shard];
+    (local.log, local.durability) = (log, durability);
+    let mut outputs = Outputs::default();
+    local.log.take(&mut outputs);
+    local.log.applied(outputs.commit);
+    worker.replicas.shards.commits[shard as usize] = outputs.commit;
+    let replica = worker.replicas.shards.replica(shard);
+    (replica.applied_index, replica.reported_index) = (outputs.commit, outputs.commit);
+    replica.phase = if founds { Phase::Founding } else { Phase::Serving };
+    replica.locations.members = Members::default();
+    if !outputs.persist.is_empty() {
+        let local = &mut worker.replicas.shards[shard];
         local.persists += 1;
-        let replica = local.replica.as_mut().expect("it was just seen");
-        (replica.applied_index, replica.reported_index, replica.term_start_index) = (0, 0, None);
-        (replica.phase, replica.dropping) = (Phase::Absent, true);
-        drop(self.shards.db.remove(shard));
-        let table = Box::new(NoTable);
-        self.shards.db.insert(Box::new(Keyspace::new(shard, self.shards.db.map().seed(), table)));
-        self.shards.commits[shard as usize] = 0;
-        self.journal.write(&mut vec![Record { shard, body: Body::State(Vec::new()) }]);
-        self.journal.notify(shard, 0);
-        self.set_deadline(shard);
-        self.check_leader(shard);
+        worker.replicas.journal.write(&mut outputs.persist);
+        worker.replicas.journal.notify(shard, outputs.seq);
     }
+    pump_requests(worker, shard);
+    worker.replicas.shards.mark_ready(shard);
+}
+
+/// Starts serving a newly founded shard once it is durable in the journal.
+pub(crate) fn begin_founded(worker: &mut WorkerState, shard: ShardId) {
+    let replica = worker.replicas.shards.replica(shard);
+    if matches!(replica.phase, Phase::Founding) {
+        replica.phase = Phase::Serving;
+        replicator(worker).start_local_replica(shard);
+        pump_requests(worker, shard);
+    }
+}
+
+/// Handles a leader's notice that this node is not a member as of `index`.
+pub(crate) fn on_removed(worker: &mut WorkerState, shard: ShardId, index: Index) {
+    let local = &worker.replicas.shards[shard];
+    let replica = local.replica.as_ref().expect("shards of a cluster have replicas");
+    let can = match &replica.phase {
+        Phase::Serving | Phase::Incomplete | Phase::Damaged { .. } => true,
+        Phase::Installing(install) => !install.is_writing(),
+        _ => false,
+    };
+    let (members, known) = (local.log.members(), local.log.members_index());
+    let is_member = names(&members, worker.cx.links.node);
+    // Makes the replica ask again if it cannot be removed now.
+    let left_out = &mut worker.replicas.shards.replica(shard).locations.left_out;
+    *left_out = index.max(*left_out);
+    let local = &worker.replicas.shards[shard];
+    if !can || local.log.is_leader() || index < known || index == known && is_member {
+        return;
+    }
+    worker.cx.turn.mark(RarePath::ReplicaRemoved);
+    worker.cx.turn.report_shard_event(shard, ShardEventKind::ReplicaRemoved, None);
+    worker.replicas.shards.replica(shard).locations.index = index;
+    leave(worker, shard);
+}
+
+/// Starts removing the local replica.
+pub(crate) fn leave(worker: &mut WorkerState, shard: ShardId) {
+    worker.replicas.shards[shard].damage = Damage::default();
+    suspend(worker, shard, Phase::Leaving);
+    resume_leaving(worker, shard);
+}
+
+/// Finishes removing a replica once it has no journal write or flush in flight.
+pub(crate) fn resume_leaving(worker: &mut WorkerState, shard: ShardId) {
+    let Some(local) = worker.replicas.shards.logs.get_mut(shard) else { return };
+    let leaves = local.replica.as_ref().is_some_and(|r| matches!(r.phase, Phase::Leaving));
+    if !leaves || local.persists > 0 || worker.replicas.shards.db.shard(shard).is_flushing() {
+        return;
+    }
+    worker.cx.turn.keep_reached(local.log.reached());
+    local.log = Box::new(NoLog::default());
+    local.persists += 1;
+    let replica = local.replica.as_mut().expect("it was just seen");
+    (replica.applied_index, replica.reported_index, replica.term_start_index) = (0, 0, None);
+    (replica.phase, replica.dropping) = (Phase::Absent, true);
+    drop(worker.replicas.shards.db.remove(shard));
+    let table = Box::new(NoTable);
+    worker.replicas.shards.db.insert(Box::new(Keyspace::new(
+        shard,
+        worker.replicas.shards.db.map().seed(),
+        table,
+    )));
+    worker.replicas.shards.commits[shard as usize] = 0;
+    worker.replicas.journal.write(&mut vec![Record { shard, body: Body::State(Vec::new()) }]);
+    worker.replicas.journal.notify(shard, 0);
+    set_deadline(worker, shard);
+    check_leader(worker, shard);
 }
 
 impl Membership<'_> {

@@ -1,8 +1,9 @@
 //! The worker's entry points for rollouts.
 
-use super::{CONFIRM_MS, HeldReply, Sequel};
+use crate::distributed_txn::recovery::worker::settle_after_definitions;
+use crate::membership::rollout::{CONFIRM_MS, HeldReply, Sequel};
 use crate::script::functions::reply_to_change;
-use crate::worker::Worker;
+use crate::worker::{WorkerState, on_reply};
 use quorate_base::ids::NodeId;
 use quorate_cluster::Feature;
 use quorate_cluster::definitions::Version;
@@ -13,38 +14,39 @@ use quorate_protocol::peer::message::PeerMessage;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Goes on with `sequel` when all linked nodes know `version`.
-pub(crate) fn begin(worker: &mut Worker, sequel: Sequel, version: Version) {
+pub(crate) fn begin(worker: &mut WorkerState, sequel: Sequel, version: Version) {
     let confirms = |node: &NodeId| {
-        worker.links.supports(*node, Feature::Rollouts, worker.topology.cluster_map()) == Some(true)
+        worker.cx.links.supports(*node, Feature::Rollouts, worker.cx.topology.cluster_map())
+            == Some(true)
     };
-    let nodes = worker.links.reachable().filter(confirms);
+    let nodes = worker.cx.links.reachable().filter(confirms);
     let missing: BTreeMap<_, _> = nodes.map(|node| (node, BTreeSet::new())).collect();
     for node in missing.keys() {
-        let message = PeerMessage::AwaitVersion { worker: worker.id, version };
-        worker.links.post_in_order(*node, Address::Worker(0), message);
+        let message = PeerMessage::AwaitVersion { worker: worker.cx.id, version };
+        worker.cx.links.post_in_order(*node, Address::Worker(0), message);
     }
-    let until = worker.turn.now.mono + CONFIRM_MS;
-    worker.cluster.rollouts.replies.push(HeldReply { sequel, version, missing, until });
+    let until = worker.cx.turn.now.mono + CONFIRM_MS;
+    worker.control.rollouts.replies.push(HeldReply { sequel, version, missing, until });
     release_replies(worker);
 }
 
 /// Handles another node's request to confirm a version. Worker 0 receives and broadcasts it.
-pub(crate) fn on_confirmation_request(worker: &mut Worker, asker: Asker) {
-    if worker.id == 0 {
-        worker.turn.broadcast(&worker.topology, &|| Message::AwaitVersion(asker));
+pub(crate) fn on_confirmation_request(worker: &mut WorkerState, asker: Asker) {
+    if worker.cx.id == 0 {
+        worker.cx.turn.broadcast(&worker.cx.topology, &|| Message::AwaitVersion(asker));
     }
-    worker.cluster.rollouts.askers.push((asker, worker.turn.now.mono + CONFIRM_MS));
+    worker.control.rollouts.askers.push((asker, worker.cx.turn.now.mono + CONFIRM_MS));
     confirm_known(worker);
 }
 
 /// Confirms the versions that this worker knows by now.
-pub(crate) fn confirm_known(worker: &mut Worker) {
-    let (known, now) = (worker.functions.known.version, worker.turn.now.mono);
-    let (by, of) = (worker.id, worker.config.workers);
-    worker.cluster.rollouts.askers.retain(|(asker, until)| {
+pub(crate) fn confirm_known(worker: &mut WorkerState) {
+    let (known, now) = (worker.cx.functions.known.version, worker.cx.turn.now.mono);
+    let (by, of) = (worker.cx.id, worker.cx.config.workers);
+    worker.control.rollouts.askers.retain(|(asker, until)| {
         if asker.version <= known {
             let message = PeerMessage::KnowsVersion { version: known, by, of };
-            worker.links.post_in_order(asker.node, Address::Worker(asker.worker), message);
+            worker.cx.links.post_in_order(asker.node, Address::Worker(asker.worker), message);
         }
         asker.version > known && now < *until
     });
@@ -52,12 +54,12 @@ pub(crate) fn confirm_known(worker: &mut Worker) {
 
 /// Worker `by` of the `of` workers of a node knows `version`.
 pub(crate) fn on_confirmed(
-    worker: &mut Worker,
+    worker: &mut WorkerState,
     node: NodeId,
     version: Version,
     (by, of): (WorkerId, WorkerId),
 ) {
-    for reply in worker.cluster.rollouts.replies.iter_mut().filter(|it| it.version <= version) {
+    for reply in worker.control.rollouts.replies.iter_mut().filter(|it| it.version <= version) {
         let Some(confirmed) = reply.missing.get_mut(&node) else { continue };
         confirmed.insert(by);
         if confirmed.len() >= usize::from(of) {
@@ -68,19 +70,21 @@ pub(crate) fn on_confirmed(
 }
 
 /// Answers the clients that need not wait any longer.
-pub(crate) fn release_replies(worker: &mut Worker) {
-    let (links, now) = (&worker.links, worker.turn.now.mono);
+pub(crate) fn release_replies(worker: &mut WorkerState) {
+    let (links, now) = (&worker.cx.links, worker.cx.turn.now.mono);
     let is_due = |reply: &mut HeldReply| {
         now >= reply.until || reply.missing.keys().all(|node| links.session(*node).is_none())
     };
-    let due: Vec<_> = worker.cluster.rollouts.replies.extract_if(.., is_due).collect();
+    let due: Vec<_> = worker.control.rollouts.replies.extract_if(.., is_due).collect();
     for held in due {
         match held.sequel {
             Sequel::Change(conn, reply_id, answer) => {
                 reply_to_change(worker, conn, reply_id, &answer);
             }
-            Sequel::Swapped(conn, reply_id) => worker.on_reply(conn, reply_id, b"+OK\r\n".to_vec()),
-            Sequel::Settle(id) => worker.settle_after_definitions(id),
+            Sequel::Swapped(conn, reply_id) => {
+                on_reply(worker, conn, reply_id, b"+OK\r\n".to_vec())
+            }
+            Sequel::Settle(id) => settle_after_definitions(worker, id),
         }
     }
 }

@@ -1,9 +1,11 @@
 //! Collects events from changed shards and publishes them after the commit.
 
-use super::{KeyNotifications, channel};
 use crate::notify::Notifier;
+use crate::notify::events::{KeyNotifications, channel};
+use crate::notify::pubsub::publish_here;
+use crate::notify::tracking::worker::send_changes;
 use crate::replication::proposer::Proposer;
-use crate::worker::Worker;
+use crate::worker::WorkerState;
 use quorate_base::{Index, ShardId};
 use quorate_cluster::Feature;
 use quorate_cluster::definitions::Numbers;
@@ -13,57 +15,55 @@ use quorate_data::watchers::Changes;
 use quorate_protocol::peer::Address;
 use quorate_protocol::peer::message::PeerMessage;
 
-impl Worker {
-    /// Publishes the events and invalidations whose changes have committed.
-    #[inline]
-    pub(crate) fn publish_events(&mut self) {
-        if !self.notifications.events.is_empty() {
-            self.publish_committed_events();
-        }
+/// Publishes the events and invalidations whose changes have committed.
+#[inline]
+pub(crate) fn publish_events(worker: &mut WorkerState) {
+    if !worker.sessions.notifications.events.is_empty() {
+        publish_committed_events(worker);
     }
+}
 
-    #[cold]
-    fn publish_committed_events(&mut self) {
-        let shards = &self.shards;
-        let KeyNotifications { events, changes } =
-            self.notifications.events.release(|shard, index| {
-                // The commit index of an unserved shard no longer advances.
-                let is_lost = shards.get(shard).is_some_and(|local| local.damage.is_unserved());
-                index <= shards.commits[shard as usize] || is_lost
-            });
-        if !changes.is_empty() {
-            self.send_changes(changes);
-        }
-        if events.is_empty() {
-            return;
-        }
-        let events: Vec<(Vec<u8>, Vec<u8>)> =
-            events.into_iter().map(|event| (event.tagged_name(), event.key)).collect();
-        let this = self.links.node;
-        for node in self.links.nodes.clone().into_iter().filter(|node| *node != this) {
-            let message = PeerMessage::Events(events.clone());
-            self.links.post_in_order(node, Address::Worker(0), message);
-        }
-        self.show_events(&events, false);
+#[cold]
+fn publish_committed_events(worker: &mut WorkerState) {
+    let shards = &worker.replicas.shards;
+    let KeyNotifications { events, changes } =
+        worker.sessions.notifications.events.release(|shard, index| {
+            // The commit index of an unserved shard no longer advances.
+            let is_lost = shards.get(shard).is_some_and(|local| local.damage.is_unserved());
+            index <= shards.commits[shard as usize] || is_lost
+        });
+    if !changes.is_empty() {
+        send_changes(worker, changes);
     }
+    if events.is_empty() {
+        return;
+    }
+    let events: Vec<(Vec<u8>, Vec<u8>)> =
+        events.into_iter().map(|event| (event.tagged_name(), event.key)).collect();
+    let this = worker.cx.links.node;
+    for node in worker.cx.links.nodes.clone().into_iter().filter(|node| *node != this) {
+        let message = PeerMessage::Events(events.clone());
+        worker.cx.links.post_in_order(node, Address::Worker(0), message);
+    }
+    show_events(worker, &events, false);
+}
 
-    /// Publishes events to this node's subscribers. `foreign` events come from another node.
-    pub(crate) fn show_events(&mut self, events: &[(Vec<u8>, Vec<u8>)], foreign: bool) {
-        let classes = self.notifications.events.classes;
-        if !self.notifications.pubsub.has_listeners() {
-            return;
+/// Publishes events to this node's subscribers. `foreign` events come from another node.
+pub(crate) fn show_events(worker: &mut WorkerState, events: &[(Vec<u8>, Vec<u8>)], foreign: bool) {
+    let classes = worker.sessions.notifications.events.classes;
+    if !worker.sessions.notifications.pubsub.has_listeners() {
+        return;
+    }
+    for (event, key) in events {
+        let (Tags { channel: only, database }, event) = Event::untag(event);
+        let (inside, key) = database::split(key);
+        let database =
+            database.unwrap_or_else(|| worker.cx.databases.database_inside(inside).number);
+        if classes.has(Classes::KEYSPACE) && only != Some(b'E') {
+            publish_here(worker, false, &channel("keyspace", database, key), event, foreign);
         }
-        for (event, key) in events {
-            let (Tags { channel: only, database }, event) = Event::untag(event);
-            let (inside, key) = database::split(key);
-            let database =
-                database.unwrap_or_else(|| self.databases.database_inside(inside).number);
-            if classes.has(Classes::KEYSPACE) && only != Some(b'E') {
-                self.publish_here(false, &channel("keyspace", database, key), event, foreign);
-            }
-            if classes.has(Classes::KEYEVENT) && only != Some(b'K') {
-                self.publish_here(false, &channel("keyevent", database, event), key, foreign);
-            }
+        if classes.has(Classes::KEYEVENT) && only != Some(b'K') {
+            publish_here(worker, false, &channel("keyevent", database, event), key, foreign);
         }
     }
 }

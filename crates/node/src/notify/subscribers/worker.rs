@@ -1,10 +1,10 @@
 //! Both sides of a cluster-wide PUBSUB query.
 
-use super::{ANSWER_MS, Shape, Survey, write};
 use crate::clients::conn::{Conn, Parked};
 use crate::notify::Notifier;
 use crate::notify::pubsub::PubSub;
-use crate::worker::Worker;
+use crate::notify::subscribers::{ANSWER_MS, Shape, Survey, write};
+use crate::worker::{WorkerState, on_reply};
 use quorate_base::ids::NodeId;
 use quorate_cluster::Feature;
 use quorate_protocol::ids::WorkerId;
@@ -14,38 +14,40 @@ use quorate_protocol::peer::message::PeerMessage;
 use quorate_resp::Reply;
 use std::collections::BTreeSet;
 
-impl Worker {
-    pub(crate) fn on_subscribed(&mut self, from: NodeId, ticket: u64, found: SubscriberCounts) {
-        let Some(survey) = self.cluster.surveys.running.get_mut(&ticket) else { return };
-        if !survey.missing.remove(&from) {
-            return;
-        }
-        for (name, count) in found {
-            *survey.found.entry(name).or_default() += count;
-        }
-        self.end_surveys();
+pub(crate) fn on_subscribed(
+    worker: &mut WorkerState,
+    from: NodeId,
+    ticket: u64,
+    found: SubscriberCounts,
+) {
+    let Some(survey) = worker.sessions.surveys.running.get_mut(&ticket) else { return };
+    if !survey.missing.remove(&from) {
+        return;
     }
-
-    /// Stops waiting for a disconnected node.
-    pub(crate) fn survey_without(&mut self, gone: NodeId) {
-        for survey in self.cluster.surveys.running.values_mut() {
-            survey.missing.remove(&gone);
-        }
-        self.end_surveys();
+    for (name, count) in found {
+        *survey.found.entry(name).or_default() += count;
     }
+    end_surveys(worker);
+}
 
-    /// Replies to the queries that are complete or have timed out.
-    pub(crate) fn end_surveys(&mut self) {
-        let now = self.turn.now.mono;
-        let is_over =
-            |_: &u64, survey: &mut Survey| survey.missing.is_empty() || survey.until <= now;
-        let over: Vec<_> = self.cluster.surveys.running.extract_if(.., is_over).collect();
-        for (_, survey) in over {
-            let mut out = Vec::new();
-            let reply = Reply::new(&mut out, survey.proto);
-            write(reply, &survey.query, survey.shape, &survey.found);
-            self.on_reply(survey.conn, survey.reply_id, out);
-        }
+/// Stops waiting for a disconnected node.
+pub(crate) fn survey_without(worker: &mut WorkerState, gone: NodeId) {
+    for survey in worker.sessions.surveys.running.values_mut() {
+        survey.missing.remove(&gone);
+    }
+    end_surveys(worker);
+}
+
+/// Replies to the queries that are complete or have timed out.
+pub(crate) fn end_surveys(worker: &mut WorkerState) {
+    let now = worker.cx.turn.now.mono;
+    let is_over = |_: &u64, survey: &mut Survey| survey.missing.is_empty() || survey.until <= now;
+    let over: Vec<_> = worker.sessions.surveys.running.extract_if(.., is_over).collect();
+    for (_, survey) in over {
+        let mut out = Vec::new();
+        let reply = Reply::new(&mut out, survey.proto);
+        write(reply, &survey.query, survey.shape, &survey.found);
+        on_reply(worker, survey.conn, survey.reply_id, out);
     }
 }
 

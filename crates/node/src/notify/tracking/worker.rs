@@ -1,20 +1,22 @@
 //! Tracks clients' reads and delivers invalidations.
 
-use super::{ASK_AGAIN_MS, CONFIRM_MS, ClientTracking, PendingConfirmation, Tracking};
 use crate::clients::conn::{Conn, Parked};
 use crate::clients::memory;
+use crate::clients::unread::cut_off;
 use crate::executor::keys_of;
 use crate::notify::Notifier;
-use crate::worker::Worker;
+use crate::notify::tracking::{
+    ASK_AGAIN_MS, CONFIRM_MS, ClientTracking, PendingConfirmation, Tracking,
+};
 use crate::worker::command::Command;
+use crate::worker::handlers::{authenticator, notifier};
+use crate::worker::{WorkerState, on_reply};
 use quorate_base::Millis;
 use quorate_base::ids::NodeId;
 use quorate_data::command::{Trait, flag};
 use quorate_data::database;
 use quorate_data::watchers::Changes;
-use quorate_protocol::ids::NO_CONN;
-use quorate_protocol::ids::ReplyId;
-use quorate_protocol::ids::{ConnId, WorkerId};
+use quorate_protocol::ids::{ConnId, NO_CONN, ReplyId, WorkerId};
 use quorate_protocol::message::{
     Forget, Message, Question, TrackingMode, TrackingOptions, UnnamedReads,
 };
@@ -23,342 +25,396 @@ use quorate_protocol::peer::message::PeerMessage;
 use quorate_resp::{Proto, Reply};
 use std::collections::BTreeSet;
 
-impl Worker {
-    // --- what clients read -------------------------------------------------------------------
+// --- what clients read -------------------------------------------------------------------
 
-    /// Tracks the keys that a command reads, if the client caches them.
-    pub(crate) fn note_reads(&mut self, conn: &mut Conn, command: Command, args: &[&[u8]]) {
-        let Some(tracking) = &mut conn.tracking else { return };
-        let remembers = tracking.remembers();
-        // `CLIENT CACHING` before MULTI covers the whole transaction.
-        let goes_on = command.has(Trait::KeepsCaching);
-        tracking.is_marked &= goes_on;
-        if !remembers || goes_on {
-            return;
-        }
-        self.remember(conn, command, args);
-        if command.is(flag::EXECUTES_QUEUED) {
-            for (command, args) in conn.multi.iter().flat_map(|multi| &multi.queued) {
-                self.remember(conn, *command, &args.slices());
-            }
+/// Tracks the keys that a command reads, if the client caches them.
+pub(crate) fn note_reads(
+    worker: &mut WorkerState,
+    conn: &mut Conn,
+    command: Command,
+    args: &[&[u8]],
+) {
+    let Some(tracking) = &mut conn.tracking else { return };
+    let remembers = tracking.remembers();
+    // `CLIENT CACHING` before MULTI covers the whole transaction.
+    let goes_on = command.has(Trait::KeepsCaching);
+    tracking.is_marked &= goes_on;
+    if !remembers || goes_on {
+        return;
+    }
+    remember(worker, conn, command, args);
+    if command.is(flag::EXECUTES_QUEUED) {
+        for (command, args) in conn.multi.iter().flat_map(|multi| &multi.queued) {
+            remember(worker, conn, *command, &args.slices());
         }
     }
+}
 
-    /// Tracks the reads of a queued command that follows `CLIENT TRACKING` or `CLIENT CACHING`.
-    pub(crate) fn note_queued_read(&mut self, conn: &Conn, command: Command, args: &[&[u8]]) {
-        if conn.tracking.as_ref().is_some_and(|tracking| tracking.remembers()) {
-            self.remember(conn, command, args);
-        }
+/// Tracks the reads of a queued command that follows `CLIENT TRACKING` or `CLIENT CACHING`.
+pub(crate) fn note_queued_read(
+    worker: &mut WorkerState,
+    conn: &Conn,
+    command: Command,
+    args: &[&[u8]],
+) {
+    if conn.tracking.as_ref().is_some_and(|tracking| tracking.remembers()) {
+        remember(worker, conn, command, args);
     }
+}
 
-    fn remember(&mut self, conn: &Conn, command: Command, args: &[&[u8]]) {
-        if command.is(flag::SCRIPT) {
-            self.notifications.tracking.script_callers.insert(conn.id, conn.user.clone());
-        }
-        let keys = keys_read(command, args);
-        if !keys.is_empty() {
-            self.evict_tracked_keys(conn.id, keys.len());
-            keys.into_iter().for_each(|key| self.notifications.tracking.add_reader(key, conn.id));
-        }
+fn remember(worker: &mut WorkerState, conn: &Conn, command: Command, args: &[&[u8]]) {
+    if command.is(flag::SCRIPT) {
+        worker.sessions.notifications.tracking.script_callers.insert(conn.id, conn.user.clone());
     }
-
-    /// Reports a script's undeclared reads to all listeners, ahead of any later change.
-    pub(crate) fn report_unnamed_reads(&mut self, reads: &UnnamedReads) {
-        if reads.keys.is_empty() {
-            return;
-        }
-        for &(node, worker) in self.notifications.tracking.elsewhere.keys() {
-            let message = PeerMessage::UnnamedReads(reads.clone());
-            self.links.post_in_order(node, Address::Worker(worker), message);
-        }
-        for worker in self.notifications.tracking.here.clone() {
-            if worker == self.id {
-                self.on_unnamed_reads(reads.clone());
-            } else {
-                self.turn.send(worker, Message::UnnamedReads(reads.clone()));
-            }
-        }
+    let keys = keys_read(command, args);
+    if !keys.is_empty() {
+        evict_tracked_keys(worker, conn.id, keys.len());
+        keys.into_iter()
+            .for_each(|key| worker.sessions.notifications.tracking.add_reader(key, conn.id));
     }
+}
 
-    /// The report does not say whose script it was, so it counts for every client that calls scripts.
-    pub(crate) fn on_unnamed_reads(&mut self, UnnamedReads { keys, may_be_stale }: UnnamedReads) {
-        for (conn, user) in self.notifications.tracking.script_callers.clone() {
-            let Some(user) = self.functions.known.definitions.users.get(&user).cloned() else {
-                continue;
-            };
-            let rights = self.authenticator().rights_of(&user);
-            let readable = keys.iter().filter(|key| rights.may_read(database::name(key)));
-            let readable: Vec<Vec<u8>> = readable.cloned().collect();
-            if !may_be_stale {
-                readable
-                    .into_iter()
-                    .for_each(|key| self.notifications.tracking.add_reader(key, conn));
-            } else if !readable.is_empty() {
-                self.notifications.tracking.late.push((conn, Forget::Keys(readable)));
-            }
-        }
+/// Reports a script's undeclared reads to all listeners, ahead of any later change.
+pub(crate) fn report_unnamed_reads(worker: &mut WorkerState, reads: &UnnamedReads) {
+    if reads.keys.is_empty() {
+        return;
     }
-
-    /// Evicts random keys so that `more` fit into the tracking table.
-    fn evict_tracked_keys(&mut self, executing: ConnId, more: usize) {
-        // Each worker has its part of the table.
-        let max = self.settings.tracking_table_max_keys.div_ceil(self.config.workers.into());
-        if max == 0 {
-            return;
-        }
-        for _ in max..self.notifications.tracking.keys.len() + more {
-            let from = self.turn.prng.next_u64().to_le_bytes();
-            let next = self.notifications.tracking.keys.range(from.to_vec()..).next();
-            let key = next.or_else(|| self.notifications.tracking.keys.first_key_value());
-            let Some(key) = key.map(|(key, _)| key.clone()) else { return };
-            self.forget_key(key, None, Some(executing));
-        }
+    for &(node, worker_id) in worker.sessions.notifications.tracking.elsewhere.keys() {
+        let message = PeerMessage::UnnamedReads(reads.clone());
+        worker.cx.links.post_in_order(node, Address::Worker(worker_id), message);
     }
-
-    // --- what changes ------------------------------------------------------------------------
-
-    /// Reports committed changes to all listeners.
-    pub(crate) fn send_changes(&mut self, changes: Changes) {
-        let links = &self.links;
-        self.notifications
-            .tracking
-            .elsewhere
-            .retain(|(node, _), link| links.session(*node) == Some(*link));
-        for (node, worker) in
-            self.notifications.tracking.elsewhere.keys().copied().collect::<Vec<_>>()
-        {
-            self.notifier().send_changes_to(node, worker, &changes);
-        }
-        let this = self.id;
-        for worker in
-            self.notifications.tracking.here.clone().into_iter().filter(|worker| *worker != this)
-        {
-            self.turn.send(worker, Message::Changed(changes.clone()));
-        }
-        if self.notifications.tracking.here.contains(&this) {
-            self.on_changes(changes);
-        }
-    }
-
-    /// Invalidates changed keys for this worker's clients.
-    pub(crate) fn on_changes(&mut self, changes: Changes) {
-        if changes.all {
-            return self.forget_all();
-        }
-        let node = self.links.node;
-        let own = changes.own.into_iter();
-        let own = own.map(|((by, client), key)| (key, (by == node).then_some(client)));
-        // Each key, with the `NOLOOP` client to skip.
-        let keys: BTreeSet<(Vec<u8>, Option<ConnId>)> =
-            changes.keys.into_iter().map(|key| (key, None)).chain(own).collect();
-        let clients = self
-            .notifications
-            .tracking
-            .trackers
-            .iter()
-            .filter_map(|id| self.clients.connected.get(id));
-        let broadcasts: Vec<_> = clients.filter_map(|it| broadcast(&it.conn, &keys)).collect();
-        for (id, keys) in broadcasts {
-            self.send_invalidation(id, Forget::Keys(keys));
-        }
-        keys.into_iter().for_each(|(key, author)| self.forget_key(key, author, None));
-    }
-
-    /// Invalidates a key for all readers but `author`. While a client is `executing`, invalidations
-    /// are deferred until after its replies.
-    fn forget_key(&mut self, key: Vec<u8>, author: Option<ConnId>, executing: Option<ConnId>) {
-        let Some(mut readers) = self.notifications.tracking.keys.remove(&key) else { return };
-        self.notifications.tracking.key_bytes -= memory::cost(&key, 1);
-        for id in readers.iter().filter(|id| Some(**id) != author) {
-            let what = Forget::Keys(vec![key.clone()]);
-            match executing {
-                // Not every client is in the map now.
-                Some(_) => self.notifications.tracking.late.push((*id, what)),
-                None => self.send_invalidation(*id, what),
-            }
-        }
-        readers.retain(|id| {
-            Some(*id) == author || Some(*id) != executing && self.notifier().may_read_later(*id)
-        });
-        if !readers.is_empty() {
-            self.notifications.tracking.key_bytes += memory::cost(&key, 1);
-            self.notifications.tracking.keys.insert(key, readers);
-        }
-    }
-
-    /// Invalidates all keys, because changes may have been missed.
-    pub(crate) fn forget_all(&mut self) {
-        let mut keys = std::mem::take(&mut self.notifications.tracking.keys);
-        keys.retain(|_, readers| {
-            readers.retain(|id| self.notifier().may_read_later(*id));
-            !readers.is_empty()
-        });
-        self.notifications.tracking.key_bytes = keys.keys().map(|key| memory::cost(key, 1)).sum();
-        self.notifications.tracking.keys = keys;
-        let new: BTreeSet<ConnId> =
-            self.notifications.tracking.waiting.iter().map(|(id, ..)| *id).collect();
-        for id in self.notifications.tracking.trackers.difference(&new).copied().collect::<Vec<_>>()
-        {
-            self.send_invalidation(id, Forget::All);
-        }
-    }
-
-    fn send_invalidation(&mut self, id: ConnId, what: Forget) {
-        let Some(client) = self.clients.connected.get_mut(&id) else {
-            if self.notifications.tracking.trackers.contains(&id) {
-                self.notifications.tracking.late.push((id, what));
-            }
-            return;
-        };
-        let conn = &mut client.conn;
-        let Some(tracking) = &conn.tracking else { return };
-        if tracking.options.redirect > NO_CONN {
-            let (worker, to) = (tracking.redirect_worker, tracking.options.redirect);
-            return self.pass_on(worker, to, (self.id, id), what);
-        }
-        if conn.proto == Proto::Resp3 {
-            // Pushes come whether or not it reads, so pausing its commands does not bound them.
-            if conn.unsent + conn.output.len() > self.clients.memory.client_bytes_max() {
-                return self.cut_off(id, "that exceeds the limit for a tracking client");
-            }
-            write_behind(conn, |reply| {
-                reply.push(2);
-                reply.bulk(b"invalidate");
-                write_keys(reply, &what);
-            });
-            self.clients.activate(id);
-        }
-    }
-
-    fn pass_on(&mut self, worker: WorkerId, to: ConnId, of: (WorkerId, ConnId), what: Forget) {
-        if worker == self.id {
-            self.send_redirected_invalidation(to, of, &what);
+    for worker_id in worker.sessions.notifications.tracking.here.clone() {
+        if worker_id == worker.cx.id {
+            on_unnamed_reads(worker, reads.clone());
         } else {
-            self.turn.send(worker, Message::Invalidated { to, of, what });
+            worker.cx.turn.send(worker_id, Message::UnnamedReads(reads.clone()));
         }
     }
+}
 
-    /// Sends an invalidation for client `of` to its `REDIRECT` target `to`.
-    pub(crate) fn send_redirected_invalidation(
-        &mut self,
-        to: ConnId,
-        of: (WorkerId, ConnId),
-        what: &Forget,
-    ) {
-        let Some(client) = self.clients.connected.get_mut(&to) else {
-            return if of.0 == self.id {
-                self.notifier().on_redirect_gone(of.1);
-            } else {
-                self.turn.send(of.0, Message::RedirectGone(of.1));
-            };
+/// The report does not say whose script it was, so it counts for every client that calls scripts.
+pub(crate) fn on_unnamed_reads(
+    worker: &mut WorkerState,
+    UnnamedReads { keys, may_be_stale }: UnnamedReads,
+) {
+    for (conn, user) in worker.sessions.notifications.tracking.script_callers.clone() {
+        let Some(user) = worker.cx.functions.known.definitions.users.get(&user).cloned() else {
+            continue;
         };
-        let conn = &mut client.conn;
-        if conn.is_subscriber_full() {
-            return self.cut_off(to, "that exceeds the limit for a subscriber");
-        }
-        let is_subscriber = conn.subscription_count() > 0;
-        match conn.proto {
-            Proto::Resp3 => write_behind(conn, |reply| {
-                reply.push(2);
-                reply.bulk(b"invalidate");
-                write_keys(reply, what);
-            }),
-            Proto::Resp2 if is_subscriber => write_behind(conn, |reply| {
-                reply.array(3);
-                reply.bulk(b"message");
-                reply.bulk(b"__redis__:invalidate");
-                write_keys(reply, what);
-            }),
-            Proto::Resp2 => return,
-        }
-        self.clients.activate(to);
-    }
-
-    /// Trims the table and sends the deferred invalidations.
-    pub(crate) fn send_deferred_invalidations(&mut self) {
-        if std::mem::take(&mut self.notifications.tracking.has_grown) {
-            self.trim_tracking();
-        }
-        for (id, what) in std::mem::take(&mut self.notifications.tracking.late) {
-            self.send_invalidation(id, what);
+        let rights = authenticator(worker).rights_of(&user);
+        let readable = keys.iter().filter(|key| rights.may_read(database::name(key)));
+        let readable: Vec<Vec<u8>> = readable.cloned().collect();
+        if !may_be_stale {
+            readable
+                .into_iter()
+                .for_each(|key| worker.sessions.notifications.tracking.add_reader(key, conn));
+        } else if !readable.is_empty() {
+            worker.sessions.notifications.tracking.late.push((conn, Forget::Keys(readable)));
         }
     }
+}
 
-    // --- who listens -------------------------------------------------------------------------
-
-    /// Handles the confirmation of worker `by`, one of `of` workers at node `from`.
-    pub(crate) fn on_tracked(&mut self, from: NodeId, ticket: u64, by: WorkerId, of: WorkerId) {
-        let Some(unconfirmed) = self.notifications.tracking.unconfirmed.get_mut(&from) else {
-            return;
-        };
-        if unconfirmed.ticket != ticket {
-            return;
-        }
-        unconfirmed.confirmed.insert(by);
-        if unconfirmed.confirmed.len() < usize::from(of) {
-            return;
-        }
-        self.notifications.tracking.unconfirmed.remove(&from);
-        // Earlier changes at that node went unreported.
-        self.forget_all();
-        self.answer_confirmed();
+/// Evicts random keys so that `more` fit into the tracking table.
+fn evict_tracked_keys(worker: &mut WorkerState, executing: ConnId, more: usize) {
+    // Each worker has its part of the table.
+    let max = worker.cx.settings.tracking_table_max_keys.div_ceil(worker.cx.config.workers.into());
+    if max == 0 {
+        return;
     }
+    for _ in max..worker.sessions.notifications.tracking.keys.len() + more {
+        let from = worker.cx.turn.prng.next_u64().to_le_bytes();
+        let next = worker.sessions.notifications.tracking.keys.range(from.to_vec()..).next();
+        let key = next.or_else(|| worker.sessions.notifications.tracking.keys.first_key_value());
+        let Some(key) = key.map(|(key, _)| key.clone()) else { return };
+        forget_key(worker, key, None, Some(executing));
+    }
+}
 
-    fn answer_confirmed(&mut self) {
-        let (now, is_complete) =
-            (self.turn.now.mono, self.notifications.tracking.unconfirmed.is_empty());
-        let is_over = |waits: &mut (ConnId, ReplyId, Millis)| is_complete || waits.2 <= now;
-        let over: Vec<_> = self.notifications.tracking.waiting.extract_if(.., is_over).collect();
-        for (conn, reply_id, _) in over {
-            self.on_reply(conn, reply_id, b"+OK\r\n".to_vec());
+// --- what changes ------------------------------------------------------------------------
+
+/// Reports committed changes to all listeners.
+pub(crate) fn send_changes(worker: &mut WorkerState, changes: Changes) {
+    let links = &worker.cx.links;
+    worker
+        .sessions
+        .notifications
+        .tracking
+        .elsewhere
+        .retain(|(node, _), link| links.session(*node) == Some(*link));
+    for (node, worker_id) in
+        worker.sessions.notifications.tracking.elsewhere.keys().copied().collect::<Vec<_>>()
+    {
+        notifier(worker).send_changes_to(node, worker_id, &changes);
+    }
+    let this = worker.cx.id;
+    for worker_id in worker
+        .sessions
+        .notifications
+        .tracking
+        .here
+        .clone()
+        .into_iter()
+        .filter(|worker_id| *worker_id != this)
+    {
+        worker.cx.turn.send(worker_id, Message::Changed(changes.clone()));
+    }
+    if worker.sessions.notifications.tracking.here.contains(&this) {
+        on_changes(worker, changes);
+    }
+}
+
+/// Invalidates changed keys for this worker's clients.
+pub(crate) fn on_changes(worker: &mut WorkerState, changes: Changes) {
+    if changes.all {
+        return forget_all(worker);
+    }
+    let node = worker.cx.links.node;
+    let own = changes.own.into_iter();
+    let own = own.map(|((by, client), key)| (key, (by == node).then_some(client)));
+    // Each key, with the `NOLOOP` client to skip.
+    let keys: BTreeSet<(Vec<u8>, Option<ConnId>)> =
+        changes.keys.into_iter().map(|key| (key, None)).chain(own).collect();
+    let clients = worker
+        .sessions
+        .notifications
+        .tracking
+        .trackers
+        .iter()
+        .filter_map(|id| worker.sessions.clients.connected.get(id));
+    let broadcasts: Vec<_> = clients.filter_map(|it| broadcast(&it.conn, &keys)).collect();
+    for (id, keys) in broadcasts {
+        send_invalidation(worker, id, Forget::Keys(keys));
+    }
+    keys.into_iter().for_each(|(key, author)| forget_key(worker, key, author, None));
+}
+
+/// Invalidates a key for all readers but `author`. While a client is `executing`, invalidations
+/// are deferred until after its replies.
+fn forget_key(
+    worker: &mut WorkerState,
+    key: Vec<u8>,
+    author: Option<ConnId>,
+    executing: Option<ConnId>,
+) {
+    let Some(mut readers) = worker.sessions.notifications.tracking.keys.remove(&key) else {
+        return;
+    };
+    worker.sessions.notifications.tracking.key_bytes -= memory::cost(&key, 1);
+    for id in readers.iter().filter(|id| Some(**id) != author) {
+        let what = Forget::Keys(vec![key.clone()]);
+        match executing {
+            // Not every client is in the map now.
+            Some(_) => worker.sessions.notifications.tracking.late.push((*id, what)),
+            None => send_invalidation(worker, *id, what),
         }
     }
+    readers.retain(|id| {
+        Some(*id) == author || Some(*id) != executing && notifier(worker).may_read_later(*id)
+    });
+    if !readers.is_empty() {
+        worker.sessions.notifications.tracking.key_bytes += memory::cost(&key, 1);
+        worker.sessions.notifications.tracking.keys.insert(key, readers);
+    }
+}
 
-    /// Updates tracking when a link goes up or down.
-    pub(crate) fn track_link(&mut self, node: NodeId, is_up: bool) {
-        if self.notifications.tracking.trackers.is_empty() {
-            return;
+/// Invalidates all keys, because changes may have been missed.
+pub(crate) fn forget_all(worker: &mut WorkerState) {
+    let mut keys = std::mem::take(&mut worker.sessions.notifications.tracking.keys);
+    keys.retain(|_, readers| {
+        readers.retain(|id| notifier(worker).may_read_later(*id));
+        !readers.is_empty()
+    });
+    worker.sessions.notifications.tracking.key_bytes =
+        keys.keys().map(|key| memory::cost(key, 1)).sum();
+    worker.sessions.notifications.tracking.keys = keys;
+    let new: BTreeSet<ConnId> =
+        worker.sessions.notifications.tracking.waiting.iter().map(|(id, ..)| *id).collect();
+    for id in worker
+        .sessions
+        .notifications
+        .tracking
+        .trackers
+        .difference(&new)
+        .copied()
+        .collect::<Vec<_>>()
+    {
+        send_invalidation(worker, id, Forget::All);
+    }
+}
+
+fn send_invalidation(worker: &mut WorkerState, id: ConnId, what: Forget) {
+    let Some(client) = worker.sessions.clients.connected.get_mut(&id) else {
+        if worker.sessions.notifications.tracking.trackers.contains(&id) {
+            worker.sessions.notifications.tracking.late.push((id, what));
         }
-        if is_up {
-            self.notifier().request_changes(node);
+        return;
+    };
+    let conn = &mut client.conn;
+    let Some(tracking) = &conn.tracking else { return };
+    if tracking.options.redirect > NO_CONN {
+        let (worker_id, to) = (tracking.redirect_worker, tracking.options.redirect);
+        return pass_on(worker, worker_id, to, (worker.cx.id, id), what);
+    }
+    if conn.proto == Proto::Resp3 {
+        // Pushes come whether or not it reads, so pausing its commands does not bound them.
+        if conn.unsent + conn.output.len() > worker.sessions.clients.memory.client_bytes_max() {
+            return cut_off(worker, id, "that exceeds the limit for a tracking client");
+        }
+        write_behind(conn, |reply| {
+            reply.push(2);
+            reply.bulk(b"invalidate");
+            write_keys(reply, &what);
+        });
+        worker.sessions.clients.activate(id);
+    }
+}
+
+fn pass_on(
+    worker: &mut WorkerState,
+    worker_id: WorkerId,
+    to: ConnId,
+    of: (WorkerId, ConnId),
+    what: Forget,
+) {
+    if worker_id == worker.cx.id {
+        send_redirected_invalidation(worker, to, of, &what);
+    } else {
+        worker.cx.turn.send(worker_id, Message::Invalidated { to, of, what });
+    }
+}
+
+/// Sends an invalidation for client `of` to its `REDIRECT` target `to`.
+pub(crate) fn send_redirected_invalidation(
+    worker: &mut WorkerState,
+    to: ConnId,
+    of: (WorkerId, ConnId),
+    what: &Forget,
+) {
+    let Some(client) = worker.sessions.clients.connected.get_mut(&to) else {
+        return if of.0 == worker.cx.id {
+            notifier(worker).on_redirect_gone(of.1);
         } else {
-            self.notifications.tracking.unconfirmed.remove(&node);
-            self.forget_all();
-            self.answer_confirmed();
-        }
+            worker.cx.turn.send(of.0, Message::RedirectGone(of.1));
+        };
+    };
+    let conn = &mut client.conn;
+    if conn.is_subscriber_full() {
+        return cut_off(worker, to, "that exceeds the limit for a subscriber");
     }
+    let is_subscriber = conn.subscription_count() > 0;
+    match conn.proto {
+        Proto::Resp3 => write_behind(conn, |reply| {
+            reply.push(2);
+            reply.bulk(b"invalidate");
+            write_keys(reply, what);
+        }),
+        Proto::Resp2 if is_subscriber => write_behind(conn, |reply| {
+            reply.array(3);
+            reply.bulk(b"message");
+            reply.bulk(b"__redis__:invalidate");
+            write_keys(reply, what);
+        }),
+        Proto::Resp2 => return,
+    }
+    worker.sessions.clients.activate(to);
+}
 
-    pub(crate) fn tick_tracking(&mut self) {
-        let now = self.turn.now.mono;
-        let unconfirmed = self
-            .notifications
-            .tracking
-            .unconfirmed
-            .iter()
-            .filter(|(_, unconfirmed)| unconfirmed.again <= now);
-        for node in unconfirmed.map(|(node, _)| *node).collect::<Vec<_>>() {
-            self.notifier().request_changes(node);
-        }
-        self.answer_confirmed();
+/// Trims the table and sends the deferred invalidations.
+pub(crate) fn send_deferred_invalidations(worker: &mut WorkerState) {
+    if std::mem::take(&mut worker.sessions.notifications.tracking.has_grown) {
+        trim_tracking(worker);
     }
+    for (id, what) in std::mem::take(&mut worker.sessions.notifications.tracking.late) {
+        send_invalidation(worker, id, what);
+    }
+}
 
-    /// Evicts keys until the table is within its bounds, which a single command can exceed.
-    fn trim_tracking(&mut self) {
-        let keys_max = self.settings.tracking_table_max_keys.div_ceil(self.config.workers.into());
-        let keys_max = if keys_max == 0 { usize::MAX } else { keys_max };
-        let bytes_max = self.clients.memory.tracking_bytes_max();
-        let (mut count, mut bytes) =
-            (self.notifications.tracking.keys.len(), self.notifications.tracking.key_bytes);
-        let mut excess = Vec::new();
-        for key in self.notifications.tracking.keys.keys() {
-            if count <= keys_max && bytes <= bytes_max {
-                break;
-            }
-            (count, bytes) = (count - 1, bytes - memory::cost(key, 1));
-            excess.push(key.clone());
-        }
-        excess.into_iter().for_each(|key| self.forget_key(key, None, None));
+// --- who listens -------------------------------------------------------------------------
+
+/// Handles the confirmation of worker `by`, one of `of` workers at node `from`.
+pub(crate) fn on_tracked(
+    worker: &mut WorkerState,
+    from: NodeId,
+    ticket: u64,
+    by: WorkerId,
+    of: WorkerId,
+) {
+    let Some(unconfirmed) = worker.sessions.notifications.tracking.unconfirmed.get_mut(&from)
+    else {
+        return;
+    };
+    if unconfirmed.ticket != ticket {
+        return;
     }
+    unconfirmed.confirmed.insert(by);
+    if unconfirmed.confirmed.len() < usize::from(of) {
+        return;
+    }
+    worker.sessions.notifications.tracking.unconfirmed.remove(&from);
+    // Earlier changes at that node went unreported.
+    forget_all(worker);
+    answer_confirmed(worker);
+}
+
+fn answer_confirmed(worker: &mut WorkerState) {
+    let (now, is_complete) =
+        (worker.cx.turn.now.mono, worker.sessions.notifications.tracking.unconfirmed.is_empty());
+    let is_over = |waits: &mut (ConnId, ReplyId, Millis)| is_complete || waits.2 <= now;
+    let over: Vec<_> =
+        worker.sessions.notifications.tracking.waiting.extract_if(.., is_over).collect();
+    for (conn, reply_id, _) in over {
+        on_reply(worker, conn, reply_id, b"+OK\r\n".to_vec());
+    }
+}
+
+/// Updates tracking when a link goes up or down.
+pub(crate) fn track_link(worker: &mut WorkerState, node: NodeId, is_up: bool) {
+    if worker.sessions.notifications.tracking.trackers.is_empty() {
+        return;
+    }
+    if is_up {
+        notifier(worker).request_changes(node);
+    } else {
+        worker.sessions.notifications.tracking.unconfirmed.remove(&node);
+        forget_all(worker);
+        answer_confirmed(worker);
+    }
+}
+
+pub(crate) fn tick_tracking(worker: &mut WorkerState) {
+    let now = worker.cx.turn.now.mono;
+    let unconfirmed = worker
+        .sessions
+        .notifications
+        .tracking
+        .unconfirmed
+        .iter()
+        .filter(|(_, unconfirmed)| unconfirmed.again <= now);
+    for node in unconfirmed.map(|(node, _)| *node).collect::<Vec<_>>() {
+        notifier(worker).request_changes(node);
+    }
+    answer_confirmed(worker);
+}
+
+/// Evicts keys until the table is within its bounds, which a single command can exceed.
+fn trim_tracking(worker: &mut WorkerState) {
+    let keys_max =
+        worker.cx.settings.tracking_table_max_keys.div_ceil(worker.cx.config.workers.into());
+    let keys_max = if keys_max == 0 { usize::MAX } else { keys_max };
+    let bytes_max = worker.sessions.clients.memory.tracking_bytes_max();
+    let (mut count, mut bytes) = (
+        worker.sessions.notifications.tracking.keys.len(),
+        worker.sessions.notifications.tracking.key_bytes,
+    );
+    let mut excess = Vec::new();
+    for key in worker.sessions.notifications.tracking.keys.keys() {
+        if count <= keys_max && bytes <= bytes_max {
+            break;
+        }
+        (count, bytes) = (count - 1, bytes - memory::cost(key, 1));
+        excess.push(key.clone());
+    }
+    excess.into_iter().for_each(|key| forget_key(worker, key, None, None));
 }
 
 impl Notifier<'_> {

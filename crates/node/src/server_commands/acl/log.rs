@@ -3,9 +3,11 @@
 //! Each worker logs its own clients' denials. Repeats within a minute share an entry.
 
 use crate::clients::conn::Conn;
+use crate::server_commands::ask::ask;
+use crate::server_commands::client::client_line;
 use crate::server_commands::{ServerSpec, command, wrong_subcommand};
 use crate::users::rights::Denied;
-use crate::worker::Worker;
+use crate::worker::WorkerState;
 use quorate_base::Millis;
 use quorate_data::parse::{integer, is_word};
 use quorate_protocol::message::{Denial, Question};
@@ -35,10 +37,10 @@ pub(super) const LOG: ServerSpec = command("log", -2, super::ADMIN, log)
 /// The default entry count.
 const SHOWN: usize = 10;
 
-fn log(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
+fn log(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
     let count = match &args[2..] {
         [] => SHOWN,
-        [word] if is_word(word, "reset") => return worker.ask(conn, &Question::ForgetDenials),
+        [word] if is_word(word, "reset") => return ask(worker, conn, &Question::ForgetDenials),
         [count] => match integer(count) {
             // Redis treats a negative count as zero.
             Some(count) => usize::try_from(count).unwrap_or(0),
@@ -46,7 +48,7 @@ fn log(worker: &mut Worker, conn: &mut Conn, args: &[&[u8]]) {
         },
         _ => return conn.error(&wrong_subcommand("ACL", args[1])),
     };
-    worker.ask(conn, &Question::Denials(count));
+    ask(worker, conn, &Question::Denials(count));
 }
 
 impl Denied {
@@ -59,54 +61,62 @@ impl Denied {
     }
 }
 
-impl Worker {
-    /// Logs a permission failure.
-    pub(crate) fn log_denied(&mut self, conn: &Conn, context: &'static str, denied: &Denied) {
-        let (reason, object) = denied.reason();
-        self.keep_denial(conn, (reason, context), object, &conn.user);
-    }
+/// Logs a permission failure.
+pub(crate) fn log_denied(
+    worker: &mut WorkerState,
+    conn: &Conn,
+    context: &'static str,
+    denied: &Denied,
+) {
+    let (reason, object) = denied.reason();
+    keep_denial(worker, conn, (reason, context), object, &conn.user);
+}
 
-    /// Logs a failed login.
-    pub(crate) fn log_wrong_password(&mut self, conn: &Conn, command: &[u8], user: &[u8]) {
-        let context = if conn.in_exec { "multi" } else { "toplevel" };
-        self.keep_denial(conn, ("auth", context), command, user);
-    }
+/// Logs a failed login.
+pub(crate) fn log_wrong_password(
+    worker: &mut WorkerState,
+    conn: &Conn,
+    command: &[u8],
+    user: &[u8],
+) {
+    let context = if conn.in_exec { "multi" } else { "toplevel" };
+    keep_denial(worker, conn, ("auth", context), command, user);
+}
 
-    fn keep_denial(
-        &mut self,
-        conn: &Conn,
-        (reason, context): (&'static str, &'static str),
-        object: &[u8],
-        user: &[u8],
-    ) {
-        let now = self.turn.now.wall;
-        let short = |text: &[u8]| text[..text.len().min(NAME_BYTES_MAX)].to_vec();
-        let log = &mut self.clients.denials;
-        let id = log.count * u64::from(self.config.workers) + u64::from(self.id);
-        let mut denial = Denial {
-            count: 1,
-            reason,
-            context,
-            object: short(object),
-            user: short(user),
-            client: String::new(),
-            id,
-            created: now,
-            updated: now,
-        };
-        let same = log.kept.iter().position(|old| is_like(&denial, old));
-        match same.and_then(|at| log.kept.remove(at)) {
-            Some(old) => {
-                (denial.count, denial.id, denial.created) = (old.count + 1, old.id, old.created);
-            }
-            None => log.count += 1,
+fn keep_denial(
+    worker: &mut WorkerState,
+    conn: &Conn,
+    (reason, context): (&'static str, &'static str),
+    object: &[u8],
+    user: &[u8],
+) {
+    let now = worker.cx.turn.now.wall;
+    let short = |text: &[u8]| text[..text.len().min(NAME_BYTES_MAX)].to_vec();
+    let log = &mut worker.sessions.clients.denials;
+    let id = log.count * u64::from(worker.cx.config.workers) + u64::from(worker.cx.id);
+    let mut denial = Denial {
+        count: 1,
+        reason,
+        context,
+        object: short(object),
+        user: short(user),
+        client: String::new(),
+        id,
+        created: now,
+        updated: now,
+    };
+    let same = log.kept.iter().position(|old| is_like(&denial, old));
+    match same.and_then(|at| log.kept.remove(at)) {
+        Some(old) => {
+            (denial.count, denial.id, denial.created) = (old.count + 1, old.id, old.created);
         }
-        denial.client = self.client_line(conn);
-        let kept = &mut self.clients.denials.kept;
-        kept.push_back(denial);
-        while kept.len() > self.settings.acllog_max_len {
-            kept.pop_front();
-        }
+        None => log.count += 1,
+    }
+    denial.client = client_line(worker, conn);
+    let kept = &mut worker.sessions.clients.denials.kept;
+    kept.push_back(denial);
+    while kept.len() > worker.cx.settings.acllog_max_len {
+        kept.pop_front();
     }
 }
 

@@ -162,7 +162,7 @@ fn only_cluster_aware_clients_are_redirected() {
         [("READONLY", false, true), ("READWRITE", true, true), ("RESET", false, false)]
     {
         let at = (cluster
-            .leader(cluster.nodes[0].workers[0].shards.db.map().place(b"k1").shard)
+            .leader(cluster.nodes[0].workers[0].state.replicas.shards.db.map().place(b"k1").shard)
             .unwrap()
             + 1)
             % 3;

@@ -146,7 +146,8 @@ fn a_leader_with_an_old_map_does_not_serve_keys_that_have_moved() {
         begin_merge(&mut net);
         assert_eq!(get_after_merge(&mut net, &key), "$3|old|");
         net.run_until(|net| {
-            let ownership = net.cluster.nodes[C].workers[0].shards.db.shard(SOURCE).ownership();
+            let ownership =
+                net.cluster.nodes[C].workers[0].state.replicas.shards.db.shard(SOURCE).ownership();
             ownership.floor > 0 && ownership.is_plain()
         });
         net.elect(SOURCE, C);
@@ -163,12 +164,20 @@ fn a_leader_with_an_old_map_does_not_serve_keys_that_have_moved() {
 fn a_leader_with_an_old_map_does_not_resume_a_cancelled_migration() {
     let (mut net, _) = network();
     let stream = (0..).map(|n| format!("m:{n}")).find(|key| {
-        net.cluster.nodes[A].workers[0].shards.db.map().place(key.as_bytes()).shard == SOURCE
+        net.cluster.nodes[A].workers[0].state.replicas.shards.db.map().place(key.as_bytes()).shard
+            == SOURCE
     });
     net.check(A, &format!("XADD {} 1 f v", stream.unwrap()), "$3|1-0|");
     create_unchecked(&mut net.cluster, 1);
     net.run_until(|net| {
-        net.cluster.nodes[A].workers[0].shards.replica(SOURCE).moves.blocker.is_some()
+        net.cluster.nodes[A].workers[0]
+            .state
+            .replicas
+            .shards
+            .replica(SOURCE)
+            .moves
+            .blocker
+            .is_some()
     });
     // C replicates the source through A, but gets no further cluster map.
     net.delay(B, C, Lane::All);
@@ -181,7 +190,16 @@ fn a_leader_with_an_old_map_does_not_resume_a_cancelled_migration() {
     net.elect(SOURCE, C);
     net.advance(2 * LOOK_MS);
     assert!(net.cluster.nodes[C].map().unwrap().cancelling.is_empty());
-    assert!(net.cluster.nodes[C].workers[0].shards.replica(SOURCE).moves.outgoing.is_none());
+    assert!(
+        net.cluster.nodes[C].workers[0]
+            .state
+            .replicas
+            .shards
+            .replica(SOURCE)
+            .moves
+            .outgoing
+            .is_none()
+    );
 }
 
 #[test]
@@ -195,7 +213,8 @@ fn an_undo_keeps_the_writes_of_the_target_if_a_recovered_source_has_forgotten_it
     net.delay(A, C, Lane::Log(SOURCE));
     net.delay(A, B, Lane::Requests(META));
     net.run_until(|net| {
-        let ownership = net.cluster.nodes[A].workers[0].shards.db.shard(SOURCE).ownership();
+        let ownership =
+            net.cluster.nodes[A].workers[0].state.replicas.shards.db.shard(SOURCE).ownership();
         ownership.shares.iter().any(|share| share.role == Role::Given)
     });
     net.check(A, &format!("SET {key} new"), "+OK|");
@@ -244,7 +263,15 @@ fn get_after_merge(net: &mut Network, key: &str) -> String {
 
 /// Whether `A` has sealed the source's keys, committed or not.
 fn is_sealed(net: &Network) -> bool {
-    net.cluster.nodes[A].workers[0].shards.db.get(SOURCE).unwrap().ownership().is_sealed()
+    net.cluster.nodes[A].workers[0]
+        .state
+        .replicas
+        .shards
+        .db
+        .get(SOURCE)
+        .unwrap()
+        .ownership()
+        .is_sealed()
 }
 
 fn piece(message: &PeerMessage) -> Option<&Piece> {

@@ -145,8 +145,8 @@ impl Network {
     /// Asks the leader of a shard to transfer its leadership.
     pub(super) fn begin_transfer(&mut self, shard: ShardId, from: usize, to: usize) {
         let node = &mut self.cluster.nodes[from];
-        node.workers[0].shards[shard].log.transfer(node_id(to));
-        node.workers[0].shards.mark_ready(shard);
+        node.workers[0].state.replicas.shards[shard].log.transfer(node_id(to));
+        node.workers[0].state.replicas.shards.mark_ready(shard);
         node.turn(0, Vec::new());
     }
 

@@ -53,7 +53,9 @@ fn a_write_does_not_overtake_a_refused_write_of_its_pipeline() {
         net.delay(A, C, Lane::Requests(SHARD));
         let client = net.send(C, "RPUSH list 1");
         net.run_until_sent(A, C, |message| matches!(message, PeerMessage::Refused { .. }));
-        net.run_until(|net| net.cluster.nodes[A].workers[0].shards.may_execute(SHARD));
+        net.run_until(|net| {
+            net.cluster.nodes[A].workers[0].state.replicas.shards.may_execute(SHARD)
+        });
         net.send_more(client, "RPUSH list 2\r\nPING");
         net.settle();
         net.release(A, C, Lane::Requests(SHARD));

@@ -47,7 +47,7 @@ fn an_event_has_the_new_number_although_its_leader_has_not_heard_that_the_swap_e
     assert_eq!(net.reply(swapper), "+OK|");
     let writer = net.send(C, &format!("SELECT 1\r\nSET {key} v"));
     net.read_until(writer, "+OK|+OK|");
-    assert!(net.cluster.nodes[A].workers[0].swapping.is_pending());
+    assert!(net.cluster.nodes[A].workers[0].state.cx.swapping.is_pending());
     assert_event(&mut net, subscriber, &key, 1);
 }
 

@@ -89,7 +89,9 @@ fn watches_outlast_a_failover() {
     check_watches_across(|net, _| {
         net.isolate(0);
         net.run_until(|net| {
-            (1..3).any(|at| net.cluster.nodes[at].workers[0].shards.is_primary(WATCHED))
+            (1..3).any(|at| {
+                net.cluster.nodes[at].workers[0].state.replicas.shards.is_primary(WATCHED)
+            })
         });
         (1..3).for_each(|other| net.reconnect(0, other));
         net.advance(2_000);
@@ -104,7 +106,8 @@ fn watches_outlast_a_split() {
 #[test]
 fn watches_outlast_a_merge_between_changes_of_leader() {
     check_watches_across(|net, _| {
-        let epoch = net.cluster.nodes[0].workers[0].shards[WATCHED].log.members_index();
+        let epoch =
+            net.cluster.nodes[0].workers[0].state.replicas.shards[WATCHED].log.members_index();
         let order = Order { shard: WATCHED, epoch, action: Action::Transfer { from: 1, to: 2 } };
         let message = Box::new(Message::Order(order));
         net.cluster.nodes[0].turn(0, vec![Event::Message { from: 0, message }]);

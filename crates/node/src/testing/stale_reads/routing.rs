@@ -1,11 +1,12 @@
 //! Who answers a bounded read, also together with other features.
 
-use super::{
-    counts, dynamic_cluster, is_local, leader_and_follower, reader, shard_of, static_regions,
-};
 use crate::testing::Node;
 use crate::testing::cluster::Cluster;
 use crate::testing::layout::check;
+use crate::testing::stale_reads::{
+    counts, dynamic_cluster, is_local, leader_and_follower, reader, shard_of, static_regions,
+};
+use crate::worker::handlers::stale_reader;
 use quorate_base::Prng;
 use quorate_cluster::Member;
 use quorate_cluster::config::Config;
@@ -53,8 +54,9 @@ fn endless_pipelines_become_local_while_all_regions_write() {
 #[test]
 fn probes_end_a_minute_after_the_last_read() {
     let mut cluster = Cluster::new(3, 1, 1);
-    let is_active =
-        |cluster: &mut Cluster| cluster.nodes[1].workers[0].shards.replica(0).stale.is_active();
+    let is_active = |cluster: &mut Cluster| {
+        cluster.nodes[1].workers[0].state.replicas.shards.replica(0).stale.is_active()
+    };
     check(&mut cluster, 1, "GET k", "$-1|");
     assert!(!is_active(&mut cluster));
     reader(&mut cluster, 1, "k", 2_000);
@@ -208,7 +210,7 @@ fn a_follower_loads_a_large_value_while_the_leader_answers() {
     cluster.nodes[at].manual_reads = false;
     cluster.advance(2_000);
     assert!(counts(&cluster, at).count(Fallback::Loading) > 0);
-    assert!(!cluster.nodes[at].workers[0].shards.db.shard(0).has_wanted());
+    assert!(!cluster.nodes[at].workers[0].state.replicas.shards.db.shard(0).has_wanted());
 }
 
 #[test]
@@ -218,9 +220,13 @@ fn reads_become_local_again_after_a_recovery_that_lost_writes() {
     let leader = cluster.leader(shard).unwrap();
     let client = reader(&mut cluster, at, "k", 2_000);
     // An answer shows entries that never reach this replica.
-    let mut position = cluster.nodes[leader].workers[0].stale_reader().position(shard);
+    let mut position = stale_reader(&mut cluster.nodes[leader].workers[0].state).position(shard);
     position.commit += 100;
-    cluster.nodes[at].workers[0].stale_reader().on_answer(shard, (0, b"+OK\r\n"), Some(position));
+    stale_reader(&mut cluster.nodes[at].workers[0].state).on_answer(
+        shard,
+        (0, b"+OK\r\n"),
+        Some(position),
+    );
     (0..3).filter(|other| *other != at).for_each(|other| cluster.crash(other));
     assert!(!is_local(&mut cluster, at, client, "GET k"));
     cluster.advance(5_000);
@@ -237,7 +243,9 @@ fn a_far_reader_answers_at_once_and_shows_its_own_writes() {
     });
     check(&mut cluster, 0, "QUORATE SPACE CREATE p PREFIX p: SHARDS 1 VOTERS eu READERS ap", ":1|");
     cluster.advance(30_000);
-    let members = cluster.nodes[voter].workers[0].shards[shard_of(&cluster, "p:k")].log.members();
+    let members = cluster.nodes[voter].workers[0].state.replicas.shards[shard_of(&cluster, "p:k")]
+        .log
+        .members();
     assert_eq!(members.learners, [5]);
     cluster.set_round_trip(voter, far, 150);
     let client = reader(&mut cluster, far, "p:k", 2_000);

@@ -1,11 +1,14 @@
 //! Commits a batch: one entry in the coordinator's log holds the decision and each member's reply.
 
-use super::failure::{self, Disposition, Failure};
-use super::{Step, release, state};
 use crate::distributed_txn::coordinator::batch::{AT_DECISION, Access, Batch, Member, Stage};
 use crate::executor::Done;
-use crate::worker::atomic_unit::abort_text;
-use crate::worker::{Worker, stale_reads};
+use crate::worker::atomic_unit::{abort_text, commit_unit};
+use crate::worker::coordinator::failure::{Disposition, Failure};
+use crate::worker::coordinator::{Step, failure, release, state};
+use crate::worker::execute::bound_turn;
+use crate::worker::handlers::participant;
+use crate::worker::leader::{finish, hold_answer, hold_changed, run_commands};
+use crate::worker::{WorkerState, stale_reads};
 use quorate_base::ShardId;
 use quorate_base::rare::RarePath;
 use quorate_data::Error;
@@ -18,29 +21,29 @@ use quorate_protocol::replies;
 use quorate_resp::Reply;
 use std::collections::BTreeSet;
 
-pub(super) fn decide(worker: &mut Worker, batch: &mut Batch) -> Step {
+pub(super) fn decide(worker: &mut WorkerState, batch: &mut Batch) -> Step {
     let shard = batch.id.coordinator;
-    if !worker.shards.may_execute(shard) {
+    if !worker.replicas.shards.may_execute(shard) {
         // A leadership transfer may yet fail.
         batch.stage = Stage::Deciding;
         state(worker, shard).mark_stale();
         return Step::Wait;
     }
-    worker.bound_turn();
+    bound_turn(worker);
     let replies = match check(worker, batch).and_then(|()| compose(worker, batch)) {
         Ok(replies) => replies,
         Err(failure) => return Step::Abort(failure),
     };
     let is_write = !batch.prepared.is_empty();
     if is_write || batch.class.access == Access::Write {
-        worker.shards.touch(&mut worker.turn, shard);
+        worker.replicas.shards.touch(&mut worker.cx.turn, shard);
     }
     if is_write {
         let participants = Vec::from_iter(std::mem::take(&mut batch.prepared));
         // Settling ends the holds in those.
         batch.held.retain(|shard, _| !participants.contains(shard));
-        worker.shards.db.shard(shard).decide(batch.id.request, participants);
-        worker.participant().expect_settled(shard, batch.id.request);
+        worker.replicas.shards.db.shard(shard).decide(batch.id.request, participants);
+        participant(worker).expect_settled(shard, batch.id.request);
     }
     report_positions(worker, batch);
     let (changed, has_read_set) =
@@ -57,9 +60,9 @@ pub(super) fn decide(worker: &mut Worker, batch: &mut Batch) -> Step {
         Disposition::Done { reply, is_write }
     });
     if !changed.is_empty() {
-        worker.turn.mark(RarePath::MultiShardReadRetried);
+        worker.cx.turn.mark(RarePath::MultiShardReadRetried);
     } else if let Some(execution) = batch.execution {
-        worker.functions.commit_execution(execution);
+        worker.cx.functions.commit_execution(execution);
     }
     if !is_write {
         return Step::End;
@@ -70,18 +73,18 @@ pub(super) fn decide(worker: &mut Worker, batch: &mut Batch) -> Step {
 }
 
 /// Sends a member its reply, once everything that the reply shows has committed.
-pub(super) fn answer(worker: &mut Worker, member: &Member, reply: Vec<u8>, is_write: bool) {
+pub(super) fn answer(worker: &mut WorkerState, member: &Member, reply: Vec<u8>, is_write: bool) {
     match member.request.name {
-        Some(_) => worker.finish(member.request, Done { reply, changed: true, observed: 0 }),
-        None if is_write => worker.hold_changed(member.request, reply),
-        None => worker.hold_answer(member.request, 0, 0, reply),
+        Some(_) => finish(worker, member.request, Done { reply, changed: true, observed: 0 }),
+        None if is_write => hold_changed(worker, member.request, reply),
+        None => hold_answer(worker, member.request, 0, 0, reply),
     }
 }
 
 /// Checks that this shard may record the batch.
-fn check(worker: &Worker, batch: &Batch) -> Result<(), Failure> {
+fn check(worker: &WorkerState, batch: &Batch) -> Result<(), Failure> {
     let shard = batch.id.coordinator;
-    let keyspace = worker.shards.db.get(shard).expect("log and data stay together");
+    let keyspace = worker.replicas.shards.db.get(shard).expect("log and data stay together");
     if batch
         .members
         .iter()
@@ -99,9 +102,10 @@ fn check(worker: &Worker, batch: &Batch) -> Result<(), Failure> {
 
 /// Whether the shard stays until its next decision is settled. Participants presume an abort once the
 /// cluster map says that their coordinator has ended (`conclude_migrations`).
-fn outlasts_decisions(worker: &Worker, shard: ShardId) -> bool {
-    let Some(map) = worker.topology.cluster_map() else { return true };
-    let ownership = worker.shards.db.get(shard).expect("log and data stay together").ownership();
+fn outlasts_decisions(worker: &WorkerState, shard: ShardId) -> bool {
+    let Some(map) = worker.cx.topology.cluster_map() else { return true };
+    let ownership =
+        worker.replicas.shards.db.get(shard).expect("log and data stay together").ownership();
     let mut given = ownership.shares.iter().filter(|share| share.role == Role::Given);
     map.version >= ownership.floor
         && map.is_in_use(shard)
@@ -109,14 +113,14 @@ fn outlasts_decisions(worker: &Worker, shard: ShardId) -> bool {
 }
 
 /// Executes the server commands, and returns the reply of each member.
-fn compose(worker: &mut Worker, batch: &mut Batch) -> Result<Vec<Vec<u8>>, Failure> {
+fn compose(worker: &mut WorkerState, batch: &mut Batch) -> Result<Vec<Vec<u8>>, Failure> {
     let (shard, proto, exec) = (batch.id.coordinator, batch.class.proto, batch.members[0].exec);
     let aborted = |error: Error| Failure::Error(None, replies::error(&abort_text(exec, &error)));
     let has_unit = !batch.at_decision.is_empty();
     if has_unit {
-        worker.shards.touch(&mut worker.turn, shard);
+        worker.replicas.shards.touch(&mut worker.cx.turn, shard);
         let (replies, _) =
-            worker.run_commands(shard, proto, &batch.at_decision).map_err(aborted)?;
+            run_commands(worker, shard, proto, &batch.at_decision).map_err(aborted)?;
         batch.replies.insert(AT_DECISION, replies);
     }
     let (mut steps, mut replies) = (batch.division.plan.steps.iter(), Vec::new());
@@ -127,25 +131,31 @@ fn compose(worker: &mut Worker, batch: &mut Batch) -> Result<Vec<Vec<u8>>, Failu
         }
         steps.by_ref().take(count).for_each(|step| step.compose(&batch.replies, proto, &mut reply));
         if member.request.reply_to.peer().is_some()
-            && reply.len() >= worker.config.limits.peer_reply_bytes
+            && reply.len() >= worker.cx.config.limits.peer_reply_bytes
         {
-            worker.unit.roll_back(&mut worker.shards.db);
+            worker.executor.unit.roll_back(&mut worker.replicas.shards.db);
             return Err(aborted(Error::failure(replies::TOO_LONG)));
         }
         replies.push(reply);
     }
     if has_unit {
-        if batch.changes_definitions(worker.shards.db.map()) {
-            let messages = worker.unit.take_messages();
-            worker.shards.replica(shard).duties.messages.insert(batch.id.request, messages);
+        if batch.changes_definitions(worker.replicas.shards.db.map()) {
+            let messages = worker.executor.unit.take_messages();
+            worker
+                .replicas
+                .shards
+                .replica(shard)
+                .duties
+                .messages
+                .insert(batch.id.request, messages);
         }
-        worker.commit_unit();
+        commit_unit(worker);
     }
     Ok(replies)
 }
 
 /// Tells the clients' nodes what the replies show of other shards, for their bounded reads.
-fn report_positions(worker: &mut Worker, batch: &mut Batch) {
+fn report_positions(worker: &mut WorkerState, batch: &mut Batch) {
     let shard = batch.id.coordinator;
     let shown = Vec::from_iter(
         std::mem::take(&mut batch.shown).into_values().filter(|it| it.shard != shard),
@@ -159,7 +169,7 @@ fn report_positions(worker: &mut Worker, batch: &mut Batch) {
         match peer {
             Some(node) => {
                 let message = PeerMessage::Stale(StaleMessage::Shown(shown.clone()));
-                worker.links.post_in_order(node, Address::Shard(shard), message);
+                worker.cx.links.post_in_order(node, Address::Shard(shard), message);
             }
             None => stale_reads::on_shown(worker, Some(shown.clone())),
         }

@@ -1,11 +1,14 @@
 //! Decides what becomes of the members of a batch that cannot commit. Sharing a batch never fails a
 //! request: an error is final only for one that has run alone.
 
-use super::{decision, end, state};
 use crate::distributed_txn::coordinator::batch::{Access, Batch, Cohort, Member, Needs};
+use crate::distributed_txn::locks::worker::refuse_part;
 use crate::executor::Done;
+use crate::migration::target::give_back;
 use crate::residency::admission::RuleCheck;
-use crate::worker::Worker;
+use crate::worker::WorkerState;
+use crate::worker::coordinator::{decision, end, state};
+use crate::worker::leader::finish;
 use quorate_base::rare::RarePath;
 use quorate_base::{Millis, ShardId};
 use quorate_data::requests::RequestState;
@@ -64,11 +67,11 @@ pub(super) enum Disposition {
 }
 
 /// Rolls a batch back, and retries, returns or refuses its members.
-pub(super) fn abort(worker: &mut Worker, mut batch: Batch, failure: &Failure) {
+pub(super) fn abort(worker: &mut WorkerState, mut batch: Batch, failure: &Failure) {
     let (own, now, is_alone) =
-        (batch.id.coordinator, worker.turn.now.mono, batch.members.len() == 1);
+        (batch.id.coordinator, worker.cx.turn.now.mono, batch.members.len() == 1);
     remember_needs(worker, &mut batch);
-    if let Some(rules) = RuleCheck::local(&worker.topology, &worker.commands) {
+    if let Some(rules) = RuleCheck::local(&worker.cx.topology, &worker.cx.commands) {
         // A member may go back to its client's node with these names.
         for member in &mut batch.members {
             let rules = rules.of_client(member.request.reply_to.peer());
@@ -79,9 +82,9 @@ pub(super) fn abort(worker: &mut Worker, mut batch: Batch, failure: &Failure) {
     let mut voided = BTreeSet::new();
     if matches!(failure, Failure::Voided) {
         let ids = batch.members.iter().filter_map(|member| member.request.name).map(|(id, _)| id);
-        voided.extend(
-            ids.filter(|id| worker.shards.db.shard(own).request_state(*id) != RequestState::New),
-        );
+        voided.extend(ids.filter(|id| {
+            worker.replicas.shards.db.shard(own).request_state(*id) != RequestState::New
+        }));
     }
     let is_named = |member: &Member| match failure {
         Failure::Contended((_, keys)) => member.keys.iter().any(|key| keys.contains(key)),
@@ -94,8 +97,8 @@ pub(super) fn abort(worker: &mut Worker, mut batch: Batch, failure: &Failure) {
     };
     let suspects_all = !batch.members.iter().any(is_named);
     // Nothing can be logged during a leadership transfer, so the next attempt has to fail again.
-    let can_answer = worker.shards.may_execute(own);
-    worker.turn.mark(match failure {
+    let can_answer = worker.replicas.shards.may_execute(own);
+    worker.cx.turn.mark(match failure {
         Failure::Contended((other, _)) if *other != own => RarePath::TransactionHandedOver,
         Failure::Moved(_) | Failure::Ending => RarePath::TransactionMoved,
         _ => RarePath::TransactionBusy,
@@ -144,12 +147,12 @@ pub(super) fn abort(worker: &mut Worker, mut batch: Batch, failure: &Failure) {
 
 /// Lets the next attempt claim from the start what this one has discovered. It would otherwise lose
 /// again to the batches that start meanwhile.
-fn remember_needs(worker: &Worker, batch: &mut Batch) {
+fn remember_needs(worker: &WorkerState, batch: &mut Batch) {
     let Some(whole) = &mut batch.division.whole else { return };
     let at = batch.members.iter().position(|member| member.is_script).unwrap_or(0);
     let member = &mut batch.members[at];
     let new = whole.more.difference(&member.needs.keys);
-    member.keys.extend(new.map(|key| worker.shards.db.map().place(key).hash));
+    member.keys.extend(new.map(|key| worker.replicas.shards.db.map().place(key).hash));
     member.needs.keys = std::mem::take(&mut whole.more);
     let listed = batch.held.iter().filter(|(_, hold)| **hold == Hold::Shard);
     member.needs.shards = listed.map(|(shard, _)| *shard).collect();
@@ -165,7 +168,7 @@ fn unsupported(member: &Member) -> Vec<u8> {
 
 /// Rolls a batch back, and gives each member its fate.
 pub(super) fn dissolve(
-    worker: &mut Worker,
+    worker: &mut WorkerState,
     mut batch: Batch,
     disposition: impl FnMut(&mut Member) -> Disposition,
 ) {
@@ -176,11 +179,11 @@ pub(super) fn dissolve(
 
 /// Gives each member its fate, except that none overtakes an earlier one of its connection.
 pub(super) fn sort_out(
-    worker: &mut Worker,
+    worker: &mut WorkerState,
     batch: &mut Batch,
     mut disposition: impl FnMut(&mut Member) -> Disposition,
 ) {
-    let (shard, now) = (batch.id.coordinator, worker.turn.now.mono);
+    let (shard, now) = (batch.id.coordinator, worker.cx.turn.now.mono);
     let (mut retried, mut delayed, mut returned) = (Vec::new(), BTreeSet::new(), BTreeSet::new());
     for mut member in std::mem::take(&mut batch.members) {
         let (request, sender) = (member.request, member.request.sender());
@@ -207,21 +210,21 @@ pub(super) fn sort_out(
             }
             Disposition::BrokenWatch
                 if request.name.is_some_and(|(id, _)| {
-                    worker.shards.db.shard(shard).request_state(id) != RequestState::New
+                    worker.replicas.shards.db.shard(shard).request_state(id) != RequestState::New
                 }) =>
             {
                 returned.extend(sender);
-                worker.give_back(request, ShardAnswer::Moved.encode());
+                give_back(worker, request, ShardAnswer::Moved.encode());
             }
             Disposition::BrokenWatch => {
-                worker.shards.touch(&mut worker.turn, shard);
+                worker.replicas.shards.touch(&mut worker.cx.turn, shard);
                 let reply = replies::nil(member.class.proto);
-                worker.finish(request, Done { reply, changed: false, observed: 0 });
+                finish(worker, request, Done { reply, changed: false, observed: 0 });
             }
-            Disposition::Refused(reply) => worker.refuse_part(request, reply),
+            Disposition::Refused(reply) => refuse_part(worker, request, reply),
             Disposition::Returned(answer) => {
                 returned.extend(sender);
-                worker.give_back(request, answer);
+                give_back(worker, request, answer);
             }
         }
     }
@@ -230,11 +233,11 @@ pub(super) fn sort_out(
             |member: &Member| member.request.sender().is_some_and(|it| returned.contains(&it));
         for member in state(worker, shard).take_queued(follows) {
             state(worker, shard).dismiss(&member, None);
-            worker.give_back(member.request, ShardAnswer::Moved.encode());
+            give_back(worker, member.request, ShardAnswer::Moved.encode());
         }
     }
     if !retried.is_empty() {
         state(worker, shard).requeue(retried);
-        worker.shards.mark_ready(shard);
+        worker.replicas.shards.mark_ready(shard);
     }
 }

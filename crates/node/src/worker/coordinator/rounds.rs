@@ -6,16 +6,12 @@
 //!           └─ divisible reads: fetch ─────────────────────────┘
 //! ```
 
-use super::failure::{self, Disposition, Failure};
-use super::steps::may_fetch;
-use super::{Step, state};
 use crate::distributed_txn::coordinator::SHARED_ROUNDS_MAX;
 use crate::distributed_txn::coordinator::batch::{AT_DECISION, Access, Batch, Member, Stage};
 use crate::distributed_txn::coordinator::time::split_expiry;
 use crate::distributed_txn::driver::{begins_with, replies_of, tokens_of, versions};
 use crate::distributed_txn::known_commits::split_commit;
-use crate::distributed_txn::read_set::answered::FetchedKeys;
-use crate::distributed_txn::read_set::answered::fetched_keys;
+use crate::distributed_txn::read_set::answered::{FetchedKeys, fetched_keys};
 use crate::distributed_txn::read_set::{
     ADOPT, Executed, Execution, GUESSES_MAX, INVALID, MissingInputs, TOO_MANY_PAGES, TOO_MANY_STEPS,
 };
@@ -24,9 +20,13 @@ use crate::distributed_txn::script_batches::Stopwatch;
 use crate::residency::admission::RuleCheck;
 use crate::worker::atomic_unit::abort_text;
 use crate::worker::command::Command;
-use crate::worker::definition_commit;
+use crate::worker::coordinator::failure::{Disposition, Failure};
+use crate::worker::coordinator::steps::may_fetch;
+use crate::worker::coordinator::{Step, failure, state};
+use crate::worker::handlers::driver;
+use crate::worker::redirects::route_to;
 use crate::worker::routing::has_key_patterns;
-use crate::worker::{Worker, listings};
+use crate::worker::{WorkerState, definition_commit, listings};
 use quorate_base::rare::RarePath;
 use quorate_base::{Millis, ShardId};
 use quorate_data::command::flag;
@@ -38,10 +38,9 @@ use quorate_protocol::message::Requested;
 use quorate_protocol::peer::answer::{HOLDS, ShardAnswer, contended_places};
 use quorate_protocol::peer::message::{Body, Hold};
 use quorate_protocol::peer::stale::Shown;
-use quorate_protocol::plan::args_of;
-use quorate_protocol::plan::{self, Division, Part, ReadSetCommands, ScriptInputs};
-use quorate_protocol::replies;
+use quorate_protocol::plan::{Division, Part, ReadSetCommands, ScriptInputs, args_of};
 use quorate_protocol::request::{Args, InternalRequest, Origin};
+use quorate_protocol::{plan, replies};
 use quorate_resp::ErrorCode;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -57,20 +56,25 @@ fn refuse(text: &str) -> Step {
     Step::Abort(Failure::Error(None, replies::error(text)))
 }
 
-fn ask(worker: &mut Worker, batch: &mut Batch, shard: ShardId, body: Body) {
+fn ask(worker: &mut WorkerState, batch: &mut Batch, shard: ShardId, body: Body) {
     batch.missing.insert(shard);
     let internal = InternalRequest::Batch { batch: batch.name(), shard, clients: batch.clients };
     let (origin, proto) =
-        (Origin::InternalRequest { worker: worker.id, internal }, batch.class.proto);
-    worker.cluster.internal_requests.push_back(Requested { shard, origin, proto, body });
+        (Origin::InternalRequest { worker: worker.cx.id, internal }, batch.class.proto);
+    worker.cx.internal_requests.push_back(Requested { shard, origin, proto, body });
 }
 
-fn fetch(worker: &mut Worker, batch: &mut Batch, shard: ShardId) {
+fn fetch(worker: &mut WorkerState, batch: &mut Batch, shard: ShardId) {
     let part = batch.division.parts.get(&shard).cloned().unwrap_or_default();
     ask_to_fetch(worker, batch, shard, part);
 }
 
-pub(super) fn ask_to_fetch(worker: &mut Worker, batch: &mut Batch, shard: ShardId, part: Part) {
+pub(super) fn ask_to_fetch(
+    worker: &mut WorkerState,
+    batch: &mut Batch,
+    shard: ShardId,
+    part: Part,
+) {
     let hold = batch.hold_in(shard);
     if hold > Hold::Nothing {
         batch.held.insert(shard, hold);
@@ -84,19 +88,19 @@ fn await_answers(batch: &Batch, next: Step) -> Step {
 }
 
 /// Returns a division that has only the watched keys.
-fn divide_watched(worker: &Worker, batch: &Batch) -> Division {
+fn divide_watched(worker: &WorkerState, batch: &Batch) -> Division {
     let mut division = Division::default();
     for watched in batch.watched() {
-        let shard = worker.shards.db.map().place(&watched.0).shard;
+        let shard = worker.replicas.shards.db.map().place(&watched.0).shard;
         division.parts.entry(shard).or_default().watched.push(watched.clone());
     }
     division
 }
 
 /// Starts a batch by holding its watched keys, so that a broken `WATCH` fails only its own member.
-pub(super) fn begin(worker: &mut Worker, batch: &mut Batch) -> Step {
+pub(super) fn begin(worker: &mut WorkerState, batch: &mut Batch) -> Step {
     batch.division = divide_watched(worker, batch);
-    if !worker.topology.are_strong(batch.division.parts.keys().copied()) {
+    if !worker.cx.topology.are_strong(batch.division.parts.keys().copied()) {
         return Step::Abort(Failure::Unsupported);
     }
     Vec::from_iter(batch.division.parts.keys().copied())
@@ -106,7 +110,7 @@ pub(super) fn begin(worker: &mut Worker, batch: &mut Batch) -> Step {
 }
 
 pub(super) fn on_answer(
-    worker: &mut Worker,
+    worker: &mut WorkerState,
     batch: &mut Batch,
     shard: ShardId,
     mut answer: Vec<u8>,
@@ -133,7 +137,7 @@ pub(super) fn on_answer(
                     }
                     let Some(commit) = split_commit(&mut answer) else { return refuse(INVALID) };
                     batch.snapshot.take_if(|known| !known.covers(shard, shown.index, commit));
-                    worker.cluster.known_commits.note(shard, commit);
+                    worker.router.known_commits.note(shard, commit);
                     if batch.rounds > 0
                         && batch
                             .fetched
@@ -154,7 +158,7 @@ pub(super) fn on_answer(
             if shown.and(split_expiry(&mut answer)).and(split_commit(&mut answer)).is_none() {
                 return refuse(INVALID);
             }
-            worker.cluster.scouts.on_answer(batch.id, shard, answer);
+            worker.router.scouts.on_answer(batch.id, shard, answer);
         }
         (Stage::Validating, ShardAnswer::Tokens(tokens)) if is_unchanged(batch, shard, tokens) => {
             batch.held.remove(&shard);
@@ -202,7 +206,7 @@ pub(super) fn on_answer(
 
 /// Answers the members whose watched keys have changed, and defers those whose keys an earlier member
 /// may change.
-fn check_watches(worker: &mut Worker, batch: &mut Batch) -> Step {
+fn check_watches(worker: &mut WorkerState, batch: &mut Batch) -> Step {
     let mut current = BTreeMap::new();
     for (shard, part) in std::mem::take(&mut batch.division.parts) {
         let keys = part.watched.into_iter().map(|(key, ..)| key);
@@ -210,7 +214,7 @@ fn check_watches(worker: &mut Worker, batch: &mut Batch) -> Step {
     }
     batch.fetched.clear();
     let (commands, can_answer) =
-        (worker.commands.clone(), worker.shards.may_execute(batch.id.coordinator));
+        (worker.cx.commands.clone(), worker.replicas.shards.may_execute(batch.id.coordinator));
     let (mut written, mut writes_any, mut senders) = (BTreeSet::new(), false, BTreeSet::new());
     // A missing key can have several valid tokens, of which its shard repeats the first.
     let mut accepted = BTreeSet::new();
@@ -252,7 +256,7 @@ fn check_watches(worker: &mut Worker, batch: &mut Batch) -> Step {
 }
 
 /// Divides the commands among their shards, or plans a read set if one of them is indivisible.
-pub(super) fn plan(worker: &mut Worker, batch: &mut Batch) -> Step {
+pub(super) fn plan(worker: &mut WorkerState, batch: &mut Batch) -> Step {
     let Some(mut division) = divide(worker, batch).filter(|_| !batch.class.uses_read_set) else {
         let (watched, commands) =
             (batch.watched().cloned().collect(), batch.commands().cloned().collect());
@@ -286,10 +290,10 @@ pub(super) fn plan(worker: &mut Worker, batch: &mut Batch) -> Step {
         let parts = parts.collect();
         return prepare(worker, batch, parts);
     }
-    batch.begin_stage(Stage::Fetching, worker.turn.now.mono);
+    batch.begin_stage(Stage::Fetching, worker.cx.turn.now.mono);
     if batch.class.access == Access::Optimistic {
         batch.snapshot =
-            Some(worker.cluster.known_commits.select(batch.division.parts.keys().copied()));
+            Some(worker.router.known_commits.select(batch.division.parts.keys().copied()));
     }
     Vec::from_iter(batch.division.parts.keys().copied())
         .into_iter()
@@ -297,12 +301,14 @@ pub(super) fn plan(worker: &mut Worker, batch: &mut Batch) -> Step {
     await_answers(batch, Step::Decide)
 }
 
-fn divide(worker: &mut Worker, batch: &Batch) -> Option<Division> {
+fn divide(worker: &mut WorkerState, batch: &Batch) -> Option<Division> {
     let mut division = divide_watched(worker, batch);
     division.plan.exec = true;
     for args in batch.commands() {
-        let step = match worker.commands.get(args.first()) {
-            Some(Command::Data(spec)) => worker.divide(&mut division, spec, &args.slices()).ok()?,
+        let step = match worker.cx.commands.get(args.first()) {
+            Some(Command::Data(spec)) => {
+                crate::worker::routing::divide(worker, &mut division, spec, &args.slices()).ok()?
+            }
             _ => plan::Step::Whole(division.add(AT_DECISION, args.clone())),
         };
         division.writes |= definition_commit::is_stage(args);
@@ -313,12 +319,14 @@ fn divide(worker: &mut Worker, batch: &Batch) -> Option<Division> {
 
 /// Checks that all shards are strong, and that residency rules allow the batch for each client's node
 /// and for this coordinator.
-fn check_placement(worker: &Worker, batch: &Batch) -> Result<(), Failure> {
+fn check_placement(worker: &WorkerState, batch: &Batch) -> Result<(), Failure> {
     let division = &batch.division;
-    if !worker.topology.are_strong(division.parts.keys().copied()) {
+    if !worker.cx.topology.are_strong(division.parts.keys().copied()) {
         return Err(Failure::Unsupported);
     }
-    let Some(rules) = RuleCheck::local(&worker.topology, &worker.commands) else { return Ok(()) };
+    let Some(rules) = RuleCheck::local(&worker.cx.topology, &worker.cx.commands) else {
+        return Ok(());
+    };
     // Server commands name channels.
     let mut all = Division {
         parts: division.parts.clone(),
@@ -333,7 +341,7 @@ fn check_placement(worker: &Worker, batch: &Batch) -> Result<(), Failure> {
 /// Checks that the clients may use the names in `division`. If this coordinator may not see or record
 /// them, names one that may.
 fn check_rules(
-    worker: &Worker,
+    worker: &WorkerState,
     rules: RuleCheck<'_>,
     batch: &Batch,
     division: &Division,
@@ -352,7 +360,7 @@ fn check_rules(
     let [only] = &batch.members[..] else { return Err(Failure::Unsupported) };
     let shards = rules.of_client(only.request.reply_to.peer()).strict_shards_of(division);
     let is_led_inside = |shard: &ShardId| {
-        worker.route_to(*shard).is_some_and(|leader| rules.of_peer(leader).may_read(*shard))
+        route_to(worker, *shard).is_some_and(|leader| rules.of_peer(leader).may_read(*shard))
     };
     let other =
         shards.into_iter().find(|it| *it != own && is_listable(worker, *it) && is_led_inside(it));
@@ -361,26 +369,26 @@ fn check_rules(
 
 // --- read sets -------------------------------------------------------------------------------
 
-fn is_listable(worker: &Worker, shard: ShardId) -> bool {
-    worker.shards.db.map().user_shards().any(|it| it == shard)
-        && worker.topology.are_strong([shard].into_iter())
+fn is_listable(worker: &WorkerState, shard: ShardId) -> bool {
+    worker.replicas.shards.db.map().user_shards().any(|it| it == shard)
+        && worker.cx.topology.are_strong([shard].into_iter())
 }
 
 /// Fetches what the batch lacks of a read set, and holds the shards `listed` as a whole.
 fn fetch_read_set(
-    worker: &mut Worker,
+    worker: &mut WorkerState,
     batch: &mut Batch,
     whole: ReadSetCommands,
     listed: &[ShardId],
 ) -> Step {
     let mut names = Division { whole: Some(whole), ..Division::default() };
-    if let Some(rules) = RuleCheck::local(&worker.topology, &worker.commands)
+    if let Some(rules) = RuleCheck::local(&worker.cx.topology, &worker.cx.commands)
         && rules.check_transaction(&names).is_err()
         && let Err(failure) = check_rules(worker, rules, batch, &names)
     {
         return Step::Abort(failure);
     }
-    let division = match worker.driver().plan_read_set(names.whole.take().expect("it has one")) {
+    let division = match driver(worker).plan_read_set(names.whole.take().expect("it has one")) {
         Ok(division) => division,
         Err(text) => return refuse(&text),
     };
@@ -388,9 +396,9 @@ fn fetch_read_set(
     if let Err(failure) = check_placement(worker, batch) {
         return Step::Abort(failure);
     }
-    batch.begin_stage(Stage::Fetching, worker.turn.now.mono);
+    batch.begin_stage(Stage::Fetching, worker.cx.turn.now.mono);
     batch.held.extend(listed.iter().map(|shard| (*shard, Hold::Shard)));
-    let leader_of = |shard| worker.cluster.routes.get(shard).and_then(|route| route.leader);
+    let leader_of = |shard| worker.router.routes.get(shard).and_then(|route| route.leader);
     batch.holding_leaders.extend(listed.iter().map(|shard| (*shard, leader_of(shard))));
     let grown =
         batch.division.parts.iter().filter(|(shard, part)| old.parts.get(shard) != Some(part));
@@ -400,10 +408,10 @@ fn fetch_read_set(
 }
 
 /// Executes all commands on the read set.
-pub(super) fn execute(worker: &mut Worker, batch: &mut Batch) -> Step {
-    let (map, parts) = (worker.shards.db.map(), &batch.division.parts);
+pub(super) fn execute(worker: &mut WorkerState, batch: &mut Batch) -> Step {
+    let (map, parts) = (worker.replicas.shards.db.map(), &batch.division.parts);
     for (shard, part) in parts {
-        if worker.commands.keys_of_part(part).iter().any(|key| map.place(key).shard != *shard) {
+        if worker.cx.commands.keys_of_part(part).iter().any(|key| map.place(key).shard != *shard) {
             return Step::Abort(Failure::Moved(None));
         } else if !begins_with(tokens_of(&batch.fetched[shard]), &part.watched) {
             return Step::Abort(Failure::Conflict);
@@ -427,10 +435,10 @@ pub(super) fn execute(worker: &mut Worker, batch: &mut Batch) -> Step {
     };
     let (is_shared, mode) = (batch.members.len() > 1, (batch.class.proto, false));
     let whole = batch.division.whole.as_mut().expect("it has a read set");
-    let stopwatch = Stopwatch::new(worker.config.script_watch.filter(|_| is_shared));
+    let stopwatch = Stopwatch::new(worker.cx.config.script_watch.filter(|_| is_shared));
     let own = batch.id.coordinator;
-    let tried_in =
-        (whole.remote_rounds >= FIRST_ROUND && worker.shards.may_execute(own)).then_some(own);
+    let tried_in = (whole.remote_rounds >= FIRST_ROUND && worker.replicas.shards.may_execute(own))
+        .then_some(own);
     let Some(execution) = Execution::new(worker, whole, mode, copied, None) else {
         return refuse(INVALID);
     };
@@ -438,15 +446,15 @@ pub(super) fn execute(worker: &mut Worker, batch: &mut Batch) -> Step {
         .with_held_shards()
         .with_trials_in(tried_in)
         .run(worker, whole, &stopwatch)
-        .finish(&worker.config.limits, whole);
+        .finish(&worker.cx.config.limits, whole);
     // Each command on a remote key may take a round, so sharing saves little and delays the first.
     let is_tried = executed.has_untried_commands();
-    let is_late = is_shared && worker.turn.now.mono >= batch.started_at + CONTENTION_MS;
+    let is_late = is_shared && worker.cx.turn.now.mono >= batch.started_at + CONTENTION_MS;
     let is_long = whole.remote_rounds > PLAIN_ROUNDS_MAX;
     let is_chain = is_shared && executed.lacks.is_some() && batch.rounds >= SHARED_ROUNDS_MAX;
     if is_tried && (is_late || is_long) || is_chain {
         // A script with undeclared keys in other shards would only come back from its own.
-        let map = worker.shards.db.map();
+        let map = worker.replicas.shards.db.map();
         let undeclared = BTreeSet::from_iter(whole.more.iter().map(|key| map.place(key).shard));
         for member in batch.members.iter_mut().filter(|it| it.is_script) {
             member.is_plain &= undeclared.iter().all(|shard| member.shards.contains(shard));
@@ -455,7 +463,7 @@ pub(super) fn execute(worker: &mut Worker, batch: &mut Batch) -> Step {
     let has_shortcut = is_long && batch.members.iter().any(|it| it.is_plain && it.is_script);
     let is_dragging = is_tried && (is_late || has_shortcut) || is_chain;
     if is_shared {
-        worker.turn.mark(RarePath::ScriptsTogether);
+        worker.cx.turn.mark(RarePath::ScriptsTogether);
         state(worker, batch.id.coordinator).resize(stopwatch.is_quick());
     }
     if let Some(failure) = &executed.failure {
@@ -469,14 +477,14 @@ pub(super) fn execute(worker: &mut Worker, batch: &mut Batch) -> Step {
         return commit(worker, batch, executed);
     }
     if has_new_time {
-        batch.time.set_known(&worker.cluster.known_commits, batch.shown.values().copied());
+        batch.time.set_known(&worker.router.known_commits, batch.shown.values().copied());
     }
     next_round(worker, batch, executed, tried_in)
 }
 
 /// Fetches what a speculative execution has lacked. `tried_in` is the shard whose keys it could use.
 fn next_round(
-    worker: &mut Worker,
+    worker: &mut WorkerState,
     batch: &mut Batch,
     mut executed: Executed,
     tried_in: Option<ShardId>,
@@ -486,7 +494,7 @@ fn next_round(
         (batch.division.missing_listing().is_some(), executed.has_untried_commands());
     batch.rounds += 1;
     batch.listing_rounds += u32::from(lacks_listing);
-    if batch.rounds > worker.config.limits.script_rounds {
+    if batch.rounds > worker.cx.config.limits.script_rounds {
         return refuse(if lacks_listing { TOO_MANY_PAGES } else { TOO_MANY_STEPS });
     }
     let whole = batch.division.whole.as_mut().expect("it has a read set");
@@ -500,7 +508,7 @@ fn next_round(
         return refuse(READ_SET_TOO_LARGE);
     }
     let scouts = !whole.is_rationed;
-    worker.turn.mark(if is_tried { RarePath::KeyTried } else { RarePath::ScriptWidened });
+    worker.cx.turn.mark(if is_tried { RarePath::KeyTried } else { RarePath::ScriptWidened });
     if tried_in.is_some()
         && !is_shared
         && let Some(other) = better_coordinator(worker, batch, &lacked)
@@ -508,8 +516,8 @@ fn next_round(
         return Step::Abort(Failure::Contended((other, Vec::new())));
     }
     // Only rounds for keys show a chain.
-    let rounds = (batch.rounds - batch.listing_rounds, worker.config.limits.script_rounds);
-    let scouting = Scouting::after(rounds, executed.calls, worker.links.farthest_ms());
+    let rounds = (batch.rounds - batch.listing_rounds, worker.cx.config.limits.script_rounds);
+    let scouting = Scouting::after(rounds, executed.calls, worker.cx.links.farthest_ms());
     if scouting.is_some()
         && scouts
         && !is_shared
@@ -517,7 +525,7 @@ fn next_round(
         && let Some(whole) = &mut batch.division.whole
         && let Some(execution) = Execution::new(worker, whole, mode, copied, scouting)
     {
-        worker.cluster.scouts.begin(
+        worker.router.scouts.begin(
             batch.id,
             execution.with_held_shards().with_trials_in(tried_in),
             lacked,
@@ -528,29 +536,33 @@ fn next_round(
 }
 
 /// Gives a read set its time, or a later one if it needs that. Returns whether it did.
-fn set_time(worker: &mut Worker, batch: &mut Batch) -> bool {
+fn set_time(worker: &mut WorkerState, batch: &mut Batch) -> bool {
     let whole = batch.division.whole.as_mut().expect("it has a read set");
     let is_due = whole.chance.is_none() || batch.time.advance();
     if is_due {
-        let now = batch.shown.values().map(|it| it.time).fold(worker.turn.now.wall, Millis::max);
-        let seed = whole.chance.map_or_else(|| worker.turn.prng.next_u64(), |it| it.seed);
-        whole.chance = Some(ScriptInputs { time_us: worker.turn.next_time_us(), now, seed });
+        let now = batch.shown.values().map(|it| it.time).fold(worker.cx.turn.now.wall, Millis::max);
+        let seed = whole.chance.map_or_else(|| worker.cx.turn.prng.next_u64(), |it| it.seed);
+        whole.chance = Some(ScriptInputs { time_us: worker.cx.turn.next_time_us(), now, seed });
         whole.listings.values_mut().for_each(|reply| *reply = None);
     }
     is_due
 }
 
 /// Returns the shard of a key that keeps lacking replies, unless this one has a remote key itself.
-fn better_coordinator(worker: &Worker, batch: &Batch, lacked: &MissingInputs) -> Option<ShardId> {
+fn better_coordinator(
+    worker: &WorkerState,
+    batch: &Batch,
+    lacked: &MissingInputs,
+) -> Option<ShardId> {
     let own = batch.id.coordinator;
-    let rules = RuleCheck::local(&worker.topology, &worker.commands);
+    let rules = RuleCheck::local(&worker.cx.topology, &worker.cx.commands);
     let is_allowed = |shard: &ShardId| {
         is_listable(worker, *shard)
             && rules.is_none_or(|rules| rules.may_coordinate(*shard, &batch.division))
     };
     let mut used =
         lacked.remote.iter().filter(|(_, commands)| commands.len() > FIRST_ROUND as usize);
-    let has_own = used.any(|(key, _)| worker.shards.db.map().place(key).shard == own);
+    let has_own = used.any(|(key, _)| worker.replicas.shards.db.map().place(key).shard == own);
     lacked.large_in.iter().copied().find(is_allowed).filter(|it| *it != own && !has_own)
 }
 
@@ -559,7 +571,11 @@ fn read_set_of(batch: &Batch) -> Result<FetchedKeys, Vec<u8>> {
 }
 
 /// Fetches what an execution has lacked.
-pub(super) fn widen(worker: &mut Worker, batch: &mut Batch, mut lacked: MissingInputs) -> Step {
+pub(super) fn widen(
+    worker: &mut WorkerState,
+    batch: &mut Batch,
+    mut lacked: MissingInputs,
+) -> Step {
     // A key that would end the batch may lie in a branch that only the lack of the others has led to.
     let mut whole = batch.division.whole.clone().expect("it has a read set");
     let is_untried = |(key, commands): (&Vec<u8>, &Vec<Vec<u8>>)| {
@@ -577,13 +593,13 @@ pub(super) fn widen(worker: &mut Worker, batch: &mut Batch, mut lacked: MissingI
 }
 
 /// Holds the shards that the commands list. Returns `None` if it has them all.
-fn hold_listed(worker: &mut Worker, batch: &mut Batch) -> Option<Step> {
+fn hold_listed(worker: &mut WorkerState, batch: &mut Batch) -> Option<Step> {
     let whole = batch.division.whole.as_mut().filter(|whole| !whole.listings.is_empty())?;
     if batch.class.access == Access::Optimistic {
         return Some(Step::Abort(Failure::Conflict));
     }
     let mut shards = Vec::from_iter(listings::shards_of(worker, &whole.listings));
-    if let Some(rules) = RuleCheck::local(&worker.topology, &worker.commands) {
+    if let Some(rules) = RuleCheck::local(&worker.cx.topology, &worker.cx.commands) {
         // A listing omits the shards that the client's node may not read.
         let view = |node| {
             Vec::from_iter(shards.iter().copied().filter(|it| rules.of_client(node).may_read(*it)))
@@ -597,10 +613,10 @@ fn hold_listed(worker: &mut Worker, batch: &mut Batch) -> Option<Step> {
     let uses_eventual =
         |member: &Member| member.request.sequence.is_some_and(|it| it.uses_eventual);
     if batch.members.iter().any(uses_eventual)
-        && !worker.topology.are_strong(shards.iter().copied())
+        && !worker.cx.topology.are_strong(shards.iter().copied())
     {
         // Another replica may lack the connection's writes. Its node executes a request with further keys.
-        let any_key = worker.driver().keys_of_whole(whole).pop_first();
+        let any_key = driver(worker).keys_of_whole(whole).pop_first();
         whole.more.insert(any_key.unwrap_or_default());
         return Some(Step::Abort(Failure::Unsupported));
     }
@@ -616,19 +632,20 @@ fn hold_listed(worker: &mut Worker, batch: &mut Batch) -> Option<Step> {
 }
 
 /// Fetches the missing listings.
-fn list(worker: &mut Worker, batch: &mut Batch, has_new_time: bool) -> Step {
+fn list(worker: &mut WorkerState, batch: &mut Batch, has_new_time: bool) -> Step {
     if has_new_time {
-        batch.time.set_known(&worker.cluster.known_commits, batch.shown.values().copied());
+        batch.time.set_known(&worker.router.known_commits, batch.shown.values().copied());
     }
     listings::request(worker, InternalRequest::BatchListing(batch.name()), &batch.division);
-    batch.listing_map = worker.topology.cluster_map().map_or(0, |map| map.version);
-    batch.begin_stage(Stage::Listing, worker.turn.now.mono);
+    batch.listing_map = worker.cx.topology.cluster_map().map_or(0, |map| map.version);
+    batch.begin_stage(Stage::Listing, worker.cx.turn.now.mono);
     Step::Wait
 }
 
-pub(super) fn on_listed(worker: &mut Worker, batch: &mut Batch, reply: Vec<u8>) -> Step {
-    let recorded = listings::record(&mut batch.division, reply, worker.config.limits.listed_keys)
-        .map_err(|it| Failure::Error(None, it));
+pub(super) fn on_listed(worker: &mut WorkerState, batch: &mut Batch, reply: Vec<u8>) -> Step {
+    let recorded =
+        listings::record(&mut batch.division, reply, worker.cx.config.limits.listed_keys)
+            .map_err(|it| Failure::Error(None, it));
     if let Err(failure) = recorded.and_then(|()| check_placement(worker, batch)) {
         return Step::Abort(failure);
     }
@@ -640,7 +657,7 @@ pub(super) fn on_listed(worker: &mut Worker, batch: &mut Batch, reply: Vec<u8>) 
 }
 
 /// Sends the effects of a complete execution to their shards, with the versions that it has read there.
-fn commit(worker: &mut Worker, batch: &mut Batch, executed: Executed) -> Step {
+fn commit(worker: &mut WorkerState, batch: &mut Batch, executed: Executed) -> Step {
     if executed.effects.values().map(Vec::len).sum::<usize>() > PREPARED_BYTES_MAX {
         return refuse(READ_SET_TOO_LARGE);
     } else if batch.class.access == Access::Optimistic && !executed.effects.is_empty() {
@@ -655,14 +672,14 @@ fn commit(worker: &mut Worker, batch: &mut Batch, executed: Executed) -> Step {
     let mut parts = BTreeMap::new();
     for (shard, effects) in executed.effects {
         let Some(part) = batch.division.parts.remove(&shard) else { return refuse(INVALID) };
-        let keys = worker.commands.keys_of_part(&part).into_iter();
+        let keys = worker.cx.commands.keys_of_part(&part).into_iter();
         let watched = keys.zip(versions(tokens_of(&batch.fetched[&shard])));
         let watched = watched.map(|(key, (live, token))| (key, live, token)).collect();
         parts.insert(shard, Part { watched, commands: vec![Args::new(&[ADOPT, &effects])] });
     }
     let mut dropped = BTreeMap::<ShardId, Vec<&[u8]>>::new();
     for key in executed.dropped.iter() {
-        let shard = worker.shards.db.map().place(key).shard;
+        let shard = worker.replicas.shards.db.map().place(key).shard;
         dropped.entry(shard).or_default().push(key);
     }
     for (shard, keys) in dropped {
@@ -681,18 +698,22 @@ fn commit(worker: &mut Worker, batch: &mut Batch, executed: Executed) -> Step {
 // --- locks and validation --------------------------------------------------------------------
 
 /// Locks the keys of `parts` in their logs. The division keeps the parts that are only read.
-fn prepare(worker: &mut Worker, batch: &mut Batch, mut parts: BTreeMap<ShardId, Part>) -> Step {
-    if let Some(meta) = worker.shards.db.map().meta()
+fn prepare(
+    worker: &mut WorkerState,
+    batch: &mut Batch,
+    mut parts: BTreeMap<ShardId, Part>,
+) -> Step {
+    if let Some(meta) = worker.replicas.shards.db.map().meta()
         && let Some(lock) = definition_commit::extract(&mut batch.at_decision)
     {
         parts.insert(meta, Part { watched: Vec::new(), commands: vec![lock] });
     }
-    batch.begin_stage(Stage::Preparing, worker.turn.now.mono);
+    batch.begin_stage(Stage::Preparing, worker.cx.turn.now.mono);
     // A single valid command has a shortcut, and its failure aborts no `EXEC`.
     let is_one_command = matches!(&batch.members[..], [only] if !only.exec && !only.is_plain);
     let exec = !is_one_command && batch.division.whole.is_none();
     let time = if batch.has_divided_exec() {
-        Some(batch.time.plan(worker.turn.now.wall))
+        Some(batch.time.plan(worker.cx.turn.now.wall))
     } else {
         batch.time_of_read_set()
     };
@@ -716,8 +737,8 @@ fn separate_pipelines(batch: &mut Batch, shard: ShardId) -> bool {
 }
 
 /// Checks that what the batch has only read is unchanged, now that it has all its locks.
-pub(super) fn validate(worker: &mut Worker, batch: &mut Batch) -> Step {
-    batch.begin_stage(Stage::Validating, worker.turn.now.mono);
+pub(super) fn validate(worker: &mut WorkerState, batch: &mut Batch) -> Step {
+    batch.begin_stage(Stage::Validating, worker.cx.turn.now.mono);
     let is_optimistic = batch.class.access == Access::Optimistic;
     if batch.snapshot.is_some()
         || is_optimistic && batch.division.parts.len() == 1 && batch.rounds == 0
@@ -725,11 +746,12 @@ pub(super) fn validate(worker: &mut Worker, batch: &mut Batch) -> Step {
         return Step::Decide;
     }
     let is_timed = batch.time_of_read_set().is_some();
-    let keeps_hold = batch.changes_definitions(worker.shards.db.map());
+    let keeps_hold = batch.changes_definitions(worker.replicas.shards.db.map());
     let listed =
         batch.held.iter().filter(|(_, hold)| **hold == Hold::Shard).map(|(shard, _)| shard);
     for shard in BTreeSet::from_iter(batch.division.parts.keys().chain(listed).copied()) {
-        let keys = batch.division.parts.get(&shard).map(|part| worker.commands.keys_of_part(part));
+        let keys =
+            batch.division.parts.get(&shard).map(|part| worker.cx.commands.keys_of_part(part));
         let keys = args_of(&keys.unwrap_or_default());
         let body = if is_optimistic {
             Body::Watch(keys)
@@ -753,13 +775,13 @@ fn is_unchanged(batch: &Batch, shard: ShardId, tokens: &[u8]) -> bool {
 }
 
 /// Records which keys of an optimistic read have changed. For a while, their readers take holds at once.
-fn note_changes(worker: &mut Worker, batch: &mut Batch, shard: ShardId, tokens: &[u8]) {
-    let (now, hot) = (worker.turn.now.mono, &mut worker.cluster.hot_keys);
-    let keys = worker.commands.keys_of_part(&batch.division.parts[&shard]);
+fn note_changes(worker: &mut WorkerState, batch: &mut Batch, shard: ShardId, tokens: &[u8]) {
+    let (now, hot) = (worker.cx.turn.now.mono, &mut worker.router.hot_keys);
+    let keys = worker.cx.commands.keys_of_part(&batch.division.parts[&shard]);
     let mut current = versions(tokens);
     for (key, before) in keys.iter().zip(versions(tokens_of(&batch.fetched[&shard]))) {
         if current.next() != Some(before) {
-            let hash = worker.shards.db.map().place(key).hash;
+            let hash = worker.replicas.shards.db.map().place(key).hash;
             batch.changed.insert(hash);
             hot.note(now, hash, hot.coordinator(now, hash).unwrap_or(batch.id.coordinator));
         }

@@ -9,7 +9,7 @@ use crate::distributed_txn::read_set::{Execution, MissingInputs};
 use crate::distributed_txn::remote_key::ask_to_try;
 use crate::distributed_txn::script_batches::Stopwatch;
 use crate::residency::admission::RuleCheck;
-use crate::worker::Worker;
+use crate::worker::WorkerState;
 use quorate_base::ShardId;
 use quorate_base::rare::RarePath;
 use quorate_data::prepared::TransactionId;
@@ -57,14 +57,14 @@ impl Scouts {
 }
 
 /// Continues the execution until it needs another step. At its end, fetches all that it has found.
-pub(super) fn scout(worker: &mut Worker, batch: &mut Batch) -> Step {
+pub(super) fn scout(worker: &mut WorkerState, batch: &mut Batch) -> Step {
     let Steps { execution, mut lacked, .. } =
-        worker.cluster.scouts.0.remove(&batch.id).expect("it is scouting");
+        worker.router.scouts.0.remove(&batch.id).expect("it is scouting");
     let whole = batch.division.whole.as_ref().expect("it has a read set");
     let mut execution = execution.run(worker, whole, &Stopwatch::new(None));
     let awaited = execution.take_awaited();
     if awaited.is_empty() {
-        if let Some(found) = execution.into_missing_inputs(&worker.config.limits) {
+        if let Some(found) = execution.into_missing_inputs(&worker.cx.config.limits) {
             lacked.wanted.extend(found.wanted);
             lacked.bulky.extend(found.bulky);
             lacked.remote = found.remote;
@@ -75,33 +75,33 @@ pub(super) fn scout(worker: &mut Worker, batch: &mut Batch) -> Step {
     if awaited.iter().all(|(key, _)| may_fetch(worker, batch, key)) {
         for (key, commands) in &awaited {
             queries.add(
-                worker.shards.db.map().place(key).shard,
-                ask_to_try(whole, &worker.config.limits, key, commands),
+                worker.replicas.shards.db.map().place(key).shard,
+                ask_to_try(whole, &worker.cx.config.limits, key, commands),
             );
         }
     } else {
         // The next round decides what becomes of the batch.
         execution.end_steps();
     }
-    worker.turn.mark(RarePath::ScriptStepped);
-    batch.begin_stage(Stage::Stepping, worker.turn.now.mono);
+    worker.cx.turn.mark(RarePath::ScriptStepped);
+    batch.begin_stage(Stage::Stepping, worker.cx.turn.now.mono);
     for (shard, part) in &queries.parts {
         ask_to_fetch(worker, batch, *shard, part.clone());
     }
     let steps = Steps { execution, lacked, queries, answers: BTreeMap::new() };
-    worker.cluster.scouts.0.insert(batch.id, steps);
+    worker.router.scouts.0.insert(batch.id, steps);
     if batch.missing.is_empty() { Step::Scout } else { Step::Wait }
 }
 
 /// Whether a key is in a strong shard, and under the residency rule of the batch's other keys.
-pub(super) fn may_fetch(worker: &Worker, batch: &Batch, key: &[u8]) -> bool {
-    let shard = worker.shards.db.map().place(key).shard;
+pub(super) fn may_fetch(worker: &WorkerState, batch: &Batch, key: &[u8]) -> bool {
+    let shard = worker.replicas.shards.db.map().place(key).shard;
     let has_same_rule = |rules: RuleCheck<'_>| {
         let mut parts = batch.division.parts.values();
         let other = parts.find_map(|part| Some(*part.commands.first()?.slices().get(1)?));
         let rule = |key| rules.check_key(key).map(|space| space.map(|it| it.id)).ok();
         other.and_then(rule).is_some_and(|other| Some(other) == rule(key))
     };
-    worker.topology.are_strong([shard].into_iter())
-        && RuleCheck::local(&worker.topology, &worker.commands).is_none_or(has_same_rule)
+    worker.cx.topology.are_strong([shard].into_iter())
+        && RuleCheck::local(&worker.cx.topology, &worker.cx.commands).is_none_or(has_same_rule)
 }

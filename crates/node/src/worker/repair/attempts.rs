@@ -1,9 +1,12 @@
 //! Drives the attempts of a replica to make its table readable (`shards/repair.rs`).
 
-use super::{Worker, merging};
 use crate::replication::replica::Phase;
+use crate::replication::snapshot::worker::abandon_table;
 use crate::shards::Shards;
 use crate::shards::repair::{Repair, Source, Step};
+use crate::worker::handlers::maintainer;
+use crate::worker::log_outputs::rebuild;
+use crate::worker::repair::{WorkerState, merging};
 use quorate_base::ids::NodeId;
 use quorate_base::rare::RarePath;
 use quorate_base::{Index, Millis, ShardId};
@@ -24,41 +27,45 @@ const UPGRADE_WAIT_MS: Millis = 600_000;
 /// At the bound: the replica is given up, and waits for a snapshot.
 const BLOCKED_BYTES_MAX: usize = 256 << 20;
 
-pub(super) fn repair(worker: &mut Worker, shard: ShardId) -> &mut Repair {
-    worker.shards[shard].damage.repair_mut().expect("the table is being repaired")
+pub(super) fn repair(worker: &mut WorkerState, shard: ShardId) -> &mut Repair {
+    worker.replicas.shards[shard].damage.repair_mut().expect("the table is being repaired")
 }
 
-pub(super) fn enter(worker: &mut Worker, shard: ShardId, step: Step) -> Step {
-    let now = worker.turn.now.mono;
+pub(super) fn enter(worker: &mut WorkerState, shard: ShardId, step: Step) -> Step {
+    let now = worker.cx.turn.now.mono;
     repair(worker, shard).enter(step, now)
 }
 
-pub(super) fn post(worker: &mut Worker, shard: ShardId, peer: NodeId, says: Repairing) {
+pub(super) fn post(worker: &mut WorkerState, shard: ShardId, peer: NodeId, says: Repairing) {
     let message = RepairMessage { attempt: repair(worker, shard).attempt(), says };
-    worker.links.post_in_order(peer, Address::Shard(shard), PeerMessage::Repair(message));
+    worker.cx.links.post_in_order(peer, Address::Shard(shard), PeerMessage::Repair(message));
 }
 
 /// Takes the next step if the current one is complete or overdue.
-pub(super) fn advance(worker: &mut Worker, shard: ShardId) {
-    let (now, local) = (worker.turn.now.mono, &worker.shards[shard]);
-    let Some(repair) = local.damage.repair().filter(|_| worker.shards.is_home(shard)) else {
+pub(super) fn advance(worker: &mut WorkerState, shard: ShardId) {
+    let (now, local) = (worker.cx.turn.now.mono, &worker.replicas.shards[shard]);
+    let Some(repair) = local.damage.repair().filter(|_| worker.replicas.shards.is_home(shard))
+    else {
         return;
     };
     let (memory, is_blocked) = (local.applied_index(), repair.blocked_after().is_some());
     let phase = local.replica.as_ref().map(|replica| &replica.phase);
     let can_replay = matches!(phase, Some(Phase::Serving | Phase::Incomplete));
-    let is_flushing = worker.shards.db.get(shard).is_some_and(Keyspace::is_flushing);
+    let is_flushing = worker.replicas.shards.db.get(shard).is_some_and(Keyspace::is_flushing);
     let term_start = local.replica.as_ref().and_then(|replica| replica.term_start_index);
     let is_at_rest = repair.pauses_commands()
-        && !worker.shards.has_changes(shard)
+        && !worker.replicas.shards.has_changes(shard)
         && local.log.commit() >= memory;
-    if worker.stopping {
-        if !is_flushing && !worker.shards.has_changes(shard) && worker.shards.can_rewrite(shard) {
+    if worker.cx.stopping {
+        if !is_flushing
+            && !worker.replicas.shards.has_changes(shard)
+            && worker.replicas.shards.can_rewrite(shard)
+        {
             rewrite(worker, shard);
         }
         return;
     } else if is_blocked && local.log.bytes() > BLOCKED_BYTES_MAX {
-        return worker.abandon_table(shard, "its table stays unreadable");
+        return abandon_table(worker, shard, "its table stays unreadable");
     }
     match *repair.step() {
         Step::Pausing if repair.is_overdue(now) => begin(worker, shard),
@@ -68,7 +75,7 @@ pub(super) fn advance(worker: &mut Worker, shard: ShardId) {
         | Step::Replaying(peer, _)
         | Step::Fetching(peer, _)
         | Step::Requesting(peer)
-            if !worker.links.is_up(peer) =>
+            if !worker.cx.links.is_up(peer) =>
         {
             fail(worker, shard);
         }
@@ -93,11 +100,11 @@ pub(super) fn advance(worker: &mut Worker, shard: ShardId) {
                 && index <= local.log.commit()
                 && term_start.is_some_and(|start| memory + 1 >= start) =>
         {
-            worker.shards.replica(shard).applied_index = index;
-            worker.shards[shard].log.applied(index);
+            worker.replicas.shards.replica(shard).applied_index = index;
+            worker.replicas.shards[shard].log.applied(index);
             fetch(worker, shard, peer, index);
         }
-        Step::Rewriting if !is_flushing && !worker.shards.has_changes(shard) => {
+        Step::Rewriting if !is_flushing && !worker.replicas.shards.has_changes(shard) => {
             rewrite(worker, shard);
         }
         Step::Patching(..) if !is_flushing => flush(worker, shard),
@@ -109,8 +116,9 @@ pub(super) fn advance(worker: &mut Worker, shard: ShardId) {
 }
 
 /// Repeats a request, which the peer answers once it has flushed.
-pub(super) fn ask_again(worker: &mut Worker, shard: ShardId) {
-    if let Some(&Step::Asking(peer, least)) = worker.shards[shard].damage.repair().map(Repair::step)
+pub(super) fn ask_again(worker: &mut WorkerState, shard: ShardId) {
+    if let Some(&Step::Asking(peer, least)) =
+        worker.replicas.shards[shard].damage.repair().map(Repair::step)
     {
         post(worker, shard, peer, Repairing::Ask(least));
     }
@@ -126,104 +134,117 @@ fn learners_of_sole_voter(shards: &Shards, shard: ShardId) -> Option<Vec<NodeId>
     })
 }
 
-fn begin(worker: &mut Worker, shard: ShardId) {
-    let learners = learners_of_sole_voter(&worker.shards, shard);
+fn begin(worker: &mut WorkerState, shard: ShardId) {
+    let learners = learners_of_sole_voter(&worker.replicas.shards, shard);
     let is_sole_voter = learners.is_some();
-    let mut peers = learners.unwrap_or_else(|| worker.shards.keepers(shard));
+    let mut peers = learners.unwrap_or_else(|| worker.replicas.shards.keepers(shard));
     // A new eventual replica can log no batch before it has its snapshot.
-    let may_ask = match worker.shards.kind(shard) {
+    let may_ask = match worker.replicas.shards.kind(shard) {
         SpaceKind::Strong => true,
-        SpaceKind::Eventual => !worker.shards[shard].log.is_lost(),
+        SpaceKind::Eventual => !worker.replicas.shards[shard].log.is_lost(),
     };
-    peers.retain(|node| may_ask && *node != worker.links.node && worker.links.is_up(*node));
+    peers.retain(|node| may_ask && *node != worker.cx.links.node && worker.cx.links.is_up(*node));
     // The leader is furthest ahead, so reaching its index skips the most.
-    peers.sort_by_key(|node| worker.shards[shard].log.leader() == Some(*node));
-    let mut sources = Vec::from_iter(worker.shards.can_rewrite(shard).then_some(Source::Memory));
+    peers.sort_by_key(|node| worker.replicas.shards[shard].log.leader() == Some(*node));
+    let mut sources =
+        Vec::from_iter(worker.replicas.shards.can_rewrite(shard).then_some(Source::Memory));
     sources.extend(peers.into_iter().map(Source::Peer));
     // A range that fails again after it was readable is better replaced, unless that could lose unsent writes.
     let is_replaceable = !Backlog::is_in(repair(worker, shard).unreadable());
-    let at =
-        if is_replaceable && worker.shards[shard].damage.was_reread() { sources.len() } else { 0 };
+    let at = if is_replaceable && worker.replicas.shards[shard].damage.was_reread() {
+        sources.len()
+    } else {
+        0
+    };
     sources.insert(at, Source::OwnDisk);
-    let (attempt, now) = (worker.turn.prng.next_u64(), worker.turn.now.mono);
+    let (attempt, now) = (worker.cx.turn.prng.next_u64(), worker.cx.turn.now.mono);
     match repair(worker, shard).begin(&sources, attempt, now) {
         Some(Source::OwnDisk) => {
             enter(worker, shard, Step::Rereading);
             let wanted = repair(worker, shard).unreadable().iter().collect();
-            let table = worker.shards.db.shard(shard).table_snapshot();
+            let table = worker.replicas.shards.db.shard(shard).table_snapshot();
             let read = PatchRead { shard, peer: None, attempt };
             let task = ReadTask::Patch { read, table, wanted };
-            worker.turn.effects.push(Effect::ReadAhead(ReadAhead { ticket: 0, task }));
+            worker.cx.turn.effects.push(Effect::ReadAhead(ReadAhead { ticket: 0, task }));
         }
         Some(Source::Memory) => {
             enter(worker, shard, Step::Rewriting);
             advance(worker, shard);
         }
-        Some(Source::Peer(_)) if worker.shards.must_save_memory(shard) => {
+        Some(Source::Peer(_)) if worker.replicas.shards.must_save_memory(shard) => {
             let all = KeyRanges::from_iter([KeyRange::all()]);
-            let in_memory = worker.shards.db.shard(shard).rewritable(&all);
+            let in_memory = worker.replicas.shards.db.shard(shard).rewritable(&all);
             repair(worker, shard).save_memory(&in_memory, now);
             enter(worker, shard, Step::Rewriting);
             advance(worker, shard);
         }
-        Some(Source::Peer(_)) if worker.topology.has_older(&worker.links, Feature::RangeRepair) => {
+        Some(Source::Peer(_))
+            if worker.cx.topology.has_older(&worker.cx.links, Feature::RangeRepair) =>
+        {
             let repair = repair(worker, shard);
             let may_wait =
                 repair.blocked_after().is_none() && now < repair.since() + UPGRADE_WAIT_MS;
             if may_wait || is_sole_voter {
                 return fail(worker, shard);
             }
-            worker.abandon_table(shard, "its table stays unreadable");
+            abandon_table(worker, shard, "its table stays unreadable");
         }
-        Some(Source::Peer(_)) if !worker.topology.all_know(&worker.links, Feature::RangeRepair) => {
+        Some(Source::Peer(_))
+            if !worker.cx.topology.all_know(&worker.cx.links, Feature::RangeRepair) =>
+        {
             fail(worker, shard);
         }
-        Some(Source::Peer(peer)) if worker.shards.kind(shard) == SpaceKind::Eventual => {
+        Some(Source::Peer(peer)) if worker.replicas.shards.kind(shard) == SpaceKind::Eventual => {
             merging::request(worker, shard, peer);
         }
         Some(Source::Peer(peer)) => {
             enter(worker, shard, Step::Resigning(peer));
             if is_sole_voter {
                 repair(worker, shard).pause_commands();
-                worker.shards.mark_ready(shard);
-            } else if worker.shards.may_execute(shard) {
+                worker.replicas.shards.mark_ready(shard);
+            } else if worker.replicas.shards.may_execute(shard) {
                 super::hand_over(worker, shard);
             }
             advance(worker, shard);
         }
-        None if worker.shards[shard].damage.is_lasting(now)
-            && merging::is_blocked_alone(&worker.shards, worker.links.node, shard)
-            && !worker.shards.db.shard(shard).is_flushing()
+        None if worker.replicas.shards[shard].damage.is_lasting(now)
+            && merging::is_blocked_alone(&worker.replicas.shards, worker.cx.links.node, shard)
+            && !worker.replicas.shards.db.shard(shard).is_flushing()
             && merging::drop_state(worker, shard) => {}
         // No source has helped, so an eventual replica serves what it can read.
-        None if worker.shards.kind(shard) == SpaceKind::Eventual => resume(worker, shard),
+        None if worker.replicas.shards.kind(shard) == SpaceKind::Eventual => resume(worker, shard),
         None if repair(worker, shard).needs_snapshot() && !is_sole_voter => {
-            worker.abandon_table(shard, "too much of its table is unreadable");
+            abandon_table(worker, shard, "too much of its table is unreadable");
         }
         None => {}
     }
 }
 
-fn rewrite(worker: &mut Worker, shard: ShardId) {
-    let ranges = worker.shards.rewritable(shard);
+fn rewrite(worker: &mut WorkerState, shard: ShardId) {
+    let ranges = worker.replicas.shards.rewritable(shard);
     if ranges.is_empty() {
         return fail(worker, shard);
     }
-    let (index, term) = worker.shards[shard].applied();
-    worker.turn.mark(RarePath::RangeRewritten);
-    worker.shards.db.shard(shard).begin_rewriting_flush(index, term, &ranges);
+    let (index, term) = worker.replicas.shards[shard].applied();
+    worker.cx.turn.mark(RarePath::RangeRewritten);
+    worker.replicas.shards.db.shard(shard).begin_rewriting_flush(index, term, &ranges);
     enter(worker, shard, Step::Flushing(index, ranges));
-    worker.maintainer().resume_flush(shard);
+    maintainer(worker).resume_flush(shard);
 }
 
-fn ask(worker: &mut Worker, shard: ShardId, peer: NodeId) {
-    let memory = worker.shards[shard].applied_index();
+fn ask(worker: &mut WorkerState, shard: ShardId, peer: NodeId) {
+    let memory = worker.replicas.shards[shard].applied_index();
     enter(worker, shard, Step::Asking(peer, memory));
     post(worker, shard, peer, Repairing::Ask(memory));
 }
 
 /// Handles a peer's answer to [`Repairing::Ask`].
-pub(super) fn on_offer(worker: &mut Worker, shard: ShardId, from: NodeId, offer: Option<Index>) {
+pub(super) fn on_offer(
+    worker: &mut WorkerState,
+    shard: ShardId,
+    from: NodeId,
+    offer: Option<Index>,
+) {
     let Step::Asking(peer, least) = *repair(worker, shard).step() else { return };
     match offer {
         _ if peer != from => {}
@@ -235,8 +256,8 @@ pub(super) fn on_offer(worker: &mut Worker, shard: ShardId, from: NodeId, offer:
     }
 }
 
-fn fetch(worker: &mut Worker, shard: ShardId, peer: NodeId, index: Index) {
-    let mut wanted = Vec::from_iter(worker.shards.db.shard(shard).skipped().iter());
+fn fetch(worker: &mut WorkerState, shard: ShardId, peer: NodeId, index: Index) {
+    let mut wanted = Vec::from_iter(worker.replicas.shards.db.shard(shard).skipped().iter());
     let mut others = repair(worker, shard).unreadable().clone();
     wanted.iter().for_each(|range| others.remove(range));
     wanted.extend(others.iter());
@@ -245,17 +266,17 @@ fn fetch(worker: &mut Worker, shard: ShardId, peer: NodeId, index: Index) {
 }
 
 /// Handles what a source has of the unreadable ranges.
-pub(super) fn on_patch(worker: &mut Worker, shard: ShardId, from: Source, patch: Patch) {
+pub(super) fn on_patch(worker: &mut WorkerState, shard: ShardId, from: Source, patch: Patch) {
     match *repair(worker, shard).step() {
         Step::Rereading if from == Source::OwnDisk => {
             if !patch.ranges.is_empty() {
-                worker.turn.mark(RarePath::ReadErrorPassed);
-                worker.shards[shard].damage.note_reread(true);
+                worker.cx.turn.mark(RarePath::ReadErrorPassed);
+                worker.replicas.shards[shard].damage.note_reread(true);
             }
             end(worker, shard, &patch.ranges);
         }
         Step::Fetching(peer, index) if from == Source::Peer(peer) => {
-            let skipped = worker.shards.db.shard(shard).skipped();
+            let skipped = worker.replicas.shards.db.shard(shard).skipped();
             let is_whole = skipped.iter().all(|range| patch.ranges.covers(&range));
             if is_whole && !patch.ranges.is_empty() && patch.mark.applied == index {
                 enter(worker, shard, Step::Patching(index, patch));
@@ -271,46 +292,46 @@ pub(super) fn on_patch(worker: &mut Worker, shard: ShardId, from: Source, patch:
     }
 }
 
-fn flush(worker: &mut Worker, shard: ShardId) {
+fn flush(worker: &mut WorkerState, shard: ShardId) {
     let Step::Patching(index, patch) = enter(worker, shard, Step::Pausing) else {
         unreachable!("the caller has seen the step")
     };
-    if worker.shards.has_changes(shard) {
+    if worker.replicas.shards.has_changes(shard) {
         return fail(worker, shard);
     }
     enter(worker, shard, Step::Flushing(index, patch.ranges.clone()));
-    worker.turn.mark(RarePath::RangeRepaired);
-    worker.shards.db.shard(shard).begin_patched_flush(patch);
-    worker.maintainer().resume_flush(shard);
+    worker.cx.turn.mark(RarePath::RangeRepaired);
+    worker.replicas.shards.db.shard(shard).begin_patched_flush(patch);
+    maintainer(worker).resume_flush(shard);
 }
 
 /// Handles the end of any flush.
-pub(super) fn on_flushed(worker: &mut Worker, shard: ShardId) {
-    match worker.shards[shard].damage.repair().map(Repair::step) {
+pub(super) fn on_flushed(worker: &mut WorkerState, shard: ShardId) {
+    match worker.replicas.shards[shard].damage.repair().map(Repair::step) {
         Some(Step::Flushing(_, ranges)) => {
             let ranges = ranges.clone();
-            worker.shards[shard].damage.note_reread(false);
+            worker.replicas.shards[shard].damage.note_reread(false);
             end(worker, shard, &ranges);
         }
         _ => advance(worker, shard),
     }
 }
 
-pub(super) fn fail(worker: &mut Worker, shard: ShardId) {
+pub(super) fn fail(worker: &mut WorkerState, shard: ShardId) {
     end(worker, shard, &KeyRanges::default());
 }
 
 /// Ends the attempt, which has made `repaired` readable, and begins the next one.
-fn end(worker: &mut Worker, shard: ShardId, repaired: &KeyRanges) {
-    let now = worker.turn.now.mono;
+fn end(worker: &mut WorkerState, shard: ShardId, repaired: &KeyRanges) {
+    let now = worker.cx.turn.now.mono;
     let has_flushed = matches!(repair(worker, shard).step(), Step::Flushing(..));
-    if worker.shards[shard].damage.end_attempt(repaired, now) {
+    if worker.replicas.shards[shard].damage.end_attempt(repaired, now) {
         let text = format!("the table of shard {shard} is readable again");
-        worker.turn.effects.push(Effect::Notice(text));
+        worker.cx.turn.effects.push(Effect::Notice(text));
     }
-    let is_repaired = worker.shards[shard].damage.repair().is_none();
-    if worker.topology.in_cluster()
-        && (is_repaired || has_flushed || worker.shards.kind(shard) == SpaceKind::Strong)
+    let is_repaired = worker.replicas.shards[shard].damage.repair().is_none();
+    if worker.cx.topology.in_cluster()
+        && (is_repaired || has_flushed || worker.replicas.shards.kind(shard) == SpaceKind::Strong)
     {
         resume(worker, shard);
     }
@@ -318,20 +339,20 @@ fn end(worker: &mut Worker, shard: ShardId, repaired: &KeyRanges) {
 }
 
 /// Lets the replica go on as far as it can.
-fn resume(worker: &mut Worker, shard: ShardId) {
-    match worker.shards.replica(shard).phase {
-        Phase::Incomplete => worker.rebuild(shard),
+fn resume(worker: &mut WorkerState, shard: ShardId) {
+    match worker.replicas.shards.replica(shard).phase {
+        Phase::Incomplete => rebuild(worker, shard),
         _ => resume_replay(worker, shard),
     }
 }
 
 /// Has the log deliver the entries again that were dropped while replay had stopped.
-fn resume_replay(worker: &mut Worker, shard: ShardId) {
-    let replica = worker.shards.replica(shard);
+fn resume_replay(worker: &mut WorkerState, shard: ShardId) {
+    let replica = worker.replicas.shards.replica(shard);
     let (memory, can_replay) =
         (replica.applied_index, matches!(replica.phase, Phase::Serving | Phase::Incomplete));
-    if can_replay && worker.shards.kind(shard) == SpaceKind::Strong {
-        worker.shards[shard].log.replay_after(memory);
+    if can_replay && worker.replicas.shards.kind(shard) == SpaceKind::Strong {
+        worker.replicas.shards[shard].log.replay_after(memory);
     }
-    worker.shards.mark_ready(shard);
+    worker.replicas.shards.mark_ready(shard);
 }

@@ -10,10 +10,11 @@
 //! those of other damaged replicas for adoption. Until then, a replica that has lost nothing but journal entries tries to resume
 //! (`data/src/eventual/holdings.rs`).
 
-use super::Worker;
-use super::source::answer;
 use crate::eventual::loss::Loss;
 use crate::replication::replica::Phase;
+use crate::replication::snapshot::worker::end_install;
+use crate::worker::repair::source::answer;
+use crate::worker::repair::{WorkerState, reopen};
 use quorate_base::ShardId;
 use quorate_base::ids::NodeId;
 use quorate_base::rare::RarePath;
@@ -25,18 +26,20 @@ use quorate_log::{Entry, ReplicaName};
 use quorate_protocol::event::{Effect, PatchRead, ReadAhead, ReadTask};
 use quorate_protocol::peer::repair::Repairing;
 
-fn state(worker: &mut Worker, shard: ShardId) -> &mut Loss {
-    &mut worker.shards.eventual_mut(shard).loss
+fn state(worker: &mut WorkerState, shard: ShardId) -> &mut Loss {
+    &mut worker.replicas.shards.eventual_mut(shard).loss
 }
 
-fn peers(worker: &Worker, shard: ShardId) -> Vec<NodeId> {
-    let members = worker.shards.eventual_ref(shard).copies.members();
-    members.map(|it| it.node).filter(|node| *node != worker.links.node).collect()
+fn peers(worker: &WorkerState, shard: ShardId) -> Vec<NodeId> {
+    let members = worker.replicas.shards.eventual_ref(shard).copies.members();
+    members.map(|it| it.node).filter(|node| *node != worker.cx.links.node).collect()
 }
 
-fn journalled(worker: &mut Worker, shard: ShardId) -> Journalled {
-    let (local, applied) =
-        (&worker.shards.logs[shard], worker.shards.db.shard(shard).durable().applied);
+fn journalled(worker: &mut WorkerState, shard: ShardId) -> Journalled {
+    let (local, applied) = (
+        &worker.replicas.shards.logs[shard],
+        worker.replicas.shards.db.shard(shard).durable().applied,
+    );
     let payloads = |entries: Vec<Entry>| Vec::from_iter(entries.into_iter().map(|it| it.payload));
     let log = payloads(local.entries_after(applied));
     let mut later = payloads(local.log.entries_after_gap());
@@ -49,15 +52,15 @@ fn journalled(worker: &mut Worker, shard: ShardId) -> Journalled {
 
 /// Returns whether the replica, which the map lists as `listed`, may be given up. Otherwise works towards
 /// that, or towards resuming it.
-pub(crate) fn is_replaceable(worker: &mut Worker, shard: ShardId, listed: Listed) -> bool {
+pub(crate) fn is_replaceable(worker: &mut WorkerState, shard: ShardId, listed: Listed) -> bool {
     let loss = state(worker, shard);
     if loss.resuming().is_some() {
         return false;
     } else if loss.is_replaceable()
-        || worker.topology.has_older(&worker.links, Feature::RangeRepair)
+        || worker.cx.topology.has_older(&worker.cx.links, Feature::RangeRepair)
     {
         return true;
-    } else if !worker.topology.all_know(&worker.links, Feature::RangeRepair) {
+    } else if !worker.cx.topology.all_know(&worker.cx.links, Feature::RangeRepair) {
         return false;
     }
     if !(listed.state.writes() && resume(worker, shard, listed.name)) {
@@ -67,10 +70,10 @@ pub(crate) fn is_replaceable(worker: &mut Worker, shard: ShardId, listed: Listed
 }
 
 /// Whether a peer is intact, and no other can still supply a batch that this replica must hand on.
-fn has_successor(worker: &mut Worker, shard: ShardId) -> bool {
-    let table = worker.shards.db.shard(shard).table_snapshot();
+fn has_successor(worker: &mut WorkerState, shard: ShardId) -> bool {
+    let table = worker.replicas.shards.db.shard(shard).table_snapshot();
     let mut seen = journalled(worker, shard).seen(&*table).unwrap_or_default();
-    let (eventual, links) = (worker.shards.eventual_ref(shard), &worker.links);
+    let (eventual, links) = (worker.replicas.shards.eventual_ref(shard), &worker.cx.links);
     let writers = || {
         let others =
             eventual.copies.members().filter(|it| it.state.writes() && it.node != links.node);
@@ -84,14 +87,14 @@ fn has_successor(worker: &mut Worker, shard: ShardId) -> bool {
     eventual.loss.extend(&mut seen) || eventual.loss.intact_peer(writers()).is_some()
 }
 
-fn probe_if_due(worker: &mut Worker, shard: ShardId) {
+fn probe_if_due(worker: &mut WorkerState, shard: ShardId) {
     let mut peers = peers(worker, shard);
-    peers.retain(|node| worker.links.is_up(*node));
-    let now = worker.turn.now.mono;
+    peers.retain(|node| worker.cx.links.is_up(*node));
+    let now = worker.cx.turn.now.mono;
     if peers.is_empty() || !state(worker, shard).begin_probe(now) {
         return;
     }
-    let table = worker.shards.db.shard(shard).table_snapshot();
+    let table = worker.replicas.shards.db.shard(shard).table_snapshot();
     let entries = journalled(worker, shard);
     let mut seen = entries.seen(&*table).unwrap_or_default();
     state(worker, shard).add_own(entries.later);
@@ -103,11 +106,11 @@ fn probe_if_due(worker: &mut Worker, shard: ShardId) {
 
 /// Has the answer to a peer's probe read.
 pub(super) fn on_probe(
-    worker: &mut Worker,
+    worker: &mut WorkerState,
     (shard, peer): (ShardId, NodeId),
     known: VersionVector,
 ) {
-    if matches!(worker.shards.replica(shard).phase, Phase::Installing(_)) {
+    if matches!(worker.replicas.shards.replica(shard).phase, Phase::Installing(_)) {
         return;
     }
     state(worker, shard).on_probe(peer);
@@ -116,20 +119,26 @@ pub(super) fn on_probe(
 
 /// Has the whole table read, for a peer that has `known` or for this replica itself.
 pub(crate) fn read_holdings(
-    worker: &mut Worker,
+    worker: &mut WorkerState,
     (shard, peer): (ShardId, Option<NodeId>),
     known: VersionVector,
 ) {
-    let may_be_intact = worker.shards.is_open(shard) && !worker.shards[shard].damage.is_known();
+    let may_be_intact =
+        worker.replicas.shards.is_open(shard) && !worker.replicas.shards[shard].damage.is_known();
     let (table, entries) =
-        (worker.shards.db.shard(shard).table_snapshot(), journalled(worker, shard));
+        (worker.replicas.shards.db.shard(shard).table_snapshot(), journalled(worker, shard));
     let read = PatchRead { shard, peer, attempt: 0 };
     let task = ReadTask::Holdings { read, table, entries, known, may_be_intact };
-    worker.turn.effects.push(Effect::ReadAhead(ReadAhead { ticket: 0, task }));
+    worker.cx.turn.effects.push(Effect::ReadAhead(ReadAhead { ticket: 0, task }));
 }
 
-pub(super) fn on_holdings(worker: &mut Worker, shard: ShardId, from: NodeId, holdings: Holdings) {
-    if worker.shards.local_replica(shard).is_none() {
+pub(super) fn on_holdings(
+    worker: &mut WorkerState,
+    shard: ShardId,
+    from: NodeId,
+    holdings: Holdings,
+) {
+    if worker.replicas.shards.local_replica(shard).is_none() {
         state(worker, shard).on_holdings(from, holdings);
         if has_successor(worker, shard) {
             state(worker, shard).allow_replacement();
@@ -138,11 +147,11 @@ pub(super) fn on_holdings(worker: &mut Worker, shard: ShardId, from: NodeId, hol
 }
 
 /// Begins to resume the replica if it can have all that its peers have. Returns whether it has begun.
-fn resume(worker: &mut Worker, shard: ShardId, name: ReplicaName) -> bool {
-    let (now, peers) = (worker.turn.now.mono, peers(worker, shard));
-    if !worker.shards[shard].log.can_resume()
-        || worker.shards.db.shard(shard).is_flushing()
-        || worker.stopping
+fn resume(worker: &mut WorkerState, shard: ShardId, name: ReplicaName) -> bool {
+    let (now, peers) = (worker.cx.turn.now.mono, peers(worker, shard));
+    if !worker.replicas.shards[shard].log.can_resume()
+        || worker.replicas.shards.db.shard(shard).is_flushing()
+        || worker.cx.stopping
         || !state(worker, shard).begin_attempt(now, &peers)
     {
         return false;
@@ -150,18 +159,20 @@ fn resume(worker: &mut Worker, shard: ShardId, name: ReplicaName) -> bool {
     let mut loss = std::mem::take(state(worker, shard));
     let entries = journalled(worker, shard);
     loss.add_own(entries.later.clone());
-    let flush = entries.seen(&*worker.shards.db.shard(shard).table_snapshot()).and_then(|seen| {
-        let (batches, blocked) = loss.missing_batches(seen, &peers)?;
-        worker.reopen(shard);
-        let flush = worker.shards.db.shard(shard).resume_lost(name.id, &entries.log, &batches);
-        worker.reopen(shard);
-        Some((flush.ok()??, blocked))
-    });
+    let flush =
+        entries.seen(&*worker.replicas.shards.db.shard(shard).table_snapshot()).and_then(|seen| {
+            let (batches, blocked) = loss.missing_batches(seen, &peers)?;
+            reopen(worker, shard);
+            let flush =
+                worker.replicas.shards.db.shard(shard).resume_lost(name.id, &entries.log, &batches);
+            reopen(worker, shard);
+            Some((flush.ok()??, blocked))
+        });
     *state(worker, shard) = loss;
     let Some((flush, blocked)) = flush else { return false };
     state(worker, shard).begin_resuming(name);
-    worker.turn.effects.push(Effect::Flush(flush));
-    worker.turn.effects.push(Effect::Damage(format!(
+    worker.cx.turn.effects.push(Effect::Flush(flush));
+    worker.cx.turn.effects.push(Effect::Damage(format!(
         "no replica of shard {shard} is intact, so this one resumes with every write that any of them \
          can read. A write that none can read is lost; {blocked} later batches of writes depend on \
          such a one, and are dropped. Check the disk"
@@ -170,15 +181,16 @@ fn resume(worker: &mut Worker, shard: ShardId, name: ReplicaName) -> bool {
 }
 
 /// Handles the end of a flush. Returns false unless that was the one with which the replica resumes.
-pub(crate) fn on_flushed(worker: &mut Worker, shard: ShardId, mark: Checkpoint) -> bool {
-    let Some(name) = worker.shards.eventual(shard).and_then(|it| it.loss.resuming()) else {
+pub(crate) fn on_flushed(worker: &mut WorkerState, shard: ShardId, mark: Checkpoint) -> bool {
+    let Some(name) = worker.replicas.shards.eventual(shard).and_then(|it| it.loss.resuming())
+    else {
         return false;
     };
     *state(worker, shard) = Loss::default();
-    if matches!(worker.shards.replica(shard).phase, Phase::Damaged { .. }) {
-        worker.turn.mark(RarePath::LostReplicaResumed);
-        worker.shards[shard].log.resume_as(name);
-        worker.end_install(shard, mark);
+    if matches!(worker.replicas.shards.replica(shard).phase, Phase::Damaged { .. }) {
+        worker.cx.turn.mark(RarePath::LostReplicaResumed);
+        worker.replicas.shards[shard].log.resume_as(name);
+        end_install(worker, shard, mark);
     }
     true
 }

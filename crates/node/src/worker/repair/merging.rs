@@ -13,12 +13,14 @@
 //! Once the damage has lasted, the replica does without what no source has. It drops the unreadable batches
 //! of its backlog (`eventual/stranded.rs`), and the histories that depend on them or whose keys are unreadable.
 
-use super::Worker;
-use super::attempts::{advance, enter, fail, post, repair};
 use crate::eventual::EventualShard;
 use crate::replication::replica::{Phase, Replica};
+use crate::replication::snapshot::worker::abandon_table;
 use crate::shards::Shards;
 use crate::shards::repair::Step;
+use crate::worker::handlers::{maintainer, proposer};
+use crate::worker::repair::attempts::{advance, enter, fail, post, repair};
+use crate::worker::repair::{WorkerState, reopen, report_damage, suspend};
 use quorate_base::ids::NodeId;
 use quorate_base::rare::RarePath;
 use quorate_base::{Index, Millis, ShardId};
@@ -45,8 +47,9 @@ const LASTING_MS: Millis = 10_000;
 const EXCERPTS_BYTES_MAX: usize = 128 << 20;
 
 /// Asks a peer for the unreadable places that no excerpt has yet, first those that the log needs.
-pub(super) fn request(worker: &mut Worker, shard: ShardId, peer: NodeId) {
-    let (local, keyspace) = (&worker.shards.logs[shard], worker.shards.db.shard(shard));
+pub(super) fn request(worker: &mut WorkerState, shard: ShardId, peer: NodeId) {
+    let (local, keyspace) =
+        (&worker.replicas.shards.logs[shard], worker.replicas.shards.db.shard(shard));
     let (Some(name), Some(repair)) = (local.log.copy(), local.damage.repair()) else { return };
     let log = local.entries_after(keyspace.durable().applied);
     let seen = keyspace.seen_with(log.iter().map(|entry| &entry.payload[..]));
@@ -64,51 +67,59 @@ pub(super) fn request(worker: &mut Worker, shard: ShardId, peer: NodeId) {
 }
 
 /// Without its version vector a table cannot be merged, so only the peer's health matters.
-fn is_unmergeable(worker: &mut Worker, shard: ShardId) -> bool {
+fn is_unmergeable(worker: &mut WorkerState, shard: ShardId) -> bool {
     repair(worker, shard).unreadable().contains(EVENTUAL_KEY)
-        && worker.shards.db.shard(shard).table_snapshot().get(EVENTUAL_KEY).is_err()
+        && worker.replicas.shards.db.shard(shard).table_snapshot().get(EVENTUAL_KEY).is_err()
 }
 
 /// Has the answer to a damaged peer read.
 pub(super) fn on_request(
-    worker: &mut Worker,
+    worker: &mut WorkerState,
     (shard, peer): (ShardId, NodeId),
     attempt: u64,
     request: Request,
 ) {
-    let has_table = match worker.shards.kind(shard) {
-        SpaceKind::Eventual => !worker.shards[shard].log.is_lost(),
+    let has_table = match worker.replicas.shards.kind(shard) {
+        SpaceKind::Eventual => !worker.replicas.shards[shard].log.is_lost(),
         SpaceKind::Strong => false,
     };
-    if !has_table || !super::keeps_table(&worker.shards, shard) {
+    if !has_table || !super::keeps_table(&worker.replicas.shards, shard) {
         let refusal = Repairing::Supply(Box::default());
         return super::source::answer(worker, (shard, peer), attempt, refusal);
     }
-    let table = worker.shards.db.shard(shard).table_snapshot();
-    let entries = worker.shards[shard].entries_after(table.mark().applied);
+    let table = worker.replicas.shards.db.shard(shard).table_snapshot();
+    let entries = worker.replicas.shards[shard].entries_after(table.mark().applied);
     let log = entries.into_iter().map(|entry| entry.payload).collect();
-    let (read, seed) = (PatchRead { shard, peer: Some(peer), attempt }, worker.config.map.seed());
-    let is_damaged = worker.shards[shard].damage.is_known();
+    let (read, seed) =
+        (PatchRead { shard, peer: Some(peer), attempt }, worker.cx.config.map.seed());
+    let is_damaged = worker.replicas.shards[shard].damage.is_known();
     let task = ReadTask::Supply { read, table, log, seed, request, is_damaged };
-    worker.turn.effects.push(Effect::ReadAhead(ReadAhead { ticket: 0, task }));
+    worker.cx.turn.effects.push(Effect::ReadAhead(ReadAhead { ticket: 0, task }));
 }
 
 /// Sends the answer that was read.
-pub(super) fn on_read(worker: &mut Worker, read: PatchRead, mut supply: Supply) {
+pub(super) fn on_read(worker: &mut WorkerState, read: PatchRead, mut supply: Supply) {
     let PatchRead { shard, peer: Some(peer), attempt } = read else { return };
-    supply.is_intact &= worker.shards.is_open(shard) && !worker.shards[shard].damage.is_known();
+    supply.is_intact &=
+        worker.replicas.shards.is_open(shard) && !worker.replicas.shards[shard].damage.is_known();
     super::source::answer(worker, (shard, peer), attempt, Repairing::Supply(Box::new(supply)));
 }
 
 /// Handles a peer's answer. The replica goes on serving unless that can repair something.
-pub(super) fn on_supply(worker: &mut Worker, shard: ShardId, from: NodeId, supply: Box<Supply>) {
+pub(super) fn on_supply(
+    worker: &mut WorkerState,
+    shard: ShardId,
+    from: NodeId,
+    supply: Box<Supply>,
+) {
     if !matches!(*repair(worker, shard).step(), Step::Requesting(peer) if peer == from) {
         return;
     }
     let unreadable = repair(worker, shard).unreadable();
     let needs_no_place = !unreadable.without(&places_in(unreadable)).is_empty();
     // A replica that cannot replay may need nothing but its own log.
-    let has_elements = |it: &Elements| !it.ranges.is_empty() || !worker.shards.is_serving(shard);
+    let has_elements =
+        |it: &Elements| !it.ranges.is_empty() || !worker.replicas.shards.is_serving(shard);
     let helps = match &supply.excerpt {
         Some(_) if supply.elements.as_ref().is_some_and(has_elements) => true,
         Some(excerpt) => needs_no_place || !excerpt.places.is_empty(),
@@ -123,72 +134,72 @@ pub(super) fn on_supply(worker: &mut Worker, shard: ShardId, from: NodeId, suppl
 
 /// Whether a retired replica's backlog stays unreadable. Its former peers supply nothing, but it can
 /// rebuild the batches from its keys once it has dropped them.
-fn has_gaps_to_hand_on(worker: &mut Worker, shard: ShardId) -> bool {
-    worker.shards.listed(shard).is_some_and(|it| it.state == EventualState::Retired)
+fn has_gaps_to_hand_on(worker: &mut WorkerState, shard: ShardId) -> bool {
+    worker.replicas.shards.listed(shard).is_some_and(|it| it.state == EventualState::Retired)
         && Backlog::is_in(repair(worker, shard).unreadable())
         && has_lasted(worker, shard)
 }
 
 /// Merges the supply once the replica has stopped, and all its entries are durable.
-pub(super) fn merge_when_idle(worker: &mut Worker, shard: ShardId) {
-    if worker.shards.is_serving(shard) {
-        worker.proposer().propose_one(shard);
-        worker.suspend(shard, Phase::Incomplete);
+pub(super) fn merge_when_idle(worker: &mut WorkerState, shard: ShardId) {
+    if worker.replicas.shards.is_serving(shard) {
+        proposer(worker).propose_one(shard);
+        suspend(worker, shard, Phase::Incomplete);
     }
-    let log = &worker.shards[shard].log;
+    let log = &worker.replicas.shards[shard].log;
     if log.commit() < log.last_index()
-        || worker.shards.db.shard(shard).is_flushing()
-        || !matches!(worker.shards.replica(shard).phase, Phase::Incomplete)
+        || worker.replicas.shards.db.shard(shard).is_flushing()
+        || !matches!(worker.replicas.shards.replica(shard).phase, Phase::Incomplete)
     {
         return;
     }
     let Step::Merging(peer, mut supply) = enter(worker, shard, Step::Pausing) else {
         unreachable!("the caller has seen the step")
     };
-    let copies = &worker.shards.eventual(shard).expect("the shard is eventual").copies;
+    let copies = &worker.replicas.shards.eventual(shard).expect("the shard is eventual").copies;
     let source = copies.at(peer).map(|it| it.name.id);
     let before = progress(worker, shard);
     let replayed = match replay(worker, shard, source, &supply.lacking) {
         Ok(replayed) => replayed,
         Err(error) => {
             match error.unreadable() {
-                Some(error) => worker.report_damage(shard, error),
-                None => return worker.abandon_table(shard, &error.to_string()),
+                Some(error) => report_damage(worker, shard, error),
+                None => return abandon_table(worker, shard, &error.to_string()),
             }
-            worker.reopen(shard);
+            reopen(worker, shard);
             return give_up(worker, shard, supply.is_intact);
         }
     };
-    worker.shards.db.shard(shard).drop_unstable_places(&mut supply, source);
+    worker.replicas.shards.db.shard(shard).drop_unstable_places(&mut supply, source);
     let Supply { excerpt, elements, is_intact, .. } = *supply;
     let is_cut = excerpt.is_none();
-    let last = worker.shards[shard].log.last_index() + replayed.batches.len() as Index;
+    let last = worker.replicas.shards[shard].log.last_index() + replayed.batches.len() as Index;
     let is_lasting = has_lasted(worker, shard);
-    let has_gaps = worker.shards.merged(shard).backlog().has_gaps();
+    let has_gaps = worker.replicas.shards.merged(shard).backlog().has_gaps();
     let has_asked_all = has_asked_all(worker, shard);
     let (patches, has_skipped) =
         merge_excerpts(worker, shard, excerpt, last, is_lasting && has_asked_all);
     // The peer's keys lack the lost batches, so they must not replace keys that lack only their history.
     if (has_skipped || has_gaps_to_hand_on(worker, shard)) && has_unreadable_state(worker, shard) {
         repair(worker, shard).drop_excerpts();
-        let durable = worker.reopen(shard);
+        let durable = reopen(worker, shard);
         if !flush_without_state(worker, shard, durable, &[]) {
             give_up(worker, shard, is_intact);
         }
         return;
     } else if has_skipped {
-        worker.shards.db.shard(shard).forget_key_count();
-        worker.turn.effects.push(Effect::Damage(format!(
+        worker.replicas.shards.db.shard(shard).forget_key_count();
+        worker.cx.turn.effects.push(Effect::Damage(format!(
             "shard {shard} may have lost writes that no other replica had: some of its keys are \
              unreadable, and so are some of its unsent writes. All other writes are kept. Check the disk"
         )));
     }
     let may_get_more = is_cut
         || elements.as_ref().is_some_and(|it| !it.ranges.is_empty())
-        || worker.shards.keepers(shard).len() > 2;
+        || worker.replicas.shards.keepers(shard).len() > 2;
     if replayed.is_log_readable && !may_get_more && !is_replay_covered(worker, shard) {
         // With these batches in its log, the replica could no longer serve its readable keys.
-        worker.reopen(shard);
+        reopen(worker, shard);
         return give_up(worker, shard, is_intact);
     }
     log_batches(worker, shard, replayed.batches);
@@ -211,14 +222,15 @@ pub(super) fn merge_when_idle(worker: &mut Worker, shard: ShardId) {
     } else if after.0 == before.0 && (after.1 == before.1 || !is_cut) {
         return give_up(worker, shard, is_intact && (has_asked_all || !has_gaps));
     }
-    let now = worker.turn.now.mono;
+    let now = worker.cx.turn.now.mono;
     repair(worker, shard).start_over(now);
     advance(worker, shard);
 }
 
 /// Installs the ranges of collections that `elements` repair, if there are any.
-fn flush_elements(worker: &mut Worker, shard: ShardId, elements: &Elements) -> bool {
-    let (local, keyspace) = (&worker.shards.logs[shard], worker.shards.db.shard(shard));
+fn flush_elements(worker: &mut WorkerState, shard: ShardId, elements: &Elements) -> bool {
+    let (local, keyspace) =
+        (&worker.replicas.shards.logs[shard], worker.replicas.shards.db.shard(shard));
     let me = local.log.copy().expect("the shard is eventual").id;
     let unreadable = local.damage.repair().expect("the table is being repaired").unreadable();
     let entries = local.entries_after(keyspace.durable().applied);
@@ -227,8 +239,8 @@ fn flush_elements(worker: &mut Worker, shard: ShardId, elements: &Elements) -> b
     let step = Step::Flushing(patch.mark.applied, patch.ranges.clone());
     keyspace.begin_flush_of(patch);
     enter(worker, shard, step);
-    worker.turn.mark(RarePath::ElementsRepaired);
-    worker.maintainer().resume_flush(shard);
+    worker.cx.turn.mark(RarePath::ElementsRepaired);
+    maintainer(worker).resume_flush(shard);
     true
 }
 
@@ -244,38 +256,42 @@ pub(super) fn is_blocked_alone(shards: &Shards, node: NodeId, shard: ShardId) ->
 }
 
 /// Deletes the unreadable CRDT state of such a replica. Returns false if there is none.
-pub(super) fn drop_state(worker: &mut Worker, shard: ShardId) -> bool {
-    let durable = worker.reopen(shard);
-    let entries = worker.shards[shard].entries_after(durable);
+pub(super) fn drop_state(worker: &mut WorkerState, shard: ShardId) -> bool {
+    let durable = reopen(worker, shard);
+    let entries = worker.replicas.shards[shard].entries_after(durable);
     flush_without_state(worker, shard, durable, &entries)
 }
 
-fn has_unreadable_state(worker: &mut Worker, shard: ShardId) -> bool {
+fn has_unreadable_state(worker: &mut WorkerState, shard: ShardId) -> bool {
     !state_in(repair(worker, shard).unreadable()).is_empty()
 }
 
 /// Deletes the unreadable CRDT state of a reopened keyspace, unless the merge of `entries` needs it.
 fn flush_without_state(
-    worker: &mut Worker,
+    worker: &mut WorkerState,
     shard: ShardId,
     durable: Index,
     entries: &[Entry],
 ) -> bool {
     let unreadable = repair(worker, shard).unreadable().clone();
     let log = entries.iter().map(|entry| &entry.payload[..]);
-    let Some(ranges) = worker.shards.db.shard(shard).begin_flush_without_state(&unreadable, log)
+    let Some(ranges) =
+        worker.replicas.shards.db.shard(shard).begin_flush_without_state(&unreadable, log)
     else {
         return false;
     };
     enter(worker, shard, Step::Flushing(durable, ranges));
-    worker.maintainer().resume_flush(shard);
+    maintainer(worker).resume_flush(shard);
     true
 }
 
 /// Returns what an attempt that flushes nothing may still have added to.
-fn progress(worker: &mut Worker, shard: ShardId) -> ([KeyRanges; 2], u64) {
+fn progress(worker: &mut WorkerState, shard: ShardId) -> ([KeyRanges; 2], u64) {
     let repair = repair(worker, shard);
-    ([repair.unreadable().clone(), repair.supplied()], worker.shards[shard].log.last_index())
+    (
+        [repair.unreadable().clone(), repair.supplied()],
+        worker.replicas.shards[shard].log.last_index(),
+    )
 }
 
 /// The peer's batches that the keyspace has merged, and the log does not have yet.
@@ -287,13 +303,14 @@ struct Replayed {
 
 /// Replays the log and then the peer's batches, skipping what is unreadable.
 fn replay(
-    worker: &mut Worker,
+    worker: &mut WorkerState,
     shard: ShardId,
     source: Option<ReplicaId>,
     lacking: &[Batch],
 ) -> Result<Replayed, ReplayError> {
-    let durable = worker.reopen(shard);
-    let (local, keyspace) = (&worker.shards.logs[shard], worker.shards.db.shard(shard));
+    let durable = reopen(worker, shard);
+    let (local, keyspace) =
+        (&worker.replicas.shards.logs[shard], worker.replicas.shards.db.shard(shard));
     let me = local.log.copy().expect("the shard is eventual").id;
     keyspace.open_skipping(me).map_err(ReplayError::Table)?;
     for entry in local.entries_after(durable) {
@@ -311,30 +328,32 @@ fn replay(
     }
     let causes = keyspace.causes_of_skipping().clone();
     keyspace.take_damage();
-    let now = worker.turn.now.mono;
+    let now = worker.cx.turn.now.mono;
     causes.iter().for_each(|range| repair(worker, shard).add(&range, now));
     Ok(Replayed { batches, is_log_readable })
 }
 
-fn log_batches(worker: &mut Worker, shard: ShardId, batches: Vec<Batch>) {
-    let log = &mut worker.shards[shard].log;
+fn log_batches(worker: &mut WorkerState, shard: ShardId, batches: Vec<Batch>) {
+    let log = &mut worker.replicas.shards[shard].log;
     for batch in batches {
         log.propose(batch.to_vec()).expect("a replica under repair is not lost");
     }
-    worker.shards.replica(shard).applied_index = worker.shards[shard].log.last_index();
-    worker.shards.mark_ready(shard);
+    worker.replicas.shards.replica(shard).applied_index =
+        worker.replicas.shards[shard].log.last_index();
+    worker.replicas.shards.mark_ready(shard);
 }
 
 /// Adds an excerpt to the earlier ones, and returns the places of the usable ones as of log index `last`,
 /// and whether any of them had to do without a lost batch.
 fn merge_excerpts(
-    worker: &mut Worker,
+    worker: &mut WorkerState,
     shard: ShardId,
     excerpt: Option<Excerpt>,
     last: Index,
     skips_gaps: bool,
 ) -> (Vec<Patch>, bool) {
-    let (local, keyspace) = (&mut worker.shards.logs[shard], worker.shards.db.shard(shard));
+    let (local, keyspace) =
+        (&mut worker.replicas.shards.logs[shard], worker.replicas.shards.db.shard(shard));
     let repair = local.damage.repair_mut().expect("the table is being repaired");
     let (mut patches, mut covered, mut bytes) = (Vec::new(), KeyRanges::default(), 0);
     let mut has_skipped = false;
@@ -359,39 +378,46 @@ fn merge_excerpts(
 }
 
 /// Whether the damage has lasted too long to be a passing error.
-fn has_lasted(worker: &mut Worker, shard: ShardId) -> bool {
-    worker.turn.now.mono >= repair(worker, shard).since() + LASTING_MS
+fn has_lasted(worker: &mut WorkerState, shard: ShardId) -> bool {
+    worker.cx.turn.now.mono >= repair(worker, shard).since() + LASTING_MS
 }
 
 /// Whether every replica with data has had its turn to supply. One that is away may have the batches of a
 /// gap, or writes whose merge needs a history.
-fn has_asked_all(worker: &mut Worker, shard: ShardId) -> bool {
-    let (links, now) = (&worker.links, worker.turn.now.mono);
-    let are_all_linked = worker.shards.eventual_ref(shard).copies.all.iter().all(|it| {
+fn has_asked_all(worker: &mut WorkerState, shard: ShardId) -> bool {
+    let (links, now) = (&worker.cx.links, worker.cx.turn.now.mono);
+    let are_all_linked = worker.replicas.shards.eventual_ref(shard).copies.all.iter().all(|it| {
         it.node == links.node || links.is_up(it.node) || it.state == EventualState::Joining
     });
     repair(worker, shard).note_links(are_all_linked, now) >= LASTING_MS / 2
 }
 
-fn forgo_histories(worker: &mut Worker, shard: ShardId) {
+fn forgo_histories(worker: &mut WorkerState, shard: ShardId) {
     let supplied = repair(worker, shard).supplied();
-    let (local, keyspace) = (&worker.shards.logs[shard], worker.shards.db.shard(shard));
+    let (local, keyspace) =
+        (&worker.replicas.shards.logs[shard], worker.replicas.shards.db.shard(shard));
     let entries = local.entries_after(keyspace.durable().applied);
     keyspace.forgo_histories(&supplied, entries.iter().map(|entry| &entry.payload[..]));
 }
 
 /// Whether the kept excerpts have all places that the replay has skipped.
-fn is_replay_covered(worker: &mut Worker, shard: ShardId) -> bool {
-    let skipped = places_in(worker.shards.db.shard(shard).skipped());
+fn is_replay_covered(worker: &mut WorkerState, shard: ShardId) -> bool {
+    let skipped = places_in(worker.replicas.shards.db.shard(shard).skipped());
     skipped.without(&repair(worker, shard).supplied()).is_empty()
 }
 
 /// Installs the patches of the kept excerpts, if they cover what was skipped.
-fn flush(worker: &mut Worker, shard: ShardId, mut patches: Vec<Patch>, lack_batches: bool) -> bool {
+fn flush(
+    worker: &mut WorkerState,
+    shard: ShardId,
+    mut patches: Vec<Patch>,
+    lack_batches: bool,
+) -> bool {
     if !is_replay_covered(worker, shard) {
         return false;
     }
-    let (local, keyspace) = (&mut worker.shards.logs[shard], worker.shards.db.shard(shard));
+    let (local, keyspace) =
+        (&mut worker.replicas.shards.logs[shard], worker.replicas.shards.db.shard(shard));
     let applied = local.applied();
     let repair = local.damage.repair_mut().expect("the table is being repaired");
     repair.drop_excerpts();
@@ -402,15 +428,15 @@ fn flush(worker: &mut Worker, shard: ShardId, mut patches: Vec<Patch>, lack_batc
         return false;
     };
     enter(worker, shard, Step::Flushing(applied.0, repaired));
-    worker.turn.mark(RarePath::RangeMerged);
-    worker.maintainer().resume_flush(shard);
+    worker.cx.turn.mark(RarePath::RangeMerged);
+    maintainer(worker).resume_flush(shard);
     true
 }
 
 /// Ends an attempt that has achieved nothing. If even an intact peer cannot help, it replaces the replica.
-pub(super) fn give_up(worker: &mut Worker, shard: ShardId, is_peer_intact: bool) {
+pub(super) fn give_up(worker: &mut WorkerState, shard: ShardId, is_peer_intact: bool) {
     if is_peer_intact && has_lasted(worker, shard) {
-        worker.abandon_table(shard, "its table stays unreadable");
+        abandon_table(worker, shard, "its table stays unreadable");
     } else {
         fail(worker, shard);
     }

@@ -1,6 +1,6 @@
 //! The measurements behind the structural limits in `layering.rs`.
 
-use super::parts::Imports;
+use super::imports::Imports;
 use super::source::visit;
 use super::tokens::{Token, tokens};
 use std::path::Path;

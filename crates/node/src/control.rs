@@ -1,0 +1,34 @@
+//! The state of the control layer.
+
+use crate::context::Context;
+use crate::ledger::statements::Statements;
+use crate::membership::members::{MembershipState, Quiescing};
+use crate::membership::rollout::Rollouts;
+use crate::residency::Residency;
+use crate::scheduler::leader_balance::Balance;
+use crate::scheduler::slow_node::Slowness;
+use quorate_protocol::ids::WorkerId;
+use quorate_protocol::message::Message;
+
+/// A worker's part in the membership of the cluster and in the placement of its shards.
+#[derive(Default)]
+pub(crate) struct Control {
+    /// `None` in a static cluster.
+    pub(crate) dynamic: Option<Box<MembershipState>>,
+    pub(crate) slowness: Slowness,
+    pub(crate) balance: Balance,
+    pub(crate) residency: Residency,
+    pub(crate) statements: Statements,
+    pub(crate) rollouts: Rollouts,
+    /// Set while a standalone node prepares its conversion to a cluster.
+    pub(crate) quiescing: Option<Quiescing>,
+    /// Messages from workers that completed the conversion before this one.
+    pub(crate) early: Vec<(WorkerId, Message)>,
+}
+
+impl Control {
+    pub(crate) fn new(cx: &Context) -> Self {
+        let map = cx.config.cluster.as_ref().and_then(|cluster| cluster.map.as_ref());
+        Self { dynamic: map.map(|_| Box::new(MembershipState::new())), ..Self::default() }
+    }
+}
