@@ -210,6 +210,35 @@ impl<R> Spec<R> {
         .keys(keys)
     }
 
+    /// Returns a copy with another handler and other subcommands.
+    pub const fn with_handler<T>(&self, run: T, subs: &'static [Spec<T>]) -> Spec<T> {
+        Spec {
+            name: self.name,
+            arity: self.arity,
+            names_database: self.names_database,
+            is_signal: self.is_signal,
+            flags: self.flags,
+            keys: self.keys,
+            run,
+            uses: self.uses,
+            traits: self.traits,
+            split: self.split,
+            foresee: self.foresee,
+            halve: self.halve,
+            merged: self.merged,
+            demand: self.demand,
+            feature: self.feature,
+            uses_access_times: self.uses_access_times,
+            wait: self.wait,
+            channels: self.channels,
+            categories: self.categories,
+            tips: self.tips,
+            syntax: self.syntax,
+            summary: self.summary,
+            subs,
+        }
+    }
+
     /// Creates the HELP subcommand.
     pub const fn help(run: R) -> Self {
         Self::new("help", 2, flag::LOADING | flag::STALE, Keys::None, run)

@@ -5,7 +5,6 @@
 //! QUORATE_BLESS=1 cargo test -p quorate-node compatibility
 //! ```
 
-use crate::worker::command::Commands;
 use std::collections::BTreeSet;
 use std::path::Path;
 
@@ -80,8 +79,11 @@ const REDIS: &[(&str, &str)] = &[
 
 /// Renders the Markdown table.
 fn table() -> String {
-    let known: BTreeSet<&str> =
-        Commands::new().all().iter().map(|entry| entry.command.name()).collect();
+    let known: BTreeSet<&str> = crate::server_commands::table::commands()
+        .all()
+        .iter()
+        .map(|entry| entry.command.name())
+        .collect();
     let mut documented = BTreeSet::new();
     let mut out = "| group | here | not here |\n|---|---|---|\n".to_owned();
     for (group, names) in REDIS {

@@ -1,12 +1,12 @@
 //! The state of the control layer.
 
-use crate::context::Context;
 use crate::ledger::statements::Statements;
 use crate::membership::members::{MembershipState, Quiescing};
 use crate::membership::rollout::Rollouts;
 use crate::residency::Residency;
 use crate::scheduler::leader_balance::Balance;
 use crate::scheduler::slow_node::Slowness;
+use quorate_node_context::context::Context;
 use quorate_protocol::ids::WorkerId;
 use quorate_protocol::message::Message;
 

@@ -16,12 +16,12 @@ pub(crate) mod members;
 pub(crate) mod recovery;
 pub(crate) mod rollout;
 
-use crate::links::Links;
 use crate::membership::members::MembershipState;
 use crate::shards::Shards;
-use crate::topology::Topology;
-use crate::turn::Turn;
 use quorate_cluster::config::Config;
+use quorate_node_context::links::Links;
+use quorate_node_context::topology::Topology;
+use quorate_node_context::turn::Turn;
 use quorate_protocol::ids::WorkerId;
 
 /// Reads and changes the cluster map, creates replicas and announces their leaders.

@@ -12,15 +12,15 @@ pub(crate) mod precheck;
 pub(crate) mod source;
 pub(crate) mod target;
 
-use crate::disk::Disk;
-use crate::links::Links;
 use crate::membership::members::MembershipState;
-use crate::notify::events::Events;
 use crate::shards::Shards;
-use crate::topology::Topology;
-use crate::turn::Turn;
-use crate::worker::command::Commands;
 use quorate_cluster::config::Config;
+use quorate_node_context::command::Commands;
+use quorate_node_context::disk::Disk;
+use quorate_node_context::events::Events;
+use quorate_node_context::links::Links;
+use quorate_node_context::topology::Topology;
+use quorate_node_context::turn::Turn;
 
 /// Changes which keys a shard owns, and applies the deliveries of a migration at its target.
 pub(crate) struct Migrator<'a> {

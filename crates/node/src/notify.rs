@@ -9,13 +9,14 @@ pub(crate) mod subscribers;
 pub(crate) mod tracking;
 
 use crate::clients::registry::Clients;
-use crate::links::Links;
 use crate::notify::subscribers::Surveys;
 use crate::shards::Shards;
-use crate::topology::Topology;
-use crate::turn::Turn;
 use quorate_base::ShardId;
 use quorate_cluster::config::Config;
+use quorate_node_context::events::Events;
+use quorate_node_context::links::Links;
+use quorate_node_context::topology::Topology;
+use quorate_node_context::turn::Turn;
 use quorate_protocol::ids::WorkerId;
 use quorate_protocol::message::Route;
 use std::collections::BTreeMap;
@@ -24,7 +25,6 @@ use std::collections::BTreeMap;
 #[derive(Default)]
 pub(crate) struct Notifications {
     pub(crate) pubsub: pubsub::PubSub,
-    pub(crate) events: events::Events,
     pub(crate) tracking: tracking::Tracking,
     pub(crate) listeners: listeners::Listeners,
 }
@@ -39,6 +39,7 @@ pub(crate) struct Notifier<'a> {
     pub(crate) links: &'a mut Links,
     pub(crate) clients: &'a mut Clients,
     pub(crate) notifications: &'a mut Notifications,
+    pub(crate) events: &'a mut Events,
     pub(crate) routes: &'a BTreeMap<ShardId, Route>,
     pub(crate) surveys: &'a mut Surveys,
 }

@@ -1,15 +1,12 @@
 //! The state of the replica layer, and its recovery at startup.
 
-use crate::context::Context;
 use crate::journal::Journal;
 use crate::maintenance::Maintenance;
 use crate::replication::catch_up::Transfers;
 use crate::replication::replica::Replica;
-use crate::script::functions::KEY as KEPT_AT;
-use crate::shards::Shards;
-use crate::shards::damage::{self, Damage};
+use crate::shards::damage::Damage;
 use crate::shards::shard::Shard;
-use crate::turn::Turn;
+use crate::shards::{Shards, damage};
 use quorate_archive::History;
 use quorate_base::rare::RarePath;
 use quorate_base::{Millis, ShardId};
@@ -17,6 +14,9 @@ use quorate_cluster::config::{Config, Durability};
 use quorate_data::Keyspace;
 use quorate_data::keyspace::effects::ReplayError;
 use quorate_log::{Log, Outputs, Record};
+use quorate_node_context::context::Context;
+use quorate_node_context::functions::KEY as KEPT_AT;
+use quorate_node_context::turn::Turn;
 use quorate_protocol::ids::home;
 use quorate_protocol::marker::Marker;
 use std::collections::BTreeSet;

@@ -10,8 +10,6 @@
 //! | `purge.rs` | removes a space's residue from replicas |
 //! | `wipe.rs` | has the runtime remove it from files |
 
-pub(crate) mod admission;
-pub(crate) mod exports;
 pub(crate) mod purge;
 pub(crate) mod wipe;
 pub(crate) mod worker;

@@ -1,13 +1,14 @@
 //! Commands about the connection and the server, which touch no key.
 
 pub(crate) mod ask;
+pub(crate) mod table;
 
-pub(crate) use catalog::{CATEGORIES, is_in_slot, with_categories};
+pub(crate) use catalog::is_in_slot;
 
 use crate::clients::conn::{Conn, ReplyMode};
 use crate::worker::WorkerState;
-use crate::worker::command::Command;
 use quorate_data::command::{Channels, Family, Keys, Spec};
+use quorate_node_context::command::Command;
 use quorate_resp::Reply;
 
 pub(crate) mod acl;
@@ -78,11 +79,6 @@ pub(crate) const FAMILIES: &[Family<Run>] = &[
     Family::new("pubsub", "pubsub", crate::notify::pubsub::COMMANDS),
     Family::new("scripting", "scripting", crate::script::SERVER_COMMANDS),
 ];
-
-/// Returns the server-side subcommands of a data command. Only MEMORY has any.
-pub(crate) fn other_half(spec: &Spec) -> Option<&'static ServerSpec> {
-    (spec.name == memory::COMMAND.name).then_some(&memory::COMMAND)
-}
 
 /// Writes a HELP reply in Redis' layout.
 pub(crate) fn help(reply: &mut Reply<'_>, command: &str, lines: &[(&str, &str)]) {

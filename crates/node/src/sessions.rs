@@ -1,12 +1,14 @@
 //! The state of the session layer.
 
+use crate::clients::databases::DatabaseUse;
 use crate::clients::registry::Clients;
-use crate::context::Context;
+use crate::clients::swap::SwapProgress;
 use crate::notify::Notifications;
 use crate::notify::subscribers::Surveys;
 use crate::users::confirmations::Confirmations;
 use crate::users::fetch::UserFetch;
 use quorate_base::Millis;
+use quorate_node_context::context::Context;
 use quorate_protocol::ids::ConnId;
 use std::collections::BTreeSet;
 
@@ -14,6 +16,8 @@ use std::collections::BTreeSet;
 pub(crate) struct Sessions {
     pub(crate) clients: Clients,
     pub(crate) notifications: Notifications,
+    pub(crate) databases: DatabaseUse,
+    pub(crate) swaps: SwapProgress,
     pub(crate) surveys: Surveys,
     /// When to route the returned requests of clients again.
     pub(crate) pipeline_retries: BTreeSet<(Millis, ConnId)>,
@@ -29,6 +33,8 @@ impl Sessions {
         Self {
             clients: Clients::new(cx.id, &cx.config),
             notifications: Notifications::default(),
+            databases: DatabaseUse::default(),
+            swaps: SwapProgress::default(),
             surveys: Surveys::default(),
             pipeline_retries: BTreeSet::new(),
             user_fetch: UserFetch::new(&cx.config),

@@ -6,7 +6,6 @@ use crate::archive::{
 use crate::clients::acquire::start;
 use crate::clients::conn::Conn;
 use crate::clients::job::Work;
-use crate::executor::Done;
 use crate::maintenance::Maintainer;
 use crate::maintenance::read_ahead::Reader;
 use crate::shards::damage::REMEDY;
@@ -28,6 +27,7 @@ use quorate_cluster::SpaceKind;
 use quorate_data::eventual::VersionVector;
 use quorate_data::table::{TableError, read_pairs};
 use quorate_log::Committed;
+use quorate_node_context::call::Done;
 use quorate_protocol::ids::{WorkerId, home};
 use quorate_protocol::marker::Marker;
 use quorate_protocol::message::{Forwarded, Message};

@@ -4,17 +4,17 @@
 //! SCAN visits the readable byzantine spaces first, one after the other. Their cursors are ordinary
 //! ones (`quorate_data::db::scan`) with the space's rank subtracted from the constant high bits.
 
-use super::requests::{check, execute, park, submit};
-use super::spaces::Awaited;
+use crate::byzantine::requests::{check, execute, park, submit};
+use crate::byzantine::spaces::Awaited;
 use crate::clients::conn::Conn;
 use crate::clients::scan::literal_prefix;
 use crate::worker::WorkerState;
-use crate::worker::command::Command;
 use quorate_base::Millis;
 use quorate_data::command::Split;
 use quorate_data::commands::element_scan::KeyWalk;
 use quorate_data::db::scan::{cursor_at, place_at};
 use quorate_data::parse::integer;
+use quorate_node_context::command::Command;
 use quorate_protocol::byzantine::Request;
 use quorate_protocol::event::Effect;
 use quorate_protocol::request::Args;

@@ -1,12 +1,11 @@
 //! The byzantine spaces that a worker knows, and each client's state in them.
 
-use crate::worker::command::Command;
 use quorate_base::Millis;
-use quorate_cluster::ClusterMap;
-use quorate_cluster::definitions;
+use quorate_cluster::{ClusterMap, definitions};
 use quorate_data::command::{Channels, KeyPositions};
 use quorate_data::commands::in_database;
 use quorate_data::parse::is_word;
+use quorate_node_context::command::Command;
 use quorate_protocol::byzantine::Space;
 use quorate_protocol::ids::ReplyId;
 use quorate_protocol::request::Args;

@@ -10,40 +10,15 @@
 
 pub(crate) mod worker;
 
-impl Databases {
-    /// Looks up a database by its client-visible number.
-    #[inline]
-    pub(crate) fn database(&self, number: u8) -> Selected {
-        Selected { number, inside: self.numbers.inside(number) }
-    }
-
-    /// Looks up a database by its internal number.
-    #[inline]
-    pub(crate) fn database_inside(&self, inside: u8) -> Selected {
-        Selected { number: self.numbers.number_of(inside), inside }
-    }
-}
-
 #[cfg(test)]
 mod tests;
 
 use quorate_base::Millis;
-use quorate_cluster::definitions::Numbers;
 use quorate_protocol::ids::ConnId;
 
-/// A client's selected database.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Selected {
-    /// The client-visible number.
-    pub(crate) number: u8,
-    /// The internal database that currently has this number.
-    pub(crate) inside: u8,
-}
-
-/// A worker's database state.
+/// The clients' use of databases.
 #[derive(Debug, Default)]
-pub(crate) struct Databases {
-    pub(crate) numbers: Numbers,
+pub(crate) struct DatabaseUse {
     /// `Effect::UsesDatabases` has been emitted.
     use_reported: bool,
     /// Clients that wait for a database's shards to be created.

@@ -4,9 +4,9 @@
 use crate::JobId;
 use crate::clients::conn::{Conn, Parked};
 use crate::clients::output::Output;
-use crate::worker::command::Command;
 use quorate_base::{Millis, ShardId};
 use quorate_data::command::OnTimeout;
+use quorate_node_context::command::Command;
 use quorate_protocol::ids::{Owner, WorkerId};
 use quorate_protocol::message::{Answer, Question};
 use quorate_protocol::request::{Args, Origin, PendingRequest};

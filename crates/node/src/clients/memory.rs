@@ -4,8 +4,8 @@
 //! All clients of a node share the budget, and one client may use half. Each worker counts its own
 //! clients and broadcasts significant changes. Unread replies have a separate budget (`unread.rs`).
 
-use crate::turn::Turn;
 use quorate_cluster::config::Config;
+use quorate_node_context::turn::Turn;
 use quorate_protocol::event::Effect;
 use quorate_protocol::ids::WorkerId;
 use quorate_protocol::message::Message;

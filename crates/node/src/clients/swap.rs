@@ -12,26 +12,27 @@
 //! ```
 //!
 //! A node that no ready worker has a link to is *absent*. The swap goes on without absent nodes if they
-//! are a minority of every shard of these databases, after their read leases have ended. When such a node
-//! returns it may still use the old numbers for a moment, so every request says how many swaps its node
-//! knew of, and leaders refuse one that missed a swap of their database ([`Swapping::fence`]).
-//! A command causes requests until it is answered, and other workers send them too. So a node counts a
-//! swap as known only when none of its workers has a command from before it.
-//!
-//! A swap does not wait for keyspace events, so they carry the number that their database had at the
-//! write. A leader that may have outdated numbers leaves it out ([`Swapping::is_behind`]).
+//! are a minority of every shard of these databases, after their read leases have ended.
+//! [`Swapping`] then fences their requests.
 
-pub(crate) mod worker;
-
+use crate::clients::conn::{Conn, Parked};
+use crate::membership::rollout::{Sequel, worker as rollout};
+use crate::migration::source::worker::submit_change;
+use crate::worker::{WorkerState, on_reply};
 use quorate_base::ids::NodeId;
 use quorate_base::{Millis, ShardId};
 use quorate_cluster::known::KnownMap;
 use quorate_cluster::swaps::{SwapOutcome, Swaps};
-use quorate_cluster::{Member, SpaceKind, regions};
+use quorate_cluster::{Change, Member, SpaceKind, definitions, regions};
+use quorate_data::command::{Keys, Trait, flag};
 use quorate_log::raft::ELECTION_MS_MAX;
-use quorate_protocol::ids::ReplyId;
-use quorate_protocol::ids::{ConnId, WorkerId};
-use quorate_protocol::message::SwapReady;
+use quorate_node_context::command::Command;
+use quorate_node_context::swaps::{Admission, END_MS, Swapping};
+use quorate_protocol::ids::{ConnId, ReplyId, WorkerId};
+use quorate_protocol::message::{Message, SwapReady};
+use quorate_protocol::peer::Address;
+use quorate_protocol::peer::message::PeerMessage;
+use quorate_protocol::replies;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// How often a worker checks on a pending swap.
@@ -47,32 +48,17 @@ const ABSENT_MS: Millis = ELECTION_MS_MAX;
 /// At the bound: the swap is aborted (`TRYAGAIN`).
 const READY_MS: Millis = 6_000;
 
-/// How long commands, and `SWAPDB` itself, wait for a swap to end.
-/// At the bound: they get `TRYAGAIN`, and `SWAPDB` gets `UNKNOWN`.
-const END_MS: Millis = 10_000;
-
 const ABORTED: &str = "TRYAGAIN SWAPDB was not executed: too many nodes are unreachable or did not \
                        pause these databases in time";
 const UNDECIDED: &str = "UNKNOWN SWAPDB may or may not take effect: the meta group did not answer";
-const STUCK: &str = "TRYAGAIN SWAPDB of this database is still pending because the meta group \
-     does not answer; the command was not executed";
-const FENCED: &str =
-    "TRYAGAIN SWAPDB has given this database another number; the command was not executed";
 
-/// A worker's part in swaps.
+/// A worker's part in the pending swaps.
 #[derive(Debug, Default)]
-pub(crate) struct Swapping {
-    swaps: Swaps,
-    /// The id of the last swap that ended before this worker heard of its beginning.
-    missed: u64,
-    /// When this worker heard that the last swap began.
-    since: Millis,
+pub(crate) struct SwapProgress {
     /// Clients with commands from before the swap, and the reply id of the last one.
     draining: Vec<(ConnId, ReplyId)>,
     /// The last swap before which each worker of this node has no command left.
     drained: BTreeMap<WorkerId, u64>,
-    /// The last swap for which that is true of all of them.
-    known: u64,
     /// When it last reported to the meta group, and when it last proposed the end.
     reported_at: Option<Millis>,
     proposed_at: Option<Millis>,
@@ -91,83 +77,25 @@ struct Caller {
     until: Millis,
 }
 
-/// What happens to a client's command.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Admission {
-    Proceed,
-    Hold,
-    Refuse(&'static str),
-}
-
-impl Swapping {
-    #[inline]
-    pub(crate) fn is_pending(&self) -> bool {
-        self.swaps.is_pending()
-    }
-
-    /// Whether some commands must wait.
-    #[inline]
-    pub(crate) fn holds_commands(&self) -> bool {
-        self.is_pending() || self.known < self.swaps.last_id()
-    }
-
-    /// The swap count that requests carry for [`Swapping::fence`]. It includes a pending swap,
-    /// since this node has stopped using the old numbers.
-    pub(crate) fn swaps_known(&self) -> u64 {
-        self.known
-    }
-
-    /// Whether a blocked request that knew of this many swaps may pass the fence when it is sent again.
-    /// It stays in the database in which it began, unless it began there for a swap that was missed.
-    pub(crate) fn may_renew(&self, swaps_known: u64) -> bool {
-        (self.missed..self.swaps_known()).contains(&swaps_known)
-    }
-
-    /// The error for a request whose node missed a swap of this database.
-    #[inline]
-    pub(crate) fn fence(&self, inside: u8, swaps_known: u64) -> Option<&'static str> {
-        (swaps_known < self.swaps.last_move(inside)).then_some(FENCED)
-    }
-
-    /// Whether a request for keys shows that its node may use a newer number for their database than
-    /// this worker does. `number` returns this worker's.
-    #[inline]
-    pub(crate) fn is_behind(&self, swaps_known: u64, number: impl Fn() -> u8) -> bool {
-        swaps_known > self.swaps.ended
-            && (swaps_known > self.swaps.last_id()
-                || self.swaps.pending_numbers().any(|paused| paused == number()))
-    }
-
-    /// For a command on the database with this number, or, without one, on any database.
-    fn admit(&self, number: Option<u8>, now: Millis) -> Admission {
-        let is_paused = |paused| number.is_none_or(|it| it == paused);
-        // After a missed swap, requests would be refused until the node has drained.
-        match self.swaps.pending_numbers().any(is_paused) || self.known < self.swaps.ended {
-            false => Admission::Proceed,
-            true if now < self.since + END_MS => Admission::Hold,
-            true => Admission::Refuse(STUCK),
-        }
-    }
-
+impl SwapProgress {
     /// Registers a client that waits for the outcome of swap `id`.
     pub(crate) fn wait(&mut self, conn: ConnId, reply_id: ReplyId, id: u64, now: Millis) {
         self.callers.push(Caller { conn, reply_id, id, until: now + END_MS });
         self.check_at = now;
     }
 
-    pub(crate) fn on_ready(&mut self, from: NodeId, ready: SwapReady) {
-        if self.is_pending() && ready.through == self.swaps.last_id() {
+    pub(crate) fn on_ready(&mut self, swapping: &Swapping, from: NodeId, ready: SwapReady) {
+        if swapping.is_pending() && ready.through == swapping.agreed().last_id() {
             self.ready.insert((from, ready.worker), ready);
         }
     }
 
-    pub(crate) fn deadline(&self) -> Option<Millis> {
-        (self.holds_commands() || !self.callers.is_empty()).then_some(self.check_at)
+    pub(crate) fn deadline(&self, swapping: &Swapping) -> Option<Millis> {
+        (swapping.holds_commands() || !self.callers.is_empty()).then_some(self.check_at)
     }
 
     /// Takes the callers that can be answered, each with its error if the swap did not take effect.
-    fn take_answered(&mut self, now: Millis) -> Vec<(Caller, Option<&'static str>)> {
-        let swaps = &self.swaps;
+    fn take_answered(&mut self, swaps: &Swaps, now: Millis) -> Vec<(Caller, Option<&'static str>)> {
         let has_ended =
             |it: &mut Caller| swaps.outcome(it.id) != SwapOutcome::Pending || now >= it.until;
         let error = |caller: &Caller| match swaps.outcome(caller.id) {
@@ -186,6 +114,7 @@ impl Swapping {
     /// wait. `paused` has their internal database numbers.
     fn decide(
         &self,
+        since: Millis,
         map: &KnownMap,
         may_serve_alone: impl Fn(ShardId, &[NodeId]) -> bool,
         own: NodeId,
@@ -201,9 +130,9 @@ impl Swapping {
         let (present, absent): (Vec<_>, Vec<_>) =
             map.nodes.iter().partition(|(node, _)| present.contains(node));
         if !present.iter().all(|(node, _)| is_ready(**node)) {
-            return (now >= self.since + READY_MS).then_some(false);
+            return (now >= since + READY_MS).then_some(false);
         }
-        if !absent.is_empty() && now < self.since + ABSENT_MS {
+        if !absent.is_empty() && now < since + ABSENT_MS {
             return None;
         }
         let nodes: Vec<NodeId> = absent.iter().map(|(node, _)| **node).collect();
@@ -227,6 +156,157 @@ impl Swapping {
             let absent = absent.iter().map(|(_, member)| *member).filter(may_host).count();
             absent == 0 || 2 * absent < hosts.min(usize::from(space.replicas))
         }))
+    }
+}
+
+/// Follows the agreed state of swaps, after the numbers of the databases.
+pub(crate) fn follow_swaps(worker: &mut WorkerState, swaps: Swaps) {
+    let (swapping, progress) = (&mut worker.cx.swapping, &mut worker.sessions.swaps);
+    if *swapping.agreed() == swaps {
+        return;
+    }
+    if swaps.last_id() > swapping.agreed().last_id() {
+        let conns = worker.sessions.clients.connected.values().map(|client| &client.conn);
+        progress.draining = conns.filter_map(|it| Some((it.id, it.output.awaits()?))).collect();
+    }
+    swapping.follow(swaps, worker.cx.turn.now.mono);
+    progress.check_at = worker.cx.turn.now.mono;
+    (progress.reported_at, progress.proposed_at) = (None, None);
+    progress.ready.clear();
+    if !swapping.holds_commands() {
+        worker.sessions.clients.release_held();
+    }
+}
+
+/// Answers `SWAPDB`s that have ended, and takes the next step of those that are pending.
+pub(crate) fn tick_swaps(worker: &mut WorkerState) {
+    let now = worker.cx.turn.now.mono;
+    if worker.sessions.swaps.deadline(&worker.cx.swapping).is_none_or(|at| now < at) {
+        return;
+    }
+    let is_late = now >= worker.cx.swapping.since() + READY_MS;
+    worker.sessions.swaps.check_at = now + if is_late { REPEAT_MS } else { CHECK_MS };
+    for (caller, error) in worker.sessions.swaps.take_answered(worker.cx.swapping.agreed(), now) {
+        let (conn, reply_id, version) =
+            (caller.conn, caller.reply_id, worker.cx.functions.known.version);
+        match error {
+            Some(text) => on_reply(worker, conn, reply_id, replies::error(text)),
+            None => rollout::begin(worker, Sequel::Swapped(conn, reply_id), version),
+        }
+    }
+    drain(worker);
+    if worker.cx.swapping.is_pending() {
+        report_if_drained(worker);
+        end_if_decided(worker);
+    }
+    if worker.cx.swapping.holds_commands() && now >= worker.cx.swapping.since() + END_MS {
+        // Held commands now get an error.
+        worker.sessions.clients.release_held();
+    }
+}
+
+/// Whether a client's command may execute while swaps are pending.
+pub(crate) fn admit(swapping: &Swapping, conn: &Conn, command: Command, now: Millis) -> Admission {
+    let may_use_any = command.names_database()
+        || command.flags() & (flag::SCRIPT | flag::EXECUTES_QUEUED) != 0
+        || matches!(command.keys(), Keys::Everywhere)
+        || command.has(Trait::SwapsDatabases);
+    if may_use_any {
+        swapping.admit(None, now)
+    } else if command.needs_shards() {
+        swapping.admit(Some(conn.selected.number), now)
+    } else {
+        Admission::Proceed
+    }
+}
+
+/// Handles a report that worker `from` has drained through swap `own`, and all workers through
+/// `all`.
+pub(crate) fn on_drained(worker: &mut WorkerState, from: WorkerId, own: u64, all: u64) {
+    let progress = &mut worker.sessions.swaps;
+    progress.drained.insert(from, own);
+    let of = |id| progress.drained.get(&id).copied().unwrap_or(0);
+    let all = (0..worker.cx.config.workers).map(of).min().unwrap_or(0).max(all);
+    let (own, is_news) = (of(worker.cx.id), worker.cx.swapping.on_drained(all));
+    // The others hear of it before this worker sends them a command with the new numbers.
+    if is_news || from == worker.cx.id {
+        worker.cx.turn.broadcast(&worker.cx.topology, &|| Message::SwapDrained { own, all });
+    }
+    if is_news {
+        worker.sessions.clients.release_held();
+    }
+}
+
+fn drain(worker: &mut WorkerState) {
+    worker.sessions.swaps.draining.retain(|(id, last)| {
+        let Some(conn) = worker.sessions.clients.connected.get(id).map(|client| &client.conn)
+        else {
+            return false;
+        };
+        // A blocked command may wait indefinitely. It restarts after the swap.
+        let is_blocked = |reply_id| conn.parked == Some(Parked::Reply(reply_id));
+        conn.output.first_owed().is_some_and(|first| first <= *last && !is_blocked(first))
+    });
+    let (swapping, progress, id) = (&worker.cx.swapping, &worker.sessions.swaps, worker.cx.id);
+    let last = swapping.agreed().last_id();
+    if progress.draining.is_empty() && progress.drained.get(&id).is_none_or(|it| *it < last) {
+        on_drained(worker, id, last, 0);
+    }
+}
+
+fn report_if_drained(worker: &mut WorkerState) {
+    let leader = worker.control.dynamic.as_ref().and_then(|dynamic| dynamic.meta_leader);
+    let (Some(leader), Some((meta, home))) = (leader, worker.replicas.shards.meta_home()) else {
+        return;
+    };
+    let (swapping, progress) = (&worker.cx.swapping, &mut worker.sessions.swaps);
+    if swapping.swaps_known() < swapping.agreed().last_id()
+        || !is_due(&mut progress.reported_at, worker.cx.turn.now.mono)
+    {
+        return;
+    }
+    let ready = SwapReady {
+        through: swapping.agreed().last_id(),
+        worker: worker.cx.id,
+        workers: worker.cx.config.workers,
+        linked: worker.cx.links.reachable().collect(),
+    };
+    if leader != worker.cx.links.node {
+        worker.cx.links.post(leader, Address::Shard(meta), &PeerMessage::SwapReady(ready));
+    } else if home == worker.cx.id {
+        progress.on_ready(swapping, leader, ready);
+    } else {
+        worker.cx.turn.send(home, Message::SwapReady(ready));
+    }
+}
+
+fn end_if_decided(worker: &mut WorkerState) {
+    let (Some(dynamic), Some((meta, home))) =
+        (&worker.control.dynamic, worker.replicas.shards.meta_home())
+    else {
+        return;
+    };
+    if home != worker.cx.id || !worker.replicas.shards.is_primary(meta) {
+        return;
+    }
+    let (swaps, now) = (worker.cx.swapping.agreed(), worker.cx.turn.now.mono);
+    let paused: Vec<u8> =
+        swaps.pending_numbers().map(|it| worker.cx.databases.database(it).inside).collect();
+    let through = swaps.last_id();
+    let may_serve_alone = |shard, nodes: &[_]| {
+        dynamic.moving.may_serve_alone(worker.cx.topology.dynamic_map(), shard, nodes)
+    };
+    if let Some(commit) = worker.sessions.swaps.decide(
+        worker.cx.swapping.since(),
+        worker.cx.topology.dynamic_map(),
+        may_serve_alone,
+        worker.cx.links.node,
+        &paused,
+        now,
+    ) && is_due(&mut worker.sessions.swaps.proposed_at, now)
+    {
+        let change = definitions::Change::EndSwaps { through, commit };
+        submit_change(worker, Change::Functions(change.encode()));
     }
 }
 

@@ -5,9 +5,9 @@
 //! before it has its replies, one *mark* at a time in the output delimits the batch.
 
 use crate::clients::output::Output;
-use crate::worker::command::Command;
 use quorate_cluster::histogram::Histogram;
 use quorate_data::command::flag;
+use quorate_node_context::command::Command;
 
 /// The timing state of one client.
 #[derive(Clone, Copy, Debug, Default)]

@@ -8,17 +8,13 @@ use crate::byzantine;
 use crate::clients::acquire::{may_use, park, park_aside};
 use crate::clients::blocked::release_waiter;
 use crate::clients::conn::{Conn, Watched};
-use crate::clients::databases::worker::check_access_inside;
 use crate::clients::job::Work;
 use crate::clients::{key_names, memory};
-use crate::executor::{Call, Mode};
 use crate::notify::tracking::worker::{changes_tracking, note_queued_read};
 use crate::script::functions;
 use crate::server_commands::{ServerSpec, command, is_in_slot};
 use crate::shards::lending::Release;
-use crate::users::rights::Access;
 use crate::worker::atomic_unit::{abort_text, commit_unit, publish_at_commit, publish_deferred};
-use crate::worker::command::Command;
 use crate::worker::dispatch::{ShardList, begin_multi, check_all_writable, shards_of};
 use crate::worker::execute::{
     Dependencies, bound_turn, execute_in_unit, hold_reply, run_server_command,
@@ -31,6 +27,10 @@ use quorate_base::ShardId;
 use quorate_cluster::Feature;
 use quorate_data::command::{Channels, KeyUse, Keys, Trait, flag};
 use quorate_data::{Error, Spec, database};
+use quorate_node_context::call::{Call, Mode};
+use quorate_node_context::command::Command;
+use quorate_node_context::functions::KEY;
+use quorate_node_context::rights::{Access, check_access_inside};
 use quorate_protocol::request::Args;
 use quorate_resp::error_reply;
 
@@ -200,7 +200,7 @@ fn exec(worker: &mut WorkerState, conn: &mut Conn, _: &[&[u8]]) {
     }
     shards.extend(conn.watched.iter().map(|w| worker.replicas.shards.db.map().place(&w.key).shard));
     if alone && changes_definitions {
-        shards.push(worker.replicas.shards.db.map().place(functions::KEY).shard);
+        shards.push(worker.replicas.shards.db.map().place(KEY).shard);
     }
     shards.sort_unstable();
     shards.dedup();

@@ -18,10 +18,10 @@
 
 use crate::clients::conn::{BACKLOG_BYTES_MAX, BLOCKED_BACKLOG_BYTES_MAX, Conn, Parked};
 use crate::server_commands::info::CLIENTS_MAX;
-use crate::worker::command::Command;
 use crate::worker::{WorkerState, on_disconnected};
 use quorate_base::Millis;
 use quorate_cluster::config::Config;
+use quorate_node_context::command::Command;
 use quorate_protocol::event::Effect;
 use quorate_protocol::ids::{ConnId, WorkerId};
 use quorate_protocol::message::Message;

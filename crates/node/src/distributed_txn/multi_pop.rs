@@ -21,13 +21,13 @@ use crate::distributed_txn::driver::{
 };
 use crate::distributed_txn::waiting::awaited;
 use crate::gateway::REQUEST_MS;
-use crate::worker::command::Command;
 use crate::worker::routing::divide_exec;
 use crate::worker::{WorkerState, ordered};
 use quorate_base::ShardId;
 use quorate_base::codec::Reader;
 use quorate_data::Spec;
 use quorate_data::command::{KeyPositions, Keys, Wait};
+use quorate_node_context::command::Command;
 use quorate_protocol::blocking::WaitLimits;
 use quorate_protocol::message::{Requested, TransactionRequest};
 use quorate_protocol::peer::answer::ShardAnswer;

@@ -5,13 +5,8 @@ use crate::distributed_txn::driver::{tokens_of, versions};
 use crate::distributed_txn::known_commits::{UNVOUCHED, append_commit};
 use crate::distributed_txn::locks::worker::{admit_waiters, end_waiting_parts};
 use crate::distributed_txn::read_set::ADOPT;
-use crate::executor::Done;
-use crate::long_work;
 use crate::shards::Shards;
-use crate::topology::Topology;
-use crate::turn::Turn;
 use crate::worker::atomic_unit::{abort_text, commit_unit};
-use crate::worker::command::{Command, Commands};
 use crate::worker::handlers::participant;
 use crate::worker::leader::{
     check_commands, commit_with_reply, finish, has_watched_changed, read_tokens, run_commands,
@@ -27,6 +22,11 @@ use quorate_data::read_set::DROP;
 use quorate_data::requests::RequestState;
 use quorate_data::table::TableError;
 use quorate_data::{Error, Keyspace};
+use quorate_node_context::call::Done;
+use quorate_node_context::command::{Command, Commands};
+use quorate_node_context::long_work;
+use quorate_node_context::topology::Topology;
+use quorate_node_context::turn::Turn;
 use quorate_protocol::peer::answer::{HOLDS, ShardAnswer};
 use quorate_protocol::peer::message::Hold;
 use quorate_protocol::peer::stale::Shown;

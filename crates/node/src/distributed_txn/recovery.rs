@@ -8,13 +8,12 @@
 
 pub(crate) mod worker;
 
-use crate::links::Links;
 use quorate_base::{Index, Millis, ShardId};
 use quorate_data::prepared::TransactionId;
 use quorate_data::requests::RequestId;
 use quorate_data::watchers::Author;
-use quorate_protocol::request::Args;
-use quorate_protocol::request::ReplyTo;
+use quorate_node_context::links::Links;
+use quorate_protocol::request::{Args, ReplyTo};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// How long a transaction stays prepared before its coordinator is queried.

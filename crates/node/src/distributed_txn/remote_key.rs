@@ -28,9 +28,6 @@
 
 use crate::distributed_txn::multi_pop::with_key;
 use crate::distributed_txn::scouting::FIRST_ROUND;
-use crate::executor;
-use crate::executor::{Call, Mode, keys_of};
-use crate::worker::command::Command;
 use crate::worker::execute::run_data_call;
 use crate::worker::listings::needs_whole_keyspace;
 use crate::worker::{WorkerState, listings};
@@ -41,6 +38,9 @@ use quorate_data::commands::ByStream;
 use quorate_data::commands::demand::key_positions;
 use quorate_data::db::READ_SET_BYTES_MAX;
 use quorate_data::remote_key::{TRY, encode, is_on_one_key};
+use quorate_node_context::call;
+use quorate_node_context::call::{Call, Mode, keys_of};
+use quorate_node_context::command::Command;
 use quorate_protocol::parts::{bulks, members_of, number_of};
 use quorate_protocol::plan::ReadSetCommands;
 use quorate_protocol::request::Args;
@@ -291,7 +291,7 @@ pub(crate) fn run_piece(worker: &mut WorkerState, call: &Call<'_>, args: &[&[u8]
     };
     let mut reply = Vec::new();
     if let Err(error) = run_whole_or_in_pieces(worker, &Call { spec, args, ..*call }, &mut reply) {
-        executor::refuse(&mut reply, 0, call.proto, &error);
+        call::refuse(&mut reply, 0, call.proto, &error);
         if error.is_failure() {
             let read_set = worker.router.transactions.read_set.as_mut();
             read_set.expect("a read set is active").failed_piece.get_or_insert(error);

@@ -8,9 +8,9 @@
 //!
 //! Scouting only suggests what to fetch. What commits is always an ordinary execution.
 
-use crate::clients::databases::Selected;
-use crate::turn::SavedInputs;
 use quorate_base::Millis;
+use quorate_node_context::databases::Selected;
+use quorate_node_context::turn::SavedInputs;
 use quorate_script::Scout;
 
 /// The rounds that most scripts need, without scouting.

@@ -14,15 +14,15 @@ use crate::clients::conn::{Conn, Parked};
 use crate::distributed_txn::driver::{
     Driver, Transaction, begin_transaction, hand_to_pipeline, is_for_coordinator, transaction,
 };
-use crate::executor::keys_of;
 use crate::gateway::REQUEST_MS;
 use crate::script::functions::user_of_call;
-use crate::worker::command::Command;
 use crate::worker::handlers::driver;
 use crate::worker::{WorkerState, ordered};
 use quorate_base::ShardId;
 use quorate_base::rare::RarePath;
 use quorate_data::command::flag;
+use quorate_node_context::call::keys_of;
+use quorate_node_context::command::Command;
 use quorate_protocol::message::TransactionRequest;
 use quorate_protocol::parts::members_of;
 use quorate_protocol::plan::{BatchMember, Division, ReadSetCommands};

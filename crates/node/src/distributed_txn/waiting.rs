@@ -25,7 +25,6 @@ use crate::distributed_txn::driver::{
     Next, Stage, Transaction, continue_transaction, run_internal_request, tokens_of,
 };
 use crate::worker::WorkerState;
-use crate::worker::command::Command;
 use crate::worker::dispatch::STOPPING;
 use crate::worker::forwarding::{forget_requests_at, on_withdrawal};
 use crate::worker::routing::forget_client;
@@ -34,6 +33,7 @@ use quorate_base::{Millis, ShardId};
 use quorate_data::Spec;
 use quorate_data::command::{Block, Wait};
 use quorate_data::value::entry::Kind;
+use quorate_node_context::command::Command;
 use quorate_protocol::blocking::WaitLimits;
 use quorate_protocol::ids::{ConnId, ReplyId, WorkerId, home};
 use quorate_protocol::message::{

@@ -15,7 +15,6 @@ pub(crate) mod tokens;
 pub(crate) use refusals::{ACROSS_SHARDS, SpaceRules};
 pub(crate) use report::CONFLICTS;
 
-use crate::disk::Disk;
 use crate::eventual::handler::cache::on_cache_report;
 use crate::eventual::handler::hosting::{on_offer, on_offer_answered, tick_local_replica};
 use crate::eventual::handler::migration::{on_peer_delivery, take_as_primary};
@@ -26,21 +25,20 @@ use crate::eventual::handler::streams::{
 };
 use crate::eventual::scrub::Question;
 use crate::journal::Journal;
-use crate::links::Links;
 use crate::maintenance::eviction::SpaceSizes;
-use crate::notify::events::Events;
 use crate::shards::Shards;
-use crate::topology::Topology;
-use crate::turn::Turn;
 use crate::worker::WorkerState;
 use crate::worker::handlers::{migrator, replicator};
 use quorate_base::ShardId;
 use quorate_base::ids::NodeId;
 use quorate_cluster::SpaceKind;
 use quorate_cluster::config::Config;
-use quorate_protocol::peer::Address;
+use quorate_node_context::disk::Disk;
+use quorate_node_context::events::Events;
+use quorate_node_context::links::Links;
+use quorate_node_context::topology::Topology;
+use quorate_node_context::turn::Turn;
 use quorate_protocol::peer::eventual::EventualMessage;
-use quorate_protocol::peer::message::PeerMessage;
 
 /// Applies the current space settings and replica sets to the eventual shards.
 pub(crate) fn follow_replica_sets(worker: &mut WorkerState) {
@@ -166,12 +164,6 @@ pub(crate) fn on_eventual_message(
         }
     }
     worker.replicas.shards.mark_ready(shard);
-}
-
-impl Links {
-    fn post_to_replica(&mut self, to: NodeId, shard: ShardId, message: EventualMessage) {
-        self.post_in_order(to, Address::Shard(shard), PeerMessage::Eventual(message));
-    }
 }
 
 /// Answers questions about the replicas of eventual shards, without changing them.

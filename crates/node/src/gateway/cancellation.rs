@@ -3,9 +3,9 @@
 //! Only the leader knows whether a request that was sent has executed, so its reply is awaited. The
 //! cancellation follows every resend, or the request would block again at the next leader.
 
-use super::{Gateway, REQUEST_MS, Target};
-use crate::turn::Turn;
+use crate::gateway::{Gateway, REQUEST_MS, Target};
 use quorate_base::{Millis, ShardId};
+use quorate_node_context::turn::Turn;
 use quorate_protocol::blocking::Cancellation;
 use quorate_protocol::peer::message::Cancel;
 use quorate_protocol::replies;

@@ -5,12 +5,12 @@
 //! used keys (`data/src/keyspace/unloading.rs`).
 
 use crate::shards::Shards;
-use crate::topology::Topology;
-use crate::turn::Turn;
 use quorate_base::rare::RarePath;
 use quorate_base::{Millis, ShardId};
 use quorate_cluster::config::Config;
 use quorate_data::Keyspace;
+use quorate_node_context::topology::Topology;
+use quorate_node_context::turn::Turn;
 use quorate_protocol::ids::WorkerId;
 use quorate_protocol::message::Message;
 use std::collections::BTreeMap;

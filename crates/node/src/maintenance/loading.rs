@@ -5,18 +5,18 @@
 //! Results wake the shard's waiters, which ask again. They also retry at every maintenance interval,
 //! which renews the pins on their keys.
 
-use super::script_misses::ScriptMisses;
 use crate::home;
+use crate::maintenance::script_misses::ScriptMisses;
 use crate::shards::Shards;
-use crate::turn::Turn;
 use quorate_base::ShardId;
 use quorate_cluster::config::Config;
 use quorate_data::Keyspace;
-use quorate_data::command::Split;
-use quorate_data::command::{Spec, flag};
-use quorate_data::commands::demand::{self, Execution};
+use quorate_data::command::{Spec, Split, flag};
+use quorate_data::commands::demand;
+use quorate_data::commands::demand::Execution;
 use quorate_data::keyspace::fetching::{Fetched, Wait};
 use quorate_data::settings::Settings;
+use quorate_node_context::turn::Turn;
 use quorate_protocol::event::{Effect, ReadAhead, ReadTask};
 use quorate_protocol::ids::{JobId, WorkerId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,9 +30,6 @@ const TASK_READS_MIN: usize = 4;
 /// The reads of a task, whose results arrive together.
 /// At the bound: there are more tasks.
 const TASK_READS_MAX: usize = 32;
-
-/// A command may load at least the smallest `memory` setting, which simulations go below.
-pub(crate) const LOAD_BYTES_MIN: u64 = 16 << 20;
 
 /// A shard and the place hash of a key.
 pub(crate) type Awaited = (ShardId, u64);

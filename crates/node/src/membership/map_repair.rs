@@ -7,10 +7,10 @@
 //! Invariant: the map does not change before every node has answered. Otherwise two different maps
 //! could get the same version. The one exception is an operator who forgets a node.
 
-use crate::links::Links;
 use quorate_base::ids::NodeId;
 use quorate_cluster::change::BEING_REPAIRED;
 use quorate_cluster::{Change, ClusterMap};
+use quorate_node_context::links::Links;
 use quorate_protocol::peer::Address;
 use quorate_protocol::peer::message::PeerMessage;
 use quorate_resp::{ErrorReply, error_reply};

@@ -14,8 +14,6 @@ use crate::clients::job::{State, Work};
 use crate::clients::registry::Pause;
 use crate::distributed_txn::driver::{replan_transactions, transaction_request};
 use crate::eventual::handler::{follow_replica_sets, tick_eventual};
-use crate::executor::Done;
-use crate::links::Links;
 use crate::maintenance::on_flush_wanted;
 use crate::membership::Membership;
 use crate::membership::founding::tick_founding;
@@ -27,7 +25,6 @@ use crate::replication::replica::Replica;
 use crate::scheduler::slow_node::transfer_leaderships;
 use crate::scheduler::{Moving, moving_deadline, origins, plan_moves, tick_ordered};
 use crate::script::functions::follow_map_functions;
-use crate::topology::Topology;
 use crate::users::fetch::UserFetch;
 use crate::worker::dispatch::shards_of;
 use crate::worker::forwarding::on_client_request;
@@ -49,6 +46,9 @@ use quorate_cluster::residency::{POSTPONED, POSTPONED_REPLY};
 use quorate_cluster::{Change, ClusterMap, MAP_KEY, definitions};
 use quorate_data::commands::in_database;
 use quorate_data::keyspace::Expiry;
+use quorate_node_context::call::Done;
+use quorate_node_context::links::Links;
+use quorate_node_context::topology::Topology;
 use quorate_protocol::event::Effect;
 use quorate_protocol::ids::JobId;
 use quorate_protocol::message::Message;
@@ -499,7 +499,7 @@ pub(crate) fn on_convert(worker: &mut WorkerState, cluster: Cluster) {
     worker.sessions.clients.end_pause();
     for (origin, proto, args) in waiting {
         let keyed = worker.cx.commands.get(args.slices()[0]);
-        let Some(crate::worker::command::Command::Data(spec)) = keyed else { continue };
+        let Some(quorate_node_context::command::Command::Data(spec)) = keyed else { continue };
         let mut shards = crate::worker::dispatch::ShardList::new();
         shards_of(worker, spec, &args.slices(), &mut shards);
         // The keys of a forwarded command may span several shards of this worker.
@@ -533,7 +533,9 @@ fn end_waits(worker: &mut WorkerState) -> Vec<(Origin, Proto, Args)> {
                     && client.conn.parked == Some(Parked::Job(id))
                 {
                     // Dispatch the command again in its original form.
-                    let crate::worker::command::Command::Data(spec) = command else { continue };
+                    let quorate_node_context::command::Command::Data(spec) = command else {
+                        continue;
+                    };
                     let args = args.slices();
                     let args = Args::new(&in_database::without(spec, &args).1);
                     (client.conn.parked, client.conn.held) = (None, Some(args));

@@ -2,7 +2,6 @@
 //! request's keys.
 
 use crate::distributed_txn::locks::worker::wait_for_seal;
-use crate::executor::Done;
 use crate::gateway::REQUEST_MS;
 use crate::membership::hosting::worker::leave;
 use crate::migration::Migrator;
@@ -21,6 +20,7 @@ use quorate_cluster::SpaceKind;
 use quorate_data::Spec;
 use quorate_data::command::KeyPositions;
 use quorate_data::keyspace::slot_ownership::{KeyOwnership, Role, Share};
+use quorate_node_context::call::Done;
 use quorate_protocol::ids::home;
 use quorate_protocol::peer::answer::ShardAnswer;
 use quorate_protocol::peer::delivery::{Delivery, OTHER_ATTEMPT, Piece};

@@ -1,99 +1,145 @@
-//! Holds keyspace events and cache invalidations until their changes commit.
-//!
-//! The data layer records them with each change (`data/src/keyspace/events.rs`). The worker that
-//! commits the change publishes them to all nodes; followers publish nothing.
+//! Collects events from changed shards and publishes them after the commit.
 
-pub(crate) mod worker;
-
+use crate::notify::Notifier;
+use crate::notify::pubsub::publish_here;
+use crate::notify::tracking::worker::send_changes;
+use crate::replication::proposer::Proposer;
+use crate::worker::WorkerState;
 use quorate_base::{Index, ShardId};
-use quorate_data::events::{Classes, Event, in_order};
+use quorate_cluster::Feature;
+use quorate_cluster::definitions::Numbers;
+use quorate_data::database;
+use quorate_data::events::{Classes, Event, Tags, Wanted};
 use quorate_data::watchers::Changes;
+use quorate_node_context::events::KeyNotifications;
+use quorate_protocol::peer::Address;
+use quorate_protocol::peer::message::PeerMessage;
 
-/// Keyspace events that wait for a commit.
-/// At the bound: further events are dropped.
-const HELD_EVENTS_MAX: usize = 1 << 20;
-
-/// Events not yet published.
-#[derive(Debug, Default)]
-pub(crate) struct Events {
-    /// The value of `notify-keyspace-events`.
-    pub(crate) classes: Classes,
-    held: Vec<Batch>,
-    count: usize,
-}
-
-/// The notifications of one proposal, published together to keep their order.
-#[derive(Debug)]
-struct Batch {
-    /// The entries that have the changes.
-    entries: Vec<(ShardId, Index)>,
-    notifications: KeyNotifications,
-}
-
-/// Keyspace events and invalidations.
-#[derive(Debug, Default)]
-pub(crate) struct KeyNotifications {
-    pub(crate) events: Vec<Event>,
-    /// Invalidations for tracking clients.
-    pub(crate) changes: Changes,
-}
-
-impl KeyNotifications {
-    fn is_empty(&self) -> bool {
-        self.events.is_empty() && self.changes.is_empty()
-    }
-
-    fn add(&mut self, other: Self) {
-        self.events.extend(other.events);
-        self.changes.add(other.changes);
+/// Publishes the events and invalidations whose changes have committed.
+#[inline]
+pub(crate) fn publish_events(worker: &mut WorkerState) {
+    if !worker.cx.events.is_empty() {
+        publish_committed_events(worker);
     }
 }
 
-impl Events {
-    /// Holds notifications until the given entries commit.
-    fn hold(&mut self, shards: impl Iterator<Item = (ShardId, Index, KeyNotifications)>) {
-        let (mut entries, mut all) = (Vec::new(), KeyNotifications::default());
-        for (shard, index, notifications) in
-            shards.filter(|(.., notifications)| !notifications.is_empty())
-        {
-            entries.push((shard, index));
-            all.add(notifications);
+#[cold]
+fn publish_committed_events(worker: &mut WorkerState) {
+    let shards = &worker.replicas.shards;
+    let KeyNotifications { events, changes } = worker.cx.events.release(|shard, index| {
+        // The commit index of an unserved shard no longer advances.
+        let is_lost = shards.get(shard).is_some_and(|local| local.damage.is_unserved());
+        index <= shards.commits[shard as usize] || is_lost
+    });
+    if !changes.is_empty() {
+        send_changes(worker, changes);
+    }
+    if events.is_empty() {
+        return;
+    }
+    let events: Vec<(Vec<u8>, Vec<u8>)> =
+        events.into_iter().map(|event| (event.tagged_name(), event.key)).collect();
+    let this = worker.cx.links.node;
+    for node in worker.cx.links.nodes.clone().into_iter().filter(|node| *node != this) {
+        let message = PeerMessage::Events(events.clone());
+        worker.cx.links.post_in_order(node, Address::Worker(0), message);
+    }
+    show_events(worker, &events, false);
+}
+
+/// Publishes events to this node's subscribers. `foreign` events come from another node.
+pub(crate) fn show_events(worker: &mut WorkerState, events: &[(Vec<u8>, Vec<u8>)], foreign: bool) {
+    let classes = worker.cx.events.classes;
+    if !worker.sessions.notifications.pubsub.has_listeners() {
+        return;
+    }
+    for (event, key) in events {
+        let (Tags { channel: only, database }, event) = Event::untag(event);
+        let (inside, key) = database::split(key);
+        let database =
+            database.unwrap_or_else(|| worker.cx.databases.database_inside(inside).number);
+        if classes.has(Classes::KEYSPACE) && only != Some(b'E') {
+            publish_here(worker, false, &channel("keyspace", database, key), event, foreign);
         }
-        if all.is_empty() {
-            return;
+        if classes.has(Classes::KEYEVENT) && only != Some(b'K') {
+            publish_here(worker, false, &channel("keyevent", database, event), key, foreign);
         }
-        if self.count + all.events.len() > HELD_EVENTS_MAX {
-            all.events.clear();
-        }
-        if all.changes.len() > HELD_EVENTS_MAX {
-            all.changes = Changes::everything();
-        }
-        all.events = in_order(all.events);
-        self.count += all.events.len();
-        self.held.push(Batch { entries, notifications: all });
+    }
+}
+
+impl Notifier<'_> {
+    /// Applies a new value of `notify-keyspace-events`. `tags` says that all nodes read tagged names.
+    pub(crate) fn set_events(&mut self, classes: Classes, tags: bool) {
+        self.events.classes = classes;
+        let classes = if tags { classes.noted_with_channels() } else { classes.noted() };
+        self.shards.db.want_events(Wanted { classes, ..self.shards.db.wanted_events() });
     }
 
-    fn is_empty(&self) -> bool {
-        self.held.is_empty()
+    /// Makes events carry these database numbers, if all nodes read them. Without numbers, each node
+    /// uses its own when it delivers the event.
+    pub(crate) fn number_events(&mut self, numbers: Option<Numbers>) {
+        let level = match self.topology.cluster_map() {
+            None if self.topology.in_cluster() => 0,
+            None => self.config.level,
+            Some(map) => map.level,
+        };
+        let all_know = level >= Feature::EventDatabaseNumbers.level();
+        let by_inside = |all: Numbers| std::array::from_fn(|inside| all.number_of(inside as u8));
+        let (numbers, wanted) =
+            (numbers.filter(|_| all_know).map(by_inside), self.shards.db.wanted_events());
+        if numbers != wanted.numbers {
+            self.shards.db.want_events(Wanted { numbers, ..wanted });
+        }
+    }
+}
+
+impl Proposer<'_> {
+    /// Collects the shards' events before their changes are proposed.
+    #[inline]
+    pub(crate) fn hold_events(&mut self, shards: &[ShardId]) {
+        let db = &self.shards.db;
+        if !db.wanted_events().classes.is_empty() || db.follows_changes() {
+            self.take_events(shards);
+        }
     }
 
-    /// Takes those whose changes are all committed.
-    fn release(&mut self, is_committed: impl Fn(ShardId, Index) -> bool) -> KeyNotifications {
-        let is_due = |batch: &mut Batch| batch.entries.iter().all(|&(s, i)| is_committed(s, i));
-        let mut due = KeyNotifications::default();
-        self.held.extract_if(.., is_due).for_each(|batch| due.add(batch.notifications));
-        self.count -= due.events.len();
-        due
+    #[cold]
+    fn take_events(&mut self, shards: &[ShardId]) {
+        let all = &mut *self.shards;
+        self.events.hold(shards.iter().filter_map(|&shard| {
+            all.db.get(shard)?;
+            let index = all.latest_index(shard);
+            let keyspace = all.db.shard(shard);
+            let (events, changes) = (keyspace.take_events(), keyspace.interest().take_changes());
+            // The cluster's own keys are not for clients.
+            (all.db.map().meta() != Some(shard)).then_some((
+                shard,
+                index,
+                KeyNotifications { events, changes },
+            ))
+        }));
     }
 
-    /// Drops those of a shard whose changes may never be committed.
-    fn forget(&mut self, shard: ShardId, commit: Index) {
-        self.held.retain(|batch| batch.entries.iter().all(|&(s, i)| s != shard || i <= commit));
-        self.count = self.held.iter().map(|batch| batch.notifications.events.len()).sum();
+    /// Drops the events of a shard's uncommitted changes.
+    pub(crate) fn drop_events(&mut self, shard: ShardId) {
+        let keyspace = self.shards.db.shard(shard);
+        keyspace.take_events();
+        keyspace.interest().take_changes();
+        self.events.forget(shard, self.shards.commits[shard as usize]);
+    }
+
+    /// Invalidates all client caches once a new leader's first entry commits: its predecessor may
+    /// have committed changes without reporting them.
+    pub(crate) fn invalidate_on_new_leader(&mut self, shard: ShardId, start: Index) {
+        if self.shards.db.follows_changes() {
+            let notifications =
+                KeyNotifications { events: Vec::new(), changes: Changes::everything() };
+            self.events.hold(std::iter::once((shard, start, notifications)));
+        }
     }
 }
 
 /// The channel of a key or of an event.
-fn channel(kind: &str, database: u8, name: &[u8]) -> Vec<u8> {
+pub(crate) fn channel(kind: &str, database: u8, name: &[u8]) -> Vec<u8> {
     [format!("__{kind}@{database}__:").as_bytes(), name].concat()
 }

@@ -7,14 +7,14 @@
 //! A follower has one read or append in flight per shard, and gets a snapshot if either fails. Every
 //! replica tells its journal what to retain, because any of them may lead when the follower returns.
 
-use crate::links::Links;
 use crate::replication::replica::Retained;
 use crate::shards::Shards;
-use crate::turn::Turn;
 use quorate_base::ids::NodeId;
 use quorate_base::rare::RarePath;
 use quorate_base::{Index, Millis, ShardId, Term};
 use quorate_log::Entry;
+use quorate_node_context::links::Links;
+use quorate_node_context::turn::Turn;
 use quorate_protocol::catch_up::{CatchUpRequest, JournalRead};
 use quorate_protocol::event::Effect;
 use quorate_protocol::ids::WorkerId;

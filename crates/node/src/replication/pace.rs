@@ -1,11 +1,11 @@
 //! Passes to each log how far away its voters are, and which of them should lead.
 
-use crate::links::Links;
 use crate::shards::Shards;
-use crate::topology::Topology;
 use quorate_base::ShardId;
 use quorate_cluster::Feature;
 use quorate_log::Proximity;
+use quorate_node_context::links::Links;
+use quorate_node_context::topology::Topology;
 
 /// Updates all logs, including sleeping ones, after a round trip has changed.
 pub(crate) fn update_all(shards: &mut Shards, topology: &Topology, links: &Links) {

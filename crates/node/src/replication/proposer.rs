@@ -1,12 +1,12 @@
 //! The step from executing commands to replicating their effects.
 
-use crate::links::Links;
-use crate::notify::events::Events;
 use crate::shards::Shards;
-use crate::topology::Topology;
 use quorate_base::ShardId;
 use quorate_cluster::Feature;
 use quorate_cluster::config::Config;
+use quorate_node_context::events::Events;
+use quorate_node_context::links::Links;
+use quorate_node_context::topology::Topology;
 
 /// Appends a turn's changes to a shard's log, and holds their keyspace events until they commit.
 pub(crate) struct Proposer<'a> {

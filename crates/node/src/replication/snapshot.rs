@@ -27,7 +27,6 @@
 
 pub(crate) mod worker;
 
-use crate::links::Links;
 use crate::replication::replica::Phase;
 use crate::shards::Shards;
 use quorate_base::ids::NodeId;
@@ -35,6 +34,7 @@ use quorate_base::{Index, Millis, ShardId};
 use quorate_cluster::SHARD_BYTES_MAX;
 use quorate_data::table::{Checkpoint, Table, TableError, read_pairs};
 use quorate_log::Log;
+use quorate_node_context::links::Links;
 use quorate_protocol::peer::message::Chunk;
 use std::collections::{BTreeMap, VecDeque};
 

@@ -3,11 +3,11 @@
 //! A far follower of a busy shard always lacks the entries of a round trip, however many those
 //! are. So its lag is measured in time, at the rate at which the log grows.
 
-use crate::links::Links;
 use crate::shards::shard::Shard;
 use quorate_base::ids::NodeId;
 use quorate_base::{Index, Millis};
 use quorate_log::Follower;
+use quorate_node_context::links::Links;
 
 /// A follower has caught up if it lags by no more than this plus two round trips. That is less than
 /// an election timeout, after which a leadership transfer to it would be aborted.

@@ -3,15 +3,15 @@
 //! Reading the worker's clock is a system call, so only sampled requests are timed. The rest of the
 //! worker's time, for decoding, logs and replies, is shared equally by all requests that it served.
 
-use super::catch_up::LogRate;
-use super::origins::Origins;
-use super::split_point::{Rank, Requests, Span};
-use crate::executor::keys_of;
+use crate::scheduler::catch_up::LogRate;
+use crate::scheduler::origins::Origins;
+use crate::scheduler::split_point::{Rank, Requests, Span};
 use crate::shards::Shards;
 use quorate_base::slot::slot_of;
 use quorate_base::{Millis, ShardId};
 use quorate_cluster::config::{Config, WorkerClock};
 use quorate_data::{Spec, database};
+use quorate_node_context::call::keys_of;
 use quorate_placement::Work;
 use quorate_protocol::peer::message::{Body, Place};
 use quorate_protocol::request::{PendingRequest, Sender};

@@ -8,13 +8,13 @@
 use crate::archive::ARCHIVE;
 use crate::clients::wait::COPIES;
 use crate::shards::Shards;
-use crate::topology::Topology;
 use quorate_base::ids::NodeId;
 use quorate_base::mutation::NodeGuard;
 use quorate_base::{Millis, ShardId};
 use quorate_cluster::Change;
 use quorate_cluster::known::KnownMap;
 use quorate_cluster::locality::Leaders;
+use quorate_node_context::topology::Topology;
 use quorate_protocol::peer::message::Body;
 use quorate_protocol::request::PendingRequest;
 use std::collections::BTreeMap;

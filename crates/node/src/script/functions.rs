@@ -20,20 +20,16 @@
 
 use crate::clients::conn::{Conn, Parked};
 use crate::clients::databases::worker::follow_numbers;
-use crate::clients::swap::worker::follow_swaps;
+use crate::clients::swap::follow_swaps;
 use crate::membership::rollout::{Sequel, worker as rollout};
-use crate::redis_sync::worker::follow_authority;
+use crate::redis_sync::follow_authority;
 use crate::script::commands::name_since;
-use crate::script::instances::{ExecutionId, Instances};
-use crate::script::staging::{Staging, UNREADABLE};
-use crate::script::{SINCE, learn_script, script_limits};
+use crate::script::{learn_script, script_limits};
 use crate::server_commands::ask::ask;
 use crate::server_commands::config::follow_settings;
 use crate::server_commands::membership::ask_meta;
-use crate::users::rights::{Rights, follow_users};
-use crate::worker::command::Command;
+use crate::users::rights::follow_users;
 use crate::worker::dispatch::check_writable;
-use crate::worker::handlers::authenticator;
 use crate::worker::routing::ask_shard;
 use crate::worker::{WorkerState, put_back};
 use quorate_base::mutation::Mutation;
@@ -44,7 +40,11 @@ use quorate_cluster::swaps::SwapOutcome;
 use quorate_cluster::{Feature, libraries};
 use quorate_data::command::{Keys, Trait, flag};
 use quorate_data::{Ctx, Error, Keyspace, Spec, database};
-use quorate_protocol::ids::{ConnId, ReplyId, WorkerId, home};
+use quorate_node_context::command::{Command, SINCE};
+use quorate_node_context::functions::KEY;
+use quorate_node_context::functions::staging::UNREADABLE;
+use quorate_node_context::rights::Rights;
+use quorate_protocol::ids::{ConnId, ReplyId, home};
 use quorate_protocol::message::{Forwarded, Message, Question};
 use quorate_protocol::peer::answer::NewDefinitions;
 use quorate_protocol::peer::message::Body;
@@ -52,35 +52,10 @@ use quorate_protocol::replies;
 use quorate_protocol::request::Args;
 use quorate_resp::{ErrorReply, Proto};
 use quorate_script::header::flag_of;
-use quorate_script::{Engine, Limits, Registered, Script, header};
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use quorate_script::{Limits, Registered, header};
 use std::sync::Arc;
 
-/// The key whose shard keeps the libraries. No space but the default one can ever have it.
-pub(crate) const KEY: &[u8] = b"";
-
 const SWAP_PENDING: &str = "TRYAGAIN This SWAPDB has not ended yet; ask for its outcome again";
-
-/// The functions that a worker can call.
-#[derive(Debug, Default)]
-pub(crate) struct Functions {
-    pub(crate) known: Known,
-    /// The libraries that the engine has compiled, by name.
-    loaded: BTreeMap<Vec<u8>, Loaded>,
-    /// The number of the last execution on a read set.
-    executions: u64,
-    /// Lowercase names of functions that have used undeclared keys.
-    wide: BTreeSet<Vec<u8>>,
-    /// Cached permissions, by username.
-    pub(crate) rights: HashMap<Vec<u8>, Arc<Rights>>,
-    pub(super) staging: Option<Staging>,
-}
-
-#[derive(Debug)]
-struct Loaded {
-    code: Script,
-    instances: Instances,
-}
 
 /// The internal command that changes the definitions stored in a shard.
 pub(crate) const INTERNAL: Spec =
@@ -161,80 +136,6 @@ pub(crate) fn user_of_call(args: &Args) -> Option<Vec<u8>> {
     let has_since = args.first().ends_with(SINCE.as_bytes());
     let since = has_since.then(|| Since::parse(args.slices()[1])).flatten()?;
     since.user.map(<[u8]>::to_vec)
-}
-
-impl Functions {
-    /// Replaces the definitions, and drops what was compiled from the old ones. Returns those.
-    pub(super) fn replace_definitions(&mut self, new: Definitions) -> Definitions {
-        let old = std::mem::replace(&mut self.known.definitions, new);
-        let new = &self.known.definitions;
-        self.loaded.retain(|name, _| {
-            let (new, old) = (new.libraries.0.get(name), old.libraries.0.get(name));
-            new.is_some_and(|new| old.is_some_and(|old| new.code == old.code))
-        });
-        if new.users != old.users {
-            self.rights.clear();
-        }
-        old
-    }
-
-    /// Like [`Self::replace_definitions`], without work for each user.
-    pub(super) fn change_in_place(&mut self, change: Change) -> Result<(), ErrorReply> {
-        if matches!(change, Change::Libraries(_)) {
-            let mut next = self.known.definitions.clone();
-            change.apply(&mut next)?;
-            self.replace_definitions(next);
-            return Ok(());
-        }
-        self.rights.clear();
-        change.apply(&mut self.known.definitions)
-    }
-
-    /// Resets the top-level variables of all libraries, which cannot be rolled back.
-    pub(crate) fn reset_variables(&mut self) {
-        self.loaded.values_mut().for_each(|loaded| loaded.instances = Instances::default());
-    }
-
-    pub(crate) fn begin_execution(&mut self, worker: WorkerId) -> ExecutionId {
-        self.executions += 1;
-        ExecutionId { worker, number: self.executions }
-    }
-
-    /// Lets later executions see what this one has left in top-level variables.
-    pub(crate) fn commit_execution(&mut self, id: ExecutionId) {
-        self.loaded.values_mut().for_each(|loaded| loaded.instances.commit(id));
-    }
-
-    /// Drops the top-level variables that an execution has used so far.
-    pub(crate) fn discard_execution(&mut self, id: ExecutionId) {
-        self.loaded.values_mut().for_each(|loaded| loaded.instances.discard(id));
-    }
-
-    /// Looks up a function in the instance of its library for `execution`.
-    fn instantiate(
-        &mut self,
-        engine: &mut Engine,
-        (library, function): (&[u8], &[u8]),
-        limits: Limits,
-        execution: Option<ExecutionId>,
-    ) -> Result<Option<Registered>, ErrorReply> {
-        if !self.loaded.contains_key(library) {
-            let text = &self.known.definitions.libraries.0[library].code;
-            let code = engine.compile_library(&text[header::library(text)?.1..], &limits)?;
-            self.loaded.insert(library.to_vec(), Loaded { code, instances: Instances::default() });
-        }
-        let Loaded { code, instances } = self.loaded.get_mut(library).expect("it is compiled");
-        let instance = instances.get(execution, || engine.run_library(code, limits))?;
-        Ok(instance.iter().find(|registered| registered.name == function).cloned())
-    }
-
-    pub(super) fn is_wide(&self, name: &[u8]) -> bool {
-        !self.wide.is_empty() && self.wide.contains(&name.to_ascii_lowercase())
-    }
-
-    pub(super) fn note_wide(&mut self, name: &[u8]) {
-        self.wide.insert(name.to_ascii_lowercase());
-    }
 }
 
 /// Installs these definitions if they are newer.
@@ -331,7 +232,7 @@ pub(super) fn rights_of_caller(
     let Some(name) = since.and_then(|since| since.user) else { return Ok(None) };
     let user = worker.cx.functions.known.definitions.users.get(name).cloned();
     let user = user.ok_or(Error::text("ERR The user who called the script has been deleted"))?;
-    Ok(Some(authenticator(worker).rights_of(&user)))
+    Ok(Some(worker.cx.functions.rights_of(&worker.cx.commands, &user)))
 }
 
 /// Caches the script of a restricted user's queued `EVAL` or `SCRIPT LOAD`, because a later `EVALSHA`
@@ -555,7 +456,7 @@ pub(crate) fn reply_to_change(
         Some((known, reply)) if reply == SWAP_BEGUN => {
             let (reply_id, swap) = (conn.output.reserve(0), known.definitions.swaps().last_id());
             conn.parked = Some(Parked::Reply(reply_id));
-            worker.cx.swapping.wait(id, reply_id, swap, worker.cx.turn.now.mono);
+            worker.sessions.swaps.wait(id, reply_id, swap, worker.cx.turn.now.mono);
         }
         Some((known, reply)) => ask(worker, conn, &Question::Functions { known, reply }),
         None => conn.end_change(b"-ERR invalid answer from another node\r\n"),

@@ -3,17 +3,15 @@
 use crate::clients::conn::{Conn, Parked};
 use crate::script::functions::submit_definitions;
 use crate::server_commands::membership::log_request;
-use crate::server_commands::{
-    CATEGORIES, ServerSpec, command, container, run_sub, wrong_subcommand,
-};
-use crate::users::rights::{Access, Denied, check_access};
+use crate::server_commands::{ServerSpec, command, container, run_sub, wrong_subcommand};
 use crate::worker::WorkerState;
-use crate::worker::command::Command;
-use crate::worker::handlers::authenticator;
 use quorate_cluster::users::{Change, DEFAULT, KeyPattern, Selector, User, digest, is_action_rule};
 use quorate_cluster::{Feature, definitions};
 use quorate_data::command::{Spec, Trait, flag};
 use quorate_data::parse::{integer, is_word};
+use quorate_node_context::command::Command;
+use quorate_node_context::command::categories::CATEGORIES;
+use quorate_node_context::rights::{Access, Denied, check_access};
 use quorate_protocol::event::{Control, Effect};
 use quorate_resp::{ErrorReply, Reply, error_reply};
 
@@ -279,7 +277,7 @@ fn dry_run(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
         let name = command.name();
         return conn.error(&format!("ERR wrong number of arguments for '{name}' command"));
     }
-    let access = Access::Bound(authenticator(worker).rights_of(&user));
+    let access = Access::Bound(worker.cx.functions.rights_of(&worker.cx.commands, &user));
     match check_access(&access, command, args) {
         Ok(()) => conn.reply().ok(),
         Err(denied) => conn.reply().bulk(denied.text(name, true).as_bytes()),

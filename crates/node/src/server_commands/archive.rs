@@ -3,12 +3,12 @@
 use crate::archive::number;
 use crate::archive::worker::{about_without_map, ask_for_archive, begin_marker};
 use crate::clients::conn::Conn;
-use crate::residency::exports;
 use crate::worker::WorkerState;
 use quorate_base::{Millis, ShardId};
 use quorate_cluster::Feature;
 use quorate_cluster::change::NOT_YET;
 use quorate_data::parse::is_word;
+use quorate_node_context::residency::exports;
 use quorate_protocol::marker::Marker;
 use quorate_resp::ErrorReply;
 

@@ -1,12 +1,13 @@
 //! COMMAND: introspection of the command tables.
 
-use super::{ServerSpec, command, docs, run_sub};
 use crate::clients::conn::Conn;
+use crate::server_commands::{ServerSpec, command, docs, run_sub};
 use crate::worker::WorkerState;
-use crate::worker::command::{Command, Entry};
 use quorate_base::slot::slot_of;
 use quorate_data::command::{KeyPositions, KeyUse, Keys, Spec, Split, flag};
 use quorate_data::parse::{glob, is_word};
+use quorate_node_context::command::categories::{categories, named, own_flags, with_categories};
+use quorate_node_context::command::{Command, Entry};
 use quorate_resp::Reply;
 
 /// The `since` field of `COMMAND DOCS`.
@@ -39,31 +40,6 @@ const SUBS: &[ServerSpec] = &[
     LIST,
 ];
 
-/// The ACL categories in Redis' order.
-pub(crate) const CATEGORIES: &[&str] = &[
-    "keyspace",
-    "read",
-    "write",
-    "set",
-    "sortedset",
-    "list",
-    "hash",
-    "string",
-    "bitmap",
-    "hyperloglog",
-    "geo",
-    "stream",
-    "pubsub",
-    "admin",
-    "fast",
-    "slow",
-    "blocking",
-    "dangerous",
-    "connection",
-    "transaction",
-    "scripting",
-];
-
 /// Flags in the order in which Redis names them.
 const FLAGS: &[(u32, &str)] = &[
     (flag::WRITE, "write"),
@@ -86,48 +62,11 @@ const FLAGS: &[(u32, &str)] = &[
     (flag::MOVABLE_KEYS, "movablekeys"),
 ];
 
-/// Lists the ACL entries of a command with their categories.
-pub(crate) fn with_categories(entry: Entry) -> impl Iterator<Item = (String, Vec<&'static str>)> {
-    named(entry.command).map(move |(name, command)| (name, categories(entry, command)))
-}
-
-/// Lists a command, its subcommands (as `config|get`) and their actions (as `quorate|space|list`).
-fn named(command: Command) -> impl Iterator<Item = (String, Command)> {
-    let mut all = vec![(command.name().to_owned(), command)];
-    for sub in command.subs() {
-        all.extend(named(sub).map(|(name, it)| (format!("{}|{name}", command.name()), it)));
-    }
-    all.into_iter()
-}
-
 /// Returns the subcommands to nest in the description of the entry `name`. Actions are left out,
 /// because `redis-cli` expects only two levels.
 pub(super) fn nested(name: &str, command: Command) -> Vec<(String, Command)> {
     let subs = if name.contains('|') { Vec::new() } else { command.subs() };
     subs.into_iter().map(|sub| (format!("{name}|{}", sub.name()), sub)).collect()
-}
-
-/// The ACL categories of a command, or of a subcommand of it, in Redis' order.
-fn categories(entry: Entry, command: Command) -> Vec<&'static str> {
-    let flags = own_flags(command);
-    let has = |flags_wanted: u32| flags & flags_wanted != 0;
-    // The family's category applies to subcommands, not to their container.
-    let of_family = if has(flag::CONTAINER) { "" } else { entry.category };
-    let applies = |category: &str| match category {
-        // A script that only reads is still a script.
-        "read" => has(flag::READONLY) && of_family != "scripting",
-        "write" => has(flag::WRITE),
-        "pubsub" => has(flag::PUBSUB),
-        "admin" | "dangerous" => has(flag::ADMIN),
-        "fast" => has(flag::FAST),
-        "slow" => !has(flag::FAST),
-        "blocking" => has(flag::BLOCKING),
-        category => category == of_family,
-    };
-    let describe = |category| {
-        command.categories().contains(category) || entry.command.categories().contains(category)
-    };
-    CATEGORIES.iter().filter(|c| applies(c) || describe(c)).copied().collect()
 }
 
 /// The names of the commands of an ACL category, with subcommands as `container|sub`.
@@ -171,17 +110,8 @@ fn info(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
     }
 }
 
-/// Returns a command's flags, without those that a data container has only for routing its
-/// subcommands.
-fn own_flags(command: Command) -> u32 {
-    match command {
-        Command::Data(_) if command.is(flag::CONTAINER) => flag::CONTAINER,
-        _ => command.flags(),
-    }
-}
-
 /// Describes a command, or a subcommand of it.
-fn describe(reply: &mut Reply<'_>, entry: Entry, name: &str, command: Command) {
+pub(crate) fn describe(reply: &mut Reply<'_>, entry: Entry, name: &str, command: Command) {
     // Only the subcommands have keys.
     let keys = if command.is(flag::CONTAINER) { Keys::None } else { command.keys() };
     reply.array(10);
@@ -220,7 +150,7 @@ fn tips(command: Command) -> &'static [&'static str] {
     }
 }
 
-fn flags(reply: &mut Reply<'_>, flags: u32) {
+pub(crate) fn flags(reply: &mut Reply<'_>, flags: u32) {
     let names: Vec<&str> =
         FLAGS.iter().filter(|(bit, _)| flags & bit != 0).map(|(_, name)| *name).collect();
     reply.set(names.len());
@@ -426,7 +356,7 @@ fn document(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
 }
 
 fn help(_: &mut WorkerState, conn: &mut Conn, _: &[&[u8]]) {
-    super::help(
+    crate::server_commands::help(
         &mut conn.reply(),
         "COMMAND",
         &[

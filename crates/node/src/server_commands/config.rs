@@ -14,7 +14,6 @@ use crate::server_commands::info::default_durability;
 use crate::server_commands::membership::ask_meta;
 use crate::server_commands::slowlog::SLOW_COMMANDS_MAX;
 use crate::server_commands::{ServerSpec, command, container, run_sub};
-use crate::topology::Topology;
 use crate::worker::WorkerState;
 use crate::worker::handlers::notifier;
 use quorate_base::limits::VALUE_BYTES_MAX;
@@ -28,6 +27,7 @@ use quorate_data::events::Classes;
 use quorate_data::eviction::Eviction;
 use quorate_data::parse::{glob, integer, is_word};
 use quorate_data::settings::Settings;
+use quorate_node_context::topology::Topology;
 use quorate_protocol::message::Question;
 use std::sync::Arc;
 

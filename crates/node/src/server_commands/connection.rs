@@ -6,14 +6,13 @@ use crate::clients::transaction::unwatch_all;
 use crate::server_commands::acl::log::log_wrong_password;
 use crate::server_commands::info::redis_mode;
 use crate::server_commands::monitor::end_monitor;
-use crate::server_commands::{REDIS_VERSION, ServerSpec, command};
-use crate::users::rights::Access;
+use crate::server_commands::{REDIS_VERSION, ServerSpec, command, table};
 use crate::worker::WorkerState;
-use crate::worker::command::Command;
 use crate::worker::handlers::{authenticator, notifier};
 use quorate_cluster::users::DEFAULT;
 use quorate_data::command::{Trait, flag};
 use quorate_data::parse::{integer, is_word};
+use quorate_node_context::rights::Access;
 use quorate_resp::Proto;
 
 const BEFORE_AUTH: u32 =
@@ -171,7 +170,7 @@ pub(crate) const SELECT: ServerSpec =
 
 fn select(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
     if !conn.in_exec {
-        match await_database(worker, conn, Command::Server(&SELECT), args) {
+        match await_database(worker, conn, table::listed(&SELECT), args) {
             Ok(false) => {}
             Ok(true) => return,
             Err(text) => return conn.error(text),

@@ -2,7 +2,7 @@
 //!
 //! Arguments are written as in manuals: `[a]` may be left out, `a...` may be repeated.
 
-use crate::worker::command::Command;
+use quorate_node_context::command::Command;
 use quorate_resp::Reply;
 
 /// Writes the documentation of a command and its subcommands as a map.

@@ -2,40 +2,26 @@
 
 use crate::clients::conn::Conn;
 use crate::server_commands::ask::ask;
-use crate::server_commands::{ServerSpec, command, container, run_sub};
 use crate::worker::WorkerState;
 use quorate_cluster::stats::Stats;
-use quorate_data::command::flag;
+use quorate_node_context::command::memory::SERVER_HALF;
 use quorate_protocol::message::{Answer, Question};
 
-/// The container for [`SUBS`].
-pub(super) const COMMAND: ServerSpec =
-    container("memory", SUBS, |worker, conn, args| run_sub(worker, conn, &COMMAND, args));
-
-/// DOCTOR and STATS query other workers, which a transaction or script cannot wait for.
-const NO_MULTI_OR_SCRIPT: u32 = flag::NO_MULTI | flag::NOSCRIPT;
-
-const SUBS: &[ServerSpec] = &[
-    command("doctor", 2, NO_MULTI_OR_SCRIPT, |worker, conn, _| {
-        ask(worker, conn, &Question::Memory { doctor: true });
-    })
-    .doc("", "Reports memory problems on this node."),
-    MALLOC_STATS,
-    command("purge", 2, NO_MULTI_OR_SCRIPT, |_, conn, _| conn.reply().ok())
-        .doc("", "Does nothing: free memory is released automatically."),
-    command("stats", 2, NO_MULTI_OR_SCRIPT, |worker, conn, _| {
-        ask(worker, conn, &Question::Memory { doctor: false });
-    })
-    .doc("", "Reports this node's memory usage."),
-];
-
-const MALLOC_STATS: ServerSpec = command("malloc-stats", 2, NO_MULTI_OR_SCRIPT, malloc_stats)
-    .doc("", "Says that the allocator keeps no statistics.");
-
-fn malloc_stats(_: &mut WorkerState, conn: &mut Conn, _: &[&[u8]]) {
-    let text = "The allocator, mimalloc, keeps no statistics here. Use MEMORY STATS.\n";
-    conn.reply().verbatim("txt", text);
+pub(super) fn run(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
+    let name = match SERVER_HALF.sub(args) {
+        Ok(sub) => sub.name,
+        Err(error) => return conn.error(&error.to_string()),
+    };
+    conn.last_sub = Some((SERVER_HALF.name, name));
+    match name {
+        "doctor" | "stats" => ask(worker, conn, &Question::Memory { doctor: name == "doctor" }),
+        "malloc-stats" => conn.reply().verbatim("txt", NO_STATISTICS),
+        _ => conn.reply().ok(),
+    }
 }
+
+const NO_STATISTICS: &str =
+    "The allocator, mimalloc, keeps no statistics here. Use MEMORY STATS.\n";
 
 /// Replies to a [`Question::Memory`] once all workers and the runtime have answered.
 pub(super) fn write(worker: &WorkerState, conn: &mut Conn, answers: &[Answer], doctor: bool) {

@@ -1,7 +1,6 @@
 //! Commands that transfer data sets from and to Redis: REPLICAOF, BGSAVE, SYNC and related ones.
 
 use crate::clients::conn::{Conn, Parked};
-use crate::residency::exports::check_all_keys;
 use crate::script::functions::submit_definitions;
 use crate::server_commands::membership::log_request;
 use crate::server_commands::{ServerSpec, command};
@@ -9,6 +8,7 @@ use crate::worker::WorkerState;
 use quorate_cluster::definitions::{Change, Server};
 use quorate_data::command::flag;
 use quorate_data::parse::{integer, is_word};
+use quorate_node_context::residency::exports::check_all_keys;
 use quorate_protocol::event::Effect;
 use quorate_protocol::redis_sync::{Source, SyncTask};
 use std::collections::BTreeSet;

@@ -7,12 +7,12 @@
 use crate::clients::conn::Conn;
 use crate::notify::sentinel_events::SWITCH_MASTER;
 use crate::server_commands::{ServerSpec, command, container, run_sub};
-use crate::topology::Distance;
 use crate::worker::WorkerState;
 use crate::worker::handlers::notifier;
 use crate::worker::redirects::{client_address, route_to};
 use quorate_base::ids::NodeId;
 use quorate_data::command::flag;
+use quorate_node_context::topology::Distance;
 use quorate_protocol::ids::NO_CONN;
 use quorate_resp::Reply;
 

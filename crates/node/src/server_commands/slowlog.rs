@@ -13,7 +13,6 @@ use quorate_protocol::calls::{Caller, SlowCommand};
 use quorate_protocol::ids::{ConnId, Owner};
 use quorate_protocol::message::{Message, Question};
 use quorate_protocol::request::Origin;
-use std::collections::VecDeque;
 
 /// The maximum `slowlog-max-len`.
 /// At the bound: `CONFIG SET` rejects larger values; the oldest entries are dropped.
@@ -24,13 +23,6 @@ const SHOWN: usize = 10;
 
 /// The address shown for a client of another node.
 const ELSEWHERE: &str = "?:0";
-
-/// The slow commands of one worker's clients, the newest last.
-#[derive(Debug, Default)]
-pub(crate) struct SlowLog {
-    kept: VecDeque<SlowCommand>,
-    count: u64,
-}
 
 const ADMIN: u32 = flag::LOADING | flag::STALE | flag::ADMIN;
 
@@ -92,28 +84,8 @@ pub(crate) fn keep_slow(worker: &mut WorkerState, conn: Option<ConnId>, mut slow
     if let Some(client) = conn.and_then(|conn| worker.sessions.clients.connected.get(&conn)) {
         (slow.peer, slow.name) = (client.conn.peer.clone(), client.conn.name.clone());
     }
-    let log = &mut worker.cx.metrics.slow_log;
-    slow.id = log.count * u64::from(worker.cx.config.workers) + u64::from(worker.cx.id);
-    log.count += 1;
-    log.kept.push_back(slow);
-    while log.kept.len() > worker.cx.settings.slowlog_max_len {
-        log.kept.pop_front();
-    }
-}
-
-impl SlowLog {
-    /// The newest entries, at most `count`.
-    pub(super) fn newest(&self, count: usize) -> Vec<SlowCommand> {
-        self.kept.iter().rev().take(count).cloned().collect()
-    }
-
-    pub(super) fn len(&self) -> usize {
-        self.kept.len()
-    }
-
-    pub(super) fn clear(&mut self) {
-        self.kept.clear();
-    }
+    let cx = &mut worker.cx;
+    cx.metrics.slow_log.push(slow, (cx.id, cx.config.workers), cx.settings.slowlog_max_len);
 }
 
 /// Replies to GET with the newest entries of all workers.
@@ -135,7 +107,7 @@ pub(super) fn write(conn: &mut Conn, mut all: Vec<SlowCommand>, count: usize) {
 }
 
 fn help(_: &mut WorkerState, conn: &mut Conn, _: &[&[u8]]) {
-    super::help(
+    crate::server_commands::help(
         &mut conn.reply(),
         "SLOWLOG",
         &[

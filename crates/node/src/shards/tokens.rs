@@ -1,9 +1,9 @@
 //! What a leader tells its keyspace before it issues or compares tokens (`data/src/keyspace/tokens.rs`).
 
-use super::Shards;
-use crate::turn::Turn;
+use crate::shards::Shards;
 use quorate_base::ShardId;
 use quorate_cluster::SpaceKind;
+use quorate_node_context::turn::Turn;
 use quorate_protocol::peer::message::Body;
 
 impl Shards {

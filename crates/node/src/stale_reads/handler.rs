@@ -1,11 +1,8 @@
 //! At the client's node: assigns bounded reads to the local replica, a nearer one or the leader.
 
-use super::queue::{Batch, Queue, Queued};
-use super::{CATCH_UP_MS, StaleReads, setting};
-use crate::links::Links;
 use crate::shards::Shards;
-use crate::topology::Topology;
-use crate::turn::Turn;
+use crate::stale_reads::queue::{Batch, Queue, Queued};
+use crate::stale_reads::{CATCH_UP_MS, StaleReads, setting};
 use quorate_base::ids::NodeId;
 use quorate_base::mutation::StaleBug;
 use quorate_base::rare::RarePath;
@@ -16,8 +13,10 @@ use quorate_cluster::staleness::Fallback;
 use quorate_cluster::stats::Stats;
 use quorate_cluster::stats::stale::Route;
 use quorate_data::Spec;
-use quorate_protocol::ids::ConnId;
-use quorate_protocol::ids::ReplyId;
+use quorate_node_context::links::Links;
+use quorate_node_context::topology::Topology;
+use quorate_node_context::turn::Turn;
+use quorate_protocol::ids::{ConnId, ReplyId};
 use quorate_protocol::peer::Address;
 use quorate_protocol::peer::message::{Body, PeerMessage};
 use quorate_protocol::peer::stale::{

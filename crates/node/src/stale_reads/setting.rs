@@ -1,11 +1,11 @@
 //! Which staleness bound applies to a connection, and which commands it covers.
 
-use crate::topology::Topology;
 use quorate_base::{Millis, ShardId};
 use quorate_cluster::SpaceKind;
 use quorate_cluster::staleness::Setting;
 use quorate_data::command::flag;
 use quorate_data::{Spec, database};
+use quorate_node_context::topology::Topology;
 
 /// A connection's sources of a bound, in order of precedence.
 #[derive(Clone, Copy, Debug, Default)]

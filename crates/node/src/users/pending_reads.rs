@@ -1,6 +1,6 @@
 //! The reads of a client that are under way, in case its rights are revoked before they are answered.
 
-use crate::worker::command::Command;
+use quorate_node_context::command::Command;
 use quorate_protocol::ids::ReplyId;
 use quorate_protocol::replies;
 use quorate_protocol::request::Args;

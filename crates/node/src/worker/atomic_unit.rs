@@ -7,14 +7,13 @@
 
 use crate::clients::conn::Conn;
 use crate::notify::pubsub::count_receivers;
-use crate::server_commands::ServerSpec;
 use crate::worker::WorkerState;
-use crate::worker::command::Command;
 use crate::worker::execute::run_server_command;
 use crate::worker::handlers::driver;
 use quorate_base::{Index, ShardId};
 use quorate_data::command::Keys;
 use quorate_data::{Db, Error};
+use quorate_node_context::command::{Command, ServerEntry};
 use quorate_protocol::ids::NO_CONN;
 use quorate_protocol::request::Args;
 
@@ -126,7 +125,7 @@ pub(crate) fn publish_all(worker: &mut WorkerState, messages: Vec<Args>) {
 /// Defers a `PUBLISH` or `SPUBLISH` until the unit commits. Returns the number of receivers.
 pub(crate) fn publish_at_commit(
     worker: &mut WorkerState,
-    spec: &'static ServerSpec,
+    spec: &'static ServerEntry,
     args: &[&[u8]],
 ) -> i64 {
     if !driver(worker).publish_later(args) {

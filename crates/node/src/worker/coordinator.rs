@@ -19,9 +19,7 @@ use crate::distributed_txn::coordinator::batch::{
 use crate::distributed_txn::coordinator::{Coordinator, Formed, hash_of};
 use crate::distributed_txn::locks::worker::refuse_part;
 use crate::gateway::{REQUEST_MS, extra_timeout_ms};
-use crate::long_work;
 use crate::membership::hosting::worker::reaches_quorum;
-use crate::worker::command::Command;
 use crate::worker::coordinator::failure::{Disposition, Failure};
 use crate::worker::handlers::driver;
 use crate::worker::leader::{answer_ended_wait, answer_gateway};
@@ -31,6 +29,8 @@ use quorate_base::{Millis, ShardId};
 use quorate_data::command::{KeyPositions, Split, flag};
 use quorate_data::prepared::TransactionId;
 use quorate_data::requests::RequestId;
+use quorate_node_context::command::Command;
+use quorate_node_context::long_work;
 use quorate_protocol::peer::answer::{HOLDS, ShardAnswer};
 use quorate_protocol::peer::message::{Body, Cancel};
 use quorate_protocol::replies;

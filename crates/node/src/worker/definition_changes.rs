@@ -9,16 +9,17 @@
 //! change after the transaction does that.
 
 use crate::clients::conn::Conn;
-use crate::long_work;
-use crate::script::functions::{KEY, broadcast_definitions, send_change, store};
-use crate::script::staging::Staged;
+use crate::script::functions::{broadcast_definitions, send_change, store};
 use crate::server_commands::config;
 use crate::worker::atomic_unit::publish_deferred;
-use crate::worker::command::Command;
 use crate::worker::execute::{begin_next_turn, run_server_command};
 use crate::worker::{WorkerState, definition_commit};
 use quorate_cluster::definitions::{Definitions, Known};
 use quorate_data::command::Trait;
+use quorate_node_context::command::Command;
+use quorate_node_context::functions::KEY;
+use quorate_node_context::functions::staging::Staged;
+use quorate_node_context::long_work;
 use quorate_protocol::ids::ReplyId;
 use quorate_protocol::replies;
 use quorate_protocol::request::Args;

@@ -10,11 +10,9 @@
 //!   their locks and holds, and the coordinator its messages, until all linked nodes use the new
 //!   definitions. So nothing that follows the transaction runs with the old ones.
 
-use crate::long_work;
 use crate::server_commands::connection::PING;
-use crate::server_commands::{ServerSpec, command};
+use crate::server_commands::{ServerSpec, command, table};
 use crate::worker::WorkerState;
-use crate::worker::command::Command;
 use crate::worker::handlers::membership;
 use quorate_base::ShardId;
 use quorate_base::codec::Reader;
@@ -23,6 +21,8 @@ use quorate_cluster::{Change, ClusterMap, MAP_KEY, definitions};
 use quorate_data::Spec;
 use quorate_data::command::{Keys, flag};
 use quorate_data::prepared::TransactionId;
+use quorate_node_context::command::Command;
+use quorate_node_context::long_work;
 use quorate_protocol::plan::Part;
 use quorate_protocol::request::Args;
 use quorate_resp::ErrorReply;
@@ -46,7 +46,7 @@ pub(crate) const LOCK: Spec = Spec::write("definitions|lock", 3, Keys::EVERY, |c
 pub(crate) fn command_for(change: &Change) -> (Command, Args) {
     let mut bytes = Vec::new();
     change.encode(&mut bytes);
-    (Command::Server(&STAGE), Args::new(&[STAGE.name.as_bytes(), &bytes]))
+    (table::listed(&STAGE), Args::new(&[STAGE.name.as_bytes(), &bytes]))
 }
 
 #[inline]

@@ -8,11 +8,8 @@ use crate::clients::databases::worker::shards_wanted;
 use crate::clients::job::Work;
 use crate::clients::output::Output;
 use crate::eventual::handler::refusals::check_mergeable;
-use crate::executor;
-use crate::executor::{Call, Done, Mode, TRANSACTION_TOO_LARGE, keys_of, owned};
-use crate::metrics::calls::Called;
-use crate::script::{SINCE, run_script};
-use crate::server_commands::ServerSpec;
+use crate::script::run_script;
+use crate::server_commands::table;
 use crate::shards::Trace;
 use crate::worker::dispatch::{Command, ShardList};
 use crate::worker::leader::divide_turn;
@@ -24,6 +21,10 @@ use quorate_data::commands::in_database;
 use quorate_data::events::Classes;
 use quorate_data::keyspace::LookUps;
 use quorate_data::{Error, Spec, database};
+use quorate_node_context::call;
+use quorate_node_context::call::{Call, Done, Mode, TRANSACTION_TOO_LARGE, keys_of, owned};
+use quorate_node_context::command::{SINCE, ServerEntry};
+use quorate_node_context::metrics::calls::Called;
 use quorate_protocol::calls::Caller;
 use quorate_protocol::request::{Args, Origin};
 use quorate_resp::Proto;
@@ -128,7 +129,7 @@ fn execute_unheld(
         output.buffer().truncate(start);
     } else if !matches!(result, Ok(Some(_))) {
         if let Err(error) = &result {
-            executor::refuse(output.buffer(), start, proto, error);
+            call::refuse(output.buffer(), start, proto, error);
         }
         let caller = Caller::Owner(output.owner);
         note_call(worker, spec, args, &output.buffer()[start..], Some(caller));
@@ -238,7 +239,7 @@ pub(crate) fn try_in(
     let result = run_call(worker, &call, &mut reply);
     worker.replicas.shards.db.pin(pinned);
     if let Err(error) = &result {
-        executor::refuse(&mut reply, 0, proto, error);
+        call::refuse(&mut reply, 0, proto, error);
     }
     if !matches!(result, Ok(Some(_))) && !worker.executor.scripts.is_rolled_back() {
         note_call(worker, spec, args, &reply, caller);
@@ -363,11 +364,11 @@ pub(crate) fn note_call(
 pub(crate) fn run_server_command(
     worker: &mut WorkerState,
     conn: &mut Conn,
-    spec: &'static ServerSpec,
+    spec: &'static ServerEntry,
     args: &[&[u8]],
 ) {
     let start = conn.output.mark();
-    (spec.run)(worker, conn, args);
+    table::run(worker, conn, spec, args);
     let reply = conn.output.buffer().get(start..).unwrap_or_default();
     let (reply_bytes, failed) = (reply.len(), reply.first() == Some(&b'-'));
     if failed {

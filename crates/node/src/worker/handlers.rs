@@ -27,7 +27,7 @@ pub(crate) fn proposer(worker: &mut WorkerState) -> Proposer<'_> {
         topology: &worker.cx.topology,
         shards: &mut worker.replicas.shards,
         links: &worker.cx.links,
-        events: &mut worker.sessions.notifications.events,
+        events: &mut worker.cx.events,
     }
 }
 
@@ -66,7 +66,7 @@ pub(crate) fn replicator(worker: &mut WorkerState) -> Replicator<'_> {
         shards: &mut worker.replicas.shards,
         links: &mut worker.cx.links,
         sizes: &mut worker.replicas.maintenance.sizes,
-        events: &mut worker.sessions.notifications.events,
+        events: &mut worker.cx.events,
     }
 }
 
@@ -98,6 +98,7 @@ pub(crate) fn notifier(worker: &mut WorkerState) -> Notifier<'_> {
         links: &mut worker.cx.links,
         clients: &mut worker.sessions.clients,
         notifications: &mut worker.sessions.notifications,
+        events: &mut worker.cx.events,
         routes: &worker.router.routes,
         surveys: &mut worker.sessions.surveys,
     }
@@ -182,7 +183,7 @@ pub(crate) fn migrator(worker: &mut WorkerState) -> Migrator<'_> {
         turn: &mut worker.cx.turn,
         shards: &mut worker.replicas.shards,
         links: &worker.cx.links,
-        events: &mut worker.sessions.notifications.events,
+        events: &mut worker.cx.events,
         dynamic: &mut worker.control.dynamic,
     }
 }

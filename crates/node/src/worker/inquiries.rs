@@ -5,12 +5,12 @@
 
 use crate::clients::conn::Conn;
 use crate::clients::interruptions::{Asker, Inquirer};
-use crate::links::Links;
 use crate::server_commands::ask::answer_to;
 use crate::worker::{WorkerState, on_reply};
 use quorate_base::Millis;
 use quorate_base::ids::NodeId;
 use quorate_cluster::Feature;
+use quorate_node_context::links::Links;
 use quorate_protocol::ids::{ConnId, ReplyId, WorkerId};
 use quorate_protocol::message::{Answer, ClientFilter, Message, Question};
 use quorate_protocol::peer::Address;

@@ -9,13 +9,14 @@
 use crate::clients::conn::{Conn, Parked};
 use crate::notify::tracking::worker::{changes_tracking, invalidate_after_reply};
 use crate::server_commands::connection::{PING, SELECT};
-use crate::worker::command::Command;
+use crate::server_commands::table;
 use crate::worker::definition_changes::{Rehearsal, reply_when_known};
 use crate::worker::execute::run_server_command;
 use crate::worker::{WorkerState, put_back};
 use quorate_base::mutation;
 use quorate_base::mutation::Mutation;
 use quorate_data::command::{Channels, Trait, flag};
+use quorate_node_context::command::Command;
 use quorate_protocol::ids::{ConnId, ReplyId};
 use quorate_protocol::request::Args;
 use quorate_resp::{Reply, take_value};
@@ -45,7 +46,7 @@ impl LocalCommands {
         let rehearsal = stages.then(|| Rehearsal::new(worker, conn, &queued));
         let sent = &mut conn.multi.as_mut()?.queued;
         for entry in sent.iter_mut().filter(|(command, _)| is_local(*command)) {
-            *entry = (Command::Server(&PING), Args::new(&[PING.name.as_bytes()]));
+            *entry = (table::listed(&PING), Args::new(&[PING.name.as_bytes()]));
         }
         rehearsal.iter().for_each(|rehearsal| rehearsal.substitute(sent));
         Some(Box::new(Self { queued, rehearsal }))
@@ -71,7 +72,7 @@ pub(crate) fn load_scripts(worker: &mut WorkerState, conn: &mut Conn) {
         let Command::Server(spec) = command else { continue };
         let start = conn.output.mark();
         conn.in_exec = true;
-        (spec.run)(worker, conn, &args.slices());
+        table::run(worker, conn, spec, &args.slices());
         conn.in_exec = false;
         conn.output.buffer().truncate(start);
     }

@@ -2,7 +2,7 @@
 //! roles.
 
 use crate::clients::blocked::cancel;
-use crate::clients::swap::worker::tick_swaps;
+use crate::clients::swap::tick_swaps;
 use crate::clients::wait::worker::tick_waits;
 use crate::distributed_txn::driver::replan_transactions;
 use crate::distributed_txn::holds::Holds;
@@ -19,7 +19,7 @@ use crate::membership::hosting::worker::{begin_founded, check_members, resume_le
 use crate::membership::members::{check_map, dynamic_deadline, tick_dynamic};
 use crate::membership::rollout::worker as rollout;
 use crate::migration::source::worker::check_seal;
-use crate::notify::events::worker::publish_events;
+use crate::notify::events::publish_events;
 use crate::notify::subscribers::worker::end_surveys;
 use crate::notify::tracking::worker::tick_tracking;
 use crate::replication::pace;
@@ -112,7 +112,7 @@ pub(crate) fn replica_deadline(worker: &WorkerState) -> Option<Millis> {
     let early = worker.admin.early_questions.deadline();
     [
         tracking,
-        worker.cx.swapping.deadline(),
+        worker.sessions.swaps.deadline(&worker.cx.swapping),
         early,
         first,
         slowness,

@@ -21,9 +21,6 @@ use crate::distributed_txn::driver::transaction_request;
 use crate::gateway::{REQUEST_MS, extra_timeout_ms};
 use crate::membership::hosting::worker::reaches_quorum;
 use crate::migration::target::request_elsewhere;
-use crate::residency::admission::RuleCheck;
-use crate::server_commands::ServerSpec;
-use crate::worker::command::Command;
 use crate::worker::dispatch::ShardList;
 use crate::worker::execute::run_server_command;
 use crate::worker::forwarding::on_ordered_request;
@@ -37,6 +34,8 @@ use quorate_base::rare::RarePath;
 use quorate_base::{Index, ShardId, mutation};
 use quorate_data::command::{Channels, KeyPositions, Trait, flag};
 use quorate_data::{Spec, database, timeout};
+use quorate_node_context::command::{Command, ServerEntry};
+use quorate_node_context::residency::RuleCheck;
 use quorate_protocol::ids::{ConnId, ReplyId, home};
 use quorate_protocol::message::{Message, Ordering, Requested, Returned};
 use quorate_protocol::peer::answer::ShardAnswer;
@@ -159,7 +158,7 @@ fn can_order_exec(worker: &WorkerState, conn: &Conn) -> bool {
             }))
 }
 
-fn can_publish_later(worker: &WorkerState, spec: &ServerSpec) -> bool {
+fn can_publish_later(worker: &WorkerState, spec: &ServerEntry) -> bool {
     // The other forms may redirect, or ask other nodes for their subscribers.
     spec.channels == Channels::Published
         && !spec.has_keys()

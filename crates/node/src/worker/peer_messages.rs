@@ -2,15 +2,14 @@
 
 use crate::archive::worker::{on_backup_marker, send_marker};
 use crate::eventual::handler::on_eventual_message;
-use crate::links::VERY_LONG_BYTES;
 use crate::membership::hosting::worker::{check_reachability, on_leads, on_removed};
 use crate::membership::members::on_map;
 use crate::membership::rollout::worker as rollout;
-use crate::notify::events::worker::show_events;
+use crate::notify::events::show_events;
 use crate::notify::pubsub::publish_here;
 use crate::notify::subscribers::worker::{on_subscribed, survey_without};
 use crate::notify::tracking::worker::{on_changes, on_tracked, on_unnamed_reads, track_link};
-use crate::redis_sync::worker::{on_follower_gone, on_source_of_node, send_source};
+use crate::redis_sync::{on_follower_gone, on_source_of_node, send_source};
 use crate::replication::replica::LongEntry;
 use crate::replication::snapshot::note_queue_progress;
 use crate::replication::snapshot::worker::{on_chunk, on_chunk_received, on_want};
@@ -32,6 +31,7 @@ use quorate_base::{Millis, ShardId};
 use quorate_cluster::LEVEL;
 use quorate_cluster::status::PeerAbout;
 use quorate_data::watchers::Changes;
+use quorate_node_context::links::VERY_LONG_BYTES;
 use quorate_protocol::event::Effect;
 use quorate_protocol::ids::{Time, WorkerId, home};
 use quorate_protocol::message::{Asker, SizeReport};
@@ -278,7 +278,9 @@ fn on_shard_message(worker: &mut WorkerState, from: NodeId, shard: ShardId, mess
         PeerMessage::Removed { index } => on_removed(worker, shard, index),
         PeerMessage::Map(bytes) => on_map(worker, from, &bytes),
         PeerMessage::Report(report) => scheduler(worker).on_report(*report),
-        PeerMessage::SwapReady(ready) => worker.cx.swapping.on_ready(from, ready),
+        PeerMessage::SwapReady(ready) => {
+            worker.sessions.swaps.on_ready(&worker.cx.swapping, from, ready)
+        }
         PeerMessage::Order(order) => on_order(worker, order),
         PeerMessage::Claim { reaches } => on_claim(worker, from, shard, &reaches),
         PeerMessage::Eventual(message) => on_eventual_message(worker, from, shard, message),

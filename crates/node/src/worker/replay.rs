@@ -1,7 +1,6 @@
 //! Applies committed entries on a follower. An entry that needs stored data waits for it, and so do
 //! those behind it, whose data is read meanwhile.
 
-use crate::long_work;
 use crate::replication::replica::Phase;
 use crate::replication::unapplied::Unapplied;
 use crate::worker::WorkerState;
@@ -11,6 +10,7 @@ use quorate_base::ShardId;
 use quorate_base::rare::RarePath;
 use quorate_data::Keyspace;
 use quorate_log::Entry;
+use quorate_node_context::long_work;
 
 /// The payloads of a shard's waiting entries.
 /// At the bound: the worker reads their data itself, which slows down its acknowledgements.

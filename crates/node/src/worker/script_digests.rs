@@ -5,9 +5,9 @@
 
 use crate::script::{learn_script, own_args};
 use crate::worker::WorkerState;
-use crate::worker::command::{Command, Commands};
 use quorate_base::ShardId;
 use quorate_data::command::flag;
+use quorate_node_context::command::{Command, Commands};
 use quorate_protocol::peer::message::Request;
 use quorate_protocol::request::Args;
 

@@ -1,11 +1,9 @@
 //! Connects reads with bounded staleness (`stale_reads.rs`) to the gateway, the log and the executor.
 
-use crate::executor::{Mode, keys_of};
 use crate::stale_reads::handler::Step;
 use crate::stale_reads::queue::Queued;
 use crate::stale_reads::setting::is_eligible;
 use crate::worker::WorkerState;
-use crate::worker::command::Command;
 use crate::worker::execute::execute_in;
 use crate::worker::forwarding::{answered, caller, enqueue, on_client_request, pump_requests};
 use crate::worker::handlers::{loader, proposer, stale_reader};
@@ -19,6 +17,8 @@ use quorate_cluster::staleness::Fallback;
 use quorate_data::command::KeyPositions;
 use quorate_data::commands::demand::Execution;
 use quorate_data::keyspace::fetching::Wait;
+use quorate_node_context::call::{Mode, keys_of};
+use quorate_node_context::command::Command;
 use quorate_protocol::calls::Caller;
 use quorate_protocol::ids::{ReplyId, home};
 use quorate_protocol::message::Message;

@@ -2,7 +2,7 @@
 
 use crate::gateway::REQUEST_MS;
 use crate::membership::hosting::worker::reaches_quorum;
-use crate::redis_sync::worker::following_status;
+use crate::redis_sync::following_status;
 use crate::replication::replica::Phase;
 use crate::scheduler::placement_status;
 use crate::server_commands::answers::stats_now;

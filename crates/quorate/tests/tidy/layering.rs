@@ -87,8 +87,15 @@ const POLICIES: &[Policy] = &[
         rules: Rules::Pure,
     },
     Policy {
+        name: "node-context",
+        inner: &["base", "resp", "data", "log", "cluster", "protocol", "script"],
+        outer: &[],
+        rules: Rules::Pure,
+    },
+    Policy {
         name: "node",
         inner: &[
+            "node-context",
             "base",
             "archive",
             "resp",

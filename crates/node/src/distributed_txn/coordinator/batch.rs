@@ -1,14 +1,14 @@
 //! A batch: requests that execute in sequence and commit as one distributed transaction.
 
-use super::time::BatchTime;
+use crate::distributed_txn::coordinator::time::BatchTime;
 use crate::distributed_txn::known_commits::KnownCommits;
-use crate::long_work::VALUE_BYTES;
-use crate::script::instances::ExecutionId;
 use quorate_base::ids::NodeId;
 use quorate_base::{Millis, ShardId};
 use quorate_data::place::SpaceMap;
 use quorate_data::prepared::TransactionId;
 use quorate_data::watchers::Author;
+use quorate_node_context::functions::instances::ExecutionId;
+use quorate_node_context::long_work::VALUE_BYTES;
 use quorate_protocol::peer::message::Hold;
 use quorate_protocol::peer::stale::Shown;
 use quorate_protocol::plan::{Division, Part, Replies};

@@ -1,14 +1,14 @@
 //! Sends the parts of a transaction that runs shard by shard, and collects their replies.
 
-use super::{OneByOne, Target};
 use crate::distributed_txn::driver::{Driver, Next, Stage, Transaction};
+use crate::distributed_txn::one_by_one::{OneByOne, Target};
 use crate::eventual::handler::ACROSS_SHARDS;
-use crate::executor::keys_of;
-use crate::worker::command::Command;
 use quorate_base::ShardId;
 use quorate_cluster::SpaceKind;
 use quorate_data::command::Split;
 use quorate_data::place::HASH_BITS;
+use quorate_node_context::call::keys_of;
+use quorate_node_context::command::Command;
 use quorate_protocol::message::Requested;
 use quorate_protocol::peer::answer::ShardAnswer;
 use quorate_protocol::peer::message::Body;

@@ -7,12 +7,9 @@ use crate::distributed_txn::read_set::{ActiveReadSet, Executed, MissingInputs};
 use crate::distributed_txn::remote_key::{RemoteKey, run_on_read_set};
 use crate::distributed_txn::scouting::{Scouting, Step};
 use crate::distributed_txn::script_batches::Stopwatch;
-use crate::executor::{Call, Mode, owned};
-use crate::worker::command::Command;
 use crate::worker::execute::{note_call, run_call};
 use crate::worker::handlers::driver;
 use crate::worker::{WorkerState, definition_commit};
-use crate::{executor, long_work};
 use quorate_base::ShardId;
 use quorate_base::limits::COMMAND_BYTES_MAX;
 use quorate_cluster::config::Limits;
@@ -20,6 +17,9 @@ use quorate_data::Db;
 use quorate_data::command::flag;
 use quorate_data::keyspace::events::Classes;
 use quorate_data::value::entry::Entry;
+use quorate_node_context::call::{Call, Mode, owned};
+use quorate_node_context::command::Command;
+use quorate_node_context::{call, long_work};
 use quorate_protocol::plan::{ReadSetCommands, ScriptInputs};
 use quorate_protocol::request::Args;
 use quorate_resp::Proto;
@@ -299,7 +299,7 @@ fn execute_or_defer(
     match done {
         Ok(block) => read_set.again = block.map(|block| (owned(&args, &block), block)),
         Err(error) => {
-            executor::refuse(&mut reply, 0, proto, &error);
+            call::refuse(&mut reply, 0, proto, &error);
             read_set.failure = Some(error).filter(|it| it.is_failure() && !read_set.is_guess());
         }
     }

@@ -3,7 +3,6 @@
 use crate::distributed_txn::locks::worker::break_cycles;
 use crate::distributed_txn::participant::Participant;
 use crate::distributed_txn::recovery::{AGAIN_MS, FORGET_MS, Grace, RecoveryTasks, TIMEOUT_MS};
-use crate::executor::Done;
 use crate::gateway::REQUEST_ROUND_TRIPS;
 use crate::membership::rollout::{Sequel, worker as rollout};
 use crate::replication::proposer::Proposer;
@@ -17,6 +16,7 @@ use quorate_base::{Index, Millis, ShardId};
 use quorate_cluster::Feature;
 use quorate_data::prepared::TransactionId;
 use quorate_data::requests::{RequestId, RequestState};
+use quorate_node_context::call::Done;
 use quorate_protocol::peer::message::Body;
 use quorate_protocol::request::{InternalRequest, PendingRequest};
 use std::collections::{BTreeSet, VecDeque};

@@ -1,18 +1,18 @@
 //! Rejects the commands that eventual spaces do not support.
 
 use crate::distributed_txn::read_set::has_read_set;
-use crate::executor::keys_of;
-use crate::redis_sync::RedisSync;
 use crate::shards::repair::Repair;
-use crate::topology::Topology;
 use crate::worker::WorkerState;
-use crate::worker::command::Command;
 use crate::worker::handlers::{eventual_view, space_rules};
 use quorate_base::ShardId;
 use quorate_cluster::SpaceKind;
 use quorate_cluster::config::{Config, Space};
 use quorate_data::command::{Keys, Merging, Split, flag};
 use quorate_data::{Error, Spec};
+use quorate_node_context::call::keys_of;
+use quorate_node_context::command::Command;
+use quorate_node_context::redis_sync::RedisSync;
+use quorate_node_context::topology::Topology;
 use quorate_protocol::peer::message::Body;
 use quorate_protocol::request::Args;
 use quorate_resp::{ErrorReply, error_reply};

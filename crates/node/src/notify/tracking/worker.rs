@@ -3,19 +3,19 @@
 use crate::clients::conn::{Conn, Parked};
 use crate::clients::memory;
 use crate::clients::unread::cut_off;
-use crate::executor::keys_of;
 use crate::notify::Notifier;
 use crate::notify::tracking::{
     ASK_AGAIN_MS, CONFIRM_MS, ClientTracking, PendingConfirmation, Tracking,
 };
-use crate::worker::command::Command;
-use crate::worker::handlers::{authenticator, notifier};
+use crate::worker::handlers::notifier;
 use crate::worker::{WorkerState, on_reply};
 use quorate_base::Millis;
 use quorate_base::ids::NodeId;
 use quorate_data::command::{Trait, flag};
 use quorate_data::database;
 use quorate_data::watchers::Changes;
+use quorate_node_context::call::keys_of;
+use quorate_node_context::command::Command;
 use quorate_protocol::ids::{ConnId, NO_CONN, ReplyId, WorkerId};
 use quorate_protocol::message::{
     Forget, Message, Question, TrackingMode, TrackingOptions, UnnamedReads,
@@ -101,7 +101,7 @@ pub(crate) fn on_unnamed_reads(
         let Some(user) = worker.cx.functions.known.definitions.users.get(&user).cloned() else {
             continue;
         };
-        let rights = authenticator(worker).rights_of(&user);
+        let rights = worker.cx.functions.rights_of(&worker.cx.commands, &user);
         let readable = keys.iter().filter(|key| rights.may_read(database::name(key)));
         let readable: Vec<Vec<u8>> = readable.cloned().collect();
         if !may_be_stale {

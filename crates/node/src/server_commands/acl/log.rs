@@ -6,10 +6,10 @@ use crate::clients::conn::Conn;
 use crate::server_commands::ask::ask;
 use crate::server_commands::client::client_line;
 use crate::server_commands::{ServerSpec, command, wrong_subcommand};
-use crate::users::rights::Denied;
 use crate::worker::WorkerState;
 use quorate_base::Millis;
 use quorate_data::parse::{integer, is_word};
+use quorate_node_context::rights::Denied;
 use quorate_protocol::message::{Denial, Question};
 use std::collections::VecDeque;
 
@@ -49,16 +49,6 @@ fn log(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
         _ => return conn.error(&wrong_subcommand("ACL", args[1])),
     };
     ask(worker, conn, &Question::Denials(count));
-}
-
-impl Denied {
-    fn reason(&self) -> (&'static str, &[u8]) {
-        match self {
-            Self::Command(name) => ("command", name.as_bytes()),
-            Self::Key(key) => ("key", key),
-            Self::Channel(channel) => ("channel", channel),
-        }
-    }
 }
 
 /// Logs a permission failure.

@@ -1,7 +1,6 @@
 //! Commits a batch: one entry in the coordinator's log holds the decision and each member's reply.
 
 use crate::distributed_txn::coordinator::batch::{AT_DECISION, Access, Batch, Member, Stage};
-use crate::executor::Done;
 use crate::worker::atomic_unit::{abort_text, commit_unit};
 use crate::worker::coordinator::failure::{Disposition, Failure};
 use crate::worker::coordinator::{Step, failure, release, state};
@@ -14,6 +13,7 @@ use quorate_base::rare::RarePath;
 use quorate_data::Error;
 use quorate_data::keyspace::slot_ownership::Role;
 use quorate_data::requests::RequestState;
+use quorate_node_context::call::Done;
 use quorate_protocol::peer::Address;
 use quorate_protocol::peer::message::PeerMessage;
 use quorate_protocol::peer::stale::StaleMessage;

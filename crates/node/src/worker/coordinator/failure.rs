@@ -3,15 +3,15 @@
 
 use crate::distributed_txn::coordinator::batch::{Access, Batch, Cohort, Member, Needs};
 use crate::distributed_txn::locks::worker::refuse_part;
-use crate::executor::Done;
 use crate::migration::target::give_back;
-use crate::residency::admission::RuleCheck;
 use crate::worker::WorkerState;
 use crate::worker::coordinator::{decision, end, state};
 use crate::worker::leader::finish;
 use quorate_base::rare::RarePath;
 use quorate_base::{Millis, ShardId};
 use quorate_data::requests::RequestState;
+use quorate_node_context::call::Done;
+use quorate_node_context::residency::RuleCheck;
 use quorate_protocol::peer::answer::{ShardAnswer, contended, more_keys};
 use quorate_protocol::peer::message::Hold;
 use quorate_protocol::replies;

@@ -17,9 +17,7 @@ use crate::distributed_txn::read_set::{
 };
 use crate::distributed_txn::scouting::{FIRST_ROUND, Scouting};
 use crate::distributed_txn::script_batches::Stopwatch;
-use crate::residency::admission::RuleCheck;
 use crate::worker::atomic_unit::abort_text;
-use crate::worker::command::Command;
 use crate::worker::coordinator::failure::{Disposition, Failure};
 use crate::worker::coordinator::steps::may_fetch;
 use crate::worker::coordinator::{Step, failure, state};
@@ -33,6 +31,8 @@ use quorate_data::command::flag;
 use quorate_data::db::{READ_SET_BYTES_MAX, READ_SET_TOO_LARGE};
 use quorate_data::prepared::PREPARED_BYTES_MAX;
 use quorate_data::read_set::DROP;
+use quorate_node_context::command::Command;
+use quorate_node_context::residency::RuleCheck;
 use quorate_protocol::blocking::CONTENTION_MS;
 use quorate_protocol::message::Requested;
 use quorate_protocol::peer::answer::{HOLDS, ShardAnswer, contended_places};

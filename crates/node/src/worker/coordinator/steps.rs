@@ -1,18 +1,18 @@
 //! Fetches what a scouting execution waits for; see `distributed_txn/scouting.rs`.
 
-use super::Step;
-use super::rounds::{ask_to_fetch, widen};
 use crate::distributed_txn::coordinator::batch::{Batch, Stage};
 use crate::distributed_txn::driver::replies_of;
 use crate::distributed_txn::read_set::answered::fetched_keys;
 use crate::distributed_txn::read_set::{Execution, MissingInputs};
 use crate::distributed_txn::remote_key::ask_to_try;
 use crate::distributed_txn::script_batches::Stopwatch;
-use crate::residency::admission::RuleCheck;
 use crate::worker::WorkerState;
+use crate::worker::coordinator::Step;
+use crate::worker::coordinator::rounds::{ask_to_fetch, widen};
 use quorate_base::ShardId;
 use quorate_base::rare::RarePath;
 use quorate_data::prepared::TransactionId;
+use quorate_node_context::residency::RuleCheck;
 use quorate_protocol::plan::Division;
 use std::collections::BTreeMap;
 

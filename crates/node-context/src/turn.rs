@@ -23,47 +23,47 @@ const LAG_MS: Millis = 5;
 
 /// The time, randomness and outputs of the current turn.
 #[derive(Debug)]
-pub(crate) struct Turn {
+pub struct Turn {
     /// The turn's sequence number, from 1.
-    pub(crate) number: u64,
+    pub number: u64,
     /// The turn has received an event.
-    pub(crate) begun: bool,
+    pub begun: bool,
     /// Moves within a turn only after slow commands. Between turns it goes back only when the wall clock is corrected.
-    pub(crate) now: Time,
+    pub now: Time,
     /// The latest clock reading. Logs use it because `now` may predate the arrival of their
     /// messages.
-    pub(crate) latest: Time,
+    pub latest: Time,
     /// The first and the last reading of the script clock since `now` was set.
     readings: Option<(Millis, Millis)>,
     /// The last result of `TIME`.
     last_time_us: u64,
-    pub(crate) prng: Prng,
+    pub prng: Prng,
     /// Shards with an open batch, to be proposed at the end of the turn.
-    pub(crate) touched: Vec<ShardId>,
+    pub touched: Vec<ShardId>,
     /// Bytes of effects not yet proposed.
-    pub(crate) changed_bytes: usize,
-    pub(crate) effects: Vec<Effect>,
+    pub changed_bytes: usize,
+    pub effects: Vec<Effect>,
     /// Replies to requests of this node, delivered before the turn ends.
-    pub(crate) replies: Vec<(Origin, Vec<u8>)>,
+    pub replies: Vec<(Origin, Vec<u8>)>,
     /// Ordered requests of this node that go back to their clients' workers.
-    pub(crate) returned: Vec<Returned>,
+    pub returned: Vec<Returned>,
     /// Cumulative counters of the gateways' replies.
-    pub(crate) traffic: Traffic,
+    pub traffic: Traffic,
     /// Formats and parses the request ids that clients see.
-    pub(crate) request_ids: RequestIds,
+    pub request_ids: RequestIds,
     reached: Reached,
 }
 
 /// The real time and randomness, saved while a [`ScriptInputs`] overrides them.
 #[derive(Debug)]
-pub(crate) struct SavedInputs {
+pub struct SavedInputs {
     wall_us: u64,
     last_time_us: u64,
     prng: Prng,
 }
 
 impl Turn {
-    pub(crate) fn new(seed: u64) -> Self {
+    pub fn new(seed: u64) -> Self {
         Self {
             // Startup work before the first event counts as a turn.
             number: 1,
@@ -85,14 +85,14 @@ impl Turn {
     }
 
     /// Notes a reading of the clocks. The wall clock is taken as it is, also when it was set back.
-    pub(crate) fn check_clocks(&mut self, now: Time) {
+    pub fn check_clocks(&mut self, now: Time) {
         if now.mono >= self.latest.mono {
             self.latest = now;
         }
     }
 
     /// Sets the time of the turn that begins.
-    pub(crate) fn advance(&mut self, now: Time) {
+    pub fn advance(&mut self, now: Time) {
         let is_corrected =
             now.mono >= self.now.mono && clock::is_corrected(self.now.wall, now.wall);
         if is_corrected {
@@ -102,18 +102,18 @@ impl Turn {
     }
 
     /// Starts to measure the turn, before a command that may be slow.
-    pub(crate) fn begin_timing(&mut self, read: fn() -> Millis) {
+    pub fn begin_timing(&mut self, read: fn() -> Millis) {
         self.readings.get_or_insert_with(|| [read(); 2].into());
     }
 
-    pub(crate) fn note_reading(&mut self, ms: Millis) {
+    pub fn note_reading(&mut self, ms: Millis) {
         self.readings.iter_mut().for_each(|(_, last)| *last = ms);
     }
 
     /// Moves the wall clock past slow commands, so that a later TTL does not count from before them.
     /// Returns whether it has moved.
     #[inline]
-    pub(crate) fn catch_up(&mut self) -> bool {
+    pub fn catch_up(&mut self) -> bool {
         let Some((first, last)) = self.readings.take_if(|(first, last)| *last >= *first + LAG_MS)
         else {
             return false;
@@ -126,13 +126,13 @@ impl Turn {
 
     /// Returns the wall clock in microseconds for commands. It increases strictly even within a
     /// turn, because applications order calls by it.
-    pub(crate) fn next_time_us(&mut self) -> u64 {
+    pub fn next_time_us(&mut self) -> u64 {
         self.last_time_us = self.now.wall_us.max(self.last_time_us + 1);
         self.last_time_us
     }
 
     /// Overrides time and randomness with `chance`, so that re-execution is deterministic.
-    pub(crate) fn override_chance(&mut self, chance: ScriptInputs) -> SavedInputs {
+    pub fn override_chance(&mut self, chance: ScriptInputs) -> SavedInputs {
         let prng = std::mem::replace(&mut self.prng, Prng::new(chance.seed));
         let real = SavedInputs { wall_us: self.now.wall_us, last_time_us: self.last_time_us, prng };
         (self.now.wall_us, self.last_time_us) = (chance.time_us, chance.time_us - 1);
@@ -140,7 +140,7 @@ impl Turn {
     }
 
     /// Returns the current time and randomness, to continue from later.
-    pub(crate) fn save_chance(&self) -> SavedInputs {
+    pub fn save_chance(&self) -> SavedInputs {
         SavedInputs {
             wall_us: self.now.wall_us,
             last_time_us: self.last_time_us,
@@ -149,7 +149,7 @@ impl Turn {
     }
 
     /// Restores saved time and randomness.
-    pub(crate) fn restore_chance(&mut self, real: SavedInputs) {
+    pub fn restore_chance(&mut self, real: SavedInputs) {
         self.now.wall_us = real.wall_us;
         self.last_time_us = self.last_time_us.max(real.last_time_us);
         self.prng = real.prng;
@@ -157,22 +157,22 @@ impl Turn {
 
     /// Sends a message to another worker of this node.
     #[inline]
-    pub(crate) fn send(&mut self, to: WorkerId, message: Message) {
+    pub fn send(&mut self, to: WorkerId, message: Message) {
         self.effects.push(Effect::Message { to, message: Box::new(message) });
     }
 
     /// Sends a message to every other worker of this node.
-    pub(crate) fn broadcast(&mut self, topology: &Topology, message: &dyn Fn() -> Message) {
+    pub fn broadcast(&mut self, topology: &Topology, message: &dyn Fn() -> Message) {
         topology.other_workers().for_each(|worker| self.send(worker, message()));
     }
 
     /// Sends a question to every other worker of this node, without waiting for the answers.
-    pub(crate) fn broadcast_question(&mut self, topology: &Topology, question: &Question) {
+    pub fn broadcast_question(&mut self, topology: &Topology, question: &Question) {
         self.broadcast(topology, &|| Message::Ask { job: NO_JOB, question: question.clone() });
     }
 
     /// Emits a shard event for the node's log.
-    pub(crate) fn report_shard_event(
+    pub fn report_shard_event(
         &mut self,
         shard: ShardId,
         kind: ShardEventKind,
@@ -182,17 +182,17 @@ impl Turn {
     }
 
     /// Records that a rare path was reached.
-    pub(crate) fn mark(&mut self, path: RarePath) {
+    pub fn mark(&mut self, path: RarePath) {
         self.reached.mark(path);
     }
 
     /// Preserves the rare-path counts of a log that is being dropped.
-    pub(crate) fn keep_reached(&mut self, of_log: &Reached) {
+    pub fn keep_reached(&mut self, of_log: &Reached) {
         self.reached.add(of_log);
     }
 
     /// The rare paths that were reached since the worker began.
-    pub(crate) fn reached(&self) -> &Reached {
+    pub fn reached(&self) -> &Reached {
         &self.reached
     }
 }

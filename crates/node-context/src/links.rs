@@ -6,24 +6,26 @@
 //!
 //! This module interprets only messages about links, and does not know where shards are.
 
-pub(crate) mod fence;
-pub(crate) mod pieces;
+pub mod fence;
+pub mod pieces;
 
+use crate::links::fence::{Fence, Verdict};
+use crate::links::pieces::LongMessages;
 use crate::turn::Turn;
-use fence::{Fence, Verdict};
-use pieces::LongMessages;
-pub(crate) use pieces::VERY_LONG_BYTES;
-use quorate_base::Millis;
+pub use pieces::VERY_LONG_BYTES;
 use quorate_base::ids::NodeId;
 use quorate_base::mutation::ResidencyBug;
+use quorate_base::{Millis, ShardId};
 use quorate_cluster::Feature;
 use quorate_cluster::config::Config;
 use quorate_cluster::known::KnownMap;
 use quorate_cluster::status::{PeerAbout, PeerFacts};
 use quorate_protocol::event::Effect;
 use quorate_protocol::ids::WorkerId;
+use quorate_protocol::peer;
+use quorate_protocol::peer::eventual::EventualMessage;
 use quorate_protocol::peer::message::PeerMessage;
-use quorate_protocol::peer::{self, Address, BUSY_MS};
+use quorate_protocol::peer::{Address, BUSY_MS};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -32,11 +34,11 @@ const SAID_MS: Millis = 100;
 
 /// A worker's links to all other nodes.
 #[derive(Debug, Default)]
-pub(crate) struct Links {
+pub struct Links {
     /// This node; 0 if it is standalone.
-    pub(crate) node: NodeId,
+    pub node: NodeId,
     /// All nodes, ascending.
-    pub(crate) nodes: Vec<NodeId>,
+    pub nodes: Vec<NodeId>,
     /// This worker, to which pieces are acknowledged.
     worker: WorkerId,
     /// Messages longer than this are sent in pieces.
@@ -50,7 +52,7 @@ pub(crate) struct Links {
     said_busy_at: Millis,
     /// The maximum of the links' round trips.
     farthest_ms: Millis,
-    pub(crate) fence: Fence,
+    pub fence: Fence,
 }
 
 /// The link to one node.
@@ -77,7 +79,7 @@ struct Link {
 
 impl Links {
     /// Creates a link, initially down, to each node in `config`. A standalone node has none.
-    pub(crate) fn new(worker: WorkerId, config: &Config) -> Self {
+    pub fn new(worker: WorkerId, config: &Config) -> Self {
         let mut links = Self { worker, long_bytes: config.long_bytes, ..Self::default() };
         if let Some(cluster) = &config.cluster {
             links.node = cluster.node;
@@ -90,7 +92,7 @@ impl Links {
     }
 
     /// Sets the list of nodes. Links to removed nodes remain while they are up.
-    pub(crate) fn link(&mut self, nodes: Vec<NodeId>) {
+    pub fn link(&mut self, nodes: Vec<NodeId>) {
         self.nodes = nodes;
         if !self.nodes.contains(&self.node) {
             // This node was removed. The runtime sees that too, and stops it.
@@ -104,7 +106,7 @@ impl Links {
     }
 
     /// Drops the links of removed nodes, except live links, over which they learn of their removal.
-    pub(crate) fn forget_removed(&mut self) {
+    pub fn forget_removed(&mut self) {
         self.links.retain(|node, link| self.nodes.contains(node) || link.session != 0);
         self.update_farthest();
     }
@@ -112,7 +114,7 @@ impl Links {
     // --- link state --------------------------------------------------------------------------
 
     /// Marks a link as up at wall-clock time `now`. Returns false if the node is unknown.
-    pub(crate) fn on_up(&mut self, node: NodeId, now: Millis) -> bool {
+    pub fn on_up(&mut self, node: NodeId, now: Millis) -> bool {
         let Some(link) = self.links.get_mut(&node) else { return false };
         self.ever += 1;
         link.is_refused = false;
@@ -121,7 +123,7 @@ impl Links {
     }
 
     /// A node has refused a link. If it is linked anyway, the refusal came from a clone of it.
-    pub(crate) fn on_turned_away(&mut self, by: NodeId) {
+    pub fn on_turned_away(&mut self, by: NodeId) {
         if let Some(link) = self.links.get_mut(&by) {
             link.is_refused = link.session == 0;
             self.was_refused = true;
@@ -130,12 +132,12 @@ impl Links {
 
     /// Whether the cluster rejects this process. A majority that accepts it overrules a refusal, so
     /// that a clone of a stopped node cannot disable the others.
-    pub(crate) fn is_turned_away(&self) -> bool {
+    pub fn is_turned_away(&self) -> bool {
         self.was_refused && self.links.values().any(|link| link.is_refused) && !self.has_quorum()
     }
 
     /// Marks a link as down and drops its queued messages. Returns false if the node is unknown.
-    pub(crate) fn on_down(&mut self, node: NodeId, now: Millis) -> bool {
+    pub fn on_down(&mut self, node: NodeId, now: Millis) -> bool {
         let Some(link) = self.links.get_mut(&node) else { return false };
         link.begin(0, now);
         link.is_introduced = false;
@@ -147,34 +149,34 @@ impl Links {
     }
 
     /// The session of the link to `node`, while it is up.
-    pub(crate) fn session(&self, node: NodeId) -> Option<u64> {
+    pub fn session(&self, node: NodeId) -> Option<u64> {
         self.links.get(&node).map(|link| link.session).filter(|session| *session != 0)
     }
 
-    pub(crate) fn is_up(&self, node: NodeId) -> bool {
+    pub fn is_up(&self, node: NodeId) -> bool {
         self.session(node).is_some()
     }
 
     /// Returns the reachable peers.
-    pub(crate) fn reachable(&self) -> impl Iterator<Item = NodeId> {
+    pub fn reachable(&self) -> impl Iterator<Item = NodeId> {
         self.links.iter().filter(|(_, link)| link.session != 0).map(|(node, _)| *node)
     }
 
     /// Whether this node reaches a majority, itself included.
-    pub(crate) fn has_quorum(&self) -> bool {
+    pub fn has_quorum(&self) -> bool {
         self.reachable().count() + 1 > self.nodes.len() / 2
     }
 
     // --- peer information --------------------------------------------------------------------
 
-    pub(crate) fn on_about(&mut self, node: NodeId, about: PeerAbout) {
+    pub fn on_about(&mut self, node: NodeId, about: PeerAbout) {
         if let Some(link) = self.links.get_mut(&node) {
             link.last_level = Some(about.level);
             (link.about, link.is_introduced) = (Some(about), true);
         }
     }
 
-    pub(crate) fn on_round_trip(&mut self, node: NodeId, round_trip_ms: Millis) {
+    pub fn on_round_trip(&mut self, node: NodeId, round_trip_ms: Millis) {
         if let Some(link) = self.links.get_mut(&node) {
             link.round_trip_ms = Some(round_trip_ms);
         }
@@ -182,12 +184,12 @@ impl Links {
     }
 
     /// Returns the last measured round trip to a node; 0 for this node.
-    pub(crate) fn round_trip_ms(&self, node: NodeId) -> Option<Millis> {
+    pub fn round_trip_ms(&self, node: NodeId) -> Option<Millis> {
         if node == self.node { Some(0) } else { self.links.get(&node)?.round_trip_ms }
     }
 
     /// Returns the longest round trip to any node, reachable or not.
-    pub(crate) fn farthest_ms(&self) -> Millis {
+    pub fn farthest_ms(&self) -> Millis {
         self.farthest_ms
     }
 
@@ -197,18 +199,13 @@ impl Links {
     }
 
     /// Returns a node's latest description of itself.
-    pub(crate) fn about(&self, node: NodeId) -> Option<&PeerAbout> {
+    pub fn about(&self, node: NodeId) -> Option<&PeerAbout> {
         self.links.get(&node)?.about.as_ref()
     }
 
     /// Whether a node supports a level. Its introduction passes through worker 0 of both nodes, so its
     /// other messages may come first. Until then only the cluster map can tell, if there is one.
-    pub(crate) fn supports(
-        &self,
-        node: NodeId,
-        feature: Feature,
-        map: Option<&KnownMap>,
-    ) -> Option<bool> {
+    pub fn supports(&self, node: NodeId, feature: Feature, map: Option<&KnownMap>) -> Option<bool> {
         if map.is_some_and(|map| map.level >= feature.level()) {
             return Some(true);
         }
@@ -217,7 +214,7 @@ impl Links {
     }
 
     /// Returns the status of each link. `started` is this node's start time.
-    pub(crate) fn status(&self, started: Millis) -> Vec<PeerFacts> {
+    pub fn status(&self, started: Millis) -> Vec<PeerFacts> {
         let status = |(&node, link): (&NodeId, &Link)| PeerFacts {
             node,
             up: link.session != 0,
@@ -228,7 +225,7 @@ impl Links {
     }
 
     /// Returns the free disk space of the nodes that have reported it, with `own` for this node.
-    pub(crate) fn disks_free(&self, own: Option<u64>) -> BTreeMap<NodeId, u64> {
+    pub fn disks_free(&self, own: Option<u64>) -> BTreeMap<NodeId, u64> {
         let free_at = |link: &Link| link.about.as_ref()?.disk_free_bytes;
         let others = self.links.iter().map(|(&node, link)| (node, free_at(link)));
         let all = others.chain([(self.node, own)]);
@@ -236,23 +233,23 @@ impl Links {
     }
 
     /// Whether every reachable peer has reported support for this feature level.
-    pub(crate) fn all_know(&self, feature: Feature) -> bool {
+    pub fn all_know(&self, feature: Feature) -> bool {
         let mut linked = self.links.values().filter(|link| link.session != 0);
         linked.all(|link| link.about.as_ref().is_some_and(|about| about.level >= feature.level()))
     }
 
     /// Whether some peer, reachable or not, has last reported a lower level.
-    pub(crate) fn has_older(&self, feature: Feature) -> bool {
+    pub fn has_older(&self, feature: Feature) -> bool {
         self.links.values().any(|link| link.last_level.is_some_and(|last| last < feature.level()))
     }
 
     /// Returns the level that each peer, reachable or not, has last reported.
-    pub(crate) fn levels(&self) -> impl Iterator<Item = Option<u32>> {
+    pub fn levels(&self) -> impl Iterator<Item = Option<u32>> {
         self.links.values().map(|link| link.last_level)
     }
 
     /// Whether every peer has reported support for messages and entries in pieces.
-    pub(crate) fn all_know_pieces(&self) -> bool {
+    pub fn all_know_pieces(&self) -> bool {
         self.links.values().all(Link::knows_pieces)
     }
 
@@ -260,12 +257,12 @@ impl Links {
 
     /// Returns the part of a received message that residency rules allow this node to have.
     #[inline]
-    pub(crate) fn accept(&mut self, address: Address, message: PeerMessage) -> Option<PeerMessage> {
+    pub fn accept(&mut self, address: Address, message: PeerMessage) -> Option<PeerMessage> {
         self.fence.filter(self.node, address, message)
     }
 
     /// Puts a message into this turn's message batch for `to`.
-    pub(crate) fn post(&mut self, to: NodeId, address: Address, message: &PeerMessage) {
+    pub fn post(&mut self, to: NodeId, address: Address, message: &PeerMessage) {
         let Some(link) = self.links.get_mut(&to).filter(|link| link.session != 0) else { return };
         match self.fence.check(to, address, message) {
             Verdict::Pass => peer::put_message(&mut link.message_batch, address, message),
@@ -275,7 +272,7 @@ impl Links {
     }
 
     /// Sends a possibly long message, in order with earlier calls for the same receiver.
-    pub(crate) fn post_in_order(&mut self, to: NodeId, address: Address, message: PeerMessage) {
+    pub fn post_in_order(&mut self, to: NodeId, address: Address, message: PeerMessage) {
         let receiver = if ResidencyBug::TrustReceiver.is_active() { self.node } else { to };
         if let Some(link) = self.links.get_mut(&to).filter(|link| link.session != 0)
             && let Some(message) = self.fence.filter(receiver, address, message)
@@ -285,7 +282,7 @@ impl Links {
     }
 
     /// Emits this turn's message batches.
-    pub(crate) fn flush(&mut self, turn: &mut Turn) {
+    pub fn flush(&mut self, turn: &mut Turn) {
         for (&to, link) in &mut self.links {
             if !link.message_batch.is_empty() {
                 let bytes = std::mem::take(&mut link.message_batch);
@@ -298,7 +295,7 @@ impl Links {
 
     /// Warns the peers that this worker may be silent for a while, if it is about to process a very
     /// large value. `led` are the shards that it leads.
-    pub(crate) fn warn_of_long_work(
+    pub fn warn_of_long_work(
         &mut self,
         now: Millis,
         bytes: usize,
@@ -317,12 +314,12 @@ impl Links {
         }
     }
 
-    pub(crate) fn note_long_work(&mut self, now: Millis) {
+    pub fn note_long_work(&mut self, now: Millis) {
         self.said_busy_at = now;
     }
 
     /// Whether this worker has recently warned of long work.
-    pub(crate) fn has_long_work(&self, now: Millis) -> bool {
+    pub fn has_long_work(&self, now: Millis) -> bool {
         self.said_busy_at > 0 && now < self.said_busy_at + BUSY_MS
     }
 }
@@ -336,6 +333,12 @@ impl Link {
 
     fn knows_pieces(&self) -> bool {
         self.about.as_ref().is_some_and(|about| about.level >= Feature::Fragments.level())
+    }
+}
+
+impl Links {
+    pub fn post_to_replica(&mut self, to: NodeId, shard: ShardId, message: EventualMessage) {
+        self.post_in_order(to, Address::Shard(shard), PeerMessage::Eventual(message));
     }
 }
 

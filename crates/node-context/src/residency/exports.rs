@@ -10,13 +10,13 @@ use quorate_cluster::residency::outside;
 use quorate_resp::{ErrorReply, error_reply};
 
 /// Checks that this node may handle the keys of all spaces.
-pub(crate) fn check_all_keys(topology: &Topology) -> Result<(), ErrorReply> {
+pub fn check_all_keys(topology: &Topology) -> Result<(), ErrorReply> {
     let Some(map) = topology.cluster_map() else { return Ok(()) };
     map.any_excluding(topology.node()).map_or(Ok(()), |space| Err(outside(map, space)))
 }
 
 /// Checks an archiver's request for a shard or, without one, whether this node can serve its backup.
-pub(crate) fn check_archiver(
+pub fn check_archiver(
     topology: &Topology,
     (is_runtime, region): (bool, Option<&str>),
     shard: Option<ShardId>,
@@ -61,7 +61,7 @@ pub(crate) fn check_archiver(
 }
 
 /// Returns a map with only the spaces and this node, by which tools check keys before they send them.
-pub(crate) fn rules(topology: &Topology) -> Option<ClusterMap> {
+pub fn rules(topology: &Topology) -> Option<ClusterMap> {
     let (map, node) = (topology.cluster_map()?, topology.node());
     let nodes = [(node, map.nodes.get(&node)?.clone())].into();
     Some(ClusterMap { meta: map.meta, nodes, spaces: map.spaces.clone(), ..ClusterMap::default() })

@@ -16,13 +16,13 @@
 //! Requests do not time out merely because their shard is processing something long: each
 //! acknowledged piece counts as progress, and so does GOES-ON from a leader with a long entry.
 
-use super::{Link, Links};
+use crate::links::{Link, Links};
 use quorate_base::ShardId;
 use quorate_base::ids::NodeId;
 use quorate_protocol::ids::WorkerId;
-use quorate_protocol::peer::Tag;
+use quorate_protocol::peer;
 use quorate_protocol::peer::message::PeerMessage;
-use quorate_protocol::peer::{self, Address};
+use quorate_protocol::peer::{Address, Tag};
 use std::collections::{BTreeMap, VecDeque};
 
 /// Unacknowledged pieces of long messages.
@@ -34,11 +34,11 @@ const UNDER_WAY_MAX: usize = 16;
 const PUBLISHED_BYTES_MAX: usize = 64 << 20;
 
 /// A message longer than this may block a worker beyond its peers' timeouts.
-pub(crate) const VERY_LONG_BYTES: usize = 8 << 20;
+pub const VERY_LONG_BYTES: usize = 8 << 20;
 
 /// One worker's long messages on one link, in both directions.
 #[derive(Debug, Default)]
-pub(super) struct LongMessages {
+pub struct LongMessages {
     waiting: VecDeque<(Address, PeerMessage)>,
     waiting_bytes: usize,
     leaving: Option<Leaving>,
@@ -65,7 +65,7 @@ impl LongMessages {
 impl Links {
     /// Handles a received piece. Returns the total length of its message and, after the last piece,
     /// the message. Returns `None` if the link is gone.
-    pub(crate) fn on_piece(
+    pub fn on_piece(
         &mut self,
         from: NodeId,
         shard: Option<ShardId>,
@@ -84,7 +84,7 @@ impl Links {
     }
 
     /// Whether a chunk of the shard's snapshot is the long message to `to`, or waits behind it.
-    pub(crate) fn has_queued_chunk(&self, to: NodeId, shard: ShardId) -> bool {
+    pub fn has_queued_chunk(&self, to: NodeId, shard: ShardId) -> bool {
         let Some(Link { long, .. }) = self.links.get(&to) else { return false };
         let leaving =
             long.leaving.iter().filter(|it| it.bytes[0] == Tag::Chunk as u8).map(|it| it.to);
@@ -93,13 +93,13 @@ impl Links {
     }
 
     /// Whether the long message that `worker` of node `from` is sending is a snapshot chunk.
-    pub(crate) fn is_receiving_chunk(&self, from: NodeId, worker: WorkerId) -> bool {
+    pub fn is_receiving_chunk(&self, from: NodeId, worker: WorkerId) -> bool {
         let coming = self.links.get(&from).and_then(|link| link.long.coming.get(&worker));
         coming.is_some_and(|bytes| bytes.first() == Some(&(Tag::Chunk as u8)))
     }
 
     /// Handles the acknowledgement of a piece. Returns the length of the message being sent, or 0.
-    pub(crate) fn on_piece_taken(&mut self, from: NodeId) -> usize {
+    pub fn on_piece_taken(&mut self, from: NodeId) -> usize {
         let Some(link) = self.links.get_mut(&from) else { return 0 };
         let leaving_bytes = link.long.leaving.as_ref().map_or(0, |leaving| leaving.bytes.len());
         link.long.under_way = link.long.under_way.saturating_sub(1);

@@ -13,15 +13,15 @@ const BORROWED_MAX: usize = 8;
 
 /// Identifies an execution on a read set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct ExecutionId {
-    pub(super) worker: WorkerId,
-    pub(super) number: u64,
+pub struct ExecutionId {
+    pub worker: WorkerId,
+    pub number: u64,
 }
 
 type Instance = Vec<Registered>;
 
 #[derive(Debug, Default)]
-pub(super) struct Instances {
+pub struct Instances {
     /// The one for calls on the worker's own data.
     local: Option<Instance>,
     idle: Vec<Instance>,
@@ -30,7 +30,7 @@ pub(super) struct Instances {
 
 impl Instances {
     /// Returns the instance for a call within `execution`, or on the worker's own data.
-    pub(super) fn get<E>(
+    pub fn get<E>(
         &mut self,
         execution: Option<ExecutionId>,
         create: impl FnOnce() -> Result<Instance, E>,
@@ -45,12 +45,12 @@ impl Instances {
         Ok(&self.borrowed[0].1)
     }
 
-    pub(super) fn commit(&mut self, id: ExecutionId) {
+    pub fn commit(&mut self, id: ExecutionId) {
         let instance = self.take(id);
         self.idle.extend(instance);
     }
 
-    pub(super) fn discard(&mut self, id: ExecutionId) {
+    pub fn discard(&mut self, id: ExecutionId) {
         self.take(id);
     }
 

@@ -1,8 +1,10 @@
 //! The command table, and uniform access to the [`Spec`] of data and server commands.
 
-use crate::executor::keys_of;
-use crate::server_commands::{self, ServerSpec, other_half};
-use crate::worker::definition_commit;
+pub mod categories;
+pub mod memory;
+
+use crate::call::keys_of;
+use crate::command::memory::other_half;
 use quorate_base::Millis;
 use quorate_data::command::{Channels, Family, KeyPositions, KeyUse, Keys, Split, Trait, flag};
 use quorate_data::{Spec, database, timeout};
@@ -15,10 +17,17 @@ use std::hash::{BuildHasherDefault, Hasher};
 
 /// A data command or a server command, or a subcommand of either.
 #[derive(Clone, Copy)]
-pub(crate) enum Command {
+pub enum Command {
     Data(&'static Spec),
-    Server(&'static ServerSpec),
+    Server(&'static ServerEntry),
 }
+
+/// Names the function that executes a server command. The layers above this one own those functions.
+#[derive(Clone, Copy, Debug)]
+pub struct HandlerId(pub usize);
+
+/// A server command as the table lists it.
+pub type ServerEntry = Spec<HandlerId>;
 
 impl std::fmt::Debug for Command {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -38,52 +47,52 @@ macro_rules! ask {
 
 impl Command {
     #[inline]
-    pub(crate) fn name(self) -> &'static str {
+    pub fn name(self) -> &'static str {
         ask!(self, spec => spec.name)
     }
 
-    pub(crate) fn arity(self) -> i32 {
+    pub fn arity(self) -> i32 {
         ask!(self, spec => i32::from(spec.arity))
     }
 
     #[inline]
-    pub(crate) fn flags(self) -> u32 {
+    pub fn flags(self) -> u32 {
         ask!(self, spec => spec.flags)
     }
 
     #[inline]
-    pub(crate) fn is(self, flags: u32) -> bool {
+    pub fn is(self, flags: u32) -> bool {
         self.flags() & flags == flags
     }
 
     #[inline]
-    pub(crate) fn has(self, wanted: Trait) -> bool {
+    pub fn has(self, wanted: Trait) -> bool {
         ask!(self, spec => spec.has(wanted))
     }
 
     /// Whether it may name another database.
     #[inline]
-    pub(crate) fn names_database(self) -> bool {
+    pub fn names_database(self) -> bool {
         ask!(self, spec => spec.names_database)
     }
 
     #[inline]
-    pub(crate) fn accepts(self, count: usize) -> bool {
+    pub fn accepts(self, count: usize) -> bool {
         ask!(self, spec => spec.accepts(count))
     }
 
     /// Whether it changes data, or may.
-    pub(crate) fn may_write(self) -> bool {
+    pub fn may_write(self) -> bool {
         self.flags() & flag::WRITES != 0
     }
 
     /// Whether `CLIENT PAUSE` and read-only scripts treat the command as a write.
-    pub(crate) fn may_replicate(self) -> bool {
+    pub fn may_replicate(self) -> bool {
         self.flags() & (flag::WRITES | flag::COUNTS_AS_WRITE) != 0
     }
 
     /// Whether the command needs access to shards.
-    pub(crate) fn needs_shards(self) -> bool {
+    pub fn needs_shards(self) -> bool {
         match self {
             Self::Data(_) => true,
             Self::Server(spec) => spec.is(flag::EXECUTES_QUEUED) || spec.has_keys(),
@@ -92,73 +101,73 @@ impl Command {
 
     /// Whether some calls use keys that they do not name: listings, flushes and `SORT … BY`.
     #[inline]
-    pub(crate) fn may_use_any_key(self) -> bool {
+    pub fn may_use_any_key(self) -> bool {
         matches!(self, Self::Data(spec) if !matches!(spec.keys, Keys::Range { .. }))
     }
 
-    pub(crate) fn keys(self) -> Keys {
+    pub fn keys(self) -> Keys {
         ask!(self, spec => spec.keys)
     }
 
     /// Whether a well-formed call uses any key.
-    pub(crate) fn has_keys(self) -> bool {
+    pub fn has_keys(self) -> bool {
         ask!(self, spec => spec.has_keys())
     }
 
     /// Returns how the command uses its first key, and how it uses the others.
-    pub(crate) fn key_uses(self, args: &[&[u8]]) -> (KeyUse, KeyUse) {
+    pub fn key_uses(self, args: &[&[u8]]) -> (KeyUse, KeyUse) {
         ask!(self, spec => spec.key_uses(args))
     }
 
     /// Appends the positions of the keys in `args`. Returns false if execution may use further
     /// keys.
-    pub(crate) fn key_positions(self, args: &[&[u8]], out: &mut KeyPositions) -> bool {
+    pub fn key_positions(self, args: &[&[u8]], out: &mut KeyPositions) -> bool {
         let shows_all = ask!(self, spec => spec.key_positions(args, out));
         out.retain(|at| *at < args.len());
         shows_all
     }
 
-    pub(crate) fn channels(self) -> Channels {
+    pub fn channels(self) -> Channels {
         ask!(self, spec => spec.channels)
     }
 
     /// Whether it is `KEYS`, `SCAN` or `RANDOMKEY`.
-    pub(crate) fn lists_keys(self) -> bool {
+    pub fn lists_keys(self) -> bool {
         self.lists_by_pattern() || self.split() == Split::Any
     }
 
     /// Whether it is `KEYS` or `SCAN`.
-    pub(crate) fn lists_by_pattern(self) -> bool {
+    pub fn lists_by_pattern(self) -> bool {
         matches!(self.split(), Split::Join | Split::Walk)
     }
 
     /// Whether it deletes all keys of database 0, when the client has selected `database`.
-    pub(crate) fn flushes_first_database(self, database: u8) -> bool {
+    pub fn flushes_first_database(self, database: u8) -> bool {
         self.is(flag::WRITE)
             && matches!((self.keys(), database), (Keys::Everywhere, _) | (Keys::All, 0))
     }
 
-    pub(crate) fn split(self) -> Split {
+    pub fn split(self) -> Split {
         ask!(self, spec => spec.split)
     }
 
     /// Returns the command tips for proxies.
-    pub(crate) fn tips(self) -> &'static [&'static str] {
+    pub fn tips(self) -> &'static [&'static str] {
         ask!(self, spec => spec.tips)
     }
 
     /// Returns the ACL categories that the `Spec` lists explicitly.
-    pub(crate) fn categories(self) -> &'static [&'static str] {
+    pub fn categories(self) -> &'static [&'static str] {
         ask!(self, spec => spec.categories)
     }
 
     /// Returns the syntax and the summary.
-    pub(crate) fn doc(self) -> (&'static str, &'static str) {
+    pub fn doc(self) -> (&'static str, &'static str) {
         ask!(self, spec => (spec.syntax, spec.summary))
     }
 
     /// Returns the position from which `args` must be redacted.
-    pub(crate) fn secret_from(self, args: &[&[u8]]) -> Option<usize> {
+    pub fn secret_from(self, args: &[&[u8]]) -> Option<usize> {
         let it = self.with_args(args);
         let is_sub = it.name() != self.name();
         // If the arguments are optional, as in HELLO, the first is not a secret.
@@ -167,7 +176,7 @@ impl Command {
     }
 
     /// Its subcommands in order of their names.
-    pub(crate) fn subs(self) -> Vec<Self> {
+    pub fn subs(self) -> Vec<Self> {
         let mut all: Vec<Self> = match self {
             Self::Data(spec) => {
                 let others = other_half(spec).map_or(&[][..], |half| half.subs);
@@ -180,7 +189,7 @@ impl Command {
     }
 
     /// The subcommand of this name.
-    pub(crate) fn sub_named(self, name: &[u8]) -> Option<Self> {
+    pub fn sub_named(self, name: &[u8]) -> Option<Self> {
         match self {
             Self::Data(spec) => spec.sub_named(name).map(Self::Data).or_else(|| {
                 other_half(spec).and_then(|half| half.sub_named(name)).map(Self::Server)
@@ -190,12 +199,12 @@ impl Command {
     }
 
     /// The subcommand that `args` name, or the command itself if they name none.
-    pub(crate) fn with_args(self, args: &[&[u8]]) -> Self {
+    pub fn with_args(self, args: &[&[u8]]) -> Self {
         args.get(1).and_then(|name| self.sub_named(name)).unwrap_or(self)
     }
 
     /// Resolves and validates the subcommand in `args`, or returns Redis' error.
-    pub(crate) fn for_sub(self, args: &[&[u8]]) -> Result<Self, ErrorReply> {
+    pub fn for_sub(self, args: &[&[u8]]) -> Result<Self, ErrorReply> {
         let half = match self {
             Self::Data(spec) => other_half(spec).filter(|half| half.sub_named(args[1]).is_some()),
             Self::Server(_) => None,
@@ -207,40 +216,27 @@ impl Command {
 }
 
 /// Every command by its name.
-pub(crate) struct Commands {
+pub struct Commands {
     by_name: HashMap<&'static [u8], Entry, BuildHasherDefault<NameHasher>>,
 }
 
 /// A command and its [`Family`]. Internal commands have none.
 #[derive(Clone, Copy)]
-pub(crate) struct Entry {
-    pub(crate) command: Command,
-    pub(crate) group: &'static str,
-    pub(crate) category: &'static str,
+pub struct Entry {
+    pub command: Command,
+    pub group: &'static str,
+    pub category: &'static str,
 }
 
 /// The longest name of a command.
 const NAME_BYTES_MAX: usize = 32;
 
 impl Commands {
-    pub(crate) fn new() -> Self {
-        let by_name = HashMap::default();
-        let mut it = Self { by_name };
-        for family in quorate_data::commands::FAMILIES.iter().chain([&crate::script::FAMILY]) {
-            it.add(family, Command::Data);
-        }
-        for family in server_commands::FAMILIES {
-            it.add(family, Command::Server);
-        }
-        for commands in [
-            quorate_data::commands::INTERNAL,
-            quorate_data::read_set::COMMANDS,
-            crate::script::INTERNAL,
-            &[definition_commit::LOCK],
-        ] {
-            it.add(&Family::new("", "", commands), Command::Data);
-        }
-        it.add(&Family::new("", "", &[definition_commit::STAGE]), Command::Server);
+    /// A family without a group has internal commands.
+    pub fn new(data: &[&Family], server: &[Family<HandlerId>]) -> Self {
+        let mut it = Self { by_name: HashMap::default() };
+        data.iter().for_each(|family| it.add(family, Command::Data));
+        server.iter().for_each(|family| it.add(family, Command::Server));
         it
     }
 
@@ -255,14 +251,14 @@ impl Commands {
 
     /// Looks up a command that clients may call.
     #[inline]
-    pub(crate) fn of_client(&self, name: &[u8]) -> Option<Command> {
+    pub fn of_client(&self, name: &[u8]) -> Option<Command> {
         let is_plain = name.first() != Some(&0);
         self.get(name).filter(|command| is_plain && !command.is(flag::INTERNAL))
     }
 
     /// Looks up any command by its internal name, which may have a database prefix.
     #[inline]
-    pub(crate) fn get(&self, name: &[u8]) -> Option<Command> {
+    pub fn get(&self, name: &[u8]) -> Option<Command> {
         let name = database::name(name);
         let mut lower = [0; NAME_BYTES_MAX];
         let lower = lower.get_mut(..name.len())?;
@@ -272,7 +268,7 @@ impl Commands {
     }
 
     /// Returns the timeout of a call that may block.
-    pub(crate) fn timeout_of(&self, args: &Args) -> Option<Millis> {
+    pub fn timeout_of(&self, args: &Args) -> Option<Millis> {
         match self.get(args.first())? {
             Command::Data(spec) => timeout::of(spec, &args.slices()),
             Command::Server(_) => None,
@@ -280,7 +276,7 @@ impl Commands {
     }
 
     /// All commands for clients, in order of their names.
-    pub(crate) fn all(&self) -> Vec<Entry> {
+    pub fn all(&self) -> Vec<Entry> {
         let known = self.by_name.values().filter(|entry| !entry.group.is_empty());
         let mut all: Vec<Entry> = known.copied().collect();
         all.sort_unstable_by_key(|entry| entry.command.name());
@@ -288,7 +284,7 @@ impl Commands {
     }
 
     /// The keys of a part: those that are watched, then those of its commands.
-    pub(crate) fn keys_of_part(&self, part: &Part) -> Vec<Vec<u8>> {
+    pub fn keys_of_part(&self, part: &Part) -> Vec<Vec<u8>> {
         let mut keys: Vec<Vec<u8>> = part.watched.iter().map(|(key, ..)| key.clone()).collect();
         for args in &part.commands {
             let args = args.slices();
@@ -300,7 +296,7 @@ impl Commands {
     }
 
     /// Whether a request may change user data.
-    pub(crate) fn changes_data(&self, body: &Body) -> bool {
+    pub fn changes_data(&self, body: &Body) -> bool {
         if matches!(body, Body::Stale(_) | Body::Look { .. } | Body::Fetch { .. }) {
             return false;
         }
@@ -312,7 +308,7 @@ impl Commands {
     }
 
     /// Visits each key that a request names.
-    pub(crate) fn for_each_key(&self, body: &Body, mut look: impl FnMut(&[u8])) {
+    pub fn for_each_key(&self, body: &Body, mut look: impl FnMut(&[u8])) {
         // The arguments of a part select keys by pattern or slot.
         for args in body.commands().iter().filter(|_| !matches!(body, Body::Part { .. })) {
             self.for_each_key_of(args, &mut look);
@@ -321,7 +317,7 @@ impl Commands {
     }
 
     /// Visits each key that a command names, unless it may use others too.
-    pub(crate) fn for_each_key_of(&self, args: &Args, look: impl FnMut(&[u8])) {
+    pub fn for_each_key_of(&self, args: &Args, look: impl FnMut(&[u8])) {
         let (args, mut positions) = (args.slices(), KeyPositions::new());
         if let Some(Command::Data(spec)) = self.get(args[0])
             && spec.key_positions(&args, &mut positions)
@@ -347,20 +343,6 @@ impl Hasher for NameHasher {
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn every_command_says_what_it_does() {
-        for Entry { command, .. } in Commands::new().all() {
-            for it in std::iter::once(command).chain(command.subs()) {
-                let (_, summary) = it.doc();
-                assert!(summary.ends_with('.'), "{} {}: {summary:?}", command.name(), it.name());
-            }
-            let subs = command.subs();
-            assert!(subs.windows(2).all(|two| two[0].name() < two[1].name()), "{command:?}");
-            assert_eq!(command.is(flag::CONTAINER), !subs.is_empty(), "{command:?}");
-        }
-    }
-}
+/// The suffix of internal calls whose first argument is the caller's version of functions and
+/// users.
+pub const SINCE: &str = "|since";

@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 /// The layout of the cluster, as far as this worker knows it.
 #[derive(Debug, Default)]
-pub(crate) struct Topology {
+pub struct Topology {
     /// This node; 0 if it is standalone.
     node: NodeId,
     /// This worker, and the number of workers of its node.
@@ -25,12 +25,12 @@ pub(crate) struct Topology {
     /// `None` on a standalone node and in a static cluster.
     map: Option<Arc<KnownMap>>,
     /// Whether any space is eventual. If none is, requests skip the checks for such spaces.
-    pub(crate) has_eventual: bool,
+    pub has_eventual: bool,
 }
 
 /// How far away a node is. Nearer compares as less.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Distance {
+pub enum Distance {
     Local,
     SameZone,
     SameRegion,
@@ -38,7 +38,7 @@ pub(crate) enum Distance {
 }
 
 impl Topology {
-    pub(crate) fn new(worker: WorkerId, config: &Config) -> Self {
+    pub fn new(worker: WorkerId, config: &Config) -> Self {
         let cluster = config.cluster.as_ref();
         let map = cluster.and_then(|cluster| cluster.map.as_ref());
         Self {
@@ -51,53 +51,53 @@ impl Topology {
         }
     }
 
-    pub(crate) fn node(&self) -> NodeId {
+    pub fn node(&self) -> NodeId {
         self.node
     }
 
     /// Returns whether this node belongs to a cluster, static or dynamic.
     #[inline]
-    pub(crate) fn in_cluster(&self) -> bool {
+    pub fn in_cluster(&self) -> bool {
         self.node != 0
     }
 
     /// Returns whether the cluster has a map, so that nodes can join and leave.
     #[inline]
-    pub(crate) fn is_dynamic(&self) -> bool {
+    pub fn is_dynamic(&self) -> bool {
         self.map.is_some()
     }
 
     /// Returns the newest cluster map that this worker has received.
     #[inline]
-    pub(crate) fn cluster_map(&self) -> Option<&KnownMap> {
+    pub fn cluster_map(&self) -> Option<&KnownMap> {
         self.map.as_deref()
     }
 
     /// Returns a handle to the current map that does not borrow `self`.
-    pub(crate) fn shared_map(&self) -> Option<Arc<KnownMap>> {
+    pub fn shared_map(&self) -> Option<Arc<KnownMap>> {
         self.map.clone()
     }
 
     /// Returns the map of a cluster that the caller knows to be dynamic.
     #[inline]
-    pub(crate) fn dynamic_map(&self) -> &Arc<KnownMap> {
+    pub fn dynamic_map(&self) -> &Arc<KnownMap> {
         self.map.as_ref().expect("a dynamic cluster has a map")
     }
 
     /// Installs a newer map and returns the previous one.
-    pub(crate) fn replace_map(&mut self, map: Arc<KnownMap>) -> Arc<KnownMap> {
+    pub fn replace_map(&mut self, map: Arc<KnownMap>) -> Arc<KnownMap> {
         self.map.replace(map).expect("only a dynamic cluster receives maps")
     }
 
     /// Returns whether the cluster has a feature; always true without a map.
     #[inline]
-    pub(crate) fn has(&self, feature: Feature) -> bool {
+    pub fn has(&self, feature: Feature) -> bool {
         self.cluster_map().is_none_or(|map| map.has(feature))
     }
 
     /// Like [`Self::has`], but in a static cluster every reachable node must have announced
     /// its level.
-    pub(crate) fn all_know(&self, links: &Links, feature: Feature) -> bool {
+    pub fn all_know(&self, links: &Links, feature: Feature) -> bool {
         match self.cluster_map() {
             Some(map) => map.has(feature),
             None => links.all_know(feature),
@@ -105,25 +105,25 @@ impl Topology {
     }
 
     /// Like [`Self::all_know`], but this node and the unreachable ones count too.
-    pub(crate) fn all_have(&self, links: &Links, feature: Feature) -> bool {
+    pub fn all_have(&self, links: &Links, feature: Feature) -> bool {
         self.cluster_map().map_or_else(|| self.static_level(links), |map| map.level)
             >= feature.level()
     }
 
     /// Returns the level that every node of a static cluster is known to have.
-    pub(crate) fn static_level(&self, links: &Links) -> u32 {
+    pub fn static_level(&self, links: &Links) -> u32 {
         links.levels().map(Option::unwrap_or_default).fold(self.level, u32::min)
     }
 
     /// Whether some node is known to lack `feature`. A peer that has not reported yet may have it.
-    pub(crate) fn has_older(&self, links: &Links, feature: Feature) -> bool {
+    pub fn has_older(&self, links: &Links, feature: Feature) -> bool {
         self.cluster_map().map_or_else(|| links.has_older(feature), |map| !map.has(feature))
     }
 
     /// Whether leaders order pipelines and coordinate transactions. In a static cluster this must not
     /// depend on which links are up, or a restart of one node would reorder the others' pipelines.
     #[inline]
-    pub(crate) fn has_coordinators(&self, links: &Links) -> bool {
+    pub fn has_coordinators(&self, links: &Links) -> bool {
         match self.cluster_map() {
             Some(map) => map.has(Feature::Coordinators),
             None => {
@@ -136,7 +136,7 @@ impl Topology {
 
     /// Whether all of these shards are strong.
     #[inline]
-    pub(crate) fn are_strong(&self, mut shards: impl Iterator<Item = ShardId>) -> bool {
+    pub fn are_strong(&self, mut shards: impl Iterator<Item = ShardId>) -> bool {
         !self.has_eventual
             || shards.all(|shard| match self.kind(shard) {
                 SpaceKind::Strong => true,
@@ -146,13 +146,13 @@ impl Topology {
 
     /// Returns the kind of `shard` according to the map, whichever worker is its home.
     #[inline]
-    pub(crate) fn kind(&self, shard: ShardId) -> SpaceKind {
+    pub fn kind(&self, shard: ShardId) -> SpaceKind {
         let map = self.cluster_map().filter(|_| self.has_eventual);
         map.map_or(SpaceKind::Strong, |map| map.shard_kind(shard))
     }
 
     /// Returns the distance to `node`. Nodes that the map lacks count as one separate region.
-    pub(crate) fn distance(&self, node: NodeId) -> Distance {
+    pub fn distance(&self, node: NodeId) -> Distance {
         let member = |node| self.cluster_map()?.nodes.get(&node);
         let (here, there) = (member(self.node), member(node));
         if node == self.node {
@@ -167,11 +167,11 @@ impl Topology {
     }
 
     /// Returns the other workers of this node, in ascending order.
-    pub(crate) fn other_workers(&self) -> impl Iterator<Item = WorkerId> {
+    pub fn other_workers(&self) -> impl Iterator<Item = WorkerId> {
         (0..self.workers).filter(|worker| *worker != self.worker)
     }
 
-    pub(crate) fn voters_wanted(&self, shard: ShardId) -> Option<usize> {
+    pub fn voters_wanted(&self, shard: ShardId) -> Option<usize> {
         let map = self.cluster_map()?;
         let space = map.space_of(shard)?;
         let most = map.nodes_in(space.voter_regions()).count().min(usize::from(space.replicas));

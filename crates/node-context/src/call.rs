@@ -16,55 +16,53 @@
 //! This module knows nothing of clients, commit waits or scripts.
 
 use quorate_base::{Index, Millis, Prng, ShardId};
-use quorate_data::Keyspace;
 use quorate_data::command::Block;
 use quorate_data::commands::demand;
-use quorate_data::database;
 use quorate_data::settings::Settings;
-use quorate_data::{Ctx, Db, Error, Spec};
+use quorate_data::{Ctx, Db, Error, Keyspace, Spec, database};
 use quorate_protocol::request::Args;
 use quorate_resp::{Proto, Reply};
 
-pub(crate) const TRANSACTION_TOO_LARGE: Error =
+pub const TRANSACTION_TOO_LARGE: Error =
     Error::failure("ERR The transaction has changed too much already: split it into smaller ones");
 
 /// One invocation of a command.
 #[derive(Clone, Copy)]
-pub(crate) struct Call<'a> {
-    pub(crate) spec: &'a Spec,
+pub struct Call<'a> {
+    pub spec: &'a Spec,
     /// The arguments, starting with the command name.
-    pub(crate) args: &'a [&'a [u8]],
+    pub args: &'a [&'a [u8]],
     /// The shards of its keys.
-    pub(crate) shards: &'a [ShardId],
-    pub(crate) proto: Proto,
+    pub shards: &'a [ShardId],
+    pub proto: Proto,
     /// The time that the command observes.
-    pub(crate) now: Millis,
-    pub(crate) mode: Mode,
+    pub now: Millis,
+    pub mode: Mode,
 }
 
 /// How a command executes.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Mode {
+pub struct Mode {
     /// Inside a transaction or script, where commands cannot block.
-    pub(crate) in_transaction: bool,
+    pub in_transaction: bool,
     /// The command has blocked before.
-    pub(crate) retried: bool,
+    pub retried: bool,
     /// The caller retries a script that has been rolled back for a cache miss.
-    pub(crate) may_miss: bool,
+    pub may_miss: bool,
 }
 
 /// The result of executing a request.
-pub(crate) struct Done {
-    pub(crate) reply: Vec<u8>,
-    pub(crate) changed: bool,
-    pub(crate) observed: Index,
+pub struct Done {
+    pub reply: Vec<u8>,
+    pub changed: bool,
+    pub observed: Index,
 }
 
 impl Call<'_> {
     /// Executes the command and appends its reply to `out`, or returns a [`Block`] if it must wait
     /// for a key. The caller writes the reply for an error.
     #[inline]
-    pub(crate) fn run(
+    pub fn run(
         &self,
         db: &mut Db,
         prng: &mut Prng,
@@ -97,20 +95,20 @@ impl Call<'_> {
 }
 
 /// Replies with an error in place of what was written since `start`.
-pub(crate) fn refuse(out: &mut Vec<u8>, start: usize, proto: Proto, error: &Error) {
+pub fn refuse(out: &mut Vec<u8>, start: usize, proto: Proto, error: &Error) {
     out.truncate(start);
     Reply::new(out, proto).error(error.to_string().as_bytes());
 }
 
 /// The keys of a command, in order.
-pub(crate) fn keys_of(spec: &Spec, args: &[&[u8]]) -> Vec<Vec<u8>> {
+pub fn keys_of(spec: &Spec, args: &[&[u8]]) -> Vec<Vec<u8>> {
     let mut positions = quorate_data::command::KeyPositions::new();
     spec.key_positions(args, &mut positions);
     positions.iter().filter_map(|&at| args.get(at)).map(|key| key.to_vec()).collect()
 }
 
 /// The arguments with which a blocked command is tried again.
-pub(crate) fn owned(args: &[&[u8]], block: &Block) -> Args {
+pub fn owned(args: &[&[u8]], block: &Block) -> Args {
     match &block.rewritten {
         None => Args::new(args),
         Some(rewritten) => {

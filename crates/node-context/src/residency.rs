@@ -3,9 +3,11 @@
 //! An outside node may not name a strict space's keys or channels. No node may combine keys with different
 //! rules in one request, because the coordinator of a transaction records all its replies.
 
+pub mod exports;
+
+use crate::command::{Command, Commands};
+use crate::rights::channels;
 use crate::topology::Topology;
-use crate::users::rights::channels;
-use crate::worker::command::{Command, Commands};
 use quorate_base::ShardId;
 use quorate_base::ids::NodeId;
 use quorate_base::mutation::ResidencyBug;
@@ -22,7 +24,7 @@ use quorate_resp::{ErrorReply, error_reply};
 
 /// Checks the requests of one node's clients.
 #[derive(Clone, Copy)]
-pub(crate) struct RuleCheck<'a> {
+pub struct RuleCheck<'a> {
     map: &'a KnownMap,
     commands: &'a Commands,
     node: NodeId,
@@ -37,47 +39,47 @@ struct Names<'a> {
 }
 
 impl<'a> RuleCheck<'a> {
-    pub(crate) fn new(map: &'a KnownMap, commands: &'a Commands, node: NodeId) -> Self {
+    pub fn new(map: &'a KnownMap, commands: &'a Commands, node: NodeId) -> Self {
         Self { map, commands, node }
     }
 
     /// Checks this node's requests. Returns `None` if there are no rules.
     #[inline]
-    pub(crate) fn local(topology: &'a Topology, commands: &'a Commands) -> Option<Self> {
+    pub fn local(topology: &'a Topology, commands: &'a Commands) -> Option<Self> {
         let map = topology.cluster_map().filter(|map| map.rule_index.has_rules)?;
         Some(Self::new(map, commands, topology.node()))
     }
 
     /// Checks the requests that `node` has sent instead.
-    pub(crate) fn of_peer(self, node: NodeId) -> Self {
+    pub fn of_peer(self, node: NodeId) -> Self {
         Self { node, ..self }
     }
 
     /// Checks the requests of a client at `node`, or at this node.
-    pub(crate) fn of_client(self, node: Option<NodeId>) -> Self {
+    pub fn of_client(self, node: Option<NodeId>) -> Self {
         node.map_or(self, |node| self.of_peer(node))
     }
 
     /// Whether the node may read a shard's keys.
-    pub(crate) fn may_read(self, shard: ShardId) -> bool {
+    pub fn may_read(self, shard: ShardId) -> bool {
         self.map.excludes(shard, self.node).is_none()
     }
 
     /// Checks a shard's reply to a listing. An outside node asks only as the coordinator of a transaction
     /// under another rule, which needs to know that no key matches.
-    pub(crate) fn check_listed(self, shard: ShardId, reply: &[u8]) -> Result<(), ErrorReply> {
+    pub fn check_listed(self, shard: ShardId, reply: &[u8]) -> Result<(), ErrorReply> {
         let space = self.map.excludes(shard, self.node).filter(|_| !is_empty_listing(reply));
         space.map_or(Ok(()), |space| Err(mixed(space)))
     }
 
     /// Returns the shards of the strict space whose rule the names of a transaction have.
-    pub(crate) fn strict_shards_of(self, division: &Division) -> Vec<ShardId> {
+    pub fn strict_shards_of(self, division: &Division) -> Vec<ShardId> {
         self.names_in(division).strict.map_or(Vec::new(), |it| it.places().shards().collect())
     }
 
     /// Checks a command as its client wrote it, before `MONITOR` or the slow log can show it.
     #[inline]
-    pub(crate) fn check_command(
+    pub fn check_command(
         self,
         database: u8,
         command: Command,
@@ -106,7 +108,7 @@ impl<'a> RuleCheck<'a> {
     }
 
     /// Checks the name of a key, or the literal prefix of a pattern.
-    pub(crate) fn check_name(self, database: u8, name: &[u8]) -> Result<(), ErrorReply> {
+    pub fn check_name(self, database: u8, name: &[u8]) -> Result<(), ErrorReply> {
         if database == 0 && !database::needs_escape(name) {
             return self.check_inside(self.map.strict_space_of_key(name));
         }
@@ -114,7 +116,7 @@ impl<'a> RuleCheck<'a> {
     }
 
     /// Checks that a shard takes part in this node's command over all keys.
-    pub(crate) fn check_part(self, shard: ShardId, body: &Body) -> Result<(), ErrorReply> {
+    pub fn check_part(self, shard: ShardId, body: &Body) -> Result<(), ErrorReply> {
         match self.map.excludes(shard, self.node) {
             Some(space) if self.is_listing(body) => Err(outside(self.map, space)),
             _ => self.check_request(shard, body),
@@ -128,7 +130,7 @@ impl<'a> RuleCheck<'a> {
 
     /// Checks a request for one shard, at its gateway and again at the shard's leader.
     #[inline]
-    pub(crate) fn check_request(self, shard: ShardId, body: &Body) -> Result<(), ErrorReply> {
+    pub fn check_request(self, shard: ShardId, body: &Body) -> Result<(), ErrorReply> {
         if let Some(space) = self.map.excludes(shard, self.node) {
             return if self.reveals_nothing(body) { Ok(()) } else { Err(outside(self.map, space)) };
         }
@@ -157,12 +159,12 @@ impl<'a> RuleCheck<'a> {
     }
 
     /// Checks a request over several shards.
-    pub(crate) fn check_transaction(self, division: &Division) -> Result<(), ErrorReply> {
+    pub fn check_transaction(self, division: &Division) -> Result<(), ErrorReply> {
         self.names_in(division).finish().map(drop)
     }
 
     /// Whether a shard that has none of a transaction's keys may record its replies.
-    pub(crate) fn may_coordinate(self, shard: ShardId, division: &Division) -> bool {
+    pub fn may_coordinate(self, shard: ShardId, division: &Division) -> bool {
         self.may_record(shard, self.names_in(division))
     }
 
@@ -176,7 +178,7 @@ impl<'a> RuleCheck<'a> {
     }
 
     /// Returns a test for the shards under the rule of a request's keys: of one strict key, or else none.
-    pub(crate) fn under_rule_of(self, body: &Body) -> impl Fn(&ShardId) -> bool + use<'a> {
+    pub fn under_rule_of(self, body: &Body) -> impl Fn(&ShardId) -> bool + use<'a> {
         let mut strict = None;
         self.commands
             .for_each_key(body, |key| strict = strict.or(self.map.strict_space_of_key(key)));
@@ -185,7 +187,7 @@ impl<'a> RuleCheck<'a> {
     }
 
     /// Whether a strict shard may coordinate a request of this node that uses its keys without naming them.
-    pub(crate) fn may_take_over(self, shard: ShardId, body: &Body) -> bool {
+    pub fn may_take_over(self, shard: ShardId, body: &Body) -> bool {
         let (mut names, mut watched) = (self.names(), Vec::new());
         body.for_each_watched(|key| watched.push((key.to_vec(), false, 0)));
         names.add_all(&watched, body.commands());
@@ -206,14 +208,14 @@ impl<'a> RuleCheck<'a> {
     }
 
     /// Checks that this node may list all keys of a database, or of all databases.
-    pub(crate) fn check_all_keys(self, database: Option<u8>) -> Result<(), ErrorReply> {
+    pub fn check_all_keys(self, database: Option<u8>) -> Result<(), ErrorReply> {
         let spaces = self.map.rules().map(|(space, _)| space);
         let mut covered = spaces.filter(|space| database.is_none_or(|it| it == space.database()));
         covered.try_for_each(|space| self.check_inside(Some(space)))
     }
 
     /// Returns an argument that looks like a key of a strict space which this node may use.
-    pub(crate) fn strict_argument(self, args: &Args) -> Option<Vec<u8>> {
+    pub fn strict_argument(self, args: &Args) -> Option<Vec<u8>> {
         let mut keys = args.slices().into_iter().skip(1).map(|arg| database::key(0, arg));
         keys.find(|key| matches!(self.check_key(key), Ok(Some(space)) if !space.prefix.is_empty()))
     }
@@ -238,7 +240,7 @@ impl<'a> RuleCheck<'a> {
     }
 
     /// Checks the internal name of a key, and returns its space if that is strict.
-    pub(crate) fn check_key(self, key: &[u8]) -> Result<Option<&'a Space>, ErrorReply> {
+    pub fn check_key(self, key: &[u8]) -> Result<Option<&'a Space>, ErrorReply> {
         let space = self.map.strict_space_of_key(key);
         if let (1.., name) = database::split(key)
             && let Some(named) = self.map.strict_space_of_key(&database::key(0, name))

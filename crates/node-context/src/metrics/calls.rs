@@ -33,17 +33,17 @@ const NEAR: usize = 64;
 
 /// One executed command.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Called<'a> {
-    pub(crate) name: &'static str,
-    pub(crate) sub: &'static str,
-    pub(crate) flags: u32,
-    pub(crate) args: &'a [&'a [u8]],
+pub struct Called<'a> {
+    pub name: &'static str,
+    pub sub: &'static str,
+    pub flags: u32,
+    pub args: &'a [&'a [u8]],
     /// The first argument to redact.
-    pub(crate) secret_from: Option<usize>,
-    pub(crate) failed: bool,
+    pub secret_from: Option<usize>,
+    pub failed: bool,
     /// Bytes of its reply.
-    pub(crate) reply_bytes: usize,
-    pub(crate) caller: Option<Caller>,
+    pub reply_bytes: usize,
+    pub caller: Option<Caller>,
 }
 
 impl Called<'_> {
@@ -65,8 +65,8 @@ impl Called<'_> {
 
 /// A worker's command statistics and step timer.
 #[derive(Debug, Default)]
-pub(crate) struct Calls {
-    pub(crate) counts: CallCounts,
+pub struct Calls {
+    pub counts: CallCounts,
     /// A cache of row indexes, hashed by the address of the command's name.
     near: Vec<usize>,
     /// When the current step began.
@@ -78,7 +78,7 @@ pub(crate) struct Calls {
     rest_us: u64,
     heaviest: Heaviest,
     /// The duration of the last step's heaviest command, and whether it is a `fast` command.
-    pub(crate) last_step: Option<(u64, bool)>,
+    pub last_step: Option<(u64, bool)>,
 }
 
 /// The heaviest command of the current step, in reused buffers.
@@ -98,7 +98,7 @@ struct Heaviest {
 impl Calls {
     /// Counts an executed command.
     #[inline]
-    pub(crate) fn called(&mut self, called: &Called<'_>) {
+    pub fn called(&mut self, called: &Called<'_>) {
         let row = self.find(called.name, called.sub);
         let counts = &mut self.counts.commands[row];
         counts.calls += 1;
@@ -116,13 +116,13 @@ impl Calls {
     }
 
     /// Counts a rejected command.
-    pub(crate) fn rejected(&mut self, name: &'static str, sub: &'static str) {
+    pub fn rejected(&mut self, name: &'static str, sub: &'static str) {
         let row = self.find(name, sub);
         self.counts.commands[row].rejected += 1;
     }
 
     /// Counts an error reply, given without the leading `-`.
-    pub(crate) fn error(&mut self, text: &[u8]) {
+    pub fn error(&mut self, text: &[u8]) {
         let end = text.iter().take(ERROR_KINDS_MAX).position(|byte| b" \r\n".contains(byte));
         let kind = String::from_utf8_lossy(&text[..end.unwrap_or(0)]);
         let kind = if kind.is_empty() { "ERR" } else { &kind };
@@ -150,7 +150,7 @@ impl Calls {
     /// Ends the current step at `now_us`. Returns its heaviest command and the caller if it took at
     /// least `slow_us`; a negative threshold disables this.
     #[inline]
-    pub(crate) fn record_time(
+    pub fn record_time(
         &mut self,
         now_us: u64,
         slow_us: i64,
@@ -194,7 +194,7 @@ impl Calls {
         took_us.saturating_sub(all_us.saturating_sub(usual_us(self.heaviest.row)))
     }
 
-    pub(crate) fn reset(&mut self) {
+    pub fn reset(&mut self) {
         *self = Self { began_us: self.began_us, ..Self::default() };
     }
 }
@@ -235,7 +235,7 @@ impl Heaviest {
 }
 
 /// The replacement for a secret argument.
-pub(crate) const REDACTED: &[u8] = b"(redacted)";
+pub const REDACTED: &[u8] = b"(redacted)";
 
 #[cfg(test)]
 mod tests {

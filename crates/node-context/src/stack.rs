@@ -6,7 +6,7 @@ use crate::context::Context;
 ///
 /// The host trait of a layer fixes that layer's type and those below it. The types above remain opaque to it,
 /// so it reaches them only through the host's functions.
-pub(crate) trait Layers: Sized {
+pub trait Layers: Sized {
     type Replicas;
     type Executor;
     type Router;
@@ -16,12 +16,12 @@ pub(crate) trait Layers: Sized {
 }
 
 /// The state of a worker, from the lowest layer to the highest.
-pub(crate) struct Stack<L: Layers> {
-    pub(crate) cx: Context,
-    pub(crate) replicas: L::Replicas,
-    pub(crate) executor: L::Executor,
-    pub(crate) router: L::Router,
-    pub(crate) control: L::Control,
-    pub(crate) sessions: L::Sessions,
-    pub(crate) admin: L::Admin,
+pub struct Stack<L: Layers> {
+    pub cx: Context,
+    pub replicas: L::Replicas,
+    pub executor: L::Executor,
+    pub router: L::Router,
+    pub control: L::Control,
+    pub sessions: L::Sessions,
+    pub admin: L::Admin,
 }

@@ -3,24 +3,24 @@
 //! While its commands execute, the worker's definitions are replaced by a copy with those changes.
 //! Staging ends within the same step. `worker/definition_changes.rs` explains how they commit.
 
-use super::functions::Functions;
-use quorate_cluster::Change;
-use quorate_cluster::definitions::{self, Definitions};
+use crate::functions::Functions;
+use quorate_cluster::definitions::Definitions;
 use quorate_cluster::layout::NewSize;
+use quorate_cluster::{Change, definitions};
 use quorate_resp::ErrorReply;
 
-pub(crate) const UNREADABLE: &str = "ERR The libraries and users were written by a newer release";
+pub const UNREADABLE: &str = "ERR The libraries and users were written by a newer release";
 
 /// What a command has staged.
 #[derive(Debug, Default)]
-pub(crate) struct Staged {
-    pub(crate) change: Option<Change>,
+pub struct Staged {
+    pub change: Option<Change>,
     /// The node's own settings, from a `CONFIG SET` that also changes a persistent one.
-    pub(crate) node_settings: Vec<(String, String)>,
+    pub node_settings: Vec<(String, String)>,
 }
 
 #[derive(Debug)]
-pub(super) struct Staging {
+pub struct Staging {
     committed: Definitions,
     /// The changes to the size limit of a cluster's default space.
     size: NewSize,
@@ -28,19 +28,19 @@ pub(super) struct Staging {
 }
 
 impl Functions {
-    pub(crate) fn begin_staging(&mut self, base: Definitions) {
+    pub fn begin_staging(&mut self, base: Definitions) {
         assert!(!self.is_staging(), "one transaction executes at a time");
         let committed = self.replace_definitions(base);
         self.staging =
             Some(Staging { committed, size: NewSize::default(), last: Staged::default() });
     }
 
-    pub(crate) fn is_staging(&self) -> bool {
+    pub fn is_staging(&self) -> bool {
         self.staging.is_some()
     }
 
     /// Shows a change to the transaction's later commands. An error changes nothing.
-    pub(crate) fn stage(&mut self, change: Change) -> Result<(), ErrorReply> {
+    pub fn stage(&mut self, change: Change) -> Result<(), ErrorReply> {
         if let Change::Functions(bytes) = &change {
             self.change_in_place(definitions::Change::decode(bytes).ok_or(UNREADABLE)?)?;
         }
@@ -56,16 +56,16 @@ impl Functions {
     }
 
     /// Returns what the current command has staged.
-    pub(crate) fn staged(&mut self) -> &mut Staged {
+    pub fn staged(&mut self) -> &mut Staged {
         &mut self.staging.as_mut().expect("staging has begun").last
     }
 
-    pub(crate) fn staged_size(&self) -> NewSize {
+    pub fn staged_size(&self) -> NewSize {
         self.staging.as_ref().map_or_else(NewSize::default, |staging| staging.size)
     }
 
     /// Returns to the committed definitions, and returns the staged ones.
-    pub(crate) fn end_staging(&mut self) -> Definitions {
+    pub fn end_staging(&mut self) -> Definitions {
         let staging = self.staging.take().expect("staging has begun");
         self.replace_definitions(staging.committed)
     }

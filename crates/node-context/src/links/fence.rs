@@ -17,28 +17,28 @@ use quorate_resp::ErrorCode;
 use std::sync::Arc;
 
 #[derive(Debug, Default)]
-pub(crate) struct Fence {
+pub struct Fence {
     /// The cluster map, if it has rules.
     map: Option<Arc<KnownMap>>,
     /// Messages with a shard's data that were not sent or not accepted.
-    pub(crate) blocked: u64,
+    pub blocked: u64,
 }
 
 #[derive(Debug, PartialEq)]
-pub(super) enum Verdict {
+pub enum Verdict {
     Pass,
     Replace(Box<PeerMessage>),
     Drop,
 }
 
 impl Fence {
-    pub(crate) fn follow(&mut self, map: &Arc<KnownMap>) {
+    pub fn follow(&mut self, map: &Arc<KnownMap>) {
         self.map = map.rule_index.has_rules.then(|| Arc::clone(map));
     }
 
     /// Returns the part of a message that `receiver` may have.
     #[inline]
-    pub(super) fn filter(
+    pub fn filter(
         &mut self,
         receiver: NodeId,
         address: Address,
@@ -52,12 +52,7 @@ impl Fence {
     }
 
     #[inline]
-    pub(super) fn check(
-        &mut self,
-        receiver: NodeId,
-        address: Address,
-        message: &PeerMessage,
-    ) -> Verdict {
+    pub fn check(&mut self, receiver: NodeId, address: Address, message: &PeerMessage) -> Verdict {
         let Some(map) = self.map.as_ref().filter(|map| map.rule_index.restricts(receiver)) else {
             return Verdict::Pass;
         };

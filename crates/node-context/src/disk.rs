@@ -2,13 +2,13 @@
 
 /// What the runtime last reported about the disk.
 #[derive(Debug, Default)]
-pub(crate) struct Disk {
+pub struct Disk {
     /// Writes that need more space are rejected.
-    pub(crate) is_full: bool,
+    pub is_full: bool,
     /// `None` until the first report.
-    pub(crate) free_bytes: Option<u64>,
+    pub free_bytes: Option<u64>,
     /// See [`Event::ReserveUsed`](crate::Event::ReserveUsed).
-    pub(crate) reserve_used: bool,
+    pub reserve_used: bool,
     /// Writes wait until the tables have caught up with the journal.
-    pub(crate) throttled: bool,
+    pub throttled: bool,
 }

@@ -15,14 +15,14 @@ const MANY_KEYS: usize = 8_192;
 const SOME_KEYS: usize = 256;
 
 /// The assumed size of a key in a list.
-pub(crate) const KEY_BYTES: usize = 16;
+pub const KEY_BYTES: usize = 16;
 
 /// The bytes of values that take as long as a key.
-pub(crate) const VALUE_BYTES: usize = 4 << 10;
+pub const VALUE_BYTES: usize = 4 << 10;
 
 /// Announces a step on this many keys, if it may make the turn long.
 #[inline]
-pub(crate) fn expect(config: &Config, keys: usize) {
+pub fn expect(config: &Config, keys: usize) {
     match keys {
         ..SOME_KEYS => {}
         // The clock sends a sign of life once the turn has become long.
@@ -33,7 +33,7 @@ pub(crate) fn expect(config: &Config, keys: usize) {
 
 /// Notes that a loop has done this many keys or commands.
 #[inline]
-pub(crate) fn note_progress(config: &Config, done: usize) {
+pub fn note_progress(config: &Config, done: usize) {
     if done.is_multiple_of(SOME_KEYS) {
         expect(config, done.min(SOME_KEYS));
     }
@@ -41,7 +41,7 @@ pub(crate) fn note_progress(config: &Config, done: usize) {
 
 /// Estimates the keys of a request.
 #[inline]
-pub(crate) fn keys_in(body: &Body) -> usize {
+pub fn keys_in(body: &Body) -> usize {
     let keys_of = |commands: &[Args]| commands.iter().map(Args::count).sum::<usize>() / 2;
     match body {
         Body::Prepare { part, .. } | Body::Decide { part, .. } => {

@@ -1,16 +1,16 @@
 //! What all layers of a worker share.
 
-use crate::clients::databases::Databases;
-use crate::clients::swap::Swapping;
+use crate::command::Commands;
+use crate::databases::Databases;
 use crate::disk::Disk;
+use crate::events::Events;
+use crate::functions::Functions;
 use crate::links::Links;
-use crate::maintenance::loading::LOAD_BYTES_MIN;
 use crate::metrics::Metrics;
 use crate::redis_sync::RedisSync;
-use crate::script::functions::Functions;
+use crate::swaps::Swapping;
 use crate::topology::Topology;
 use crate::turn::Turn;
-use crate::worker::command::Commands;
 use quorate_cluster::config::Config;
 use quorate_data::settings::Settings;
 use quorate_protocol::ids::WorkerId;
@@ -19,28 +19,29 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 /// A worker's configuration, its view of the cluster, and the inputs and outputs of its turn.
-pub(crate) struct Context {
-    pub(crate) id: WorkerId,
-    pub(crate) config: Arc<Config>,
-    pub(crate) settings: Settings,
-    pub(crate) commands: Arc<Commands>,
-    pub(crate) turn: Turn,
-    pub(crate) topology: Topology,
-    pub(crate) links: Links,
-    pub(crate) disk: Disk,
-    pub(crate) metrics: Metrics,
-    pub(crate) databases: Databases,
-    pub(crate) swapping: Swapping,
-    pub(crate) functions: Functions,
-    pub(crate) redis_sync: RedisSync,
+pub struct Context {
+    pub id: WorkerId,
+    pub config: Arc<Config>,
+    pub settings: Settings,
+    pub commands: Arc<Commands>,
+    pub turn: Turn,
+    pub topology: Topology,
+    pub links: Links,
+    pub disk: Disk,
+    pub metrics: Metrics,
+    pub databases: Databases,
+    pub swapping: Swapping,
+    pub functions: Functions,
+    pub redis_sync: RedisSync,
+    pub events: Events,
     /// Requests that the worker has made itself, until they are routed.
-    pub(crate) internal_requests: VecDeque<Requested>,
+    pub internal_requests: VecDeque<Requested>,
     /// The node is shutting down.
-    pub(crate) stopping: bool,
+    pub stopping: bool,
 }
 
 impl Context {
-    pub(crate) fn new(id: WorkerId, config: Arc<Config>, commands: Commands, seed: u64) -> Self {
+    pub fn new(id: WorkerId, config: Arc<Config>, commands: Arc<Commands>, seed: u64) -> Self {
         Self {
             id,
             settings: Settings {
@@ -48,7 +49,7 @@ impl Context {
                 load_bytes_max: config.memory_bytes_max.max(LOAD_BYTES_MIN),
                 ..Settings::default()
             },
-            commands: Arc::new(commands),
+            commands,
             turn: Turn::new(seed),
             topology: Topology::new(id, &config),
             links: Links::new(id, &config),
@@ -58,9 +59,13 @@ impl Context {
             swapping: Swapping::default(),
             functions: Functions::default(),
             redis_sync: RedisSync::default(),
+            events: Events::default(),
             internal_requests: VecDeque::new(),
             stopping: false,
             config,
         }
     }
 }
+
+/// A command may load at least the smallest `memory` setting, which simulations go below.
+pub const LOAD_BYTES_MIN: u64 = 16 << 20;

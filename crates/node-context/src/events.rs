@@ -1,0 +1,92 @@
+//! Holds keyspace events and cache invalidations until their changes commit.
+//!
+//! The data layer records them with each change (`data/src/keyspace/events.rs`). The worker that
+//! commits the change publishes them to all nodes; followers publish nothing.
+
+use quorate_base::{Index, ShardId};
+use quorate_data::events::{Classes, Event, in_order};
+use quorate_data::watchers::Changes;
+
+/// Keyspace events that wait for a commit.
+/// At the bound: further events are dropped.
+const HELD_EVENTS_MAX: usize = 1 << 20;
+
+/// Events not yet published.
+#[derive(Debug, Default)]
+pub struct Events {
+    /// The value of `notify-keyspace-events`.
+    pub classes: Classes,
+    held: Vec<Batch>,
+    count: usize,
+}
+
+/// The notifications of one proposal, published together to keep their order.
+#[derive(Debug)]
+struct Batch {
+    /// The entries that have the changes.
+    entries: Vec<(ShardId, Index)>,
+    notifications: KeyNotifications,
+}
+
+/// Keyspace events and invalidations.
+#[derive(Debug, Default)]
+pub struct KeyNotifications {
+    pub events: Vec<Event>,
+    /// Invalidations for tracking clients.
+    pub changes: Changes,
+}
+
+impl KeyNotifications {
+    fn is_empty(&self) -> bool {
+        self.events.is_empty() && self.changes.is_empty()
+    }
+
+    fn add(&mut self, other: Self) {
+        self.events.extend(other.events);
+        self.changes.add(other.changes);
+    }
+}
+
+impl Events {
+    /// Holds notifications until the given entries commit.
+    pub fn hold(&mut self, shards: impl Iterator<Item = (ShardId, Index, KeyNotifications)>) {
+        let (mut entries, mut all) = (Vec::new(), KeyNotifications::default());
+        for (shard, index, notifications) in
+            shards.filter(|(.., notifications)| !notifications.is_empty())
+        {
+            entries.push((shard, index));
+            all.add(notifications);
+        }
+        if all.is_empty() {
+            return;
+        }
+        if self.count + all.events.len() > HELD_EVENTS_MAX {
+            all.events.clear();
+        }
+        if all.changes.len() > HELD_EVENTS_MAX {
+            all.changes = Changes::everything();
+        }
+        all.events = in_order(all.events);
+        self.count += all.events.len();
+        self.held.push(Batch { entries, notifications: all });
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.held.is_empty()
+    }
+
+    /// Takes those whose changes are all committed.
+    pub fn release(&mut self, is_committed: impl Fn(ShardId, Index) -> bool) -> KeyNotifications {
+        let is_due = |batch: &mut Batch| batch.entries.iter().all(|&(s, i)| is_committed(s, i));
+        let mut due = KeyNotifications::default();
+        self.held.extract_if(.., is_due).for_each(|batch| due.add(batch.notifications));
+        self.count -= due.events.len();
+        due
+    }
+
+    /// Drops those of a shard whose changes may never be committed.
+    pub fn forget(&mut self, shard: ShardId, commit: Index) {
+        self.held.retain(|batch| batch.entries.iter().all(|&(s, i)| s != shard || i <= commit));
+        self.count = self.held.iter().map(|batch| batch.notifications.events.len()).sum();
+    }
+}

@@ -1,0 +1,36 @@
+//! The lowest layer of a node: the [`Context`](context::Context) that every other layer receives,
+//! and the [`Stack`](stack::Stack) that holds them all. Nothing here knows a shard or a client.
+//!
+//! ```text
+//! turn.rs        time, randomness and the effects of the current turn
+//! topology.rs    the cluster map, the feature level, distances between nodes
+//! links.rs       links to other nodes, and their outgoing messages
+//! command.rs     the command table; call.rs runs a data command
+//! functions.rs   the known users and functions; rights.rs checks permissions
+//! residency.rs   checks requests against the rules of strict spaces
+//! databases.rs   database numbers; swaps.rs fences requests that missed a change of them
+//! redis_sync.rs  the Redis server that the node follows
+//! events.rs      keyspace events that wait for a commit
+//! disk.rs        free space and write throttling
+//! metrics.rs     counters, latencies and the slow log
+//! ```
+
+#![expect(missing_docs, reason = "only the node's crates use it")]
+
+pub mod call;
+pub mod command;
+pub mod context;
+pub mod databases;
+pub mod disk;
+pub mod events;
+pub mod functions;
+pub mod links;
+pub mod long_work;
+pub mod metrics;
+pub mod redis_sync;
+pub mod residency;
+pub mod rights;
+pub mod stack;
+pub mod swaps;
+pub mod topology;
+pub mod turn;

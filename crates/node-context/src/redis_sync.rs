@@ -1,0 +1,55 @@
+//! Data transfer from and to Redis: following a server (`REPLICAOF`) and writing RDB files
+//! (`BGSAVE`).
+//!
+//! The runtime holds the connection to the source, submits its commands as a trusted client, and
+//! writes the files. This module tracks the state of both.
+//!
+//! In a cluster, one node holds the connection and routes the commands like any client's. Following
+//! is a cluster setting ([`Authority`]), so all nodes reject client writes and keep expired keys
+//! until the source deletes them. Requests carry their gateway's version of that setting, which
+//! fences off stale writers. If the connected node stops, the cluster stays read-only until the
+//! next REPLICAOF, which the log and the status report.
+//!
+//! An RDB file is a consistent *cut*. New flushes are held back; once none is running, a job that
+//! holds all shards starts a flush of each in one turn. Each table goes to the runtime as soon as
+//! that flush completes (`redis_sync/worker.rs`).
+
+use quorate_cluster::definitions::Authority;
+use quorate_protocol::redis_sync::{SaveFacts, SourceFacts};
+
+/// The state of `REPLICAOF` and `BGSAVE`.
+#[derive(Debug, Default)]
+pub struct RedisSync {
+    pub source: Option<Box<SourceFacts>>,
+    /// This node's runtime is following a server. Set before the cluster setting changes, and false
+    /// after a restart.
+    pub is_followed_here: bool,
+    pub authority: Authority,
+    pub save: SaveFacts,
+    /// A cut is pending or in progress, which holds back other flushes.
+    pub cuts: bool,
+}
+
+impl RedisSync {
+    /// Returns the followed server, if any. Only its commands may then change data.
+    #[inline]
+    pub fn source(&self) -> Option<&SourceFacts> {
+        self.source.as_deref()
+    }
+
+    /// Returns the cluster setting that determines who may write.
+    #[inline]
+    pub fn authority(&self) -> &Authority {
+        &self.authority
+    }
+
+    /// Returns the state of the RDB save.
+    pub fn save(&self) -> SaveFacts {
+        self.save
+    }
+
+    /// Whether flushes have to wait.
+    pub fn holds_flushes(&self) -> bool {
+        self.cuts
+    }
+}
