@@ -15,9 +15,6 @@ use quorate_data::table::{Checkpoint, Flush, Table, TableError};
 /// The version of the journal's MACs and changes. A replica ignores those of another version.
 const FORMAT: u8 = 1;
 
-/// MACs in the journal: of the table, of the staged checkpoint, and of a snapshot that replaces both.
-const MACS_KEPT: usize = 3;
-
 pub(crate) struct Checkpoints {
     key: MacKey,
     /// Covers the staged checkpoint if there is one, and otherwise the table.
@@ -101,7 +98,13 @@ impl Checkpoints {
         }
         self.macs.retain(|it| it.mark.applied != mark.applied);
         self.macs.push(new);
-        self.macs.drain(..self.macs.len().saturating_sub(MACS_KEPT));
+        // The table and its staged successor need theirs. So do two later ones if the table is an old copy.
+        let all = std::mem::take(&mut self.macs);
+        let later = |it: &CheckpointMac| {
+            all.iter().filter(|other| other.mark.applied > it.mark.applied).count()
+        };
+        let kept = all.iter().enumerate().filter(|(at, it)| at + 2 >= all.len() || later(it) < 2);
+        self.macs = kept.map(|(_, it)| *it).collect();
         let mut bytes = vec![FORMAT];
         self.macs.iter().for_each(|mac| mac.put(&mut bytes));
         out.write_macs(bytes);

@@ -1,8 +1,8 @@
 //! Rebuilds a checkpoint of which no f+1 replicas have equal copies.
 //!
-//! An attempt reads what it can from the replica's own table, and takes the rest from any peer. It
-//! succeeds if the result has the MAC that the replica once computed. Each attempt leaves out f other
-//! peers, since a wrong MAC does not tell who has lied.
+//! An attempt reads what it can from the replica's own table, and takes the rest from some of its peers.
+//! It succeeds if the result has the MAC that the replica once computed. A wrong MAC does not tell who
+//! has lied, so the next attempts leave out other peers.
 
 use crate::charter::{Charter, MemberId};
 use crate::mac::{CheckpointMac, Mac, MacKey};
@@ -10,11 +10,15 @@ use crate::outbox::Outbox;
 use crate::piece::Piece;
 use crate::wire::Message;
 use quorate_base::{Index, Millis};
-use quorate_data::table::{Flush, TableOp};
+use quorate_data::table::{Flush, KeyRange, TableOp};
 
 /// Pieces of a peer that end early, in one attempt to rebuild a byzantine table.
 /// At the bound: the next attempt begins, so that a liar cannot prolong one forever.
 const SHORT_PIECES_MAX: usize = 256;
+
+/// Groups of peers from which a byzantine replica tries to rebuild a checkpoint.
+/// At the bound: it leaves out the others, which matters only with ten or more replicas.
+const GROUPS_MAX: usize = 32;
 
 pub(crate) struct MacDownload {
     key: MacKey,
@@ -24,12 +28,20 @@ pub(crate) struct MacDownload {
     attempts: Vec<Attempt>,
 }
 
-struct Attempt {
+/// The checkpoint that an attempt rebuilds, and the one that it requests.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Goal {
     expected: CheckpointMac,
+    /// `None` takes each peer's own, which helps if the lost keys have not changed in between.
+    requested: Option<Index>,
+}
+
+struct Attempt {
+    goal: Goal,
     /// The peer that is asked next comes first.
     peers: Vec<MemberId>,
-    /// The key at which the next piece starts.
-    from: Vec<u8>,
+    /// The key at which the next piece starts, and the end of the unreadable range there.
+    missing: KeyRange,
     /// One for each piece. The expected size bounds them.
     ops: Vec<TableOp>,
     mac: Mac,
@@ -42,7 +54,9 @@ struct Attempt {
 
 enum Outcome {
     Pending,
-    Failed,
+    /// No peer of the attempt has sent the next piece.
+    Unanswered,
+    Wrong,
     Verified,
 }
 
@@ -55,12 +69,12 @@ impl MacDownload {
         timeout_ms: Millis,
     ) -> Self {
         let peers = Vec::from_iter(charter.replicas().filter(|peer| *peer != me));
-        let count = peers.len().saturating_sub(charter.weak_quorum() - 1);
+        let groups = groups(&peers, charter.weak_quorum() - 1);
         let mut attempts = Vec::new();
-        for expected in checkpoints {
-            for first in 0..peers.len() {
-                let peers = peers.iter().cycle().skip(first).take(count);
-                attempts.push(Attempt::new(*expected, peers.copied().collect()));
+        for is_exact in [false, true] {
+            for &expected in checkpoints {
+                let goal = Goal { expected, requested: is_exact.then_some(expected.mark.applied) };
+                attempts.extend(groups.iter().rev().map(|peers| Attempt::new(goal, peers.clone())));
             }
         }
         Self { key, timeout_ms, attempts }
@@ -72,52 +86,76 @@ impl MacDownload {
 
     pub(crate) fn on_piece(&mut self, sender: MemberId, piece: Piece) {
         if let Some(attempt) = self.attempts.last_mut()
+            && attempt.asked > 0
             && attempt.peers.contains(&sender)
-            && piece.mark == attempt.expected.mark
-            && piece.from == attempt.from
+            && attempt.goal.requested.is_none_or(|it| it == piece.mark.applied)
+            && piece.from == attempt.missing.from
             && piece.is_ordered()
         {
             attempt.received.get_or_insert(piece);
         }
     }
 
-    /// Adds at most one piece. Returns the flush that installs a verified checkpoint.
+    /// Adds at most one piece. Returns the flush that installs a verified checkpoint. `read_own` fails with
+    /// the end of the unreadable range.
     pub(crate) fn advance(
         &mut self,
         now: Millis,
         charter: &Charter,
-        read_own: impl Fn(Index, &[u8]) -> Option<Piece>,
+        read_own: impl Fn(Index, &[u8]) -> Result<Piece, Vec<u8>>,
         out: &mut Outbox,
     ) -> Option<Flush> {
         let attempt = self.attempts.last_mut()?;
-        let checkpoint = attempt.expected.mark.applied;
         let outcome = if let Some(piece) = attempt.received.take() {
-            attempt.short_pieces += usize::from(piece.is_short(charter));
-            attempt.add(self.key, &piece)
-        } else if attempt.asked == 0
-            && let Some(piece) = read_own(checkpoint, &attempt.from)
-        {
-            attempt.add(self.key, &piece)
-        } else {
+            let is_enough = piece.next.is_empty() || piece.next >= attempt.missing.to;
+            attempt.short_pieces += usize::from(!is_enough && piece.is_short(charter));
+            attempt.add(self.key, &piece.cut_at(&attempt.missing.to, charter))
+        } else if attempt.asked > 0 {
             attempt.ask(now, self.timeout_ms, out)
-        };
-        match outcome {
-            Outcome::Pending => None,
-            Outcome::Failed => self.attempts.pop().and(None),
-            Outcome::Verified => {
-                let Attempt { expected, ops, .. } = self.attempts.pop()?;
-                Some(Flush { shard: 0, mark: expected.mark, clear: true, durable: true, ops })
+        } else {
+            match read_own(attempt.goal.expected.mark.applied, &attempt.missing.from) {
+                Ok(piece) => attempt.add(self.key, &piece),
+                Err(end) => {
+                    attempt.missing.to = end;
+                    attempt.ask(now, self.timeout_ms, out)
+                }
             }
+        };
+        if matches!(outcome, Outcome::Pending) {
+            return None;
         }
+        let Attempt { goal, peers, ops, .. } = self.attempts.pop()?;
+        if matches!(outcome, Outcome::Unanswered) {
+            self.attempts
+                .retain(|it| it.goal != goal || it.peers.iter().any(|it| !peers.contains(it)));
+        }
+        let flush = Flush { shard: 0, mark: goal.expected.mark, clear: true, durable: true, ops };
+        matches!(outcome, Outcome::Verified).then_some(flush)
     }
 }
 
+/// Returns all peers, then each one if several may lie, and then the groups that lack `liars` of them.
+fn groups(peers: &[MemberId], liars: usize) -> Vec<Vec<MemberId>> {
+    let mut smaller = vec![peers.to_vec()];
+    for _ in 0..liars {
+        let without_one = |group: &Vec<MemberId>| {
+            Vec::from_iter((0..group.len()).map(|at| [&group[..at], &group[at + 1..]].concat()))
+        };
+        smaller = smaller.iter().flat_map(without_one).collect();
+        smaller.sort_unstable();
+        smaller.dedup();
+        smaller.truncate(GROUPS_MAX);
+    }
+    let single = peers.iter().filter(|_| liars > 1).map(|peer| vec![*peer]);
+    [peers.to_vec()].into_iter().chain(single).chain(smaller).collect()
+}
+
 impl Attempt {
-    fn new(expected: CheckpointMac, peers: Vec<MemberId>) -> Self {
+    fn new(goal: Goal, peers: Vec<MemberId>) -> Self {
         Self {
-            expected,
+            goal,
             peers,
-            from: Vec::new(),
+            missing: KeyRange::all(),
             ops: Vec::new(),
             mac: Mac::default(),
             short_pieces: 0,
@@ -130,14 +168,15 @@ impl Attempt {
     fn add(&mut self, key: MacKey, piece: &Piece) -> Outcome {
         piece.pairs().for_each(|(name, value)| self.mac.add(key.of_pair(name, value)));
         self.ops.extend(piece.to_op());
-        (self.from, self.asked, self.deadline) = (piece.next.clone(), 0, 0);
-        if piece.next.is_empty() && self.mac == self.expected.mac {
+        (self.missing.from, self.asked, self.deadline) = (piece.next.clone(), 0, 0);
+        let expected = self.goal.expected.mac;
+        if piece.next.is_empty() && self.mac == expected {
             Outcome::Verified
         } else if piece.next.is_empty()
-            || self.mac.bytes() > self.expected.mac.bytes()
+            || self.mac.bytes() > expected.bytes()
             || self.short_pieces > SHORT_PIECES_MAX
         {
-            Outcome::Failed
+            Outcome::Wrong
         } else {
             Outcome::Pending
         }
@@ -147,13 +186,28 @@ impl Attempt {
         if now < self.deadline {
             return Outcome::Pending;
         } else if self.asked == self.peers.len() {
-            return Outcome::Failed;
+            return Outcome::Unanswered;
         } else if self.asked > 0 {
             self.peers.rotate_left(1);
         }
         (self.asked, self.deadline) = (self.asked + 1, now + timeout_ms);
-        let request = Message::FetchPiece(Some(self.expected.mark.applied), self.from.clone());
-        out.send(self.peers[0], &request);
+        out.send(
+            self.peers[0],
+            &Message::FetchPiece(self.goal.requested, self.missing.from.clone()),
+        );
         Outcome::Pending
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn some_group_has_exactly_the_honest_peers() {
+        assert_eq!(groups(&[1, 2, 3], 1), [&[1, 2, 3][..], &[1, 2], &[1, 3], &[2, 3]]);
+        let groups = groups(&[1, 2, 3, 4, 5, 6], 2);
+        assert_eq!(groups.len(), 1 + 6 + 15);
+        assert!(groups.contains(&vec![2, 3, 5, 6]));
     }
 }

@@ -49,18 +49,36 @@ impl Piece {
         (Some(piece).filter(|_| !is_empty), Err(error))
     }
 
-    /// Reads a piece of the checkpoint of `table`, or of the one that `redo` leads to.
+    /// Reads a piece of the checkpoint of `table`, or of the one that `redo` leads to. Fails with the end of
+    /// the range that is not available.
     pub(crate) fn read_at(
         (table, redo): (&dyn Table, Option<&Redo>),
         checkpoint: Index,
         from: &[u8],
         charter: &Charter,
-    ) -> Option<Self> {
-        if checkpoint == table.mark().applied {
-            return Self::read(table, from, charter).0;
+    ) -> Result<Self, Vec<u8>> {
+        let redo = redo.filter(|redo| redo.mark().applied == checkpoint);
+        if redo.is_none() && checkpoint != table.mark().applied {
+            return Err(KeyRange::all().to);
         }
-        let redo = redo.filter(|redo| redo.mark().applied == checkpoint)?;
-        Some(Self::read(table, from, charter).0?.changed_by(redo, charter))
+        match (Self::read(table, from, charter), redo) {
+            ((Some(piece), _), Some(redo)) => Ok(piece.changed_by(redo, charter)),
+            ((Some(piece), _), None) => Ok(piece),
+            ((None, read), _) => {
+                let end = read.err().map(|error| error.range().to.clone());
+                Err(end.filter(|end| &end[..] > from).unwrap_or(KeyRange::all().to))
+            }
+        }
+    }
+
+    /// Drops the keys from `end` on.
+    pub(crate) fn cut_at(self, end: &[u8], charter: &Charter) -> Self {
+        if end > HEAD_KEY || !self.covers(end) {
+            return self;
+        }
+        let mut part = Self { next: end.to_vec(), ..Self::new(self.mark, &self.from) };
+        self.pairs().all(|(key, value)| key < end && part.push(key, value, charter));
+        part
     }
 
     fn scan(

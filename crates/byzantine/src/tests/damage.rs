@@ -3,7 +3,7 @@
 use super::world::World;
 use super::{WRITER, charter, command, knob, repeated};
 use crate::{Lie, Notice, ReplicaState, stored_charter};
-use quorate_data::table::{KeyRange, Table as _};
+use quorate_data::table::{Flush, KeyRange, Table as _, TableOp};
 
 /// Returns an idle space with a checkpoint of many keys, and with later blocks.
 fn filled() -> World {
@@ -150,7 +150,7 @@ fn a_liar_with_the_only_readable_copy_cannot_change_it() {
     world.lie(3, &[Lie::WrongPieces]);
     for at in 0..3 {
         world.crash(at, usize::MAX);
-        damage(&mut world, at, 50);
+        world.damage(at, KeyRange { from: intact[50].0.clone(), to: intact[70].0.clone() });
         world.start(at);
     }
     world.run(120_000);
@@ -200,4 +200,57 @@ fn repairs_under_load_and_beside_a_liar_give_equal_tables() {
         repairs += world.count(0, |it| matches!(it, Notice::Repaired(_)));
     }
     assert!(repairs > 0);
+}
+
+#[test]
+fn one_intact_copy_replaces_deleted_and_older_tables() {
+    for is_deleted in [true, false] {
+        let mut world = filled();
+        let table = &world.nodes[0].disk.table;
+        let ops = table.pairs().into_iter().map(|(key, value)| TableOp::Put(key, value)).collect();
+        let old = Flush { shard: 0, mark: table.mark(), clear: true, durable: true, ops };
+        (0..40).for_each(|_| drop(world.call(WRITER, command("INCR l:count"), false)));
+        world.run(50);
+        (0..4).for_each(|at| world.crash(at, usize::MAX));
+        for at in 0..3 {
+            world.nodes[at].disk.lose_table();
+            if !is_deleted {
+                world.nodes[at].disk.table.apply(&old);
+            }
+        }
+        (0..4).for_each(|at| world.start(at));
+        let is_done =
+            |world: &World| (0..3).all(|at| checkpoint(world, at) == checkpoint(world, 3));
+        assert!(world.run_until(120_000, is_done));
+        assert_eq!(world.call(WRITER, command("INCR l:count"), false), ":61|");
+    }
+}
+
+#[test]
+fn each_range_may_be_intact_on_another_single_replica() {
+    let mut world = filled();
+    let intact = world.nodes[0].disk.table.pairs();
+    for at in 0..4 {
+        world.crash(at, usize::MAX);
+        (0..4).filter(|it| *it != at).for_each(|it| damage(&mut world, at, 10 + 20 * it));
+        world.start(at);
+    }
+    assert!(world.run_until(120_000, is_repaired));
+    assert!((0..4).all(|at| world.nodes[at].disk.table.pairs() == intact));
+}
+
+#[test]
+fn a_replica_that_is_behind_supplies_keys_that_have_not_changed() {
+    let mut world = filled();
+    world.crash(3, usize::MAX);
+    (0..40).for_each(|_| drop(world.call(WRITER, command("INCR l:count"), false)));
+    world.run(50);
+    for at in 0..3 {
+        world.crash(at, usize::MAX);
+        damage(&mut world, at, 50);
+    }
+    (0..4).for_each(|at| world.start(at));
+    assert!(world.run_until(120_000, is_repaired));
+    assert_eq!(world.call(WRITER, command(&repeated("EXISTS", "l:#", 0..100)), false), ":100|");
+    assert_eq!(world.call(WRITER, command("INCR l:count"), false), ":61|");
 }

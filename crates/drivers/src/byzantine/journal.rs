@@ -68,6 +68,10 @@ pub struct SpaceJournal<D> {
     buffered: Vec<Record>,
     /// The last buffered frame that needs a sync.
     awaited: Option<u64>,
+    /// The record of the latest votes; see [`SpaceJournal::rest`].
+    votes: Option<Record>,
+    /// The last frame has blocks or a checkpoint's changes.
+    ends_with_entries: bool,
 }
 
 impl<D: Disk> SpaceJournal<D> {
@@ -100,7 +104,11 @@ impl<D: Disk> SpaceJournal<D> {
         let has_root = Record { shard: HAS_ROOT, body: Body::State(vec![1]) };
         let has_root = Some(has_root).filter(|_| !recovered.shards.contains_key(&HAS_ROOT));
         let buffered = buffered.chain(has_root).chain([record.clone()]).collect();
-        let journal = Self { journal, key: record, buffered, awaited: None };
+        let votes =
+            recovered.shards.get(&BLOCKS).map(|it| it.state.clone()).filter(|it| !it.is_empty());
+        let votes = votes.map(|state| Record { shard: BLOCKS, body: Body::State(state) });
+        let journal =
+            Self { journal, key: record, buffered, awaited: None, votes, ends_with_entries: true };
         Ok((journal, key, restored(recovered, table)))
     }
 
@@ -142,6 +150,9 @@ impl<D: Disk> SpaceJournal<D> {
                 // On a full disk, votes would otherwise pile up.
                 self.buffered.retain(|it| it.shard != shard || matches!(it.body, Body::Entry(_)));
             }
+            if shard == BLOCKS && matches!(body, Body::State(_)) {
+                self.votes = Some(Record { shard, body: body.clone() });
+            }
             self.buffered.push(Record { shard, body });
         }
     }
@@ -154,9 +165,34 @@ impl<D: Disk> SpaceJournal<D> {
     /// Writes all buffered frames, and returns the ticket to acknowledge once they are synced. After
     /// [`JournalError::Full`] they stay buffered.
     pub fn write(&mut self, sync: bool) -> Result<Option<u64>, JournalError> {
+        let is_entry = |record: &Record| matches!(record.body, Body::Entry(_));
+        // A checkpoint's changes are large, so they do not share a frame with the votes that follow them.
+        if let Some(last) =
+            self.buffered.iter().rposition(|it| it.shard == CHECKPOINTS && is_entry(it))
+        {
+            self.journal.append(&self.buffered[..=last], false)?;
+            self.buffered.drain(..=last);
+            self.buffered.retain(|it| it.shard != BLOCKS || is_entry(it));
+            self.buffered.extend(self.votes.clone());
+        }
         self.journal.append(&self.buffered, sync)?;
+        if !self.buffered.is_empty() {
+            self.ends_with_entries = self.buffered.iter().any(is_entry);
+        }
         self.buffered.clear();
         Ok(self.awaited.take())
+    }
+
+    /// Call it after a write, when the space is idle or stops. It repeats the latest votes in a frame of their
+    /// own, so that damage to a block, which peers can supply, does not cost the member its key.
+    pub fn rest(&mut self) -> Result<(), JournalError> {
+        if self.ends_with_entries && self.buffered.is_empty() {
+            match self.journal.append(self.votes.as_slice(), false) {
+                Err(JournalError::Full { .. }) => {}
+                written => self.ends_with_entries = written.map(|()| false)?,
+            }
+        }
+        self.journal.mark()
     }
 
     /// Drops the blocks that a durable checkpoint covers.
@@ -183,7 +219,7 @@ pub fn read_journal<D: Disk>(disk: &mut D) -> Result<Contents, JournalError> {
 
 /// Whether a journal, damaged or not, has the key and the latest votes.
 pub fn can_vote_with(journal: &Contents) -> bool {
-    journal.has_state(KEY) == Some(true) && journal.has_latest(BLOCKS)
+    journal.has_state(KEY) == Some(true) && journal.has_latest_state(BLOCKS)
 }
 
 /// Writes what is left of a damaged journal to the `new` disk, for a table at `checkpoint`. Returns false if
@@ -351,6 +387,32 @@ mod tests {
             disk = journal.journal.into_disk();
         }
         assert!(disk.numbers().len() < 8, "{:?}", disk.numbers());
+    }
+
+    #[test]
+    fn damage_to_the_last_block_or_changes_does_not_cost_the_votes() {
+        for (last, rests) in
+            [(SpaceRecord::Entry(4, vec![9; 99]), true), (SpaceRecord::Redo(2, vec![9; 99]), false)]
+        {
+            let disk = SpaceJournal::create(MemoryDisk::default(), 1, &[7; 32]).unwrap();
+            let (mut journal, ..) = open(disk).unwrap();
+            journal.write(true).unwrap();
+            journal.push(Frame {
+                ticket: 1,
+                records: vec![SpaceRecord::State(vec![1]), last],
+                sync: true,
+            });
+            journal.write(true).unwrap();
+            if rests { journal.rest() } else { journal.inner().mark() }.unwrap();
+            let mut disk = journal.journal.into_disk();
+            for number in disk.numbers() {
+                let bytes = disk.bytes_mut(number).unwrap();
+                let at = bytes.windows(99).position(|it| it == [9; 99]);
+                at.into_iter().for_each(|at| bytes[at] ^= 1);
+            }
+            let damaged = read_journal(&mut disk).unwrap();
+            assert!(damaged.damage().is_some() && can_vote_with(&damaged));
+        }
     }
 
     #[test]

@@ -199,7 +199,12 @@ fn write_journal(
 ) -> Result<(), JournalError> {
     loop {
         let first = match tasks.recv_timeout(PAUSE) {
-            Err(RecvTimeoutError::Disconnected) => return Ok(()),
+            Err(RecvTimeoutError::Disconnected) => {
+                return match journal.write(true) {
+                    Err(JournalError::Full { .. }) => Ok(()),
+                    written => written.and_then(|_| journal.rest()),
+                };
+            }
             first => first.ok(),
         };
         let is_idle = first.is_none();
@@ -217,7 +222,7 @@ fn write_journal(
             let _ = input.map(|input| inputs.send(input));
         }
         if is_idle {
-            journal.inner().mark()?;
+            journal.rest()?;
         }
     }
 }

@@ -126,11 +126,11 @@ impl Contents {
         }
     }
 
-    /// Whether the shard's latest state and the end of its log are known.
-    pub fn has_latest(&self, shard: ShardId) -> bool {
+    /// Whether the shard's latest state is known.
+    pub fn has_latest_state(&self, shard: ShardId) -> bool {
         match &self.condition {
             Condition::Intact(_) => true,
-            Condition::Damaged(_, salvage) => salvage.has_latest(shard),
+            Condition::Damaged(_, salvage) => salvage.has_latest_state(shard),
         }
     }
 

@@ -182,9 +182,9 @@ impl Salvage {
         }
     }
 
-    /// See [`super::Contents::has_latest`].
-    pub(super) fn has_latest(&self, shard: ShardId) -> bool {
-        self.shards.get(&shard).map_or(self.doubt, |it| it.doubt) == Doubt::default()
+    /// See [`super::Contents::has_latest_state`].
+    pub(super) fn has_latest_state(&self, shard: ShardId) -> bool {
+        !self.shards.get(&shard).map_or(self.doubt, |it| it.doubt).state
     }
 
     /// See [`super::Contents::take`].
