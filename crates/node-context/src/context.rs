@@ -11,6 +11,7 @@ use crate::redis_sync::RedisSync;
 use crate::swaps::Swapping;
 use crate::topology::Topology;
 use crate::turn::Turn;
+use quorate_base::ids::NodeId;
 use quorate_cluster::config::Config;
 use quorate_data::settings::Settings;
 use quorate_protocol::ids::WorkerId;
@@ -36,6 +37,8 @@ pub struct Context {
     pub events: Events,
     /// Requests that the worker has made itself, until they are routed.
     pub internal_requests: VecDeque<Requested>,
+    /// The meta group's leader, in a dynamic cluster.
+    pub meta_leader: Option<NodeId>,
     /// The node is shutting down.
     pub stopping: bool,
 }
@@ -61,6 +64,7 @@ impl Context {
             redis_sync: RedisSync::default(),
             events: Events::default(),
             internal_requests: VecDeque::new(),
+            meta_leader: None,
             stopping: false,
             config,
         }

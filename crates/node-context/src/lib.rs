@@ -27,6 +27,7 @@ pub mod functions;
 pub mod links;
 pub mod long_work;
 pub mod metrics;
+pub mod per_shard;
 pub mod redis_sync;
 pub mod residency;
 pub mod rights;

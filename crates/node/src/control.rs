@@ -6,15 +6,21 @@ use crate::membership::rollout::Rollouts;
 use crate::residency::Residency;
 use crate::scheduler::leader_balance::Balance;
 use crate::scheduler::slow_node::Slowness;
+use quorate_base::Millis;
+use quorate_base::ids::NodeId;
 use quorate_node_context::context::Context;
+use quorate_node_context::per_shard::PerShard;
 use quorate_protocol::ids::WorkerId;
 use quorate_protocol::message::Message;
+use quorate_protocol::peer::placement::Report;
 
 /// A worker's part in the membership of the cluster and in the placement of its shards.
 #[derive(Default)]
 pub(crate) struct Control {
     /// `None` in a static cluster.
     pub(crate) dynamic: Option<Box<MembershipState>>,
+    /// The last report of each shard to the meta group's leader, with its receiver and time.
+    pub(crate) reported: PerShard<Option<(NodeId, Millis, Report)>>,
     pub(crate) slowness: Slowness,
     pub(crate) balance: Balance,
     pub(crate) residency: Residency,

@@ -18,6 +18,7 @@ pub(crate) mod rollout;
 
 use crate::membership::members::MembershipState;
 use crate::shards::Shards;
+use quorate_base::ids::NodeId;
 use quorate_cluster::config::Config;
 use quorate_node_context::links::Links;
 use quorate_node_context::topology::Topology;
@@ -31,6 +32,7 @@ pub(crate) struct Membership<'a> {
     pub(crate) topology: &'a Topology,
     pub(crate) turn: &'a mut Turn,
     pub(crate) shards: &'a mut Shards,
+    pub(crate) meta_leader: &'a mut Option<NodeId>,
     pub(crate) links: &'a mut Links,
     pub(crate) dynamic: &'a mut Option<Box<MembershipState>>,
 }

@@ -12,6 +12,7 @@ pub(crate) mod precheck;
 pub(crate) mod source;
 pub(crate) mod target;
 
+use crate::executor_state::ShardWork;
 use crate::membership::members::MembershipState;
 use crate::shards::Shards;
 use quorate_cluster::config::Config;
@@ -19,6 +20,7 @@ use quorate_node_context::command::Commands;
 use quorate_node_context::disk::Disk;
 use quorate_node_context::events::Events;
 use quorate_node_context::links::Links;
+use quorate_node_context::per_shard::PerShard;
 use quorate_node_context::topology::Topology;
 use quorate_node_context::turn::Turn;
 
@@ -30,6 +32,7 @@ pub(crate) struct Migrator<'a> {
     pub(crate) disk: &'a Disk,
     pub(crate) turn: &'a mut Turn,
     pub(crate) shards: &'a mut Shards,
+    pub(crate) work: &'a mut PerShard<ShardWork>,
     pub(crate) links: &'a Links,
     pub(crate) events: &'a mut Events,
     pub(crate) dynamic: &'a mut Option<Box<MembershipState>>,

@@ -54,6 +54,7 @@ use quorate_log::Members;
 use quorate_node_context::call::Done;
 use quorate_node_context::disk::Disk;
 use quorate_node_context::links::Links;
+use quorate_node_context::per_shard::PerShard;
 use quorate_node_context::topology::Topology;
 use quorate_node_context::turn::Turn;
 use quorate_placement::{Action, Cause, Division, Explanation, Stuck, Urgency, explain, plan};
@@ -622,6 +623,8 @@ pub(crate) struct Scheduler<'a> {
     pub(crate) disk: &'a Disk,
     pub(crate) turn: &'a mut Turn,
     pub(crate) shards: &'a mut Shards,
+    pub(crate) meta_leader: Option<NodeId>,
+    pub(crate) reported: &'a mut PerShard<Option<(NodeId, Millis, Report)>>,
     pub(crate) links: &'a mut Links,
     pub(crate) dynamic: &'a mut Option<Box<MembershipState>>,
     pub(crate) balance: &'a mut Balance,
@@ -653,7 +656,7 @@ impl Scheduler<'_> {
     pub(crate) fn report(&mut self, shard: ShardId) {
         let now = self.turn.now.mono;
         let Some((meta, meta_home)) = self.shards.meta_home() else { return };
-        let Some(to) = self.dynamic.as_ref().and_then(|d| d.meta_leader) else { return };
+        let Some(to) = self.meta_leader else { return };
         let replica_set = self.replica_set_to_report(shard);
         let Some(local) = self.shards.logs.get_mut(shard).filter(|_| shard != meta) else {
             return;
@@ -665,7 +668,7 @@ impl Scheduler<'_> {
             // The meta group would let a drained node leave, whose vote may still be needed.
             return;
         }
-        let reported = &mut replica.reported;
+        let reported = &mut self.reported[shard];
         if !local.log.is_leader() && replica_set.is_none() {
             replica.meter.restart(reading);
             return *reported = None;
@@ -711,7 +714,7 @@ impl Scheduler<'_> {
         report.cut = self.best_split_point(&report);
         let local = &mut self.shards[shard];
         let replica = local.replica.as_mut().expect("shards of a cluster have replicas");
-        replica.reported = Some((to, now, report.clone()));
+        self.reported[shard] = Some((to, now, report.clone()));
         if to != self.links.node {
             self.links.post(to, Address::Shard(meta), &PeerMessage::Report(Box::new(report)));
         } else if meta_home == self.id {

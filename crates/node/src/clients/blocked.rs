@@ -79,10 +79,8 @@ pub(crate) fn wake_waiters(worker: &mut WorkerState, shard: ShardId) {
 
 /// Wakes the jobs that wait for `key`.
 pub(crate) fn wake_waiters_for(worker: &mut WorkerState, shard: ShardId, key: &[u8]) {
+    worker.executor.shards[shard].offers.retain(|offer| offer.key != key);
     let local = &mut worker.replicas.shards[shard];
-    if let Some(replica) = &mut local.replica {
-        replica.offers.retain(|offer| offer.key != key);
-    }
     let woken = local.blocked.get_mut(key).map(Waiters::on_change).unwrap_or_default();
     if woken.iter().any(|(home, _)| *home != worker.cx.id) {
         worker.executor.jobs.loan.yield_shard(shard);

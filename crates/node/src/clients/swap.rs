@@ -255,7 +255,7 @@ fn drain(worker: &mut WorkerState) {
 }
 
 fn report_if_drained(worker: &mut WorkerState) {
-    let leader = worker.control.dynamic.as_ref().and_then(|dynamic| dynamic.meta_leader);
+    let leader = worker.cx.meta_leader;
     let (Some(leader), Some((meta, home))) = (leader, worker.replicas.shards.meta_home()) else {
         return;
     };

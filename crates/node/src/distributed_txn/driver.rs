@@ -15,8 +15,10 @@ use crate::distributed_txn::waiting::{
     await_change, on_awaited, report_blocked, withdraw_requests,
 };
 use crate::gateway::{REQUEST_MS, extra_timeout_ms, is_same_client};
+use crate::membership::founding::on_may_found;
 use crate::migration::source::worker::on_delivered;
 use crate::migration::target::request_elsewhere;
+use crate::router::ShardRoute;
 use crate::shards::Shards;
 use crate::worker::forwarding::{on_client_request, on_named_request};
 use crate::worker::handlers::{driver, membership};
@@ -35,6 +37,7 @@ use quorate_log::raft::FAR_MS;
 use quorate_node_context::command::{Command, Commands};
 use quorate_node_context::functions::instances::ExecutionId;
 use quorate_node_context::links::Links;
+use quorate_node_context::per_shard::PerShard;
 use quorate_node_context::redis_sync::RedisSync;
 use quorate_node_context::residency::RuleCheck;
 use quorate_node_context::topology::Topology;
@@ -830,7 +833,7 @@ pub(crate) fn on_internal_request(
         }
         InternalRequest::RequestState { shard, id } => on_outcome(worker, shard, id, &reply),
         InternalRequest::Deliver { from, attempt } => on_delivered(worker, from, attempt, &reply),
-        InternalRequest::MayFound(shard) => membership(worker).on_may_found(shard, &reply),
+        InternalRequest::MayFound(shard) => on_may_found(worker, shard, &reply),
         InternalRequest::Listed { transaction } => {
             listings::on_listed(worker, transaction, reply);
         }
@@ -848,6 +851,7 @@ pub(crate) struct Driver<'a> {
     pub(crate) redis_sync: &'a RedisSync,
     pub(crate) turn: &'a mut Turn,
     pub(crate) shards: &'a mut Shards,
+    pub(crate) routes: &'a mut PerShard<ShardRoute>,
     pub(crate) links: &'a Links,
     pub(crate) clients: &'a mut Clients,
     pub(crate) transactions: &'a mut Transactions,
@@ -928,7 +932,7 @@ impl Driver<'_> {
     fn name_transaction(&mut self, number: u64, transaction: &mut Transaction) -> Next {
         let coordinator = transaction.what.division.coordinator();
         let now = self.turn.now.mono;
-        let Some(id) = self.shards.gateway(coordinator).name_ahead(now) else {
+        let Some(id) = self.routes[coordinator].gateway.name_ahead(now) else {
             // The answer to any write means that a session is open.
             transaction.stage = Stage::Naming;
             let request = RequestId { session: 0, number: 0 };
@@ -999,7 +1003,7 @@ impl Driver<'_> {
             Stage::Deciding { id, held } => (*id, std::mem::take(held)),
             _ => return Next::Wait,
         };
-        self.shards.gateway(coordinator).drop_name(request);
+        self.routes[coordinator].gateway.drop_name(request);
         for shard in held {
             let id = TransactionId { coordinator, request };
             self.ask_shard_for(

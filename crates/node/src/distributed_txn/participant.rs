@@ -5,6 +5,7 @@ use crate::distributed_txn::driver::{tokens_of, versions};
 use crate::distributed_txn::known_commits::{UNVOUCHED, append_commit};
 use crate::distributed_txn::locks::worker::{admit_waiters, end_waiting_parts};
 use crate::distributed_txn::read_set::ADOPT;
+use crate::executor_state::ShardWork;
 use crate::shards::Shards;
 use crate::worker::atomic_unit::{abort_text, commit_unit};
 use crate::worker::handlers::participant;
@@ -25,6 +26,7 @@ use quorate_data::{Error, Keyspace};
 use quorate_node_context::call::Done;
 use quorate_node_context::command::{Command, Commands};
 use quorate_node_context::long_work;
+use quorate_node_context::per_shard::PerShard;
 use quorate_node_context::topology::Topology;
 use quorate_node_context::turn::Turn;
 use quorate_protocol::peer::answer::{HOLDS, ShardAnswer};
@@ -136,7 +138,7 @@ pub(crate) fn fetch(
 pub(crate) fn release_hold(worker: &mut WorkerState, shard: ShardId, id: TransactionId) {
     let replica = worker.replicas.shards.replica(shard);
     replica.holds.release(id);
-    replica.waiting.wake();
+    worker.executor.shards[shard].waiting.wake();
     worker.replicas.shards.mark_ready(shard);
 }
 
@@ -381,6 +383,7 @@ pub(crate) struct Participant<'a> {
     pub(crate) topology: &'a Topology,
     pub(crate) turn: &'a mut Turn,
     pub(crate) shards: &'a mut Shards,
+    pub(crate) work: &'a mut PerShard<ShardWork>,
 }
 
 impl Participant<'_> {

@@ -21,7 +21,7 @@
 //! It has one request outstanding at a time, so a late reply is never mistaken for a new one. If it
 //! stays unreachable, the shard gets a new id and a new founder (`cluster/layout.rs`).
 
-use crate::membership::Membership;
+use crate::membership::hosting::worker::hosting;
 use crate::migration::source::worker::{send_internal_request, submit_change};
 use crate::replication::replica::Phase;
 use crate::worker::WorkerState;
@@ -47,9 +47,10 @@ pub(crate) fn tick_founding(worker: &mut WorkerState, shard: ShardId) {
     if worker.replicas.shards.may_execute(shard) {
         return submit_change(worker, Change::Founded(shard, node));
     }
-    let replica = worker.replicas.shards.replica(shard);
-    if matches!(replica.phase, Phase::Absent) && !replica.dropping && !replica.moves.asks {
-        replica.moves.asks = true;
+    let (replica, work) =
+        (worker.replicas.shards.replica(shard), &mut worker.executor.shards[shard]);
+    if matches!(replica.phase, Phase::Absent) && !replica.dropping && !work.moves.asks {
+        work.moves.asks = true;
         if let Some(meta) = worker.replicas.shards.db.map().meta() {
             let body = Body::Change(Box::new(Change::MayFound(shard, node)));
             send_internal_request(worker, meta, InternalRequest::MayFound(shard), body);
@@ -78,14 +79,12 @@ pub(crate) fn replace_founders(worker: &mut WorkerState) {
     submit_change(worker, Change::FoundElsewhere(shard, node));
 }
 
-impl Membership<'_> {
-    pub(crate) fn on_may_found(&mut self, shard: ShardId, reply: &[u8]) {
-        let replica = self.shards.replica(shard);
-        replica.moves.asks = false;
-        let is_free = matches!(replica.phase, Phase::Absent) && !replica.dropping;
-        if let Some(copy) = number_of(reply).and_then(|id| id.try_into().ok()).filter(|_| is_free) {
-            self.turn.mark(RarePath::ShardFounded);
-            self.found_shard(shard, (copy > 0).then_some(ReplicaName::founder(copy)));
-        }
+pub(crate) fn on_may_found(worker: &mut WorkerState, shard: ShardId, reply: &[u8]) {
+    worker.executor.shards[shard].moves.asks = false;
+    let replica = worker.replicas.shards.replica(shard);
+    let is_free = matches!(replica.phase, Phase::Absent) && !replica.dropping;
+    if let Some(copy) = number_of(reply).and_then(|id| id.try_into().ok()).filter(|_| is_free) {
+        worker.cx.turn.mark(RarePath::ShardFounded);
+        hosting(worker).found_shard(shard, (copy > 0).then_some(ReplicaName::founder(copy)));
     }
 }

@@ -17,7 +17,7 @@ use crate::eventual::handler::{follow_replica_sets, tick_eventual};
 use crate::maintenance::on_flush_wanted;
 use crate::membership::Membership;
 use crate::membership::founding::tick_founding;
-use crate::membership::hosting::worker::{check_reachability, leave, tick_hosting};
+use crate::membership::hosting::worker::{check_reachability, hosting, leave, tick_hosting};
 use crate::membership::map_repair::MapRepair;
 use crate::migration::source::worker::{submit_change, tick_migrations};
 use crate::migration::target::{end_if_over, retry_unroutable};
@@ -88,8 +88,7 @@ pub(crate) struct MembershipState {
     founding: bool,
     /// Set while this worker leads a meta group that has lost the map.
     repair: Option<MapRepair>,
-    /// The meta group's leader, which every worker tracks.
-    pub(crate) meta_leader: Option<NodeId>,
+
     /// Messages about shards that this worker has not heard of yet.
     early: Vec<Message>,
     /// The time of the next periodic check.
@@ -126,7 +125,7 @@ impl MembershipState {
             proposed: None,
             founding: false,
             repair: None,
-            meta_leader: None,
+
             early: Vec::new(),
             next: 0,
             hurried: BTreeSet::new(),
@@ -359,7 +358,7 @@ fn follow_places(worker: &mut WorkerState, map: &ClusterMap) {
     worker.cx.config = Arc::new(config);
     worker.replicas.maintenance.reschedule_all();
     let first_new = worker.replicas.shards.len();
-    membership(worker).fill_absent(first_new);
+    hosting(worker).fill_absent(first_new);
     follow_replica_sets(worker);
     let early = worker.control.dynamic.as_mut().map(|dynamic| std::mem::take(&mut dynamic.early));
     early.into_iter().flatten().for_each(|message| on_message(worker, worker.cx.id, message));
@@ -479,7 +478,7 @@ pub(crate) fn on_convert(worker: &mut WorkerState, cluster: Cluster) {
     }
     worker.replicas.shards.db.set_map(places);
     let first_new = worker.replicas.shards.len();
-    membership(worker).fill_absent(first_new);
+    hosting(worker).fill_absent(first_new);
     follow_replica_sets(worker);
     for shard in worker.replicas.shards.ids() {
         if worker.replicas.shards.get(shard).is_none() || !worker.replicas.shards.hosts(shard) {
@@ -493,7 +492,7 @@ pub(crate) fn on_convert(worker: &mut WorkerState, cluster: Cluster) {
         }
     }
     if let Some(meta) = worker.replicas.shards.meta_here() {
-        membership(worker).found_shard(meta, None);
+        hosting(worker).found_shard(meta, None);
     }
     worker.control.quiescing = None;
     worker.sessions.clients.end_pause();
@@ -770,10 +769,10 @@ impl Membership<'_> {
             return;
         }
         let leader = self.shards.leader_of(shard);
-        let Some(dynamic) = self.dynamic.as_mut().filter(|d| d.meta_leader != leader) else {
+        if self.dynamic.is_none() || *self.meta_leader == leader {
             return;
-        };
-        dynamic.meta_leader = leader;
+        }
+        *self.meta_leader = leader;
         if leader == Some(self.links.node) {
             self.turn.mark(RarePath::MetaMoved);
         }

@@ -17,10 +17,9 @@
 
 use crate::membership::Membership;
 use crate::membership::hosting::Locations;
-use crate::membership::hosting::worker::reaches_quorum;
+use crate::membership::hosting::worker::{hosting, reaches_quorum};
 use crate::replication::replica::Phase;
 use crate::worker::WorkerState;
-use crate::worker::handlers::membership;
 use crate::worker::status::lacks_leader;
 use quorate_base::ShardId;
 use quorate_base::ids::NodeId;
@@ -110,7 +109,7 @@ fn recover(worker: &mut WorkerState, shard: ShardId, empty: bool) -> Result<(), 
         if local.log.force_sole_voter().is_none() {
             return Err("this node's replica is incomplete or not on disk yet; try again".into());
         }
-        worker.replicas.shards.replica(shard).moves.has_led = false;
+        worker.executor.shards[shard].moves.has_led = false;
         worker.replicas.shards.mark_ready(shard);
         return Ok(());
     }
@@ -134,7 +133,7 @@ fn recover(worker: &mut WorkerState, shard: ShardId, empty: bool) -> Result<(), 
         return Err("a replica is being created or removed on this node; try again".into());
     }
     replica.locations = Locations::default();
-    membership(worker).found_shard(shard, None);
+    hosting(worker).found_shard(shard, None);
     Ok(())
 }
 

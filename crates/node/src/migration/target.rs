@@ -3,14 +3,14 @@
 
 use crate::distributed_txn::locks::worker::wait_for_seal;
 use crate::gateway::REQUEST_MS;
-use crate::membership::hosting::worker::leave;
+use crate::membership::hosting::worker::{hosting, leave};
 use crate::migration::Migrator;
 use crate::migration::source::worker::request_from_shard;
 use crate::migration::source::{AGAIN, OPENED, ParkedRequest, READY, TAKEN};
 use crate::replication::replica::Phase;
 use crate::worker::WorkerState;
 use crate::worker::dispatch::ShardList;
-use crate::worker::handlers::{driver, membership, migrator};
+use crate::worker::handlers::{driver, migrator};
 use crate::worker::leader::{finish, hold_answer, hold_behind_all, serve};
 use quorate_base::ids::NodeId;
 use quorate_base::mutation::{Mutation, NodeGuard, active};
@@ -111,7 +111,7 @@ pub(crate) fn serve_or_redirect(
             worker.cx.turn.mark(RarePath::RequestParked);
             let has_other_keys = whose == KeyOwner::PartlySealed;
             let parked = ParkedRequest { request, proto, body: body.clone(), has_other_keys };
-            worker.replicas.shards.replica(shard).moves.parked.push(parked);
+            worker.executor.shards[shard].moves.parked.push(parked);
         }
         KeyOwner::Early => return Err(Refusal::NotLeader),
         KeyOwner::Theirs(other) => redirect_to_shard(worker, request, other),
@@ -122,7 +122,7 @@ pub(crate) fn serve_or_redirect(
 
 /// Retries the requests that are parked on sealed keys.
 pub(crate) fn serve_parked(worker: &mut WorkerState, shard: ShardId) {
-    for parked in std::mem::take(&mut worker.replicas.shards.replica(shard).moves.parked) {
+    for parked in std::mem::take(&mut worker.executor.shards[shard].moves.parked) {
         let ParkedRequest { request, proto, body, has_other_keys } = parked;
         if has_other_keys && migrator(worker).whose(shard, &body) == KeyOwner::Ours {
             // Only its own node knows whether a command of its pipeline has overtaken it.
@@ -160,7 +160,7 @@ pub(crate) fn give_back(worker: &mut WorkerState, request: PendingRequest, reply
 /// Resends a redirected request to its new shard.
 pub(crate) fn resend(worker: &mut WorkerState, shard: ShardId, ticket: u64, to: ShardId) {
     let now = worker.cx.turn.now.mono;
-    let Some(request) = worker.replicas.shards.gateway(shard).take_back(now, ticket) else {
+    let Some(request) = worker.router.shards[shard].gateway.take_back(now, ticket) else {
         return;
     };
     if let Origin::InternalRequest { internal: InternalRequest::Awaited { .. }, .. } = request.0 {
@@ -218,17 +218,22 @@ pub(crate) fn end_if_over(worker: &mut WorkerState, shard: ShardId) {
     let is_lost = !in_use && migrator(worker).has_lost_its_members(shard);
     let replica = worker.replicas.shards.replica(shard);
     if in_use || !matches!(replica.phase, Phase::Serving | Phase::Absent) {
-        replica.over_since = None;
+        worker.executor.shards[shard].over_since = None;
     } else if replica.is_here() && is_lost {
         // The shard can never elect a leader, and its uncommitted entries would block journal
         // trimming.
         leave(worker, shard);
-    } else if now < *replica.over_since.get_or_insert(now) + LINGER_MS {
+    } else if now < *worker.executor.shards[shard].over_since.get_or_insert(now) + LINGER_MS {
         // A gateway may still ask for an outcome.
     } else if replica.is_here() {
         leave(worker, shard);
     } else {
-        membership(worker).forget_shard(shard);
+        let has_requests = worker.router.shards[shard].gateway.has_requests();
+        if hosting(worker).forget_shard(shard, has_requests) {
+            worker.executor.shards.reset(shard);
+            worker.router.shards.reset(shard);
+            worker.control.reported.reset(shard);
+        }
     }
 }
 
@@ -342,14 +347,14 @@ impl Migrator<'_> {
             let role = Role::Incoming(*attempt);
             let share = Share { id: *id, other: *from, part: part.clone(), role, keys: 0 };
             self.change_ownership(shard, |ownership| ownership.put(share));
-            self.shards.replica(shard).moves.clearing = (*attempt, part.places().start);
+            self.work[shard].moves.clearing = (*attempt, part.places().start);
         }
-        let (of, at) = self.shards.replica(shard).moves.clearing;
+        let (of, at) = self.work[shard].moves.clearing;
         let at = if of == *attempt { at } else { part.places().start };
         if self.shards.db.shard(shard).keys_held() > 0 && NodeGuard::DropEarlierAttempt.is_on() {
             let (_, next) = self.shards.db.drop_some(shard, part, at, DROP_KEYS_MAX)?;
             if let Some(next) = next {
-                self.shards.replica(shard).moves.clearing = (*attempt, next);
+                self.work[shard].moves.clearing = (*attempt, next);
                 return Ok(AGAIN);
             }
         }
@@ -417,8 +422,7 @@ impl Migrator<'_> {
     /// Whether this is a new transaction that would lock keys whose seal waits for other locks.
     fn delays_seal(&self, shard: ShardId, body: &Body) -> bool {
         let Body::Prepare { id, .. } = body else { return false };
-        let replica = self.shards[shard].replica.as_ref();
-        let Some(part) = replica.and_then(|it| it.moves.draining(self.turn.now.mono)) else {
+        let Some(part) = self.work[shard].moves.draining(self.turn.now.mono) else {
             return false;
         };
         let (map, mut is_migrating) = (self.shards.db.map(), false);

@@ -94,7 +94,9 @@ fn newest_id(map: &KnownMap) -> Option<u64> {
 fn drop_ended(worker: &mut WorkerState, shard: ShardId) {
     let (now, replica) = (worker.cx.turn.now.mono, worker.replicas.shards.replica(shard));
     let may_leave = match &replica.phase {
-        Phase::Serving => replica.over_since.is_some_and(|since| now >= since + PURGE_GRACE_MS),
+        Phase::Serving => worker.executor.shards[shard]
+            .over_since
+            .is_some_and(|since| now >= since + PURGE_GRACE_MS),
         Phase::Incomplete | Phase::Damaged { .. } => true,
         Phase::Installing(install) => !install.is_writing(),
         _ => false,

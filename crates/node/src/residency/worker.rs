@@ -81,7 +81,7 @@ fn end_forbidden_requests(worker: &mut WorkerState, map: &KnownMap) -> bool {
     let rules = RuleCheck::new(map, &worker.cx.commands, worker.cx.links.node);
     let mut requests = Vec::new();
     for local in worker.replicas.shards.iter() {
-        let pending = local.replica.iter().flat_map(|replica| replica.gateway.bodies());
+        let pending = worker.router.shards[local.id].gateway.bodies();
         let forbidden = pending.filter(|(_, body)| rules.check_request(local.id, body).is_err());
         requests.extend(forbidden.map(|(ticket, _)| (local.id, ticket)));
     }
@@ -118,7 +118,7 @@ pub(crate) fn explain_unblocking(
     if !ErrorCode::Unblocked.matches(reply) {
         return None;
     }
-    let body = worker.replicas.shards.gateway(shard).client_body(ticket)?;
+    let body = worker.router.shards[shard].gateway.client_body(ticket)?;
     let text = RuleCheck::local(&worker.cx.topology, &worker.cx.commands)?
         .check_request(shard, body)
         .err()?;

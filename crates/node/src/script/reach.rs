@@ -240,7 +240,7 @@ pub(crate) fn widen_request(
     ticket: u64,
     keys: EncodedKeys<'_>,
 ) {
-    let gateway = worker.replicas.shards.gateway(shard);
+    let gateway = &mut worker.router.shards[shard].gateway;
     let is_followed = gateway.is_followed(ticket);
     let taken = gateway.take_back(worker.cx.turn.now.mono, ticket);
     let Some((origin, proto, body)) = taken else { return };

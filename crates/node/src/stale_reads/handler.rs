@@ -1,5 +1,6 @@
 //! At the client's node: assigns bounded reads to the local replica, a nearer one or the leader.
 
+use crate::router::ShardRoute;
 use crate::shards::Shards;
 use crate::stale_reads::queue::{Batch, Queue, Queued};
 use crate::stale_reads::{CATCH_UP_MS, StaleReads, setting};
@@ -14,6 +15,7 @@ use quorate_cluster::stats::Stats;
 use quorate_cluster::stats::stale::Route;
 use quorate_data::Spec;
 use quorate_node_context::links::Links;
+use quorate_node_context::per_shard::PerShard;
 use quorate_node_context::topology::Topology;
 use quorate_node_context::turn::Turn;
 use quorate_protocol::ids::{ConnId, ReplyId};
@@ -41,6 +43,7 @@ pub(crate) struct StaleReader<'a> {
     pub(crate) topology: &'a Topology,
     pub(crate) turn: &'a mut Turn,
     pub(crate) shards: &'a mut Shards,
+    pub(crate) routes: &'a mut PerShard<ShardRoute>,
     pub(crate) links: &'a mut Links,
     pub(crate) stats: &'a mut Stats,
 }
@@ -95,21 +98,21 @@ impl StaleReader<'_> {
         let applied = self.shards.applied(shard);
         let may_probe = self.topology.all_know(self.links, Feature::Locality)
             && self.topology.cluster_map().is_none_or(|map| map.is_in_use(shard));
-        let replica = self.shards.replica(shard);
-        replica.stale.checked_at = applied;
-        let freshness = &mut replica.stale.freshness;
+        let route = &mut self.routes[shard];
+        route.stale.checked_at = applied;
+        let freshness = &mut route.stale.freshness;
         freshness.update(now, map);
         if !may_probe {
             freshness.stop();
         }
-        replica.gateway.count_by_client(freshness.is_wanted());
-        freshness.probe_at(&replica.gateway).is_some_and(|at| at <= now.mono)
+        route.gateway.count_by_client(freshness.is_wanted());
+        freshness.probe_at(&route.gateway).is_some_and(|at| at <= now.mono)
     }
 
     /// Records the probe that the gateway admits next.
     pub(crate) fn expect_probe(&mut self, shard: ShardId) {
-        let replica = self.shards.replica(shard);
-        replica.stale.freshness.on_probe(replica.gateway.next_ticket(), self.turn.latest);
+        let route = &mut self.routes[shard];
+        route.stale.freshness.on_probe(route.gateway.next_ticket(), self.turn.latest);
     }
 
     /// Records what a leader's answer shows, before its client gets it.
@@ -119,7 +122,7 @@ impl StaleReader<'_> {
         (ticket, reply): (u64, &[u8]),
         position: Option<Position>,
     ) {
-        let state = &mut self.shards.replica(shard).stale;
+        let state = &mut self.routes[shard].stale;
         let is_probe = state.freshness.is_probe(ticket);
         match position {
             None if StaleBug::TrustUnpositioned.is_active() => {}
@@ -213,7 +216,7 @@ impl StaleReader<'_> {
         if queue.reads.iter().any(|it| it.read.map > needs.map) {
             return Err(Fallback::Migrating);
         }
-        if self.shards.gateway(shard).has_requests_of(client) && !StaleBug::Overtake.is_active() {
+        if self.routes[shard].gateway.has_requests_of(client) && !StaleBug::Overtake.is_active() {
             return Ok(None);
         }
         let state = self.state(shard);
@@ -238,7 +241,8 @@ impl StaleReader<'_> {
             |node| Some((links.round_trip_ms(node)?, node)).filter(|_| links.is_up(node));
         let leader_ms = leader.and_then(distance).map_or(Millis::MAX, |(ms, _)| ms);
         let replica = self.shards.replica(shard);
-        let avoided = replica.stale.avoided.filter(|(_, until)| self.turn.now.mono < *until);
+        let avoided =
+            self.routes[shard].stale.avoided.filter(|(_, until)| self.turn.now.mono < *until);
         let nodes = replica.locations.all().filter(|node| avoided.is_none_or(|it| it.0 != *node));
         nodes.filter_map(distance).min().filter(|(ms, _)| ms + JITTER_MS < leader_ms)
     }
@@ -257,7 +261,7 @@ impl StaleReader<'_> {
         served: Served,
     ) -> Vec<Queued> {
         let space = self.shards.db.map().space_of_shard(shard).map(|space| space.id);
-        let state = &mut self.shards.replica(shard).stale;
+        let state = &mut self.routes[shard].stale;
         let Some(queue) = state.queues.get_mut(&client) else { return Vec::new() };
         let Some(batch) = queue.batch.take() else { return Vec::new() };
         let count = served.replies.len().min(batch.len);
@@ -328,7 +332,7 @@ impl StaleReader<'_> {
     }
 
     pub(super) fn state(&mut self, shard: ShardId) -> &mut StaleReads {
-        &mut self.shards.replica(shard).stale
+        &mut self.routes[shard].stale
     }
 
     pub(super) fn map_version(&self) -> u64 {

@@ -1,5 +1,6 @@
 //! Commands and transactions over several shards of a cluster.
 
+use crate::Worker;
 use crate::testing::Node;
 use crate::testing::cluster::Cluster;
 use crate::worker::forwarding::pump_requests;
@@ -44,14 +45,17 @@ pub(super) fn reached(cluster: &Cluster, path: RarePath) -> u64 {
 /// True if no shard holds, or has to remember, anything of a transaction.
 pub(super) fn is_at_rest(cluster: &Cluster) -> bool {
     let workers = || cluster.nodes.iter().flat_map(|node| &node.workers);
-    let mut replicas =
-        workers().flat_map(|worker| worker.state.replicas.shards.iter()).flat_map(|it| &it.replica);
-    replicas.all(|it| it.holds.is_empty() && it.recalled.is_empty() && it.coordinator.is_idle())
-        && workers().flat_map(|worker| worker.state.replicas.shards.db.iter()).all(|keyspace| {
-            !keyspace.has_locks()
-                && keyspace.prepared().next().is_none()
-                && keyspace.decisions().next().is_none()
+    workers().all(|Worker { state }| {
+        state.replicas.shards.iter().all(|it| {
+            it.replica.as_ref().is_none_or(|replica| replica.holds.is_empty())
+                && state.executor.shards[it.id].recalled.is_empty()
+                && state.router.shards[it.id].coordinator.is_idle()
         })
+    }) && workers().flat_map(|worker| worker.state.replicas.shards.db.iter()).all(|keyspace| {
+        !keyspace.has_locks()
+            && keyspace.prepared().next().is_none()
+            && keyspace.decisions().next().is_none()
+    })
 }
 
 #[test]
@@ -230,7 +234,7 @@ fn a_pipeline_that_waits_for_a_lock_stays_in_order_when_it_is_sent_again() {
         assert_eq!(cluster.run(at, clients[at], &format!("SET {a} 3\r\nGET {a}")), "");
         let (shard, now) = (shard_of(&cluster, &a), cluster.nodes[at].now.mono);
         let worker = &mut cluster.nodes[at].workers[0];
-        worker.state.replicas.shards.gateway(shard).rewind(now);
+        worker.state.router.shards[shard].gateway.rewind(now);
         pump_requests(&mut worker.state, shard);
         cluster.advance(2_000);
         assert_eq!(cluster.nodes[at].text(clients[at]), "+OK|$1|3|");

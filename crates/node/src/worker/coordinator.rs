@@ -72,7 +72,7 @@ enum Step {
 }
 
 fn state(worker: &mut WorkerState, shard: ShardId) -> &mut Coordinator {
-    &mut worker.replicas.shards.replica(shard).coordinator
+    &mut worker.router.shards[shard].coordinator
 }
 
 /// Queues a client's request. `more` are undeclared keys that its script needs.
@@ -156,7 +156,7 @@ pub(crate) fn start_batches(worker: &mut WorkerState, shard: ShardId) {
     // All are registered before any can fail, which also affects later requests of its connections.
     let mut numbers = Vec::new();
     for formed in batches {
-        let coordinator = &mut worker.replicas.shards.replica(shard).coordinator;
+        let coordinator = &mut worker.router.shards[shard].coordinator;
         let request = coordinator.next_id(now.wall, || worker.cx.turn.prng.next_u64());
         let (claims, first) = (coordinator.claim(formed.0, &formed.1), &formed.1[0].request);
         let node = first.reply_to.peer().unwrap_or(worker.cx.links.node);
@@ -252,14 +252,7 @@ fn release(worker: &mut WorkerState, id: TransactionId, shard: ShardId) {
 
 /// Takes a batch out, unless it has ended.
 fn take(worker: &mut WorkerState, batch: BatchId) -> Option<Batch> {
-    worker
-        .replicas
-        .shards
-        .get_mut(batch.coordinator)?
-        .replica
-        .as_mut()?
-        .coordinator
-        .take(batch.number)
+    worker.router.shards[batch.coordinator].coordinator.take(batch.number)
 }
 
 /// Handles a participant's answer.
@@ -332,7 +325,7 @@ pub(crate) fn tick(worker: &mut WorkerState, shard: ShardId) {
             && (batch.listing_map != map_version
                 || batch.holding_leaders.iter().any(|&(shard, leader)| leader_of(shard) != leader))
     };
-    for batch in worker.replicas.shards.replica(shard).coordinator.take_batches(has_lost_hold) {
+    for batch in worker.router.shards[shard].coordinator.take_batches(has_lost_hold) {
         failure::abort(worker, batch, &Failure::Conflict);
     }
     if !reaches_quorum(worker, shard) {

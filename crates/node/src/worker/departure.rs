@@ -170,7 +170,7 @@ pub(super) fn on_departed(worker: &mut WorkerState, client: ConnId, cutoff: Mill
     worker.sessions.clients.departures.record(worker.cx.turn.now.mono, client, cutoff);
     let mut requests = Vec::new();
     for local in worker.replicas.shards.iter() {
-        let pending = local.replica.iter().flat_map(|replica| replica.gateway.requests_of(client));
+        let pending = worker.router.shards[local.id].gateway.requests_of(client);
         let blocking =
             pending.filter(|(_, origin, body)| may_pop(&worker.cx.commands, *origin, body));
         requests.extend(blocking.map(|(ticket, ..)| (local.id, ticket)));

@@ -88,7 +88,7 @@ pub(crate) fn on_named_request(
     if let Some(rules) = RuleCheck::local(&worker.cx.topology, &worker.cx.commands)
         && let Err(text) = rules.check_request(shard, &body)
     {
-        id.into_iter().for_each(|id| worker.replicas.shards.gateway(shard).drop_name(id));
+        id.into_iter().for_each(|id| worker.router.shards[shard].gateway.drop_name(id));
         return worker.cx.turn.replies.push((origin, quorate_protocol::replies::error(&text)));
     }
     let body = match body {
@@ -99,7 +99,7 @@ pub(crate) fn on_named_request(
         Body::Stale(read) => return stale_reader(worker).admit(shard, origin, proto, read),
         body => body,
     };
-    if worker.replicas.shards.replica(shard).stale.has_reads() {
+    if worker.router.shards[shard].stale.has_reads() {
         stale_reads::enqueue_earlier(worker, shard, origin, &body);
     }
     if enqueue(worker, shard, origin, proto, body, id, ordering) {
@@ -169,19 +169,18 @@ pub(crate) fn pump_requests(worker: &mut WorkerState, shard: ShardId) {
     if leader.is_some() && is_switching {
         // In-flight requests finish at the old replica, and the rest wait for the new one.
         // Clear the backoff: nothing is sent when it expires, so its timer would keep firing.
-        return worker.replicas.shards.gateway(shard).clear_backoff();
+        return worker.router.shards[shard].gateway.clear_backoff();
     }
-    let gateway = worker.replicas.shards.gateway(shard);
+    let gateway = &mut worker.router.shards[shard].gateway;
     let target = gateway.aim(&mut worker.cx.turn, leader);
     gateway.end_cancelled(&mut worker.cx.turn, shard);
     let Some(target) = target else { return refuse_without_quorum(worker, shard) };
     // Local execution can re-enter the gateway, so take one request at a time.
-    while let Some(request) =
-        worker.replicas.shards.gateway(shard).next(&mut worker.cx.turn, target)
+    while let Some(request) = worker.router.shards[shard].gateway.next(&mut worker.cx.turn, target)
     {
         let (ticket, opens) = (request.ticket, matches!(request.body, Body::Open(_)));
         send_request(worker, shard, target, request);
-        if let Some(how) = worker.replicas.shards.gateway(shard).cancelled_as(ticket) {
+        if let Some(how) = worker.router.shards[shard].gateway.cancelled_as(ticket) {
             send_cancel(worker, shard, (ticket, Some(target)), how);
         }
         if opens {
@@ -215,7 +214,7 @@ fn send_request(worker: &mut WorkerState, shard: ShardId, target: Target, mut re
             ) == Some(false)
                 && needs_coordinators(&request)
             {
-                let gateway = worker.replicas.shards.gateway(shard);
+                let gateway = &mut worker.router.shards[shard].gateway;
                 return gateway.end_unsupported(&mut worker.cx.turn, shard, request.ticket);
             }
             request.author =
@@ -242,31 +241,31 @@ pub(crate) fn refuse_without_quorum(worker: &mut WorkerState, shard: ShardId) {
             SpaceKind::Strong => "majority",
             SpaceKind::Eventual => "replica of this shard",
         };
-        worker.replicas.shards.gateway(shard).refuse_unsent(&mut worker.cx.turn, lacks);
+        worker.router.shards[shard].gateway.refuse_unsent(&mut worker.cx.turn, lacks);
     }
 }
 
 /// Handles a leader's reply to a request.
 pub(crate) fn answered(worker: &mut WorkerState, shard: ShardId, ticket: u64, reply: Vec<u8>) {
-    if worker.replicas.shards.gateway(shard).on_opened(ticket) {
+    if worker.router.shards[shard].gateway.on_opened(ticket) {
         return pump_requests(worker, shard);
     }
     let answer = ShardAnswer::decode(&reply);
     if answer == ShardAnswer::Pending {
-        return worker.replicas.shards.gateway(shard).extend(worker.cx.turn.now.mono, ticket);
+        return worker.router.shards[shard].gateway.extend(worker.cx.turn.now.mono, ticket);
     }
-    if answer.is_returned() && worker.replicas.shards.gateway(shard).is_ordered(ticket) {
-        let target = worker.replicas.shards.gateway(shard).target();
-        worker.replicas.shards.gateway(shard).give_back(&mut worker.cx.turn, ticket, reply);
+    if answer.is_returned() && worker.router.shards[shard].gateway.is_ordered(ticket) {
+        let target = worker.router.shards[shard].gateway.target();
+        worker.router.shards[shard].gateway.give_back(&mut worker.cx.turn, ticket, reply);
         // From now on the client's requests say that they are recalled, so the leader can forget it.
         return send_cancel(worker, shard, (ticket, target), Cancel::Gone);
     }
-    if worker.replicas.shards.gateway(shard).is_repeated_write(ticket) {
+    if worker.router.shards[shard].gateway.is_repeated_write(ticket) {
         stale_reads::on_shown(worker, None);
     }
     let is_returned = matches!(answer, ShardAnswer::Moved | ShardAnswer::Elsewhere(_));
     if is_returned
-        && worker.replicas.shards.gateway(shard).end_if_cancelled(&mut worker.cx.turn, ticket)
+        && worker.router.shards[shard].gateway.end_if_cancelled(&mut worker.cx.turn, ticket)
     {
         return worker.replicas.shards.mark_ready(shard);
     }
@@ -282,7 +281,7 @@ pub(crate) fn answered(worker: &mut WorkerState, shard: ShardId, ticket: u64, re
         widen_request(worker, shard, ticket, keys);
     } else {
         let reply = explain_unblocking(worker, shard, ticket, &reply).unwrap_or(reply);
-        worker.replicas.shards.gateway(shard).on_answer(&mut worker.cx.turn, shard, ticket, reply);
+        worker.router.shards[shard].gateway.on_answer(&mut worker.cx.turn, shard, ticket, reply);
         if !has_unsent {
             return keep_timing_requests(worker, shard);
         }
@@ -330,7 +329,7 @@ pub(crate) fn refused(
             SpaceKind::Strong => {}
         }
     }
-    let gateway = worker.replicas.shards.gateway(shard);
+    let gateway = &mut worker.router.shards[shard].gateway;
     if gateway.on_refused(&mut worker.cx.turn, from, shard, (round, ticket), why) {
         pump_requests(worker, shard);
         worker.replicas.shards.mark_ready(shard);
@@ -340,11 +339,11 @@ pub(crate) fn refused(
 /// Refreshes the session if due, and fails expired requests.
 pub(crate) fn time_out_requests(worker: &mut WorkerState, shard: ShardId) {
     if let Some((target, request)) =
-        worker.replicas.shards.gateway(shard).refresh(worker.cx.turn.now.mono)
+        worker.router.shards[shard].gateway.refresh(worker.cx.turn.now.mono)
     {
         send_request(worker, shard, target, request);
     }
-    let late = worker.replicas.shards.gateway(shard).give_up_late(&mut worker.cx.turn, shard);
+    let late = worker.router.shards[shard].gateway.give_up_late(&mut worker.cx.turn, shard);
     late.into_iter().for_each(|one| send_cancel(worker, shard, one, Cancel::Gone));
 }
 
@@ -355,7 +354,7 @@ pub(crate) fn refuse_ended(worker: &mut WorkerState, from: WorkerId, ended: Conn
         let is_here =
             worker.replicas.shards.get(shard).is_some_and(|local| local.replica.is_some());
         if is_here && choose_target(worker, shard).is_none() {
-            worker.replicas.shards.gateway(shard).refuse_ended(&mut worker.cx.turn, &is_its);
+            worker.router.shards[shard].gateway.refuse_ended(&mut worker.cx.turn, &is_its);
         }
     }
 }
@@ -385,9 +384,7 @@ pub(crate) fn forget_requests_at(
     shard: ShardId,
     gone: impl Fn(&Origin) -> bool,
 ) {
-    let local = worker.replicas.shards.get_mut(shard);
-    let Some(replica) = local.and_then(|local| local.replica.as_mut()) else { return };
-    let unwanted = replica.gateway.forget(gone);
+    let unwanted = worker.router.shards[shard].gateway.forget(gone);
     unwanted.into_iter().for_each(|one| send_cancel(worker, shard, one, Cancel::Gone));
 }
 
@@ -398,7 +395,7 @@ pub(crate) fn cancel_request(
     ticket: u64,
     how: Cancellation,
 ) {
-    let gateway = worker.replicas.shards.gateway(shard);
+    let gateway = &mut worker.router.shards[shard].gateway;
     let at = gateway.cancel(worker.cx.turn.now.mono, ticket, how);
     gateway.end_cancelled(&mut worker.cx.turn, shard);
     send_cancel(worker, shard, (ticket, at), how.how);
@@ -407,8 +404,7 @@ pub(crate) fn cancel_request(
 /// Stops an internal request from waiting.
 pub(crate) fn on_withdrawal(worker: &mut WorkerState, withdrawal: &Withdrawal) {
     let &Withdrawal { shard, origin, cancellation } = withdrawal;
-    let replica = worker.replicas.shards.get(shard).and_then(|local| local.replica.as_ref());
-    if let Some(ticket) = replica.and_then(|replica| replica.gateway.ticket_of(origin)) {
+    if let Some(ticket) = worker.router.shards[shard].gateway.ticket_of(origin) {
         cancel_request(worker, shard, ticket, cancellation);
     }
 }
@@ -430,10 +426,12 @@ pub(crate) fn blocked_requests(
     worker: &WorkerState,
     of: impl Fn(&Origin) -> bool,
 ) -> Vec<(ShardId, u64)> {
-    let replicas =
-        worker.replicas.shards.iter().filter_map(|local| Some((local.id, local.replica.as_ref()?)));
-    let blocked = replicas.flat_map(|(shard, replica)| {
-        replica.gateway.blocked(&of).into_iter().map(move |ticket| (shard, ticket))
+    let blocked = worker.replicas.shards.iter().map(|local| local.id).flat_map(|shard| {
+        worker.router.shards[shard]
+            .gateway
+            .blocked(&of)
+            .into_iter()
+            .map(move |ticket| (shard, ticket))
     });
     blocked.collect()
 }
@@ -509,7 +507,7 @@ pub(super) fn enqueue(
         space,
         ordering,
     };
-    let gateway = worker.replicas.shards.gateway(shard);
+    let gateway = &mut worker.router.shards[shard].gateway;
     gateway.set_distance(worker.cx.links.farthest_ms());
     let ticket = gateway.next_ticket();
     let is_admitted = gateway.admit(&mut worker.cx.turn, new);

@@ -80,6 +80,8 @@ pub(crate) fn scheduler(worker: &mut WorkerState) -> Scheduler<'_> {
         disk: &worker.cx.disk,
         turn: &mut worker.cx.turn,
         shards: &mut worker.replicas.shards,
+        meta_leader: worker.cx.meta_leader,
+        reported: &mut worker.control.reported,
         links: &mut worker.cx.links,
         dynamic: &mut worker.control.dynamic,
         balance: &mut worker.control.balance,
@@ -111,6 +113,7 @@ pub(crate) fn participant(worker: &mut WorkerState) -> Participant<'_> {
         topology: &worker.cx.topology,
         turn: &mut worker.cx.turn,
         shards: &mut worker.replicas.shards,
+        work: &mut worker.executor.shards,
     }
 }
 
@@ -124,6 +127,7 @@ pub(crate) fn driver(worker: &mut WorkerState) -> Driver<'_> {
         redis_sync: &worker.cx.redis_sync,
         turn: &mut worker.cx.turn,
         shards: &mut worker.replicas.shards,
+        routes: &mut worker.router.shards,
         links: &worker.cx.links,
         clients: &mut worker.sessions.clients,
         transactions: &mut worker.router.transactions,
@@ -182,6 +186,7 @@ pub(crate) fn migrator(worker: &mut WorkerState) -> Migrator<'_> {
         disk: &worker.cx.disk,
         turn: &mut worker.cx.turn,
         shards: &mut worker.replicas.shards,
+        work: &mut worker.executor.shards,
         links: &worker.cx.links,
         events: &mut worker.cx.events,
         dynamic: &mut worker.control.dynamic,
@@ -196,6 +201,7 @@ pub(crate) fn membership(worker: &mut WorkerState) -> Membership<'_> {
         topology: &worker.cx.topology,
         turn: &mut worker.cx.turn,
         shards: &mut worker.replicas.shards,
+        meta_leader: &mut worker.cx.meta_leader,
         links: &mut worker.cx.links,
         dynamic: &mut worker.control.dynamic,
     }
@@ -208,6 +214,7 @@ pub(crate) fn stale_reader(worker: &mut WorkerState) -> StaleReader<'_> {
         topology: &worker.cx.topology,
         turn: &mut worker.cx.turn,
         shards: &mut worker.replicas.shards,
+        routes: &mut worker.router.shards,
         links: &mut worker.cx.links,
         stats: &mut worker.cx.metrics.stats,
     }

@@ -20,6 +20,7 @@ use crate::distributed_txn::locks::worker::{
 use crate::distributed_txn::participant::{
     at_time, decide, fetch, look, prepare, release_hold, settle, validate_hold,
 };
+use crate::distributed_txn::recovery::worker::report_decision;
 use crate::eventual::handler::CONFLICTS;
 use crate::eventual::handler::refusals::eventual_rejection;
 use crate::eventual::handler::report::reply_conflicts;
@@ -86,8 +87,8 @@ pub(crate) fn on_request_of(
 ) {
     let Some(link) = worker.cx.links.session(node) else { return };
     let (ticket, round) = (request.ticket, request.round);
-    let replica = worker.replicas.shards.replica(shard);
-    let entry = replica.rounds.entry(node).or_insert((link, round));
+    let work = &mut worker.executor.shards[shard];
+    let entry = work.rounds.entry(node).or_insert((link, round));
     if entry.0 != link {
         *entry = (link, round);
     }
@@ -105,7 +106,7 @@ pub(crate) fn on_request_of(
         false => Err(Refusal::NotLeader),
     };
     let Err(why) = served else { return };
-    worker.replicas.shards.replica(shard).rounds.insert(node, (link, round + 1));
+    worker.executor.shards[shard].rounds.insert(node, (link, round + 1));
     let message = PeerMessage::Refused { round, ticket, why };
     worker.cx.links.post_in_order(node, Address::Shard(shard), message);
 }
@@ -126,13 +127,12 @@ pub(crate) fn serve_sent(
     );
     let comes_again = |other: &ReplyTo| other.is_at_or_after(request.reply_to);
     cancel_waiters(worker, request.shard, comes_again, Cancel::Gone);
-    let replica = worker.replicas.shards.replica(request.shard);
     if let (Some(sender), Some(Sequence { place: Place::First, .. })) =
         (request.sender(), request.sequence)
     {
-        replica.recalled.remove(&sender);
+        worker.executor.shards[request.shard].recalled.remove(&sender);
     }
-    if replica.coordinator.may_have(request.reply_to) {
+    if worker.router.shards[request.shard].coordinator.may_have(request.reply_to) {
         coordinator::cancel(worker, request.shard, comes_again, Cancel::Gone);
     }
     if !later_writes.is_empty() && may_have_executed(worker, request.shard, &later_writes) {
@@ -230,10 +230,7 @@ pub(crate) fn serve(
         return Ok(());
     }
     // The keys of a request that waits behind its connection are checked when its turn comes.
-    if !request
-        .sender()
-        .is_some_and(|it| worker.replicas.shards.replica(shard).waiting.has_sender(it))
-    {
+    if !request.sender().is_some_and(|it| worker.executor.shards[shard].waiting.has_sender(it)) {
         if needs_coordinator(worker, &request, &body) {
             coordinator::enqueue(worker, request, proto, body, BTreeSet::new());
             return Ok(());
@@ -256,10 +253,10 @@ pub(crate) fn serve(
 #[inline]
 pub(crate) fn is_recalled(worker: &mut WorkerState, request: &PendingRequest) -> bool {
     let Some(Sequence { client, place, .. }) = request.sequence else { return false };
-    let (peer, replica) = (request.reply_to.peer(), worker.replicas.shards.replica(request.shard));
+    let peer = request.reply_to.peer();
     place == Place::Recalled
-        || replica.recalled.contains_key(&(peer, client))
-        || peer.is_none() && replica.gateway.is_recalled(client)
+        || worker.executor.shards[request.shard].recalled.contains_key(&(peer, client))
+        || peer.is_none() && worker.router.shards[request.shard].gateway.is_recalled(client)
 }
 
 /// Whether a request needs other shards, or follows one of its connection that does.
@@ -268,7 +265,7 @@ fn needs_coordinator(worker: &mut WorkerState, request: &PendingRequest, body: &
     let Some(sender) = request.sender() else { return matches!(body, Body::Transact { .. }) };
     match body {
         Body::Transact { .. } => true,
-        _ if worker.replicas.shards.replica(request.shard).coordinator.has_sender(sender) => true,
+        _ if worker.router.shards[request.shard].coordinator.has_sender(sender) => true,
         Body::Command(args)
             if !worker.cx.commands.get(args.first()).is_some_and(Command::may_use_any_key) =>
         {
@@ -431,7 +428,7 @@ fn serve_body(worker: &mut WorkerState, request: PendingRequest, proto: Proto, b
         Body::Transact { .. } => unreachable!("the coordinator has taken it"),
         Body::Settle { id, committed } => settle(worker, request, id, committed),
         Body::RequestState(id) => {
-            let done = participant(worker).report_decision(shard, id);
+            let done = report_decision(worker, shard, id);
             finish(worker, request, done);
         }
     }
@@ -588,7 +585,7 @@ fn caller_of(worker: &mut WorkerState, request: &PendingRequest) -> Option<Calle
     let ReplyTo::Here(ticket) = request.reply_to else { return None };
     super::forwarding::caller(
         worker.cx.id,
-        worker.replicas.shards.gateway(request.shard).origin(ticket)?,
+        worker.router.shards[request.shard].gateway.origin(ticket)?,
     )
 }
 
@@ -854,7 +851,9 @@ pub(crate) fn hold_answer(
     let replica = worker.replicas.shards.replica(request.shard);
     let index = request.sequence.map_or(index, |it| replica.held.keep_order(it, index));
     let recalled = request.sender().filter(|_| ShardAnswer::decode(&reply).is_returned());
-    replica.recalled.extend(recalled.map(|sender| (sender, request.reply_to.ticket())));
+    worker.executor.shards[request.shard]
+        .recalled
+        .extend(recalled.map(|sender| (sender, request.reply_to.ticket())));
     if let Some((to, reply)) = replica.held.hold(commit, (read, index), (request.reply_to, reply)) {
         answer_gateway(worker, request.shard, to, reply);
     }
@@ -880,7 +879,7 @@ pub(crate) fn answer_gateway(
     match reply_to {
         ReplyTo::Here(ticket) => {
             match worker.replicas.shards.kind(shard) {
-                SpaceKind::Strong if worker.replicas.shards.replica(shard).stale.is_active() => {
+                SpaceKind::Strong if worker.router.shards[shard].stale.is_active() => {
                     let position = stale_reader(worker).position(shard);
                     stale_reader(worker).on_answer(shard, (ticket, &reply), Some(position));
                 }
@@ -932,9 +931,9 @@ pub(crate) fn stop_requests_of(worker: &mut WorkerState, shard: ShardId, gone: N
     participant(worker).drop_waiters(shard, by);
     coordinator::cancel(worker, shard, |it| it.peer() == Some(gone), Cancel::Gone);
     let replica = worker.replicas.shards.replica(shard);
-    replica.recalled.retain(|(peer, _), _| *peer != Some(gone));
+    worker.executor.shards[shard].recalled.retain(|(peer, _), _| *peer != Some(gone));
     if replica.holds.release_node(gone) {
-        replica.waiting.wake();
+        worker.executor.shards[shard].waiting.wake();
     }
 }
 
@@ -951,10 +950,10 @@ pub(crate) fn on_cancel(
         ReplyTo::Here(ticket) => here && ticket == of,
         ReplyTo::Peer { node, ticket, .. } => node == from && ticket == of,
     };
-    let (peer, replica) = ((!here).then_some(from), worker.replicas.shards.replica(shard));
-    let recalled = replica.recalled.len();
-    replica.recalled.retain(|sender, ticket| (sender.0, *ticket) != (peer, of));
-    if replica.recalled.len() < recalled {
+    let (peer, work) = ((!here).then_some(from), &mut worker.executor.shards[shard]);
+    let recalled = work.recalled.len();
+    work.recalled.retain(|sender, ticket| (sender.0, *ticket) != (peer, of));
+    if work.recalled.len() < recalled {
         return;
     }
     worker.replicas.shards.mark_ready(shard);

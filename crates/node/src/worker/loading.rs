@@ -94,13 +94,12 @@ fn retry_shard(worker: &mut WorkerState, shard: ShardId, renews_pins: bool) {
     }
     // That resumes replay and bounded reads.
     worker.replicas.shards.mark_ready(shard);
-    let has_waiters = worker.replicas.shards.replica(shard).waiting.awaits_load();
+    let has_waiters = worker.executor.shards[shard].waiting.awaits_load();
     if has_waiters && worker.replicas.shards.may_execute(shard) {
-        let replica = worker.replicas.shards[shard]
-            .replica
-            .as_ref()
-            .zip(worker.replicas.shards.db.get(shard));
-        if renews_pins || !replica.is_some_and(|(it, keyspace)| it.waiting.is_held_up(keyspace)) {
+        let keyspace = worker.replicas.shards.db.get(shard);
+        if renews_pins
+            || !keyspace.is_some_and(|it| worker.executor.shards[shard].waiting.is_held_up(it))
+        {
             admit_waiters(worker, shard);
         }
     } else if has_waiters {

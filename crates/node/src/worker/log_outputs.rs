@@ -15,7 +15,7 @@ use crate::eventual::handler::check_eventual_shard;
 use crate::eventual::handler::nearest::resume_switching;
 use crate::eventual::handler::tokens::tick_tokens;
 use crate::journal;
-use crate::membership::hosting::worker::{begin_founded, check_members, resume_leaving};
+use crate::membership::hosting::worker::{begin_founded, check_members, hosting, resume_leaving};
 use crate::membership::members::{check_map, dynamic_deadline, tick_dynamic};
 use crate::membership::rollout::worker as rollout;
 use crate::migration::source::worker::check_seal;
@@ -159,7 +159,7 @@ pub(crate) fn tick_replicas(worker: &mut WorkerState) {
         coordinator::tick(worker, shard);
         let (now, replica) = (worker.cx.turn.now.mono, worker.replicas.shards.replica(shard));
         if replica.holds.expire(now) {
-            replica.waiting.wake();
+            worker.executor.shards[shard].waiting.wake();
         }
         worker.replicas.shards.mark_ready(shard);
     }
@@ -197,7 +197,7 @@ pub(crate) fn settle_replicas(worker: &mut WorkerState) {
         ready.sort_unstable();
         ready.dedup();
         for shard in ready {
-            if worker.replicas.shards.replica(shard).waiting.is_due()
+            if worker.executor.shards[shard].waiting.is_due()
                 && worker.replicas.shards.may_execute(shard)
             {
                 admit_waiters(worker, shard);
@@ -206,10 +206,10 @@ pub(crate) fn settle_replicas(worker: &mut WorkerState) {
             }
             ask_for_reads(worker, shard);
             drain(worker, shard);
-            if worker.replicas.shards.replica(shard).stale.is_active() {
+            if worker.router.shards[shard].stale.is_active() {
                 stale_reads::settle(worker, shard);
             }
-            if worker.replicas.shards.replica(shard).coordinator.is_due() {
+            if worker.router.shards[shard].coordinator.is_due() {
                 coordinating.push(shard);
             }
         }
@@ -242,7 +242,7 @@ pub(crate) fn replicas_persisted(worker: &mut WorkerState, waiting: journal::Wai
         local.persists -= 1;
         local.log.persisted(seq);
         begin_founded(worker, shard);
-        membership(worker).drop_table(shard);
+        hosting(worker).drop_table(shard);
         resume_leaving(worker, shard);
         drain(worker, shard);
         install_more(worker, shard);
@@ -261,20 +261,14 @@ pub(crate) fn set_deadline(worker: &mut WorkerState, shard: ShardId) {
         _ => None,
     };
     let log = if replica.is_here() { local.log.next_deadline() } else { None };
-    let offer = replica.offers.front().map(|offer| offer.until);
     let wanted = [
         log,
-        replica.gateway.deadline(),
         ask_at,
         replica.duties.deadline(),
-        offer,
         replica.holds.deadline(),
-        replica.coordinator.deadline(),
+        shard_deadline(worker, shard),
     ];
-    // Bounded reads are handled at the end of a turn, so another tick within it would spin.
-    let stale =
-        replica.stale.deadline(&replica.gateway).map(|at| at.max(worker.cx.turn.now.mono + 1));
-    let wanted = wanted.into_iter().flatten().chain(stale).min();
+    let wanted = wanted.into_iter().flatten().min();
     let old = replica.deadline;
     if wanted == old {
         return;
@@ -330,7 +324,7 @@ pub(crate) fn drain(worker: &mut WorkerState, shard: ShardId) {
     // Followers flush too.
     maintainer(worker).flush_if_due(shard);
     let applied = worker.replicas.shards.applied(shard);
-    if worker.replicas.shards.replica(shard).stale.may_resume(applied) {
+    if worker.router.shards[shard].stale.may_resume(applied) {
         worker.replicas.shards.mark_ready(shard);
     }
     set_deadline(worker, shard);
@@ -431,10 +425,10 @@ pub(crate) fn check_leader(worker: &mut WorkerState, shard: ShardId) {
     membership(worker).note_meta_leader(shard);
     note_route(worker, shard);
     let now = (worker.replicas.shards.leader_of(shard), worker.replicas.shards.may_execute(shard));
-    let replica = worker.replicas.shards.replica(shard);
-    if replica.last_leader != now {
-        replica.last_leader = now;
-        replica.gateway.clear_backoff();
+    let route = &mut worker.router.shards[shard];
+    if route.last_leader != now {
+        route.last_leader = now;
+        route.gateway.clear_backoff();
         pump_requests(worker, shard);
     }
 }
@@ -483,21 +477,22 @@ pub(crate) fn stop_serving(worker: &mut WorkerState, shard: ShardId) {
         cancel(worker, job);
     }
     let replica = worker.replicas.shards.replica(shard);
-    (replica.waiting, replica.duties) = (Waiting::default(), RecoveryTasks::default());
-    replica.offers.clear();
-    replica.holds = Holds::default();
-    replica.recalled.clear();
-    let rounds = std::mem::take(&mut replica.rounds);
+    (replica.holds, replica.duties) = (Holds::default(), RecoveryTasks::default());
+    let work = &mut worker.executor.shards[shard];
+    work.waiting = Waiting::default();
+    work.offers.clear();
+    work.recalled.clear();
+    let rounds = std::mem::take(&mut work.rounds);
     for (node, (link, least)) in rounds {
         if worker.cx.links.session(node) == Some(link) {
             let (round, why) = (least, Refusal::NotLeader);
             let message = PeerMessage::Refused { round, ticket: STEPPED_DOWN, why };
             worker.cx.links.post_in_order(node, Address::Shard(shard), message);
-            worker.replicas.shards.replica(shard).rounds.insert(node, (link, least + 1));
+            worker.executor.shards[shard].rounds.insert(node, (link, least + 1));
         }
     }
     let now = worker.cx.turn.now.mono;
-    worker.replicas.shards.gateway(shard).rewind(now);
+    worker.router.shards[shard].gateway.rewind(now);
     pump_requests(worker, shard);
 }
 
@@ -537,4 +532,16 @@ fn ask_for_reads(worker: &mut WorkerState, shard: ShardId) {
     if let Some(barrier) = replica.held.close_barrier() {
         local.log.read(worker.cx.turn.latest, worker.cx.config.reads, barrier);
     }
+}
+
+/// Returns when the requests for a shard, or those that wait at it, next need a tick.
+fn shard_deadline(worker: &WorkerState, shard: ShardId) -> Option<Millis> {
+    let route = &worker.router.shards[shard];
+    let offer = worker.executor.shards[shard].offers.front().map(|offer| offer.until);
+    // Bounded reads are handled at the end of a turn, so another tick within it would spin.
+    let stale = route.stale.deadline(&route.gateway).map(|at| at.max(worker.cx.turn.now.mono + 1));
+    [route.gateway.deadline(), offer, route.coordinator.deadline(), stale]
+        .into_iter()
+        .flatten()
+        .min()
 }

@@ -2,7 +2,7 @@
 
 use crate::archive::worker::{on_backup_marker, send_marker};
 use crate::eventual::handler::on_eventual_message;
-use crate::membership::hosting::worker::{check_reachability, on_leads, on_removed};
+use crate::membership::hosting::worker::{check_reachability, hosting, on_leads, on_removed};
 use crate::membership::members::on_map;
 use crate::membership::rollout::worker as rollout;
 use crate::notify::events::show_events;
@@ -10,9 +10,9 @@ use crate::notify::pubsub::publish_here;
 use crate::notify::subscribers::worker::{on_subscribed, survey_without};
 use crate::notify::tracking::worker::{on_changes, on_tracked, on_unnamed_reads, track_link};
 use crate::redis_sync::{on_follower_gone, on_source_of_node, send_source};
-use crate::replication::replica::LongEntry;
 use crate::replication::snapshot::note_queue_progress;
 use crate::replication::snapshot::worker::{on_chunk, on_chunk_received, on_want};
+use crate::router::LongEntry;
 use crate::scheduler::leader_balance::on_claim;
 use crate::scheduler::on_order;
 use crate::server_commands::sentinel;
@@ -71,7 +71,7 @@ pub(crate) fn on_peer_up(worker: &mut WorkerState, node: NodeId) {
             local.log.campaign();
         }
         check_reachability(worker, shard);
-        membership(worker).announce_leader(shard, node);
+        hosting(worker).announce_leader(shard, node);
         worker.replicas.shards.mark_ready(shard);
         pump_requests(worker, shard);
     }
@@ -92,7 +92,7 @@ pub(crate) fn on_peer_down(worker: &mut WorkerState, node: NodeId) {
         local.log.peer_gone(worker.cx.turn.latest, node);
         let replica = worker.replicas.shards.replica(shard);
         replica.break_off_transfer(node);
-        replica.rounds.remove(&node);
+        worker.executor.shards[shard].rounds.remove(&node);
         stop_requests_of(worker, shard, node);
         check_reachability(worker, shard);
         worker.replicas.shards.mark_ready(shard);
@@ -194,11 +194,10 @@ fn on_worker_message(worker: &mut WorkerState, from: NodeId, message: PeerMessag
                 worker.replicas.shards.iter_mut().filter(|it| home(it.id, workers) == worker_id)
             {
                 local.log.wait_for(from, now + BUSY_MS);
-                let gateway = local.replica.as_mut().map(|replica| &mut replica.gateway);
-                gateway
-                    .filter(|it| it.is_aimed_at(from))
-                    .into_iter()
-                    .for_each(|it| it.goes_on(now));
+                let gateway = &mut worker.router.shards[local.id].gateway;
+                if gateway.is_aimed_at(from) {
+                    gateway.goes_on(now);
+                }
             }
         }
         PeerMessage::About(about) => on_about(worker, from, about),
@@ -248,7 +247,7 @@ fn on_shard_message(worker: &mut WorkerState, from: NodeId, shard: ShardId, mess
         }
         PeerMessage::Request(request) => on_request_of(worker, from, shard, request),
         PeerMessage::Answer { ticket, reply } => {
-            if worker.replicas.shards.replica(shard).stale.is_active() {
+            if worker.router.shards[shard].stale.is_active() {
                 stale_reader(worker).on_answer(shard, (ticket, &reply), None);
             }
             answered(worker, shard, ticket, reply);
@@ -272,9 +271,9 @@ fn on_shard_message(worker: &mut WorkerState, from: NodeId, shard: ShardId, mess
             on_leads(worker, from, shard, (term, index), members);
         }
         PeerMessage::Host { index, members } => {
-            membership(worker).on_host(shard, index, members);
+            hosting(worker).on_host(shard, index, members);
         }
-        PeerMessage::Member { here } => membership(worker).on_member(from, shard, here),
+        PeerMessage::Member { here } => hosting(worker).on_member(from, shard, here),
         PeerMessage::Removed { index } => on_removed(worker, shard, index),
         PeerMessage::Map(bytes) => on_map(worker, from, &bytes),
         PeerMessage::Report(report) => scheduler(worker).on_report(*report),
@@ -290,7 +289,7 @@ fn on_shard_message(worker: &mut WorkerState, from: NodeId, shard: ShardId, mess
         }
         PeerMessage::GoesOn => {
             let now = worker.cx.turn.now.mono;
-            worker.replicas.shards.gateway(shard).goes_on(now);
+            worker.router.shards[shard].gateway.goes_on(now);
         }
         PeerMessage::Piece { worker: worker_id, left, bytes } => {
             if let Some(message) = on_piece(worker, from, Some(shard), (worker_id, left), &bytes) {
@@ -349,9 +348,8 @@ fn on_piece(
 /// Records progress of a long transfer with a peer, which extends the shard's request timeouts.
 fn note_going_on(worker: &mut WorkerState, shard: Option<ShardId>) {
     let now = worker.cx.turn.now.mono;
-    let local = shard.and_then(|shard| worker.replicas.shards.get_mut(shard));
-    if let Some(replica) = local.and_then(|local| local.replica.as_mut()) {
-        replica.gateway.goes_on(now);
+    if let Some(local) = shard.and_then(|shard| worker.replicas.shards.get(shard)) {
+        worker.router.shards[local.id].gateway.goes_on(now);
     }
 }
 
@@ -360,7 +358,7 @@ pub(crate) fn report_long_entry(worker: &mut WorkerState, shard: ShardId) {
     let log = &worker.replicas.shards[shard].log;
     let Some(index) = log.long_entry() else { return };
     let (now, leads) = (worker.cx.turn.now.mono, log.is_leader());
-    let progress = &mut worker.replicas.shards.replica(shard).long_entry;
+    let progress = &mut worker.router.shards[shard].long_entry;
     if index == progress.index {
         // No progress, perhaps because of a hung disk: let the timeouts run.
         return;
@@ -373,9 +371,8 @@ pub(crate) fn report_long_entry(worker: &mut WorkerState, shard: ShardId) {
     if !is_due || !leads {
         return;
     }
-    let replica = worker.replicas.shards.replica(shard);
-    replica.gateway.goes_on(now);
-    for &node in replica.rounds.keys() {
+    worker.router.shards[shard].gateway.goes_on(now);
+    for &node in worker.executor.shards[shard].rounds.keys() {
         worker.cx.links.post(node, Address::Shard(shard), &PeerMessage::GoesOn);
     }
 }
@@ -386,7 +383,9 @@ pub(crate) fn note_long_scripts(worker: &mut WorkerState, now: Time) {
     worker.cx.links.note_long_work(now.mono);
     for local in worker.replicas.shards.iter_mut() {
         local.log.skip_to(now.mono);
-        local.replica.iter_mut().for_each(|replica| replica.gateway.goes_on(now.mono));
+        if local.replica.is_some() {
+            worker.router.shards[local.id].gateway.goes_on(now.mono);
+        }
     }
 }
 

@@ -33,10 +33,10 @@ pub(crate) fn note_route(worker: &mut WorkerState, shard: ShardId) {
     let leader = worker.replicas.shards.leader_of(shard);
     let replica = worker.replicas.shards.replica(shard);
     let now = (leader, replica.locations.since());
-    if replica.routed == now {
+    if worker.router.shards[shard].routed == now {
         return;
     }
-    replica.routed = now;
+    worker.router.shards[shard].routed = now;
     let route = Route { leader, replicas: replica.locations.all().collect() };
     worker
         .cx

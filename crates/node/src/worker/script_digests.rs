@@ -35,10 +35,8 @@ pub(crate) fn abbreviate(worker: &mut WorkerState, shard: ShardId, request: &mut
     if request.sequence.is_none() || request.body.content_bytes() < SHORT_BYTES {
         return;
     }
-    let (commands, sent) = (
-        request.body.client_commands_mut(),
-        &mut worker.replicas.shards.replica(shard).sent_scripts,
-    );
+    let (commands, sent) =
+        (request.body.client_commands_mut(), &mut worker.router.shards[shard].sent_scripts);
     let (mut shortened, mut are_sent) = (Vec::new(), true);
     for (number, args) in commands.iter().enumerate() {
         let Some(at) = text_position(&worker.cx.commands, args) else { continue };

@@ -94,7 +94,7 @@ pub(super) fn enqueue_earlier(
 /// Moves the reads behind a request to the gateway before it becomes a distributed transaction, which
 /// checks there what follows it. Returns whether there were any.
 pub(super) fn enqueue_later(worker: &mut WorkerState, shard: ShardId, ticket: u64) -> bool {
-    let origin = worker.replicas.shards.gateway(shard).origin(ticket);
+    let origin = worker.router.shards[shard].gateway.origin(ticket);
     let Some((client, _)) = origin.and_then(Origin::reply_id) else { return false };
     let reads = stale_reader(worker).take_before(shard, client, ReplyId(u64::MAX));
     enqueue_all(worker, shard, reads)

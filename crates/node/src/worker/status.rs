@@ -1,5 +1,6 @@
 //! A worker's part of the status report (`status.rs`).
 
+use crate::executor_state::ShardWork;
 use crate::gateway::REQUEST_MS;
 use crate::membership::hosting::worker::reaches_quorum;
 use crate::redis_sync::following_status;
@@ -142,7 +143,8 @@ fn shard_status(worker: &WorkerState, shard: &Shard, now: Time) -> Option<ShardS
         memory_bytes: keyspace.memory_bytes() as u64,
         resident: keyspace.resident(),
         commands: shard.commands,
-        blocked_move: map.and_then(|map| blocked_move(map, shard)),
+        blocked_move: map
+            .and_then(|map| blocked_move(map, shard, &worker.executor.shards[shard.id])),
         compared_ms: shard.comparisons.compared_at(),
         differences: shard.comparisons.differences(),
     })
@@ -168,8 +170,8 @@ fn replica_state(shard: &Shard) -> Option<ReplicaState> {
     })
 }
 
-fn blocked_move(map: &KnownMap, shard: &Shard) -> Option<BlockedMoveStatus> {
-    let blocker = shard.replica.as_ref()?.moves.blocker.as_ref()?;
+fn blocked_move(map: &KnownMap, shard: &Shard, work: &ShardWork) -> Option<BlockedMoveStatus> {
+    let blocker = work.moves.blocker.as_ref()?;
     let is_wanted =
         map.is_migrating(blocker.migration) && !map.cancelling.contains_key(&blocker.migration);
     let space = map.space_of(blocker.target).filter(|_| is_wanted)?.id;

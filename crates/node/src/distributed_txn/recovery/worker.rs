@@ -57,7 +57,7 @@ pub(crate) fn tick_transactions(worker: &mut WorkerState, shard: ShardId) {
         break_cycles(worker, shard);
     }
     let waiting =
-        (!queries.is_empty()).then(|| worker.replicas.shards.replica(shard).waiting.transactions());
+        (!queries.is_empty()).then(|| worker.executor.shards[shard].waiting.transactions());
     for (id, grace) in queries {
         let is_prepared = worker.replicas.shards.db.get(shard).is_some_and(|it| it.is_prepared(id));
         let waits = waiting.as_ref().is_some_and(|waiting| waiting.contains(&id));
@@ -228,36 +228,6 @@ impl Participant<'_> {
         duties.settled.push(id);
         duties.forget_at.get_or_insert(forget_at);
     }
-
-    /// Reports whether a transaction committed, and voids it if not. A fully settled transaction is
-    /// never queried.
-    pub(crate) fn report_decision(&mut self, shard: ShardId, id: RequestId) -> Done {
-        self.shards.touch(self.turn, shard);
-        let coordinator = &self.shards.replica(shard).coordinator;
-        let (is_running, is_own) = (coordinator.is_running(id), coordinator.id_of(id.number) == id);
-        let meta = self.shards.db.map().meta();
-        let keyspace = self.shards.db.shard(shard);
-        let decided = keyspace.decision(id);
-        // The participants of such a transaction are settled in order.
-        let has_definitions = decided.zip(meta).is_some_and(|(it, meta)| it.shards.contains(&meta));
-        if let Some(decided) = decided.filter(|_| !has_definitions) {
-            let observed = decided.index;
-            return Done { reply: b":1\r\n".to_vec(), changed: false, observed };
-        }
-        if is_running || has_definitions {
-            // The participant asks again.
-            return Done { reply: b":-1\r\n".to_vec(), changed: false, observed: 0 };
-        }
-        if keyspace.request_state(id) == RequestState::New && NodeGuard::VoidWhenAsked.is_on() {
-            keyspace.void_request(id);
-            self.turn.mark(RarePath::TransactionTimedOut);
-            self.turn.mark(RarePath::TransactionVoid);
-        } else if keyspace.request_state(id) == RequestState::NoSession && !is_own {
-            // It is a batch of an earlier leader.
-            self.turn.mark(RarePath::TransactionVoid);
-        }
-        Done { reply: b":0\r\n".to_vec(), changed: true, observed: 0 }
-    }
 }
 
 impl Proposer<'_> {
@@ -271,4 +241,35 @@ impl Proposer<'_> {
         let settled = std::mem::take(&mut duties.settled);
         self.shards.db.shard(shard).forget_decisions(&settled);
     }
+}
+
+/// Reports whether a transaction committed, and voids it if not. A fully settled transaction is
+/// never queried.
+pub(crate) fn report_decision(worker: &mut WorkerState, shard: ShardId, id: RequestId) -> Done {
+    worker.replicas.shards.touch(&mut worker.cx.turn, shard);
+
+    let coordinator = &worker.router.shards[shard].coordinator;
+    let (is_running, is_own) = (coordinator.is_running(id), coordinator.id_of(id.number) == id);
+    let meta = worker.replicas.shards.db.map().meta();
+    let keyspace = worker.replicas.shards.db.shard(shard);
+    let decided = keyspace.decision(id);
+    // The participants of such a transaction are settled in order.
+    let has_definitions = decided.zip(meta).is_some_and(|(it, meta)| it.shards.contains(&meta));
+    if let Some(decided) = decided.filter(|_| !has_definitions) {
+        let observed = decided.index;
+        return Done { reply: b":1\r\n".to_vec(), changed: false, observed };
+    }
+    if is_running || has_definitions {
+        // The participant asks again.
+        return Done { reply: b":-1\r\n".to_vec(), changed: false, observed: 0 };
+    }
+    if keyspace.request_state(id) == RequestState::New && NodeGuard::VoidWhenAsked.is_on() {
+        keyspace.void_request(id);
+        worker.cx.turn.mark(RarePath::TransactionTimedOut);
+        worker.cx.turn.mark(RarePath::TransactionVoid);
+    } else if keyspace.request_state(id) == RequestState::NoSession && !is_own {
+        // It is a batch of an earlier leader.
+        worker.cx.turn.mark(RarePath::TransactionVoid);
+    }
+    Done { reply: b":0\r\n".to_vec(), changed: true, observed: 0 }
 }

@@ -34,7 +34,7 @@ impl Driver<'_> {
     /// Holds a returned request, to plan it again as a transaction if its keys now span shards.
     /// Returns false for internal requests and those without keys.
     pub(crate) fn divide_request(&mut self, shard: ShardId, ticket: u64) -> bool {
-        let gateway = self.shards.gateway(shard);
+        let gateway = &mut self.routes[shard].gateway;
         let mut has_keys = false;
         if let Some(body) = gateway.client_body(ticket) {
             self.commands.for_each_key(body, |_| has_keys = true);

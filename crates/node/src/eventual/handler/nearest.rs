@@ -42,7 +42,7 @@ pub(crate) fn steer(worker: &mut WorkerState, shard: ShardId, is_time: bool) {
     );
     let (now, is_waking) =
         (worker.cx.turn.now.mono, worker.control.slowness.is_waking(worker.cx.turn.now.mono));
-    let is_busy = is_there && worker.replicas.shards.gateway(shard).awaits_answers();
+    let is_busy = is_there && worker.router.shards[shard].gateway.awaits_answers();
     let eventual = worker.replicas.shards.eventual_mut(shard);
     let current = eventual.nearest.current.and_then(|(id, _)| eventual.copies.get(id));
     let serves =

@@ -243,7 +243,7 @@ fn retire_laggard(worker: &mut WorkerState, shard: ShardId) {
     else {
         return;
     };
-    let leader = worker.control.dynamic.as_ref().and_then(|dynamic| dynamic.meta_leader);
+    let leader = worker.cx.meta_leader;
     let has_majority =
         leader.is_some_and(|it| it == worker.cx.links.node || worker.cx.links.is_up(it));
     let waits = has_majority

@@ -2,30 +2,34 @@
 
 use crate::eventual::handler::nearest::steer;
 use crate::eventual::handler::tick_eventual;
-use crate::membership::Membership;
 use crate::membership::absent::NoLog;
 use crate::membership::hosting::names;
 use crate::replication::replica::{Phase, Replica};
+use crate::shards::Shards;
 use crate::shards::damage::Damage;
 use crate::shards::shard::Shard;
 use crate::worker::WorkerState;
 use crate::worker::forwarding::pump_requests;
-use crate::worker::handlers::{membership, replicator, scheduler};
+use crate::worker::handlers::{replicator, scheduler};
 use crate::worker::log_outputs::{check_leader, set_deadline};
 use crate::worker::repair::suspend;
 use quorate_base::ids::NodeId;
 use quorate_base::rare::RarePath;
 use quorate_base::{Index, ShardId, Term};
 use quorate_cluster::SpaceKind;
-use quorate_cluster::config::Durability;
+use quorate_cluster::config::{Config, Durability};
 use quorate_data::Keyspace;
 use quorate_data::table::{NoTable, Table};
 use quorate_log::{
     Body, ElectionRule, Engine, LocalLog, Log, Members, Opening, Outputs, Record, ReplicaName,
     Restored,
 };
+use quorate_node_context::context::Context;
+use quorate_node_context::links::Links;
+use quorate_node_context::topology::Topology;
+use quorate_node_context::turn::Turn;
 use quorate_protocol::event::Effect;
-use quorate_protocol::ids::home;
+use quorate_protocol::ids::{WorkerId, home};
 use quorate_protocol::peer::Address;
 use quorate_protocol::peer::message::PeerMessage;
 use quorate_protocol::shard_event::ShardEventKind;
@@ -91,7 +95,7 @@ pub(crate) fn check_members(worker: &mut WorkerState, shard: ShardId) {
             let node = worker.cx.links.node;
             replica.locations.removed.extend(before);
             replica.locations.removed.retain(|peer| *peer != node && !now.contains(peer));
-            membership(worker).invite_new_members(shard);
+            hosting(worker).invite_new_members(shard);
             scheduler(worker).report(shard);
         }
         check_reachability(worker, shard);
@@ -101,7 +105,7 @@ pub(crate) fn check_members(worker: &mut WorkerState, shard: ShardId) {
     if leads && locations.announced != (term, index) {
         locations.announced = (term, index);
         for node in worker.cx.links.nodes.clone() {
-            membership(worker).announce_leader(shard, node);
+            hosting(worker).announce_leader(shard, node);
         }
     }
 }
@@ -146,7 +150,7 @@ pub(crate) fn on_leads(
         check_reachability(worker, shard);
         check_leader(worker, shard);
         pump_requests(worker, shard);
-        membership(worker).on_host(shard, index, members);
+        hosting(worker).on_host(shard, index, members);
     }
     worker.replicas.shards.mark_ready(shard);
 }
@@ -155,18 +159,18 @@ pub(crate) fn on_leads(
 /// unknown leader if they have a replica or pending requests.
 pub(crate) fn tick_hosting(worker: &mut WorkerState, shard: ShardId) {
     resume_leaving(worker, shard);
-    membership(worker).check_leader_link(shard);
+    hosting(worker).check_leader_link(shard);
     let Some(local) = worker.replicas.shards.get(shard) else { return };
     let Some(replica) = local.replica.as_ref() else { return };
     match replica.kind() {
         SpaceKind::Strong if local.log.is_leader() => {
-            return membership(worker).invite_new_members(shard);
+            return hosting(worker).invite_new_members(shard);
         }
         SpaceKind::Strong => {}
         SpaceKind::Eventual => return tick_eventual(worker, shard),
     }
     let here = replica.is_here();
-    let wanted = here || replica.gateway.has_requests();
+    let wanted = here || has_requests(worker, shard);
     // The leader that this replica follows may have been removed too while its node stays up,
     // or may have stopped sending to it. An idle replica notices neither.
     let is_left_behind = here
@@ -176,7 +180,7 @@ pub(crate) fn tick_hosting(worker: &mut WorkerState, shard: ShardId) {
     let knows_leader =
         worker.replicas.shards.leader_of(shard).is_some_and(|node| worker.cx.links.is_up(node));
     if wanted && (is_left_behind || !knows_leader) {
-        membership(worker).ask_who_leads(shard, here);
+        hosting(worker).ask_who_leads(shard, here);
     }
 }
 
@@ -191,7 +195,7 @@ pub(crate) fn on_table_opened(worker: &mut WorkerState, shard: ShardId, table: B
     let (voters, founds, copy) = (voters.clone(), *founds, *copy);
     let (node, seed) = (worker.cx.links.node, worker.cx.turn.prng.next_u64());
     let restored = Restored { lost: !founds, ..Restored::default() };
-    let (engine, durability) = (Engine::Raft, membership(worker).durability_of(shard));
+    let (engine, durability) = (Engine::Raft, hosting(worker).durability_of(shard));
     let map = worker.cx.topology.cluster_map();
     let elections = map.map_or(ElectionRule::Raft, |map| map.elections_of(shard));
     let opening = Opening { engine, elections, shard, node, voters: &voters, may_join: true, seed };
@@ -296,7 +300,22 @@ pub(crate) fn resume_leaving(worker: &mut WorkerState, shard: ShardId) {
     check_leader(worker, shard);
 }
 
-impl Membership<'_> {
+/// Opens, announces and drops this node's replicas.
+pub(crate) struct Hosting<'a> {
+    id: WorkerId,
+    config: &'a Config,
+    topology: &'a Topology,
+    turn: &'a mut Turn,
+    links: &'a mut Links,
+    shards: &'a mut Shards,
+}
+
+pub(crate) fn hosting(worker: &mut WorkerState) -> Hosting<'_> {
+    let Context { id, config, topology, turn, links, .. } = &mut worker.cx;
+    Hosting { id: *id, config, topology, turn, links, shards: &mut worker.replicas.shards }
+}
+
+impl Hosting<'_> {
     /// Tracks how long a strong shard has had no leader that this node can reach.
     fn check_leader_link(&mut self, shard: ShardId) {
         let leader = self.shards.leader_of(shard);
@@ -330,13 +349,13 @@ impl Membership<'_> {
     }
 
     /// Frees the state of a shard that is over, unless it has pending work. Its id is never reused.
-    pub(crate) fn forget_shard(&mut self, shard: ShardId) {
+    pub(crate) fn forget_shard(&mut self, shard: ShardId, has_requests: bool) -> bool {
         let local = &self.shards[shard];
         let replica = local.replica.as_ref().expect("shards of a cluster have replicas");
         let is_idle = matches!(replica.phase, Phase::Absent)
             && !replica.dropping
             && replica.deadline.is_none()
-            && !replica.gateway.has_requests()
+            && !has_requests
             && local.persists == 0
             && !self.turn.touched.contains(&shard)
             && !self.shards.ready.contains(&shard);
@@ -344,6 +363,7 @@ impl Membership<'_> {
             drop(self.shards.take(shard));
             drop(self.shards.db.remove(shard));
         }
+        is_idle
     }
 
     fn put_absent(&mut self, shard: ShardId, replica: Replica) {
@@ -454,4 +474,8 @@ impl Membership<'_> {
             self.ask_who_leads(shard, false);
         }
     }
+}
+
+fn has_requests(worker: &WorkerState, shard: ShardId) -> bool {
+    worker.router.shards[shard].gateway.has_requests()
 }

@@ -85,11 +85,14 @@ pub(crate) fn submit_change(worker: &mut WorkerState, change: Change) {
 
 /// Returns a debug description of a shard's migrations, if this node leads it.
 pub(crate) fn migrations(worker: &WorkerState, shard: ShardId) -> Option<String> {
-    let local = worker.replicas.shards.get(shard)?;
-    let replica = local.replica.as_ref().filter(|_| worker.replicas.shards.is_primary(shard))?;
+    let local = worker
+        .replicas
+        .shards
+        .get(shard)
+        .filter(|local| local.replica.is_some() && worker.replicas.shards.is_primary(shard))?;
     let ownership = worker.replicas.shards.db.get(shard)?.ownership();
     let (members, followers) = (local.log.members(), local.log.followers());
-    let outgoing = &replica.moves.outgoing;
+    let outgoing = &worker.executor.shards[shard].moves.outgoing;
     Some(format!("{outgoing:?}, {ownership:?}, {members:?}, {followers:?}"))
 }
 
@@ -109,7 +112,7 @@ pub(crate) fn tick_migrations(worker: &mut WorkerState, shard: ShardId) {
     }
     migrator(worker).seal_after_recovery(shard);
     tick_cancellations(worker, shard);
-    let outgoing = worker.replicas.shards.replica(shard).moves.outgoing.as_ref();
+    let outgoing = worker.executor.shards[shard].moves.outgoing.as_ref();
     if let Some(id) = outgoing.filter(|g| g.sealed.is_none()).map(|g| g.migration.id)
         && worker.replicas.shards.db.map().moving().iter().all(|migration| migration.id != id)
         && worker.replicas.shards.db.shard(shard).ownership().share(id).is_none()
@@ -117,16 +120,15 @@ pub(crate) fn tick_migrations(worker: &mut WorkerState, shard: ShardId) {
         // The target was never founded and has been replaced.
         migrator(worker).end_attempt(shard);
     }
-    if worker.replicas.shards.replica(shard).moves.outgoing.is_none() {
+    if worker.executor.shards[shard].moves.outgoing.is_none() {
         let Some(migration) = migrator(worker).next_migration(shard) else { return };
         let is_sealed = worker.replicas.shards.db.shard(shard).ownership().is_sealed();
-        let rests =
-            worker.cx.turn.now.mono < worker.replicas.shards.replica(shard).moves.rests_until;
+        let rests = worker.cx.turn.now.mono < worker.executor.shards[shard].moves.rests_until;
         if rests || !is_sealed && !eventual_view(worker).are_replicas_ready(&migration) {
             return;
         }
         let last = worker.cx.topology.cluster_map().map_or(0, |map| map.last_migration);
-        let notice = &mut worker.replicas.shards.replica(shard).moves.notice;
+        let notice = &mut worker.executor.shards[shard].moves.notice;
         if migration.id > notice.0 {
             *notice = (last, worker.cx.turn.now.mono + NOTICE_MS);
         }
@@ -149,7 +151,7 @@ pub(crate) fn tick_migrations(worker: &mut WorkerState, shard: ShardId) {
             sealed: None,
             sealed_at: 0,
         };
-        worker.replicas.shards.replica(shard).moves.outgoing = Some(Box::new(outgoing));
+        worker.executor.shards[shard].moves.outgoing = Some(Box::new(outgoing));
     }
     send_next_piece(worker, shard);
 }
@@ -157,13 +159,13 @@ pub(crate) fn tick_migrations(worker: &mut WorkerState, shard: ShardId) {
 /// Sends the next piece, unless one is in flight.
 fn send_next_piece(worker: &mut WorkerState, shard: ShardId) {
     let (now, throttled) = (worker.cx.turn.now.mono, worker.cx.disk.throttled);
-    let Some(outgoing) = &worker.replicas.shards.replica(shard).moves.outgoing else { return };
+    let Some(outgoing) = &worker.executor.shards[shard].moves.outgoing else { return };
     let (id, sealed, since) = (outgoing.migration.id, outgoing.sealed, outgoing.sealed_at);
     let is_pending = sealed.is_some_and(|index| !eventual_view(worker).is_agreed(shard, index));
     if is_pending && NodeGuard::SealCommitted.is_on() {
         return lift_late_seal(worker, shard, id, since);
     }
-    let Some(outgoing) = &mut worker.replicas.shards.replica(shard).moves.outgoing else { return };
+    let Some(outgoing) = &mut worker.executor.shards[shard].moves.outgoing else { return };
     if outgoing.waits {
         return;
     }
@@ -205,7 +207,7 @@ fn gather_piece(
     worker: &mut WorkerState,
     shard: ShardId,
 ) -> Result<Option<Piece>, quorate_data::Error> {
-    let moves = &mut worker.replicas.shards.replica(shard).moves;
+    let moves = &mut worker.executor.shards[shard].moves;
     let Some(mut outgoing) = moves.outgoing.take() else { return Ok(None) };
     let is_ready = outgoing.ready && worker.cx.turn.now.mono >= moves.notice.1;
     let tracker = worker.replicas.shards.db.shard(shard).interest().tracker();
@@ -246,7 +248,7 @@ fn gather_piece(
     }
     if !is_last && (is_reading && items.is_empty() || has_room && (has_advanced || is_reading)) {
         outgoing.draft = Some(draft);
-        worker.replicas.shards.replica(shard).moves.outgoing = Some(outgoing);
+        worker.executor.shards[shard].moves.outgoing = Some(outgoing);
         if !is_reading {
             migrator(worker).hurry(shard);
         }
@@ -304,7 +306,7 @@ fn finish_piece(
     if !idle {
         outgoing.requested_at = now;
     }
-    worker.replicas.shards.replica(shard).moves.outgoing = Some(outgoing);
+    worker.executor.shards[shard].moves.outgoing = Some(outgoing);
     if seals && !sealed {
         seal(worker, shard, attempt);
     }
@@ -320,7 +322,7 @@ fn finish_piece(
 fn seal(worker: &mut WorkerState, shard: ShardId, attempt: u64) {
     worker.cx.turn.mark(RarePath::MigrationSealed);
     let index = migrator(worker).log_index(shard);
-    let Some(outgoing) = &mut worker.replicas.shards.replica(shard).moves.outgoing else { return };
+    let Some(outgoing) = &mut worker.executor.shards[shard].moves.outgoing else { return };
     (outgoing.sealed, outgoing.sealed_at) = (Some(index), worker.cx.turn.now.mono);
     let (id, other) = (outgoing.migration.id, outgoing.migration.to);
     let part = outgoing.migration.part.clone();
@@ -352,7 +354,7 @@ pub(crate) fn park_sealed_waiters(worker: &mut WorkerState, shard: ShardId) {
             let (proto, body) = (job.proto, Body::Command(args.clone()));
             let parked = ParkedRequest { request, proto, body, has_other_keys: false };
             cancel(worker, id);
-            worker.replicas.shards.replica(shard).moves.parked.push(parked);
+            worker.executor.shards[shard].moves.parked.push(parked);
         }
     }
 }
@@ -360,7 +362,7 @@ pub(crate) fn park_sealed_waiters(worker: &mut WorkerState, shard: ShardId) {
 fn send_piece(worker: &mut WorkerState, shard: ShardId, piece: Piece) {
     let voters = migrator(worker).safety(shard);
     let time = worker.replicas.shards.db.shard(shard).now().max(worker.cx.turn.now.wall);
-    let Some(outgoing) = &mut worker.replicas.shards.replica(shard).moves.outgoing else { return };
+    let Some(outgoing) = &mut worker.executor.shards[shard].moves.outgoing else { return };
     outgoing.waits = true;
     let Migration { id, to, ref part, .. } = outgoing.migration;
     let (attempt, part) = (outgoing.attempt, part.clone());
@@ -378,7 +380,7 @@ pub(crate) fn on_delivered(worker: &mut WorkerState, shard: ShardId, attempt: u6
     let answer = answer.and_then(|number| number.trim_end().parse::<u64>().ok());
     // Nothing can be logged during a leadership transfer, and this node may remain the leader.
     let answer = answer.filter(|_| worker.replicas.shards.is_primary(shard));
-    let Some(outgoing) = &mut worker.replicas.shards.replica(shard).moves.outgoing else { return };
+    let Some(outgoing) = &mut worker.executor.shards[shard].moves.outgoing else { return };
     if outgoing.attempt != attempt && NodeGuard::AnswerOfAttempt.is_on() {
         return;
     }
@@ -394,7 +396,7 @@ pub(crate) fn on_delivered(worker: &mut WorkerState, shard: ShardId, attempt: u6
             match worker.cx.topology.kind(migration.to) {
                 SpaceKind::Strong => {}
                 SpaceKind::Eventual => {
-                    worker.replicas.shards.replica(shard).moves.rests_until =
+                    worker.executor.shards[shard].moves.rests_until =
                         worker.cx.turn.now.mono + REST_MS;
                 }
             }
@@ -402,7 +404,7 @@ pub(crate) fn on_delivered(worker: &mut WorkerState, shard: ShardId, attempt: u6
         }
     }
     if !begun {
-        let Some(outgoing) = &mut worker.replicas.shards.replica(shard).moves.outgoing else {
+        let Some(outgoing) = &mut worker.executor.shards[shard].moves.outgoing else {
             return;
         };
         outgoing.begun = true;
@@ -425,7 +427,7 @@ pub(crate) fn on_delivered(worker: &mut WorkerState, shard: ShardId, attempt: u6
             worker.cx.turn.mark(RarePath::SealLifted);
             migrator(worker).change_ownership(shard, |ownership| ownership.remove(migration.id));
             serve_parked(worker, shard);
-            worker.replicas.shards.replica(shard).waiting.wake();
+            worker.executor.shards[shard].waiting.wake();
         }
     }
     migrator(worker).hurry(shard);
@@ -437,14 +439,14 @@ fn finish_outgoing(worker: &mut WorkerState, shard: ShardId, migration: &Migrati
     worker.cx.turn.report_shard_event(shard, ShardEventKind::MigrationDone, None);
     let (id, other, part) = (migration.id, migration.to, migration.part.clone());
     migrator(worker).note_share(shard, Share { id, other, part, role: Role::Given, keys });
-    let moves = &mut worker.replicas.shards.replica(shard).moves;
+    let moves = &mut worker.executor.shards[shard].moves;
     moves.outgoing = None;
     let parked = std::mem::take(&mut moves.parked);
     worker.replicas.shards.db.shard(shard).interest().end_change_tracking();
     for ParkedRequest { request, .. } in parked {
         redirect_to_shard(worker, request, migration.to);
     }
-    worker.replicas.shards.replica(shard).waiting.wake();
+    worker.executor.shards[shard].waiting.wake();
     migrator(worker).hurry(shard);
 }
 
@@ -461,10 +463,8 @@ fn conclude_migrations(worker: &mut WorkerState, shard: ShardId) {
                     && (!map.stays(shard) || share.id > map.last_migration)
                     && migrator(worker).has_decisions(shard) => {}
             Role::Given if !known => {
-                let (now, announced) = (
-                    worker.cx.turn.now.mono,
-                    &mut worker.replicas.shards.replica(shard).moves.announced,
-                );
+                let (now, announced) =
+                    (worker.cx.turn.now.mono, &mut worker.executor.shards[shard].moves.announced);
                 if announced.0 != share.id || now >= announced.1 + REPEAT_MS {
                     *announced = (share.id, now);
                     submit_change(worker, Change::MigrationComplete(share.id));
@@ -486,7 +486,7 @@ fn conclude_migrations(worker: &mut WorkerState, shard: ShardId) {
 }
 
 fn tidy(worker: &mut WorkerState, shard: ShardId, share: Share, over: bool) {
-    let (id, at) = worker.replicas.shards.replica(shard).moves.tidying;
+    let (id, at) = worker.executor.shards[shard].moves.tidying;
     let from = if id == share.id { at } else { share.part.places().start };
     worker.replicas.shards.touch(&mut worker.cx.turn, shard);
     let before = worker.replicas.shards.batch_bytes(shard);
@@ -501,7 +501,7 @@ fn tidy(worker: &mut WorkerState, shard: ShardId, share: Share, over: bool) {
         Ok(dropped) => dropped,
         Err(error) => return fail_migration(worker, shard, &error),
     };
-    worker.replicas.shards.replica(shard).moves.tidying = (share.id, next.unwrap_or(0));
+    worker.executor.shards[shard].moves.tidying = (share.id, next.unwrap_or(0));
     match next {
         Some(_) => {
             let keys = share.keys.saturating_sub(dropped as u64);
@@ -516,7 +516,7 @@ fn tidy(worker: &mut WorkerState, shard: ShardId, share: Share, over: bool) {
 
 /// Checks whether a seal has been committed, after the shard's log has been drained.
 pub(crate) fn check_seal(worker: &mut WorkerState, shard: ShardId) {
-    let outgoing = worker.replicas.shards.replica(shard).moves.outgoing.as_ref();
+    let outgoing = worker.executor.shards[shard].moves.outgoing.as_ref();
     let sealed = outgoing.filter(|outgoing| !outgoing.waits).and_then(|outgoing| outgoing.sealed);
     if sealed.is_some_and(|index| eventual_view(worker).is_agreed(shard, index)) {
         migrator(worker).hurry(shard);
@@ -527,7 +527,7 @@ pub(crate) fn check_seal(worker: &mut WorkerState, shard: ShardId) {
 fn tick_cancellations(worker: &mut WorkerState, shard: ShardId) {
     let Some(map) = worker.cx.topology.shared_map() else { return };
     if map.cancelling.is_empty() {
-        return worker.replicas.shards.replica(shard).moves.fences.clear();
+        return worker.executor.shards[shard].moves.fences.clear();
     }
     for migration in map.moving.iter().filter(|it| !it.done) {
         let (id, now) = (migration.id, worker.cx.turn.now.mono);
@@ -547,14 +547,13 @@ fn tick_cancellations(worker: &mut WorkerState, shard: ShardId) {
             _ => continue,
         };
         let is_opened = share.as_ref().is_some_and(|share| share.role == Role::Opened);
-        let Some(fence) = worker.replicas.shards.replica(shard).moves.fences.get(&id).copied()
-        else {
+        let Some(fence) = worker.executor.shards[shard].moves.fences.get(&id).copied() else {
             fence_migration(worker, shard, id, share.filter(|_| !is_opened), map.version);
             continue;
         };
         if now >= fence.confirms_at && eventual_view(worker).is_agreed(shard, fence.index) {
             let fence = Fence { confirms_at: now + REPEAT_MS, ..fence };
-            worker.replicas.shards.replica(shard).moves.fences.insert(id, fence);
+            worker.executor.shards[shard].moves.fences.insert(id, fence);
             submit_change(
                 worker,
                 if is_opened {
@@ -577,7 +576,7 @@ fn fence_migration(
     version: u64,
 ) {
     worker.cx.turn.mark(RarePath::MigrationCancelled);
-    if worker.replicas.shards.replica(shard).moves.is_sending(id) {
+    if worker.executor.shards[shard].moves.is_sending(id) {
         migrator(worker).end_attempt(shard);
     }
     migrator(worker).change_ownership(shard, |ownership| {
@@ -588,13 +587,13 @@ fn fence_migration(
     });
     replicator(worker).request_agreement(shard);
     let fence = Fence { index: worker.replicas.shards.latest_index(shard), confirms_at: 0 };
-    worker.replicas.shards.replica(shard).moves.fences.insert(id, fence);
+    worker.executor.shards[shard].moves.fences.insert(id, fence);
 }
 
 impl Migrator<'_> {
     /// Clears the leader-only migration state.
     pub(crate) fn stop_migrating(&mut self, shard: ShardId) {
-        let moves = &mut self.shards.replica(shard).moves;
+        let moves = &mut self.work[shard].moves;
         moves.parked.clear();
         moves.fences.clear();
         moves.blocker = None;
@@ -609,12 +608,12 @@ impl Migrator<'_> {
             // A big value may follow the piece that has passed its place.
             let tracker = self.shards.db.shard(shard).interest().tracker();
             if !tracker.is_some_and(|tracker| tracker.is_unfinished()) {
-                self.shards.replica(shard).moves.blocker.take_if(|it| it.place < copied_until);
+                self.work[shard].moves.blocker.take_if(|it| it.place < copied_until);
             }
             return false;
         };
         let place = self.shards.db.map().place(key).hash;
-        let blocker = &mut self.shards.replica(shard).moves.blocker;
+        let blocker = &mut self.work[shard].moves.blocker;
         if blocker.as_ref().is_none_or(|it| (it.migration, it.place) != (migration.id, place)) {
             let (target, since) = (migration.to, self.turn.now.wall);
             *blocker = Some(Blocker { migration: migration.id, target, what, since, place });
@@ -628,7 +627,7 @@ impl Migrator<'_> {
 
     /// Abandons the current attempt. Its seal, if any, stays in place.
     pub(crate) fn end_attempt(&mut self, shard: ShardId) {
-        self.shards.replica(shard).moves.outgoing = None;
+        self.work[shard].moves.outgoing = None;
         self.shards.db.shard(shard).interest().end_change_tracking();
     }
 
@@ -650,7 +649,7 @@ impl Migrator<'_> {
     /// Seals the keys of the current migration if this leader was recovered by force. The target may be
     /// serving them already.
     pub(crate) fn seal_after_recovery(&mut self, shard: ShardId) {
-        if !std::mem::replace(&mut self.shards.replica(shard).moves.has_led, true)
+        if !std::mem::replace(&mut self.work[shard].moves.has_led, true)
             && has_forced_members(&*self.shards[shard].log)
             && let Some(Migration { id, to: other, part, .. }) = self.next_migration(shard)
             && !self.shards.db.shard(shard).ownership().is_sealed()
@@ -690,7 +689,7 @@ impl Migrator<'_> {
 
     /// Returns the tokens of the watched keys that `shard` has sealed, if their target can keep them.
     fn export_watches(&mut self, shard: ShardId) -> Vec<u8> {
-        let Some(outgoing) = &self.shards.replica(shard).moves.outgoing else { return Vec::new() };
+        let Some(outgoing) = &self.work[shard].moves.outgoing else { return Vec::new() };
         let Migration { to, part, .. } = outgoing.migration.clone();
         if !self.topology.are_strong([shard, to].into_iter())
             || !self.topology.all_know(self.links, Feature::MigratingWatches)

@@ -170,14 +170,7 @@ fn a_leader_with_an_old_map_does_not_resume_a_cancelled_migration() {
     net.check(A, &format!("XADD {} 1 f v", stream.unwrap()), "$3|1-0|");
     create_unchecked(&mut net.cluster, 1);
     net.run_until(|net| {
-        net.cluster.nodes[A].workers[0]
-            .state
-            .replicas
-            .shards
-            .replica(SOURCE)
-            .moves
-            .blocker
-            .is_some()
+        net.cluster.nodes[A].workers[0].state.executor.shards[SOURCE].moves.blocker.is_some()
     });
     // C replicates the source through A, but gets no further cluster map.
     net.delay(B, C, Lane::All);
@@ -190,16 +183,7 @@ fn a_leader_with_an_old_map_does_not_resume_a_cancelled_migration() {
     net.elect(SOURCE, C);
     net.advance(2 * LOOK_MS);
     assert!(net.cluster.nodes[C].map().unwrap().cancelling.is_empty());
-    assert!(
-        net.cluster.nodes[C].workers[0]
-            .state
-            .replicas
-            .shards
-            .replica(SOURCE)
-            .moves
-            .outgoing
-            .is_none()
-    );
+    assert!(net.cluster.nodes[C].workers[0].state.executor.shards[SOURCE].moves.outgoing.is_none());
 }
 
 #[test]

@@ -81,8 +81,7 @@ fn a_write_is_seen_that_a_leader_answered_without_its_position() {
         let client = reader(&mut cluster, far, "k", 60_000);
         cluster.advance(100);
         // Like a new leader, which has not had a probe yet.
-        cluster.nodes[leader].workers[0].state.replicas.shards.replica(0).stale =
-            Default::default();
+        cluster.nodes[leader].workers[0].state.router.shards[0].stale = Default::default();
         cluster.nodes[far].manual_sync = true;
         assert_eq!(cluster.run(far, client, "SET k 2"), "+OK|");
         cluster.wait(far, client, "GET k", 6_000)

@@ -55,7 +55,7 @@ fn endless_pipelines_become_local_while_all_regions_write() {
 fn probes_end_a_minute_after_the_last_read() {
     let mut cluster = Cluster::new(3, 1, 1);
     let is_active = |cluster: &mut Cluster| {
-        cluster.nodes[1].workers[0].state.replicas.shards.replica(0).stale.is_active()
+        cluster.nodes[1].workers[0].state.router.shards[0].stale.is_active()
     };
     check(&mut cluster, 1, "GET k", "$-1|");
     assert!(!is_active(&mut cluster));
