@@ -38,4 +38,3 @@ pub(crate) mod timed;
 pub(crate) mod transaction;
 pub(crate) mod unread;
 pub(crate) mod wait;
-pub(crate) mod waiters;

@@ -75,7 +75,6 @@
 
 pub(crate) mod coordinator;
 pub(crate) mod driver;
-pub(crate) mod holds;
 pub(crate) mod hot_keys;
 pub(crate) mod known_commits;
 pub(crate) mod locks;

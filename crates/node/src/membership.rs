@@ -8,27 +8,21 @@
 //! map_repair.rs  restoring a map that the meta group has lost
 //! ```
 
-pub(crate) mod absent;
 pub(crate) mod founding;
-pub(crate) mod hosting;
 pub(crate) mod map_repair;
 pub(crate) mod members;
 pub(crate) mod recovery;
 pub(crate) mod rollout;
 
 use crate::membership::members::MembershipState;
-use crate::shards::Shards;
 use quorate_base::ids::NodeId;
-use quorate_cluster::config::Config;
 use quorate_node_context::links::Links;
 use quorate_node_context::topology::Topology;
 use quorate_node_context::turn::Turn;
-use quorate_protocol::ids::WorkerId;
+use quorate_node_replica::shards::Shards;
 
 /// Reads and changes the cluster map, creates replicas and announces their leaders.
 pub(crate) struct Membership<'a> {
-    pub(crate) id: WorkerId,
-    pub(crate) config: &'a Config,
     pub(crate) topology: &'a Topology,
     pub(crate) turn: &'a mut Turn,
     pub(crate) shards: &'a mut Shards,

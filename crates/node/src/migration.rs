@@ -14,7 +14,6 @@ pub(crate) mod target;
 
 use crate::executor_state::ShardWork;
 use crate::membership::members::MembershipState;
-use crate::shards::Shards;
 use quorate_cluster::config::Config;
 use quorate_node_context::command::Commands;
 use quorate_node_context::disk::Disk;
@@ -23,6 +22,7 @@ use quorate_node_context::links::Links;
 use quorate_node_context::per_shard::PerShard;
 use quorate_node_context::topology::Topology;
 use quorate_node_context::turn::Turn;
+use quorate_node_replica::shards::Shards;
 
 /// Changes which keys a shard owns, and applies the deliveries of a migration at its target.
 pub(crate) struct Migrator<'a> {

@@ -10,13 +10,13 @@ pub(crate) mod tracking;
 
 use crate::clients::registry::Clients;
 use crate::notify::subscribers::Surveys;
-use crate::shards::Shards;
 use quorate_base::ShardId;
 use quorate_cluster::config::Config;
 use quorate_node_context::events::Events;
 use quorate_node_context::links::Links;
 use quorate_node_context::topology::Topology;
 use quorate_node_context::turn::Turn;
+use quorate_node_replica::shards::Shards;
 use quorate_protocol::ids::WorkerId;
 use quorate_protocol::message::Route;
 use std::collections::BTreeMap;

@@ -3,9 +3,7 @@
 use crate::clients::acquire::{release_shards_of, set_aside, start};
 use crate::clients::job::{Job, Work};
 use crate::server_commands::client::unblock_clients;
-use crate::worker::handlers::maintainer;
-use crate::worker::repair::refuse_unserved;
-use crate::worker::{WorkerState, propose_changes};
+use crate::worker::WorkerState;
 use quorate_base::ShardId;
 use quorate_base::ids::NodeId;
 use quorate_cluster::Feature;
@@ -14,12 +12,16 @@ use quorate_cluster::status::FollowingStatus;
 use quorate_data::Keyspace;
 use quorate_node_context::redis_sync::RedisSync;
 use quorate_node_context::rights::Access;
+use quorate_node_replica::handlers::maintainer;
+use quorate_node_replica::maintenance::hand_out_table;
+use quorate_node_replica::repair::refuse_unserved;
+use quorate_node_replica::standalone::propose_changes;
 use quorate_protocol::event::Effect;
 use quorate_protocol::ids::ConnId;
 use quorate_protocol::message::Message;
 use quorate_protocol::peer::Address;
 use quorate_protocol::peer::message::PeerMessage;
-use quorate_protocol::redis_sync::{CutTable, SaveFacts, SourceFacts};
+use quorate_protocol::redis_sync::{SaveFacts, SourceFacts};
 use quorate_protocol::request::Origin;
 use quorate_resp::Proto;
 
@@ -188,14 +190,6 @@ pub(crate) fn cut_tables(worker: &mut WorkerState, job: Job) {
         }
     }
     release_shards_of(worker, &job.shards, job.id);
-}
-
-/// Gives the runtime a snapshot of a table that is exactly at the cut.
-pub(crate) fn hand_out_table(worker: &mut WorkerState, shard: ShardId) {
-    let inside = worker.replicas.shards.db.map().database_of(shard);
-    let database = worker.cx.databases.database_inside(inside).number;
-    let table = worker.replicas.shards.db.shard(shard).table_snapshot();
-    worker.cx.turn.effects.push(Effect::Cut(CutTable { shard, database, inside, table }));
 }
 
 /// Formats the notice that replication from the source has stopped.

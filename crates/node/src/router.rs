@@ -6,7 +6,7 @@ use crate::distributed_txn::coordinator::Coordinator;
 use crate::distributed_txn::driver::Transactions;
 use crate::distributed_txn::hot_keys::HotKeys;
 use crate::distributed_txn::known_commits::KnownCommits;
-use crate::eventual::tokens::TokenWaits;
+use crate::eventual_requests::tokens::TokenWaits;
 use crate::gateway::Gateway;
 use crate::gateway::sent_scripts::SentScripts;
 use crate::stale_reads::StaleReads;

@@ -16,32 +16,24 @@
 //! dropped, so no step runs twice or out of order. None of this state is durable: a new leader of
 //! the meta group collects reports and plans again.
 
-pub(crate) mod catch_up;
 pub(crate) mod eventual;
 pub(crate) mod input;
 pub(crate) mod leader_balance;
 pub(crate) mod meta_group;
-pub(crate) mod meter;
-pub(crate) mod origins;
 pub(crate) mod sizing;
 pub(crate) mod slow_node;
-pub(crate) mod split_point;
 
 pub(crate) use input::{Reports, state};
 
 use crate::membership::founding::replace_founders;
-use crate::membership::hosting::worker::tick_hosting;
 use crate::membership::members::MembershipState;
 use crate::migration::source::worker::submit_change;
-use crate::scheduler::catch_up::near;
 use crate::scheduler::leader_balance::{Balance, LeadershipBackoff};
 use crate::scheduler::meta_group::{Suitability, next_members, wanted_voters};
 use crate::scheduler::sizing::{SizeHistory, limits};
 use crate::scheduler::slow_node::Slowness;
-use crate::shards::Shards;
 use crate::worker::WorkerState;
-use crate::worker::handlers::{proposer, scheduler};
-use crate::worker::log_outputs::drain;
+use crate::worker::handlers::scheduler;
 use quorate_base::ids::NodeId;
 use quorate_base::mutation::NodeGuard;
 use quorate_base::{Millis, ShardId};
@@ -57,6 +49,12 @@ use quorate_node_context::links::Links;
 use quorate_node_context::per_shard::PerShard;
 use quorate_node_context::topology::Topology;
 use quorate_node_context::turn::Turn;
+use quorate_node_replica::handlers::proposer;
+use quorate_node_replica::hosting::lifecycle::tick_hosting;
+use quorate_node_replica::log_outputs::drain;
+use quorate_node_replica::meter::catch_up::near;
+use quorate_node_replica::meter::split_point;
+use quorate_node_replica::shards::Shards;
 use quorate_placement::{Action, Cause, Division, Explanation, Stuck, Urgency, explain, plan};
 use quorate_protocol::event::Effect;
 use quorate_protocol::ids::WorkerId;
@@ -712,8 +710,6 @@ impl Scheduler<'_> {
             return;
         }
         report.cut = self.best_split_point(&report);
-        let local = &mut self.shards[shard];
-        let replica = local.replica.as_mut().expect("shards of a cluster have replicas");
         self.reported[shard] = Some((to, now, report.clone()));
         if to != self.links.node {
             self.links.post(to, Address::Shard(meta), &PeerMessage::Report(Box::new(report)));

@@ -4,24 +4,19 @@
 //! (`loan.rs`), which acquires its shards home by home, in ascending order of workers and all shards of
 //! one home at the same moment (`shards/lending.rs`). So no two loans can wait for each other.
 
-use crate::archive::ARCHIVE;
-use crate::archive::worker::{note_marker, on_archive_forward, run_archive};
+use crate::archive_requests::{on_archive_forward, run_archive};
 use crate::clients::blocked::{block_on_keys, cancel, give_up, release_waiter, unregister};
 use crate::clients::conn::{Client, Conn, Parked};
 use crate::clients::databases::worker::shards_wanted;
 use crate::clients::job::{Job, State, Work};
 use crate::clients::transaction::{execute_queued, unwatch_all, watch_here};
-use crate::maintenance::note_late_flushes;
 use crate::redis_sync::cut_tables;
 use crate::server_commands::acl::refusal;
-use crate::shards::lending::Claim;
 use crate::users::rights::refusal_for;
 use crate::worker::dispatch::{ShardList, shards_of};
 use crate::worker::execute::execute;
-use crate::worker::handlers::{loader, maintainer};
 use crate::worker::leader::run_request;
 use crate::worker::loading::is_exec_loaded;
-use crate::worker::repair::refuse_unserved;
 use crate::worker::routing::forget_client;
 use crate::worker::{WorkerState, ordered, pipelines, put_back};
 use quorate_base::ShardId;
@@ -29,6 +24,12 @@ use quorate_data::command::Block;
 use quorate_node_context::call::{Mode, keys_of, owned};
 use quorate_node_context::command::Command;
 use quorate_node_context::rights::check_access_inside;
+use quorate_node_replica::archive::ARCHIVE;
+use quorate_node_replica::archive::answers::note_marker;
+use quorate_node_replica::handlers::{loader, maintainer};
+use quorate_node_replica::maintenance::note_late_flushes;
+use quorate_node_replica::repair::refuse_unserved;
+use quorate_node_replica::shards::lending::Claim;
 use quorate_protocol::ids::{ConnId, JobId, WorkerId, home};
 use quorate_protocol::message::{Forwarded, LentShard, Message};
 use quorate_protocol::replies;

@@ -7,12 +7,12 @@
 use crate::clients::acquire::start;
 use crate::clients::conn::Parked;
 use crate::clients::job::{Job, State, Work};
-use crate::clients::waiters::{Waiter, Waiters};
-use crate::shards::lending::Release;
 use crate::worker::WorkerState;
 use crate::worker::leader::answer_ended_wait;
 use quorate_base::{Millis, ShardId};
 use quorate_data::command::{Block, OnTimeout, flag};
+use quorate_node_replica::shards::lending::Release;
+use quorate_node_replica::shards::waiters::{Waiter, Waiters};
 use quorate_protocol::ids::{JobId, home};
 use quorate_protocol::message::Message;
 use quorate_protocol::request::Origin;

@@ -4,7 +4,7 @@ use crate::clients::conn::{Conn, Parked};
 use crate::clients::databases::worker::is_ready;
 use crate::clients::scan;
 use crate::clients::wait::worker::on_replica_count;
-use crate::eventual::handler::tokens::on_seen;
+use crate::eventual_requests::tokens::handler::on_seen;
 use crate::gateway::REQUEST_MS;
 use crate::migration::precheck;
 use crate::migration::source::worker::{request_from_shard, submit_change};

@@ -13,13 +13,10 @@ use crate::clients::{key_names, memory};
 use crate::notify::tracking::worker::{changes_tracking, note_queued_read};
 use crate::script::functions;
 use crate::server_commands::{ServerSpec, command, is_in_slot};
-use crate::shards::lending::Release;
 use crate::worker::atomic_unit::{abort_text, commit_unit, publish_at_commit, publish_deferred};
 use crate::worker::dispatch::{ShardList, begin_multi, check_all_writable, shards_of};
-use crate::worker::execute::{
-    Dependencies, bound_turn, execute_in_unit, hold_reply, run_server_command,
-};
-use crate::worker::handlers::{loader, space_rules};
+use crate::worker::execute::{Dependencies, execute_in_unit, hold_reply, run_server_command};
+use crate::worker::handlers::space_rules;
 use crate::worker::loading::is_exec_loaded;
 use crate::worker::routing::{CROSS_SLOT, exec_replicated, watch_replicated};
 use crate::worker::{WorkerState, definition_changes, listings};
@@ -31,6 +28,9 @@ use quorate_node_context::call::{Call, Mode};
 use quorate_node_context::command::Command;
 use quorate_node_context::functions::KEY;
 use quorate_node_context::rights::{Access, check_access_inside};
+use quorate_node_replica::handlers::loader;
+use quorate_node_replica::log_outputs::bound_turn;
+use quorate_node_replica::shards::lending::Release;
 use quorate_protocol::request::Args;
 use quorate_resp::error_reply;
 

@@ -11,13 +11,9 @@
 pub(crate) mod worker;
 
 use quorate_base::{Index, Millis, ShardId};
-use quorate_protocol::ids::ConnId;
-use quorate_protocol::ids::ReplyId;
+use quorate_protocol::ids::{ConnId, ReplyId};
 use quorate_resp::{Proto, Reply};
 use std::collections::BTreeMap;
-
-/// The internal command that polls a leader.
-pub(crate) const COPIES: &[u8] = b"wait|copies";
 
 /// The initial polling interval, which doubles up to `AGAIN_MS_MAX`.
 const AGAIN_MS: Millis = 5;

@@ -19,11 +19,11 @@
 
 pub(crate) mod worker;
 
-use crate::distributed_txn::holds::Holds;
 use quorate_base::{Millis, ShardId};
 use quorate_data::Keyspace;
 use quorate_data::keyspace::fetching::Wait;
 use quorate_data::prepared::TransactionId;
+use quorate_node_replica::replication::holds::Holds;
 use quorate_protocol::ids::JobId;
 use quorate_protocol::peer::message::Body;
 use quorate_protocol::request::{PendingRequest, ReplyTo, Sender};

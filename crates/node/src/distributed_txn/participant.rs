@@ -6,7 +6,6 @@ use crate::distributed_txn::known_commits::{UNVOUCHED, append_commit};
 use crate::distributed_txn::locks::worker::{admit_waiters, end_waiting_parts};
 use crate::distributed_txn::read_set::ADOPT;
 use crate::executor_state::ShardWork;
-use crate::shards::Shards;
 use crate::worker::atomic_unit::{abort_text, commit_unit};
 use crate::worker::handlers::participant;
 use crate::worker::leader::{
@@ -29,6 +28,7 @@ use quorate_node_context::long_work;
 use quorate_node_context::per_shard::PerShard;
 use quorate_node_context::topology::Topology;
 use quorate_node_context::turn::Turn;
+use quorate_node_replica::shards::Shards;
 use quorate_protocol::peer::answer::{HOLDS, ShardAnswer};
 use quorate_protocol::peer::message::Hold;
 use quorate_protocol::peer::stale::Shown;

@@ -1,82 +1,264 @@
-//! Resolves in-doubt transactions and discards finished decisions.
-//!
-//! The coordinator's leader sends each committed decision to the participants until all have
-//! settled it, then drops it with the next entry or after a delay. A participant that stays
-//! prepared for [`TIMEOUT_MS`] queries the coordinator, since the gateway may have failed. The query
-//! aborts an undecided transaction, so in a far cluster it is put off while the gateway stays linked.
-//! A new leader resumes both duties from the shard's state.
+//! The worker's side of `recovery.rs`.
 
-pub(crate) mod worker;
-
+use crate::distributed_txn::locks::worker::break_cycles;
+use crate::distributed_txn::participant::Participant;
+use crate::gateway::REQUEST_ROUND_TRIPS;
+use crate::membership::rollout::{Sequel, worker as rollout};
+use crate::script::functions::{broadcast_definitions, read_answer};
+use crate::worker::atomic_unit::publish_all;
+use crate::worker::handlers::{driver, participant};
+use crate::worker::{WorkerState, coordinator};
+use quorate_base::mutation::NodeGuard;
+use quorate_base::rare::RarePath;
 use quorate_base::{Index, Millis, ShardId};
+use quorate_cluster::Feature;
 use quorate_data::prepared::TransactionId;
-use quorate_data::requests::RequestId;
-use quorate_data::watchers::Author;
-use quorate_node_context::links::Links;
-use quorate_protocol::request::{Args, ReplyTo};
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use quorate_data::requests::{RequestId, RequestState};
+use quorate_node_context::call::Done;
+use quorate_node_replica::handlers::proposer;
+use quorate_node_replica::replication::recovery_tasks::{
+    AGAIN_MS, FORGET_MS, Grace, RecoveryTasks, TIMEOUT_MS,
+};
+use quorate_protocol::peer::message::Body;
+use quorate_protocol::request::{InternalRequest, PendingRequest};
+use std::collections::{BTreeSet, VecDeque};
 
-/// How long a transaction stays prepared before its coordinator is queried.
-/// At the bound: it is committed or aborted.
-pub(crate) const TIMEOUT_MS: Millis = 1_000;
-
-/// Delay before resending a decision.
-const AGAIN_MS: Millis = 500;
-
-/// How long a settled decision waits for another entry to carry its removal.
-const FORGET_MS: Millis = 1_000;
-
-/// A leader's pending recovery work.
-#[derive(Debug, Default)]
-pub(crate) struct RecoveryTasks {
-    /// The duties have been loaded from the shard's state in this leadership.
-    taken_up: bool,
-    /// Decisions that may not be committed, in the order of their entries.
-    fresh: VecDeque<(Index, RequestId)>,
-    /// The shards that have not settled a decision.
-    missing: BTreeMap<RequestId, BTreeSet<ShardId>>,
-    /// The messages of decisions whose definitions have not reached all nodes.
-    pub(crate) messages: BTreeMap<RequestId, Vec<Args>>,
-    /// Decisions to resend: when, which and to which shard.
-    again: VecDeque<(Millis, RequestId, ShardId)>,
-    /// Decisions that all have settled.
-    settled: Vec<RequestId>,
-    forget_at: Option<Millis>,
-    /// When to query the coordinator of each transaction that is prepared, has a hold or waits.
-    ask: VecDeque<(Millis, TransactionId, Option<Grace>)>,
-    /// The `NOLOOP` clients that made prepared changes.
-    pub(crate) authors: BTreeMap<TransactionId, Author>,
-}
-
-/// How long a transaction may stay prepared while its gateway is linked.
-#[derive(Clone, Copy, Debug)]
-struct Grace {
-    gateway: ReplyTo,
-    until: Millis,
-}
-
-impl Grace {
-    /// Whether the query can wait for another [`TIMEOUT_MS`].
-    fn lasts(&self, now: Millis, links: &Links) -> bool {
-        let is_linked = match self.gateway {
-            ReplyTo::Here(_) => true,
-            ReplyTo::Peer { node, link, .. } => links.session(node) == Some(link),
-        };
-        is_linked && now < self.until
+/// Performs the shard's recovery work that is due.
+pub(crate) fn tick_transactions(worker: &mut WorkerState, shard: ShardId) {
+    if !worker.replicas.shards.is_primary(shard) || worker.cx.stopping {
+        let duties = &mut worker.replicas.shards.replica(shard).duties;
+        if duties.taken_up {
+            *duties = RecoveryTasks::default();
+        }
+        return;
+    }
+    if !worker.replicas.shards.replica(shard).duties.taken_up {
+        participant(worker).take_up_transactions(shard);
+    }
+    let (now, commit) = (worker.cx.turn.now.mono, worker.replicas.shards.commits[shard as usize]);
+    let commit = if NodeGuard::DecisionCommitted.is_on() { commit } else { Index::MAX };
+    let duties = &mut worker.replicas.shards.replica(shard).duties;
+    let mut agreed = Vec::new();
+    while let Some((_, id)) = duties.fresh.pop_front_if(|(index, _)| *index <= commit) {
+        agreed.push(id);
+    }
+    let mut again = Vec::new();
+    while let Some((_, id, to)) = duties.again.pop_front_if(|(at, ..)| *at <= now) {
+        again.push((id, to));
+    }
+    let mut queries = Vec::new();
+    while let Some((_, id, grace)) = duties.ask.pop_front_if(|(at, ..)| *at <= now) {
+        queries.push((id, grace));
+    }
+    for id in agreed {
+        send_decision(worker, shard, id);
+        coordinator::on_committed(worker, shard, id);
+    }
+    again.into_iter().for_each(|(id, to)| send_decision_to(worker, shard, id, to));
+    if !queries.is_empty() {
+        break_cycles(worker, shard);
+    }
+    let waiting =
+        (!queries.is_empty()).then(|| worker.executor.shards[shard].waiting.transactions());
+    for (id, grace) in queries {
+        let is_prepared = worker.replicas.shards.db.get(shard).is_some_and(|it| it.is_prepared(id));
+        let waits = waiting.as_ref().is_some_and(|waiting| waiting.contains(&id));
+        if !is_prepared && !waits && !worker.replicas.shards.replica(shard).holds.has(id) {
+            continue;
+        }
+        worker.replicas.shards.replica(shard).duties.ask.push_back((now + TIMEOUT_MS, id, grace));
+        if grace.is_some_and(|grace| grace.lasts(now, &worker.cx.links)) {
+            continue;
+        }
+        worker.cx.turn.mark(RarePath::FateAsked);
+        let is_over =
+            worker.cx.topology.cluster_map().is_some_and(|map| map.is_over(id.coordinator));
+        if is_over && worker.cx.topology.has(Feature::ShardEndsAfterTransactions) {
+            on_outcome(worker, shard, id, b":0\r\n");
+        } else {
+            driver(worker).ask_shard_for(
+                InternalRequest::RequestState { shard, id },
+                id.coordinator,
+                Body::RequestState(id.request),
+            );
+        }
+    }
+    if worker.replicas.shards.replica(shard).duties.forget_at.is_some_and(|at| at <= now) {
+        worker.replicas.shards.touch(&mut worker.cx.turn, shard);
+        proposer(worker).forget_settled(shard);
     }
 }
 
-impl RecoveryTasks {
-    /// Schedules a query about a batch's new hold or waiting request, whose release may get lost. Requests
-    /// of aborted batches would otherwise take their locks in turn, each until it is queried.
-    pub(crate) fn expect_release(&mut self, now: Millis, id: TransactionId) {
-        self.ask.push_back((now + TIMEOUT_MS, id, None));
+/// Sends a commit decision to all participants.
+pub(crate) fn send_decision(worker: &mut WorkerState, shard: ShardId, id: RequestId) {
+    let Some(decided) =
+        worker.replicas.shards.db.get(shard).and_then(|keyspace| keyspace.decision(id))
+    else {
+        return;
+    };
+    let missing: BTreeSet<ShardId> = decided.shards.iter().copied().collect();
+    if missing.is_empty() {
+        return participant(worker).note_settled(shard, id);
+    }
+    worker.replicas.shards.replica(shard).duties.missing.insert(id, missing.clone());
+    match worker.replicas.shards.db.map().meta().filter(|meta| missing.contains(meta)) {
+        Some(meta) => send_decision_to(worker, shard, id, meta),
+        None => missing.into_iter().for_each(|to| send_decision_to(worker, shard, id, to)),
+    }
+}
+
+/// Handles a participant's reply to a decision. That of the meta group has the new definitions.
+pub(crate) fn on_settled(
+    worker: &mut WorkerState,
+    id: TransactionId,
+    shard: ShardId,
+    reply: &[u8],
+) {
+    participant(worker).on_settled(id.coordinator, id.request, shard, reply);
+    if worker.replicas.shards.db.map().meta() != Some(shard) || reply.starts_with(b"-") {
+        return;
+    }
+    let known = read_answer(reply).map(|(known, _)| known).unwrap_or_default();
+    broadcast_definitions(worker, &known);
+    rollout::begin(worker, Sequel::Settle(id), known.version);
+}
+
+/// Sends a decision to the other participants, now that all nodes use its definitions.
+pub(crate) fn settle_after_definitions(worker: &mut WorkerState, id: TransactionId) {
+    if worker.replicas.shards.get(id.coordinator).is_none_or(|it| it.replica.is_none()) {
+        return;
+    }
+    let duties = &mut worker.replicas.shards.replica(id.coordinator).duties;
+    let (missing, messages) =
+        (duties.missing.get(&id.request).cloned(), duties.messages.remove(&id.request));
+    publish_all(worker, messages.unwrap_or_default());
+    for to in missing.into_iter().flatten() {
+        send_decision_to(worker, id.coordinator, id.request, to);
+    }
+}
+
+fn send_decision_to(worker: &mut WorkerState, shard: ShardId, request: RequestId, to: ShardId) {
+    let internal = InternalRequest::Settled { coordinator: shard, request, shard: to };
+    let id = TransactionId { coordinator: shard, request };
+    driver(worker).ask_shard_for(internal, to, Body::Settle { id, committed: true });
+}
+
+/// Settles a transaction that `shard` has prepared, according to the coordinator's reply.
+pub(crate) fn on_outcome(
+    worker: &mut WorkerState,
+    shard: ShardId,
+    id: TransactionId,
+    reply: &[u8],
+) {
+    let committed = match reply {
+        b":1\r\n" => true,
+        b":0\r\n" => false,
+        // The query will be repeated.
+        _ => return,
+    };
+    driver(worker).ask_shard_for(InternalRequest::Nothing, shard, Body::Settle { id, committed });
+}
+
+impl Participant<'_> {
+    /// Schedules a query to the coordinator of a prepared transaction.
+    pub(crate) fn expect_settling(
+        &mut self,
+        queries: PendingRequest,
+        id: TransactionId,
+        round_trip_ms: Millis,
+    ) {
+        let PendingRequest { shard, reply_to: gateway, .. } = queries;
+        let until = self.turn.now.mono + REQUEST_ROUND_TRIPS * round_trip_ms;
+        let at = self.turn.now.mono + TIMEOUT_MS;
+        let author = self.shards.db.author();
+        let duties = &mut self.shards.replica(shard).duties;
+        // A query does not abort a running batch.
+        let grace = queries.on_behalf_of.is_none().then_some(Grace { gateway, until });
+        duties.ask.push_back((at, id, grace));
+        duties.authors.extend(author.map(|author| (id, author)));
     }
 
-    /// Returns when the next duty is due.
-    pub(crate) fn deadline(&self) -> Option<Millis> {
-        let again = self.again.front().map(|(at, ..)| *at);
-        let ask = self.ask.front().map(|(at, ..)| *at);
-        [again, ask, self.forget_at].into_iter().flatten().min()
+    /// Schedules a decision to be sent once the current batch commits.
+    pub(crate) fn expect_settled(&mut self, shard: ShardId, id: RequestId) {
+        let local = &self.shards[shard];
+        let index = local.log.next_index();
+        self.shards.replica(shard).duties.fresh.push_back((index, id));
     }
+
+    /// Resumes the transactions that earlier leaders left.
+    fn take_up_transactions(&mut self, shard: ShardId) {
+        let at = self.turn.now.mono + TIMEOUT_MS;
+        let keyspace = self.shards.db.get(shard).expect("log and data stay together");
+        let ask: VecDeque<_> = keyspace.prepared().map(|id| (at, id, None)).collect();
+        let mut fresh: Vec<(Index, RequestId)> =
+            keyspace.decisions().map(|(id, decided)| (decided.index, id)).collect();
+        fresh.sort_unstable();
+        if !ask.is_empty() {
+            self.turn.mark(RarePath::LocksTakenUp);
+        }
+        if !fresh.is_empty() {
+            self.turn.mark(RarePath::DecisionTakenUp);
+        }
+        let duties =
+            RecoveryTasks { taken_up: true, fresh: fresh.into(), ask, ..RecoveryTasks::default() };
+        self.shards.replica(shard).duties = duties;
+    }
+
+    /// Handles a participant's reply to a decision.
+    fn on_settled(&mut self, coordinator: ShardId, id: RequestId, shard: ShardId, reply: &[u8]) {
+        let again_at = self.turn.now.mono + AGAIN_MS;
+        // A shard does not end before it has settled what it had prepared.
+        let is_over = self.topology.cluster_map().is_some_and(|map| map.is_over(shard));
+        let duties = &mut self.shards.replica(coordinator).duties;
+        let Some(missing) = duties.missing.get_mut(&id) else { return };
+        if reply.starts_with(b"-") && !is_over {
+            duties.again.push_back((again_at, id, shard));
+        } else {
+            missing.remove(&shard);
+            if missing.is_empty() {
+                duties.missing.remove(&id);
+                self.note_settled(coordinator, id);
+            }
+        }
+        self.shards.mark_ready(coordinator);
+    }
+
+    /// Schedules the removal of a decision that all participants have settled.
+    fn note_settled(&mut self, coordinator: ShardId, id: RequestId) {
+        let forget_at = self.turn.now.mono + FORGET_MS;
+        let duties = &mut self.shards.replica(coordinator).duties;
+        duties.settled.push(id);
+        duties.forget_at.get_or_insert(forget_at);
+    }
+}
+
+/// Reports whether a transaction committed, and voids it if not. A fully settled transaction is
+/// never queried.
+pub(crate) fn report_decision(worker: &mut WorkerState, shard: ShardId, id: RequestId) -> Done {
+    worker.replicas.shards.touch(&mut worker.cx.turn, shard);
+
+    let coordinator = &worker.router.shards[shard].coordinator;
+    let (is_running, is_own) = (coordinator.is_running(id), coordinator.id_of(id.number) == id);
+    let meta = worker.replicas.shards.db.map().meta();
+    let keyspace = worker.replicas.shards.db.shard(shard);
+    let decided = keyspace.decision(id);
+    // The participants of such a transaction are settled in order.
+    let has_definitions = decided.zip(meta).is_some_and(|(it, meta)| it.shards.contains(&meta));
+    if let Some(decided) = decided.filter(|_| !has_definitions) {
+        let observed = decided.index;
+        return Done { reply: b":1\r\n".to_vec(), changed: false, observed };
+    }
+    if is_running || has_definitions {
+        // The participant asks again.
+        return Done { reply: b":-1\r\n".to_vec(), changed: false, observed: 0 };
+    }
+    if keyspace.request_state(id) == RequestState::New && NodeGuard::VoidWhenAsked.is_on() {
+        keyspace.void_request(id);
+        worker.cx.turn.mark(RarePath::TransactionTimedOut);
+        worker.cx.turn.mark(RarePath::TransactionVoid);
+    } else if keyspace.request_state(id) == RequestState::NoSession && !is_own {
+        // It is a batch of an earlier leader.
+        worker.cx.turn.mark(RarePath::TransactionVoid);
+    }
+    Done { reply: b":0\r\n".to_vec(), changed: true, observed: 0 }
 }

@@ -2,13 +2,13 @@
 //!
 //! Each worker reports its part to the first, which signs once all have seen the same request.
 
-use crate::shards::Shards;
 use quorate_base::Millis;
 use quorate_cluster::ClusterMap;
 use quorate_cluster::ledger::{LedgerMark, LedgerRequest};
 use quorate_ledger::{SigningKey, Statement};
 use quorate_node_context::links::Links;
 use quorate_node_context::turn::Turn;
+use quorate_node_replica::shards::Shards;
 use quorate_protocol::ids::WorkerId;
 use quorate_protocol::message::{Message, StatementPart};
 use std::collections::{BTreeMap, BTreeSet};

@@ -21,15 +21,15 @@
 //! It has one request outstanding at a time, so a late reply is never mistaken for a new one. If it
 //! stays unreachable, the shard gets a new id and a new founder (`cluster/layout.rs`).
 
-use crate::membership::hosting::worker::hosting;
 use crate::migration::source::worker::{send_internal_request, submit_change};
-use crate::replication::replica::Phase;
 use crate::worker::WorkerState;
 use quorate_base::ids::NodeId;
 use quorate_base::rare::RarePath;
 use quorate_base::{Millis, ShardId};
 use quorate_cluster::{Change, Space};
 use quorate_log::ReplicaName;
+use quorate_node_replica::hosting::lifecycle::hosting;
+use quorate_node_replica::replication::replica::Phase;
 use quorate_protocol::parts::number_of;
 use quorate_protocol::peer::message::Body;
 use quorate_protocol::request::InternalRequest;

@@ -13,17 +13,13 @@ use crate::clients::fanout::restart_gathers;
 use crate::clients::job::{State, Work};
 use crate::clients::registry::Pause;
 use crate::distributed_txn::driver::{replan_transactions, transaction_request};
-use crate::eventual::handler::{follow_replica_sets, tick_eventual};
-use crate::maintenance::on_flush_wanted;
 use crate::membership::Membership;
 use crate::membership::founding::tick_founding;
-use crate::membership::hosting::worker::{check_reachability, hosting, leave, tick_hosting};
 use crate::membership::map_repair::MapRepair;
 use crate::migration::source::worker::{submit_change, tick_migrations};
 use crate::migration::target::{end_if_over, retry_unroutable};
-use crate::replication::replica::Replica;
 use crate::scheduler::slow_node::transfer_leaderships;
-use crate::scheduler::{Moving, moving_deadline, origins, plan_moves, tick_ordered};
+use crate::scheduler::{Moving, moving_deadline, plan_moves, tick_ordered};
 use crate::script::functions::follow_map_functions;
 use crate::users::fetch::UserFetch;
 use crate::worker::dispatch::shards_of;
@@ -49,6 +45,11 @@ use quorate_data::keyspace::Expiry;
 use quorate_node_context::call::Done;
 use quorate_node_context::links::Links;
 use quorate_node_context::topology::Topology;
+use quorate_node_replica::eventual::handler::{follow_replica_sets, tick_eventual};
+use quorate_node_replica::hosting::lifecycle::{check_reachability, hosting, leave, tick_hosting};
+use quorate_node_replica::maintenance::on_flush_wanted;
+use quorate_node_replica::meter::origins;
+use quorate_node_replica::replication::replica::Replica;
 use quorate_protocol::event::Effect;
 use quorate_protocol::ids::JobId;
 use quorate_protocol::message::Message;
@@ -390,6 +391,7 @@ pub(crate) fn waits_for_answers(conn: &mut Conn, args: &[&[u8]]) -> bool {
 
 /// The node is about to become part of a cluster: see [`Quiescing`].
 pub(crate) fn on_quiesce(worker: &mut WorkerState) {
+    worker.replicas.keeps_entries = true;
     let quiescing = worker.control.quiescing.get_or_insert_default();
     quiescing.is_announced = false;
     if quiescing.from.is_empty() {
@@ -494,7 +496,7 @@ pub(crate) fn on_convert(worker: &mut WorkerState, cluster: Cluster) {
     if let Some(meta) = worker.replicas.shards.meta_here() {
         hosting(worker).found_shard(meta, None);
     }
-    worker.control.quiescing = None;
+    (worker.control.quiescing, worker.replicas.keeps_entries) = (None, false);
     worker.sessions.clients.end_pause();
     for (origin, proto, args) in waiting {
         let keyed = worker.cx.commands.get(args.slices()[0]);

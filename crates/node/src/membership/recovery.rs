@@ -16,19 +16,19 @@
 //! committed, because an entry committed in one term is in the logs of all later leaders.
 
 use crate::membership::Membership;
-use crate::membership::hosting::Locations;
-use crate::membership::hosting::worker::{hosting, reaches_quorum};
-use crate::replication::replica::Phase;
 use crate::worker::WorkerState;
 use crate::worker::status::lacks_leader;
 use quorate_base::ShardId;
 use quorate_base::ids::NodeId;
 use quorate_cluster::SpaceKind;
+use quorate_node_replica::hosting::Locations;
+use quorate_node_replica::hosting::lifecycle::{hosting, reaches_quorum};
+use quorate_node_replica::replication::replica::Phase;
 
 /// Returns one line of recovery state for each of this worker's strong shards.
 pub(crate) fn recovery_lines(worker: &WorkerState) -> Vec<(u64, String)> {
     let Some(map) = worker.cx.topology.cluster_map() else { return Vec::new() };
-    let line = |local: &crate::shards::shard::Shard| {
+    let line = |local: &quorate_node_replica::shards::shard::Shard| {
         let replica = local.replica.as_ref()?;
         let shard = local.id;
         let is_usable = matches!(replica.phase, Phase::Serving);

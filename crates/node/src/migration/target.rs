@@ -3,11 +3,9 @@
 
 use crate::distributed_txn::locks::worker::wait_for_seal;
 use crate::gateway::REQUEST_MS;
-use crate::membership::hosting::worker::{hosting, leave};
 use crate::migration::Migrator;
 use crate::migration::source::worker::request_from_shard;
 use crate::migration::source::{AGAIN, OPENED, ParkedRequest, READY, TAKEN};
-use crate::replication::replica::Phase;
 use crate::worker::WorkerState;
 use crate::worker::dispatch::ShardList;
 use crate::worker::handlers::{driver, migrator};
@@ -21,6 +19,8 @@ use quorate_data::Spec;
 use quorate_data::command::KeyPositions;
 use quorate_data::keyspace::slot_ownership::{KeyOwnership, Role, Share};
 use quorate_node_context::call::Done;
+use quorate_node_replica::hosting::lifecycle::{hosting, leave};
+use quorate_node_replica::replication::replica::Phase;
 use quorate_protocol::ids::home;
 use quorate_protocol::peer::answer::ShardAnswer;
 use quorate_protocol::peer::delivery::{Delivery, OTHER_ATTEMPT, Piece};

@@ -3,14 +3,11 @@
 use crate::notify::Notifier;
 use crate::notify::pubsub::publish_here;
 use crate::notify::tracking::worker::send_changes;
-use crate::replication::proposer::Proposer;
 use crate::worker::WorkerState;
-use quorate_base::{Index, ShardId};
 use quorate_cluster::Feature;
 use quorate_cluster::definitions::Numbers;
 use quorate_data::database;
 use quorate_data::events::{Classes, Event, Tags, Wanted};
-use quorate_data::watchers::Changes;
 use quorate_node_context::events::KeyNotifications;
 use quorate_protocol::peer::Address;
 use quorate_protocol::peer::message::PeerMessage;
@@ -89,52 +86,6 @@ impl Notifier<'_> {
             (numbers.filter(|_| all_know).map(by_inside), self.shards.db.wanted_events());
         if numbers != wanted.numbers {
             self.shards.db.want_events(Wanted { numbers, ..wanted });
-        }
-    }
-}
-
-impl Proposer<'_> {
-    /// Collects the shards' events before their changes are proposed.
-    #[inline]
-    pub(crate) fn hold_events(&mut self, shards: &[ShardId]) {
-        let db = &self.shards.db;
-        if !db.wanted_events().classes.is_empty() || db.follows_changes() {
-            self.take_events(shards);
-        }
-    }
-
-    #[cold]
-    fn take_events(&mut self, shards: &[ShardId]) {
-        let all = &mut *self.shards;
-        self.events.hold(shards.iter().filter_map(|&shard| {
-            all.db.get(shard)?;
-            let index = all.latest_index(shard);
-            let keyspace = all.db.shard(shard);
-            let (events, changes) = (keyspace.take_events(), keyspace.interest().take_changes());
-            // The cluster's own keys are not for clients.
-            (all.db.map().meta() != Some(shard)).then_some((
-                shard,
-                index,
-                KeyNotifications { events, changes },
-            ))
-        }));
-    }
-
-    /// Drops the events of a shard's uncommitted changes.
-    pub(crate) fn drop_events(&mut self, shard: ShardId) {
-        let keyspace = self.shards.db.shard(shard);
-        keyspace.take_events();
-        keyspace.interest().take_changes();
-        self.events.forget(shard, self.shards.commits[shard as usize]);
-    }
-
-    /// Invalidates all client caches once a new leader's first entry commits: its predecessor may
-    /// have committed changes without reporting them.
-    pub(crate) fn invalidate_on_new_leader(&mut self, shard: ShardId, start: Index) {
-        if self.shards.db.follows_changes() {
-            let notifications =
-                KeyNotifications { events: Vec::new(), changes: Changes::everything() };
-            self.events.hold(std::iter::once((shard, start, notifications)));
         }
     }
 }

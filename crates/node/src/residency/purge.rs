@@ -4,12 +4,7 @@
 //! its table includes that entry and its log has nothing older. Any shard may have recorded the reply of
 //! a transaction with the space, so all but the meta shard are purged, and one purge serves all rules.
 
-use crate::maintenance::on_flush_wanted;
-use crate::membership::hosting::worker::leave;
-use crate::replication::replica::Phase;
 use crate::worker::WorkerState;
-use crate::worker::handlers::{eventual_view, proposer, replicator};
-use crate::worker::log_outputs::drain;
 use quorate_base::{Index, Millis, ShardId};
 use quorate_cluster::SpaceKind;
 use quorate_cluster::known::KnownMap;
@@ -18,6 +13,11 @@ use quorate_data::Keyspace;
 use quorate_data::keyspace::prepared::TransactionId;
 use quorate_data::keyspace::slot_ownership::Role;
 use quorate_log::ReplicaName;
+use quorate_node_replica::handlers::{eventual_view, proposer, replicator};
+use quorate_node_replica::hosting::lifecycle::leave;
+use quorate_node_replica::log_outputs::drain;
+use quorate_node_replica::maintenance::on_flush_wanted;
+use quorate_node_replica::replication::replica::Phase;
 use std::collections::BTreeMap;
 
 /// How long a purge keeps old log entries and ended shards for those who need them.

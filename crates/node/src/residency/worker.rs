@@ -3,7 +3,6 @@
 use crate::distributed_txn::waiting::end_transactions;
 use crate::migration::source::worker::submit_change;
 use crate::notify::tracking::worker::on_changes;
-use crate::replication::replica::Phase;
 use crate::residency::{Round, purge, wipe};
 use crate::worker::WorkerState;
 use crate::worker::forwarding::{blocked_requests, cancel_request};
@@ -13,6 +12,7 @@ use quorate_cluster::known::KnownMap;
 use quorate_cluster::residency::{ResidencyChange, Stage};
 use quorate_data::watchers::Changes;
 use quorate_node_context::residency::RuleCheck;
+use quorate_node_replica::replication::replica::Phase;
 use quorate_protocol::blocking::Cancellation;
 use quorate_protocol::ids::WorkerId;
 use quorate_protocol::message::Message;

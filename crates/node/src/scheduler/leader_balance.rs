@@ -17,11 +17,11 @@
 
 use crate::scheduler::{Scheduler, near};
 use crate::worker::WorkerState;
-use crate::worker::handlers::proposer;
-use crate::worker::log_outputs::drain;
 use quorate_base::ids::NodeId;
 use quorate_base::rare::RarePath;
 use quorate_base::{Millis, ShardId};
+use quorate_node_replica::handlers::proposer;
+use quorate_node_replica::log_outputs::drain;
 use quorate_protocol::peer::Address;
 use quorate_protocol::peer::message::PeerMessage;
 use quorate_protocol::shard_event::ShardEventKind;

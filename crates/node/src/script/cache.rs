@@ -2,10 +2,10 @@
 //!
 //! Scripts from `SCRIPT LOAD` and from `EVAL` are bounded separately. Neither are stored on disk.
 
-use crate::maintenance::script_misses::Misses;
 use crate::script::reach::Reaches;
 use quorate_base::ShardId;
 use quorate_base::hash::hash64;
+use quorate_node_replica::maintenance::script_misses::Misses;
 use quorate_resp::{ErrorReply, error_reply};
 use quorate_script::header::Flags;
 use quorate_script::{Engine, Limits, Script, header};

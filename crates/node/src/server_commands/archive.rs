@@ -1,7 +1,6 @@
 //! `QUORATE ARCHIVE`: parses the requests of `quorate backup`, which `archive/worker.rs` serves.
 
-use crate::archive::number;
-use crate::archive::worker::{about_without_map, ask_for_archive, begin_marker};
+use crate::archive_requests::{about_without_map, ask_for_archive};
 use crate::clients::conn::Conn;
 use crate::worker::WorkerState;
 use quorate_base::{Millis, ShardId};
@@ -9,6 +8,8 @@ use quorate_cluster::Feature;
 use quorate_cluster::change::NOT_YET;
 use quorate_data::parse::is_word;
 use quorate_node_context::residency::exports;
+use quorate_node_replica::archive::answers::begin_marker;
+use quorate_node_replica::archive::number;
 use quorate_protocol::marker::Marker;
 use quorate_resp::ErrorReply;
 

@@ -4,18 +4,18 @@ pub(crate) mod actions;
 
 use crate::byzantine;
 use crate::clients::conn::Conn;
-use crate::eventual::handler::tokens::make_token;
-use crate::replication::replica::ReplicaView;
+use crate::eventual_requests::tokens::handler::make_token;
 use crate::server_commands::ask::ask;
 use crate::server_commands::{ServerSpec, command, container, help, run_sub};
-use crate::shards::shard::log_kind;
 use crate::worker::WorkerState;
-use crate::worker::log_outputs::replicas;
 use crate::worker::routing::ask_outcome;
 use quorate_cluster::SpaceKind;
 use quorate_cluster::staleness::Setting;
 use quorate_data::command::flag;
 use quorate_data::parse::is_word;
+use quorate_node_replica::log_outputs::replicas;
+use quorate_node_replica::replication::replica::ReplicaView;
+use quorate_node_replica::shards::shard::log_kind;
 use quorate_protocol::message::Question;
 
 pub(crate) const COMMANDS: &[ServerSpec] = &[QUORATE];

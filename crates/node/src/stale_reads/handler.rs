@@ -1,7 +1,6 @@
 //! At the client's node: assigns bounded reads to the local replica, a nearer one or the leader.
 
 use crate::router::ShardRoute;
-use crate::shards::Shards;
 use crate::stale_reads::queue::{Batch, Queue, Queued};
 use crate::stale_reads::{CATCH_UP_MS, StaleReads, setting};
 use quorate_base::ids::NodeId;
@@ -18,6 +17,7 @@ use quorate_node_context::links::Links;
 use quorate_node_context::per_shard::PerShard;
 use quorate_node_context::topology::Topology;
 use quorate_node_context::turn::Turn;
+use quorate_node_replica::shards::Shards;
 use quorate_protocol::ids::{ConnId, ReplyId};
 use quorate_protocol::peer::Address;
 use quorate_protocol::peer::message::{Body, PeerMessage};

@@ -1,10 +1,10 @@
 //! Eventual shards whose keys or replicas move: sessions follow the keys, and replica changes end.
 
-use super::cluster::Cluster;
-use super::eventual::{
+use crate::eventual_requests::tokens::Token;
+use crate::testing::cluster::Cluster;
+use crate::testing::eventual::{
     SHARD, at_once, cluster_with, config, everywhere, map, settle, three, until,
 };
-use crate::eventual::tokens::Token;
 use quorate_base::ShardId;
 use quorate_cluster::Change;
 use quorate_cluster::replica_sets::ReplicaSetChange;

@@ -4,13 +4,13 @@ use crate::testing::cluster::Cluster;
 use crate::testing::eventual::{
     SHARD, at_once, cluster_with, config, everywhere, map, settle, until,
 };
-use crate::worker::handlers::eventual_view;
 use quorate_cluster::Change;
 use quorate_cluster::config::Config;
 use quorate_cluster::replica_sets::EventualState;
 use quorate_data::eventual::Backlog;
 use quorate_data::table::{Flush, KeyRange, KeyRanges, Table, TableError, TableOp};
 use quorate_log::{Entry, Gap};
+use quorate_node_replica::handlers::eventual_view;
 use quorate_protocol::event::Event;
 use quorate_protocol::shard_event::ShardEventKind;
 

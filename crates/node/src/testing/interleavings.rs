@@ -1,7 +1,7 @@
 //! Meetings of two rare things, each of which once left something waiting for ever.
 
 use crate::testing::Node;
-use crate::worker::log_outputs::stop_serving;
+use crate::worker::replica_host::stop_serving;
 use quorate_base::rare::RarePath;
 use quorate_cluster::config::{Config, Durability, Space};
 use quorate_data::place::{SpaceMap, SpaceShards};

@@ -1,6 +1,5 @@
 //! Unreadable key ranges are read again or fetched from a peer, and the rest of the table stays.
 
-use crate::maintenance::STOP_TIMEOUT;
 use crate::testing::Node;
 use crate::testing::cluster::Cluster;
 use crate::testing::distributed_txn::key_in;
@@ -8,6 +7,7 @@ use quorate_base::rare::RarePath;
 use quorate_cluster::config::{Config, Durability};
 use quorate_data::keyspace::flush::TRANSACTIONS_KEY;
 use quorate_data::table::{KeyRange, Pair, TableError};
+use quorate_node_replica::maintenance::STOP_TIMEOUT;
 use quorate_protocol::event::Event;
 
 const NODES: [usize; 3] = [0, 1, 2];

@@ -7,10 +7,10 @@ use crate::testing::distributed_txn::{
 };
 use crate::testing::layout::cluster_of;
 use crate::testing::read_sets::check_as_on_one_node;
-use crate::worker::log_outputs::drain;
 use quorate_base::Prng;
 use quorate_base::rare::RarePath;
 use quorate_cluster::Feature;
+use quorate_node_replica::log_outputs::drain;
 use quorate_protocol::ids::ConnId;
 
 /// Adds a job as queues do: its number is in the name of its key.

@@ -1,6 +1,5 @@
 //! Damage to data that has no other copy.
 
-use crate::replication::snapshot::worker::on_want;
 use crate::testing::Node;
 use crate::testing::cluster::Cluster;
 use crate::testing::layout::{SHARDS, check, cluster_of};
@@ -9,6 +8,7 @@ use quorate_base::rare::RarePath;
 use quorate_cluster::config::{Config, Durability};
 use quorate_data::table::{KeyRange, TableError};
 use quorate_data::testing::MemoryTable;
+use quorate_node_replica::replication::snapshot::transfer::on_want;
 use quorate_protocol::event::Event;
 
 const FAILED: &str = "-ERR the store failed";

@@ -7,13 +7,11 @@ use crate::clients::conn::{Conn, Parked};
 use crate::clients::databases::worker::shards_wanted;
 use crate::clients::job::Work;
 use crate::clients::output::Output;
-use crate::eventual::handler::refusals::check_mergeable;
+use crate::eventual_requests::refusals::check_mergeable;
 use crate::script::run_script;
 use crate::server_commands::table;
-use crate::shards::Trace;
+use crate::worker::WorkerState;
 use crate::worker::dispatch::{Command, ShardList};
-use crate::worker::leader::divide_turn;
-use crate::worker::{WorkerState, propose_changes};
 use quorate_base::{Index, ShardId};
 use quorate_cluster::Feature;
 use quorate_data::command::{Block, flag};
@@ -25,6 +23,8 @@ use quorate_node_context::call;
 use quorate_node_context::call::{Call, Done, Mode, TRANSACTION_TOO_LARGE, keys_of, owned};
 use quorate_node_context::command::{SINCE, ServerEntry};
 use quorate_node_context::metrics::calls::Called;
+use quorate_node_replica::log_outputs::bound_turn;
+use quorate_node_replica::shards::Trace;
 use quorate_protocol::calls::Caller;
 use quorate_protocol::request::{Args, Origin};
 use quorate_resp::Proto;
@@ -143,27 +143,6 @@ fn execute_unheld(
         }
     }
     result
-}
-
-/// Begins another turn if this one has changed so much that its frame would grow too long, or if its
-/// time is out of date.
-#[inline]
-pub(crate) fn bound_turn(worker: &mut WorkerState) {
-    if worker.cx.turn.catch_up()
-        || worker.cx.turn.changed_bytes >= worker.cx.config.limits.turn_bytes
-    {
-        begin_next_turn(worker);
-    }
-}
-
-/// Proposes the changes so far, so that later ones get new log entries.
-pub(crate) fn begin_next_turn(worker: &mut WorkerState) {
-    if worker.cx.topology.in_cluster() {
-        divide_turn(worker);
-    } else {
-        propose_changes(worker);
-        worker.cx.turn.number += 1;
-    }
 }
 
 /// Adds what a command changed or read in `shard` to its reply's dependencies, and wakes the

@@ -3,33 +3,16 @@
 
 use crate::distributed_txn::driver::Driver;
 use crate::distributed_txn::participant::Participant;
-use crate::eventual::handler::EventualView;
-use crate::eventual::handler::Replicator;
-use crate::eventual::handler::SpaceRules;
+use crate::eventual_requests::refusals::SpaceRules;
 use crate::ledger::statements::Signer;
-use crate::maintenance::FlushView;
-use crate::maintenance::Maintainer;
-use crate::maintenance::loading::Loader;
 use crate::membership::Membership;
 use crate::migration::Migrator;
 use crate::notify::Notifier;
-use crate::replication::catch_up::CatchUp;
-use crate::replication::proposer::Proposer;
 use crate::scheduler::Scheduler;
 use crate::stale_reads::handler::StaleReader;
 use crate::users::rights::Authenticator;
 use crate::worker::WorkerState;
-
-#[inline]
-pub(crate) fn proposer(worker: &mut WorkerState) -> Proposer<'_> {
-    Proposer {
-        config: &worker.cx.config,
-        topology: &worker.cx.topology,
-        shards: &mut worker.replicas.shards,
-        links: &worker.cx.links,
-        events: &mut worker.cx.events,
-    }
-}
+use quorate_node_replica::replication::proposer::Proposer;
 
 #[inline]
 pub(crate) fn space_rules(worker: &WorkerState) -> SpaceRules<'_> {
@@ -37,36 +20,6 @@ pub(crate) fn space_rules(worker: &WorkerState) -> SpaceRules<'_> {
         config: &worker.cx.config,
         topology: &worker.cx.topology,
         redis_sync: &worker.cx.redis_sync,
-    }
-}
-
-#[inline]
-pub(crate) fn eventual_view(worker: &WorkerState) -> EventualView<'_> {
-    EventualView {
-        stopping: worker.cx.stopping,
-        config: &worker.cx.config,
-        topology: &worker.cx.topology,
-        disk: &worker.cx.disk,
-        journal: &worker.replicas.journal,
-        turn: &worker.cx.turn,
-        shards: &worker.replicas.shards,
-        links: &worker.cx.links,
-    }
-}
-
-#[inline]
-pub(crate) fn replicator(worker: &mut WorkerState) -> Replicator<'_> {
-    Replicator {
-        stopping: worker.cx.stopping,
-        config: &worker.cx.config,
-        topology: &worker.cx.topology,
-        disk: &worker.cx.disk,
-        journal: &worker.replicas.journal,
-        turn: &mut worker.cx.turn,
-        shards: &mut worker.replicas.shards,
-        links: &mut worker.cx.links,
-        sizes: &mut worker.replicas.maintenance.sizes,
-        events: &mut worker.cx.events,
     }
 }
 
@@ -136,48 +89,6 @@ pub(crate) fn driver(worker: &mut WorkerState) -> Driver<'_> {
 }
 
 #[inline]
-pub(crate) fn flush_view(worker: &WorkerState) -> FlushView<'_> {
-    FlushView {
-        id: worker.cx.id,
-        stopping: worker.cx.stopping,
-        config: &worker.cx.config,
-        topology: &worker.cx.topology,
-        turn: &worker.cx.turn,
-        shards: &worker.replicas.shards,
-        maintenance: &worker.replicas.maintenance,
-    }
-}
-
-#[inline]
-pub(crate) fn loader(worker: &mut WorkerState) -> Loader<'_> {
-    Loader {
-        id: worker.cx.id,
-        config: &worker.cx.config,
-        settings: &worker.cx.settings,
-        turn: &mut worker.cx.turn,
-        shards: &mut worker.replicas.shards,
-        loading: &mut worker.replicas.maintenance.loading,
-    }
-}
-
-#[inline]
-pub(crate) fn maintainer(worker: &mut WorkerState) -> Maintainer<'_> {
-    Maintainer {
-        id: worker.cx.id,
-        stopping: worker.cx.stopping,
-        config: &worker.cx.config,
-        topology: &worker.cx.topology,
-        disk: &worker.cx.disk,
-
-        redis_sync: &worker.cx.redis_sync,
-        turn: &mut worker.cx.turn,
-        shards: &mut worker.replicas.shards,
-        maintenance: &mut worker.replicas.maintenance,
-        stats: &mut worker.cx.metrics.stats,
-    }
-}
-
-#[inline]
 pub(crate) fn migrator(worker: &mut WorkerState) -> Migrator<'_> {
     Migrator {
         config: &worker.cx.config,
@@ -196,8 +107,6 @@ pub(crate) fn migrator(worker: &mut WorkerState) -> Migrator<'_> {
 #[inline]
 pub(crate) fn membership(worker: &mut WorkerState) -> Membership<'_> {
     Membership {
-        id: worker.cx.id,
-        config: &worker.cx.config,
         topology: &worker.cx.topology,
         turn: &mut worker.cx.turn,
         shards: &mut worker.replicas.shards,
@@ -229,52 +138,10 @@ pub(crate) fn authenticator(worker: &mut WorkerState) -> Authenticator<'_> {
     }
 }
 
-impl Replicator<'_> {
-    #[inline]
-    pub(crate) fn proposer(&mut self) -> Proposer<'_> {
-        Proposer {
-            config: self.config,
-            topology: self.topology,
-            shards: self.shards,
-            links: self.links,
-            events: self.events,
-        }
-    }
-
-    #[inline]
-    pub(crate) fn eventual_view(&self) -> EventualView<'_> {
-        EventualView {
-            stopping: self.stopping,
-            config: self.config,
-            topology: self.topology,
-            disk: self.disk,
-            journal: self.journal,
-            turn: self.turn,
-            shards: self.shards,
-            links: self.links,
-        }
-    }
-}
-
 impl Driver<'_> {
     #[inline]
     pub(crate) fn space_rules(&self) -> SpaceRules<'_> {
         SpaceRules { config: self.config, topology: self.topology, redis_sync: self.redis_sync }
-    }
-}
-
-impl Maintainer<'_> {
-    #[inline]
-    pub(crate) fn flush_view(&self) -> FlushView<'_> {
-        FlushView {
-            id: self.id,
-            stopping: self.stopping,
-            config: self.config,
-            topology: self.topology,
-            turn: self.turn,
-            shards: self.shards,
-            maintenance: self.maintenance,
-        }
     }
 }
 
@@ -302,15 +169,5 @@ pub(crate) fn signer(worker: &mut WorkerState) -> Signer<'_> {
         links: &worker.cx.links,
         turn: &mut worker.cx.turn,
         statements: &mut worker.control.statements,
-    }
-}
-
-pub(crate) fn catch_up(worker: &mut WorkerState) -> CatchUp<'_> {
-    CatchUp {
-        id: worker.cx.id,
-        links: &worker.cx.links,
-        turn: &mut worker.cx.turn,
-        shards: &mut worker.replicas.shards,
-        transfers: &mut worker.replicas.catch_ups,
     }
 }

@@ -3,8 +3,7 @@
 //! A write waits until its entry commits. A read waits until leadership is confirmed, by a lease or
 //! a round of messages, and until the entries that it observed commit.
 
-use crate::archive::ARCHIVE;
-use crate::archive::worker::answer_archiver;
+use crate::archive_requests::answer_archiver;
 use crate::clients::acquire::{advance, release_shards_of};
 use crate::clients::blocked::{
     block_on_keys, cancel, give_up, unregister, wake_waiters, wake_waiters_for,
@@ -12,7 +11,6 @@ use crate::clients::blocked::{
 use crate::clients::conn::Conn;
 use crate::clients::job::{Job, Work};
 use crate::clients::key_names::RESERVED;
-use crate::clients::wait::COPIES;
 use crate::clients::wait::worker::reply_replica_count;
 use crate::distributed_txn::locks::worker::{
     cancel_waiters, defer, pass_locks, recall_waiters, refuse_part, withdraw_offers,
@@ -20,15 +18,14 @@ use crate::distributed_txn::locks::worker::{
 use crate::distributed_txn::participant::{
     at_time, decide, fetch, look, prepare, release_hold, settle, validate_hold,
 };
-use crate::distributed_txn::recovery::worker::report_decision;
-use crate::eventual::handler::CONFLICTS;
-use crate::eventual::handler::refusals::eventual_rejection;
-use crate::eventual::handler::report::reply_conflicts;
-use crate::eventual::handler::tokens::reply_applied;
-use crate::eventual::tokens::SEEN;
+use crate::distributed_txn::recovery::report_decision;
+use crate::eventual_requests::conflicts::reply_conflicts;
+use crate::eventual_requests::refusals::eventual_rejection;
+use crate::eventual_requests::tokens::SEEN;
+use crate::eventual_requests::tokens::handler::reply_applied;
 use crate::gateway;
 use crate::migration::target::{give_back, redirect_to_shard, serve_or_redirect};
-use crate::scheduler::{meter, origins, reply_explanation};
+use crate::scheduler::reply_explanation;
 use crate::script::functions;
 use crate::script::functions::lags_behind;
 use crate::script::reach::{expect_wanted, widen_script};
@@ -36,13 +33,9 @@ use crate::worker::atomic_unit::{abort_text, commit_unit, publish_at_commit};
 use crate::worker::dispatch::{
     READ_ONLY, ShardList, check_all_writable, check_writable, shards_of,
 };
-use crate::worker::execute::{bound_turn, execute_in, run_server_command, try_in};
+use crate::worker::execute::{execute_in, run_server_command, try_in};
 use crate::worker::forwarding::answered;
-use crate::worker::handlers::{
-    membership, migrator, notifier, participant, proposer, replicator, stale_reader,
-};
-use crate::worker::log_outputs::{drain, submit_replicas};
-use crate::worker::repair::{check_damage, refuse_unserved};
+use crate::worker::handlers::{membership, migrator, notifier, participant, stale_reader};
 use crate::worker::routing::has_key_patterns;
 use crate::worker::{WorkerState, coordinator, definition_commit, script_digests};
 use quorate_base::codec::put_varint;
@@ -59,6 +52,14 @@ use quorate_node_context::command::{Command, Commands};
 use quorate_node_context::long_work;
 use quorate_node_context::residency::RuleCheck;
 use quorate_node_context::turn::Turn;
+use quorate_node_replica::archive::ARCHIVE;
+use quorate_node_replica::eventual::handler::CONFLICTS;
+use quorate_node_replica::handlers::replicator;
+use quorate_node_replica::log_outputs::bound_turn;
+use quorate_node_replica::meter;
+use quorate_node_replica::meter::origins;
+use quorate_node_replica::meter::origins::COPIES;
+use quorate_node_replica::repair::{check_damage, refuse_unserved};
 use quorate_protocol::calls::Caller;
 use quorate_protocol::ids::NO_CONN;
 use quorate_protocol::peer::Address;
@@ -583,7 +584,7 @@ fn serve_command(worker: &mut WorkerState, request: PendingRequest, proto: Proto
 /// Returns the requesting client if it is connected to this node.
 fn caller_of(worker: &mut WorkerState, request: &PendingRequest) -> Option<Caller> {
     let ReplyTo::Here(ticket) = request.reply_to else { return None };
-    super::forwarding::caller(
+    crate::worker::forwarding::caller(
         worker.cx.id,
         worker.router.shards[request.shard].gateway.origin(ticket)?,
     )
@@ -972,19 +973,6 @@ pub(crate) fn on_cancel(
             Cancel::Error => give_up(worker, job, Some(replies::UNBLOCKED)),
         }
     }
-}
-
-/// Proposes the turn's changes so far, to bound the size of a frame.
-pub(crate) fn divide_turn(worker: &mut WorkerState) {
-    let begun = std::mem::take(&mut worker.cx.turn.touched);
-    for &shard in &begun {
-        proposer(worker).propose_one(shard);
-    }
-    for shard in begun {
-        drain(worker, shard);
-    }
-    worker.cx.turn.changed_bytes = 0;
-    submit_replicas(worker);
 }
 
 /// Whether a request reads or writes keys on behalf of a client.

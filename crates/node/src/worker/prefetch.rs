@@ -3,13 +3,13 @@
 
 use crate::clients::conn::Conn;
 use crate::worker::WorkerState;
-use crate::worker::handlers::loader;
 use quorate_data::command::Keys;
 use quorate_data::commands::demand::key_positions;
 use quorate_data::db::prefetch::LookUps;
 use quorate_data::place::database;
 use quorate_data::value::WARM_MAX;
 use quorate_node_context::command::Command;
+use quorate_node_replica::handlers::loader;
 use quorate_protocol::ids::ConnId;
 use quorate_resp::look_ahead;
 

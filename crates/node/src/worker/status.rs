@@ -2,15 +2,10 @@
 
 use crate::executor_state::ShardWork;
 use crate::gateway::REQUEST_MS;
-use crate::membership::hosting::worker::reaches_quorum;
 use crate::redis_sync::following_status;
-use crate::replication::replica::Phase;
 use crate::scheduler::placement_status;
 use crate::server_commands::answers::stats_now;
-use crate::shards::shard::{Shard, log_kind};
 use crate::worker::WorkerState;
-use crate::worker::handlers::eventual_view;
-use crate::worker::log_outputs::reached;
 use quorate_base::ShardId;
 use quorate_base::ids::NodeId;
 use quorate_cluster::SpaceKind;
@@ -20,6 +15,11 @@ use quorate_cluster::status::{
     WorkerStatus,
 };
 use quorate_log::Follower;
+use quorate_node_replica::handlers::eventual_view;
+use quorate_node_replica::hosting::lifecycle::reaches_quorum;
+use quorate_node_replica::log_outputs::reached;
+use quorate_node_replica::replication::replica::Phase;
+use quorate_node_replica::shards::shard::{Shard, log_kind};
 use quorate_protocol::ids::Time;
 use std::sync::Arc;
 
@@ -143,8 +143,7 @@ fn shard_status(worker: &WorkerState, shard: &Shard, now: Time) -> Option<ShardS
         memory_bytes: keyspace.memory_bytes() as u64,
         resident: keyspace.resident(),
         commands: shard.commands,
-        blocked_move: map
-            .and_then(|map| blocked_move(map, shard, &worker.executor.shards[shard.id])),
+        blocked_move: map.and_then(|map| blocked_move(map, &worker.executor.shards[shard.id])),
         compared_ms: shard.comparisons.compared_at(),
         differences: shard.comparisons.differences(),
     })
@@ -170,7 +169,7 @@ fn replica_state(shard: &Shard) -> Option<ReplicaState> {
     })
 }
 
-fn blocked_move(map: &KnownMap, shard: &Shard, work: &ShardWork) -> Option<BlockedMoveStatus> {
+fn blocked_move(map: &KnownMap, work: &ShardWork) -> Option<BlockedMoveStatus> {
     let blocker = work.moves.blocker.as_ref()?;
     let is_wanted =
         map.is_migrating(blocker.migration) && !map.cancelling.contains_key(&blocker.migration);

@@ -93,9 +93,25 @@ const POLICIES: &[Policy] = &[
         rules: Rules::Pure,
     },
     Policy {
+        name: "node-replica",
+        inner: &[
+            "base",
+            "archive",
+            "data",
+            "log",
+            "placement",
+            "cluster",
+            "protocol",
+            "node-context",
+        ],
+        outer: &[],
+        rules: Rules::Pure,
+    },
+    Policy {
         name: "node",
         inner: &[
             "node-context",
+            "node-replica",
             "base",
             "archive",
             "resp",

@@ -1,13 +1,14 @@
 //! Both sides of the polling behind WAIT.
 
 use crate::clients::conn::{Conn, Parked};
-use crate::clients::wait::{AGAIN_MS, AGAIN_MS_MAX, Answer, COPIES, FIRST, ReplicaWait, write};
+use crate::clients::wait::{AGAIN_MS, AGAIN_MS_MAX, Answer, FIRST, ReplicaWait, write};
 use crate::migration::source::worker::request_from_shard;
-use crate::worker::handlers::replicator;
 use crate::worker::leader::hold_behind_all;
 use crate::worker::{WorkerState, on_reply};
 use quorate_base::{Index, Millis, ShardId};
 use quorate_data::parse::integer;
+use quorate_node_replica::handlers::replicator;
+use quorate_node_replica::meter::origins::COPIES;
 use quorate_protocol::parts::{bulks, members_of};
 use quorate_protocol::peer::message::Body;
 use quorate_protocol::request::{Args, Origin, PendingRequest};

@@ -2,7 +2,7 @@
 
 use crate::distributed_txn::driver::{Driver, Next, Stage, Transaction};
 use crate::distributed_txn::one_by_one::{OneByOne, Target};
-use crate::eventual::handler::ACROSS_SHARDS;
+use crate::eventual_requests::refusals::ACROSS_SHARDS;
 use quorate_base::ShardId;
 use quorate_cluster::SpaceKind;
 use quorate_data::command::Split;

@@ -1,6 +1,6 @@
 //! The worker's entry points for rollouts.
 
-use crate::distributed_txn::recovery::worker::settle_after_definitions;
+use crate::distributed_txn::recovery::settle_after_definitions;
 use crate::membership::rollout::{CONFIRM_MS, HeldReply, Sequel};
 use crate::script::functions::reply_to_change;
 use crate::worker::{WorkerState, on_reply};

@@ -2,8 +2,7 @@
 
 use crate::clients::blocked::cancel;
 use crate::clients::job::Work;
-use crate::eventual::handler::migration::lift_late_seal;
-use crate::maintenance::read_ahead::Reader;
+use crate::eventual_requests::migration::lift_late_seal;
 use crate::membership::members::LOOK_MS;
 use crate::migration::Migrator;
 use crate::migration::cancel::Fence;
@@ -12,11 +11,9 @@ use crate::migration::source::{
     ParkedRequest, READY, REPEAT_MS, REST_MS, ROUNDS_MAX, TAKEN,
 };
 use crate::migration::target::{redirect_to_shard, serve_parked};
-use crate::replication::snapshot::worker::abandon_table;
 use crate::worker::WorkerState;
 use crate::worker::forwarding::on_client_request;
-use crate::worker::handlers::{eventual_view, maintainer, migrator, replicator};
-use crate::worker::repair::on_failed_use;
+use crate::worker::handlers::migrator;
 use quorate_base::ids::NodeId;
 use quorate_base::mutation::{Mutation, NodeGuard, active};
 use quorate_base::rare::RarePath;
@@ -27,6 +24,10 @@ use quorate_data::Error;
 use quorate_data::db::migration::{Limits, first_unmergeable};
 use quorate_data::keyspace::slot_ownership::{KeyOwnership, Role, Share};
 use quorate_data::place::Migration;
+use quorate_node_replica::handlers::{eventual_view, maintainer, replicator};
+use quorate_node_replica::maintenance::read_ahead::Reader;
+use quorate_node_replica::repair::on_failed_use;
+use quorate_node_replica::replication::snapshot::transfer::abandon_table;
 use quorate_protocol::event::Effect;
 use quorate_protocol::ids::{WorkerId, home};
 use quorate_protocol::message::{Message, Requested};

@@ -1,16 +1,16 @@
 //! The guards of transactions. Node `n` leads shard `n`, and the highest shard of a transaction is
 //! its coordinator, because the clients' nodes drive them here.
 
-use super::network::{Lane, Network};
-use super::without;
-use crate::distributed_txn::recovery::TIMEOUT_MS;
 use crate::testing::Node;
 use crate::testing::cluster::Cluster;
 use crate::testing::distributed_txn::{GATEWAY_LEVEL, key_in, reached};
+use crate::testing::guards::network::{Lane, Network};
+use crate::testing::guards::without;
 use quorate_base::ShardId;
 use quorate_base::mutation::NodeGuard;
 use quorate_base::rare::RarePath;
 use quorate_cluster::config::{Config, Durability};
+use quorate_node_replica::replication::recovery_tasks::TIMEOUT_MS;
 
 #[test]
 fn a_transaction_reported_as_not_committed_never_commits() {

@@ -4,7 +4,6 @@ use crate::distributed_txn::coordinator::batch::{AT_DECISION, Access, Batch, Mem
 use crate::worker::atomic_unit::{abort_text, commit_unit};
 use crate::worker::coordinator::failure::{Disposition, Failure};
 use crate::worker::coordinator::{Step, failure, release, state};
-use crate::worker::execute::bound_turn;
 use crate::worker::handlers::participant;
 use crate::worker::leader::{finish, hold_answer, hold_changed, run_commands};
 use crate::worker::{WorkerState, stale_reads};
@@ -14,6 +13,7 @@ use quorate_data::Error;
 use quorate_data::keyspace::slot_ownership::Role;
 use quorate_data::requests::RequestState;
 use quorate_node_context::call::Done;
+use quorate_node_replica::log_outputs::bound_turn;
 use quorate_protocol::peer::Address;
 use quorate_protocol::peer::message::PeerMessage;
 use quorate_protocol::peer::stale::StaleMessage;

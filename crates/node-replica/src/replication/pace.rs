@@ -1,0 +1,52 @@
+//! Passes to each log how far away its voters are, and which of them should lead.
+
+use crate::shards::Shards;
+use quorate_base::ShardId;
+use quorate_cluster::Feature;
+use quorate_log::Proximity;
+use quorate_node_context::links::Links;
+use quorate_node_context::topology::Topology;
+
+/// Updates all logs, including sleeping ones, after a round trip has changed.
+pub fn update_all(shards: &mut Shards, topology: &Topology, links: &Links) {
+    for shard in shards.ids() {
+        if shards.hosts(shard) {
+            update(shards, topology, links, shard);
+            shards.mark_ready(shard);
+        }
+    }
+}
+
+/// Updates a log if its members or the cluster map have changed. A follower that hears its leader is
+/// never ticked.
+#[inline]
+pub(crate) fn follow_changes(
+    shards: &mut Shards,
+    topology: &Topology,
+    links: &Links,
+    shard: ShardId,
+) {
+    let map = topology.cluster_map().map_or(0, |map| map.version);
+    let inputs = (shards[shard].log.members_index(), map);
+    if std::mem::replace(&mut shards.replica(shard).paced, inputs) != inputs {
+        update(shards, topology, links, shard);
+    }
+}
+
+/// Updates one log. This also precedes each tick, for new logs and upgrades of static clusters.
+pub fn update(shards: &mut Shards, topology: &Topology, links: &Links, shard: ShardId) {
+    let map = topology.cluster_map();
+    let is_supported = match map {
+        Some(map) => map.has(Feature::Locality),
+        None => {
+            links.reachable().all(|it| links.supports(it, Feature::Locality, None) != Some(false))
+        }
+    };
+    let preferred = map.and_then(|map| map.leader_region(shard));
+    let region_of = |node| Some(map?.nodes.get(&node)?.region.as_str());
+    shards[shard].log.set_proximity(&|node| Proximity {
+        round_trip_ms: links.round_trip_ms(node).unwrap_or(0),
+        is_preferred: preferred.is_some() && region_of(node) == preferred,
+        has_fixed_pace: !is_supported,
+    });
+}

@@ -1,0 +1,148 @@
+//! The timers of a worker in a cluster, and the end of its turn.
+
+use crate::clients::swap::tick_swaps;
+use crate::clients::wait::worker::tick_waits;
+use crate::distributed_txn::driver::replan_transactions;
+use crate::distributed_txn::locks::worker::{admit_waiters, end_offers};
+use crate::distributed_txn::waiting::time_out_transactions;
+use crate::eventual_requests::tokens::handler::tick_tokens;
+use crate::membership::members::{dynamic_deadline, tick_dynamic};
+use crate::membership::rollout::worker as rollout;
+use crate::notify::events::publish_events;
+use crate::notify::subscribers::worker::end_surveys;
+use crate::notify::tracking::worker::tick_tracking;
+use crate::scheduler::slow_node::{check_slowness, slowness_deadline};
+use crate::server_commands::ask::answer_early_questions;
+use crate::worker::forwarding::{pump_requests, time_out_requests};
+use crate::worker::handlers::scheduler;
+use crate::worker::{WorkerState, coordinator, ordered, run_jobs, stale_reads};
+use quorate_base::Millis;
+use quorate_node_replica::handlers::proposer;
+use quorate_node_replica::log_outputs::{ask_for_reads, drain, submit_replicas};
+use quorate_node_replica::repair::check_damage;
+use quorate_node_replica::replication::pace;
+
+// --- time --------------------------------------------------------------------------------
+
+pub(crate) fn replica_deadline(worker: &WorkerState) -> Option<Millis> {
+    let first = worker.replicas.deadlines.first().map(|&(at, _)| at);
+    let (slowness, dynamic) = (slowness_deadline(worker), dynamic_deadline(worker));
+    let waits = worker.router.transactions.due.first().map(|&(at, _)| at);
+    let (surveys, copies) = (worker.sessions.surveys.deadline(), worker.router.waits.deadline());
+    let tracking = worker.sessions.notifications.tracking.deadline();
+    let early = worker.admin.early_questions.deadline();
+    [
+        tracking,
+        worker.sessions.swaps.deadline(&worker.cx.swapping),
+        early,
+        first,
+        slowness,
+        dynamic,
+        waits,
+        worker.sessions.pipeline_retries.first().map(|&(at, _)| at),
+        worker.router.transactions.replan_deadline(),
+        surveys,
+        worker.control.rollouts.deadline(),
+        worker.admin.inquiries.deadline(),
+        copies,
+        worker.router.tokens.deadline(),
+        worker.control.balance.next,
+    ]
+    .into_iter()
+    .flatten()
+    .min()
+}
+
+pub(crate) fn tick_replicas(worker: &mut WorkerState) {
+    while let Some(&(at, shard)) = worker.replicas.deadlines.first()
+        && at <= worker.cx.turn.now.mono
+    {
+        worker.replicas.deadlines.pop_first();
+        worker.replicas.shards.replica(shard).deadline = None;
+        proposer(worker).propose_one(shard);
+        if worker.replicas.shards.hosts(shard) {
+            pace::update(&mut worker.replicas.shards, &worker.cx.topology, &worker.cx.links, shard);
+            let log = &mut worker.replicas.shards[shard].log;
+            if log.is_lost()
+                && worker
+                    .cx
+                    .topology
+                    .all_know(&worker.cx.links, quorate_cluster::Feature::RangeRepair)
+            {
+                log.allow_filling_gaps();
+            }
+            log.tick(worker.cx.turn.latest);
+        }
+        drain(worker, shard);
+        time_out_requests(worker, shard);
+        pump_requests(worker, shard);
+        end_offers(worker, shard);
+        coordinator::tick(worker, shard);
+        let (now, replica) = (worker.cx.turn.now.mono, worker.replicas.shards.replica(shard));
+        if replica.holds.expire(now) {
+            worker.executor.shards[shard].waiting.wake();
+        }
+        worker.replicas.shards.mark_ready(shard);
+    }
+    time_out_transactions(worker);
+    ordered::tick(worker);
+    end_surveys(worker);
+    crate::worker::inquiries::tick(worker);
+    rollout::release_replies(worker);
+    tick_waits(worker);
+    tick_tokens(worker);
+    tick_tracking(worker);
+    tick_swaps(worker);
+    answer_early_questions(worker);
+    tick_dynamic(worker);
+    if worker.router.transactions.replan_deadline().is_some_and(|at| at <= worker.cx.turn.now.mono)
+    {
+        replan_transactions(worker);
+    }
+    check_slowness(worker);
+    scheduler(worker).check_balance();
+}
+
+// --- the log's outputs -------------------------------------------------------------------
+
+/// Proposes changes and drains logs until no work remains, then submits the frame.
+pub(crate) fn settle_replicas(worker: &mut WorkerState) {
+    let mut coordinating = Vec::new();
+    loop {
+        for shard in std::mem::take(&mut worker.cx.turn.touched) {
+            check_damage(worker, shard);
+            proposer(worker).propose_one(shard);
+        }
+        worker.cx.turn.changed_bytes = 0;
+        let mut ready = std::mem::take(&mut worker.replicas.shards.ready);
+        ready.sort_unstable();
+        ready.dedup();
+        for shard in ready {
+            if worker.executor.shards[shard].waiting.is_due()
+                && worker.replicas.shards.may_execute(shard)
+            {
+                admit_waiters(worker, shard);
+                // The log may be drained only once their changes are proposed.
+                proposer(worker).propose_one(shard);
+            }
+            ask_for_reads(worker, shard);
+            drain(worker, shard);
+            if worker.router.shards[shard].stale.is_active() {
+                stale_reads::settle(worker, shard);
+            }
+            if worker.router.shards[shard].coordinator.is_due() {
+                coordinating.push(shard);
+            }
+        }
+        run_jobs(worker);
+        if worker.cx.turn.touched.is_empty() && worker.replicas.shards.ready.is_empty() {
+            // Last, so that the batches include all requests of the turn.
+            coordinating.drain(..).for_each(|shard| coordinator::start_batches(worker, shard));
+            run_jobs(worker);
+        }
+        if worker.cx.turn.touched.is_empty() && worker.replicas.shards.ready.is_empty() {
+            publish_events(worker);
+            return submit_replicas(worker);
+        }
+    }
+}
