@@ -11,7 +11,7 @@ use quorate_data::table::{Checkpoint, Flush, TableOp};
 
 /// Changes of one checkpoint that a byzantine replica copies to its journal.
 /// At the bound: it supplies that checkpoint to others only once its table has it.
-const REDO_BYTES_MAX: usize = 128 << 20;
+const REDO_BYTES_MAX: usize = 16 << 20;
 
 const DELETE_PREFIX: u64 = 0;
 const DELETE: u64 = 1;
@@ -58,22 +58,20 @@ pub(crate) struct Redo {
 impl Redo {
     /// Returns `None` if the changes exceed [`REDO_BYTES_MAX`].
     pub(crate) fn of(base: Index, flush: &Flush) -> Option<Self> {
-        let mut out = Vec::new();
+        let (mut out, mut is_too_large) = (Vec::new(), false);
         visit_changes(flush, |change| {
             let (kind, key, value) = match change {
-                _ if out.len() > REDO_BYTES_MAX => return,
                 Change::DeletePrefix(prefix) => (DELETE_PREFIX, prefix, None),
                 Change::Delete(key) => (DELETE, key, None),
                 Change::Put(key, value) => (PUT, key, Some(value)),
             };
-            put_varint(&mut out, kind);
-            [key].into_iter().chain(value).for_each(|string| put_bytes(&mut out, string));
+            is_too_large |= out.len() + key.len() + value.map_or(0, <[u8]>::len) > REDO_BYTES_MAX;
+            if !is_too_large {
+                put_varint(&mut out, kind);
+                [key].into_iter().chain(value).for_each(|string| put_bytes(&mut out, string));
+            }
         });
-        (out.len() <= REDO_BYTES_MAX).then_some(Self {
-            base,
-            mark: flush.mark,
-            encoded_changes: out,
-        })
+        (!is_too_large).then_some(Self { base, mark: flush.mark, encoded_changes: out })
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {

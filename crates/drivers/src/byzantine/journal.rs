@@ -23,6 +23,7 @@ use quorate_storage::journal::{
     Contents, Disk, Expected, Journal, JournalError, Options, ROOT_COPIES, Recovered,
     RecoveredShard, RootDetail, Rot, SEGMENT_BYTES_MIN,
 };
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 const FORMAT: u8 = 1;
@@ -32,6 +33,9 @@ const KEY: ShardId = 1;
 const UNAUDITED: ShardId = 2;
 const HAS_ROOT: ShardId = 3;
 const CHECKPOINTS: ShardId = 4;
+
+/// The shards whose states change, and which no peer can supply.
+const IRREPLACEABLE: [ShardId; 2] = [BLOCKS, CHECKPOINTS];
 
 /// Why a space cannot use its journal.
 #[derive(Debug, thiserror::Error)]
@@ -68,8 +72,8 @@ pub struct SpaceJournal<D> {
     buffered: Vec<Record>,
     /// The last buffered frame that needs a sync.
     awaited: Option<u64>,
-    /// The record of the latest votes; see [`SpaceJournal::rest`].
-    votes: Option<Record>,
+    /// The latest votes and MACs, by shard; see [`SpaceJournal::rest`].
+    irreplaceable: BTreeMap<ShardId, Record>,
     /// The last frame has blocks or a checkpoint's changes.
     ends_with_entries: bool,
 }
@@ -104,11 +108,21 @@ impl<D: Disk> SpaceJournal<D> {
         let has_root = Record { shard: HAS_ROOT, body: Body::State(vec![1]) };
         let has_root = Some(has_root).filter(|_| !recovered.shards.contains_key(&HAS_ROOT));
         let buffered = buffered.chain(has_root).chain([record.clone()]).collect();
-        let votes =
-            recovered.shards.get(&BLOCKS).map(|it| it.state.clone()).filter(|it| !it.is_empty());
-        let votes = votes.map(|state| Record { shard: BLOCKS, body: Body::State(state) });
-        let journal =
-            Self { journal, key: record, buffered, awaited: None, votes, ends_with_entries: true };
+        let states = recovered
+            .shards
+            .iter()
+            .filter(|(shard, it)| IRREPLACEABLE.contains(shard) && !it.state.is_empty());
+        let irreplaceable = states
+            .map(|(&shard, it)| (shard, Record { shard, body: Body::State(it.state.clone()) }))
+            .collect();
+        let journal = Self {
+            journal,
+            key: record,
+            buffered,
+            awaited: None,
+            irreplaceable,
+            ends_with_entries: true,
+        };
         Ok((journal, key, restored(recovered, table)))
     }
 
@@ -150,8 +164,8 @@ impl<D: Disk> SpaceJournal<D> {
                 // On a full disk, votes would otherwise pile up.
                 self.buffered.retain(|it| it.shard != shard || matches!(it.body, Body::Entry(_)));
             }
-            if shard == BLOCKS && matches!(body, Body::State(_)) {
-                self.votes = Some(Record { shard, body: body.clone() });
+            if IRREPLACEABLE.contains(&shard) && matches!(body, Body::State(_)) {
+                self.irreplaceable.insert(shard, Record { shard, body: body.clone() });
             }
             self.buffered.push(Record { shard, body });
         }
@@ -166,14 +180,14 @@ impl<D: Disk> SpaceJournal<D> {
     /// [`JournalError::Full`] they stay buffered.
     pub fn write(&mut self, sync: bool) -> Result<Option<u64>, JournalError> {
         let is_entry = |record: &Record| matches!(record.body, Body::Entry(_));
-        // A checkpoint's changes are large, so they do not share a frame with the votes that follow them.
+        // A checkpoint's changes are large, so the votes and MACs follow in another frame.
         if let Some(last) =
             self.buffered.iter().rposition(|it| it.shard == CHECKPOINTS && is_entry(it))
         {
             self.journal.append(&self.buffered[..=last], false)?;
             self.buffered.drain(..=last);
-            self.buffered.retain(|it| it.shard != BLOCKS || is_entry(it));
-            self.buffered.extend(self.votes.clone());
+            self.buffered.retain(|it| !IRREPLACEABLE.contains(&it.shard) || is_entry(it));
+            self.buffered.extend(self.irreplaceable.values().cloned());
         }
         self.journal.append(&self.buffered, sync)?;
         if !self.buffered.is_empty() {
@@ -183,11 +197,12 @@ impl<D: Disk> SpaceJournal<D> {
         Ok(self.awaited.take())
     }
 
-    /// Call it after a write, when the space is idle or stops. It repeats the latest votes in a frame of their
-    /// own, so that damage to a block, which peers can supply, does not cost the member its key.
+    /// Call it after a write, when the space is idle or stops. It repeats the latest votes and MACs in a frame
+    /// of their own, so that damage to a block, which peers can supply, does not cost them.
     pub fn rest(&mut self) -> Result<(), JournalError> {
         if self.ends_with_entries && self.buffered.is_empty() {
-            match self.journal.append(self.votes.as_slice(), false) {
+            match self.journal.append(&Vec::from_iter(self.irreplaceable.values().cloned()), false)
+            {
                 Err(JournalError::Full { .. }) => {}
                 written => self.ends_with_entries = written.map(|()| false)?,
             }
@@ -399,7 +414,7 @@ mod tests {
             journal.write(true).unwrap();
             journal.push(Frame {
                 ticket: 1,
-                records: vec![SpaceRecord::State(vec![1]), last],
+                records: vec![SpaceRecord::State(vec![1]), SpaceRecord::Macs(vec![2]), last],
                 sync: true,
             });
             journal.write(true).unwrap();
@@ -410,8 +425,9 @@ mod tests {
                 let at = bytes.windows(99).position(|it| it == [9; 99]);
                 at.into_iter().for_each(|at| bytes[at] ^= 1);
             }
-            let damaged = read_journal(&mut disk).unwrap();
+            let mut damaged = read_journal(&mut disk).unwrap();
             assert!(damaged.damage().is_some() && can_vote_with(&damaged));
+            assert_eq!(damaged.take(CHECKPOINTS, 0).0.state, [2]);
         }
     }
 
