@@ -405,7 +405,7 @@ mod tests {
     }
 
     #[test]
-    fn damage_to_the_last_block_or_changes_does_not_cost_the_votes() {
+    fn damage_to_the_last_block_or_changes_costs_neither_votes_nor_macs() {
         for (last, rests) in
             [(SpaceRecord::Entry(4, vec![9; 99]), true), (SpaceRecord::Redo(2, vec![9; 99]), false)]
         {
