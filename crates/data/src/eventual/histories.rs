@@ -6,13 +6,15 @@
 use super::batch::Format;
 use super::dot::{Dot, VersionVector};
 use super::history::History;
+use super::places::section;
 use crate::keyspace::Keyspace;
-use crate::keyspace::flush::HISTORY_PREFIX;
+use crate::keyspace::flush::{HISTORY_PREFIX, decode_head, record_key};
 use crate::keyspace::index::bucket_hash;
-use crate::table::{KeyRanges, TableError, TableOp};
+use crate::table::{KeyRanges, Pair, Table, TableError, TableOp};
+use crate::value::entry::Kind;
 use hashbrown::HashTable;
 use quorate_base::codec::{Reader, put_bytes};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// Capacity beyond this is released once all histories are compacted, as after a long partition.
 const RETAINED_CAPACITY: usize = 1 << 16;
@@ -229,6 +231,26 @@ fn only_history(keys: &mut HashTable<KeyHistory>, place: u64) -> Option<&mut His
     let mut all = keys.iter_hash_mut(bucket_hash(place)).filter(|known| known.place == place);
     let first = all.next()?;
     all.next().is_none().then_some(&mut first.history)
+}
+
+/// Returns the history records in damaged `ranges` that a newer file has, if their keys are readable strings.
+/// Long records are left out, since their deltas may be lost.
+pub(super) fn surviving_histories(table: &dyn Table, ranges: &KeyRanges) -> Vec<Pair> {
+    let mut keys = BTreeSet::new();
+    for range in ranges.within(&KeyRanges::from_iter([section(HISTORY_PREFIX)])).iter() {
+        table.surviving_pairs(&range, &mut |key, _| _ = keys.insert(key.to_vec()));
+    }
+    let is_string = |it: &KeyHistory| {
+        let record = table.get(&record_key(it.place, &it.key)).ok().flatten();
+        record.is_some_and(|it| decode_head(&it).is_some_and(|it| it.kind == Kind::String))
+    };
+    let readable = |key: Vec<u8>| {
+        let record = table.get(&key).ok()?.filter(|it| it.len() < DELTA_RECORD_BYTES_MIN)?;
+        let mut histories = Histories::default();
+        histories.decode(&key, &record)?;
+        histories.keys.iter().all(is_string).then_some((key, record))
+    };
+    keys.into_iter().filter_map(readable).collect()
 }
 
 fn delta_key(place: u64, number: u32) -> Vec<u8> {

@@ -20,6 +20,7 @@
 use super::backlog::each_intact;
 use super::batch::{Batch, Operation};
 use super::dot::{ReplicaId, VersionVector};
+use super::histories::surviving_histories;
 use super::places::{between, places_beginning_in, places_in, prefixed, section, table_keys};
 use super::supply::{Excerpt, readable, reduced};
 use super::{Eventual, IS_EVENTUAL};
@@ -269,7 +270,10 @@ impl Keyspace {
             patch.pairs.extend(ranges.contains(key).then(|| (key.to_vec(), payload.to_vec())));
             true
         };
-        each_intact(&*self.table.snapshot(), &mut keep).ok()?;
+        let table = self.table.snapshot();
+        each_intact(&*table, &mut keep).ok()?;
+        // A retired replica hands on the writes of its lost batches by these.
+        patch.pairs.extend(surviving_histories(&*table, &ranges));
         self.begin_flush_of(patch);
         Some(ranges)
     }

@@ -446,7 +446,11 @@ fn flush(
 
 /// Ends an attempt that has achieved nothing. If even an intact peer cannot help, it replaces the replica.
 pub(crate) fn give_up(worker: &mut Stack<impl ReplicaHost>, shard: ShardId, is_peer_intact: bool) {
-    if is_peer_intact && has_lasted(worker, shard) {
+    // A retired replica needs its table to hand on the writes of lost batches, which takes a few rounds.
+    let is_handing_on =
+        worker.replicas.shards.listed(shard).is_some_and(|it| it.state == EventualState::Retired)
+            && !has_asked_all(worker, shard);
+    if is_peer_intact && has_lasted(worker, shard) && !is_handing_on {
         abandon_table(worker, shard, "its table stays unreadable");
     } else {
         fail(worker, shard);

@@ -23,7 +23,11 @@ fn flush(cluster: &mut Cluster, at: usize) {
 
 /// Creates replicas of the counters `e:n0` to `e:n2` and the hashes `e:h0` to `e:h2`, only on disk.
 fn cold() -> Cluster {
-    let config = Config { flush_bytes: 1 << 20, memory_bytes_max: 1, ..config(1) };
+    cold_with(config(1))
+}
+
+fn cold_with(config: Config) -> Cluster {
+    let config = Config { flush_bytes: 1 << 20, memory_bytes_max: 1, ..config };
     let mut cluster = cluster_with(3, config, "SHARDS 1");
     for at in NODES {
         at_once(&mut cluster, at, &format!("SET e:n{at} 100"), "+OK|");
@@ -617,9 +621,9 @@ fn unsent_writes_in_a_newer_file_survive_the_loss_of_an_older_one() {
     everywhere(&mut cluster, "MGET e:n0 e:n1 e:new", "*3|$3|101|$3|100|$1|1|");
 }
 
-#[test]
-fn keys_in_a_newer_file_survive_the_loss_of_their_earlier_batches() {
-    let mut cluster = cold();
+/// Node 0 is isolated, and has lost an older table file with an unsent batch.
+fn with_lost_older_file(config: Config) -> Cluster {
+    let mut cluster = cold_with(config);
     cluster.isolate(0, true);
     at_once(&mut cluster, 0, "INCRBY e:n0 1000", ":1100|");
     at_once(&mut cluster, 0, "SET e:new 1", "+OK|");
@@ -636,9 +640,53 @@ fn keys_in_a_newer_file_survive_the_loss_of_their_earlier_batches() {
     }
     cluster.restart(0);
     ranges.into_iter().for_each(|range| scrub(&mut cluster, 0, range));
+    cluster
+}
+
+#[test]
+fn keys_in_a_newer_file_survive_the_loss_of_their_earlier_batches() {
+    let mut cluster = with_lost_older_file(config(1));
     cluster.isolate(0, false);
     assert_repaired(&mut cluster, 2);
     everywhere(&mut cluster, "MGET e:n0 e:n1 e:new", "*3|$4|1101|$3|100|$1|2|");
+}
+
+#[test]
+fn a_retired_replica_hands_on_the_keys_in_its_newer_file() {
+    let mut cluster = with_lost_older_file(Config { backlog_bytes: 20_000, ..config(1) });
+    cluster.advance(3_000);
+    for key in 0..100 {
+        at_once(&mut cluster, 1, &format!("SET e:k{key} {}", "x".repeat(500)), "+OK|");
+        cluster.advance(50);
+    }
+    assert_eq!(super::eventual::places(&cluster, SHARD, EventualState::Retired), [0]);
+    cluster.isolate(0, false);
+    cluster.advance(60_000);
+    settle(&mut cluster);
+    everywhere(&mut cluster, "MGET e:n0 e:n1 e:new", "*3|$4|1101|$3|100|$1|2|");
+}
+
+/// Found by seed 9602022 of `--eventual --seconds 10 --faults rot,crash`.
+#[test]
+fn a_sorted_set_that_the_log_deletes_is_repaired_to_a_loadable_one() {
+    let mut cluster = cold_collections();
+    let old = NODES.map(|at| cluster.nodes[at].tables[SHARD as usize].pairs());
+    assert_eq!(super::eventual::ask(&mut cluster, 0, "DEL e:zset"), ":1|");
+    settle(&mut cluster);
+    isolate_all(&mut cluster, true);
+    for (at, old) in NODES.into_iter().zip(old) {
+        cluster.crash(at);
+        let member = format!("ma{at}");
+        for (key, _) in
+            old.iter().filter(|(key, _)| key[0] < 0x80 && key.ends_with(member.as_bytes()))
+        {
+            damage_range(&cluster, at, KeyRange::of(key));
+        }
+        cluster.restart(at);
+    }
+    isolate_all(&mut cluster, false);
+    assert_repaired(&mut cluster, 0);
+    everywhere(&mut cluster, "EXISTS e:zset e:hash", ":1|");
 }
 
 #[test]

@@ -385,7 +385,7 @@ pub fn on_offer_answered(
     if has_rebuilt {
         worker.cx.turn.effects.push(Effect::Damage(format!(
             "shard {shard} cannot read some writes that no other replica had. It hands on their \
-                 results, but their deletions are lost. Check the disk"
+                 results, but their deletions and their writes to unreadable keys are lost. Check the disk"
         )));
     }
     match stretch {
