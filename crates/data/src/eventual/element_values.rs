@@ -169,6 +169,11 @@ impl<'a> Values<'a> {
                 !merge::is_derived(self.kind, name)
                     || !changed.contains(&zset::member_element(name, value).0[..])
             });
+            if self.is_replaced() {
+                let is_wanted =
+                    |member: &[u8], lost: &[u8]| is_lost(lost) && !changed.contains(member);
+                elements.extend(self.counterparts(rest, is_wanted)?);
+            }
             let has_index = ranges.iter().any(|range| range.to > members.to);
             for &name in changed.iter().filter(|name| has_index || is_lost(name)) {
                 let score = match values.get(name) {
@@ -182,6 +187,31 @@ impl<'a> Values<'a> {
         let values = values.into_iter();
         elements.extend(values.filter_map(|(name, value)| Some((Sub::from_slice(name), value?))));
         Some((elements, substituted.is_empty() && !self.is_replaced()))
+    }
+
+    /// Derives a sorted set's lost members from its `readable` index, and the reverse. The source has neither
+    /// once the log has replaced the key, and replay cannot load a set whose halves differ.
+    fn counterparts(
+        &self,
+        readable: &KeyRanges,
+        is_wanted: impl Fn(&[u8], &[u8]) -> bool,
+    ) -> Option<Vec<(Sub, Val)>> {
+        let mut found = Vec::new();
+        for range in readable.iter() {
+            let mut visit = |key: &[u8], value: Option<&[u8]>| {
+                let (name, Some(value)) = (element_name(key), value) else { return true };
+                if merge::is_derived(self.kind, name) {
+                    let member = zset::member_element(name, value);
+                    found.extend(is_wanted(&member.0, &member.0).then_some(member));
+                } else {
+                    let entry = zset::order_element(name, value);
+                    found.extend(is_wanted(name, &entry.0).then_some(entry));
+                }
+                true
+            };
+            self.own.table.scan(&range.from, Some(&range.to), &mut visit).ok()?;
+        }
+        Some(found)
     }
 
     /// Searches this table's `index` of a sorted set for the scores of `members`.

@@ -666,29 +666,6 @@ fn a_retired_replica_hands_on_the_keys_in_its_newer_file() {
     everywhere(&mut cluster, "MGET e:n0 e:n1 e:new", "*3|$4|1101|$3|100|$1|2|");
 }
 
-/// Found by seed 9602022 of `--eventual --seconds 10 --faults rot,crash`.
-#[test]
-fn a_sorted_set_that_the_log_deletes_is_repaired_to_a_loadable_one() {
-    let mut cluster = cold_collections();
-    let old = NODES.map(|at| cluster.nodes[at].tables[SHARD as usize].pairs());
-    assert_eq!(super::eventual::ask(&mut cluster, 0, "DEL e:zset"), ":1|");
-    settle(&mut cluster);
-    isolate_all(&mut cluster, true);
-    for (at, old) in NODES.into_iter().zip(old) {
-        cluster.crash(at);
-        let member = format!("ma{at}");
-        for (key, _) in
-            old.iter().filter(|(key, _)| key[0] < 0x80 && key.ends_with(member.as_bytes()))
-        {
-            damage_range(&cluster, at, KeyRange::of(key));
-        }
-        cluster.restart(at);
-    }
-    isolate_all(&mut cluster, false);
-    assert_repaired(&mut cluster, 0);
-    everywhere(&mut cluster, "EXISTS e:zset e:hash", ":1|");
-}
-
 #[test]
 fn a_stranded_peer_keeps_its_table_until_a_successor_has_one() {
     for damaged in 0..3 {

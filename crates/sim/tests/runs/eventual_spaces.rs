@@ -156,6 +156,14 @@ fn each_load_meets_its_faults() {
     }
 }
 
+/// In this seed the repair of a deleted sorted set left its index without a member.
+#[test]
+#[ignore = "long"]
+fn two_replicas_with_damaged_collections_finish_a_migration() {
+    let (kinds, faults_us) = (vec![Kind::Rot, Kind::Crash], 10 * SECOND);
+    run_sound(9_602_022, &Options { eventual: true, kinds, faults_us, ..Options::default() });
+}
+
 #[test]
 #[ignore = "long"]
 fn replicas_survive_bit_rot() {
