@@ -11,6 +11,7 @@
 //! databases.rs   database numbers; swaps.rs fences requests that missed a change of them
 //! redis_sync.rs  the Redis server that the node follows
 //! events.rs      keyspace events that wait for a commit
+//! per_shard.rs   a table for the state that a layer keeps for each shard
 //! disk.rs        free space and write throttling
 //! metrics.rs     counters, latencies and the slow log
 //! ```
@@ -33,5 +34,6 @@ pub mod residency;
 pub mod rights;
 pub mod stack;
 pub mod swaps;
+pub mod testing;
 pub mod topology;
 pub mod turn;

@@ -2,7 +2,7 @@
 //!
 //! Parts do not know each other. They take time and randomness from the turn, and leave their
 //! effects and replies in it. Their methods therefore take `&mut Turn` and can be tested without a
-//! [`Worker`](crate::Worker).
+//! worker.
 
 use crate::topology::Topology;
 use quorate_base::ids::NodeId;

@@ -30,8 +30,8 @@ pub trait ReplicaHost: HasReplicas {
     /// A replicated log has no more outputs. Its commit index may have advanced.
     fn on_drained(worker: &mut Stack<Self>, shard: ShardId);
 
-    /// A standalone shard's entries up to `index` are committed.
-    fn on_committed(worker: &mut Stack<Self>, shard: ShardId, index: Index);
+    /// A standalone shard's commit index may have advanced.
+    fn on_committed(worker: &mut Stack<Self>, shard: ShardId);
 
     /// The shard's data has the effects of its committed entries.
     fn on_applied(worker: &mut Stack<Self>, shard: ShardId);

@@ -36,3 +36,5 @@ pub mod replicas;
 pub mod replication;
 pub mod shards;
 pub mod standalone;
+#[cfg(test)]
+mod tests;

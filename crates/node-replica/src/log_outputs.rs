@@ -5,13 +5,13 @@ use crate::eventual::handler::check_eventual_shard;
 use crate::handlers::{maintainer, proposer, replicator};
 use crate::host::{HasReplicas, ReplicaHost};
 use crate::hosting::lifecycle::{begin_founded, check_members, hosting, resume_leaving};
-use crate::repair::{advance_repair, on_failed_opening, reopen};
+use crate::repair::{advance_repair, check_damage, on_failed_opening, reopen};
 use crate::replication::pace;
 use crate::replication::replica::{Phase, ReplicaView};
 use crate::replication::snapshot::transfer::{
     begin_sending, compact_behind_snapshots, install_more, tick_damage,
 };
-use crate::standalone::{commit, propose_changes};
+use crate::standalone::{advance_commit, commit, propose_changes};
 use crate::{comparison, handlers, journal, replay};
 use quorate_base::ids::NodeId;
 use quorate_base::mutation::Mutation;
@@ -74,6 +74,36 @@ pub(crate) fn resume_after_flush(worker: &mut Stack<impl ReplicaHost>, shard: Sh
 
 fn post_raft(worker: &mut Stack<impl HasReplicas>, to: NodeId, shard: ShardId, bytes: Vec<u8>) {
     worker.cx.links.post(to, Address::Shard(shard), &PeerMessage::Log(bytes));
+}
+
+/// Ticks and drains a replica whose deadline has passed, and returns its shard.
+pub fn tick_next(worker: &mut Stack<impl ReplicaHost>) -> Option<ShardId> {
+    let &(_, shard) =
+        worker.replicas.deadlines.first().filter(|(at, _)| *at <= worker.cx.turn.now.mono)?;
+    worker.replicas.deadlines.pop_first();
+    worker.replicas.shards.replica(shard).deadline = None;
+    proposer(worker).propose_one(shard);
+    if worker.replicas.shards.hosts(shard) {
+        pace::update(&mut worker.replicas.shards, &worker.cx.topology, &worker.cx.links, shard);
+        let log = &mut worker.replicas.shards[shard].log;
+        if log.is_lost()
+            && worker.cx.topology.all_know(&worker.cx.links, quorate_cluster::Feature::RangeRepair)
+        {
+            log.allow_filling_gaps();
+        }
+        log.tick(worker.cx.turn.latest);
+    }
+    drain(worker, shard);
+    Some(shard)
+}
+
+/// Proposes the changes of this turn in a cluster.
+pub fn propose_touched(worker: &mut Stack<impl ReplicaHost>) {
+    for shard in std::mem::take(&mut worker.cx.turn.touched) {
+        check_damage(worker, shard);
+        proposer(worker).propose_one(shard);
+    }
+    worker.cx.turn.changed_bytes = 0;
 }
 
 pub fn submit_replicas(worker: &mut Stack<impl HasReplicas>) {
@@ -336,7 +366,7 @@ pub fn on_persisted<H: ReplicaHost>(worker: &mut Stack<H>, ticket: u64) {
         }
         for ((shard, seq), index) in waiting.logs.into_iter().zip(waiting.commits) {
             let Some(local) = worker.replicas.shards.get_mut(shard) else {
-                H::on_committed(worker, shard, index);
+                advance_commit(worker, shard, index);
                 continue;
             };
             local.persists *= usize::from(seq < local.last_write);

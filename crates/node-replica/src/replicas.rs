@@ -24,16 +24,16 @@ use std::collections::BTreeSet;
 /// A worker's shards, and what keeps them durable and replicated.
 pub struct Replicas {
     pub shards: Shards,
-    pub journal: Journal,
+    pub(crate) journal: Journal,
     pub maintenance: Maintenance,
     /// The newest backup marker that this worker has received; see `archive.rs`.
-    pub marker: Marker,
+    pub(crate) marker: Marker,
     pub backup_history: History,
     /// When each replica in a cluster needs its next tick.
-    pub deadlines: BTreeSet<(Millis, ShardId)>,
+    pub(crate) deadlines: BTreeSet<(Millis, ShardId)>,
     pub(crate) catch_ups: Transfers,
     /// A standalone node's logs keep the entries that its tables lack, since it is about to become a cluster.
-    pub keeps_entries: bool,
+    pub(crate) keeps_entries: bool,
     /// Buffers for the outputs of a standalone log, and of a replicated one.
     pub(crate) outputs: Outputs,
     pub(crate) log_outputs: Outputs,
@@ -107,6 +107,43 @@ impl Replicas {
                 None => self.journal.notify_commit(shard, seq, local.log.last_index()),
             }
             self.journal.submit(&mut cx.turn);
+        }
+    }
+
+    pub fn journal(&self) -> &Journal {
+        &self.journal
+    }
+
+    /// Returns the newest backup marker that this worker has received.
+    pub fn marker(&self) -> &Marker {
+        &self.marker
+    }
+
+    /// Returns when [`tick_next`](crate::log_outputs::tick_next) has work.
+    pub fn next_deadline(&self) -> Option<Millis> {
+        self.deadlines.first().map(|&(at, _)| at)
+    }
+
+    /// Has the logs of a standalone node keep the entries that their tables lack, for its future peers.
+    pub fn keep_entries(&mut self) {
+        self.keeps_entries = true;
+    }
+
+    /// Turns the shards of a standalone node, which must be at rest, into replicas.
+    pub fn become_replicated(&mut self) {
+        self.keeps_entries = false;
+        self.shards.ready.clear();
+        for local in self.shards.logs.iter_mut() {
+            let commit = local.log.commit();
+            self.shards.commits[local.id as usize] = commit;
+            let replica = if local.damage.is_unserved() {
+                Replica::without_table(
+                    self.shards.db.get(local.id).map_or(0, |k| k.durable().applied),
+                )
+            } else {
+                Replica::new(commit)
+            };
+            local.replica = Some(Box::new(replica));
         }
     }
 

@@ -1,6 +1,6 @@
 //! A worker's shards: their logs, data, commit indexes and claims.
 //!
-//! Code that needs a shard borrows [`Shards`], not the whole [`Worker`](crate::Worker). To use a
+//! Code that needs a shard borrows [`Shards`], not the whole layer. To use a
 //! log and its data together, borrow the fields.
 //!
 //! # Roles
@@ -43,12 +43,12 @@ pub struct Shards {
     /// Their data.
     pub db: Db,
     /// The last known commit index of each, here or not.
-    pub commits: Vec<Index>,
+    pub(crate) commits: Vec<Index>,
     /// For each, the outputs of this worker that wait for an index, ascending.
-    pub waiting: Vec<VecDeque<(Index, Owner)>>,
+    pub(crate) waiting: Vec<VecDeque<(Index, Owner)>>,
     lending: Lending,
     /// Replicas whose logs must be drained before the turn ends.
-    pub ready: Vec<ShardId>,
+    pub(crate) ready: Vec<ShardId>,
     /// What their requests cost this worker.
     pub usage: Usage,
 }
@@ -239,6 +239,47 @@ impl Shards {
     pub fn applied(&self, shard: ShardId) -> Index {
         let memory = self.logs[shard].replica.as_ref().map_or(0, |replica| replica.applied_index);
         memory.min(self.commits[shard as usize])
+    }
+
+    /// Returns the last known commit index of any shard. Only this layer advances it:
+    ///
+    /// ```compile_fail,E0616
+    /// fn forge(shards: &mut quorate_node_replica::shards::Shards) {
+    ///     shards.commits[0] = 7;
+    /// }
+    /// ```
+    #[inline]
+    pub fn commit_index(&self, shard: ShardId) -> Index {
+        self.commits[shard as usize]
+    }
+
+    /// Notes that `owner` holds output until a standalone shard has committed `index`.
+    #[inline]
+    pub fn await_commit(&mut self, shard: ShardId, index: Index, owner: Owner) {
+        let waiting = &mut self.waiting[shard as usize];
+        if waiting.back() != Some(&(index, owner)) {
+            waiting.push_back((index, owner));
+        }
+    }
+
+    /// Takes an owner whose awaited index is committed.
+    #[inline]
+    pub fn take_released(&mut self, shard: ShardId) -> Option<Owner> {
+        let commit = self.commit_index(shard);
+        self.waiting[shard as usize].pop_front_if(|it| it.0 <= commit).map(|(_, owner)| owner)
+    }
+
+    /// Whether a log must be drained before the turn ends.
+    pub fn has_ready(&self) -> bool {
+        !self.ready.is_empty()
+    }
+
+    /// Takes the shards whose logs must be drained, in order.
+    pub fn take_ready(&mut self) -> Vec<ShardId> {
+        let mut ready = std::mem::take(&mut self.ready);
+        ready.sort_unstable();
+        ready.dedup();
+        ready
     }
 
     /// Schedules the shard's log to be drained at the end of the turn.

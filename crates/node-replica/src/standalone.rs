@@ -1,13 +1,11 @@
 //! The path of a write on a standalone node: propose, persist, commit.
 
 use crate::handlers::{maintainer, proposer};
-use crate::host::ReplicaHost;
+use crate::host::{HasReplicas, ReplicaHost};
 use crate::repair::check_damage;
-use quorate_base::ShardId;
+use quorate_base::{Index, ShardId};
 use quorate_cluster::config::Durability;
 use quorate_node_context::stack::Stack;
-
-// --- the end of a turn -------------------------------------------------------------------
 
 pub fn propose_changes<H: ReplicaHost>(worker: &mut Stack<H>) {
     worker.cx.turn.changed_bytes = 0;
@@ -78,7 +76,23 @@ pub fn commit<H: ReplicaHost>(worker: &mut Stack<H>, shard: ShardId) {
     let durable =
         || worker.replicas.shards.db.get(shard).map_or(0, |keyspace| keyspace.durable().applied);
     local.log.compact(if keeps { durable().min(commit) } else { commit });
-    H::on_committed(worker, shard, commit);
+    advance_commit(worker, shard, commit);
     maintainer(worker).release_flush(shard);
     H::on_applied(worker, shard);
+}
+
+/// Takes a shard's commit index, also if another worker holds the shard.
+pub(crate) fn advance_commit<H: ReplicaHost>(worker: &mut Stack<H>, shard: ShardId, index: Index) {
+    let commit = &mut worker.replicas.shards.commits[shard as usize];
+    *commit = index.max(*commit);
+    H::on_committed(worker, shard);
+}
+
+/// Learns when the entries commit that an earlier holder of a shard has submitted. The journal is
+/// written in order, so they are durable once this worker's next frame is, even an empty one.
+pub fn await_earlier_frames(worker: &mut Stack<impl HasReplicas>, shard: ShardId) {
+    let local = &worker.replicas.shards[shard];
+    if local.persists > 0 {
+        worker.replicas.journal.notify_commit(shard, local.last_write, local.log.last_index());
+    }
 }

@@ -12,7 +12,7 @@ pub(crate) mod precheck;
 pub(crate) mod source;
 pub(crate) mod target;
 
-use crate::executor_state::ShardWork;
+use crate::executor::ShardWork;
 use crate::membership::members::MembershipState;
 use quorate_cluster::config::Config;
 use quorate_node_context::command::Commands;

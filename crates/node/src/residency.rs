@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `cluster/residency.rs` | the rules and their stages, in the cluster map |
 //! | `links/fence.rs` | filters every message between nodes |
-//! | `admission.rs` | rejects requests that would break a rule |
+//! | `node-context/src/residency.rs` | rejects requests that would break a rule |
 //! | `exports.rs` | does the same for backups, RDB files and `REPLICAOF` |
 //! | `worker.rs` | does this node's part of each stage, and confirms it |
 //! | `purge.rs` | removes a space's residue from replicas |

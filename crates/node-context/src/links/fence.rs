@@ -2,7 +2,7 @@
 //! its receiver, each with its own cluster map.
 //!
 //! Lists of names are filtered routinely. A blocked message would look like a timeout, so
-//! `residency/admission.rs` rejects the requests that would cause one.
+//! `residency.rs` rejects the requests that would cause one.
 
 use quorate_base::ids::NodeId;
 use quorate_cluster::known::KnownMap;

@@ -1,4 +1,4 @@
-//! What an eventual replica that cannot serve learns from its peers (`worker/repair/lost.rs`).
+//! What an eventual replica that cannot serve learns from its peers (`repair/lost.rs`).
 
 use quorate_base::Millis;
 use quorate_base::ids::NodeId;

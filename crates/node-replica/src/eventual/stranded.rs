@@ -1,7 +1,7 @@
 //! Finds the replicas that lack batches which no backlog has any more.
 //!
 //! A replica drops the batches of its backlog that stay unreadable, since its table has their results
-//! (`worker/repair/merging.rs`). A peer that lacks one is *stranded* unless a third replica relays it.
+//! (`repair/merging.rs`). A peer that lacks one is *stranded* unless a third replica relays it.
 //! It is retired, so its own writes are adopted and its successor starts from this replica's table.
 //! That table is read once before, and the last retired peer keeps its own until a successor is complete.
 

@@ -1,4 +1,4 @@
-//! A follower's queue of entries to apply (`worker/replay.rs`).
+//! A follower's queue of entries to apply (`replay.rs`).
 
 use quorate_log::Entry;
 use std::collections::VecDeque;

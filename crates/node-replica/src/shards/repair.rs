@@ -1,4 +1,4 @@
-//! The state of a table's repair, which `worker/repair.rs` drives.
+//! The state of a table's repair, which `repair.rs` drives.
 //!
 //! A failed read makes a key range *unreadable*; the replica keeps the rest. A *cycle* tries each source
 //! once: the replica's own disk, since many read errors pass, its memory if that holds every key, and then
@@ -13,7 +13,7 @@
 //!  flushes at c, with the patch
 //! ```
 //!
-//! That is for strong shards; `worker/repair/merging.rs` has the exchange between eventual replicas.
+//! That is for strong shards; `repair/merging.rs` has the exchange between eventual replicas.
 //!
 //! A leader cannot stop at an index, so it resigns first. The only voter instead pauses its commands, and
 //! asks its non-voting replicas.

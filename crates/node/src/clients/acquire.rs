@@ -30,6 +30,7 @@ use quorate_node_replica::handlers::{loader, maintainer};
 use quorate_node_replica::maintenance::note_late_flushes;
 use quorate_node_replica::repair::refuse_unserved;
 use quorate_node_replica::shards::lending::Claim;
+use quorate_node_replica::standalone::await_earlier_frames;
 use quorate_protocol::ids::{ConnId, JobId, WorkerId, home};
 use quorate_protocol::message::{Forwarded, LentShard, Message};
 use quorate_protocol::replies;
@@ -417,15 +418,6 @@ pub(crate) fn on_lend(worker: &mut WorkerState, id: JobId, shards: Vec<LentShard
     job.need.pop_front();
     job.claimed = false;
     worker.executor.jobs.runnable.push_back(id);
-}
-
-/// Learns when the entries commit that an earlier holder of a shard has submitted. The journal is
-/// written in order, so they are durable once this worker's next frame is, even an empty one.
-fn await_earlier_frames(worker: &mut WorkerState, shard: ShardId) {
-    let local = &worker.replicas.shards[shard];
-    if local.persists > 0 {
-        worker.replicas.journal.notify_commit(shard, local.last_write, local.log.last_index());
-    }
 }
 
 pub(crate) fn on_return(worker: &mut WorkerState, from: WorkerId, shards: Vec<LentShard>) {

@@ -5,7 +5,7 @@ use crate::distributed_txn::driver::{tokens_of, versions};
 use crate::distributed_txn::known_commits::{UNVOUCHED, append_commit};
 use crate::distributed_txn::locks::worker::{admit_waiters, end_waiting_parts};
 use crate::distributed_txn::read_set::ADOPT;
-use crate::executor_state::ShardWork;
+use crate::executor::ShardWork;
 use crate::worker::atomic_unit::{abort_text, commit_unit};
 use crate::worker::handlers::participant;
 use crate::worker::leader::{
@@ -114,7 +114,7 @@ pub(crate) fn fetch(
     }
     let index = done.observed.min(worker.replicas.shards.latest_index(shard));
     let vouches = versions_show_all(worker.replicas.shards.db.shard(shard), &keys, &done.reply);
-    let commit = if vouches { worker.replicas.shards.commits[shard as usize] } else { UNVOUCHED };
+    let commit = if vouches { worker.replicas.shards.commit_index(shard) } else { UNVOUCHED };
     append_commit(&mut done.reply, commit);
     append_expiry(&mut done.reply, first_expiry);
     Shown { shard, index, time: worker.replicas.shards.db.shard(shard).now() }

@@ -1,4 +1,4 @@
-//! The worker's side of `recovery.rs`.
+//! Carries out a replica's [`RecoveryTasks`](quorate_node_replica::replication::recovery_tasks::RecoveryTasks).
 
 use crate::distributed_txn::locks::worker::break_cycles;
 use crate::distributed_txn::participant::Participant;
@@ -35,7 +35,7 @@ pub(crate) fn tick_transactions(worker: &mut WorkerState, shard: ShardId) {
     if !worker.replicas.shards.replica(shard).duties.taken_up {
         participant(worker).take_up_transactions(shard);
     }
-    let (now, commit) = (worker.cx.turn.now.mono, worker.replicas.shards.commits[shard as usize]);
+    let (now, commit) = (worker.cx.turn.now.mono, worker.replicas.shards.commit_index(shard));
     let commit = if NodeGuard::DecisionCommitted.is_on() { commit } else { Index::MAX };
     let duties = &mut worker.replicas.shards.replica(shard).duties;
     let mut agreed = Vec::new();

@@ -391,7 +391,7 @@ pub(crate) fn waits_for_answers(conn: &mut Conn, args: &[&[u8]]) -> bool {
 
 /// The node is about to become part of a cluster: see [`Quiescing`].
 pub(crate) fn on_quiesce(worker: &mut WorkerState) {
-    worker.replicas.keeps_entries = true;
+    worker.replicas.keep_entries();
     let quiescing = worker.control.quiescing.get_or_insert_default();
     quiescing.is_announced = false;
     if quiescing.from.is_empty() {
@@ -421,7 +421,7 @@ pub(crate) fn resume_quiescing(worker: &mut WorkerState) {
         }
         worker.sessions.clients.pause = Some(Pause::own(worker.cx.turn.now.wall));
     }
-    let quiet = worker.replicas.journal.is_idle()
+    let quiet = worker.replicas.journal().is_idle()
         && worker.executor.jobs.by_id.values().all(|job| job.state == State::Blocked)
         && worker.replicas.shards.is_nothing_lent()
         && worker.replicas.shards.ids().all(|shard| match worker.replicas.shards.get(shard) {
@@ -460,24 +460,12 @@ pub(crate) fn on_convert(worker: &mut WorkerState, cluster: Cluster) {
     (config.map, config.spaces) = (places.clone(), map.space_settings());
     config.cluster = Some(cluster);
 
-    worker.replicas.shards.ready.clear();
     worker.cx.topology = Topology::new(worker.cx.id, &config);
     worker.cx.links = Links::new(worker.cx.id, &config);
     worker.cx.config = Arc::new(config);
     worker.control.dynamic = Some(Box::new(MembershipState::new()));
     worker.sessions.user_fetch = UserFetch::new(&worker.cx.config);
-    for local in worker.replicas.shards.logs.iter_mut() {
-        let commit = local.log.commit();
-        worker.replicas.shards.commits[local.id as usize] = commit;
-        let replica = if local.damage.is_unserved() {
-            Replica::without_table(
-                worker.replicas.shards.db.get(local.id).map_or(0, |k| k.durable().applied),
-            )
-        } else {
-            Replica::new(commit)
-        };
-        local.replica = Some(Box::new(replica));
-    }
+    worker.replicas.become_replicated();
     worker.replicas.shards.db.set_map(places);
     let first_new = worker.replicas.shards.len();
     hosting(worker).fill_absent(first_new);
@@ -496,7 +484,7 @@ pub(crate) fn on_convert(worker: &mut WorkerState, cluster: Cluster) {
     if let Some(meta) = worker.replicas.shards.meta_here() {
         hosting(worker).found_shard(meta, None);
     }
-    (worker.control.quiescing, worker.replicas.keeps_entries) = (None, false);
+    worker.control.quiescing = None;
     worker.sessions.clients.end_pause();
     for (origin, proto, args) in waiting {
         let keyed = worker.cx.commands.get(args.slices()[0]);
@@ -559,7 +547,7 @@ impl Membership<'_> {
     /// On the meta group's leader: returns a committed map that has not been announced yet.
     fn take_committed_map(&mut self, meta: ShardId) -> Option<ClusterMap> {
         let dynamic = self.dynamic.as_mut()?;
-        let (local, commit) = (&self.shards[meta], self.shards.commits[meta as usize]);
+        let (local, commit) = (&self.shards[meta], self.shards.commit_index(meta));
         let (term, memory) = (local.log.term(), local.replica.as_ref()?.applied_index);
         let leads = self.shards.is_primary(meta);
         if !leads || dynamic.proposed.as_ref().is_some_and(|(of, ..)| *of != term) {

@@ -26,7 +26,7 @@ fn publish_committed_events(worker: &mut WorkerState) {
     let KeyNotifications { events, changes } = worker.cx.events.release(|shard, index| {
         // The commit index of an unserved shard no longer advances.
         let is_lost = shards.get(shard).is_some_and(|local| local.damage.is_unserved());
-        index <= shards.commits[shard as usize] || is_lost
+        index <= shards.commit_index(shard) || is_lost
     });
     if !changes.is_empty() {
         send_changes(worker, changes);

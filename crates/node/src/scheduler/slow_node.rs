@@ -57,7 +57,7 @@ impl Slowness {
 }
 
 pub(crate) fn slowness_deadline(worker: &WorkerState) -> Option<Millis> {
-    let slow = worker.replicas.journal.late_at(SLOW_SYNC_MS);
+    let slow = worker.replicas.journal().late_at(SLOW_SYNC_MS);
     // The retries already cover a frame that is overdue.
     let slow = slow.filter(|at| *at > worker.cx.turn.now.mono);
     [slow, worker.control.slowness.next, worker.control.slowness.wakes_until]
@@ -78,7 +78,7 @@ pub(crate) fn check_slowness(worker: &mut WorkerState) {
     if now.saturating_sub(slowness.late_since) > FORGET_MS {
         (slowness.late, slowness.late_since) = (0, now);
     }
-    let stalled = worker.replicas.journal.late_at(SLOW_SYNC_MS).is_some_and(|at| now >= at);
+    let stalled = worker.replicas.journal().late_at(SLOW_SYNC_MS).is_some_and(|at| now >= at);
     if stalled && !has_long_work || slowness.late >= LATE_TICKS {
         scheduler(worker).lead_nothing();
     }

@@ -172,7 +172,7 @@ pub(crate) fn check_functions(worker: &mut WorkerState, shard: ShardId) {
     let (index, bytes) = keyspace.metadata();
     if index == 0
         || (0, index) <= worker.cx.functions.known.version
-        || index > worker.replicas.shards.commits[shard as usize]
+        || index > worker.replicas.shards.commit_index(shard)
     {
         return;
     }

@@ -343,7 +343,7 @@ pub(crate) fn stats_now(worker: &WorkerState, asker: Option<&Conn>) -> Stats {
     let heap_bytes =
         worker.cx.config.script_watch.map_or(0, |_| worker.executor.scripts.heap_bytes());
     now.script_bytes = (worker.executor.scripts.source_bytes() + heap_bytes) as u64;
-    (now.frames_in_flight, now.bytes_in_flight) = worker.replicas.journal.backlog();
+    (now.frames_in_flight, now.bytes_in_flight) = worker.replicas.journal().backlog();
     let paused =
         worker.sessions.clients.pause.map_or(0, |_| worker.sessions.clients.paused_clients());
     Stats {

@@ -1,4 +1,4 @@
-//! `QUORATE ARCHIVE`: parses the requests of `quorate backup`, which `archive/worker.rs` serves.
+//! `QUORATE ARCHIVE`: parses the requests of `quorate backup`, which `node-replica/src/archive/answers.rs` serves.
 
 use crate::archive_requests::{about_without_map, ask_for_archive};
 use crate::clients::conn::Conn;

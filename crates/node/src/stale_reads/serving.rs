@@ -189,7 +189,7 @@ impl StaleReader<'_> {
     }
 
     pub(crate) fn position(&self, shard: ShardId) -> Position {
-        let (log, commit) = (&self.shards[shard].log, self.shards.commits[shard as usize]);
+        let (log, commit) = (&self.shards[shard].log, self.shards.commit_index(shard));
         let logged = self.shards.db.get(shard).map_or(0, quorate_data::Keyspace::now);
         Position {
             commit,

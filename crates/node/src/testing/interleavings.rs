@@ -359,7 +359,7 @@ fn each_space_has_its_own_durability() {
         let space = |id, prefix: &str, first| SpaceShards::equal(id, prefix, first, 4);
         let config = Config::clone(&Node::new(1).config);
         let mut node = Node::with_config(Config {
-            map: SpaceMap::new(vec![space(0, "", 0), space(1, "cache:", 4)], super::PLACE_SEED),
+            map: SpaceMap::new(vec![space(0, "", 0), space(1, "cache:", 4)], 7),
             spaces: [("default", default), ("cache", own)]
                 .map(|(name, durability)| Space {
                     name: name.into(),

@@ -18,14 +18,14 @@ use crate::worker::handlers::scheduler;
 use crate::worker::{WorkerState, coordinator, ordered, run_jobs, stale_reads};
 use quorate_base::Millis;
 use quorate_node_replica::handlers::proposer;
-use quorate_node_replica::log_outputs::{ask_for_reads, drain, submit_replicas};
+use quorate_node_replica::log_outputs::{
+    ask_for_reads, drain, propose_touched, submit_replicas, tick_next,
+};
 use quorate_node_replica::repair::check_damage;
 use quorate_node_replica::replication::pace;
 
-// --- time --------------------------------------------------------------------------------
-
 pub(crate) fn replica_deadline(worker: &WorkerState) -> Option<Millis> {
-    let first = worker.replicas.deadlines.first().map(|&(at, _)| at);
+    let first = worker.replicas.next_deadline();
     let (slowness, dynamic) = (slowness_deadline(worker), dynamic_deadline(worker));
     let waits = worker.router.transactions.due.first().map(|&(at, _)| at);
     let (surveys, copies) = (worker.sessions.surveys.deadline(), worker.router.waits.deadline());
@@ -54,26 +54,7 @@ pub(crate) fn replica_deadline(worker: &WorkerState) -> Option<Millis> {
 }
 
 pub(crate) fn tick_replicas(worker: &mut WorkerState) {
-    while let Some(&(at, shard)) = worker.replicas.deadlines.first()
-        && at <= worker.cx.turn.now.mono
-    {
-        worker.replicas.deadlines.pop_first();
-        worker.replicas.shards.replica(shard).deadline = None;
-        proposer(worker).propose_one(shard);
-        if worker.replicas.shards.hosts(shard) {
-            pace::update(&mut worker.replicas.shards, &worker.cx.topology, &worker.cx.links, shard);
-            let log = &mut worker.replicas.shards[shard].log;
-            if log.is_lost()
-                && worker
-                    .cx
-                    .topology
-                    .all_know(&worker.cx.links, quorate_cluster::Feature::RangeRepair)
-            {
-                log.allow_filling_gaps();
-            }
-            log.tick(worker.cx.turn.latest);
-        }
-        drain(worker, shard);
+    while let Some(shard) = tick_next(worker) {
         time_out_requests(worker, shard);
         pump_requests(worker, shard);
         end_offers(worker, shard);
@@ -103,21 +84,12 @@ pub(crate) fn tick_replicas(worker: &mut WorkerState) {
     scheduler(worker).check_balance();
 }
 
-// --- the log's outputs -------------------------------------------------------------------
-
 /// Proposes changes and drains logs until no work remains, then submits the frame.
 pub(crate) fn settle_replicas(worker: &mut WorkerState) {
     let mut coordinating = Vec::new();
     loop {
-        for shard in std::mem::take(&mut worker.cx.turn.touched) {
-            check_damage(worker, shard);
-            proposer(worker).propose_one(shard);
-        }
-        worker.cx.turn.changed_bytes = 0;
-        let mut ready = std::mem::take(&mut worker.replicas.shards.ready);
-        ready.sort_unstable();
-        ready.dedup();
-        for shard in ready {
+        propose_touched(worker);
+        for shard in worker.replicas.shards.take_ready() {
             if worker.executor.shards[shard].waiting.is_due()
                 && worker.replicas.shards.may_execute(shard)
             {
@@ -135,12 +107,12 @@ pub(crate) fn settle_replicas(worker: &mut WorkerState) {
             }
         }
         run_jobs(worker);
-        if worker.cx.turn.touched.is_empty() && worker.replicas.shards.ready.is_empty() {
+        if worker.cx.turn.touched.is_empty() && !worker.replicas.shards.has_ready() {
             // Last, so that the batches include all requests of the turn.
             coordinating.drain(..).for_each(|shard| coordinator::start_batches(worker, shard));
             run_jobs(worker);
         }
-        if worker.cx.turn.touched.is_empty() && worker.replicas.shards.ready.is_empty() {
+        if worker.cx.turn.touched.is_empty() && !worker.replicas.shards.has_ready() {
             publish_events(worker);
             return submit_replicas(worker);
         }

@@ -6,8 +6,6 @@ use crate::worker::handlers::scheduler;
 use quorate_base::limits::COMMAND_BYTES_MAX;
 use quorate_node_replica::handlers::maintainer;
 
-// --- disk space --------------------------------------------------------------------------
-
 /// Enters or leaves disk-full mode, in which commands that free space may log only a little,
 /// and reads log nothing.
 pub(crate) fn on_disk_full(worker: &mut WorkerState, full: bool) {

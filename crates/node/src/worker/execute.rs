@@ -158,8 +158,7 @@ fn note_use(
         worker.replicas.shards.trace(&mut worker.cx.turn, shard, before);
     let latest = worker.replicas.shards.latest_index(shard);
     let index = if changed { latest } else { observed.min(latest) };
-    if index > worker.replicas.shards.commits[shard as usize]
-        && !dependencies.contains(&(shard, index))
+    if index > worker.replicas.shards.commit_index(shard) && !dependencies.contains(&(shard, index))
     {
         dependencies.push((shard, index));
     }
@@ -177,9 +176,8 @@ pub(crate) fn hold_reply(
     dependencies: &Dependencies,
 ) {
     for &(shard, index) in dependencies {
-        let waiting = &mut worker.replicas.shards.waiting[shard as usize];
-        if output.hold(start, shard, index) && waiting.back() != Some(&(index, output.owner)) {
-            waiting.push_back((index, output.owner));
+        if output.hold(start, shard, index) {
+            worker.replicas.shards.await_commit(shard, index, output.owner);
         }
     }
 }

@@ -1,5 +1,4 @@
-//! Builds the handlers. This file shows which state each subsystem can read or change, and which
-//! handlers may call which.
+//! Builds the handlers above the replica layer. Each borrows the parts that one subsystem needs.
 
 use crate::distributed_txn::driver::Driver;
 use crate::distributed_txn::participant::Participant;

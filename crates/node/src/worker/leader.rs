@@ -848,7 +848,7 @@ pub(crate) fn hold_answer(
     read: u64,
     reply: Vec<u8>,
 ) {
-    let commit = worker.replicas.shards.commits[request.shard as usize];
+    let commit = worker.replicas.shards.commit_index(request.shard);
     let replica = worker.replicas.shards.replica(request.shard);
     let index = request.sequence.map_or(index, |it| replica.held.keep_order(it, index));
     let recalled = request.sender().filter(|_| ShardAnswer::decode(&reply).is_returned());
@@ -865,7 +865,7 @@ pub(crate) fn hold_answer(
 
 /// Sends the held replies that are ready.
 pub(crate) fn release_answers(worker: &mut WorkerState, shard: ShardId) {
-    let commit = worker.replicas.shards.commits[shard as usize];
+    let commit = worker.replicas.shards.commit_index(shard);
     for (to, reply) in worker.replicas.shards.replica(shard).held.release(commit) {
         answer_gateway(worker, shard, to, reply);
     }

@@ -59,8 +59,8 @@ impl ReplicaHost for AllLayers {
         tick_transactions(worker, shard);
     }
 
-    fn on_committed(worker: &mut WorkerState, shard: ShardId, index: Index) {
-        release_outputs(worker, shard, index);
+    fn on_committed(worker: &mut WorkerState, shard: ShardId) {
+        release_outputs(worker, shard);
     }
 
     fn on_applied(worker: &mut WorkerState, shard: ShardId) {
@@ -139,8 +139,6 @@ impl ReplicaHost for AllLayers {
     }
 }
 
-// --- roles -------------------------------------------------------------------------------
-
 pub(crate) fn check_leader(worker: &mut WorkerState, shard: ShardId) {
     membership(worker).note_meta_leader(shard);
     note_route(worker, shard);
@@ -183,13 +181,9 @@ pub(crate) fn stop_serving(worker: &mut WorkerState, shard: ShardId) {
     pump_requests(worker, shard);
 }
 
-/// Releases the replies that wait for a standalone shard's entries up to `commit`.
-pub(crate) fn release_outputs(worker: &mut WorkerState, shard: ShardId, commit: Index) {
-    let at = shard as usize;
-    worker.replicas.shards.commits[at] = worker.replicas.shards.commits[at].max(commit);
-    while let Some((_, owner)) =
-        worker.replicas.shards.waiting[at].pop_front_if(|it| it.0 <= commit)
-    {
+/// Releases the replies that have waited for a standalone shard's commit.
+fn release_outputs(worker: &mut WorkerState, shard: ShardId) {
+    while let Some(owner) = worker.replicas.shards.take_released(shard) {
         match owner {
             Owner::Job(job) => worker.executor.jobs.replying.push(job),
             Owner::Conn(conn) => {

@@ -183,7 +183,7 @@ pub(super) fn relay_shown(worker: &mut WorkerState, shard: ShardId) {
 /// Lets a follower apply an entry without waiting for the leader's next heartbeat.
 fn learn_commit(worker: &mut WorkerState, shard: ShardId, (index, term): (Index, Term)) {
     if worker.replicas.shards.is_serving(shard)
-        && index > worker.replicas.shards.commits[shard as usize]
+        && index > worker.replicas.shards.commit_index(shard)
     {
         proposer(worker).propose_one(shard);
         worker.replicas.shards[shard].log.learn_commit(index, term);

@@ -1,6 +1,6 @@
 //! A worker's part of the status report (`status.rs`).
 
-use crate::executor_state::ShardWork;
+use crate::executor::ShardWork;
 use crate::gateway::REQUEST_MS;
 use crate::redis_sync::following_status;
 use crate::scheduler::placement_status;
@@ -45,8 +45,8 @@ pub(crate) fn status(worker: &WorkerState, now: Time) -> WorkerStatus {
         without_leader: shards_that(worker, lacks_leader),
         placement: placement_status(worker),
         backup: BackupStatus {
-            until_ms: worker.replicas.marker.backed_up,
-            verified_ms: worker.replicas.marker.verified,
+            until_ms: worker.replicas.marker().backed_up,
+            verified_ms: worker.replicas.marker().verified,
         },
         pause: pause_status(worker, now),
         following: following_status(worker),

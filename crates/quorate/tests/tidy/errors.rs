@@ -6,7 +6,16 @@ use std::path::Path;
 #[test]
 fn every_kind_of_error_is_still_sent_with_its_words() {
     let mut files = Vec::new();
-    for sender in ["byzantine", "cluster", "data", "node", "protocol", "server"] {
+    for sender in [
+        "byzantine",
+        "cluster",
+        "data",
+        "node",
+        "node-context",
+        "node-replica",
+        "protocol",
+        "server",
+    ] {
         let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(sender).join("src");
         super::bounds::sources(&dir, &mut files);
     }

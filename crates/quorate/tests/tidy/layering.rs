@@ -88,7 +88,7 @@ const POLICIES: &[Policy] = &[
     },
     Policy {
         name: "node-context",
-        inner: &["base", "resp", "data", "log", "cluster", "protocol", "script"],
+        inner: &["base", "resp", "data", "ledger", "log", "cluster", "protocol", "script"],
         outer: &[],
         rules: Rules::Pure,
     },
@@ -387,7 +387,8 @@ fn nothing_below_the_edge_touches_the_outside() {
 
 #[test]
 fn the_node_matches_on_the_kind_of_a_shard() {
-    for (path, tokens) in measure::sources(&crates_dir().join("node/src")) {
+    let sources = |name: &str| measure::sources(&crates_dir().join(name).join("src"));
+    for (path, tokens) in ["node", "node-context", "node-replica"].into_iter().flat_map(sources) {
         let may_test = path.contains("eventual") || path.starts_with("cluster");
         assert!(
             may_test || !measure::tests_for_eventual(&tokens),

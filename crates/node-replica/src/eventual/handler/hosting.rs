@@ -12,7 +12,7 @@
 //!
 //! The node periodically compares its state with the map, and repeats its request to the meta group
 //! until the map reflects it. So nothing depends on a single message, or on state lost in a crash.
-//! A listed replica that is beyond repair retires itself once a peer is intact (`worker/repair/lost.rs`), so
+//! A listed replica that is beyond repair retires itself once a peer is intact (`repair/lost.rs`), so
 //! that its readable batches are adopted. One that the node no longer has is reported as gone.
 
 use crate::eventual::handler::streams::after_merging;

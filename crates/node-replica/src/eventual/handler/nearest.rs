@@ -1,4 +1,4 @@
-//! Routes requests to the nearest replica (`crate::eventual::nearest`).
+//! Finds the nearest replica, and tells other nodes what the local one has seen.
 
 use crate::eventual::handler::{EventualView, Replicator};
 use crate::eventual::nearest::{Place, Target};
