@@ -2,6 +2,7 @@
 //! consensus. The replicas themselves are in `quorate_node_replica::eventual`.
 
 pub(crate) mod conflicts;
+pub(crate) mod messages;
 pub(crate) mod migration;
 pub(crate) mod refusals;
 pub(crate) mod routing;

@@ -49,7 +49,6 @@ use quorate_node_replica::eventual::handler::{follow_replica_sets, tick_eventual
 use quorate_node_replica::hosting::lifecycle::{check_reachability, hosting, leave, tick_hosting};
 use quorate_node_replica::maintenance::on_flush_wanted;
 use quorate_node_replica::meter::origins;
-use quorate_node_replica::replication::replica::Replica;
 use quorate_protocol::event::Effect;
 use quorate_protocol::ids::JobId;
 use quorate_protocol::message::Message;

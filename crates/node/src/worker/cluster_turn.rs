@@ -21,8 +21,6 @@ use quorate_node_replica::handlers::proposer;
 use quorate_node_replica::log_outputs::{
     ask_for_reads, drain, propose_touched, submit_replicas, tick_next,
 };
-use quorate_node_replica::repair::check_damage;
-use quorate_node_replica::replication::pace;
 
 pub(crate) fn replica_deadline(worker: &WorkerState) -> Option<Millis> {
     let first = worker.replicas.next_deadline();

@@ -196,7 +196,7 @@ pub(crate) fn execute_in(
     (done, result.unwrap_or_default())
 }
 
-/// Like [`Self::execute_in`], but also returns the error that it has replied with.
+/// Like [`execute_in`], but also returns the error that it has replied with.
 #[inline]
 pub(crate) fn try_in(
     worker: &mut WorkerState,
@@ -247,7 +247,7 @@ pub(crate) fn run_call(
     result
 }
 
-/// Like [`Self::run_call`], for commands other than scripts.
+/// Like [`run_call`], for commands other than scripts.
 #[inline]
 pub(crate) fn run_data_call(
     worker: &mut WorkerState,

@@ -53,7 +53,7 @@ pub(crate) fn on_client_request(
     membership(worker).keep_early(Message::Request(Box::new(requested)));
 }
 
-/// Like [`Self::on_client_request`], for a request that keeps the order of its connection.
+/// Like [`on_client_request`], for a request that keeps the order of its connection.
 #[inline]
 pub(crate) fn on_ordered_request(
     worker: &mut WorkerState,

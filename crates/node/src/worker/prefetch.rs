@@ -44,7 +44,7 @@ pub(super) fn from_disk(worker: &mut WorkerState, conn: &mut Conn, pending: &[u8
 }
 
 /// Prefetches for the first command of each input. Call this before passing the inputs to
-/// [`Worker::step`].
+/// [`Worker::step`](crate::Worker::step).
 pub(crate) fn expect_inputs<'a>(
     worker: &WorkerState,
     inputs: impl Iterator<Item = (ConnId, &'a [u8])>,

@@ -51,6 +51,8 @@ const PURE: &[&str] = &[
     "str",
     "string",
     "sync::Arc",
+    // For tables that are computed once from constants.
+    "sync::LazyLock",
     "task",
     "vec",
 ];
@@ -98,9 +100,9 @@ const UNORDERED: &[(&str, &str, &str)] = &[
         "the ids found are sorted before anything is closed",
     ),
     ("users/rights.rs", "connected", "the ids found are sorted before anything is closed"),
-    ("worker/command.rs", "by_name", "the commands found are sorted by name"),
+    ("node-context/src/command.rs", "by_name", "the commands found are sorted by name"),
     (
-        "eventual/handler/nearest.rs",
+        "eventual_requests/routing.rs",
         "connected",
         "the ids found are sorted before anything is closed",
     ),
