@@ -8,7 +8,7 @@ use super::dot::{Dot, VersionVector};
 use super::history::History;
 use super::places::section;
 use crate::keyspace::Keyspace;
-use crate::keyspace::flush::{HISTORY_PREFIX, decode_head, record_key};
+use crate::keyspace::flush::{HISTORY_PREFIX, decode_record, record_key};
 use crate::keyspace::index::bucket_hash;
 use crate::table::{KeyRanges, Pair, Table, TableError, TableOp};
 use crate::value::entry::Kind;
@@ -233,24 +233,32 @@ fn only_history(keys: &mut HashTable<KeyHistory>, place: u64) -> Option<&mut His
     all.next().is_none().then_some(&mut first.history)
 }
 
-/// Returns the history records in damaged `ranges` that a newer file has, if their keys are readable strings.
-/// Long records are left out, since their deltas may be lost.
+/// Returns the histories in damaged `ranges` that newer files have whole, if their keys are readable strings.
 pub(super) fn surviving_histories(table: &dyn Table, ranges: &KeyRanges) -> Vec<Pair> {
-    let mut keys = BTreeSet::new();
+    let mut places = BTreeSet::new();
     for range in ranges.within(&KeyRanges::from_iter([section(HISTORY_PREFIX)])).iter() {
-        table.surviving_pairs(&range, &mut |key, _| _ = keys.insert(key.to_vec()));
+        table.surviving_pairs(&range, &mut |key, _| {
+            places.extend(key[HISTORY_PREFIX.len()..].try_into().map(u64::from_be_bytes));
+        });
     }
-    let is_string = |it: &KeyHistory| {
-        let record = table.get(&record_key(it.place, &it.key)).ok().flatten();
-        record.is_some_and(|it| decode_head(&it).is_some_and(|it| it.kind == Kind::String))
-    };
-    let readable = |key: Vec<u8>| {
-        let record = table.get(&key).ok()?.filter(|it| it.len() < DELTA_RECORD_BYTES_MIN)?;
-        let mut histories = Histories::default();
-        histories.decode(&key, &record)?;
-        histories.keys.iter().all(is_string).then_some((key, record))
-    };
-    keys.into_iter().filter_map(readable).collect()
+    places.into_iter().filter_map(|place| whole_history(table, place)).flatten().collect()
+}
+
+/// Returns the record and the deltas of the strings at a place, unless any is unreadable.
+fn whole_history(table: &dyn Table, place: u64) -> Option<Vec<Pair>> {
+    let first = [HISTORY_PREFIX, &place.to_be_bytes()].concat();
+    let keys = [first].into_iter().chain((1..).map(|number| delta_key(place, number)));
+    let pairs = Vec::from_iter(keys.map_while(|key| table.get(&key).ok()?.map(|it| (key, it))));
+    let may_have_deltas = pairs.first()?.1.len() >= DELTA_RECORD_BYTES_MIN;
+    let mut histories = Histories::default();
+    pairs.iter().try_for_each(|(key, record)| histories.decode(key, record))?;
+    for KeyHistory { key, history, .. } in &histories.keys {
+        let entry = decode_record(key, &table.get(&record_key(place, key)).ok()??)?;
+        // The damage may hide further deltas, without which the increments do not add up to the value.
+        let adds_up = || history.cell(Kind::String, b"").value().as_deref() == entry.value();
+        (entry.kind() == Kind::String && (!may_have_deltas || adds_up())).then_some(())?;
+    }
+    Some(pairs)
 }
 
 fn delta_key(place: u64, number: u32) -> Vec<u8> {

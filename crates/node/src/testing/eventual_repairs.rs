@@ -622,13 +622,21 @@ fn unsent_writes_in_a_newer_file_survive_the_loss_of_an_older_one() {
 }
 
 /// Node 0 is isolated, and has lost an older table file with an unsent batch.
-fn with_lost_older_file(config: Config) -> Cluster {
+fn with_lost_older_file(config: Config, increments: u64) -> Cluster {
     let mut cluster = cold_with(config);
     cluster.isolate(0, true);
-    at_once(&mut cluster, 0, "INCRBY e:n0 1000", ":1100|");
+    for count in 1..=increments {
+        let (line, sum) =
+            (format!("INCRBY e:n0 {}", 1000 / increments), 100 + count * 1000 / increments);
+        at_once(&mut cluster, 0, &line, &format!(":{sum}|"));
+    }
     at_once(&mut cluster, 0, "SET e:new 1", "+OK|");
     flush(&mut cluster, 0);
     let old = cluster.nodes[0].tables[SHARD as usize].pairs();
+    // The next flush writes whole histories.
+    cluster.crash(0);
+    cluster.restart(0);
+    cluster.isolate(0, true);
     at_once(&mut cluster, 0, "INCR e:n0", ":1101|");
     at_once(&mut cluster, 0, "INCR e:new", ":2|");
     flush(&mut cluster, 0);
@@ -645,7 +653,7 @@ fn with_lost_older_file(config: Config) -> Cluster {
 
 #[test]
 fn keys_in_a_newer_file_survive_the_loss_of_their_earlier_batches() {
-    let mut cluster = with_lost_older_file(config(1));
+    let mut cluster = with_lost_older_file(config(1), 1);
     cluster.isolate(0, false);
     assert_repaired(&mut cluster, 2);
     everywhere(&mut cluster, "MGET e:n0 e:n1 e:new", "*3|$4|1101|$3|100|$1|2|");
@@ -653,17 +661,20 @@ fn keys_in_a_newer_file_survive_the_loss_of_their_earlier_batches() {
 
 #[test]
 fn a_retired_replica_hands_on_the_keys_in_its_newer_file() {
-    let mut cluster = with_lost_older_file(Config { backlog_bytes: 20_000, ..config(1) });
-    cluster.advance(3_000);
-    for key in 0..100 {
-        at_once(&mut cluster, 1, &format!("SET e:k{key} {}", "x".repeat(500)), "+OK|");
-        cluster.advance(50);
+    for increments in [1, 500] {
+        let mut cluster =
+            with_lost_older_file(Config { backlog_bytes: 20_000, ..config(1) }, increments);
+        cluster.advance(3_000);
+        for key in 0..100 {
+            at_once(&mut cluster, 1, &format!("SET e:k{key} {}", "x".repeat(500)), "+OK|");
+            cluster.advance(50);
+        }
+        assert_eq!(super::eventual::places(&cluster, SHARD, EventualState::Retired), [0]);
+        cluster.isolate(0, false);
+        cluster.advance(60_000);
+        settle(&mut cluster);
+        everywhere(&mut cluster, "MGET e:n0 e:n1 e:new", "*3|$4|1101|$3|100|$1|2|");
     }
-    assert_eq!(super::eventual::places(&cluster, SHARD, EventualState::Retired), [0]);
-    cluster.isolate(0, false);
-    cluster.advance(60_000);
-    settle(&mut cluster);
-    everywhere(&mut cluster, "MGET e:n0 e:n1 e:new", "*3|$4|1101|$3|100|$1|2|");
 }
 
 #[test]

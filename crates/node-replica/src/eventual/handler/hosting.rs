@@ -384,8 +384,8 @@ pub fn on_offer_answered(
         });
     if has_rebuilt {
         worker.cx.turn.effects.push(Effect::Damage(format!(
-            "shard {shard} cannot read some writes that no other replica had. It hands on their \
-                 results, but their deletions and their writes to unreadable keys are lost. Check the disk"
+            "shard {shard} cannot read some writes that no other replica had. It hands on the results \
+             that it can still read. The others, and all deletions, are lost. Check the disk"
         )));
     }
     match stretch {
