@@ -636,7 +636,7 @@ fn with_lost_older_file(config: Config, increments: u64) -> Cluster {
     // The next flush writes whole histories.
     cluster.crash(0);
     cluster.restart(0);
-    cluster.isolate(0, true);
+    cluster.advance(5_000);
     at_once(&mut cluster, 0, "INCR e:n0", ":1101|");
     at_once(&mut cluster, 0, "INCR e:new", ":2|");
     flush(&mut cluster, 0);

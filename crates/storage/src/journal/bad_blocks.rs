@@ -10,9 +10,16 @@ pub(super) const FILLER: u8 = 0xa5;
 /// Unreadable blocks, each as its segment and its offset.
 pub type BadBlocks = BTreeSet<(u64, usize)>;
 
-/// Whether the device has failed, and not the request.
+/// Whether the device or the file system's own data has failed, and not the request.
 pub fn is_device_error(error: &io::Error) -> bool {
-    rustix::io::Errno::from_io_error(error) == Some(rustix::io::Errno::IO)
+    use rustix::io::Errno;
+    match Errno::from_io_error(error) {
+        // Linux file systems report a wrong checksum as `EBADMSG`, and other corruption as `EUCLEAN`.
+        Some(Errno::IO | Errno::BADMSG) => true,
+        #[cfg(target_os = "linux")]
+        Some(Errno::UCLEAN | Errno::NODATA) => true,
+        _ => false,
+    }
 }
 
 /// Fills `bytes` from `offset`. Returns the offsets of the blocks that were unreadable twice, and replaced.
@@ -62,5 +69,12 @@ mod tests {
         assert!(bytes.iter().zip(expected).all(|(byte, expected)| *byte == expected));
         assert!(read_around(read, bad.end, &mut bytes).unwrap().is_empty());
         assert!(read_around(|_, _| Err(io::ErrorKind::NotFound.into()), 0, &mut bytes).is_err());
+    }
+
+    #[test]
+    fn corrupt_metadata_counts_as_a_device_error() {
+        use rustix::io::Errno;
+        assert!([Errno::IO, Errno::BADMSG].iter().all(|it| is_device_error(&(*it).into())));
+        assert!(!is_device_error(&Errno::ACCESS.into()));
     }
 }

@@ -2,6 +2,7 @@
 
 use super::StoreError;
 use crate::durable;
+use crate::journal::is_device_error;
 use quorate_base::hash::checksum;
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -152,6 +153,14 @@ pub(super) fn remove_leftovers(
         leftovers.extend(list(path)?.into_iter().filter(|(_, name)| is_unnamed(name)));
     }
     leftovers.iter().try_for_each(|(path, _)| {
-        fs::remove_file(path).map_err(|e| StoreError::io("remove", path, e))
+        remove_obsolete(path).map_err(|e| StoreError::io("remove", path, e))
     })
+}
+
+/// Removes a file that nothing names. One whose inode is damaged cannot be removed, and does no harm.
+pub(super) fn remove_obsolete(path: &Path) -> std::io::Result<()> {
+    match fs::remove_file(path) {
+        Err(e) if e.kind() == ErrorKind::NotFound || is_device_error(&e) => Ok(()),
+        removed => removed,
+    }
 }

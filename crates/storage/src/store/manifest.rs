@@ -180,12 +180,9 @@ pub(super) fn switch(dir: &Path, Prepared { version, spare }: Prepared) -> Resul
     let _ = fs::remove_file(dir.join(SPARE));
     let _ = fs::write(dir.join(SPARE), spare);
     match version.checked_sub(1).map(|older| dir.join(name(older))) {
-        Some(older) => match fs::remove_file(&older) {
-            Err(e) if e.kind() != ErrorKind::NotFound => {
-                Err(StoreError::fatal("remove", &older, e))
-            }
-            _ => Ok(()),
-        },
+        Some(older) => {
+            files::remove_obsolete(&older).map_err(|e| StoreError::fatal("remove", &older, e))
+        }
         None => Ok(()),
     }
 }

@@ -100,7 +100,7 @@ const UNORDERED: &[(&str, &str, &str)] = &[
         "the ids found are sorted before anything is closed",
     ),
     ("users/rights.rs", "connected", "the ids found are sorted before anything is closed"),
-    ("node-context/src/command.rs", "by_name", "the commands found are sorted by name"),
+    ("command.rs", "by_name", "the commands found are sorted by name"),
     (
         "eventual_requests/routing.rs",
         "connected",
