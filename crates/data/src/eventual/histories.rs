@@ -255,8 +255,9 @@ fn whole_history(table: &dyn Table, place: u64) -> Option<Vec<Pair>> {
     for KeyHistory { key, history, .. } in &histories.keys {
         let entry = decode_record(key, &table.get(&record_key(place, key)).ok()??)?;
         // The damage may hide further deltas, without which the increments do not add up to the value.
-        let adds_up = || history.cell(Kind::String, b"").value().as_deref() == entry.value();
-        (entry.kind() == Kind::String && (!may_have_deltas || adds_up())).then_some(())?;
+        let mut cells = history.values().filter(|(kind, ..)| *kind == Kind::String);
+        let adds_up = cells.any(|(.., cell)| cell.value().as_deref() == entry.value());
+        (entry.kind() == Kind::String && (!may_have_deltas || adds_up)).then_some(())?;
     }
     Some(pairs)
 }
