@@ -446,13 +446,16 @@ fn flush(
 
 /// Ends an attempt that has achieved nothing. If even an intact peer cannot help, it replaces the replica.
 pub(crate) fn give_up(worker: &mut Stack<impl ReplicaHost>, shard: ShardId, is_peer_intact: bool) {
-    // A retired replica needs its table to hand on the writes of lost batches, which takes a few rounds.
-    let is_handing_on =
-        worker.replicas.shards.listed(shard).is_some_and(|it| it.state == EventualState::Retired)
-            && !has_asked_all(worker, shard);
-    if is_peer_intact && has_lasted(worker, shard) && !is_handing_on {
+    if is_peer_intact && has_lasted(worker, shard) && !is_handing_on(worker, shard) {
         abandon_table(worker, shard, "its table stays unreadable");
     } else {
         fail(worker, shard);
     }
+}
+
+/// Whether a retired replica still needs its table, to hand on the writes of its lost batches.
+fn is_handing_on(worker: &mut Stack<impl HasReplicas>, shard: ShardId) -> bool {
+    let now = worker.cx.turn.now.mono;
+    worker.replicas.shards.listed(shard).is_some_and(|it| it.state == EventualState::Retired)
+        && repair(worker, shard).hand_on_pause(now) < LASTING_MS / 2
 }

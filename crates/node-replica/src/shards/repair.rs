@@ -131,6 +131,8 @@ pub struct Repair {
     has_saved_memory: bool,
     /// Since when every attempt has found all other replicas linked.
     all_linked_since: Option<Millis>,
+    /// When a retired replica last offered writes, or first found that no peer can repair it.
+    handed_on_at: Option<Millis>,
 }
 
 impl Repair {
@@ -140,6 +142,7 @@ impl Repair {
             blocked_after: None,
             since: now,
             all_linked_since: None,
+            handed_on_at: None,
             step: Step::Pausing,
             attempt: 0,
             until: now,
@@ -167,6 +170,16 @@ impl Repair {
     pub(crate) fn note_links(&mut self, are_all_linked: bool, now: Millis) -> Millis {
         self.all_linked_since = are_all_linked.then(|| self.all_linked_since.unwrap_or(now));
         self.all_linked_since.map_or(0, |since| now - since)
+    }
+
+    /// Notes that a retired replica has offered some of its writes.
+    pub(crate) fn on_handed_on(&mut self, now: Millis) {
+        self.handed_on_at = Some(now);
+    }
+
+    /// Returns for how long a retired replica has offered nothing, counting from the first call.
+    pub(crate) fn hand_on_pause(&mut self, now: Millis) -> Millis {
+        now - *self.handed_on_at.get_or_insert(now)
     }
 
     pub(crate) fn step(&self) -> &Step {

@@ -399,6 +399,9 @@ pub fn on_offer_answered(
             if stretch.batches.is_empty() {
                 return drop_after_lost_batch(worker, shard, seen);
             }
+            if let Some(repair) = worker.replicas.shards[shard].damage.repair_mut() {
+                repair.on_handed_on(worker.cx.turn.now.mono);
+            }
             replicator(worker).post_offer(from, shard, stretch.batches);
         }
         Ok(stretch) if adopts => replicator(worker).post_offer(from, shard, stretch.batches),
@@ -408,7 +411,7 @@ pub fn on_offer_answered(
         Ok(_) => {}
         // The salvaged backlog is loaded again, without that batch.
         Err(_) if !worker.replicas.shards.is_serving(shard) => {
-            replicator(worker).end_local_replica(shard)
+            replicator(worker).end_local_replica(shard);
         }
         Err(error) => _ = on_failed_use(worker, shard, &error),
     }
