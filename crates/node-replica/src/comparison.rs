@@ -246,7 +246,7 @@ fn on_verdict(
             worker.cx.turn.effects.push(Effect::Damage(format!(
                 "the replicas of shard {shard} differ, and no content has a majority. Start any \
              replicas that are down, or restore a backup"
-            )))
+            )));
         }
         Verdict::Equal | Verdict::Undecided => {}
     }

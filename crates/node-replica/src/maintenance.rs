@@ -241,7 +241,7 @@ fn expire<H: ReplicaHost>(worker: &mut Stack<H>, is_paused: bool) {
         return;
     }
     let (count, first, mut limit) =
-        (worker.replicas.shards.len(), worker.replicas.maintenance.expiring, EXPIRE_KEYS_MAX);
+        (worker.replicas.shards.id_count(), worker.replicas.maintenance.expiring, EXPIRE_KEYS_MAX);
     for shard in (0..count).map(|step| ((first + step) % count) as ShardId) {
         bound_turn(worker);
         let now = worker.cx.turn.now.wall;
@@ -284,7 +284,7 @@ fn sweep<H: ReplicaHost>(worker: &mut Stack<H>, interval_over: bool, is_paused: 
     if !may_expire(worker, is_paused) {
         return;
     }
-    let (count, first) = (worker.replicas.shards.len(), worker.replicas.maintenance.sweeping);
+    let (count, first) = (worker.replicas.shards.id_count(), worker.replicas.maintenance.sweeping);
     let mut reading = worker
         .replicas
         .shards
@@ -630,7 +630,7 @@ impl Maintainer<'_> {
         if self.turn.now.mono < self.maintenance.budget.no_warming_until {
             return;
         }
-        let count = self.shards.len();
+        let count = self.shards.id_count();
         let headroom = (self.maintenance.budget.share(self.config.memory_bytes_max) / 10 * 9)
             .checked_sub(self.shards.memory_bytes());
         let Some(headroom) = headroom.filter(|_| !self.stopping) else { return };

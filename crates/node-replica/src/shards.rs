@@ -91,13 +91,13 @@ impl Shards {
     }
 
     /// Returns the number of shard ids.
-    pub fn len(&self) -> usize {
+    pub fn id_count(&self) -> usize {
         self.logs.0.len()
     }
 
     /// Grows the tables to at least `count` ids.
     pub(crate) fn grow(&mut self, count: usize) {
-        let count = self.len().max(count);
+        let count = self.id_count().max(count);
         self.logs.0.resize_with(count, || None);
         self.commits.resize(count, 0);
         self.waiting.resize_with(count, VecDeque::new);

@@ -601,7 +601,7 @@ pub(crate) fn reply_explanation(worker: &mut WorkerState, meta: ShardId, shard: 
             reply.error(
                 b"ERR The meta group is not placed like other shards: it has up to five voters, \
                   on nodes that hold data, in as many regions and zones as there are",
-            )
+            );
         }
         (Ok(None), SpaceKind::Strong) => reply.error(
             b"ERR No leader of this shard has reported yet, or there is no such shard; `quorate \

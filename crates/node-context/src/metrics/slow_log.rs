@@ -30,7 +30,7 @@ impl SlowLog {
         self.kept.iter().rev().take(count).cloned().collect()
     }
 
-    pub fn len(&self) -> usize {
+    pub fn entry_count(&self) -> usize {
         self.kept.len()
     }
 

@@ -142,7 +142,7 @@ impl Unloader<'_> {
     /// Returns the freed bytes.
     fn unload(&mut self, excess: usize) -> usize {
         let (now, count, next) =
-            (self.turn.now.wall, self.shards.len() as ShardId, self.budget.next);
+            (self.turn.now.wall, self.shards.id_count() as ShardId, self.budget.next);
         let may_unload = |it: &ShardId| {
             self.shards.db.get(*it).is_some_and(Keyspace::may_unload) && self.shards.is_serving(*it)
         };

@@ -536,7 +536,7 @@ pub(crate) fn submit_transaction(worker: &mut WorkerState, mut what: Transaction
 
 /// Accepts a transaction whose coordinator's home is this worker.
 pub(crate) fn on_transaction(worker: &mut WorkerState, what: TransactionRequest) {
-    if what.division.coordinator() as usize >= worker.replicas.shards.len() {
+    if what.division.coordinator() as usize >= worker.replicas.shards.id_count() {
         return membership(worker).keep_early(Message::Transaction(Box::new(what)));
     }
     if driver(worker).is_second(&what) {

@@ -357,7 +357,7 @@ fn follow_places(worker: &mut WorkerState, map: &ClusterMap) {
     worker.replicas.shards.db.set_map(config.map.clone());
     worker.cx.config = Arc::new(config);
     worker.replicas.maintenance.reschedule_all();
-    let first_new = worker.replicas.shards.len();
+    let first_new = worker.replicas.shards.id_count();
     hosting(worker).fill_absent(first_new);
     follow_replica_sets(worker);
     let early = worker.control.dynamic.as_mut().map(|dynamic| std::mem::take(&mut dynamic.early));
@@ -466,7 +466,7 @@ pub(crate) fn on_convert(worker: &mut WorkerState, cluster: Cluster) {
     worker.sessions.user_fetch = UserFetch::new(&worker.cx.config);
     worker.replicas.become_replicated();
     worker.replicas.shards.db.set_map(places);
-    let first_new = worker.replicas.shards.len();
+    let first_new = worker.replicas.shards.id_count();
     hosting(worker).fill_absent(first_new);
     follow_replica_sets(worker);
     for shard in worker.replicas.shards.ids() {

@@ -167,7 +167,7 @@ pub(crate) fn resend(worker: &mut WorkerState, shard: ShardId, ticket: u64, to: 
         // The keys must be checked again on their new shard first.
         return worker.cx.turn.replies.push((request.0, ShardAnswer::Elsewhere(to).encode()));
     }
-    if to as usize >= worker.replicas.shards.len() {
+    if to as usize >= worker.replicas.shards.id_count() {
         // This node has not received the map with that shard yet.
         let until = worker.cx.turn.now.mono + REQUEST_MS;
         if let Some(dynamic) = &mut worker.control.dynamic {
@@ -180,7 +180,7 @@ pub(crate) fn resend(worker: &mut WorkerState, shard: ShardId, ticket: u64, to: 
 
 /// Retries or times out requests for unknown shards. Runs periodically and on each new map.
 pub(crate) fn retry_unroutable(worker: &mut WorkerState) {
-    let (now, known) = (worker.cx.turn.now.mono, worker.replicas.shards.len());
+    let (now, known) = (worker.cx.turn.now.mono, worker.replicas.shards.id_count());
     let Some(dynamic) = worker.control.dynamic.as_mut().filter(|d| !d.unroutable.is_empty()) else {
         return;
     };

@@ -53,7 +53,7 @@ pub(crate) fn answer(
         Question::Spikes(_) => Answer::Spikes(worker.cx.metrics.spikes.clone()),
         Question::ForgetSpikes(events) => Answer::Spikes(worker.cx.metrics.spikes.take(events)),
         Question::SlowLog(count) => Answer::Slow(worker.cx.metrics.slow_log.newest(*count)),
-        Question::SlowLogLen => Answer::Count(worker.cx.metrics.slow_log.len() as u64),
+        Question::SlowLogLen => Answer::Count(worker.cx.metrics.slow_log.entry_count() as u64),
         Question::Denials(count) => Answer::Denials(worker.sessions.clients.denials.newest(*count)),
         Question::ForgetDenials => {
             worker.sessions.clients.denials.clear();

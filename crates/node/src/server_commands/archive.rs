@@ -30,7 +30,7 @@ pub(super) fn archive(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]])
     let (verb, rest) = (args[2], &args[3..]);
     let numbers: Vec<u64> = rest.iter().map_while(|arg| number(arg)).collect();
     let shard = numbers.first().copied();
-    let is_known = shard.is_some_and(|shard| shard < worker.replicas.shards.len() as u64);
+    let is_known = shard.is_some_and(|shard| shard < worker.replicas.shards.id_count() as u64);
     let knows_copies = worker.cx.topology.has_eventual;
     let mut ask = |verb: &[u8]| match shard.filter(|_| is_known) {
         Some(shard) => {
@@ -68,7 +68,7 @@ pub(super) fn archive(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]])
             conn.reply().bulk(&rules.map(|map| map.encode()).unwrap_or_default());
         }
         (0, _) if is_word(verb, "history") => {
-            conn.reply().bulk(&worker.replicas.backup_history.encode())
+            conn.reply().bulk(&worker.replicas.backup_history.encode());
         }
         (0, _) if is_word(verb, "databases") => {
             conn.reply().bulk(worker.cx.databases.numbers.show().as_bytes());

@@ -109,10 +109,10 @@ fn send_answer(worker: &mut WorkerState, asker: Asker, answer: Answer) {
     match asker {
         Asker::Job(worker_id, job) if worker_id == worker.cx.id => on_answer(worker, job, answer),
         Asker::Job(worker_id, job) => {
-            worker.cx.turn.send(worker_id, Message::Answer { job, answer })
+            worker.cx.turn.send(worker_id, Message::Answer { job, answer });
         }
         Asker::Node(inquirer) => {
-            inquirer.answer(&mut worker.cx.links, worker.cx.config.workers, answer)
+            inquirer.answer(&mut worker.cx.links, worker.cx.config.workers, answer);
         }
     }
 }

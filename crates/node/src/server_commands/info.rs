@@ -47,7 +47,7 @@ const SECTIONS: &[(&str, bool, Section)] = &[
     ("Errorstats", true, error_stats),
     ("Latencystats", false, latency_stats),
     ("Cluster", true, |w, _, out| {
-        line(out, "cluster_enabled", u8::from(w.cx.topology.in_cluster()))
+        line(out, "cluster_enabled", u8::from(w.cx.topology.in_cluster()));
     }),
     ("Keyspace", true, keyspace),
     ("Quorate", true, quorate),

@@ -338,7 +338,7 @@ pub(crate) fn tick(worker: &mut WorkerState, shard: ShardId) {
         due.push(member.request.reply_to);
     }
     due.into_iter().for_each(|reply_to| {
-        answer_gateway(worker, shard, reply_to, ShardAnswer::Pending.encode())
+        answer_gateway(worker, shard, reply_to, ShardAnswer::Pending.encode());
     });
 }
 

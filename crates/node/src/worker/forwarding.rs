@@ -46,7 +46,7 @@ pub(crate) fn on_client_request(
     proto: Proto,
     body: Body,
 ) {
-    if (shard as usize) < worker.replicas.shards.len() {
+    if (shard as usize) < worker.replicas.shards.id_count() {
         return on_named_request(worker, shard, origin, proto, body, None, None);
     }
     let requested = Requested { shard, origin, proto, body };
@@ -60,7 +60,7 @@ pub(crate) fn on_ordered_request(
     requested: Requested,
     ordering: Ordering,
 ) {
-    if (requested.shard as usize) >= worker.replicas.shards.len() {
+    if (requested.shard as usize) >= worker.replicas.shards.id_count() {
         return membership(worker).keep_early(Message::Ordered(Box::new(requested), ordering));
     }
     let Requested { shard, origin, proto, body } = requested;

@@ -330,7 +330,7 @@ fn first_target(worker: &WorkerState, request: &Unsent, shards: &[ShardId]) -> O
         |args: &Args| worker.cx.commands.get(args.first()).is_some_and(|it| it.is(flag::SCRIPT));
     let contended = match request.route {
         Route::Shard(shard) => {
-            return ((shard as usize) < worker.replicas.shards.len())
+            return ((shard as usize) < worker.replicas.shards.id_count())
                 .then_some(Target { shard, ..Target::default() });
         }
         Route::Contended(shard) => {
@@ -670,7 +670,7 @@ fn execute_unordered(worker: &mut WorkerState, origin: Origin, request: Unsent) 
         route = Route::Shard(worker.replicas.shards.db.map().place(key).shard);
     }
     let body = match route {
-        Route::Shard(shard) if (shard as usize) < worker.replicas.shards.len() => {
+        Route::Shard(shard) if (shard as usize) < worker.replicas.shards.id_count() => {
             return request_elsewhere(worker, shard, (origin, proto, body.into_local()));
         }
         _ => body,

@@ -158,7 +158,7 @@ fn on_worker_message(worker: &mut WorkerState, from: NodeId, message: PeerMessag
             notifier(worker).on_listening(from, worker_id, listening);
         }
         PeerMessage::Track { ticket, worker: worker_id } => {
-            notifier(worker).on_track(from, worker_id, ticket)
+            notifier(worker).on_track(from, worker_id, ticket);
         }
         PeerMessage::Tracked { ticket, by, of } => on_tracked(worker, from, ticket, by, of),
         PeerMessage::Changed { all, keys } => {
@@ -278,7 +278,7 @@ fn on_shard_message(worker: &mut WorkerState, from: NodeId, shard: ShardId, mess
         PeerMessage::Map(bytes) => on_map(worker, from, &bytes),
         PeerMessage::Report(report) => scheduler(worker).on_report(*report),
         PeerMessage::SwapReady(ready) => {
-            worker.sessions.swaps.on_ready(&worker.cx.swapping, from, ready)
+            worker.sessions.swaps.on_ready(&worker.cx.swapping, from, ready);
         }
         PeerMessage::Order(order) => on_order(worker, order),
         PeerMessage::Claim { reaches } => on_claim(worker, from, shard, &reaches),

@@ -82,7 +82,7 @@ pub(crate) fn release_replies(worker: &mut WorkerState) {
                 reply_to_change(worker, conn, reply_id, &answer);
             }
             Sequel::Swapped(conn, reply_id) => {
-                on_reply(worker, conn, reply_id, b"+OK\r\n".to_vec())
+                on_reply(worker, conn, reply_id, b"+OK\r\n".to_vec());
             }
             Sequel::Settle(id) => settle_after_definitions(worker, id),
         }
