@@ -8,9 +8,10 @@ use crate::charter::{Charter, MemberId};
 use crate::mac::{CheckpointMac, Mac, MacKey};
 use crate::outbox::Outbox;
 use crate::piece::Piece;
+use crate::redo::Redo;
 use crate::wire::Message;
 use quorate_base::{Index, Millis};
-use quorate_data::table::{Flush, KeyRange, TableOp};
+use quorate_data::table::{Flush, KeyRange, Table, TableOp};
 
 /// Pieces of a peer that end early, in one attempt to rebuild a byzantine table.
 /// At the bound: the next attempt begins, so that a liar cannot prolong one forever.
@@ -96,24 +97,30 @@ impl MacDownload {
         }
     }
 
-    /// Adds at most one piece. Returns the flush that installs a verified checkpoint. `read_own` fails with
-    /// the end of the unreadable range.
+    /// Adds at most one piece. Returns the flush that installs a verified checkpoint.
     pub(crate) fn advance(
         &mut self,
         now: Millis,
         charter: &Charter,
-        read_own: impl Fn(Index, &[u8]) -> Result<Piece, Vec<u8>>,
+        own: Option<(&dyn Table, Option<&Redo>)>,
         out: &mut Outbox,
     ) -> Option<Flush> {
         let attempt = self.attempts.last_mut()?;
+        let checkpoint = attempt.goal.expected.mark.applied;
         let outcome = if let Some(piece) = attempt.received.take() {
             let is_enough = piece.next.is_empty() || piece.next >= attempt.missing.to;
             attempt.short_pieces += usize::from(!is_enough && piece.is_short(charter));
-            attempt.add(self.key, &piece.cut_at(&attempt.missing.to, charter))
+            let mut piece = piece.cut_at(&attempt.missing.to, charter);
+            if let Some(own) = own {
+                piece = piece.updated_from(own, checkpoint, charter);
+            }
+            attempt.add(self.key, &piece)
         } else if attempt.asked > 0 {
             attempt.ask(now, self.timeout_ms, out)
         } else {
-            match read_own(attempt.goal.expected.mark.applied, &attempt.missing.from) {
+            let own = own.ok_or(KeyRange::all().to);
+            match own.and_then(|it| Piece::read_at(it, checkpoint, &attempt.missing.from, charter))
+            {
                 Ok(piece) => attempt.add(self.key, &piece),
                 Err(end) => {
                     attempt.missing.to = end;

@@ -71,6 +71,35 @@ impl Piece {
         }
     }
 
+    /// Brings a piece of another checkpoint closer to `checkpoint`, with the keys that the damaged `table`
+    /// can still read one by one, because intact files have changed them.
+    pub(crate) fn updated_from(
+        self,
+        (table, redo): (&dyn Table, Option<&Redo>),
+        checkpoint: Index,
+        charter: &Charter,
+    ) -> Self {
+        let redo = redo.filter(|redo| redo.mark().applied == checkpoint);
+        if self.mark.applied == checkpoint || redo.is_none() && checkpoint != table.mark().applied {
+            return self;
+        }
+        let mut pairs = BTreeMap::from_iter(self.pairs().map(|(key, it)| (key.to_vec(), Some(it))));
+        let to = if self.next.is_empty() { KeyRange::all().to } else { self.next.clone() };
+        table.surviving_pairs(&KeyRange { from: self.from.clone(), to }, &mut |key, _| {
+            pairs.entry(key.to_vec()).or_default();
+        });
+        let mut updated = Self { next: self.next.clone(), ..Self::new(table.mark(), &self.from) };
+        pairs.into_iter().all(|(key, theirs)| {
+            let own = table.get(&key);
+            let value = own.as_ref().map_or(theirs, Option::as_deref);
+            value.is_none_or(|value| updated.push(&key, value, charter))
+        });
+        match redo {
+            Some(redo) => updated.changed_by(redo, charter),
+            None => updated,
+        }
+    }
+
     /// Drops the keys from `end` on.
     pub(crate) fn cut_at(self, end: &[u8], charter: &Charter) -> Self {
         if end > HEAD_KEY || !self.covers(end) {

@@ -17,7 +17,7 @@ use crate::piece::Piece;
 use crate::redo::Redo;
 use crate::wire::Message;
 use quorate_base::{Index, Millis};
-use quorate_data::table::{Flush, KeyRange, Table, TableError, TableOp};
+use quorate_data::table::{Flush, Table, TableError, TableOp};
 use std::collections::BTreeMap;
 
 /// Charter timeouts that a snapshot may go without progress.
@@ -205,10 +205,7 @@ impl Download {
     ) -> Option<Downloaded> {
         self.fallback.take_if(|it| it.has_failed());
         if let Some(fallback) = &mut self.fallback {
-            let read_own = |at, from: &[u8]| {
-                Piece::read_at(damaged.ok_or(KeyRange::all().to)?, at, from, charter)
-            };
-            let flush = fallback.advance(now, charter, read_own, out)?;
+            let flush = fallback.advance(now, charter, damaged, out)?;
             // The replica may have overtaken the checkpoint by executing blocks.
             return macs.iter().any(|it| it.mark == flush.mark).then_some(Downloaded::ByMac(flush));
         }

@@ -254,3 +254,22 @@ fn a_replica_that_is_behind_supplies_keys_that_have_not_changed() {
     assert_eq!(world.call(WRITER, command(&repeated("EXISTS", "l:#", 0..100)), false), ":100|");
     assert_eq!(world.call(WRITER, command("INCR l:count"), false), ":61|");
 }
+
+#[test]
+fn a_replica_that_is_behind_supplies_a_range_whose_changes_are_in_intact_files() {
+    let mut world = filled();
+    let old = world.nodes[3].disk.table.pairs();
+    world.crash(3, usize::MAX);
+    world.call(WRITER, command(&repeated("MSET", "l:# w", 50..150)), false);
+    (0..40).for_each(|_| drop(world.call(WRITER, command("INCR l:count"), false)));
+    world.run(50);
+    for at in 0..3 {
+        world.crash(at, usize::MAX);
+        let range = KeyRange { from: old[10].0.clone(), to: old[90].0.clone() };
+        world.nodes[at].disk.table.damage_old_file(&old, range);
+    }
+    (0..4).for_each(|at| world.start(at));
+    assert!(world.run_until(120_000, is_repaired));
+    assert_eq!(world.call(WRITER, command(&repeated("EXISTS", "l:#", 0..150)), false), ":150|");
+    assert_eq!(world.call(WRITER, command("INCR l:count"), false), ":61|");
+}
