@@ -66,7 +66,7 @@ impl Generation {
     }
 
     /// Opens the tree in `path`, and changes nothing. Only the files of an older release's manifest
-    /// must be readable.
+    /// must exist, and are read.
     pub(super) fn open(
         (shard, number): (ShardId, u64),
         path: PathBuf,
@@ -95,7 +95,6 @@ impl Generation {
             let parts = files.into_iter().map(|listed| open_part(&dir, listed));
             runs.push(Run { level, parts: parts.collect::<Result<_, _>>()? });
         }
-        runs.iter().for_each(Run::set_rooms);
         let generation = Self::new(number, dir, Runs::new(manifest.version, runs), manifest.state);
         generation.needs_manifest.store(needs_manifest, Relaxed);
         Ok(generation)
@@ -316,8 +315,18 @@ fn tree_dir(shard: ShardId, path: PathBuf, shared: &Arc<Shared>) -> Arc<TreeDir>
 fn open_part(dir: &Arc<TreeDir>, listed: Listed) -> Result<Part, StoreError> {
     let Listed { id, checksum, layout, holes } = listed;
     let path = files::table_path(&dir.path, id);
-    let layout = layout
-        .map_or_else(|| Layout::read(&path, id, &dir.shared), Ok)
-        .map_err(|error| StoreError::at_open(&dir.path, &path, error.into()))?;
-    Ok(Part { file: Arc::new(TableFile::open(dir, id, checksum, layout)), holes })
+    let fail = |cause| StoreError::at_open(&dir.path, &path, cause);
+    let file = match layout {
+        Some(layout) => TableFile::open(dir, id, checksum, layout),
+        None => {
+            let layout = Layout::read(&path, id, &dir.shared).map_err(|it| fail(it.into()))?;
+            let file = TableFile::open(dir, id, checksum, layout);
+            // The key range of another file would make this one's keys read as missing.
+            if file.is_another_file() {
+                return Err(fail(Cause::Checksum));
+            }
+            file
+        }
+    };
+    Ok(Part { file: Arc::new(file), holes })
 }

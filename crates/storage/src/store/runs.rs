@@ -113,19 +113,6 @@ impl Run {
         self.parts.iter().map(|part| part.file.layout.bytes).sum()
     }
 
-    /// Tells each file which keys its neighbours leave to it; see [`TableFile::bounds`].
-    pub(super) fn set_rooms(&self) {
-        let layout = |at: usize| self.parts.get(at).map(|part| &part.file.layout);
-        for (at, Part { file, .. }) in self.parts.iter().enumerate() {
-            let after = at.checked_sub(1).and_then(layout).map(|it| [&it.max[..], &[0]].concat());
-            let before = layout(at + 1).map(|it| it.min.clone());
-            file.set_room(
-                after.unwrap_or_else(|| file.layout.min.clone().min(vec![0; 8])),
-                before.unwrap_or_else(|| file.layout.max.clone().max(keys::END.to_vec())),
-            );
-        }
-    }
-
     /// Whether the run's Bloom filter has `key`; `None` if the filter is not in memory.
     pub(super) fn filter(&self, key: &[u8], hash: u64) -> Option<bool> {
         self.part_for(key).map_or(Some(false), |part| part.file.filter(hash))
@@ -134,7 +121,7 @@ impl Run {
     pub(super) fn pairs<'a>(&'a self, query: &'a Query) -> Source<'a> {
         let parts = self.parts_from(&query.stored.from);
         let parts =
-            parts[..parts.partition_point(|it| *it.file.bounds().0 < *query.stored.to)].iter();
+            parts[..parts.partition_point(|it| it.file.layout.min < query.stored.to)].iter();
         match query.order {
             Order::Ascending => Box::new(parts.flat_map(|part| Cursor::new(part, query))),
             Order::Descending => Box::new(parts.rev().flat_map(|part| Cursor::new(part, query))),
@@ -153,11 +140,11 @@ impl Run {
     }
 
     fn part_for(&self, key: &[u8]) -> Option<&Part> {
-        self.parts_from(key).first().filter(|part| part.file.bounds().0 <= key)
+        self.parts_from(key).first().filter(|part| *part.file.layout.min <= *key)
     }
 
     fn parts_from(&self, key: &[u8]) -> &[Part] {
-        &self.parts[self.parts.partition_point(|it| it.file.bounds().1 < key)..]
+        &self.parts[self.parts.partition_point(|it| *it.file.layout.max < *key)..]
     }
 }
 

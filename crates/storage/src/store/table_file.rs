@@ -1,9 +1,9 @@
 //! One immutable table file: its index and filter in memory, and verified reads of its blocks.
 //!
-//! A block is used only if the file's `sums` list it. Without them (a file of an older release, or
-//! after a power cut) a short file is verified against the manifest before its first read. A long
-//! one would stall that read, so it waits for the scrub or a compaction. Until then a block must
-//! pass its own checksum, and end with the key and sequence number that the index gives it.
+//! A block is used only if the file's `sums` list it. If a power cut has lost them, a short file is
+//! verified against the manifest before its first read. A long one would stall that read, so it waits
+//! for the scrub or a compaction. Until then a block must pass its own checksum, and end with the key
+//! and sequence number that the index gives it.
 
 use super::error::{Cause, ReadError};
 use super::failed_blocks::FailedBlocks;
@@ -49,8 +49,6 @@ pub(super) struct TableFile {
     has_sought_sums: Mutex<bool>,
     /// The file fails the manifest's checksum, and nothing tells which block is wrong.
     is_distrusted: AtomicBool,
-    /// The first and last key that its neighbours in the run leave to it.
-    room: OnceLock<(Vec<u8>, Vec<u8>)>,
     /// The file is damaged in a way that loses no pair.
     needs_rewrite: AtomicBool,
     is_surveyed: AtomicBool,
@@ -112,7 +110,6 @@ impl TableFile {
             sums: OnceLock::new(),
             has_sought_sums: Mutex::new(false),
             is_distrusted: AtomicBool::new(false),
-            room: OnceLock::new(),
             needs_rewrite: AtomicBool::new(false),
             is_surveyed: AtomicBool::new(false),
             damage: Mutex::new(None),
@@ -130,17 +127,10 @@ impl TableFile {
         file
     }
 
-    pub(super) fn set_room(&self, min: Vec<u8>, max: Vec<u8>) {
-        self.room.get_or_init(|| (min, max));
-    }
-
-    /// Returns its first and last key. An old manifest does not list them, so those of a distrusted file may
-    /// have come from another file.
-    pub(super) fn bounds(&self) -> (&[u8], &[u8]) {
-        match self.is_distrusted.load(Relaxed).then(|| self.room.get()).flatten() {
-            Some((min, max)) => (min, max),
-            None => (&self.layout.min, &self.layout.max),
-        }
+    /// Reads the whole file, and returns whether it is intact but not the one that the manifest lists.
+    pub(super) fn is_another_file(&self) -> bool {
+        matches!(self.verify(Medium::PageCache, &mut |_| true), Err(Cause::Checksum))
+            && layout::is_well_formed(&self.path(), &self.dir.shared)
     }
 
     /// Returns a range that contains all its keys.
@@ -150,7 +140,7 @@ impl TableFile {
 
     pub(super) fn range_of(&self, block: &BlockKeys) -> KeyRange {
         let next = |key: &Slice| [key, &[0][..]].concat();
-        let from = block.above.as_ref().map_or_else(|| self.bounds().0.to_vec(), next);
+        let from = block.above.as_ref().map_or_else(|| self.layout.min.clone(), next);
         keys::whole_groups(&from, &next(&block.last))
     }
 
@@ -323,7 +313,7 @@ impl TableFile {
     }
 
     fn all_keys(&self) -> BlockKeys {
-        BlockKeys { above: None, last: Slice::new(self.bounds().1) }
+        BlockKeys { above: None, last: Slice::new(&self.layout.max) }
     }
 
     fn index(&self) -> Result<&IndexBlock, Cause> {
