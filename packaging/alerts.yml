@@ -81,6 +81,11 @@ groups:
         annotations:
           summary: "Copies of space {{ $labels.space }} have held different data"
           action: "One is replaced by itself; copy_differs in the logs names its node. Check its disk and memory."
+      - alert: QuorateWritesLost
+        expr: quorate_write_losses_total > 0
+        annotations:
+          summary: "Damage on {{ $labels.instance }} may have destroyed eventual writes that no other node had"
+          action: "Its log names the shards. Check their data and the disk. A restart of the node clears this."
       - alert: QuorateClockAhead
         expr: quorate_eventual_clock_ahead_seconds > 0
         annotations:

@@ -80,6 +80,8 @@ pub struct WorkerStatus {
     pub turned_away: bool,
     /// Rare-path counters.
     pub reached: Reached,
+    /// See [`NodeStatus::write_losses`].
+    pub write_losses: u64,
     /// The messages that residency rules have blocked.
     pub blocked_messages: u64,
     /// The last change of the users; only one worker tracks it.
@@ -238,6 +240,7 @@ impl NodeStatus {
                 all.map.as_deref(),
             ),
             user_change: all.user_change,
+            write_losses: all.write_losses,
             scrub: runtime.as_ref().and_then(|runtime| runtime.scrub),
             shards: all.shards,
             certificates: runtime.map_or(Vec::new(), |runtime| runtime.certificates),
@@ -454,5 +457,6 @@ impl WorkerStatus {
         self.turned_away |= other.turned_away;
         self.blocked_messages += other.blocked_messages;
         self.reached.add(&other.reached);
+        self.write_losses += other.write_losses;
     }
 }

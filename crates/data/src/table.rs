@@ -12,6 +12,7 @@ pub use digest::Digest;
 pub use patch::Patch;
 pub use ranges::{KeyRange, KeyRanges};
 
+use crate::keyspace::flush::{BACKLOG_PREFIX, HISTORY_PREFIX};
 use crate::keyspace::loading::take_from;
 use crate::keyspace::size_estimate::weigh;
 use quorate_base::codec::{Reader, put_bytes, put_varint};
@@ -35,6 +36,10 @@ pub const ELEMENT_PREFIX_BYTES: usize = 17;
 /// The keys of one byte under which a shard has its own records. A table may keep a second copy of each, so
 /// that [`Table::get`] succeeds where a scan fails. No [`TableOp::DeletePrefix`] covers one.
 pub const DUPLICATED_KEYS: std::ops::RangeInclusive<u8> = 0x80..=0x92;
+
+/// The prefixes of an eventual replica's backlog and CRDT histories. Either can stand in for the other
+/// as the only record of an unsent write, so no table file may have values of both.
+pub const SEPARATED_PREFIXES: [&[u8]; 2] = [BACKLOG_PREFIX, HISTORY_PREFIX];
 
 /// Reads one shard's durable state as of its last completed [`Flush`].
 pub trait Table: Send {

@@ -52,6 +52,7 @@ pub struct Turn {
     /// Formats and parses the request ids that clients see.
     pub request_ids: RequestIds,
     reached: Reached,
+    write_losses: u64,
 }
 
 /// The real time and randomness, saved while a [`ScriptInputs`] overrides them.
@@ -81,6 +82,7 @@ impl Turn {
             traffic: Traffic::default(),
             request_ids: RequestIds::default(),
             reached: Reached::default(),
+            write_losses: 0,
         }
     }
 
@@ -179,6 +181,17 @@ impl Turn {
         peer: Option<NodeId>,
     ) {
         self.effects.push(Effect::Shard(ShardEvent { shard, kind, peer }));
+    }
+
+    /// Logs and counts that a replica has given up writes, because damage has left no copy of them.
+    pub fn report_write_loss(&mut self, text: String) {
+        self.write_losses += 1;
+        self.effects.push(Effect::Damage(text));
+    }
+
+    /// Returns the number of such reports since the worker began.
+    pub fn write_losses(&self) -> u64 {
+        self.write_losses
     }
 
     /// Records that a rare path was reached.

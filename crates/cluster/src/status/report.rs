@@ -85,6 +85,8 @@ pub struct NodeStatus {
     pub user_change: Option<UserChangeStatus>,
     /// The last completed pass of the scrub; `None` before the first since the node started.
     pub scrub: Option<ScrubStatus>,
+    /// How often since its start the node has given up eventual writes, because damage left no copy of them.
+    pub write_losses: u64,
 }
 
 /// A pass of the scrub, which verifies all table files.

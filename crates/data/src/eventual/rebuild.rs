@@ -11,8 +11,8 @@ use super::history::History;
 use crate::keyspace::Keyspace;
 use crate::keyspace::effects::Recorder;
 use crate::place::place_hash;
-use crate::table::TableError;
 use crate::value::entry::{Coll, Entry, Kind};
+use crate::value::sorted::Val;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -28,12 +28,12 @@ impl Keyspace {
         next: Option<&[u8]>,
         seen: &VersionVector,
         is_former: impl Fn(ReplicaId) -> bool,
-    ) -> Result<Vec<Arc<Vec<u8>>>, TableError> {
+    ) -> Vec<Arc<Vec<u8>>> {
         let eventual = self.eventual().expect(IS_EVENTUAL);
         let past =
             next.map_or_else(|| eventual.seen.clone(), |it| Batch::own(it).context().clone());
         let Some(last) = past.dots().find(|dot| is_former(dot.replica) && !seen.has(*dot)) else {
-            return Ok(Vec::new());
+            return Vec::new();
         };
         let is_lost = |dot: &Dot| dot.replica == last.replica && *dot <= last && !seen.has(*dot);
         let mut keys = BTreeMap::from([(last, BTreeSet::new())]);
@@ -52,51 +52,64 @@ impl Keyspace {
             out.begin_eventual_batch();
             for key in keys {
                 let place = place_hash(self.index.seed(), &key);
-                self.fetch(place, &key)?;
-                let history = self.eventual().expect(IS_EVENTUAL).histories.get(place, &key);
-                if let Some((entry, history)) = self.peek(place, &key).zip(history) {
-                    record(&mut out, dot, entry, history);
+                let is_readable = self.fetch(place, &key).is_ok();
+                let entry = self.peek(place, &key).filter(|_| is_readable);
+                if let Some(history) =
+                    self.eventual().expect(IS_EVENTUAL).histories.get(place, &key)
+                    && (entry.is_some() || !is_readable)
+                {
+                    record(&mut out, dot, (&key, entry), history);
                 }
             }
             batches.push(Arc::new(out.take()));
             context.add(dot);
         }
-        Ok(batches)
+        batches
     }
 }
 
-/// Records what is left of the writes that the batch `dot` has made to a key.
-fn record(out: &mut Recorder, dot: Dot, entry: &Entry, history: &History) {
-    let (key, expiry, coll) = (entry.key(), entry.expiry(), entry.coll());
-    let cells = history.values().filter(|(kind, ..)| *kind == entry.kind());
-    let writes = cells.flat_map(|(_, sub, cell)| cell.written_by(dot).map(move |it| (sub, it)));
-    let mut is_open = false;
-    for (sub, written) in writes {
-        let shown = coll.map_or_else(|| entry.value(), |coll| coll.get(sub)).unwrap_or_default();
-        if entry.kind() != Kind::String && !std::mem::replace(&mut is_open, true) {
+/// Records what is left of the writes that the batch `dot` has made to a key. If the key is unreadable,
+/// those are the writes whose values its history holds.
+fn record(out: &mut Recorder, dot: Dot, (key, entry): (&[u8], Option<&Entry>), history: &History) {
+    let only_kind =
+        || history.values().next().map(|it| it.0).filter(|it| !history.has_other_than(*it));
+    let Some(kind) = entry.map(Entry::kind).or_else(only_kind) else { return };
+    let expiry = entry.map_or_else(|| history.lifetime.until().flatten(), Entry::expiry);
+    let (coll, mut is_open) = (entry.and_then(Entry::coll), false);
+    for (_, sub, cell) in history.values().filter(|it| it.0 == kind) {
+        let mut writes = cell.written_by(dot).peekable();
+        let shown = writes.peek().and_then(|_| match (entry, coll) {
+            (_, Some(coll)) => Some(Val::from_slice(coll.get(sub).unwrap_or_default())),
+            (Some(entry), None) => entry.value().map(Val::from_slice),
+            (None, None) => cell.value(),
+        });
+        let Some(shown) = shown else { continue };
+        if kind != Kind::String && !std::mem::replace(&mut is_open, true) {
             out.inherits(expiry);
-            out.open(key, entry.kind(), false);
+            out.open(key, kind, false);
         }
-        let value = match written {
-            Written::Value(value) => value.unwrap_or(shown),
-            Written::Increment(by) => {
-                out.added(by, None);
-                if !is_open {
-                    out.keeps_expiry();
+        for written in writes {
+            let value = match written {
+                Written::Value(value) => value.unwrap_or(&shown),
+                Written::Increment(by) => {
+                    out.added(by, None);
+                    if !is_open {
+                        out.keeps_expiry();
+                    }
+                    &shown
                 }
-                shown
+            };
+            if is_open {
+                out.put(sub, value);
+            } else {
+                out.set(key, value, expiry, entry.is_some_and(Entry::is_raw), false, 0);
             }
-        };
-        if is_open {
-            out.put(sub, value);
-        } else {
-            out.set(key, value, expiry, entry.is_raw(), false, 0);
         }
     }
     if is_open {
         out.close(false, coll.map_or(0, Coll::encoding), &[]);
     }
-    if history.lifetime.is_set_by(dot) {
+    if history.lifetime.is_set_by(dot) && entry.is_some() {
         out.expire(key, expiry);
     }
 }

@@ -178,11 +178,11 @@ fn resume(worker: &mut Stack<impl HasReplicas>, shard: ShardId, name: ReplicaNam
     let Some((flush, blocked)) = flush else { return false };
     state(worker, shard).begin_resuming(name);
     worker.cx.turn.effects.push(Effect::Flush(flush));
-    worker.cx.turn.effects.push(Effect::Damage(format!(
+    worker.cx.turn.report_write_loss(format!(
         "no replica of shard {shard} is intact, so this one resumes with every write that any of them \
          can read. A write that none can read is lost; {blocked} later batches of writes depend on \
          such a one, and are dropped. Check the disk"
-    )));
+    ));
     true
 }
 

@@ -196,10 +196,10 @@ pub(crate) fn merge_when_idle(worker: &mut Stack<impl ReplicaHost>, shard: Shard
         return;
     } else if has_skipped {
         worker.replicas.shards.db.shard(shard).forget_key_count();
-        worker.cx.turn.effects.push(Effect::Damage(format!(
+        worker.cx.turn.report_write_loss(format!(
             "shard {shard} may have lost writes that no other replica had: some of its keys are \
              unreadable, and so are some of its unsent writes. All other writes are kept. Check the disk"
-        )));
+        ));
     }
     let may_get_more = is_cut
         || elements.as_ref().is_some_and(|it| !it.ranges.is_empty())

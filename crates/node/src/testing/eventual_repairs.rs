@@ -665,16 +665,51 @@ fn a_retired_replica_hands_on_the_keys_in_its_newer_file() {
         let mut cluster =
             with_lost_older_file(Config { backlog_bytes: 20_000, ..config(1) }, increments);
         cluster.advance(3_000);
-        for key in 0..100 {
-            at_once(&mut cluster, 1, &format!("SET e:k{key} {}", "x".repeat(500)), "+OK|");
-            cluster.advance(50);
-        }
-        assert_eq!(super::eventual::places(&cluster, SHARD, EventualState::Retired), [0]);
-        cluster.isolate(0, false);
-        cluster.advance(60_000);
-        settle(&mut cluster);
+        retire_first_and_reconnect(&mut cluster);
         everywhere(&mut cluster, "MGET e:n0 e:n1 e:new", "*3|$4|1101|$3|100|$1|2|");
     }
+}
+
+#[test]
+fn a_retired_replica_hands_on_its_writes_from_either_their_batches_or_their_histories() {
+    let (data, backlog, histories) = ((vec![0; 8], 0x80), (vec![0x84], 0x85), (vec![0x85], 0x86));
+    for lost in [vec![data, backlog], vec![histories]] {
+        let mut cluster = cold_with(Config { backlog_bytes: 20_000, ..config(1) });
+        cluster.isolate(0, true);
+        (101..=600).for_each(|sum| at_once(&mut cluster, 0, "INCR e:n0", &format!(":{sum}|")));
+        at_once(&mut cluster, 0, "INCRBY e:n1 5", ":105|");
+        at_once(&mut cluster, 0, "HINCRBY e:hash field 7", ":7|");
+        at_once(&mut cluster, 0, "SET e:unreadable 1", "+OK|");
+        flush(&mut cluster, 0);
+        let old = cluster.nodes[0].tables[SHARD as usize].pairs();
+        at_once(&mut cluster, 0, "INCR e:n0", ":601|");
+        flush(&mut cluster, 0);
+        cluster.crash(0);
+        let ranges = lost.iter().map(|(from, to)| KeyRange { from: from.clone(), to: vec![*to] });
+        for range in ranges.clone() {
+            cluster.nodes[0].tables[SHARD as usize].damage_old_file(&old, range);
+        }
+        cluster.restart(0);
+        ranges.for_each(|range| scrub(&mut cluster, 0, range));
+        cluster.advance(3_000);
+        at_once(&mut cluster, 1, "INCRBY e:n0 1000", ":1100|");
+        retire_first_and_reconnect(&mut cluster);
+        everywhere(&mut cluster, "MGET e:n0 e:n1", "*2|$4|1601|$3|105|");
+        everywhere(&mut cluster, "HGET e:hash field", "$1|7|");
+        let has_lost = cluster.nodes[0].workers[0].state.cx.turn.write_losses() > 0;
+        assert_eq!(has_lost, lost.len() > 1, "only the loss of batches costs writes");
+    }
+}
+
+fn retire_first_and_reconnect(cluster: &mut Cluster) {
+    for key in 0..100 {
+        at_once(cluster, 1, &format!("SET e:k{key} {}", "x".repeat(500)), "+OK|");
+        cluster.advance(50);
+    }
+    assert_eq!(super::eventual::places(cluster, SHARD, EventualState::Retired), [0]);
+    cluster.isolate(0, false);
+    cluster.advance(60_000);
+    settle(cluster);
 }
 
 #[test]

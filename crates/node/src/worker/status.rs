@@ -56,6 +56,7 @@ pub(crate) fn status(worker: &WorkerState, now: Time) -> WorkerStatus {
         stopping: worker.cx.stopping,
         turned_away: worker.cx.links.is_turned_away(),
         reached: reached(worker),
+        write_losses: worker.cx.turn.write_losses(),
         blocked_messages: worker.cx.links.fence.blocked,
         user_change: worker.sessions.user_change.as_ref().map(|change| {
             change.status(now.mono, worker.cx.links.farthest_ms(), &worker.cx.links.nodes)

@@ -131,6 +131,9 @@ fn page(survey: &Survey, problems: &[Problem], all_shards: bool, width: usize) -
         let lines = [line].into_iter().chain(comparisons(survey));
         section("Scrub", lines.flat_map(|line| line.wrapped(width)).collect());
     }
+    if let Some(line) = write_losses(survey) {
+        section("Lost writes", line.wrapped(width));
+    }
     if all_shards {
         section("Shards", shards(survey, width));
     }
@@ -383,6 +386,14 @@ fn scrub(survey: &Survey) -> Option<Line> {
         style,
         format!("{read} of tables read{nodes} within {}; {found} found", age(old)),
     ))
+}
+
+/// Names the nodes that have given up writes since they started.
+fn write_losses(survey: &Survey) -> Option<Line> {
+    let nodes = survey.answers().filter(|facts| facts.write_losses > 0);
+    let nodes = Vec::from_iter(nodes.map(|facts| format!("node {}", facts.node))).join(", ");
+    let text = format!("damage on {nodes} may have destroyed eventual writes; see the log there");
+    (!nodes.is_empty()).then(|| Line::new(Style::Warn, text))
 }
 
 /// Summarises the last comparisons of strong replicas.

@@ -43,6 +43,8 @@ pub(super) fn text(status: &NodeStatus) -> String {
     for one in &status.rare_paths {
         out.sample("rare_paths_total", &[("path", &one.path)], one.count);
     }
+    out.family("write_losses_total", "counter", "Times that unreadable writes were given up.");
+    out.sample("write_losses_total", &[], status.write_losses);
     if let Some(pass) = status.scrub {
         out.gauge("scrub_finished_seconds", "When the last scrub ended.", pass.finished_ms / 1_000);
         out.gauge("scrub_bytes", "Bytes that the last scrub read.", pass.bytes);

@@ -5,10 +5,12 @@ use super::layout::Layout;
 use super::runs::{BASE, Part};
 use super::sums::Medium;
 use super::table_file::{TableFile, TreeDir};
-use super::{StoreError, files};
+use super::{StoreError, chunks, files};
 use lsm_tree::InternalValue;
 use lsm_tree::table::Writer;
 use lsm_tree::table::filter::BloomConstructionPolicy;
+use quorate_data::table::SEPARATED_PREFIXES;
+use std::iter::Peekable;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -47,7 +49,7 @@ fn write_file(
     dir: &TreeDir,
     id: u64,
     level: usize,
-    pairs: &mut impl Iterator<Item = Result<InternalValue, ReadError>>,
+    pairs: &mut Peekable<impl Iterator<Item = Result<InternalValue, ReadError>>>,
 ) -> Result<u128, StoreError> {
     let path = files::table_path(&dir.path, id);
     let fail = |error| match error {
@@ -63,15 +65,24 @@ fn write_file(
     if level > 0 {
         writer = writer.use_partitioned_index();
     }
-    let mut bytes = 0;
+    let (mut bytes, mut prefix) = (0, None);
+    let mut fits = |pair: &InternalValue| {
+        separated_prefix(pair).is_none_or(|own| *prefix.get_or_insert(own) == own)
+    };
     while bytes < bytes_max
-        && let Some(pair) = pairs.next().transpose()?
+        && let Some(pair) = pairs.next_if(|it| it.as_ref().map_or(true, &mut fits)).transpose()?
     {
         bytes += (pair.key.user_key.len() + pair.value.len() + PAIR_OVERHEAD_BYTES) as u64;
         writer.write(pair).map_err(fail)?;
     }
     let (_, checksum) = writer.finish().map_err(fail)?.expect("the file has a pair");
     Ok(checksum.into_u128())
+}
+
+/// Returns the one of [`SEPARATED_PREFIXES`] under which a value or its chunk is stored.
+fn separated_prefix(pair: &InternalValue) -> Option<&'static [u8]> {
+    let key = chunks::place(&pair.key.user_key).unwrap_or(&pair.key.user_key);
+    SEPARATED_PREFIXES.into_iter().find(|prefix| key.starts_with(prefix) && !pair.is_tombstone())
 }
 
 /// Opens a new file and derives its sums, normally from the page cache.

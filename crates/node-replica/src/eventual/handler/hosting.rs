@@ -372,21 +372,20 @@ pub fn on_offer_answered(
         worker.replicas.shards.db.shard(shard),
     );
     let mut has_rebuilt = false;
-    let stretch =
-        keyspace.backlog_between((0, upto), BATCHES_BYTES, lacks).and_then(|mut stretch| {
-            if may_rebuild {
-                let next = stretch.batches.first().map(|batch| &batch[..]);
-                let rebuilt = keyspace.rebuild_lost(next, seen, is_adoptable)?;
-                has_rebuilt = !rebuilt.is_empty();
-                stretch.batches = if has_rebuilt { rebuilt } else { stretch.batches };
-            }
-            Ok(stretch)
-        });
+    let stretch = keyspace.backlog_between((0, upto), BATCHES_BYTES, lacks).map(|mut stretch| {
+        if may_rebuild {
+            let next = stretch.batches.first().map(|batch| &batch[..]);
+            let rebuilt = keyspace.rebuild_lost(next, seen, is_adoptable);
+            has_rebuilt = !rebuilt.is_empty();
+            stretch.batches = if has_rebuilt { rebuilt } else { stretch.batches };
+        }
+        stretch
+    });
     if has_rebuilt {
-        worker.cx.turn.effects.push(Effect::Damage(format!(
+        worker.cx.turn.report_write_loss(format!(
             "shard {shard} cannot read some writes that no other replica had. It hands on the results \
              that it can still read. The others, and all deletions, are lost. Check the disk"
-        )));
+        ));
     }
     match stretch {
         Ok(stretch) if stretch.batches.is_empty() => {
@@ -450,10 +449,10 @@ fn drop_after_lost_batch(
     seen: &VersionVector,
 ) {
     let changes = worker.replicas.shards.merged(shard).backlog().lack(seen).changes;
-    worker.cx.turn.effects.push(Effect::Damage(format!(
+    worker.cx.turn.report_write_loss(format!(
             "shard {shard} has lost writes that no other replica had: some are unreadable, and \
              {changes} readable changes of keys after them are dropped to keep causal order. Check the disk"
-        )));
+        ));
     drop_local_replica(worker, shard);
 }
 

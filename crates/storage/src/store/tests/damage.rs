@@ -1,7 +1,7 @@
 //! Damaged files: what they cost, and how they are repaired.
 
 use super::*;
-use quorate_data::table::TableError;
+use quorate_data::table::{SEPARATED_PREFIXES, TableError};
 use std::fs;
 
 fn key(n: u16) -> Vec<u8> {
@@ -208,9 +208,25 @@ fn a_block_that_only_the_whole_checksum_exposes_is_not_served() {
         let store = open(dir.path());
         let failed = check_around_damage(&*store.table(0), &model).1;
         assert_eq!(failed, if has_sums { 14 } else { 300 });
-        // Without sums the whole file may be another one, whose bounds say nothing.
-        assert_eq!(store.table(0).get(&key(400)).is_ok(), has_sums);
     }
+}
+
+#[test]
+fn a_foreign_file_in_an_older_releases_tree_is_noticed_whatever_its_size() {
+    let dirs = [0, 2000].map(|first| {
+        let dir = tempfile::tempdir().unwrap();
+        let store = open(dir.path());
+        commit(&store, (first..first + 2000).map(|n| put(key(n), [7; 300])));
+        let runs = store.shard(0).published().read().unwrap().view().unwrap().generation().runs();
+        let tree = dir.path().join("0/1");
+        manifest::switch(&tree, manifest::prepare(&tree, &runs, None).unwrap()).unwrap();
+        fs::remove_dir_all(tree.join("sums")).unwrap();
+        dir
+    });
+    assert!(open(dirs[1].path()).table(0).get(&key(2000)).unwrap().is_some());
+    fs::copy(file(dirs[1].path(), 0), file(dirs[0].path(), 0)).unwrap();
+    let opened = Store::open(dirs[0].path(), small());
+    assert!(matches!(opened, Err(StoreError::Damaged { .. })));
 }
 
 #[test]
@@ -259,6 +275,21 @@ fn the_pairs_of_an_older_or_newer_file_survive_a_lost_one() {
             .table(0)
             .surviving_pairs(&KeyRange { from: key(0), to: key(10) }, &mut visit);
         assert!(found == pairs[1 - lost as usize], "file {lost}: {} pairs", found.len());
+    }
+}
+
+#[test]
+fn no_lost_file_costs_both_a_batch_and_a_history() {
+    for len in [10, 40_000] {
+        for lost in 0..4 {
+            let dir = tempfile::tempdir().unwrap();
+            let keys = SEPARATED_PREFIXES.map(|prefix| [prefix, b"k"].concat());
+            commit(&open(dir.path()), keys.iter().map(|key| put(key, vec![7; len])));
+            let _ = fs::remove_file(file(dir.path(), lost));
+            let table = open(dir.path()).table(0);
+            let has = |key: &Vec<u8>| table.get(key) == Ok(Some(vec![7; len]));
+            assert!(keys.iter().any(has), "{len} bytes, file {lost}");
+        }
     }
 }
 
