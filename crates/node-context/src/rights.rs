@@ -7,6 +7,7 @@ use quorate_cluster::users::{CommandRule, KeyPattern, Use, User};
 use quorate_data::command::{Channels, KeyPositions, flag};
 use quorate_data::commands::in_database;
 use quorate_protocol::request::Args;
+use quorate_resp::{ErrorReply, error_reply};
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
 
@@ -206,4 +207,9 @@ impl Denied {
             Self::Channel(channel) => ("channel", channel),
         }
     }
+}
+
+/// The error for a command that the user of a connection may not execute.
+pub fn refusal(user: &[u8], denied: &Denied) -> ErrorReply {
+    error_reply!("NOPERM {}", denied.text(user, false))
 }

@@ -15,20 +15,15 @@
 //! timed.rs        how long clients wait for their replies
 //! ```
 
-pub(crate) mod acquire;
-pub(crate) mod blocked;
+pub(crate) mod client_jobs;
 pub(crate) mod conn;
 pub(crate) mod databases;
 pub(crate) mod departures;
 pub(crate) mod fanout;
 pub(crate) mod in_flight;
 pub(crate) mod interruptions;
-pub(crate) mod job;
-pub(crate) mod key_names;
-pub(crate) mod loan;
 pub(crate) mod long_input;
 pub(crate) mod memory;
-pub(crate) mod output;
 pub(crate) mod pipeline;
 pub(crate) mod registry;
 pub(crate) mod scan;

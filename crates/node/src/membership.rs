@@ -8,6 +8,7 @@
 //! map_repair.rs  restoring a map that the meta group has lost
 //! ```
 
+pub(crate) mod ended_shards;
 pub(crate) mod founding;
 pub(crate) mod map_repair;
 pub(crate) mod members;

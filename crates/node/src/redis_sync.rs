@@ -1,7 +1,5 @@
 //! Follows a Redis server, and takes the consistent cut for an RDB file.
 
-use crate::clients::acquire::{release_shards_of, set_aside, start};
-use crate::clients::job::{Job, Work};
 use crate::server_commands::client::unblock_clients;
 use crate::worker::WorkerState;
 use quorate_base::ShardId;
@@ -9,13 +7,11 @@ use quorate_base::ids::NodeId;
 use quorate_cluster::Feature;
 use quorate_cluster::definitions::{Authority, Server};
 use quorate_cluster::status::FollowingStatus;
-use quorate_data::Keyspace;
 use quorate_node_context::redis_sync::RedisSync;
 use quorate_node_context::rights::Access;
+use quorate_node_executor::jobs::Work;
+use quorate_node_executor::jobs::acquire::start;
 use quorate_node_replica::handlers::maintainer;
-use quorate_node_replica::maintenance::hand_out_table;
-use quorate_node_replica::repair::refuse_unserved;
-use quorate_node_replica::standalone::propose_changes;
 use quorate_protocol::event::Effect;
 use quorate_protocol::ids::ConnId;
 use quorate_protocol::message::Message;
@@ -155,41 +151,6 @@ pub(crate) fn on_cut(worker: &mut WorkerState, on: bool) {
             worker.executor.jobs.new_job(Origin::Runtime(0), Proto::Resp2, Work::Cut, &shards);
         start(worker, job);
     }
-}
-
-/// Begins a flush of every shard in one turn, if none is under way. `job` holds them all.
-pub(crate) fn cut_tables(worker: &mut WorkerState, job: Job) {
-    if let Some(refusal) = refuse_unserved(worker, &job.shards) {
-        let why = String::from_utf8_lossy(&refusal).trim().trim_start_matches("-ERR ").to_owned();
-        worker.cx.turn.effects.push(Effect::NoCut(why));
-        return release_shards_of(worker, &job.shards, job.id);
-    }
-    // The cut includes everything executed so far, and nothing later.
-    propose_changes(worker);
-    worker.cx.turn.number += 1;
-    if job
-        .shards
-        .iter()
-        .any(|&s| worker.replicas.shards.db.get(s).is_some_and(Keyspace::is_flushing))
-    {
-        release_shards_of(worker, &job.shards, job.id);
-        return set_aside(worker, job);
-    }
-    for &shard in &job.shards {
-        let local = &mut worker.replicas.shards.logs[shard];
-        let (index, term) = local.applied();
-        let keyspace = worker.replicas.shards.db.shard(shard);
-        if keyspace.durable().applied == index {
-            hand_out_table(worker, shard);
-            continue;
-        }
-        local.is_cut = true;
-        keyspace.begin_flush(index, term);
-        if worker.replicas.shards.is_home(shard) {
-            maintainer(worker).resume_flush(shard);
-        }
-    }
-    release_shards_of(worker, &job.shards, job.id);
 }
 
 /// Formats the notice that replication from the source has stopped.

@@ -11,6 +11,7 @@ use crate::gateway::Gateway;
 use crate::gateway::sent_scripts::SentScripts;
 use crate::stale_reads::StaleReads;
 use crate::worker::coordinator::Scouts;
+use crate::worker::script_routing::Reaches;
 use crate::worker::stale_reads::Relay;
 use quorate_base::ids::NodeId;
 use quorate_base::{Index, Millis, ShardId};
@@ -30,6 +31,7 @@ pub(crate) struct Router {
     pub(crate) hot_keys: HotKeys,
     pub(crate) known_commits: KnownCommits,
     pub(crate) relay: Relay,
+    pub(crate) reaches: Reaches,
     /// The route of every shard, including those of other workers.
     pub(crate) routes: BTreeMap<ShardId, Route>,
 }

@@ -27,13 +27,13 @@ pub(crate) use input::{Reports, state};
 
 use crate::membership::founding::replace_founders;
 use crate::membership::members::MembershipState;
-use crate::migration::source::worker::submit_change;
 use crate::scheduler::leader_balance::{Balance, LeadershipBackoff};
 use crate::scheduler::meta_group::{Suitability, next_members, wanted_voters};
 use crate::scheduler::sizing::{SizeHistory, limits};
 use crate::scheduler::slow_node::Slowness;
 use crate::worker::WorkerState;
 use crate::worker::handlers::scheduler;
+use crate::worker::rerouting::submit_change;
 use quorate_base::ids::NodeId;
 use quorate_base::mutation::NodeGuard;
 use quorate_base::{Millis, ShardId};

@@ -1,6 +1,7 @@
 //! Commands about the connection and the server, which touch no key.
 
 pub(crate) mod ask;
+pub(crate) mod scripts;
 pub(crate) mod table;
 
 pub(crate) use catalog::is_in_slot;
@@ -77,7 +78,7 @@ pub(crate) const FAMILIES: &[Family<Run>] = &[
     Family::new("server", "", quorate::COMMANDS),
     Family::new("transactions", "transaction", crate::clients::transaction::COMMANDS),
     Family::new("pubsub", "pubsub", crate::notify::pubsub::COMMANDS),
-    Family::new("scripting", "scripting", crate::script::SERVER_COMMANDS),
+    Family::new("scripting", "scripting", scripts::SERVER_COMMANDS),
 ];
 
 /// Writes a HELP reply in Redis' layout.

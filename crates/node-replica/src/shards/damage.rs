@@ -62,10 +62,10 @@ pub struct Damage {
     offers: BTreeMap<NodeId, Offer>,
 }
 
-struct Offer {
+pub struct Offer {
     attempt: u64,
     table: Box<dyn Table>,
-    until: Millis,
+    pub until: Millis,
 }
 
 impl Damage {

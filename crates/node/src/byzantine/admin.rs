@@ -3,9 +3,9 @@
 use crate::byzantine::spaces::{Goal, Search};
 use crate::clients::conn::Conn;
 use crate::clients::fanout::fan_out_for;
-use crate::migration::source::worker::{request_from_shard, submit_change};
-use crate::script::functions::submit_definitions;
 use crate::server_commands::membership::ask_meta;
+use crate::worker::definitions::submit_definitions;
+use crate::worker::rerouting::{request_from_shard, submit_change};
 use crate::worker::{WorkerState, on_reply, put_back};
 use quorate_base::Millis;
 use quorate_base::text::prefix_pattern;

@@ -7,7 +7,6 @@
 use crate::byzantine::requests::{check, execute, park, submit};
 use crate::byzantine::spaces::Awaited;
 use crate::clients::conn::Conn;
-use crate::clients::scan::literal_prefix;
 use crate::worker::WorkerState;
 use quorate_base::Millis;
 use quorate_data::command::Split;
@@ -15,6 +14,7 @@ use quorate_data::commands::element_scan::KeyWalk;
 use quorate_data::db::scan::{cursor_at, place_at};
 use quorate_data::parse::integer;
 use quorate_node_context::command::Command;
+use quorate_node_executor::read_set::listings::literal_prefix;
 use quorate_protocol::byzantine::Request;
 use quorate_protocol::event::Effect;
 use quorate_protocol::request::Args;

@@ -19,8 +19,6 @@ use quorate_protocol::ids::ConnId;
 /// The clients' use of databases.
 #[derive(Debug, Default)]
 pub(crate) struct DatabaseUse {
-    /// `Effect::UsesDatabases` has been emitted.
-    use_reported: bool,
     /// Clients that wait for a database's shards to be created.
     waiting: Vec<Waiting>,
 }

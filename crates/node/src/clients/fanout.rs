@@ -1,15 +1,12 @@
 //! Commands over the whole keyspace. Each shard executes its part independently.
 
 use crate::clients::conn::{Conn, Parked};
-use crate::clients::databases::worker::is_ready;
 use crate::clients::scan;
 use crate::clients::wait::worker::on_replica_count;
 use crate::eventual_requests::tokens::handler::on_seen;
-use crate::gateway::REQUEST_MS;
-use crate::migration::precheck;
-use crate::migration::source::worker::{request_from_shard, submit_change};
 use crate::server_commands::cluster::own_slots;
 use crate::worker::handlers::driver;
+use crate::worker::rerouting::{request_from_shard, submit_change};
 use crate::worker::{WorkerState, on_reply};
 use quorate_base::ids::NodeId;
 use quorate_base::rare::RarePath;
@@ -20,6 +17,10 @@ use quorate_data::place::{HASH_BITS, SpaceMap};
 use quorate_data::requests::RequestId;
 use quorate_data::{Spec, database};
 use quorate_node_context::residency::RuleCheck;
+use quorate_node_executor::databases::is_ready;
+use quorate_node_executor::migration::precheck;
+use quorate_node_executor::read_set::listings;
+use quorate_node_executor::timeouts::REQUEST_MS;
 use quorate_protocol::parts::{bulks, members_of, number_of};
 use quorate_protocol::peer::answer::ShardAnswer;
 use quorate_protocol::peer::message::Body;
@@ -153,8 +154,10 @@ impl FanOutCommand {
     fn apply_rules(&self, own: RuleCheck<'_>, shards: &mut Vec<ShardId>) -> Result<(), ErrorReply> {
         let rules = own.of_client(self.client_node);
         let (database, prefix) = match self.scope {
-            Scope::Matching(database) => (database, scan::literal_prefix(self.command.slices()[1])),
-            Scope::Place(database, _) => (database, scan::prefix_of(&self.command)),
+            Scope::Matching(database) => {
+                (database, listings::literal_prefix(self.command.slices()[1]))
+            }
+            Scope::Place(database, _) => (database, listings::prefix_of(&self.command)),
             _ => (0, Vec::new()),
         };
         if database > 0 {
@@ -317,11 +320,11 @@ fn send_parts(worker: &mut WorkerState, mut whole: FanOutCommand) {
         Scope::Database(database) if whole.how == How::Any => map.shards_with_prefix(database, b""),
         Scope::Database(database) => map.shards_of(database).collect(),
         Scope::Matching(database) => {
-            map.shards_with_prefix(database, &scan::literal_prefix(whole.command.slices()[1]))
+            map.shards_with_prefix(database, &listings::literal_prefix(whole.command.slices()[1]))
         }
         Scope::Cursor(cursor) => vec![worker.replicas.shards.db.shard_at(cursor)],
         Scope::Place(database, place) => {
-            let prefix = scan::prefix_of(&whole.command);
+            let prefix = listings::prefix_of(&whole.command);
             let (shards, end) = map.holders_with_prefix(database, &prefix, place);
             whole.how = How::Page { database, end, seed: map.seed() };
             shards.to_vec()

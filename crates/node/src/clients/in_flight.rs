@@ -1,6 +1,6 @@
 //! What a client has in flight, so that later commands can wait for it (`worker/pipelines.rs`).
 
-use quorate_protocol::ids::{ConnId, JobId, WorkerId};
+use quorate_protocol::ids::WorkerId;
 use smallvec::SmallVec;
 
 /// One client's unanswered commands.
@@ -47,22 +47,5 @@ impl InFlight {
         if !self.workers.contains(&worker) {
             self.workers.push(worker);
         }
-    }
-}
-
-/// The barriers of other workers' clients.
-#[derive(Debug, Default)]
-pub(crate) struct Barriers {
-    /// Forwarded jobs that could not execute at once.
-    pub(crate) delayed: std::collections::BTreeSet<(ConnId, JobId)>,
-    /// Clients whose first delayed job may be one that has waited behind another.
-    pub(crate) moved_on: Vec<ConnId>,
-    pub(crate) waiting: Vec<(WorkerId, ConnId)>,
-}
-
-impl Barriers {
-    #[inline]
-    pub(crate) fn first_delayed(&self, conn: ConnId) -> Option<JobId> {
-        self.delayed.range((conn, JobId(0))..=(conn, JobId(u64::MAX))).next().map(|(_, job)| *job)
     }
 }

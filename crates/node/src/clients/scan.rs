@@ -6,19 +6,17 @@
 //!
 //! Migrating keys are not missed: a page is fetched again if a migration ended during it.
 
-use quorate_cluster::Feature;
-use std::ops::ControlFlow;
-
 use crate::clients::fanout::{How, Scope};
 use crate::worker::WorkerState;
+use quorate_cluster::Feature;
 use quorate_data::commands::element_scan::KeyWalk;
 use quorate_data::database;
 use quorate_data::db::scan::{cursor_at, place_at};
-use quorate_data::place::group_start;
-use quorate_data::place::{PLACES, place_hash};
+use quorate_data::place::{PLACES, group_start, place_hash};
 use quorate_protocol::parts::{bulks, page_of};
 use quorate_protocol::request::Args;
 use quorate_resp::{ErrorReply, Reply};
+use std::ops::ControlFlow;
 
 /// About how many keys a page has at most, whatever COUNT says.
 /// At the bound: the next page has the rest.
@@ -48,23 +46,6 @@ pub(crate) fn plan(worker: &WorkerState, args: &[&[u8]]) -> Result<(How, Scope, 
     // Older nodes know only ranked cursors, so any other cursor restarts the scan.
     let cursor = if place.is_some() { 0 } else { cursor };
     Ok((How::Same, Scope::Cursor(cursor), with_cursor(args, cursor, &[])))
-}
-
-/// Returns the prefix shared by all keys that a SCAN can return.
-pub(crate) fn prefix_of(command: &Args) -> Vec<u8> {
-    let pattern = KeyWalk::parse(&command.slices()).ok().and_then(|walk| walk.pattern());
-    literal_prefix(pattern.unwrap_or_default())
-}
-
-/// Returns the literal prefix of a glob.
-pub(crate) fn literal_prefix(pattern: &[u8]) -> Vec<u8> {
-    let mut bytes = pattern.iter().copied();
-    let next = || match bytes.next()? {
-        b'*' | b'?' | b'[' => None,
-        b'\\' => bytes.next(),
-        byte => Some(byte),
-    };
-    std::iter::from_fn(next).collect()
 }
 
 fn with_cursor(args: &[&[u8]], cursor: u64, options: &[&[u8]]) -> Args {

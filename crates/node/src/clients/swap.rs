@@ -17,7 +17,7 @@
 
 use crate::clients::conn::{Conn, Parked};
 use crate::membership::rollout::{Sequel, worker as rollout};
-use crate::migration::source::worker::submit_change;
+use crate::worker::rerouting::submit_change;
 use crate::worker::{WorkerState, on_reply};
 use quorate_base::ids::NodeId;
 use quorate_base::{Millis, ShardId};
@@ -70,7 +70,7 @@ pub(crate) struct SwapProgress {
 }
 
 #[derive(Debug)]
-struct Caller {
+pub(crate) struct Caller {
     conn: ConnId,
     reply_id: ReplyId,
     id: u64,

@@ -4,10 +4,10 @@
 //! command. Only the arrival of the oldest unanswered command is stored. If a client sends more
 //! before it has its replies, one *mark* at a time in the output delimits the batch.
 
-use crate::clients::output::Output;
 use quorate_cluster::histogram::Histogram;
 use quorate_data::command::flag;
 use quorate_node_context::command::Command;
+use quorate_node_executor::output::Output;
 
 /// The timing state of one client.
 #[derive(Clone, Copy, Debug, Default)]

@@ -5,21 +5,14 @@
 //! nothing. A failure of the server aborts it without effect (`worker/atomic_unit.rs`).
 
 use crate::byzantine;
-use crate::clients::acquire::{may_use, park, park_aside};
-use crate::clients::blocked::release_waiter;
+use crate::clients::client_jobs::{is_exec_loaded, may_use, park, park_aside, run_server_command};
 use crate::clients::conn::{Conn, Watched};
-use crate::clients::job::Work;
-use crate::clients::{key_names, memory};
+use crate::clients::memory;
 use crate::notify::tracking::worker::{changes_tracking, note_queued_read};
-use crate::script::functions;
 use crate::server_commands::{ServerSpec, command, is_in_slot};
-use crate::worker::atomic_unit::{abort_text, commit_unit, publish_at_commit, publish_deferred};
-use crate::worker::dispatch::{ShardList, begin_multi, check_all_writable, shards_of};
-use crate::worker::execute::{Dependencies, execute_in_unit, hold_reply, run_server_command};
-use crate::worker::handlers::space_rules;
-use crate::worker::loading::is_exec_loaded;
+use crate::worker::dispatch::begin_multi;
 use crate::worker::routing::{CROSS_SLOT, exec_replicated, watch_replicated};
-use crate::worker::{WorkerState, definition_changes, listings};
+use crate::worker::{WorkerState, definition_changes};
 use quorate_base::ShardId;
 use quorate_cluster::Feature;
 use quorate_data::command::{Channels, KeyUse, Keys, Trait, flag};
@@ -28,6 +21,18 @@ use quorate_node_context::call::{Call, Mode};
 use quorate_node_context::command::Command;
 use quorate_node_context::functions::KEY;
 use quorate_node_context::rights::{Access, check_access_inside};
+use quorate_node_executor::atomic_unit::{
+    abort_text, commit_unit, publish_at_commit, publish_deferred,
+};
+use quorate_node_executor::databases::key_names;
+use quorate_node_executor::execute::{Dependencies, execute_in_unit, hold_reply};
+use quorate_node_executor::handlers::space_rules;
+use quorate_node_executor::jobs::Work;
+use quorate_node_executor::jobs::blocked::release_waiter;
+use quorate_node_executor::participant::definitions::CHANGE;
+use quorate_node_executor::read_set::listings;
+use quorate_node_executor::shard_list::{ShardList, shards_of};
+use quorate_node_executor::writable::check_all_writable;
 use quorate_node_replica::handlers::loader;
 use quorate_node_replica::log_outputs::bound_turn;
 use quorate_node_replica::shards::lending::Release;
@@ -155,13 +160,13 @@ fn exec(worker: &mut WorkerState, conn: &mut Conn, _: &[&[u8]]) {
     } else {
         // In a cluster the shard's leader checks this.
         let commands = multi.queued.iter().map(|(command, args)| (*command, args.memory_bytes()));
-        let change = changes_definitions.then_some((Command::Data(&functions::INTERNAL), 0));
+        let change = changes_definitions.then_some((Command::Data(&CHANGE), 0));
         let commands = commands.chain(change);
         let refused = if alone { check_all_writable(worker, commands).err() } else { None };
         // ACL rules may have changed since the command was queued.
         let denied = |(command, args): &(Command, Args)| {
             if let Err(denied) = check_access_inside(&conn.access, *command, args) {
-                return Some(crate::server_commands::acl::refusal(&conn.user, &denied));
+                return Some(quorate_node_context::rights::refusal(&conn.user, &denied));
             }
             // A queued script carries its user, unless that user was unrestricted at the time.
             let is_unknown = command.is(flag::BY_SHA) && args.slices()[1].is_empty();

@@ -3,26 +3,27 @@
 
 use crate::clients::conn::{Conn, Parked};
 use crate::clients::registry::Clients;
+use crate::distributed_txn::listings;
 use crate::distributed_txn::multi_pop::{on_taken, take_whole, takes_at_coordinator};
 use crate::distributed_txn::one_by_one::OneByOne;
 use crate::distributed_txn::order::worker::begin_after_earlier;
 use crate::distributed_txn::order::{Departed, take_in_order};
-use crate::distributed_txn::read_set::{ActiveReadSet, Outcome, execute_together};
+use crate::distributed_txn::read_set_rounds::{Outcome, execute_together};
 use crate::distributed_txn::recovery::{on_outcome, on_settled};
 use crate::distributed_txn::resharded::Parted;
 use crate::distributed_txn::script_batches::{ScriptQueues, enter_line};
 use crate::distributed_txn::waiting::{
     await_change, on_awaited, report_blocked, withdraw_requests,
 };
-use crate::gateway::{REQUEST_MS, extra_timeout_ms, is_same_client};
+use crate::gateway::is_same_client;
 use crate::membership::founding::on_may_found;
-use crate::migration::source::worker::on_delivered;
-use crate::migration::target::request_elsewhere;
+use crate::migrations::on_delivered;
 use crate::router::ShardRoute;
 use crate::worker::forwarding::{on_client_request, on_named_request};
 use crate::worker::handlers::{driver, membership};
-use crate::worker::routing::{CROSS_SLOT, has_key_patterns, replan_division};
-use crate::worker::{WorkerState, coordinator, listings, ordered};
+use crate::worker::rerouting::request_elsewhere;
+use crate::worker::routing::{CROSS_SLOT, replan_division};
+use crate::worker::{WorkerState, coordinator, ordered};
 use quorate_base::codec::{Reader, put_varint};
 use quorate_base::rare::RarePath;
 use quorate_base::{Millis, ShardId};
@@ -41,6 +42,9 @@ use quorate_node_context::redis_sync::RedisSync;
 use quorate_node_context::residency::RuleCheck;
 use quorate_node_context::topology::Topology;
 use quorate_node_context::turn::Turn;
+use quorate_node_executor::participant::answers::{replies_of, tokens_of};
+use quorate_node_executor::shard_list::has_key_patterns;
+use quorate_node_executor::timeouts::{REQUEST_MS, extra_timeout_ms};
 use quorate_node_replica::shards::Shards;
 use quorate_protocol::blocking::WaitLimits;
 use quorate_protocol::ids::{ConnId, WorkerId, home};
@@ -85,8 +89,6 @@ pub(crate) struct Transactions {
     pub(crate) due: BTreeSet<(Millis, u64)>,
     /// The number of the latest round of change notifications.
     pub(crate) rounds: u64,
-    /// Set while commands execute on a read set.
-    pub(crate) read_set: Option<ActiveReadSet>,
 }
 
 impl Transactions {
@@ -450,26 +452,6 @@ fn is_refusal(reply: &[u8], division: &Division) -> bool {
         }
         _ => division.all_or_none && reply == b":0\r\n",
     }
-}
-
-/// Decodes the existence and version of consecutive keys.
-pub(crate) fn versions(tokens: &[u8]) -> impl Iterator<Item = (bool, u64)> {
-    let mut reader = Reader::new(tokens);
-    std::iter::from_fn(move || Some((reader.u8()? == 1, reader.varint()?)))
-}
-
-/// The tokens in an answer to [`Body::Look`].
-pub(crate) fn tokens_of(seen: &[u8]) -> &[u8] {
-    Reader::new(&seen[1..]).bytes().unwrap_or_default()
-}
-
-/// The replies in an answer to [`Body::Look`] or [`Body::Prepare`].
-pub(crate) fn replies_of(answer: &[u8], looked: bool) -> Vec<Vec<u8>> {
-    let mut reader = Reader::new(&answer[1..]);
-    if looked {
-        reader.bytes();
-    }
-    std::iter::from_fn(|| reader.bytes().map(<[u8]>::to_vec)).collect()
 }
 
 /// Whether these tokens begin with those that WATCH remembered.

@@ -5,10 +5,8 @@
 //! values then. If that holds in every shard, the replies are a snapshot of that moment.
 
 use quorate_base::{Index, ShardId};
+use quorate_node_executor::participant::answers::UNVOUCHED;
 use std::collections::BTreeMap;
-
-/// The commit index of an answer that does not vouch for its keys.
-pub(crate) const UNVOUCHED: Index = 0;
 
 /// A commit index for each shard.
 #[derive(Clone, Debug, Default)]
@@ -34,18 +32,6 @@ impl KnownCommits {
         commit != UNVOUCHED
             && self.0.get(&shard).is_some_and(|known| (observed..=commit).contains(known))
     }
-}
-
-pub(crate) fn append_commit(answer: &mut Vec<u8>, commit: Index) {
-    answer.extend_from_slice(&commit.to_le_bytes());
-}
-
-/// Removes the commit index from the end of an answer.
-pub(crate) fn split_commit(answer: &mut Vec<u8>) -> Option<Index> {
-    let (rest, commit) = answer.split_last_chunk()?;
-    let (len, commit) = (rest.len(), Index::from_le_bytes(*commit));
-    answer.truncate(len);
-    (len > 0).then_some(commit)
 }
 
 #[cfg(test)]

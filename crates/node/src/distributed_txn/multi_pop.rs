@@ -16,25 +16,25 @@
 //! or an earlier key has changed, the types are read again.
 
 use crate::distributed_txn::driver::{
-    Driver, Next, Stage, Transaction, continue_transaction, replies_of, submit_transaction,
-    tokens_of,
+    Driver, Next, Stage, Transaction, continue_transaction, submit_transaction,
 };
 use crate::distributed_txn::waiting::awaited;
-use crate::gateway::REQUEST_MS;
 use crate::worker::routing::divide_exec;
 use crate::worker::{WorkerState, ordered};
 use quorate_base::ShardId;
 use quorate_base::codec::Reader;
-use quorate_data::Spec;
-use quorate_data::command::{KeyPositions, Keys, Wait};
+use quorate_data::command::{KeyPositions, Wait};
 use quorate_node_context::command::Command;
+use quorate_node_executor::participant::answers::{replies_of, tokens_of};
+use quorate_node_executor::read_set::remote_key::with_key;
+use quorate_node_executor::timeouts::REQUEST_MS;
 use quorate_protocol::blocking::WaitLimits;
 use quorate_protocol::message::{Requested, TransactionRequest};
 use quorate_protocol::peer::answer::ShardAnswer;
 use quorate_protocol::peer::message::Body;
 use quorate_protocol::plan::{Part, ReadSetCommands};
 use quorate_protocol::replies;
-use quorate_protocol::request::{Args, InternalRequest, Origin};
+use quorate_protocol::request::{InternalRequest, Origin};
 use quorate_resp::ErrorCode;
 use std::collections::BTreeMap;
 
@@ -59,17 +59,6 @@ impl Transaction {
         }
         Ok(types)
     }
-}
-
-/// Rewrites a command to use only the key at `chosen`.
-pub(super) fn with_key(spec: &Spec, args: &[&[u8]], keys: &[usize], chosen: usize) -> Args {
-    let count = match spec.keys {
-        Keys::Counted { at, .. } => Some(at),
-        _ => None,
-    };
-    let stays = |at: &usize| *at == chosen || !keys.contains(at);
-    let one = |at| if Some(at) == count { &b"1"[..] } else { args[at] };
-    Args::new(&(0..args.len()).filter(stays).map(one).collect::<Vec<_>>())
 }
 
 /// Pops from the first non-empty key. Returns `None` if all are empty; the caller then executes

@@ -14,8 +14,6 @@ use crate::clients::conn::{Conn, Parked};
 use crate::distributed_txn::driver::{
     Driver, Transaction, begin_transaction, hand_to_pipeline, is_for_coordinator, transaction,
 };
-use crate::gateway::REQUEST_MS;
-use crate::script::functions::user_of_call;
 use crate::worker::handlers::driver;
 use crate::worker::{WorkerState, ordered};
 use quorate_base::ShardId;
@@ -23,6 +21,9 @@ use quorate_base::rare::RarePath;
 use quorate_data::command::flag;
 use quorate_node_context::call::keys_of;
 use quorate_node_context::command::Command;
+use quorate_node_executor::read_set::stopwatch::Stopwatch;
+use quorate_node_executor::script::calls::user_of_call;
+use quorate_node_executor::timeouts::REQUEST_MS;
 use quorate_protocol::message::TransactionRequest;
 use quorate_protocol::parts::members_of;
 use quorate_protocol::plan::{BatchMember, Division, ReadSetCommands};
@@ -38,13 +39,6 @@ const TOGETHER_MAX: usize = 64;
 /// The initial batch size.
 const TOGETHER_FIRST: usize = 8;
 
-/// The target execution time of a batch. Above it, the batch size is halved.
-const TOGETHER_MS: u64 = 50;
-
-/// Execution time of a script batch, which blocks its worker.
-/// At the bound: the scripts are retried individually.
-const TOGETHER_MS_MAX: u64 = 200;
-
 /// The script queues, by shard of the first key. A queue exists while one of its transactions runs.
 #[derive(Debug)]
 pub(crate) struct ScriptQueues {
@@ -58,32 +52,6 @@ pub(crate) struct ScriptQueues {
 impl Default for ScriptQueues {
     fn default() -> Self {
         Self { count: TOGETHER_FIRST, waiting: BTreeMap::new(), free: Vec::new() }
-    }
-}
-
-/// Times a batch, if the runtime provides a clock.
-pub(crate) struct Stopwatch {
-    watch: Option<fn() -> u64>,
-    begun: u64,
-}
-
-impl Stopwatch {
-    pub(crate) fn new(watch: Option<fn() -> u64>) -> Self {
-        Self { watch, begun: watch.map_or(0, |now| now()) }
-    }
-
-    fn ms(&self) -> u64 {
-        self.watch.map_or(0, |now| now().saturating_sub(self.begun))
-    }
-
-    /// Whether a larger batch would still meet the target.
-    pub(crate) fn is_quick(&self) -> bool {
-        self.ms() < TOGETHER_MS
-    }
-
-    /// Whether the batch has used up its time.
-    pub(crate) fn is_over(&self) -> bool {
-        self.ms() > TOGETHER_MS_MAX
     }
 }
 

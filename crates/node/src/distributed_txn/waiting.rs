@@ -22,7 +22,7 @@
 
 use crate::clients::conn::Parked;
 use crate::distributed_txn::driver::{
-    Next, Stage, Transaction, continue_transaction, run_internal_request, tokens_of,
+    Next, Stage, Transaction, continue_transaction, run_internal_request,
 };
 use crate::worker::WorkerState;
 use crate::worker::dispatch::STOPPING;
@@ -31,9 +31,12 @@ use crate::worker::routing::forget_client;
 use quorate_base::codec::Reader;
 use quorate_base::{Millis, ShardId};
 use quorate_data::Spec;
-use quorate_data::command::{Block, Wait};
+use quorate_data::command::Wait;
 use quorate_data::value::entry::Kind;
 use quorate_node_context::command::Command;
+use quorate_node_executor::locks::admission::AWAIT;
+use quorate_node_executor::participant::answers::tokens_of;
+use quorate_node_executor::read_set::Again;
 use quorate_protocol::blocking::WaitLimits;
 use quorate_protocol::ids::{ConnId, ReplyId, WorkerId, home};
 use quorate_protocol::message::{
@@ -41,14 +44,8 @@ use quorate_protocol::message::{
 };
 use quorate_protocol::peer::message::{Body, Cancel};
 use quorate_protocol::replies;
-use quorate_protocol::request::{Args, InternalRequest, Origin};
+use quorate_protocol::request::{InternalRequest, Origin};
 use quorate_resp::Proto;
-
-/// The internal command that waits for a key to change.
-const AWAIT: &[u8] = quorate_data::read_set::AWAIT.name.as_bytes();
-
-/// A command that has found nothing: the arguments to try again, and how it waits.
-pub(crate) type Again = (Args, Block);
 
 impl Transaction {
     /// Switches to blocking after a consistent read has found nothing.
@@ -77,11 +74,6 @@ pub(crate) fn awaited(spec: &Spec) -> (&'static str, bool) {
         Some(Wait::ToMove) => (Kind::List.name(), true),
         Some(Wait::ToRead) | None => ("any", false),
     }
-}
-
-/// Whether this is an await request for a command that consumes an element.
-pub(crate) fn awaits_element(args: &[&[u8]]) -> bool {
-    args[0] == AWAIT && args[1] != b"any"
 }
 
 /// Asks the command's shards to reply when one of its keys changes.

@@ -1,13 +1,13 @@
 //! Delivers the pieces of a migration to the primary replica of an eventual shard.
 
-use crate::migration::source::worker::park_sealed_waiters;
-use crate::migration::target::serve_parked;
+use crate::migrations::park_sealed_waiters;
 use crate::worker::WorkerState;
-use crate::worker::handlers::migrator;
+use crate::worker::admission::serve_parked;
 use quorate_base::ids::NodeId;
 use quorate_base::{Millis, ShardId};
 use quorate_data::Keyspace;
 use quorate_data::keyspace::fetching::Wait;
+use quorate_node_executor::handlers::migrator;
 use quorate_node_replica::eventual::delivery::PieceSender;
 use quorate_node_replica::eventual::handler::migration::{NOT_NOW, SEAL_MS_MAX};
 use quorate_node_replica::handlers::replicator;

@@ -12,14 +12,12 @@ pub(crate) mod handler;
 
 use quorate_base::codec::{Reader, put_varint};
 use quorate_base::{Millis, ShardId};
-use quorate_data::eventual::{ReplicaId, VersionVector};
+use quorate_data::eventual::VersionVector;
+use quorate_node_executor::leader::queries::Applied;
 use quorate_protocol::ids::{ConnId, ReplyId};
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::ops::Range;
-
-/// The internal command that asks a replica what it has applied.
-pub(crate) const SEEN: &[u8] = b"copies|seen";
 
 /// The ids of token waits, disjoint from those of other multi-shard commands.
 const NUMBERS: Range<u64> = 1 << 62..1 << 63;
@@ -59,41 +57,6 @@ impl Token {
             token.0.insert(reader.varint()?.try_into().ok()?, VersionVector::decode(&mut reader)?);
         }
         reader.is_empty().then_some(token)
-    }
-}
-
-/// A replica's answer to [`SEEN`].
-#[derive(Debug, Default)]
-pub(crate) struct Applied {
-    pub(crate) seen: VersionVector,
-    /// No more batches will arrive from the replicas up to this number, except from `members`.
-    pub(crate) last_id: ReplicaId,
-    pub(crate) members: Vec<ReplicaId>,
-}
-
-impl Applied {
-    /// Whether the replica has everything in `wanted` that still exists.
-    fn meets(&self, wanted: &VersionVector) -> bool {
-        let mut wanted = wanted.clone();
-        wanted.retain(|id| id > self.last_id || self.members.contains(&id));
-        self.seen.covers(&wanted)
-    }
-
-    pub(crate) fn encode(&self) -> Vec<u8> {
-        let mut out = Vec::new();
-        self.seen.encode(&mut out);
-        [self.last_id]
-            .iter()
-            .chain(&self.members)
-            .for_each(|id| put_varint(&mut out, u64::from(*id)));
-        out
-    }
-
-    pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
-        let mut reader = Reader::new(bytes);
-        let seen = VersionVector::decode(&mut reader)?;
-        let mut ids = std::iter::from_fn(|| ReplicaId::try_from(reader.varint()?).ok());
-        Some(Self { seen, last_id: ids.next().unwrap_or(0), members: ids.collect() })
     }
 }
 

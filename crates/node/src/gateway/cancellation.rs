@@ -3,9 +3,10 @@
 //! Only the leader knows whether a request that was sent has executed, so its reply is awaited. The
 //! cancellation follows every resend, or the request would block again at the next leader.
 
-use crate::gateway::{Gateway, REQUEST_MS};
+use crate::gateway::Gateway;
 use quorate_base::{Millis, ShardId};
 use quorate_node_context::turn::Turn;
+use quorate_node_executor::timeouts::REQUEST_MS;
 use quorate_node_replica::eventual::nearest::Target;
 use quorate_protocol::blocking::Cancellation;
 use quorate_protocol::peer::message::Cancel;

@@ -3,9 +3,10 @@
 //! The leader then returns the client's later requests too. The gateway marks them as *recalled*, so
 //! that the next leader does the same if they are resent.
 
-use crate::gateway::{Gateway, REQUEST_MS, is_same_client};
+use crate::gateway::{Gateway, is_same_client};
 use quorate_base::{Millis, ShardId};
 use quorate_node_context::turn::Turn;
+use quorate_node_executor::timeouts::REQUEST_MS;
 use quorate_protocol::ids::ConnId;
 use quorate_protocol::message::{Ordering, Returned};
 use quorate_protocol::peer::answer::ShardAnswer;

@@ -21,8 +21,8 @@
 //! It has one request outstanding at a time, so a late reply is never mistaken for a new one. If it
 //! stays unreachable, the shard gets a new id and a new founder (`cluster/layout.rs`).
 
-use crate::migration::source::worker::{send_internal_request, submit_change};
 use crate::worker::WorkerState;
+use crate::worker::rerouting::{send_internal_request, submit_change};
 use quorate_base::ids::NodeId;
 use quorate_base::rare::RarePath;
 use quorate_base::{Millis, ShardId};

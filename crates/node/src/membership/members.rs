@@ -6,25 +6,23 @@
 //! scheduler.rs   moves that the meta group's leader plans and shard leaders execute
 //! ```
 
-use crate::clients::blocked::unregister;
 use crate::clients::conn::{Conn, Parked};
 use crate::clients::databases::worker::{follow_numbers, tick_database, tick_databases};
 use crate::clients::fanout::restart_gathers;
-use crate::clients::job::{State, Work};
 use crate::clients::registry::Pause;
 use crate::distributed_txn::driver::{replan_transactions, transaction_request};
 use crate::membership::Membership;
+use crate::membership::ended_shards::end_if_over;
 use crate::membership::founding::tick_founding;
 use crate::membership::map_repair::MapRepair;
-use crate::migration::source::worker::{submit_change, tick_migrations};
-use crate::migration::target::{end_if_over, retry_unroutable};
+use crate::migrations::tick_migrations;
 use crate::scheduler::slow_node::transfer_leaderships;
 use crate::scheduler::{Moving, moving_deadline, plan_moves, tick_ordered};
-use crate::script::functions::follow_map_functions;
 use crate::users::fetch::UserFetch;
-use crate::worker::dispatch::shards_of;
+use crate::worker::definitions::follow_map_functions;
 use crate::worker::forwarding::on_client_request;
-use crate::worker::handlers::{membership, migrator, scheduler, signer};
+use crate::worker::handlers::{membership, scheduler, signer};
+use crate::worker::rerouting::{retry_unroutable, submit_change};
 use crate::worker::routing::divide_command;
 use crate::worker::{WorkerState, on_message};
 use crate::{byzantine, ledger, residency};
@@ -45,6 +43,10 @@ use quorate_data::keyspace::Expiry;
 use quorate_node_context::call::Done;
 use quorate_node_context::links::Links;
 use quorate_node_context::topology::Topology;
+use quorate_node_executor::handlers::migrator;
+use quorate_node_executor::jobs::blocked::unregister;
+use quorate_node_executor::jobs::{State, Work};
+use quorate_node_executor::shard_list::shards_of;
 use quorate_node_replica::eventual::handler::{follow_replica_sets, tick_eventual};
 use quorate_node_replica::hosting::lifecycle::{check_reachability, hosting, leave, tick_hosting};
 use quorate_node_replica::maintenance::on_flush_wanted;
@@ -60,7 +62,7 @@ use quorate_protocol::replies;
 use quorate_protocol::request::{Args, Origin};
 use quorate_protocol::request_ids::RequestIds;
 use quorate_resp::{ErrorReply, Proto, Reply, error_reply};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// The interval of a worker's periodic cluster checks.
@@ -93,8 +95,6 @@ pub(crate) struct MembershipState {
     early: Vec<Message>,
     /// The time of the next periodic check.
     pub(crate) next: Millis,
-    /// Shards to check in the next turn, without waiting for `next`.
-    pub(crate) hurried: BTreeSet<ShardId>,
     /// Locally led shards with a recent membership order: until when they are checked frequently,
     /// and the order if it must be retried.
     pub(crate) ordered: BTreeMap<ShardId, (Millis, Option<Order>)>,
@@ -128,7 +128,7 @@ impl MembershipState {
 
             early: Vec::new(),
             next: 0,
-            hurried: BTreeSet::new(),
+
             ordered: BTreeMap::new(),
             next_ordered: 0,
             unroutable: Vec::new(),
@@ -156,7 +156,7 @@ impl MembershipState {
 
 pub(crate) fn dynamic_deadline(worker: &WorkerState) -> Option<Millis> {
     let dynamic = worker.control.dynamic.as_ref()?;
-    if !dynamic.hurried.is_empty() {
+    if !worker.executor.hurried.is_empty() {
         return Some(worker.cx.turn.now.mono);
     }
     moving_deadline(worker).into_iter().chain([dynamic.next]).min()
@@ -165,8 +165,7 @@ pub(crate) fn dynamic_deadline(worker: &WorkerState) -> Option<Millis> {
 /// Runs the periodic work of creating, removing and moving replicas.
 pub(crate) fn tick_dynamic(worker: &mut WorkerState) {
     let now = worker.cx.turn.now.mono;
-    let Some(dynamic) = worker.control.dynamic.as_mut() else { return };
-    for shard in std::mem::take(&mut dynamic.hurried) {
+    for shard in std::mem::take(&mut worker.executor.hurried) {
         tick_eventual(worker, shard);
         tick_migrations(worker, shard);
     }
@@ -488,7 +487,7 @@ pub(crate) fn on_convert(worker: &mut WorkerState, cluster: Cluster) {
     for (origin, proto, args) in waiting {
         let keyed = worker.cx.commands.get(args.slices()[0]);
         let Some(quorate_node_context::command::Command::Data(spec)) = keyed else { continue };
-        let mut shards = crate::worker::dispatch::ShardList::new();
+        let mut shards = quorate_node_executor::shard_list::ShardList::new();
         shards_of(worker, spec, &args.slices(), &mut shards);
         // The keys of a forwarded command may span several shards of this worker.
         match shards[..] {

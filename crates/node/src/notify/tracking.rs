@@ -26,9 +26,8 @@ pub(crate) mod worker;
 use crate::clients::memory;
 use quorate_base::Millis;
 use quorate_base::ids::NodeId;
-use quorate_protocol::ids::ReplyId;
-use quorate_protocol::ids::{ConnId, WorkerId};
-use quorate_protocol::message::{Forget, TrackingMode, TrackingOptions, UnnamedReads};
+use quorate_protocol::ids::{ConnId, ReplyId, WorkerId};
+use quorate_protocol::message::{Forget, TrackingMode, TrackingOptions};
 use smallvec::SmallVec;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -150,26 +149,5 @@ impl Tracking {
         if !readers.contains(&conn) {
             readers.push(conn);
         }
-    }
-}
-
-/// The keys that one run of a script reads.
-#[derive(Debug)]
-pub(crate) struct ScriptReads {
-    named: BTreeSet<Vec<u8>>,
-    unnamed: BTreeSet<Vec<u8>>,
-}
-
-impl ScriptReads {
-    pub(crate) fn new(named: Vec<Vec<u8>>) -> Self {
-        Self { named: named.into_iter().collect(), unnamed: BTreeSet::new() }
-    }
-
-    pub(crate) fn note(&mut self, keys: Vec<Vec<u8>>) {
-        self.unnamed.extend(keys.into_iter().filter(|key| !self.named.contains(key)));
-    }
-
-    pub(crate) fn finish(self, may_be_stale: bool) -> UnnamedReads {
-        UnnamedReads { keys: self.unnamed.into_iter().collect(), may_be_stale }
     }
 }

@@ -1,11 +1,11 @@
 //! Does this node's part of a rule's stage, and confirms it once all workers have.
 
 use crate::distributed_txn::waiting::end_transactions;
-use crate::migration::source::worker::submit_change;
 use crate::notify::tracking::worker::on_changes;
 use crate::residency::{Round, purge, wipe};
 use crate::worker::WorkerState;
 use crate::worker::forwarding::{blocked_requests, cancel_request};
+use crate::worker::rerouting::submit_change;
 use quorate_base::{Millis, ShardId};
 use quorate_cluster::Change;
 use quorate_cluster::known::KnownMap;

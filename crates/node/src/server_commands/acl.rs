@@ -1,17 +1,17 @@
 //! ACL: users and permissions. Like functions, they are replicated to every node.
 
 use crate::clients::conn::{Conn, Parked};
-use crate::script::functions::submit_definitions;
 use crate::server_commands::membership::log_request;
 use crate::server_commands::{ServerSpec, command, container, run_sub, wrong_subcommand};
 use crate::worker::WorkerState;
+use crate::worker::definitions::submit_definitions;
 use quorate_cluster::users::{Change, DEFAULT, KeyPattern, Selector, User, digest, is_action_rule};
 use quorate_cluster::{Feature, definitions};
 use quorate_data::command::{Spec, Trait, flag};
 use quorate_data::parse::{integer, is_word};
 use quorate_node_context::command::Command;
 use quorate_node_context::command::categories::CATEGORIES;
-use quorate_node_context::rights::{Access, Denied, check_access};
+use quorate_node_context::rights::{Access, check_access};
 use quorate_protocol::event::{Control, Effect};
 use quorate_resp::{ErrorReply, Reply, error_reply};
 
@@ -71,7 +71,7 @@ fn cat(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
         let category = String::from_utf8_lossy(category).into_owned();
         return conn.error(&format!("ERR Unknown category '{category}'"));
     }
-    let names = super::catalog::names_in_category(worker, category);
+    let names = crate::server_commands::catalog::names_in_category(worker, category);
     let mut reply = conn.reply();
     reply.array(names.len());
     names.iter().for_each(|name| reply.bulk(name.as_bytes()));
@@ -316,7 +316,7 @@ fn no_file(_: &mut WorkerState, conn: &mut Conn, _: &[&[u8]]) {
 }
 
 fn help(_: &mut WorkerState, conn: &mut Conn, _: &[&[u8]]) {
-    super::help(
+    crate::server_commands::help(
         &mut conn.reply(),
         "ACL",
         &[
@@ -339,11 +339,6 @@ fn help(_: &mut WorkerState, conn: &mut Conn, _: &[&[u8]]) {
             ("WHOAMI", "Return the user of this connection."),
         ],
     );
-}
-
-/// The error for a command that the user of a connection may not execute.
-pub(crate) fn refusal(user: &[u8], denied: &Denied) -> ErrorReply {
-    error_reply!("NOPERM {}", denied.text(user, false))
 }
 
 #[cfg(test)]

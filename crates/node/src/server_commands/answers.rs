@@ -3,8 +3,6 @@
 use crate::clients::conn::{Conn, Parked};
 use crate::membership::members::NEVER;
 use crate::membership::recovery::{recover_shard, recovery_lines};
-use crate::script::functions::follow_functions;
-use crate::script::script_limits;
 use crate::server_commands::client::{
     begin_pause, client_line, kill_clients, matches_filter, unblock_client,
 };
@@ -13,6 +11,7 @@ use crate::server_commands::info::info;
 use crate::server_commands::monitor::set_monitor;
 use crate::server_commands::quorate::replica_lines;
 use crate::server_commands::tracking::conclude_tracking;
+use crate::worker::definitions::follow_functions;
 use crate::worker::handlers::{authenticator, notifier};
 use crate::worker::inquiries::Total;
 use crate::worker::status::status;
@@ -21,6 +20,7 @@ use quorate_cluster::stats::spikes::Spikes;
 use quorate_cluster::stats::{Gauges, Stats};
 use quorate_cluster::status::{NodeStatus, RuntimeFacts};
 use quorate_data::Keyspace;
+use quorate_node_executor::script::script_limits;
 use quorate_protocol::calls::CallCounts;
 use quorate_protocol::ids::NO_CONN;
 use quorate_protocol::message::{Answer, ClientFilter, InfoNumbers, Question};

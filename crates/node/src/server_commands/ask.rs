@@ -2,11 +2,11 @@
 
 use crate::clients::conn::{Conn, Parked};
 use crate::clients::interruptions::Asker;
-use crate::clients::job::{State, Work};
 use crate::server_commands::answers::{answer, conclude};
 use crate::server_commands::client::interrupted_by;
 use crate::worker::{WorkerState, departure, put_back};
 use quorate_base::Millis;
+use quorate_node_executor::jobs::{State, Work};
 use quorate_node_replica::shards::shard::Shard;
 use quorate_protocol::event::Effect;
 use quorate_protocol::ids::{JobId, WorkerId};

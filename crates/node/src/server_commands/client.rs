@@ -1,12 +1,10 @@
 //! CLIENT.
 
-use crate::clients::blocked::give_up;
+use crate::clients::client_jobs::is_blocked;
 use crate::clients::conn::{Conn, Parked, ReplyMode};
 use crate::clients::interruptions::Interrupted;
-use crate::clients::job::State;
 use crate::clients::registry::Pause;
 use crate::distributed_txn::waiting::end_transactions;
-use crate::script::is_script_without_writes;
 use crate::server_commands::ask::ask;
 use crate::server_commands::connection::{BAD_NAME, is_printable};
 use crate::server_commands::tracking::{CACHING, GETREDIR, TRACKING, TRACKINGINFO, redirect_of};
@@ -19,6 +17,9 @@ use quorate_cluster::users::Users;
 use quorate_data::command::{Spec, Trait, flag};
 use quorate_data::parse::{integer, is_word};
 use quorate_node_context::command::Command;
+use quorate_node_executor::jobs::State;
+use quorate_node_executor::jobs::blocked::give_up;
+use quorate_node_executor::script::is_script_without_writes;
 use quorate_protocol::blocking::Cancellation;
 use quorate_protocol::message::{ClientFilter, Question, TrackingMode, TransactionRequest};
 use quorate_protocol::peer::message::Cancel;
@@ -266,7 +267,7 @@ fn client_flags(worker: &WorkerState, conn: &Conn) -> String {
         ('O', conn.is_monitor),
         ('P', conn.subscription_count() > 0),
         ('x', conn.multi.is_some()),
-        ('b', worker.executor.jobs.is_blocked(conn)),
+        ('b', is_blocked(&worker.executor.jobs, conn)),
         ('t', conn.tracking.is_some()),
         ('R', conn.tracking.as_ref().is_some_and(|tracking| tracking.is_broken)),
         ('B', broadcasts),

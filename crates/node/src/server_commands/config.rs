@@ -4,8 +4,6 @@
 use crate::clients::conn::{Conn, SUBSCRIBER_BYTES_MAX};
 use crate::clients::shared_settings;
 use crate::clients::shared_settings::{CHOICES, ClientSettings, PipelineOrder};
-use crate::script::functions::submit_definitions;
-use crate::script::limits;
 use crate::server_commands::acl::log::DENIALS_MAX;
 use crate::server_commands::acl::set_user;
 use crate::server_commands::ask::ask;
@@ -15,6 +13,7 @@ use crate::server_commands::membership::ask_meta;
 use crate::server_commands::slowlog::SLOW_COMMANDS_MAX;
 use crate::server_commands::{ServerSpec, command, container, run_sub};
 use crate::worker::WorkerState;
+use crate::worker::definitions::submit_definitions;
 use crate::worker::handlers::notifier;
 use quorate_base::limits::VALUE_BYTES_MAX;
 use quorate_cluster::config::{Config, Durability, SizeLimit};
@@ -28,6 +27,7 @@ use quorate_data::eviction::Eviction;
 use quorate_data::parse::{glob, integer, is_word};
 use quorate_data::settings::Settings;
 use quorate_node_context::topology::Topology;
+use quorate_node_executor::script::limits;
 use quorate_protocol::message::Question;
 use std::sync::Arc;
 
@@ -52,7 +52,7 @@ const SUBS: &[ServerSpec] = &[
 
 /// A setting that may change while the node runs.
 struct Setting {
-    name: &'static str,
+    pub(crate) name: &'static str,
     /// The name in older Redis versions.
     alias: &'static str,
     min: i64,

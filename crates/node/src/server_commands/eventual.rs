@@ -4,10 +4,10 @@ use crate::clients::conn::Conn;
 use crate::clients::fanout::{How, Scope, begin_gather};
 use crate::eventual_requests::tokens::Token;
 use crate::eventual_requests::tokens::handler::wait_for_token;
-use crate::gateway::REQUEST_MS;
 use crate::worker::WorkerState;
 use quorate_base::{Millis, SpaceId, units};
 use quorate_cluster::SpaceKind;
+use quorate_node_executor::timeouts::REQUEST_MS;
 use quorate_node_replica::eventual::handler::CONFLICTS;
 use quorate_protocol::request::Args;
 

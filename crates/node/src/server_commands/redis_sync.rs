@@ -1,10 +1,10 @@
 //! Commands that transfer data sets from and to Redis: REPLICAOF, BGSAVE, SYNC and related ones.
 
 use crate::clients::conn::{Conn, Parked};
-use crate::script::functions::submit_definitions;
 use crate::server_commands::membership::log_request;
 use crate::server_commands::{ServerSpec, command};
 use crate::worker::WorkerState;
+use crate::worker::definitions::submit_definitions;
 use quorate_cluster::definitions::{Change, Server};
 use quorate_data::command::flag;
 use quorate_data::parse::{integer, is_word};

@@ -3,7 +3,6 @@
 use crate::byzantine;
 use crate::clients::conn::Conn;
 use crate::clients::fanout::{change_without_blockers, change_without_keys};
-use crate::migration::precheck;
 use crate::server_commands::config::size;
 use crate::server_commands::membership::{ask_meta, log_request};
 use crate::worker::WorkerState;
@@ -21,6 +20,7 @@ use quorate_data::eviction::Eviction;
 use quorate_data::parse::{integer, is_word};
 use quorate_data::place::SpaceShards;
 use quorate_log::ElectionRule;
+use quorate_node_executor::migration::precheck;
 use quorate_protocol::event::Effect;
 use quorate_resp::{ErrorReply, error_reply};
 use std::collections::BTreeSet;

@@ -2,9 +2,10 @@
 
 use crate::clients::conn::Conn;
 use crate::server_commands::{FAMILIES, Run, ServerSpec};
-use crate::worker::{WorkerState, definition_commit};
+use crate::worker::{WorkerState, definition_changes};
 use quorate_data::command::Family;
 use quorate_node_context::command::{Command, Commands, HandlerId, ServerEntry, memory};
+use quorate_node_executor::participant::definitions;
 use std::sync::{Arc, LazyLock};
 
 struct Table {
@@ -16,18 +17,20 @@ struct Table {
 static TABLE: LazyLock<Table> = LazyLock::new(|| {
     let mut handlers: Vec<Run> = Vec::new();
     handlers.insert(memory::HANDLER.0, crate::server_commands::memory::run);
-    let internal = Family::new("", "", &[definition_commit::STAGE]);
+    let internal = Family::new("", "", &[definition_changes::STAGE]);
     let server = FAMILIES.iter().chain([&internal]).map(|family| {
         Family::new(family.group, family.category, register(family.commands, &mut handlers))
     });
     let internal = [
         quorate_data::commands::INTERNAL,
         quorate_data::read_set::COMMANDS,
-        crate::script::INTERNAL,
-        &[definition_commit::LOCK],
+        quorate_node_executor::script::specs::INTERNAL,
+        &[definitions::LOCK],
     ]
     .map(|commands| Family::new("", "", commands));
-    let data = quorate_data::commands::FAMILIES.iter().chain([&crate::script::FAMILY]);
+    let data = quorate_data::commands::FAMILIES
+        .iter()
+        .chain([&quorate_node_executor::script::specs::FAMILY]);
     let commands = Commands::new(&Vec::from_iter(data.chain(&internal)), &Vec::from_iter(server));
     Table { commands: Arc::new(commands), handlers }
 });

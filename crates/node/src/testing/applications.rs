@@ -1,10 +1,10 @@
 //! What applications for one Redis server rely on, in a cluster.
 
-use crate::script::script_limits;
 use crate::testing::Node;
 use crate::testing::cluster::Cluster;
 use crate::testing::layout::{check, cluster_of};
 use quorate_cluster::{Feature, Member};
+use quorate_node_executor::script::script_limits;
 use quorate_protocol::event::Event;
 use quorate_protocol::peer;
 use quorate_protocol::peer::message::PeerMessage;

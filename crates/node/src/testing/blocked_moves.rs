@@ -1,11 +1,11 @@
 //! Keys that no eventual space can hold: a change over them is refused, or else can be undone.
 
-use crate::migration::source::worker::send_internal_request;
 use crate::testing::Node;
 use crate::testing::cluster::Cluster;
 use crate::testing::eventual::{ask, cluster_with, config, everywhere, map, settle, until};
 use crate::testing::layout::{check, cluster_of};
 use crate::testing::regions::join;
+use crate::worker::rerouting::send_internal_request;
 use quorate_base::ShardId;
 use quorate_base::codec::put_bytes;
 use quorate_cluster::config::Durability;

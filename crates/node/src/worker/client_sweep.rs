@@ -1,11 +1,11 @@
 //! Periodic passes over the clients: closes idle ones, and moves blocked ones after `SWAPDB`.
 
-use crate::clients::blocked::cancel;
 use crate::clients::conn::{Blocking, Conn, Parked};
-use crate::clients::job::State;
 use crate::server_commands::answers::answer;
 use crate::worker::WorkerState;
 use quorate_base::Millis;
+use quorate_node_executor::jobs::State;
+use quorate_node_executor::jobs::blocked::cancel;
 use quorate_protocol::ids::{ConnId, ReplyId};
 use quorate_protocol::message::Question;
 use quorate_protocol::replies;

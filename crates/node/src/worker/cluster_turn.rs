@@ -3,7 +3,6 @@
 use crate::clients::swap::tick_swaps;
 use crate::clients::wait::worker::tick_waits;
 use crate::distributed_txn::driver::replan_transactions;
-use crate::distributed_txn::locks::worker::{admit_waiters, end_offers};
 use crate::distributed_txn::waiting::time_out_transactions;
 use crate::eventual_requests::tokens::handler::tick_tokens;
 use crate::membership::members::{dynamic_deadline, tick_dynamic};
@@ -17,6 +16,7 @@ use crate::worker::forwarding::{pump_requests, time_out_requests};
 use crate::worker::handlers::scheduler;
 use crate::worker::{WorkerState, coordinator, ordered, run_jobs, stale_reads};
 use quorate_base::Millis;
+use quorate_node_executor::locks::admission::{admit_waiters, end_offers};
 use quorate_node_replica::handlers::proposer;
 use quorate_node_replica::log_outputs::{
     ask_for_reads, drain, propose_touched, submit_replicas, tick_next,

@@ -17,18 +17,20 @@ use crate::distributed_txn::coordinator::batch::{
     Access, Batch, Class, Cohort, Member, Needs, Stage,
 };
 use crate::distributed_txn::coordinator::{Coordinator, Formed, hash_of};
-use crate::distributed_txn::locks::worker::refuse_part;
-use crate::gateway::{REQUEST_MS, extra_timeout_ms};
+use crate::worker::WorkerState;
+use crate::worker::admission::answer_gateway;
 use crate::worker::coordinator::failure::{Disposition, Failure};
 use crate::worker::handlers::driver;
-use crate::worker::leader::{answer_ended_wait, answer_gateway};
-use crate::worker::{WorkerState, definition_commit};
 use quorate_base::{Millis, ShardId};
 use quorate_data::command::{KeyPositions, Split, flag};
 use quorate_data::prepared::TransactionId;
 use quorate_data::requests::RequestId;
 use quorate_node_context::command::Command;
 use quorate_node_context::long_work;
+use quorate_node_executor::leader::answer_ended_wait;
+use quorate_node_executor::locks::admission::refuse_part;
+use quorate_node_executor::participant::definitions;
+use quorate_node_executor::timeouts::{REQUEST_MS, extra_timeout_ms};
 use quorate_node_replica::hosting::lifecycle::reaches_quorum;
 use quorate_node_replica::log_outputs::set_deadline;
 use quorate_protocol::peer::answer::{HOLDS, ShardAnswer};
@@ -125,7 +127,7 @@ pub(crate) fn enqueue(
             && shards.len() <= 1
             && names_all
             && more.is_empty()
-            && !part.commands.iter().any(definition_commit::is_stage),
+            && !part.commands.iter().any(definitions::is_stage),
         bytes: part.commands.iter().map(Args::len_bytes).sum(),
         keys,
         shards,

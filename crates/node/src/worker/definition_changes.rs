@@ -8,18 +8,21 @@
 //! As for a single change, the reply waits until the other workers and nodes know the result. An empty
 //! change after the transaction does that.
 
+use crate::clients::client_jobs::run_server_command;
 use crate::clients::conn::Conn;
-use crate::script::functions::{broadcast_definitions, send_change, store};
-use crate::server_commands::config;
-use crate::worker::atomic_unit::publish_deferred;
-use crate::worker::execute::run_server_command;
-use crate::worker::{WorkerState, definition_commit};
+use crate::server_commands::{ServerSpec, command, config, table};
+use crate::worker::WorkerState;
+use crate::worker::definitions::{broadcast_definitions, send_change};
+use quorate_cluster::Change;
 use quorate_cluster::definitions::{Definitions, Known};
-use quorate_data::command::Trait;
+use quorate_data::command::{Trait, flag};
 use quorate_node_context::command::Command;
 use quorate_node_context::functions::KEY;
 use quorate_node_context::functions::staging::Staged;
 use quorate_node_context::long_work;
+use quorate_node_executor::atomic_unit::publish_deferred;
+use quorate_node_executor::participant::definitions;
+use quorate_node_executor::participant::definitions::{STAGE_NAME, store};
 use quorate_node_replica::log_outputs::begin_next_turn;
 use quorate_protocol::ids::ReplyId;
 use quorate_protocol::replies;
@@ -48,7 +51,7 @@ pub(crate) fn is_change(worker: &WorkerState, (command, args): &(Command, Args))
 /// Makes the client wait until all workers and nodes know the definitions as they are after this step.
 /// Then it gets `reply`, followed by whatever is written meanwhile.
 pub(crate) fn reply_when_known(worker: &mut WorkerState, conn: &mut Conn, reply: Vec<u8>) {
-    send_change(worker, conn, definition_commit::barrier());
+    send_change(worker, conn, definitions::barrier());
     conn.held_reply = conn.output.awaits().map(|reply_id| (reply_id, reply));
 }
 
@@ -126,7 +129,7 @@ impl Rehearsal {
     pub(crate) fn substitute(&self, queued: &mut [(Command, Args)]) {
         for (at, (_, staged)) in &self.steps {
             if let Some(change) = &staged.change {
-                queued[*at] = definition_commit::command_for(change);
+                queued[*at] = command_for(change);
             }
         }
     }
@@ -146,4 +149,16 @@ impl Rehearsal {
         config::set_on_node(worker, staged.node_settings);
         Some(reply)
     }
+}
+
+/// `definitions|stage change`, which the coordinator removes.
+pub(crate) const STAGE: ServerSpec =
+    command(STAGE_NAME, 2, flag::WRITE | flag::INTERNAL, |_, conn, _| {
+        conn.error("ERR only the coordinator of a transaction can change definitions");
+    });
+
+pub(crate) fn command_for(change: &Change) -> (Command, Args) {
+    let mut bytes = Vec::new();
+    change.encode(&mut bytes);
+    (table::listed(&STAGE), Args::new(&[STAGE.name.as_bytes(), &bytes]))
 }

@@ -8,9 +8,7 @@
 //! A client that closes its side right after sending, as `nc` does, has not given up waiting. Redis
 //! executes its command, so here it gets its first attempt.
 
-use crate::clients::blocked::give_up;
 use crate::clients::conn::{Conn, Parked};
-use crate::clients::job::{Job, State, Work};
 use crate::distributed_txn::waiting::cut_off_transactions;
 use crate::server_commands::monitor::end_monitor;
 use crate::worker::WorkerState;
@@ -20,6 +18,8 @@ use quorate_base::mutation::Mutation;
 use quorate_base::{Millis, mutation};
 use quorate_data::timeout;
 use quorate_node_context::command::{Command, Commands};
+use quorate_node_executor::jobs::blocked::give_up;
+use quorate_node_executor::jobs::{Job, State, Work};
 use quorate_node_replica::maintenance::STOP_TIMEOUT;
 use quorate_protocol::blocking::Cancellation;
 use quorate_protocol::event::Effect;

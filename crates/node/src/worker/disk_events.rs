@@ -1,9 +1,9 @@
 //! What a worker does when its disk is full or behind.
 
 use crate::worker::WorkerState;
-use crate::worker::dispatch::RESERVE_COMMAND_BYTES_MAX;
 use crate::worker::handlers::scheduler;
 use quorate_base::limits::COMMAND_BYTES_MAX;
+use quorate_node_executor::writable::RESERVE_COMMAND_BYTES_MAX;
 use quorate_node_replica::handlers::maintainer;
 
 /// Enters or leaves disk-full mode, in which commands that free space may log only a little,

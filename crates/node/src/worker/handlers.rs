@@ -1,26 +1,14 @@
 //! Builds the handlers above the replica layer. Each borrows the parts that one subsystem needs.
 
 use crate::distributed_txn::driver::Driver;
-use crate::distributed_txn::participant::Participant;
-use crate::eventual_requests::refusals::SpaceRules;
 use crate::ledger::statements::Signer;
 use crate::membership::Membership;
-use crate::migration::Migrator;
 use crate::notify::Notifier;
 use crate::scheduler::Scheduler;
 use crate::stale_reads::handler::StaleReader;
 use crate::users::rights::Authenticator;
 use crate::worker::WorkerState;
-use quorate_node_replica::replication::proposer::Proposer;
-
-#[inline]
-pub(crate) fn space_rules(worker: &WorkerState) -> SpaceRules<'_> {
-    SpaceRules {
-        config: &worker.cx.config,
-        topology: &worker.cx.topology,
-        redis_sync: &worker.cx.redis_sync,
-    }
-}
+use quorate_node_executor::space_rules::SpaceRules;
 
 #[inline]
 pub(crate) fn scheduler(worker: &mut WorkerState) -> Scheduler<'_> {
@@ -59,17 +47,6 @@ pub(crate) fn notifier(worker: &mut WorkerState) -> Notifier<'_> {
 }
 
 #[inline]
-pub(crate) fn participant(worker: &mut WorkerState) -> Participant<'_> {
-    Participant {
-        commands: &worker.cx.commands,
-        topology: &worker.cx.topology,
-        turn: &mut worker.cx.turn,
-        shards: &mut worker.replicas.shards,
-        work: &mut worker.executor.shards,
-    }
-}
-
-#[inline]
 pub(crate) fn driver(worker: &mut WorkerState) -> Driver<'_> {
     Driver {
         id: worker.cx.id,
@@ -84,22 +61,6 @@ pub(crate) fn driver(worker: &mut WorkerState) -> Driver<'_> {
         clients: &mut worker.sessions.clients,
         transactions: &mut worker.router.transactions,
         internal_requests: &mut worker.cx.internal_requests,
-    }
-}
-
-#[inline]
-pub(crate) fn migrator(worker: &mut WorkerState) -> Migrator<'_> {
-    Migrator {
-        config: &worker.cx.config,
-        commands: &worker.cx.commands,
-        topology: &worker.cx.topology,
-        disk: &worker.cx.disk,
-        turn: &mut worker.cx.turn,
-        shards: &mut worker.replicas.shards,
-        work: &mut worker.executor.shards,
-        links: &worker.cx.links,
-        events: &mut worker.cx.events,
-        dynamic: &mut worker.control.dynamic,
     }
 }
 
@@ -141,19 +102,6 @@ impl Driver<'_> {
     #[inline]
     pub(crate) fn space_rules(&self) -> SpaceRules<'_> {
         SpaceRules { config: self.config, topology: self.topology, redis_sync: self.redis_sync }
-    }
-}
-
-impl Migrator<'_> {
-    #[inline]
-    pub(crate) fn proposer(&mut self) -> Proposer<'_> {
-        Proposer {
-            config: self.config,
-            topology: self.topology,
-            shards: self.shards,
-            links: self.links,
-            events: self.events,
-        }
     }
 }
 

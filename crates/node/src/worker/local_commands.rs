@@ -6,12 +6,12 @@
 //! their replies replace the `PONG`s. Changes of users, functions and persistent settings commit with the
 //! transaction instead (`worker/definition_changes.rs`).
 
+use crate::clients::client_jobs::run_server_command;
 use crate::clients::conn::{Conn, Parked};
 use crate::notify::tracking::worker::{changes_tracking, invalidate_after_reply};
 use crate::server_commands::connection::{PING, SELECT};
 use crate::server_commands::table;
 use crate::worker::definition_changes::{Rehearsal, reply_when_known};
-use crate::worker::execute::run_server_command;
 use crate::worker::{WorkerState, put_back};
 use quorate_base::mutation;
 use quorate_base::mutation::Mutation;

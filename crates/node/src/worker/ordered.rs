@@ -13,21 +13,18 @@
 //! A leader that returns a request, because its keys have moved or are contended, returns the
 //! connection's later ones too. Once all are back, they are routed again.
 
+use crate::clients::client_jobs::run_server_command;
 use crate::clients::conn::Conn;
 use crate::clients::pipeline::{Gathering, Route, Target, Turn, Unsent};
 use crate::clients::shared_settings::PipelineOrder;
 use crate::distributed_txn::coordinator::BATCH_BYTES_MAX;
 use crate::distributed_txn::driver::transaction_request;
-use crate::gateway::{REQUEST_MS, extra_timeout_ms};
-use crate::migration::target::request_elsewhere;
-use crate::worker::dispatch::ShardList;
-use crate::worker::execute::run_server_command;
 use crate::worker::forwarding::on_ordered_request;
 use crate::worker::handlers::{driver, stale_reader};
-use crate::worker::listings::{needs_whole_keyspace, omit_eventual};
 use crate::worker::redirects::route_to;
+use crate::worker::rerouting::request_elsewhere;
 use crate::worker::routing::{replan_division, request_bytes};
-use crate::worker::{WorkerState, definition_commit, put_back, stale_reads};
+use crate::worker::{WorkerState, put_back, stale_reads};
 use quorate_base::mutation::Mutation;
 use quorate_base::rare::RarePath;
 use quorate_base::{Index, ShardId, mutation};
@@ -35,6 +32,10 @@ use quorate_data::command::{Channels, KeyPositions, Trait, flag};
 use quorate_data::{Spec, database, timeout};
 use quorate_node_context::command::{Command, ServerEntry};
 use quorate_node_context::residency::RuleCheck;
+use quorate_node_executor::participant::definitions;
+use quorate_node_executor::read_set::listings::{needs_whole_keyspace, omit_eventual};
+use quorate_node_executor::shard_list::ShardList;
+use quorate_node_executor::timeouts::{REQUEST_MS, extra_timeout_ms};
 use quorate_node_replica::hosting::lifecycle::reaches_quorum;
 use quorate_protocol::ids::{ConnId, ReplyId, home};
 use quorate_protocol::message::{Message, Ordering, Requested, Returned};
@@ -312,7 +313,7 @@ fn shards_of(worker: &mut WorkerState, body: &Body, used: &[ShardId]) -> ShardLi
     let (mut all, mut some) = (ShardList::new(), ShardList::new());
     for args in body.commands().iter().map(Args::slices) {
         if let Some(Command::Data(spec)) = worker.cx.commands.get(args[0]) {
-            crate::worker::dispatch::shards_of(worker, spec, &args, &mut some);
+            quorate_node_executor::shard_list::shards_of(worker, spec, &args, &mut some);
             omit_eventual(worker, (spec, &args), |it| used.contains(&it), &mut some);
             all.extend(some.drain(..));
         }
@@ -653,7 +654,7 @@ fn send_unsent(worker: &mut WorkerState, conn: &mut Conn) -> Option<Unsent> {
 /// Executes a request as a node below level 17 would. The connection's later ones wait for its reply.
 fn execute_unordered(worker: &mut WorkerState, origin: Origin, request: Unsent) {
     let Unsent { proto, mut body, mut route } = request;
-    let had_changes = definition_commit::withdraw(body.client_commands_mut());
+    let had_changes = definitions::withdraw(body.client_commands_mut());
     if let Some(client) =
         origin.client().and_then(|id| worker.sessions.clients.connected.get_mut(&id))
     {

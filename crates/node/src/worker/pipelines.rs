@@ -5,7 +5,6 @@
 //! which each other worker passes once it has executed the client's commands. So these still share a
 //! sync.
 
-use crate::clients::acquire::start_again;
 use crate::clients::conn::{Conn, Parked};
 use crate::clients::in_flight::Writes;
 use crate::clients::shared_settings::PipelineOrder;
@@ -18,6 +17,7 @@ use quorate_base::mutation::Mutation;
 use quorate_data::command::{Channels, Trait, flag};
 use quorate_data::database;
 use quorate_node_context::command::Command;
+use quorate_node_executor::jobs::acquire::start_again;
 use quorate_protocol::ids::{ConnId, ReplyId};
 use quorate_protocol::message::Message;
 use quorate_protocol::request::Args;

@@ -1,24 +1,26 @@
 //! Passes the events of the replica layer to the layers above it.
 
-use crate::clients::acquire::pump;
-use crate::clients::blocked::{cancel, wake_waiters};
-use crate::distributed_txn::locks::Waiting;
 use crate::distributed_txn::recovery::tick_transactions;
 use crate::eventual_requests::migration::{follow_ownership, take_as_primary};
 use crate::eventual_requests::routing::{resume_switching, steer};
 use crate::membership::members::check_map;
-use crate::migration::source::worker::{check_seal, submit_change};
+use crate::migrations::check_seal;
 use crate::scheduler::leader_balance::WARY_MS;
-use crate::script::functions::check_functions;
+use crate::worker::definitions::check_functions;
 use crate::worker::forwarding::pump_requests;
-use crate::worker::handlers::{membership, migrator, scheduler};
-use crate::worker::leader::release_answers;
+use crate::worker::handlers::{membership, scheduler};
 use crate::worker::peer_messages::report_long_entry;
 use crate::worker::redirects::note_route;
+use crate::worker::rerouting::submit_change;
 use crate::worker::{AllLayers, WorkerState, coordinator};
 use quorate_base::rare::RarePath;
 use quorate_base::{Index, Millis, ShardId};
 use quorate_cluster::{Change, SpaceKind};
+use quorate_node_executor::handlers::migrator;
+use quorate_node_executor::jobs::acquire::pump;
+use quorate_node_executor::jobs::blocked::{cancel, wake_waiters};
+use quorate_node_executor::leader::release_answers;
+use quorate_node_executor::locks::Waiting;
 use quorate_node_replica::eventual::delivery::PieceSender;
 use quorate_node_replica::host::ReplicaHost;
 use quorate_node_replica::replication::holds::Holds;
@@ -110,7 +112,7 @@ impl ReplicaHost for AllLayers {
     }
 
     fn on_maintenance_interval(worker: &mut WorkerState) {
-        crate::worker::loading::tick(worker);
+        quorate_node_executor::jobs::loading::tick(worker);
     }
 
     fn on_replicas_changed(worker: &mut WorkerState, shard: ShardId, is_tick: bool) {

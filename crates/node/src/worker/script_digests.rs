@@ -3,11 +3,11 @@
 //! The gateway remembers what it has sent in its current round. A leader that has lost a script refuses
 //! the request, so the next round brings the text again.
 
-use crate::script::{learn_script, own_args};
 use crate::worker::WorkerState;
 use quorate_base::ShardId;
 use quorate_data::command::flag;
 use quorate_node_context::command::{Command, Commands};
+use quorate_node_executor::script::{learn_script, own_args};
 use quorate_protocol::peer::message::Request;
 use quorate_protocol::request::Args;
 

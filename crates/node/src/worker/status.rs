@@ -1,7 +1,5 @@
 //! A worker's part of the status report (`status.rs`).
 
-use crate::executor::ShardWork;
-use crate::gateway::REQUEST_MS;
 use crate::redis_sync::following_status;
 use crate::scheduler::placement_status;
 use crate::server_commands::answers::stats_now;
@@ -15,6 +13,8 @@ use quorate_cluster::status::{
     WorkerStatus,
 };
 use quorate_log::Follower;
+use quorate_node_executor::executor::ShardWork;
+use quorate_node_executor::timeouts::REQUEST_MS;
 use quorate_node_replica::handlers::eventual_view;
 use quorate_node_replica::hosting::lifecycle::reaches_quorum;
 use quorate_node_replica::log_outputs::reached;

@@ -1,14 +1,15 @@
 //! Keeps the users current across nodes: drives `users/fetch.rs` and `users/confirmations.rs`.
 
-use crate::migration::source::worker::send_internal_request;
-use crate::script::functions::{broadcast_definitions, read_answer};
 use crate::users::confirmations::Confirmations;
 use crate::users::fetch::Step;
 use crate::worker::WorkerState;
+use crate::worker::definitions::broadcast_definitions;
+use crate::worker::rerouting::send_internal_request;
 use quorate_base::ids::NodeId;
 use quorate_cluster::definitions::Version;
 use quorate_cluster::users::DEFAULT;
 use quorate_cluster::{Change, Feature, definitions, users};
+use quorate_node_executor::participant::definitions::read_answer;
 use quorate_protocol::event::Effect;
 use quorate_protocol::ids::home;
 use quorate_protocol::message::Message;

@@ -2,16 +2,14 @@
 
 use crate::clients::conn::{Conn, Parked};
 use crate::clients::wait::{AGAIN_MS, AGAIN_MS_MAX, Answer, FIRST, ReplicaWait, write};
-use crate::migration::source::worker::request_from_shard;
-use crate::worker::leader::hold_behind_all;
+use crate::worker::rerouting::request_from_shard;
 use crate::worker::{WorkerState, on_reply};
 use quorate_base::{Index, Millis, ShardId};
 use quorate_data::parse::integer;
-use quorate_node_replica::handlers::replicator;
 use quorate_node_replica::meter::origins::COPIES;
 use quorate_protocol::parts::{bulks, members_of};
 use quorate_protocol::peer::message::Body;
-use quorate_protocol::request::{Args, Origin, PendingRequest};
+use quorate_protocol::request::{Args, Origin};
 use quorate_resp::{Proto, Reply};
 
 /// Replies once `wanted` other nodes have the client's writes, or after `timeout_ms` (0:
@@ -121,32 +119,4 @@ pub(crate) fn tick_waits(worker: &mut WorkerState) {
             poll_replica_counts(worker, number);
         }
     }
-}
-
-/// Replies with the number of other replicas that have reached the requested index.
-pub(crate) fn reply_replica_count(
-    worker: &mut WorkerState,
-    wanted: PendingRequest,
-    args: &[&[u8]],
-) {
-    let index = args.get(1).and_then(|index| integer(index)).unwrap_or(0) as Index;
-    let (index, nodes) =
-        replicator(worker).count_caught_up_replicas(wanted.shard, index).unwrap_or_else(|| {
-            let index =
-                if index == 0 { worker.replicas.shards.latest_index(wanted.shard) } else { index };
-            let log = &worker.replicas.shards[wanted.shard].log;
-            let mut followers = log.followers();
-            if let Some(map) = worker.cx.topology.cluster_map() {
-                // No failover can use a reader's copy.
-                let readers = map.readers_among(wanted.shard, &log.members());
-                followers.retain(|follower| !readers.contains(&follower.node));
-            }
-            (index, followers.iter().filter(|follower| follower.matched >= index).count())
-        });
-    let mut reply = Vec::new();
-    let mut out = Reply::new(&mut reply, Proto::Resp2);
-    out.array(2);
-    out.bulk_int(index as i64);
-    out.bulk_int(nodes as i64);
-    hold_behind_all(worker, wanted, reply);
 }

@@ -9,26 +9,14 @@
 //! - *Keys that expire meanwhile* would fail every validation of a large read set. So shards keep held keys,
 //!   and validate them as of the fetch, or as of the latest expiry that any command has seen there.
 
-use crate::distributed_txn::known_commits::{KnownCommits, UNVOUCHED};
+use crate::distributed_txn::known_commits::KnownCommits;
 use quorate_base::{Index, Millis, ShardId};
+use quorate_node_executor::participant::answers::UNVOUCHED;
 use quorate_protocol::peer::stale::Shown;
 
 /// How often the time of a read set advances.
 /// At the bound: it stays, and any expiry fails the validation.
 const ADVANCES_MAX: u32 = 32;
-
-/// Appends the first expiry among a part's keys to its answer.
-pub(crate) fn append_expiry(answer: &mut Vec<u8>, first: Option<Millis>) {
-    answer.extend(first.unwrap_or(Millis::MAX).to_le_bytes());
-}
-
-/// Removes the first expiry from the end of an answer.
-pub(crate) fn split_expiry(answer: &mut Vec<u8>) -> Option<Millis> {
-    let (rest, first) = answer.split_last_chunk()?;
-    let (len, first) = (rest.len(), Millis::from_le_bytes(*first));
-    answer.truncate(len);
-    Some(first)
-}
 
 /// Whether a batch's time fits its shards' answers.
 #[derive(Debug, Default)]

@@ -2,13 +2,13 @@
 
 use crate::distributed_txn::driver::{Driver, Next, Stage, Transaction};
 use crate::distributed_txn::one_by_one::{OneByOne, Target};
-use crate::eventual_requests::refusals::ACROSS_SHARDS;
 use quorate_base::ShardId;
 use quorate_cluster::SpaceKind;
 use quorate_data::command::Split;
 use quorate_data::place::HASH_BITS;
 use quorate_node_context::call::keys_of;
 use quorate_node_context::command::Command;
+use quorate_node_executor::space_rules::ACROSS_SHARDS;
 use quorate_protocol::message::Requested;
 use quorate_protocol::peer::answer::ShardAnswer;
 use quorate_protocol::peer::message::Body;

@@ -5,9 +5,10 @@ use crate::distributed_txn::driver::{
     Driver, Transactions, on_transaction, replan_transactions, submit_transaction,
 };
 use crate::distributed_txn::order::reply_id_of;
-use crate::gateway::{REQUEST_MS, is_same_client};
+use crate::gateway::is_same_client;
 use crate::worker::WorkerState;
 use crate::worker::handlers::driver;
+use quorate_node_executor::timeouts::REQUEST_MS;
 use quorate_protocol::ids::{ConnId, ReplyId, WorkerId};
 use quorate_protocol::message::{Message, TransactionRequest};
 use quorate_protocol::plan::Division;

@@ -1,12 +1,11 @@
 //! Holds and resumes the requests whose keys a migration has spread over several shards.
 
 use crate::distributed_txn::driver::Driver;
-use crate::gateway::REQUEST_MS;
 use quorate_base::ShardId;
 use quorate_base::rare::RarePath;
+use quorate_node_executor::timeouts::REQUEST_MS;
 use quorate_protocol::blocking::WaitLimits;
-use quorate_protocol::ids::ConnId;
-use quorate_protocol::ids::ReplyId;
+use quorate_protocol::ids::{ConnId, ReplyId};
 use quorate_protocol::message::{Message, TransactionRequest};
 use quorate_protocol::peer::message::Body;
 use quorate_protocol::plan::{Division, Step};

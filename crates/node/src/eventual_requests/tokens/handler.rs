@@ -2,21 +2,20 @@
 
 use crate::clients::conn::{Conn, Parked};
 use crate::eventual_requests::routing::note_used;
-use crate::eventual_requests::tokens::{Applied, SEEN, Token};
-use crate::gateway::REQUEST_MS;
+use crate::eventual_requests::tokens::Token;
 use crate::membership::members::waits_for_answers;
-use crate::migration::source::worker::request_from_shard;
-use crate::worker::leader::hold_behind_all;
+use crate::worker::rerouting::request_from_shard;
 use crate::worker::{WorkerState, on_reply};
 use quorate_base::{Millis, ShardId};
 use quorate_cluster::SpaceKind;
-use quorate_data::Keyspace;
 use quorate_data::eventual::VersionVector;
-use quorate_node_replica::handlers::{eventual_view, proposer};
+use quorate_node_executor::leader::queries::{Applied, SEEN};
+use quorate_node_executor::timeouts::REQUEST_MS;
+use quorate_node_replica::handlers::eventual_view;
 use quorate_protocol::parts::bulks;
 use quorate_protocol::peer::message::Body;
 use quorate_protocol::replies;
-use quorate_protocol::request::{Args, Origin, PendingRequest};
+use quorate_protocol::request::{Args, Origin};
 use quorate_resp::{Proto, Reply};
 
 const NOT_YET: &str =
@@ -115,26 +114,6 @@ pub(crate) fn tick_tokens(worker: &mut WorkerState) {
             ask_for_token(worker, number);
         }
     }
-}
-
-/// Replies with the local replica's version vector, once that is durable.
-pub(crate) fn reply_applied(worker: &mut WorkerState, queried: PendingRequest) {
-    proposer(worker).propose_one(queried.shard);
-    let (mut applied, mut reply) = (Applied::default(), Vec::new());
-    if let Some(merged) = worker.replicas.shards.db.get(queried.shard).and_then(Keyspace::eventual)
-    {
-        applied.seen = merged.seen().clone();
-        if let Some(copies) =
-            worker.replicas.shards.eventual(queried.shard).map(|eventual| &eventual.copies)
-            && !copies.has_retired()
-            && merged.is_complete_in(copies.epoch)
-        {
-            (applied.last_id, applied.members) =
-                (copies.last_id, merged.roster().replicas().collect());
-        }
-    }
-    Reply::new(&mut reply, Proto::Resp2).bulk(&applied.encode());
-    hold_behind_all(worker, queried, reply);
 }
 
 /// Encodes the reply: the new token, or `OK` after a wait.

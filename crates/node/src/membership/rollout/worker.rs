@@ -2,7 +2,7 @@
 
 use crate::distributed_txn::recovery::settle_after_definitions;
 use crate::membership::rollout::{CONFIRM_MS, HeldReply, Sequel};
-use crate::script::functions::reply_to_change;
+use crate::worker::definitions::reply_to_change;
 use crate::worker::{WorkerState, on_reply};
 use quorate_base::ids::NodeId;
 use quorate_cluster::Feature;

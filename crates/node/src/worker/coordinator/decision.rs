@@ -1,11 +1,8 @@
 //! Commits a batch: one entry in the coordinator's log holds the decision and each member's reply.
 
 use crate::distributed_txn::coordinator::batch::{AT_DECISION, Access, Batch, Member, Stage};
-use crate::worker::atomic_unit::{abort_text, commit_unit};
 use crate::worker::coordinator::failure::{Disposition, Failure};
 use crate::worker::coordinator::{Step, failure, release, state};
-use crate::worker::handlers::participant;
-use crate::worker::leader::{finish, hold_answer, hold_changed, run_commands};
 use crate::worker::{WorkerState, stale_reads};
 use quorate_base::ShardId;
 use quorate_base::rare::RarePath;
@@ -13,6 +10,9 @@ use quorate_data::Error;
 use quorate_data::keyspace::slot_ownership::Role;
 use quorate_data::requests::RequestState;
 use quorate_node_context::call::Done;
+use quorate_node_executor::atomic_unit::{abort_text, commit_unit};
+use quorate_node_executor::handlers::participant;
+use quorate_node_executor::leader::{finish, hold_answer, hold_changed, run_commands};
 use quorate_node_replica::log_outputs::bound_turn;
 use quorate_protocol::peer::Address;
 use quorate_protocol::peer::message::PeerMessage;

@@ -2,16 +2,16 @@
 //! request: an error is final only for one that has run alone.
 
 use crate::distributed_txn::coordinator::batch::{Access, Batch, Cohort, Member, Needs};
-use crate::distributed_txn::locks::worker::refuse_part;
-use crate::migration::target::give_back;
 use crate::worker::WorkerState;
 use crate::worker::coordinator::{decision, end, state};
-use crate::worker::leader::finish;
 use quorate_base::rare::RarePath;
 use quorate_base::{Millis, ShardId};
 use quorate_data::requests::RequestState;
 use quorate_node_context::call::Done;
 use quorate_node_context::residency::RuleCheck;
+use quorate_node_executor::leader::finish;
+use quorate_node_executor::locks::admission::refuse_part;
+use quorate_node_executor::migration::target::give_back;
 use quorate_protocol::peer::answer::{ShardAnswer, contended, more_keys};
 use quorate_protocol::peer::message::Hold;
 use quorate_protocol::replies;

@@ -8,23 +8,15 @@
 
 use crate::distributed_txn::coordinator::SHARED_ROUNDS_MAX;
 use crate::distributed_txn::coordinator::batch::{AT_DECISION, Access, Batch, Member, Stage};
-use crate::distributed_txn::coordinator::time::split_expiry;
-use crate::distributed_txn::driver::{begins_with, replies_of, tokens_of, versions};
-use crate::distributed_txn::known_commits::split_commit;
-use crate::distributed_txn::read_set::answered::{FetchedKeys, fetched_keys};
-use crate::distributed_txn::read_set::{
-    ADOPT, Executed, Execution, GUESSES_MAX, INVALID, MissingInputs, TOO_MANY_PAGES, TOO_MANY_STEPS,
-};
-use crate::distributed_txn::scouting::{FIRST_ROUND, Scouting};
-use crate::distributed_txn::script_batches::Stopwatch;
-use crate::worker::atomic_unit::abort_text;
+use crate::distributed_txn::driver::begins_with;
+use crate::distributed_txn::listings::request_listing;
+use crate::distributed_txn::read_set_rounds::{TOO_MANY_PAGES, TOO_MANY_STEPS};
+use crate::worker::WorkerState;
 use crate::worker::coordinator::failure::{Disposition, Failure};
 use crate::worker::coordinator::steps::may_fetch;
 use crate::worker::coordinator::{Step, failure, state};
 use crate::worker::handlers::driver;
 use crate::worker::redirects::route_to;
-use crate::worker::routing::has_key_patterns;
-use crate::worker::{WorkerState, definition_commit, listings};
 use quorate_base::rare::RarePath;
 use quorate_base::{Millis, ShardId};
 use quorate_data::command::flag;
@@ -33,6 +25,18 @@ use quorate_data::prepared::PREPARED_BYTES_MAX;
 use quorate_data::read_set::DROP;
 use quorate_node_context::command::Command;
 use quorate_node_context::residency::RuleCheck;
+use quorate_node_executor::atomic_unit::abort_text;
+use quorate_node_executor::participant::answers::{
+    replies_of, split_commit, split_expiry, tokens_of, versions,
+};
+use quorate_node_executor::participant::definitions;
+use quorate_node_executor::read_set::fetched::{FetchedKeys, fetched_keys};
+use quorate_node_executor::read_set::scouting::{FIRST_ROUND, Scouting};
+use quorate_node_executor::read_set::stopwatch::Stopwatch;
+use quorate_node_executor::read_set::{
+    ADOPT, Executed, Execution, GUESSES_MAX, INVALID, MissingInputs, keys_of_whole, listings,
+};
+use quorate_node_executor::shard_list::has_key_patterns;
 use quorate_protocol::blocking::CONTENTION_MS;
 use quorate_protocol::message::Requested;
 use quorate_protocol::peer::answer::{HOLDS, ShardAnswer, contended_places};
@@ -311,7 +315,7 @@ fn divide(worker: &mut WorkerState, batch: &Batch) -> Option<Division> {
             }
             _ => plan::Step::Whole(division.add(AT_DECISION, args.clone())),
         };
-        division.writes |= definition_commit::is_stage(args);
+        division.writes |= definitions::is_stage(args);
         division.plan.steps.push(step);
     }
     Some(division)
@@ -616,7 +620,7 @@ fn hold_listed(worker: &mut WorkerState, batch: &mut Batch) -> Option<Step> {
         && !worker.cx.topology.are_strong(shards.iter().copied())
     {
         // Another replica may lack the connection's writes. Its node executes a request with further keys.
-        let any_key = driver(worker).keys_of_whole(whole).pop_first();
+        let any_key = keys_of_whole(&worker.cx.commands, whole).pop_first();
         whole.more.insert(any_key.unwrap_or_default());
         return Some(Step::Abort(Failure::Unsupported));
     }
@@ -636,7 +640,7 @@ fn list(worker: &mut WorkerState, batch: &mut Batch, has_new_time: bool) -> Step
     if has_new_time {
         batch.time.set_known(&worker.router.known_commits, batch.shown.values().copied());
     }
-    listings::request(worker, InternalRequest::BatchListing(batch.name()), &batch.division);
+    request_listing(worker, InternalRequest::BatchListing(batch.name()), &batch.division);
     batch.listing_map = worker.cx.topology.cluster_map().map_or(0, |map| map.version);
     batch.begin_stage(Stage::Listing, worker.cx.turn.now.mono);
     Step::Wait
@@ -652,7 +656,7 @@ pub(super) fn on_listed(worker: &mut WorkerState, batch: &mut Batch, reply: Vec<
     if batch.division.missing_listing().is_none() {
         return Step::Execute;
     }
-    listings::request(worker, InternalRequest::BatchListing(batch.name()), &batch.division);
+    request_listing(worker, InternalRequest::BatchListing(batch.name()), &batch.division);
     Step::Wait
 }
 
@@ -704,7 +708,7 @@ fn prepare(
     mut parts: BTreeMap<ShardId, Part>,
 ) -> Step {
     if let Some(meta) = worker.replicas.shards.db.map().meta()
-        && let Some(lock) = definition_commit::extract(&mut batch.at_decision)
+        && let Some(lock) = definitions::extract(&mut batch.at_decision)
     {
         parts.insert(meta, Part { watched: Vec::new(), commands: vec![lock] });
     }

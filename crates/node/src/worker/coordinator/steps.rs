@@ -1,11 +1,6 @@
 //! Fetches what a scouting execution waits for; see `distributed_txn/scouting.rs`.
 
 use crate::distributed_txn::coordinator::batch::{Batch, Stage};
-use crate::distributed_txn::driver::replies_of;
-use crate::distributed_txn::read_set::answered::fetched_keys;
-use crate::distributed_txn::read_set::{Execution, MissingInputs};
-use crate::distributed_txn::remote_key::ask_to_try;
-use crate::distributed_txn::script_batches::Stopwatch;
 use crate::worker::WorkerState;
 use crate::worker::coordinator::Step;
 use crate::worker::coordinator::rounds::{ask_to_fetch, widen};
@@ -13,6 +8,11 @@ use quorate_base::ShardId;
 use quorate_base::rare::RarePath;
 use quorate_data::prepared::TransactionId;
 use quorate_node_context::residency::RuleCheck;
+use quorate_node_executor::participant::answers::replies_of;
+use quorate_node_executor::read_set::fetched::fetched_keys;
+use quorate_node_executor::read_set::remote_key::ask_to_try;
+use quorate_node_executor::read_set::stopwatch::Stopwatch;
+use quorate_node_executor::read_set::{Execution, MissingInputs};
 use quorate_protocol::plan::Division;
 use std::collections::BTreeMap;
 

@@ -1,0 +1,204 @@
+//! Commands that cannot execute the moment they arrive: they wait for shards, for a key to
+//! change, or for the other workers.
+
+pub mod acquire;
+pub mod archive;
+pub mod blocked;
+pub mod cut;
+pub mod loading;
+pub mod loan;
+
+use crate::output::Output;
+use quorate_base::{Millis, ShardId};
+use quorate_data::command::{Block, OnTimeout};
+use quorate_node_context::command::Command;
+use quorate_protocol::ids::{ConnId, JobId, Owner, WorkerId};
+use quorate_protocol::message::{Answer, Question};
+use quorate_protocol::request::{Args, Origin, PendingRequest};
+use quorate_resp::Proto;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+/// The jobs of a worker, and the queues in which they wait.
+#[derive(Default)]
+pub struct Jobs {
+    pub by_id: BTreeMap<JobId, Job>,
+    /// Jobs that can make progress now.
+    pub runnable: VecDeque<JobId>,
+    /// When blocked jobs time out.
+    pub deadlines: BTreeSet<(Millis, JobId)>,
+    /// Jobs of other workers' clients whose replies may be complete.
+    pub replying: Vec<JobId>,
+    pub barriers: Barriers,
+    pub(crate) loan: crate::jobs::loan::Loan,
+    last_id: JobId,
+}
+
+impl Jobs {
+    fn next_id(&mut self) -> JobId {
+        self.last_id.advance()
+    }
+
+    pub fn check_invariants(&self) {
+        for &(at, id) in &self.deadlines {
+            let deadline = self.by_id.get(&id).and_then(|job| job.deadline);
+            assert_eq!(deadline, Some(at), "the timer of job {id:?} is stale");
+        }
+    }
+
+    /// Records whether a forwarded job has yet to execute.
+    #[inline]
+    pub(crate) fn set_delayed(&mut self, job: &Job, is_delayed: bool) {
+        match job.origin {
+            Origin::Remote { conn, .. } if is_delayed => {
+                _ = self.barriers.delayed.insert((conn, job.id));
+            }
+            Origin::Remote { conn, .. } if self.barriers.delayed.remove(&(conn, job.id)) => {
+                self.barriers.moved_on.extend(self.barriers.first_delayed(conn).map(|_| conn));
+            }
+            _ => {}
+        }
+    }
+
+    /// A job that needs `shards`, not yet in the map.
+    pub fn new_job(&mut self, origin: Origin, proto: Proto, work: Work, shards: &[ShardId]) -> Job {
+        let id = self.next_id();
+        let is_remote = matches!(origin, Origin::Remote { .. });
+        let output = is_remote.then(|| Output::new(Owner::Job(id), origin.client()));
+        Job {
+            id,
+            origin,
+            work,
+            state: State::Acquiring,
+            proto,
+            shards: shards.to_vec(),
+            database_ahead: None,
+            need: VecDeque::new(),
+            claimed: false,
+            retried: false,
+            keys: Vec::new(),
+            deadline: None,
+            on_timeout: OnTimeout::Null,
+            since: None,
+            late: false,
+            cutoff: Millis::MAX,
+            cancelled: false,
+            user: None,
+            output,
+        }
+    }
+
+    pub fn is_blocked(&self, job: JobId) -> bool {
+        self.by_id.get(&job).is_some_and(|job| job.state == State::Blocked)
+    }
+
+    pub fn jobs_of_requests(
+        &self,
+        shard: ShardId,
+        which: impl Fn(&PendingRequest) -> bool,
+    ) -> Vec<JobId> {
+        let theirs = self.by_id.values().filter(|job| {
+            matches!(&job.origin, Origin::PendingRequest(request) if request.shard == shard && which(request))
+        });
+        theirs.map(|job| job.id).collect()
+    }
+}
+
+/// What a job does once it holds its shards.
+#[derive(Debug)]
+pub enum Work {
+    Command {
+        command: Command,
+        args: Args,
+    },
+    /// Executes what the client queued.
+    Exec,
+    /// Watches keys for the client.
+    Watch(Args),
+    /// Begins the flushes that an RDB file shows.
+    Cut,
+    /// Answers an archiver.
+    Archive(Args),
+    /// Opens the worker's loan (`loan.rs`).
+    Loan,
+    /// Collects answers from all workers.
+    Ask(Question),
+}
+
+/// What a job waits for.
+#[derive(Debug, PartialEq)]
+pub enum State {
+    /// Shards.
+    Acquiring,
+    /// The worker's next loan.
+    Riding,
+    /// An earlier command that another worker has forwarded for the same client.
+    Behind,
+    /// A change of one of these keys.
+    Blocked,
+    /// Values that are being loaded.
+    Loading,
+    /// Answers from `missing` other workers.
+    Asking { missing: usize, answers: Vec<Answer> },
+    /// The commit of what it did, to send the reply to another worker.
+    Replying,
+}
+
+#[derive(Debug)]
+pub struct Job {
+    pub id: JobId,
+    pub origin: Origin,
+    pub work: Work,
+    pub state: State,
+    pub proto: Proto,
+    /// All shards it needs, ascending.
+    pub shards: Vec<ShardId>,
+    /// Its client's pipeline continues in this database, so the loan includes all shards of that.
+    pub database_ahead: Option<u8>,
+    /// Shards still to acquire, in ascending order of homes.
+    pub need: VecDeque<(WorkerId, Vec<ShardId>)>,
+    /// The shards at the front of `need` have been requested.
+    pub claimed: bool,
+    /// It was blocked before.
+    pub retried: bool,
+    /// Keys it is registered for.
+    pub keys: Vec<Vec<u8>>,
+    pub deadline: Option<Millis>,
+    pub on_timeout: OnTimeout,
+    /// When it began to wait for shards or values, which counts towards its timeout.
+    pub since: Option<Millis>,
+    /// It must not block again: its deadline has passed, or its client has left.
+    pub late: bool,
+    /// From this time on it must not execute, because its client has left.
+    pub cutoff: Millis,
+    /// The client is gone.
+    pub cancelled: bool,
+    /// The user of another worker's blocking command.
+    pub user: Option<Box<[u8]>>,
+    /// Replies of jobs for other workers.
+    pub output: Option<Output>,
+}
+
+/// The barriers of other workers' clients.
+#[derive(Debug, Default)]
+pub struct Barriers {
+    /// Forwarded jobs that could not execute at once.
+    pub(crate) delayed: std::collections::BTreeSet<(ConnId, JobId)>,
+    /// Clients whose first delayed job may be one that has waited behind another.
+    pub moved_on: Vec<ConnId>,
+    pub waiting: Vec<(WorkerId, ConnId)>,
+}
+
+impl Barriers {
+    #[inline]
+    pub fn first_delayed(&self, conn: ConnId) -> Option<JobId> {
+        self.delayed.range((conn, JobId(0))..=(conn, JobId(u64::MAX))).next().map(|(_, job)| *job)
+    }
+}
+
+/// What a job's command waits for.
+pub struct Blocked {
+    pub(crate) keys: Vec<Vec<u8>>,
+    /// The command to retry.
+    pub(crate) args: Args,
+    pub(crate) block: Block,
+}

@@ -1,0 +1,241 @@
+//! Blocking commands such as BLPOP.
+//!
+//! A blocked job is registered with the shard of each of its keys, and the registrations move with
+//! a lent shard. A write wakes the jobs that it may serve (`waiters.rs`). Each retries its command
+//! and blocks again if it finds nothing.
+
+use crate::host::{ExecutorHost, HasExecutor};
+use crate::jobs::acquire::start;
+use crate::jobs::{Job, State, Work};
+use crate::leader::answer_ended_wait;
+use quorate_base::{Millis, ShardId};
+use quorate_data::command::{Block, OnTimeout, flag};
+use quorate_node_context::stack::Stack;
+use quorate_node_replica::shards::lending::Release;
+use quorate_node_replica::shards::waiters::{Waiter, Waiters};
+use quorate_protocol::ids::{JobId, home};
+use quorate_protocol::message::Message;
+use quorate_protocol::request::Origin;
+use quorate_resp::Reply;
+
+/// Delay before retrying a timeout that fell into a leadership transfer.
+const GIVE_UP_AGAIN_MS: Millis = 20;
+
+/// Lets a job wait for one of `keys` to change. Its shards are still here.
+pub fn block_on_keys(
+    worker: &mut Stack<impl ExecutorHost>,
+    mut job: Job,
+    keys: Vec<Vec<u8>>,
+    block: &Block,
+) {
+    job.state = State::Blocked;
+    if !job.retried {
+        job.on_timeout = block.on_timeout;
+        if block.timeout_ms > 0 {
+            let deadline =
+                job.since.unwrap_or(worker.cx.turn.now.mono).saturating_add(block.timeout_ms);
+            job.deadline = Some(deadline);
+            worker.executor.jobs.deadlines.insert((deadline, job.id));
+        }
+        for key in &keys {
+            let shard = shard_of_waiter(worker, &job, key);
+            let local = &mut worker.replicas.shards[shard];
+            local
+                .blocked
+                .entry(key.clone())
+                .or_default()
+                .add(&block.wanted, (worker.cx.id, job.id));
+            worker.replicas.shards.db.shard(shard).interest().add_waiter(key);
+        }
+        job.keys = keys;
+        job.retried = true;
+        worker.cx.metrics.stats.blocked += u64::from(is_clients(&job));
+    } else {
+        for key in &job.keys {
+            let shard = shard_of_waiter(worker, &job, key);
+            if let Some(waiters) = worker.replicas.shards[shard].blocked.get_mut(key) {
+                waiters.on_nothing_found(&block.wanted);
+            }
+        }
+    }
+    let (id, late) = (job.id, job.late);
+    worker.executor.jobs.by_id.insert(id, job);
+    if late {
+        give_up(worker, id, None);
+    }
+}
+
+/// Wakes the jobs that wait for what just changed in `shard`.
+#[inline]
+pub fn wake_waiters(worker: &mut Stack<impl HasExecutor>, shard: ShardId) {
+    let keyspace = worker.replicas.shards.db.shard(shard);
+    if !keyspace.interest().has_ready() {
+        return;
+    }
+    for key in keyspace.interest().take_ready() {
+        wake_waiters_for(worker, shard, &key);
+    }
+}
+
+/// Wakes the jobs that wait for `key`.
+pub(crate) fn wake_waiters_for(worker: &mut Stack<impl HasExecutor>, shard: ShardId, key: &[u8]) {
+    worker.executor.shards[shard].offers.retain(|offer| offer.key != key);
+    let local = &mut worker.replicas.shards[shard];
+    let woken = local.blocked.get_mut(key).map(Waiters::on_change).unwrap_or_default();
+    if woken.iter().any(|(home, _)| *home != worker.cx.id) {
+        worker.executor.jobs.loan.yield_shard(shard);
+    }
+    woken.into_iter().for_each(|waiter| wake_anywhere(worker, waiter));
+}
+
+/// Tries a blocked job again.
+pub fn wake(worker: &mut Stack<impl HasExecutor>, id: JobId) {
+    if let Some(job) = worker.executor.jobs.by_id.remove(&id) {
+        if job.state == State::Blocked {
+            start(worker, job);
+        } else {
+            worker.executor.jobs.by_id.insert(id, job);
+        }
+    }
+}
+
+/// Ends the registrations of a job that will not wait any more.
+pub fn unregister(worker: &mut Stack<impl HasExecutor>, job: &mut Job) {
+    if job.keys.is_empty() {
+        return;
+    }
+    worker.cx.metrics.stats.blocked -= u64::from(is_clients(job));
+    if let Some(deadline) = job.deadline.take() {
+        worker.executor.jobs.deadlines.remove(&(deadline, job.id));
+    }
+    for key in std::mem::take(&mut job.keys) {
+        let shard = shard_of_waiter(worker, job, &key);
+        release_waiter(worker, Release { shard, key, worker: worker.cx.id, job: Some(job.id) });
+    }
+}
+
+/// Returns the shard in which a job waits for `key`. In a cluster, map changes do not affect
+/// it.
+fn shard_of_waiter(worker: &Stack<impl HasExecutor>, job: &Job, key: &[u8]) -> ShardId {
+    match job.origin {
+        Origin::PendingRequest(request) => request.shard,
+        _ => worker.replicas.shards.db.map().place(key).shard,
+    }
+}
+
+/// Removes a waiter, or a watch, from a key: here, at the shard's home, or once it is back.
+pub fn release_waiter(worker: &mut Stack<impl HasExecutor>, release: Release) {
+    let Release { shard, ref key, worker: worker_id, job } = release;
+    let Some(local) = worker.replicas.shards.logs.get_mut(shard) else {
+        if worker.replicas.shards.is_home(shard) {
+            worker.replicas.shards.release_later(release);
+        } else {
+            let Release { key, .. } = release;
+            worker
+                .cx
+                .turn
+                .send(home(shard, worker.cx.config.workers), Message::Release { shard, key, job });
+        }
+        return;
+    };
+    let interest = worker.replicas.shards.db.shard(shard).interest();
+    let Some(job) = job else { return interest.unwatch(key) };
+    interest.remove_waiter(key);
+    let Some(waiters) = local.blocked.get_mut(key) else { return };
+    let next = waiters.remove((worker_id, job));
+    if waiters.is_empty() {
+        local.blocked.remove(key);
+    }
+    if let Some(next) = next {
+        wake_anywhere(worker, next);
+    }
+}
+
+/// Times out the jobs whose deadline has passed.
+pub fn time_out_jobs(worker: &mut Stack<impl ExecutorHost>) {
+    while let Some(&(at, id)) = worker.executor.jobs.deadlines.first()
+        && at <= worker.cx.turn.now.mono
+    {
+        worker.executor.jobs.deadlines.pop_first();
+        match worker.executor.jobs.by_id.get_mut(&id) {
+            Some(job) if job.state == State::Blocked => give_up(worker, id, None),
+            Some(job) => job.late = true,
+            None => {}
+        }
+    }
+}
+
+/// Ends a blocked job with the reply of a timeout, or with an error.
+pub fn give_up<H: ExecutorHost>(worker: &mut Stack<H>, id: JobId, error: Option<&str>) {
+    let Some(mut job) = worker.executor.jobs.by_id.remove(&id) else { return };
+    if let Origin::PendingRequest(request) = job.origin
+        && !worker.replicas.shards.may_execute(request.shard)
+    {
+        // The reply cannot commit during a leadership transfer. The job ends when this node
+        // steps down, or on the retry.
+        return give_up_later(worker, job);
+    }
+    unregister(worker, &mut job);
+    let reply = |mut reply: Reply<'_>| match (error, job.on_timeout) {
+        (Some(text), _) => reply.error(text.as_bytes()),
+        (None, OnTimeout::Null) => reply.null(),
+        (None, OnTimeout::NullArray) => reply.null_array(),
+    };
+    match job.origin {
+        Origin::Local(conn) => {
+            let mut bytes = Vec::new();
+            reply(Reply::new(&mut bytes, job.proto));
+            H::on_job_given_up(worker, conn, id, &bytes);
+        }
+        Origin::PendingRequest(request) => {
+            let mut bytes = Vec::new();
+            reply(Reply::new(&mut bytes, job.proto));
+            answer_ended_wait(worker, request, bytes);
+        }
+        Origin::Reply { .. }
+        | Origin::Gather { .. }
+        | Origin::Runtime(_)
+        | Origin::InternalRequest { .. } => unreachable!("a gateway has no jobs"),
+        Origin::Remote { .. } => {
+            let output = job.output.as_mut().expect("a remote job has an output");
+            reply(Reply::new(output.buffer(), job.proto));
+            job.state = State::Replying;
+            worker.executor.jobs.replying.push(id);
+            worker.executor.jobs.by_id.insert(id, job);
+        }
+    }
+}
+
+fn give_up_later(worker: &mut Stack<impl HasExecutor>, mut job: Job) {
+    let at = worker.cx.turn.now.mono + GIVE_UP_AGAIN_MS;
+    if let Some(before) = job.deadline.replace(at) {
+        worker.executor.jobs.deadlines.remove(&(before, job.id));
+    }
+    worker.executor.jobs.deadlines.insert((at, job.id));
+    worker.executor.jobs.by_id.insert(job.id, job);
+}
+
+/// Drops a job whose client is gone, now or as soon as it holds its shards.
+pub fn cancel(worker: &mut Stack<impl HasExecutor>, id: JobId) {
+    let Some(job) = worker.executor.jobs.by_id.get_mut(&id) else { return };
+    job.cancelled = true;
+    if job.state != State::Acquiring {
+        let mut job = worker.executor.jobs.by_id.remove(&id).expect("it was just here");
+        worker.executor.jobs.set_delayed(&job, false);
+        unregister(worker, &mut job);
+    }
+}
+
+fn wake_anywhere(worker: &mut Stack<impl HasExecutor>, (home, job): Waiter) {
+    if home == worker.cx.id {
+        wake(worker, job);
+    } else {
+        worker.cx.turn.send(home, Message::Wake { job });
+    }
+}
+
+/// Whether the job counts as a blocked client. A multi-shard wait is counted at the client's node
+/// instead.
+fn is_clients(job: &Job) -> bool {
+    !matches!(&job.work, Work::Command { command, .. } if command.is(flag::INTERNAL))
+}

@@ -1,0 +1,74 @@
+//! Searches for keys that would block a migration into an eventual space, before it begins.
+//!
+//! The search is a fan-out (`clients/fanout.rs`) in which each shard is asked for one page of keys after
+//! another. Its commands are in `data/src/commands/unmergeable.rs`. A key that is written behind the
+//! search still blocks the migration; `cluster/undo.rs` deals with that.
+
+use quorate_base::ShardId;
+use quorate_base::ids::NodeId;
+use quorate_cluster::known::KnownMap;
+use quorate_cluster::residency::ResidencyChange;
+use quorate_cluster::{Change, Feature, SpaceKind};
+use quorate_data::commands::unmergeable::{DETECT, FIND};
+use quorate_protocol::parts::number_of;
+use quorate_protocol::peer::message::Body;
+use quorate_protocol::request::Args;
+
+/// The reply at a node to which a residency rule denies the key's name.
+pub const FOUND_UNNAMED: &str = "ERR an eventual space cannot hold streams or hashes with field \
+     TTLs, and there is such a key; to learn its name, repeat the command at a node in its regions";
+
+/// Returns the command that starts the search at `node`, if `change` needs one and all nodes can do it.
+pub fn command(map: &KnownMap, node: NodeId, change: &Change) -> Option<Args> {
+    let prefix = entering_prefix(map, change).filter(|_| map.has(Feature::UndoMigration))?;
+    let sources = sources(map, prefix);
+    let is_outside = sources.iter().any(|shard| map.excludes(*shard, node).is_some());
+    let name = if is_outside { DETECT.name } else { FIND.name };
+    let nested = map.spaces.iter().map(|space| &space.prefix[..]);
+    let nested = nested.filter(|other| other.len() > prefix.len() && other.starts_with(prefix));
+    let args = Vec::from_iter([name.as_bytes(), b"0", prefix].into_iter().chain(nested));
+    (!sources.is_empty()).then(|| Args::new(&args))
+}
+
+/// Returns the shards that `command` searches.
+pub fn shards(map: &KnownMap, command: &Args) -> Vec<ShardId> {
+    sources(map, command.slices()[2])
+}
+
+/// Returns the request for a shard's next page, if its reply to `request` is a cursor.
+pub fn next_request(request: &Body, reply: &[u8]) -> Option<Body> {
+    let Body::Part { map, args, .. } = request else { return None };
+    let cursor = number_of(reply).filter(|cursor| *cursor > 0)?.to_string();
+    let mut args = args.slices();
+    args[1] = cursor.as_bytes();
+    Some(Body::Part { map: *map, time: None, args: Args::new(&args) })
+}
+
+/// Returns the prefix of the keys that `change` gives to an eventual space.
+fn entering_prefix<'a>(map: &'a KnownMap, change: &'a Change) -> Option<&'a [u8]> {
+    let (prefix, kind) = match change {
+        // The meta group refuses a prefix that is taken.
+        Change::CreateSpace(new) if map.spaces.iter().all(|it| it.prefix != new.prefix) => {
+            (&new.prefix, new.consistency.kind?)
+        }
+        Change::DropSpace(name) | Change::Residency(ResidencyChange::ReleaseAndDrop(name)) => {
+            let space = map.spaces.iter().find(|it| it.name == *name && !it.leaving)?;
+            (&space.prefix, map.kinds_at_drop(name)?.1)
+        }
+        _ => return None,
+    };
+    match kind {
+        SpaceKind::Strong => None,
+        SpaceKind::Eventual => Some(prefix),
+    }
+}
+
+/// Returns the strong shards that hold keys with `prefix`, except those of nested spaces.
+fn sources(map: &KnownMap, prefix: &[u8]) -> Vec<ShardId> {
+    let mut shards = map.places().shards_with_prefix(0, prefix);
+    shards.retain(|shard| {
+        map.shard_kind(*shard) == SpaceKind::Strong
+            && map.space_of(*shard).is_none_or(|space| space.prefix.len() <= prefix.len())
+    });
+    shards
+}
