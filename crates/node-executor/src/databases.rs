@@ -5,7 +5,9 @@ pub mod key_names;
 use crate::host::HasExecutor;
 use quorate_base::ShardId;
 use quorate_cluster::Feature;
+use quorate_cluster::definitions::Numbers;
 use quorate_data::commands::in_database;
+use quorate_data::events::Wanted;
 use quorate_data::{Error, Spec, database};
 use quorate_node_context::command::Command;
 use quorate_node_context::databases::Selected;
@@ -88,4 +90,21 @@ pub fn shards_wanted(worker: &mut Stack<impl HasExecutor>, args: &[&[u8]]) -> Ve
         return map.user_shards().collect();
     }
     map.shards_of(database::of_command(args)).collect()
+}
+
+/// Makes events carry these database numbers, if all nodes read them. Without numbers, each node
+/// uses its own when it delivers the event.
+pub fn number_events(worker: &mut Stack<impl HasExecutor>, numbers: Option<Numbers>) {
+    let level = match worker.cx.topology.cluster_map() {
+        None if worker.cx.topology.in_cluster() => 0,
+        None => worker.cx.config.level,
+        Some(map) => map.level,
+    };
+    let all_know = level >= Feature::EventDatabaseNumbers.level();
+    let by_inside = |all: Numbers| std::array::from_fn(|inside| all.number_of(inside as u8));
+    let (numbers, wanted) =
+        (numbers.filter(|_| all_know).map(by_inside), worker.replicas.shards.db.wanted_events());
+    if numbers != wanted.numbers {
+        worker.replicas.shards.db.want_events(Wanted { numbers, ..wanted });
+    }
 }

@@ -76,3 +76,7 @@ pub(crate) fn check_free_space(
 pub fn lacks_free_space(worker: &Stack<impl HasExecutor>, bytes: usize) -> bool {
     worker.cx.disk.free_bytes.is_some_and(|free| free < free_bytes_needed(bytes))
 }
+
+/// The reply during shutdown.
+/// Ends a blocking command. Its client is disconnected instead of getting this.
+pub const STOPPING: &str = "ERR The node is shutting down: connect again in a moment";

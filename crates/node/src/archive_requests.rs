@@ -1,8 +1,8 @@
 //! Takes an archiver's requests to the shards that answer them.
 
 use crate::clients::conn::Conn;
+use crate::clients::routing::ask_shard;
 use crate::worker::WorkerState;
-use crate::worker::routing::ask_shard;
 use quorate_archive::{About, SpaceAbout};
 use quorate_base::ShardId;
 use quorate_cluster::SpaceKind;

@@ -1,10 +1,7 @@
 //! The worker's side of `source.rs` and `cancel.rs`.
 
-use crate::eventual_requests::migration::lift_late_seal;
 use crate::membership::members::LOOK_MS;
 use crate::worker::WorkerState;
-use crate::worker::admission::serve_parked;
-use crate::worker::rerouting::{send_internal_request, submit_change};
 use quorate_base::ShardId;
 use quorate_base::mutation::{Mutation, NodeGuard, active};
 use quorate_base::rare::RarePath;
@@ -12,11 +9,9 @@ use quorate_cluster::undo::{CancelStage, UndoChange};
 use quorate_cluster::{Change, Feature, SpaceKind};
 use quorate_data::Error;
 use quorate_data::db::migration::Limits;
-use quorate_data::keyspace::slot_ownership::{KeyOwnership, Role, Share};
+use quorate_data::keyspace::slot_ownership::{Role, Share};
 use quorate_data::place::Migration;
 use quorate_node_executor::handlers::migrator;
-use quorate_node_executor::jobs::Work;
-use quorate_node_executor::jobs::blocked::cancel;
 use quorate_node_executor::migration::cancel::Fence;
 use quorate_node_executor::migration::source::lock_drain::LockDrain;
 use quorate_node_executor::migration::source::pace::Pace;
@@ -29,9 +24,12 @@ use quorate_node_replica::handlers::{eventual_view, maintainer, replicator};
 use quorate_node_replica::maintenance::read_ahead::Reader;
 use quorate_node_replica::repair::on_failed_use;
 use quorate_node_replica::replication::snapshot::transfer::abandon_table;
+use quorate_node_router::admission::serve_parked;
+use quorate_node_router::eventual::migration::{lift_late_seal, park_sealed_waiters};
+use quorate_node_router::rerouting::{send_internal_request, submit_change};
 use quorate_protocol::peer::delivery::{Delivery, Piece};
 use quorate_protocol::peer::message::Body;
-use quorate_protocol::request::{InternalRequest, Origin};
+use quorate_protocol::request::InternalRequest;
 use quorate_protocol::shard_event::ShardEventKind;
 
 fn fail_migration(worker: &mut WorkerState, shard: ShardId, error: &Error) {
@@ -290,31 +288,6 @@ fn seal(worker: &mut WorkerState, shard: ShardId, attempt: u64) {
     migrator(worker)
         .note_share(shard, Share { id, other, part, role: Role::Sealed(attempt), keys: 0 });
     park_sealed_waiters(worker, shard);
-}
-
-/// Parks the commands that are blocked on sealed keys, so that they follow the keys.
-pub(crate) fn park_sealed_waiters(worker: &mut WorkerState, shard: ShardId) {
-    for id in worker.executor.jobs.jobs_of_requests(shard, |_| true) {
-        let job = &worker.executor.jobs.by_id[&id];
-        let (Origin::PendingRequest(request), Work::Command { args, .. }) = (job.origin, &job.work)
-        else {
-            continue;
-        };
-        let ownership =
-            worker.replicas.shards.db.get(shard).expect("log and data stay together").ownership();
-        let is_sealed = |key: &Vec<u8>| {
-            let map = worker.replicas.shards.db.map();
-            let space = &map.space_of(key).prefix;
-            ownership.standing(space, map.place(key).hash, key) == KeyOwnership::Sealed
-        };
-        if job.keys.iter().any(is_sealed) {
-            // Nothing follows a command that blocks.
-            let (proto, body) = (job.proto, Body::Command(args.clone()));
-            let parked = ParkedRequest { request, proto, body, has_other_keys: false };
-            cancel(worker, id);
-            worker.executor.shards[shard].moves.parked.push(parked);
-        }
-    }
 }
 
 fn send_piece(worker: &mut WorkerState, shard: ShardId, piece: Piece) {

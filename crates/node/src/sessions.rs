@@ -3,6 +3,8 @@
 use crate::clients::databases::DatabaseUse;
 use crate::clients::registry::Clients;
 use crate::clients::swap::SwapProgress;
+use crate::clients::tokens::TokenWaits;
+use crate::clients::wait::ReplicaWaits;
 use crate::notify::Notifications;
 use crate::notify::subscribers::Surveys;
 use crate::users::confirmations::Confirmations;
@@ -19,6 +21,8 @@ pub(crate) struct Sessions {
     pub(crate) databases: DatabaseUse,
     pub(crate) swaps: SwapProgress,
     pub(crate) surveys: Surveys,
+    pub(crate) waits: ReplicaWaits,
+    pub(crate) tokens: TokenWaits,
     /// When to route the returned requests of clients again.
     pub(crate) pipeline_retries: BTreeSet<(Millis, ConnId)>,
     pub(crate) user_fetch: UserFetch,
@@ -36,6 +40,8 @@ impl Sessions {
             databases: DatabaseUse::default(),
             swaps: SwapProgress::default(),
             surveys: Surveys::default(),
+            waits: ReplicaWaits::default(),
+            tokens: TokenWaits::default(),
             pipeline_retries: BTreeSet::new(),
             user_fetch: UserFetch::new(&cx.config),
             user_change: None,

@@ -25,7 +25,7 @@ const COMMANDS_PER_MS: usize = 16;
 const STEPS_MIN: usize = 4;
 
 /// A key to fetch, with the commands to try on it if it is remote.
-pub(crate) type Step = (Vec<u8>, Vec<Vec<u8>>);
+pub type Step = (Vec<u8>, Vec<Vec<u8>>);
 
 /// The state of a scouting execution.
 #[derive(Debug)]

@@ -20,7 +20,7 @@ const GAP_MS_MAX: Millis = 1_000;
 
 /// The progress of one other replica.
 #[derive(Debug, Default)]
-pub(crate) struct Progress {
+pub struct Progress {
     has: VersionVector,
     is_linked: bool,
     observed_at: Millis,

@@ -48,7 +48,7 @@ const DOUBTFUL_CYCLES_MAX: u32 = 3;
 
 /// What an attempt waits for.
 #[derive(Debug)]
-pub(crate) enum Step {
+pub enum Step {
     /// The end of the pause between two cycles.
     Pausing,
     /// A read of the replica's own table.

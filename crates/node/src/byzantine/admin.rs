@@ -2,10 +2,8 @@
 
 use crate::byzantine::spaces::{Goal, Search};
 use crate::clients::conn::Conn;
-use crate::clients::fanout::fan_out_for;
 use crate::server_commands::membership::ask_meta;
 use crate::worker::definitions::submit_definitions;
-use crate::worker::rerouting::{request_from_shard, submit_change};
 use crate::worker::{WorkerState, on_reply, put_back};
 use quorate_base::Millis;
 use quorate_base::text::prefix_pattern;
@@ -15,6 +13,8 @@ use quorate_cluster::{Change, Feature, definitions};
 use quorate_data::database;
 use quorate_data::parse::is_word;
 use quorate_node_context::command::Command;
+use quorate_node_router::fanout::fan_out_for;
+use quorate_node_router::rerouting::{request_from_shard, submit_change};
 use quorate_protocol::byzantine::{Space, Task, Verb};
 use quorate_protocol::event::Effect;
 use quorate_protocol::ids::{ConnId, ReplyId};

@@ -1,9 +1,8 @@
 //! The clients of one worker, and the queues and limits that they share.
 
-use super::interruptions::{Asker, Interrupted, Interruptions};
 use crate::byzantine;
 use crate::clients::conn::{Client, Conn, Parked};
-use crate::clients::departures::Departures;
+use crate::clients::interruptions::{Asker, Interrupted, Interruptions};
 use crate::clients::long_input::LongInput;
 use crate::clients::memory::ClientMemory;
 use crate::clients::shared_settings::ClientSettings;
@@ -31,7 +30,7 @@ pub(crate) struct Clients {
     pub(crate) held: Vec<ConnId>,
     /// The `MONITOR` clients of all workers of this node.
     pub(crate) monitors: Vec<(WorkerId, ConnId)>,
-    pub(crate) departures: Departures,
+
     pub(crate) interruptions: Interruptions,
     pub(crate) long_input: LongInput,
     pub(crate) unread: Unread,
@@ -54,7 +53,7 @@ impl Clients {
             pause: None,
             held: Vec::new(),
             monitors: Vec::new(),
-            departures: Departures::default(),
+
             interruptions: Interruptions::default(),
             long_input: LongInput::default(),
             unread: Unread::new(config),

@@ -17,7 +17,6 @@
 
 use crate::clients::conn::{Conn, Parked};
 use crate::membership::rollout::{Sequel, worker as rollout};
-use crate::worker::rerouting::submit_change;
 use crate::worker::{WorkerState, on_reply};
 use quorate_base::ids::NodeId;
 use quorate_base::{Millis, ShardId};
@@ -28,6 +27,7 @@ use quorate_data::command::{Keys, Trait, flag};
 use quorate_log::raft::ELECTION_MS_MAX;
 use quorate_node_context::command::Command;
 use quorate_node_context::swaps::{Admission, END_MS, Swapping};
+use quorate_node_router::rerouting::submit_change;
 use quorate_protocol::ids::{ConnId, ReplyId, WorkerId};
 use quorate_protocol::message::{Message, SwapReady};
 use quorate_protocol::peer::Address;

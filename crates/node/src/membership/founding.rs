@@ -22,7 +22,6 @@
 //! stays unreachable, the shard gets a new id and a new founder (`cluster/layout.rs`).
 
 use crate::worker::WorkerState;
-use crate::worker::rerouting::{send_internal_request, submit_change};
 use quorate_base::ids::NodeId;
 use quorate_base::rare::RarePath;
 use quorate_base::{Millis, ShardId};
@@ -30,6 +29,7 @@ use quorate_cluster::{Change, Space};
 use quorate_log::ReplicaName;
 use quorate_node_replica::hosting::lifecycle::hosting;
 use quorate_node_replica::replication::replica::Phase;
+use quorate_node_router::rerouting::{send_internal_request, submit_change};
 use quorate_protocol::parts::number_of;
 use quorate_protocol::peer::message::Body;
 use quorate_protocol::request::InternalRequest;

@@ -6,11 +6,9 @@
 //! scheduler.rs   moves that the meta group's leader plans and shard leaders execute
 //! ```
 
-use crate::clients::conn::{Conn, Parked};
+use crate::clients::conn::Parked;
 use crate::clients::databases::worker::{follow_numbers, tick_database, tick_databases};
-use crate::clients::fanout::restart_gathers;
 use crate::clients::registry::Pause;
-use crate::distributed_txn::driver::{replan_transactions, transaction_request};
 use crate::membership::Membership;
 use crate::membership::ended_shards::end_if_over;
 use crate::membership::founding::tick_founding;
@@ -20,10 +18,7 @@ use crate::scheduler::slow_node::transfer_leaderships;
 use crate::scheduler::{Moving, moving_deadline, plan_moves, tick_ordered};
 use crate::users::fetch::UserFetch;
 use crate::worker::definitions::follow_map_functions;
-use crate::worker::forwarding::on_client_request;
 use crate::worker::handlers::{membership, scheduler, signer};
-use crate::worker::rerouting::{retry_unroutable, submit_change};
-use crate::worker::routing::divide_command;
 use crate::worker::{WorkerState, on_message};
 use crate::{byzantine, ledger, residency};
 use quorate_base::ids::NodeId;
@@ -51,6 +46,11 @@ use quorate_node_replica::eventual::handler::{follow_replica_sets, tick_eventual
 use quorate_node_replica::hosting::lifecycle::{check_reachability, hosting, leave, tick_hosting};
 use quorate_node_replica::maintenance::on_flush_wanted;
 use quorate_node_replica::meter::origins;
+use quorate_node_router::division::divide_command;
+use quorate_node_router::fanout::restart_gathers;
+use quorate_node_router::forwarding::on_client_request;
+use quorate_node_router::rerouting::{retry_early, retry_unroutable, submit_change};
+use quorate_node_router::transactions::driver::{replan_transactions, transaction_request};
 use quorate_protocol::event::Effect;
 use quorate_protocol::ids::JobId;
 use quorate_protocol::message::Message;
@@ -91,8 +91,6 @@ pub(crate) struct MembershipState {
     /// Set while this worker leads a meta group that has lost the map.
     repair: Option<MapRepair>,
 
-    /// Messages about shards that this worker has not heard of yet.
-    early: Vec<Message>,
     /// The time of the next periodic check.
     pub(crate) next: Millis,
     /// Locally led shards with a recent membership order: until when they are checked frequently,
@@ -100,8 +98,6 @@ pub(crate) struct MembershipState {
     pub(crate) ordered: BTreeMap<ShardId, (Millis, Option<Order>)>,
     /// The time of the next check of `ordered`.
     pub(crate) next_ordered: Millis,
-    /// Requests for shards that this node does not know yet, with their deadlines.
-    pub(crate) unroutable: Vec<(Millis, ShardId, (Origin, Proto, Body))>,
     pub(crate) moving: Moving,
     /// See [`STOP_TRANSFERS_MS`].
     transfers_until: Option<Millis>,
@@ -126,12 +122,11 @@ impl MembershipState {
             founding: false,
             repair: None,
 
-            early: Vec::new(),
             next: 0,
 
             ordered: BTreeMap::new(),
             next_ordered: 0,
-            unroutable: Vec::new(),
+
             moving: Moving::default(),
             transfers_until: None,
         }
@@ -359,8 +354,7 @@ fn follow_places(worker: &mut WorkerState, map: &ClusterMap) {
     let first_new = worker.replicas.shards.id_count();
     hosting(worker).fill_absent(first_new);
     follow_replica_sets(worker);
-    let early = worker.control.dynamic.as_mut().map(|dynamic| std::mem::take(&mut dynamic.early));
-    early.into_iter().flatten().for_each(|message| on_message(worker, worker.cx.id, message));
+    retry_early(worker);
     for client in worker.sessions.clients.connected.values_mut() {
         // The next command must not overtake one that took the old route.
         client.conn.wait_for_all();
@@ -372,17 +366,6 @@ fn follow_places(worker: &mut WorkerState, map: &ClusterMap) {
     }
     retry_unroutable(worker);
     replan_transactions(worker);
-}
-
-/// Holds a command until the client's earlier ones are answered, as when a new map may have
-/// changed routes. Returns false if all are answered.
-pub(crate) fn waits_for_answers(conn: &mut Conn, args: &[&[u8]]) -> bool {
-    let awaits = conn.output.awaits();
-    conn.unsettled = awaits.is_some();
-    let Some(reply_id) = awaits else { return false };
-    conn.held = Some(Args::new(args));
-    conn.parked = Some(Parked::Soon(reply_id));
-    true
 }
 
 // --- from standalone to cluster ----------------------------------------------------------
@@ -774,13 +757,5 @@ impl Membership<'_> {
         let Some(map) = self.topology.cluster_map() else { return };
         let message = PeerMessage::Map(map.encode());
         self.links.post(node, Address::Shard(meta), &message);
-    }
-
-    /// Defers a message until this worker has a map with its shard. Another worker, or a shard's
-    /// log, learned of the shard first.
-    pub(crate) fn keep_early(&mut self, message: Message) {
-        if let Some(dynamic) = self.dynamic.as_mut() {
-            dynamic.early.push(message);
-        }
     }
 }

@@ -4,8 +4,6 @@ use crate::notify::Notifier;
 use crate::notify::pubsub::publish_here;
 use crate::notify::tracking::worker::send_changes;
 use crate::worker::WorkerState;
-use quorate_cluster::Feature;
-use quorate_cluster::definitions::Numbers;
 use quorate_data::database;
 use quorate_data::events::{Classes, Event, Tags, Wanted};
 use quorate_node_context::events::KeyNotifications;
@@ -70,23 +68,6 @@ impl Notifier<'_> {
         self.events.classes = classes;
         let classes = if tags { classes.noted_with_channels() } else { classes.noted() };
         self.shards.db.want_events(Wanted { classes, ..self.shards.db.wanted_events() });
-    }
-
-    /// Makes events carry these database numbers, if all nodes read them. Without numbers, each node
-    /// uses its own when it delivers the event.
-    pub(crate) fn number_events(&mut self, numbers: Option<Numbers>) {
-        let level = match self.topology.cluster_map() {
-            None if self.topology.in_cluster() => 0,
-            None => self.config.level,
-            Some(map) => map.level,
-        };
-        let all_know = level >= Feature::EventDatabaseNumbers.level();
-        let by_inside = |all: Numbers| std::array::from_fn(|inside| all.number_of(inside as u8));
-        let (numbers, wanted) =
-            (numbers.filter(|_| all_know).map(by_inside), self.shards.db.wanted_events());
-        if numbers != wanted.numbers {
-            self.shards.db.want_events(Wanted { numbers, ..wanted });
-        }
     }
 }
 

@@ -1,24 +1,23 @@
 //! Does this node's part of a rule's stage, and confirms it once all workers have.
 
-use crate::distributed_txn::waiting::end_transactions;
 use crate::notify::tracking::worker::on_changes;
 use crate::residency::{Round, purge, wipe};
 use crate::worker::WorkerState;
-use crate::worker::forwarding::{blocked_requests, cancel_request};
-use crate::worker::rerouting::submit_change;
-use quorate_base::{Millis, ShardId};
+use quorate_base::Millis;
 use quorate_cluster::Change;
 use quorate_cluster::known::KnownMap;
 use quorate_cluster::residency::{ResidencyChange, Stage};
 use quorate_data::watchers::Changes;
 use quorate_node_context::residency::RuleCheck;
 use quorate_node_replica::replication::replica::Phase;
+use quorate_node_router::forwarding::{blocked_requests, cancel_request};
+use quorate_node_router::rerouting::submit_change;
+use quorate_node_router::transactions::waiting::end_transactions;
 use quorate_protocol::blocking::Cancellation;
 use quorate_protocol::ids::WorkerId;
 use quorate_protocol::message::Message;
 use quorate_protocol::peer::message::Cancel;
 use quorate_protocol::replies;
-use quorate_resp::ErrorCode;
 use std::collections::BTreeSet;
 
 /// The interval at which a confirmation is repeated until the map shows it.
@@ -105,24 +104,6 @@ fn end_forbidden_requests(worker: &mut WorkerState, map: &KnownMap) -> bool {
         );
     }
     requests.is_empty() && transactions.is_empty()
-}
-
-/// Returns the rule's error for a blocked request that [`end_forbidden_requests`] has cancelled.
-#[inline]
-pub(crate) fn explain_unblocking(
-    worker: &mut WorkerState,
-    shard: ShardId,
-    ticket: u64,
-    reply: &[u8],
-) -> Option<Vec<u8>> {
-    if !ErrorCode::Unblocked.matches(reply) {
-        return None;
-    }
-    let body = worker.router.shards[shard].gateway.client_body(ticket)?;
-    let text = RuleCheck::local(&worker.cx.topology, &worker.cx.commands)?
-        .check_request(shard, body)
-        .err()?;
-    Some(replies::error(&text))
 }
 
 /// Whether all keys are in the shards of the round's spaces, and this worker has no forbidden replica.

@@ -4,12 +4,12 @@
 
 use crate::scheduler::Scheduler;
 use crate::worker::WorkerState;
-use crate::worker::forwarding::refuse_without_quorum;
 use crate::worker::handlers::scheduler;
 use quorate_base::Millis;
 use quorate_base::rare::RarePath;
 use quorate_node_replica::handlers::proposer;
 use quorate_node_replica::log_outputs::drain;
+use quorate_node_router::forwarding::refuse_without_quorum;
 use quorate_protocol::shard_event::ShardEventKind;
 
 /// A short frame that waits for the journal this long shows a slow disk.

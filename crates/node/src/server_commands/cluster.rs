@@ -12,17 +12,18 @@
 mod tests;
 
 use crate::clients::conn::{Conn, Redirects};
-use crate::clients::fanout::ask_slot;
+use crate::clients::fanout_commands::ask_slot;
+use crate::clients::redirects::client_address;
 use crate::server_commands::{ServerSpec, command, container, run_sub};
 use crate::worker::WorkerState;
 use crate::worker::handlers::notifier;
-use crate::worker::redirects::{client_address, route_to};
 use quorate_base::ids::NodeId;
 use quorate_base::limits::SLOTS;
 use quorate_base::slot::slot_of;
 use quorate_data::command::{Spec, flag};
 use quorate_data::parse::integer;
 use quorate_data::place::HASH_BITS;
+use quorate_node_router::routes::route_to;
 use quorate_resp::Reply;
 use std::collections::BTreeMap;
 use std::fmt::Write as _;

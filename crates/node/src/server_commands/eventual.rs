@@ -1,14 +1,15 @@
 //! `QUORATE SEEN`, `AFTER` and `CONFLICTS`: the commands about eventual spaces.
 
 use crate::clients::conn::Conn;
-use crate::clients::fanout::{How, Scope, begin_gather};
-use crate::eventual_requests::tokens::Token;
-use crate::eventual_requests::tokens::handler::wait_for_token;
+use crate::clients::fanout_commands::begin_gather;
+use crate::clients::tokens::Token;
+use crate::clients::tokens::handler::wait_for_token;
 use crate::worker::WorkerState;
 use quorate_base::{Millis, SpaceId, units};
 use quorate_cluster::SpaceKind;
 use quorate_node_executor::timeouts::REQUEST_MS;
 use quorate_node_replica::eventual::handler::CONFLICTS;
+use quorate_node_router::fanout::{How, Scope};
 use quorate_protocol::request::Args;
 
 /// `QUORATE AFTER token [timeout]`; as for WAIT, a bare timeout is in milliseconds, and 0 is none.

@@ -1,9 +1,9 @@
 //! `QUORATE CLUSTER`, `NODE` and `RECOVER`: membership and cluster settings.
 
 use crate::clients::conn::{Conn, Parked};
+use crate::clients::routing::ask_shard;
 use crate::server_commands::ask::ask;
 use crate::worker::WorkerState;
-use crate::worker::routing::ask_shard;
 use quorate_base::mutation::ResidencyBug;
 use quorate_base::units::SECOND_MS;
 use quorate_base::{Millis, ShardId, units};

@@ -4,11 +4,11 @@ pub(crate) mod actions;
 
 use crate::byzantine;
 use crate::clients::conn::Conn;
-use crate::eventual_requests::tokens::handler::make_token;
+use crate::clients::routing::ask_outcome;
+use crate::clients::tokens::handler::make_token;
 use crate::server_commands::ask::ask;
 use crate::server_commands::{ServerSpec, command, container, help, run_sub};
 use crate::worker::WorkerState;
-use crate::worker::routing::ask_outcome;
 use quorate_cluster::SpaceKind;
 use quorate_cluster::staleness::Setting;
 use quorate_data::command::flag;

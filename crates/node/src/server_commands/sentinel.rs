@@ -5,14 +5,15 @@
 //! majority names none, and clients then ask the next.
 
 use crate::clients::conn::Conn;
+use crate::clients::redirects::client_address;
 use crate::notify::sentinel_events::SWITCH_MASTER;
 use crate::server_commands::{ServerSpec, command, container, run_sub};
 use crate::worker::WorkerState;
 use crate::worker::handlers::notifier;
-use crate::worker::redirects::{client_address, route_to};
 use quorate_base::ids::NodeId;
 use quorate_data::command::flag;
 use quorate_node_context::topology::Distance;
+use quorate_node_router::routes::route_to;
 use quorate_protocol::ids::NO_CONN;
 use quorate_resp::Reply;
 

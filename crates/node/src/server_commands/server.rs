@@ -2,9 +2,9 @@
 
 use crate::clients::conn::{Conn, Parked};
 use crate::clients::wait::Answer;
-use crate::membership::members::waits_for_answers;
 use crate::server_commands::{ServerSpec, command};
 use crate::worker::WorkerState;
+use crate::worker::pipelines::waits_for_answers;
 use quorate_base::Prng;
 use quorate_cluster::config::Durability;
 use quorate_data::command::{Trait, flag};

@@ -2,7 +2,7 @@
 
 use crate::byzantine;
 use crate::clients::conn::Conn;
-use crate::clients::fanout::{change_without_blockers, change_without_keys};
+use crate::clients::fanout_commands::{change_without_blockers, change_without_keys};
 use crate::server_commands::config::size;
 use crate::server_commands::membership::{ask_meta, log_request};
 use crate::worker::WorkerState;

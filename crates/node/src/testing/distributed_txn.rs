@@ -3,11 +3,11 @@
 use crate::Worker;
 use crate::testing::Node;
 use crate::testing::cluster::Cluster;
-use crate::worker::forwarding::pump_requests;
 use quorate_base::ShardId;
 use quorate_base::rare::RarePath;
 use quorate_cluster::config::{Config, Durability};
 use quorate_cluster::{Feature, LEVEL};
+use quorate_node_router::forwarding::pump_requests;
 use quorate_protocol::ids::{ConnId, WorkerId};
 
 pub(super) const SHARDS: u32 = 4;

@@ -1,6 +1,6 @@
 //! Eventual shards whose keys or replicas move: sessions follow the keys, and replica changes end.
 
-use crate::eventual_requests::tokens::Token;
+use crate::clients::tokens::Token;
 use crate::testing::cluster::Cluster;
 use crate::testing::eventual::{
     SHARD, at_once, cluster_with, config, everywhere, map, settle, three, until,

@@ -1,9 +1,9 @@
 //! No client reaches the cluster's own keys, or the replies of another user.
 
 use crate::testing::layout::{check, cluster_of};
-use crate::worker::forwarding::on_client_request;
 use quorate_cluster::MAP_KEY;
 use quorate_node_executor::databases::key_names::RESERVED;
+use quorate_node_router::forwarding::on_client_request;
 use quorate_protocol::ids::home;
 use quorate_protocol::peer::message::Body;
 use quorate_protocol::request::{Args, Origin};

@@ -4,7 +4,7 @@ use crate::testing::Node;
 use crate::testing::cluster::Cluster;
 use crate::testing::layout::{SHARDS, check, cluster_of, settle};
 use crate::users::fetch::USERS_FETCH_MS;
-use crate::worker::redirects::note_about;
+use crate::worker::peer_messages::note_about;
 use quorate_cluster::change::NOT_YET;
 use quorate_cluster::config::Durability;
 use quorate_cluster::status::PeerAbout;

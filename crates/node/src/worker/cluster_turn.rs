@@ -1,10 +1,8 @@
 //! The timers of a worker in a cluster, and the end of its turn.
 
 use crate::clients::swap::tick_swaps;
+use crate::clients::tokens::handler::tick_tokens;
 use crate::clients::wait::worker::tick_waits;
-use crate::distributed_txn::driver::replan_transactions;
-use crate::distributed_txn::waiting::time_out_transactions;
-use crate::eventual_requests::tokens::handler::tick_tokens;
 use crate::membership::members::{dynamic_deadline, tick_dynamic};
 use crate::membership::rollout::worker as rollout;
 use crate::notify::events::publish_events;
@@ -12,21 +10,25 @@ use crate::notify::subscribers::worker::end_surveys;
 use crate::notify::tracking::worker::tick_tracking;
 use crate::scheduler::slow_node::{check_slowness, slowness_deadline};
 use crate::server_commands::ask::answer_early_questions;
-use crate::worker::forwarding::{pump_requests, time_out_requests};
 use crate::worker::handlers::scheduler;
-use crate::worker::{WorkerState, coordinator, ordered, run_jobs, stale_reads};
+use crate::worker::{WorkerState, ordered, run_jobs};
 use quorate_base::Millis;
 use quorate_node_executor::locks::admission::{admit_waiters, end_offers};
 use quorate_node_replica::handlers::proposer;
 use quorate_node_replica::log_outputs::{
     ask_for_reads, drain, propose_touched, submit_replicas, tick_next,
 };
+use quorate_node_router::coordinator;
+use quorate_node_router::forwarding::{pump_requests, time_out_requests};
+use quorate_node_router::stale_reads::execution;
+use quorate_node_router::transactions::driver::replan_transactions;
+use quorate_node_router::transactions::waiting::time_out_transactions;
 
 pub(crate) fn replica_deadline(worker: &WorkerState) -> Option<Millis> {
     let first = worker.replicas.next_deadline();
     let (slowness, dynamic) = (slowness_deadline(worker), dynamic_deadline(worker));
     let waits = worker.router.transactions.due.first().map(|&(at, _)| at);
-    let (surveys, copies) = (worker.sessions.surveys.deadline(), worker.router.waits.deadline());
+    let (surveys, copies) = (worker.sessions.surveys.deadline(), worker.sessions.waits.deadline());
     let tracking = worker.sessions.notifications.tracking.deadline();
     let early = worker.admin.early_questions.deadline();
     [
@@ -43,7 +45,7 @@ pub(crate) fn replica_deadline(worker: &WorkerState) -> Option<Millis> {
         worker.control.rollouts.deadline(),
         worker.admin.inquiries.deadline(),
         copies,
-        worker.router.tokens.deadline(),
+        worker.sessions.tokens.deadline(),
         worker.control.balance.next,
     ]
     .into_iter()
@@ -98,7 +100,7 @@ pub(crate) fn settle_replicas(worker: &mut WorkerState) {
             ask_for_reads(worker, shard);
             drain(worker, shard);
             if worker.router.shards[shard].stale.is_active() {
-                stale_reads::settle(worker, shard);
+                execution::settle(worker, shard);
             }
             if worker.router.shards[shard].coordinator.is_due() {
                 coordinating.push(shard);

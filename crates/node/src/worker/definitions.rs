@@ -20,6 +20,7 @@
 
 use crate::clients::conn::{Conn, Parked};
 use crate::clients::databases::worker::follow_numbers;
+use crate::clients::routing::ask_shard;
 use crate::clients::swap::follow_swaps;
 use crate::membership::rollout::{Sequel, worker as rollout};
 use crate::redis_sync::follow_authority;
@@ -27,7 +28,6 @@ use crate::server_commands::ask::ask;
 use crate::server_commands::config::follow_settings;
 use crate::server_commands::membership::ask_meta;
 use crate::users::rights::follow_users;
-use crate::worker::routing::ask_shard;
 use crate::worker::{WorkerState, put_back};
 use quorate_base::mutation::Mutation;
 use quorate_base::{ShardId, mutation};

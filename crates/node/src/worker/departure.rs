@@ -9,25 +9,24 @@
 //! executes its command, so here it gets its first attempt.
 
 use crate::clients::conn::{Conn, Parked};
-use crate::distributed_txn::waiting::cut_off_transactions;
 use crate::server_commands::monitor::end_monitor;
 use crate::worker::WorkerState;
-use crate::worker::forwarding::{cancel_request, refuse_ended};
 use crate::worker::handlers::notifier;
 use quorate_base::mutation::Mutation;
 use quorate_base::{Millis, mutation};
 use quorate_data::timeout;
-use quorate_node_context::command::{Command, Commands};
+use quorate_node_context::command::Command;
 use quorate_node_executor::jobs::blocked::give_up;
 use quorate_node_executor::jobs::{Job, State, Work};
 use quorate_node_replica::maintenance::STOP_TIMEOUT;
+use quorate_node_router::departures::may_pop;
+use quorate_node_router::forwarding::{cancel_request, refuse_ended};
+use quorate_node_router::transactions::waiting::cut_off_transactions;
 use quorate_protocol::blocking::Cancellation;
 use quorate_protocol::event::Effect;
 use quorate_protocol::ids::{ConnId, JobId, ReplyId};
 use quorate_protocol::message::Message;
-use quorate_protocol::peer::message::Body;
 use quorate_protocol::replies;
-use quorate_protocol::request::{InternalRequest, Origin};
 use quorate_resp::ErrorKind;
 
 /// The delay between a client's last command and the end of its input, if it sent both together.
@@ -68,7 +67,7 @@ pub(super) fn close_if_ended(worker: &mut WorkerState, id: ConnId) {
     match conn.parked {
         _ if conn.is_blocking() => return announce(worker, id, cutoff),
         None if conn.backlog.is_empty() && conn.held.is_none() => {}
-        Some(Parked::Reply(reply_id)) if worker.router.waits.has_client(id) => {
+        Some(Parked::Reply(reply_id)) if worker.sessions.waits.has_client(id) => {
             conn.output.fill(reply_id, Vec::new());
         }
         // Backpressure from the disk or from unread replies ends by itself.
@@ -130,7 +129,7 @@ pub(super) fn on_shutdown(worker: &mut WorkerState) {
 /// Whether a leader may still answer a client, for example with an element that it has popped.
 pub(super) fn owes_replies(worker: &WorkerState) -> bool {
     let is_owed = |conn: &Conn| {
-        conn.is_blocking() || conn.output.owed() > 0 && !worker.router.waits.has_client(conn.id)
+        conn.is_blocking() || conn.output.owed() > 0 && !worker.sessions.waits.has_client(conn.id)
     };
     worker.cx.topology.in_cluster()
         && worker.sessions.clients.connected.values().any(|it| is_owed(&it.conn))
@@ -167,7 +166,7 @@ pub(super) fn on_departed(worker: &mut WorkerState, client: ConnId, cutoff: Mill
     if mutation::active(Mutation::PopOutlivesClient) {
         return;
     }
-    worker.sessions.clients.departures.record(worker.cx.turn.now.mono, client, cutoff);
+    worker.router.departures.record(worker.cx.turn.now.mono, client, cutoff);
     let mut requests = Vec::new();
     for local in worker.replicas.shards.iter() {
         let pending = worker.router.shards[local.id].gateway.requests_of(client);
@@ -192,29 +191,5 @@ pub(super) fn on_departed(worker: &mut WorkerState, client: ConnId, cutoff: Mill
         if job.state == State::Blocked {
             give_up(worker, id, None);
         }
-    }
-}
-
-/// Returns how to cancel a new request, if it would pop for a client that has left.
-#[inline]
-pub(super) fn cancellation(
-    worker: &WorkerState,
-    origin: Origin,
-    body: &Body,
-) -> Option<Cancellation> {
-    let cutoff = worker.sessions.clients.departures.cutoff(origin.client()?)?;
-    may_pop(&worker.cx.commands, origin, body).then(|| Cancellation::departure(cutoff))
-}
-
-/// Whether a request is a blocking command, or the pop of a cross-shard one.
-fn may_pop(commands: &Commands, origin: Origin, body: &Body) -> bool {
-    match (origin, body) {
-        // Its transaction withdraws it at the cutoff.
-        (_, Body::Transact { .. }) => false,
-        (Origin::InternalRequest { internal, .. }, _) => {
-            matches!(internal, InternalRequest::Taken { .. })
-        }
-        (_, Body::Command(args)) => commands.timeout_of(args).is_some(),
-        _ => false,
     }
 }

@@ -1,14 +1,11 @@
 //! Builds the handlers above the replica layer. Each borrows the parts that one subsystem needs.
 
-use crate::distributed_txn::driver::Driver;
 use crate::ledger::statements::Signer;
 use crate::membership::Membership;
 use crate::notify::Notifier;
 use crate::scheduler::Scheduler;
-use crate::stale_reads::handler::StaleReader;
 use crate::users::rights::Authenticator;
 use crate::worker::WorkerState;
-use quorate_node_executor::space_rules::SpaceRules;
 
 #[inline]
 pub(crate) fn scheduler(worker: &mut WorkerState) -> Scheduler<'_> {
@@ -47,24 +44,6 @@ pub(crate) fn notifier(worker: &mut WorkerState) -> Notifier<'_> {
 }
 
 #[inline]
-pub(crate) fn driver(worker: &mut WorkerState) -> Driver<'_> {
-    Driver {
-        id: worker.cx.id,
-        config: &worker.cx.config,
-        commands: &worker.cx.commands,
-        topology: &worker.cx.topology,
-        redis_sync: &worker.cx.redis_sync,
-        turn: &mut worker.cx.turn,
-        shards: &mut worker.replicas.shards,
-        routes: &mut worker.router.shards,
-        links: &worker.cx.links,
-        clients: &mut worker.sessions.clients,
-        transactions: &mut worker.router.transactions,
-        internal_requests: &mut worker.cx.internal_requests,
-    }
-}
-
-#[inline]
 pub(crate) fn membership(worker: &mut WorkerState) -> Membership<'_> {
     Membership {
         topology: &worker.cx.topology,
@@ -77,31 +56,11 @@ pub(crate) fn membership(worker: &mut WorkerState) -> Membership<'_> {
 }
 
 #[inline]
-pub(crate) fn stale_reader(worker: &mut WorkerState) -> StaleReader<'_> {
-    StaleReader {
-        config: &worker.cx.config,
-        topology: &worker.cx.topology,
-        turn: &mut worker.cx.turn,
-        shards: &mut worker.replicas.shards,
-        routes: &mut worker.router.shards,
-        links: &mut worker.cx.links,
-        stats: &mut worker.cx.metrics.stats,
-    }
-}
-
-#[inline]
 pub(crate) fn authenticator(worker: &mut WorkerState) -> Authenticator<'_> {
     Authenticator {
         config: &worker.cx.config,
         commands: &worker.cx.commands,
         functions: &mut worker.cx.functions,
-    }
-}
-
-impl Driver<'_> {
-    #[inline]
-    pub(crate) fn space_rules(&self) -> SpaceRules<'_> {
-        SpaceRules { config: self.config, topology: self.topology, redis_sync: self.redis_sync }
     }
 }
 

@@ -17,14 +17,7 @@ use crate::clients::client_jobs::run_server_command;
 use crate::clients::conn::Conn;
 use crate::clients::pipeline::{Gathering, Route, Target, Turn, Unsent};
 use crate::clients::shared_settings::PipelineOrder;
-use crate::distributed_txn::coordinator::BATCH_BYTES_MAX;
-use crate::distributed_txn::driver::transaction_request;
-use crate::worker::forwarding::on_ordered_request;
-use crate::worker::handlers::{driver, stale_reader};
-use crate::worker::redirects::route_to;
-use crate::worker::rerouting::request_elsewhere;
-use crate::worker::routing::{replan_division, request_bytes};
-use crate::worker::{WorkerState, put_back, stale_reads};
+use crate::worker::{WorkerState, put_back};
 use quorate_base::mutation::Mutation;
 use quorate_base::rare::RarePath;
 use quorate_base::{Index, ShardId, mutation};
@@ -36,7 +29,18 @@ use quorate_node_executor::participant::definitions;
 use quorate_node_executor::read_set::listings::{needs_whole_keyspace, omit_eventual};
 use quorate_node_executor::shard_list::ShardList;
 use quorate_node_executor::timeouts::{REQUEST_MS, extra_timeout_ms};
-use quorate_node_replica::hosting::lifecycle::reaches_quorum;
+use quorate_node_router::coordinator::choice::{
+    hot_coordinator, is_placed_alike, local_coordinator, may_coordinate, may_hand_over,
+    note_contended, own_coordinator, shares_rule, usual_coordinator,
+};
+use quorate_node_router::coordinator::queue::BATCH_BYTES_MAX;
+use quorate_node_router::division::{replan_division, request_bytes};
+use quorate_node_router::eventual::sessions::note_session_request;
+use quorate_node_router::forwarding::on_ordered_request;
+use quorate_node_router::handlers::{driver, stale_reader};
+use quorate_node_router::rerouting::request_elsewhere;
+use quorate_node_router::stale_reads::execution;
+use quorate_node_router::transactions::driver::transaction_request;
 use quorate_protocol::ids::{ConnId, ReplyId, home};
 use quorate_protocol::message::{Message, Ordering, Requested, Returned};
 use quorate_protocol::peer::answer::ShardAnswer;
@@ -50,10 +54,6 @@ use std::collections::BTreeSet;
 /// Requests of one input that are kept to see whether they need several shards.
 /// At the bound: they go to their own shard, and the rest of the pipeline follows them.
 const GATHERED_MAX: usize = 16;
-
-/// The shards of a space among which a worker looks for one that it leads.
-/// At the bound: a request goes to one of its own shards.
-const COORDINATORS_SEARCHED_MAX: usize = 128;
 
 const OVERTAKEN: &str = "TRYAGAIN a later command of the pipeline has overtaken this one during a \
      failover; it was not executed";
@@ -82,13 +82,6 @@ pub(crate) fn takes(worker: &WorkerState, conn: &Conn, shards: &[ShardId]) -> bo
     !conn.is_trusted
         && (orders_all(worker) || shards.len() > 1 || conn.pipeline.is_busy())
         && may_coordinate(worker, shards)
-}
-
-/// Whether a coordinator can execute a transaction over these shards.
-#[inline]
-pub(crate) fn may_coordinate(worker: &WorkerState, shards: &[ShardId]) -> bool {
-    worker.cx.topology.has_coordinators(&worker.cx.links)
-        && worker.cx.topology.are_strong(shards.iter().copied())
 }
 
 /// Decides, before a command is routed, whether it would overtake an earlier one.
@@ -388,140 +381,6 @@ fn may_follow(
         }
 }
 
-/// Returns the coordinator for a request that is not part of a pipeline.
-pub(crate) fn coordinator_for(worker: &WorkerState, body: &Body, shards: &[ShardId]) -> ShardId {
-    hot_coordinator(worker, body, shards).unwrap_or_else(|| own_coordinator(worker, body, shards))
-}
-
-#[inline]
-fn usual_coordinator(worker: &WorkerState, body: &Body, shards: &[ShardId]) -> ShardId {
-    let local = (shards.len() > 1).then(|| local_coordinator(worker, shards)).flatten();
-    local.unwrap_or_else(|| own_coordinator(worker, body, shards))
-}
-
-/// Returns the first shard that this worker leads in the space of `shards`, if they have one space.
-fn local_coordinator(worker: &WorkerState, shards: &[ShardId]) -> Option<ShardId> {
-    let map = worker.replicas.shards.db.map();
-    let space = map.space_of_shard(shards[0])?;
-    let is_inside =
-        |shard: &ShardId| map.space_of_shard(*shard).is_some_and(|it| it.id == space.id);
-    if !shards[1..].iter().all(is_inside) {
-        return None;
-    }
-    let mut candidates = space.shards().take(COORDINATORS_SEARCHED_MAX);
-    let led = candidates
-        .find(|it| worker.replicas.shards.is_home(*it) && worker.replicas.shards.may_execute(*it));
-    led.filter(|it| reaches_quorum(worker, *it) && may_host(worker, *it, shards))
-}
-
-/// Chooses among a request's shards: one under the residency rule of its keys, with the most replicas,
-/// and if possible led by this node.
-#[inline]
-fn own_coordinator(worker: &WorkerState, body: &Body, shards: &[ShardId]) -> ShardId {
-    match shards {
-        [] => {
-            let name = body.commands().first().map_or(&[][..], Args::first);
-            worker
-                .replicas
-                .shards
-                .db
-                .map()
-                .place(&database::key(database::split(name).0, b""))
-                .shard
-        }
-        [only] => *only,
-        _ => {
-            let mut allowed = ShardList::from_slice(shards);
-            if let Some(rules) = RuleCheck::local(&worker.cx.topology, &worker.cx.commands) {
-                let is_allowed = rules.under_rule_of(body);
-                if shards.iter().any(&is_allowed) {
-                    allowed.retain(|shard| is_allowed(shard));
-                }
-            }
-            let most = allowed.iter().map(|shard| replicas_of(worker, *shard)).max();
-            allowed.retain(|shard| Some(replicas_of(worker, *shard)) == most);
-            let (node, shards) = (worker.cx.links.node, &allowed[..]);
-            let local = shards.iter().filter(|shard| route_to(worker, **shard) == Some(node));
-            let nearest = local.min_by_key(|shard| !worker.replicas.shards.is_home(**shard));
-            *nearest.unwrap_or(&shards[node as usize % shards.len()])
-        }
-    }
-}
-
-fn hot_coordinator(worker: &WorkerState, body: &Body, shards: &[ShardId]) -> Option<ShardId> {
-    let (hot, now) = (&worker.router.hot_keys, worker.cx.turn.now.mono);
-    if hot.is_empty(now) {
-        return None;
-    }
-    let mut lowest = None;
-    worker.cx.commands.for_each_key(body, |key| {
-        let coordinator = hot.coordinator(now, worker.replicas.shards.db.map().place(key).hash);
-        lowest = coordinator.into_iter().chain(lowest).min();
-    });
-    lowest.filter(|shard| may_host(worker, *shard, shards))
-}
-
-/// Whether a shard that may be none of a request's own can coordinate it.
-fn may_host(worker: &WorkerState, shard: ShardId, shards: &[ShardId]) -> bool {
-    is_available(worker, shard)
-        && shares_rule(worker, shard, shards)
-        && is_placed_alike(worker, shard, shards)
-}
-
-/// Like [`may_host`], for a coordinator that another has named. A strict one also takes a script
-/// that names none of its keys.
-fn may_hand_over(worker: &WorkerState, shard: ShardId, body: &Body, shards: &[ShardId]) -> bool {
-    let rules = RuleCheck::local(&worker.cx.topology, &worker.cx.commands);
-    may_host(worker, shard, shards)
-        || is_available(worker, shard) && rules.is_some_and(|it| it.may_take_over(shard, body))
-}
-
-fn is_available(worker: &WorkerState, shard: ShardId) -> bool {
-    route_to(worker, shard).is_some()
-        && worker.replicas.shards.db.map().space_of_shard(shard).is_some()
-        && worker.cx.topology.are_strong([shard].into_iter())
-}
-
-/// Returns how many replicas a shard's space can have, or `None` in a static cluster.
-fn replicas_of(worker: &WorkerState, shard: ShardId) -> Option<usize> {
-    let map = worker.cx.topology.cluster_map()?;
-    Some(map.nodes.len().min(map.settings_of(shard)?.replicas.into()))
-}
-
-/// Whether a shard survives the same failures as the best replicated one of `shards`.
-fn is_placed_alike(worker: &WorkerState, shard: ShardId, shards: &[ShardId]) -> bool {
-    let placement = |shard| {
-        let space = worker.cx.topology.cluster_map()?.settings_of(shard)?;
-        let replicas = replicas_of(worker, shard)?;
-        // Fewer than three replicas survive no failure, so it matters which node has them.
-        let node = (replicas < 3).then(|| route_to(worker, shard));
-        Some((replicas, node, space.durability, &space.regions, &space.locality.voters))
-    };
-    let (host, replicas) = (placement(shard), replicas_of(worker, shard));
-    shards.is_empty()
-        || shards.iter().any(|own| placement(*own) == host)
-            && shards.iter().all(|own| replicas_of(worker, *own) <= replicas)
-}
-
-/// Whether a shard's nodes may see the keys in `shards`.
-fn shares_rule(worker: &WorkerState, shard: ShardId, shards: &[ShardId]) -> bool {
-    let Some(map) = worker.cx.topology.cluster_map().filter(|map| map.rule_index.has_rules) else {
-        return true;
-    };
-    let rule = |shard| map.strict_space_of_shard(shard).map(|space| space.id);
-    map.rule_index.is_settled
-        && !shards.is_empty()
-        && shards.iter().all(|own| rule(*own) == rule(shard))
-}
-
-/// Steers later transactions on a request's keys to `coordinator`.
-pub(crate) fn note_contended(worker: &mut WorkerState, body: &Body, coordinator: ShardId) {
-    let (map, now) = (worker.replicas.shards.db.map(), worker.cx.turn.now.mono);
-    worker.cx.commands.for_each_key(body, |key| {
-        worker.router.hot_keys.note(now, map.place(key).hash, coordinator);
-    });
-}
-
 // --- returned requests -----------------------------------------------------------------------
 
 /// Takes back a request that has not executed. Its origin is relative to this worker.
@@ -614,7 +473,7 @@ fn send_unsent(worker: &mut WorkerState, conn: &mut Conn) -> Option<Unsent> {
             None if let (Body::Stale(_), &Route::Shard(shard)) =
                 (&request.body, &request.route) =>
             {
-                stale_reads::relay_shown(worker, shard);
+                execution::relay_shown(worker, shard);
                 conn.forwarded = (0..worker.cx.config.workers).collect();
                 request_elsewhere(
                     worker,
@@ -691,7 +550,7 @@ fn execute_unordered(worker: &mut WorkerState, origin: Origin, request: Unsent) 
 }
 
 fn transaction(worker: &mut WorkerState, origin: Origin, proto: Proto, division: Division) {
-    division.parts.keys().for_each(|shard| driver(worker).note_session_request(origin, *shard));
+    division.parts.keys().for_each(|shard| note_session_request(worker, origin, *shard));
     transaction_request(worker, origin, proto, division);
 }
 

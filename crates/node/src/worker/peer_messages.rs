@@ -1,6 +1,5 @@
 //! Dispatches messages from other nodes, and handles links going up and down.
 
-use crate::eventual_requests::messages::on_eventual_message;
 use crate::membership::members::on_map;
 use crate::membership::rollout::worker as rollout;
 use crate::notify::events::show_events;
@@ -8,15 +7,12 @@ use crate::notify::pubsub::publish_here;
 use crate::notify::subscribers::worker::{on_subscribed, survey_without};
 use crate::notify::tracking::worker::{on_changes, on_tracked, on_unnamed_reads, track_link};
 use crate::redis_sync::{on_follower_gone, on_source_of_node, send_source};
-use crate::router::LongEntry;
 use crate::scheduler::leader_balance::on_claim;
 use crate::scheduler::on_order;
 use crate::server_commands::sentinel;
-use crate::worker::admission::{on_cancel, on_request_of, stop_requests_of};
-use crate::worker::forwarding::{answered, pump_requests, refused};
-use crate::worker::handlers::{membership, notifier, scheduler, stale_reader};
-use crate::worker::redirects::on_about;
-use crate::worker::{WorkerState, inquiries, stale_reads};
+use crate::worker::eventual_messages::on_eventual_message;
+use crate::worker::handlers::{membership, notifier, scheduler};
+use crate::worker::{WorkerState, inquiries};
 use quorate_base::ids::NodeId;
 use quorate_base::rare::RarePath;
 use quorate_base::{Millis, ShardId};
@@ -32,9 +28,14 @@ use quorate_node_replica::log_outputs::drain;
 use quorate_node_replica::repair::on_repair_message;
 use quorate_node_replica::replication::snapshot::note_queue_progress;
 use quorate_node_replica::replication::snapshot::transfer::{on_chunk, on_chunk_received, on_want};
+use quorate_node_router::admission::{on_cancel, on_request_of, stop_requests_of};
+use quorate_node_router::forwarding::{answered, pump_requests, refused};
+use quorate_node_router::handlers::stale_reader;
+use quorate_node_router::router::LongEntry;
+use quorate_node_router::stale_reads::execution;
 use quorate_protocol::event::Effect;
 use quorate_protocol::ids::{Time, WorkerId, home};
-use quorate_protocol::message::{Asker, SizeReport};
+use quorate_protocol::message::{Asker, Message, SizeReport};
 use quorate_protocol::peer;
 use quorate_protocol::peer::message::PeerMessage;
 use quorate_protocol::peer::{Address, BUSY_MS};
@@ -252,7 +253,7 @@ fn on_shard_message(worker: &mut WorkerState, from: NodeId, shard: ShardId, mess
             }
             answered(worker, shard, ticket, reply);
         }
-        PeerMessage::Stale(message) => stale_reads::on_message(worker, from, shard, message),
+        PeerMessage::Stale(message) => execution::on_message(worker, from, shard, message),
         PeerMessage::Refused { round, ticket, why } => {
             refused(worker, shard, Some(from), round, ticket, why);
         }
@@ -394,4 +395,23 @@ pub(crate) fn warn_of_long_work(worker: &mut WorkerState, bytes: usize) {
     let led = worker.replicas.shards.iter().filter(|local| local.log.is_leader());
     let led = led.map(|local| Address::Shard(local.id));
     worker.cx.links.warn_of_long_work(worker.cx.turn.now.mono, bytes, led);
+}
+
+/// Shares a peer's details with all workers, since any of them may redirect to it.
+pub(crate) fn on_about(worker: &mut WorkerState, from: NodeId, about: PeerAbout) {
+    worker
+        .cx
+        .turn
+        .broadcast(&worker.cx.topology, &|| Message::About { node: from, about: about.clone() });
+    let before = worker.cx.topology.static_level(&worker.cx.links);
+    note_about(worker, from, about);
+    let level = worker.cx.topology.static_level(&worker.cx.links);
+    if level > before && !worker.cx.topology.is_dynamic() {
+        worker.cx.turn.effects.push(Effect::StaticLevel(level));
+    }
+}
+
+pub(crate) fn note_about(worker: &mut WorkerState, node: NodeId, about: PeerAbout) {
+    worker.cx.links.on_about(node, about);
+    crate::server_commands::sentinel::announce(worker);
 }

@@ -9,7 +9,6 @@ use crate::clients::conn::{Conn, Parked};
 use crate::clients::in_flight::Writes;
 use crate::clients::shared_settings::PipelineOrder;
 use crate::home;
-use crate::membership::members::waits_for_answers;
 use crate::worker::ordered::Admission;
 use crate::worker::{WorkerState, ordered};
 use quorate_base::mutation;
@@ -122,4 +121,15 @@ pub(crate) fn on_passed(worker: &mut WorkerState, id: ConnId) {
         }
         _ => {}
     }
+}
+
+/// Holds a command until the client's earlier ones are answered, as when a new map may have
+/// changed routes. Returns false if all are answered.
+pub(crate) fn waits_for_answers(conn: &mut Conn, args: &[&[u8]]) -> bool {
+    let awaits = conn.output.awaits();
+    conn.unsettled = awaits.is_some();
+    let Some(reply_id) = awaits else { return false };
+    conn.held = Some(Args::new(args));
+    conn.parked = Some(Parked::Soon(reply_id));
+    true
 }

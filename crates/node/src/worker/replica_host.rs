@@ -1,18 +1,12 @@
 //! Passes the events of the replica layer to the layers above it.
 
-use crate::distributed_txn::recovery::tick_transactions;
-use crate::eventual_requests::migration::{follow_ownership, take_as_primary};
-use crate::eventual_requests::routing::{resume_switching, steer};
 use crate::membership::members::check_map;
 use crate::migrations::check_seal;
 use crate::scheduler::leader_balance::WARY_MS;
 use crate::worker::definitions::check_functions;
-use crate::worker::forwarding::pump_requests;
 use crate::worker::handlers::{membership, scheduler};
 use crate::worker::peer_messages::report_long_entry;
-use crate::worker::redirects::note_route;
-use crate::worker::rerouting::submit_change;
-use crate::worker::{AllLayers, WorkerState, coordinator};
+use crate::worker::{AllLayers, WorkerState};
 use quorate_base::rare::RarePath;
 use quorate_base::{Index, Millis, ShardId};
 use quorate_cluster::{Change, SpaceKind};
@@ -25,6 +19,13 @@ use quorate_node_replica::eventual::delivery::PieceSender;
 use quorate_node_replica::host::ReplicaHost;
 use quorate_node_replica::replication::holds::Holds;
 use quorate_node_replica::replication::recovery_tasks::RecoveryTasks;
+use quorate_node_router::coordinator;
+use quorate_node_router::eventual::migration::{follow_ownership, take_as_primary};
+use quorate_node_router::eventual::routing::{resume_switching, steer};
+use quorate_node_router::forwarding::pump_requests;
+use quorate_node_router::rerouting::submit_change;
+use quorate_node_router::routes::note_route;
+use quorate_node_router::transactions::recovery::tick_transactions;
 use quorate_protocol::ids::Owner;
 use quorate_protocol::peer::Address;
 use quorate_protocol::peer::delivery::Delivery;

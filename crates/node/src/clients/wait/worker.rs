@@ -2,11 +2,11 @@
 
 use crate::clients::conn::{Conn, Parked};
 use crate::clients::wait::{AGAIN_MS, AGAIN_MS_MAX, Answer, FIRST, ReplicaWait, write};
-use crate::worker::rerouting::request_from_shard;
 use crate::worker::{WorkerState, on_reply};
 use quorate_base::{Index, Millis, ShardId};
 use quorate_data::parse::integer;
 use quorate_node_replica::meter::origins::COPIES;
+use quorate_node_router::rerouting::request_from_shard;
 use quorate_protocol::parts::{bulks, members_of};
 use quorate_protocol::peer::message::Body;
 use quorate_protocol::request::{Args, Origin};
@@ -29,7 +29,7 @@ pub(crate) fn wait_for_replicas(
     }
     let reply_id = conn.output.reserve(0);
     conn.parked = Some(Parked::Reply(reply_id));
-    let waits = &mut worker.router.waits;
+    let waits = &mut worker.sessions.waits;
     let number = FIRST + waits.count;
     waits.count += 1;
     let now = worker.cx.turn.now.mono;
@@ -50,7 +50,7 @@ pub(crate) fn wait_for_replicas(
 }
 
 fn poll_replica_counts(worker: &mut WorkerState, number: u64) {
-    let Some(wait) = worker.router.waits.running.get_mut(&number) else { return };
+    let Some(wait) = worker.sessions.waits.running.get_mut(&number) else { return };
     let wanted = wait.wanted;
     let is_short = |(_, (index, nodes)): &(&ShardId, &(Index, u64))| *index == 0 || *nodes < wanted;
     let short = wait.shards.iter().filter(is_short);
@@ -72,7 +72,7 @@ pub(crate) fn on_replica_count(
     reply: &[u8],
 ) {
     let now = worker.cx.turn.now.mono;
-    let Some(wait) = worker.router.waits.running.get_mut(&number) else { return };
+    let Some(wait) = worker.sessions.waits.running.get_mut(&number) else { return };
     let counts = members_of(reply).map_or(Vec::new(), |(_, members)| bulks(members));
     let counts: Vec<u64> =
         counts.into_iter().filter_map(|text| Some(integer(text)? as u64)).collect();
@@ -90,7 +90,7 @@ pub(crate) fn on_replica_count(
 /// Replies if there is nothing more to wait for.
 fn settle_wait(worker: &mut WorkerState, number: u64) {
     let now = worker.cx.turn.now.mono;
-    let Some(wait) = worker.router.waits.running.get(&number) else { return };
+    let Some(wait) = worker.sessions.waits.running.get(&number) else { return };
     let is_over = wait.until.is_some_and(|until| until <= now);
     if !is_over && (wait.missing > 0 || wait.nodes() < wait.wanted) {
         return;
@@ -98,13 +98,13 @@ fn settle_wait(worker: &mut WorkerState, number: u64) {
     let mut out = Vec::new();
     write(Reply::new(&mut out, wait.proto), wait.answer, wait.nodes());
     let (conn, reply_id) = (wait.conn, wait.reply_id);
-    worker.router.waits.running.remove(&number);
+    worker.sessions.waits.running.remove(&number);
     on_reply(worker, conn, reply_id, out);
 }
 
 pub(crate) fn tick_waits(worker: &mut WorkerState) {
     let now = worker.cx.turn.now.mono;
-    let (waits, clients) = (&mut worker.router.waits.running, &worker.sessions.clients.connected);
+    let (waits, clients) = (&mut worker.sessions.waits.running, &worker.sessions.clients.connected);
     waits.retain(|_, wait| clients.contains_key(&wait.conn));
     let is_due = |wait: &ReplicaWait| wait.deadline().is_some_and(|at| at <= now);
     let due: Vec<(u64, bool)> = waits

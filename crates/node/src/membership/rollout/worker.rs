@@ -1,12 +1,12 @@
 //! The worker's entry points for rollouts.
 
-use crate::distributed_txn::recovery::settle_after_definitions;
 use crate::membership::rollout::{CONFIRM_MS, HeldReply, Sequel};
 use crate::worker::definitions::reply_to_change;
 use crate::worker::{WorkerState, on_reply};
 use quorate_base::ids::NodeId;
 use quorate_cluster::Feature;
 use quorate_cluster::definitions::Version;
+use quorate_node_router::transactions::recovery::settle_after_definitions;
 use quorate_protocol::ids::WorkerId;
 use quorate_protocol::message::{Asker, Message};
 use quorate_protocol::peer::Address;

@@ -6,11 +6,11 @@ use crate::testing::layout::check;
 use crate::testing::stale_reads::{
     counts, dynamic_cluster, is_local, leader_and_follower, reader, shard_of, static_regions,
 };
-use crate::worker::handlers::stale_reader;
 use quorate_base::Prng;
 use quorate_cluster::Member;
 use quorate_cluster::config::Config;
 use quorate_cluster::status::Fallback;
+use quorate_node_router::handlers::stale_reader;
 
 #[test]
 fn every_node_answers_at_once_after_its_own_write_and_after_a_pause() {

@@ -1,0 +1,458 @@
+//! Admits the requests of gateways at a shard's leader, and sends the answers back.
+
+use crate::forwarding::answered;
+use crate::handlers::stale_reader;
+use crate::host::{HasRouter, RouterHost};
+use crate::{coordinator, gateway, script_digests};
+use quorate_base::ids::NodeId;
+use quorate_base::mutation::{Mutation, NodeGuard};
+use quorate_base::rare::RarePath;
+use quorate_base::{ShardId, mutation};
+use quorate_cluster::SpaceKind;
+use quorate_data::requests::{Outcome, RequestId, RequestState};
+use quorate_node_context::command::{Command, Commands};
+use quorate_node_context::long_work;
+use quorate_node_context::residency::RuleCheck;
+use quorate_node_context::stack::Stack;
+use quorate_node_executor::databases::key_names::RESERVED;
+use quorate_node_executor::databases::number_events;
+use quorate_node_executor::handlers::{migrator, participant};
+use quorate_node_executor::jobs::Job;
+use quorate_node_executor::jobs::blocked::{cancel, give_up};
+use quorate_node_executor::leader::{
+    carry_out_request, forget_waiting, hold_answer, hold_behind_all, lost_reply, refuse_discarded,
+};
+use quorate_node_executor::locks::admission::{cancel_waiters, pass_locks, withdraw_offers};
+use quorate_node_executor::migration::source::ParkedRequest;
+use quorate_node_executor::migration::target::{
+    KeyOwner, give_back, redirect_to_shard, serve_or_redirect,
+};
+use quorate_node_executor::participant::definitions;
+use quorate_node_executor::script::calls::lags_behind;
+use quorate_node_executor::shard_list::{ShardList, has_key_patterns, shards_of};
+use quorate_node_executor::space_rules::eventual_rejection;
+use quorate_node_executor::writable::READ_ONLY;
+use quorate_node_replica::handlers::replicator;
+use quorate_node_replica::log_outputs::bound_turn;
+use quorate_node_replica::meter::origins;
+use quorate_node_replica::repair::refuse_unserved;
+use quorate_protocol::calls::Caller;
+use quorate_protocol::peer::Address;
+use quorate_protocol::peer::answer::ShardAnswer;
+use quorate_protocol::peer::message::{
+    Body, Cancel, PeerMessage, Place, Refusal, Request, Sequence,
+};
+use quorate_protocol::replies;
+use quorate_protocol::request::{Args, Origin, PendingRequest, ReplyTo};
+use quorate_resp::Proto;
+use std::collections::BTreeSet;
+
+/// Handles a request from another node's gateway.
+pub fn on_request_of(
+    worker: &mut Stack<impl RouterHost>,
+    node: NodeId,
+    shard: ShardId,
+    mut request: Request,
+) {
+    let Some(link) = worker.cx.links.session(node) else { return };
+    let (ticket, round) = (request.ticket, request.round);
+    let work = &mut worker.executor.shards[shard];
+    let entry = work.rounds.entry(node).or_insert((link, round));
+    if entry.0 != link {
+        *entry = (link, round);
+    }
+    if round < entry.1 && NodeGuard::DropRefusedRound.is_on() {
+        worker.cx.turn.mark(RarePath::RoundDropped);
+        // Repeat the rejection: the gateway ignores one that arrives before its round begins.
+        let message = PeerMessage::Refused { round, ticket, why: Refusal::NotLeader };
+        return worker.cx.links.post_in_order(node, Address::Shard(shard), message);
+    }
+    entry.1 = round;
+    let pending = PendingRequest::new(shard, ReplyTo::Peer { node, link, ticket }, node, &request);
+    let served = match script_digests::expand(worker, &mut request) {
+        true => serve_sent(worker, pending, request),
+        // The next round brings the text.
+        false => Err(Refusal::NotLeader),
+    };
+    let Err(why) = served else { return };
+    worker.executor.shards[shard].rounds.insert(node, (link, round + 1));
+    let message = PeerMessage::Refused { round, ticket, why };
+    worker.cx.links.post_in_order(node, Address::Shard(shard), message);
+}
+
+/// Serves a request from a gateway. A retry is followed by retries of all later requests, so
+/// their queued duplicates are dropped lest they overtake it.
+pub(crate) fn serve_sent(
+    worker: &mut Stack<impl RouterHost>,
+    request: PendingRequest,
+    Request { proto, body, later_writes, .. }: Request,
+) -> Result<(), Refusal> {
+    origins::note(
+        &mut worker.replicas.shards,
+        &worker.cx.topology,
+        worker.cx.turn.now.mono,
+        &request,
+        &body,
+    );
+    let comes_again = |other: &ReplyTo| other.is_at_or_after(request.reply_to);
+    cancel_waiters(worker, request.shard, comes_again, Cancel::Gone);
+    if let (Some(sender), Some(Sequence { place: Place::First, .. })) =
+        (request.sender(), request.sequence)
+    {
+        worker.executor.shards[request.shard].recalled.remove(&sender);
+    }
+    if worker.router.shards[request.shard].coordinator.may_have(request.reply_to) {
+        coordinator::cancel(worker, request.shard, comes_again, Cancel::Gone);
+    }
+    if !later_writes.is_empty() && may_have_executed(worker, request.shard, &later_writes) {
+        worker.cx.turn.mark(RarePath::ReadOvertaken);
+        hold_behind_all(worker, request, gateway::overtaken());
+        return Ok(());
+    }
+    serve(worker, request, proto, body)
+}
+
+/// Returns false at a replica that does not lead, which refuses the request anyway.
+pub(crate) fn may_have_executed(
+    worker: &mut Stack<impl HasRouter>,
+    shard: ShardId,
+    ids: &[RequestId],
+) -> bool {
+    worker.replicas.shards.may_execute(shard)
+        && ids.iter().any(|id| {
+            let state = worker.replicas.shards.db.shard(shard).request_state(*id);
+            !matches!(state, RequestState::New | RequestState::Executed(_, Outcome::Void))
+        })
+}
+
+/// Executes a request, or refuses it.
+pub(crate) fn serve(
+    worker: &mut Stack<impl RouterHost>,
+    request: PendingRequest,
+    proto: Proto,
+    body: Body,
+) -> Result<(), Refusal> {
+    let shard = request.shard;
+    if let Some(refusal) = refuse_unserved(worker, &[shard]) {
+        hold_answer(worker, request, 0, 0, refusal);
+        return Ok(());
+    }
+    let kind = worker.replicas.shards.kind(shard);
+    let executes = match kind {
+        SpaceKind::Strong => worker.replicas.shards.may_execute(shard),
+        SpaceKind::Eventual => worker.replicas.shards.is_open(shard),
+    };
+    if !executes || worker.cx.stopping || lags_behind(worker, &body) {
+        return Err(Refusal::NotLeader);
+    }
+    bound_turn(worker);
+    long_work::expect(&worker.cx.config, long_work::keys_in(&body));
+    if let Some((id, _)) = request.name {
+        // An earlier attempt may still be waiting here, and must not execute too.
+        forget_waiting(worker, shard, id);
+        if answer_repeated(worker, request, id, &body)? {
+            return Ok(());
+        }
+    }
+    if is_recalled(worker, &request) {
+        give_back(worker, request, ShardAnswer::Moved.encode());
+        return Ok(());
+    }
+    if request.authority != worker.cx.redis_sync.authority().number
+        && worker.cx.commands.changes_data(&body)
+    {
+        if request.authority > worker.cx.redis_sync.authority().number {
+            // This node is behind the gateway and will catch up.
+            return Err(Refusal::NotLeader);
+        }
+        hold_answer(worker, request, 0, 0, replies::error(READ_ONLY));
+        return Ok(());
+    }
+    if let Some(rules) = RuleCheck::local(&worker.cx.topology, &worker.cx.commands)
+        && let ReplyTo::Peer { node, .. } = request.reply_to
+        && let Err(text) = rules.of_peer(node).check_request(shard, &body)
+    {
+        hold_answer(worker, request, 0, 0, replies::error(&text));
+        return Ok(());
+    }
+    let number = || {
+        worker.cx.databases.numbers.number_of(worker.replicas.shards.db.map().database_of(shard))
+    };
+    if worker.cx.swapping.is_behind(request.swaps_known, number)
+        && is_about_keys(&worker.cx.commands, &body)
+    {
+        number_events(worker, None);
+    }
+    let map = worker.replicas.shards.db.map();
+    let refusal = match map.meta() {
+        Some(meta) if meta == shard && !mutation::active(Mutation::SortReadsReserved) => {
+            Some(RESERVED)
+        }
+        _ => worker.cx.swapping.fence(map.database_of(shard), request.swaps_known),
+    };
+    if let Some(text) = refusal.filter(|_| is_about_keys(&worker.cx.commands, &body)) {
+        hold_answer(worker, request, 0, 0, replies::error(text));
+        return Ok(());
+    }
+    let refusal = match kind {
+        SpaceKind::Strong => None,
+        SpaceKind::Eventual => eventual_rejection(worker, shard, &body),
+    };
+    if let Some(refusal) = refusal {
+        hold_answer(worker, request, 0, 0, replies::error(refusal));
+        return Ok(());
+    }
+    // The keys of a request that waits behind its connection are checked when its turn comes.
+    if !request.sender().is_some_and(|it| worker.executor.shards[shard].waiting.has_sender(it)) {
+        if needs_coordinator(worker, &request, &body) {
+            coordinator::enqueue(worker, request, proto, body, BTreeSet::new());
+            return Ok(());
+        } else if !serve_or_redirect(worker, request, proto, &body)?
+            || refuse_discarded(worker, request, &body)
+        {
+            return Ok(());
+        }
+    }
+    if matches!(&body, Body::Change(change) if definitions::may_overtake(worker, shard, change)) {
+        carry_out_request(worker, request, proto, body);
+    } else if let Some(body) = pass_locks(worker, request, proto, body) {
+        carry_out_request(worker, request, proto, body);
+    }
+    Ok(())
+}
+
+/// Whether an earlier request of the same connection was returned, so that this one must not execute.
+#[inline]
+pub fn is_recalled(worker: &Stack<impl HasRouter>, request: &PendingRequest) -> bool {
+    let Some(Sequence { client, place, .. }) = request.sequence else { return false };
+    let peer = request.reply_to.peer();
+    place == Place::Recalled
+        || worker.executor.shards[request.shard].recalled.contains_key(&(peer, client))
+        || peer.is_none() && worker.router.shards[request.shard].gateway.is_recalled(client)
+}
+
+/// Whether a request needs other shards, or follows one of its connection that does.
+#[inline]
+pub fn needs_coordinator(
+    worker: &mut Stack<impl HasRouter>,
+    request: &PendingRequest,
+    body: &Body,
+) -> bool {
+    let Some(sender) = request.sender() else { return matches!(body, Body::Transact { .. }) };
+    match body {
+        Body::Transact { .. } => true,
+        _ if worker.router.shards[request.shard].coordinator.has_sender(sender) => true,
+        Body::Command(args)
+            if !worker.cx.commands.get(args.first()).is_some_and(Command::may_use_any_key) =>
+        {
+            false
+        }
+        _ => !body.commands().iter().all(|args| has_all_keys_for(worker, request.shard, args)),
+    }
+}
+
+/// Whether a shard has every key that a command may use beyond those that it names.
+pub(crate) fn has_all_keys_for(
+    worker: &mut Stack<impl HasRouter>,
+    shard: ShardId,
+    args: &Args,
+) -> bool {
+    let Some(Command::Data(spec)) = worker.cx.commands.get(args.first()) else {
+        return !definitions::is_stage(args);
+    };
+    if !has_key_patterns(&worker.cx.commands, args) {
+        return true;
+    }
+    let mut shards = ShardList::new();
+    shards_of(worker, spec, &args.slices(), &mut shards);
+    shards[..] == [shard] && worker.replicas.shards.db.shard(shard).ownership().is_settled()
+}
+
+/// Answers a request that was already executed or voided. Returns false for a new request.
+pub(crate) fn answer_repeated(
+    worker: &mut Stack<impl RouterHost>,
+    request: PendingRequest,
+    id: RequestId,
+    body: &Body,
+) -> Result<bool, Refusal> {
+    let transactions = matches!(body, Body::Decide { .. } | Body::Prepare { .. });
+    let (index, reply) = match worker.replicas.shards.db.shard(request.shard).request_state(id) {
+        RequestState::New => return Ok(false),
+        RequestState::NoSession => return Err(Refusal::NoSession),
+        RequestState::Executed(index, Outcome::Reply(reply)) => (index, reply),
+        RequestState::Executed(index, Outcome::NotKept) => {
+            (index, lost_reply(&worker.cx.turn, request.shard, id))
+        }
+        // The transaction can retry with a new id.
+        RequestState::Executed(index, Outcome::Void) if transactions => {
+            (index, ShardAnswer::Busy.encode())
+        }
+        RequestState::Executed(_, Outcome::Void) => {
+            // The request was either abandoned or needs a new id.
+            worker.cx.turn.mark(RarePath::RequestVoid);
+            let reply = match body {
+                Body::Transact { .. } => ShardAnswer::Moved.encode(),
+                _ => migrator(worker).elsewhere(request.shard, body),
+            };
+            hold_behind_all(worker, request, reply);
+            return Ok(true);
+        }
+        // The preallocated id has aged out. Only the gateway knows whether it was sent before.
+        RequestState::Forgotten if matches!(body, Body::Decide { .. }) => {
+            return Err(Refusal::NoSession);
+        }
+        RequestState::Forgotten => {
+            worker.cx.turn.mark(RarePath::RequestVoid);
+            let id = worker.cx.turn.request_ids.format(request.shard, id);
+            let text = format!("UNKNOWN {id} the outcome of this command is no longer recorded");
+            (0, replies::error(&text))
+        }
+    };
+    worker.cx.turn.mark(RarePath::RequestRepeated);
+    let read = worker.replicas.shards.read_barrier(request.shard);
+    hold_answer(worker, request, index, read, reply);
+    Ok(true)
+}
+
+/// Returns the requesting client if it is connected to this node.
+pub fn caller_of(worker: &Stack<impl HasRouter>, request: &PendingRequest) -> Option<Caller> {
+    let ReplyTo::Here(ticket) = request.reply_to else { return None };
+    crate::forwarding::caller(
+        worker.cx.id,
+        worker.router.shards[request.shard].gateway.origin(ticket)?,
+    )
+}
+
+pub fn answer_gateway(
+    worker: &mut Stack<impl RouterHost>,
+    shard: ShardId,
+    reply_to: ReplyTo,
+    reply: Vec<u8>,
+) {
+    match reply_to {
+        ReplyTo::Here(ticket) => {
+            match worker.replicas.shards.kind(shard) {
+                SpaceKind::Strong if worker.router.shards[shard].stale.is_active() => {
+                    let position = stale_reader(worker).position(shard);
+                    stale_reader(worker).on_answer(shard, (ticket, &reply), Some(position));
+                }
+                SpaceKind::Strong => {}
+                SpaceKind::Eventual => {
+                    worker
+                        .replicas
+                        .shards
+                        .eventual_mut(shard)
+                        .note_local_answer(worker.cx.links.node);
+                }
+            }
+            answered(worker, shard, ticket, reply);
+        }
+        ReplyTo::Peer { node, link, ticket } => {
+            if worker.cx.links.session(node) == Some(link) {
+                replicator(worker).send_seen(shard, node, link);
+                let fits = reply.len() < worker.cx.config.limits.peer_reply_bytes;
+                let reply = if fits { reply } else { replies::error(replies::TOO_LONG) };
+                let message =
+                    stale_reader(worker).answer_message(shard, (node, link), ticket, reply);
+                worker.cx.links.post_in_order(node, Address::Shard(shard), message);
+            }
+        }
+    }
+}
+
+/// Drops the waiting requests of a disconnected node.
+pub fn stop_requests_of(worker: &mut Stack<impl RouterHost>, shard: ShardId, gone: NodeId) {
+    let by = |request: &PendingRequest| matches!(request.reply_to, ReplyTo::Peer { node, .. } if node == gone);
+    worker
+        .executor
+        .jobs
+        .jobs_of_requests(shard, by)
+        .into_iter()
+        .for_each(|job| cancel(worker, job));
+    participant(worker).drop_waiters(shard, by);
+    coordinator::cancel(worker, shard, |it| it.peer() == Some(gone), Cancel::Gone);
+    let replica = worker.replicas.shards.replica(shard);
+    worker.executor.shards[shard].recalled.retain(|(peer, _), _| *peer != Some(gone));
+    if replica.holds.release_node(gone) {
+        worker.executor.shards[shard].waiting.wake();
+    }
+}
+
+/// Cancels a waiting request on behalf of its gateway.
+pub fn on_cancel(
+    worker: &mut Stack<impl RouterHost>,
+    shard: ShardId,
+    from: NodeId,
+    of: u64,
+    how: Cancel,
+) {
+    let here = from == worker.cx.links.node;
+    let by = |reply_to: &ReplyTo| match *reply_to {
+        ReplyTo::Here(ticket) => here && ticket == of,
+        ReplyTo::Peer { node, ticket, .. } => node == from && ticket == of,
+    };
+    let (peer, work) = ((!here).then_some(from), &mut worker.executor.shards[shard]);
+    let recalled = work.recalled.len();
+    work.recalled.retain(|sender, ticket| (sender.0, *ticket) != (peer, of));
+    if work.recalled.len() < recalled {
+        return;
+    }
+    worker.replicas.shards.mark_ready(shard);
+    coordinator::cancel(worker, shard, by, how);
+    cancel_waiters(worker, shard, by, how);
+    withdraw_offers(worker, shard, by);
+    for job in worker.executor.jobs.jobs_of_requests(shard, |request| by(&request.reply_to)) {
+        if let Some(Job { origin: Origin::PendingRequest(request), .. }) =
+            worker.executor.jobs.by_id.get_mut(&job)
+        {
+            request.cancelled = Some(how);
+        }
+        match how {
+            Cancel::Gone => cancel(worker, job),
+            Cancel::TimeOut => give_up(worker, job, None),
+            Cancel::Error => give_up(worker, job, Some(replies::UNBLOCKED)),
+        }
+    }
+}
+
+/// Whether a request reads or writes keys on behalf of a client.
+pub(crate) fn is_about_keys(commands: &Commands, body: &Body) -> bool {
+    match body {
+        Body::Command(args) | Body::Part { args, .. } => {
+            matches!(commands.get(args.first()), Some(Command::Data(_)))
+        }
+        Body::Prepare { part, .. } => {
+            !matches!(&part.commands[..], [only] if definitions::is_lock(only))
+                || !part.watched.is_empty()
+        }
+        Body::Exec { .. }
+        | Body::Watch(_)
+        | Body::Stale(_)
+        | Body::Probe
+        | Body::Look { .. }
+        | Body::Transact { .. }
+        | Body::Fetch { .. }
+        | Body::Decide { .. } => true,
+        Body::Open(_)
+        | Body::Outcome(_)
+        | Body::Explain(_)
+        | Body::Change(_)
+        | Body::Deliver(_)
+        | Body::Settle { .. }
+        | Body::Release { .. }
+        | Body::RequestState(_) => false,
+    }
+}
+
+/// Retries the requests that are parked on sealed keys.
+pub fn serve_parked(worker: &mut Stack<impl RouterHost>, shard: ShardId) {
+    for parked in std::mem::take(&mut worker.executor.shards[shard].moves.parked) {
+        let ParkedRequest { request, proto, body, has_other_keys } = parked;
+        if has_other_keys && migrator(worker).whose(shard, &body) == KeyOwner::Ours {
+            // Only its own node knows whether a command of its pipeline has overtaken it.
+            give_back(worker, request, ShardAnswer::Moved.encode());
+        } else if serve(worker, request, proto, body).is_err() {
+            redirect_to_shard(worker, request, shard);
+        }
+    }
+}

@@ -1,0 +1,46 @@
+//! The routing table that all workers of a node share, and `MOVED` redirects.
+//!
+//! Any node serves any key by forwarding, so a redirect is only an optimization. It goes only to
+//! cluster-aware clients: those that fetched the slot map or sent READONLY, READWRITE or ASKING.
+//! `ASK` is never needed, because a moving shard has one leader at any time.
+//!
+//! A client's map has one leader per hash slot, but each space can have a different one. The map
+//! therefore shows the default space, and only its keys are redirected; otherwise the spaces would
+//! overwrite each other's routes.
+//!
+//! # No loops
+//!
+//! A node redirects only to a node that announced itself as leader of some term. A former leader
+//! that redirects knows a later term. Terms thus increase along a chain of redirects, which ends at
+//! the newest leader. If the leader is unknown, disconnected or unreachable for clients, the
+//! command is forwarded.
+
+use crate::host::HasRouter;
+use quorate_base::ShardId;
+use quorate_base::ids::NodeId;
+use quorate_node_context::stack::Stack;
+use quorate_protocol::message::{Message, Route};
+
+/// Broadcasts a home shard's route to the other workers if it has changed.
+pub fn note_route(worker: &mut Stack<impl HasRouter>, shard: ShardId) {
+    let leader = worker.replicas.shards.leader_of(shard);
+    let replica = worker.replicas.shards.replica(shard);
+    let now = (leader, replica.locations.since());
+    if worker.router.shards[shard].routed == now {
+        return;
+    }
+    worker.router.shards[shard].routed = now;
+    let route = Route { leader, replicas: replica.locations.all().collect() };
+    worker
+        .cx
+        .turn
+        .broadcast(&worker.cx.topology, &|| Message::Route { shard, route: route.clone() });
+    worker.router.routes.insert(shard, route);
+}
+
+/// Returns the shard's leader, if reachable.
+pub fn route_to(worker: &Stack<impl HasRouter>, shard: ShardId) -> Option<NodeId> {
+    let leader = worker.router.routes.get(&shard)?.leader?;
+    let here = leader == worker.cx.links.node || worker.cx.links.is_up(leader);
+    here.then_some(leader)
+}

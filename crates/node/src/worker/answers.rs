@@ -1,0 +1,103 @@
+//! Delivers the turn's answers to those who have asked.
+
+use crate::clients::tokens::handler::on_seen;
+use crate::clients::wait::worker::on_replica_count;
+use crate::membership::founding::on_may_found;
+use crate::migrations::on_delivered;
+use crate::worker::handlers::membership;
+use crate::worker::{WorkerState, on_reply, ordered};
+use quorate_base::ShardId;
+use quorate_data::prepared::TransactionId;
+use quorate_node_router::coordinator;
+use quorate_node_router::fanout::on_part;
+use quorate_node_router::transactions::driver::on_participant_answer;
+use quorate_node_router::transactions::listings;
+use quorate_node_router::transactions::multi_pop::on_taken;
+use quorate_node_router::transactions::recovery::{on_outcome, on_settled};
+use quorate_node_router::transactions::waiting::on_awaited;
+use quorate_protocol::message::{Answered, Message};
+use quorate_protocol::request::{InternalRequest, Origin};
+
+/// Handles the reply to an internal request.
+pub(crate) fn on_internal_request(
+    worker: &mut WorkerState,
+    internal: InternalRequest,
+    reply: Vec<u8>,
+) {
+    match internal {
+        InternalRequest::Part { transaction, shard, .. } => {
+            on_participant_answer(worker, transaction, shard, reply);
+        }
+        InternalRequest::Batch { batch, shard, .. } => {
+            coordinator::on_answer(worker, batch, shard, reply);
+        }
+        InternalRequest::BatchListing(batch) => coordinator::on_listed(worker, batch, reply),
+        InternalRequest::Taken { transaction, .. } => on_taken(worker, transaction, reply),
+        InternalRequest::Awaited { transaction, round, shard } => {
+            on_awaited(worker, transaction, round, shard, reply);
+        }
+        InternalRequest::Settled { coordinator, request, shard } => {
+            on_settled(worker, TransactionId { coordinator, request }, shard, &reply);
+        }
+        InternalRequest::RequestState { shard, id } => on_outcome(worker, shard, id, &reply),
+        InternalRequest::Deliver { from, attempt } => on_delivered(worker, from, attempt, &reply),
+        InternalRequest::MayFound(shard) => on_may_found(worker, shard, &reply),
+        InternalRequest::Listed { transaction } => {
+            listings::on_listed(worker, transaction, reply);
+        }
+        InternalRequest::FetchUsers => crate::worker::users::on_fetch_answer(worker, &reply),
+        InternalRequest::Nothing => {}
+    }
+}
+
+/// Delivers the turn's replies to their origins.
+pub(crate) fn deliver_answers(worker: &mut WorkerState) {
+    for returned in std::mem::take(&mut worker.cx.turn.returned) {
+        ordered::on_returned(worker, returned);
+    }
+    for (origin, reply) in std::mem::take(&mut worker.cx.turn.replies) {
+        match origin {
+            Origin::Reply { conn, reply_id } => on_reply(worker, conn, reply_id, reply),
+            Origin::Remote { worker: worker_id, conn, reply_id } => {
+                worker.cx.turn.send(worker_id, Message::Reply { conn, reply_id, bytes: reply });
+            }
+            Origin::Gather { worker: worker_id, gather, shard } if worker_id == worker.cx.id => {
+                on_shard_reply(worker, gather, shard, reply);
+            }
+            Origin::Gather { worker: worker_id, gather, shard } => {
+                worker.cx.turn.send(worker_id, Message::Part { gather, shard, reply });
+            }
+            Origin::Runtime(ticket) => membership(worker).on_changed(ticket, reply),
+            Origin::InternalRequest { worker: worker_id, internal }
+                if worker_id == worker.cx.id =>
+            {
+                on_internal_request(worker, internal, reply);
+            }
+            Origin::InternalRequest { worker: worker_id, internal } => {
+                worker.cx.turn.send(
+                    worker_id,
+                    Message::InternalRequest(Box::new(Answered { internal, reply })),
+                );
+            }
+            Origin::Local(_) | Origin::PendingRequest(_) => {
+                unreachable!("{origin:?} asks no gateway")
+            }
+        }
+    }
+}
+
+/// Passes one shard's reply to the fan-out or the wait with this number.
+pub(crate) fn on_shard_reply(
+    worker: &mut WorkerState,
+    number: u64,
+    shard: ShardId,
+    reply: Vec<u8>,
+) {
+    if worker.sessions.waits.has(number) {
+        on_replica_count(worker, number, shard, &reply);
+    } else if worker.sessions.tokens.has(number) {
+        on_seen(worker, number, shard, &reply);
+    } else {
+        on_part(worker, number, shard, reply);
+    }
+}
