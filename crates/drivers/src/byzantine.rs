@@ -8,7 +8,7 @@ use quorate_base::Time;
 use quorate_base::hex::hex;
 use quorate_byzantine::{Access, Charter, Member, MemberId, Participant, ReplicaState, Request};
 use quorate_cluster::status::{ByzantineReplica, ByzantineRight, ByzantineStatus};
-use quorate_node::byzantine as node;
+use quorate_protocol::byzantine as node;
 use quorate_resp::Proto;
 
 /// A space counts as unavailable once a batch has waited for this many of its timeouts.

@@ -52,7 +52,7 @@ fn main() {
         load_pairs: LOAD_PAIRS,
         limits: quorate_cluster::config::Limits::default(),
         backlog_bytes: quorate_cluster::config::BACKLOG_BYTES,
-        signing_key: quorate_node::ledger::SigningKey::from_seed([0; 32]),
+        signing_key: quorate_ledger::SigningKey::from_seed([0; 32]),
         about: About::default(),
     };
     let starts = (0..SHARDS).map(|shard| ShardStart {

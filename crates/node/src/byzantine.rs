@@ -17,5 +17,3 @@ pub(crate) mod requests;
 pub(crate) mod spaces;
 #[cfg(test)]
 mod tests;
-
-pub use quorate_protocol::byzantine::{Request, Space, Task, Verb};

@@ -29,7 +29,7 @@ use crate::observed::Observed;
 use crate::serve::spawn;
 use admin::Admin;
 use quorate_byzantine::Lie;
-use quorate_node::byzantine::{Space, Task, Verb};
+use quorate_protocol::byzantine::{Space, Task, Verb};
 use quorate_resp::{Proto, Reply};
 use std::collections::BTreeMap;
 use std::path::Path;

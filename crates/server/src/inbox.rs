@@ -90,7 +90,7 @@ pub(crate) enum Input {
     },
     /// A cluster map from a node without a link.
     Map(Box<ClusterMap>),
-    ByzantineSpaces(Vec<quorate_node::byzantine::Space>),
+    ByzantineSpaces(Vec<quorate_protocol::byzantine::Space>),
     /// Replies from byzantine spaces, each with its connection and reply id.
     ByzantineReplies(Vec<(ConnId, ReplyId, Vec<u8>)>),
     /// The reply to a command that the runtime executed.

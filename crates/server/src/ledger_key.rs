@@ -1,7 +1,7 @@
 //! `ledger.key`: the 32-byte Ed25519 seed with which a node signs its residency statements.
 
 use crate::datadir::write_file;
-use quorate_node::ledger::SigningKey;
+use quorate_ledger::SigningKey;
 use ring::rand::{SecureRandom as _, SystemRandom};
 use std::io;
 use std::path::Path;

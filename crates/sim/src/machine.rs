@@ -41,7 +41,7 @@ pub(crate) enum Input {
         reply_id: ReplyId,
         reply: Vec<u8>,
     },
-    ByzantineSpace(Box<quorate_node::byzantine::Space>),
+    ByzantineSpace(Box<quorate_protocol::byzantine::Space>),
     ByzantineReply(ConnId, ReplyId, Vec<u8>),
     Message(WorkerId, Box<Message>),
     Persisted(u64),

@@ -28,7 +28,7 @@ pub enum Question {
 
 /// What follows a check once it has passed.
 #[derive(Debug)]
-pub(crate) enum Sequel {
+pub enum Sequel {
     /// The large collections among its keys, and then the keys from this place on, if there are more.
     Keys(Vec<Vec<u8>>, Option<u64>),
     /// The window that begins with this element, or else the next collection.

@@ -1,6 +1,7 @@
-use super::{Request, Space, Task};
 use crate::testing::Node;
 use crate::testing::cluster::Cluster;
+use quorate_protocol::byzantine::Task;
+use quorate_protocol::byzantine::{Request, Space};
 use quorate_protocol::event::Event;
 use quorate_protocol::ids::ConnId;
 

@@ -16,7 +16,6 @@
 //! [`Swapping`] then fences their requests.
 
 use crate::clients::conn::{Conn, Parked};
-use crate::membership::rollout::{Sequel, worker as rollout};
 use crate::worker::{WorkerState, on_reply};
 use quorate_base::ids::NodeId;
 use quorate_base::{Millis, ShardId};
@@ -27,6 +26,7 @@ use quorate_data::command::{Keys, Trait, flag};
 use quorate_log::raft::ELECTION_MS_MAX;
 use quorate_node_context::command::Command;
 use quorate_node_context::swaps::{Admission, END_MS, Swapping};
+use quorate_node_control::rollout::{Sequel, handler};
 use quorate_node_router::rerouting::submit_change;
 use quorate_protocol::ids::{ConnId, ReplyId, WorkerId};
 use quorate_protocol::message::{Message, SwapReady};
@@ -191,7 +191,7 @@ pub(crate) fn tick_swaps(worker: &mut WorkerState) {
             (caller.conn, caller.reply_id, worker.cx.functions.known.version);
         match error {
             Some(text) => on_reply(worker, conn, reply_id, replies::error(text)),
-            None => rollout::begin(worker, Sequel::Swapped(conn, reply_id), version),
+            None => handler::begin(worker, Sequel::Swapped(conn, reply_id), version),
         }
     }
     drain(worker);

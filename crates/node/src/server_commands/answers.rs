@@ -1,8 +1,6 @@
 //! Each worker's answer to a node-wide question, and the merging of answers into one reply.
 
 use crate::clients::conn::{Conn, Parked};
-use crate::membership::members::NEVER;
-use crate::membership::recovery::{recover_shard, recovery_lines};
 use crate::server_commands::client::{
     begin_pause, client_line, kill_clients, matches_filter, unblock_client,
 };
@@ -11,6 +9,7 @@ use crate::server_commands::info::info;
 use crate::server_commands::monitor::set_monitor;
 use crate::server_commands::quorate::replica_lines;
 use crate::server_commands::tracking::conclude_tracking;
+use crate::worker::conversion::NEVER;
 use crate::worker::definitions::follow_functions;
 use crate::worker::handlers::{authenticator, notifier};
 use crate::worker::inquiries::Total;
@@ -20,6 +19,7 @@ use quorate_cluster::stats::spikes::Spikes;
 use quorate_cluster::stats::{Gauges, Stats};
 use quorate_cluster::status::{NodeStatus, RuntimeFacts};
 use quorate_data::Keyspace;
+use quorate_node_control::membership::recovery::{recover_shard, recovery_lines};
 use quorate_node_executor::script::script_limits;
 use quorate_protocol::calls::CallCounts;
 use quorate_protocol::ids::NO_CONN;

@@ -1,6 +1,5 @@
 //! A cluster that begins as one node, and whose nodes come and go.
 
-use crate::scheduler::explain_shard;
 use crate::testing::Node;
 use crate::testing::cluster::Cluster;
 use quorate_base::rare::RarePath;
@@ -8,6 +7,7 @@ use quorate_base::{Prng, ShardId};
 use quorate_cluster::config::Durability;
 use quorate_cluster::status::StuckCause;
 use quorate_cluster::{Change, LEVEL, Member};
+use quorate_node_control::scheduler::explain_shard;
 use quorate_placement::Action;
 use quorate_protocol::event::Event;
 use quorate_protocol::message::Message;

@@ -1,12 +1,11 @@
 //! The residency ledger of a running cluster.
 
-use super::cluster::Cluster;
-use super::layout::{check, cluster_of};
-use super::regions::{ask, join, until};
-use crate::ledger::store::WRITER_KEY;
-use crate::ledger::{GapKind, Report, Summary};
+use crate::testing::cluster::Cluster;
+use crate::testing::layout::{check, cluster_of};
+use crate::testing::regions::{ask, join, until};
 use quorate_cluster::{Change, MAP_KEY};
-use quorate_ledger::STATEMENT_INTERVAL_MS;
+use quorate_ledger::{GapKind, Report, STATEMENT_INTERVAL_MS, Summary};
+use quorate_node_control::ledger::store::WRITER_KEY;
 use quorate_protocol::event::Event;
 use quorate_protocol::ids::Time;
 

@@ -2,12 +2,12 @@
 
 use crate::clients::tokens::handler::on_seen;
 use crate::clients::wait::worker::on_replica_count;
-use crate::membership::founding::on_may_found;
-use crate::migrations::on_delivered;
-use crate::worker::handlers::membership;
 use crate::worker::{WorkerState, on_reply, ordered};
 use quorate_base::ShardId;
 use quorate_data::prepared::TransactionId;
+use quorate_node_control::handlers::membership;
+use quorate_node_control::membership::founding::on_may_found;
+use quorate_node_control::migrations::on_delivered;
 use quorate_node_router::coordinator;
 use quorate_node_router::fanout::on_part;
 use quorate_node_router::transactions::driver::on_participant_answer;

@@ -3,16 +3,16 @@
 use crate::clients::swap::tick_swaps;
 use crate::clients::tokens::handler::tick_tokens;
 use crate::clients::wait::worker::tick_waits;
-use crate::membership::members::{dynamic_deadline, tick_dynamic};
-use crate::membership::rollout::worker as rollout;
 use crate::notify::events::publish_events;
 use crate::notify::subscribers::worker::end_surveys;
 use crate::notify::tracking::worker::tick_tracking;
-use crate::scheduler::slow_node::{check_slowness, slowness_deadline};
 use crate::server_commands::ask::answer_early_questions;
-use crate::worker::handlers::scheduler;
 use crate::worker::{WorkerState, ordered, run_jobs};
 use quorate_base::Millis;
+use quorate_node_control::handlers::scheduler;
+use quorate_node_control::membership::members::{dynamic_deadline, tick_dynamic};
+use quorate_node_control::rollout::handler;
+use quorate_node_control::scheduler::slow_node::{check_slowness, slowness_deadline};
 use quorate_node_executor::locks::admission::{admit_waiters, end_offers};
 use quorate_node_replica::handlers::proposer;
 use quorate_node_replica::log_outputs::{
@@ -69,7 +69,7 @@ pub(crate) fn tick_replicas(worker: &mut WorkerState) {
     ordered::tick(worker);
     end_surveys(worker);
     crate::worker::inquiries::tick(worker);
-    rollout::release_replies(worker);
+    handler::release_replies(worker);
     tick_waits(worker);
     tick_tokens(worker);
     tick_tracking(worker);

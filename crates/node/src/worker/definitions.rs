@@ -22,7 +22,6 @@ use crate::clients::conn::{Conn, Parked};
 use crate::clients::databases::worker::follow_numbers;
 use crate::clients::routing::ask_shard;
 use crate::clients::swap::follow_swaps;
-use crate::membership::rollout::{Sequel, worker as rollout};
 use crate::redis_sync::follow_authority;
 use crate::server_commands::ask::ask;
 use crate::server_commands::config::follow_settings;
@@ -36,6 +35,7 @@ use quorate_cluster::libraries;
 use quorate_cluster::libraries::{Function, Libraries, Library, Policy};
 use quorate_node_context::command::Command;
 use quorate_node_context::functions::KEY;
+use quorate_node_control::rollout::{Sequel, handler};
 use quorate_node_executor::participant::definitions::{CHANGE, read_answer};
 use quorate_node_executor::script::script_limits;
 use quorate_node_executor::writable::check_writable;
@@ -64,7 +64,7 @@ pub(crate) fn follow_functions(worker: &mut WorkerState, known: &Known) {
     worker.cx.functions.replace_definitions(known.definitions.clone());
     worker.cx.functions.known.version = known.version;
     worker.cx.functions.wide.clear();
-    rollout::confirm_known(worker);
+    handler::confirm_known(worker);
 }
 
 pub(crate) fn broadcast_definitions(worker: &mut WorkerState, known: &Known) {
@@ -236,7 +236,7 @@ pub(crate) fn on_functions_changed(
         Some((known, reply))
             if reply != SWAP_BEGUN && !mutation::active(Mutation::SwapInOnePhase) =>
         {
-            rollout::begin(worker, Sequel::Change(id, reply_id, answer.to_vec()), known.version);
+            handler::begin(worker, Sequel::Change(id, reply_id, answer.to_vec()), known.version);
         }
         _ => reply_to_change(worker, id, reply_id, answer),
     }

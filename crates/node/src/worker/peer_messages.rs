@@ -1,25 +1,26 @@
 //! Dispatches messages from other nodes, and handles links going up and down.
 
-use crate::membership::members::on_map;
-use crate::membership::rollout::worker as rollout;
 use crate::notify::events::show_events;
 use crate::notify::pubsub::publish_here;
 use crate::notify::subscribers::worker::{on_subscribed, survey_without};
 use crate::notify::tracking::worker::{on_changes, on_tracked, on_unnamed_reads, track_link};
 use crate::redis_sync::{on_follower_gone, on_source_of_node, send_source};
-use crate::scheduler::leader_balance::on_claim;
-use crate::scheduler::on_order;
 use crate::server_commands::sentinel;
 use crate::worker::eventual_messages::on_eventual_message;
-use crate::worker::handlers::{membership, notifier, scheduler};
+use crate::worker::handlers::notifier;
 use crate::worker::{WorkerState, inquiries};
 use quorate_base::ids::NodeId;
 use quorate_base::rare::RarePath;
 use quorate_base::{Millis, ShardId};
-use quorate_cluster::LEVEL;
 use quorate_cluster::status::PeerAbout;
+use quorate_cluster::{ClusterMap, LEVEL};
 use quorate_data::watchers::Changes;
 use quorate_node_context::links::VERY_LONG_BYTES;
+use quorate_node_control::handlers::{membership, scheduler};
+use quorate_node_control::membership::members::on_map;
+use quorate_node_control::rollout::handler;
+use quorate_node_control::scheduler::leader_balance::on_claim;
+use quorate_node_control::scheduler::on_order;
 use quorate_node_replica::archive::answers::{on_backup_marker, send_marker};
 use quorate_node_replica::comparison;
 use quorate_node_replica::handlers::{maintainer, proposer};
@@ -56,7 +57,7 @@ pub(crate) fn on_peer_up(worker: &mut WorkerState, node: NodeId) {
     inquiries::on_peer_up(worker, node);
     sentinel::announce(worker);
     worker.replicas.maintenance.sizes.on_peer_up();
-    scheduler(worker).balance_after(crate::scheduler::leader_balance::CALM_MS);
+    scheduler(worker).balance_after(quorate_node_control::scheduler::leader_balance::CALM_MS);
     let (own, quorum) =
         (worker.cx.links.node, worker.cx.links.has_quorum() && !worker.cx.topology.is_dynamic());
     for shard in worker.replicas.shards.ids() {
@@ -64,8 +65,11 @@ pub(crate) fn on_peer_up(worker: &mut WorkerState, node: NodeId) {
         local.log.link_reset(node);
         // One designated node campaigns immediately if no leader is known.
         let is_first = || {
-            crate::scheduler::leader_balance::heir(shard, &worker.cx.links.nodes, |_| true)
-                == Some(own)
+            quorate_node_control::scheduler::leader_balance::heir(
+                shard,
+                &worker.cx.links.nodes,
+                |_| true,
+            ) == Some(own)
         };
         if quorum && local.log.leader().is_none() && is_first() {
             local.log.tick(worker.cx.turn.latest);
@@ -82,7 +86,7 @@ pub(crate) fn on_peer_down(worker: &mut WorkerState, node: NodeId) {
     if !worker.cx.links.on_down(node, worker.cx.turn.now.wall) {
         return;
     }
-    scheduler(worker).balance_after(crate::scheduler::leader_balance::CALM_MS);
+    scheduler(worker).balance_after(quorate_node_control::scheduler::leader_balance::CALM_MS);
     for shard in worker.replicas.shards.ids() {
         if worker.replicas.shards.get(shard).is_none() {
             continue;
@@ -103,7 +107,7 @@ pub(crate) fn on_peer_down(worker: &mut WorkerState, node: NodeId) {
     survey_without(worker, node);
     inquiries::on_peer_down(worker, node);
     sentinel::announce(worker);
-    rollout::release_replies(worker);
+    handler::release_replies(worker);
     track_link(worker, node, false);
     notifier(worker).forget_listeners(node);
     worker.replicas.maintenance.sizes.on_peer_down(node);
@@ -177,7 +181,7 @@ fn on_worker_message(worker: &mut WorkerState, from: NodeId, message: PeerMessag
         PeerMessage::Inquiry(message) => inquiries::on_message(worker, from, message),
         PeerMessage::Subscribed { ticket, found } => on_subscribed(worker, from, ticket, found),
         PeerMessage::AwaitVersion { worker: worker_id, version } => {
-            rollout::on_confirmation_request(
+            handler::on_confirmation_request(
                 worker,
                 Asker { node: from, worker: worker_id, version },
             );
@@ -186,7 +190,7 @@ fn on_worker_message(worker: &mut WorkerState, from: NodeId, message: PeerMessag
             if let Some(change) = &mut worker.sessions.user_change {
                 change.on_confirmed(from, version, (by, of));
             }
-            rollout::on_confirmed(worker, from, version, (by, of));
+            handler::on_confirmed(worker, from, version, (by, of));
         }
         PeerMessage::Marker(marker) => on_backup_marker(worker, marker),
         PeerMessage::RunningScript { worker: worker_id, workers } => {
@@ -276,7 +280,11 @@ fn on_shard_message(worker: &mut WorkerState, from: NodeId, shard: ShardId, mess
         }
         PeerMessage::Member { here } => hosting(worker).on_member(from, shard, here),
         PeerMessage::Removed { index } => on_removed(worker, shard, index),
-        PeerMessage::Map(bytes) => on_map(worker, from, &bytes),
+        PeerMessage::Map(bytes) => {
+            let Some(map) = ClusterMap::decode(&bytes) else { return };
+            worker.sessions.user_fetch.on_peer_map();
+            on_map(worker, from, map);
+        }
         PeerMessage::Report(report) => scheduler(worker).on_report(*report),
         PeerMessage::SwapReady(ready) => {
             worker.sessions.swaps.on_ready(&worker.cx.swapping, from, ready);

@@ -1,15 +1,15 @@
 //! Passes the events of the replica layer to the layers above it.
 
-use crate::membership::members::check_map;
-use crate::migrations::check_seal;
-use crate::scheduler::leader_balance::WARY_MS;
 use crate::worker::definitions::check_functions;
-use crate::worker::handlers::{membership, scheduler};
 use crate::worker::peer_messages::report_long_entry;
 use crate::worker::{AllLayers, WorkerState};
 use quorate_base::rare::RarePath;
 use quorate_base::{Index, Millis, ShardId};
 use quorate_cluster::{Change, SpaceKind};
+use quorate_node_control::handlers::{membership, scheduler};
+use quorate_node_control::membership::members::check_map;
+use quorate_node_control::migrations::check_seal;
+use quorate_node_control::scheduler::leader_balance::WARY_MS;
 use quorate_node_executor::handlers::migrator;
 use quorate_node_executor::jobs::acquire::pump;
 use quorate_node_executor::jobs::blocked::{cancel, wake_waiters};

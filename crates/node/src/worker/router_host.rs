@@ -2,12 +2,12 @@
 
 use crate::clients::distributed;
 use crate::clients::tokens::handler;
-use crate::membership::rollout::{Sequel, worker as rollout};
 use crate::worker::definitions::broadcast_definitions;
 use crate::worker::{AllLayers, WorkerState, on_reply};
 use quorate_base::ShardId;
 use quorate_cluster::definitions::Known;
 use quorate_data::prepared::TransactionId;
+use quorate_node_control::rollout::{Sequel, handler as rollout};
 use quorate_node_router::host::RouterHost;
 use quorate_protocol::ids::{ConnId, ReplyId};
 use quorate_protocol::request::Origin;

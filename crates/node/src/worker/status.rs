@@ -1,7 +1,6 @@
 //! A worker's part of the status report (`status.rs`).
 
 use crate::redis_sync::following_status;
-use crate::scheduler::placement_status;
 use crate::server_commands::answers::stats_now;
 use crate::worker::WorkerState;
 use quorate_base::ShardId;
@@ -13,6 +12,8 @@ use quorate_cluster::status::{
     WorkerStatus,
 };
 use quorate_log::Follower;
+use quorate_node_control::membership::recovery::lacks_leader;
+use quorate_node_control::scheduler::placement_status;
 use quorate_node_executor::executor::ShardWork;
 use quorate_node_executor::timeouts::REQUEST_MS;
 use quorate_node_replica::handlers::eventual_view;
@@ -186,12 +187,6 @@ fn shards_that(worker: &WorkerState, test: fn(&WorkerState, &Shard) -> bool) -> 
         .filter(|shard| test(worker, shard))
         .map(|shard| shard.id)
         .collect()
-}
-
-/// Whether the node has reached no leader of a shard for longer than an election takes.
-pub(crate) fn lacks_leader(worker: &WorkerState, shard: &Shard) -> bool {
-    let since = shard.replica.as_ref().and_then(|replica| replica.locations.leaderless_since);
-    since.is_some_and(|since| worker.cx.turn.now.mono >= since + REQUEST_MS)
 }
 
 /// Whether a shard is strong, and the node is not known to reach a majority of its voters.

@@ -9,7 +9,7 @@ use crate::rdb_file;
 use quorate_base::hex::hex;
 use quorate_byzantine::{Charter, Participant};
 use quorate_cluster::reserved::BYZANTINE_SPACES_MAX;
-use quorate_node::byzantine::Verb;
+use quorate_protocol::byzantine::Verb;
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
 use std::net::TcpListener;

@@ -15,7 +15,7 @@ use quorate_byzantine::{Charter, Effect, Event, MemberId, Notice, Participant};
 use quorate_client::os::random;
 use quorate_cluster::status::ByzantineStatus;
 use quorate_drivers::byzantine::{hosted, status, submit};
-use quorate_node::byzantine::Request;
+use quorate_protocol::byzantine::Request;
 use quorate_resp::Proto;
 use rustc_hash::FxHashMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};

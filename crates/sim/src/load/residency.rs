@@ -8,7 +8,7 @@ use super::wire::{Answer, Command, command};
 use super::{FinalView, Tally, Violation};
 use crate::chance::one;
 use quorate_base::prng::Prng;
-use quorate_node::ledger::{GapKind, Report};
+use quorate_ledger::{GapKind, Report};
 use quorate_resp::{Value as Reply, write_request};
 use std::collections::BTreeSet;
 

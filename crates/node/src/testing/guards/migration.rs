@@ -1,11 +1,10 @@
 //! The guards of migrations. Most scenarios merge the shard `SOURCE` into `TARGET`.
 
-use super::network::{Lane, Network};
-use super::without;
-use crate::membership::members::LOOK_MS;
 use crate::testing::blocked_moves::create_unchecked;
 use crate::testing::distributed_txn::key_in;
 use crate::testing::eventual::until;
+use crate::testing::guards::network::{Lane, Network};
+use crate::testing::guards::without;
 use crate::testing::layout::{check, cluster_of, reached};
 use quorate_base::ShardId;
 use quorate_base::mutation::NodeGuard;
@@ -13,6 +12,7 @@ use quorate_base::rare::RarePath;
 use quorate_cluster::Change;
 use quorate_cluster::undo::CancelStage;
 use quorate_data::keyspace::slot_ownership::Role;
+use quorate_node_control::membership::members::LOOK_MS;
 use quorate_protocol::event::Event;
 use quorate_protocol::peer::delivery::Piece;
 use quorate_protocol::peer::message::{Body, PeerMessage, Request};

@@ -21,12 +21,13 @@
 //! It has one request outstanding at a time, so a late reply is never mistaken for a new one. If it
 //! stays unreachable, the shard gets a new id and a new founder (`cluster/layout.rs`).
 
-use crate::worker::WorkerState;
+use crate::host::{ControlHost, HasControl};
 use quorate_base::ids::NodeId;
 use quorate_base::rare::RarePath;
 use quorate_base::{Millis, ShardId};
 use quorate_cluster::{Change, Space};
 use quorate_log::ReplicaName;
+use quorate_node_context::stack::Stack;
 use quorate_node_replica::hosting::lifecycle::hosting;
 use quorate_node_replica::replication::replica::Phase;
 use quorate_node_router::rerouting::{send_internal_request, submit_change};
@@ -38,7 +39,7 @@ use quorate_protocol::request::InternalRequest;
 const FOUNDER_GONE_MS: Millis = 5_000;
 
 /// Advances the founding of a shard, if this node is its founder.
-pub(crate) fn tick_founding(worker: &mut WorkerState, shard: ShardId) {
+pub(crate) fn tick_founding(worker: &mut Stack<impl ControlHost>, shard: ShardId) {
     let node = worker.cx.links.node;
     let Some(map) = worker.cx.topology.cluster_map() else { return };
     if map.founders.get(&shard) != Some(&node) {
@@ -59,7 +60,7 @@ pub(crate) fn tick_founding(worker: &mut WorkerState, shard: ShardId) {
 }
 
 /// On the meta group's leader: replaces one founder that is gone.
-pub(crate) fn replace_founders(worker: &mut WorkerState) {
+pub(crate) fn replace_founders(worker: &mut Stack<impl ControlHost>) {
     let now = worker.cx.turn.now.mono;
     let Some(dynamic) = &worker.control.dynamic else { return };
     let (map, moving) = (worker.cx.topology.dynamic_map(), &dynamic.moving);
@@ -79,12 +80,24 @@ pub(crate) fn replace_founders(worker: &mut WorkerState) {
     submit_change(worker, Change::FoundElsewhere(shard, node));
 }
 
-pub(crate) fn on_may_found(worker: &mut WorkerState, shard: ShardId, reply: &[u8]) {
+pub fn on_may_found(worker: &mut Stack<impl HasControl>, shard: ShardId, reply: &[u8]) {
     worker.executor.shards[shard].moves.asks = false;
     let replica = worker.replicas.shards.replica(shard);
     let is_free = matches!(replica.phase, Phase::Absent) && !replica.dropping;
     if let Some(copy) = number_of(reply).and_then(|id| id.try_into().ok()).filter(|_| is_free) {
         worker.cx.turn.mark(RarePath::ShardFounded);
         hosting(worker).found_shard(shard, (copy > 0).then_some(ReplicaName::founder(copy)));
+    }
+}
+
+/// On the leader of a new database's first shard: declares the database ready once a majority
+/// of the wanted replicas exists.
+pub(crate) fn tick_database(worker: &mut Stack<impl ControlHost>, shard: ShardId) {
+    let Some(map) = worker.cx.topology.cluster_map() else { return };
+    let Some(space) = map.space_of(shard).filter(|space| space.preparing) else { return };
+    let voters = worker.replicas.shards[shard].log.members().voters.len();
+    let is_safe = worker.cx.topology.voters_wanted(shard).is_some_and(|wanted| voters > wanted / 2);
+    if is_safe && map.is_founded(shard) && worker.replicas.shards.is_primary(shard) {
+        submit_change(worker, Change::DatabaseReady(space.database()));
     }
 }

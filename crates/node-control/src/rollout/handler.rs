@@ -1,12 +1,11 @@
 //! The worker's entry points for rollouts.
 
-use crate::membership::rollout::{CONFIRM_MS, HeldReply, Sequel};
-use crate::worker::definitions::reply_to_change;
-use crate::worker::{WorkerState, on_reply};
+use crate::host::{ControlHost, HasControl};
+use crate::rollout::{CONFIRM_MS, HeldReply, Sequel};
 use quorate_base::ids::NodeId;
 use quorate_cluster::Feature;
 use quorate_cluster::definitions::Version;
-use quorate_node_router::transactions::recovery::settle_after_definitions;
+use quorate_node_context::stack::Stack;
 use quorate_protocol::ids::WorkerId;
 use quorate_protocol::message::{Asker, Message};
 use quorate_protocol::peer::Address;
@@ -14,7 +13,7 @@ use quorate_protocol::peer::message::PeerMessage;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Goes on with `sequel` when all linked nodes know `version`.
-pub(crate) fn begin(worker: &mut WorkerState, sequel: Sequel, version: Version) {
+pub fn begin(worker: &mut Stack<impl ControlHost>, sequel: Sequel, version: Version) {
     let confirms = |node: &NodeId| {
         worker.cx.links.supports(*node, Feature::Rollouts, worker.cx.topology.cluster_map())
             == Some(true)
@@ -31,7 +30,7 @@ pub(crate) fn begin(worker: &mut WorkerState, sequel: Sequel, version: Version) 
 }
 
 /// Handles another node's request to confirm a version. Worker 0 receives and broadcasts it.
-pub(crate) fn on_confirmation_request(worker: &mut WorkerState, asker: Asker) {
+pub fn on_confirmation_request(worker: &mut Stack<impl HasControl>, asker: Asker) {
     if worker.cx.id == 0 {
         worker.cx.turn.broadcast(&worker.cx.topology, &|| Message::AwaitVersion(asker));
     }
@@ -40,7 +39,7 @@ pub(crate) fn on_confirmation_request(worker: &mut WorkerState, asker: Asker) {
 }
 
 /// Confirms the versions that this worker knows by now.
-pub(crate) fn confirm_known(worker: &mut WorkerState) {
+pub fn confirm_known(worker: &mut Stack<impl HasControl>) {
     let (known, now) = (worker.cx.functions.known.version, worker.cx.turn.now.mono);
     let (by, of) = (worker.cx.id, worker.cx.config.workers);
     worker.control.rollouts.askers.retain(|(asker, until)| {
@@ -53,8 +52,8 @@ pub(crate) fn confirm_known(worker: &mut WorkerState) {
 }
 
 /// Worker `by` of the `of` workers of a node knows `version`.
-pub(crate) fn on_confirmed(
-    worker: &mut WorkerState,
+pub fn on_confirmed(
+    worker: &mut Stack<impl ControlHost>,
     node: NodeId,
     version: Version,
     (by, of): (WorkerId, WorkerId),
@@ -70,21 +69,11 @@ pub(crate) fn on_confirmed(
 }
 
 /// Answers the clients that need not wait any longer.
-pub(crate) fn release_replies(worker: &mut WorkerState) {
+pub fn release_replies<H: ControlHost>(worker: &mut Stack<H>) {
     let (links, now) = (&worker.cx.links, worker.cx.turn.now.mono);
     let is_due = |reply: &mut HeldReply| {
         now >= reply.until || reply.missing.keys().all(|node| links.session(*node).is_none())
     };
     let due: Vec<_> = worker.control.rollouts.replies.extract_if(.., is_due).collect();
-    for held in due {
-        match held.sequel {
-            Sequel::Change(conn, reply_id, answer) => {
-                reply_to_change(worker, conn, reply_id, &answer);
-            }
-            Sequel::Swapped(conn, reply_id) => {
-                on_reply(worker, conn, reply_id, b"+OK\r\n".to_vec());
-            }
-            Sequel::Settle(id) => settle_after_definitions(worker, id),
-        }
-    }
+    due.into_iter().for_each(|held| H::on_rolled_out(worker, held.sequel));
 }

@@ -1,7 +1,7 @@
 //! Scheduling for eventual shards. No orders are sent: the meta group's leader changes the cluster
 //! map, and the nodes follow it.
 
-use super::Moving;
+use crate::scheduler::Moving;
 use quorate_base::{Millis, ShardId};
 use quorate_cluster::Change;
 use quorate_cluster::known::KnownMap;
@@ -11,7 +11,7 @@ use quorate_protocol::peer::placement::Order;
 
 impl Moving {
     /// Returns the replica set changes that are due, and records the replicas that are stuck.
-    pub(super) fn plan_eventual(
+    pub(crate) fn plan_eventual(
         &mut self,
         map: &KnownMap,
         state: &State,
@@ -48,7 +48,7 @@ impl Moving {
 
     /// Returns an order to split an oversized eventual shard or to merge two small ones. Load never
     /// causes a split, because every replica applies every write anyway.
-    pub(super) fn resize_eventual(
+    pub(crate) fn resize_eventual(
         &self,
         map: &KnownMap,
         limits: &Limits,

@@ -3,12 +3,13 @@
 use quorate_base::ids::NodeId;
 use quorate_cluster::ClusterMap;
 use quorate_log::Members;
-use quorate_placement::spread::{self, Site};
+use quorate_placement::spread;
+use quorate_placement::spread::Site;
 use std::collections::BTreeMap;
 
 /// Returns the most crowded voter that one of the `spare` nodes would replace with a better spread.
 /// The leader `own` goes last.
-pub(super) fn crowded_voter(
+pub(crate) fn crowded_voter(
     map: &ClusterMap,
     voters: &[NodeId],
     spare: &[NodeId],
@@ -24,7 +25,7 @@ pub(super) fn crowded_voter(
 }
 
 /// Yields the `spare` nodes in the order in which they best extend `members`.
-pub(super) fn newcomers(
+pub(crate) fn newcomers(
     map: &ClusterMap,
     members: Vec<NodeId>,
     spare: &[NodeId],
@@ -41,7 +42,7 @@ fn site(map: &ClusterMap, node: NodeId) -> Site<'_> {
 }
 
 /// Returns the desired number of meta group voters. `replicas` is the most that any space asks for.
-pub(super) fn wanted_voters(
+pub(crate) fn wanted_voters(
     map: &ClusterMap,
     is_eligible: impl Fn(NodeId) -> bool,
     replicas: usize,
@@ -55,17 +56,17 @@ pub(super) fn wanted_voters(
 }
 
 /// A node's suitability for the meta group.
-pub(super) struct Suitability {
+pub(crate) struct Suitability {
     /// It may have a replica.
-    pub(super) stays: bool,
+    pub(crate) stays: bool,
     /// It is reachable.
-    pub(super) here: bool,
+    pub(crate) here: bool,
     /// Its replica is nearly caught up.
-    pub(super) near: bool,
+    pub(crate) near: bool,
 }
 
 /// Returns the next membership on the way to `wanted` voters, or `None` if no change is due.
-pub(super) fn next_members(
+pub(crate) fn next_members(
     members: &Members,
     wanted: usize,
     standing: impl Fn(NodeId) -> Suitability,

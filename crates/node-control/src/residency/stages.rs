@@ -1,14 +1,13 @@
 //! Does this node's part of a rule's stage, and confirms it once all workers have.
 
-use crate::notify::tracking::worker::on_changes;
+use crate::host::{ControlHost, HasControl};
 use crate::residency::{Round, purge, wipe};
-use crate::worker::WorkerState;
 use quorate_base::Millis;
 use quorate_cluster::Change;
 use quorate_cluster::known::KnownMap;
 use quorate_cluster::residency::{ResidencyChange, Stage};
-use quorate_data::watchers::Changes;
 use quorate_node_context::residency::RuleCheck;
+use quorate_node_context::stack::Stack;
 use quorate_node_replica::replication::replica::Phase;
 use quorate_node_router::forwarding::{blocked_requests, cancel_request};
 use quorate_node_router::rerouting::submit_change;
@@ -24,7 +23,7 @@ use std::collections::BTreeSet;
 const RETRY_MS: Millis = 2_000;
 
 /// Advances the rounds that wait for this node. Runs periodically.
-pub(crate) fn tick(worker: &mut WorkerState) {
+pub(crate) fn tick(worker: &mut Stack<impl ControlHost>) {
     let Some(map) = worker.cx.topology.shared_map() else { return };
     let rules = map.rules().map(|(_, rule)| rule);
     let pending =
@@ -41,7 +40,7 @@ pub(crate) fn tick(worker: &mut WorkerState) {
 }
 
 /// Records that worker `by` has done its part of a round.
-pub(crate) fn on_done(worker: &mut WorkerState, by: WorkerId, (stage, round): Round) {
+pub fn on_done(worker: &mut Stack<impl ControlHost>, by: WorkerId, (stage, round): Round) {
     let Some(progress) = worker.control.residency.rounds.get_mut(&(stage, round)) else { return };
     progress.done.insert(by);
     let now = worker.cx.turn.now.mono;
@@ -60,13 +59,12 @@ pub(crate) fn on_done(worker: &mut WorkerState, by: WorkerId, (stage, round): Ro
 }
 
 /// Continues this worker's part of a round. Returns whether it is done.
-fn work(worker: &mut WorkerState, map: &KnownMap, round: Round) -> bool {
+fn work<H: ControlHost>(worker: &mut Stack<H>, map: &KnownMap, round: Round) -> bool {
     match round.0 {
         Stage::Moving => {
             let is_done = end_forbidden_requests(worker, map) && has_moved(worker, map, round);
             if is_done && map.rule_index.restricts(worker.cx.links.node) {
-                // Client-side caches get no further invalidations of the space's keys here.
-                on_changes(worker, Changes { all: true, ..Changes::default() });
+                H::on_space_restricted(worker);
             }
             is_done
         }
@@ -76,7 +74,7 @@ fn work(worker: &mut WorkerState, map: &KnownMap, round: Round) -> bool {
 }
 
 /// Ends the requests that predate a rule and break it. Returns whether none was left.
-fn end_forbidden_requests(worker: &mut WorkerState, map: &KnownMap) -> bool {
+fn end_forbidden_requests(worker: &mut Stack<impl ControlHost>, map: &KnownMap) -> bool {
     let rules = RuleCheck::new(map, &worker.cx.commands, worker.cx.links.node);
     let mut requests = Vec::new();
     for local in worker.replicas.shards.iter() {
@@ -107,7 +105,7 @@ fn end_forbidden_requests(worker: &mut WorkerState, map: &KnownMap) -> bool {
 }
 
 /// Whether all keys are in the shards of the round's spaces, and this worker has no forbidden replica.
-fn has_moved(worker: &WorkerState, map: &KnownMap, round: Round) -> bool {
+fn has_moved(worker: &Stack<impl HasControl>, map: &KnownMap, round: Round) -> bool {
     let node = worker.cx.links.node;
     map.rules().filter(|(_, rule)| (rule.stage, rule.round) == round).all(|(space, _)| {
         let places = space.places();

@@ -8,7 +8,5 @@
 //!
 //! A client passes the items of `QUORATE RESIDENCY READ` to [`Report::from_records`] to verify them.
 
-pub(crate) mod statements;
-pub(crate) mod store;
-
-pub use quorate_ledger::{GapKind, Report, RuleState, SigningKey, Summary};
+pub mod statements;
+pub mod store;

@@ -2,8 +2,8 @@
 
 use crate::ledger::statements::Statements;
 use crate::membership::members::{MembershipState, Quiescing};
-use crate::membership::rollout::Rollouts;
 use crate::residency::Residency;
+use crate::rollout::Rollouts;
 use crate::scheduler::leader_balance::Balance;
 use crate::scheduler::slow_node::Slowness;
 use quorate_base::Millis;
@@ -16,24 +16,24 @@ use quorate_protocol::peer::placement::Report;
 
 /// A worker's part in the membership of the cluster and in the placement of its shards.
 #[derive(Default)]
-pub(crate) struct Control {
+pub struct Control {
     /// `None` in a static cluster.
-    pub(crate) dynamic: Option<Box<MembershipState>>,
+    pub dynamic: Option<Box<MembershipState>>,
     /// The last report of each shard to the meta group's leader, with its receiver and time.
     pub(crate) reported: PerShard<Option<(NodeId, Millis, Report)>>,
-    pub(crate) slowness: Slowness,
-    pub(crate) balance: Balance,
+    pub slowness: Slowness,
+    pub balance: Balance,
     pub(crate) residency: Residency,
-    pub(crate) statements: Statements,
-    pub(crate) rollouts: Rollouts,
+    pub statements: Statements,
+    pub rollouts: Rollouts,
     /// Set while a standalone node prepares its conversion to a cluster.
-    pub(crate) quiescing: Option<Quiescing>,
+    pub quiescing: Option<Quiescing>,
     /// Messages from workers that completed the conversion before this one.
-    pub(crate) early: Vec<(WorkerId, Message)>,
+    pub early: Vec<(WorkerId, Message)>,
 }
 
 impl Control {
-    pub(crate) fn new(cx: &Context) -> Self {
+    pub fn new(cx: &Context) -> Self {
         let map = cx.config.cluster.as_ref().and_then(|cluster| cluster.map.as_ref());
         Self { dynamic: map.map(|_| Box::new(MembershipState::new())), ..Self::default() }
     }

@@ -4,7 +4,7 @@
 //! its table includes that entry and its log has nothing older. Any shard may have recorded the reply of
 //! a transaction with the space, so all but the meta shard are purged, and one purge serves all rules.
 
-use crate::worker::WorkerState;
+use crate::host::{ControlHost, HasControl};
 use quorate_base::{Index, Millis, ShardId};
 use quorate_cluster::SpaceKind;
 use quorate_cluster::known::KnownMap;
@@ -13,6 +13,7 @@ use quorate_data::Keyspace;
 use quorate_data::keyspace::prepared::TransactionId;
 use quorate_data::keyspace::slot_ownership::Role;
 use quorate_log::ReplicaName;
+use quorate_node_context::stack::Stack;
 use quorate_node_replica::handlers::{eventual_view, proposer, replicator};
 use quorate_node_replica::hosting::lifecycle::leave;
 use quorate_node_replica::log_outputs::drain;
@@ -26,11 +27,11 @@ const PURGE_GRACE_MS: Millis = 5_000;
 
 /// A worker's progress with the newest purge.
 #[derive(Debug, Default)]
-pub(super) struct Purge {
+pub(crate) struct Purge {
     id: u64,
     replicas: BTreeMap<ShardId, ReplicaPurge>,
     /// Every replica was clean at the last tick.
-    pub(super) is_complete: bool,
+    pub(crate) is_complete: bool,
 }
 
 #[derive(Debug, Default)]
@@ -49,14 +50,14 @@ struct ReplicaPurge {
 
 impl Purge {
     /// Whether a purge is running and has not reached this replica yet.
-    pub(super) fn is_pending(&self, shard: ShardId) -> bool {
+    pub(crate) fn is_pending(&self, shard: ShardId) -> bool {
         self.id != 0 && !self.replicas.get(&shard).is_some_and(|it| it.is_clean)
     }
 }
 
 /// Advances the purge. It continues after this node has confirmed, which may still gain replicas, or
 /// lead shards that others wait for.
-pub(super) fn tick(worker: &mut WorkerState, map: &KnownMap) {
+pub(crate) fn tick(worker: &mut Stack<impl ControlHost>, map: &KnownMap) {
     let mut before = std::mem::take(&mut worker.control.residency.purge);
     let Some(id) = newest_id(map).filter(|_| !worker.cx.stopping) else { return };
     let mut purge = Purge { id, replicas: BTreeMap::new(), is_complete: true };
@@ -91,7 +92,7 @@ fn newest_id(map: &KnownMap) -> Option<u64> {
 }
 
 /// Removes the replica of an ended shard early. It may have no leader left to purge it.
-fn drop_ended(worker: &mut WorkerState, shard: ShardId) {
+fn drop_ended(worker: &mut Stack<impl ControlHost>, shard: ShardId) {
     let (now, replica) = (worker.cx.turn.now.mono, worker.replicas.shards.replica(shard));
     let may_leave = match &replica.phase {
         Phase::Serving => worker.executor.shards[shard]
@@ -110,7 +111,7 @@ impl ReplicaPurge {
     /// Returns whether the replica is clean.
     fn advance(
         &mut self,
-        worker: &mut WorkerState,
+        worker: &mut Stack<impl ControlHost>,
         map: &KnownMap,
         shard: ShardId,
         id: u64,
@@ -131,7 +132,7 @@ impl ReplicaPurge {
     /// On the leader: logs the purge entry once nothing older is pending, and returns its index.
     fn purge_strong(
         &mut self,
-        worker: &mut WorkerState,
+        worker: &mut Stack<impl HasControl>,
         map: &KnownMap,
         shard: ShardId,
         id: u64,
@@ -156,7 +157,7 @@ impl ReplicaPurge {
     /// entry, whose index is returned. A restart repeats this, since replay restores the residue.
     fn purge_eventual(
         &mut self,
-        worker: &mut WorkerState,
+        worker: &mut Stack<impl HasControl>,
         map: &KnownMap,
         shard: ShardId,
     ) -> Option<Index> {
@@ -180,7 +181,12 @@ impl ReplicaPurge {
     }
 
     /// Drops the table state, snapshots and entries from before `index`. Returns whether all are gone.
-    fn drop_before(&mut self, worker: &mut WorkerState, shard: ShardId, index: Index) -> bool {
+    fn drop_before(
+        &mut self,
+        worker: &mut Stack<impl ControlHost>,
+        shard: ShardId,
+        index: Index,
+    ) -> bool {
         if worker.replicas.shards.db.shard(shard).durable().applied < index {
             on_flush_wanted(worker, shard);
             return false;

@@ -1,13 +1,14 @@
 //! Removes the shards that were merged away or whose space was dropped.
 
-use crate::worker::WorkerState;
+use crate::host::ControlHost;
 use quorate_base::{Millis, ShardId};
+use quorate_node_context::stack::Stack;
 use quorate_node_executor::handlers::migrator;
 use quorate_node_replica::hosting::lifecycle::{hosting, leave};
 use quorate_node_replica::replication::replica::Phase;
 
 /// Removes the replica of a shard that is over, and later forgets the shard.
-pub(crate) fn end_if_over(worker: &mut WorkerState, shard: ShardId) {
+pub(crate) fn end_if_over(worker: &mut Stack<impl ControlHost>, shard: ShardId) {
     /// How long gateways may still ask for the outcome of their requests.
     const LINGER_MS: Millis = 15 * 60 * 1_000;
     let Some(map) = worker.cx.topology.cluster_map() else { return };

@@ -1,6 +1,6 @@
 //! Builds the planner's input from the cluster map and the reports of shards and nodes.
 
-use super::{Moving, all};
+use crate::scheduler::{Moving, all};
 use quorate_base::ids::NodeId;
 use quorate_base::{Millis, SpaceId};
 use quorate_cluster::SpaceKind;

@@ -6,67 +6,53 @@
 //! scheduler.rs   moves that the meta group's leader plans and shard leaders execute
 //! ```
 
-use crate::clients::conn::Parked;
-use crate::clients::databases::worker::{follow_numbers, tick_database, tick_databases};
-use crate::clients::registry::Pause;
+use crate::handlers::{membership, scheduler, signer};
+use crate::host::{ControlHost, HasControl};
 use crate::membership::Membership;
 use crate::membership::ended_shards::end_if_over;
-use crate::membership::founding::tick_founding;
+use crate::membership::founding::{tick_database, tick_founding};
 use crate::membership::map_repair::MapRepair;
 use crate::migrations::tick_migrations;
 use crate::scheduler::slow_node::transfer_leaderships;
 use crate::scheduler::{Moving, moving_deadline, plan_moves, tick_ordered};
-use crate::users::fetch::UserFetch;
-use crate::worker::definitions::follow_map_functions;
-use crate::worker::handlers::{membership, scheduler, signer};
-use crate::worker::{WorkerState, on_message};
-use crate::{byzantine, ledger, residency};
+use crate::{ledger, residency};
 use quorate_base::ids::NodeId;
 use quorate_base::rare::RarePath;
 use quorate_base::text::shell_quote;
 use quorate_base::{Index, Millis, ShardId, Term};
 use quorate_cluster::change::BEING_REPAIRED;
-use quorate_cluster::config::Cluster;
 use quorate_cluster::definitions::Definitions;
 use quorate_cluster::known::KnownMap;
 use quorate_cluster::replaced::STILL_LINKED;
 use quorate_cluster::reserved::STILL_A_MEMBER;
 use quorate_cluster::residency::{POSTPONED, POSTPONED_REPLY};
 use quorate_cluster::{Change, ClusterMap, MAP_KEY, definitions};
-use quorate_data::commands::in_database;
 use quorate_data::keyspace::Expiry;
 use quorate_node_context::call::Done;
 use quorate_node_context::links::Links;
-use quorate_node_context::topology::Topology;
+use quorate_node_context::stack::Stack;
 use quorate_node_executor::handlers::migrator;
-use quorate_node_executor::jobs::blocked::unregister;
-use quorate_node_executor::jobs::{State, Work};
-use quorate_node_executor::shard_list::shards_of;
 use quorate_node_replica::eventual::handler::{follow_replica_sets, tick_eventual};
-use quorate_node_replica::hosting::lifecycle::{check_reachability, hosting, leave, tick_hosting};
-use quorate_node_replica::maintenance::on_flush_wanted;
+use quorate_node_replica::hosting::lifecycle::{check_reachability, hosting, tick_hosting};
 use quorate_node_replica::meter::origins;
-use quorate_node_router::division::divide_command;
 use quorate_node_router::fanout::restart_gathers;
 use quorate_node_router::forwarding::on_client_request;
 use quorate_node_router::rerouting::{retry_early, retry_unroutable, submit_change};
-use quorate_node_router::transactions::driver::{replan_transactions, transaction_request};
+use quorate_node_router::transactions::driver::replan_transactions;
 use quorate_protocol::event::Effect;
-use quorate_protocol::ids::JobId;
 use quorate_protocol::message::Message;
 use quorate_protocol::peer::Address;
 use quorate_protocol::peer::answer::NewDefinitions;
 use quorate_protocol::peer::message::{Body, PeerMessage};
 use quorate_protocol::peer::placement::Order;
-use quorate_protocol::replies;
-use quorate_protocol::request::{Args, Origin};
+use quorate_protocol::request::Origin;
 use quorate_protocol::request_ids::RequestIds;
 use quorate_resp::{ErrorReply, Proto, Reply, error_reply};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// The interval of a worker's periodic cluster checks.
-pub(crate) const LOOK_MS: Millis = 250;
+pub const LOOK_MS: Millis = 250;
 
 /// How long a stopping node passes on leaderships. Nodes that stop together pass them in circles.
 /// At the bound: it keeps them, and the others elect new leaders once it is gone.
@@ -75,12 +61,9 @@ const STOP_TRANSFERS_MS: Millis = 5_000;
 /// The ticket of the internal request that founds a cluster. The runtime never uses it.
 const FOUNDING: u64 = 0;
 
-/// A WATCH token that matches no key.
-pub(crate) const NEVER: u64 = u64::MAX;
-
 /// A worker's state in a dynamic cluster.
 #[derive(Debug)]
-pub(crate) struct MembershipState {
+pub struct MembershipState {
     /// The meta group may have a newer map that has not been announced yet.
     untold: bool,
     /// The map as of a log entry, to announce once that commits. Between far regions there may
@@ -98,7 +81,7 @@ pub(crate) struct MembershipState {
     pub(crate) ordered: BTreeMap<ShardId, (Millis, Option<Order>)>,
     /// The time of the next check of `ordered`.
     pub(crate) next_ordered: Millis,
-    pub(crate) moving: Moving,
+    pub moving: Moving,
     /// See [`STOP_TRANSFERS_MS`].
     transfers_until: Option<Millis>,
 }
@@ -107,15 +90,15 @@ pub(crate) struct MembershipState {
 /// unflushed entries, which new replicas will need. Once all earlier entries are flushed, clients
 /// are paused until nothing is in flight.
 #[derive(Debug, Default)]
-pub(crate) struct Quiescing {
+pub struct Quiescing {
     /// Each shard's commit index when quiescing began.
-    from: BTreeMap<ShardId, Index>,
+    pub from: BTreeMap<ShardId, Index>,
     /// Whether [`Effect::Quiet`] has been emitted.
-    is_announced: bool,
+    pub is_announced: bool,
 }
 
 impl MembershipState {
-    pub(crate) fn new() -> Self {
+    pub fn new() -> Self {
         Self {
             untold: true,
             proposed: None,
@@ -149,7 +132,7 @@ impl MembershipState {
     }
 }
 
-pub(crate) fn dynamic_deadline(worker: &WorkerState) -> Option<Millis> {
+pub fn dynamic_deadline(worker: &Stack<impl HasControl>) -> Option<Millis> {
     let dynamic = worker.control.dynamic.as_ref()?;
     if !worker.executor.hurried.is_empty() {
         return Some(worker.cx.turn.now.mono);
@@ -158,7 +141,7 @@ pub(crate) fn dynamic_deadline(worker: &WorkerState) -> Option<Millis> {
 }
 
 /// Runs the periodic work of creating, removing and moving replicas.
-pub(crate) fn tick_dynamic(worker: &mut WorkerState) {
+pub fn tick_dynamic<H: ControlHost>(worker: &mut Stack<H>) {
     let now = worker.cx.turn.now.mono;
     for shard in std::mem::take(&mut worker.executor.hurried) {
         tick_eventual(worker, shard);
@@ -197,12 +180,10 @@ pub(crate) fn tick_dynamic(worker: &mut WorkerState) {
         // The planner may not know of the shutdown, and may have made this node a leader.
         transfer_leaderships(worker, RarePath::TransferBeforeStop);
     }
-    tick_databases(worker);
     retry_unroutable(worker);
     restart_gathers(worker);
-    residency::worker::tick(worker);
-    byzantine::admin::tick(worker);
-    crate::worker::users::tick(worker);
+    residency::stages::tick(worker);
+    H::on_cluster_check(worker);
     replan_transactions(worker);
     if let Some(request) = signer(worker).tick() {
         submit_change(worker, Change::Ledger(request));
@@ -219,7 +200,7 @@ pub(crate) fn tick_dynamic(worker: &mut WorkerState) {
 // --- the map -----------------------------------------------------------------------------
 
 /// Submits a map change from the runtime or from this node.
-pub(crate) fn on_change(worker: &mut WorkerState, ticket: u64, change: Box<Change>) {
+pub fn on_change(worker: &mut Stack<impl ControlHost>, ticket: u64, change: Box<Change>) {
     match worker.replicas.shards.meta_here() {
         Some(meta) => {
             let (origin, body) = (Origin::Runtime(ticket), Body::Change(change));
@@ -235,7 +216,7 @@ pub(crate) fn on_change(worker: &mut WorkerState, ticket: u64, change: Box<Chang
 }
 
 /// Gives the meta group a map if it has none: the first one, or the newest that a node knows.
-fn found_cluster(worker: &mut WorkerState, meta: ShardId) {
+fn found_cluster(worker: &mut Stack<impl ControlHost>, meta: ShardId) {
     let leads = worker.replicas.shards.is_primary(meta);
     let Some(dynamic) = worker.control.dynamic.as_mut() else { return };
     if let Some(map) =
@@ -258,7 +239,7 @@ fn found_cluster(worker: &mut WorkerState, meta: ShardId) {
 
 /// Broadcasts a new map after the meta group's log has been drained, if this node leads the
 /// group and the map is committed.
-pub(crate) fn check_map(worker: &mut WorkerState, shard: ShardId) {
+pub fn check_map(worker: &mut Stack<impl ControlHost>, shard: ShardId) {
     if worker.replicas.shards.db.map().meta() != Some(shard) {
         return;
     }
@@ -276,9 +257,7 @@ pub(crate) fn check_map(worker: &mut WorkerState, shard: ShardId) {
 }
 
 /// Adopts a peer's map, or replies with this node's if that is newer.
-pub(crate) fn on_map(worker: &mut WorkerState, from: NodeId, bytes: &[u8]) {
-    let Some(map) = ClusterMap::decode(bytes) else { return };
-    worker.sessions.user_fetch.on_peer_map();
+pub fn on_map(worker: &mut Stack<impl ControlHost>, from: NodeId, map: ClusterMap) {
     if let Some(repair) = worker.control.dynamic.as_mut().and_then(|d| d.repair.as_mut()) {
         repair.on_map(from, &map);
     }
@@ -290,7 +269,7 @@ pub(crate) fn on_map(worker: &mut WorkerState, from: NodeId, bytes: &[u8]) {
 }
 
 /// Installs a newer map in this worker, the other workers and the runtime.
-pub(crate) fn adopt_map(worker: &mut WorkerState, map: ClusterMap) {
+pub fn adopt_map(worker: &mut Stack<impl ControlHost>, map: ClusterMap) {
     let known = worker.cx.topology.cluster_map();
     let Some(known) = known.filter(|known| known.version < map.version) else { return };
     let places = |map: &ClusterMap| -> Vec<(NodeId, String)> {
@@ -311,15 +290,14 @@ pub(crate) fn adopt_map(worker: &mut WorkerState, map: ClusterMap) {
 }
 
 /// Applies a map that the meta group's home worker has received.
-pub(crate) fn follow_map(worker: &mut WorkerState, map: &Arc<ClusterMap>) {
+pub fn follow_map<H: ControlHost>(worker: &mut Stack<H>, map: &Arc<ClusterMap>) {
     if worker.cx.topology.cluster_map().is_none_or(|known| known.version >= map.version) {
         return;
     }
     let new = Arc::new(KnownMap::new(Arc::clone(map)));
     let old = worker.cx.topology.replace_map(Arc::clone(&new));
     worker.cx.links.fence.follow(&new);
-    worker.sessions.clients.byzantine.follow(map);
-    follow_map_functions(worker, &map.functions);
+    H::on_map_received(worker, map);
     worker.cx.turn.request_ids = RequestIds::of(map);
     worker.cx.links.link(map.nodes.keys().copied().collect());
     if (&old.spaces, &old.moving) != (&map.spaces, &map.moving) {
@@ -328,10 +306,7 @@ pub(crate) fn follow_map(worker: &mut WorkerState, map: &Arc<ClusterMap>) {
     if old.copies != map.copies {
         follow_replica_sets(worker);
     }
-    if old.level != map.level {
-        follow_numbers(worker, worker.cx.databases.numbers);
-    }
-    tick_databases(worker);
+    H::on_map_applied(worker, old.level != map.level);
     membership(worker).forget_locations();
     if let Some(dynamic) = &mut worker.control.dynamic {
         dynamic.moving.forget_all_but(worker.cx.topology.dynamic_map());
@@ -345,7 +320,7 @@ pub(crate) fn follow_map(worker: &mut WorkerState, map: &Arc<ClusterMap>) {
 }
 
 /// Applies a change to spaces, shards or migrations.
-fn follow_places(worker: &mut WorkerState, map: &ClusterMap) {
+fn follow_places<H: ControlHost>(worker: &mut Stack<H>, map: &ClusterMap) {
     let mut config = (*worker.cx.config).clone();
     (config.map, config.spaces) = (map.places(), map.space_settings());
     worker.replicas.shards.db.set_map(config.map.clone());
@@ -355,10 +330,7 @@ fn follow_places(worker: &mut WorkerState, map: &ClusterMap) {
     hosting(worker).fill_absent(first_new);
     follow_replica_sets(worker);
     retry_early(worker);
-    for client in worker.sessions.clients.connected.values_mut() {
-        // The next command must not overtake one that took the old route.
-        client.conn.wait_for_all();
-    }
+    H::on_keys_moved(worker);
     for shard in worker.replicas.shards.ids() {
         if worker.replicas.shards.get(shard).is_some() {
             migrator(worker).hurry(shard);
@@ -371,7 +343,7 @@ fn follow_places(worker: &mut WorkerState, map: &ClusterMap) {
 // --- from standalone to cluster ----------------------------------------------------------
 
 /// The node is about to become part of a cluster: see [`Quiescing`].
-pub(crate) fn on_quiesce(worker: &mut WorkerState) {
+pub fn on_quiesce(worker: &mut Stack<impl HasControl>) {
     worker.replicas.keep_entries();
     let quiescing = worker.control.quiescing.get_or_insert_default();
     quiescing.is_announced = false;
@@ -379,149 +351,6 @@ pub(crate) fn on_quiesce(worker: &mut WorkerState) {
         let shards = worker.replicas.shards.iter();
         quiescing.from = shards.map(|local| (local.id, local.log.commit())).collect();
     }
-}
-
-/// Advances quiescing, and notifies the runtime once nothing is in flight.
-pub(crate) fn resume_quiescing(worker: &mut WorkerState) {
-    let Some(quiescing) =
-        worker.control.quiescing.as_ref().filter(|quiescing| !quiescing.is_announced)
-    else {
-        return;
-    };
-    if !worker.sessions.clients.pause.is_some_and(Pause::is_own) {
-        // A shard that is not served never flushes again.
-        let lacks = |(shard, from): (&ShardId, &Index)| {
-            let keyspace = worker.replicas.shards.db.get(*shard);
-            worker.replicas.shards.is_serving(*shard)
-                && keyspace.is_none_or(|k| k.durable().applied < *from)
-        };
-        let lack: Vec<ShardId> =
-            quiescing.from.iter().filter(|known| lacks(*known)).map(|(s, _)| *s).collect();
-        if !lack.is_empty() {
-            return lack.into_iter().for_each(|shard| on_flush_wanted(worker, shard));
-        }
-        worker.sessions.clients.pause = Some(Pause::own(worker.cx.turn.now.wall));
-    }
-    let quiet = worker.replicas.journal().is_idle()
-        && worker.executor.jobs.by_id.values().all(|job| job.state == State::Blocked)
-        && worker.replicas.shards.is_nothing_lent()
-        && worker.replicas.shards.ids().all(|shard| match worker.replicas.shards.get(shard) {
-            Some(local) => {
-                worker.replicas.shards.is_home(shard)
-                    && local.persists == 0
-                    && !worker.replicas.shards.has_changes(shard)
-            }
-            None => !worker.replicas.shards.is_home(shard),
-        });
-    if quiet {
-        worker.control.quiescing.get_or_insert_default().is_announced = true;
-        let used = worker.replicas.shards.db.iter().filter(|keyspace| keyspace.keys_held() > 0);
-        let databases =
-            used.map(|keyspace| worker.replicas.shards.db.map().database_of(keyspace.shard()));
-        let databases = databases.filter(|database| *database > 0).collect();
-        let may_have_keys = |shard: ShardId| {
-            let keys = worker.replicas.shards.db.get(shard).map(quorate_data::Keyspace::keys_held);
-            worker.replicas.shards.is_home(shard)
-                && (!worker.replicas.shards.is_serving(shard) || keys != Some(0))
-        };
-        // A blocked command must stay at its worker, where its client would cancel it.
-        let is_spread = !worker.executor.jobs.by_id.is_empty()
-            || worker.replicas.shards.default_space().shards().skip(1).any(may_have_keys);
-        worker.cx.turn.effects.push(Effect::Quiet { databases, is_spread });
-    }
-}
-
-/// Makes this node the first of a cluster. All its workers must be quiescent.
-pub(crate) fn on_convert(worker: &mut WorkerState, cluster: Cluster) {
-    let Some(map) = &cluster.map else { return };
-    assert!(!worker.cx.topology.in_cluster(), "only a standalone node is converted");
-    let places = map.places();
-    let waiting = end_waits(worker);
-    let mut config = (*worker.cx.config).clone();
-    (config.map, config.spaces) = (places.clone(), map.space_settings());
-    config.cluster = Some(cluster);
-
-    worker.cx.topology = Topology::new(worker.cx.id, &config);
-    worker.cx.links = Links::new(worker.cx.id, &config);
-    worker.cx.config = Arc::new(config);
-    worker.control.dynamic = Some(Box::new(MembershipState::new()));
-    worker.sessions.user_fetch = UserFetch::new(&worker.cx.config);
-    worker.replicas.become_replicated();
-    worker.replicas.shards.db.set_map(places);
-    let first_new = worker.replicas.shards.id_count();
-    hosting(worker).fill_absent(first_new);
-    follow_replica_sets(worker);
-    for shard in worker.replicas.shards.ids() {
-        if worker.replicas.shards.get(shard).is_none() || !worker.replicas.shards.hosts(shard) {
-            continue;
-        }
-        if worker.cx.topology.cluster_map().is_none_or(|map| map.is_in_use(shard)) {
-            worker.replicas.shards.mark_ready(shard);
-        } else {
-            // The shard belongs to an unused database.
-            leave(worker, shard);
-        }
-    }
-    if let Some(meta) = worker.replicas.shards.meta_here() {
-        hosting(worker).found_shard(meta, None);
-    }
-    worker.control.quiescing = None;
-    worker.sessions.clients.end_pause();
-    for (origin, proto, args) in waiting {
-        let keyed = worker.cx.commands.get(args.slices()[0]);
-        let Some(quorate_node_context::command::Command::Data(spec)) = keyed else { continue };
-        let mut shards = quorate_node_executor::shard_list::ShardList::new();
-        shards_of(worker, spec, &args.slices(), &mut shards);
-        // The keys of a forwarded command may span several shards of this worker.
-        match shards[..] {
-            [shard] => on_client_request(worker, shard, origin, proto, Body::Command(args)),
-            _ => match divide_command(worker, spec, &args.slices()) {
-                Ok(division) => transaction_request(worker, origin, proto, division),
-                Err(text) => {
-                    worker.cx.turn.replies.push((origin, replies::error(&text)));
-                }
-            },
-        }
-    }
-    for (from, message) in std::mem::take(&mut worker.control.early) {
-        on_message(worker, from, message);
-    }
-}
-
-/// Cancels blocked commands. Those of this worker's clients are dispatched again; the others
-/// are returned for resubmission. Watched keys count as changed.
-fn end_waits(worker: &mut WorkerState) -> Vec<(Origin, Proto, Args)> {
-    let mut waiting = Vec::new();
-    let ids: Vec<JobId> = worker.executor.jobs.by_id.keys().copied().collect();
-    for id in ids {
-        let Some(mut job) = worker.executor.jobs.by_id.remove(&id) else { continue };
-        unregister(worker, &mut job);
-        let Work::Command { command, args } = job.work else { continue };
-        match job.origin {
-            Origin::Local(conn) => {
-                if let Some(client) = worker.sessions.clients.connected.get_mut(&conn)
-                    && client.conn.parked == Some(Parked::Job(id))
-                {
-                    // Dispatch the command again in its original form.
-                    let quorate_node_context::command::Command::Data(spec) = command else {
-                        continue;
-                    };
-                    let args = args.slices();
-                    let args = Args::new(&in_database::without(spec, &args).1);
-                    (client.conn.parked, client.conn.held) = (None, Some(args));
-                    worker.sessions.clients.resumed.push(conn);
-                }
-            }
-            Origin::Remote { .. } => waiting.push((job.origin, job.proto, args)),
-            _ => {}
-        }
-    }
-    for client in worker.sessions.clients.connected.values_mut() {
-        for watched in &mut client.conn.watched {
-            watched.token = NEVER;
-        }
-    }
-    waiting
 }
 
 impl Membership<'_> {
@@ -550,7 +379,7 @@ impl Membership<'_> {
     }
 
     /// Passes the meta group's reply to the runtime.
-    pub(crate) fn on_changed(&mut self, ticket: u64, reply: Vec<u8>) {
+    pub fn on_changed(&mut self, ticket: u64, reply: Vec<u8>) {
         if ticket != FOUNDING {
             self.turn.effects.push(Effect::Changed { ticket, reply });
         } else if let Some(dynamic) = self.dynamic.as_mut() {
@@ -568,7 +397,7 @@ impl Membership<'_> {
     }
 
     /// Changes the cluster map, at the leader of the meta group.
-    pub(crate) fn change_map(&mut self, shard: ShardId, change: &Change) -> Done {
+    pub fn change_map(&mut self, shard: ShardId, change: &Change) -> Done {
         self.shards.touch(self.turn, shard);
         let now = self.shards.db.shard(shard).now();
         let before = self.shards.batch_bytes(shard);
@@ -704,7 +533,7 @@ impl Membership<'_> {
 
     /// Reads the map from the meta group's in-memory state. Starts a repair if the group has lost
     /// it.
-    pub(crate) fn read_map(&mut self) -> Result<Option<ClusterMap>, ErrorReply> {
+    pub fn read_map(&mut self) -> Result<Option<ClusterMap>, ErrorReply> {
         let stored = self.shards.db.string(MAP_KEY);
         let is_overwritten = matches!(stored, Err(quorate_data::Error::WrongType));
         if let Some(dynamic) = self.dynamic.as_mut() {
@@ -735,7 +564,7 @@ impl Membership<'_> {
     }
 
     /// If `shard` is the meta group, broadcasts a change of its leader to all workers.
-    pub(crate) fn note_meta_leader(&mut self, shard: ShardId) {
+    pub fn note_meta_leader(&mut self, shard: ShardId) {
         if self.shards.db.map().meta() != Some(shard) {
             return;
         }
@@ -752,7 +581,7 @@ impl Membership<'_> {
 
     /// Sends the map to `node`, as on each new link. The meta group's leader may be unable to, if a
     /// link to that node needs an address from a newer map.
-    pub(crate) fn send_map(&mut self, node: NodeId) {
+    pub fn send_map(&mut self, node: NodeId) {
         let Some(meta) = self.shards.meta_here() else { return };
         let Some(map) = self.topology.cluster_map() else { return };
         let message = PeerMessage::Map(map.encode());

@@ -15,11 +15,12 @@
 //! In a dynamic cluster the meta group's leader plans this instead. Releases without claims neither
 //! send nor answer them, and keep their leaderships.
 
+use crate::host::ControlHost;
 use crate::scheduler::{Scheduler, near};
-use crate::worker::WorkerState;
 use quorate_base::ids::NodeId;
 use quorate_base::rare::RarePath;
 use quorate_base::{Millis, ShardId};
+use quorate_node_context::stack::Stack;
 use quorate_node_replica::handlers::proposer;
 use quorate_node_replica::log_outputs::drain;
 use quorate_protocol::peer::Address;
@@ -27,10 +28,10 @@ use quorate_protocol::peer::message::PeerMessage;
 use quorate_protocol::shard_event::ShardEventKind;
 
 /// The delay after a link changes state, because it may flap.
-pub(crate) const CALM_MS: Millis = 5_000;
+pub const CALM_MS: Millis = 5_000;
 
 /// The delay after a failure, because it may recur.
-pub(crate) const WARY_MS: Millis = 30_000;
+pub const WARY_MS: Millis = 30_000;
 
 /// The maximum backoff of a slow node. The backoff resets after the node is healthy for as long.
 const WARY_MS_MAX: Millis = 32 * WARY_MS;
@@ -43,9 +44,9 @@ const SHARDS_PER_CLAIM: usize = 64;
 
 /// A worker's schedule for claiming shards.
 #[derive(Debug, Default)]
-pub(crate) struct Balance {
+pub struct Balance {
     /// The time of the next check; `None` if it leads all that it should.
-    pub(crate) next: Option<Millis>,
+    pub next: Option<Millis>,
     /// The shard claimed last, for round-robin order.
     last: ShardId,
     wary: LeadershipBackoff,
@@ -78,7 +79,7 @@ impl LeadershipBackoff {
 }
 
 /// Returns the first reachable node in the shard's ranking.
-pub(crate) fn heir(
+pub fn heir(
     shard: ShardId,
     nodes: &[NodeId],
     reachable: impl Fn(NodeId) -> bool,
@@ -97,7 +98,12 @@ pub(crate) fn heir(
 }
 
 /// Handles a claim from a node that reaches the nodes in `reaches`.
-pub(crate) fn on_claim(worker: &mut WorkerState, from: NodeId, shard: ShardId, reaches: &[NodeId]) {
+pub fn on_claim(
+    worker: &mut Stack<impl ControlHost>,
+    from: NodeId,
+    shard: ShardId,
+    reaches: &[NodeId],
+) {
     // A peer that cannot reach the claimant would be left without a leader.
     let all_reach_it =
         worker.cx.links.reachable().all(|node| node == from || reaches.contains(&node));
@@ -117,7 +123,7 @@ pub(crate) fn on_claim(worker: &mut WorkerState, from: NodeId, shard: ShardId, r
 
 impl Scheduler<'_> {
     /// Schedules a balance check, at least `ms` from now.
-    pub(crate) fn balance_after(&mut self, ms: Millis) {
+    pub fn balance_after(&mut self, ms: Millis) {
         if !self.topology.is_dynamic() {
             let next = &mut self.balance.next;
             *next = (*next).max(Some(self.turn.now.mono + ms));
@@ -132,7 +138,7 @@ impl Scheduler<'_> {
     }
 
     /// Claims some shards that this node should lead, if a check is due.
-    pub(crate) fn check_balance(&mut self) {
+    pub fn check_balance(&mut self) {
         if self.balance.next.is_none_or(|at| at > self.turn.now.mono) {
             return;
         }

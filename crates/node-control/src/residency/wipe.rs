@@ -3,13 +3,14 @@
 //! Inside nodes wipe their journals too. A restart would otherwise bring back the log entries and tables
 //! from before the purge, which a new outside replica would receive.
 
-use super::Round;
-use crate::worker::WorkerState;
+use crate::host::HasControl;
+use crate::residency::Round;
 use quorate_cluster::residency::Stage;
+use quorate_node_context::stack::Stack;
 use quorate_protocol::event::{Effect, Wipe};
 
 /// Starts the wipe of a round, unless one is running.
-pub(super) fn request(worker: &mut WorkerState, round: Round) {
+pub(crate) fn request(worker: &mut Stack<impl HasControl>, round: Round) {
     let Some(map) = worker.cx.topology.shared_map() else { return };
     if worker.control.residency.wiping.is_some() {
         return;
@@ -22,7 +23,7 @@ pub(super) fn request(worker: &mut WorkerState, round: Round) {
 }
 
 /// Lets the next tick confirm the round, unless the rule has changed meanwhile.
-pub(crate) fn on_wiped(worker: &mut WorkerState) {
+pub fn on_wiped(worker: &mut Stack<impl HasControl>) {
     let residency = &mut worker.control.residency;
     if let Some(progress) = residency.wiping.take().and_then(|it| residency.rounds.get_mut(&it)) {
         progress.is_wiped = true;

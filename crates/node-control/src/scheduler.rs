@@ -16,23 +16,23 @@
 //! dropped, so no step runs twice or out of order. None of this state is durable: a new leader of
 //! the meta group collects reports and plans again.
 
-pub(crate) mod eventual;
-pub(crate) mod input;
-pub(crate) mod leader_balance;
-pub(crate) mod meta_group;
-pub(crate) mod sizing;
-pub(crate) mod slow_node;
+pub mod eventual;
+pub mod input;
+pub mod leader_balance;
+pub mod meta_group;
+pub mod sizing;
+pub mod slow_node;
 
 pub(crate) use input::{Reports, state};
 
+use crate::handlers::scheduler;
+use crate::host::{ControlHost, HasControl};
 use crate::membership::founding::replace_founders;
 use crate::membership::members::MembershipState;
 use crate::scheduler::leader_balance::{Balance, LeadershipBackoff};
 use crate::scheduler::meta_group::{Suitability, next_members, wanted_voters};
 use crate::scheduler::sizing::{SizeHistory, limits};
 use crate::scheduler::slow_node::Slowness;
-use crate::worker::WorkerState;
-use crate::worker::handlers::scheduler;
 use quorate_base::ids::NodeId;
 use quorate_base::mutation::NodeGuard;
 use quorate_base::{Millis, ShardId};
@@ -46,6 +46,7 @@ use quorate_node_context::call::Done;
 use quorate_node_context::disk::Disk;
 use quorate_node_context::links::Links;
 use quorate_node_context::per_shard::PerShard;
+use quorate_node_context::stack::Stack;
 use quorate_node_context::topology::Topology;
 use quorate_node_context::turn::Turn;
 use quorate_node_replica::handlers::proposer;
@@ -95,7 +96,7 @@ const CHANGE_SHARE: u64 = 8;
 
 /// The planner's state on the meta group's leader; empty on other nodes.
 #[derive(Debug, Default)]
-pub(crate) struct Moving {
+pub struct Moving {
     reports: BTreeMap<ShardId, Report>,
     /// Steps in progress, with their deadlines.
     steps: BTreeMap<ShardId, (Order, Millis)>,
@@ -135,7 +136,7 @@ impl Moving {
 
     /// Whether these nodes may be able to serve a strong shard without the others. A new shard has fewer
     /// replicas than its space asks for, and a learner may have been promoted since the last report.
-    pub(crate) fn may_serve_alone(&self, map: &KnownMap, shard: ShardId, nodes: &[NodeId]) -> bool {
+    pub fn may_serve_alone(&self, map: &KnownMap, shard: ShardId, nodes: &[NodeId]) -> bool {
         let Some(Report { members, .. }) = self.reports.get(&shard) else {
             return map.founders.get(&shard).is_none_or(|founder| nodes.contains(founder));
         };
@@ -250,13 +251,13 @@ fn is_under_way(order: &Order, until: Millis, now: Millis, map: &KnownMap) -> bo
 // --- at a shard's leader -----------------------------------------------------------------
 
 /// Executes an order, unless the shard has changed since it was planned.
-pub(crate) fn on_order(worker: &mut WorkerState, order: Order) {
+pub fn on_order(worker: &mut Stack<impl ControlHost>, order: Order) {
     let lasts_ms = ORDERED_MS + STEP_ROUND_TRIPS * farthest_ms(&worker.cx.links);
     carry_out_order(worker, order, worker.cx.turn.now.mono + lasts_ms);
 }
 
 /// Executes an order, and checks its progress frequently until `until`.
-fn carry_out_order(worker: &mut WorkerState, order: Order, until: Millis) {
+fn carry_out_order(worker: &mut Stack<impl ControlHost>, order: Order, until: Millis) {
     let Order { shard, epoch, action } = order;
     if matches!(action, Action::Transfer { .. })
         && worker.cx.topology.all_know(&worker.cx.links, Feature::MigratingWatches)
@@ -323,7 +324,7 @@ fn carry_out_order(worker: &mut WorkerState, order: Order, until: Millis) {
 }
 
 /// Returns the time of the next order check or early plan.
-pub(crate) fn moving_deadline(worker: &WorkerState) -> Option<Millis> {
+pub(crate) fn moving_deadline(worker: &Stack<impl HasControl>) -> Option<Millis> {
     let dynamic = worker.control.dynamic.as_ref()?;
     let ordered = (!dynamic.ordered.is_empty()).then_some(dynamic.next_ordered);
     ordered.into_iter().chain(dynamic.moving.soon).min()
@@ -331,7 +332,7 @@ pub(crate) fn moving_deadline(worker: &WorkerState) -> Option<Millis> {
 
 /// Checks shards whose membership is changing, because each step waits for the previous one's
 /// report.
-pub(crate) fn tick_ordered(worker: &mut WorkerState) {
+pub(crate) fn tick_ordered(worker: &mut Stack<impl ControlHost>) {
     let now = worker.cx.turn.now.mono;
     let Some(dynamic) = worker.control.dynamic.as_mut() else { return };
     if dynamic.ordered.is_empty() || now < dynamic.next_ordered {
@@ -354,7 +355,7 @@ pub(crate) fn tick_ordered(worker: &mut WorkerState) {
 // --- at the meta group's leader ----------------------------------------------------------
 
 /// Plans moves and issues the orders.
-pub(crate) fn plan_moves(worker: &mut WorkerState, meta: ShardId) {
+pub(crate) fn plan_moves(worker: &mut Stack<impl ControlHost>, meta: ShardId) {
     let now = worker.cx.turn.now.mono;
     let leads = worker.replicas.shards.is_primary(meta);
     let linked: Vec<NodeId> = worker.cx.links.reachable().collect();
@@ -432,7 +433,7 @@ pub(crate) fn plan_moves(worker: &mut WorkerState, meta: ShardId) {
     replace_founders(worker);
 }
 
-fn send_order(worker: &mut WorkerState, order: Order, now: Millis) {
+fn send_order(worker: &mut Stack<impl ControlHost>, order: Order, now: Millis) {
     let shard = order.shard;
     let Some(dynamic) = worker.control.dynamic.as_mut() else { return };
     let moving = &mut dynamic.moving;
@@ -473,7 +474,7 @@ fn send_order(worker: &mut WorkerState, order: Order, now: Millis) {
 }
 
 /// Places the meta group's own replicas.
-fn plan_meta(worker: &mut WorkerState, meta: ShardId, map: &ClusterMap) {
+fn plan_meta(worker: &mut Stack<impl ControlHost>, meta: ShardId, map: &ClusterMap) {
     // Propose this turn's map changes first, because the steps below may end this leadership.
     proposer(worker).propose_one(meta);
     let local = &mut worker.replicas.shards[meta];
@@ -529,7 +530,7 @@ fn plan_meta(worker: &mut WorkerState, meta: ShardId, map: &ClusterMap) {
 }
 
 /// Returns replica counts and stuck replicas, if this worker is the planner and has a plan.
-pub(crate) fn placement_status(worker: &WorkerState) -> Option<PlacementStatus> {
+pub fn placement_status(worker: &Stack<impl HasControl>) -> Option<PlacementStatus> {
     let dynamic = worker.control.dynamic.as_ref()?;
     let (map, moving) = (worker.cx.topology.dynamic_map(), &dynamic.moving);
     let version = moving.planned_by.filter(|_| moving.unknown_shards(map) == 0)?;
@@ -558,8 +559,8 @@ pub(crate) fn placement_status(worker: &WorkerState) -> Option<PlacementStatus> 
 }
 
 /// Returns the planner's explanation of a shard's placement.
-pub(crate) fn explain_shard(
-    worker: &WorkerState,
+pub fn explain_shard(
+    worker: &Stack<impl HasControl>,
     shard: ShardId,
 ) -> Result<Option<Explanation>, String> {
     let Some(dynamic) = &worker.control.dynamic else { return Ok(None) };
@@ -578,7 +579,7 @@ pub(crate) fn explain_shard(
 
 /// Explains a shard's placement as text. Returns `None` unless this worker leads the meta
 /// group.
-pub(crate) fn explanation(worker: &WorkerState, shard: ShardId) -> Option<String> {
+pub fn explanation(worker: &Stack<impl HasControl>, shard: ShardId) -> Option<String> {
     // A former leader may have received late reports.
     worker.control.dynamic.as_ref()?.moving.since?;
     match explain_shard(worker, shard) {
@@ -588,7 +589,11 @@ pub(crate) fn explanation(worker: &WorkerState, shard: ShardId) -> Option<String
 }
 
 /// Answers a client's request to explain a shard, on the meta group's leader.
-pub(crate) fn reply_explanation(worker: &mut WorkerState, meta: ShardId, shard: ShardId) -> Done {
+pub fn reply_explanation(
+    worker: &mut Stack<impl HasControl>,
+    meta: ShardId,
+    shard: ShardId,
+) -> Done {
     worker.replicas.shards.touch(&mut worker.cx.turn, meta);
     let mut done = Done { reply: Vec::new(), changed: false, observed: 0 };
     let mut reply = Reply::new(&mut done.reply, Proto::Resp2);
@@ -613,7 +618,7 @@ pub(crate) fn reply_explanation(worker: &mut WorkerState, meta: ShardId, shard: 
 }
 
 /// Reports shards to the meta group, balances leaders and detects that this node is slow.
-pub(crate) struct Scheduler<'a> {
+pub struct Scheduler<'a> {
     pub(crate) id: WorkerId,
     pub(crate) stopping: bool,
     pub(crate) config: &'a Config,
@@ -651,7 +656,7 @@ impl Scheduler<'_> {
 
     /// Reports a locally led shard to the meta group's leader, if it has changed or a report is
     /// due.
-    pub(crate) fn report(&mut self, shard: ShardId) {
+    pub fn report(&mut self, shard: ShardId) {
         let now = self.turn.now.mono;
         let Some((meta, meta_home)) = self.shards.meta_home() else { return };
         let Some(to) = self.meta_leader else { return };
@@ -734,7 +739,7 @@ impl Scheduler<'_> {
         is_first.then_some((copies.epoch, Members { voters, learners, outgoing: Vec::new() }))
     }
 
-    pub(crate) fn on_report(&mut self, report: Report) {
+    pub fn on_report(&mut self, report: Report) {
         // Replicas of an ended shard linger, and must not block the removal of a node.
         if let Some(dynamic) = self.dynamic.as_mut()
             && self.topology.dynamic_map().is_in_use(report.shard)

@@ -18,9 +18,9 @@ const RETRY_MS: Millis = 2_000;
 
 /// A worker's progress with the node's next statement.
 #[derive(Debug, Default)]
-pub(crate) struct Statements {
+pub struct Statements {
     /// Each worker's latest part. Only the first worker has them.
-    pub(crate) parts: BTreeMap<WorkerId, StatementPart>,
+    pub parts: BTreeMap<WorkerId, StatementPart>,
     /// The request that was last answered, and when the answer may be repeated.
     sent: (String, Millis),
     /// When the daily request may be repeated.
@@ -28,7 +28,7 @@ pub(crate) struct Statements {
 }
 
 /// The parts of a worker that statements need.
-pub(crate) struct Signer<'a> {
+pub struct Signer<'a> {
     pub(crate) id: WorkerId,
     pub(crate) workers: WorkerId,
     pub(crate) key: &'a SigningKey,

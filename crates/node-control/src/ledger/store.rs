@@ -13,7 +13,7 @@ use quorate_ledger::{RECORDS_MAX, Reason, Writer, first_retained};
 use quorate_protocol::replies;
 use quorate_resp::{ErrorReply, Proto, Reply, error_reply};
 
-pub(crate) const WRITER_KEY: &[u8] = b"\0quorate:ledger";
+pub const WRITER_KEY: &[u8] = b"\0quorate:ledger";
 
 /// Bytes of records in one reply to `QUORATE RESIDENCY READ`.
 /// At the bound: the page ends with the current record.

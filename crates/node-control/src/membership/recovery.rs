@@ -15,18 +15,20 @@
 //! The newest log, by last term and then length, holds everything that any survivor knows to be
 //! committed, because an entry committed in one term is in the logs of all later leaders.
 
+use crate::host::HasControl;
 use crate::membership::Membership;
-use crate::worker::WorkerState;
-use crate::worker::status::lacks_leader;
 use quorate_base::ShardId;
 use quorate_base::ids::NodeId;
 use quorate_cluster::SpaceKind;
+use quorate_node_context::stack::Stack;
+use quorate_node_executor::timeouts::REQUEST_MS;
 use quorate_node_replica::hosting::Locations;
 use quorate_node_replica::hosting::lifecycle::{hosting, reaches_quorum};
 use quorate_node_replica::replication::replica::Phase;
+use quorate_node_replica::shards::shard::Shard;
 
 /// Returns one line of recovery state for each of this worker's strong shards.
-pub(crate) fn recovery_lines(worker: &WorkerState) -> Vec<(u64, String)> {
+pub fn recovery_lines(worker: &Stack<impl HasControl>) -> Vec<(u64, String)> {
     let Some(map) = worker.cx.topology.cluster_map() else { return Vec::new() };
     let line = |local: &quorate_node_replica::shards::shard::Shard| {
         let replica = local.replica.as_ref()?;
@@ -64,8 +66,8 @@ pub(crate) fn recovery_lines(worker: &WorkerState) -> Vec<(u64, String)> {
 
 /// Recovers a shard from the local replica, or as an empty shard if `empty`. Returns `None` if
 /// this worker is not the shard's home.
-pub(crate) fn recover_shard(
-    worker: &mut WorkerState,
+pub fn recover_shard(
+    worker: &mut Stack<impl HasControl>,
     shard: ShardId,
     empty: bool,
 ) -> Option<Result<(), String>> {
@@ -74,7 +76,7 @@ pub(crate) fn recover_shard(
     Some(recover(worker, shard, empty))
 }
 
-fn recover(worker: &mut WorkerState, shard: ShardId, empty: bool) -> Result<(), String> {
+fn recover(worker: &mut Stack<impl HasControl>, shard: ShardId, empty: bool) -> Result<(), String> {
     let Some(map) = worker.cx.topology.shared_map() else {
         return Err("the nodes of this cluster are fixed by --peers".into());
     };
@@ -151,4 +153,10 @@ impl Membership<'_> {
             }
         }
     }
+}
+
+/// Whether the node has reached no leader of a shard for longer than an election takes.
+pub fn lacks_leader(worker: &Stack<impl HasControl>, shard: &Shard) -> bool {
+    let since = shard.replica.as_ref().and_then(|replica| replica.locations.leaderless_since);
+    since.is_some_and(|since| worker.cx.turn.now.mono >= since + REQUEST_MS)
 }

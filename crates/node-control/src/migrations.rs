@@ -1,7 +1,7 @@
 //! The worker's side of `source.rs` and `cancel.rs`.
 
+use crate::host::{ControlHost, HasControl};
 use crate::membership::members::LOOK_MS;
-use crate::worker::WorkerState;
 use quorate_base::ShardId;
 use quorate_base::mutation::{Mutation, NodeGuard, active};
 use quorate_base::rare::RarePath;
@@ -11,6 +11,7 @@ use quorate_data::Error;
 use quorate_data::db::migration::Limits;
 use quorate_data::keyspace::slot_ownership::{Role, Share};
 use quorate_data::place::Migration;
+use quorate_node_context::stack::Stack;
 use quorate_node_executor::handlers::migrator;
 use quorate_node_executor::migration::cancel::Fence;
 use quorate_node_executor::migration::source::lock_drain::LockDrain;
@@ -32,7 +33,7 @@ use quorate_protocol::peer::message::Body;
 use quorate_protocol::request::InternalRequest;
 use quorate_protocol::shard_event::ShardEventKind;
 
-fn fail_migration(worker: &mut WorkerState, shard: ShardId, error: &Error) {
+fn fail_migration(worker: &mut Stack<impl ControlHost>, shard: ShardId, error: &Error) {
     match error {
         Error::Store(error) => _ = on_failed_use(worker, shard, error),
         error => abandon_table(worker, shard, &error.to_string()),
@@ -40,7 +41,7 @@ fn fail_migration(worker: &mut WorkerState, shard: ShardId, error: &Error) {
 }
 
 /// Returns a debug description of a shard's migrations, if this node leads it.
-pub(crate) fn migrations(worker: &WorkerState, shard: ShardId) -> Option<String> {
+pub fn migrations(worker: &Stack<impl HasControl>, shard: ShardId) -> Option<String> {
     let local = worker
         .replicas
         .shards
@@ -53,7 +54,7 @@ pub(crate) fn migrations(worker: &WorkerState, shard: ShardId) -> Option<String>
 }
 
 /// Advances a shard's outgoing migrations, if this node leads it.
-pub(crate) fn tick_migrations(worker: &mut WorkerState, shard: ShardId) {
+pub(crate) fn tick_migrations(worker: &mut Stack<impl ControlHost>, shard: ShardId) {
     if !worker.replicas.shards.is_primary(shard) || worker.cx.stopping {
         return;
     }
@@ -113,7 +114,7 @@ pub(crate) fn tick_migrations(worker: &mut WorkerState, shard: ShardId) {
 }
 
 /// Sends the next piece, unless one is in flight.
-fn send_next_piece(worker: &mut WorkerState, shard: ShardId) {
+fn send_next_piece(worker: &mut Stack<impl ControlHost>, shard: ShardId) {
     let (now, throttled) = (worker.cx.turn.now.mono, worker.cx.disk.throttled);
     let Some(outgoing) = &worker.executor.shards[shard].moves.outgoing else { return };
     let (id, sealed, since) = (outgoing.migration.id, outgoing.sealed, outgoing.sealed_at);
@@ -160,7 +161,7 @@ fn send_next_piece(worker: &mut WorkerState, shard: ShardId) {
 /// Builds a piece from changes to keys already sent, then from new keys. Seals when little is
 /// left.
 fn gather_piece(
-    worker: &mut WorkerState,
+    worker: &mut Stack<impl HasControl>,
     shard: ShardId,
 ) -> Result<Option<Piece>, quorate_data::Error> {
     let moves = &mut worker.executor.shards[shard].moves;
@@ -215,7 +216,7 @@ fn gather_piece(
 
 /// Seals the migration if that is due, and returns what to send with `items`.
 fn finish_piece(
-    worker: &mut WorkerState,
+    worker: &mut Stack<impl HasControl>,
     shard: ShardId,
     mut outgoing: Box<OutgoingMigration>,
     items: Vec<u8>,
@@ -275,7 +276,7 @@ fn finish_piece(
 }
 
 /// Stops serving the migrating keys.
-fn seal(worker: &mut WorkerState, shard: ShardId, attempt: u64) {
+fn seal(worker: &mut Stack<impl HasControl>, shard: ShardId, attempt: u64) {
     worker.cx.turn.mark(RarePath::MigrationSealed);
     let index = migrator(worker).log_index(shard);
     let Some(outgoing) = &mut worker.executor.shards[shard].moves.outgoing else { return };
@@ -290,7 +291,7 @@ fn seal(worker: &mut WorkerState, shard: ShardId, attempt: u64) {
     park_sealed_waiters(worker, shard);
 }
 
-fn send_piece(worker: &mut WorkerState, shard: ShardId, piece: Piece) {
+fn send_piece(worker: &mut Stack<impl ControlHost>, shard: ShardId, piece: Piece) {
     let voters = migrator(worker).safety(shard);
     let time = worker.replicas.shards.db.shard(shard).now().max(worker.cx.turn.now.wall);
     let Some(outgoing) = &mut worker.executor.shards[shard].moves.outgoing else { return };
@@ -306,7 +307,12 @@ fn send_piece(worker: &mut WorkerState, shard: ShardId, piece: Piece) {
     );
 }
 
-pub(crate) fn on_delivered(worker: &mut WorkerState, shard: ShardId, attempt: u64, reply: &[u8]) {
+pub fn on_delivered(
+    worker: &mut Stack<impl ControlHost>,
+    shard: ShardId,
+    attempt: u64,
+    reply: &[u8],
+) {
     let answer = std::str::from_utf8(reply).ok().and_then(|reply| reply.strip_prefix(':'));
     let answer = answer.and_then(|number| number.trim_end().parse::<u64>().ok());
     // Nothing can be logged during a leadership transfer, and this node may remain the leader.
@@ -365,7 +371,12 @@ pub(crate) fn on_delivered(worker: &mut WorkerState, shard: ShardId, attempt: u6
 }
 
 /// Records that the target now serves the keys, and redirects the parked requests.
-fn finish_outgoing(worker: &mut WorkerState, shard: ShardId, migration: &Migration, keys: u64) {
+fn finish_outgoing(
+    worker: &mut Stack<impl ControlHost>,
+    shard: ShardId,
+    migration: &Migration,
+    keys: u64,
+) {
     worker.cx.turn.mark(RarePath::MigrationDone);
     worker.cx.turn.report_shard_event(shard, ShardEventKind::MigrationDone, None);
     let (id, other, part) = (migration.id, migration.to, migration.part.clone());
@@ -383,7 +394,7 @@ fn finish_outgoing(worker: &mut WorkerState, shard: ShardId, migration: &Migrati
 
 /// Reports finished migrations to the meta group. Once the map reflects them, deletes the
 /// migrated keys incrementally.
-fn conclude_migrations(worker: &mut WorkerState, shard: ShardId) {
+fn conclude_migrations(worker: &mut Stack<impl ControlHost>, shard: ShardId) {
     let Some(map) = worker.cx.topology.shared_map() else { return };
     for share in worker.replicas.shards.db.shard(shard).ownership().shares.clone() {
         let known = map.is_migration_complete(share.id);
@@ -416,7 +427,7 @@ fn conclude_migrations(worker: &mut WorkerState, shard: ShardId) {
     }
 }
 
-fn tidy(worker: &mut WorkerState, shard: ShardId, share: Share, over: bool) {
+fn tidy(worker: &mut Stack<impl ControlHost>, shard: ShardId, share: Share, over: bool) {
     let (id, at) = worker.executor.shards[shard].moves.tidying;
     let from = if id == share.id { at } else { share.part.places().start };
     worker.replicas.shards.touch(&mut worker.cx.turn, shard);
@@ -446,7 +457,7 @@ fn tidy(worker: &mut WorkerState, shard: ShardId, share: Share, over: bool) {
 }
 
 /// Checks whether a seal has been committed, after the shard's log has been drained.
-pub(crate) fn check_seal(worker: &mut WorkerState, shard: ShardId) {
+pub fn check_seal(worker: &mut Stack<impl HasControl>, shard: ShardId) {
     let outgoing = worker.executor.shards[shard].moves.outgoing.as_ref();
     let sealed = outgoing.filter(|outgoing| !outgoing.waits).and_then(|outgoing| outgoing.sealed);
     if sealed.is_some_and(|index| eventual_view(worker).is_agreed(shard, index)) {
@@ -455,7 +466,7 @@ pub(crate) fn check_seal(worker: &mut WorkerState, shard: ShardId) {
 }
 
 /// Advances the cancellations that wait for a shard which this node leads.
-fn tick_cancellations(worker: &mut WorkerState, shard: ShardId) {
+fn tick_cancellations(worker: &mut Stack<impl ControlHost>, shard: ShardId) {
     let Some(map) = worker.cx.topology.shared_map() else { return };
     if map.cancelling.is_empty() {
         return worker.executor.shards[shard].moves.fences.clear();
@@ -500,7 +511,7 @@ fn tick_cancellations(worker: &mut WorkerState, shard: ShardId) {
 /// `received` is the target's share. Its keys stay hidden until they are deleted, like those that
 /// have migrated away.
 fn fence_migration(
-    worker: &mut WorkerState,
+    worker: &mut Stack<impl HasControl>,
     shard: ShardId,
     id: u64,
     received: Option<Share>,

@@ -10,9 +10,9 @@
 //! | `purge.rs` | removes a space's residue from replicas |
 //! | `wipe.rs` | has the runtime remove it from files |
 
-pub(crate) mod purge;
-pub(crate) mod wipe;
-pub(crate) mod worker;
+pub mod purge;
+pub mod stages;
+pub mod wipe;
 
 use quorate_base::{Millis, ShardId};
 use quorate_cluster::residency::Stage;

@@ -5,14 +5,13 @@
 //! at another node. So the client's worker asks every linked node to confirm, and each of its workers
 //! does once it knows that version.
 
-pub(crate) mod worker;
+pub mod handler;
 
 use quorate_base::Millis;
 use quorate_base::ids::NodeId;
 use quorate_cluster::definitions::Version;
 use quorate_data::prepared::TransactionId;
-use quorate_protocol::ids::ReplyId;
-use quorate_protocol::ids::{ConnId, WorkerId};
+use quorate_protocol::ids::{ConnId, ReplyId, WorkerId};
 use quorate_protocol::message::Asker;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,7 +21,7 @@ const CONFIRM_MS: Millis = 1_000;
 
 /// A worker's part in rollouts. A client waits for at most one, and each ends within [`CONFIRM_MS`].
 #[derive(Debug, Default)]
-pub(crate) struct Rollouts {
+pub struct Rollouts {
     replies: Vec<HeldReply>,
     /// Workers of other nodes that wait for this one, and until when.
     askers: Vec<(Asker, Millis)>,
@@ -30,7 +29,7 @@ pub(crate) struct Rollouts {
 
 /// What waits for the other nodes.
 #[derive(Debug)]
-pub(crate) enum Sequel {
+pub enum Sequel {
     /// A client's reply, from the meta group's answer to its change.
     Change(ConnId, ReplyId, Vec<u8>),
     /// `OK` to `SWAPDB`. A node that lags would publish later events under the old database number.
@@ -49,7 +48,7 @@ struct HeldReply {
 }
 
 impl Rollouts {
-    pub(crate) fn deadline(&self) -> Option<Millis> {
+    pub fn deadline(&self) -> Option<Millis> {
         self.replies.iter().map(|reply| reply.until).min()
     }
 }

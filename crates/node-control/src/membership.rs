@@ -8,12 +8,11 @@
 //! map_repair.rs  restoring a map that the meta group has lost
 //! ```
 
-pub(crate) mod ended_shards;
-pub(crate) mod founding;
-pub(crate) mod map_repair;
-pub(crate) mod members;
-pub(crate) mod recovery;
-pub(crate) mod rollout;
+pub mod ended_shards;
+pub mod founding;
+pub mod map_repair;
+pub mod members;
+pub mod recovery;
 
 use crate::membership::members::MembershipState;
 use quorate_base::ids::NodeId;
@@ -23,7 +22,7 @@ use quorate_node_context::turn::Turn;
 use quorate_node_replica::shards::Shards;
 
 /// Reads and changes the cluster map, creates replicas and announces their leaders.
-pub(crate) struct Membership<'a> {
+pub struct Membership<'a> {
     pub(crate) topology: &'a Topology,
     pub(crate) turn: &'a mut Turn,
     pub(crate) shards: &'a mut Shards,

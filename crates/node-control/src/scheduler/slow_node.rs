@@ -2,11 +2,12 @@
 //! that it leads. It detects this itself and transfers its leaderships. So does a node with a full
 //! disk, which would reject writes that others could accept.
 
+use crate::handlers::scheduler;
+use crate::host::{ControlHost, HasControl};
 use crate::scheduler::Scheduler;
-use crate::worker::WorkerState;
-use crate::worker::handlers::scheduler;
 use quorate_base::Millis;
 use quorate_base::rare::RarePath;
+use quorate_node_context::stack::Stack;
 use quorate_node_replica::handlers::proposer;
 use quorate_node_replica::log_outputs::drain;
 use quorate_node_router::forwarding::refuse_without_quorum;
@@ -21,12 +22,12 @@ const LATE_TICKS: u32 = 3;
 /// Lateness is forgotten after this time.
 const FORGET_MS: Millis = 10_000;
 /// The interval at which a slow node retries leadership transfers.
-const RETRY_MS: Millis = 500;
+pub const RETRY_MS: Millis = 500;
 
 /// Leaderships that a slow worker transfers at once. Thousands would overload the other nodes, which
 /// would then send them back.
 /// At the bound: the next retry continues.
-const TRANSFERS_MAX: usize = 128;
+pub const TRANSFERS_MAX: usize = 128;
 
 /// After a start or a long stall, a worker waits this long for its links before it reports that
 /// there is no majority.
@@ -34,7 +35,7 @@ const WAKING_MS: Millis = 1_000;
 
 /// A worker's slowness detector.
 #[derive(Debug, Default)]
-pub(crate) struct Slowness {
+pub struct Slowness {
     /// When the next tick is due.
     wanted: Option<Millis>,
     late: u32,
@@ -51,12 +52,12 @@ impl Slowness {
         self.next.is_some()
     }
 
-    pub(crate) fn is_waking(&self, now: Millis) -> bool {
+    pub fn is_waking(&self, now: Millis) -> bool {
         self.wakes_until.is_some_and(|until| now < until)
     }
 }
 
-pub(crate) fn slowness_deadline(worker: &WorkerState) -> Option<Millis> {
+pub fn slowness_deadline(worker: &Stack<impl HasControl>) -> Option<Millis> {
     let slow = worker.replicas.journal().late_at(SLOW_SYNC_MS);
     // The retries already cover a frame that is overdue.
     let slow = slow.filter(|at| *at > worker.cx.turn.now.mono);
@@ -66,7 +67,7 @@ pub(crate) fn slowness_deadline(worker: &WorkerState) -> Option<Millis> {
         .min()
 }
 
-pub(crate) fn check_slowness(worker: &mut WorkerState) {
+pub fn check_slowness(worker: &mut Stack<impl ControlHost>) {
     // Long work is not slowness: another leader would be no faster, and would have to restart
     // it.
     let (now, has_long_work) =
@@ -93,7 +94,7 @@ pub(crate) fn check_slowness(worker: &mut WorkerState) {
 }
 
 /// Transfers the leaderships of shards that have a successor. Returns false if none has.
-pub(crate) fn transfer_leaderships(worker: &mut WorkerState, why: RarePath) -> bool {
+pub fn transfer_leaderships(worker: &mut Stack<impl ControlHost>, why: RarePath) -> bool {
     let mut transfers = 0;
     for shard in worker.replicas.shards.ids() {
         if transfers == TRANSFERS_MAX && why == RarePath::TransferBySlowNode {
@@ -120,12 +121,12 @@ pub(crate) fn transfer_leaderships(worker: &mut WorkerState, why: RarePath) -> b
 
 impl Scheduler<'_> {
     /// Records when the runtime should tick next, to detect lateness.
-    pub(crate) fn expect_tick(&mut self, at: Option<Millis>) {
+    pub fn expect_tick(&mut self, at: Option<Millis>) {
         self.slowness.wanted = at.map(|at| at.max(self.turn.now.mono));
     }
 
     /// Records whether this turn started late.
-    pub(crate) fn note_lateness(&mut self) {
+    pub fn note_lateness(&mut self) {
         let has_long_work = self.links.has_long_work(self.turn.now.mono);
         let (now, slowness) = (self.turn.now.mono, &mut *self.slowness);
         if slowness.wanted.take().is_some_and(|at| now > at + LATE_TICK_MS) {
@@ -135,40 +136,21 @@ impl Scheduler<'_> {
     }
 
     /// Starts the grace period for links to come up.
-    pub(crate) fn await_links(&mut self, now: Millis) {
+    pub fn await_links(&mut self, now: Millis) {
         self.slowness.wakes_until = Some(now + WAKING_MS);
     }
 
     /// Starts the grace period if this turn took long, as a script may.
-    pub(crate) fn note_duration(&mut self, now: Millis) {
+    pub fn note_duration(&mut self, now: Millis) {
         if now > self.turn.now.mono + LATE_TICK_MS {
             self.await_links(now);
         }
     }
 
     /// Makes this worker give up its leaderships for the next [`FORGET_MS`].
-    pub(crate) fn lead_nothing(&mut self) {
+    pub fn lead_nothing(&mut self) {
         let now = self.turn.now.mono;
         self.slowness.until = now + FORGET_MS;
         self.slowness.next.get_or_insert(now);
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::testing::cluster::Cluster;
-
-    #[test]
-    fn a_slow_node_hands_over_its_leaderships_in_portions() {
-        let mut cluster = Cluster::new(3, 1, 600);
-        cluster.elect();
-        let led = |it: &Cluster| (0..600).filter(|shard| it.leader(*shard) == Some(0)).count();
-        let before = led(&cluster);
-        crate::worker::handlers::scheduler(&mut cluster.nodes[0].workers[0].state).lead_nothing();
-        cluster.advance(RETRY_MS / 2);
-        assert_eq!(led(&cluster), before - TRANSFERS_MAX);
-        cluster.advance(2 * RETRY_MS);
-        assert_eq!(led(&cluster), 0);
     }
 }
