@@ -267,6 +267,11 @@ impl Commands {
         self.by_name.get(&*lower).map(|entry| entry.command)
     }
 
+    /// Returns a call that the node makes up itself, of a command that exists.
+    pub fn call(&self, args: &[&[u8]]) -> (Command, Args) {
+        (self.get(args[0]).expect("the table has the command"), Args::new(args))
+    }
+
     /// Returns the timeout of a call that may block.
     pub fn timeout_of(&self, args: &Args) -> Option<Millis> {
         match self.get(args.first())? {

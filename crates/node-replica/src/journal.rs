@@ -43,7 +43,7 @@ pub struct Waiting {
 }
 
 #[derive(Debug)]
-struct InFlight {
+pub struct InFlight {
     ticket: u64,
     bytes: usize,
     since: Millis,

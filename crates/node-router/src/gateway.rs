@@ -65,7 +65,7 @@ use std::collections::{BTreeMap, VecDeque};
 const DELIVERY_MS: Millis = 30_000;
 
 /// The minimum interval between deadline extensions for a long transfer.
-const GOES_ON_MS: Millis = 200;
+pub(crate) const GOES_ON_MS: Millis = 200;
 
 /// Backoff after a rejected round, unless the leader changes.
 const RETRY_MS: Millis = 20;

@@ -12,6 +12,7 @@ pub mod forwarding;
 pub mod gateway;
 pub mod handlers;
 pub mod host;
+pub mod long_entries;
 pub mod rerouting;
 pub mod router;
 pub mod routes;

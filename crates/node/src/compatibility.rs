@@ -79,7 +79,7 @@ const REDIS: &[(&str, &str)] = &[
 
 /// Renders the Markdown table.
 fn table() -> String {
-    let known: BTreeSet<&str> = crate::server_commands::table::commands()
+    let known: BTreeSet<&str> = quorate_node_admin::commands::table::commands()
         .all()
         .iter()
         .map(|entry| entry.command.name())

@@ -489,7 +489,7 @@ pub(crate) fn execute(worker: &mut Stack<impl RouterHost>, batch: &mut Batch) ->
 
 /// Fetches what a speculative execution has lacked. `tried_in` is the shard whose keys it could use.
 fn next_round(
-    worker: &mut Stack<impl HasRouter>,
+    worker: &mut Stack<impl RouterHost>,
     batch: &mut Batch,
     mut executed: Executed,
     tried_in: Option<ShardId>,

@@ -21,7 +21,7 @@ pub(crate) struct Sessions {
 }
 
 #[derive(Debug)]
-struct Session {
+pub struct Session {
     id: u64,
     open: bool,
     /// The ticket of the request that opens it, while that is on its way.

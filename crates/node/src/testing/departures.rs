@@ -1,13 +1,13 @@
 //! Blocking commands whose client leaves, or whose timeout passes, before they have executed.
 
-use super::cluster::Cluster;
-use super::distributed_txn::{SHARDS, cluster, is_at_rest, key_in};
-use super::waiting::nobody_waits;
 use crate::Event;
-use crate::clients::conn::BACKLOG_BYTES_MAX;
 use crate::testing::Node;
+use crate::testing::cluster::Cluster;
+use crate::testing::distributed_txn::{SHARDS, cluster, is_at_rest, key_in};
+use crate::testing::waiting::nobody_waits;
 use quorate_base::{Millis, ShardId};
 use quorate_data::Keyspace;
+use quorate_node_session::conn::BACKLOG_BYTES_MAX;
 use quorate_protocol::blocking::CONTENTION_MS;
 use quorate_protocol::ids::{ConnId, WorkerId};
 

@@ -1,6 +1,5 @@
 //! Eventual shards whose keys or replicas move: sessions follow the keys, and replica changes end.
 
-use crate::clients::tokens::Token;
 use crate::testing::cluster::Cluster;
 use crate::testing::eventual::{
     SHARD, at_once, cluster_with, config, everywhere, map, settle, three, until,
@@ -8,6 +7,7 @@ use crate::testing::eventual::{
 use quorate_base::ShardId;
 use quorate_cluster::Change;
 use quorate_cluster::replica_sets::ReplicaSetChange;
+use quorate_node_session::tokens::Token;
 use quorate_protocol::event::Event;
 use quorate_protocol::ids::ConnId;
 

@@ -1,10 +1,10 @@
 //! Meetings of two rare things, each of which once left something waiting for ever.
 
 use crate::testing::Node;
-use crate::worker::replica_host::stop_serving;
 use quorate_base::rare::RarePath;
 use quorate_cluster::config::{Config, Durability, Space};
 use quorate_data::place::{SpaceMap, SpaceShards};
+use quorate_node_admin::layers::replica::stop_serving;
 use quorate_protocol::event::{Effect, Event};
 
 /// An empty node of which all shards have this durability.

@@ -17,7 +17,7 @@ struct Client {
     cluster: Cluster,
     leader: usize,
     at: usize,
-    conn: ConnId,
+    pub(crate) conn: ConnId,
 }
 
 impl Client {

@@ -1,8 +1,8 @@
 //! Queries that tools send to a cluster.
 
-use super::layout::cluster_of;
 use crate::testing::cluster::Cluster;
-use crate::users::fetch::USERS_FETCH_MS;
+use crate::testing::layout::cluster_of;
+use quorate_node_session::users::fetch::USERS_FETCH_MS;
 use quorate_protocol::ids::ConnId;
 
 #[track_caller]

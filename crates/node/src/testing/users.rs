@@ -3,13 +3,13 @@
 use crate::testing::Node;
 use crate::testing::cluster::Cluster;
 use crate::testing::layout::{SHARDS, check, cluster_of, settle};
-use crate::users::fetch::USERS_FETCH_MS;
 use crate::worker::peer_messages::note_about;
 use quorate_cluster::change::NOT_YET;
 use quorate_cluster::config::Durability;
 use quorate_cluster::status::PeerAbout;
 use quorate_cluster::users::Admission;
 use quorate_cluster::{Change, Feature, LEVEL, Member};
+use quorate_node_session::users::fetch::USERS_FETCH_MS;
 
 /// A node with a user becomes a cluster of three.
 fn cluster_at(level: u32) -> Cluster {

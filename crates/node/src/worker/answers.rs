@@ -1,10 +1,8 @@
 //! Delivers the turn's answers to those who have asked.
 
-use crate::clients::tokens::handler::on_seen;
-use crate::clients::wait::worker::on_replica_count;
-use crate::worker::{WorkerState, on_reply, ordered};
 use quorate_base::ShardId;
 use quorate_data::prepared::TransactionId;
+use quorate_node_admin::layers::WorkerState;
 use quorate_node_control::handlers::membership;
 use quorate_node_control::membership::founding::on_may_found;
 use quorate_node_control::migrations::on_delivered;
@@ -15,6 +13,10 @@ use quorate_node_router::transactions::listings;
 use quorate_node_router::transactions::multi_pop::on_taken;
 use quorate_node_router::transactions::recovery::{on_outcome, on_settled};
 use quorate_node_router::transactions::waiting::on_awaited;
+use quorate_node_session::clients::replies::on_reply;
+use quorate_node_session::pipeline::ordered;
+use quorate_node_session::tokens::handler::on_seen;
+use quorate_node_session::wait::handler::on_replica_count;
 use quorate_protocol::message::{Answered, Message};
 use quorate_protocol::request::{InternalRequest, Origin};
 
@@ -45,7 +47,9 @@ pub(crate) fn on_internal_request(
         InternalRequest::Listed { transaction } => {
             listings::on_listed(worker, transaction, reply);
         }
-        InternalRequest::FetchUsers => crate::worker::users::on_fetch_answer(worker, &reply),
+        InternalRequest::FetchUsers => {
+            quorate_node_session::users::handler::on_fetch_answer(worker, &reply)
+        }
         InternalRequest::Nothing => {}
     }
 }

@@ -1,14 +1,9 @@
 //! The timers of a worker in a cluster, and the end of its turn.
 
-use crate::clients::swap::tick_swaps;
-use crate::clients::tokens::handler::tick_tokens;
-use crate::clients::wait::worker::tick_waits;
-use crate::notify::events::publish_events;
-use crate::notify::subscribers::worker::end_surveys;
-use crate::notify::tracking::worker::tick_tracking;
-use crate::server_commands::ask::answer_early_questions;
-use crate::worker::{WorkerState, ordered, run_jobs};
+use crate::worker::run_jobs;
 use quorate_base::Millis;
+use quorate_node_admin::commands::ask::answer_early_questions;
+use quorate_node_admin::layers::WorkerState;
 use quorate_node_control::handlers::scheduler;
 use quorate_node_control::membership::members::{dynamic_deadline, tick_dynamic};
 use quorate_node_control::rollout::handler;
@@ -23,6 +18,13 @@ use quorate_node_router::forwarding::{pump_requests, time_out_requests};
 use quorate_node_router::stale_reads::execution;
 use quorate_node_router::transactions::driver::replan_transactions;
 use quorate_node_router::transactions::waiting::time_out_transactions;
+use quorate_node_session::databases::swap::tick_swaps;
+use quorate_node_session::notify::events::publish_events;
+use quorate_node_session::notify::subscribers::handler::end_surveys;
+use quorate_node_session::notify::tracking::handler::tick_tracking;
+use quorate_node_session::pipeline::ordered;
+use quorate_node_session::tokens::handler::tick_tokens;
+use quorate_node_session::wait::handler::tick_waits;
 
 pub(crate) fn replica_deadline(worker: &WorkerState) -> Option<Millis> {
     let first = worker.replicas.next_deadline();
@@ -68,7 +70,7 @@ pub(crate) fn tick_replicas(worker: &mut WorkerState) {
     time_out_transactions(worker);
     ordered::tick(worker);
     end_surveys(worker);
-    crate::worker::inquiries::tick(worker);
+    quorate_node_admin::inquiries::tick(worker);
     handler::release_replies(worker);
     tick_waits(worker);
     tick_tokens(worker);

@@ -1,12 +1,10 @@
 //! Turns a standalone node into the first of a cluster, once nothing is in flight.
 
-use crate::clients::conn::Parked;
-use crate::clients::registry::Pause;
-use crate::users::fetch::UserFetch;
-use crate::worker::{WorkerState, on_message};
+use crate::worker::on_message;
 use quorate_base::{Index, ShardId};
 use quorate_cluster::config::Cluster;
 use quorate_data::commands::in_database;
+use quorate_node_admin::layers::WorkerState;
 use quorate_node_context::links::Links;
 use quorate_node_context::topology::Topology;
 use quorate_node_control::membership::members::MembershipState;
@@ -19,6 +17,9 @@ use quorate_node_replica::maintenance::on_flush_wanted;
 use quorate_node_router::division::divide_command;
 use quorate_node_router::forwarding::on_client_request;
 use quorate_node_router::transactions::driver::transaction_request;
+use quorate_node_session::clients::Pause;
+use quorate_node_session::conn::{NEVER, Parked};
+use quorate_node_session::users::fetch::UserFetch;
 use quorate_protocol::event::Effect;
 use quorate_protocol::ids::JobId;
 use quorate_protocol::peer::message::Body;
@@ -26,9 +27,6 @@ use quorate_protocol::replies;
 use quorate_protocol::request::{Args, Origin};
 use quorate_resp::Proto;
 use std::sync::Arc;
-
-/// A WATCH token that matches no key.
-pub(crate) const NEVER: u64 = u64::MAX;
 
 /// Advances quiescing, and notifies the runtime once nothing is in flight.
 pub(crate) fn resume_quiescing(worker: &mut WorkerState) {

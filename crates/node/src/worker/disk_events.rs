@@ -1,7 +1,7 @@
 //! What a worker does when its disk is full or behind.
 
-use crate::worker::WorkerState;
 use quorate_base::limits::COMMAND_BYTES_MAX;
+use quorate_node_admin::layers::WorkerState;
 use quorate_node_control::handlers::scheduler;
 use quorate_node_executor::writable::RESERVE_COMMAND_BYTES_MAX;
 use quorate_node_replica::handlers::maintainer;

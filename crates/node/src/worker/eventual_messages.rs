@@ -1,8 +1,8 @@
 //! Passes the messages about eventual shards to their replicas, routes and migrations.
 
-use crate::worker::WorkerState;
 use quorate_base::ShardId;
 use quorate_base::ids::NodeId;
+use quorate_node_admin::layers::WorkerState;
 use quorate_node_replica::eventual::handler::cache::on_cache_report;
 use quorate_node_replica::eventual::handler::hosting::{on_offer, on_offer_answered};
 use quorate_node_replica::eventual::handler::scrub::on_compare;

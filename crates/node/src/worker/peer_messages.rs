@@ -1,21 +1,16 @@
 //! Dispatches messages from other nodes, and handles links going up and down.
 
-use crate::notify::events::show_events;
-use crate::notify::pubsub::publish_here;
-use crate::notify::subscribers::worker::{on_subscribed, survey_without};
-use crate::notify::tracking::worker::{on_changes, on_tracked, on_unnamed_reads, track_link};
-use crate::redis_sync::{on_follower_gone, on_source_of_node, send_source};
-use crate::server_commands::sentinel;
 use crate::worker::eventual_messages::on_eventual_message;
-use crate::worker::handlers::notifier;
-use crate::worker::{WorkerState, inquiries};
+use quorate_base::ShardId;
 use quorate_base::ids::NodeId;
 use quorate_base::rare::RarePath;
-use quorate_base::{Millis, ShardId};
 use quorate_cluster::status::PeerAbout;
 use quorate_cluster::{ClusterMap, LEVEL};
 use quorate_data::watchers::Changes;
-use quorate_node_context::links::VERY_LONG_BYTES;
+use quorate_node_admin::commands::sentinel;
+use quorate_node_admin::inquiries;
+use quorate_node_admin::layers::WorkerState;
+use quorate_node_admin::redis_sync::{on_follower_gone, on_source_of_node, send_source};
 use quorate_node_control::handlers::{membership, scheduler};
 use quorate_node_control::membership::members::on_map;
 use quorate_node_control::rollout::handler;
@@ -32,17 +27,21 @@ use quorate_node_replica::replication::snapshot::transfer::{on_chunk, on_chunk_r
 use quorate_node_router::admission::{on_cancel, on_request_of, stop_requests_of};
 use quorate_node_router::forwarding::{answered, pump_requests, refused};
 use quorate_node_router::handlers::stale_reader;
-use quorate_node_router::router::LongEntry;
+use quorate_node_router::long_entries::warn_of_long_work;
 use quorate_node_router::stale_reads::execution;
+use quorate_node_session::handlers::notifier;
+use quorate_node_session::notify::events::show_events;
+use quorate_node_session::notify::pubsub::publish_here;
+use quorate_node_session::notify::subscribers::handler::{on_subscribed, survey_without};
+use quorate_node_session::notify::tracking::handler::{
+    on_changes, on_tracked, on_unnamed_reads, track_link,
+};
 use quorate_protocol::event::Effect;
 use quorate_protocol::ids::{Time, WorkerId, home};
 use quorate_protocol::message::{Asker, Message, SizeReport};
 use quorate_protocol::peer;
 use quorate_protocol::peer::message::PeerMessage;
 use quorate_protocol::peer::{Address, BUSY_MS};
-
-/// How often gateways are notified of a long entry's progress.
-const GOES_ON_MS: Millis = 500;
 
 pub(crate) fn on_peer_up(worker: &mut WorkerState, node: NodeId) {
     if !worker.cx.links.on_up(node, worker.cx.turn.now.wall) {
@@ -362,30 +361,6 @@ fn note_going_on(worker: &mut WorkerState, shard: Option<ShardId>) {
     }
 }
 
-/// Reports the progress of a long entry to the shard's gateways.
-pub(crate) fn report_long_entry(worker: &mut WorkerState, shard: ShardId) {
-    let log = &worker.replicas.shards[shard].log;
-    let Some(index) = log.long_entry() else { return };
-    let (now, leads) = (worker.cx.turn.now.mono, log.is_leader());
-    let progress = &mut worker.router.shards[shard].long_entry;
-    if index == progress.index {
-        // No progress, perhaps because of a hung disk: let the timeouts run.
-        return;
-    }
-    let is_due = now >= progress.at + GOES_ON_MS;
-    if is_due {
-        *progress = LongEntry { index, at: now };
-    }
-    warn_of_long_work(worker, VERY_LONG_BYTES + 1);
-    if !is_due || !leads {
-        return;
-    }
-    worker.router.shards[shard].gateway.goes_on(now);
-    for &node in worker.executor.shards[shard].rounds.keys() {
-        worker.cx.links.post(node, Address::Shard(shard), &PeerMessage::GoesOn);
-    }
-}
-
 /// Records that scripts have taken long, and that the runtime has told the peers. That is no sign of a
 /// slow node, nor of silent peers.
 pub(crate) fn note_long_scripts(worker: &mut WorkerState, now: Time) {
@@ -396,13 +371,6 @@ pub(crate) fn note_long_scripts(worker: &mut WorkerState, now: Time) {
             worker.router.shards[local.id].gateway.goes_on(now.mono);
         }
     }
-}
-
-/// Warns peers if processing `bytes` of input may stall this worker.
-pub(crate) fn warn_of_long_work(worker: &mut WorkerState, bytes: usize) {
-    let led = worker.replicas.shards.iter().filter(|local| local.log.is_leader());
-    let led = led.map(|local| Address::Shard(local.id));
-    worker.cx.links.warn_of_long_work(worker.cx.turn.now.mono, bytes, led);
 }
 
 /// Shares a peer's details with all workers, since any of them may redirect to it.
@@ -421,5 +389,5 @@ pub(crate) fn on_about(worker: &mut WorkerState, from: NodeId, about: PeerAbout)
 
 pub(crate) fn note_about(worker: &mut WorkerState, node: NodeId, about: PeerAbout) {
     worker.cx.links.on_about(node, about);
-    crate::server_commands::sentinel::announce(worker);
+    quorate_node_admin::commands::sentinel::announce(worker);
 }

@@ -32,7 +32,7 @@ pub(super) enum Lane {
 #[derive(Clone, Copy)]
 pub(super) struct Client {
     at: usize,
-    conn: ConnId,
+    pub(crate) conn: ConnId,
 }
 
 /// Nodes are named by their index in `cluster.nodes`.

@@ -1,0 +1,178 @@
+//! Questions that every worker answers: INFO, CLIENT LIST, CONFIG SET.
+
+use crate::commands::answers::{answer, conclude};
+use crate::commands::client::interrupted_by;
+use crate::layers::WorkerState;
+use quorate_base::Millis;
+use quorate_node_executor::jobs::{State, Work};
+use quorate_node_replica::shards::shard::Shard;
+use quorate_node_session::clients::departure;
+use quorate_node_session::clients::interruptions::Asker;
+use quorate_node_session::clients::lifecycle::put_back;
+use quorate_node_session::conn::{Conn, Parked};
+use quorate_protocol::event::Effect;
+use quorate_protocol::ids::{JobId, WorkerId};
+use quorate_protocol::message::{Answer, Message, Question};
+use quorate_protocol::request::Origin;
+
+/// How long after startup INFO waits for replicas to apply the journal.
+/// At the bound: it counts the keys applied so far.
+const CATCH_UP_MS: Millis = 1_000;
+
+/// How often deferred questions are retried.
+const RECHECK_MS: Millis = 10;
+
+/// Questions deferred during startup, at most one per client.
+#[derive(Debug, Default)]
+pub struct EarlyQuestions {
+    questions: Vec<(WorkerId, JobId, Question)>,
+    check_at: Millis,
+}
+
+impl EarlyQuestions {
+    pub fn deadline(&self) -> Option<Millis> {
+        (!self.questions.is_empty()).then_some(self.check_at)
+    }
+}
+
+/// Asks all workers, this one first, and lets `conclude` write the reply. Inside
+/// EXEC only this one is waited for, because the next command of the transaction cannot wait.
+pub(crate) fn ask(worker: &mut WorkerState, conn: &mut Conn, question: &Question) {
+    let this = worker.cx.id;
+    let waits = !conn.in_exec && is_too_early(worker, question);
+    let mut commands = interrupted_by(worker, question);
+    let mut own = if waits { None } else { Some(answer(worker, question, Some(conn))) };
+    commands.retain(|command| worker.sessions.clients.is_pending(*command));
+    // The runtime is queried like one more worker.
+    let runtime =
+        matches!(question, Question::Status | Question::Info(_) | Question::Memory { .. });
+    if worker.cx.config.workers == 1 && !runtime && commands.is_empty() || conn.in_exec {
+        if question.changes() {
+            worker.cx.turn.broadcast_question(&worker.cx.topology, question);
+        }
+        return conclude(worker, conn, question, own.into_iter().collect());
+    }
+    let others = usize::from(worker.cx.config.workers) - 1 + usize::from(runtime);
+    let delayed = own.take_if(|_| !commands.is_empty());
+    let missing = others + usize::from(own.is_none());
+    let mut job = worker.executor.jobs.new_job(
+        Origin::Local(conn.id),
+        conn.proto,
+        Work::Ask(question.clone()),
+        &[],
+    );
+    job.state = State::Asking { missing, answers: own.into_iter().collect() };
+    conn.parked = Some(Parked::Job(job.id));
+    if waits {
+        worker.admin.early_questions.questions.push((this, job.id, question.clone()));
+    }
+    if let Some(answer) = delayed {
+        worker.sessions.clients.interruptions.delay(
+            worker.cx.turn.now.mono,
+            Asker::Job(this, job.id),
+            answer,
+            commands,
+        );
+    }
+    for worker_id in (0..worker.cx.config.workers).filter(|&w| w != this) {
+        worker.cx.turn.send(worker_id, Message::Ask { job: job.id, question: question.clone() });
+    }
+    if runtime {
+        worker.cx.turn.effects.push(Effect::Observe { job: job.id });
+    }
+    worker.executor.jobs.by_id.insert(job.id, job);
+}
+
+pub fn on_ask(worker: &mut WorkerState, from: WorkerId, job: JobId, question: &Question) {
+    if is_too_early(worker, question) {
+        return worker.admin.early_questions.questions.push((from, job, question.clone()));
+    }
+    answer_to(worker, Asker::Job(from, job), question);
+}
+
+/// Answers a question, once the commands that it interrupts have ended.
+pub(crate) fn answer_to(worker: &mut WorkerState, asker: Asker, question: &Question) {
+    let mut commands = interrupted_by(worker, question);
+    let answer = answer(worker, question, None);
+    commands.retain(|command| worker.sessions.clients.is_pending(*command));
+    if commands.is_empty() {
+        send_answer(worker, asker, answer);
+    } else {
+        worker.sessions.clients.interruptions.delay(
+            worker.cx.turn.now.mono,
+            asker,
+            answer,
+            commands,
+        );
+    }
+}
+
+fn send_answer(worker: &mut WorkerState, asker: Asker, answer: Answer) {
+    match asker {
+        Asker::Job(worker_id, job) if worker_id == worker.cx.id => on_answer(worker, job, answer),
+        Asker::Job(worker_id, job) => {
+            worker.cx.turn.send(worker_id, Message::Answer { job, answer });
+        }
+        Asker::Node(inquirer) => {
+            inquirer.answer(&mut worker.cx.links, worker.cx.config.workers, answer);
+        }
+    }
+}
+
+/// Disconnects the killed clients whose time is up, and sends the answers that are due.
+pub fn end_interruptions(worker: &mut WorkerState) {
+    let now = worker.cx.turn.now.mono;
+    while let Some(client) = worker.sessions.clients.interruptions.pop_overdue(now) {
+        departure::disconnect(worker, client);
+    }
+    for (asker, answer) in worker.sessions.clients.take_due_answers(now) {
+        send_answer(worker, asker, answer);
+    }
+}
+
+/// Whether the answer would count keys too soon after a restart, while replicas still wait to
+/// learn which journal entries are committed.
+fn is_too_early(worker: &WorkerState, question: &Question) -> bool {
+    let is_behind = |local: &Shard| {
+        let replica = local.replica.as_ref().filter(|replica| replica.is_here());
+        replica.is_some_and(|replica| replica.applied_index < local.log.last_index())
+    };
+    matches!(question, Question::Info(_))
+        && worker.cx.topology.in_cluster()
+        && worker.cx.turn.now.mono < worker.cx.metrics.started.mono + CATCH_UP_MS
+        && worker.replicas.shards.iter().any(is_behind)
+}
+
+/// Retries the deferred questions when due.
+pub fn answer_early_questions(worker: &mut WorkerState) {
+    let now = worker.cx.turn.now.mono;
+    if worker.admin.early_questions.deadline().is_some_and(|at| at <= now) {
+        worker.admin.early_questions.check_at = now + RECHECK_MS;
+        for (from, job, question) in std::mem::take(&mut worker.admin.early_questions.questions) {
+            on_ask(worker, from, job, &question);
+        }
+    }
+}
+
+pub fn on_answer(worker: &mut WorkerState, id: JobId, answer: Answer) {
+    let Some(job) = worker.executor.jobs.by_id.get_mut(&id) else { return };
+    let State::Asking { missing, answers } = &mut job.state else { return };
+    answers.push(answer);
+    *missing -= 1;
+    if *missing > 0 {
+        return;
+    }
+    let job = worker.executor.jobs.by_id.remove(&id).expect("it was just here");
+    let (State::Asking { answers, .. }, Work::Ask(question), Origin::Local(conn)) =
+        (job.state, job.work, job.origin)
+    else {
+        return;
+    };
+    let Some(mut client) = worker.sessions.clients.connected.remove(&conn) else { return };
+    if client.conn.parked == Some(Parked::Job(id)) {
+        client.conn.parked = None;
+        worker.sessions.clients.resumed.push(conn);
+    }
+    conclude(worker, &mut client.conn, &question, answers);
+    put_back(worker, client);
+}

@@ -1,0 +1,438 @@
+//! CLIENT.
+
+use crate::commands::ask::ask;
+use crate::commands::connection::{BAD_NAME, is_printable};
+use crate::commands::tracking::{CACHING, GETREDIR, TRACKING, TRACKINGINFO};
+use crate::commands::{ServerSpec, command, container, run_sub, wrong_subcommand};
+use crate::layers::WorkerState;
+use quorate_base::Millis;
+use quorate_cluster::users::Users;
+use quorate_data::command::{Spec, Trait, flag};
+use quorate_data::parse::{integer, is_word};
+use quorate_node_executor::jobs::State;
+use quorate_node_executor::jobs::blocked::give_up;
+use quorate_node_router::forwarding::{blocked_requests, cancel_request};
+use quorate_node_router::transactions::waiting::end_transactions;
+use quorate_node_session::clients::description::client_line;
+use quorate_node_session::clients::interruptions::Interrupted;
+use quorate_node_session::clients::{Pause, departure};
+use quorate_node_session::conn::{Conn, ReplyMode};
+use quorate_protocol::blocking::Cancellation;
+use quorate_protocol::ids::{ConnId, JobId};
+use quorate_protocol::message::{ClientFilter, Question, TransactionRequest};
+use quorate_protocol::peer::message::Cancel;
+use quorate_protocol::replies;
+use quorate_protocol::request::Origin;
+use quorate_resp::{ErrorReply, error_reply};
+
+pub(crate) const COMMANDS: &[ServerSpec] = &[CLIENT];
+
+const CLIENT: ServerSpec =
+    container("client", SUBS, |worker, conn, args| run_sub(worker, conn, &CLIENT, args))
+        .marked(Trait::KeepsCaching)
+        .marked(Trait::ChangesTracking)
+        .doc("", "Client connections.");
+
+const ANY: u32 = flag::NOSCRIPT | flag::LOADING | flag::STALE;
+const ADMIN: u32 = ANY | flag::ADMIN;
+
+const SUBS: &[ServerSpec] = &[
+    CACHING,
+    GETNAME,
+    GETREDIR,
+    Spec::help(help),
+    command("id", 2, ANY, |_, conn, _| {
+        let id = conn.id.0 as i64;
+        conn.reply().int(id);
+    })
+    .doc("", "Returns the id of this connection."),
+    INFO,
+    KILL,
+    LIST,
+    command("no-evict", 3, ADMIN, |_, conn, args| switch(conn, args, |c| &mut c.no_evict))
+        .doc("ON|OFF", "Sets the no-evict flag of this connection."),
+    command("no-touch", 3, ANY, |_, conn, args| switch(conn, args, |c| &mut c.no_touch))
+        .doc("ON|OFF", "Sets the no-touch flag of this connection."),
+    PAUSE,
+    REPLY,
+    SETINFO,
+    SETNAME,
+    TRACKING,
+    TRACKINGINFO,
+    UNBLOCK,
+    command("unpause", 2, ADMIN | flag::IN_PAUSE, |worker, conn, _| {
+        ask(worker, conn, &Question::Unpause);
+    })
+    .doc("", "Ends a pause."),
+];
+
+pub(crate) const SYNTAX: &str = "ERR syntax error";
+
+const GETNAME: ServerSpec =
+    command("getname", 2, ANY, getname).doc("", "Returns the name of this connection.");
+
+fn getname(_: &mut WorkerState, conn: &mut Conn, _: &[&[u8]]) {
+    let name = std::mem::take(&mut conn.name);
+    if name.is_empty() {
+        conn.reply().null();
+    } else {
+        conn.reply().bulk(&name);
+    }
+    conn.name = name;
+}
+
+const SETNAME: ServerSpec =
+    command("setname", 3, ANY, setname).doc("name", "Names this connection.");
+
+fn setname(_: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
+    if is_printable(args[2]) {
+        conn.name = args[2].to_vec();
+        conn.reply().ok();
+    } else {
+        conn.error(BAD_NAME);
+    }
+}
+
+const SETINFO: ServerSpec = command("setinfo", 4, ANY, setinfo)
+    .doc("LIB-NAME|LIB-VER value", "Sets the client library's name or version.");
+
+fn setinfo(_: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
+    let (name, field) = match args[2] {
+        option if is_word(option, "lib-name") => ("lib-name", &mut conn.lib_name),
+        option if is_word(option, "lib-ver") => ("lib-ver", &mut conn.lib_version),
+        option => {
+            let option = String::from_utf8_lossy(option).into_owned();
+            return conn.error(&format!("ERR Unrecognized option '{option}'"));
+        }
+    };
+    if is_printable(args[3]) {
+        *field = args[3].to_vec();
+        conn.reply().ok();
+    } else {
+        let text = "cannot contain spaces, newlines or special characters.";
+        conn.error(&format!("ERR {name} {text}"));
+    }
+}
+
+fn switch(conn: &mut Conn, args: &[&[u8]], field: fn(&mut Conn) -> &mut bool) {
+    let on = match args[2] {
+        word if is_word(word, "on") => true,
+        word if is_word(word, "off") => false,
+        _ => return conn.error(SYNTAX),
+    };
+    *field(conn) = on;
+    conn.reply().ok();
+}
+
+const REPLY: ServerSpec =
+    command("reply", 3, ANY, reply).doc("ON|OFF|SKIP", "Chooses whether commands are replied to.");
+
+fn reply(_: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
+    match args[2] {
+        word if is_word(word, "on") => {
+            conn.reply_mode = ReplyMode::On;
+            conn.reply().ok();
+        }
+        word if is_word(word, "off") => conn.reply_mode = ReplyMode::Off,
+        word if is_word(word, "skip") => {
+            conn.reply_mode = match conn.reply_mode {
+                ReplyMode::Off => ReplyMode::Off,
+                ReplyMode::On => ReplyMode::Skip,
+                // This command is itself being skipped.
+                ReplyMode::Skip | ReplyMode::SkipNext => ReplyMode::SkipNext,
+            };
+        }
+        _ => conn.error(SYNTAX),
+    }
+}
+
+// --- lists -----------------------------------------------------------------------------------
+
+const INFO: ServerSpec =
+    command("info", 2, ANY, info).doc("", "Describes this connection in a line.");
+
+fn info(worker: &mut WorkerState, conn: &mut Conn, _: &[&[u8]]) {
+    let line = client_line(worker, conn);
+    conn.reply().verbatim("txt", &format!("{line}\n"));
+}
+
+const LIST: ServerSpec = command("list", -2, ADMIN, list)
+    .doc("[TYPE type] [ID id...]", "Lists connections, one per line.");
+
+fn list(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
+    let mut filter = ClientFilter::default();
+    match &args[2..] {
+        [] => {}
+        [option, name] if is_word(option, "type") => match client_type(name) {
+            Ok(subscriber) => filter.subscriber = Some(subscriber),
+            Err(text) => return conn.error(&text),
+        },
+        [option, first, rest @ ..] if is_word(option, "id") => {
+            let ids = std::iter::once(first).chain(rest);
+            let ids: Option<Vec<_>> =
+                ids.map(|id| integer(id).map(|id| ConnId(id as u64))).collect();
+            if ids.is_none() {
+                return conn.error("ERR Invalid client ID");
+            }
+            filter.ids = ids;
+        }
+        _ => return conn.error(SYNTAX),
+    }
+    ask(worker, conn, &Question::ClientList(filter));
+}
+
+/// Parses a client type into whether it means subscribers; `None` matches no client.
+fn client_type(name: &[u8]) -> Result<Option<bool>, ErrorReply> {
+    match name {
+        name if is_word(name, "normal") => Ok(Some(false)),
+        name if is_word(name, "pubsub") => Ok(Some(true)),
+        name if ["master", "replica", "slave"].iter().any(|n| is_word(name, n)) => Ok(None),
+        name => Err(error_reply!("ERR Unknown client type '{}'", String::from_utf8_lossy(name))),
+    }
+}
+
+fn client_id(text: &[u8]) -> Option<u64> {
+    integer(text).and_then(|id| u64::try_from(id).ok()).filter(|&id| id > 0)
+}
+
+/// Whether a client matches; `asks` is true for the requesting client.
+pub(crate) fn matches_filter(
+    filter: &ClientFilter,
+    conn: &Conn,
+    asks: bool,
+    now: quorate_base::Millis,
+) -> bool {
+    let subscriber = conn.subscription_count() > 0;
+    filter.ids.as_ref().is_none_or(|ids| ids.contains(&conn.id))
+        && filter.subscriber.is_none_or(|wanted| wanted == Some(subscriber))
+        && filter.peer.as_ref().is_none_or(|peer| peer == conn.peer.as_bytes())
+        && filter.local.as_ref().is_none_or(|local| local == conn.local.as_bytes())
+        && filter.user.as_ref().is_none_or(|user| *user == conn.user)
+        && !(filter.skip_asker && asks)
+        && now.saturating_sub(conn.created) / 1_000 >= filter.age_s
+}
+
+// --- KILL ------------------------------------------------------------------------------------
+
+const KILL: ServerSpec =
+    command("kill", -3, ADMIN, kill).doc("address|[filter value]...", "Closes connections.");
+
+fn kill(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
+    if let [_, _, address] = args {
+        let filter = ClientFilter { peer: Some(address.to_vec()), ..ClientFilter::default() };
+        return ask(worker, conn, &Question::ClientKill(filter, true));
+    }
+    let mut filter = ClientFilter { skip_asker: true, ..ClientFilter::default() };
+    for pair in args[2..].chunks(2) {
+        if let Err(text) =
+            add_kill_filter(&mut filter, pair, &worker.cx.functions.known.definitions.users)
+        {
+            return conn.error(&text);
+        }
+    }
+    ask(worker, conn, &Question::ClientKill(filter, false));
+}
+
+fn add_kill_filter(
+    filter: &mut ClientFilter,
+    pair: &[&[u8]],
+    users: &Users,
+) -> Result<(), ErrorReply> {
+    let [option, value] = pair else { return Err(SYNTAX.into()) };
+    match *option {
+        option if is_word(option, "id") => match client_id(value) {
+            Some(id) => filter.ids = Some(vec![ConnId(id)]),
+            None => return Err("ERR client-id should be greater than 0".into()),
+        },
+        option if is_word(option, "type") => filter.subscriber = Some(client_type(value)?),
+        option if is_word(option, "addr") => filter.peer = Some(value.to_vec()),
+        option if is_word(option, "laddr") => filter.local = Some(value.to_vec()),
+        option if is_word(option, "user") => {
+            if users.get(value).is_none() {
+                let user = String::from_utf8_lossy(value);
+                return Err(error_reply!("ERR No such user '{user}'"));
+            }
+            filter.user = Some(value.to_vec());
+        }
+        option if is_word(option, "maxage") => match integer(value) {
+            Some(age_s @ 1..) => filter.age_s = age_s as u64,
+            Some(_) => return Err("ERR maxage should be greater than 0".into()),
+            None => return Err("ERR maxage is not an integer or out of range".into()),
+        },
+        option if is_word(option, "skipme") => {
+            filter.skip_asker = match *value {
+                word if is_word(word, "yes") => true,
+                word if is_word(word, "no") => false,
+                _ => return Err(SYNTAX.into()),
+            };
+        }
+        _ => return Err(SYNTAX.into()),
+    }
+    Ok(())
+}
+
+/// Returns the current commands of this worker's clients that `question` kills or unblocks.
+pub(crate) fn interrupted_by(worker: &WorkerState, question: &Question) -> Vec<Interrupted> {
+    let (now, clients) = (worker.cx.turn.now.mono, &worker.sessions.clients.connected);
+    let affected = match question {
+        Question::ClientKill(filter, _) => Vec::from_iter(
+            clients.values().filter(|it| matches_filter(filter, &it.conn, false, now)),
+        ),
+        Question::Unblock(id, _) => Vec::from_iter(clients.get(id)),
+        _ => Vec::new(),
+    };
+    let conns = affected.into_iter().map(|client| &client.conn);
+    conns.map(|conn| Interrupted { client: conn.id, command: conn.commands }).collect()
+}
+
+/// Closes this worker's matching clients. The returned count includes the asker, which is
+/// closed after its reply.
+pub(crate) fn kill_clients(
+    worker: &mut WorkerState,
+    filter: &ClientFilter,
+    asker: Option<&Conn>,
+) -> u64 {
+    let mut ids: Vec<_> = worker
+        .sessions
+        .clients
+        .connected
+        .values()
+        .filter(|c| matches_filter(filter, &c.conn, false, worker.cx.turn.now.mono))
+        .map(|c| c.conn.id)
+        .collect();
+    ids.sort_unstable();
+    ids.iter().for_each(|&id| departure::kill(worker, id));
+    ids.len() as u64
+        + u64::from(
+            asker.is_some_and(|conn| matches_filter(filter, conn, true, worker.cx.turn.now.mono)),
+        )
+}
+
+// --- UNBLOCK ---------------------------------------------------------------------------------
+
+const UNBLOCK: ServerSpec =
+    command("unblock", -3, ADMIN, unblock).doc("id [TIMEOUT|ERROR]", "Unblocks a blocked client.");
+
+fn unblock(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
+    let with_error = match &args[3..] {
+        [] => false,
+        [word] if is_word(word, "timeout") => false,
+        [word] if is_word(word, "error") => true,
+        [_] => return conn.error("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR"),
+        _ => return conn.error(&wrong_subcommand("CLIENT", args[1])),
+    };
+    match integer(args[2]) {
+        Some(id) => ask(worker, conn, &Question::Unblock(ConnId(id.max(0) as u64), with_error)),
+        None => conn.error("ERR value is not an integer or out of range"),
+    }
+}
+
+/// Unblocks a client's command. Returns 1 if it was blocked on this worker, else 0.
+pub(crate) fn unblock_client(worker: &mut WorkerState, id: ConnId, with_error: bool) -> u64 {
+    let is_its = |client| client == id;
+    u64::from(end_waits_of(worker, is_its, with_error))
+}
+
+/// Unblocks all clients with an error.
+pub(crate) fn unblock_clients(worker: &mut WorkerState) {
+    end_waits_of(worker, |_| true, true);
+}
+
+/// Unblocks the matching clients. Returns whether any was blocked.
+fn end_waits_of(
+    worker: &mut WorkerState,
+    which: impl Fn(ConnId) -> bool,
+    with_error: bool,
+) -> bool {
+    let is_its = |origin: &Origin| match origin {
+        Origin::Local(conn) | Origin::Reply { conn, .. } | Origin::Remote { conn, .. } => {
+            which(*conn)
+        }
+        Origin::Gather { .. }
+        | Origin::PendingRequest(_)
+        | Origin::Runtime(_)
+        | Origin::InternalRequest { .. } => false,
+    };
+    let requests = blocked_requests(worker, is_its);
+    for &(shard, ticket) in &requests {
+        let how = if with_error { Cancel::Error } else { Cancel::TimeOut };
+        cancel_request(worker, shard, ticket, Cancellation::unblock(how));
+    }
+    let error = with_error.then(|| replies::error(replies::UNBLOCKED));
+    let waits = |what: &TransactionRequest| {
+        what.limits.is_some() && what.origin.client().is_some_and(&which)
+    };
+    let ended = end_transactions(worker, waits, error.as_deref());
+    let jobs = worker.executor.jobs.by_id.values();
+    let blocked = jobs.filter(|job| is_its(&job.origin) && job.state == State::Blocked);
+    let blocked: Vec<JobId> = blocked.map(|job| job.id).collect();
+    let error = with_error.then_some(replies::UNBLOCKED);
+    blocked.iter().for_each(|job| give_up(worker, *job, error));
+    !requests.is_empty() || ended || !blocked.is_empty()
+}
+
+// --- PAUSE -----------------------------------------------------------------------------------
+
+const PAUSE: ServerSpec = command("pause", -3, ADMIN, pause)
+    .doc("timeout [WRITE|ALL]", "Suspends commands for a time in milliseconds.");
+
+pub(crate) fn pause(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
+    let all = match &args[3..] {
+        [] => true,
+        [word] if is_word(word, "all") => true,
+        [word] if is_word(word, "write") => false,
+        [_] => return conn.error("ERR CLIENT PAUSE mode must be WRITE or ALL"),
+        _ => return conn.error(&wrong_subcommand("CLIENT", args[1])),
+    };
+    match integer(args[2]) {
+        None => conn.error("ERR timeout is not an integer or out of range"),
+        Some(ms) if ms < 0 => conn.error("ERR timeout is negative"),
+        Some(ms) => ask(worker, conn, &Question::Pause(ms as u64, all)),
+    }
+}
+
+/// Begins a pause, or makes a running one longer and stricter.
+pub(crate) fn begin_pause(worker: &mut WorkerState, ms: Millis, all: bool) {
+    let now = worker.cx.turn.now;
+    let new = Pause { since: now.wall, until: now.mono.saturating_add(ms), all };
+    let running = worker.sessions.clients.pause.unwrap_or(new);
+    worker.sessions.clients.pause = Some(Pause {
+        since: running.since,
+        until: new.until.max(running.until),
+        all: all || running.all,
+    });
+}
+
+fn help(_: &mut WorkerState, conn: &mut Conn, _: &[&[u8]]) {
+    crate::commands::help(
+        &mut conn.reply(),
+        "CLIENT",
+        &[
+            ("CACHING (YES|NO)", "Choose whether the next command's keys are tracked."),
+            ("GETNAME", "Show the name of this connection."),
+            ("GETREDIR", "Show the client that gets the invalidation messages."),
+            ("ID", "Show the id of this connection."),
+            ("INFO", "Describe this connection in a line."),
+            ("KILL <ip:port>", "Close the connection from this address."),
+            (
+                "KILL <option> <value> [<option> <value> ...]",
+                "Close the connections that match every option: ADDR, LADDR, TYPE, USER, ID; \
+                 SKIPME (yes|no) controls whether this one is spared.",
+            ),
+            (
+                "LIST [TYPE (NORMAL|MASTER|REPLICA|PUBSUB)] [ID <id> [<id> ...]]",
+                "List connections, one per line.",
+            ),
+            ("NO-EVICT (ON|OFF)", "Set the no-evict flag of this connection."),
+            ("NO-TOUCH (ON|OFF)", "Set the no-touch flag of this connection."),
+            ("PAUSE <timeout> [WRITE|ALL]", "Suspend commands for <timeout> milliseconds."),
+            ("REPLY (ON|OFF|SKIP)", "Choose whether commands are replied to."),
+            ("SETINFO <option> <value>", "Name the client library: LIB-NAME, LIB-VER."),
+            ("SETNAME <name>", "Name this connection."),
+            ("TRACKING (ON|OFF) [options ...]", "Control key tracking for client-side caching."),
+            ("TRACKINGINFO", "Show the tracking settings."),
+            ("UNBLOCK <id> [TIMEOUT|ERROR]", "Unblock a blocked client."),
+            ("UNPAUSE", "End a pause."),
+        ],
+    );
+}

@@ -1,0 +1,51 @@
+//! `QUORATE RESIDENCY`: reads and extends the residency ledger.
+
+use crate::layers::WorkerState;
+use quorate_cluster::Change;
+use quorate_cluster::ledger::LedgerRequest;
+use quorate_data::parse::{integer, is_word};
+use quorate_ledger::Backup;
+use quorate_node_session::conn::Conn;
+use quorate_node_session::routing::ask_meta;
+use quorate_resp::{ErrorReply, error_reply};
+
+/// Bytes of a backup's region or location in the residency ledger.
+/// At the bound: the command is rejected.
+const BACKUP_TEXT_BYTES_MAX: usize = 4_096;
+
+pub(crate) const USAGE: &str =
+    "ERR QUORATE RESIDENCY has these actions: HEAD, ATTEST, READ index and BACKUP region location";
+
+pub(crate) fn residency(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
+    match parse(args[2], &args[3..]) {
+        Ok(request) => ask_meta(worker, conn, Change::Ledger(request), false),
+        Err(text) => conn.error(&text),
+    }
+}
+
+fn parse(verb: &[u8], args: &[&[u8]]) -> Result<LedgerRequest, ErrorReply> {
+    Ok(match args {
+        [] if is_word(verb, "head") => LedgerRequest::Head,
+        [] if is_word(verb, "attest") => LedgerRequest::Attest,
+        [index] if is_word(verb, "read") => {
+            let index = integer(index).and_then(|it| u64::try_from(it).ok());
+            LedgerRequest::Read(
+                index.ok_or("ERR invalid index: expected a record's number, from 0")?,
+            )
+        }
+        [region, location] if is_word(verb, "backup") => LedgerRequest::Backup(Backup {
+            region: text("region", region)?,
+            location: text("location", location)?,
+        }),
+        _ => return Err(USAGE.into()),
+    })
+}
+
+fn text(what: &str, bytes: &[u8]) -> Result<String, ErrorReply> {
+    match std::str::from_utf8(bytes) {
+        Ok(text) if (1..=BACKUP_TEXT_BYTES_MAX).contains(&text.len()) => Ok(text.into()),
+        _ => Err(error_reply!(
+            "ERR invalid {what}: expected 1 to {BACKUP_TEXT_BYTES_MAX} bytes of UTF-8"
+        )),
+    }
+}

@@ -1,0 +1,180 @@
+//! Commands that transfer data sets from and to Redis: REPLICAOF, BGSAVE, SYNC and related ones.
+
+use crate::commands::membership::log_request;
+use crate::commands::{ServerSpec, command};
+use crate::layers::WorkerState;
+use quorate_cluster::definitions::{Change, Server};
+use quorate_data::command::flag;
+use quorate_data::parse::{integer, is_word};
+use quorate_node_context::residency::exports::check_all_keys;
+use quorate_node_session::conn::{Conn, Parked};
+use quorate_node_session::definitions::submit_definitions;
+use quorate_protocol::event::Effect;
+use quorate_protocol::redis_sync::{Source, SyncTask};
+use std::collections::BTreeSet;
+
+const ADMIN: u32 = flag::ADMIN | flag::NOSCRIPT;
+const REPLICATION: u32 = ADMIN | flag::STALE | flag::NO_ASYNC_LOADING | flag::NO_MULTI;
+const QUICK: u32 = flag::LOADING | flag::STALE | flag::FAST;
+
+pub(crate) const COMMANDS: &[ServerSpec] = &[
+    command("replicaof", -3, REPLICATION, replicaof)
+        .doc("(host port [REPLACE]|NO ONE [FORCE])", "Starts or stops following a Redis server."),
+    command("slaveof", -3, REPLICATION, replicaof)
+        .doc("(host port [REPLACE]|NO ONE [FORCE])", "Starts or stops following a Redis server."),
+    ROLE,
+    LASTSAVE,
+    command("save", 1, ADMIN | flag::NO_ASYNC_LOADING | flag::NO_MULTI, |worker, conn, _| {
+        save(worker, conn, true);
+    })
+    .doc("", "Writes an RDB file, and answers when it is complete."),
+    command("bgsave", -1, ADMIN | flag::NO_ASYNC_LOADING | flag::NO_MULTI, bgsave)
+        .doc("[SCHEDULE]", "Writes an RDB file in the background."),
+    command("sync", 1, REPLICATION, |worker, conn, _| replicate(worker, conn, false))
+        .doc("", "Returns all data as an RDB file."),
+    command("psync", -3, REPLICATION, |worker, conn, _| replicate(worker, conn, true))
+        .doc("id offset", "Returns all data as an RDB file."),
+    command("replconf", -1, ADMIN | flag::LOADING | flag::STALE, replconf)
+        .doc("(option value)...", "Accepts the options that precede SYNC or PSYNC."),
+];
+
+const SYNTAX: &str = "ERR syntax error";
+
+const FIXED: &str = "ERR A static cluster (--peers) cannot follow another server; use a cluster \
+     that nodes can join, or import an RDB file with `quorate import`";
+
+fn replicaof(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
+    let ends = is_word(args[1], "no") && is_word(args[2], "one");
+    let (replaces, force) = match &args[3..] {
+        [] => (false, false),
+        [word] if is_word(word, "replace") => (true, false),
+        [word] if ends && is_word(word, "force") => (false, true),
+        _ => return conn.error(SYNTAX),
+    };
+    if ends {
+        return match worker.cx.redis_sync.source() {
+            _ if conn.is_trusted => set_authority(worker, conn, None),
+            None => conn.reply().ok(),
+            Some(source) => {
+                let missing = source.missing();
+                ask_runtime(worker, conn, SyncTask::Unfollow { force, missing });
+            }
+        };
+    }
+    let port = integer(args[2]).and_then(|port| u16::try_from(port).ok()).filter(|port| *port > 0);
+    let (Ok(host), Some(port)) = (std::str::from_utf8(args[1]), port) else {
+        return conn.error("ERR Invalid master port");
+    };
+    if let Err(text) = check_all_keys(&worker.cx.topology) {
+        return conn.error(&text);
+    }
+    if conn.is_trusted {
+        let (node, host) = (worker.cx.links.node, host.to_owned());
+        return set_authority(worker, conn, Some(Server { node, host, port }));
+    }
+    if worker.cx.topology.in_cluster() && !worker.cx.topology.is_dynamic() {
+        return conn.error(FIXED);
+    }
+    log_request(worker, conn, args);
+    let source = Source { host: host.to_owned(), port, replaces };
+    ask_runtime(worker, conn, SyncTask::Follow(source));
+}
+
+const ROLE: ServerSpec = command("role", 1, QUICK | flag::NOSCRIPT, role)
+    .categories(&["admin", "dangerous"])
+    .doc("", "Returns the replication role.");
+
+fn role(worker: &mut WorkerState, conn: &mut Conn, _: &[&[u8]]) {
+    let mut reply = conn.reply();
+    if let Some(source) = worker.cx.redis_sync.source() {
+        reply.array(5);
+        reply.bulk(b"slave");
+        reply.bulk(source.host.as_bytes());
+        reply.int(source.port.into());
+        reply.bulk(source.state().as_bytes());
+        return reply.int(source.offset as i64);
+    }
+    reply.array(3);
+    reply.bulk(b"master");
+    reply.int(0);
+    reply.array(0);
+}
+
+// --- RDB files -------------------------------------------------------------------------------
+
+const LASTSAVE: ServerSpec = command("lastsave", 1, QUICK, lastsave)
+    .categories(&["admin", "dangerous"])
+    .nondeterministic()
+    .doc("", "Returns the time of the last RDB save, or else of the server's start.");
+
+fn lastsave(worker: &mut WorkerState, conn: &mut Conn, _: &[&[u8]]) {
+    let last = last_save_s(worker);
+    conn.reply().int(last as i64);
+}
+
+fn bgsave(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
+    match &args[1..] {
+        [] => save(worker, conn, false),
+        [word] if is_word(word, "schedule") => save(worker, conn, false),
+        _ => conn.error(SYNTAX),
+    }
+}
+
+fn save(worker: &mut WorkerState, conn: &mut Conn, waits: bool) {
+    if let Err(text) = check_all_keys(&worker.cx.topology) {
+        return conn.error(&text);
+    }
+    ask_runtime(worker, conn, SyncTask::Save { waits });
+}
+
+/// Passes the connection to the runtime, which sends the RDB file.
+fn replicate(worker: &mut WorkerState, conn: &mut Conn, names: bool) {
+    if let Err(text) = check_all_keys(&worker.cx.topology) {
+        return conn.error(&text);
+    }
+    worker.cx.turn.effects.push(Effect::Replicate { conn: conn.id, names });
+    conn.parked = Some(Parked::Closing);
+}
+
+/// Accepts and ignores a replica's capabilities: it always gets the full data set.
+fn replconf(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
+    match args {
+        [_, word] if conn.is_trusted && is_word(word, "databases") => databases(worker, conn),
+        [_, word, ..] if is_word(word, "rdb-filter-only") => {
+            conn.error("ERR Filtered RDB files are not supported");
+        }
+        _ if args.len().is_multiple_of(2) => conn.error(SYNTAX),
+        _ => conn.reply().ok(),
+    }
+}
+
+/// Lists the databases that have shards, for the runtime: probing with `SELECT` would create the others.
+fn databases(worker: &WorkerState, conn: &mut Conn) {
+    let map = worker.replicas.shards.db.map();
+    let number = |shard| worker.cx.databases.database_inside(map.database_of(shard)).number;
+    let numbers: BTreeSet<u8> = map.user_shards().map(number).collect();
+    let mut reply = conn.reply();
+    reply.array(numbers.len());
+    numbers.into_iter().for_each(|number| reply.int(number.into()));
+}
+
+/// Parks the client until the runtime replies.
+fn ask_runtime(worker: &mut WorkerState, conn: &mut Conn, task: SyncTask) {
+    let reply_id = conn.output.reserve(0);
+    conn.parked = Some(Parked::Reply(reply_id));
+    worker.cx.turn.effects.push(Effect::RedisSync { conn: conn.id, reply_id, task });
+}
+
+/// Records which server the runtime follows. Only a cluster needs to store this.
+fn set_authority(worker: &mut WorkerState, conn: &mut Conn, server: Option<Server>) {
+    if worker.cx.topology.in_cluster() {
+        submit_definitions(worker, conn, &Change::Follow(server));
+    } else {
+        conn.reply().ok();
+    }
+}
+
+/// When the last RDB file was complete; before the first one, when the node started.
+pub(crate) fn last_save_s(worker: &WorkerState) -> u64 {
+    worker.cx.redis_sync.save().last_s.unwrap_or(worker.cx.metrics.started.wall / 1_000)
+}

@@ -1,0 +1,123 @@
+//! SLOWLOG: slow commands, as timed by [`Calls`](crate::metrics::calls::Calls).
+//!
+//! Each worker logs its own clients' commands; a worker that executes a forwarded command reports
+//! it back.
+
+use crate::commands::ask::ask;
+use crate::commands::{ServerSpec, command, container, run_sub, wrong_subcommand};
+use crate::layers::WorkerState;
+use quorate_data::command::{Spec, flag};
+use quorate_data::parse::integer;
+use quorate_node_session::conn::Conn;
+use quorate_protocol::calls::{Caller, SlowCommand};
+use quorate_protocol::ids::{ConnId, Owner};
+use quorate_protocol::message::{Message, Question};
+use quorate_protocol::request::Origin;
+
+/// The maximum `slowlog-max-len`.
+/// At the bound: `CONFIG SET` rejects larger values; the oldest entries are dropped.
+pub(crate) const SLOW_COMMANDS_MAX: usize = 100_000;
+
+/// The default entry count of GET.
+const SHOWN: usize = 10;
+
+/// The address shown for a client of another node.
+const ELSEWHERE: &str = "?:0";
+
+const ADMIN: u32 = flag::LOADING | flag::STALE | flag::ADMIN;
+
+pub(crate) const SLOWLOG: ServerSpec =
+    container("slowlog", SUBS, |worker, conn, args| run_sub(worker, conn, &SLOWLOG, args))
+        .doc("", "Slow commands.");
+
+const SUBS: &[ServerSpec] = &[
+    GET,
+    Spec::help(help),
+    command("len", 2, ADMIN, |worker, conn, _| ask(worker, conn, &Question::SlowLogLen))
+        .doc("", "Counts the entries of the slow log."),
+    command("reset", 2, ADMIN, |worker, conn, _| ask(worker, conn, &Question::ForgetSlow))
+        .doc("", "Empties the slow log."),
+];
+
+const GET: ServerSpec =
+    command("get", -2, ADMIN, get).doc("[count]", "Shows the newest entries of the slow log.");
+
+fn get(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
+    let count = match &args[2..] {
+        [] => SHOWN,
+        [count] => match integer(count) {
+            Some(-1) => usize::MAX,
+            Some(count) if count >= 0 => count as usize,
+            _ => return conn.error("ERR count should be greater than or equal to -1"),
+        },
+        _ => return conn.error(&wrong_subcommand("SLOWLOG", args[1])),
+    };
+    ask(worker, conn, &Question::SlowLog(count));
+}
+
+/// Sends a slow command to the log of its client's worker.
+#[cold]
+pub fn log_slow(worker: &mut WorkerState, mut slow: SlowCommand, caller: Option<Caller>) {
+    slow.at = worker.cx.turn.latest.wall / 1_000;
+    let client = match caller {
+        Some(Caller::Client(worker_id, conn)) => Some((worker_id, conn)),
+        Some(Caller::Owner(Owner::Conn(conn))) => Some((worker.cx.id, conn)),
+        Some(Caller::Owner(Owner::Job(job))) => {
+            match worker.executor.jobs.by_id.get(&job).map(|job| job.origin) {
+                Some(Origin::Remote { worker: worker_id, conn, .. }) => Some((worker_id, conn)),
+                _ => None,
+            }
+        }
+        None => None,
+    };
+    match client {
+        Some((worker_id, conn)) if worker_id != worker.cx.id => {
+            worker.cx.turn.send(worker_id, Message::Slow { conn, command: Box::new(slow) });
+        }
+        here => keep_slow(worker, here.map(|(_, conn)| conn), slow),
+    }
+}
+
+/// Logs a slow command of a local client, or of another node's.
+pub fn keep_slow(worker: &mut WorkerState, conn: Option<ConnId>, mut slow: SlowCommand) {
+    slow.peer = ELSEWHERE.into();
+    if let Some(client) = conn.and_then(|conn| worker.sessions.clients.connected.get(&conn)) {
+        (slow.peer, slow.name) = (client.conn.peer.clone(), client.conn.name.clone());
+    }
+    let cx = &mut worker.cx;
+    cx.metrics.slow_log.push(slow, (cx.id, cx.config.workers), cx.settings.slowlog_max_len);
+}
+
+/// Replies to GET with the newest entries of all workers.
+pub(crate) fn write(conn: &mut Conn, mut all: Vec<SlowCommand>, count: usize) {
+    all.sort_unstable_by_key(|slow| std::cmp::Reverse((slow.at, slow.id)));
+    all.truncate(count);
+    let mut reply = conn.reply();
+    reply.array(all.len());
+    for slow in all {
+        reply.array(6);
+        reply.int(slow.id as i64);
+        reply.int(slow.at as i64);
+        reply.int(slow.us as i64);
+        reply.array(slow.args.len());
+        slow.args.iter().for_each(|arg| reply.bulk(arg));
+        reply.bulk(slow.peer.as_bytes());
+        reply.bulk(&slow.name);
+    }
+}
+
+fn help(_: &mut WorkerState, conn: &mut Conn, _: &[&[u8]]) {
+    crate::commands::help(
+        &mut conn.reply(),
+        "SLOWLOG",
+        &[
+            (
+                "GET [<count>]",
+                "Show the newest entries (default: 10): id, time, microseconds, arguments, \
+                 client address and name.",
+            ),
+            ("LEN", "Count the entries of the slow log."),
+            ("RESET", "Empty the slow log."),
+        ],
+    );
+}

@@ -1,0 +1,204 @@
+//! Commands that cover the clients or scripts of all nodes.
+//!
+//! The client's worker asks the first worker of each reachable node, which involves the others if
+//! necessary. A node that was unreachable gets the loaded scripts when its link returns.
+
+use crate::commands::ask::answer_to;
+use crate::layers::WorkerState;
+use quorate_base::Millis;
+use quorate_base::ids::NodeId;
+use quorate_cluster::Feature;
+use quorate_node_session::clients::interruptions::{Asker, Inquirer};
+use quorate_node_session::clients::replies::on_reply;
+use quorate_node_session::conn::Conn;
+use quorate_protocol::ids::{ConnId, ReplyId, WorkerId};
+use quorate_protocol::message::{Answer, ClientFilter, Message, Question};
+use quorate_protocol::peer::Address;
+use quorate_protocol::peer::inquiry::{
+    FLUSH, InquiryMessage, KILL, LIST, LOAD, OFFER, RECEIVERS, SHARD_RECEIVERS, WANT,
+};
+use quorate_protocol::peer::message::PeerMessage;
+use quorate_protocol::request::Args;
+use quorate_resp::{Proto, Reply};
+use std::collections::BTreeMap;
+
+/// How long other nodes have to answer about their clients or scripts.
+/// At the bound: the reply covers those that did.
+const INQUIRY_MS: Millis = 1_000;
+
+/// The inquiries of one worker, by ticket.
+#[derive(Debug, Default)]
+pub struct Inquiries {
+    running: BTreeMap<u64, Inquiry>,
+    last: u64,
+}
+
+#[derive(Debug)]
+pub(crate) struct Inquiry {
+    conn: ConnId,
+    reply_id: ReplyId,
+    proto: Proto,
+    total: Total,
+    /// The nodes that have not finished, and how many of their workers have.
+    missing: BTreeMap<NodeId, WorkerId>,
+    until: Millis,
+}
+
+/// The reply so far.
+#[derive(Debug)]
+pub(crate) enum Total {
+    Count(u64),
+    /// The old form of `CLIENT KILL`.
+    Found(u64),
+    Lines(String),
+    Digest(String),
+    Ok,
+}
+
+impl Inquiries {
+    pub fn deadline(&self) -> Option<Millis> {
+        self.running.first_key_value().map(|(_, it)| it.until)
+    }
+}
+
+impl Total {
+    fn write(&self, mut reply: Reply<'_>) {
+        match self {
+            Self::Count(count) => reply.int(*count as i64),
+            Self::Found(0) => reply.error(b"ERR No such client"),
+            Self::Found(_) | Self::Ok => reply.ok(),
+            Self::Lines(text) => reply.verbatim("txt", text),
+            Self::Digest(sha) => reply.bulk(sha.as_bytes()),
+        }
+    }
+}
+
+/// Replies with this node's `total`, after adding the other nodes if the question covers them. A
+/// transaction cannot wait for them.
+pub(crate) fn reply(worker: &mut WorkerState, conn: &mut Conn, words: &[&[u8]], total: Total) {
+    let changes = [LOAD, FLUSH, KILL].contains(&words[0]);
+    let covers_all =
+        worker.sessions.clients.settings.covers_all_nodes || [LOAD, FLUSH].contains(&words[0]);
+    if !covers_all || conn.in_exec && !changes {
+        return total.write(conn.reply());
+    }
+    let (links, map) = (&worker.cx.links, worker.cx.topology.cluster_map());
+    let nodes = links
+        .reachable()
+        .filter(|node| links.supports(*node, Feature::Listings, map) != Some(false));
+    let missing = BTreeMap::from_iter(nodes.map(|node| (node, 0)));
+    worker.admin.inquiries.last += 1;
+    let ticket = worker.admin.inquiries.last;
+    missing.keys().for_each(|node| ask(worker, *node, ticket, words));
+    if missing.is_empty() || conn.in_exec {
+        return total.write(conn.reply());
+    }
+    let reply_id = conn.output.reserve(words.iter().map(|word| word.len()).sum());
+    let until = worker.cx.turn.now.mono + INQUIRY_MS;
+    let inquiry = Inquiry { conn: conn.id, reply_id, proto: conn.proto, total, missing, until };
+    worker.admin.inquiries.running.insert(ticket, inquiry);
+}
+
+/// Offers the loaded scripts to a node that may have restarted.
+pub fn on_peer_up(worker: &mut WorkerState, node: NodeId) {
+    let digests = Vec::from_iter(worker.executor.scripts.loaded().map(|(sha, _)| sha.to_owned()));
+    if worker.cx.id == 0 && !digests.is_empty() {
+        let words = [OFFER].into_iter().chain(digests.iter().map(String::as_bytes));
+        ask(worker, node, 0, &Vec::from_iter(words));
+    }
+}
+
+pub fn on_peer_down(worker: &mut WorkerState, node: NodeId) {
+    worker.admin.inquiries.running.values_mut().for_each(|it| _ = it.missing.remove(&node));
+    tick(worker);
+}
+
+/// Ends the inquiries that are complete or late.
+pub fn tick(worker: &mut WorkerState) {
+    let (now, running) = (worker.cx.turn.now.mono, &worker.admin.inquiries.running);
+    let over = running.iter().filter(|(_, it)| it.missing.is_empty() || it.until <= now);
+    Vec::from_iter(over.map(|it| *it.0)).into_iter().for_each(|ticket| finish(worker, ticket));
+}
+
+pub fn on_message(worker: &mut WorkerState, from: NodeId, message: InquiryMessage) {
+    match message {
+        InquiryMessage::Ask { ticket, worker: asker, ref words } => {
+            let (words, inquirer) =
+                (words.slices(), Inquirer { node: from, worker: asker, ticket });
+            let Some(question) = question(&words) else {
+                let count = answer_for_node(worker, from, &words);
+                return inquirer.answer(&mut worker.cx.links, 1, Answer::Count(count));
+            };
+            if worker.cx.id == 0 {
+                worker.cx.turn.broadcast(&worker.cx.topology, &|| {
+                    Message::Inquiry(from, Box::new(message.clone()))
+                });
+            }
+            answer_to(worker, Asker::Node(inquirer), &question);
+        }
+        InquiryMessage::Answer { ticket, of, count, text } => {
+            let Some(inquiry) = worker.admin.inquiries.running.get_mut(&ticket) else { return };
+            let Some(answered) = inquiry.missing.remove(&from) else { return };
+            inquiry.missing.extend((answered + 1 < of).then_some((from, answered + 1)));
+            match &mut inquiry.total {
+                Total::Count(sum) | Total::Found(sum) => *sum = sum.saturating_add(count),
+                Total::Lines(lines) => *lines += &String::from_utf8_lossy(&text),
+                Total::Digest(_) | Total::Ok => {}
+            }
+            if inquiry.missing.is_empty() {
+                finish(worker, ticket);
+            }
+        }
+    }
+}
+
+/// Returns the question, if it is one for every worker.
+fn question(words: &[&[u8]]) -> Option<Question> {
+    Some(match *words {
+        [LIST, filter] => Question::ClientList(ClientFilter::decode(filter)?),
+        [KILL, filter] => Question::ClientKill(ClientFilter::decode(filter)?, false),
+        [LOAD, body] => Question::KeepScript(body.to_vec()),
+        [FLUSH] => Question::FlushScripts,
+        _ => return None,
+    })
+}
+
+fn answer_for_node(worker: &mut WorkerState, from: NodeId, words: &[&[u8]]) -> u64 {
+    let loaded = |worker: &WorkerState| {
+        BTreeMap::from_iter(
+            worker.executor.scripts.loaded().map(|(sha, body)| (Vec::from(sha), body.clone())),
+        )
+    };
+    match *words {
+        [kind @ (RECEIVERS | SHARD_RECEIVERS), channel] => {
+            return worker.sessions.notifications.pubsub.receivers(kind == SHARD_RECEIVERS, channel)
+                as u64;
+        }
+        [OFFER, ref digests @ ..] => {
+            let own = loaded(worker);
+            let lacking = digests.iter().copied().filter(|sha| !own.contains_key(*sha));
+            ask(worker, from, 0, &Vec::from_iter([WANT].into_iter().chain(lacking)));
+        }
+        [WANT, ref digests @ ..] => {
+            let mut own = loaded(worker);
+            digests
+                .iter()
+                .filter_map(|sha| own.remove(*sha))
+                .for_each(|body| ask(worker, from, 0, &[LOAD, &body]));
+        }
+        _ => {}
+    }
+    0
+}
+
+fn ask(worker: &mut WorkerState, node: NodeId, ticket: u64, words: &[&[u8]]) {
+    let message = InquiryMessage::Ask { ticket, worker: worker.cx.id, words: Args::new(words) };
+    worker.cx.links.post_in_order(node, Address::Worker(0), PeerMessage::Inquiry(message));
+}
+
+fn finish(worker: &mut WorkerState, ticket: u64) {
+    let Some(inquiry) = worker.admin.inquiries.running.remove(&ticket) else { return };
+    let mut out = Vec::new();
+    inquiry.total.write(Reply::new(&mut out, inquiry.proto));
+    on_reply(worker, inquiry.conn, inquiry.reply_id, out);
+}

@@ -1,0 +1,58 @@
+//! Passes the control layer's events to the layers above it.
+
+use crate::commands::byzantine;
+use crate::layers::{AllLayers, WorkerState};
+use quorate_cluster::ClusterMap;
+use quorate_data::watchers::Changes;
+use quorate_node_control::host::ControlHost;
+use quorate_node_control::rollout::Sequel;
+use quorate_node_router::transactions::recovery::settle_after_definitions;
+use quorate_node_session::clients::replies::on_reply;
+use quorate_node_session::databases::handler::{follow_numbers, tick_databases};
+use quorate_node_session::definitions::{follow_map_functions, reply_to_change};
+use quorate_node_session::notify::tracking::handler::on_changes;
+use quorate_node_session::users::handler;
+
+impl ControlHost for AllLayers {
+    fn on_cluster_check(worker: &mut WorkerState) {
+        tick_databases(worker);
+        byzantine::tick(worker);
+        handler::tick(worker);
+    }
+
+    fn on_map_received(worker: &mut WorkerState, map: &ClusterMap) {
+        worker.sessions.clients.byzantine.follow(map);
+        follow_map_functions(worker, &map.functions);
+    }
+
+    fn on_keys_moved(worker: &mut WorkerState) {
+        for client in worker.sessions.clients.connected.values_mut() {
+            // The next command must not overtake one that took the old route.
+            client.conn.wait_for_all();
+        }
+    }
+
+    fn on_map_applied(worker: &mut WorkerState, has_new_level: bool) {
+        if has_new_level {
+            follow_numbers(worker, worker.cx.databases.numbers);
+        }
+        tick_databases(worker);
+    }
+
+    fn on_space_restricted(worker: &mut WorkerState) {
+        // Client-side caches get no further invalidations of the space's keys here.
+        on_changes(worker, Changes { all: true, ..Changes::default() });
+    }
+
+    fn on_rolled_out(worker: &mut WorkerState, sequel: Sequel) {
+        match sequel {
+            Sequel::Change(conn, reply_id, answer) => {
+                reply_to_change(worker, conn, reply_id, &answer)
+            }
+            Sequel::Swapped(conn, reply_id) => {
+                on_reply(worker, conn, reply_id, b"+OK\r\n".to_vec())
+            }
+            Sequel::Settle(id) => settle_after_definitions(worker, id),
+        }
+    }
+}

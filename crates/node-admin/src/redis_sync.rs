@@ -1,0 +1,168 @@
+//! Follows a Redis server, and takes the consistent cut for an RDB file.
+
+use crate::commands::client::unblock_clients;
+use crate::layers::WorkerState;
+use quorate_base::ShardId;
+use quorate_base::ids::NodeId;
+use quorate_cluster::Feature;
+use quorate_cluster::definitions::{Authority, Server};
+use quorate_cluster::status::FollowingStatus;
+use quorate_node_context::redis_sync::RedisSync;
+use quorate_node_context::rights::Access;
+use quorate_node_executor::jobs::Work;
+use quorate_node_executor::jobs::acquire::start;
+use quorate_node_replica::handlers::maintainer;
+use quorate_protocol::event::Effect;
+use quorate_protocol::ids::ConnId;
+use quorate_protocol::message::Message;
+use quorate_protocol::peer::Address;
+use quorate_protocol::peer::message::PeerMessage;
+use quorate_protocol::redis_sync::{SaveFacts, SourceFacts};
+use quorate_protocol::request::Origin;
+use quorate_resp::Proto;
+
+/// Marks a connection as the runtime's own.
+pub fn on_trusted(worker: &mut WorkerState, id: ConnId) {
+    if let Some(client) = worker.sessions.clients.connected.get_mut(&id) {
+        (client.conn.is_trusted, client.conn.access) = (true, Access::Free);
+    }
+}
+
+/// Handles the runtime's report on the source; `None` means that it stopped following.
+pub fn on_following(worker: &mut WorkerState, source: Option<Box<SourceFacts>>) {
+    worker.cx.redis_sync.is_followed_here = source.is_some();
+    if !worker.cx.topology.in_cluster() {
+        return set_source(worker, source);
+    }
+    // Whether the cluster follows is a setting.
+    on_source(worker, worker.cx.links.node, &source.unwrap_or_default());
+    let linked: Vec<NodeId> = worker.cx.links.reachable().collect();
+    linked.into_iter().for_each(|node| send_source(worker, node));
+}
+
+/// Sends the source's state to a peer, if this node holds the connection.
+pub fn send_source(worker: &mut WorkerState, node: NodeId) {
+    let server = worker.cx.redis_sync.authority.server.as_ref();
+    let is_here = server.is_some_and(|server| server.node == worker.cx.links.node);
+    if let (0, true, Some(facts)) = (worker.cx.id, is_here, &worker.cx.redis_sync.source) {
+        let mut facts = facts.clone();
+        if !worker.cx.topology.has(Feature::RedisSourceDetails) {
+            // The closest that the older message has: it also makes REPLICAOF NO ONE refuse.
+            facts.is_syncing |= !std::mem::take(&mut facts.incomplete).is_empty();
+            facts.primaries.clear();
+        }
+        worker.cx.links.post(node, Address::Worker(0), &PeerMessage::Source(facts));
+    }
+}
+
+/// Passes a peer's report on the source to all workers.
+pub fn on_source_of_node(worker: &mut WorkerState, node: NodeId, facts: &SourceFacts) {
+    worker
+        .cx
+        .turn
+        .broadcast(&worker.cx.topology, &|| Message::Source(node, Box::new(facts.clone())));
+    on_source(worker, node, facts);
+}
+
+/// Records the source's state, if `node` holds the cluster's connection to it.
+pub fn on_source(worker: &mut WorkerState, node: NodeId, facts: &SourceFacts) {
+    let server = worker.cx.redis_sync.authority.server.as_ref();
+    if let Some(Server { host, port, .. }) = server.filter(|server| server.node == node) {
+        let (host, port) = (host.clone(), *port);
+        let mut facts = SourceFacts { host, port, ..facts.clone() };
+        // Missing data stays missing when that node is unreachable or has restarted.
+        let is_blank = facts.id.is_empty() && !facts.is_up && facts.missing().is_none();
+        if let Some(last) = worker.cx.redis_sync.source.take().filter(|_| is_blank) {
+            (facts.left_out, facts.incomplete) = (last.left_out, last.incomplete);
+        }
+        worker.cx.redis_sync.source = Some(Box::new(facts));
+    }
+}
+
+/// Applies a change of the server that the cluster follows.
+pub(crate) fn follow_authority(worker: &mut WorkerState, authority: Authority) {
+    if authority.number <= worker.cx.redis_sync.authority.number {
+        return;
+    }
+    set_source(worker, authority.server.as_ref().map(facts_of));
+    let is_here = |authority: &Authority| {
+        authority.server.as_ref().is_some_and(|server| server.node == worker.cx.links.node)
+    };
+    if worker.cx.id == 0 && is_here(&worker.cx.redis_sync.authority) && !is_here(&authority) {
+        worker.cx.turn.effects.push(Effect::Unfollow);
+    }
+    worker.cx.redis_sync.authority = authority;
+    if let (0, false, Some(server)) = (
+        worker.cx.id,
+        worker.cx.redis_sync.is_followed_here,
+        &worker.cx.redis_sync.authority.server,
+    ) && server.node == worker.cx.links.node
+    {
+        let why = "this node has restarted and no longer follows";
+        worker.cx.turn.effects.push(Effect::Notice(ended(why, server)));
+    }
+}
+
+/// Handles a lost link to a node, which may have held the connection to the source.
+pub fn on_follower_gone(worker: &mut WorkerState, node: NodeId) {
+    let server = worker.cx.redis_sync.authority.server.as_ref();
+    if let (0, Some(server)) = (worker.cx.id, server.filter(|server| server.node == node)) {
+        let why = format!("node {node} is unreachable, and it held the cluster's connection to");
+        worker.cx.turn.effects.push(Effect::Notice(ended(&why, server)));
+    }
+    on_source(worker, node, &SourceFacts::default());
+}
+
+pub(crate) fn following_status(worker: &WorkerState) -> Option<FollowingStatus> {
+    let RedisSync { source, authority, is_followed_here, .. } = &worker.cx.redis_sync;
+    let SourceFacts { host, port, .. } = &**source.as_ref()?;
+    let node = authority.server.as_ref().map_or(0, |server| server.node);
+    let ended = node != 0 && node == worker.cx.links.node && !is_followed_here;
+    Some(FollowingStatus { host: host.clone(), port: *port, node, ended })
+}
+
+/// Sets the source. Following suspends local expiry and unblocks waiting clients, which would
+/// otherwise consume replicated data.
+fn set_source(worker: &mut WorkerState, source: Option<Box<SourceFacts>>) {
+    let (follows, followed) = (source.is_some(), worker.cx.redis_sync.source.is_some());
+    worker.cx.redis_sync.source = source;
+    if follows != followed {
+        worker.replicas.shards.db.keep_expired(follows);
+    }
+    if follows && !followed {
+        unblock_clients(worker);
+    }
+}
+
+pub fn on_saving(worker: &mut WorkerState, facts: SaveFacts) {
+    worker.cx.redis_sync.save = facts;
+}
+
+/// Starts or ends a cut. Worker 0 takes it.
+pub fn on_cut(worker: &mut WorkerState, on: bool) {
+    worker.cx.redis_sync.cuts = on;
+    if !on {
+        maintainer(worker).flush_more();
+    } else if worker.cx.id == 0 && worker.cx.topology.in_cluster() {
+        worker.cx.turn.effects.push(Effect::CutByBackup);
+    } else if worker.cx.id == 0 {
+        let shards: Vec<ShardId> = worker.replicas.shards.db.map().user_shards().collect();
+        let job =
+            worker.executor.jobs.new_job(Origin::Runtime(0), Proto::Resp2, Work::Cut, &shards);
+        start(worker, job);
+    }
+}
+
+/// Formats the notice that replication from the source has stopped.
+fn ended(why: &str, Server { host, port, .. }: &Server) -> String {
+    format!(
+        "{why} {host}:{port}: clients cannot write; resync with REPLICAOF {host} {port} \
+         REPLACE, or stop following with REPLICAOF NO ONE"
+    )
+}
+
+/// Returns the state of a source that is not connected.
+fn facts_of(server: &Server) -> Box<SourceFacts> {
+    let Server { host, port, .. } = server;
+    Box::new(SourceFacts { host: host.clone(), port: *port, ..SourceFacts::default() })
+}

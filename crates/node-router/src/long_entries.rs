@@ -1,0 +1,43 @@
+//! Tells gateways and peers that a long entry is making progress, so that their timeouts wait.
+
+use crate::host::HasRouter;
+use crate::router::LongEntry;
+use quorate_base::{Millis, ShardId};
+use quorate_node_context::links::VERY_LONG_BYTES;
+use quorate_node_context::stack::Stack;
+use quorate_protocol::peer::Address;
+use quorate_protocol::peer::message::PeerMessage;
+
+/// Reports the progress of a long entry to the shard's gateways.
+pub fn report_long_entry(worker: &mut Stack<impl HasRouter>, shard: ShardId) {
+    let log = &worker.replicas.shards[shard].log;
+    let Some(index) = log.long_entry() else { return };
+    let (now, leads) = (worker.cx.turn.now.mono, log.is_leader());
+    let progress = &mut worker.router.shards[shard].long_entry;
+    if index == progress.index {
+        // No progress, perhaps because of a hung disk: let the timeouts run.
+        return;
+    }
+    let is_due = now >= progress.at + REPORT_INTERVAL_MS;
+    if is_due {
+        *progress = LongEntry { index, at: now };
+    }
+    warn_of_long_work(worker, VERY_LONG_BYTES + 1);
+    if !is_due || !leads {
+        return;
+    }
+    worker.router.shards[shard].gateway.goes_on(now);
+    for &node in worker.executor.shards[shard].rounds.keys() {
+        worker.cx.links.post(node, Address::Shard(shard), &PeerMessage::GoesOn);
+    }
+}
+
+/// Warns peers if processing `bytes` of input may stall this worker.
+pub fn warn_of_long_work(worker: &mut Stack<impl HasRouter>, bytes: usize) {
+    let led = worker.replicas.shards.iter().filter(|local| local.log.is_leader());
+    let led = led.map(|local| Address::Shard(local.id));
+    worker.cx.links.warn_of_long_work(worker.cx.turn.now.mono, bytes, led);
+}
+
+/// How often gateways are notified of a long entry's progress.
+const REPORT_INTERVAL_MS: Millis = 500;

@@ -1,0 +1,186 @@
+//! The clients of one worker, and the queues and limits that they share.
+
+pub mod departure;
+pub mod description;
+pub mod input;
+pub mod interruptions;
+pub mod lifecycle;
+pub mod long_input;
+pub mod memory;
+pub mod monitors;
+pub mod replies;
+pub mod settings;
+pub mod sweep;
+pub mod timed;
+pub mod unread;
+
+use crate::byzantine;
+use crate::clients::interruptions::{Asker, Interrupted, Interruptions};
+use crate::clients::long_input::LongInput;
+use crate::clients::memory::ClientMemory;
+use crate::clients::settings::ClientSettings;
+use crate::clients::unread::Unread;
+use crate::conn::{Client, Conn, Parked};
+use crate::users::denials::DenialLog;
+use quorate_base::Millis;
+use quorate_cluster::config::Config;
+use quorate_protocol::ids::{ConnId, WorkerId};
+use quorate_protocol::message::Answer;
+use quorate_protocol::request::Args;
+use rustc_hash::FxBuildHasher;
+use std::collections::HashMap;
+
+/// All client connections of a worker.
+pub struct Clients {
+    /// The node assigns the ids, so a cheap hash is safe. A client is taken out while it executes.
+    pub connected: HashMap<ConnId, Box<Client>, FxBuildHasher>,
+    /// Clients whose next command may execute now.
+    pub resumed: Vec<ConnId>,
+    /// Clients with output to send at the end of the turn.
+    pub active: Vec<ConnId>,
+    /// The `CLIENT PAUSE` in effect.
+    pub pause: Option<Pause>,
+    /// Clients that wait for a pause or for backpressure to end, in order of arrival.
+    pub(crate) held: Vec<ConnId>,
+    /// The `MONITOR` clients of all workers of this node.
+    pub monitors: Vec<(WorkerId, ConnId)>,
+
+    pub interruptions: Interruptions,
+    pub long_input: LongInput,
+    pub unread: Unread,
+    pub memory: ClientMemory,
+    pub denials: DenialLog,
+    pub settings: ClientSettings,
+    /// When to look for idle clients, and for blocked ones whose database was swapped.
+    pub sweep_at: Option<Millis>,
+    /// The address that `+switch-master` last named.
+    pub master: Option<(String, u16)>,
+    pub byzantine: byzantine::spaces::Spaces,
+}
+
+impl Clients {
+    pub(crate) fn new(worker: WorkerId, config: &Config) -> Self {
+        Self {
+            connected: HashMap::default(),
+            resumed: Vec::new(),
+            active: Vec::new(),
+            pause: None,
+            held: Vec::new(),
+            monitors: Vec::new(),
+
+            interruptions: Interruptions::default(),
+            long_input: LongInput::default(),
+            unread: Unread::new(config),
+            memory: ClientMemory::new(worker, config),
+            denials: DenialLog::default(),
+            settings: ClientSettings::new(&Default::default()),
+            sweep_at: (config.idle_timeout_s > 0).then_some(0),
+            master: None,
+            byzantine: Default::default(),
+        }
+    }
+
+    pub fn check_invariants(&self) {
+        let is_forgotten = |conn: &Conn| conn.active && !self.active.contains(&conn.id);
+        let has_forgotten = self.connected.values().any(|client| is_forgotten(&client.conn));
+        assert!(!has_forgotten, "a client's output will never be sent");
+    }
+
+    /// Whether an interrupted command has yet to end.
+    pub fn is_pending(&self, command: Interrupted) -> bool {
+        self.connected.get(&command.client).is_some_and(|it| it.conn.is_ending(command.command))
+    }
+
+    #[inline]
+    pub fn interruption_deadline(&self, now: Millis) -> Option<Millis> {
+        self.interruptions.deadline(now, |command| self.is_pending(command))
+    }
+
+    /// Removes the answers whose interrupted commands have ended, or are late.
+    pub fn take_due_answers(&mut self, now: Millis) -> Vec<(Asker, Answer)> {
+        let mut interruptions = std::mem::take(&mut self.interruptions);
+        let due = interruptions.take_due(now, |command| self.is_pending(command));
+        self.interruptions = interruptions;
+        due
+    }
+
+    /// Whether `conn` is told only this node's share of keys and subscribers.
+    pub(crate) fn splits_answers(&self, conn: &Conn) -> bool {
+        conn.splits_answers.unwrap_or(self.settings.splits_answers && !conn.is_trusted)
+    }
+
+    /// Marks a client as having something to send.
+    #[inline]
+    pub(crate) fn activate(&mut self, id: ConnId) {
+        if let Some(client) = self.connected.get_mut(&id)
+            && !client.conn.active
+        {
+            client.conn.active = true;
+            self.active.push(id);
+        }
+    }
+
+    /// Holds a client's command until the pause ends.
+    pub(crate) fn hold(&mut self, conn: &mut Conn, args: &[&[u8]]) {
+        conn.held = Some(Args::new(args));
+        conn.parked = Some(Parked::Paused);
+        self.held.push(conn.id);
+    }
+
+    /// Ends the pause and resumes the held clients.
+    pub fn end_pause(&mut self) {
+        self.pause = None;
+        // `resumed` is taken from its end.
+        for id in std::mem::take(&mut self.held).into_iter().rev() {
+            if let Some(client) = self.connected.get_mut(&id)
+                && client.conn.parked == Some(Parked::Paused)
+            {
+                client.conn.parked = None;
+                self.resumed.push(id);
+            }
+        }
+    }
+
+    /// Makes held clients retry their commands, without ending the pause.
+    pub fn release_held(&mut self) {
+        if let Some(pause) = self.pause {
+            self.end_pause();
+            self.pause = Some(pause);
+        } else {
+            self.end_pause();
+        }
+    }
+
+    /// How many clients wait for the end of the pause.
+    pub fn paused_clients(&self) -> u64 {
+        let waits = |id: &&ConnId| {
+            self.connected.get(id).is_some_and(|client| client.conn.parked == Some(Parked::Paused))
+        };
+        self.held.iter().filter(waits).count() as u64
+    }
+}
+
+/// A `CLIENT PAUSE`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Pause {
+    /// By the wall clock.
+    pub since: Millis,
+    pub until: Millis,
+    /// All commands wait, not only those that may write.
+    pub all: bool,
+}
+
+impl Pause {
+    /// An indefinite pause, used while a standalone node becomes part of a cluster.
+    pub fn own(since: Millis) -> Self {
+        Self { since, until: Millis::MAX, all: true }
+    }
+
+    pub fn is_own(self) -> bool {
+        self.until == Millis::MAX
+    }
+}
+
+/// Client connections, as in Redis' default; enforced by the runtime.
+/// At the bound: rejected with `ERR max number of clients reached`.
+pub const CLIENTS_MAX: usize = 10_000;

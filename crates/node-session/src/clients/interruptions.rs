@@ -1,0 +1,122 @@
+//! Clients that are being killed or unblocked, and the answers that wait for them.
+//!
+//! A pop can wait at another worker or node, which learns of a cancellation later. An element that it
+//! has taken must reach its client, and one that is pushed after the answer must stay in its list.
+
+use quorate_base::Millis;
+use quorate_base::ids::NodeId;
+use quorate_node_context::links::Links;
+use quorate_protocol::ids::{ConnId, JobId, WorkerId};
+use quorate_protocol::message::Answer;
+use quorate_protocol::peer::Address;
+use quorate_protocol::peer::inquiry::InquiryMessage;
+use quorate_protocol::peer::message::PeerMessage;
+use std::collections::VecDeque;
+
+/// How long the commands of a killed or unblocked client may take to end; less than another node waits.
+/// At the bound: a killed client is disconnected, and `CLIENT KILL` or `CLIENT UNBLOCK` replies.
+const INTERRUPTION_MS: Millis = 900;
+
+/// The worker of another node that has asked.
+#[derive(Clone, Copy, Debug)]
+pub struct Inquirer {
+    pub node: NodeId,
+    pub worker: WorkerId,
+    /// 0 if it wants no answer.
+    pub ticket: u64,
+}
+
+/// Where an answer goes.
+#[derive(Clone, Copy, Debug)]
+pub enum Asker {
+    /// A job of a worker of this node.
+    Job(WorkerId, JobId),
+    /// An inquiry of another node.
+    Node(Inquirer),
+}
+
+/// A client's command that has been told to end.
+#[derive(Clone, Copy, Debug)]
+pub struct Interrupted {
+    pub client: ConnId,
+    /// Its number among the client's commands.
+    pub command: u64,
+}
+
+/// An answer, and the commands that it waits for.
+#[derive(Debug)]
+struct DelayedAnswer {
+    asker: Asker,
+    answer: Answer,
+    commands: Vec<Interrupted>,
+    until: Millis,
+}
+
+impl DelayedAnswer {
+    fn due_at(&self, now: Millis, is_pending: impl Fn(Interrupted) -> bool) -> Millis {
+        if self.commands.iter().copied().any(is_pending) { self.until } else { now }
+    }
+}
+
+/// The interruptions of one worker's clients.
+#[derive(Debug, Default)]
+pub struct Interruptions {
+    delayed: Vec<DelayedAnswer>,
+    /// When to disconnect each killed client at the latest, in that order.
+    killed: VecDeque<(Millis, ConnId)>,
+}
+
+impl Interruptions {
+    pub(crate) fn on_killed(&mut self, now: Millis, client: ConnId) {
+        self.killed.push_back((now + INTERRUPTION_MS, client));
+    }
+
+    pub fn delay(&mut self, now: Millis, asker: Asker, answer: Answer, commands: Vec<Interrupted>) {
+        self.delayed.push(DelayedAnswer { asker, answer, commands, until: now + INTERRUPTION_MS });
+    }
+
+    #[inline]
+    pub(crate) fn deadline(
+        &self,
+        now: Millis,
+        is_pending: impl Fn(Interrupted) -> bool,
+    ) -> Option<Millis> {
+        let answers = self.delayed.iter().map(|delayed| delayed.due_at(now, &is_pending));
+        answers.chain(self.killed.front().map(|(until, _)| *until)).min()
+    }
+
+    /// Returns a killed client whose time is up. It may have been disconnected already.
+    pub fn pop_overdue(&mut self, now: Millis) -> Option<ConnId> {
+        self.killed.pop_front_if(|(until, _)| *until <= now).map(|(_, client)| client)
+    }
+
+    pub(crate) fn take_due(
+        &mut self,
+        now: Millis,
+        is_pending: impl Fn(Interrupted) -> bool,
+    ) -> Vec<(Asker, Answer)> {
+        let due = self.delayed.extract_if(.., |delayed| delayed.due_at(now, &is_pending) <= now);
+        due.map(|delayed| (delayed.asker, delayed.answer)).collect()
+    }
+}
+
+impl Inquirer {
+    /// Sends one of the `of` answers of this node.
+    pub fn answer(self, links: &mut Links, of: WorkerId, answer: Answer) {
+        let (count, text) = match answer {
+            Answer::Lines(lines) => {
+                (0, String::from_iter(lines.into_iter().map(|it| it.1 + "\n")).into())
+            }
+            Answer::Count(count) => (count, Vec::new()),
+            _ => unreachable!("these questions yield lines or a count"),
+        };
+        if self.ticket > 0 {
+            let answer = InquiryMessage::Answer { ticket: self.ticket, of, count, text };
+            links.post_in_order(
+                self.node,
+                Address::Worker(self.worker),
+                PeerMessage::Inquiry(answer),
+            );
+        }
+    }
+}

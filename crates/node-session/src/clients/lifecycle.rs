@@ -1,0 +1,76 @@
+//! Registers a client, returns it after its commands, and cleans up when it has left.
+
+use crate::clients::departure;
+use crate::clients::monitors::end_monitor;
+use crate::conn::{Client, Conn, Parked};
+use crate::handlers::{authenticator, notifier};
+use crate::host::{HasSessions, SessionHost};
+use crate::transaction::unwatch_all;
+use quorate_node_context::stack::Stack;
+use quorate_node_executor::jobs::blocked::cancel;
+use quorate_node_router::division::forget_client;
+use quorate_node_router::handlers::driver;
+use quorate_protocol::ids::ConnId;
+use quorate_protocol::message::Message;
+
+// --- clients -----------------------------------------------------------------------------
+
+pub fn on_connected(
+    worker: &mut Stack<impl HasSessions>,
+    conn: ConnId,
+    peer: String,
+    local: String,
+) {
+    worker.cx.metrics.stats.connections += 1;
+    let mut conn = Conn::new(conn, peer, local, worker.cx.turn.now.mono);
+    authenticator(worker).log_out(&mut conn);
+    conn.selected = worker.cx.databases.database(0);
+    let client = Client { decoder: quorate_resp::Decoder::new(), conn };
+    worker.sessions.clients.connected.insert(client.conn.id, Box::new(client));
+}
+
+/// Returns a client to the map after executing its commands, and updates its accounting.
+pub fn put_back(worker: &mut Stack<impl HasSessions>, mut client: Box<Client>) {
+    let conn = &mut client.conn;
+    notifier(worker).deliver_held_messages(conn);
+    worker.sessions.clients.memory.note(conn.charges());
+    worker.sessions.clients.unread.note(
+        conn,
+        worker.cx.turn.now.mono,
+        &mut worker.sessions.clients.resumed,
+    );
+    if !conn.active && (!conn.output.is_empty() || conn.parked == Some(Parked::Closing)) {
+        conn.active = true;
+        worker.sessions.clients.active.push(conn.id);
+    }
+    conn.timed.on_handled(&conn.output, conn.parked.is_some(), conn.last, conn.commands);
+    worker.sessions.clients.connected.insert(client.conn.id, client);
+}
+
+pub fn on_disconnected(worker: &mut Stack<impl SessionHost>, id: ConnId) {
+    let Some(mut client) = worker.sessions.clients.connected.remove(&id) else { return };
+    worker.sessions.clients.long_input.on_answered(id, 0);
+    let conn = &mut client.conn;
+    worker.sessions.clients.unread.forget(conn);
+    worker.sessions.clients.memory.forget(&conn.memory);
+    unwatch_all(worker, conn);
+    notifier(worker).unsubscribe_all(conn);
+    end_monitor(worker, conn);
+    notifier(worker).end_tracking(conn);
+    if let Some(Parked::Job(job)) = conn.parked {
+        cancel(worker, job);
+    }
+    departure::on_disconnected(worker, conn);
+    if worker.cx.topology.is_dynamic() {
+        // A migration may have rerouted its requests to any worker.
+        conn.forwarded = (0..worker.cx.config.workers).collect();
+    }
+    for worker_id in std::mem::take(&mut conn.forwarded) {
+        if worker_id == worker.cx.id {
+            forget_client(worker, worker_id, id);
+        } else {
+            worker.cx.turn.send(worker_id, Message::Gone { conn: id });
+        }
+    }
+    driver(worker).report_replied(id, None);
+}

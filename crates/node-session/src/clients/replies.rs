@@ -1,0 +1,130 @@
+//! Takes the replies to a client's commands, and sends those that may leave.
+
+use crate::clients::lifecycle::on_disconnected;
+use crate::clients::{departure, sweep};
+use crate::conn::Parked;
+use crate::definitions::on_functions_changed;
+use crate::host::{HasSessions, SessionHost};
+use crate::pipeline::ordered;
+use crate::routing::distributed::begin_deferred;
+use crate::routing::take_tokens;
+use crate::transaction::definition_changes;
+use crate::transaction::local_commands::run_local_commands;
+use quorate_node_context::stack::Stack;
+use quorate_node_executor::jobs::State;
+use quorate_node_router::handlers::driver;
+use quorate_node_router::transactions::resharded::handler::resume_resharded_after;
+use quorate_protocol::event::Effect;
+use quorate_protocol::ids::{ConnId, ReplyId};
+use quorate_protocol::message::Message;
+use quorate_protocol::peer::answer::{NewDefinitions, ShardAnswer};
+use quorate_protocol::request::Origin;
+
+pub fn on_backlog(worker: &mut Stack<impl HasSessions>, id: ConnId, bytes: usize) {
+    let Some(client) = worker.sessions.clients.connected.get_mut(&id) else { return };
+    let (conn, now) = (&mut client.conn, worker.cx.turn.now.mono);
+    if conn.unsent == 0 || bytes < conn.unsent {
+        conn.took = now;
+    }
+    conn.unsent = bytes;
+    worker.sessions.clients.unread.note(conn, now, &mut worker.sessions.clients.resumed);
+}
+
+pub fn send_replies(worker: &mut Stack<impl SessionHost>, now_us: u64) {
+    let mut replying = std::mem::take(&mut worker.executor.jobs.replying);
+    for id in replying.drain(..) {
+        let Some(job) = worker.executor.jobs.by_id.get_mut(&id) else { continue };
+        let (State::Replying, Some(output)) = (&job.state, &mut job.output) else { continue };
+        let committed = |shard| worker.replicas.shards.commit_index(shard);
+        let Some(bytes) = output.take_all(committed) else { continue };
+        let Origin::Remote { worker: worker_id, conn, reply_id } = job.origin else { continue };
+        let message = Box::new(Message::Reply { conn, reply_id, bytes });
+        worker.cx.turn.effects.push(Effect::Message { to: worker_id, message });
+        worker.executor.jobs.by_id.remove(&id);
+    }
+    worker.executor.jobs.replying = replying;
+    let mut active = std::mem::take(&mut worker.sessions.clients.active);
+    for id in active.drain(..) {
+        let Some(client) = worker.sessions.clients.connected.get_mut(&id) else { continue };
+        let conn = &mut client.conn;
+        conn.active = false;
+        let bytes = conn.output.take(|shard| worker.replicas.shards.commit_index(shard));
+        conn.timed.on_taken(
+            &conn.output,
+            conn.commands,
+            now_us,
+            &mut worker.cx.metrics.stats.latency,
+        );
+        if !bytes.is_empty() {
+            worker.sessions.clients.unread.note(
+                conn,
+                worker.cx.turn.now.mono,
+                &mut worker.sessions.clients.resumed,
+            );
+            worker.cx.metrics.stats.output_bytes += bytes.len() as u64;
+            worker.cx.turn.effects.push(Effect::Send { conn: id, bytes });
+        }
+        if conn.output.is_empty() {
+            worker.sessions.clients.long_input.on_answered(id, client.decoder.pending_bytes());
+        }
+        if conn.parked == Some(Parked::Closing) && conn.output.is_empty() {
+            worker.cx.turn.effects.push(Effect::Close { conn: id });
+            on_disconnected(worker, id);
+        }
+    }
+    active.append(&mut worker.sessions.clients.active);
+    worker.sessions.clients.active = active;
+}
+
+pub fn on_reply(
+    worker: &mut Stack<impl SessionHost>,
+    id: ConnId,
+    reply_id: ReplyId,
+    bytes: Vec<u8>,
+) {
+    if NewDefinitions::is_tagged(&bytes) {
+        return on_functions_changed(worker, id, reply_id, &bytes);
+    }
+    let bytes = run_local_commands(worker, id, reply_id, bytes);
+    let Some(client) = worker.sessions.clients.connected.get_mut(&id) else { return };
+    let conn = &mut client.conn;
+    if let Some(search) = conn.byzantine.take_search(reply_id) {
+        return crate::byzantine::search::on_page(worker, id, search, &bytes);
+    }
+    let bytes = match ShardAnswer::decode(&bytes) {
+        ShardAnswer::Tokens(tokens) => take_tokens(conn, tokens),
+        _ => definition_changes::on_reply(conn, reply_id, bytes, worker.cx.topology.in_cluster()),
+    };
+    conn.pipeline.on_reply(reply_id, &bytes);
+    let bytes = conn.pending_reads.on_reply(reply_id, bytes);
+    let was_executed = bytes.starts_with(b"*") && !bytes.starts_with(b"*-1");
+    let bytes = sweep::on_reply(conn, reply_id, bytes);
+    if departure::is_cancelled(conn, reply_id, &bytes) {
+        conn.parked = Some(Parked::Closing);
+        conn.output.fill(reply_id, Vec::new());
+    } else {
+        conn.output.fill(reply_id, bytes);
+    }
+    worker.sessions.clients.unread.note(
+        conn,
+        worker.cx.turn.now.mono,
+        &mut worker.sessions.clients.resumed,
+    );
+    if conn.is_parked_on(reply_id) {
+        conn.parked = None;
+        if let Some(selected) = conn.selecting.take().filter(|_| was_executed) {
+            conn.selected = selected;
+        }
+        worker.sessions.clients.resumed.push(id);
+    }
+    let (is_deferring, has_unsent) = (conn.deferred.is_some(), conn.pipeline.has_unsent());
+    worker.sessions.clients.activate(id);
+    if has_unsent {
+        ordered::advance(worker, id);
+    }
+    if is_deferring {
+        begin_deferred(worker, id);
+    }
+    driver(worker).report_replied(id, Some(reply_id));
+    resume_resharded_after(worker, id, reply_id);
+}

@@ -1,0 +1,97 @@
+//! Periodic passes over the clients: closes idle ones, and moves blocked ones after `SWAPDB`.
+
+use crate::conn::{Blocking, Conn, Parked};
+use crate::host::SessionHost;
+use quorate_base::Millis;
+use quorate_node_context::stack::Stack;
+use quorate_node_executor::jobs::State;
+use quorate_node_executor::jobs::blocked::cancel;
+use quorate_protocol::ids::{ConnId, ReplyId};
+use quorate_protocol::replies;
+use quorate_protocol::request::Args;
+
+const INTERVAL_MS: Millis = 250;
+
+pub fn tick(worker: &mut Stack<impl SessionHost>) {
+    let (now, timeout_ms) = (worker.cx.turn.now.mono, worker.cx.settings.idle_timeout_s * 1_000);
+    if worker.sessions.clients.sweep_at.take_if(|at| *at <= now).is_none() {
+        return;
+    }
+    let (mut idle, mut swapped) = (Vec::new(), Vec::new());
+    for conn in worker.sessions.clients.connected.values_mut().map(|client| &mut client.conn) {
+        swapped.extend(is_swapped(conn).then_some(conn.id));
+        if timeout_ms == 0 || conn.is_trusted || conn.is_monitor || conn.subscription_count() > 0 {
+            continue;
+        } else if conn.parked.is_some() || !conn.output.is_empty() || conn.unsent > 0 {
+            conn.used = now;
+        } else if now > conn.used + timeout_ms + INTERVAL_MS {
+            idle.push(conn.id);
+        }
+    }
+    worker.sessions.clients.sweep_at =
+        (timeout_ms > 0 || !swapped.is_empty()).then_some(now + INTERVAL_MS);
+    idle.sort_unstable();
+    idle.into_iter().for_each(|conn| crate::clients::departure::disconnect(worker, conn));
+    // The last one resumes first.
+    swapped.sort_unstable_by_key(|id| {
+        (worker.sessions.clients.connected[id].conn.blocking.as_ref().map(|it| it.since), *id)
+    });
+    swapped.into_iter().rev().for_each(|id| interrupt(worker, id));
+}
+
+/// Remembers a command that has parked its client and may block.
+pub(crate) fn note_blocking(conn: &mut Conn, args: &[&[u8]]) {
+    let (args, number, database) = (Args::new(args), conn.commands, conn.selected);
+    let since = conn.arrival;
+    conn.blocking =
+        conn.held.is_none().then(|| Box::new(Blocking { args, number, since, database }));
+}
+
+/// Restarts a command that `reply` has interrupted. Returns what the client gets instead.
+#[inline]
+pub(crate) fn on_reply(conn: &mut Conn, reply_id: ReplyId, reply: Vec<u8>) -> Vec<u8> {
+    if !(conn.is_parked_on(reply_id) && is_swapped(conn) && replies::is_unblocked(&reply)) {
+        return reply;
+    }
+    restart(conn);
+    Vec::new()
+}
+
+fn is_swapped(conn: &Conn) -> bool {
+    conn.parked.is_some()
+        && conn
+            .blocking
+            .as_ref()
+            .is_some_and(|it| it.number == conn.commands && it.database != conn.selected)
+}
+
+/// A command that has not blocked yet is tried again in the next pass.
+fn interrupt<H: SessionHost>(worker: &mut Stack<H>, id: ConnId) {
+    let Some(conn) = worker.sessions.clients.connected.get_mut(&id).map(|it| &mut it.conn) else {
+        return;
+    };
+    match conn.parked {
+        Some(Parked::Job(job))
+            if worker
+                .executor
+                .jobs
+                .by_id
+                .get(&job)
+                .is_some_and(|it| it.state == State::Blocked) =>
+        {
+            restart(conn);
+            conn.parked = None;
+            worker.sessions.clients.resumed.push(id);
+            cancel(worker, job);
+        }
+        Some(Parked::Reply(_)) => {
+            H::unblock(worker, id);
+        }
+        _ => {}
+    }
+}
+
+fn restart(conn: &mut Conn) {
+    let blocking = conn.blocking.take().expect("a swapped client has a blocking command");
+    (conn.held, conn.arrival) = (Some(blocking.args), blocking.since);
+}

@@ -1,0 +1,416 @@
+//! A client connection.
+
+use crate::byzantine;
+use crate::clients::memory::Charges;
+use crate::clients::timed::Timed;
+use crate::clients::unread::UNREAD_BYTES_MAX;
+use crate::notify::tracking::ClientTracking;
+use crate::pipeline::Pipeline;
+use crate::pipeline::in_flight::InFlight;
+use crate::routing::staleness::Staleness;
+use crate::transaction::local_commands::LocalCommands;
+use crate::users::pending_reads::PendingReads;
+use crate::wait::Written;
+use quorate_base::Millis;
+use quorate_data::command::Trait;
+use quorate_data::timeout;
+use quorate_node_context::command::Command;
+use quorate_node_context::databases::Selected;
+use quorate_node_context::rights::Access;
+use quorate_node_executor::output::Output;
+use quorate_protocol::byzantine::Space;
+use quorate_protocol::ids::{ConnId, JobId, Owner, ReplyId, WorkerId};
+use quorate_protocol::message::TransactionRequest;
+use quorate_protocol::request::Args;
+use quorate_resp::{Decoder, Proto, Reply};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// Buffered input of a client that has not been executed.
+/// At the bound: its socket is not read.
+pub const BACKLOG_BYTES_MAX: usize = 1 << 20;
+
+/// The same behind a blocking command, since only reading shows that its client has left.
+/// At the bound: its socket is not read.
+pub(crate) const BLOCKED_BACKLOG_BYTES_MAX: usize = 64 << 20;
+
+/// Bytes of a client's in-flight requests and their expected replies.
+/// At the bound: its next command waits.
+pub(crate) const OWED_BYTES_MAX: usize = 4 << 20;
+
+/// Unsent output of a subscriber, like Redis' `client-output-buffer-limit pubsub`.
+/// At the bound: the subscriber is closed.
+pub const SUBSCRIBER_BYTES_MAX: usize = 32 << 20;
+
+/// A client's request decoder and connection state.
+#[derive(Debug)]
+pub struct Client {
+    pub decoder: Decoder,
+    pub conn: Conn,
+}
+
+/// The state of a client connection.
+#[derive(Debug)]
+pub struct Conn {
+    pub id: ConnId,
+    pub peer: String,
+    pub local: String,
+    pub proto: Proto,
+    pub output: Output,
+    /// Whether the connection is in `Clients::active`.
+    pub active: bool,
+    /// Why its next command may not execute yet.
+    pub parked: Option<Parked>,
+    /// Bytes received while parked.
+    pub backlog: Vec<u8>,
+    /// When the last input arrived or the last blocking command ended. The next one's timeout
+    /// counts from here.
+    pub arrival: Millis,
+    /// Set once the input has ended: from this time on, no blocking command executes.
+    pub cutoff: Option<Millis>,
+    /// The client executes no further command, and is disconnected after the replies that are under way.
+    pub is_killed: bool,
+    /// The runtime has been asked to stop reading the socket.
+    pub paused: bool,
+    /// Bytes passed to the runtime but not yet to the socket, and when the client last read some.
+    pub unsent: usize,
+    pub took: Millis,
+    /// Total unread output as last recorded, and its current limit (`unread.rs`).
+    pub unread: usize,
+    pub unread_max: usize,
+    pub selected: Selected,
+    /// The database to select if the pending transaction executes.
+    pub selecting: Option<Selected>,
+    pub multi: Option<Multi>,
+    /// Commands to run locally once the pending transaction has executed.
+    pub local_commands: Option<Box<LocalCommands>>,
+    /// A transaction's reply that waits for its changes of definitions to spread, and its place.
+    pub held_reply: Option<(ReplyId, Vec<u8>)>,
+    pub memory: Charges,
+    /// A queued transaction is executing.
+    pub in_exec: bool,
+    pub watched: Vec<Watched>,
+    /// Keys whose WATCH tokens have been requested.
+    pub watching: Vec<Vec<u8>>,
+    /// The shards that WAIT covers.
+    pub written: Written,
+    pub in_flight: InFlight,
+    pub pipeline: Pipeline,
+    /// The command that may be blocked.
+    pub blocking: Option<Box<Blocking>>,
+    /// Overrides `cluster-split-answers`.
+    pub splits_answers: Option<bool>,
+    /// The shards that the session token covers.
+    pub used_shards: crate::tokens::UsedShards,
+    /// Workers to which commands were forwarded.
+    pub forwarded: Vec<WorkerId>,
+    /// The last command, cached because clients tend to repeat commands.
+    pub last: Option<Command>,
+    /// The last command with subcommands and which one it was.
+    pub last_sub: Option<(&'static str, &'static str)>,
+    /// The next command waits for all pending replies, for example because keys have migrated.
+    pub unsettled: bool,
+    /// The script queue of the latest commands (`distributed_txn/script_batches.rs`). Further
+    /// scripts for that queue need not wait for their replies.
+    pub line: Option<quorate_base::ShardId>,
+    /// A distributed transaction that waits for earlier commands.
+    pub deferred: Option<Box<TransactionRequest>>,
+    /// A command that waits for the end of `CLIENT PAUSE`.
+    pub held: Option<Args>,
+    /// The number of the last command that monitors were shown. A held one keeps its number.
+    pub monitored: u64,
+    pub subscriptions: [BTreeSet<Vec<u8>>; 3],
+    /// The ACL user and its permissions.
+    pub user: Vec<u8>,
+    pub access: Access,
+    /// The client has authenticated.
+    pub logged_in: bool,
+    /// Its user was deleted, although another of that name may exist.
+    pub is_user_deleted: bool,
+    pub pending_reads: PendingReads,
+    pub name: Vec<u8>,
+    pub lib_name: Vec<u8>,
+    pub lib_version: Vec<u8>,
+    pub created: Millis,
+    pub used: Millis,
+    pub commands: u64,
+    /// The command count up to which keys have been requested from the disk.
+    pub prefetched_until: u64,
+    pub timed: Timed,
+    pub reply_mode: ReplyMode,
+    pub redirects: Redirects,
+    /// Reply `CROSSSLOT` wherever Redis Cluster would.
+    pub one_slot: bool,
+    pub staleness: Staleness,
+    /// An internal connection of the runtime.
+    pub is_trusted: bool,
+    /// Where an archiver has said that its backup is.
+    pub backup_region: Option<Box<str>>,
+    /// The client has sent `MONITOR`.
+    pub is_monitor: bool,
+    pub no_evict: bool,
+    pub no_touch: bool,
+    /// The state of `CLIENT TRACKING`.
+    pub tracking: Option<Box<ClientTracking>>,
+    pub byzantine: byzantine::spaces::Session,
+}
+
+/// Which commands get `MOVED` if another node leads their shard (`worker/redirects.rs`).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Redirects {
+    /// All commands are forwarded: the client is not known to be cluster-aware.
+    #[default]
+    Never,
+    /// For commands that may write; it chose this node for its reads (`READONLY`).
+    Writes,
+    All,
+}
+
+/// Why a connection does not execute its next command.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Parked {
+    /// Until this job is done.
+    Job(JobId),
+    /// Until the reply with this id arrives, which may take arbitrarily long.
+    Reply(ReplyId),
+    /// Like `Reply`, for a command that does not block.
+    Soon(ReplyId),
+    /// Until `CLIENT PAUSE` ends.
+    Paused,
+    /// Until enough pending replies have been sent.
+    Full,
+    /// Permanently: the connection is closing.
+    Closing,
+}
+
+/// `CLIENT REPLY`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum ReplyMode {
+    #[default]
+    On,
+    Off,
+    /// Not for the next command.
+    SkipNext,
+    /// Not for this command.
+    Skip,
+}
+
+/// A transaction being queued.
+#[derive(Debug, Default)]
+pub struct Multi {
+    pub(crate) queued: Vec<(Command, Args)>,
+    /// Memory used by the queued commands.
+    pub(crate) bytes: usize,
+    /// It became too long and was emptied; further commands get this error.
+    pub(crate) overflow: Option<&'static str>,
+    /// A command could not be queued, so EXEC will refuse.
+    pub(crate) aborted: bool,
+    /// `SWAPDB` took effect after a command on keys was queued, so EXEC will refuse.
+    pub(crate) swapped: bool,
+    /// The database selected at MULTI.
+    pub(crate) began_in: Selected,
+    /// The space of each queued command that uses a byzantine one.
+    pub(crate) byzantine: Vec<Arc<Space>>,
+}
+
+/// A blocking command as the client sent it, which `SWAPDB` restarts.
+#[derive(Debug)]
+pub struct Blocking {
+    pub(crate) args: Args,
+    /// Its number among the client's commands.
+    pub(crate) number: u64,
+    pub(crate) since: Millis,
+    pub(crate) database: Selected,
+}
+
+/// A watched key.
+#[derive(Debug)]
+pub struct Watched {
+    pub(crate) key: Vec<u8>,
+    pub token: u64,
+    /// It existed when it was watched.
+    pub(crate) live: bool,
+}
+
+impl Conn {
+    /// Records a write in a cluster.
+    #[inline]
+    pub(crate) fn note_write(&mut self, shards: &[quorate_base::ShardId], only_key: Option<u64>) {
+        self.written.note(shards);
+        self.in_flight.note_write(only_key, self.output.owed());
+    }
+
+    /// Whether the next command waits for this reply.
+    #[inline]
+    pub(crate) fn is_parked_on(&self, reply_id: ReplyId) -> bool {
+        matches!(self.parked, Some(Parked::Reply(at) | Parked::Soon(at)) if at == reply_id)
+    }
+
+    /// Whether the interrupted command with this number still blocks, or the client awaits its disconnection.
+    pub(crate) fn is_ending(&self, command: u64) -> bool {
+        self.is_killed || self.commands == command && self.is_blocking()
+    }
+
+    /// Whether the client waits for a blocking command that has been dispatched.
+    pub(crate) fn is_blocking(&self) -> bool {
+        let (Some(blocking), Some(Command::Data(spec))) = (&self.blocking, self.last) else {
+            return false;
+        };
+        matches!(self.parked, Some(Parked::Job(_) | Parked::Reply(_) | Parked::Soon(_)))
+            && blocking.number == self.commands
+            && timeout::of(spec, &blocking.args.slices()).is_some()
+    }
+
+    /// Makes the next command wait for the last pending reply.
+    pub fn wait_for_last(&mut self) {
+        self.parked = self.output.awaits().map(Parked::Soon);
+    }
+
+    /// Writes the reply to a change of definitions, or that of the transaction that has waited for it.
+    pub fn end_change(&mut self, reply: &[u8]) {
+        match self.held_reply.take() {
+            Some((reply_id, held)) => self.output.fill(reply_id, held),
+            None => self.reply().raw(reply),
+        }
+    }
+
+    /// Whether the pending command may change the users.
+    pub(crate) fn may_change_users(&self) -> bool {
+        self.held_reply.is_some()
+            || self.local_commands.as_ref().is_some_and(|local| local.changes_definitions())
+            || self.last.is_some_and(|command| command.has(Trait::ManagesUsers))
+    }
+
+    /// Makes the next command wait for all pending replies.
+    pub fn wait_for_all(&mut self) {
+        (self.unsettled, self.line) = (self.output.owed() > 0, None);
+    }
+
+    pub fn new(id: ConnId, peer: String, local: String, now: Millis) -> Self {
+        Self {
+            id,
+            peer,
+            local,
+            proto: Proto::Resp2,
+            output: Output::new(Owner::Conn(id), Some(id)),
+            active: false,
+            parked: None,
+            backlog: Vec::new(),
+            arrival: now,
+            cutoff: None,
+            is_killed: false,
+            paused: false,
+            unsent: 0,
+            took: now,
+            unread: 0,
+            unread_max: UNREAD_BYTES_MAX,
+            selected: Selected::default(),
+            selecting: None,
+            multi: None,
+            local_commands: None,
+            held_reply: None,
+            memory: Charges::default(),
+            in_exec: false,
+            watched: Vec::new(),
+            watching: Vec::new(),
+            written: Written::default(),
+            in_flight: InFlight::default(),
+            pipeline: Pipeline::default(),
+            blocking: None,
+            splits_answers: None,
+            used_shards: Default::default(),
+            forwarded: Vec::new(),
+            last: None,
+            last_sub: None,
+            unsettled: false,
+            line: None,
+            deferred: None,
+            held: None,
+            monitored: 0,
+            subscriptions: Default::default(),
+            user: Vec::new(),
+            access: Access::Free,
+            logged_in: false,
+            is_user_deleted: false,
+            pending_reads: PendingReads::default(),
+            name: Vec::new(),
+            lib_name: Vec::new(),
+            lib_version: Vec::new(),
+            created: now,
+            used: now,
+            commands: 0,
+            prefetched_until: 0,
+            timed: Timed::default(),
+            reply_mode: ReplyMode::On,
+            redirects: Redirects::Never,
+            one_slot: false,
+            staleness: Staleness::default(),
+            is_trusted: false,
+            backup_region: None,
+            is_monitor: false,
+            no_evict: false,
+            no_touch: false,
+            tracking: None,
+            byzantine: Default::default(),
+        }
+    }
+
+    /// Returns a writer for a reply that waits for no commit.
+    #[inline]
+    pub fn reply(&mut self) -> Reply<'_> {
+        Reply::new(self.output.buffer(), self.proto)
+    }
+
+    /// Replies with an error.
+    pub fn error(&mut self, text: &str) {
+        self.reply().error(text.as_bytes());
+    }
+
+    /// Whether backpressure holds the next command. A parked client resumes at half of
+    /// `OWED_BYTES_MAX`, so that it resumes with a worthwhile batch.
+    #[inline]
+    pub(crate) fn is_full(&self) -> bool {
+        let owed_max =
+            if self.parked == Some(Parked::Full) { OWED_BYTES_MAX / 2 } else { OWED_BYTES_MAX };
+        // The replies of one turn lie in one buffer, which takes up to twice its length while it grows.
+        self.output.len() > UNREAD_BYTES_MAX
+            || self.unsent + self.output.len() > self.unread_max
+            || self.output.owed_bytes() > owed_max
+    }
+
+    /// Updates and returns the memory charged to this client.
+    #[inline]
+    pub fn charges(&mut self) -> &mut Charges {
+        // A parked `WATCH` has been charged and has not watched its keys yet.
+        if self.watched.is_empty() && self.byzantine.watched.is_none() && self.parked.is_none() {
+            self.memory.watched = 0;
+        }
+        self.memory.queued = self.multi.as_ref().map_or(0, |multi| multi.bytes);
+        &mut self.memory
+    }
+
+    /// `CLIENT CACHING` applies to one command or transaction, which has ended.
+    pub(crate) fn end_caching_mark(&mut self) {
+        if let Some(tracking) = &mut self.tracking {
+            tracking.is_marked = false;
+        }
+    }
+
+    /// Whether it watches or tracks keys, or may hear of their changes through a subscription.
+    pub(crate) fn is_watching(&self) -> bool {
+        !self.watched.is_empty() || self.tracking.is_some() || self.subscription_count() > 0
+    }
+
+    /// Whether a subscriber has exceeded its output limit and must be closed.
+    pub(crate) fn is_subscriber_full(&self) -> bool {
+        self.unsent + self.output.len() > SUBSCRIBER_BYTES_MAX
+    }
+
+    /// How many channels, patterns and sharded channels it is subscribed to.
+    pub fn subscription_count(&self) -> usize {
+        self.subscriptions.iter().map(BTreeSet::len).sum()
+    }
+}
+
+/// A WATCH token that matches no key.
+pub const NEVER: u64 = u64::MAX;

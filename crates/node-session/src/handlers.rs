@@ -1,0 +1,32 @@
+//! Builds the handlers, each of which borrows the parts of the layer that one subsystem needs.
+
+use crate::host::HasSessions;
+use crate::notify::Notifier;
+use crate::users::rights::Authenticator;
+use quorate_node_context::stack::Stack;
+
+#[inline]
+pub fn notifier(worker: &mut Stack<impl HasSessions>) -> Notifier<'_> {
+    Notifier {
+        id: worker.cx.id,
+        config: &worker.cx.config,
+        topology: &worker.cx.topology,
+        turn: &mut worker.cx.turn,
+        shards: &mut worker.replicas.shards,
+        links: &mut worker.cx.links,
+        clients: &mut worker.sessions.clients,
+        notifications: &mut worker.sessions.notifications,
+        events: &mut worker.cx.events,
+        routes: &worker.router.routes,
+        surveys: &mut worker.sessions.surveys,
+    }
+}
+
+#[inline]
+pub fn authenticator(worker: &mut Stack<impl HasSessions>) -> Authenticator<'_> {
+    Authenticator {
+        config: &worker.cx.config,
+        commands: &worker.cx.commands,
+        functions: &mut worker.cx.functions,
+    }
+}

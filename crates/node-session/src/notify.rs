@@ -1,0 +1,45 @@
+//! Messages that clients receive without a request: pub/sub, keyspace events and the invalidations of
+//! client-side caching.
+
+pub mod events;
+pub mod listeners;
+pub mod pubsub;
+pub mod sentinel_events;
+pub mod subscribers;
+pub mod tracking;
+
+use crate::clients::Clients;
+use crate::notify::subscribers::Surveys;
+use quorate_base::ShardId;
+use quorate_cluster::config::Config;
+use quorate_node_context::events::Events;
+use quorate_node_context::links::Links;
+use quorate_node_context::topology::Topology;
+use quorate_node_context::turn::Turn;
+use quorate_node_replica::shards::Shards;
+use quorate_protocol::ids::WorkerId;
+use quorate_protocol::message::Route;
+use std::collections::BTreeMap;
+
+/// The subscriptions of a worker's clients, and the notifications that wait to be sent.
+#[derive(Default)]
+pub struct Notifications {
+    pub pubsub: pubsub::PubSub,
+    pub tracking: tracking::Tracking,
+    pub listeners: listeners::Listeners,
+}
+
+/// Manages subscriptions and key tracking, and announces them to other workers and nodes.
+pub struct Notifier<'a> {
+    pub(crate) id: WorkerId,
+    pub(crate) config: &'a Config,
+    pub(crate) topology: &'a Topology,
+    pub(crate) turn: &'a mut Turn,
+    pub(crate) shards: &'a mut Shards,
+    pub(crate) links: &'a mut Links,
+    pub(crate) clients: &'a mut Clients,
+    pub(crate) notifications: &'a mut Notifications,
+    pub(crate) events: &'a mut Events,
+    pub(crate) routes: &'a BTreeMap<ShardId, Route>,
+    pub(crate) surveys: &'a mut Surveys,
+}

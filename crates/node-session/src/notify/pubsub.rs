@@ -1,0 +1,363 @@
+//! Publish and subscribe.
+//!
+//! Every worker knows the other workers' subscriber counts, so PUBLISH counts receivers locally. A
+//! subscription is announced before it is confirmed, and workers handle each other's messages
+//! before client input. A message published after the confirmation therefore reaches the
+//! subscriber.
+
+use crate::clients::memory;
+use crate::clients::unread::cut_off;
+use crate::conn::{Conn, Parked};
+use crate::handlers::notifier;
+use crate::host::{HasSessions, SessionHost};
+use crate::notify::{Notifier, sentinel_events};
+use quorate_cluster::config::Config;
+use quorate_data::parse::glob;
+use quorate_node_context::stack::Stack;
+use quorate_protocol::ids::{ConnId, WorkerId};
+use quorate_protocol::message::{Kind, Message, Registration};
+use quorate_protocol::peer::Address;
+use quorate_protocol::peer::message::PeerMessage;
+use quorate_resp::Reply;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The subscriptions of this node.
+#[derive(Debug, Default)]
+pub struct PubSub {
+    names: [BTreeMap<Vec<u8>, Subscribers>; 3],
+    /// Messages for a client that is executing a command, delivered after its reply.
+    held: Vec<(ConnId, Published)>,
+}
+
+/// A message on its way to a subscriber.
+#[derive(Debug)]
+pub struct Published {
+    sharded: bool,
+    /// The matching pattern, for a pattern subscription.
+    pattern: Option<Vec<u8>>,
+    channel: Vec<u8>,
+    payload: Vec<u8>,
+}
+
+#[derive(Debug, Default)]
+pub struct Subscribers {
+    here: Vec<ConnId>,
+    pub elsewhere: BTreeMap<WorkerId, u32>,
+}
+
+impl Subscribers {
+    fn count(&self) -> usize {
+        self.here.len() + self.elsewhere.values().map(|&n| n as usize).sum::<usize>()
+    }
+}
+
+impl PubSub {
+    /// Records another worker's subscriber count.
+    pub fn register(&mut self, worker: WorkerId, registration: Registration) {
+        let Registration { kind, name, subscribers } = registration;
+        let names = &mut self.names[kind as usize];
+        let entry = names.entry(name.clone()).or_default();
+        if subscribers == 0 {
+            entry.elsewhere.remove(&worker);
+        } else {
+            entry.elsewhere.insert(worker, subscribers);
+        }
+        if entry.count() == 0 {
+            names.remove(&name);
+        }
+    }
+
+    fn change(&mut self, kind: Kind, name: &[u8], conn: ConnId, subscribe: bool) -> Registration {
+        let names = &mut self.names[kind as usize];
+        let entry = names.entry(name.to_vec()).or_default();
+        if subscribe {
+            entry.here.push(conn);
+        } else {
+            entry.here.retain(|&c| c != conn);
+        }
+        let subscribers = entry.here.len() as u32;
+        if entry.count() == 0 {
+            names.remove(name);
+        }
+        Registration { kind, name: name.to_vec(), subscribers }
+    }
+
+    /// The names of a kind with their numbers of subscribers.
+    pub(crate) fn all(&self, kind: Kind) -> impl Iterator<Item = (&[u8], usize)> {
+        self.names[kind as usize].iter().map(|(name, s)| (name.as_slice(), s.count()))
+    }
+
+    pub(crate) fn count(&self, kind: Kind, name: &[u8]) -> usize {
+        self.names[kind as usize].get(name).map_or(0, Subscribers::count)
+    }
+
+    /// Whether anybody listens to channels or patterns.
+    pub(crate) fn has_listeners(&self) -> bool {
+        self.names[Kind::Channel as usize].len() + self.names[Kind::Pattern as usize].len() > 0
+    }
+
+    /// How many channels and patterns have subscribers, for INFO.
+    pub fn sizes(&self) -> [usize; 3] {
+        [self.names[0].len(), self.names[1].len(), self.names[2].len()]
+    }
+
+    /// Every subscription that a message to `channel` concerns.
+    pub fn concerned(
+        &self,
+        sharded: bool,
+        channel: &[u8],
+    ) -> impl Iterator<Item = (Option<&[u8]>, &Subscribers)> {
+        let direct = if sharded { Kind::Sharded } else { Kind::Channel };
+        let by_name = self.names[direct as usize].get(channel).map(|s| (None, s));
+        let patterns = self.names[Kind::Pattern as usize]
+            .iter()
+            .filter(move |(pattern, _)| !sharded && glob(pattern, channel))
+            .map(|(pattern, s)| (Some(pattern.as_slice()), s));
+        by_name.into_iter().chain(patterns)
+    }
+
+    /// How many clients of this node would get a message.
+    pub fn receivers(&self, sharded: bool, channel: &[u8]) -> i64 {
+        self.concerned(sharded, channel).map(|(_, subscribers)| subscribers.count() as i64).sum()
+    }
+}
+
+const SUBSCRIBED: [&[u8]; 3] = [b"subscribe", b"psubscribe", b"ssubscribe"];
+const UNSUBSCRIBED: [&[u8]; 3] = [b"unsubscribe", b"punsubscribe", b"sunsubscribe"];
+
+/// The connection and every worker keep the name of a subscription.
+fn cost(config: &Config, name: &[u8]) -> usize {
+    memory::cost(name, usize::from(config.workers) + 1)
+}
+
+/// Counts the clients of this node that would get the message of a `PUBLISH` or `SPUBLISH`.
+pub fn count_receivers(worker: &Stack<impl HasSessions>, sharded: bool, args: &[&[u8]]) -> i64 {
+    if is_forged(worker, sharded, args[1], args[2]) {
+        return 0;
+    }
+    worker.sessions.notifications.pubsub.receivers(sharded, args[1])
+}
+
+/// Whether a published message imitates a Sentinel event. Nobody receives such a message.
+pub fn is_forged(
+    worker: &Stack<impl HasSessions>,
+    sharded: bool,
+    channel: &[u8],
+    payload: &[u8],
+) -> bool {
+    !sharded
+        && sentinel_events::is_event(
+            channel,
+            payload,
+            &worker.sessions.clients.settings.master_name,
+        )
+}
+
+/// Publishes to the subscribers of this node only. `foreign` marks another node's keyspace
+/// event, which may be deduplicated.
+pub fn publish_here(
+    worker: &mut Stack<impl SessionHost>,
+    sharded: bool,
+    channel: &[u8],
+    payload: &[u8],
+    foreign: bool,
+) {
+    let concerned = worker.sessions.notifications.pubsub.concerned(sharded, channel);
+    let workers: BTreeSet<WorkerId> =
+        concerned.flat_map(|(_, s)| s.elsewhere.keys().copied()).collect();
+    deliver(worker, sharded, channel, payload, foreign);
+    for worker_id in workers {
+        let (channel, payload) = (channel.to_vec(), payload.to_vec());
+        worker.cx.turn.send(worker_id, Message::Publish { sharded, channel, payload, foreign });
+    }
+}
+
+/// Sends a message to the subscribers of this worker.
+pub fn deliver(
+    worker: &mut Stack<impl SessionHost>,
+    sharded: bool,
+    channel: &[u8],
+    payload: &[u8],
+    foreign: bool,
+) {
+    // Older releases pass on whatever their clients publish.
+    if is_forged(worker, sharded, channel, payload) {
+        return;
+    }
+    let mut receivers = Vec::new();
+    for (pattern, subscribers) in worker.sessions.notifications.pubsub.concerned(sharded, channel) {
+        let pattern = pattern.map(<[u8]>::to_vec);
+        receivers.extend(subscribers.here.iter().map(|&conn| (conn, pattern.clone())));
+    }
+    if foreign {
+        let notifier = notifier(worker);
+        receivers.retain(|(id, pattern)| {
+            let (kind, name) = match pattern {
+                Some(pattern) => (Kind::Pattern, pattern.as_slice()),
+                None => (Kind::Channel, channel),
+            };
+            let client = notifier.clients.connected.get(id);
+            !client.is_some_and(|client| notifier.hears_elsewhere(&client.conn.peer, kind, name))
+        });
+    }
+    for (id, pattern) in receivers {
+        let (channel, payload) = (channel.to_vec(), payload.to_vec());
+        let message = Published { sharded, pattern, channel, payload };
+        // A client is not in the map while it executes.
+        let Some(client) = worker.sessions.clients.connected.get_mut(&id) else {
+            worker.sessions.notifications.pubsub.held.push((id, message));
+            continue;
+        };
+        let conn = &mut client.conn;
+        if conn.is_subscriber_full() {
+            cut_off(worker, id, "that exceeds the limit for a subscriber");
+        } else {
+            push_message(conn, &message);
+            worker.sessions.clients.activate(id);
+        }
+    }
+}
+
+impl Notifier<'_> {
+    /// Sends a message to this worker's subscribers of exactly this channel, but not of patterns.
+    pub fn send_to_channel(&mut self, channel: &[u8], payload: &[u8]) {
+        let message = Published {
+            sharded: false,
+            pattern: None,
+            channel: channel.to_vec(),
+            payload: payload.to_vec(),
+        };
+        let exact = self.notifications.pubsub.concerned(false, channel).filter(|it| it.0.is_none());
+        for id in exact.flat_map(|(_, subscribers)| &subscribers.here) {
+            if let Some(client) = self.clients.connected.get_mut(id) {
+                push_message(&mut client.conn, &message);
+                self.clients.activate(*id);
+            }
+        }
+    }
+
+    pub fn subscribe(&mut self, conn: &mut Conn, kind: Kind, names: &[&[u8]]) {
+        let new = names.iter().filter(|name| !conn.subscriptions[kind as usize].contains(**name));
+        let bytes = new.map(|name| cost(self.config, name)).sum();
+        if let Err(text) = self.clients.memory.admit(conn.charges(), bytes) {
+            return conn.error(text);
+        }
+        for &name in names {
+            if conn.subscriptions[kind as usize].insert(name.to_vec()) {
+                conn.memory.subscriptions += cost(self.config, name);
+                let registration = self.notifications.pubsub.change(kind, name, conn.id, true);
+                self.announce(&registration);
+                self.note_listener(&conn.peer, kind, name, true);
+            }
+            confirm(conn, SUBSCRIBED[kind as usize], kind, Some(name));
+        }
+    }
+
+    pub fn unsubscribe(&mut self, conn: &mut Conn, kind: Kind, names: &[&[u8]]) {
+        let all: Vec<Vec<u8>>;
+        let mut slices: Vec<&[u8]> = names.to_vec();
+        if names.is_empty() {
+            all = conn.subscriptions[kind as usize].iter().cloned().collect();
+            slices = all.iter().map(Vec::as_slice).collect();
+            if slices.is_empty() {
+                confirm(conn, UNSUBSCRIBED[kind as usize], kind, None);
+            }
+        }
+        for name in slices {
+            if conn.subscriptions[kind as usize].remove(name) {
+                conn.memory.subscriptions -= cost(self.config, name);
+                let registration = self.notifications.pubsub.change(kind, name, conn.id, false);
+                self.announce(&registration);
+                self.note_listener(&conn.peer, kind, name, false);
+            }
+            confirm(conn, UNSUBSCRIBED[kind as usize], kind, Some(name));
+        }
+    }
+
+    /// Ends all subscriptions of a client without sending confirmations.
+    pub fn unsubscribe_all(&mut self, conn: &mut Conn) {
+        conn.memory.subscriptions = 0;
+        for kind in [Kind::Channel, Kind::Pattern, Kind::Sharded] {
+            for name in std::mem::take(&mut conn.subscriptions[kind as usize]) {
+                let registration = self.notifications.pubsub.change(kind, &name, conn.id, false);
+                self.announce(&registration);
+                self.note_listener(&conn.peer, kind, &name, false);
+            }
+        }
+    }
+
+    fn announce(&mut self, registration: &Registration) {
+        for worker in 0..self.config.workers {
+            if worker != self.id {
+                self.turn.send(worker, Message::Registered(registration.clone()));
+            }
+        }
+    }
+
+    /// Sends a message to the other nodes of the cluster, for their subscribers.
+    pub fn publish_elsewhere(&mut self, sharded: bool, channel: &[u8], payload: &[u8]) {
+        let this = self.links.node;
+        for node in self.links.nodes.clone().into_iter().filter(|node| *node != this) {
+            let (channel, payload) = (channel.to_vec(), payload.to_vec());
+            let message = PeerMessage::Publish { sharded, channel, payload };
+            self.links.post_in_order(node, Address::Worker(0), message);
+        }
+    }
+
+    /// Delivers the messages that were held while the client executed a command.
+    #[inline]
+    pub(crate) fn deliver_held_messages(&mut self, conn: &mut Conn) {
+        if !self.notifications.pubsub.held.is_empty() {
+            let id = conn.id;
+            for (_, message) in self.notifications.pubsub.held.extract_if(.., |(to, _)| *to == id) {
+                push_message(conn, &message);
+            }
+        }
+    }
+}
+
+fn confirm(conn: &mut Conn, what: &[u8], kind: Kind, name: Option<&[u8]>) {
+    let count = match kind {
+        Kind::Sharded => conn.subscriptions[Kind::Sharded as usize].len(),
+        _ => conn.subscriptions[0].len() + conn.subscriptions[1].len(),
+    };
+    let mut reply = conn.reply();
+    reply.push(3);
+    reply.bulk(what);
+    match name {
+        Some(name) => reply.bulk(name),
+        None => reply.null(),
+    }
+    reply.int(count as i64);
+}
+
+fn push_message(conn: &mut Conn, message: &Published) {
+    let proto = conn.proto;
+    write_message_to(conn, |out| write_message(Reply::new(out, proto), message));
+}
+
+/// Writes a push message ahead of a blocked command's reply, as Redis does.
+pub fn write_message_to(conn: &mut Conn, write: impl FnOnce(&mut Vec<u8>)) {
+    match conn.parked {
+        Some(Parked::Reply(reply_id) | Parked::Soon(reply_id)) => {
+            conn.output.write_before(reply_id, write);
+        }
+        _ => write(conn.output.buffer()),
+    }
+}
+
+fn write_message(mut reply: Reply<'_>, message: &Published) {
+    match &message.pattern {
+        Some(pattern) => {
+            reply.push(4);
+            reply.bulk(b"pmessage");
+            reply.bulk(pattern);
+        }
+        None => {
+            reply.push(3);
+            reply.bulk(if message.sharded { b"smessage" } else { b"message" });
+        }
+    }
+    reply.bulk(&message.channel);
+    reply.bulk(&message.payload);
+}

@@ -1,0 +1,162 @@
+//! Permission checks and authentication.
+
+use crate::clients::departure;
+use crate::conn::Conn;
+use crate::handlers::authenticator;
+use crate::host::{HasSessions, SessionHost};
+use quorate_cluster::config::Config;
+use quorate_cluster::definitions::Definitions;
+use quorate_cluster::users::{Admission, Credentials, DEFAULT, User};
+use quorate_node_context::command::Commands;
+use quorate_node_context::functions::Functions;
+use quorate_node_context::rights::{Access, Denied, check_access, check_access_inside, refusal};
+use quorate_node_context::stack::Stack;
+use std::sync::Arc;
+
+/// Whether this is a loopback address, such as `127.0.0.1:50000`.
+pub(crate) fn is_local(address: &str) -> bool {
+    let host = match address.rsplit_once(':') {
+        // An IPv6 address without a port.
+        Some((front, _)) if front.contains(':') && !front.ends_with(']') => address,
+        Some((host, _)) => host,
+        None => address,
+    };
+    let host = host.trim_matches(['[', ']']);
+    address.starts_with('/')
+        || host == "::1"
+        || host.trim_start_matches("::ffff:").starts_with("127.")
+}
+
+/// Checks whether these credentials, or an anonymous client, may run `QUORATE STATUS`.
+pub fn admission(
+    worker: &mut Stack<impl HasSessions>,
+    credentials: Option<&Credentials>,
+) -> Admission {
+    if worker.sessions.user_fetch.is_pending() {
+        return Admission::Undecided;
+    }
+    let name = credentials.map_or(DEFAULT, |it| it.user.as_bytes());
+    let accepts = |user: &&Arc<User>| {
+        let knows_password = credentials.is_some_and(|it| user.digests.contains(&it.digest));
+        user.enabled && (user.any_password || knows_password)
+    };
+    let found = worker.cx.functions.known.definitions.users.get(name).filter(accepts).cloned();
+    let Some(user) = found else { return Admission::WrongPassword };
+    if worker.cx.functions.rights_of(&worker.cx.commands, &user).allows("quorate|status") {
+        Admission::Admitted
+    } else {
+        Admission::Forbidden
+    }
+}
+
+/// Whether the client's rights allow the command in which it is blocked, if any.
+fn may_keep_blocking(conn: &Conn) -> bool {
+    let blocked = conn.last.zip(conn.blocking.as_ref()).filter(|_| conn.is_blocking());
+    blocked
+        .is_none_or(|(command, it)| check_access(&conn.access, command, &it.args.slices()).is_ok())
+}
+
+/// Withholds the pending replies to reads that the client may no longer make. They could show what is
+/// written after the change.
+fn deny_pending_reads(worker: &Stack<impl HasSessions>, conn: &mut Conn) {
+    let is_deleted = conn.is_user_deleted
+        || worker.cx.functions.known.definitions.users.get(&conn.user).is_none();
+    conn.pending_reads.deny(|command, args| {
+        let denied = check_access_inside(&conn.access, command, args).err();
+        let denied = denied.or_else(|| is_deleted.then(|| Denied::Command(command.name().into())));
+        denied.map(|denied| refusal(&conn.user, &denied))
+    });
+}
+
+/// Installs new users. Disconnects clients whose user was deleted, and blocked or subscribed
+/// clients that have lost permission.
+pub(crate) fn follow_users(worker: &mut Stack<impl SessionHost>, new: &Definitions) {
+    let old = worker.cx.functions.known.definitions.clone();
+    worker.cx.functions.known.definitions.users = Arc::clone(&new.users);
+    if old.users == new.users && old.user_number(b"") == new.user_number(b"") {
+        return;
+    }
+    worker.cx.functions.rights.clear();
+    let mut ids: Vec<_> = worker.sessions.clients.connected.keys().copied().collect();
+    ids.sort_unstable();
+    for id in ids {
+        let mut client = worker.sessions.clients.connected.remove(&id).expect("it was just seen");
+        let conn = &mut client.conn;
+        conn.is_user_deleted |= old.users.get(&conn.user).is_some()
+            && old.user_number(&conn.user) != new.user_number(&conn.user);
+        let stays = authenticator(worker).renew_access(conn) && may_keep_blocking(conn);
+        deny_pending_reads(worker, conn);
+        // A client that deleted its own user is logged out now, and closed after its reply.
+        let awaits_reply =
+            conn.parked.is_some() && conn.may_change_users() && conn.subscription_count() == 0;
+        if !stays && awaits_reply {
+            conn.access = Access::LoggedOut;
+        }
+        worker.sessions.clients.connected.insert(id, client);
+        if !stays && !awaits_reply {
+            departure::kill(worker, id);
+        }
+    }
+}
+
+/// Logs clients in and out.
+pub struct Authenticator<'a> {
+    pub(crate) config: &'a Config,
+    pub(crate) commands: &'a Commands,
+    pub(crate) functions: &'a mut Functions,
+}
+
+impl Authenticator<'_> {
+    /// Gives a connection the rights of a user, if the password is right.
+    pub fn log_in(&mut self, conn: &mut Conn, name: &[u8], password: &[u8]) -> bool {
+        let found = self.functions.known.definitions.users.get(name);
+        let Some(user) = found.filter(|user| user.accepts(password)).cloned() else { return false };
+        conn.access = self.functions.access_of(self.commands, &user);
+        conn.user = user.name.clone();
+        conn.staleness.user = user.stale;
+        (conn.logged_in, conn.is_user_deleted) = (true, false);
+        conn.pending_reads.forget_allowed();
+        true
+    }
+
+    /// Resets a connection to the default user, which may require a login.
+    pub fn log_out(&mut self, conn: &mut Conn) {
+        (conn.logged_in, conn.is_user_deleted) = (false, false);
+        let user = self.functions.known.definitions.users.get(DEFAULT).cloned();
+        conn.staleness.user = user.as_ref().and_then(|user| user.stale);
+        if conn.is_trusted || self.config.trust_local && is_local(&conn.peer) {
+            (conn.user, conn.access) = (DEFAULT.to_vec(), Access::Free);
+            return;
+        }
+        conn.user = DEFAULT.to_vec();
+        conn.access = match user.filter(|user| user.enabled && user.any_password) {
+            Some(user) => self.functions.access_of(self.commands, &user),
+            None => Access::LoggedOut,
+        };
+    }
+
+    /// Refreshes a connection's permissions after the users change. Returns false if it must be
+    /// closed.
+    pub fn renew_access(&mut self, conn: &mut Conn) -> bool {
+        let before = conn.access.clone();
+        if !conn.logged_in {
+            self.log_out(conn);
+        } else if conn.is_user_deleted {
+            return false;
+        } else if let Some(user) = self.functions.known.definitions.users.get(&conn.user).cloned() {
+            conn.staleness.user = user.stale;
+            conn.access = self.functions.access_of(self.commands, &user);
+        } else {
+            return false;
+        }
+        match &conn.access {
+            Access::Free => true,
+            // No user has changed. Subscriptions from before an `AUTH` stay.
+            Access::Bound(rights) if matches!(&before, Access::Bound(old) if Arc::ptr_eq(old, rights)) => {
+                true
+            }
+            Access::Bound(rights) => rights.allows_subscriptions(&conn.subscriptions),
+            Access::LoggedOut => conn.subscription_count() == 0,
+        }
+    }
+}
