@@ -3,6 +3,7 @@
 use crate::commands::ask::EarlyQuestions;
 use crate::commands::config::accepted::AcceptedValues;
 use crate::inquiries::Inquiries;
+use quorate_base::Millis;
 
 /// What the server commands keep between calls.
 #[derive(Default)]
@@ -10,4 +11,11 @@ pub struct Admin {
     pub(crate) accepted_settings: AcceptedValues,
     pub inquiries: Inquiries,
     pub early_questions: EarlyQuestions,
+}
+
+impl Admin {
+    /// Returns when a question to other workers or nodes next needs a tick.
+    pub fn deadline(&self) -> Option<Millis> {
+        self.early_questions.deadline().into_iter().chain(self.inquiries.deadline()).min()
+    }
 }

@@ -6,15 +6,13 @@ use crate::redis_sync::following_status;
 use quorate_base::ShardId;
 use quorate_base::ids::NodeId;
 use quorate_cluster::SpaceKind;
-use quorate_cluster::known::KnownMap;
 use quorate_cluster::status::{
-    BackupStatus, BlockedMoveStatus, Lag, PauseStatus, ReplicaState, Role, ShardStatus,
-    WorkerStatus,
+    BackupStatus, Lag, PauseStatus, ReplicaState, Role, ShardStatus, WorkerStatus,
 };
 use quorate_log::Follower;
 use quorate_node_control::membership::recovery::lacks_leader;
 use quorate_node_control::scheduler::placement_status;
-use quorate_node_executor::executor::ShardWork;
+use quorate_node_executor::migration::driver::blocked_move;
 use quorate_node_replica::handlers::eventual_view;
 use quorate_node_replica::hosting::lifecycle::reaches_quorum;
 use quorate_node_replica::log_outputs::reached;
@@ -144,7 +142,7 @@ fn shard_status(worker: &WorkerState, shard: &Shard, now: Time) -> Option<ShardS
         memory_bytes: keyspace.memory_bytes() as u64,
         resident: keyspace.resident(),
         commands: shard.commands,
-        blocked_move: map.and_then(|map| blocked_move(map, &worker.executor.shards[shard.id])),
+        blocked_move: map.and_then(|map| blocked_move(map, &worker.executor, shard.id)),
         compared_ms: shard.comparisons.compared_at(),
         differences: shard.comparisons.differences(),
     })
@@ -168,14 +166,6 @@ fn replica_state(shard: &Shard) -> Option<ReplicaState> {
         }
         Some(Phase::Serving) | None => ReplicaState::Serving,
     })
-}
-
-fn blocked_move(map: &KnownMap, work: &ShardWork) -> Option<BlockedMoveStatus> {
-    let blocker = work.moves.blocker.as_ref()?;
-    let is_wanted =
-        map.is_migrating(blocker.migration) && !map.cancelling.contains_key(&blocker.migration);
-    let space = map.space_of(blocker.target).filter(|_| is_wanted)?.id;
-    Some(BlockedMoveStatus { space, key_is: blocker.what.name().into(), since_ms: blocker.since })
 }
 
 fn shards_that(worker: &WorkerState, test: fn(&WorkerState, &Shard) -> bool) -> Vec<ShardId> {

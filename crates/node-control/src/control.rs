@@ -1,17 +1,20 @@
 //! The state of the control layer.
 
+use crate::conversion::Quiescing;
+use crate::host::HasControl;
 use crate::ledger::statements::Statements;
-use crate::membership::members::{MembershipState, Quiescing};
+use crate::membership::members::{MembershipState, dynamic_deadline};
 use crate::residency::Residency;
 use crate::rollout::Rollouts;
 use crate::scheduler::leader_balance::Balance;
-use crate::scheduler::slow_node::Slowness;
+use crate::scheduler::slow_node::{Slowness, slowness_deadline};
 use quorate_base::Millis;
 use quorate_base::ids::NodeId;
 use quorate_node_context::context::Context;
 use quorate_node_context::per_shard::PerShard;
+use quorate_node_context::stack::Stack;
 use quorate_protocol::ids::WorkerId;
-use quorate_protocol::message::Message;
+use quorate_protocol::message::{Message, StatementPart};
 use quorate_protocol::peer::placement::Report;
 
 /// A worker's part in the membership of the cluster and in the placement of its shards.
@@ -21,6 +24,7 @@ pub struct Control {
     pub dynamic: Option<Box<MembershipState>>,
     /// The last report of each shard to the meta group's leader, with its receiver and time.
     pub(crate) reported: PerShard<Option<(NodeId, Millis, Report)>>,
+    pub(crate) shards: PerShard<ShardLife>,
     pub slowness: Slowness,
     pub balance: Balance,
     pub(crate) residency: Residency,
@@ -32,9 +36,46 @@ pub struct Control {
     pub early: Vec<(WorkerId, Message)>,
 }
 
+/// The beginning and the end of a shard, as this worker sees them.
+#[derive(Debug, Default)]
+pub(crate) struct ShardLife {
+    /// It has asked the meta group whether it may found the shard.
+    pub(crate) asks_to_found: bool,
+    /// When the shard was merged away or its space dropped.
+    pub(crate) over_since: Option<Millis>,
+}
+
 impl Control {
     pub fn new(cx: &Context) -> Self {
         let map = cx.config.cluster.as_ref().and_then(|cluster| cluster.map.as_ref());
         Self { dynamic: map.map(|_| Box::new(MembershipState::new())), ..Self::default() }
     }
+
+    /// Whether the node has just started or resumed, so that its links may still come up.
+    pub fn is_waking(&self, now: Millis) -> bool {
+        self.slowness.is_waking(now)
+    }
+
+    /// Keeps the message of a worker that has completed the conversion to a cluster before this one.
+    pub fn keep_early(&mut self, from: WorkerId, message: Message) {
+        self.early.push((from, message));
+    }
+
+    /// Completes the conversion, and returns those messages.
+    pub fn on_converted(&mut self) -> Vec<(WorkerId, Message)> {
+        (self.dynamic, self.quiescing) = (Some(Box::new(MembershipState::new())), None);
+        std::mem::take(&mut self.early)
+    }
+
+    pub fn on_statement_part(&mut self, from: WorkerId, part: StatementPart) {
+        self.statements.parts.insert(from, part);
+    }
+}
+
+/// Returns when the layer next needs a tick.
+pub fn control_deadline(worker: &Stack<impl HasControl>) -> Option<Millis> {
+    let Control { rollouts, balance, .. } = &worker.control;
+    let all =
+        [slowness_deadline(worker), dynamic_deadline(worker), rollouts.deadline(), balance.next];
+    all.into_iter().flatten().min()
 }

@@ -1,15 +1,14 @@
 //! The state of the executor layer.
 
 use crate::atomic_unit::AtomicUnit;
+use crate::gateways::Gateways;
 use crate::jobs::Jobs;
 use crate::locks::{Offer, Waiting};
 use crate::read_set::ActiveReadSet;
 use crate::script::cache::Scripts;
-use quorate_base::ids::NodeId;
 use quorate_base::{Millis, ShardId};
 use quorate_node_context::per_shard::PerShard;
-use quorate_protocol::request::Sender;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 
 /// The commands that a worker is executing, or that wait for shards, keys or data.
 #[derive(Default)]
@@ -26,18 +25,49 @@ pub struct Executor {
     pub(crate) has_reported_databases: bool,
 }
 
+impl Executor {
+    /// Returns what a shard's leader keeps about its gateways.
+    pub fn gateways(&self, shard: ShardId) -> &Gateways {
+        &self.shards[shard].gateways
+    }
+
+    pub fn gateways_mut(&mut self, shard: ShardId) -> &mut Gateways {
+        &mut self.shards[shard].gateways
+    }
+
+    /// Returns the requests that wait for locked keys of a shard.
+    pub fn waiting(&self, shard: ShardId) -> &Waiting {
+        &self.shards[shard].waiting
+    }
+
+    /// Returns when the first element that a shard has reserved for an unblocked client is free again.
+    pub fn shard_deadline(&self, shard: ShardId) -> Option<Millis> {
+        self.shards[shard].offers.front().map(|offer| offer.until)
+    }
+
+    /// Whether the migrations of some shard should be checked at once.
+    pub fn is_hurried(&self) -> bool {
+        !self.hurried.is_empty()
+    }
+
+    /// Returns those shards.
+    pub fn take_hurried(&mut self) -> BTreeSet<ShardId> {
+        std::mem::take(&mut self.hurried)
+    }
+
+    /// Drops the state of a shard that no longer exists.
+    pub fn forget_shard(&mut self, shard: ShardId) {
+        self.shards.reset(shard);
+    }
+}
+
 /// What waits at, or is owed by, the replica of a shard that executes commands.
 #[derive(Debug, Default)]
 pub struct ShardWork {
     /// Requests for locked keys.
     pub waiting: Waiting,
-    /// The connections whose ordered requests are returned, each with the ticket of the last one.
-    pub recalled: BTreeMap<Sender, u64>,
+    pub(crate) gateways: Gateways,
     /// Elements reserved for unblocked clients.
     pub offers: VecDeque<Offer>,
-    /// For each gateway, its link and the first round of requests that is accepted.
-    pub rounds: BTreeMap<NodeId, (u64, u64)>,
     pub moves: crate::migration::source::Moves,
-    /// When the shard was merged away or its space dropped.
-    pub over_since: Option<Millis>,
 }

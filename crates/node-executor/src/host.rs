@@ -14,8 +14,8 @@ use quorate_node_replica::host::{HasReplicas, ReplicaHost};
 use quorate_protocol::calls::Caller;
 use quorate_protocol::ids::{ConnId, JobId};
 use quorate_protocol::message::UnnamedReads;
-use quorate_protocol::peer::message::Body;
-use quorate_protocol::request::{PendingRequest, ReplyTo};
+use quorate_protocol::peer::message::{Body, Refusal};
+use quorate_protocol::request::{InternalRequest, PendingRequest, ReplyTo};
 use quorate_resp::{ErrorReply, Proto};
 use std::collections::BTreeSet;
 
@@ -105,6 +105,22 @@ pub trait ExecutorHost: HasExecutor + ReplicaHost {
 
     /// Sends an answer, which is now safe, to the request's gateway.
     fn send_answer(worker: &mut Stack<Self>, shard: ShardId, to: ReplyTo, reply: Vec<u8>);
+
+    /// Admits a request again that has waited for a migration.
+    fn serve(
+        worker: &mut Stack<Self>,
+        request: PendingRequest,
+        proto: Proto,
+        body: Body,
+    ) -> Result<(), Refusal>;
+
+    /// Sends a migration's request to another shard.
+    fn send_internal_request(
+        worker: &mut Stack<Self>,
+        shard: ShardId,
+        internal: InternalRequest,
+        body: Body,
+    );
 
     // --- requests at the leader of the meta group --------------------------------------------
 

@@ -101,6 +101,83 @@ impl Jobs {
         });
         theirs.map(|job| job.id).collect()
     }
+
+    /// Returns when a job is next due.
+    pub fn deadline(&self, now: Millis) -> Option<Millis> {
+        if self.runnable.is_empty() { self.deadlines.first().map(|&(at, _)| at) } else { Some(now) }
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.by_id.is_empty()
+    }
+
+    pub fn are_all_blocked(&self) -> bool {
+        self.by_id.values().all(|job| job.state == State::Blocked)
+    }
+
+    /// Returns the blocked jobs whose origin `is_wanted`.
+    pub fn blocked(&self, is_wanted: impl Fn(&Origin) -> bool) -> Vec<JobId> {
+        let all = self.by_id.values().filter(|job| job.state == State::Blocked);
+        all.filter(|job| is_wanted(&job.origin)).map(|job| job.id).collect()
+    }
+
+    pub fn origin_of(&self, job: JobId) -> Option<Origin> {
+        self.by_id.get(&job).map(|job| job.origin)
+    }
+
+    /// Keeps a new job until [`start_again`](acquire::start_again).
+    pub fn hold(&mut self, job: Job) {
+        self.by_id.insert(job.id, Job { state: State::Loading, ..job });
+    }
+
+    /// Adds a job that collects `missing` more answers to a client's question.
+    pub fn begin_asking(
+        &mut self,
+        (conn, proto): (ConnId, Proto),
+        question: Question,
+        missing: usize,
+        answers: Vec<Answer>,
+    ) -> JobId {
+        let job = self.new_job(Origin::Local(conn), proto, Work::Ask(question), &[]);
+        let id = job.id;
+        self.by_id.insert(id, Job { state: State::Asking { missing, answers }, ..job });
+        id
+    }
+
+    /// Adds an answer to such a job. The last one ends it, and returns its client, question and answers.
+    pub fn add_answer(
+        &mut self,
+        id: JobId,
+        answer: Answer,
+    ) -> Option<(ConnId, Question, Vec<Answer>)> {
+        let State::Asking { missing, answers } = &mut self.by_id.get_mut(&id)?.state else {
+            return None;
+        };
+        answers.push(answer);
+        *missing -= 1;
+        if *missing > 0 {
+            return None;
+        }
+        match self.by_id.remove(&id)? {
+            Job {
+                state: State::Asking { answers, .. },
+                work: Work::Ask(question),
+                origin: Origin::Local(conn),
+                ..
+            } => Some((conn, question, answers)),
+            job => unreachable!("{job:?} has asked nothing"),
+        }
+    }
+
+    /// Notes that a reply to another worker's client may be committed.
+    pub fn on_committed(&mut self, job: JobId) {
+        self.replying.push(job);
+    }
+
+    /// Adds the barrier of another worker's client.
+    pub fn on_barrier(&mut self, from: WorkerId, conn: ConnId) {
+        self.barriers.waiting.push((from, conn));
+    }
 }
 
 /// What a job does once it holds its shards.
@@ -176,6 +253,25 @@ pub struct Job {
     pub user: Option<Box<[u8]>>,
     /// Replies of jobs for other workers.
     pub output: Option<Output>,
+}
+
+impl Job {
+    pub fn id(&self) -> JobId {
+        self.id
+    }
+
+    pub fn work(&self) -> &Work {
+        &self.work
+    }
+
+    pub fn shards(&self) -> &[ShardId] {
+        &self.shards
+    }
+
+    /// Makes the job's loan include all shards of the database in which its client's pipeline continues.
+    pub fn with_database_ahead(self, database: Option<u8>) -> Self {
+        Self { database_ahead: database, ..self }
+    }
 }
 
 /// The barriers of other workers' clients.

@@ -9,7 +9,7 @@ use crate::atomic_unit::{abort_text, commit_unit, publish_at_commit};
 use crate::execute::{execute_detached, execute_in, try_in};
 use crate::handlers::{migrator, participant};
 use crate::host::{ExecutorHost, HasExecutor};
-use crate::jobs::acquire::{advance, release_shards_of};
+use crate::jobs::acquire::{advance_next, release_shards_of};
 use crate::jobs::archive::answer_archiver;
 use crate::jobs::blocked::{block_on_keys, cancel, unregister, wake_waiters, wake_waiters_for};
 use crate::jobs::{Job, Work};
@@ -106,9 +106,7 @@ pub fn carry_out_request<H: ExecutorHost>(
         return;
     }
     // Run the jobs that this request unblocked before the next request.
-    while let Some(job) = worker.executor.jobs.runnable.pop_front() {
-        advance(worker, job);
-    }
+    while advance_next(worker) {}
 }
 
 fn serve_body<H: ExecutorHost>(
@@ -583,9 +581,9 @@ pub fn hold_answer<H: ExecutorHost>(
     let replica = worker.replicas.shards.replica(request.shard);
     let index = request.sequence.map_or(index, |it| replica.held.keep_order(it, index));
     let recalled = request.sender().filter(|_| ShardAnswer::decode(&reply).is_returned());
-    worker.executor.shards[request.shard]
-        .recalled
-        .extend(recalled.map(|sender| (sender, request.reply_to.ticket())));
+    if let Some(sender) = recalled {
+        worker.executor.shards[request.shard].gateways.recall(sender, request.reply_to.ticket());
+    }
     if let Some((to, reply)) = replica.held.hold(commit, (read, index), (request.reply_to, reply)) {
         H::send_answer(worker, request.shard, to, reply);
     }

@@ -6,6 +6,7 @@ pub mod atomic_unit;
 pub mod databases;
 pub mod execute;
 pub mod executor;
+pub mod gateways;
 pub mod handlers;
 pub mod host;
 pub mod jobs;

@@ -8,6 +8,7 @@
 //! ```
 
 pub mod cancel;
+pub mod driver;
 pub mod ownership;
 pub mod precheck;
 pub mod source;

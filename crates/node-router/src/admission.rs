@@ -5,7 +5,7 @@ use crate::handlers::stale_reader;
 use crate::host::{HasRouter, RouterHost};
 use crate::{coordinator, gateway, script_digests};
 use quorate_base::ids::NodeId;
-use quorate_base::mutation::{Mutation, NodeGuard};
+use quorate_base::mutation::Mutation;
 use quorate_base::rare::RarePath;
 use quorate_base::{ShardId, mutation};
 use quorate_cluster::SpaceKind;
@@ -16,17 +16,13 @@ use quorate_node_context::residency::RuleCheck;
 use quorate_node_context::stack::Stack;
 use quorate_node_executor::databases::key_names::RESERVED;
 use quorate_node_executor::databases::number_events;
-use quorate_node_executor::handlers::{migrator, participant};
-use quorate_node_executor::jobs::Job;
-use quorate_node_executor::jobs::blocked::{cancel, give_up};
+use quorate_node_executor::gateways::{cancel_requests, drop_requests_of, forget_gateway};
+use quorate_node_executor::handlers::migrator;
 use quorate_node_executor::leader::{
     carry_out_request, forget_waiting, hold_answer, hold_behind_all, lost_reply, refuse_discarded,
 };
-use quorate_node_executor::locks::admission::{cancel_waiters, pass_locks, withdraw_offers};
-use quorate_node_executor::migration::source::ParkedRequest;
-use quorate_node_executor::migration::target::{
-    KeyOwner, give_back, redirect_to_shard, serve_or_redirect,
-};
+use quorate_node_executor::locks::admission::{cancel_waiters, pass_locks};
+use quorate_node_executor::migration::target::{give_back, serve_or_redirect};
 use quorate_node_executor::participant::definitions;
 use quorate_node_executor::script::calls::lags_behind;
 use quorate_node_executor::shard_list::{ShardList, has_key_patterns, shards_of};
@@ -43,7 +39,7 @@ use quorate_protocol::peer::message::{
     Body, Cancel, PeerMessage, Place, Refusal, Request, Sequence,
 };
 use quorate_protocol::replies;
-use quorate_protocol::request::{Args, Origin, PendingRequest, ReplyTo};
+use quorate_protocol::request::{Args, PendingRequest, ReplyTo};
 use quorate_resp::Proto;
 use std::collections::BTreeSet;
 
@@ -56,18 +52,13 @@ pub fn on_request_of(
 ) {
     let Some(link) = worker.cx.links.session(node) else { return };
     let (ticket, round) = (request.ticket, request.round);
-    let work = &mut worker.executor.shards[shard];
-    let entry = work.rounds.entry(node).or_insert((link, round));
-    if entry.0 != link {
-        *entry = (link, round);
-    }
-    if round < entry.1 && NodeGuard::DropRefusedRound.is_on() {
+    if !worker.executor.gateways_mut(shard).accept_round((node, link), round) {
         worker.cx.turn.mark(RarePath::RoundDropped);
         // Repeat the rejection: the gateway ignores one that arrives before its round begins.
         let message = PeerMessage::Refused { round, ticket, why: Refusal::NotLeader };
         return worker.cx.links.post_in_order(node, Address::Shard(shard), message);
     }
-    entry.1 = round;
+
     let pending = PendingRequest::new(shard, ReplyTo::Peer { node, link, ticket }, node, &request);
     let served = match script_digests::expand(worker, &mut request) {
         true => serve_sent(worker, pending, request),
@@ -75,7 +66,7 @@ pub fn on_request_of(
         false => Err(Refusal::NotLeader),
     };
     let Err(why) = served else { return };
-    worker.executor.shards[shard].rounds.insert(node, (link, round + 1));
+    worker.executor.gateways_mut(shard).refuse_round((node, link), round);
     let message = PeerMessage::Refused { round, ticket, why };
     worker.cx.links.post_in_order(node, Address::Shard(shard), message);
 }
@@ -99,7 +90,7 @@ pub(crate) fn serve_sent(
     if let (Some(sender), Some(Sequence { place: Place::First, .. })) =
         (request.sender(), request.sequence)
     {
-        worker.executor.shards[request.shard].recalled.remove(&sender);
+        worker.executor.gateways_mut(request.shard).end_recall(sender);
     }
     if worker.router.shards[request.shard].coordinator.may_have(request.reply_to) {
         coordinator::cancel(worker, request.shard, comes_again, Cancel::Gone);
@@ -126,7 +117,7 @@ pub(crate) fn may_have_executed(
 }
 
 /// Executes a request, or refuses it.
-pub(crate) fn serve(
+pub fn serve(
     worker: &mut Stack<impl RouterHost>,
     request: PendingRequest,
     proto: Proto,
@@ -203,7 +194,7 @@ pub(crate) fn serve(
         return Ok(());
     }
     // The keys of a request that waits behind its connection are checked when its turn comes.
-    if !request.sender().is_some_and(|it| worker.executor.shards[shard].waiting.has_sender(it)) {
+    if !request.sender().is_some_and(|it| worker.executor.waiting(shard).has_sender(it)) {
         if needs_coordinator(worker, &request, &body) {
             coordinator::enqueue(worker, request, proto, body, BTreeSet::new());
             return Ok(());
@@ -227,7 +218,7 @@ pub fn is_recalled(worker: &Stack<impl HasRouter>, request: &PendingRequest) -> 
     let Some(Sequence { client, place, .. }) = request.sequence else { return false };
     let peer = request.reply_to.peer();
     place == Place::Recalled
-        || worker.executor.shards[request.shard].recalled.contains_key(&(peer, client))
+        || worker.executor.gateways(request.shard).is_recalled((peer, client))
         || peer.is_none() && worker.router.shards[request.shard].gateway.is_recalled(client)
 }
 
@@ -362,20 +353,9 @@ pub fn answer_gateway(
 
 /// Drops the waiting requests of a disconnected node.
 pub fn stop_requests_of(worker: &mut Stack<impl RouterHost>, shard: ShardId, gone: NodeId) {
-    let by = |request: &PendingRequest| matches!(request.reply_to, ReplyTo::Peer { node, .. } if node == gone);
-    worker
-        .executor
-        .jobs
-        .jobs_of_requests(shard, by)
-        .into_iter()
-        .for_each(|job| cancel(worker, job));
-    participant(worker).drop_waiters(shard, by);
+    drop_requests_of(worker, shard, gone);
     coordinator::cancel(worker, shard, |it| it.peer() == Some(gone), Cancel::Gone);
-    let replica = worker.replicas.shards.replica(shard);
-    worker.executor.shards[shard].recalled.retain(|(peer, _), _| *peer != Some(gone));
-    if replica.holds.release_node(gone) {
-        worker.executor.shards[shard].waiting.wake();
-    }
+    forget_gateway(worker, shard, gone);
 }
 
 /// Cancels a waiting request on behalf of its gateway.
@@ -391,28 +371,12 @@ pub fn on_cancel(
         ReplyTo::Here(ticket) => here && ticket == of,
         ReplyTo::Peer { node, ticket, .. } => node == from && ticket == of,
     };
-    let (peer, work) = ((!here).then_some(from), &mut worker.executor.shards[shard]);
-    let recalled = work.recalled.len();
-    work.recalled.retain(|sender, ticket| (sender.0, *ticket) != (peer, of));
-    if work.recalled.len() < recalled {
+    if worker.executor.gateways_mut(shard).end_recall_at((!here).then_some(from), of) {
         return;
     }
     worker.replicas.shards.mark_ready(shard);
     coordinator::cancel(worker, shard, by, how);
-    cancel_waiters(worker, shard, by, how);
-    withdraw_offers(worker, shard, by);
-    for job in worker.executor.jobs.jobs_of_requests(shard, |request| by(&request.reply_to)) {
-        if let Some(Job { origin: Origin::PendingRequest(request), .. }) =
-            worker.executor.jobs.by_id.get_mut(&job)
-        {
-            request.cancelled = Some(how);
-        }
-        match how {
-            Cancel::Gone => cancel(worker, job),
-            Cancel::TimeOut => give_up(worker, job, None),
-            Cancel::Error => give_up(worker, job, Some(replies::UNBLOCKED)),
-        }
-    }
+    cancel_requests(worker, shard, by, how);
 }
 
 /// Whether a request reads or writes keys on behalf of a client.
@@ -441,18 +405,5 @@ pub(crate) fn is_about_keys(commands: &Commands, body: &Body) -> bool {
         | Body::Settle { .. }
         | Body::Release { .. }
         | Body::RequestState(_) => false,
-    }
-}
-
-/// Retries the requests that are parked on sealed keys.
-pub fn serve_parked(worker: &mut Stack<impl RouterHost>, shard: ShardId) {
-    for parked in std::mem::take(&mut worker.executor.shards[shard].moves.parked) {
-        let ParkedRequest { request, proto, body, has_other_keys } = parked;
-        if has_other_keys && migrator(worker).whose(shard, &body) == KeyOwner::Ours {
-            // Only its own node knows whether a command of its pipeline has overtaken it.
-            give_back(worker, request, ShardAnswer::Moved.encode());
-        } else if serve(worker, request, proto, body).is_err() {
-            redirect_to_shard(worker, request, shard);
-        }
     }
 }

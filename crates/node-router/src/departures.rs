@@ -3,7 +3,9 @@
 //! A departure is announced to every worker. A request that travels by way of a third worker can
 //! arrive after the announcement, so each worker remembers it for a while.
 
-use crate::host::HasRouter;
+use crate::forwarding::cancel_request;
+use crate::host::{HasRouter, RouterHost};
+use crate::transactions::waiting::cut_off_transactions;
 use quorate_base::Millis;
 use quorate_node_context::command::Commands;
 use quorate_node_context::stack::Stack;
@@ -64,6 +66,22 @@ pub fn may_pop(commands: &Commands, origin: Origin, body: &Body) -> bool {
         (_, Body::Command(args)) => commands.timeout_of(args).is_some(),
         _ => false,
     }
+}
+
+/// Records a client's departure, and cancels its requests and transactions that would pop.
+pub fn cut_off_requests(worker: &mut Stack<impl RouterHost>, client: ConnId, cutoff: Millis) {
+    worker.router.departures.record(worker.cx.turn.now.mono, client, cutoff);
+    let mut requests = Vec::new();
+    for local in worker.replicas.shards.iter() {
+        let pending = worker.router.shards[local.id].gateway.requests_of(client);
+        let blocking =
+            pending.filter(|(_, origin, body)| may_pop(&worker.cx.commands, *origin, body));
+        requests.extend(blocking.map(|(ticket, ..)| (local.id, ticket)));
+    }
+    for (shard, ticket) in requests {
+        cancel_request(worker, shard, ticket, Cancellation::departure(cutoff));
+    }
+    cut_off_transactions(worker, client, cutoff);
 }
 
 #[cfg(test)]

@@ -9,9 +9,11 @@ use crate::host::{HasRouter, RouterHost};
 use crate::rerouting::{keep_early, resend};
 use crate::script_reach::widen_request;
 use crate::stale_reads::execution;
+use crate::transactions::waiting::end_transactions;
 use crate::{departures, script_digests};
 use quorate_base::ids::NodeId;
 use quorate_base::{Millis, ShardId};
+use quorate_cluster::known::KnownMap;
 use quorate_cluster::{Feature, SpaceKind};
 use quorate_data::Spec;
 use quorate_data::command::flag;
@@ -251,6 +253,19 @@ pub fn refuse_without_quorum<H: RouterHost>(worker: &mut Stack<H>, shard: ShardI
         };
         worker.router.shards[shard].gateway.refuse_unsent(&mut worker.cx.turn, lacks);
     }
+}
+
+/// Handles the reply of a leader on another node.
+pub fn on_peer_answer(
+    worker: &mut Stack<impl RouterHost>,
+    shard: ShardId,
+    ticket: u64,
+    reply: Vec<u8>,
+) {
+    if worker.router.shards[shard].stale.is_active() {
+        stale_reader(worker).on_answer(shard, (ticket, &reply), None);
+    }
+    answered(worker, shard, ticket, reply);
 }
 
 /// Handles a leader's reply to a request.
@@ -529,4 +544,35 @@ pub(crate) fn explain_unblocking(
         .check_request(shard, body)
         .err()?;
     Some(replies::error(&text))
+}
+
+/// Ends the requests that predate a rule and break it. Returns whether none was left.
+pub fn end_forbidden_requests(worker: &mut Stack<impl RouterHost>, map: &KnownMap) -> bool {
+    let rules = RuleCheck::new(map, &worker.cx.commands, worker.cx.links.node);
+    let mut requests = Vec::new();
+    for local in worker.replicas.shards.iter() {
+        let pending = worker.router.shards[local.id].gateway.bodies();
+        let forbidden = pending.filter(|(_, body)| rules.check_request(local.id, body).is_err());
+        requests.extend(forbidden.map(|(ticket, _)| (local.id, ticket)));
+    }
+    let running = worker.router.transactions.running.values().map(|it| &it.what);
+    let transactions: Vec<_> = running
+        .filter_map(|what| Some((what.origin, rules.check_transaction(&what.division).err()?)))
+        .collect();
+    // Requests that are not blocked end by themselves.
+    for (shard, ticket) in blocked_requests(worker, |_| true) {
+        if requests.contains(&(shard, ticket)) {
+            // Only a leader's reply is replaced with the rule's error.
+            let how = Cancellation { keeps_attempt: true, ..Cancellation::unblock(Cancel::Error) };
+            cancel_request(worker, shard, ticket, how);
+        }
+    }
+    for (origin, text) in &transactions {
+        end_transactions(
+            worker,
+            |what| what.origin == *origin && what.limits.is_some(),
+            Some(&replies::error(text)),
+        );
+    }
+    requests.is_empty() && transactions.is_empty()
 }

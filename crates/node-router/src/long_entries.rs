@@ -27,7 +27,7 @@ pub fn report_long_entry(worker: &mut Stack<impl HasRouter>, shard: ShardId) {
         return;
     }
     worker.router.shards[shard].gateway.goes_on(now);
-    for &node in worker.executor.shards[shard].rounds.keys() {
+    for node in worker.executor.gateways(shard).nodes() {
         worker.cx.links.post(node, Address::Shard(shard), &PeerMessage::GoesOn);
     }
 }

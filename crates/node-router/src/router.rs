@@ -8,7 +8,7 @@ use crate::departures::Departures;
 use crate::fanout::Gathers;
 use crate::gateway::Gateway;
 use crate::gateway::sent_scripts::SentScripts;
-use crate::script_reach::Reaches;
+use crate::script_reach::{Reach, Reaches};
 use crate::stale_reads::StaleReads;
 use crate::stale_reads::execution::Relay;
 use crate::transactions::driver::Transactions;
@@ -39,6 +39,75 @@ pub struct Router {
     pub reaches: Reaches,
     /// The route of every shard, including those of other workers.
     pub routes: BTreeMap<ShardId, Route>,
+}
+
+impl Router {
+    /// Returns when a transaction next needs a tick.
+    pub fn deadline(&self) -> Option<Millis> {
+        let limit = self.transactions.due.first().map(|&(at, _)| at);
+        limit.into_iter().chain(self.transactions.replan_deadline()).min()
+    }
+
+    /// Returns when the requests for a shard next need a tick.
+    pub fn shard_deadline(&self, shard: ShardId, now: Millis) -> Option<Millis> {
+        let route = &self.shards[shard];
+        // Bounded reads are handled at the end of a turn, so another tick within it would spin.
+        let stale = route.stale.deadline(&route.gateway).map(|at| at.max(now + 1));
+        [route.gateway.deadline(), route.coordinator.deadline(), stale].into_iter().flatten().min()
+    }
+
+    /// Whether this node has unanswered requests for a shard.
+    pub fn has_requests(&self, shard: ShardId) -> bool {
+        self.shards[shard].gateway.has_requests()
+    }
+
+    /// Whether a bounded read has waited for the entries up to `applied`.
+    pub fn has_reads_up_to(&self, shard: ShardId, applied: Index) -> bool {
+        self.shards[shard].stale.may_resume(applied)
+    }
+
+    /// Whether a shard's coordinator has requests for a new batch.
+    pub fn has_batch_to_start(&self, shard: ShardId) -> bool {
+        self.shards[shard].coordinator.is_due()
+    }
+
+    /// Whether a shard's requests go to this node.
+    pub fn sends_to(&self, shard: ShardId, node: NodeId) -> bool {
+        self.shards[shard].gateway.is_aimed_at(node)
+    }
+
+    /// Extends the timeouts of a shard's requests, because its leader is making progress.
+    pub fn on_progress(&mut self, shard: ShardId, now: Millis) {
+        self.shards[shard].gateway.goes_on(now);
+    }
+
+    /// Returns the routes of all shards, including those of other workers.
+    pub fn routes(&self) -> &BTreeMap<ShardId, Route> {
+        &self.routes
+    }
+
+    pub fn on_route(&mut self, shard: ShardId, route: Route) {
+        self.routes.insert(shard, route);
+    }
+
+    /// Whether some key is contended, so that its transactions should meet at one coordinator.
+    pub fn has_hot_keys(&self, now: Millis) -> bool {
+        !self.hot_keys.is_empty(now)
+    }
+
+    /// Returns which keys a script has used so far, if it has run.
+    pub fn reach_of(&self, script: u64) -> Option<Reach> {
+        self.reaches.0.get(&script).copied()
+    }
+
+    pub fn note_reach(&mut self, script: u64, reach: Reach) {
+        self.reaches.note(script, reach);
+    }
+
+    /// Drops the state of a shard that no longer exists.
+    pub fn forget_shard(&mut self, shard: ShardId) {
+        self.shards.reset(shard);
+    }
 }
 
 /// This node's requests for a shard of this worker.

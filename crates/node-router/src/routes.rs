@@ -15,7 +15,8 @@
 //! the newest leader. If the leader is unknown, disconnected or unreachable for clients, the
 //! command is forwarded.
 
-use crate::host::HasRouter;
+use crate::forwarding::pump_requests;
+use crate::host::{HasRouter, RouterHost};
 use quorate_base::ShardId;
 use quorate_base::ids::NodeId;
 use quorate_node_context::stack::Stack;
@@ -43,4 +44,22 @@ pub fn route_to(worker: &Stack<impl HasRouter>, shard: ShardId) -> Option<NodeId
     let leader = worker.router.routes.get(&shard)?.leader?;
     let here = leader == worker.cx.links.node || worker.cx.links.is_up(leader);
     here.then_some(leader)
+}
+
+/// Announces a shard's route, and sends its requests on, if its leader has changed.
+pub fn follow_leader(worker: &mut Stack<impl RouterHost>, shard: ShardId) {
+    note_route(worker, shard);
+    let now = (worker.replicas.shards.leader_of(shard), worker.replicas.shards.may_execute(shard));
+    let route = &mut worker.router.shards[shard];
+    if route.last_leader != now {
+        route.last_leader = now;
+        route.gateway.clear_backoff();
+        pump_requests(worker, shard);
+    }
+}
+
+/// Sends a shard's unanswered requests again, after the local replica has dropped them.
+pub fn resend_requests(worker: &mut Stack<impl RouterHost>, shard: ShardId) {
+    worker.router.shards[shard].gateway.rewind(worker.cx.turn.now.mono);
+    pump_requests(worker, shard);
 }

@@ -73,11 +73,6 @@ pub fn script_id(worker: &Stack<impl HasRouter>, spec: &Spec, args: &[&[u8]]) ->
     hash64(0, body.as_deref().unwrap_or(text))
 }
 
-/// Records that a script uses undeclared keys of other shards.
-pub fn note_reach(worker: &mut Stack<impl HasRouter>, id: u64) {
-    worker.router.reaches.note(id, Reach::Others);
-}
-
 // --- at the gateway ----------------------------------------------------------------------
 
 /// Retries on a read set a script that its leader has returned.
@@ -103,7 +98,7 @@ pub(crate) fn widen_request(
         let Some(Command::Data(spec)) = worker.cx.commands.get(args.first()) else { continue };
         if spec.flags & flag::SCRIPT != 0 {
             let id = script_id(worker, spec, &args.slices());
-            note_reach(worker, id);
+            worker.router.note_reach(id, Reach::Others);
             let others =
                 (0..worker.cx.config.workers).filter(|worker_id| *worker_id != worker.cx.id);
             others.collect::<Vec<_>>().into_iter().for_each(|worker_id| {

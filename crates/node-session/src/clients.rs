@@ -24,7 +24,7 @@ use crate::conn::{Client, Conn, Parked};
 use crate::users::denials::DenialLog;
 use quorate_base::Millis;
 use quorate_cluster::config::Config;
-use quorate_protocol::ids::{ConnId, WorkerId};
+use quorate_protocol::ids::{ConnId, JobId, WorkerId};
 use quorate_protocol::message::Answer;
 use quorate_protocol::request::Args;
 use rustc_hash::FxBuildHasher;
@@ -111,7 +111,7 @@ impl Clients {
 
     /// Marks a client as having something to send.
     #[inline]
-    pub(crate) fn activate(&mut self, id: ConnId) {
+    pub fn activate(&mut self, id: ConnId) {
         if let Some(client) = self.connected.get_mut(&id)
             && !client.conn.active
         {
@@ -157,6 +157,33 @@ impl Clients {
             self.connected.get(id).is_some_and(|client| client.conn.parked == Some(Parked::Paused))
         };
         self.held.iter().filter(waits).count() as u64
+    }
+
+    /// Resumes a client that has been taken out, if it waits for this job.
+    pub fn unpark(&mut self, conn: &mut Conn, job: JobId) {
+        self.resumed.extend(conn.end_job(job).then_some(conn.id));
+    }
+
+    /// Makes the next command of every client wait for all its replies.
+    pub fn wait_for_all(&mut self) {
+        self.connected.values_mut().for_each(|client| client.conn.wait_for_all());
+    }
+
+    /// Returns a client's connection, unless it has left or is executing a command.
+    pub fn conn(&self, id: ConnId) -> Option<&Conn> {
+        self.connected.get(&id).map(|client| &client.conn)
+    }
+
+    /// Returns when some client next needs a tick.
+    pub fn deadline(&self, now: Millis) -> Option<Millis> {
+        if !self.resumed.is_empty() {
+            return Some(now);
+        }
+        let pause = self.pause.map(|pause| pause.until);
+        [pause, self.unread.deadline(), self.interruption_deadline(now), self.sweep_at]
+            .into_iter()
+            .flatten()
+            .min()
     }
 }
 

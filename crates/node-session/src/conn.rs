@@ -19,7 +19,7 @@ use quorate_node_context::databases::Selected;
 use quorate_node_context::rights::Access;
 use quorate_node_executor::output::Output;
 use quorate_protocol::byzantine::Space;
-use quorate_protocol::ids::{ConnId, JobId, Owner, ReplyId, WorkerId};
+use quorate_protocol::ids::{ConnId, JobId, NO_CONN, Owner, ReplyId, WorkerId};
 use quorate_protocol::message::TransactionRequest;
 use quorate_protocol::request::Args;
 use quorate_resp::{Decoder, Proto, Reply};
@@ -409,6 +409,21 @@ impl Conn {
     /// How many channels, patterns and sharded channels it is subscribed to.
     pub fn subscription_count(&self) -> usize {
         self.subscriptions.iter().map(BTreeSet::len).sum()
+    }
+
+    /// Returns whether the client has waited for this job, which it then does no longer.
+    pub(crate) fn end_job(&mut self, job: JobId) -> bool {
+        self.parked.take_if(|parked| *parked == Parked::Job(job)).is_some()
+    }
+
+    /// Returns a stand-in for the connection of a script or of another node's transaction.
+    pub fn detached(now: Millis, selected: Selected, proto: Proto) -> Self {
+        Self {
+            in_exec: true,
+            selected,
+            proto,
+            ..Self::new(NO_CONN, String::new(), String::new(), now)
+        }
     }
 }
 

@@ -32,7 +32,7 @@ use quorate_node_context::swaps::Admission;
 use quorate_node_executor::databases::key_names;
 use quorate_node_executor::handlers::space_rules;
 use quorate_node_executor::jobs::Work;
-use quorate_node_executor::jobs::acquire::{advance, one_other_home};
+use quorate_node_executor::jobs::acquire::{advance_next, one_other_home};
 use quorate_node_executor::script::calls::{learn_queued_script, script_of_user};
 use quorate_node_executor::script::{is_script_without_writes, lacks_script, travelling_script};
 use quorate_node_executor::shard_list::{ShardList, shards_of};
@@ -322,11 +322,7 @@ pub(crate) fn execute_here(
     // Run the jobs that this command unblocked before the next request. Their clients resume
     // only after this pipeline: clients that wake each other would otherwise recurse without
     // bound. A parked client's own job must wait until the client is back in its map.
-    while conn.parked.is_none()
-        && let Some(job) = worker.executor.jobs.runnable.pop_front()
-    {
-        advance(worker, job);
-    }
+    while conn.parked.is_none() && advance_next(worker) {}
     if conn.parked.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
 }
 

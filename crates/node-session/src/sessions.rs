@@ -10,8 +10,11 @@ use crate::users::confirmations::Confirmations;
 use crate::users::fetch::UserFetch;
 use crate::wait::ReplicaWaits;
 use quorate_base::Millis;
+use quorate_base::ids::NodeId;
+use quorate_cluster::config::Config;
 use quorate_node_context::context::Context;
 use quorate_protocol::ids::ConnId;
+use quorate_protocol::message::SwapReady;
 use std::collections::BTreeSet;
 
 /// A worker's clients.
@@ -47,5 +50,40 @@ impl Sessions {
             user_change: None,
             names: Vec::new(),
         }
+    }
+
+    /// Returns when a wait for other nodes next needs a tick.
+    pub fn cluster_deadline(&self, cx: &Context) -> Option<Millis> {
+        [
+            self.notifications.tracking.deadline(),
+            self.swaps.deadline(&cx.swapping),
+            self.pipeline_retries.first().map(|&(at, _)| at),
+            self.surveys.deadline(),
+            self.waits.deadline(),
+            self.tokens.deadline(),
+        ]
+        .into_iter()
+        .flatten()
+        .min()
+    }
+
+    pub fn on_worker_started(&mut self, cx: &Context) {
+        self.user_fetch.on_worker_started(cx.config.workers, cx.turn.now.mono);
+    }
+
+    /// Notes that a peer has sent its cluster map.
+    pub fn on_peer_map(&mut self) {
+        self.user_fetch.on_peer_map();
+    }
+
+    /// Notes that a node has stopped using the databases of a `SWAPDB`.
+    pub fn on_swap_ready(&mut self, cx: &Context, node: NodeId, ready: SwapReady) {
+        self.swaps.on_ready(&cx.swapping, node, ready);
+    }
+
+    /// Lets the clients continue on a standalone node that has become a cluster.
+    pub fn on_converted(&mut self, config: &Config) {
+        self.user_fetch = UserFetch::new(config);
+        self.clients.end_pause();
     }
 }

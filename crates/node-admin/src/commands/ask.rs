@@ -4,7 +4,6 @@ use crate::commands::answers::{answer, conclude};
 use crate::commands::client::interrupted_by;
 use crate::layers::WorkerState;
 use quorate_base::Millis;
-use quorate_node_executor::jobs::{State, Work};
 use quorate_node_replica::shards::shard::Shard;
 use quorate_node_session::clients::departure;
 use quorate_node_session::clients::interruptions::Asker;
@@ -13,7 +12,6 @@ use quorate_node_session::conn::{Conn, Parked};
 use quorate_protocol::event::Effect;
 use quorate_protocol::ids::{JobId, WorkerId};
 use quorate_protocol::message::{Answer, Message, Question};
-use quorate_protocol::request::Origin;
 
 /// How long after startup INFO waits for replicas to apply the journal.
 /// At the bound: it counts the keys applied so far.
@@ -55,32 +53,31 @@ pub(crate) fn ask(worker: &mut WorkerState, conn: &mut Conn, question: &Question
     let others = usize::from(worker.cx.config.workers) - 1 + usize::from(runtime);
     let delayed = own.take_if(|_| !commands.is_empty());
     let missing = others + usize::from(own.is_none());
-    let mut job = worker.executor.jobs.new_job(
-        Origin::Local(conn.id),
-        conn.proto,
-        Work::Ask(question.clone()),
-        &[],
+    let answers = own.into_iter().collect();
+    let job = worker.executor.jobs.begin_asking(
+        (conn.id, conn.proto),
+        question.clone(),
+        missing,
+        answers,
     );
-    job.state = State::Asking { missing, answers: own.into_iter().collect() };
-    conn.parked = Some(Parked::Job(job.id));
+    conn.parked = Some(Parked::Job(job));
     if waits {
-        worker.admin.early_questions.questions.push((this, job.id, question.clone()));
+        worker.admin.early_questions.questions.push((this, job, question.clone()));
     }
     if let Some(answer) = delayed {
         worker.sessions.clients.interruptions.delay(
             worker.cx.turn.now.mono,
-            Asker::Job(this, job.id),
+            Asker::Job(this, job),
             answer,
             commands,
         );
     }
     for worker_id in (0..worker.cx.config.workers).filter(|&w| w != this) {
-        worker.cx.turn.send(worker_id, Message::Ask { job: job.id, question: question.clone() });
+        worker.cx.turn.send(worker_id, Message::Ask { job, question: question.clone() });
     }
     if runtime {
-        worker.cx.turn.effects.push(Effect::Observe { job: job.id });
+        worker.cx.turn.effects.push(Effect::Observe { job });
     }
-    worker.executor.jobs.by_id.insert(job.id, job);
 }
 
 pub fn on_ask(worker: &mut WorkerState, from: WorkerId, job: JobId, question: &Question) {
@@ -155,24 +152,11 @@ pub fn answer_early_questions(worker: &mut WorkerState) {
 }
 
 pub fn on_answer(worker: &mut WorkerState, id: JobId, answer: Answer) {
-    let Some(job) = worker.executor.jobs.by_id.get_mut(&id) else { return };
-    let State::Asking { missing, answers } = &mut job.state else { return };
-    answers.push(answer);
-    *missing -= 1;
-    if *missing > 0 {
-        return;
-    }
-    let job = worker.executor.jobs.by_id.remove(&id).expect("it was just here");
-    let (State::Asking { answers, .. }, Work::Ask(question), Origin::Local(conn)) =
-        (job.state, job.work, job.origin)
-    else {
+    let Some((conn, question, answers)) = worker.executor.jobs.add_answer(id, answer) else {
         return;
     };
     let Some(mut client) = worker.sessions.clients.connected.remove(&conn) else { return };
-    if client.conn.parked == Some(Parked::Job(id)) {
-        client.conn.parked = None;
-        worker.sessions.clients.resumed.push(conn);
-    }
+    worker.sessions.clients.unpark(&mut client.conn, id);
     conclude(worker, &mut client.conn, &question, answers);
     put_back(worker, client);
 }

@@ -9,7 +9,6 @@ use quorate_base::Millis;
 use quorate_cluster::users::Users;
 use quorate_data::command::{Spec, Trait, flag};
 use quorate_data::parse::{integer, is_word};
-use quorate_node_executor::jobs::State;
 use quorate_node_executor::jobs::blocked::give_up;
 use quorate_node_router::forwarding::{blocked_requests, cancel_request};
 use quorate_node_router::transactions::waiting::end_transactions;
@@ -18,7 +17,7 @@ use quorate_node_session::clients::interruptions::Interrupted;
 use quorate_node_session::clients::{Pause, departure};
 use quorate_node_session::conn::{Conn, ReplyMode};
 use quorate_protocol::blocking::Cancellation;
-use quorate_protocol::ids::{ConnId, JobId};
+use quorate_protocol::ids::ConnId;
 use quorate_protocol::message::{ClientFilter, Question, TransactionRequest};
 use quorate_protocol::peer::message::Cancel;
 use quorate_protocol::replies;
@@ -363,9 +362,7 @@ fn end_waits_of(
         what.limits.is_some() && what.origin.client().is_some_and(&which)
     };
     let ended = end_transactions(worker, waits, error.as_deref());
-    let jobs = worker.executor.jobs.by_id.values();
-    let blocked = jobs.filter(|job| is_its(&job.origin) && job.state == State::Blocked);
-    let blocked: Vec<JobId> = blocked.map(|job| job.id).collect();
+    let blocked = worker.executor.jobs.blocked(is_its);
     let error = with_error.then_some(replies::UNBLOCKED);
     blocked.iter().for_each(|job| give_up(worker, *job, error));
     !requests.is_empty() || ended || !blocked.is_empty()

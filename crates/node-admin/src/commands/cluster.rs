@@ -190,7 +190,7 @@ fn cluster_view(worker: &WorkerState, conn: &Conn) -> BTreeMap<NodeId, NodeView>
         all.iter().filter(|(_, seen)| !seen.slots.is_empty()).map(|(node, _)| *node).collect();
     for (node, seen) in all.iter_mut().filter(|(node, _)| !leads.contains(node)) {
         let has_replica = |&&(shard, _): &&(_, NodeId)| {
-            let route = worker.router.routes.get(&shard);
+            let route = worker.router.routes().get(&shard);
             route.is_some_and(|r| r.replicas.is_empty() || r.replicas.contains(node))
         };
         seen.master = copies.iter().find(has_replica).map(|&(_, leader)| leader);

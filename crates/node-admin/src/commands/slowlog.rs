@@ -62,12 +62,10 @@ pub fn log_slow(worker: &mut WorkerState, mut slow: SlowCommand, caller: Option<
     let client = match caller {
         Some(Caller::Client(worker_id, conn)) => Some((worker_id, conn)),
         Some(Caller::Owner(Owner::Conn(conn))) => Some((worker.cx.id, conn)),
-        Some(Caller::Owner(Owner::Job(job))) => {
-            match worker.executor.jobs.by_id.get(&job).map(|job| job.origin) {
-                Some(Origin::Remote { worker: worker_id, conn, .. }) => Some((worker_id, conn)),
-                _ => None,
-            }
-        }
+        Some(Caller::Owner(Owner::Job(job))) => match worker.executor.jobs.origin_of(job) {
+            Some(Origin::Remote { worker: worker_id, conn, .. }) => Some((worker_id, conn)),
+            _ => None,
+        },
         None => None,
     };
     match client {

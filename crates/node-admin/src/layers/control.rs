@@ -26,10 +26,8 @@ impl ControlHost for AllLayers {
     }
 
     fn on_keys_moved(worker: &mut WorkerState) {
-        for client in worker.sessions.clients.connected.values_mut() {
-            // The next command must not overtake one that took the old route.
-            client.conn.wait_for_all();
-        }
+        // The next command must not overtake one that took the old route.
+        worker.sessions.clients.wait_for_all();
     }
 
     fn on_map_applied(worker: &mut WorkerState, has_new_level: bool) {

@@ -14,20 +14,20 @@ use quorate_node_control::scheduler::reply_explanation;
 use quorate_node_executor::host::ExecutorHost;
 use quorate_node_executor::jobs::{Blocked, Job};
 use quorate_node_router::handlers::stale_reader;
+use quorate_node_router::rerouting::send_internal_request;
 use quorate_node_router::transactions::recovery;
 use quorate_node_router::{admission, coordinator};
 use quorate_node_session::clients::monitors::show_command;
 use quorate_node_session::conn::Conn;
 use quorate_node_session::dispatch::jobs;
-use quorate_node_session::dispatch::jobs::detached_conn;
 use quorate_node_session::notify::pubsub;
 use quorate_node_session::notify::tracking::handler::report_unnamed_reads;
 use quorate_node_session::users::denials::log_denied;
 use quorate_protocol::calls::Caller;
 use quorate_protocol::ids::{ConnId, JobId};
 use quorate_protocol::message::UnnamedReads;
-use quorate_protocol::peer::message::Body;
-use quorate_protocol::request::{PendingRequest, ReplyTo};
+use quorate_protocol::peer::message::{Body, Refusal};
+use quorate_protocol::request::{InternalRequest, PendingRequest, ReplyTo};
 use quorate_resp::{ErrorReply, Proto};
 use std::collections::BTreeSet;
 
@@ -59,7 +59,7 @@ impl ExecutorHost for AllLayers {
         proto: Proto,
         selected: &mut Selected,
     ) -> Vec<u8> {
-        let mut conn = Conn { proto, ..detached_conn(worker.cx.turn.now.mono, *selected) };
+        let mut conn = Conn::detached(worker.cx.turn.now.mono, *selected, proto);
         table::run(worker, &mut conn, spec, args);
         *selected = conn.selected;
         conn.output.take(|_| Index::MAX)
@@ -90,7 +90,8 @@ impl ExecutorHost for AllLayers {
         selected: Selected,
         denied: &Denied,
     ) {
-        let conn = Conn { user: user.to_vec(), ..detached_conn(worker.cx.turn.now.mono, selected) };
+        let mut conn = Conn::detached(worker.cx.turn.now.mono, selected, Proto::Resp2);
+        conn.user = user.to_vec();
         log_denied(worker, &conn, "lua", denied);
     }
 
@@ -134,6 +135,24 @@ impl ExecutorHost for AllLayers {
 
     fn send_answer(worker: &mut WorkerState, shard: ShardId, to: ReplyTo, reply: Vec<u8>) {
         admission::answer_gateway(worker, shard, to, reply);
+    }
+
+    fn serve(
+        worker: &mut WorkerState,
+        request: PendingRequest,
+        proto: Proto,
+        body: Body,
+    ) -> Result<(), Refusal> {
+        admission::serve(worker, request, proto, body)
+    }
+
+    fn send_internal_request(
+        worker: &mut WorkerState,
+        shard: ShardId,
+        internal: InternalRequest,
+        body: Body,
+    ) {
+        send_internal_request(worker, shard, internal, body);
     }
 
     fn read_map(worker: &mut WorkerState) -> Result<Option<ClusterMap>, ErrorReply> {

@@ -1,55 +1,43 @@
 //! Passes the events of the replica layer to the layers above it.
 
 use crate::layers::{AllLayers, WorkerState};
-use quorate_base::rare::RarePath;
 use quorate_base::{Index, Millis, ShardId};
 use quorate_cluster::{Change, SpaceKind};
 use quorate_node_control::handlers::{membership, scheduler};
 use quorate_node_control::membership::members::check_map;
-use quorate_node_control::migrations::check_seal;
 use quorate_node_control::scheduler::leader_balance::WARY_MS;
+use quorate_node_executor::gateways::drop_all_requests;
 use quorate_node_executor::handlers::migrator;
 use quorate_node_executor::jobs::acquire::pump;
-use quorate_node_executor::jobs::blocked::{cancel, wake_waiters};
+use quorate_node_executor::jobs::blocked::wake_waiters;
 use quorate_node_executor::leader::release_answers;
-use quorate_node_executor::locks::Waiting;
+use quorate_node_executor::migration::driver::check_seal;
 use quorate_node_replica::eventual::delivery::PieceSender;
 use quorate_node_replica::host::ReplicaHost;
-use quorate_node_replica::replication::holds::Holds;
-use quorate_node_replica::replication::recovery_tasks::RecoveryTasks;
 use quorate_node_router::coordinator;
 use quorate_node_router::eventual::migration::{follow_ownership, take_as_primary};
 use quorate_node_router::eventual::routing::{resume_switching, steer};
 use quorate_node_router::forwarding::pump_requests;
 use quorate_node_router::long_entries::report_long_entry;
 use quorate_node_router::rerouting::submit_change;
-use quorate_node_router::routes::note_route;
+use quorate_node_router::routes::{follow_leader, resend_requests};
 use quorate_node_router::transactions::recovery::tick_transactions;
 use quorate_node_session::definitions::check_functions;
 use quorate_protocol::ids::Owner;
-use quorate_protocol::peer::Address;
 use quorate_protocol::peer::delivery::Delivery;
-use quorate_protocol::peer::message::{PeerMessage, Refusal, STEPPED_DOWN};
 
 impl ReplicaHost for AllLayers {
     fn shard_deadline(worker: &WorkerState, shard: ShardId) -> Option<Millis> {
-        let route = &worker.router.shards[shard];
-        let offer = worker.executor.shards[shard].offers.front().map(|offer| offer.until);
-        // Bounded reads are handled at the end of a turn, so another tick within it would spin.
-        let stale =
-            route.stale.deadline(&route.gateway).map(|at| at.max(worker.cx.turn.now.mono + 1));
-        [route.gateway.deadline(), offer, route.coordinator.deadline(), stale]
-            .into_iter()
-            .flatten()
-            .min()
+        let requests = worker.router.shard_deadline(shard, worker.cx.turn.now.mono);
+        requests.into_iter().chain(worker.executor.shard_deadline(shard)).min()
     }
 
     fn has_requests(worker: &WorkerState, shard: ShardId) -> bool {
-        worker.router.shards[shard].gateway.has_requests()
+        worker.router.has_requests(shard)
     }
 
     fn has_reads_up_to(worker: &WorkerState, shard: ShardId, applied: Index) -> bool {
-        worker.router.shards[shard].stale.may_resume(applied)
+        worker.router.has_reads_up_to(shard, applied)
     }
 
     fn submit_change(worker: &mut WorkerState, change: Change) {
@@ -87,7 +75,8 @@ impl ReplicaHost for AllLayers {
     }
 
     fn on_leader_known(worker: &mut WorkerState, shard: ShardId) {
-        check_leader(worker, shard);
+        membership(worker).note_meta_leader(shard);
+        follow_leader(worker, shard);
     }
 
     fn on_route_changed(worker: &mut WorkerState, shard: ShardId) {
@@ -142,61 +131,22 @@ impl ReplicaHost for AllLayers {
     }
 }
 
-pub(crate) fn check_leader(worker: &mut WorkerState, shard: ShardId) {
-    membership(worker).note_meta_leader(shard);
-    note_route(worker, shard);
-    let now = (worker.replicas.shards.leader_of(shard), worker.replicas.shards.may_execute(shard));
-    let route = &mut worker.router.shards[shard];
-    if route.last_leader != now {
-        route.last_leader = now;
-        route.gateway.clear_backoff();
-        pump_requests(worker, shard);
-    }
-}
-
 /// Drops all pending requests. Their gateways retry at the next leader.
 pub fn stop_serving(worker: &mut WorkerState, shard: ShardId) {
     // A function may have kept something of a write that is now lost.
     worker.cx.functions.reset_variables();
     migrator(worker).stop_migrating(shard);
     coordinator::stop(worker, shard);
-    for job in worker.executor.jobs.jobs_of_requests(shard, |_| true) {
-        worker.cx.turn.mark(RarePath::WaitersSent);
-        cancel(worker, job);
-    }
-    let replica = worker.replicas.shards.replica(shard);
-    (replica.holds, replica.duties) = (Holds::default(), RecoveryTasks::default());
-    let work = &mut worker.executor.shards[shard];
-    work.waiting = Waiting::default();
-    work.offers.clear();
-    work.recalled.clear();
-    let rounds = std::mem::take(&mut work.rounds);
-    for (node, (link, least)) in rounds {
-        if worker.cx.links.session(node) == Some(link) {
-            let (round, why) = (least, Refusal::NotLeader);
-            let message = PeerMessage::Refused { round, ticket: STEPPED_DOWN, why };
-            worker.cx.links.post_in_order(node, Address::Shard(shard), message);
-            worker.executor.shards[shard].rounds.insert(node, (link, least + 1));
-        }
-    }
-    let now = worker.cx.turn.now.mono;
-    worker.router.shards[shard].gateway.rewind(now);
-    pump_requests(worker, shard);
+    drop_all_requests(worker, shard);
+    resend_requests(worker, shard);
 }
 
 /// Releases the replies that have waited for a standalone shard's commit.
 fn release_outputs(worker: &mut WorkerState, shard: ShardId) {
     while let Some(owner) = worker.replicas.shards.take_released(shard) {
         match owner {
-            Owner::Job(job) => worker.executor.jobs.replying.push(job),
-            Owner::Conn(conn) => {
-                if let Some(client) = worker.sessions.clients.connected.get_mut(&conn)
-                    && !client.conn.active
-                {
-                    client.conn.active = true;
-                    worker.sessions.clients.active.push(conn);
-                }
-            }
+            Owner::Job(job) => worker.executor.jobs.on_committed(job),
+            Owner::Conn(conn) => worker.sessions.clients.activate(conn),
         }
     }
 }

@@ -15,16 +15,15 @@ use quorate_protocol::request::Origin;
 
 impl RouterHost for AllLayers {
     fn is_waking(worker: &WorkerState) -> bool {
-        worker.control.slowness.is_waking(worker.cx.turn.now.mono)
+        worker.control.is_waking(worker.cx.turn.now.mono)
     }
 
     fn is_reply_owed(worker: &WorkerState, conn: ConnId, reply_id: ReplyId) -> bool {
-        let client = worker.sessions.clients.connected.get(&conn);
-        client.is_some_and(|client| client.conn.output.is_owed(reply_id))
+        worker.sessions.clients.conn(conn).is_some_and(|conn| conn.output.is_owed(reply_id))
     }
 
     fn last_answered(worker: &WorkerState, conn: ConnId) -> Option<ReplyId> {
-        worker.sessions.clients.connected.get(&conn)?.conn.output.last_filled()
+        worker.sessions.clients.conn(conn)?.output.last_filled()
     }
 
     fn hold_next_command(
@@ -41,7 +40,7 @@ impl RouterHost for AllLayers {
 
     fn on_gathered(worker: &mut WorkerState, conn: ConnId, reply_id: ReplyId, reply: Vec<u8>) {
         // A client that is executing is not in the registry.
-        if worker.sessions.clients.connected.contains_key(&conn) {
+        if worker.sessions.clients.conn(conn).is_some() {
             on_reply(worker, conn, reply_id, reply);
         } else {
             worker.cx.turn.replies.push((Origin::Reply { conn, reply_id }, reply));

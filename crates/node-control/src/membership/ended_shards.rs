@@ -16,21 +16,22 @@ pub(crate) fn end_if_over(worker: &mut Stack<impl ControlHost>, shard: ShardId) 
     let is_lost = !in_use && migrator(worker).has_lost_its_members(shard);
     let replica = worker.replicas.shards.replica(shard);
     if in_use || !matches!(replica.phase, Phase::Serving | Phase::Absent) {
-        worker.executor.shards[shard].over_since = None;
+        worker.control.shards[shard].over_since = None;
     } else if replica.is_here() && is_lost {
         // The shard can never elect a leader, and its uncommitted entries would block journal
         // trimming.
         leave(worker, shard);
-    } else if now < *worker.executor.shards[shard].over_since.get_or_insert(now) + LINGER_MS {
+    } else if now < *worker.control.shards[shard].over_since.get_or_insert(now) + LINGER_MS {
         // A gateway may still ask for an outcome.
     } else if replica.is_here() {
         leave(worker, shard);
     } else {
-        let has_requests = worker.router.shards[shard].gateway.has_requests();
+        let has_requests = worker.router.has_requests(shard);
         if hosting(worker).forget_shard(shard, has_requests) {
-            worker.executor.shards.reset(shard);
-            worker.router.shards.reset(shard);
+            worker.executor.forget_shard(shard);
+            worker.router.forget_shard(shard);
             worker.control.reported.reset(shard);
+            worker.control.shards.reset(shard);
         }
     }
 }

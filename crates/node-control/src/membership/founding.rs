@@ -48,10 +48,10 @@ pub(crate) fn tick_founding(worker: &mut Stack<impl ControlHost>, shard: ShardId
     if worker.replicas.shards.may_execute(shard) {
         return submit_change(worker, Change::Founded(shard, node));
     }
-    let (replica, work) =
-        (worker.replicas.shards.replica(shard), &mut worker.executor.shards[shard]);
-    if matches!(replica.phase, Phase::Absent) && !replica.dropping && !work.moves.asks {
-        work.moves.asks = true;
+    let (replica, life) =
+        (worker.replicas.shards.replica(shard), &mut worker.control.shards[shard]);
+    if matches!(replica.phase, Phase::Absent) && !replica.dropping && !life.asks_to_found {
+        life.asks_to_found = true;
         if let Some(meta) = worker.replicas.shards.db.map().meta() {
             let body = Body::Change(Box::new(Change::MayFound(shard, node)));
             send_internal_request(worker, meta, InternalRequest::MayFound(shard), body);
@@ -81,7 +81,7 @@ pub(crate) fn replace_founders(worker: &mut Stack<impl ControlHost>) {
 }
 
 pub fn on_may_found(worker: &mut Stack<impl HasControl>, shard: ShardId, reply: &[u8]) {
-    worker.executor.shards[shard].moves.asks = false;
+    worker.control.shards[shard].asks_to_found = false;
     let replica = worker.replicas.shards.replica(shard);
     let is_free = matches!(replica.phase, Phase::Absent) && !replica.dropping;
     if let Some(copy) = number_of(reply).and_then(|id| id.try_into().ok()).filter(|_| is_free) {

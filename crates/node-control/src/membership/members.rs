@@ -12,7 +12,6 @@ use crate::membership::Membership;
 use crate::membership::ended_shards::end_if_over;
 use crate::membership::founding::{tick_database, tick_founding};
 use crate::membership::map_repair::MapRepair;
-use crate::migrations::tick_migrations;
 use crate::scheduler::slow_node::transfer_leaderships;
 use crate::scheduler::{Moving, moving_deadline, plan_moves, tick_ordered};
 use crate::{ledger, residency};
@@ -32,6 +31,7 @@ use quorate_node_context::call::Done;
 use quorate_node_context::links::Links;
 use quorate_node_context::stack::Stack;
 use quorate_node_executor::handlers::migrator;
+use quorate_node_executor::migration::driver::tick_migrations;
 use quorate_node_replica::eventual::handler::{follow_replica_sets, tick_eventual};
 use quorate_node_replica::hosting::lifecycle::{check_reachability, hosting, tick_hosting};
 use quorate_node_replica::meter::origins;
@@ -86,17 +86,6 @@ pub struct MembershipState {
     transfers_until: Option<Millis>,
 }
 
-/// The state of a standalone node that is about to found a cluster. From now on its logs retain
-/// unflushed entries, which new replicas will need. Once all earlier entries are flushed, clients
-/// are paused until nothing is in flight.
-#[derive(Debug, Default)]
-pub struct Quiescing {
-    /// Each shard's commit index when quiescing began.
-    pub from: BTreeMap<ShardId, Index>,
-    /// Whether [`Effect::Quiet`] has been emitted.
-    pub is_announced: bool,
-}
-
 impl MembershipState {
     pub fn new() -> Self {
         Self {
@@ -134,7 +123,7 @@ impl MembershipState {
 
 pub fn dynamic_deadline(worker: &Stack<impl HasControl>) -> Option<Millis> {
     let dynamic = worker.control.dynamic.as_ref()?;
-    if !worker.executor.hurried.is_empty() {
+    if worker.executor.is_hurried() {
         return Some(worker.cx.turn.now.mono);
     }
     moving_deadline(worker).into_iter().chain([dynamic.next]).min()
@@ -143,7 +132,7 @@ pub fn dynamic_deadline(worker: &Stack<impl HasControl>) -> Option<Millis> {
 /// Runs the periodic work of creating, removing and moving replicas.
 pub fn tick_dynamic<H: ControlHost>(worker: &mut Stack<H>) {
     let now = worker.cx.turn.now.mono;
-    for shard in std::mem::take(&mut worker.executor.hurried) {
+    for shard in worker.executor.take_hurried() {
         tick_eventual(worker, shard);
         tick_migrations(worker, shard);
     }
@@ -338,19 +327,6 @@ fn follow_places<H: ControlHost>(worker: &mut Stack<H>, map: &ClusterMap) {
     }
     retry_unroutable(worker);
     replan_transactions(worker);
-}
-
-// --- from standalone to cluster ----------------------------------------------------------
-
-/// The node is about to become part of a cluster: see [`Quiescing`].
-pub fn on_quiesce(worker: &mut Stack<impl HasControl>) {
-    worker.replicas.keep_entries();
-    let quiescing = worker.control.quiescing.get_or_insert_default();
-    quiescing.is_announced = false;
-    if quiescing.from.is_empty() {
-        let shards = worker.replicas.shards.iter();
-        quiescing.from = shards.map(|local| (local.id, local.log.commit())).collect();
-    }
 }
 
 impl Membership<'_> {

@@ -95,7 +95,7 @@ fn newest_id(map: &KnownMap) -> Option<u64> {
 fn drop_ended(worker: &mut Stack<impl ControlHost>, shard: ShardId) {
     let (now, replica) = (worker.cx.turn.now.mono, worker.replicas.shards.replica(shard));
     let may_leave = match &replica.phase {
-        Phase::Serving => worker.executor.shards[shard]
+        Phase::Serving => worker.control.shards[shard]
             .over_since
             .is_some_and(|since| now >= since + PURGE_GRACE_MS),
         Phase::Incomplete | Phase::Damaged { .. } => true,

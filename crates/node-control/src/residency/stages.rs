@@ -6,17 +6,12 @@ use quorate_base::Millis;
 use quorate_cluster::Change;
 use quorate_cluster::known::KnownMap;
 use quorate_cluster::residency::{ResidencyChange, Stage};
-use quorate_node_context::residency::RuleCheck;
 use quorate_node_context::stack::Stack;
 use quorate_node_replica::replication::replica::Phase;
-use quorate_node_router::forwarding::{blocked_requests, cancel_request};
+use quorate_node_router::forwarding::end_forbidden_requests;
 use quorate_node_router::rerouting::submit_change;
-use quorate_node_router::transactions::waiting::end_transactions;
-use quorate_protocol::blocking::Cancellation;
 use quorate_protocol::ids::WorkerId;
 use quorate_protocol::message::Message;
-use quorate_protocol::peer::message::Cancel;
-use quorate_protocol::replies;
 use std::collections::BTreeSet;
 
 /// The interval at which a confirmation is repeated until the map shows it.
@@ -71,37 +66,6 @@ fn work<H: ControlHost>(worker: &mut Stack<H>, map: &KnownMap, round: Round) -> 
         Stage::Purging | Stage::Wiping => worker.control.residency.purge.is_complete,
         Stage::Enforced => true,
     }
-}
-
-/// Ends the requests that predate a rule and break it. Returns whether none was left.
-fn end_forbidden_requests(worker: &mut Stack<impl ControlHost>, map: &KnownMap) -> bool {
-    let rules = RuleCheck::new(map, &worker.cx.commands, worker.cx.links.node);
-    let mut requests = Vec::new();
-    for local in worker.replicas.shards.iter() {
-        let pending = worker.router.shards[local.id].gateway.bodies();
-        let forbidden = pending.filter(|(_, body)| rules.check_request(local.id, body).is_err());
-        requests.extend(forbidden.map(|(ticket, _)| (local.id, ticket)));
-    }
-    let running = worker.router.transactions.running.values().map(|it| &it.what);
-    let transactions: Vec<_> = running
-        .filter_map(|what| Some((what.origin, rules.check_transaction(&what.division).err()?)))
-        .collect();
-    // Requests that are not blocked end by themselves.
-    for (shard, ticket) in blocked_requests(worker, |_| true) {
-        if requests.contains(&(shard, ticket)) {
-            // Only a leader's reply is replaced with the rule's error.
-            let how = Cancellation { keeps_attempt: true, ..Cancellation::unblock(Cancel::Error) };
-            cancel_request(worker, shard, ticket, how);
-        }
-    }
-    for (origin, text) in &transactions {
-        end_transactions(
-            worker,
-            |what| what.origin == *origin && what.limits.is_some(),
-            Some(&replies::error(text)),
-        );
-    }
-    requests.is_empty() && transactions.is_empty()
 }
 
 /// Whether all keys are in the shards of the round's spaces, and this worker has no forbidden replica.

@@ -13,6 +13,7 @@ use crate::jobs::cut::cut_tables;
 use crate::jobs::{Blocked, Job, State, Work};
 use crate::leader::run_request;
 use crate::output::Output;
+use crate::script::cache::Retry;
 use crate::shard_list::{ShardList, shards_of};
 use quorate_base::ShardId;
 use quorate_node_context::call::{Mode, keys_of, owned};
@@ -26,6 +27,7 @@ use quorate_node_replica::maintenance::note_late_flushes;
 use quorate_node_replica::repair::refuse_unserved;
 use quorate_node_replica::shards::lending::Claim;
 use quorate_node_replica::standalone::await_earlier_frames;
+use quorate_protocol::event::Effect;
 use quorate_protocol::ids::{ConnId, JobId, WorkerId, home};
 use quorate_protocol::message::{Forwarded, LentShard, Message};
 use quorate_protocol::replies;
@@ -59,14 +61,16 @@ pub fn start(worker: &mut Stack<impl HasExecutor>, mut job: Job) {
     worker.executor.jobs.by_id.insert(job.id, job);
 }
 
-/// Starts the forwarded job whose turn has come in its client's order.
-pub fn start_next_of(worker: &mut Stack<impl HasExecutor>, conn: ConnId) {
+/// Starts a forwarded job whose turn has come in its client's order. Returns false if no client has moved on.
+pub fn start_next_forwarded(worker: &mut Stack<impl HasExecutor>) -> bool {
+    let Some(conn) = worker.executor.jobs.barriers.moved_on.pop() else { return false };
     let first = worker.executor.jobs.barriers.first_delayed(conn);
     if let Some(id) = first.filter(|id| {
         worker.executor.jobs.by_id.get(id).is_some_and(|job| job.state == State::Behind)
     }) {
         start_again(worker, vec![id]);
     }
+    true
 }
 
 /// Returns the shards of this turn's loan, and requests the next. The turn's frame is submitted by
@@ -94,6 +98,11 @@ pub fn renew_loan(worker: &mut Stack<impl ExecutorHost>) {
     worker.executor.jobs.by_id.insert(id, job);
     // It needs another worker, so it cannot open before a later turn.
     advance(worker, id);
+}
+
+/// Advances one job that can make progress. Returns false if there is none.
+pub fn advance_next(worker: &mut Stack<impl ExecutorHost>) -> bool {
+    worker.executor.jobs.runnable.pop_front().map(|job| advance(worker, job)).is_some()
 }
 
 /// Acquires a job's next shards, or executes the job if it has them all.
@@ -178,10 +187,9 @@ pub(crate) fn run<H: ExecutorHost>(worker: &mut Stack<H>, mut job: Job) {
             blocked
         }
     };
-    let wants_data = std::mem::take(&mut worker.executor.scripts.wants_data);
-    if wants_data || std::mem::take(&mut worker.executor.scripts.wants_all) {
+    if let Some(retry) = worker.executor.scripts.take_retry() {
         release_shards(worker, &job);
-        if wants_data {
+        if retry == Retry::WhenLoaded {
             return set_aside(worker, job);
         } else if let Work::Command { args, .. } = &job.work {
             job.shards = shards_wanted(worker, &args.slices());
@@ -400,4 +408,32 @@ pub(crate) fn refusal_for(
     let Some(user) = user else { return Some("NOPERM The user has been deleted".into()) };
     let access = worker.cx.functions.access_of(&worker.cx.commands, &user);
     check_access_inside(&access, command, args).err().map(|denied| refusal(name, &denied))
+}
+
+/// Passes the barriers of clients that have no delayed jobs here. Runs after the turn's frame is submitted.
+#[inline]
+pub fn pass_barriers(worker: &mut Stack<impl HasExecutor>) {
+    let barriers = &mut worker.executor.jobs.barriers;
+    for (from, conn) in std::mem::take(&mut barriers.waiting) {
+        match barriers.first_delayed(conn) {
+            Some(_) => barriers.waiting.push((from, conn)),
+            None => worker.cx.turn.send(from, Message::BarrierPassed(conn)),
+        }
+    }
+}
+
+/// Sends the committed replies of the jobs that other workers have forwarded.
+pub fn send_job_replies(worker: &mut Stack<impl HasExecutor>) {
+    let mut replying = std::mem::take(&mut worker.executor.jobs.replying);
+    for id in replying.drain(..) {
+        let Some(job) = worker.executor.jobs.by_id.get_mut(&id) else { continue };
+        let (State::Replying, Some(output)) = (&job.state, &mut job.output) else { continue };
+        let committed = |shard| worker.replicas.shards.commit_index(shard);
+        let Some(bytes) = output.take_all(committed) else { continue };
+        let Origin::Remote { worker: worker_id, conn, reply_id } = job.origin else { continue };
+        let message = Box::new(Message::Reply { conn, reply_id, bytes });
+        worker.cx.turn.effects.push(Effect::Message { to: worker_id, message });
+        worker.executor.jobs.by_id.remove(&id);
+    }
+    worker.executor.jobs.replying = replying;
 }

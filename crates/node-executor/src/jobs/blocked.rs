@@ -10,13 +10,15 @@ use crate::jobs::{Job, State, Work};
 use crate::leader::answer_ended_wait;
 use quorate_base::{Millis, ShardId};
 use quorate_data::command::{Block, OnTimeout, flag};
+use quorate_data::timeout;
+use quorate_node_context::command::Command;
 use quorate_node_context::stack::Stack;
 use quorate_node_replica::shards::lending::Release;
 use quorate_node_replica::shards::waiters::{Waiter, Waiters};
-use quorate_protocol::ids::{JobId, home};
+use quorate_protocol::ids::{ConnId, JobId, home};
 use quorate_protocol::message::Message;
-use quorate_protocol::request::Origin;
-use quorate_resp::Reply;
+use quorate_protocol::request::{Args, Origin};
+use quorate_resp::{Proto, Reply};
 
 /// Delay before retrying a timeout that fell into a leadership transfer.
 const GIVE_UP_AGAIN_MS: Millis = 20;
@@ -238,4 +240,37 @@ fn wake_anywhere(worker: &mut Stack<impl HasExecutor>, (home, job): Waiter) {
 /// instead.
 fn is_clients(job: &Job) -> bool {
     !matches!(&job.work, Work::Command { command, .. } if command.is(flag::INTERNAL))
+}
+
+/// Ends the blocking commands of a client that has left, or lets them execute only until `cutoff`.
+pub fn cut_off_jobs(worker: &mut Stack<impl ExecutorHost>, client: ConnId, cutoff: Millis) {
+    let is_its = |job: &&Job| {
+        job.origin.client() == Some(client)
+            && matches!(&job.work, Work::Command { command: Command::Data(spec), args }
+                if timeout::of(spec, &args.slices()).is_some())
+    };
+    let jobs: Vec<JobId> =
+        worker.executor.jobs.by_id.values().filter(is_its).map(|job| job.id).collect();
+    for id in jobs {
+        let Some(job) = worker.executor.jobs.by_id.get_mut(&id) else { continue };
+        (job.late, job.cutoff) = (true, if job.retried { 0 } else { cutoff });
+        if job.state == State::Blocked {
+            give_up(worker, id, None);
+        }
+    }
+}
+
+/// Ends all jobs without a reply, and returns the commands among them.
+pub fn take_commands(
+    worker: &mut Stack<impl HasExecutor>,
+) -> Vec<(JobId, Origin, Proto, (Command, Args))> {
+    let mut commands = Vec::new();
+    for id in Vec::from_iter(worker.executor.jobs.by_id.keys().copied()) {
+        let Some(mut job) = worker.executor.jobs.by_id.remove(&id) else { continue };
+        unregister(worker, &mut job);
+        if let Work::Command { command, args } = job.work {
+            commands.push((id, job.origin, job.proto, (command, args)));
+        }
+    }
+    commands
 }

@@ -23,7 +23,7 @@ use quorate_data::requests::RequestState;
 use quorate_node_context::call::keys_of;
 use quorate_node_context::command::{Command, Commands};
 use quorate_node_context::stack::Stack;
-use quorate_node_replica::handlers::loader;
+use quorate_node_replica::handlers::{loader, proposer};
 use quorate_node_replica::log_outputs::bound_turn;
 use quorate_protocol::blocking::{CONTENTION_MS, shorten_timeout};
 use quorate_protocol::peer::answer::{OFFER_MS, ShardAnswer, contended};
@@ -445,4 +445,20 @@ pub const AWAIT: &[u8] = quorate_data::read_set::AWAIT.name.as_bytes();
 /// Whether this is an await request for a command that consumes an element.
 pub(crate) fn awaits_element(args: &[&[u8]]) -> bool {
     args[0] == AWAIT && args[1] != b"any"
+}
+
+/// Ends the holds whose time is up, and wakes the requests that wait for them.
+pub fn expire_holds(worker: &mut Stack<impl HasExecutor>, shard: ShardId) {
+    if worker.replicas.shards.replica(shard).holds.expire(worker.cx.turn.now.mono) {
+        worker.executor.shards[shard].waiting.wake();
+    }
+}
+
+/// Executes the waiting requests if something that they wait for has changed, and proposes their changes.
+pub fn admit_due_waiters(worker: &mut Stack<impl ExecutorHost>, shard: ShardId) {
+    if worker.executor.shards[shard].waiting.is_due() && worker.replicas.shards.may_execute(shard) {
+        admit_waiters(worker, shard);
+        // The log may be drained only once their changes are proposed.
+        proposer(worker).propose_one(shard);
+    }
 }

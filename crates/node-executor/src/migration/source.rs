@@ -153,8 +153,6 @@ pub struct Moves {
     pub notice: (u64, Millis),
     /// The earliest start of the next attempt; see [`REST_MS`].
     pub rests_until: Millis,
-    /// A `MayFound` request is in flight.
-    pub asks: bool,
     /// The replica has led since it started or was recovered by force.
     pub has_led: bool,
     /// The key at which attempts fail.

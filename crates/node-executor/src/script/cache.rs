@@ -45,6 +45,13 @@ pub struct Scripts {
     wide: usize,
 }
 
+/// When a script that was rolled back can be executed again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Retry {
+    WhenLoaded,
+    WithAllShards,
+}
+
 #[derive(Debug)]
 struct CachedScript {
     body: Arc<[u8]>,
@@ -209,6 +216,25 @@ impl Scripts {
     #[cfg(test)]
     pub(crate) fn sizes(&self) -> (usize, usize) {
         (self.kept.len(), self.bytes)
+    }
+
+    /// Whether the last script was rolled back, to be executed again by this worker.
+    pub fn needs_retry(&self) -> bool {
+        self.wants_data || self.wants_all
+    }
+
+    /// Returns what such a script waits for.
+    pub fn take_retry(&mut self) -> Option<Retry> {
+        if std::mem::take(&mut self.wants_data) {
+            Some(Retry::WhenLoaded)
+        } else {
+            std::mem::take(&mut self.wants_all).then_some(Retry::WithAllShards)
+        }
+    }
+
+    /// Lets the next script stop at a key of another shard; see [`Scripts::take_wanted`].
+    pub fn allow_wanted_keys(&mut self) {
+        self.wanted = Some(BTreeSet::new());
     }
 }
 

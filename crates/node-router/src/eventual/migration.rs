@@ -1,40 +1,22 @@
 //! Delivers the pieces of a migration to the primary replica of an eventual shard.
 
-use crate::admission::serve_parked;
-use crate::host::{HasRouter, RouterHost};
+use crate::host::RouterHost;
+use quorate_base::ShardId;
 use quorate_base::ids::NodeId;
-use quorate_base::{Millis, ShardId};
 use quorate_data::Keyspace;
 use quorate_data::keyspace::fetching::Wait;
-use quorate_data::keyspace::slot_ownership::KeyOwnership;
 use quorate_node_context::stack::Stack;
 use quorate_node_executor::handlers::migrator;
-use quorate_node_executor::jobs::Work;
-use quorate_node_executor::jobs::blocked::cancel;
-use quorate_node_executor::migration::source::ParkedRequest;
+use quorate_node_executor::migration::driver::{park_sealed_waiters, serve_parked};
 use quorate_node_replica::eventual::delivery::PieceSender;
-use quorate_node_replica::eventual::handler::migration::{NOT_NOW, SEAL_MS_MAX};
+use quorate_node_replica::eventual::handler::migration::NOT_NOW;
 use quorate_node_replica::handlers::replicator;
 use quorate_node_replica::log_outputs::bound_turn;
 use quorate_node_replica::repair::check_damage;
 use quorate_protocol::peer::delivery::Delivery;
 use quorate_protocol::peer::eventual::EventualMessage;
-use quorate_protocol::peer::message::Body;
 use quorate_protocol::replies;
 use quorate_protocol::request::Origin;
-
-// --- source ------------------------------------------------------------------------------
-
-/// Lifts a seal that a replica has not acknowledged in time.
-pub fn lift_late_seal(worker: &mut Stack<impl RouterHost>, shard: ShardId, id: u64, since: Millis) {
-    if worker.replicas.shards.eventual(shard).is_some()
-        && worker.cx.turn.now.mono >= since + SEAL_MS_MAX
-    {
-        migrator(worker).end_attempt(shard);
-        migrator(worker).change_ownership(shard, |ownership| ownership.remove(id));
-        serve_parked(worker, shard);
-    }
-}
 
 /// Parks or resumes requests after a merged batch has changed slot ownership.
 pub fn follow_ownership(worker: &mut Stack<impl RouterHost>, shard: ShardId) {
@@ -123,29 +105,4 @@ pub fn take_as_primary(
     replicator(worker).make_batch(shard, Keyspace::request_statements);
     let (now, index) = (worker.cx.turn.now.mono, worker.replicas.shards[shard].log.last_index());
     worker.replicas.shards.eventual_mut(shard).deliveries.hold(now, index, piece_sender, reply);
-}
-
-/// Parks the commands that are blocked on sealed keys, so that they follow the keys.
-pub fn park_sealed_waiters(worker: &mut Stack<impl HasRouter>, shard: ShardId) {
-    for id in worker.executor.jobs.jobs_of_requests(shard, |_| true) {
-        let job = &worker.executor.jobs.by_id[&id];
-        let (Origin::PendingRequest(request), Work::Command { args, .. }) = (job.origin, &job.work)
-        else {
-            continue;
-        };
-        let ownership =
-            worker.replicas.shards.db.get(shard).expect("log and data stay together").ownership();
-        let is_sealed = |key: &Vec<u8>| {
-            let map = worker.replicas.shards.db.map();
-            let space = &map.space_of(key).prefix;
-            ownership.standing(space, map.place(key).hash, key) == KeyOwnership::Sealed
-        };
-        if job.keys.iter().any(is_sealed) {
-            // Nothing follows a command that blocks.
-            let (proto, body) = (job.proto, Body::Command(args.clone()));
-            let parked = ParkedRequest { request, proto, body, has_other_keys: false };
-            cancel(worker, id);
-            worker.executor.shards[shard].moves.parked.push(parked);
-        }
-    }
 }

@@ -37,6 +37,9 @@ const SERVED_BYTES_MAX: usize = 1 << 20;
 
 /// Answers or forwards a shard's bounded reads at the end of a turn, after its log was drained.
 pub fn settle(worker: &mut Stack<impl RouterHost>, shard: ShardId) {
+    if !worker.router.shards[shard].stale.is_active() {
+        return;
+    }
     if stale_reader(worker).update(shard) {
         stale_reader(worker).expect_probe(shard);
         let origin =

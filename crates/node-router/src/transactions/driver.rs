@@ -14,12 +14,12 @@ use crate::transactions::listings;
 use crate::transactions::multi_pop::{take_whole, takes_at_coordinator};
 use crate::transactions::one_by_one::OneByOne;
 use crate::transactions::one_by_one::handler::on_step_answer;
-use crate::transactions::order::handler::note_departure;
+use crate::transactions::order::handler::{begin_next_of, note_departure};
 use crate::transactions::order::{Departed, take_in_order};
 use crate::transactions::read_set_rounds::{Outcome, execute_together};
 use crate::transactions::resharded::Parted;
 use crate::transactions::resharded::handler::resume_resharded;
-use crate::transactions::script_batches::{ScriptQueues, enter_line};
+use crate::transactions::script_batches::{ScriptQueues, begin_next_in, enter_line};
 use crate::transactions::waiting::{await_change, report_blocked, withdraw_requests};
 use quorate_base::codec::{Reader, put_varint};
 use quorate_base::rare::RarePath;
@@ -977,5 +977,30 @@ impl Driver<'_> {
 
     fn internal(&self, internal: InternalRequest) -> Origin {
         Origin::InternalRequest { worker: self.id, internal }
+    }
+}
+
+/// Sends one of the requests that the worker has made itself. Returns false if there is none.
+pub fn send_next_internal(worker: &mut Stack<impl RouterHost>) -> bool {
+    worker.cx.internal_requests.pop_front().map(|it| run_internal_request(worker, it)).is_some()
+}
+
+/// Begins one transaction whose predecessor has ended. Returns false if there is none.
+pub fn begin_next_transaction(worker: &mut Stack<impl RouterHost>) -> bool {
+    if let Some(line) = worker.router.transactions.lines.free.pop() {
+        begin_next_in(worker, line);
+    } else if let Some(origin) = worker.router.transactions.ended.pop() {
+        begin_next_of(worker, origin);
+    } else {
+        return false;
+    }
+    true
+}
+
+/// Plans the transactions again that have waited long enough for a new cluster map.
+pub fn replan_if_due(worker: &mut Stack<impl RouterHost>) {
+    if worker.router.transactions.replan_deadline().is_some_and(|at| at <= worker.cx.turn.now.mono)
+    {
+        replan_transactions(worker);
     }
 }

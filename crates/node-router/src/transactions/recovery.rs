@@ -56,8 +56,7 @@ pub fn tick_transactions(worker: &mut Stack<impl RouterHost>, shard: ShardId) {
     if !queries.is_empty() {
         break_cycles(worker, shard);
     }
-    let waiting =
-        (!queries.is_empty()).then(|| worker.executor.shards[shard].waiting.transactions());
+    let waiting = (!queries.is_empty()).then(|| worker.executor.waiting(shard).transactions());
     for (id, grace) in queries {
         let is_prepared = worker.replicas.shards.db.get(shard).is_some_and(|it| it.is_prepared(id));
         let waits = waiting.as_ref().is_some_and(|waiting| waiting.contains(&id));

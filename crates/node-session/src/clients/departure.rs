@@ -14,18 +14,13 @@ use crate::handlers::notifier;
 use crate::host::{HasSessions, SessionHost};
 use quorate_base::mutation::Mutation;
 use quorate_base::{Millis, mutation};
-use quorate_data::timeout;
-use quorate_node_context::command::Command;
 use quorate_node_context::stack::Stack;
-use quorate_node_executor::jobs::blocked::give_up;
-use quorate_node_executor::jobs::{Job, State, Work};
+use quorate_node_executor::jobs::blocked::cut_off_jobs;
 use quorate_node_replica::maintenance::STOP_TIMEOUT;
-use quorate_node_router::departures::may_pop;
-use quorate_node_router::forwarding::{cancel_request, refuse_ended};
-use quorate_node_router::transactions::waiting::cut_off_transactions;
-use quorate_protocol::blocking::Cancellation;
+use quorate_node_router::departures::cut_off_requests;
+use quorate_node_router::forwarding::refuse_ended;
 use quorate_protocol::event::Effect;
-use quorate_protocol::ids::{ConnId, JobId, ReplyId};
+use quorate_protocol::ids::{ConnId, ReplyId};
 use quorate_protocol::message::Message;
 use quorate_protocol::replies;
 use quorate_resp::ErrorKind;
@@ -88,7 +83,7 @@ pub fn kill(worker: &mut Stack<impl SessionHost>, id: ConnId) {
     let conn = &mut worker.sessions.clients.connected.entry(id).or_insert(client).conn;
     let is_executing = match conn.parked {
         Some(Parked::Job(job)) => {
-            worker.executor.jobs.by_id.get(&job).is_some_and(|it| it.state != State::Blocked)
+            worker.executor.jobs.origin_of(job).is_some() && !worker.executor.jobs.is_blocked(job)
         }
         Some(Parked::Reply(_) | Parked::Soon(_)) => true,
         _ => false,
@@ -167,30 +162,6 @@ pub fn on_departed(worker: &mut Stack<impl SessionHost>, client: ConnId, cutoff:
     if mutation::active(Mutation::PopOutlivesClient) {
         return;
     }
-    worker.router.departures.record(worker.cx.turn.now.mono, client, cutoff);
-    let mut requests = Vec::new();
-    for local in worker.replicas.shards.iter() {
-        let pending = worker.router.shards[local.id].gateway.requests_of(client);
-        let blocking =
-            pending.filter(|(_, origin, body)| may_pop(&worker.cx.commands, *origin, body));
-        requests.extend(blocking.map(|(ticket, ..)| (local.id, ticket)));
-    }
-    for (shard, ticket) in requests {
-        cancel_request(worker, shard, ticket, Cancellation::departure(cutoff));
-    }
-    cut_off_transactions(worker, client, cutoff);
-    let is_its = |job: &&Job| {
-        job.origin.client() == Some(client)
-            && matches!(&job.work, Work::Command { command: Command::Data(spec), args }
-                if timeout::of(spec, &args.slices()).is_some())
-    };
-    let jobs: Vec<JobId> =
-        worker.executor.jobs.by_id.values().filter(is_its).map(|job| job.id).collect();
-    for id in jobs {
-        let Some(job) = worker.executor.jobs.by_id.get_mut(&id) else { continue };
-        (job.late, job.cutoff) = (true, if job.retried { 0 } else { cutoff });
-        if job.state == State::Blocked {
-            give_up(worker, id, None);
-        }
-    }
+    cut_off_requests(worker, client, cutoff);
+    cut_off_jobs(worker, client, cutoff);
 }

@@ -2,10 +2,11 @@
 
 use crate::clients::departure;
 use crate::clients::lifecycle::put_back;
+use crate::clients::long_input::is_long;
 use crate::conn::{BACKLOG_BYTES_MAX, Client, Parked};
 use crate::dispatch::prefetch::warm;
 use crate::dispatch::{on_request, prefetch, silence};
-use crate::host::SessionHost;
+use crate::host::{HasSessions, SessionHost};
 use crate::pipeline::ordered;
 use quorate_data::command::{Trait, flag};
 use quorate_node_context::command;
@@ -124,4 +125,20 @@ pub fn resume(worker: &mut Stack<impl SessionHost>, id: ConnId) {
     }
     put_back(worker, client);
     departure::close_if_ended(worker, id);
+}
+
+/// Continues with one client whose next command may execute. Returns false if there is none.
+pub fn resume_next(worker: &mut Stack<impl SessionHost>) -> bool {
+    worker.sessions.clients.resumed.pop().map(|conn| resume(worker, conn)).is_some()
+}
+
+/// Whether more should be read from a client now.
+pub fn wants_input(worker: &Stack<impl HasSessions>, conn: ConnId) -> bool {
+    let is_behind = worker.replicas.journal().is_behind() && !worker.cx.disk.is_full;
+    let may_resume = |client: &Client| {
+        let waits = is_behind && is_long(client.decoder.pending_bytes());
+        !client.conn.paused && !waits
+    };
+    !worker.sessions.clients.long_input.must_wait(conn, worker.cx.turn.now.mono)
+        && worker.sessions.clients.connected.get(&conn).is_some_and(|client| may_resume(client))
 }

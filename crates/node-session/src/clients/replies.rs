@@ -8,17 +8,18 @@ use crate::host::{HasSessions, SessionHost};
 use crate::pipeline::ordered;
 use crate::routing::distributed::begin_deferred;
 use crate::routing::take_tokens;
+use crate::tokens::handler::on_seen;
 use crate::transaction::definition_changes;
 use crate::transaction::local_commands::run_local_commands;
+use crate::wait::handler::on_replica_count;
+use quorate_base::ShardId;
 use quorate_node_context::stack::Stack;
-use quorate_node_executor::jobs::State;
+use quorate_node_router::fanout::on_part;
 use quorate_node_router::handlers::driver;
 use quorate_node_router::transactions::resharded::handler::resume_resharded_after;
 use quorate_protocol::event::Effect;
 use quorate_protocol::ids::{ConnId, ReplyId};
-use quorate_protocol::message::Message;
 use quorate_protocol::peer::answer::{NewDefinitions, ShardAnswer};
-use quorate_protocol::request::Origin;
 
 pub fn on_backlog(worker: &mut Stack<impl HasSessions>, id: ConnId, bytes: usize) {
     let Some(client) = worker.sessions.clients.connected.get_mut(&id) else { return };
@@ -31,18 +32,6 @@ pub fn on_backlog(worker: &mut Stack<impl HasSessions>, id: ConnId, bytes: usize
 }
 
 pub fn send_replies(worker: &mut Stack<impl SessionHost>, now_us: u64) {
-    let mut replying = std::mem::take(&mut worker.executor.jobs.replying);
-    for id in replying.drain(..) {
-        let Some(job) = worker.executor.jobs.by_id.get_mut(&id) else { continue };
-        let (State::Replying, Some(output)) = (&job.state, &mut job.output) else { continue };
-        let committed = |shard| worker.replicas.shards.commit_index(shard);
-        let Some(bytes) = output.take_all(committed) else { continue };
-        let Origin::Remote { worker: worker_id, conn, reply_id } = job.origin else { continue };
-        let message = Box::new(Message::Reply { conn, reply_id, bytes });
-        worker.cx.turn.effects.push(Effect::Message { to: worker_id, message });
-        worker.executor.jobs.by_id.remove(&id);
-    }
-    worker.executor.jobs.replying = replying;
     let mut active = std::mem::take(&mut worker.sessions.clients.active);
     for id in active.drain(..) {
         let Some(client) = worker.sessions.clients.connected.get_mut(&id) else { continue };
@@ -127,4 +116,20 @@ pub fn on_reply(
     }
     driver(worker).report_replied(id, Some(reply_id));
     resume_resharded_after(worker, id, reply_id);
+}
+
+/// Passes one shard's reply to the fan-out or the wait with this number.
+pub fn on_shard_reply(
+    worker: &mut Stack<impl SessionHost>,
+    number: u64,
+    shard: ShardId,
+    reply: Vec<u8>,
+) {
+    if worker.sessions.waits.has(number) {
+        on_replica_count(worker, number, shard, &reply);
+    } else if worker.sessions.tokens.has(number) {
+        on_seen(worker, number, shard, &reply);
+    } else {
+        on_part(worker, number, shard, reply);
+    }
 }

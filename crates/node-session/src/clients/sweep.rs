@@ -4,7 +4,6 @@ use crate::conn::{Blocking, Conn, Parked};
 use crate::host::SessionHost;
 use quorate_base::Millis;
 use quorate_node_context::stack::Stack;
-use quorate_node_executor::jobs::State;
 use quorate_node_executor::jobs::blocked::cancel;
 use quorate_protocol::ids::{ConnId, ReplyId};
 use quorate_protocol::replies;
@@ -71,14 +70,7 @@ fn interrupt<H: SessionHost>(worker: &mut Stack<H>, id: ConnId) {
         return;
     };
     match conn.parked {
-        Some(Parked::Job(job))
-            if worker
-                .executor
-                .jobs
-                .by_id
-                .get(&job)
-                .is_some_and(|it| it.state == State::Blocked) =>
-        {
+        Some(Parked::Job(job)) if worker.executor.jobs.is_blocked(job) => {
             restart(conn);
             conn.parked = None;
             worker.sessions.clients.resumed.push(id);

@@ -1,30 +1,32 @@
 //! The jobs of this worker's clients: parks a client, and executes its command once the shards are there.
 
 use crate::clients::lifecycle::put_back;
-use crate::conn::{Conn, Parked};
+use crate::conn::{Conn, NEVER, Parked};
 use crate::host::{HasSessions, SessionHost};
 use crate::pipeline::{barriers, ordered};
 use crate::transaction::{execute_queued, unwatch_all, watch_here};
-use quorate_base::{Millis, ShardId};
+use quorate_base::ShardId;
 use quorate_data::Spec;
 use quorate_data::command::flag;
 use quorate_data::commands::demand::Execution;
+use quorate_data::commands::in_database;
 use quorate_data::keyspace::fetching::Wait;
 use quorate_node_context::call::{Mode, keys_of, owned};
 use quorate_node_context::command::{Command, ServerEntry};
-use quorate_node_context::databases::Selected;
 use quorate_node_context::rights::{check_access_inside, refusal};
 use quorate_node_context::stack::Stack;
 use quorate_node_executor::databases::shards_wanted;
 use quorate_node_executor::execute::{execute, note_server_call};
 use quorate_node_executor::jobs::acquire::{execute_command, is_on_loan, set_aside, start};
-use quorate_node_executor::jobs::blocked::block_on_keys;
-use quorate_node_executor::jobs::{Blocked, Job, Jobs, State, Work};
+use quorate_node_executor::jobs::blocked::{block_on_keys, take_commands};
+use quorate_node_executor::jobs::{Blocked, Job, Jobs, Work};
+use quorate_node_executor::script::cache::Retry;
 use quorate_node_executor::shard_list::ShardList;
 use quorate_node_replica::handlers::loader;
 use quorate_node_replica::repair::refuse_unserved;
-use quorate_protocol::ids::{ConnId, JobId, NO_CONN};
+use quorate_protocol::ids::{ConnId, JobId};
 use quorate_protocol::request::{Args, Origin};
+use quorate_resp::Proto;
 
 /// Parks a client until `work` is done with all `shards`. They must not all be free: the job
 /// would run at once, while the caller still holds its client.
@@ -38,13 +40,16 @@ pub(crate) fn park(
         return refuse_work(worker, conn, &work, &refusal);
     }
     let is_pipelined = matches!(work, Work::Command { .. }) && !conn.output.is_empty();
-    let mut job = worker.executor.jobs.new_job(Origin::Local(conn.id), conn.proto, work, shards);
-    job.database_ahead =
-        (is_pipelined && ordered::orders_all(worker)).then_some(conn.selected.inside);
-    conn.parked = Some(Parked::Job(job.id));
+    let ahead = (is_pipelined && ordered::orders_all(worker)).then_some(conn.selected.inside);
+    let job = worker
+        .executor
+        .jobs
+        .new_job(Origin::Local(conn.id), conn.proto, work, shards)
+        .with_database_ahead(ahead);
+    conn.parked = Some(Parked::Job(job.id()));
     if barriers::raise_barrier(worker, conn) {
         // A borrowed shard could otherwise overtake a command that waits at its home.
-        worker.executor.jobs.by_id.insert(job.id, Job { state: State::Loading, ..job });
+        worker.executor.jobs.hold(job);
     } else {
         start(worker, job);
     }
@@ -58,7 +63,7 @@ pub(crate) fn park_aside(
     shards: &[ShardId],
 ) {
     let job = worker.executor.jobs.new_job(Origin::Local(conn.id), conn.proto, work, shards);
-    conn.parked = Some(Parked::Job(job.id));
+    conn.parked = Some(Parked::Job(job.id()));
     set_aside(worker, job);
 }
 
@@ -99,20 +104,23 @@ pub(crate) fn execute_now(
     let proto = conn.proto;
     let mode = Mode { may_miss: true, ..Mode::default() };
     let outcome = execute(worker, &mut conn.output, proto, spec, args, shards, mode);
-    if spec.flags & flag::SCRIPT != 0 && std::mem::take(&mut worker.executor.scripts.wants_data) {
+    if spec.flags & flag::SCRIPT != 0
+        && let Some(retry) = worker.executor.scripts.take_retry()
+    {
         let work = Work::Command { command: Command::Data(spec), args: Args::new(args) };
-        return park_aside(worker, conn, work, shards);
-    }
-    if spec.flags & flag::SCRIPT != 0 && std::mem::take(&mut worker.executor.scripts.wants_all) {
-        let work = Work::Command { command: Command::Data(spec), args: Args::new(args) };
-        let all = shards_wanted(worker, args);
-        return park(worker, conn, work, &all);
+        return match retry {
+            Retry::WhenLoaded => park_aside(worker, conn, work, shards),
+            Retry::WithAllShards => {
+                let all = shards_wanted(worker, args);
+                park(worker, conn, work, &all);
+            }
+        };
     }
     if let Some(block) = outcome {
         let keys = keys_of(spec, args);
         let work = Work::Command { command: Command::Data(spec), args: owned(args, &block) };
         let job = worker.executor.jobs.new_job(Origin::Local(conn.id), conn.proto, work, shards);
-        conn.parked = Some(Parked::Job(job.id));
+        conn.parked = Some(Parked::Job(job.id()));
         block_on_keys(worker, job, keys, &block);
     }
 }
@@ -148,20 +156,19 @@ pub fn is_blocked(jobs: &Jobs, conn: &Conn) -> bool {
 pub fn execute_job(worker: &mut Stack<impl SessionHost>, id: ConnId, job: &Job) -> Option<Blocked> {
     let mut client = worker.sessions.clients.connected.remove(&id)?;
     let (conn, mut blocked) = (&mut client.conn, None);
-    match &job.work {
+    match job.work() {
         // The rules may have changed while the command waited for its shards.
         Work::Command { command, args }
             if let Err(denied) = check_access_inside(&conn.access, *command, args) =>
         {
             conn.error(&refusal(&conn.user, &denied));
         }
-        Work::Exec => execute_queued(worker, conn, &job.shards),
+        Work::Exec => execute_queued(worker, conn, job.shards()),
         Work::Watch(keys) => watch_here(worker, conn, &keys.slices()),
         _ => blocked = execute_command(worker, job, &mut conn.output),
     }
-    let scripts = &worker.executor.scripts;
-    if blocked.is_none() && !scripts.wants_data && !scripts.wants_all {
-        unpark(&mut worker.sessions.clients.resumed, conn, job.id);
+    if blocked.is_none() && !worker.executor.scripts.needs_retry() {
+        worker.sessions.clients.unpark(conn, job.id());
     }
     put_back(worker, client);
     blocked
@@ -170,8 +177,8 @@ pub fn execute_job(worker: &mut Stack<impl SessionHost>, id: ConnId, job: &Job) 
 /// Ends a client's job with an error reply.
 pub fn refuse_job(worker: &mut Stack<impl HasSessions>, id: ConnId, job: &Job, refusal: &[u8]) {
     let Some(mut client) = worker.sessions.clients.connected.remove(&id) else { return };
-    refuse_work(worker, &mut client.conn, &job.work, refusal);
-    unpark(&mut worker.sessions.clients.resumed, &mut client.conn, job.id);
+    refuse_work(worker, &mut client.conn, job.work(), refusal);
+    worker.sessions.clients.unpark(&mut client.conn, job.id());
     put_back(worker, client);
 }
 
@@ -184,15 +191,8 @@ pub fn end_blocked_job(worker: &mut Stack<impl HasSessions>, id: ConnId, job: Jo
     } else {
         client.conn.reply().raw(reply);
     }
-    unpark(&mut clients.resumed, &mut client.conn, job);
+    clients.resumed.extend(client.conn.end_job(job).then_some(id));
     clients.activate(id);
-}
-
-fn unpark(resumed: &mut Vec<ConnId>, conn: &mut Conn, job: JobId) {
-    if conn.parked == Some(Parked::Job(job)) {
-        conn.parked = None;
-        resumed.push(conn.id);
-    }
 }
 
 /// Like [`is_exec_loaded`], for a client that is parked.
@@ -220,7 +220,28 @@ pub(crate) fn run_server_command<H: SessionHost>(
     note_server_call(&mut worker.cx, conn.id, spec, args, reply);
 }
 
-/// Returns a stand-in for the connection of a script or of another node's transaction.
-pub fn detached_conn(now: Millis, selected: Selected) -> Conn {
-    Conn { in_exec: true, selected, ..Conn::new(NO_CONN, String::new(), String::new(), now) }
+/// Cancels blocked commands. Those of this worker's clients are dispatched again; the others
+/// are returned for resubmission. Watched keys count as changed.
+pub fn end_waits(worker: &mut Stack<impl HasSessions>) -> Vec<(Origin, Proto, Args)> {
+    let mut waiting = Vec::new();
+    for (job, origin, proto, (command, args)) in take_commands(worker) {
+        match (origin, command) {
+            (Origin::Local(id), Command::Data(spec)) => {
+                if let Some(client) = worker.sessions.clients.connected.get_mut(&id)
+                    && client.conn.end_job(job)
+                {
+                    // Dispatch the command again in its original form.
+                    client.conn.held =
+                        Some(Args::new(&in_database::without(spec, &args.slices()).1));
+                    worker.sessions.clients.resumed.push(id);
+                }
+            }
+            (Origin::Remote { .. }, _) => waiting.push((origin, proto, args)),
+            _ => {}
+        }
+    }
+    for client in worker.sessions.clients.connected.values_mut() {
+        client.conn.watched.iter_mut().for_each(|watched| watched.token = NEVER);
+    }
+    waiting
 }

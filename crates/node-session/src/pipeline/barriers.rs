@@ -96,18 +96,6 @@ pub(crate) fn raise_barrier(worker: &mut Stack<impl HasSessions>, conn: &mut Con
     conn.in_flight.awaited > 0
 }
 
-/// Passes the barriers of clients that have no delayed jobs here. Runs after the turn's frame is submitted.
-#[inline]
-pub fn pass_barriers(worker: &mut Stack<impl HasSessions>) {
-    let barriers = &mut worker.executor.jobs.barriers;
-    for (from, conn) in std::mem::take(&mut barriers.waiting) {
-        match barriers.first_delayed(conn) {
-            Some(_) => barriers.waiting.push((from, conn)),
-            None => worker.cx.turn.send(from, Message::BarrierPassed(conn)),
-        }
-    }
-}
-
 pub fn on_passed(worker: &mut Stack<impl HasSessions>, id: ConnId) {
     let Some(conn) = worker.sessions.clients.connected.get_mut(&id).map(|it| &mut it.conn) else {
         return;

@@ -341,7 +341,7 @@ fn first_target(
         Route::Contended(shard) => {
             Some(shard).filter(|it| may_hand_over(worker, *it, &request.body, shards))
         }
-        Route::Usual if worker.router.hot_keys.is_empty(worker.cx.turn.now.mono) => None,
+        Route::Usual if !worker.router.has_hot_keys(worker.cx.turn.now.mono) => None,
         // Other commands on one shard merely wait for its locks.
         Route::Usual if shards.len() > 1 || request.body.commands().iter().any(is_script) => {
             hot_coordinator(worker, &request.body, shards)

@@ -47,7 +47,7 @@ pub(crate) fn route_script(
         return order_script(worker, conn, args, shards);
     }
     let id = script_id(worker, spec, args);
-    let reach = worker.router.reaches.0.get(&id).copied();
+    let reach = worker.router.reach_of(id);
     let has_tag = |at: &usize| args.get(*at).is_some_and(|key| hash_tag(key).len() < key.len());
     let may_be_content = match worker.cx.topology.kind(shard) {
         SpaceKind::Strong => positions.iter().any(has_tag),
@@ -63,7 +63,7 @@ pub(crate) fn route_script(
         conn.wait_for_last();
     }
     if reach.is_none() {
-        worker.router.reaches.note(id, Reach::Named);
+        worker.router.note_reach(id, Reach::Named);
     }
 }
 
@@ -77,7 +77,7 @@ pub(crate) fn execute_without_keys(
     if conn.pipeline.is_busy() {
         return order_script(worker, conn, args, &[]);
     }
-    worker.executor.scripts.wanted = Some(BTreeSet::new());
+    worker.executor.scripts.allow_wanted_keys();
     execute_now(worker, conn, spec, args, &ShardList::new());
     let Some(wanted) = worker.executor.scripts.take_wanted() else { return };
     let first = wanted.first().map(|key| worker.replicas.shards.db.map().place(key).shard);

@@ -48,7 +48,7 @@ pub(super) fn is_at_rest(cluster: &Cluster) -> bool {
     workers().all(|Worker { state }| {
         state.replicas.shards.iter().all(|it| {
             it.replica.as_ref().is_none_or(|replica| replica.holds.is_empty())
-                && state.executor.shards[it.id].recalled.is_empty()
+                && !state.executor.gateways(it.id).has_recalls()
                 && state.router.shards[it.id].coordinator.is_idle()
         })
     }) && workers().flat_map(|worker| worker.state.replicas.shards.db.iter()).all(|keyspace| {

@@ -1,22 +1,18 @@
 //! Delivers the turn's answers to those who have asked.
 
-use quorate_base::ShardId;
 use quorate_data::prepared::TransactionId;
 use quorate_node_admin::layers::WorkerState;
 use quorate_node_control::handlers::membership;
 use quorate_node_control::membership::founding::on_may_found;
-use quorate_node_control::migrations::on_delivered;
+use quorate_node_executor::migration::driver::on_delivered;
 use quorate_node_router::coordinator;
-use quorate_node_router::fanout::on_part;
 use quorate_node_router::transactions::driver::on_participant_answer;
 use quorate_node_router::transactions::listings;
 use quorate_node_router::transactions::multi_pop::on_taken;
 use quorate_node_router::transactions::recovery::{on_outcome, on_settled};
 use quorate_node_router::transactions::waiting::on_awaited;
-use quorate_node_session::clients::replies::on_reply;
+use quorate_node_session::clients::replies::{on_reply, on_shard_reply};
 use quorate_node_session::pipeline::ordered;
-use quorate_node_session::tokens::handler::on_seen;
-use quorate_node_session::wait::handler::on_replica_count;
 use quorate_protocol::message::{Answered, Message};
 use quorate_protocol::request::{InternalRequest, Origin};
 
@@ -54,8 +50,11 @@ pub(crate) fn on_internal_request(
     }
 }
 
-/// Delivers the turn's replies to their origins.
-pub(crate) fn deliver_answers(worker: &mut WorkerState) {
+/// Delivers the turn's replies to their origins. Returns false if there are none.
+pub(crate) fn deliver_answers(worker: &mut WorkerState) -> bool {
+    if worker.cx.turn.replies.is_empty() && worker.cx.turn.returned.is_empty() {
+        return false;
+    }
     for returned in std::mem::take(&mut worker.cx.turn.returned) {
         ordered::on_returned(worker, returned);
     }
@@ -88,20 +87,5 @@ pub(crate) fn deliver_answers(worker: &mut WorkerState) {
             }
         }
     }
-}
-
-/// Passes one shard's reply to the fan-out or the wait with this number.
-pub(crate) fn on_shard_reply(
-    worker: &mut WorkerState,
-    number: u64,
-    shard: ShardId,
-    reply: Vec<u8>,
-) {
-    if worker.sessions.waits.has(number) {
-        on_replica_count(worker, number, shard, &reply);
-    } else if worker.sessions.tokens.has(number) {
-        on_seen(worker, number, shard, &reply);
-    } else {
-        on_part(worker, number, shard, reply);
-    }
+    true
 }

@@ -4,19 +4,19 @@ use crate::worker::run_jobs;
 use quorate_base::Millis;
 use quorate_node_admin::commands::ask::answer_early_questions;
 use quorate_node_admin::layers::WorkerState;
+use quorate_node_control::control::control_deadline;
 use quorate_node_control::handlers::scheduler;
-use quorate_node_control::membership::members::{dynamic_deadline, tick_dynamic};
+use quorate_node_control::membership::members::tick_dynamic;
 use quorate_node_control::rollout::handler;
-use quorate_node_control::scheduler::slow_node::{check_slowness, slowness_deadline};
-use quorate_node_executor::locks::admission::{admit_waiters, end_offers};
-use quorate_node_replica::handlers::proposer;
+use quorate_node_control::scheduler::slow_node::check_slowness;
+use quorate_node_executor::locks::admission::{admit_due_waiters, end_offers, expire_holds};
 use quorate_node_replica::log_outputs::{
     ask_for_reads, drain, propose_touched, submit_replicas, tick_next,
 };
 use quorate_node_router::coordinator;
 use quorate_node_router::forwarding::{pump_requests, time_out_requests};
 use quorate_node_router::stale_reads::execution;
-use quorate_node_router::transactions::driver::replan_transactions;
+use quorate_node_router::transactions::driver::replan_if_due;
 use quorate_node_router::transactions::waiting::time_out_transactions;
 use quorate_node_session::databases::swap::tick_swaps;
 use quorate_node_session::notify::events::publish_events;
@@ -26,45 +26,13 @@ use quorate_node_session::pipeline::ordered;
 use quorate_node_session::tokens::handler::tick_tokens;
 use quorate_node_session::wait::handler::tick_waits;
 
-pub(crate) fn replica_deadline(worker: &WorkerState) -> Option<Millis> {
-    let first = worker.replicas.next_deadline();
-    let (slowness, dynamic) = (slowness_deadline(worker), dynamic_deadline(worker));
-    let waits = worker.router.transactions.due.first().map(|&(at, _)| at);
-    let (surveys, copies) = (worker.sessions.surveys.deadline(), worker.sessions.waits.deadline());
-    let tracking = worker.sessions.notifications.tracking.deadline();
-    let early = worker.admin.early_questions.deadline();
-    [
-        tracking,
-        worker.sessions.swaps.deadline(&worker.cx.swapping),
-        early,
-        first,
-        slowness,
-        dynamic,
-        waits,
-        worker.sessions.pipeline_retries.first().map(|&(at, _)| at),
-        worker.router.transactions.replan_deadline(),
-        surveys,
-        worker.control.rollouts.deadline(),
-        worker.admin.inquiries.deadline(),
-        copies,
-        worker.sessions.tokens.deadline(),
-        worker.control.balance.next,
-    ]
-    .into_iter()
-    .flatten()
-    .min()
-}
-
 pub(crate) fn tick_replicas(worker: &mut WorkerState) {
     while let Some(shard) = tick_next(worker) {
         time_out_requests(worker, shard);
         pump_requests(worker, shard);
         end_offers(worker, shard);
         coordinator::tick(worker, shard);
-        let (now, replica) = (worker.cx.turn.now.mono, worker.replicas.shards.replica(shard));
-        if replica.holds.expire(now) {
-            worker.executor.shards[shard].waiting.wake();
-        }
+        expire_holds(worker, shard);
         worker.replicas.shards.mark_ready(shard);
     }
     time_out_transactions(worker);
@@ -78,10 +46,7 @@ pub(crate) fn tick_replicas(worker: &mut WorkerState) {
     tick_swaps(worker);
     answer_early_questions(worker);
     tick_dynamic(worker);
-    if worker.router.transactions.replan_deadline().is_some_and(|at| at <= worker.cx.turn.now.mono)
-    {
-        replan_transactions(worker);
-    }
+    replan_if_due(worker);
     check_slowness(worker);
     scheduler(worker).check_balance();
 }
@@ -92,19 +57,11 @@ pub(crate) fn settle_replicas(worker: &mut WorkerState) {
     loop {
         propose_touched(worker);
         for shard in worker.replicas.shards.take_ready() {
-            if worker.executor.shards[shard].waiting.is_due()
-                && worker.replicas.shards.may_execute(shard)
-            {
-                admit_waiters(worker, shard);
-                // The log may be drained only once their changes are proposed.
-                proposer(worker).propose_one(shard);
-            }
+            admit_due_waiters(worker, shard);
             ask_for_reads(worker, shard);
             drain(worker, shard);
-            if worker.router.shards[shard].stale.is_active() {
-                execution::settle(worker, shard);
-            }
-            if worker.router.shards[shard].coordinator.is_due() {
+            execution::settle(worker, shard);
+            if worker.router.has_batch_to_start(shard) {
                 coordinating.push(shard);
             }
         }
@@ -119,4 +76,17 @@ pub(crate) fn settle_replicas(worker: &mut WorkerState) {
             return submit_replicas(worker);
         }
     }
+}
+
+pub(crate) fn cluster_deadline(worker: &WorkerState) -> Option<Millis> {
+    [
+        worker.replicas.next_deadline(),
+        worker.router.deadline(),
+        control_deadline(worker),
+        worker.sessions.cluster_deadline(&worker.cx),
+        worker.admin.deadline(),
+    ]
+    .into_iter()
+    .flatten()
+    .min()
 }

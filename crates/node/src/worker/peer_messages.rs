@@ -25,8 +25,7 @@ use quorate_node_replica::repair::on_repair_message;
 use quorate_node_replica::replication::snapshot::note_queue_progress;
 use quorate_node_replica::replication::snapshot::transfer::{on_chunk, on_chunk_received, on_want};
 use quorate_node_router::admission::{on_cancel, on_request_of, stop_requests_of};
-use quorate_node_router::forwarding::{answered, pump_requests, refused};
-use quorate_node_router::handlers::stale_reader;
+use quorate_node_router::forwarding::{on_peer_answer, pump_requests, refused};
 use quorate_node_router::long_entries::warn_of_long_work;
 use quorate_node_router::stale_reads::execution;
 use quorate_node_session::handlers::notifier;
@@ -96,7 +95,7 @@ pub(crate) fn on_peer_down(worker: &mut WorkerState, node: NodeId) {
         local.log.peer_gone(worker.cx.turn.latest, node);
         let replica = worker.replicas.shards.replica(shard);
         replica.break_off_transfer(node);
-        worker.executor.shards[shard].rounds.remove(&node);
+
         stop_requests_of(worker, shard, node);
         check_reachability(worker, shard);
         worker.replicas.shards.mark_ready(shard);
@@ -198,9 +197,8 @@ fn on_worker_message(worker: &mut WorkerState, from: NodeId, message: PeerMessag
                 worker.replicas.shards.iter_mut().filter(|it| home(it.id, workers) == worker_id)
             {
                 local.log.wait_for(from, now + BUSY_MS);
-                let gateway = &mut worker.router.shards[local.id].gateway;
-                if gateway.is_aimed_at(from) {
-                    gateway.goes_on(now);
+                if worker.router.sends_to(local.id, from) {
+                    worker.router.on_progress(local.id, now);
                 }
             }
         }
@@ -250,12 +248,7 @@ fn on_shard_message(worker: &mut WorkerState, from: NodeId, shard: ShardId, mess
             drain(worker, shard);
         }
         PeerMessage::Request(request) => on_request_of(worker, from, shard, request),
-        PeerMessage::Answer { ticket, reply } => {
-            if worker.router.shards[shard].stale.is_active() {
-                stale_reader(worker).on_answer(shard, (ticket, &reply), None);
-            }
-            answered(worker, shard, ticket, reply);
-        }
+        PeerMessage::Answer { ticket, reply } => on_peer_answer(worker, shard, ticket, reply),
         PeerMessage::Stale(message) => execution::on_message(worker, from, shard, message),
         PeerMessage::Refused { round, ticket, why } => {
             refused(worker, shard, Some(from), round, ticket, why);
@@ -281,13 +274,11 @@ fn on_shard_message(worker: &mut WorkerState, from: NodeId, shard: ShardId, mess
         PeerMessage::Removed { index } => on_removed(worker, shard, index),
         PeerMessage::Map(bytes) => {
             let Some(map) = ClusterMap::decode(&bytes) else { return };
-            worker.sessions.user_fetch.on_peer_map();
+            worker.sessions.on_peer_map();
             on_map(worker, from, map);
         }
         PeerMessage::Report(report) => scheduler(worker).on_report(*report),
-        PeerMessage::SwapReady(ready) => {
-            worker.sessions.swaps.on_ready(&worker.cx.swapping, from, ready);
-        }
+        PeerMessage::SwapReady(ready) => worker.sessions.on_swap_ready(&worker.cx, from, ready),
         PeerMessage::Order(order) => on_order(worker, order),
         PeerMessage::Claim { reaches } => on_claim(worker, from, shard, &reaches),
         PeerMessage::Eventual(message) => on_eventual_message(worker, from, shard, message),
@@ -297,7 +288,7 @@ fn on_shard_message(worker: &mut WorkerState, from: NodeId, shard: ShardId, mess
         }
         PeerMessage::GoesOn => {
             let now = worker.cx.turn.now.mono;
-            worker.router.shards[shard].gateway.goes_on(now);
+            worker.router.on_progress(shard, now);
         }
         PeerMessage::Piece { worker: worker_id, left, bytes } => {
             if let Some(message) = on_piece(worker, from, Some(shard), (worker_id, left), &bytes) {
@@ -357,7 +348,7 @@ fn on_piece(
 fn note_going_on(worker: &mut WorkerState, shard: Option<ShardId>) {
     let now = worker.cx.turn.now.mono;
     if let Some(local) = shard.and_then(|shard| worker.replicas.shards.get(shard)) {
-        worker.router.shards[local.id].gateway.goes_on(now);
+        worker.router.on_progress(local.id, now);
     }
 }
 
@@ -368,7 +359,7 @@ pub(crate) fn note_long_scripts(worker: &mut WorkerState, now: Time) {
     for local in worker.replicas.shards.iter_mut() {
         local.log.skip_to(now.mono);
         if local.replica.is_some() {
-            worker.router.shards[local.id].gateway.goes_on(now.mono);
+            worker.router.on_progress(local.id, now.mono);
         }
     }
 }

@@ -1,39 +1,45 @@
-//! The worker's side of `source.rs` and `cancel.rs`.
+//! Drives the migrations of a shard at its leader, by the protocol of `source.rs` and `cancel.rs`.
 
-use crate::host::{ControlHost, HasControl};
-use crate::membership::members::LOOK_MS;
-use quorate_base::ShardId;
+use crate::executor::Executor;
+use crate::handlers::migrator;
+use crate::host::{ExecutorHost, HasExecutor};
+use crate::jobs::Work;
+use crate::jobs::blocked::cancel;
+use crate::migration::cancel::Fence;
+use crate::migration::source::lock_drain::LockDrain;
+use crate::migration::source::pace::Pace;
+use crate::migration::source::{
+    AGAIN, DROP_KEYS_MAX, Draft, NOTICE_MS, OPENED, OutgoingMigration, ParkedRequest, READY,
+    REPEAT_MS, REST_MS, ROUNDS_MAX, TAKEN,
+};
+use crate::migration::target::{KeyOwner, give_back, redirect_to_shard};
 use quorate_base::mutation::{Mutation, NodeGuard, active};
 use quorate_base::rare::RarePath;
+use quorate_base::{Millis, ShardId};
+use quorate_cluster::known::KnownMap;
+use quorate_cluster::status::BlockedMoveStatus;
 use quorate_cluster::undo::{CancelStage, UndoChange};
 use quorate_cluster::{Change, Feature, SpaceKind};
 use quorate_data::Error;
 use quorate_data::db::migration::Limits;
-use quorate_data::keyspace::slot_ownership::{Role, Share};
+use quorate_data::keyspace::slot_ownership::{KeyOwnership, Role, Share};
 use quorate_data::place::Migration;
 use quorate_node_context::stack::Stack;
-use quorate_node_executor::handlers::migrator;
-use quorate_node_executor::migration::cancel::Fence;
-use quorate_node_executor::migration::source::lock_drain::LockDrain;
-use quorate_node_executor::migration::source::pace::Pace;
-use quorate_node_executor::migration::source::{
-    AGAIN, DROP_KEYS_MAX, Draft, NOTICE_MS, OPENED, OutgoingMigration, ParkedRequest, READY,
-    REPEAT_MS, REST_MS, ROUNDS_MAX, TAKEN,
-};
-use quorate_node_executor::migration::target::redirect_to_shard;
+use quorate_node_replica::eventual::handler::migration::SEAL_MS_MAX;
 use quorate_node_replica::handlers::{eventual_view, maintainer, replicator};
 use quorate_node_replica::maintenance::read_ahead::Reader;
 use quorate_node_replica::repair::on_failed_use;
 use quorate_node_replica::replication::snapshot::transfer::abandon_table;
-use quorate_node_router::admission::serve_parked;
-use quorate_node_router::eventual::migration::{lift_late_seal, park_sealed_waiters};
-use quorate_node_router::rerouting::{send_internal_request, submit_change};
+use quorate_protocol::peer::answer::ShardAnswer;
 use quorate_protocol::peer::delivery::{Delivery, Piece};
 use quorate_protocol::peer::message::Body;
-use quorate_protocol::request::InternalRequest;
+use quorate_protocol::request::{InternalRequest, Origin};
 use quorate_protocol::shard_event::ShardEventKind;
 
-fn fail_migration(worker: &mut Stack<impl ControlHost>, shard: ShardId, error: &Error) {
+/// The least time between two pieces that carry no keys.
+const RETRY_MS: Millis = 250;
+
+fn fail_migration(worker: &mut Stack<impl ExecutorHost>, shard: ShardId, error: &Error) {
     match error {
         Error::Store(error) => _ = on_failed_use(worker, shard, error),
         error => abandon_table(worker, shard, &error.to_string()),
@@ -41,7 +47,7 @@ fn fail_migration(worker: &mut Stack<impl ControlHost>, shard: ShardId, error: &
 }
 
 /// Returns a debug description of a shard's migrations, if this node leads it.
-pub fn migrations(worker: &Stack<impl HasControl>, shard: ShardId) -> Option<String> {
+pub fn migrations(worker: &Stack<impl HasExecutor>, shard: ShardId) -> Option<String> {
     let local = worker
         .replicas
         .shards
@@ -54,7 +60,7 @@ pub fn migrations(worker: &Stack<impl HasControl>, shard: ShardId) -> Option<Str
 }
 
 /// Advances a shard's outgoing migrations, if this node leads it.
-pub(crate) fn tick_migrations(worker: &mut Stack<impl ControlHost>, shard: ShardId) {
+pub fn tick_migrations(worker: &mut Stack<impl ExecutorHost>, shard: ShardId) {
     if !worker.replicas.shards.is_primary(shard) || worker.cx.stopping {
         return;
     }
@@ -114,7 +120,7 @@ pub(crate) fn tick_migrations(worker: &mut Stack<impl ControlHost>, shard: Shard
 }
 
 /// Sends the next piece, unless one is in flight.
-fn send_next_piece(worker: &mut Stack<impl ControlHost>, shard: ShardId) {
+fn send_next_piece(worker: &mut Stack<impl ExecutorHost>, shard: ShardId) {
     let (now, throttled) = (worker.cx.turn.now.mono, worker.cx.disk.throttled);
     let Some(outgoing) = &worker.executor.shards[shard].moves.outgoing else { return };
     let (id, sealed, since) = (outgoing.migration.id, outgoing.sealed, outgoing.sealed_at);
@@ -135,7 +141,7 @@ fn send_next_piece(worker: &mut Stack<impl ControlHost>, shard: ShardId) {
     }
     if !outgoing.ready && outgoing.from == Some(outgoing.migration.part.places().start) {
         // Wait for the target's replicas: keys copied earlier would need a snapshot for each.
-        if now >= outgoing.requested_at + LOOK_MS {
+        if now >= outgoing.requested_at + RETRY_MS {
             outgoing.requested_at = now;
             send_piece(worker, shard, Piece::Keys(Vec::new()));
         }
@@ -161,7 +167,7 @@ fn send_next_piece(worker: &mut Stack<impl ControlHost>, shard: ShardId) {
 /// Builds a piece from changes to keys already sent, then from new keys. Seals when little is
 /// left.
 fn gather_piece(
-    worker: &mut Stack<impl HasControl>,
+    worker: &mut Stack<impl HasExecutor>,
     shard: ShardId,
 ) -> Result<Option<Piece>, quorate_data::Error> {
     let moves = &mut worker.executor.shards[shard].moves;
@@ -216,7 +222,7 @@ fn gather_piece(
 
 /// Seals the migration if that is due, and returns what to send with `items`.
 fn finish_piece(
-    worker: &mut Stack<impl HasControl>,
+    worker: &mut Stack<impl HasExecutor>,
     shard: ShardId,
     mut outgoing: Box<OutgoingMigration>,
     items: Vec<u8>,
@@ -259,7 +265,7 @@ fn finish_piece(
     let (attempt, now) = (outgoing.attempt, worker.cx.turn.now.mono);
     // Until it may seal, the source polls the target's readiness.
     let idle =
-        items.is_empty() && is_last && !sealed && (seals || now < outgoing.requested_at + LOOK_MS);
+        items.is_empty() && is_last && !sealed && (seals || now < outgoing.requested_at + RETRY_MS);
     if !idle {
         outgoing.requested_at = now;
     }
@@ -276,7 +282,7 @@ fn finish_piece(
 }
 
 /// Stops serving the migrating keys.
-fn seal(worker: &mut Stack<impl HasControl>, shard: ShardId, attempt: u64) {
+fn seal(worker: &mut Stack<impl HasExecutor>, shard: ShardId, attempt: u64) {
     worker.cx.turn.mark(RarePath::MigrationSealed);
     let index = migrator(worker).log_index(shard);
     let Some(outgoing) = &mut worker.executor.shards[shard].moves.outgoing else { return };
@@ -291,7 +297,7 @@ fn seal(worker: &mut Stack<impl HasControl>, shard: ShardId, attempt: u64) {
     park_sealed_waiters(worker, shard);
 }
 
-fn send_piece(worker: &mut Stack<impl ControlHost>, shard: ShardId, piece: Piece) {
+fn send_piece<H: ExecutorHost>(worker: &mut Stack<H>, shard: ShardId, piece: Piece) {
     let voters = migrator(worker).safety(shard);
     let time = worker.replicas.shards.db.shard(shard).now().max(worker.cx.turn.now.wall);
     let Some(outgoing) = &mut worker.executor.shards[shard].moves.outgoing else { return };
@@ -299,7 +305,7 @@ fn send_piece(worker: &mut Stack<impl ControlHost>, shard: ShardId, piece: Piece
     let Migration { id, to, ref part, .. } = outgoing.migration;
     let (attempt, part) = (outgoing.attempt, part.clone());
     let delivery = Delivery { id, from: shard, part, attempt, time, voters, piece };
-    send_internal_request(
+    H::send_internal_request(
         worker,
         to,
         InternalRequest::Deliver { from: shard, attempt },
@@ -308,7 +314,7 @@ fn send_piece(worker: &mut Stack<impl ControlHost>, shard: ShardId, piece: Piece
 }
 
 pub fn on_delivered(
-    worker: &mut Stack<impl ControlHost>,
+    worker: &mut Stack<impl ExecutorHost>,
     shard: ShardId,
     attempt: u64,
     reply: &[u8],
@@ -372,7 +378,7 @@ pub fn on_delivered(
 
 /// Records that the target now serves the keys, and redirects the parked requests.
 fn finish_outgoing(
-    worker: &mut Stack<impl ControlHost>,
+    worker: &mut Stack<impl ExecutorHost>,
     shard: ShardId,
     migration: &Migration,
     keys: u64,
@@ -394,7 +400,7 @@ fn finish_outgoing(
 
 /// Reports finished migrations to the meta group. Once the map reflects them, deletes the
 /// migrated keys incrementally.
-fn conclude_migrations(worker: &mut Stack<impl ControlHost>, shard: ShardId) {
+fn conclude_migrations<H: ExecutorHost>(worker: &mut Stack<H>, shard: ShardId) {
     let Some(map) = worker.cx.topology.shared_map() else { return };
     for share in worker.replicas.shards.db.shard(shard).ownership().shares.clone() {
         let known = map.is_migration_complete(share.id);
@@ -409,7 +415,7 @@ fn conclude_migrations(worker: &mut Stack<impl ControlHost>, shard: ShardId) {
                     (worker.cx.turn.now.mono, &mut worker.executor.shards[shard].moves.announced);
                 if announced.0 != share.id || now >= announced.1 + REPEAT_MS {
                     *announced = (share.id, now);
-                    submit_change(worker, Change::MigrationComplete(share.id));
+                    H::submit_change(worker, Change::MigrationComplete(share.id));
                 }
             }
             Role::Given => migrator(worker).change_ownership(shard, |ownership| {
@@ -427,7 +433,7 @@ fn conclude_migrations(worker: &mut Stack<impl ControlHost>, shard: ShardId) {
     }
 }
 
-fn tidy(worker: &mut Stack<impl ControlHost>, shard: ShardId, share: Share, over: bool) {
+fn tidy(worker: &mut Stack<impl ExecutorHost>, shard: ShardId, share: Share, over: bool) {
     let (id, at) = worker.executor.shards[shard].moves.tidying;
     let from = if id == share.id { at } else { share.part.places().start };
     worker.replicas.shards.touch(&mut worker.cx.turn, shard);
@@ -457,7 +463,7 @@ fn tidy(worker: &mut Stack<impl ControlHost>, shard: ShardId, share: Share, over
 }
 
 /// Checks whether a seal has been committed, after the shard's log has been drained.
-pub fn check_seal(worker: &mut Stack<impl HasControl>, shard: ShardId) {
+pub fn check_seal(worker: &mut Stack<impl HasExecutor>, shard: ShardId) {
     let outgoing = worker.executor.shards[shard].moves.outgoing.as_ref();
     let sealed = outgoing.filter(|outgoing| !outgoing.waits).and_then(|outgoing| outgoing.sealed);
     if sealed.is_some_and(|index| eventual_view(worker).is_agreed(shard, index)) {
@@ -466,7 +472,7 @@ pub fn check_seal(worker: &mut Stack<impl HasControl>, shard: ShardId) {
 }
 
 /// Advances the cancellations that wait for a shard which this node leads.
-fn tick_cancellations(worker: &mut Stack<impl ControlHost>, shard: ShardId) {
+fn tick_cancellations<H: ExecutorHost>(worker: &mut Stack<H>, shard: ShardId) {
     let Some(map) = worker.cx.topology.shared_map() else { return };
     if map.cancelling.is_empty() {
         return worker.executor.shards[shard].moves.fences.clear();
@@ -496,7 +502,7 @@ fn tick_cancellations(worker: &mut Stack<impl ControlHost>, shard: ShardId) {
         if now >= fence.confirms_at && eventual_view(worker).is_agreed(shard, fence.index) {
             let fence = Fence { confirms_at: now + REPEAT_MS, ..fence };
             worker.executor.shards[shard].moves.fences.insert(id, fence);
-            submit_change(
+            H::submit_change(
                 worker,
                 if is_opened {
                     Change::MigrationComplete(id)
@@ -511,7 +517,7 @@ fn tick_cancellations(worker: &mut Stack<impl ControlHost>, shard: ShardId) {
 /// `received` is the target's share. Its keys stay hidden until they are deleted, like those that
 /// have migrated away.
 fn fence_migration(
-    worker: &mut Stack<impl HasControl>,
+    worker: &mut Stack<impl HasExecutor>,
     shard: ShardId,
     id: u64,
     received: Option<Share>,
@@ -530,4 +536,72 @@ fn fence_migration(
     replicator(worker).request_agreement(shard);
     let fence = Fence { index: worker.replicas.shards.latest_index(shard), confirms_at: 0 };
     worker.executor.shards[shard].moves.fences.insert(id, fence);
+}
+
+// --- source ------------------------------------------------------------------------------
+
+/// Lifts a seal that a replica has not acknowledged in time.
+pub fn lift_late_seal(
+    worker: &mut Stack<impl ExecutorHost>,
+    shard: ShardId,
+    id: u64,
+    since: Millis,
+) {
+    if worker.replicas.shards.eventual(shard).is_some()
+        && worker.cx.turn.now.mono >= since + SEAL_MS_MAX
+    {
+        migrator(worker).end_attempt(shard);
+        migrator(worker).change_ownership(shard, |ownership| ownership.remove(id));
+        serve_parked(worker, shard);
+    }
+}
+
+/// Parks the commands that are blocked on sealed keys, so that they follow the keys.
+pub fn park_sealed_waiters(worker: &mut Stack<impl HasExecutor>, shard: ShardId) {
+    for id in worker.executor.jobs.jobs_of_requests(shard, |_| true) {
+        let job = &worker.executor.jobs.by_id[&id];
+        let (Origin::PendingRequest(request), Work::Command { args, .. }) = (job.origin, &job.work)
+        else {
+            continue;
+        };
+        let ownership =
+            worker.replicas.shards.db.get(shard).expect("log and data stay together").ownership();
+        let is_sealed = |key: &Vec<u8>| {
+            let map = worker.replicas.shards.db.map();
+            let space = &map.space_of(key).prefix;
+            ownership.standing(space, map.place(key).hash, key) == KeyOwnership::Sealed
+        };
+        if job.keys.iter().any(is_sealed) {
+            // Nothing follows a command that blocks.
+            let (proto, body) = (job.proto, Body::Command(args.clone()));
+            let parked = ParkedRequest { request, proto, body, has_other_keys: false };
+            cancel(worker, id);
+            worker.executor.shards[shard].moves.parked.push(parked);
+        }
+    }
+}
+
+/// Retries the requests that are parked on sealed keys.
+pub fn serve_parked<H: ExecutorHost>(worker: &mut Stack<H>, shard: ShardId) {
+    for parked in std::mem::take(&mut worker.executor.shards[shard].moves.parked) {
+        let ParkedRequest { request, proto, body, has_other_keys } = parked;
+        if has_other_keys && migrator(worker).whose(shard, &body) == KeyOwner::Ours {
+            // Only its own node knows whether a command of its pipeline has overtaken it.
+            give_back(worker, request, ShardAnswer::Moved.encode());
+        } else if H::serve(worker, request, proto, body).is_err() {
+            redirect_to_shard(worker, request, shard);
+        }
+    }
+}
+
+pub fn blocked_move(
+    map: &KnownMap,
+    executor: &Executor,
+    shard: ShardId,
+) -> Option<BlockedMoveStatus> {
+    let blocker = executor.shards[shard].moves.blocker.as_ref()?;
+    let is_wanted =
+        map.is_migrating(blocker.migration) && !map.cancelling.contains_key(&blocker.migration);
+    let space = map.space_of(blocker.target).filter(|_| is_wanted)?.id;
+    Some(BlockedMoveStatus { space, key_is: blocker.what.name().into(), since_ms: blocker.since })
 }

@@ -1,0 +1,84 @@
+//! Prepares a standalone node's conversion to a cluster: flushes its shards, and waits until nothing is in flight.
+
+use crate::host::{ControlHost, HasControl};
+use quorate_base::{Index, ShardId};
+use quorate_node_context::stack::Stack;
+use quorate_node_replica::maintenance::on_flush_wanted;
+use quorate_protocol::event::Effect;
+use std::collections::BTreeMap;
+
+/// Advances quiescing, and notifies the runtime once nothing is in flight. Returns true if the clients,
+/// which are not `paused` for it yet, must be from now on.
+pub fn resume_quiescing(worker: &mut Stack<impl ControlHost>, is_paused: bool) -> bool {
+    let Some(quiescing) =
+        worker.control.quiescing.as_ref().filter(|quiescing| !quiescing.is_announced)
+    else {
+        return false;
+    };
+    if !is_paused {
+        // A shard that is not served never flushes again.
+        let lacks = |(shard, from): (&ShardId, &Index)| {
+            let keyspace = worker.replicas.shards.db.get(*shard);
+            worker.replicas.shards.is_serving(*shard)
+                && keyspace.is_none_or(|k| k.durable().applied < *from)
+        };
+        let lack: Vec<ShardId> =
+            quiescing.from.iter().filter(|known| lacks(*known)).map(|(s, _)| *s).collect();
+        if !lack.is_empty() {
+            lack.into_iter().for_each(|shard| on_flush_wanted(worker, shard));
+            return false;
+        }
+    }
+    let quiet = worker.replicas.journal().is_idle()
+        && worker.executor.jobs.are_all_blocked()
+        && worker.replicas.shards.is_nothing_lent()
+        && worker.replicas.shards.ids().all(|shard| match worker.replicas.shards.get(shard) {
+            Some(local) => {
+                worker.replicas.shards.is_home(shard)
+                    && local.persists == 0
+                    && !worker.replicas.shards.has_changes(shard)
+            }
+            None => !worker.replicas.shards.is_home(shard),
+        });
+    if quiet {
+        worker.control.quiescing.get_or_insert_default().is_announced = true;
+        let used = worker.replicas.shards.db.iter().filter(|keyspace| keyspace.keys_held() > 0);
+        let databases =
+            used.map(|keyspace| worker.replicas.shards.db.map().database_of(keyspace.shard()));
+        let databases = databases.filter(|database| *database > 0).collect();
+        let may_have_keys = |shard: ShardId| {
+            let keys = worker.replicas.shards.db.get(shard).map(quorate_data::Keyspace::keys_held);
+            worker.replicas.shards.is_home(shard)
+                && (!worker.replicas.shards.is_serving(shard) || keys != Some(0))
+        };
+        // A blocked command must stay at its worker, where its client would cancel it.
+        let is_spread = !worker.executor.jobs.is_empty()
+            || worker.replicas.shards.default_space().shards().skip(1).any(may_have_keys);
+        worker.cx.turn.effects.push(Effect::Quiet { databases, is_spread });
+    }
+    !is_paused
+}
+
+/// The state of a standalone node that is about to found a cluster. From now on its logs retain
+/// unflushed entries, which new replicas will need. Once all earlier entries are flushed, clients
+/// are paused until nothing is in flight.
+#[derive(Debug, Default)]
+pub struct Quiescing {
+    /// Each shard's commit index when quiescing began.
+    pub from: BTreeMap<ShardId, Index>,
+    /// Whether [`Effect::Quiet`] has been emitted.
+    pub is_announced: bool,
+}
+
+// --- from standalone to cluster ----------------------------------------------------------
+
+/// The node is about to become part of a cluster: see [`Quiescing`].
+pub fn on_quiesce(worker: &mut Stack<impl HasControl>) {
+    worker.replicas.keep_entries();
+    let quiescing = worker.control.quiescing.get_or_insert_default();
+    quiescing.is_announced = false;
+    if quiescing.from.is_empty() {
+        let shards = worker.replicas.shards.iter();
+        quiescing.from = shards.map(|local| (local.id, local.log.commit())).collect();
+    }
+}
