@@ -119,6 +119,14 @@ pub(super) fn table_path(dir: &Path, table: u64) -> PathBuf {
     dir.join(TABLES).join(table.to_string())
 }
 
+/// Returns where the store's other trees would have a table with this number.
+pub(super) fn namesakes(tree: &Path, table: u64) -> Vec<PathBuf> {
+    let entries = |dir: &Path| list(dir).unwrap_or_default().into_iter().map(|(path, _)| path);
+    let shards = tree.ancestors().nth(2).into_iter().flat_map(entries);
+    let others = shards.flat_map(|shard| entries(&shard)).filter(|other| other != tree);
+    others.map(|other| table_path(&other, table)).collect()
+}
+
 pub(super) fn sums_path(dir: &Path, table: u64) -> PathBuf {
     dir.join(SUMS).join(table.to_string())
 }

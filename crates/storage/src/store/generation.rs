@@ -322,7 +322,7 @@ fn open_part(dir: &Arc<TreeDir>, listed: Listed) -> Result<Part, StoreError> {
             let layout = Layout::read(&path, id, &dir.shared).map_err(|it| fail(it.into()))?;
             let file = TableFile::open(dir, id, checksum, layout);
             // The key range of another file would make this one's keys read as missing.
-            if file.is_another_file() {
+            if file.has_foreign_layout() {
                 return Err(fail(Cause::Checksum));
             }
             file

@@ -2,9 +2,10 @@
 //! neither, and the keys of a missing file are known.
 
 use super::Shared;
-use lsm_tree::table::block::Header;
-use lsm_tree::table::{Block, BlockHandle, BlockOffset};
-use lsm_tree::{Checksum, CompressionType, Error, SeqNo, Table};
+use super::table_file::materialize;
+use lsm_tree::table::block::{BlockType, Header};
+use lsm_tree::table::{Block, BlockHandle, BlockOffset, DataBlock};
+use lsm_tree::{Checksum, CompressionType, Error, SeqNo, Slice, Table};
 use quorate_base::codec::{Reader, put_bytes, put_varint};
 use std::fs::File;
 use std::io::{BufReader, Read, Seek, SeekFrom};
@@ -61,6 +62,10 @@ impl Layout {
             index: pin(regions.tli)?,
             filter: filter.and_then(|handle| pin(handle).ok()),
         })
+    }
+
+    pub(super) fn has_same_index(&self, other: &Self) -> bool {
+        self.index.sum == other.index.sum
     }
 
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
@@ -121,6 +126,15 @@ pub(super) fn is_well_formed(path: &Path, shared: &Shared) -> bool {
         Ok::<_, Error>(())
     };
     read().is_ok()
+}
+
+/// Returns the first key of a table file, if its first block is intact.
+pub(super) fn first_key(path: &Path) -> Option<Slice> {
+    let mut reader = BufReader::new(File::open(path).ok()?);
+    let block = Block::from_reader(&mut reader, CompressionType::None).ok()?;
+    let data = (block.header.block_type == BlockType::Data).then(|| DataBlock::new(block))?;
+    let first = data.iter().next()?;
+    Some(materialize(&data.as_slice().clone().into(), &first).key.user_key)
 }
 
 fn open(path: &Path, shared: &Shared) -> lsm_tree::Result<Table> {

@@ -211,22 +211,46 @@ fn a_block_that_only_the_whole_checksum_exposes_is_not_served() {
     }
 }
 
+/// Returns a store whose shard 0 has one long file with keys from `first`, and an older release's manifest.
+fn of_older_release(first: u16, count: u16) -> tempfile::TempDir {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(dir.path());
+    commit(&store, (first..first + count).map(|n| put(key(n), [7; 300])));
+    let runs = store.shard(0).published().read().unwrap().view().unwrap().generation().runs();
+    let tree = dir.path().join("0/1");
+    manifest::switch(&tree, manifest::prepare(&tree, &runs, None).unwrap()).unwrap();
+    fs::remove_dir_all(tree.join("sums")).unwrap();
+    dir
+}
+
 #[test]
-fn a_foreign_file_in_an_older_releases_tree_is_noticed_whatever_its_size() {
-    let dirs = [0, 2000].map(|first| {
-        let dir = tempfile::tempdir().unwrap();
-        let store = open(dir.path());
-        commit(&store, (first..first + 2000).map(|n| put(key(n), [7; 300])));
-        let runs = store.shard(0).published().read().unwrap().view().unwrap().generation().runs();
-        let tree = dir.path().join("0/1");
-        manifest::switch(&tree, manifest::prepare(&tree, &runs, None).unwrap()).unwrap();
-        fs::remove_dir_all(tree.join("sums")).unwrap();
-        dir
-    });
-    assert!(open(dirs[1].path()).table(0).get(&key(2000)).unwrap().is_some());
-    fs::copy(file(dirs[1].path(), 0), file(dirs[0].path(), 0)).unwrap();
-    let opened = Store::open(dirs[0].path(), small());
-    assert!(matches!(opened, Err(StoreError::Damaged { .. })));
+fn an_older_releases_tree_takes_no_key_range_from_a_foreign_file() {
+    let other = of_older_release(2000, 2010);
+    let foreign = fs::read(file(other.path(), 0)).unwrap();
+    for way in ["whole", "end", "flipped copy of another shard's"] {
+        let dir = of_older_release(0, 2000);
+        change(&file(dir.path(), 0), |bytes| {
+            let from = if way == "end" { bytes.len() - 20_000 } else { 0 };
+            bytes.splice(from.., foreign[from..].iter().copied());
+            bytes[300_000] ^= u8::from(way.starts_with("flipped"));
+        });
+        if way.starts_with("flipped") {
+            fs::rename(other.path().join("0"), dir.path().join("1")).unwrap();
+        }
+        let opened = Store::open(dir.path(), small());
+        assert!(matches!(opened, Err(StoreError::Damaged { .. })), "{way}");
+    }
+}
+
+#[test]
+fn a_bad_block_in_an_older_releases_tree_costs_only_its_keys() {
+    for at in [100, 300_000] {
+        let dir = of_older_release(0, 2000);
+        change(&file(dir.path(), 0), |bytes| bytes[at] ^= 1);
+        let model: Model = (0..2000).map(|n| (key(n), vec![7; 300])).collect();
+        let failed = check_around_damage(&*open(dir.path()).table(0), &model).1;
+        assert!((1..20).contains(&failed), "{at}: {failed}");
+    }
 }
 
 #[test]
