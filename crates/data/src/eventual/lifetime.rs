@@ -102,6 +102,11 @@ impl Lifetime {
         self.claims.iter().any(|claim| claim.dot == dot && claim.source == Source::Explicit)
     }
 
+    /// Whether the TTL, or the lack of one, that a `SET` of this batch has given the key still counts.
+    pub(super) fn is_assigned_by(&self, dot: Dot) -> bool {
+        self.claims.iter().any(|claim| claim.dot == dot && matches!(claim.source, Source::Set(_)))
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.claims.is_empty()
     }

@@ -5,7 +5,7 @@
 
 use super::IS_EVENTUAL;
 use super::batch::{Batch, Header};
-use super::cell::Written;
+use super::cell::{Cell, Written};
 use super::dot::{Dot, ReplicaId, VersionVector};
 use super::history::History;
 use crate::keyspace::Keyspace;
@@ -76,6 +76,15 @@ fn record(out: &mut Recorder, dot: Dot, (key, entry): (&[u8], Option<&Entry>), h
     let Some(kind) = entry.map(Entry::kind).or_else(only_kind) else { return };
     let expiry = entry.map_or_else(|| history.lifetime.until().flatten(), Entry::expiry);
     let (coll, mut is_open) = (entry.and_then(Entry::coll), false);
+    let is_assigned =
+        |(.., cell): (_, _, &Cell)| cell.written_by(dot).any(|it| matches!(it, Written::Value(_)));
+    if let Some((entry, value)) = entry.and_then(|it| Some((it, it.value()?)))
+        && history.lifetime.is_assigned_by(dot)
+        && !history.values().any(is_assigned)
+    {
+        // A later batch has replaced the value of its `SET`, and has kept the TTL.
+        out.set(key, value, expiry, entry.is_raw(), false, 0);
+    }
     for (_, sub, cell) in history.values().filter(|it| it.0 == kind) {
         let mut writes = cell.written_by(dot).peekable();
         let shown = writes.peek().and_then(|_| match (entry, coll) {

@@ -59,6 +59,12 @@ impl Keyspace {
         seen
     }
 
+    /// Whether the table may have had batches of `author` that `seen` lacks.
+    pub fn may_have_stored_beyond(&self, seen: &VersionVector, author: ReplicaId) -> bool {
+        let is_beyond = |it: Eventual| it.seen.time_of(author) > seen.time_of(author);
+        self.stored_eventual().map_or(true, |stored| stored.is_some_and(is_beyond))
+    }
+
     /// Like [`Keyspace::load_requests`] and [`Keyspace::become_eventual`], but skips the places whose
     /// history is unreadable, and leaves out such batches of the backlog.
     pub fn open_skipping(&mut self, me: ReplicaId) -> Result<(), TableError> {

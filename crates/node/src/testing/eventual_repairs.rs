@@ -392,6 +392,7 @@ fn a_replica_that_has_lost_the_end_of_its_journal_delivers_the_other_writes() {
     cluster.isolate(0, false);
     assert_repaired(&mut cluster, 1);
     everywhere(&mut cluster, "MGET e:n0 e:n1", "*2|$3|102|$3|101|");
+    assert!(cluster.nodes[0].workers[0].state.cx.turn.write_losses() > 0, "it reports the loss");
 }
 
 /// Creates replicas that flush nothing after the counter `e:n0`, which is 100.
@@ -699,6 +700,31 @@ fn a_retired_replica_hands_on_its_writes_from_either_their_batches_or_their_hist
         let has_lost = cluster.nodes[0].workers[0].state.cx.turn.write_losses() > 0;
         assert_eq!(has_lost, lost.len() > 1, "only the loss of batches costs writes");
     }
+}
+
+#[test]
+fn a_retired_replica_hands_on_the_ttl_of_a_set_whose_value_was_replaced() {
+    let mut cluster = cold_with(Config { backlog_bytes: 20_000, ..config(1) });
+    at_once(&mut cluster, 0, "EXPIRE e:n0 5000", ":1|");
+    cluster.advance(2_000);
+    cluster.isolate(0, true);
+    at_once(&mut cluster, 0, "SET e:n0 v", "+OK|");
+    at_once(&mut cluster, 0, "SET e:n1 v EXAT 4000000000", "+OK|");
+    flush(&mut cluster, 0);
+    let old = cluster.nodes[0].tables[SHARD as usize].pairs();
+    at_once(&mut cluster, 0, "APPEND e:n0 w", ":2|");
+    at_once(&mut cluster, 0, "SET e:n1 w KEEPTTL", "+OK|");
+    flush(&mut cluster, 0);
+    cluster.crash(0);
+    let backlog = KeyRange { from: vec![0x84], to: vec![0x85] };
+    cluster.nodes[0].tables[SHARD as usize].damage_old_file(&old, backlog.clone());
+    cluster.restart(0);
+    scrub(&mut cluster, 0, backlog);
+    cluster.advance(3_000);
+    retire_first_and_reconnect(&mut cluster);
+    everywhere(&mut cluster, "MGET e:n0 e:n1", "*2|$2|vw|$1|w|");
+    everywhere(&mut cluster, "TTL e:n0", ":-1|");
+    everywhere(&mut cluster, "EXPIRETIME e:n1", ":4000000000|");
 }
 
 fn retire_first_and_reconnect(cluster: &mut Cluster) {

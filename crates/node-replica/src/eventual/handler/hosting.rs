@@ -390,6 +390,7 @@ pub fn on_offer_answered(
     match stretch {
         Ok(stretch) if stretch.batches.is_empty() => {
             if has_successor || !keeps_second_copy(worker, shard) {
+                report_unknown_writes(worker, shard, seen);
                 drop_local_replica(worker, shard);
             }
         }
@@ -440,6 +441,27 @@ fn keeps_second_copy(worker: &mut Stack<impl HasReplicas>, shard: ShardId) -> bo
     let since = own.awaited_successor_at.filter(|_| !is_awaited).unwrap_or(now);
     own.awaited_successor_at = Some(since);
     now < since + SUCCESSOR_MS
+}
+
+/// Reports it if a replica that has offered all its readable batches may have had later ones.
+fn report_unknown_writes(
+    worker: &mut Stack<impl HasReplicas>,
+    shard: ShardId,
+    seen: &VersionVector,
+) {
+    let shards = &worker.replicas.shards;
+    let Some(own) = shards.local_replica(shard).filter(|_| !shards.is_serving(shard)) else {
+        return;
+    };
+    // A log loses its name if the node has started without a part of the replica.
+    if shards[shard].log.copy() == Some(ReplicaName::NONE)
+        || shards.db.get(shard).is_some_and(|it| it.may_have_stored_beyond(seen, own.id))
+    {
+        worker.cx.turn.report_write_loss(format!(
+            "shard {shard} may have lost its latest writes on this node: if no other replica had \
+             received them, no readable copy is left. Check the disk"
+        ));
+    }
 }
 
 /// Drops a replica whose remaining batches follow one that no replica has.
