@@ -8,6 +8,7 @@ use crate::layers::WorkerState;
 use quorate_base::Millis;
 use quorate_base::ids::NodeId;
 use quorate_cluster::Feature;
+use quorate_node_context::context::Context;
 use quorate_node_session::clients::interruptions::{Asker, Inquirer};
 use quorate_node_session::clients::replies::on_reply;
 use quorate_node_session::conn::Conn;
@@ -89,7 +90,7 @@ pub(crate) fn reply(worker: &mut WorkerState, conn: &mut Conn, words: &[&[u8]], 
     let missing = BTreeMap::from_iter(nodes.map(|node| (node, 0)));
     worker.admin.inquiries.last += 1;
     let ticket = worker.admin.inquiries.last;
-    missing.keys().for_each(|node| ask(worker, *node, ticket, words));
+    missing.keys().for_each(|node| ask(&mut worker.cx, *node, ticket, words));
     if missing.is_empty() || conn.in_exec {
         return total.write(conn.reply());
     }
@@ -104,7 +105,7 @@ pub fn on_peer_up(worker: &mut WorkerState, node: NodeId) {
     let digests = Vec::from_iter(worker.executor.scripts.loaded().map(|(sha, _)| sha.to_owned()));
     if worker.cx.id == 0 && !digests.is_empty() {
         let words = [OFFER].into_iter().chain(digests.iter().map(String::as_bytes));
-        ask(worker, node, 0, &Vec::from_iter(words));
+        ask(&mut worker.cx, node, 0, &Vec::from_iter(words));
     }
 }
 
@@ -177,23 +178,23 @@ fn answer_for_node(worker: &mut WorkerState, from: NodeId, words: &[&[u8]]) -> u
         [OFFER, ref digests @ ..] => {
             let own = loaded(worker);
             let lacking = digests.iter().copied().filter(|sha| !own.contains_key(*sha));
-            ask(worker, from, 0, &Vec::from_iter([WANT].into_iter().chain(lacking)));
+            ask(&mut worker.cx, from, 0, &Vec::from_iter([WANT].into_iter().chain(lacking)));
         }
         [WANT, ref digests @ ..] => {
             let mut own = loaded(worker);
             digests
                 .iter()
                 .filter_map(|sha| own.remove(*sha))
-                .for_each(|body| ask(worker, from, 0, &[LOAD, &body]));
+                .for_each(|body| ask(&mut worker.cx, from, 0, &[LOAD, &body]));
         }
         _ => {}
     }
     0
 }
 
-fn ask(worker: &mut WorkerState, node: NodeId, ticket: u64, words: &[&[u8]]) {
-    let message = InquiryMessage::Ask { ticket, worker: worker.cx.id, words: Args::new(words) };
-    worker.cx.links.post_in_order(node, Address::Worker(0), PeerMessage::Inquiry(message));
+fn ask(cx: &mut Context, node: NodeId, ticket: u64, words: &[&[u8]]) {
+    let message = InquiryMessage::Ask { ticket, worker: cx.id, words: Args::new(words) };
+    cx.links.post_in_order(node, Address::Worker(0), PeerMessage::Inquiry(message));
 }
 
 fn finish(worker: &mut WorkerState, ticket: u64) {

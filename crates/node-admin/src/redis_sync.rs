@@ -7,11 +7,13 @@ use quorate_base::ids::NodeId;
 use quorate_cluster::Feature;
 use quorate_cluster::definitions::{Authority, Server};
 use quorate_cluster::status::FollowingStatus;
+use quorate_node_context::context::Context;
 use quorate_node_context::redis_sync::RedisSync;
 use quorate_node_context::rights::Access;
 use quorate_node_executor::jobs::Work;
 use quorate_node_executor::jobs::acquire::start;
 use quorate_node_replica::handlers::maintainer;
+use quorate_node_session::sessions::Sessions;
 use quorate_protocol::event::Effect;
 use quorate_protocol::ids::ConnId;
 use quorate_protocol::message::Message;
@@ -22,8 +24,8 @@ use quorate_protocol::request::Origin;
 use quorate_resp::Proto;
 
 /// Marks a connection as the runtime's own.
-pub fn on_trusted(worker: &mut WorkerState, id: ConnId) {
-    if let Some(client) = worker.sessions.clients.connected.get_mut(&id) {
+pub fn on_trusted(sessions: &mut Sessions, id: ConnId) {
+    if let Some(client) = sessions.clients.connected.get_mut(&id) {
         (client.conn.is_trusted, client.conn.access) = (true, Access::Free);
     }
 }
@@ -37,21 +39,21 @@ pub fn on_following(worker: &mut WorkerState, source: Option<Box<SourceFacts>>) 
     // Whether the cluster follows is a setting.
     on_source(worker, worker.cx.links.node, &source.unwrap_or_default());
     let linked: Vec<NodeId> = worker.cx.links.reachable().collect();
-    linked.into_iter().for_each(|node| send_source(worker, node));
+    linked.into_iter().for_each(|node| send_source(&mut worker.cx, node));
 }
 
 /// Sends the source's state to a peer, if this node holds the connection.
-pub fn send_source(worker: &mut WorkerState, node: NodeId) {
-    let server = worker.cx.redis_sync.authority.server.as_ref();
-    let is_here = server.is_some_and(|server| server.node == worker.cx.links.node);
-    if let (0, true, Some(facts)) = (worker.cx.id, is_here, &worker.cx.redis_sync.source) {
+pub fn send_source(cx: &mut Context, node: NodeId) {
+    let server = cx.redis_sync.authority.server.as_ref();
+    let is_here = server.is_some_and(|server| server.node == cx.links.node);
+    if let (0, true, Some(facts)) = (cx.id, is_here, &cx.redis_sync.source) {
         let mut facts = facts.clone();
-        if !worker.cx.topology.has(Feature::RedisSourceDetails) {
+        if !cx.topology.has(Feature::RedisSourceDetails) {
             // The closest that the older message has: it also makes REPLICAOF NO ONE refuse.
             facts.is_syncing |= !std::mem::take(&mut facts.incomplete).is_empty();
             facts.primaries.clear();
         }
-        worker.cx.links.post(node, Address::Worker(0), &PeerMessage::Source(facts));
+        cx.links.post(node, Address::Worker(0), &PeerMessage::Source(facts));
     }
 }
 
@@ -113,11 +115,11 @@ pub fn on_follower_gone(worker: &mut WorkerState, node: NodeId) {
     on_source(worker, node, &SourceFacts::default());
 }
 
-pub(crate) fn following_status(worker: &WorkerState) -> Option<FollowingStatus> {
-    let RedisSync { source, authority, is_followed_here, .. } = &worker.cx.redis_sync;
+pub(crate) fn following_status(cx: &Context) -> Option<FollowingStatus> {
+    let RedisSync { source, authority, is_followed_here, .. } = &cx.redis_sync;
     let SourceFacts { host, port, .. } = &**source.as_ref()?;
     let node = authority.server.as_ref().map_or(0, |server| server.node);
-    let ended = node != 0 && node == worker.cx.links.node && !is_followed_here;
+    let ended = node != 0 && node == cx.links.node && !is_followed_here;
     Some(FollowingStatus { host: host.clone(), port: *port, node, ended })
 }
 
@@ -134,8 +136,8 @@ fn set_source(worker: &mut WorkerState, source: Option<Box<SourceFacts>>) {
     }
 }
 
-pub fn on_saving(worker: &mut WorkerState, facts: SaveFacts) {
-    worker.cx.redis_sync.save = facts;
+pub fn on_saving(cx: &mut Context, facts: SaveFacts) {
+    cx.redis_sync.save = facts;
 }
 
 /// Starts or ends a cut. Worker 0 takes it.

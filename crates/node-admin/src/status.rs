@@ -17,7 +17,9 @@ use quorate_node_replica::handlers::eventual_view;
 use quorate_node_replica::hosting::lifecycle::reaches_quorum;
 use quorate_node_replica::log_outputs::reached;
 use quorate_node_replica::replication::replica::Phase;
+use quorate_node_replica::shards::Shards;
 use quorate_node_replica::shards::shard::{Shard, log_kind};
+use quorate_node_session::sessions::Sessions;
 use quorate_protocol::ids::Time;
 use std::sync::Arc;
 
@@ -37,17 +39,17 @@ pub fn status(worker: &WorkerState, now: Time) -> WorkerStatus {
             .filter_map(|s| shard_status(worker, s, now))
             .collect(),
         peers: worker.cx.links.status(worker.cx.metrics.started.wall),
-        map_voters: map_voters(worker),
+        map_voters: map_voters(&worker.replicas.shards),
         map_replica: meta.and_then(|meta| worker.replicas.shards.get(meta)).and_then(replica_state),
-        without_quorum: shards_that(worker, lacks_quorum),
-        without_leader: shards_that(worker, lacks_leader),
+        without_quorum: shards_that(worker, |shard| lacks_quorum(worker, shard)),
+        without_leader: shards_that(worker, |shard| lacks_leader(&worker.cx, shard)),
         placement: placement_status(worker),
         backup: BackupStatus {
             until_ms: worker.replicas.marker().backed_up,
             verified_ms: worker.replicas.marker().verified,
         },
-        pause: pause_status(worker, now),
-        following: following_status(worker),
+        pause: pause_status(&worker.sessions, now),
+        following: following_status(&worker.cx),
         map: worker.cx.topology.cluster_map().map(|map| Arc::clone(map.shared())),
         disk_full: worker.cx.disk.is_full,
         throttled: worker.cx.disk.throttled,
@@ -63,24 +65,22 @@ pub fn status(worker: &WorkerState, now: Time) -> WorkerStatus {
 }
 
 /// Returns the meta group's voters; none except at the meta shard's home.
-fn map_voters(worker: &WorkerState) -> Vec<NodeId> {
-    let meta =
-        worker.replicas.shards.db.map().meta().and_then(|meta| worker.replicas.shards.get(meta));
+fn map_voters(shards: &Shards) -> Vec<NodeId> {
+    let meta = shards.db.map().meta().and_then(|meta| shards.get(meta));
     let replica = meta.and_then(|local| local.replica.as_ref());
     replica.map_or(Vec::new(), |replica| replica.locations.members.voters.clone())
 }
 
 /// Returns the active `CLIENT PAUSE`, ignoring the internal pause during conversion to a
 /// cluster.
-fn pause_status(worker: &WorkerState, now: Time) -> Option<PauseStatus> {
-    let pause =
-        worker.sessions.clients.pause.filter(|pause| !pause.is_own() && now.mono < pause.until)?;
+fn pause_status(sessions: &Sessions, now: Time) -> Option<PauseStatus> {
+    let pause = sessions.clients.pause.filter(|pause| !pause.is_own() && now.mono < pause.until)?;
     let left_ms = pause.until - now.mono;
     Some(PauseStatus {
         all: pause.all,
         since_ms: pause.since,
         until_ms: now.wall.saturating_add(left_ms),
-        clients: worker.sessions.clients.paused_clients(),
+        clients: sessions.clients.paused_clients(),
     })
 }
 
@@ -168,14 +168,8 @@ fn replica_state(shard: &Shard) -> Option<ReplicaState> {
     })
 }
 
-fn shards_that(worker: &WorkerState, test: fn(&WorkerState, &Shard) -> bool) -> Vec<ShardId> {
-    worker
-        .replicas
-        .shards
-        .iter()
-        .filter(|shard| test(worker, shard))
-        .map(|shard| shard.id)
-        .collect()
+fn shards_that(worker: &WorkerState, test: impl Fn(&Shard) -> bool) -> Vec<ShardId> {
+    worker.replicas.shards.iter().filter(|shard| test(shard)).map(|shard| shard.id).collect()
 }
 
 /// Whether a shard is strong, and the node is not known to reach a majority of its voters.

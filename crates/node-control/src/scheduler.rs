@@ -25,6 +25,7 @@ pub mod slow_node;
 
 pub(crate) use input::{Reports, state};
 
+use crate::control::Control;
 use crate::handlers::scheduler;
 use crate::host::{ControlHost, HasControl};
 use crate::membership::founding::replace_founders;
@@ -324,8 +325,8 @@ fn carry_out_order(worker: &mut Stack<impl ControlHost>, order: Order, until: Mi
 }
 
 /// Returns the time of the next order check or early plan.
-pub(crate) fn moving_deadline(worker: &Stack<impl HasControl>) -> Option<Millis> {
-    let dynamic = worker.control.dynamic.as_ref()?;
+pub(crate) fn moving_deadline(control: &Control) -> Option<Millis> {
+    let dynamic = control.dynamic.as_ref()?;
     let ordered = (!dynamic.ordered.is_empty()).then_some(dynamic.next_ordered);
     ordered.into_iter().chain(dynamic.moving.soon).min()
 }

@@ -124,7 +124,7 @@ pub fn publish_at_commit<H: ExecutorHost>(
     spec: &'static ServerEntry,
     args: &[&[u8]],
 ) -> i64 {
-    if !publish_later(worker, args) {
+    if !publish_later(&mut worker.executor, args) {
         worker.executor.unit.messages.push(Args::new(args));
     }
     let sharded = matches!(spec.keys, Keys::Range { .. });

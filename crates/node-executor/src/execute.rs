@@ -21,7 +21,7 @@ use quorate_node_context::databases::Selected;
 use quorate_node_context::metrics::calls::Called;
 use quorate_node_context::stack::Stack;
 use quorate_node_replica::log_outputs::bound_turn;
-use quorate_node_replica::shards::Trace;
+use quorate_node_replica::shards::{Shards, Trace};
 use quorate_protocol::calls::Caller;
 use quorate_protocol::ids::{ConnId, NO_CONN};
 use quorate_resp::Proto;
@@ -46,7 +46,7 @@ pub fn execute(
     let (start, mut dependencies) = (output.mark(), Dependencies::new());
     let call = Call { spec, args, shards, proto, now: worker.cx.turn.now.wall, mode };
     let result = execute_unheld(worker, output, &call, &mut dependencies);
-    hold_reply(worker, output, start, &dependencies);
+    hold_reply(&mut worker.replicas.shards, output, start, &dependencies);
     result.unwrap_or_default()
 }
 
@@ -136,14 +136,14 @@ fn note_use(
 /// Holds the output from `start` until `dependencies` commit.
 #[inline]
 pub fn hold_reply(
-    worker: &mut Stack<impl HasExecutor>,
+    shards: &mut Shards,
     output: &mut Output,
     start: usize,
     dependencies: &Dependencies,
 ) {
     for &(shard, index) in dependencies {
         if output.hold(start, shard, index) {
-            worker.replicas.shards.await_commit(shard, index, output.owner);
+            shards.await_commit(shard, index, output.owner);
         }
     }
 }

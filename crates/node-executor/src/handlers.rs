@@ -4,16 +4,13 @@ use crate::host::HasExecutor;
 use crate::migration::Migrator;
 use crate::participant::Participant;
 use crate::space_rules::SpaceRules;
+use quorate_node_context::context::Context;
 use quorate_node_context::stack::Stack;
 use quorate_node_replica::replication::proposer::Proposer;
 
 #[inline]
-pub fn space_rules(worker: &Stack<impl HasExecutor>) -> SpaceRules<'_> {
-    SpaceRules {
-        config: &worker.cx.config,
-        topology: &worker.cx.topology,
-        redis_sync: &worker.cx.redis_sync,
-    }
+pub fn space_rules(cx: &Context) -> SpaceRules<'_> {
+    SpaceRules { config: &cx.config, topology: &cx.topology, redis_sync: &cx.redis_sync }
 }
 
 #[inline]

@@ -39,6 +39,7 @@ use quorate_node_replica::eventual::handler::CONFLICTS;
 use quorate_node_replica::meter;
 use quorate_node_replica::meter::origins::COPIES;
 use quorate_node_replica::repair::check_damage;
+use quorate_node_replica::shards::Shards;
 use quorate_protocol::peer::answer::{NewDefinitions, ShardAnswer};
 use quorate_protocol::peer::message::{Body, Hold};
 use quorate_protocol::plan::Part;
@@ -374,7 +375,7 @@ fn run_transaction(
 ) -> Result<Done, Error> {
     let shard = request.shard;
     worker.replicas.shards.touch(&mut worker.cx.turn, shard);
-    let changed = has_watched_changed(worker, shard, watched);
+    let changed = has_watched_changed(&mut worker.replicas.shards, shard, watched);
     let observed = worker.replicas.shards.db.shard(shard).observed();
     let mut reply = Vec::new();
     if changed {
@@ -407,12 +408,12 @@ pub(crate) fn commit_with_reply(
 
 /// Whether a key has changed since WATCH. The answer depends on what was read.
 pub(crate) fn has_watched_changed(
-    worker: &mut Stack<impl HasExecutor>,
+    shards: &mut Shards,
     shard: ShardId,
     watched: &[(Vec<u8>, bool, u64)],
 ) -> bool {
     watched.iter().any(|(key, live, token)| {
-        worker.replicas.shards.db.shard(shard).token(key).unwrap_or_default() != (*live, *token)
+        shards.db.shard(shard).token(key).unwrap_or_default() != (*live, *token)
     })
 }
 

@@ -191,7 +191,9 @@ pub(crate) fn prepare(
     // The keys of an `EXEC` are those of `WATCH`, which any expiry breaks.
     let read_at =
         time.filter(|_| !exec).and_then(|_| participant(worker).time_of_hold(shard, id, read));
-    if at_time(worker, shard, read_at, |worker| has_watched_changed(worker, shard, &part.watched)) {
+    if at_time(worker, shard, read_at, |worker| {
+        has_watched_changed(&mut worker.replicas.shards, shard, &part.watched)
+    }) {
         return refused(ShardAnswer::Changed.encode());
     }
     if let Err(text) = check_part(worker, shard, part) {
@@ -308,7 +310,7 @@ pub(crate) fn decide(
         true => Err(ShardAnswer::Refused(&reply).encode()),
         false => Ok(Done { reply, changed: true, observed: 0 }),
     };
-    if has_watched_changed(worker, shard, &part.watched) {
+    if has_watched_changed(&mut worker.replicas.shards, shard, &part.watched) {
         if given {
             return Err(ShardAnswer::Changed.encode());
         }

@@ -38,6 +38,7 @@ pub mod trials;
 
 pub use execution::Execution;
 
+use crate::executor::Executor;
 use crate::host::HasExecutor;
 use crate::read_set::key_counts::KeyCounts;
 use crate::read_set::remote_key::RemoteKey;
@@ -327,8 +328,8 @@ impl Executed {
 // --- scripts -----------------------------------------------------------------------------
 
 /// Whether commands are executing on a read set.
-pub(crate) fn has_read_set(worker: &Stack<impl HasExecutor>) -> bool {
-    worker.executor.read_set.is_some()
+pub(crate) fn has_read_set(executor: &Executor) -> bool {
+    executor.read_set.is_some()
 }
 
 /// Runs `act` on the worker's own data, swapping out any read set.
@@ -393,22 +394,22 @@ pub(crate) fn extend_read_set(
 }
 
 /// Sets a script's rollback point if a read set is active.
-pub(crate) fn begin_script_on_read_set(worker: &mut Stack<impl HasExecutor>) {
-    if let Some(read_set) = &mut worker.executor.read_set {
+pub(crate) fn begin_script_on_read_set(executor: &mut Executor) {
+    if let Some(read_set) = &mut executor.read_set {
         read_set.begin_script();
     }
 }
 
 /// Rolls back an aborted script if a read set is active.
-pub(crate) fn roll_back_script_on_read_set(worker: &mut Stack<impl HasExecutor>) {
-    if let Some(read_set) = &mut worker.executor.read_set {
+pub(crate) fn roll_back_script_on_read_set(executor: &mut Executor) {
+    if let Some(read_set) = &mut executor.read_set {
         read_set.roll_back_deferred();
     }
 }
 
 /// Defers a script's PUBLISH and returns true if a read set is active.
-pub(crate) fn publish_later(worker: &mut Stack<impl HasExecutor>, args: &[&[u8]]) -> bool {
-    let Some(read_set) = worker.executor.read_set.as_mut() else { return false };
+pub(crate) fn publish_later(executor: &mut Executor, args: &[&[u8]]) -> bool {
+    let Some(read_set) = executor.read_set.as_mut() else { return false };
     read_set.later.push(Args::new(args));
     true
 }

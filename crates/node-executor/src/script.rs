@@ -29,6 +29,7 @@ use quorate_data::command::flag;
 use quorate_data::{Error, Spec, database, parse};
 use quorate_node_context::call::Call;
 use quorate_node_context::command::Command;
+use quorate_node_context::context::Context;
 use quorate_node_context::rights::Rights;
 use quorate_node_context::stack::Stack;
 use quorate_node_replica::maintenance::script_misses::Misses;
@@ -70,8 +71,8 @@ fn names<'a>(keys: Words<'a>) -> Cow<'a, [&'a [u8]]> {
     }
 }
 
-pub fn script_limits(worker: &Stack<impl HasExecutor>) -> Limits {
-    limits::of(&worker.cx.functions.known.definitions.settings, &worker.cx.config)
+pub fn script_limits(cx: &Context) -> Limits {
+    limits::of(&cx.functions.known.definitions.settings, &cx.config)
 }
 
 /// Executes a script and appends its reply to `out`, or gives the error
@@ -81,7 +82,7 @@ pub(crate) fn run_script(
     call: &Call<'_>,
     out: &mut Vec<u8>,
 ) -> Result<(), Error> {
-    let numbers = numbers_of_caller(worker, call.spec, call.args);
+    let numbers = numbers_of_caller(&worker.cx, call.spec, call.args);
     let own = std::mem::replace(&mut worker.cx.databases.numbers, numbers);
     // A rollback would reset the library's variables.
     let may_miss = call.mode.may_miss && !call.spec.is(flag::FUNCTION);
@@ -110,7 +111,7 @@ fn run_script_here(
     out: &mut Vec<u8>,
 ) -> Result<(), Error> {
     let Call { spec, args, proto, .. } = *call;
-    let rights = rights_of_caller(worker, spec, args)?;
+    let rights = rights_of_caller(&mut worker.cx, spec, args)?;
     let args = own_args(spec, args);
     if spec.is(flag::FUNCTION) {
         return run_function(worker, call, rights, out);
@@ -127,16 +128,16 @@ fn run_script_here(
         learn_script(worker, args[1])?.into()
     };
     let (script, flags) = worker.executor.scripts.script(&sha).ok_or(NOSCRIPT)?;
-    let read_only = may_run(worker, flags, spec)?;
+    let read_only = may_run(&worker.cx, flags, spec)?;
     let run = Run {
         name: &sha,
         keys,
         args: rest,
         proto,
         seed: worker.cx.turn.prng.next_u64(),
-        limits: script_limits(worker),
+        limits: script_limits(&worker.cx),
     };
-    if host::scouting(worker).is_some() {
+    if host::scouting(&mut worker.executor).is_some() {
         ScriptHost::new(worker, call, read_only, rights).scout(&run, |worker| {
             let body = worker.executor.scripts.body(sha.as_bytes())?;
             Some(Code::Script(body[header::script(&body).ok()?.1..].to_vec()))
@@ -163,16 +164,16 @@ fn run_function(
     out: &mut Vec<u8>,
 ) -> Result<(), Error> {
     let (spec, args, proto) = (call.spec, own_args(call.spec, call.args), call.proto);
-    let found = find_function(worker, args[1]);
+    let found = find_function(&worker.cx, args[1]);
     let (library, function) = found.ok_or(Error::text("ERR Function not found"))?;
     let (keys, rest) = split(args, Error::text("ERR Bad number of keys provided"))?;
     let keys = &*names(keys);
-    let read_only = may_run(worker, function.flags, spec)?;
-    let limits = script_limits(worker);
+    let read_only = may_run(&worker.cx, function.flags, spec)?;
+    let limits = script_limits(&worker.cx);
     let name = String::from_utf8_lossy(&function.name);
     let seed = worker.cx.turn.prng.next_u64();
     let run = Run { name: &name, keys, args: rest, proto, seed, limits };
-    if host::scouting(worker).is_some() {
+    if host::scouting(&mut worker.executor).is_some() {
         ScriptHost::new(worker, call, read_only, rights).scout(&run, |worker| {
             let code = &worker.cx.functions.known.definitions.libraries.0[&library].code;
             Some(Code::Library(code[header::library(code).ok()?.1..].to_vec()))
@@ -195,7 +196,7 @@ fn run_function(
 /// Removes from the engine what discarded runs have left there, before the next run.
 fn prepare_engine(worker: &mut Stack<impl HasExecutor>, runs: LuaRuns) {
     // A run on a read set may be discarded later. It has variables of its own (`instances.rs`).
-    let is_tentative = has_read_set(worker);
+    let is_tentative = has_read_set(&worker.executor);
     let (is_first, undone) =
         worker.executor.unit.begin_lua(if is_tentative { LuaRuns::Scripts } else { runs });
     if undone == LuaRuns::Functions {
@@ -214,12 +215,12 @@ fn prepare_engine(worker: &mut Stack<impl HasExecutor>, runs: LuaRuns) {
 }
 
 /// Checks that a script's flags allow this call. Returns whether it must run read-only.
-fn may_run(worker: &Stack<impl HasExecutor>, flags: Flags, spec: &Spec) -> Result<bool, Error> {
+fn may_run(cx: &Context, flags: Flags, spec: &Spec) -> Result<bool, Error> {
     let read_only = spec.is(flag::READONLY);
     if flags.has(Flags::COMPATIBLE) {
         return Ok(read_only);
     }
-    if flags.has(Flags::NO_CLUSTER) && worker.cx.topology.in_cluster() {
+    if flags.has(Flags::NO_CLUSTER) && cx.topology.in_cluster() {
         let text = "ERR Can not run script on cluster, 'no-cluster' flag is set.";
         return Err(Error::text(text));
     }
@@ -241,7 +242,7 @@ pub fn is_script_without_writes(
         return false;
     }
     let flags = if command.is(flag::FUNCTION) {
-        find_function(worker, args[1]).map(|(_, function)| function.flags)
+        find_function(&worker.cx, args[1]).map(|(_, function)| function.flags)
     } else if command.is(flag::BY_SHA) {
         worker.executor.scripts.flags(args[1])
     } else {
@@ -255,7 +256,7 @@ pub fn learn_script(worker: &mut Stack<impl HasExecutor>, body: &[u8]) -> Result
     if let Some(sha) = worker.executor.scripts.digest_of(body) {
         return Ok(sha.to_owned());
     }
-    let (sha, limits) = (sha1_hex(body), script_limits(worker));
+    let (sha, limits) = (sha1_hex(body), script_limits(&worker.cx));
     worker.executor.scripts.load(sha.clone(), body, &limits)?;
     worker.cx.turn.broadcast_question(
         &worker.cx.topology,
@@ -289,7 +290,7 @@ pub fn needs_all_shards(worker: &Stack<impl HasExecutor>, spec: &Spec, args: &[&
 /// error.
 pub fn lacks_script(worker: &Stack<impl HasExecutor>, spec: &Spec, args: &[&[u8]]) -> bool {
     if spec.is(flag::FUNCTION) && !spec.is(flag::INTERNAL) {
-        return find_function(worker, args[1]).is_none();
+        return find_function(&worker.cx, args[1]).is_none();
     }
     spec.is(flag::BY_SHA) && worker.executor.scripts.flags(args[1]).is_none()
 }
@@ -305,7 +306,7 @@ pub fn travelling_script(
         return None;
     }
     if spec.is(flag::FUNCTION) {
-        return travelling_call(worker, spec, args);
+        return travelling_call(&worker.cx, spec, args);
     }
     let mut body = None;
     if spec.is(flag::BY_SHA) {
@@ -314,8 +315,8 @@ pub fn travelling_script(
         // The executing worker reports compile errors.
         let _ = learn_script(worker, own_args(spec, args)[1]);
     }
-    let says = sends_numbers(worker) && !spec.is(flag::INTERNAL);
-    let since = says.then(|| since(worker, Version::default()));
+    let says = sends_numbers(&worker.cx) && !spec.is(flag::INTERNAL);
+    let since = says.then(|| since(&worker.cx, Version::default()));
     let name = match (&since, &body) {
         (Some(_), _) => specs::name_since(spec.flags),
         (None, Some(_)) => specs::by_text(spec),

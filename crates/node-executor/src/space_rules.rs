@@ -46,11 +46,12 @@ pub(crate) fn check_mergeable(
     args: &[&[u8]],
     shards: &[ShardId],
 ) -> Result<(), ErrorReply> {
-    let merging = space_rules(worker).merging_of(spec, args);
+    let merging = space_rules(&worker.cx).merging_of(spec, args);
     let is_copy = |shard: &&ShardId| {
         worker.replicas.shards.get(**shard).is_some_and(|it| it.log.copy().is_some())
     };
-    if !matches!(merging, Some(Merging::NeedsAgreement | Merging::Refused)) || has_read_set(worker)
+    if !matches!(merging, Some(Merging::NeedsAgreement | Merging::Refused))
+        || has_read_set(&worker.executor)
     {
         return Ok(());
     }

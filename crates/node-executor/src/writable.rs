@@ -3,6 +3,7 @@
 use crate::host::HasExecutor;
 use quorate_data::command::flag;
 use quorate_node_context::command::Command;
+use quorate_node_context::context::Context;
 use quorate_node_context::stack::Stack;
 use quorate_resp::{ErrorReply, error_reply};
 
@@ -38,7 +39,7 @@ pub fn check_writable(
             .into());
     }
     if !command.is(flag::FREES_SPACE) {
-        check_free_space(worker, bytes)?;
+        check_free_space(&worker.cx, bytes)?;
     }
     Ok(())
 }
@@ -53,19 +54,16 @@ pub fn check_all_writable(
         check_writable(worker, command, bytes)?;
         all += if command.is(flag::FREES_SPACE) { 0 } else { bytes };
     }
-    check_free_space(worker, all)
+    check_free_space(&worker.cx, all)
 }
 
 /// Refuses a big write that would leave the disk full.
-pub(crate) fn check_free_space(
-    worker: &Stack<impl HasExecutor>,
-    bytes: usize,
-) -> Result<(), ErrorReply> {
-    if bytes <= RESERVE_COMMAND_BYTES_MAX || !lacks_free_space(worker, bytes) {
+pub(crate) fn check_free_space(cx: &Context, bytes: usize) -> Result<(), ErrorReply> {
+    if bytes <= RESERVE_COMMAND_BYTES_MAX || !lacks_free_space(cx, bytes) {
         return Ok(());
     }
     let needed = free_bytes_needed(bytes).div_ceil(1 << 20);
-    let free = worker.cx.disk.free_bytes.unwrap_or(0) >> 20;
+    let free = cx.disk.free_bytes.unwrap_or(0) >> 20;
     Err(error_reply!(
         "MISCONF Not enough disk space for this write: it needs {needed} MiB, and {free} \
              MiB are free; smaller writes still work"
@@ -73,8 +71,8 @@ pub(crate) fn check_free_space(
 }
 
 /// Whether a write of `bytes` would fill the disk, by the last known free space.
-pub fn lacks_free_space(worker: &Stack<impl HasExecutor>, bytes: usize) -> bool {
-    worker.cx.disk.free_bytes.is_some_and(|free| free < free_bytes_needed(bytes))
+pub fn lacks_free_space(cx: &Context, bytes: usize) -> bool {
+    cx.disk.free_bytes.is_some_and(|free| free < free_bytes_needed(bytes))
 }
 
 /// The reply during shutdown.

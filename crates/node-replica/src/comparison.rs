@@ -11,6 +11,7 @@ use quorate_base::rare::RarePath;
 use quorate_base::{Millis, ShardId};
 use quorate_cluster::{Feature, SpaceKind};
 use quorate_data::table::{Digest, TableError};
+use quorate_node_context::context::Context;
 use quorate_node_context::stack::Stack;
 use quorate_protocol::event::{Effect, ReadAhead, ReadTask};
 use quorate_protocol::peer::Address;
@@ -33,14 +34,9 @@ fn running(shards: &mut Shards, shard: ShardId) -> Option<&mut Comparison> {
     shards.get_mut(shard)?.comparisons.running.as_mut()
 }
 
-fn post(
-    worker: &mut Stack<impl HasReplicas>,
-    (shard, to): (ShardId, NodeId),
-    id: u64,
-    says: Comparing,
-) {
+fn post(cx: &mut Context, (shard, to): (ShardId, NodeId), id: u64, says: Comparing) {
     let message = PeerMessage::Comparison(ComparisonMessage { id, says });
-    worker.cx.links.post(to, Address::Shard(shard), &message);
+    cx.links.post(to, Address::Shard(shard), &message);
 }
 
 fn can_compare(worker: &Stack<impl HasReplicas>, shard: ShardId) -> bool {
@@ -55,8 +51,8 @@ fn can_compare(worker: &Stack<impl HasReplicas>, shard: ShardId) -> bool {
         }
 }
 
-fn followers(worker: &Stack<impl HasReplicas>, shard: ShardId) -> BTreeSet<NodeId> {
-    worker.replicas.shards[shard].log.followers().iter().map(|follower| follower.node).collect()
+fn followers(shards: &Shards, shard: ShardId) -> BTreeSet<NodeId> {
+    shards[shard].log.followers().iter().map(|follower| follower.node).collect()
 }
 
 /// Runs in each maintenance interval: hashes one step, and begins a comparison unless one is running.
@@ -84,7 +80,9 @@ pub(crate) fn tick(worker: &mut Stack<impl ReplicaHost>) {
         can_compare(worker, *shard)
             && worker.replicas.shards.may_execute(*shard)
             && worker.replicas.shards[*shard].comparisons.due_at() <= now
-            && followers(worker, *shard).iter().any(|node| worker.cx.links.is_up(*node))
+            && followers(&worker.replicas.shards, *shard)
+                .iter()
+                .any(|node| worker.cx.links.is_up(*node))
     };
     let may_begin = !active.iter().any(|shard| worker.replicas.shards[*shard].log.is_leader())
         && worker.cx.topology.all_know(&worker.cx.links, Feature::ReplicaComparison);
@@ -146,7 +144,7 @@ fn try_advance(worker: &mut Stack<impl ReplicaHost>, shard: ShardId) -> Option<(
 /// Makes the table catch up with memory. On the leader, that decides the index.
 fn begin_flush(worker: &mut Stack<impl ReplicaHost>, shard: ShardId) {
     let (index, followers) =
-        (worker.replicas.shards[shard].applied_index(), followers(worker, shard));
+        (worker.replicas.shards[shard].applied_index(), followers(&worker.replicas.shards, shard));
     if worker.replicas.shards.db.shard(shard).durable().applied != index {
         maintainer(worker).flush(shard);
         if !worker.replicas.shards.db.shard(shard).is_flushing() {
@@ -158,7 +156,9 @@ fn begin_flush(worker: &mut Stack<impl ReplicaHost>, shard: ShardId) {
     if comparison.index.replace(index).is_none() {
         let id = comparison.id;
         comparison.missing.clone_from(&followers);
-        followers.into_iter().for_each(|to| post(worker, (shard, to), id, Comparing::Begin(index)));
+        followers
+            .into_iter()
+            .for_each(|to| post(&mut worker.cx, (shard, to), id, Comparing::Begin(index)));
     }
     worker.replicas.shards.mark_ready(shard);
     advance(worker, shard);
@@ -214,13 +214,13 @@ fn end(worker: &mut Stack<impl ReplicaHost>, shard: ShardId, digest: Option<u64>
     let (own, id) = (worker.cx.links.node, ended.id);
     worker.replicas.shards.mark_ready(shard);
     if ended.leader != own {
-        return post(worker, (shard, ended.leader), id, Comparing::Digest(digest));
+        return post(&mut worker.cx, (shard, ended.leader), id, Comparing::Digest(digest));
     }
     // The leader's own digest shows that the index was committed in its log.
     let verdicts = ended.verdicts();
     let Some(&(_, verdict)) = verdicts.iter().find(|(node, _)| *node == own) else { return };
     for (to, verdict) in verdicts.into_iter().filter(|(node, _)| *node != own) {
-        post(worker, (shard, to), id, Comparing::Verdict(verdict));
+        post(&mut worker.cx, (shard, to), id, Comparing::Verdict(verdict));
     }
     on_verdict(worker, shard, (own, id), verdict);
 }

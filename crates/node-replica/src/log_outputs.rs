@@ -21,6 +21,7 @@ use quorate_cluster::SpaceKind;
 use quorate_data::Keyspace;
 use quorate_data::table::KeyRanges;
 use quorate_log::Outputs;
+use quorate_node_context::context::Context;
 use quorate_node_context::stack::Stack;
 use quorate_protocol::peer::Address;
 use quorate_protocol::peer::message::PeerMessage;
@@ -72,8 +73,8 @@ pub(crate) fn resume_after_flush(worker: &mut Stack<impl ReplicaHost>, shard: Sh
     }
 }
 
-fn post_raft(worker: &mut Stack<impl HasReplicas>, to: NodeId, shard: ShardId, bytes: Vec<u8>) {
-    worker.cx.links.post(to, Address::Shard(shard), &PeerMessage::Log(bytes));
+fn post_raft(cx: &mut Context, to: NodeId, shard: ShardId, bytes: Vec<u8>) {
+    cx.links.post(to, Address::Shard(shard), &PeerMessage::Log(bytes));
 }
 
 /// Ticks and drains a replica whose deadline has passed, and returns its shard.
@@ -108,7 +109,7 @@ pub fn propose_touched(worker: &mut Stack<impl ReplicaHost>) {
 
 pub fn submit_replicas(worker: &mut Stack<impl HasReplicas>) {
     for (to, shard, bytes) in worker.replicas.journal.submit(&mut worker.cx.turn) {
-        post_raft(worker, to, shard, bytes);
+        post_raft(&mut worker.cx, to, shard, bytes);
     }
     worker.cx.links.flush(&mut worker.cx.turn);
 }
@@ -128,7 +129,7 @@ pub fn replicas_persisted(worker: &mut Stack<impl ReplicaHost>, waiting: journal
         install_more(worker, shard);
     }
     for (to, shard, bytes) in waiting.messages {
-        post_raft(worker, to, shard, bytes);
+        post_raft(&mut worker.cx, to, shard, bytes);
     }
 }
 
@@ -204,12 +205,12 @@ pub fn drain<H: ReplicaHost>(worker: &mut Stack<H>, shard: ShardId) {
 fn carry_out(worker: &mut Stack<impl ReplicaHost>, shard: ShardId, out: &mut Outputs) -> bool {
     let mut again = persist(worker, shard, out);
     for (to, bytes) in out.send_now.drain(..) {
-        post_raft(worker, to, shard, bytes);
+        post_raft(&mut worker.cx, to, shard, bytes);
     }
     let at_rest = worker.replicas.shards.get(shard).is_some_and(|local| local.persists == 0);
     for (to, bytes) in out.send_durable.drain(..) {
         if at_rest {
-            post_raft(worker, to, shard, bytes);
+            post_raft(&mut worker.cx, to, shard, bytes);
         } else {
             worker.replicas.journal.send_after((to, shard, bytes));
         }
@@ -335,7 +336,7 @@ pub(crate) fn rebuild(worker: &mut Stack<impl ReplicaHost>, shard: ShardId) {
     if worker.replicas.shards.db.shard(shard).is_flushing() {
         return worker.cx.turn.mark(RarePath::RebuildWaited);
     }
-    let memory = reopen(worker, shard);
+    let memory = reopen(&mut worker.replicas.shards, shard);
     let loaded = worker.replicas.shards.db.shard(shard).load_requests();
     let local = &mut worker.replicas.shards[shard];
     local.log.replay_after(memory);

@@ -182,7 +182,7 @@ pub(crate) fn suspend<H: ReplicaHost>(worker: &mut Stack<H>, shard: ShardId, pha
 
 /// Restarts an eventual replica from its table and its log, whose entries are all durable.
 fn restart_eventual<H: ReplicaHost>(worker: &mut Stack<H>, shard: ShardId) {
-    let durable = reopen(worker, shard);
+    let durable = reopen(&mut worker.replicas.shards, shard);
     let (local, mut outputs) = (&mut worker.replicas.shards.logs[shard], Outputs::default());
     local.log.replay_after(durable);
     local.log.take(&mut outputs);
@@ -337,7 +337,7 @@ pub fn on_repair_message(
 pub(crate) fn on_patch_read(worker: &mut Stack<impl ReplicaHost>, read: PatchRead, patch: Patch) {
     let PatchRead { shard, peer, attempt } = read;
     if let Some(peer) = peer {
-        source::answer(worker, (shard, peer), attempt, Repairing::Patch(patch));
+        source::answer(&mut worker.cx, (shard, peer), attempt, Repairing::Patch(patch));
     } else if worker.replicas.shards.get(shard).is_none() && !worker.cx.topology.in_cluster() {
         worker.replicas.maintenance.reread_while_lent.insert(shard, (read, patch));
         worker.replicas.maintenance.has_repairs = true;
@@ -366,19 +366,23 @@ pub(crate) fn on_holdings_read(
 ) {
     let PatchRead { shard, peer, attempt } = read;
     if let Some(peer) = peer {
-        source::answer(worker, (shard, peer), attempt, Repairing::Holdings(Box::new(holdings)));
+        source::answer(
+            &mut worker.cx,
+            (shard, peer),
+            attempt,
+            Repairing::Holdings(Box::new(holdings)),
+        );
     } else if let Some(own) = worker.replicas.shards.local_replica_mut(shard) {
         own.stranded.on_table_read(worker.cx.turn.now.mono, holdings.is_intact);
     }
 }
 
 /// Replaces a shard's keyspace by an empty one on the same table, and returns its checkpoint.
-pub(crate) fn reopen(worker: &mut Stack<impl HasReplicas>, shard: ShardId) -> Index {
-    let table =
-        worker.replicas.shards.db.remove(shard).expect("log and data stay together").into_table();
-    let keyspace = Box::new(Keyspace::new(shard, worker.replicas.shards.db.map().seed(), table));
+pub(crate) fn reopen(shards: &mut Shards, shard: ShardId) -> Index {
+    let table = shards.db.remove(shard).expect("log and data stay together").into_table();
+    let keyspace = Box::new(Keyspace::new(shard, shards.db.map().seed(), table));
     let durable = keyspace.durable().applied;
-    worker.replicas.shards.db.insert(keyspace);
+    shards.db.insert(keyspace);
     durable
 }
 

@@ -32,6 +32,7 @@ use quorate_node_replica::handlers::replicator;
 use quorate_node_replica::log_outputs::bound_turn;
 use quorate_node_replica::meter::origins;
 use quorate_node_replica::repair::refuse_unserved;
+use quorate_node_replica::shards::Shards;
 use quorate_protocol::calls::Caller;
 use quorate_protocol::peer::Address;
 use quorate_protocol::peer::answer::ShardAnswer;
@@ -95,7 +96,9 @@ pub(crate) fn serve_sent(
     if worker.router.shards[request.shard].coordinator.may_have(request.reply_to) {
         coordinator::cancel(worker, request.shard, comes_again, Cancel::Gone);
     }
-    if !later_writes.is_empty() && may_have_executed(worker, request.shard, &later_writes) {
+    if !later_writes.is_empty()
+        && may_have_executed(&mut worker.replicas.shards, request.shard, &later_writes)
+    {
         worker.cx.turn.mark(RarePath::ReadOvertaken);
         hold_behind_all(worker, request, gateway::overtaken());
         return Ok(());
@@ -104,14 +107,10 @@ pub(crate) fn serve_sent(
 }
 
 /// Returns false at a replica that does not lead, which refuses the request anyway.
-pub(crate) fn may_have_executed(
-    worker: &mut Stack<impl HasRouter>,
-    shard: ShardId,
-    ids: &[RequestId],
-) -> bool {
-    worker.replicas.shards.may_execute(shard)
+pub(crate) fn may_have_executed(shards: &mut Shards, shard: ShardId, ids: &[RequestId]) -> bool {
+    shards.may_execute(shard)
         && ids.iter().any(|id| {
-            let state = worker.replicas.shards.db.shard(shard).request_state(*id);
+            let state = shards.db.shard(shard).request_state(*id);
             !matches!(state, RequestState::New | RequestState::Executed(_, Outcome::Void))
         })
 }
@@ -133,7 +132,7 @@ pub fn serve(
         SpaceKind::Strong => worker.replicas.shards.may_execute(shard),
         SpaceKind::Eventual => worker.replicas.shards.is_open(shard),
     };
-    if !executes || worker.cx.stopping || lags_behind(worker, &body) {
+    if !executes || worker.cx.stopping || lags_behind(&worker.cx, &body) {
         return Err(Refusal::NotLeader);
     }
     bound_turn(worker);

@@ -25,6 +25,7 @@ use crate::coordinator::failure::{Disposition, Failure};
 use crate::coordinator::queue::{Coordinator, Formed, hash_of};
 use crate::handlers::driver;
 use crate::host::{HasRouter, RouterHost};
+use crate::router::Router;
 use quorate_base::{Millis, ShardId};
 use quorate_data::command::{KeyPositions, Split, flag};
 use quorate_data::prepared::TransactionId;
@@ -78,8 +79,8 @@ pub enum Step {
     End,
 }
 
-fn state(worker: &mut Stack<impl HasRouter>, shard: ShardId) -> &mut Coordinator {
-    &mut worker.router.shards[shard].coordinator
+fn state(router: &mut Router, shard: ShardId) -> &mut Coordinator {
+    &mut router.shards[shard].coordinator
 }
 
 /// Queues a client's request. `more` are undeclared keys that its script needs.
@@ -145,21 +146,24 @@ pub fn enqueue(
         retry_at: 0,
         attempts: 0,
     };
-    state(worker, request.shard).push(now, member);
+    state(&mut worker.router, request.shard).push(now, member);
     worker.replicas.shards.mark_ready(request.shard);
 }
 
 /// Starts the requests that wait for nothing. Runs at the end of a turn.
 pub fn start_batches(worker: &mut Stack<impl RouterHost>, shard: ShardId) {
-    if !worker.replicas.shards.may_execute(shard) || !state(worker, shard).is_due() {
+    if !worker.replicas.shards.may_execute(shard) || !state(&mut worker.router, shard).is_due() {
         return;
     }
-    for batch in state(worker, shard).take_batches(|batch| batch.stage == Stage::Deciding) {
+    for batch in
+        state(&mut worker.router, shard).take_batches(|batch| batch.stage == Stage::Deciding)
+    {
         run(worker, batch, Step::Decide);
     }
     let (now, timeout_ms) =
         (worker.cx.turn.now, REQUEST_MS + extra_timeout_ms(worker.cx.links.farthest_ms()));
-    let Formed { batches, ended } = state(worker, shard).form_batches(now.mono, timeout_ms);
+    let Formed { batches, ended } =
+        state(&mut worker.router, shard).form_batches(now.mono, timeout_ms);
     // All are registered before any can fail, which also affects later requests of its connections.
     let mut numbers = Vec::new();
     for formed in batches {
@@ -186,7 +190,7 @@ pub fn start_batches(worker: &mut Stack<impl RouterHost>, shard: ShardId) {
         numbers.push(request.number);
     }
     for member in ended {
-        state(worker, shard).dismiss(&member, None);
+        state(&mut worker.router, shard).dismiss(&member, None);
         match member.request.cancelled {
             Some(how) => {
                 answer_ended_wait(
@@ -199,7 +203,7 @@ pub fn start_batches(worker: &mut Stack<impl RouterHost>, shard: ShardId) {
         }
     }
     for number in numbers {
-        let Some(mut batch) = state(worker, shard).take(number) else { continue };
+        let Some(mut batch) = state(&mut worker.router, shard).take(number) else { continue };
         let step = rounds::begin(worker, &mut batch);
         run(worker, batch, step);
     }
@@ -216,11 +220,11 @@ fn run(worker: &mut Stack<impl RouterHost>, mut batch: Batch, mut step: Step) {
             Step::Execute | Step::Scout if !batch.may_work(worker.cx.turn.number, is_scouting) => {
                 let now = worker.cx.turn.now.mono;
                 batch.begin_stage(Stage::Yielding { is_scouting }, now);
-                state(worker, shard).wake_at(now);
-                state(worker, shard).put(batch);
+                state(&mut worker.router, shard).wake_at(now);
+                state(&mut worker.router, shard).put(batch);
                 return set_deadline(worker, shard);
             }
-            Step::Wait => return state(worker, shard).put(batch),
+            Step::Wait => return state(&mut worker.router, shard).put(batch),
             Step::Plan => rounds::plan(worker, &mut batch),
             Step::Execute => rounds::execute(worker, &mut batch),
             Step::Scout => steps::scout(worker, &mut batch),
@@ -245,7 +249,7 @@ fn end(worker: &mut Stack<impl HasRouter>, batch: &mut Batch) {
         );
     }
     std::mem::take(&mut batch.held).into_keys().for_each(|shard| release(worker, id, shard));
-    let coordinator = state(worker, id.coordinator);
+    let coordinator = state(&mut worker.router, id.coordinator);
     coordinator.end(batch);
     if coordinator.is_due() {
         worker.replicas.shards.mark_ready(id.coordinator);
@@ -258,8 +262,8 @@ fn release(worker: &mut Stack<impl HasRouter>, id: TransactionId, shard: ShardId
 }
 
 /// Takes a batch out, unless it has ended.
-fn take(worker: &mut Stack<impl HasRouter>, batch: BatchId) -> Option<Batch> {
-    worker.router.shards[batch.coordinator].coordinator.take(batch.number)
+fn take(router: &mut Router, batch: BatchId) -> Option<Batch> {
+    router.shards[batch.coordinator].coordinator.take(batch.number)
 }
 
 /// Handles a participant's answer.
@@ -269,7 +273,7 @@ pub fn on_answer(
     shard: ShardId,
     answer: Vec<u8>,
 ) {
-    if let Some(mut batch) = take(worker, name) {
+    if let Some(mut batch) = take(&mut worker.router, name) {
         let step = rounds::on_answer(worker, &mut batch, shard, answer);
         run(worker, batch, step);
     } else if matches!(
@@ -278,14 +282,14 @@ pub fn on_answer(
     ) && worker.replicas.shards.get(name.coordinator).is_some()
     {
         // A resent fetch may have taken its hold after the release.
-        let request = state(worker, name.coordinator).id_of(name.number);
+        let request = state(&mut worker.router, name.coordinator).id_of(name.number);
         release(worker, TransactionId { coordinator: name.coordinator, request }, shard);
     }
 }
 
 /// Handles the reply to a command over all keys.
 pub fn on_listed(worker: &mut Stack<impl RouterHost>, name: BatchId, reply: Vec<u8>) {
-    if let Some(mut batch) = take(worker, name) {
+    if let Some(mut batch) = take(&mut worker.router, name) {
         long_work::expect(&worker.cx.config, reply.len() / long_work::KEY_BYTES);
         let step = rounds::on_listed(worker, &mut batch, reply);
         run(worker, batch, step);
@@ -294,7 +298,7 @@ pub fn on_listed(worker: &mut Stack<impl RouterHost>, name: BatchId, reply: Vec<
 
 /// Ends a batch whose decision has committed and is on its way to the participants.
 pub(crate) fn on_committed(worker: &mut Stack<impl HasRouter>, shard: ShardId, id: RequestId) {
-    let (now, coordinator) = (worker.cx.turn.now.mono, state(worker, shard));
+    let (now, coordinator) = (worker.cx.turn.now.mono, state(&mut worker.router, shard));
     if !coordinator.is_running(id) {
         return;
     }
@@ -309,10 +313,11 @@ pub(crate) fn on_committed(worker: &mut Stack<impl HasRouter>, shard: ShardId, i
 /// Splits stalled batches, and keeps the gateways of waiting requests from timing out.
 pub fn tick(worker: &mut Stack<impl RouterHost>, shard: ShardId) {
     let now = worker.cx.turn.now.mono;
-    if !state(worker, shard).tick(now) {
+    if !state(&mut worker.router, shard).tick(now) {
         return;
     }
-    for batch in state(worker, shard).take_batches(|it| matches!(it.stage, Stage::Yielding { .. }))
+    for batch in state(&mut worker.router, shard)
+        .take_batches(|it| matches!(it.stage, Stage::Yielding { .. }))
     {
         let is_scouting = batch.stage == Stage::Yielding { is_scouting: true };
         run(worker, batch, if is_scouting { Step::Scout } else { Step::Execute });
@@ -324,7 +329,7 @@ pub fn tick(worker: &mut Stack<impl RouterHost>, shard: ShardId) {
             && batch.members.iter().any(needs_it)
             && !batch.members.iter().all(needs_it)
     };
-    for batch in state(worker, shard).take_batches(is_stalled) {
+    for batch in state(&mut worker.router, shard).take_batches(is_stalled) {
         failure::abort(worker, batch, &Failure::Stalled);
     }
     // A new leader or shard lacks the hold that keeps locks out of a listing's way. The listing has no rank,
@@ -344,7 +349,9 @@ pub fn tick(worker: &mut Stack<impl RouterHost>, shard: ShardId) {
         return;
     }
     let mut due = Vec::new();
-    for member in state(worker, shard).members_mut().filter(|it| now >= it.reported_at + REPORT_MS)
+    for member in state(&mut worker.router, shard)
+        .members_mut()
+        .filter(|it| now >= it.reported_at + REPORT_MS)
     {
         member.reported_at = now;
         due.push(member.request.reply_to);
@@ -361,7 +368,7 @@ pub(crate) fn cancel(
     which: impl Fn(&ReplyTo) -> bool,
     how: Cancel,
 ) {
-    let (coordinator, mut is_found) = (state(worker, shard), false);
+    let (coordinator, mut is_found) = (state(&mut worker.router, shard), false);
     for member in coordinator.members_mut().filter(|member| which(&member.request.reply_to)) {
         (member.request.cancelled, is_found) = (Some(how), true);
     }
@@ -374,7 +381,7 @@ pub(crate) fn cancel(
     for batch in coordinator.take_batches(|batch| batch.members.iter().any(must_stop)) {
         failure::dissolve(worker, batch, |_| Disposition::Retry);
     }
-    let coordinator = state(worker, shard);
+    let coordinator = state(&mut worker.router, shard);
     for member in coordinator.take_queued(|member| member.request.cancelled == Some(Cancel::Gone)) {
         coordinator.dismiss(&member, None);
     }
@@ -383,7 +390,7 @@ pub(crate) fn cancel(
 
 /// Aborts the undecided batches of a replica that no longer leads. The gateways retry at the next leader.
 pub fn stop(worker: &mut Stack<impl HasRouter>, shard: ShardId) {
-    for mut batch in state(worker, shard).clear() {
+    for mut batch in state(&mut worker.router, shard).clear() {
         if !matches!(batch.stage, Stage::Committing | Stage::Lingering { .. }) {
             end(worker, &mut batch);
         }

@@ -16,6 +16,7 @@ use quorate_node_context::stack::Stack;
 use quorate_node_executor::read_set::listings::needs_whole_keyspace;
 use quorate_node_executor::script::{travelling_args, travelling_script};
 use quorate_node_executor::shard_list::{ShardList, shards_of};
+use quorate_node_replica::shards::Shards;
 use quorate_protocol::ids::ConnId;
 use quorate_protocol::peer::message::Body;
 use quorate_protocol::plan::{Division, ReadSetCommands, Step};
@@ -56,13 +57,9 @@ pub fn check_pairs(spec: &Spec, args: &[&[u8]]) -> Result<(), ErrorReply> {
     if is_complete { Ok(()) } else { Err(Error::WrongArity(spec.name.into()).into()) }
 }
 
-pub fn shards_of_keys(
-    worker: &Stack<impl HasRouter>,
-    args: &[&[u8]],
-    positions: &KeyPositions,
-) -> ShardList {
+pub fn shards_of_keys(shards: &Shards, args: &[&[u8]], positions: &KeyPositions) -> ShardList {
     let keys = positions.iter().filter_map(|&at| args.get(at));
-    keys.map(|key| worker.replicas.shards.db.map().place(key).shard).collect()
+    keys.map(|key| shards.db.map().place(key).shard).collect()
 }
 
 pub fn divide_command(

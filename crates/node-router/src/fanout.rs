@@ -13,6 +13,7 @@ use quorate_data::command::{Keys, Split, flag};
 use quorate_data::place::{HASH_BITS, SpaceMap};
 use quorate_data::requests::RequestId;
 use quorate_data::{Spec, database};
+use quorate_node_context::context::Context;
 use quorate_node_context::residency::RuleCheck;
 use quorate_node_context::stack::Stack;
 use quorate_node_executor::databases::is_ready;
@@ -388,7 +389,7 @@ pub fn fan_out_for(
     spec: &Spec,
     args: &[&[u8]],
 ) {
-    match plan(worker, spec, args) {
+    match plan(&worker.cx, spec, args) {
         Ok((how, scope, command)) => {
             send_parts(
                 worker,
@@ -403,17 +404,13 @@ pub fn fan_out_for(
     }
 }
 
-pub fn plan(
-    worker: &Stack<impl HasRouter>,
-    spec: &Spec,
-    args: &[&[u8]],
-) -> Result<(How, Scope, Args), ErrorReply> {
+pub fn plan(cx: &Context, spec: &Spec, args: &[&[u8]]) -> Result<(How, Scope, Args), ErrorReply> {
     let how = match spec.split {
         Split::Sum => How::Sum,
         Split::Join => How::Join,
         Split::Any => How::Any,
         Split::Same => How::Same,
-        Split::Walk => return scan::plan(worker, args),
+        Split::Walk => return scan::plan(cx, args),
         Split::Never | Split::PerKey | Split::AllOrNone => {
             let text = error_reply!(
                 "ERR {} with options that read other keys is not available in a cluster",

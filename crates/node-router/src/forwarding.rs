@@ -19,6 +19,7 @@ use quorate_data::Spec;
 use quorate_data::command::flag;
 use quorate_data::requests::RequestId;
 use quorate_node_context::command::Command;
+use quorate_node_context::context::Context;
 use quorate_node_context::residency::RuleCheck;
 use quorate_node_context::stack::Stack;
 use quorate_node_executor::timeouts::REQUEST_MS;
@@ -116,10 +117,10 @@ pub(crate) fn on_named_request(
 
 /// Returns a request's [`flag::WRITES`] and [`flag::BLOCKING`] flags, and its `Spec` if it is a
 /// single data command.
-fn facts_of(worker: &Stack<impl HasRouter>, body: &Body) -> (u32, Option<&'static Spec>) {
-    let of = |args: &Args| worker.cx.commands.get(args.first()).map_or(0, Command::flags);
+fn facts_of(cx: &Context, body: &Body) -> (u32, Option<&'static Spec>) {
+    let of = |args: &Args| cx.commands.get(args.first()).map_or(0, Command::flags);
     match body {
-        Body::Command(args) => match worker.cx.commands.get(args.first()) {
+        Body::Command(args) => match cx.commands.get(args.first()) {
             Some(Command::Data(spec)) => (spec.flags, Some(spec)),
             other => (other.map_or(0, Command::flags), None),
         },
@@ -204,7 +205,7 @@ fn send_request<H: RouterHost>(
     let uses_noloop = |client: &ConnId| H::uses_noloop(worker, *client);
     request.author = request.author.filter(|it| request.on_behalf_of.is_some() || uses_noloop(it));
     if worker.cx.swapping.may_renew(request.swaps_known)
-        && facts_of(worker, &request.body).0 & flag::BLOCKING != 0
+        && facts_of(&worker.cx, &request.body).0 & flag::BLOCKING != 0
     {
         request.swaps_known = worker.cx.swapping.swaps_known();
     }
@@ -478,7 +479,7 @@ pub(crate) fn enqueue(
     id: Option<RequestId>,
     ordering: Option<Ordering>,
 ) -> bool {
-    let (flags, spec) = facts_of(worker, &body);
+    let (flags, spec) = facts_of(&worker.cx, &body);
     let (writes, blocks) = (flags & flag::WRITES != 0, flags & flag::BLOCKING != 0);
     let (authority, swaps_known) = match origin {
         Origin::InternalRequest { internal: InternalRequest::Batch { clients, .. }, .. } => {

@@ -18,7 +18,7 @@
 //! it, it is rejected.
 
 use crate::handlers::driver;
-use crate::host::{HasRouter, RouterHost};
+use crate::host::RouterHost;
 use crate::transactions::driver::transaction_request;
 use quorate_base::ShardId;
 use quorate_base::hash::hash64;
@@ -26,6 +26,7 @@ use quorate_data::Spec;
 use quorate_data::command::flag;
 use quorate_node_context::command::Command;
 use quorate_node_context::stack::Stack;
+use quorate_node_executor::executor::Executor;
 use quorate_node_executor::script::own_args;
 use quorate_protocol::message::Message;
 use quorate_protocol::peer::answer::EncodedKeys;
@@ -64,12 +65,12 @@ impl Reaches {
     }
 }
 
-pub fn script_id(worker: &Stack<impl HasRouter>, spec: &Spec, args: &[&[u8]]) -> u64 {
+pub fn script_id(executor: &Executor, spec: &Spec, args: &[&[u8]]) -> u64 {
     let text = own_args(spec, args)[1];
     if spec.is(flag::FUNCTION) {
         return hash64(1, &text.to_ascii_lowercase());
     }
-    let body = if spec.is(flag::BY_SHA) { worker.executor.scripts.body(text) } else { None };
+    let body = if spec.is(flag::BY_SHA) { executor.scripts.body(text) } else { None };
     hash64(0, body.as_deref().unwrap_or(text))
 }
 
@@ -97,7 +98,7 @@ pub(crate) fn widen_request(
     for args in &whole.commands {
         let Some(Command::Data(spec)) = worker.cx.commands.get(args.first()) else { continue };
         if spec.flags & flag::SCRIPT != 0 {
-            let id = script_id(worker, spec, &args.slices());
+            let id = script_id(&worker.executor, spec, &args.slices());
             worker.router.note_reach(id, Reach::Others);
             let others =
                 (0..worker.cx.config.workers).filter(|worker_id| *worker_id != worker.cx.id);

@@ -105,7 +105,7 @@ fn read_library(
     worker: &mut Stack<impl HasSessions>,
     code: &[u8],
 ) -> Result<(Vec<u8>, Library), ErrorReply> {
-    let limits = script_limits(worker);
+    let limits = script_limits(&worker.cx);
     let (name, start) = header::library(code)?;
     let mut engine = worker.executor.scripts.take_engine();
     let registered = engine.load_library(&code[start..], limits);

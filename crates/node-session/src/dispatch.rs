@@ -25,6 +25,7 @@ use quorate_cluster::users::DEFAULT;
 use quorate_data::command::{Channels, flag};
 use quorate_data::{Error, Spec, timeout};
 use quorate_node_context::command::Command;
+use quorate_node_context::context::Context;
 use quorate_node_context::residency::RuleCheck;
 use quorate_node_context::rights::{Access, check_access};
 use quorate_node_context::stack::Stack;
@@ -183,8 +184,8 @@ fn proceed(
         }
         if admission == Admission::Hold
             || is_paused_for(worker, conn, command, args)
-            || is_throttled_for(worker, conn, command)
-            || waits_for_readers(worker, command)
+            || is_throttled_for(&worker.cx, conn, command)
+            || waits_for_readers(&mut worker.sessions, command)
         {
             worker.sessions.clients.hold(conn, args);
             return ControlFlow::Break(());
@@ -279,7 +280,7 @@ pub(crate) fn execute_here(
 ) -> ControlFlow<()> {
     if worker.cx.topology.has_eventual
         && let Command::Data(spec) = command
-        && let Err(text) = space_rules(worker).check_spaces(spec, args)
+        && let Err(text) = space_rules(&worker.cx).check_spaces(spec, args)
     {
         refuse(worker, conn, text.as_bytes());
         return ControlFlow::Continue(());
@@ -352,7 +353,7 @@ fn skips_checks(worker: &Stack<impl HasSessions>, conn: &Conn) -> bool {
     !worker.cx.disk.is_full
         && !worker.cx.disk.throttled
         && !worker.cx.stopping
-        && !lacks_free_space(worker, worker.cx.config.query_buffer_bytes_max)
+        && !lacks_free_space(&worker.cx, worker.cx.config.query_buffer_bytes_max)
         && worker.sessions.clients.pause.is_none()
         && !worker.cx.swapping.holds_commands()
         && worker.cx.redis_sync.source().is_none()
@@ -380,7 +381,7 @@ fn check(
                  / RESET are allowed in this context"
         ));
     }
-    if conn.multi.is_some() && is_forbidden_in_multi(worker, command, args) {
+    if conn.multi.is_some() && is_forbidden_in_multi(&worker.cx, command, args) {
         return Err("ERR Command not allowed inside a transaction".into());
     }
     if conn.one_slot && !is_in_slot(&mut None, command, args) {
@@ -396,21 +397,17 @@ fn check(
 }
 
 /// Whether the command's reply cannot be embedded in the reply to EXEC.
-fn is_forbidden_in_multi(
-    worker: &Stack<impl HasSessions>,
-    command: Command,
-    args: &[&[u8]],
-) -> bool {
+fn is_forbidden_in_multi(cx: &Context, command: Command, args: &[&[u8]]) -> bool {
     let flags = command.flags() | command.with_args(args).flags();
     command.with_args(args).is(flag::NO_MULTI)
-        || worker.cx.topology.in_cluster() && flags & flag::NO_MULTI_IN_CLUSTER != 0
+        || cx.topology.in_cluster() && flags & flag::NO_MULTI_IN_CLUSTER != 0
 }
 
 /// True if this command waits until the tables have caught up with the journal.
-fn is_throttled_for(worker: &Stack<impl HasSessions>, conn: &Conn, command: Command) -> bool {
+fn is_throttled_for(cx: &Context, conn: &Conn, command: Command) -> bool {
     let mut queued = conn.multi.iter().flat_map(|multi| &multi.queued);
-    worker.cx.disk.throttled
-        && !worker.cx.disk.is_full
+    cx.disk.throttled
+        && !cx.disk.is_full
         && (conn.multi.is_none() && command.may_write()
             || command.is(flag::EXECUTES_QUEUED) && queued.any(|(c, _)| c.may_write()))
 }
@@ -433,7 +430,7 @@ fn route(
     shards_of(worker, spec, args, &mut shards);
     let command = Command::Data(spec);
     let (is_ordered, busy) =
-        (ordered::orders_all(worker), conn.in_flight.workers(conn.output.owed()));
+        (ordered::orders_all(&worker.sessions), conn.in_flight.workers(conn.output.owed()));
     // Another worker could make the command durable before this one submits the earlier ones.
     let is_first = conn.output.is_empty() && conn.reply_mode == ReplyMode::On;
     if (busy.is_empty() || !is_ordered) && may_use(worker, conn, &shards) {
@@ -442,7 +439,7 @@ fn route(
         }
         let work = Work::Command { command, args: Args::new(args) };
         park_aside(worker, conn, work, &shards);
-    } else if let Some(worker_id) = one_other_home(worker, &shards)
+    } else if let Some(worker_id) = one_other_home(&worker.cx, &shards)
         && (!is_ordered || is_first || busy == [worker_id])
     {
         forward(worker, conn, worker_id, command, args);
@@ -528,7 +525,7 @@ pub(crate) fn queue(
         refuse(worker, conn, text.as_bytes());
     } else {
         multi.bytes += bytes;
-        note_queued(worker, conn, command, &args.slices());
+        note_queued(&worker.cx, conn, command, &args.slices());
         conn.multi.as_mut().expect("a transaction is open").queued.push((command, args));
         conn.reply().simple("QUEUED");
     }

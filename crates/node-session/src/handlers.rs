@@ -3,6 +3,7 @@
 use crate::host::HasSessions;
 use crate::notify::Notifier;
 use crate::users::rights::Authenticator;
+use quorate_node_context::context::Context;
 use quorate_node_context::stack::Stack;
 
 #[inline]
@@ -23,10 +24,6 @@ pub fn notifier(worker: &mut Stack<impl HasSessions>) -> Notifier<'_> {
 }
 
 #[inline]
-pub fn authenticator(worker: &mut Stack<impl HasSessions>) -> Authenticator<'_> {
-    Authenticator {
-        config: &worker.cx.config,
-        commands: &worker.cx.commands,
-        functions: &mut worker.cx.functions,
-    }
+pub fn authenticator(cx: &mut Context) -> Authenticator<'_> {
+    Authenticator { config: &cx.config, commands: &cx.commands, functions: &mut cx.functions }
 }

@@ -57,7 +57,7 @@ pub(crate) fn route_replicated(
         if !refers_to_keys(spec) {
             return fan_out(worker, conn, spec, args);
         }
-        let shards = shards_of_keys(worker, args, &positions);
+        let shards = shards_of_keys(&worker.replicas.shards, args, &positions);
         conn.note_write(&shards, None);
         note_used(&worker.cx.topology, conn, &shards);
         let mut all = ShardList::new();
@@ -216,7 +216,7 @@ pub(crate) fn exec_replicated(
     let own = if shards.is_empty() { &any_shard } else { shards };
     let stages = changes_definitions
         && worker.cx.topology.is_dynamic()
-        && choice::may_coordinate(worker, own);
+        && choice::may_coordinate(&worker.cx, own);
     let shards = if has_scripts || stages { own } else { shards };
     if shards.is_empty() {
         return execute_queued(worker, conn, shards);

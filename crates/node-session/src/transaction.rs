@@ -38,6 +38,7 @@ use quorate_node_executor::shard_list::{ShardList, shards_of};
 use quorate_node_executor::writable::check_all_writable;
 use quorate_node_replica::handlers::loader;
 use quorate_node_replica::log_outputs::bound_turn;
+use quorate_node_replica::shards::Shards;
 use quorate_node_replica::shards::lending::Release;
 use quorate_node_router::division::CROSS_SLOT;
 use quorate_protocol::request::Args;
@@ -84,7 +85,7 @@ pub fn watch(worker: &mut Stack<impl SessionHost>, conn: &mut Conn, args: &[&[u8
 }
 
 fn watch_keys(worker: &mut Stack<impl SessionHost>, conn: &mut Conn, keys: &[&[u8]]) {
-    if let Err(text) = space_rules(worker).check_watched_spaces(keys) {
+    if let Err(text) = space_rules(&worker.cx).check_watched_spaces(keys) {
         return conn.error(&text);
     }
     if worker.cx.topology.in_cluster() {
@@ -125,7 +126,7 @@ pub fn exec(worker: &mut Stack<impl SessionHost>, conn: &mut Conn, _: &[&[u8]]) 
         Some("EXECABORT Transaction discarded because of previous errors.".into())
     } else if multi.swapped {
         Some(SWAPPED.into())
-    } else if let Err(text) = space_rules(worker)
+    } else if let Err(text) = space_rules(&worker.cx)
         .check_queued_spaces(&multi.queued, conn.watched.iter().map(|it| it.key.clone()))
     {
         Some(text)
@@ -226,7 +227,7 @@ pub(crate) fn execute_queued(
         let changed =
             worker.replicas.shards.db.shard(shard).interest().has_changed(&w.key, w.token);
         // A key that expired since it was watched counts as changed.
-        broken |= changed || w.live && !is_live(worker, &w.key);
+        broken |= changed || w.live && !is_live(&mut worker.replicas.shards, &w.key);
         worker.replicas.shards.db.shard(shard).interest().unwatch(&w.key);
     }
     if broken {
@@ -304,7 +305,7 @@ fn run_queued(
         }
         if last == Some(at) {
             commit_unit(worker);
-            hold_reply(worker, &mut conn.output, start, &dependencies);
+            hold_reply(&mut worker.replicas.shards, &mut conn.output, start, &dependencies);
         }
     }
     Ok(())
@@ -318,7 +319,7 @@ pub(crate) fn watch_here(worker: &mut Stack<impl HasSessions>, conn: &mut Conn, 
         }
         let shard = worker.replicas.shards.db.map().place(key).shard;
         worker.replicas.shards.touch(&mut worker.cx.turn, shard);
-        let live = is_live(worker, key);
+        let live = is_live(&mut worker.replicas.shards, key);
         let token = worker.replicas.shards.db.shard(shard).interest().watch(key);
         conn.watched.push(Watched { key: key.to_vec(), token, live });
     }
@@ -327,9 +328,9 @@ pub(crate) fn watch_here(worker: &mut Stack<impl HasSessions>, conn: &mut Conn, 
 
 /// Whether `key` exists. A table that cannot be read counts as a change later, when a command
 /// reports it.
-fn is_live(worker: &mut Stack<impl HasSessions>, key: &[u8]) -> bool {
-    let shard = worker.replicas.shards.db.map().place(key).shard;
-    worker.replicas.shards.db.shard(shard).watch_token(key).is_ok_and(|(is_live, _)| is_live)
+fn is_live(shards: &mut Shards, key: &[u8]) -> bool {
+    let shard = shards.db.map().place(key).shard;
+    shards.db.shard(shard).watch_token(key).is_ok_and(|(is_live, _)| is_live)
 }
 
 /// Forgets all watched keys of a client.

@@ -11,6 +11,7 @@ use quorate_data::command::{Spec, Trait, flag};
 use quorate_data::parse::{integer, is_word};
 use quorate_node_context::command::Command;
 use quorate_node_context::command::categories::CATEGORIES;
+use quorate_node_context::context::Context;
 use quorate_node_context::rights::{Access, check_access};
 use quorate_node_session::conn::{Conn, Parked};
 use quorate_node_session::definitions::submit_definitions;
@@ -71,7 +72,7 @@ fn cat(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
         let category = String::from_utf8_lossy(category).into_owned();
         return conn.error(&format!("ERR Unknown category '{category}'"));
     }
-    let names = crate::commands::catalog::names_in_category(worker, category);
+    let names = crate::commands::catalog::names_in_category(&worker.cx, category);
     let mut reply = conn.reply();
     reply.array(names.len());
     names.iter().for_each(|name| reply.bulk(name.as_bytes()));
@@ -172,13 +173,13 @@ fn without_password(rule: &[u8]) -> Vec<u8> {
 }
 
 /// Checks that every command and category in the rules exists.
-fn check_rules(worker: &WorkerState, user: &User) -> Result<(), ErrorReply> {
+fn check_rules(cx: &Context, user: &User) -> Result<(), ErrorReply> {
     for rule in user.selectors.iter().flat_map(|selector| &selector.commands) {
         let known = match rule.what.strip_prefix('@') {
             Some(category) => category == "all" || CATEGORIES.contains(&category),
             None => {
                 let mut words = rule.what.split('|').map(str::as_bytes);
-                let command = words.next().and_then(|name| worker.cx.commands.get(name));
+                let command = words.next().and_then(|name| cx.commands.get(name));
                 let command = command.filter(|command| !command.is(flag::INTERNAL));
                 command.and_then(|it| words.try_fold(it, Command::sub_named)).is_some()
             }
@@ -199,7 +200,7 @@ fn check_rules(worker: &WorkerState, user: &User) -> Result<(), ErrorReply> {
 pub(crate) fn set_user(worker: &mut WorkerState, conn: &mut Conn, name: &[u8], words: &[&[u8]]) {
     let changed = rules_of(words).and_then(|rules| {
         let user = worker.cx.functions.known.definitions.users.changed(name, &rules)?;
-        check_rules(worker, &user)?;
+        check_rules(&worker.cx, &user)?;
         if worker.cx.config.level < Feature::ActionRules.level()
             && rules.iter().any(|it| is_action_rule(it))
         {
@@ -214,7 +215,7 @@ pub(crate) fn set_user(worker: &mut WorkerState, conn: &mut Conn, name: &[u8], w
     match changed {
         Ok(rules) => {
             // Omit the rules, which may contain a password.
-            log_request(worker, conn, &[b"ACL SETUSER", name]);
+            log_request(&mut worker.cx, conn, &[b"ACL SETUSER", name]);
             // The client that sets a password stays authenticated.
             conn.logged_in = true;
             let change = Change::Set(name.to_vec(), rules);
@@ -257,7 +258,7 @@ fn remove(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
     if names.is_empty() {
         return conn.reply().int(0);
     }
-    log_request(worker, conn, args);
+    log_request(&mut worker.cx, conn, args);
     submit_definitions(worker, conn, &definitions::Change::Users(Change::Remove(names)));
 }
 

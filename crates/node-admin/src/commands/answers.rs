@@ -13,6 +13,7 @@ use quorate_cluster::stats::spikes::Spikes;
 use quorate_cluster::stats::{Gauges, Stats};
 use quorate_cluster::status::{NodeStatus, RuntimeFacts};
 use quorate_data::Keyspace;
+use quorate_node_context::context::Context;
 use quorate_node_control::membership::recovery::{recover_shard, recovery_lines};
 use quorate_node_executor::script::script_limits;
 use quorate_node_session::clients::description::client_line;
@@ -101,7 +102,7 @@ pub(crate) fn answer(
         }
         Question::LoadScript(body) | Question::KeepScript(body) => {
             // The worker that asks has compiled it.
-            let limits = script_limits(worker);
+            let limits = script_limits(&worker.cx);
             let _ = worker.executor.scripts.load(sha1_hex(body), body, &limits);
             if matches!(question, Question::KeepScript(_)) {
                 worker.executor.scripts.keep(&sha1_hex(body));
@@ -157,7 +158,7 @@ pub(crate) fn conclude(
             }
             match question {
                 Question::Spikes(view) => {
-                    crate::commands::latency::write_spikes(worker, conn, &all, view)
+                    crate::commands::latency::write_spikes(&worker.cx, conn, &all, view)
                 }
                 _ => conn.reply().int(all.iter().len() as i64),
             }
@@ -182,7 +183,7 @@ pub(crate) fn conclude(
             let len = sum(&answers).min(worker.cx.settings.slowlog_max_len as u64);
             conn.reply().int(len as i64);
         }
-        Question::Status => conclude_status(worker, conn, answers),
+        Question::Status => conclude_status(&worker.cx, conn, answers),
         Question::Memory { doctor } => {
             crate::commands::memory::write(worker, conn, &answers, *doctor)
         }
@@ -213,7 +214,7 @@ pub(crate) fn conclude(
             }
         }
         Question::Unblock(..) => conn.reply().int(sum(&answers) as i64),
-        Question::Functions { reply, .. } => conclude_change(worker, conn, reply),
+        Question::Functions { reply, .. } => conclude_change(&mut worker.cx, conn, reply),
         Question::KeepScript(body) => {
             inquiries::reply(worker, conn, &[LOAD, body], Total::Digest(sha1_hex(body)));
         }
@@ -254,7 +255,7 @@ fn conclude_info(
     conn.reply().verbatim("txt", &text);
 }
 
-fn conclude_status(worker: &WorkerState, conn: &mut Conn, answers: Vec<Answer>) {
+fn conclude_status(cx: &Context, conn: &mut Conn, answers: Vec<Answer>) {
     let (mut workers, mut runtime) = (Vec::new(), None);
     for answer in answers {
         match answer {
@@ -263,21 +264,21 @@ fn conclude_status(worker: &WorkerState, conn: &mut Conn, answers: Vec<Answer>) 
             _ => {}
         }
     }
-    let status = NodeStatus::new(&worker.cx.config, workers, runtime);
+    let status = NodeStatus::new(&cx.config, workers, runtime);
     let status = status.expect("this worker has answered");
     status.serialize(&mut conn.reply()).expect("a status has no maps of its own");
 }
 
 /// Replies to a change of definitions, which may have affected its own client.
-fn conclude_change(worker: &mut WorkerState, conn: &mut Conn, reply: &[u8]) {
+fn conclude_change(cx: &mut Context, conn: &mut Conn, reply: &[u8]) {
     conn.end_change(reply);
-    let (before, now) = (conn.selected, worker.cx.databases.database(conn.selected.number));
+    let (before, now) = (conn.selected, cx.databases.database(conn.selected.number));
     if before != now {
         // The client swapped its own database.
         conn.selected = now;
         conn.watched.iter_mut().for_each(|watched| watched.token = NEVER);
     }
-    if !authenticator(worker).renew_access(conn) {
+    if !authenticator(cx).renew_access(conn) {
         // The client deleted its own user.
         conn.parked = Some(Parked::Closing);
     }

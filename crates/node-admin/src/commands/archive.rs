@@ -5,6 +5,7 @@ use quorate_base::{Millis, ShardId};
 use quorate_cluster::Feature;
 use quorate_cluster::change::NOT_YET;
 use quorate_data::parse::is_word;
+use quorate_node_context::context::Context;
 use quorate_node_context::residency::exports;
 use quorate_node_replica::archive::answers::begin_marker;
 use quorate_node_replica::archive::number;
@@ -34,7 +35,7 @@ pub(crate) fn archive(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]])
     let knows_copies = worker.cx.topology.has_eventual;
     let mut ask = |verb: &[u8]| match shard.filter(|_| is_known) {
         Some(shard) => {
-            if let Err(text) = check_rules(worker, conn, Some(shard as ShardId)) {
+            if let Err(text) = check_rules(&worker.cx, conn, Some(shard as ShardId)) {
                 return conn.error(&text);
             }
             let args = [&[verb], rest].concat();
@@ -45,7 +46,7 @@ pub(crate) fn archive(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]])
     match (rest.len(), numbers.len()) {
         (0, _) if is_word(verb, "about") => match worker.replicas.shards.db.map().meta() {
             Some(meta) => {
-                if let Err(text) = check_rules(worker, conn, None) {
+                if let Err(text) = check_rules(&worker.cx, conn, None) {
                     return conn.error(&text);
                 }
                 let shard = meta.to_string();
@@ -93,11 +94,7 @@ pub(crate) fn archive(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]])
     }
 }
 
-fn check_rules(
-    worker: &WorkerState,
-    conn: &Conn,
-    shard: Option<ShardId>,
-) -> Result<(), ErrorReply> {
+fn check_rules(cx: &Context, conn: &Conn, shard: Option<ShardId>) -> Result<(), ErrorReply> {
     let archiver = (conn.is_trusted, conn.backup_region.as_deref());
-    exports::check_archiver(&worker.cx.topology, archiver, shard)
+    exports::check_archiver(&cx.topology, archiver, shard)
 }

@@ -11,6 +11,7 @@ use quorate_node_session::byzantine::search::search;
 use quorate_node_session::byzantine::spaces::Goal;
 use quorate_node_session::conn::Conn;
 use quorate_node_session::routing::ask_meta;
+use quorate_node_session::sessions::Sessions;
 use quorate_protocol::byzantine::{Space, Task, Verb};
 use quorate_protocol::event::Effect;
 use quorate_resp::Reply;
@@ -103,7 +104,7 @@ pub(crate) fn tick(worker: &mut WorkerState) {
 /// Handles `QUORATE SPACE verb name …` if that space is byzantine. Returns whether it did.
 pub(crate) fn space_command(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) -> bool {
     let is_named = |space: &&Arc<Space>| args.get(3) == Some(&space.name.as_bytes());
-    let Some(space) = spaces(worker).iter().find(is_named).cloned() else { return false };
+    let Some(space) = spaces(&worker.sessions).iter().find(is_named).cloned() else { return false };
     let name = &space.name;
     match &args[2].to_ascii_lowercase()[..] {
         b"show" => describe(&mut conn.reply(), &space),
@@ -123,8 +124,8 @@ pub(crate) fn space_command(worker: &mut WorkerState, conn: &mut Conn, args: &[&
     true
 }
 
-pub(crate) fn spaces(worker: &WorkerState) -> &[Arc<Space>] {
-    &worker.sessions.clients.byzantine.all
+pub(crate) fn spaces(sessions: &Sessions) -> &[Arc<Space>] {
+    &sessions.clients.byzantine.all
 }
 
 /// Writes a space with the fields, in order, that `QUORATE SPACE LIST` has for all kinds.

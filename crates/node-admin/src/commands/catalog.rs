@@ -6,6 +6,7 @@ use quorate_data::command::{KeyPositions, KeyUse, Keys, Spec, Split, flag};
 use quorate_data::parse::{glob, is_word};
 use quorate_node_context::command::categories::{categories, named, own_flags, with_categories};
 use quorate_node_context::command::{Command, Entry};
+use quorate_node_context::context::Context;
 use quorate_node_session::conn::Conn;
 use quorate_resp::Reply;
 
@@ -69,8 +70,8 @@ pub(crate) fn nested(name: &str, command: Command) -> Vec<(String, Command)> {
 }
 
 /// The names of the commands of an ACL category, with subcommands as `container|sub`.
-pub(crate) fn names_in_category(worker: &WorkerState, category: &[u8]) -> Vec<String> {
-    let all = worker.cx.commands.all().into_iter().flat_map(with_categories);
+pub(crate) fn names_in_category(cx: &Context, category: &[u8]) -> Vec<String> {
+    let all = cx.commands.all().into_iter().flat_map(with_categories);
     all.filter(|(_, categories)| categories.iter().any(|c| is_word(category, c)))
         .map(|(name, _)| name)
         .collect()
@@ -300,16 +301,16 @@ const LIST: ServerSpec = command("list", -2, ANY, list)
 fn list(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
     let mut names: Vec<String>;
     match &args[2..] {
-        [] => names = all_names(worker),
+        [] => names = all_names(&worker.cx),
         [filter, by, _] if is_word(filter, "filterby") && is_word(by, "module") => {
             names = Vec::new();
         }
         [filter, by, category] if is_word(filter, "filterby") && is_word(by, "aclcat") => {
-            names = names_in_category(worker, category);
+            names = names_in_category(&worker.cx, category);
         }
         [filter, by, pattern] if is_word(filter, "filterby") && is_word(by, "pattern") => {
             let pattern = pattern.to_ascii_lowercase();
-            names = all_names(worker);
+            names = all_names(&worker.cx);
             names.retain(|name| glob(&pattern, name.as_bytes()));
         }
         _ => return conn.error("ERR syntax error"),
@@ -320,8 +321,8 @@ fn list(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
 }
 
 /// All commands, and the subcommands as `container|sub`.
-fn all_names(worker: &WorkerState) -> Vec<String> {
-    let all = worker.cx.commands.all().into_iter();
+fn all_names(cx: &Context) -> Vec<String> {
+    let all = cx.commands.all().into_iter();
     all.flat_map(|entry| named(entry.command)).map(|(name, _)| name).collect()
 }
 

@@ -16,6 +16,7 @@ use quorate_base::slot::slot_of;
 use quorate_data::command::{Spec, flag};
 use quorate_data::parse::integer;
 use quorate_data::place::HASH_BITS;
+use quorate_node_context::context::Context;
 use quorate_node_router::routes::route_to;
 use quorate_node_session::conn::{Conn, Redirects};
 use quorate_node_session::handlers::notifier;
@@ -33,12 +34,14 @@ const CHANGES: u32 = LOOKS | flag::NO_ASYNC_LOADING;
 /// The commands of Redis Cluster.
 pub(crate) const COMMANDS: &[ServerSpec] = &[
     CLUSTER,
-    command("asking", 1, flag::FAST, |worker, conn, _| set_redirects(worker, conn, Redirects::All))
-        .categories(&["connection"])
-        .doc("", "Enables redirects for this connection."),
+    command("asking", 1, flag::FAST, |worker, conn, _| {
+        set_redirects(&mut worker.cx, conn, Redirects::All)
+    })
+    .categories(&["connection"])
+    .doc("", "Enables redirects for this connection."),
     command("readonly", 1, ANY | flag::FAST, |worker, conn, _| {
         conn.staleness.is_readonly = worker.cx.topology.in_cluster();
-        set_redirects(worker, conn, Redirects::Writes);
+        set_redirects(&mut worker.cx, conn, Redirects::Writes);
     })
     .categories(&["connection"])
     .doc(
@@ -47,7 +50,7 @@ pub(crate) const COMMANDS: &[ServerSpec] = &[
     ),
     command("readwrite", 1, ANY | flag::FAST, |worker, conn, _| {
         conn.staleness.is_readonly = false;
-        set_redirects(worker, conn, Redirects::All);
+        set_redirects(&mut worker.cx, conn, Redirects::All);
     })
     .categories(&["connection"])
     .doc("", "Ends READONLY."),
@@ -119,8 +122,8 @@ fn unsupported(_: &mut WorkerState, conn: &mut Conn, _: &[&[u8]]) {
 }
 
 /// Records that the client understands redirects.
-fn set_redirects(worker: &mut WorkerState, conn: &mut Conn, redirects: Redirects) {
-    if !worker.cx.topology.in_cluster() {
+fn set_redirects(cx: &mut Context, conn: &mut Conn, redirects: Redirects) {
+    if !cx.topology.in_cluster() {
         return conn.error(DISABLED);
     }
     if conn.selected.number == 0 {
@@ -165,7 +168,7 @@ fn cluster_view(worker: &WorkerState, conn: &Conn) -> BTreeMap<NodeId, NodeView>
     let own = worker.cx.links.node;
     let see = |&node: &NodeId| {
         let up = node == own || worker.cx.links.is_up(node);
-        let address = client_address(worker, node, conn);
+        let address = client_address(&worker.cx, node, conn);
         (node, NodeView { address, up, ..NodeView::default() })
     };
     let mut all: BTreeMap<NodeId, NodeView> = worker.cx.links.nodes.iter().map(see).collect();
@@ -285,10 +288,10 @@ fn describe(reply: &mut Reply<'_>, node: NodeId, seen: &NodeView) {
 
 /// A node in the reply to CLUSTER NODES:
 /// `id host:port@port flags master ping pong epoch link slots`.
-fn line(worker: &WorkerState, node: NodeId, seen: &NodeView) -> String {
+fn line(cx: &Context, node: NodeId, seen: &NodeView) -> String {
     let (host, port) = seen.address.clone().unwrap_or_default();
     let mut flags = vec![if seen.master.is_some() { "slave" } else { "master" }];
-    if node == worker.cx.links.node {
+    if node == cx.links.node {
         flags.insert(0, "myself");
     }
     if !seen.up {
@@ -299,7 +302,7 @@ fn line(worker: &WorkerState, node: NodeId, seen: &NodeView) -> String {
     }
     let flags = flags.join(",");
     let master = seen.master.map_or_else(|| "-".into(), name);
-    let heard = if seen.up && node != worker.cx.links.node { worker.cx.turn.now.wall } else { 0 };
+    let heard = if seen.up && node != cx.links.node { cx.turn.now.wall } else { 0 };
     let link = if seen.up { "connected" } else { "disconnected" };
     let mut text = format!("{} {host}:{port}@0 {flags} {master} 0 {heard} 0 {link}", name(node));
     for (first, last) in &seen.slots {
@@ -317,7 +320,7 @@ const NODES: ServerSpec =
 fn nodes(worker: &mut WorkerState, conn: &mut Conn, _: &[&[u8]]) {
     note_slot_map_read(worker, conn);
     let all = cluster_view(worker, conn);
-    let text: String = all.iter().map(|(node, seen)| line(worker, *node, seen)).collect();
+    let text: String = all.iter().map(|(node, seen)| line(&worker.cx, *node, seen)).collect();
     conn.reply().verbatim("txt", &text);
 }
 
@@ -334,7 +337,7 @@ fn replicas(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
             let mut reply = conn.reply();
             reply.array(copies.len());
             for (node, seen) in copies {
-                reply.bulk(line(worker, node, seen).trim_end().as_bytes());
+                reply.bulk(line(&worker.cx, node, seen).trim_end().as_bytes());
             }
         }
     }

@@ -21,6 +21,7 @@ use quorate_data::events::Classes;
 use quorate_data::eviction::Eviction;
 use quorate_data::parse::{glob, integer, is_word};
 use quorate_data::settings::Settings;
+use quorate_node_context::context::Context;
 use quorate_node_context::topology::Topology;
 use quorate_node_executor::script::limits;
 use quorate_node_session::clients::settings::{CHOICES, ClientSettings, PipelineOrder};
@@ -331,7 +332,7 @@ fn fixed(worker: &WorkerState) -> Vec<(&'static str, String)> {
         limits::SETTINGS.map(|limit| (limit.name, limit.value(settings, config).to_string())),
     );
     let mut shared = settings::values(settings);
-    if !can_order_pipelines(worker)
+    if !can_order_pipelines(&worker.cx)
         && worker.sessions.clients.settings.order == PipelineOrder::Strong
     {
         shared[0].1 = text("signals");
@@ -433,8 +434,8 @@ pub(crate) fn set_on_node(worker: &mut WorkerState, values: Vec<(String, String)
 }
 
 /// Whether `pipeline-order strong` has an effect, which it has not during an upgrade.
-fn can_order_pipelines(worker: &WorkerState) -> bool {
-    !worker.cx.topology.in_cluster() || worker.cx.topology.has_coordinators(&worker.cx.links)
+fn can_order_pipelines(cx: &Context) -> bool {
+    !cx.topology.in_cluster() || cx.topology.has_coordinators(&cx.links)
 }
 
 /// Whether a setting is stored with the users and functions.
@@ -524,7 +525,7 @@ fn valid(worker: &WorkerState, pairs: &[(String, &[u8])]) -> Result<Vec<(String,
             notify(text)
         } else if name == "pipeline-order"
             && is_word(text, "strong")
-            && !can_order_pipelines(worker)
+            && !can_order_pipelines(&worker.cx)
         {
             Err("it cannot be strong before all nodes are upgraded".into())
         } else if let Some((_, words)) = CHOICES.iter().find(|it| it.0 == name) {

@@ -94,7 +94,7 @@ fn hello(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
         };
     }
     if let Some((user, password)) = login
-        && !authenticator(worker).log_in(conn, user, password)
+        && !authenticator(&mut worker.cx).log_in(conn, user, password)
     {
         log_wrong_password(worker, conn, args[0], user);
         return conn.error(WRONG_PASSWORD);
@@ -121,7 +121,7 @@ fn hello(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
     reply.int(if proto == Proto::Resp3 { 3 } else { 2 });
     reply.bulk(b"id");
     reply.int(id.0 as i64);
-    for (field, value) in [("mode", redis_mode(worker)), ("role", "master")] {
+    for (field, value) in [("mode", redis_mode(&worker.cx)), ("role", "master")] {
         reply.bulk(field.as_bytes());
         reply.bulk(value.as_bytes());
     }
@@ -151,8 +151,8 @@ fn auth(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
                  Are you sure your configuration is correct?",
             );
         }
-        [_, password] => authenticator(worker).log_in(conn, DEFAULT, password),
-        [_, user, password] => authenticator(worker).log_in(conn, user, password),
+        [_, password] => authenticator(&mut worker.cx).log_in(conn, DEFAULT, password),
+        [_, user, password] => authenticator(&mut worker.cx).log_in(conn, user, password),
         _ => return conn.error("ERR syntax error"),
     };
     if accepted {
@@ -176,7 +176,7 @@ fn select(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
             Err(text) => return conn.error(text),
         }
     }
-    match selectable(worker, conn, args[1]) {
+    match selectable(&worker.cx, conn, args[1]) {
         Ok(selected) => {
             conn.selected = selected;
             conn.reply().ok();
@@ -224,6 +224,6 @@ fn reset(worker: &mut WorkerState, conn: &mut Conn, _: &[&[u8]]) {
     conn.splits_answers = None;
     conn.redirects = Redirects::Never;
     (conn.staleness.own, conn.staleness.is_readonly) = (None, false);
-    authenticator(worker).log_out(conn);
+    authenticator(&mut worker.cx).log_out(conn);
     conn.reply().simple("RESET");
 }

@@ -14,6 +14,7 @@ use quorate_cluster::stats::{Rates, Stats};
 use quorate_cluster::status::{Fallback, RuntimeFacts, StaleReadsStatus};
 use quorate_data::database::DATABASES;
 use quorate_data::parse::is_word;
+use quorate_node_context::context::Context;
 use quorate_node_session::clients::CLIENTS_MAX;
 use quorate_node_session::conn::Conn;
 use quorate_protocol::calls::CallCounts;
@@ -89,12 +90,12 @@ pub(crate) fn info(
     out
 }
 
-pub(crate) fn uptime_seconds(worker: &WorkerState) -> u64 {
-    (worker.cx.turn.now.mono - worker.cx.metrics.started.mono) / 1000
+pub(crate) fn uptime_seconds(cx: &Context) -> u64 {
+    (cx.turn.now.mono - cx.metrics.started.mono) / 1000
 }
 
-pub(crate) fn redis_mode(worker: &WorkerState) -> &'static str {
-    if worker.cx.topology.in_cluster() { "cluster" } else { "standalone" }
+pub(crate) fn redis_mode(cx: &Context) -> &'static str {
+    if cx.topology.in_cluster() { "cluster" } else { "standalone" }
 }
 
 /// Returns the durability of the default space.
@@ -106,13 +107,13 @@ pub(crate) fn default_durability(worker: &WorkerState) -> Durability {
 
 fn server(worker: &WorkerState, _: &Facts<'_>, out: &mut String) {
     let about = &worker.cx.config.about;
-    let uptime = uptime_seconds(worker);
+    let uptime = uptime_seconds(&worker.cx);
     line(out, "redis_version", REDIS_VERSION);
     line(out, "quorate_version", &about.version);
     line(out, "redis_git_sha1", "00000000");
     line(out, "redis_git_dirty", 0);
     line(out, "redis_build_id", "0");
-    line(out, "redis_mode", redis_mode(worker));
+    line(out, "redis_mode", redis_mode(&worker.cx));
     line(out, "os", &about.os);
     line(out, "arch_bits", 64);
     line(out, "process_id", about.pid);
@@ -184,7 +185,7 @@ fn persistence(worker: &WorkerState, facts: &Facts<'_>, out: &mut String) {
     line(out, "async_loading", 0);
     line(out, "rdb_changes_since_last_save", stats.now.log_entries_unflushed);
     line(out, "rdb_bgsave_in_progress", u8::from(save.begun_s.is_some()));
-    line(out, "rdb_last_save_time", last_save_s(worker));
+    line(out, "rdb_last_save_time", last_save_s(&worker.cx));
     line(out, "rdb_last_bgsave_status", if save.has_failed { "err" } else { "ok" });
     line(out, "rdb_last_bgsave_time_sec", seconds(save.took_s));
     let begun_s = save.begun_s.map(|begun_s| now_s.saturating_sub(begun_s));

@@ -5,6 +5,7 @@ use crate::commands::{ServerSpec, command, container, run_sub};
 use crate::layers::WorkerState;
 use quorate_cluster::stats::spikes::Spikes;
 use quorate_data::command::{Spec, flag};
+use quorate_node_context::context::Context;
 use quorate_node_session::conn::Conn;
 use quorate_protocol::calls::CallCounts;
 use quorate_protocol::message::{Question, SpikeView};
@@ -86,12 +87,7 @@ pub(crate) fn write_histograms(conn: &mut Conn, counts: &CallCounts, names: &[Ve
 const HISTOGRAM_STEPS: u32 = 26;
 
 /// Writes the reply to LATEST, HISTORY or DOCTOR.
-pub(crate) fn write_spikes(
-    worker: &WorkerState,
-    conn: &mut Conn,
-    spikes: &Spikes,
-    view: &SpikeView,
-) {
+pub(crate) fn write_spikes(cx: &Context, conn: &mut Conn, spikes: &Spikes, view: &SpikeView) {
     let mut reply = conn.reply();
     match view {
         SpikeView::Latest => {
@@ -114,7 +110,7 @@ pub(crate) fn write_spikes(
             }
         }
         SpikeView::Judged => {
-            let judged = judge(spikes, worker.cx.settings.latency_monitor_threshold);
+            let judged = judge(spikes, cx.settings.latency_monitor_threshold);
             reply.verbatim("txt", &judged);
         }
     }

@@ -9,6 +9,7 @@ use quorate_cluster::change::NOT_YET;
 use quorate_cluster::residency::outside;
 use quorate_cluster::{Change, Feature, SHARD_BYTES_MAX, SHARD_LOAD_MAX, regions};
 use quorate_data::parse::is_word;
+use quorate_node_context::context::Context;
 use quorate_node_session::conn::{Conn, Parked};
 use quorate_node_session::routing::{NO_MAP, ask_meta, ask_shard};
 use quorate_protocol::event::{Control, Effect};
@@ -39,21 +40,23 @@ pub(crate) const CLUSTER_USAGE: &str = "ERR QUORATE CLUSTER has these actions: I
 pub(crate) fn cluster(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
     let verb = args[2];
     if !is_word(verb, "explain") {
-        log_request(worker, conn, args);
+        log_request(&mut worker.cx, conn, args);
     }
     match &args[3..] {
-        [] if is_word(verb, "init") => init(worker, conn, ""),
+        [] if is_word(verb, "init") => init(&mut worker.cx, conn, ""),
         [word, name] if is_word(verb, "init") && is_word(word, "name") => {
             match std::str::from_utf8(name) {
-                Ok(name) if !name.is_empty() && name.len() <= 255 => init(worker, conn, name),
+                Ok(name) if !name.is_empty() && name.len() <= 255 => {
+                    init(&mut worker.cx, conn, name)
+                }
                 _ => conn.error("ERR A cluster name must be 1 to 255 bytes of UTF-8"),
             }
         }
         options if is_word(verb, "token") => match token_options(options) {
-            Ok((lasts, region)) => token(worker, conn, lasts, region),
+            Ok((lasts, region)) => token(&mut worker.cx, conn, lasts, region),
             Err(text) => conn.error(&text),
         },
-        [digest] if is_word(verb, "find-mark") => find_mark(worker, conn, digest),
+        [digest] if is_word(verb, "find-mark") => find_mark(&mut worker.cx, conn, digest),
         [shard] if is_word(verb, "explain") => {
             let shard = quorate_data::parse::integer(shard).and_then(|s| ShardId::try_from(s).ok());
             match (shard, worker.replicas.shards.db.map().meta()) {
@@ -122,14 +125,14 @@ pub(crate) fn region_of(name: &[u8]) -> Result<String, ErrorReply> {
     name.and_then(regions::parse_one).map_err(|why| error_reply!("ERR invalid REGION: {why}"))
 }
 
-fn find_mark(worker: &mut WorkerState, conn: &mut Conn, digest: &[u8]) {
-    if !worker.cx.topology.is_dynamic() {
+fn find_mark(cx: &mut Context, conn: &mut Conn, digest: &[u8]) {
+    if !cx.topology.is_dynamic() {
         return conn.error(NO_MAP);
     } else if digest.len() != 64 || !digest.iter().all(u8::is_ascii_hexdigit) {
         return conn.error("ERR invalid digest: expected 64 hexadecimal digits");
     }
     let digest = String::from_utf8_lossy(digest).to_ascii_lowercase();
-    ask_runtime(worker, conn, Control::FindMark { digest });
+    ask_runtime(cx, conn, Control::FindMark { digest });
 }
 
 /// `DEFAULT` or `OFF`.
@@ -172,7 +175,7 @@ pub(crate) fn node(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
     } else {
         return conn.error(NODE_USAGE);
     };
-    log_request(worker, conn, args);
+    log_request(&mut worker.cx, conn, args);
     ask_meta(worker, conn, change, false);
 }
 
@@ -180,7 +183,7 @@ pub(crate) fn node(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
 pub(crate) fn recover(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
     let shard = quorate_data::parse::integer(args[2]).and_then(|s| ShardId::try_from(s).ok());
     if shard.is_some() {
-        log_request(worker, conn, args);
+        log_request(&mut worker.cx, conn, args);
     }
     let (is_forced, options) = match &args[3..] {
         [options @ .., force] if is_word(force, "force") => (true, options),
@@ -218,10 +221,10 @@ pub(crate) fn recover(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]])
 }
 
 /// Logs an administrative request. `words` must contain no secrets.
-pub(crate) fn log_request(worker: &mut WorkerState, conn: &Conn, words: &[&[u8]]) {
+pub(crate) fn log_request(cx: &mut Context, conn: &Conn, words: &[&[u8]]) {
     let words: Vec<String> = words.iter().map(|word| readable(word)).collect();
     let text = format!("{} as {}: {}", conn.peer, readable(&conn.user), words.join(" "));
-    worker.cx.turn.effects.push(Effect::Notice(text));
+    cx.turn.effects.push(Effect::Notice(text));
 }
 
 /// Escapes client text, so that it cannot inject lines or terminal codes.
@@ -230,49 +233,46 @@ fn readable(text: &[u8]) -> String {
 }
 
 /// Replies with an error and returns true if a standalone node is following a server.
-fn follows(worker: &WorkerState, conn: &mut Conn) -> bool {
-    let follows = worker.cx.redis_sync.source().is_some() && !worker.cx.topology.in_cluster();
+fn follows(cx: &Context, conn: &mut Conn) -> bool {
+    let follows = cx.redis_sync.source().is_some() && !cx.topology.in_cluster();
     if follows {
         conn.error("ERR This node follows another server: run REPLICAOF NO ONE first");
     }
     follows
 }
 
-fn init(worker: &mut WorkerState, conn: &mut Conn, name: &str) {
-    if follows(worker, conn) {
+fn init(cx: &mut Context, conn: &mut Conn, name: &str) {
+    if follows(cx, conn) {
         return;
     }
-    if worker.cx.topology.is_dynamic() {
+    if cx.topology.is_dynamic() {
         return conn.error("ERR This node is part of a cluster already");
     }
-    if worker.cx.topology.in_cluster() {
+    if cx.topology.in_cluster() {
         return conn.error(
             "ERR This node is part of a static cluster (--peers), which cannot be converted to \
              one that nodes can join",
         );
     }
-    ask_runtime(worker, conn, Control::Init { name: name.to_owned() });
+    ask_runtime(cx, conn, Control::Init { name: name.to_owned() });
 }
 
-fn token(worker: &mut WorkerState, conn: &mut Conn, lasts: Millis, region: String) {
-    if follows(worker, conn) {
+fn token(cx: &mut Context, conn: &mut Conn, lasts: Millis, region: String) {
+    if follows(cx, conn) {
         return;
     }
-    if worker.cx.topology.in_cluster() && !worker.cx.topology.is_dynamic() {
+    if cx.topology.in_cluster() && !cx.topology.is_dynamic() {
         return conn.error(NO_MAP);
     }
-    if !region.is_empty()
-        && worker.cx.topology.in_cluster()
-        && !worker.cx.topology.has(Feature::Residency)
-    {
+    if !region.is_empty() && cx.topology.in_cluster() && !cx.topology.has(Feature::Residency) {
         return conn.error(NOT_YET);
     }
-    ask_runtime(worker, conn, Control::Token { lasts, region });
+    ask_runtime(cx, conn, Control::Token { lasts, region });
 }
 
 /// Parks the client until the runtime replies.
-fn ask_runtime(worker: &mut WorkerState, conn: &mut Conn, control: Control) {
+fn ask_runtime(cx: &mut Context, conn: &mut Conn, control: Control) {
     let reply_id = conn.output.reserve(0);
     conn.parked = Some(Parked::Reply(reply_id));
-    worker.cx.turn.effects.push(Effect::Control { conn: conn.id, reply_id, control });
+    cx.turn.effects.push(Effect::Control { conn: conn.id, reply_id, control });
 }

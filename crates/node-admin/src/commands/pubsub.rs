@@ -109,7 +109,7 @@ pub(crate) fn publish(
     channel: &[u8],
     payload: &[u8],
 ) {
-    if is_forged(worker, sharded, channel, payload) {
+    if is_forged(&worker.sessions, sharded, channel, payload) {
         return conn.reply().int(0);
     }
     let mut workers = BTreeMap::new();

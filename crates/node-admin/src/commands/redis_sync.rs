@@ -6,6 +6,7 @@ use crate::layers::WorkerState;
 use quorate_cluster::definitions::{Change, Server};
 use quorate_data::command::flag;
 use quorate_data::parse::{integer, is_word};
+use quorate_node_context::context::Context;
 use quorate_node_context::residency::exports::check_all_keys;
 use quorate_node_session::conn::{Conn, Parked};
 use quorate_node_session::definitions::submit_definitions;
@@ -25,14 +26,14 @@ pub(crate) const COMMANDS: &[ServerSpec] = &[
     ROLE,
     LASTSAVE,
     command("save", 1, ADMIN | flag::NO_ASYNC_LOADING | flag::NO_MULTI, |worker, conn, _| {
-        save(worker, conn, true);
+        save(&mut worker.cx, conn, true);
     })
     .doc("", "Writes an RDB file, and answers when it is complete."),
     command("bgsave", -1, ADMIN | flag::NO_ASYNC_LOADING | flag::NO_MULTI, bgsave)
         .doc("[SCHEDULE]", "Writes an RDB file in the background."),
-    command("sync", 1, REPLICATION, |worker, conn, _| replicate(worker, conn, false))
+    command("sync", 1, REPLICATION, |worker, conn, _| replicate(&mut worker.cx, conn, false))
         .doc("", "Returns all data as an RDB file."),
-    command("psync", -3, REPLICATION, |worker, conn, _| replicate(worker, conn, true))
+    command("psync", -3, REPLICATION, |worker, conn, _| replicate(&mut worker.cx, conn, true))
         .doc("id offset", "Returns all data as an RDB file."),
     command("replconf", -1, ADMIN | flag::LOADING | flag::STALE, replconf)
         .doc("(option value)...", "Accepts the options that precede SYNC or PSYNC."),
@@ -57,7 +58,7 @@ fn replicaof(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
             None => conn.reply().ok(),
             Some(source) => {
                 let missing = source.missing();
-                ask_runtime(worker, conn, SyncTask::Unfollow { force, missing });
+                ask_runtime(&mut worker.cx, conn, SyncTask::Unfollow { force, missing });
             }
         };
     }
@@ -75,9 +76,9 @@ fn replicaof(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
     if worker.cx.topology.in_cluster() && !worker.cx.topology.is_dynamic() {
         return conn.error(FIXED);
     }
-    log_request(worker, conn, args);
+    log_request(&mut worker.cx, conn, args);
     let source = Source { host: host.to_owned(), port, replaces };
-    ask_runtime(worker, conn, SyncTask::Follow(source));
+    ask_runtime(&mut worker.cx, conn, SyncTask::Follow(source));
 }
 
 const ROLE: ServerSpec = command("role", 1, QUICK | flag::NOSCRIPT, role)
@@ -108,31 +109,31 @@ const LASTSAVE: ServerSpec = command("lastsave", 1, QUICK, lastsave)
     .doc("", "Returns the time of the last RDB save, or else of the server's start.");
 
 fn lastsave(worker: &mut WorkerState, conn: &mut Conn, _: &[&[u8]]) {
-    let last = last_save_s(worker);
+    let last = last_save_s(&worker.cx);
     conn.reply().int(last as i64);
 }
 
 fn bgsave(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
     match &args[1..] {
-        [] => save(worker, conn, false),
-        [word] if is_word(word, "schedule") => save(worker, conn, false),
+        [] => save(&mut worker.cx, conn, false),
+        [word] if is_word(word, "schedule") => save(&mut worker.cx, conn, false),
         _ => conn.error(SYNTAX),
     }
 }
 
-fn save(worker: &mut WorkerState, conn: &mut Conn, waits: bool) {
-    if let Err(text) = check_all_keys(&worker.cx.topology) {
+fn save(cx: &mut Context, conn: &mut Conn, waits: bool) {
+    if let Err(text) = check_all_keys(&cx.topology) {
         return conn.error(&text);
     }
-    ask_runtime(worker, conn, SyncTask::Save { waits });
+    ask_runtime(cx, conn, SyncTask::Save { waits });
 }
 
 /// Passes the connection to the runtime, which sends the RDB file.
-fn replicate(worker: &mut WorkerState, conn: &mut Conn, names: bool) {
-    if let Err(text) = check_all_keys(&worker.cx.topology) {
+fn replicate(cx: &mut Context, conn: &mut Conn, names: bool) {
+    if let Err(text) = check_all_keys(&cx.topology) {
         return conn.error(&text);
     }
-    worker.cx.turn.effects.push(Effect::Replicate { conn: conn.id, names });
+    cx.turn.effects.push(Effect::Replicate { conn: conn.id, names });
     conn.parked = Some(Parked::Closing);
 }
 
@@ -159,10 +160,10 @@ fn databases(worker: &WorkerState, conn: &mut Conn) {
 }
 
 /// Parks the client until the runtime replies.
-fn ask_runtime(worker: &mut WorkerState, conn: &mut Conn, task: SyncTask) {
+fn ask_runtime(cx: &mut Context, conn: &mut Conn, task: SyncTask) {
     let reply_id = conn.output.reserve(0);
     conn.parked = Some(Parked::Reply(reply_id));
-    worker.cx.turn.effects.push(Effect::RedisSync { conn: conn.id, reply_id, task });
+    cx.turn.effects.push(Effect::RedisSync { conn: conn.id, reply_id, task });
 }
 
 /// Records which server the runtime follows. Only a cluster needs to store this.
@@ -175,6 +176,6 @@ fn set_authority(worker: &mut WorkerState, conn: &mut Conn, server: Option<Serve
 }
 
 /// When the last RDB file was complete; before the first one, when the node started.
-pub(crate) fn last_save_s(worker: &WorkerState) -> u64 {
-    worker.cx.redis_sync.save().last_s.unwrap_or(worker.cx.metrics.started.wall / 1_000)
+pub(crate) fn last_save_s(cx: &Context) -> u64 {
+    cx.redis_sync.save().last_s.unwrap_or(cx.metrics.started.wall / 1_000)
 }

@@ -32,7 +32,7 @@ pub(crate) fn rotate_ca(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]
         if !worker.cx.topology.has(Feature::CaRotation) {
             return conn.error(NOT_YET);
         }
-        log_request(worker, conn, args);
+        log_request(&mut worker.cx, conn, args);
     }
     let reply_id = conn.output.reserve(0);
     conn.parked = Some(Parked::Reply(reply_id));

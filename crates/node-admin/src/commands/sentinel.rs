@@ -136,7 +136,7 @@ impl View {
             .into_iter()
             .filter(|id| worker.cx.topology.distance(*id) != Distance::OtherRegion);
         let nodes = near.filter_map(|id| {
-            client_address(worker, id, conn).map(|(host, port)| Peer { id, host, port })
+            client_address(&worker.cx, id, conn).map(|(host, port)| Peer { id, host, port })
         });
         Self {
             name: worker.sessions.clients.settings.master_name.clone(),

@@ -18,6 +18,7 @@ use quorate_data::eviction::Eviction;
 use quorate_data::parse::{integer, is_word};
 use quorate_data::place::SpaceShards;
 use quorate_log::ElectionRule;
+use quorate_node_context::context::Context;
 use quorate_node_executor::migration::precheck;
 use quorate_node_session::conn::Conn;
 use quorate_node_session::routing::ask_meta;
@@ -46,14 +47,14 @@ pub(crate) const USAGE: &str = "ERR QUORATE SPACE has LIST, SHOW name, CREATE na
 pub(crate) fn space(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
     let verb = args[2];
     if !is_word(verb, "list") && !is_word(verb, "show") {
-        log_request(worker, conn, args);
+        log_request(&mut worker.cx, conn, args);
     }
     if byzantine::space_command(worker, conn, args) {
         return;
     }
     match &args[3..] {
         [] if is_word(verb, "list") => list(worker, conn),
-        [name] if is_word(verb, "show") => show(worker, conn, name),
+        [name] if is_word(verb, "show") => show(&mut worker.cx, conn, name),
         [name, options @ ..] if is_word(verb, "create") => match options_of(options) {
             Ok(options) => create(worker, conn, name, options),
             Err(text) => conn.error(&text),
@@ -199,7 +200,7 @@ fn create(worker: &mut WorkerState, conn: &mut Conn, name: &[u8], options: Optio
     let Some(prefix) = options.prefix.clone() else {
         return conn.error("ERR A space needs a PREFIX, which selects its keys");
     };
-    log_empty_regions(worker, &options);
+    log_empty_regions(&mut worker.cx, &options);
     // `ANY` inherits the parent's regions, but must not silently inherit its rule.
     let parent = worker.cx.topology.cluster_map().and_then(|map| map.strict_space_of_key(&prefix));
     let mut residency = options.residency;
@@ -234,7 +235,7 @@ fn alter(worker: &mut WorkerState, conn: &mut Conn, name: &[u8], options: Option
     if releases && is_strict.is_none() && options.regions.is_none() {
         return conn.error("ERR --release (RELEASE) only confirms a change: add --no-strict (STRICT no) or --regions");
     }
-    log_empty_regions(worker, &options);
+    log_empty_regions(&mut worker.cx, &options);
     let Options { replicas, durability, elections, regions, size, consistency, locality, .. } =
         options;
     let name = name_of(name);
@@ -255,14 +256,13 @@ fn alter(worker: &mut WorkerState, conn: &mut Conn, name: &[u8], options: Option
 }
 
 /// A region without nodes is allowed, since nodes may join later, but it may well be a typing error.
-fn log_empty_regions(worker: &mut WorkerState, options: &Options) {
+fn log_empty_regions(cx: &mut Context, options: &Options) {
     let lists = [&options.regions, &options.locality.voters, &options.locality.readers];
     for region in BTreeSet::from_iter(lists.into_iter().flatten().flatten()) {
         let named = std::slice::from_ref(region);
-        if worker.cx.topology.cluster_map().is_some_and(|map| map.nodes_in(named).next().is_none())
-        {
+        if cx.topology.cluster_map().is_some_and(|map| map.nodes_in(named).next().is_none()) {
             let text = format!("region '{region}' has no node that can hold data");
-            worker.cx.turn.effects.push(Effect::Notice(text));
+            cx.turn.effects.push(Effect::Notice(text));
         }
     }
 }
@@ -350,39 +350,38 @@ fn change(worker: &mut WorkerState, conn: &mut Conn, mut change: Change) {
 }
 
 /// Returns the spaces and, in a cluster, the databases other than 0, which have their own settings.
-fn shown(worker: &WorkerState) -> impl Iterator<Item = &SpaceShards> {
-    let databases =
-        if worker.cx.topology.in_cluster() { worker.cx.config.map.databases() } else { &[] };
-    worker.cx.config.map.spaces().iter().chain(databases)
+fn shown(cx: &Context) -> impl Iterator<Item = &SpaceShards> {
+    let databases = if cx.topology.in_cluster() { cx.config.map.databases() } else { &[] };
+    cx.config.map.spaces().iter().chain(databases)
 }
 
 fn list(worker: &mut WorkerState, conn: &mut Conn) {
-    let mut ids: Vec<SpaceId> = shown(worker).map(|space| space.id).collect();
+    let mut ids: Vec<SpaceId> = shown(&worker.cx).map(|space| space.id).collect();
     ids.sort_unstable();
-    conn.reply().array(ids.len() + byzantine::spaces(worker).len());
+    conn.reply().array(ids.len() + byzantine::spaces(&worker.sessions).len());
     for id in ids {
-        describe(worker, conn, id, false);
+        describe(&worker.cx, conn, id, false);
     }
-    for space in byzantine::spaces(worker) {
+    for space in byzantine::spaces(&worker.sessions) {
         byzantine::describe(&mut conn.reply(), space);
     }
 }
 
-fn show(worker: &mut WorkerState, conn: &mut Conn, name: &[u8]) {
-    let spaces = shown(worker);
-    let named = |id: SpaceId| worker.cx.config.spaces[usize::from(id)].name.as_bytes() == name;
+fn show(cx: &mut Context, conn: &mut Conn, name: &[u8]) {
+    let spaces = shown(cx);
+    let named = |id: SpaceId| cx.config.spaces[usize::from(id)].name.as_bytes() == name;
     match spaces.map(|space| space.id).find(|id| named(*id)) {
-        Some(id) => describe(worker, conn, id, true),
+        Some(id) => describe(cx, conn, id, true),
         None => conn.error("ERR no such space; `quorate space list` shows all"),
     }
 }
 
 /// Writes a space's settings as a map, with its slot ranges if `whole`.
-fn describe(worker: &WorkerState, conn: &mut Conn, id: SpaceId, whole: bool) {
-    let places: Option<&SpaceShards> = shown(worker).find(|space| space.id == id);
+fn describe(cx: &Context, conn: &mut Conn, id: SpaceId, whole: bool) {
+    let places: Option<&SpaceShards> = shown(cx).find(|space| space.id == id);
     let Some(places) = places else { return };
-    let settings = &worker.cx.config.spaces[usize::from(id)];
-    let map = worker.cx.topology.cluster_map();
+    let settings = &cx.config.spaces[usize::from(id)];
+    let map = cx.topology.cluster_map();
     let space = map.and_then(|map| map.spaces.iter().find(|space| space.id == id));
     let mut reply = conn.reply();
     let has_locality = match settings.kind {
@@ -423,7 +422,7 @@ fn describe(worker: &WorkerState, conn: &mut Conn, id: SpaceId, whole: bool) {
         reply.bulk(b"slots");
         reply.array(places.count() as usize);
         for shard in places.shards() {
-            let Some((first, last)) = worker.cx.config.map.slots(shard) else { continue };
+            let Some((first, last)) = cx.config.map.slots(shard) else { continue };
             reply.array(3);
             reply.int(i64::from(first));
             reply.int(i64::from(last));

@@ -45,7 +45,7 @@ impl ExecutorHost for AllLayers {
     }
 
     fn on_job_given_up(worker: &mut WorkerState, conn: ConnId, job: JobId, reply: &[u8]) {
-        jobs::end_blocked_job(worker, conn, job, reply);
+        jobs::end_blocked_job(&mut worker.sessions, conn, job, reply);
     }
 
     fn uses_noloop(worker: &WorkerState, conn: ConnId) -> bool {
@@ -66,7 +66,7 @@ impl ExecutorHost for AllLayers {
     }
 
     fn count_receivers(worker: &WorkerState, sharded: bool, args: &[&[u8]]) -> i64 {
-        pubsub::count_receivers(worker, sharded, args)
+        pubsub::count_receivers(&worker.sessions, sharded, args)
     }
 
     fn check_script_call(

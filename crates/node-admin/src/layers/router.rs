@@ -31,7 +31,7 @@ impl RouterHost for AllLayers {
         conn: ConnId,
         first: Option<ReplyId>,
     ) -> Option<usize> {
-        distributed::hold_next_command(worker, conn, first)
+        distributed::hold_next_command(&mut worker.sessions, conn, first)
     }
 
     fn on_blocked(worker: &mut WorkerState, conn: ConnId, reply_id: ReplyId) {
@@ -48,7 +48,7 @@ impl RouterHost for AllLayers {
     }
 
     fn on_shard_used(worker: &mut WorkerState, conn: ConnId, shard: ShardId) {
-        handler::on_shard_used(worker, conn, shard);
+        handler::on_shard_used(&mut worker.sessions, conn, shard);
     }
 
     fn on_sessions_lost(worker: &mut WorkerState, shard: ShardId) {

@@ -126,7 +126,7 @@ pub fn dynamic_deadline(worker: &Stack<impl HasControl>) -> Option<Millis> {
     if worker.executor.is_hurried() {
         return Some(worker.cx.turn.now.mono);
     }
-    moving_deadline(worker).into_iter().chain([dynamic.next]).min()
+    moving_deadline(&worker.control).into_iter().chain([dynamic.next]).min()
 }
 
 /// Runs the periodic work of creating, removing and moving replicas.

@@ -20,6 +20,7 @@ use crate::membership::Membership;
 use quorate_base::ShardId;
 use quorate_base::ids::NodeId;
 use quorate_cluster::SpaceKind;
+use quorate_node_context::context::Context;
 use quorate_node_context::stack::Stack;
 use quorate_node_executor::timeouts::REQUEST_MS;
 use quorate_node_replica::hosting::Locations;
@@ -50,7 +51,7 @@ pub fn recovery_lines(worker: &Stack<impl HasControl>) -> Vec<(u64, String)> {
             u8::from(map.region_allows(shard, worker.cx.links.node)),
             u8::from(map.is_founded(shard)),
             map.strict_space_of_shard(shard).map_or("", |_| " strict=1"),
-            if lacks_leader(worker, local) { " leaderless=1" } else { "" },
+            if lacks_leader(&worker.cx, local) { " leaderless=1" } else { "" },
             if is_usable && !whole { " usable=1" } else { "" },
             local.log.commit(),
         );
@@ -90,8 +91,8 @@ fn recover(worker: &mut Stack<impl HasControl>, shard: ShardId, empty: bool) -> 
     }
     let members: Vec<NodeId> = worker.replicas.shards.replica(shard).locations.all().collect();
     // Reachable replicas elect no leader if most of them have lost their votes.
-    let is_stranded =
-        worker.replicas.shards.hosts(shard) && lacks_leader(worker, &worker.replicas.shards[shard]);
+    let is_stranded = worker.replicas.shards.hosts(shard)
+        && lacks_leader(&worker.cx, &worker.replicas.shards[shard]);
     if !members.is_empty() && reaches_quorum(worker, shard) && !is_stranded {
         return Err(format!("a majority of the replicas of shard {shard} is reachable"));
     }
@@ -156,7 +157,7 @@ impl Membership<'_> {
 }
 
 /// Whether the node has reached no leader of a shard for longer than an election takes.
-pub fn lacks_leader(worker: &Stack<impl HasControl>, shard: &Shard) -> bool {
+pub fn lacks_leader(cx: &Context, shard: &Shard) -> bool {
     let since = shard.replica.as_ref().and_then(|replica| replica.locations.leaderless_since);
-    since.is_some_and(|since| worker.cx.turn.now.mono >= since + REQUEST_MS)
+    since.is_some_and(|since| cx.turn.now.mono >= since + REQUEST_MS)
 }

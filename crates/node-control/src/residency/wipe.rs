@@ -3,6 +3,7 @@
 //! Inside nodes wipe their journals too. A restart would otherwise bring back the log entries and tables
 //! from before the purge, which a new outside replica would receive.
 
+use crate::control::Control;
 use crate::host::HasControl;
 use crate::residency::Round;
 use quorate_cluster::residency::Stage;
@@ -23,8 +24,8 @@ pub(crate) fn request(worker: &mut Stack<impl HasControl>, round: Round) {
 }
 
 /// Lets the next tick confirm the round, unless the rule has changed meanwhile.
-pub fn on_wiped(worker: &mut Stack<impl HasControl>) {
-    let residency = &mut worker.control.residency;
+pub fn on_wiped(control: &mut Control) {
+    let residency = &mut control.residency;
     if let Some(progress) = residency.wiping.take().and_then(|it| residency.rounds.get_mut(&it)) {
         progress.is_wiped = true;
     }

@@ -18,6 +18,7 @@ use crate::shard_list::{ShardList, shards_of};
 use quorate_base::ShardId;
 use quorate_node_context::call::{Mode, keys_of, owned};
 use quorate_node_context::command::Command;
+use quorate_node_context::context::Context;
 use quorate_node_context::rights::{check_access_inside, refusal};
 use quorate_node_context::stack::Stack;
 use quorate_node_replica::archive::ARCHIVE;
@@ -174,7 +175,7 @@ pub(crate) fn run<H: ExecutorHost>(worker: &mut Stack<H>, mut job: Job) {
         return give_up(worker, id, None);
     }
     if let (Some(user), Work::Command { command, args }, true) = (&job.user, &job.work, job.retried)
-        && let Some(text) = refusal_for(worker, user, *command, args)
+        && let Some(text) = refusal_for(&mut worker.cx, user, *command, args)
     {
         return refuse_job(worker, job, &replies::error(&text));
     }
@@ -341,10 +342,10 @@ pub fn on_return(worker: &mut Stack<impl ExecutorHost>, from: WorkerId, shards: 
 }
 
 /// The other worker that is home to all of `shards`, if there is one.
-pub fn one_other_home(worker: &Stack<impl HasExecutor>, shards: &ShardList) -> Option<WorkerId> {
-    let first = home(*shards.first()?, worker.cx.config.workers);
-    let all = shards.iter().all(|&s| home(s, worker.cx.config.workers) == first);
-    (all && first != worker.cx.id).then_some(first)
+pub fn one_other_home(cx: &Context, shards: &ShardList) -> Option<WorkerId> {
+    let first = home(*shards.first()?, cx.config.workers);
+    let all = shards.iter().all(|&s| home(s, cx.config.workers) == first);
+    (all && first != cx.id).then_some(first)
 }
 
 pub fn on_forward(
@@ -399,14 +400,14 @@ pub fn on_gone(worker: &mut Stack<impl HasExecutor>, from: WorkerId, gone: ConnI
 
 /// Returns the error for a command that a user may no longer run.
 pub(crate) fn refusal_for(
-    worker: &mut Stack<impl HasExecutor>,
+    cx: &mut Context,
     name: &[u8],
     command: Command,
     args: &Args,
 ) -> Option<ErrorReply> {
-    let user = worker.cx.functions.known.definitions.users.get(name).cloned();
+    let user = cx.functions.known.definitions.users.get(name).cloned();
     let Some(user) = user else { return Some("NOPERM The user has been deleted".into()) };
-    let access = worker.cx.functions.access_of(&worker.cx.commands, &user);
+    let access = cx.functions.access_of(&cx.commands, &user);
     check_access_inside(&access, command, args).err().map(|denied| refusal(name, &denied))
 }
 

@@ -13,6 +13,7 @@ use quorate_data::command::{Block, OnTimeout, flag};
 use quorate_data::timeout;
 use quorate_node_context::command::Command;
 use quorate_node_context::stack::Stack;
+use quorate_node_replica::shards::Shards;
 use quorate_node_replica::shards::lending::Release;
 use quorate_node_replica::shards::waiters::{Waiter, Waiters};
 use quorate_protocol::ids::{ConnId, JobId, home};
@@ -40,7 +41,7 @@ pub fn block_on_keys(
             worker.executor.jobs.deadlines.insert((deadline, job.id));
         }
         for key in &keys {
-            let shard = shard_of_waiter(worker, &job, key);
+            let shard = shard_of_waiter(&worker.replicas.shards, &job, key);
             let local = &mut worker.replicas.shards[shard];
             local
                 .blocked
@@ -54,7 +55,7 @@ pub fn block_on_keys(
         worker.cx.metrics.stats.blocked += u64::from(is_clients(&job));
     } else {
         for key in &job.keys {
-            let shard = shard_of_waiter(worker, &job, key);
+            let shard = shard_of_waiter(&worker.replicas.shards, &job, key);
             if let Some(waiters) = worker.replicas.shards[shard].blocked.get_mut(key) {
                 waiters.on_nothing_found(&block.wanted);
             }
@@ -111,17 +112,17 @@ pub fn unregister(worker: &mut Stack<impl HasExecutor>, job: &mut Job) {
         worker.executor.jobs.deadlines.remove(&(deadline, job.id));
     }
     for key in std::mem::take(&mut job.keys) {
-        let shard = shard_of_waiter(worker, job, &key);
+        let shard = shard_of_waiter(&worker.replicas.shards, job, &key);
         release_waiter(worker, Release { shard, key, worker: worker.cx.id, job: Some(job.id) });
     }
 }
 
 /// Returns the shard in which a job waits for `key`. In a cluster, map changes do not affect
 /// it.
-fn shard_of_waiter(worker: &Stack<impl HasExecutor>, job: &Job, key: &[u8]) -> ShardId {
+fn shard_of_waiter(shards: &Shards, job: &Job, key: &[u8]) -> ShardId {
     match job.origin {
         Origin::PendingRequest(request) => request.shard,
-        _ => worker.replicas.shards.db.map().place(key).shard,
+        _ => shards.db.map().place(key).shard,
     }
 }
 

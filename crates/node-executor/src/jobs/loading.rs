@@ -8,6 +8,7 @@ use quorate_base::ShardId;
 use quorate_cluster::SpaceKind;
 use quorate_data::command::Spec;
 use quorate_node_context::command::Command;
+use quorate_node_context::context::Context;
 use quorate_node_context::stack::Stack;
 use quorate_node_replica::maintenance::loading::Awaited;
 use quorate_node_replica::repair::check_damage;
@@ -18,11 +19,11 @@ use std::collections::BTreeSet;
 
 /// Returns the valid data commands among `commands`.
 pub fn data_calls<'a>(
-    worker: &Stack<impl HasExecutor>,
+    cx: &Context,
     commands: impl Iterator<Item = &'a Args>,
 ) -> Vec<(&'static Spec, Vec<&'a [u8]>)> {
     let calls = commands.map(|args| args.slices().to_vec()).filter_map(|args| {
-        match worker.cx.commands.get(args.first()?)? {
+        match cx.commands.get(args.first()?)? {
             Command::Data(spec) if spec.accepts(args.len()) => Some((spec, args)),
             _ => None,
         }

@@ -350,7 +350,7 @@ fn request_data(
         }
         _ => {}
     }
-    let calls = data_calls(worker, body.commands().iter());
+    let calls = data_calls(&worker.cx, body.commands().iter());
     // Watched keys come before those of the commands.
     let named: usize = calls.iter().map(|(spec, args)| key_positions(spec, args).len()).sum();
     let watched = Vec::from_iter(reach.keys.iter().rev().skip(named).map(Vec::as_slice));

@@ -10,7 +10,7 @@
 //!   their locks and holds, and the coordinator its messages, until all linked nodes use the new
 //!   definitions. So nothing that follows the transaction runs with the old ones.
 
-use crate::host::{ExecutorHost, HasExecutor};
+use crate::host::ExecutorHost;
 use quorate_base::ShardId;
 use quorate_base::codec::Reader;
 use quorate_cluster::definitions::{Definitions, Known, SWAP_BEGUN};
@@ -19,6 +19,7 @@ use quorate_cluster::{Change, ClusterMap, MAP_KEY, definitions};
 use quorate_data::command::{Keys, flag};
 use quorate_data::prepared::TransactionId;
 use quorate_data::{Ctx, Error, Keyspace, Spec};
+use quorate_node_context::context::Context;
 use quorate_node_context::functions::staging::UNREADABLE;
 use quorate_node_context::long_work;
 use quorate_node_context::stack::Stack;
@@ -64,13 +65,13 @@ fn decode(bytes: &[u8]) -> Vec<Change> {
 // --- the coordinator -------------------------------------------------------------------------
 
 /// Shows a transaction's change to the functions that it calls later.
-pub(crate) fn stage(worker: &mut Stack<impl HasExecutor>, args: &Args) {
-    if !worker.cx.functions.is_staging() {
-        worker.cx.functions.begin_staging(worker.cx.functions.known.definitions.clone());
+pub(crate) fn stage(cx: &mut Context, args: &Args) {
+    if !cx.functions.is_staging() {
+        cx.functions.begin_staging(cx.functions.known.definitions.clone());
     }
     for change in args.slices().into_iter().skip(1).flat_map(decode) {
         // The meta group rejects a change that does not apply.
-        let _ = worker.cx.functions.stage(change);
+        let _ = cx.functions.stage(change);
     }
 }
 

@@ -1,6 +1,7 @@
 //! One execution of commands, with a read set in place of the worker's data.
 
 use crate::execute::{note_call, run_call};
+use crate::executor::Executor;
 use crate::host::{ExecutorHost, HasExecutor};
 use crate::participant::definitions;
 use crate::read_set::fetched::FetchedKeys;
@@ -151,7 +152,7 @@ impl Execution {
         for (at, args) in whole.commands.iter().enumerate() {
             long_work::note_progress(&worker.cx.config, at);
             if definitions::is_stage(args) {
-                definitions::stage(worker, args);
+                definitions::stage(&mut worker.cx, args);
             }
             if at < self.replies.len() {
                 continue;
@@ -164,7 +165,7 @@ impl Execution {
             }
             let proto = whole.members.get(at).map_or(self.proto, |member| member.proto);
             let reply = execute_or_defer(worker, args, &self.shards, self.mode, proto);
-            let read_set = active(worker);
+            let read_set = active(&mut worker.executor);
             if read_set.scouting.as_ref().is_some_and(Scouting::is_suspended) {
                 break;
             }
@@ -175,7 +176,7 @@ impl Execution {
                 self.ended.extend(reply.iter().map(|reply| (at, reply.clone())));
             }
             self.replies.push(reply);
-            let read_set = active(worker);
+            let read_set = active(&mut worker.executor);
             // Each script of a batch is an atomic unit of its own, and has rolled itself back.
             read_set.failure.take_if(|_| !whole.members.is_empty());
             if read_set.failure.is_some() {
@@ -268,8 +269,8 @@ impl Execution {
     }
 }
 
-fn active(worker: &mut Stack<impl HasExecutor>) -> &mut ActiveReadSet {
-    worker.executor.read_set.as_mut().expect("a read set is active")
+fn active(executor: &mut Executor) -> &mut ActiveReadSet {
+    executor.read_set.as_mut().expect("a read set is active")
 }
 
 /// Executes a data command on the read set. Defers a server command and returns its index.
@@ -281,18 +282,18 @@ fn execute_or_defer(
     proto: Proto,
 ) -> Result<Vec<u8>, usize> {
     let Some(Command::Data(spec)) = worker.cx.commands.get(args.first()) else {
-        let later = &mut active(worker).later;
+        let later = &mut active(&mut worker.executor).later;
         later.push(args.clone());
         return Err(later.len() - 1);
     };
-    let (args, mut reply, now) = (args.slices(), Vec::new(), active(worker).now);
+    let (args, mut reply, now) = (args.slices(), Vec::new(), active(&mut worker.executor).now);
     let call = Call { spec, args: &args, shards, proto, now, mode };
     let done = match spec.is(flag::SCRIPT) {
         true => run_call(worker, &call, &mut reply),
         false => run_on_read_set(worker, &call, &mut reply),
     };
     note_referred(worker);
-    let read_set = active(worker);
+    let read_set = active(&mut worker.executor);
     match done {
         Ok(block) => read_set.again = block.map(|block| (owned(&args, &block), block)),
         Err(error) => {

@@ -13,6 +13,7 @@
 //! uses an eventual space, isolates nothing.
 
 use crate::databases::is_ready;
+use crate::executor::Executor;
 use crate::host::HasExecutor;
 use crate::read_set::remote_key::run_piece;
 use crate::read_set::{ActiveReadSet, extend_read_set};
@@ -96,12 +97,12 @@ pub(crate) fn run(
         Split::Join => matching(worker, call, database, args[1])?,
         Split::Walk => {
             let walk = KeyWalk::parse(args)?;
-            let page = listing(worker, args)?;
+            let page = listing(&mut worker.executor, args)?;
             let (cursor, _) = page_of(&page).ok_or(UNLISTED)?;
             let mut keys = keys_in(database, &page);
             show(worker, &mut keys);
             // New keys go on the last page. The others cost only what they hold.
-            let existed = read_set(worker).existed.clone();
+            let existed = read_set(&mut worker.executor).existed.clone();
             let was_listed = |key: &Vec<u8>| {
                 existed.get(key).is_some_and(|kind| {
                     walk.kind
@@ -121,7 +122,7 @@ pub(crate) fn run(
             keys
         }
         Split::Sum => {
-            let count = count_before(worker, args[0], database)?;
+            let count = count_before(&mut worker.executor, args[0], database)?;
             reply.int((count + added_keys(worker, call, database)).max(0));
             return Ok(());
         }
@@ -141,7 +142,7 @@ pub(crate) fn run(
 
 /// Executes a `DEL` with keys that [need no fetching](ActiveReadSet::may_drop).
 pub(crate) fn delete(worker: &mut Stack<impl HasExecutor>, call: &Call<'_>, out: &mut Vec<u8>) {
-    let (active, mut others, mut count) = (read_set(worker), vec![call.args[0]], 0);
+    let (active, mut others, mut count) = (read_set(&mut worker.executor), vec![call.args[0]], 0);
     for key in &call.args[1..] {
         match active.may_drop(call.spec, key) {
             true => count += i64::from(active.drop_key(key)),
@@ -158,8 +159,8 @@ pub(crate) fn delete(worker: &mut Stack<impl HasExecutor>, call: &Call<'_>, out:
 
 /// Makes the transaction wait for the shards of an unused database, as counting its keys does.
 /// Returns false if it has waited already.
-pub(crate) fn await_database(worker: &mut Stack<impl HasExecutor>, database: u8) -> bool {
-    listing(worker, &[&database::key(database, b"DBSIZE")]).is_err()
+pub(crate) fn await_database(executor: &mut Executor, database: u8) -> bool {
+    listing(executor, &[&database::key(database, b"DBSIZE")]).is_err()
 }
 
 /// Returns the shards of all spaces that may have keys of these listings.
@@ -222,7 +223,7 @@ fn flush(worker: &mut Stack<impl HasExecutor>, call: &Call<'_>, selected: u8) ->
         return Err(Error::Syntax);
     }
     let is_all = matches!(call.spec.keys, Keys::Everywhere);
-    let client_node = read_set(worker).client_node;
+    let client_node = read_set(&mut worker.executor).client_node;
     if let Some(rules) = RuleCheck::local(&worker.cx.topology, &worker.cx.commands) {
         rules
             .of_client(client_node)
@@ -237,19 +238,19 @@ fn flush(worker: &mut Stack<impl HasExecutor>, call: &Call<'_>, selected: u8) ->
             continue;
         }
         for key in matching(worker, call, database, b"*")? {
-            if read_set(worker).is_unfetched(&key) {
-                read_set(worker).drop_key(&key);
+            if read_set(&mut worker.executor).is_unfetched(&key) {
+                read_set(&mut worker.executor).drop_key(&key);
                 continue;
             }
             extend_read_set(worker, del, &[b"del", &key]);
-            if !read_set(worker).remote.contains_key(&key) {
+            if !read_set(&mut worker.executor).remote.contains_key(&key) {
                 worker.replicas.shards.db.delete(&key)?;
             } else {
                 run_piece(worker, call, &[b"del", &key]);
             }
         }
         let added = added_keys(worker, call, database);
-        read_set(worker).counts.on_flush(database, added);
+        read_set(&mut worker.executor).counts.on_flush(database, added);
     }
     Ok(())
 }
@@ -261,7 +262,7 @@ fn random_key(
 ) -> Result<Option<Vec<u8>>, Error> {
     let draw = |number: usize| vec![call.args[0].to_vec(), number.to_string().into_bytes()];
     for _ in 0..DELETED_DRAWS_MAX {
-        let active = read_set(worker);
+        let active = read_set(&mut worker.executor);
         let number = active.draws;
         active.draws += 1;
         if number >= DRAWS_MAX {
@@ -270,14 +271,16 @@ fn random_key(
             // A loop thus takes a logarithmic number of executions.
             (number..=2 * number).for_each(|it| _ = active.listings.entry(draw(it)).or_default());
         }
-        let Some(key) = keys_in(database, &listing_of(worker, draw(number))?).pop_first() else {
+        let Some(key) =
+            keys_in(database, &listing_of(&mut worker.executor, draw(number))?).pop_first()
+        else {
             break;
         };
         if !is_deleted(worker, call, &key) {
             return Ok(Some(key));
         }
     }
-    let mut pool = read_set(worker).pools.remove(&database).unwrap_or_default();
+    let mut pool = read_set(&mut worker.executor).pools.remove(&database).unwrap_or_default();
     let mut may_fill = true;
     let drawn = loop {
         if pool.is_empty() && std::mem::take(&mut may_fill) {
@@ -291,14 +294,14 @@ fn random_key(
         }
         pool.swap_remove(at as usize);
     };
-    read_set(worker).pools.insert(database, pool);
+    read_set(&mut worker.executor).pools.insert(database, pool);
     Ok(drawn)
 }
 
 fn is_deleted(worker: &mut Stack<impl HasExecutor>, call: &Call<'_>, key: &[u8]) -> bool {
-    match read_set(worker).uses(key) {
+    match read_set(&mut worker.executor).uses(key) {
         true => with_kinds(worker, call, vec![key.to_vec()])[0].1.is_none(),
-        false => read_set(worker).has_dropped(key),
+        false => read_set(&mut worker.executor).has_dropped(key),
     }
 }
 
@@ -310,8 +313,9 @@ fn matching(
 ) -> Result<BTreeSet<Vec<u8>>, Error> {
     let words = vec![database::key(database, b"KEYS"), pattern.to_vec()];
     let mut keys = BTreeSet::new();
-    if !read_set(worker).counts.is_flushed(database) && !guesses_empty(worker, &words) {
-        keys = keys_in(database, &listing_of(worker, words)?);
+    if !read_set(&mut worker.executor).counts.is_flushed(database) && !guesses_empty(worker, &words)
+    {
+        keys = keys_in(database, &listing_of(&mut worker.executor, words)?);
         show(worker, &mut keys);
     }
     for (key, kind) in own_keys(worker, call, &keys, Some((database, pattern))) {
@@ -323,7 +327,7 @@ fn matching(
 /// Whether the execution goes on without a listing that it lacks. A loop over patterns thus takes a
 /// logarithmic number of executions.
 fn guesses_empty(worker: &mut Stack<impl HasExecutor>, words: &[Vec<u8>]) -> bool {
-    let active = read_set(worker);
+    let active = read_set(&mut worker.executor);
     let (guessed, all) = (active.guessed_listings.len(), active.listings.len());
     if active.guessed_listings.iter().any(|it| it == words) {
         return true;
@@ -335,7 +339,7 @@ fn guesses_empty(worker: &mut Stack<impl HasExecutor>, words: &[Vec<u8>]) -> boo
     if !is_in_listed_shards(worker, words) {
         return false;
     }
-    let active = read_set(worker);
+    let active = read_set(&mut worker.executor);
     active.listings.insert(words.to_vec(), None);
     active.guessed_listings.push(words.to_vec());
     true
@@ -385,26 +389,22 @@ fn own_keys(
 }
 
 /// Returns the number to which [`added_keys`] adds.
-fn count_before(
-    worker: &mut Stack<impl HasExecutor>,
-    command: &[u8],
-    database: u8,
-) -> Result<i64, Error> {
-    let counts = &read_set(worker).counts;
+fn count_before(executor: &mut Executor, command: &[u8], database: u8) -> Result<i64, Error> {
+    let counts = &read_set(executor).counts;
     if let Some(base) = counts.base(database) {
         return base.ok_or(UNLISTED);
     }
     let words = [command.to_vec()].into_iter().chain(counts.missing(database).cloned()).collect();
-    let count = listing_of(worker, words).map(|reply| number_of(&reply).unwrap_or(0));
-    read_set(worker).counts.set_base(database, count.as_ref().ok().copied());
+    let count = listing_of(executor, words).map(|reply| number_of(&reply).unwrap_or(0));
+    read_set(executor).counts.set_base(database, count.as_ref().ok().copied());
     count
 }
 
 /// Returns how many more keys a database has than before the transaction.
 fn added_keys(worker: &mut Stack<impl HasExecutor>, call: &Call<'_>, database: u8) -> i64 {
-    let unchecked = read_set(worker).counts.take_unchecked();
+    let unchecked = read_set(&mut worker.executor).counts.take_unchecked();
     for (key, kind) in with_kinds(worker, call, unchecked) {
-        read_set(worker).counts.on_checked(key, kind.is_some());
+        read_set(&mut worker.executor).counts.on_checked(key, kind.is_some());
     }
     let active = worker.executor.read_set.as_ref().expect("a read set is active");
     active.counts.added(&worker.replicas.shards.db, database)
@@ -416,7 +416,7 @@ fn with_kinds(
     keys: Vec<Vec<u8>>,
 ) -> Vec<(Vec<u8>, Option<String>)> {
     let with_kind = |key: Vec<u8>| {
-        let kind = match read_set(worker).remote.contains_key(&key) {
+        let kind = match read_set(&mut worker.executor).remote.contains_key(&key) {
             true => Some(
                 String::from_utf8_lossy(
                     run_piece(worker, call, &[b"type", &key])[1..].trim_ascii(),
@@ -432,15 +432,12 @@ fn with_kinds(
     keys.into_iter().map(with_kind).collect()
 }
 
-fn listing(worker: &mut Stack<impl HasExecutor>, args: &[&[u8]]) -> Result<Arc<[u8]>, Error> {
-    listing_of(worker, args.iter().map(|arg| arg.to_vec()).collect())
+fn listing(executor: &mut Executor, args: &[&[u8]]) -> Result<Arc<[u8]>, Error> {
+    listing_of(executor, args.iter().map(|arg| arg.to_vec()).collect())
 }
 
-fn listing_of(
-    worker: &mut Stack<impl HasExecutor>,
-    words: Vec<Vec<u8>>,
-) -> Result<Arc<[u8]>, Error> {
-    let read_set = read_set(worker);
+fn listing_of(executor: &mut Executor, words: Vec<Vec<u8>>) -> Result<Arc<[u8]>, Error> {
+    let read_set = read_set(executor);
     if read_set.listings.is_empty() && read_set.is_guess() {
         // The keys that it lacks may show that it need not hold and list the database.
         read_set.lacks_listing = true;
@@ -457,8 +454,8 @@ fn keys_in(database: u8, reply: &[u8]) -> BTreeSet<Vec<u8>> {
     bulks(names.unwrap_or(reply)).into_iter().map(|name| database::key(database, name)).collect()
 }
 
-fn read_set(worker: &mut Stack<impl HasExecutor>) -> &mut ActiveReadSet {
-    worker.executor.read_set.as_mut().expect("a read set is active")
+fn read_set(executor: &mut Executor) -> &mut ActiveReadSet {
+    executor.read_set.as_mut().expect("a read set is active")
 }
 
 /// Returns the prefix shared by all keys that a SCAN can return.

@@ -9,6 +9,7 @@ use quorate_cluster::libraries::Function;
 use quorate_data::command::{Trait, flag};
 use quorate_data::{Error, Spec, database};
 use quorate_node_context::command::{Command, SINCE};
+use quorate_node_context::context::Context;
 use quorate_node_context::rights::Rights;
 use quorate_node_context::stack::Stack;
 use quorate_protocol::peer::message::Body;
@@ -50,52 +51,48 @@ pub fn user_of_call(args: &Args) -> Option<Vec<u8>> {
 }
 
 /// Whether a request needs newer definitions than this worker has.
-pub fn lags_behind(worker: &Stack<impl HasExecutor>, body: &Body) -> bool {
-    body.commands().iter().any(|args| lacks_functions(worker, args))
+pub fn lags_behind(cx: &Context, body: &Body) -> bool {
+    body.commands().iter().any(|args| lacks_functions(cx, args))
 }
 
 /// Whether a command needs newer definitions than this worker has.
-pub fn lacks_functions(worker: &Stack<impl HasExecutor>, args: &Args) -> bool {
+pub fn lacks_functions(cx: &Context, args: &Args) -> bool {
     args.first().ends_with(SINCE.as_bytes())
         && Since::parse(args.slices()[1])
-            .is_some_and(|since| since.version > worker.cx.functions.known.version)
+            .is_some_and(|since| since.version > cx.functions.known.version)
 }
 
 /// Formats the [`Since`] argument of a forwarded call.
-pub fn since(worker: &Stack<impl HasExecutor>, version: Version) -> String {
+pub fn since(cx: &Context, version: Version) -> String {
     let mut since = show_version(version);
-    if sends_numbers(worker) {
-        since = since + ":" + &worker.cx.databases.numbers.show();
+    if sends_numbers(cx) {
+        since = since + ":" + &cx.databases.numbers.show();
     }
     since
 }
 
 /// Whether forwarded scripts carry the database numbering.
-pub(crate) fn sends_numbers(worker: &Stack<impl HasExecutor>) -> bool {
-    worker.cx.topology.is_dynamic() && worker.cx.topology.has(Feature::DatabaseNumbers)
+pub(crate) fn sends_numbers(cx: &Context) -> bool {
+    cx.topology.is_dynamic() && cx.topology.has(Feature::DatabaseNumbers)
 }
 
 /// Returns the caller's database numbering, which may differ from this node's.
-pub(crate) fn numbers_of_caller(
-    worker: &Stack<impl HasExecutor>,
-    spec: &Spec,
-    args: &[&[u8]],
-) -> Numbers {
+pub(crate) fn numbers_of_caller(cx: &Context, spec: &Spec, args: &[&[u8]]) -> Numbers {
     let since = spec.is(flag::INTERNAL).then(|| Since::parse(args[1])).flatten();
-    since.and_then(|since| since.numbers).unwrap_or(worker.cx.databases.numbers)
+    since.and_then(|since| since.numbers).unwrap_or(cx.databases.numbers)
 }
 
 /// Returns the calling user's permissions; `None` if unrestricted.
 pub(crate) fn rights_of_caller(
-    worker: &mut Stack<impl HasExecutor>,
+    cx: &mut Context,
     spec: &Spec,
     args: &[&[u8]],
 ) -> Result<Option<Arc<Rights>>, Error> {
     let since = spec.is(flag::INTERNAL).then(|| Since::parse(args[1])).flatten();
     let Some(name) = since.and_then(|since| since.user) else { return Ok(None) };
-    let user = worker.cx.functions.known.definitions.users.get(name).cloned();
+    let user = cx.functions.known.definitions.users.get(name).cloned();
     let user = user.ok_or(Error::text("ERR The user who called the script has been deleted"))?;
-    Ok(Some(worker.cx.functions.rights_of(&worker.cx.commands, &user)))
+    Ok(Some(cx.functions.rights_of(&cx.commands, &user)))
 }
 
 /// Caches the script of a restricted user's queued `EVAL` or `SCRIPT LOAD`, because a later `EVALSHA`
@@ -120,33 +117,27 @@ pub fn script_of_user(
     let by_sha = command.is(flag::BY_SHA);
     let body = if by_sha { worker.executor.scripts.body(args[1])? } else { args[1].into() };
     let name = name_since(command.flags());
-    let since = [since(worker, worker.cx.functions.known.version).as_bytes(), b" ", user].concat();
+    let since =
+        [since(&worker.cx, worker.cx.functions.known.version).as_bytes(), b" ", user].concat();
     let first: [&[u8]; 3] = [name.as_bytes(), &since, &body];
     Some(Args::new(&[&first, &args[2..]].concat()))
 }
 
 /// Rewrites an FCALL for forwarding to another node.
-pub(crate) fn travelling_call(
-    worker: &Stack<impl HasExecutor>,
-    spec: &Spec,
-    args: &[&[u8]],
-) -> Option<Args> {
-    if !worker.cx.topology.in_cluster() || spec.is(flag::INTERNAL) {
+pub(crate) fn travelling_call(cx: &Context, spec: &Spec, args: &[&[u8]]) -> Option<Args> {
+    if !cx.topology.in_cluster() || spec.is(flag::INTERNAL) {
         return None;
     }
     let name = database::key(database::of_command(args), name_since(spec.flags).as_bytes());
-    let since = since(worker, worker.cx.functions.known.version);
+    let since = since(cx, cx.functions.known.version);
     let all: Vec<&[u8]> =
         [&*name, since.as_bytes()].into_iter().chain(args[1..].iter().copied()).collect();
     Some(Args::new(&all))
 }
 
 /// Looks up a function and its library's name.
-pub(crate) fn find_function(
-    worker: &Stack<impl HasExecutor>,
-    name: &[u8],
-) -> Option<(Vec<u8>, Function)> {
-    let found = worker.cx.functions.known.definitions.libraries.function(name);
+pub(crate) fn find_function(cx: &Context, name: &[u8]) -> Option<(Vec<u8>, Function)> {
+    let found = cx.functions.known.definitions.libraries.function(name);
     found.map(|(library, function)| (library.to_vec(), function.clone()))
 }
 

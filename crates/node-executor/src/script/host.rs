@@ -3,8 +3,9 @@
 use crate::atomic_unit::{commit_unit, publish_at_commit};
 use crate::databases::{key_names, unready_database, within_script};
 use crate::execute::{note_call, run_data_call};
+use crate::executor::Executor;
 use crate::handlers::migrator;
-use crate::host::{ExecutorHost, HasExecutor};
+use crate::host::ExecutorHost;
 use crate::jobs::acquire::is_on_loan;
 use crate::read_set::listings::needs_whole_keyspace;
 use crate::read_set::remote_key::run_on_read_set;
@@ -131,7 +132,7 @@ impl<'a, H: ExecutorHost> ScriptHost<'a, H> {
             scouting_left: SCOUTED_CALLS,
         };
         call.shards.iter().for_each(|&shard| host.take(shard));
-        begin_script_on_read_set(host.worker);
+        begin_script_on_read_set(&mut host.worker.executor);
         host
     }
 
@@ -155,7 +156,7 @@ impl<'a, H: ExecutorHost> ScriptHost<'a, H> {
             self.worker.cx.turn.mark(RarePath::ScriptMissed);
         }
         if self.scratch.is_some() || matches!(result, Err(RunError::Stopped(_))) {
-            roll_back_script_on_read_set(self.worker);
+            roll_back_script_on_read_set(&mut self.worker.executor);
             if self.owns_unit {
                 self.worker.executor.unit.roll_back(&mut self.worker.replicas.shards.db);
             }
@@ -164,18 +165,18 @@ impl<'a, H: ExecutorHost> ScriptHost<'a, H> {
                 commit_unit(self.worker);
             }
             if let Some(reads) = self.reads.take() {
-                let reads = reads.finish(has_read_set(self.worker));
+                let reads = reads.finish(has_read_set(&self.worker.executor));
                 H::on_unnamed_reads(self.worker, &reads);
             }
         }
         self.worker.executor.scripts.widened = self.shards.split_off(self.declared);
         self.failure
-            .map_or_else(|| crate::script::outcome(result, &script_limits(self.worker)), Err)
+            .map_or_else(|| crate::script::outcome(result, &script_limits(&self.worker.cx)), Err)
     }
 
     /// Starts or continues the script of a scouting execution. `code` is asked for only at the start.
     pub(crate) fn scout(mut self, run: &Run<'_>, code: impl FnOnce(&Stack<H>) -> Option<Code>) {
-        let scout = match scouting(self.worker).and_then(Scouting::resume) {
+        let scout = match scouting(&mut self.worker.executor).and_then(Scouting::resume) {
             Some(SuspendedScript { scout, selected, chance }) => {
                 self.selected = selected;
                 self.worker.cx.turn.restore_chance(chance);
@@ -187,7 +188,8 @@ impl<'a, H: ExecutorHost> ScriptHost<'a, H> {
             && !scout.resume(&mut self)
         {
             let (selected, chance) = (self.selected, self.worker.cx.turn.save_chance());
-            let scouting = scouting(self.worker).expect("only scouting makes a command wait");
+            let scouting =
+                scouting(&mut self.worker.executor).expect("only scouting makes a command wait");
             scouting.suspend(SuspendedScript { scout, selected, chance });
         }
         self.reads = None;
@@ -246,7 +248,7 @@ impl<'a, H: ExecutorHost> ScriptHost<'a, H> {
         let mode = Mode { in_transaction: true, ..Mode::default() };
         let call = Call { spec, args, shards: &shards, proto, now: self.now, mode };
         let start = out.len();
-        let done = match has_read_set(self.worker) {
+        let done = match has_read_set(&self.worker.executor) {
             true => run_on_read_set(self.worker, &call, out),
             false => run_data_call(self.worker, &call, out),
         };
@@ -293,7 +295,7 @@ impl<'a, H: ExecutorHost> ScriptHost<'a, H> {
 
     fn check_write(&mut self, spec: &'static Spec, args: &[&[u8]]) -> Result<(), CallError> {
         // On a read set, the shards' leaders check the effects when they record them.
-        if !has_read_set(self.worker) {
+        if !has_read_set(&self.worker.executor) {
             let bytes = args.iter().map(|arg| arg.len()).sum();
             if let Err(text) = check_writable(self.worker, Command::Data(spec), bytes) {
                 if self.has_written || self.call.mode.in_transaction {
@@ -315,7 +317,7 @@ impl<'a, H: ExecutorHost> ScriptHost<'a, H> {
 
     /// Acquires undeclared shards if they are free; otherwise returns the error.
     fn undeclared(&mut self, spec: &Spec, args: &[&[u8]], shards: &[ShardId]) -> Option<CallError> {
-        if has_read_set(self.worker) {
+        if has_read_set(&self.worker.executor) {
             return (!extend_read_set(self.worker, spec, args)).then_some(CallError::Stop);
         }
         let held = |host: &Self, shard| host.shards.iter().any(|&(held, _)| held == shard);
@@ -460,8 +462,8 @@ impl<H: ExecutorHost> Host for ScriptHost<'_, H> {
                 }
                 if self.worker.cx.topology.is_dynamic()
                     && let Some(unused) = unready_database(self.worker, self.selected, spec, args)
-                    && if has_read_set(self.worker) {
-                        listings::await_database(self.worker, unused)
+                    && if has_read_set(&self.worker.executor) {
+                        listings::await_database(&mut self.worker.executor, unused)
                     } else {
                         self.scratch.is_some() || self.return_to_gateway()
                     }
@@ -498,8 +500,8 @@ impl<H: ExecutorHost> Host for ScriptHost<'_, H> {
 }
 
 /// Returns the state of the scouting execution that is running, if any.
-pub(crate) fn scouting(worker: &mut Stack<impl HasExecutor>) -> Option<&mut Scouting> {
-    worker.executor.read_set.as_mut()?.scouting()
+pub(crate) fn scouting(executor: &mut Executor) -> Option<&mut Scouting> {
+    executor.read_set.as_mut()?.scouting()
 }
 
 /// Checks the arity and returns the flags of a command or its subcommand.

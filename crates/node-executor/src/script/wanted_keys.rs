@@ -5,6 +5,7 @@ use crate::jobs::blocked::wake_waiters;
 use crate::locks::admission::refuse_part;
 use quorate_cluster::Feature;
 use quorate_data::command::flag;
+use quorate_node_context::context::Context;
 use quorate_node_context::residency::RuleCheck;
 use quorate_node_context::stack::Stack;
 use quorate_protocol::peer::answer::more_keys;
@@ -29,7 +30,7 @@ pub(crate) fn expect_wanted<'a>(
     let is_script =
         |name| matches!(worker.cx.commands.get(name), Some(command) if command.is(flag::SCRIPT));
     let may_give_back =
-        commands.any(is_script) && takes_scripts_back(worker, request) != Some(false);
+        commands.any(is_script) && takes_scripts_back(&worker.cx, request) != Some(false);
     worker.executor.scripts.wanted = may_give_back.then(BTreeSet::new);
 }
 
@@ -55,7 +56,7 @@ pub(crate) fn give_script_back(
     wanted: &BTreeSet<Vec<u8>>,
 ) {
     let mut reply = more_keys(wanted);
-    if takes_scripts_back(worker, &request).is_none() {
+    if takes_scripts_back(&worker.cx, &request).is_none() {
         reply = replies::error(NOT_INTRODUCED);
     } else if let Some(rules) = RuleCheck::local(&worker.cx.topology, &worker.cx.commands)
         && let ReplyTo::Peer { node, .. } = request.reply_to
@@ -67,16 +68,11 @@ pub(crate) fn give_script_back(
 }
 
 /// Whether the gateway of a request understands `ShardAnswer::MoreKeys`, if that is known yet.
-pub(crate) fn takes_scripts_back(
-    worker: &Stack<impl HasExecutor>,
-    request: &PendingRequest,
-) -> Option<bool> {
+pub(crate) fn takes_scripts_back(cx: &Context, request: &PendingRequest) -> Option<bool> {
     match request.reply_to {
         ReplyTo::Here(_) => Some(true),
-        ReplyTo::Peer { node, .. } => worker.cx.links.supports(
-            node,
-            Feature::UndeclaredScriptKeys,
-            worker.cx.topology.cluster_map(),
-        ),
+        ReplyTo::Peer { node, .. } => {
+            cx.links.supports(node, Feature::UndeclaredScriptKeys, cx.topology.cluster_map())
+        }
     }
 }

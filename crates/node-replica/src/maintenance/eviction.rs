@@ -18,6 +18,7 @@ use crate::handlers::eventual_view;
 use crate::host::{HasReplicas, ReplicaHost};
 use crate::log_outputs::bound_turn;
 use crate::maintenance::{Maintainer, may_expire};
+use crate::shards::Shards;
 use quorate_base::ids::NodeId;
 use quorate_base::{Millis, ShardId, SpaceId};
 use quorate_cluster::known::KnownMap;
@@ -197,8 +198,12 @@ pub(crate) fn set_goals(worker: &mut Stack<impl HasReplicas>) {
         if !eventual_view(worker).reports_size(shard) {
             continue;
         }
-        let space =
-            worker.cx.config.map.space_of_shard(shard).map(|space| counted_with(worker, space));
+        let space = worker
+            .cx
+            .config
+            .map
+            .space_of_shard(shard)
+            .map(|space| counted_with(&worker.replicas.shards, space));
         let Some((space, keyspace)) = space.zip(worker.replicas.shards.db.get(shard)) else {
             continue;
         };
@@ -216,7 +221,8 @@ pub(crate) fn set_goals(worker: &mut Stack<impl HasReplicas>) {
         bytes: led.iter().map(|it| (it.shard, it.bytes)).collect(),
     };
     let map = &worker.cx.config.map;
-    let space_of = |shard| map.space_of_shard(shard).map(|space| counted_with(worker, space));
+    let space_of =
+        |shard| map.space_of_shard(shard).map(|space| counted_with(&worker.replicas.shards, space));
     let is_reachable = |node: NodeId| node == 0 || worker.cx.links.is_up(node);
     let totals =
         worker.replicas.maintenance.sizes.totals(&own, map.moving(), space_of, is_reachable);
@@ -227,7 +233,7 @@ pub(crate) fn set_goals(worker: &mut Stack<impl HasReplicas>) {
         }
         let (limit, all) = (limit(space), totals[&space]);
         let spaces = worker.cx.config.map.spaces().iter().chain(worker.cx.config.map.databases());
-        let shards = spaces.filter(|other| counted_with(worker, other) == space);
+        let shards = spaces.filter(|other| counted_with(&worker.replicas.shards, other) == space);
         let shards: u32 = shards.map(SpaceShards::count).sum();
         let mut goal = if all > limit.bytes {
             let left = limit.bytes - limit.bytes / FREED_PART;
@@ -264,8 +270,8 @@ pub(crate) fn set_goals(worker: &mut Stack<impl HasReplicas>) {
 }
 
 /// Returns the space whose limit applies: all databases count toward the default space.
-fn counted_with(worker: &Stack<impl HasReplicas>, space: &SpaceShards) -> SpaceId {
-    if space.database() > 0 { worker.replicas.shards.default_space().id } else { space.id }
+fn counted_with(shards: &Shards, space: &SpaceShards) -> SpaceId {
+    if space.database() > 0 { shards.default_space().id } else { space.id }
 }
 
 fn report_sizes(worker: &mut Stack<impl HasReplicas>, own: ShardSizes, led: &[Led]) {

@@ -29,13 +29,13 @@ const UPGRADE_WAIT_MS: Millis = 600_000;
 /// At the bound: the replica is given up, and waits for a snapshot.
 const BLOCKED_BYTES_MAX: usize = 256 << 20;
 
-pub(crate) fn repair(worker: &mut Stack<impl HasReplicas>, shard: ShardId) -> &mut Repair {
-    worker.replicas.shards[shard].damage.repair_mut().expect("the table is being repaired")
+pub(crate) fn repair(shards: &mut Shards, shard: ShardId) -> &mut Repair {
+    shards[shard].damage.repair_mut().expect("the table is being repaired")
 }
 
 pub(crate) fn enter(worker: &mut Stack<impl HasReplicas>, shard: ShardId, step: Step) -> Step {
     let now = worker.cx.turn.now.mono;
-    repair(worker, shard).enter(step, now)
+    repair(&mut worker.replicas.shards, shard).enter(step, now)
 }
 
 pub(crate) fn post(
@@ -44,7 +44,8 @@ pub(crate) fn post(
     peer: NodeId,
     says: Repairing,
 ) {
-    let message = RepairMessage { attempt: repair(worker, shard).attempt(), says };
+    let message =
+        RepairMessage { attempt: repair(&mut worker.replicas.shards, shard).attempt(), says };
     worker.cx.links.post_in_order(peer, Address::Shard(shard), PeerMessage::Repair(message));
 }
 
@@ -157,7 +158,7 @@ fn begin(worker: &mut Stack<impl ReplicaHost>, shard: ShardId) {
         Vec::from_iter(worker.replicas.shards.can_rewrite(shard).then_some(Source::Memory));
     sources.extend(peers.into_iter().map(Source::Peer));
     // A range that fails again after it was readable is better replaced, unless that could lose unsent writes.
-    let is_replaceable = !Backlog::is_in(repair(worker, shard).unreadable());
+    let is_replaceable = !Backlog::is_in(repair(&mut worker.replicas.shards, shard).unreadable());
     let at = if is_replaceable && worker.replicas.shards[shard].damage.was_reread() {
         sources.len()
     } else {
@@ -165,10 +166,10 @@ fn begin(worker: &mut Stack<impl ReplicaHost>, shard: ShardId) {
     };
     sources.insert(at, Source::OwnDisk);
     let (attempt, now) = (worker.cx.turn.prng.next_u64(), worker.cx.turn.now.mono);
-    match repair(worker, shard).begin(&sources, attempt, now) {
+    match repair(&mut worker.replicas.shards, shard).begin(&sources, attempt, now) {
         Some(Source::OwnDisk) => {
             enter(worker, shard, Step::Rereading);
-            let wanted = repair(worker, shard).unreadable().iter().collect();
+            let wanted = repair(&mut worker.replicas.shards, shard).unreadable().iter().collect();
             let table = worker.replicas.shards.db.shard(shard).table_snapshot();
             let read = PatchRead { shard, peer: None, attempt };
             let task = ReadTask::Patch { read, table, wanted };
@@ -181,14 +182,14 @@ fn begin(worker: &mut Stack<impl ReplicaHost>, shard: ShardId) {
         Some(Source::Peer(_)) if worker.replicas.shards.must_save_memory(shard) => {
             let all = KeyRanges::from_iter([KeyRange::all()]);
             let in_memory = worker.replicas.shards.db.shard(shard).rewritable(&all);
-            repair(worker, shard).save_memory(&in_memory, now);
+            repair(&mut worker.replicas.shards, shard).save_memory(&in_memory, now);
             enter(worker, shard, Step::Rewriting);
             advance(worker, shard);
         }
         Some(Source::Peer(_))
             if worker.cx.topology.has_older(&worker.cx.links, Feature::RangeRepair) =>
         {
-            let repair = repair(worker, shard);
+            let repair = repair(&mut worker.replicas.shards, shard);
             let may_wait =
                 repair.blocked_after().is_none() && now < repair.since() + UPGRADE_WAIT_MS;
             if may_wait || is_sole_voter {
@@ -207,7 +208,7 @@ fn begin(worker: &mut Stack<impl ReplicaHost>, shard: ShardId) {
         Some(Source::Peer(peer)) => {
             enter(worker, shard, Step::Resigning(peer));
             if is_sole_voter {
-                repair(worker, shard).pause_commands();
+                repair(&mut worker.replicas.shards, shard).pause_commands();
                 worker.replicas.shards.mark_ready(shard);
             } else if worker.replicas.shards.may_execute(shard) {
                 crate::repair::hand_over(worker, shard);
@@ -220,7 +221,7 @@ fn begin(worker: &mut Stack<impl ReplicaHost>, shard: ShardId) {
             && merging::drop_state(worker, shard) => {}
         // No source has helped, so an eventual replica serves what it can read.
         None if worker.replicas.shards.kind(shard) == SpaceKind::Eventual => resume(worker, shard),
-        None if repair(worker, shard).needs_snapshot() && !is_sole_voter => {
+        None if repair(&mut worker.replicas.shards, shard).needs_snapshot() && !is_sole_voter => {
             abandon_table(worker, shard, "too much of its table is unreadable");
         }
         None => {}
@@ -252,12 +253,14 @@ pub(crate) fn on_offer(
     from: NodeId,
     offer: Option<Index>,
 ) {
-    let Step::Asking(peer, least) = *repair(worker, shard).step() else { return };
+    let Step::Asking(peer, least) = *repair(&mut worker.replicas.shards, shard).step() else {
+        return;
+    };
     match offer {
         _ if peer != from => {}
         Some(index) if index >= least => {
             enter(worker, shard, Step::Replaying(peer, index));
-            resume_replay(worker, shard);
+            resume_replay(&mut worker.replicas.shards, shard);
         }
         _ => fail(worker, shard),
     }
@@ -265,7 +268,7 @@ pub(crate) fn on_offer(
 
 fn fetch(worker: &mut Stack<impl HasReplicas>, shard: ShardId, peer: NodeId, index: Index) {
     let mut wanted = Vec::from_iter(worker.replicas.shards.db.shard(shard).skipped().iter());
-    let mut others = repair(worker, shard).unreadable().clone();
+    let mut others = repair(&mut worker.replicas.shards, shard).unreadable().clone();
     wanted.iter().for_each(|range| others.remove(range));
     wanted.extend(others.iter());
     enter(worker, shard, Step::Fetching(peer, index));
@@ -279,7 +282,7 @@ pub(crate) fn on_patch(
     from: Source,
     patch: Patch,
 ) {
-    match *repair(worker, shard).step() {
+    match *repair(&mut worker.replicas.shards, shard).step() {
         Step::Rereading if from == Source::OwnDisk => {
             if !patch.ranges.is_empty() {
                 worker.cx.turn.mark(RarePath::ReadErrorPassed);
@@ -296,7 +299,7 @@ pub(crate) fn on_patch(
             } else {
                 let is_too_long =
                     patch.is_cut && patch.ranges.iter().all(|range| skipped.covers(&range));
-                repair(worker, shard).note_answer(is_too_long);
+                repair(&mut worker.replicas.shards, shard).note_answer(is_too_long);
                 fail(worker, shard);
             }
         }
@@ -336,7 +339,8 @@ pub(crate) fn fail(worker: &mut Stack<impl ReplicaHost>, shard: ShardId) {
 /// Ends the attempt, which has made `repaired` readable, and begins the next one.
 fn end(worker: &mut Stack<impl ReplicaHost>, shard: ShardId, repaired: &KeyRanges) {
     let now = worker.cx.turn.now.mono;
-    let has_flushed = matches!(repair(worker, shard).step(), Step::Flushing(..));
+    let has_flushed =
+        matches!(repair(&mut worker.replicas.shards, shard).step(), Step::Flushing(..));
     if worker.replicas.shards[shard].damage.end_attempt(repaired, now) {
         let text = format!("the table of shard {shard} is readable again");
         worker.cx.turn.effects.push(Effect::Notice(text));
@@ -354,17 +358,17 @@ fn end(worker: &mut Stack<impl ReplicaHost>, shard: ShardId, repaired: &KeyRange
 fn resume(worker: &mut Stack<impl ReplicaHost>, shard: ShardId) {
     match worker.replicas.shards.replica(shard).phase {
         Phase::Incomplete => rebuild(worker, shard),
-        _ => resume_replay(worker, shard),
+        _ => resume_replay(&mut worker.replicas.shards, shard),
     }
 }
 
 /// Has the log deliver the entries again that were dropped while replay had stopped.
-fn resume_replay(worker: &mut Stack<impl HasReplicas>, shard: ShardId) {
-    let replica = worker.replicas.shards.replica(shard);
+fn resume_replay(shards: &mut Shards, shard: ShardId) {
+    let replica = shards.replica(shard);
     let (memory, can_replay) =
         (replica.applied_index, matches!(replica.phase, Phase::Serving | Phase::Incomplete));
-    if can_replay && worker.replicas.shards.kind(shard) == SpaceKind::Strong {
-        worker.replicas.shards[shard].log.replay_after(memory);
+    if can_replay && shards.kind(shard) == SpaceKind::Strong {
+        shards[shard].log.replay_after(memory);
     }
-    worker.replicas.shards.mark_ready(shard);
+    shards.mark_ready(shard);
 }

@@ -16,6 +16,7 @@ use crate::repair::reopen;
 use crate::repair::source::answer;
 use crate::replication::replica::Phase;
 use crate::replication::snapshot::transfer::end_install;
+use crate::shards::Shards;
 use quorate_base::ShardId;
 use quorate_base::ids::NodeId;
 use quorate_base::rare::RarePath;
@@ -28,8 +29,8 @@ use quorate_node_context::stack::Stack;
 use quorate_protocol::event::{Effect, PatchRead, ReadAhead, ReadTask};
 use quorate_protocol::peer::repair::Repairing;
 
-fn state(worker: &mut Stack<impl HasReplicas>, shard: ShardId) -> &mut Loss {
-    &mut worker.replicas.shards.eventual_mut(shard).loss
+fn state(shards: &mut Shards, shard: ShardId) -> &mut Loss {
+    &mut shards.eventual_mut(shard).loss
 }
 
 fn peers(worker: &Stack<impl HasReplicas>, shard: ShardId) -> Vec<NodeId> {
@@ -37,11 +38,8 @@ fn peers(worker: &Stack<impl HasReplicas>, shard: ShardId) -> Vec<NodeId> {
     members.map(|it| it.node).filter(|node| *node != worker.cx.links.node).collect()
 }
 
-fn journalled(worker: &mut Stack<impl HasReplicas>, shard: ShardId) -> Journalled {
-    let (local, applied) = (
-        &worker.replicas.shards.logs[shard],
-        worker.replicas.shards.db.shard(shard).durable().applied,
-    );
+fn journalled(shards: &mut Shards, shard: ShardId) -> Journalled {
+    let (local, applied) = (&shards.logs[shard], shards.db.shard(shard).durable().applied);
     let payloads = |entries: Vec<Entry>| Vec::from_iter(entries.into_iter().map(|it| it.payload));
     let log = payloads(local.entries_after(applied));
     let mut later = payloads(local.log.entries_after_gap());
@@ -59,7 +57,7 @@ pub(crate) fn is_replaceable(
     shard: ShardId,
     listed: Listed,
 ) -> bool {
-    let loss = state(worker, shard);
+    let loss = state(&mut worker.replicas.shards, shard);
     if loss.resuming().is_some() {
         return false;
     } else if loss.is_replaceable()
@@ -78,7 +76,7 @@ pub(crate) fn is_replaceable(
 /// Whether a peer is intact, and no other can still supply a batch that this replica must hand on.
 fn has_successor(worker: &mut Stack<impl HasReplicas>, shard: ShardId) -> bool {
     let table = worker.replicas.shards.db.shard(shard).table_snapshot();
-    let mut seen = journalled(worker, shard).seen(&*table).unwrap_or_default();
+    let mut seen = journalled(&mut worker.replicas.shards, shard).seen(&*table).unwrap_or_default();
     let (eventual, links) = (worker.replicas.shards.eventual_ref(shard), &worker.cx.links);
     let writers = || {
         let others =
@@ -97,16 +95,16 @@ fn probe_if_due(worker: &mut Stack<impl HasReplicas>, shard: ShardId) {
     let mut peers = peers(worker, shard);
     peers.retain(|node| worker.cx.links.is_up(*node));
     let now = worker.cx.turn.now.mono;
-    if peers.is_empty() || !state(worker, shard).begin_probe(now) {
+    if peers.is_empty() || !state(&mut worker.replicas.shards, shard).begin_probe(now) {
         return;
     }
     let table = worker.replicas.shards.db.shard(shard).table_snapshot();
-    let entries = journalled(worker, shard);
+    let entries = journalled(&mut worker.replicas.shards, shard);
     let mut seen = entries.seen(&*table).unwrap_or_default();
-    state(worker, shard).add_own(entries.later);
-    state(worker, shard).extend(&mut seen);
+    state(&mut worker.replicas.shards, shard).add_own(entries.later);
+    state(&mut worker.replicas.shards, shard).extend(&mut seen);
     for peer in peers {
-        answer(worker, (shard, peer), 0, Repairing::Probe(seen.clone()));
+        answer(&mut worker.cx, (shard, peer), 0, Repairing::Probe(seen.clone()));
     }
 }
 
@@ -119,7 +117,7 @@ pub(crate) fn on_probe(
     if matches!(worker.replicas.shards.replica(shard).phase, Phase::Installing(_)) {
         return;
     }
-    state(worker, shard).on_probe(peer);
+    state(&mut worker.replicas.shards, shard).on_probe(peer);
     read_holdings(worker, (shard, Some(peer)), known);
 }
 
@@ -131,8 +129,10 @@ pub(crate) fn read_holdings(
 ) {
     let may_be_intact =
         worker.replicas.shards.is_open(shard) && !worker.replicas.shards[shard].damage.is_known();
-    let (table, entries) =
-        (worker.replicas.shards.db.shard(shard).table_snapshot(), journalled(worker, shard));
+    let (table, entries) = (
+        worker.replicas.shards.db.shard(shard).table_snapshot(),
+        journalled(&mut worker.replicas.shards, shard),
+    );
     let read = PatchRead { shard, peer, attempt: 0 };
     let task = ReadTask::Holdings { read, table, entries, known, may_be_intact };
     worker.cx.turn.effects.push(Effect::ReadAhead(ReadAhead { ticket: 0, task }));
@@ -145,9 +145,9 @@ pub(crate) fn on_holdings(
     holdings: Holdings,
 ) {
     if worker.replicas.shards.local_replica(shard).is_none() {
-        state(worker, shard).on_holdings(from, holdings);
+        state(&mut worker.replicas.shards, shard).on_holdings(from, holdings);
         if has_successor(worker, shard) {
-            state(worker, shard).allow_replacement();
+            state(&mut worker.replicas.shards, shard).allow_replacement();
         }
     }
 }
@@ -158,25 +158,25 @@ fn resume(worker: &mut Stack<impl HasReplicas>, shard: ShardId, name: ReplicaNam
     if !worker.replicas.shards[shard].log.can_resume()
         || worker.replicas.shards.db.shard(shard).is_flushing()
         || worker.cx.stopping
-        || !state(worker, shard).begin_attempt(now, &peers)
+        || !state(&mut worker.replicas.shards, shard).begin_attempt(now, &peers)
     {
         return false;
     }
-    let mut loss = std::mem::take(state(worker, shard));
-    let entries = journalled(worker, shard);
+    let mut loss = std::mem::take(state(&mut worker.replicas.shards, shard));
+    let entries = journalled(&mut worker.replicas.shards, shard);
     loss.add_own(entries.later.clone());
     let flush =
         entries.seen(&*worker.replicas.shards.db.shard(shard).table_snapshot()).and_then(|seen| {
             let (batches, blocked) = loss.missing_batches(seen, &peers)?;
-            reopen(worker, shard);
+            reopen(&mut worker.replicas.shards, shard);
             let flush =
                 worker.replicas.shards.db.shard(shard).resume_lost(name.id, &entries.log, &batches);
-            reopen(worker, shard);
+            reopen(&mut worker.replicas.shards, shard);
             Some((flush.ok()??, blocked))
         });
-    *state(worker, shard) = loss;
+    *state(&mut worker.replicas.shards, shard) = loss;
     let Some((flush, blocked)) = flush else { return false };
-    state(worker, shard).begin_resuming(name);
+    state(&mut worker.replicas.shards, shard).begin_resuming(name);
     worker.cx.turn.effects.push(Effect::Flush(flush));
     worker.cx.turn.report_write_loss(format!(
         "no replica of shard {shard} is intact, so this one resumes with every write that any of them \
@@ -196,7 +196,7 @@ pub(crate) fn on_flushed(
     else {
         return false;
     };
-    *state(worker, shard) = Loss::default();
+    *state(&mut worker.replicas.shards, shard) = Loss::default();
     if matches!(worker.replicas.shards.replica(shard).phase, Phase::Damaged { .. }) {
         worker.cx.turn.mark(RarePath::LostReplicaResumed);
         worker.replicas.shards[shard].log.resume_as(name);

@@ -60,7 +60,7 @@ pub(crate) fn request(worker: &mut Stack<impl HasReplicas>, shard: ShardId, peer
     let mut places = Vec::from_iter(needed.iter().chain(others.iter()));
     let unsupplied = repair.unreadable().without(&repair.supplied());
     let mut elements = wanted_elements(&*keyspace.table_snapshot(), &unsupplied);
-    if is_unmergeable(worker, shard) {
+    if is_unmergeable(&mut worker.replicas.shards, shard) {
         (places, elements) = Default::default();
     }
     enter(worker, shard, Step::Requesting(peer));
@@ -69,9 +69,9 @@ pub(crate) fn request(worker: &mut Stack<impl HasReplicas>, shard: ShardId, peer
 }
 
 /// Without its version vector a table cannot be merged, so only the peer's health matters.
-fn is_unmergeable(worker: &mut Stack<impl HasReplicas>, shard: ShardId) -> bool {
-    repair(worker, shard).unreadable().contains(EVENTUAL_KEY)
-        && worker.replicas.shards.db.shard(shard).table_snapshot().get(EVENTUAL_KEY).is_err()
+fn is_unmergeable(shards: &mut Shards, shard: ShardId) -> bool {
+    repair(shards, shard).unreadable().contains(EVENTUAL_KEY)
+        && shards.db.shard(shard).table_snapshot().get(EVENTUAL_KEY).is_err()
 }
 
 /// Has the answer to a damaged peer read.
@@ -87,7 +87,7 @@ pub(crate) fn on_request(
     };
     if !has_table || !crate::repair::keeps_table(&worker.replicas.shards, shard) {
         let refusal = Repairing::Supply(Box::default());
-        return crate::repair::source::answer(worker, (shard, peer), attempt, refusal);
+        return crate::repair::source::answer(&mut worker.cx, (shard, peer), attempt, refusal);
     }
     let table = worker.replicas.shards.db.shard(shard).table_snapshot();
     let entries = worker.replicas.shards[shard].entries_after(table.mark().applied);
@@ -105,7 +105,7 @@ pub(crate) fn on_read(worker: &mut Stack<impl HasReplicas>, read: PatchRead, mut
     supply.is_intact &=
         worker.replicas.shards.is_open(shard) && !worker.replicas.shards[shard].damage.is_known();
     crate::repair::source::answer(
-        worker,
+        &mut worker.cx,
         (shard, peer),
         attempt,
         Repairing::Supply(Box::new(supply)),
@@ -119,10 +119,11 @@ pub(crate) fn on_supply(
     from: NodeId,
     supply: Box<Supply>,
 ) {
-    if !matches!(*repair(worker, shard).step(), Step::Requesting(peer) if peer == from) {
+    if !matches!(*repair(&mut worker.replicas.shards, shard).step(), Step::Requesting(peer) if peer == from)
+    {
         return;
     }
-    let unreadable = repair(worker, shard).unreadable();
+    let unreadable = repair(&mut worker.replicas.shards, shard).unreadable();
     let needs_no_place = !unreadable.without(&places_in(unreadable)).is_empty();
     // A replica that cannot replay may need nothing but its own log.
     let has_elements =
@@ -132,7 +133,7 @@ pub(crate) fn on_supply(
         Some(excerpt) => needs_no_place || !excerpt.places.is_empty(),
         None => !supply.lacking.is_empty() || has_gaps_to_hand_on(worker, shard),
     };
-    if !helps || is_unmergeable(worker, shard) {
+    if !helps || is_unmergeable(&mut worker.replicas.shards, shard) {
         return give_up(worker, shard, supply.is_intact);
     }
     enter(worker, shard, Step::Merging(from, supply));
@@ -143,7 +144,7 @@ pub(crate) fn on_supply(
 /// rebuild the batches from its keys once it has dropped them.
 fn has_gaps_to_hand_on(worker: &mut Stack<impl HasReplicas>, shard: ShardId) -> bool {
     worker.replicas.shards.listed(shard).is_some_and(|it| it.state == EventualState::Retired)
-        && Backlog::is_in(repair(worker, shard).unreadable())
+        && Backlog::is_in(repair(&mut worker.replicas.shards, shard).unreadable())
         && has_lasted(worker, shard)
 }
 
@@ -165,7 +166,7 @@ pub(crate) fn merge_when_idle(worker: &mut Stack<impl ReplicaHost>, shard: Shard
     };
     let copies = &worker.replicas.shards.eventual(shard).expect("the shard is eventual").copies;
     let source = copies.at(peer).map(|it| it.name.id);
-    let before = progress(worker, shard);
+    let before = progress(&mut worker.replicas.shards, shard);
     let replayed = match replay(worker, shard, source, &supply.lacking) {
         Ok(replayed) => replayed,
         Err(error) => {
@@ -173,7 +174,7 @@ pub(crate) fn merge_when_idle(worker: &mut Stack<impl ReplicaHost>, shard: Shard
                 Some(error) => report_damage(worker, shard, error),
                 None => return abandon_table(worker, shard, &error.to_string()),
             }
-            reopen(worker, shard);
+            reopen(&mut worker.replicas.shards, shard);
             return give_up(worker, shard, supply.is_intact);
         }
     };
@@ -184,12 +185,19 @@ pub(crate) fn merge_when_idle(worker: &mut Stack<impl ReplicaHost>, shard: Shard
     let is_lasting = has_lasted(worker, shard);
     let has_gaps = worker.replicas.shards.merged(shard).backlog().has_gaps();
     let has_asked_all = has_asked_all(worker, shard);
-    let (patches, has_skipped) =
-        merge_excerpts(worker, shard, excerpt, last, is_lasting && has_asked_all);
+    let (patches, has_skipped) = merge_excerpts(
+        &mut worker.replicas.shards,
+        shard,
+        excerpt,
+        last,
+        is_lasting && has_asked_all,
+    );
     // The peer's keys lack the lost batches, so they must not replace keys that lack only their history.
-    if (has_skipped || has_gaps_to_hand_on(worker, shard)) && has_unreadable_state(worker, shard) {
-        repair(worker, shard).drop_excerpts();
-        let durable = reopen(worker, shard);
+    if (has_skipped || has_gaps_to_hand_on(worker, shard))
+        && has_unreadable_state(&mut worker.replicas.shards, shard)
+    {
+        repair(&mut worker.replicas.shards, shard).drop_excerpts();
+        let durable = reopen(&mut worker.replicas.shards, shard);
         if !flush_without_state(worker, shard, durable, &[]) {
             give_up(worker, shard, is_intact);
         }
@@ -204,21 +212,25 @@ pub(crate) fn merge_when_idle(worker: &mut Stack<impl ReplicaHost>, shard: Shard
     let may_get_more = is_cut
         || elements.as_ref().is_some_and(|it| !it.ranges.is_empty())
         || worker.replicas.shards.keepers(shard).len() > 2;
-    if replayed.is_log_readable && !may_get_more && !is_replay_covered(worker, shard) {
+    if replayed.is_log_readable
+        && !may_get_more
+        && !is_replay_covered(&mut worker.replicas.shards, shard)
+    {
         // With these batches in its log, the replica could no longer serve its readable keys.
-        reopen(worker, shard);
+        reopen(&mut worker.replicas.shards, shard);
         return give_up(worker, shard, is_intact);
     }
-    log_batches(worker, shard, replayed.batches);
-    let has_only_gaps = has_gaps && places_in(repair(worker, shard).unreadable()).is_empty();
+    log_batches(&mut worker.replicas.shards, shard, replayed.batches);
+    let has_only_gaps =
+        has_gaps && places_in(repair(&mut worker.replicas.shards, shard).unreadable()).is_empty();
     if is_lasting && has_asked_all {
-        forgo_histories(worker, shard);
+        forgo_histories(&mut worker.replicas.shards, shard);
     }
     let may_be_empty = is_lasting && (!has_gaps || has_only_gaps);
     if (may_be_empty || !patches.is_empty()) && flush(worker, shard, patches, has_skipped) {
         return;
     }
-    let after = progress(worker, shard);
+    let after = progress(&mut worker.replicas.shards, shard);
     if elements.is_some() && after.1 != before.1 {
         // The patch depends on the batches that were just logged.
         let rest = Supply { elements, is_intact, ..Supply::default() };
@@ -230,7 +242,7 @@ pub(crate) fn merge_when_idle(worker: &mut Stack<impl ReplicaHost>, shard: Shard
         return give_up(worker, shard, is_intact && (has_asked_all || !has_gaps));
     }
     let now = worker.cx.turn.now.mono;
-    repair(worker, shard).start_over(now);
+    repair(&mut worker.replicas.shards, shard).start_over(now);
     advance(worker, shard);
 }
 
@@ -268,13 +280,13 @@ pub(crate) fn is_blocked_alone(shards: &Shards, node: NodeId, shard: ShardId) ->
 
 /// Deletes the unreadable CRDT state of such a replica. Returns false if there is none.
 pub(crate) fn drop_state(worker: &mut Stack<impl HasReplicas>, shard: ShardId) -> bool {
-    let durable = reopen(worker, shard);
+    let durable = reopen(&mut worker.replicas.shards, shard);
     let entries = worker.replicas.shards[shard].entries_after(durable);
     flush_without_state(worker, shard, durable, &entries)
 }
 
-fn has_unreadable_state(worker: &mut Stack<impl HasReplicas>, shard: ShardId) -> bool {
-    !state_in(repair(worker, shard).unreadable()).is_empty()
+fn has_unreadable_state(shards: &mut Shards, shard: ShardId) -> bool {
+    !state_in(repair(shards, shard).unreadable()).is_empty()
 }
 
 /// Deletes the unreadable CRDT state of a reopened keyspace, unless the merge of `entries` needs it.
@@ -284,7 +296,7 @@ fn flush_without_state(
     durable: Index,
     entries: &[Entry],
 ) -> bool {
-    let unreadable = repair(worker, shard).unreadable().clone();
+    let unreadable = repair(&mut worker.replicas.shards, shard).unreadable().clone();
     let log = entries.iter().map(|entry| &entry.payload[..]);
     let Some(ranges) =
         worker.replicas.shards.db.shard(shard).begin_flush_without_state(&unreadable, log)
@@ -297,12 +309,9 @@ fn flush_without_state(
 }
 
 /// Returns what an attempt that flushes nothing may still have added to.
-fn progress(worker: &mut Stack<impl HasReplicas>, shard: ShardId) -> ([KeyRanges; 2], u64) {
-    let repair = repair(worker, shard);
-    (
-        [repair.unreadable().clone(), repair.supplied()],
-        worker.replicas.shards[shard].log.last_index(),
-    )
+fn progress(shards: &mut Shards, shard: ShardId) -> ([KeyRanges; 2], u64) {
+    let repair = repair(shards, shard);
+    ([repair.unreadable().clone(), repair.supplied()], shards[shard].log.last_index())
 }
 
 /// The peer's batches that the keyspace has merged, and the log does not have yet.
@@ -319,7 +328,7 @@ fn replay(
     source: Option<ReplicaId>,
     lacking: &[Batch],
 ) -> Result<Replayed, ReplayError> {
-    let durable = reopen(worker, shard);
+    let durable = reopen(&mut worker.replicas.shards, shard);
     let (local, keyspace) =
         (&worker.replicas.shards.logs[shard], worker.replicas.shards.db.shard(shard));
     let me = local.log.copy().expect("the shard is eventual").id;
@@ -340,31 +349,29 @@ fn replay(
     let causes = keyspace.causes_of_skipping().clone();
     keyspace.take_damage();
     let now = worker.cx.turn.now.mono;
-    causes.iter().for_each(|range| repair(worker, shard).add(&range, now));
+    causes.iter().for_each(|range| repair(&mut worker.replicas.shards, shard).add(&range, now));
     Ok(Replayed { batches, is_log_readable })
 }
 
-fn log_batches(worker: &mut Stack<impl HasReplicas>, shard: ShardId, batches: Vec<Batch>) {
-    let log = &mut worker.replicas.shards[shard].log;
+fn log_batches(shards: &mut Shards, shard: ShardId, batches: Vec<Batch>) {
+    let log = &mut shards[shard].log;
     for batch in batches {
         log.propose(batch.to_vec()).expect("a replica under repair is not lost");
     }
-    worker.replicas.shards.replica(shard).applied_index =
-        worker.replicas.shards[shard].log.last_index();
-    worker.replicas.shards.mark_ready(shard);
+    shards.replica(shard).applied_index = shards[shard].log.last_index();
+    shards.mark_ready(shard);
 }
 
 /// Adds an excerpt to the earlier ones, and returns the places of the usable ones as of log index `last`,
 /// and whether any of them had to do without a lost batch.
 fn merge_excerpts(
-    worker: &mut Stack<impl HasReplicas>,
+    shards: &mut Shards,
     shard: ShardId,
     excerpt: Option<Excerpt>,
     last: Index,
     skips_gaps: bool,
 ) -> (Vec<Patch>, bool) {
-    let (local, keyspace) =
-        (&mut worker.replicas.shards.logs[shard], worker.replicas.shards.db.shard(shard));
+    let (local, keyspace) = (&mut shards.logs[shard], shards.db.shard(shard));
     let repair = local.damage.repair_mut().expect("the table is being repaired");
     let (mut patches, mut covered, mut bytes) = (Vec::new(), KeyRanges::default(), 0);
     let mut has_skipped = false;
@@ -390,7 +397,7 @@ fn merge_excerpts(
 
 /// Whether the damage has lasted too long to be a passing error.
 fn has_lasted(worker: &mut Stack<impl HasReplicas>, shard: ShardId) -> bool {
-    worker.cx.turn.now.mono >= repair(worker, shard).since() + LASTING_MS
+    worker.cx.turn.now.mono >= repair(&mut worker.replicas.shards, shard).since() + LASTING_MS
 }
 
 /// Whether every replica with data has had its turn to supply. One that is away may have the batches of a
@@ -400,21 +407,20 @@ fn has_asked_all(worker: &mut Stack<impl HasReplicas>, shard: ShardId) -> bool {
     let are_all_linked = worker.replicas.shards.eventual_ref(shard).copies.all.iter().all(|it| {
         it.node == links.node || links.is_up(it.node) || it.state == EventualState::Joining
     });
-    repair(worker, shard).note_links(are_all_linked, now) >= LASTING_MS / 2
+    repair(&mut worker.replicas.shards, shard).note_links(are_all_linked, now) >= LASTING_MS / 2
 }
 
-fn forgo_histories(worker: &mut Stack<impl HasReplicas>, shard: ShardId) {
-    let supplied = repair(worker, shard).supplied();
-    let (local, keyspace) =
-        (&worker.replicas.shards.logs[shard], worker.replicas.shards.db.shard(shard));
+fn forgo_histories(shards: &mut Shards, shard: ShardId) {
+    let supplied = repair(shards, shard).supplied();
+    let (local, keyspace) = (&shards.logs[shard], shards.db.shard(shard));
     let entries = local.entries_after(keyspace.durable().applied);
     keyspace.forgo_histories(&supplied, entries.iter().map(|entry| &entry.payload[..]));
 }
 
 /// Whether the kept excerpts have all places that the replay has skipped.
-fn is_replay_covered(worker: &mut Stack<impl HasReplicas>, shard: ShardId) -> bool {
-    let skipped = places_in(worker.replicas.shards.db.shard(shard).skipped());
-    skipped.without(&repair(worker, shard).supplied()).is_empty()
+fn is_replay_covered(shards: &mut Shards, shard: ShardId) -> bool {
+    let skipped = places_in(shards.db.shard(shard).skipped());
+    skipped.without(&repair(shards, shard).supplied()).is_empty()
 }
 
 /// Installs the patches of the kept excerpts, if they cover what was skipped.
@@ -424,7 +430,7 @@ fn flush(
     mut patches: Vec<Patch>,
     lack_batches: bool,
 ) -> bool {
-    if !is_replay_covered(worker, shard) {
+    if !is_replay_covered(&mut worker.replicas.shards, shard) {
         return false;
     }
     let (local, keyspace) =
@@ -457,5 +463,5 @@ pub(crate) fn give_up(worker: &mut Stack<impl ReplicaHost>, shard: ShardId, is_p
 fn is_handing_on(worker: &mut Stack<impl HasReplicas>, shard: ShardId) -> bool {
     let now = worker.cx.turn.now.mono;
     worker.replicas.shards.listed(shard).is_some_and(|it| it.state == EventualState::Retired)
-        && repair(worker, shard).hand_on_pause(now) < LASTING_MS / 2
+        && repair(&mut worker.replicas.shards, shard).hand_on_pause(now) < LASTING_MS / 2
 }

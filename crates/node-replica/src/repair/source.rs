@@ -6,20 +6,16 @@ use quorate_base::ids::NodeId;
 use quorate_base::{Index, ShardId};
 use quorate_cluster::SpaceKind;
 use quorate_data::table::{KeyRange, Patch};
+use quorate_node_context::context::Context;
 use quorate_node_context::stack::Stack;
 use quorate_protocol::event::{Effect, PatchRead, ReadAhead, ReadTask};
 use quorate_protocol::peer::Address;
 use quorate_protocol::peer::message::PeerMessage;
 use quorate_protocol::peer::repair::{RepairMessage, Repairing};
 
-pub(crate) fn answer(
-    worker: &mut Stack<impl HasReplicas>,
-    to: (ShardId, NodeId),
-    attempt: u64,
-    says: Repairing,
-) {
+pub(crate) fn answer(cx: &mut Context, to: (ShardId, NodeId), attempt: u64, says: Repairing) {
     let message = PeerMessage::Repair(RepairMessage { attempt, says });
-    worker.cx.links.post_in_order(to.1, Address::Shard(to.0), message);
+    cx.links.post_in_order(to.1, Address::Shard(to.0), message);
 }
 
 /// Offers a table that covers index `least`, or refuses. A replica that must first catch up or flush is
@@ -55,7 +51,7 @@ pub(crate) fn on_ask(
             }
         }
     };
-    answer(worker, (shard, peer), attempt, Repairing::Offer(offer));
+    answer(&mut worker.cx, (shard, peer), attempt, Repairing::Offer(offer));
 }
 
 fn flush_for(worker: &mut Stack<impl HasReplicas>, shard: ShardId, least: Index) {
@@ -73,7 +69,7 @@ pub(crate) fn on_fetch(
     wanted: Vec<KeyRange>,
 ) {
     let Some(table) = worker.replicas.shards[shard].damage.take_offer(peer, attempt) else {
-        return answer(worker, (shard, peer), attempt, Repairing::Patch(Patch::default()));
+        return answer(&mut worker.cx, (shard, peer), attempt, Repairing::Patch(Patch::default()));
     };
     let task =
         ReadTask::Patch { read: PatchRead { shard, peer: Some(peer), attempt }, table, wanted };

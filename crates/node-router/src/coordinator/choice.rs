@@ -4,6 +4,7 @@ use crate::host::HasRouter;
 use crate::routes::route_to;
 use quorate_base::ShardId;
 use quorate_data::database;
+use quorate_node_context::context::Context;
 use quorate_node_context::residency::RuleCheck;
 use quorate_node_context::stack::Stack;
 use quorate_node_executor::shard_list::ShardList;
@@ -17,9 +18,8 @@ pub(crate) const COORDINATORS_SEARCHED_MAX: usize = 128;
 
 /// Whether a coordinator can execute a transaction over these shards.
 #[inline]
-pub fn may_coordinate(worker: &Stack<impl HasRouter>, shards: &[ShardId]) -> bool {
-    worker.cx.topology.has_coordinators(&worker.cx.links)
-        && worker.cx.topology.are_strong(shards.iter().copied())
+pub fn may_coordinate(cx: &Context, shards: &[ShardId]) -> bool {
+    cx.topology.has_coordinators(&cx.links) && cx.topology.are_strong(shards.iter().copied())
 }
 
 /// Returns the coordinator for a request that is not part of a pipeline.
@@ -80,8 +80,8 @@ pub fn own_coordinator(worker: &Stack<impl HasRouter>, body: &Body, shards: &[Sh
                     allowed.retain(|shard| is_allowed(shard));
                 }
             }
-            let most = allowed.iter().map(|shard| replicas_of(worker, *shard)).max();
-            allowed.retain(|shard| Some(replicas_of(worker, *shard)) == most);
+            let most = allowed.iter().map(|shard| replicas_of(&worker.cx, *shard)).max();
+            allowed.retain(|shard| Some(replicas_of(&worker.cx, *shard)) == most);
             let (node, shards) = (worker.cx.links.node, &allowed[..]);
             let local = shards.iter().filter(|shard| route_to(worker, **shard) == Some(node));
             let nearest = local.min_by_key(|shard| !worker.replicas.shards.is_home(**shard));
@@ -110,7 +110,7 @@ pub fn hot_coordinator(
 /// Whether a shard that may be none of a request's own can coordinate it.
 pub(crate) fn may_host(worker: &Stack<impl HasRouter>, shard: ShardId, shards: &[ShardId]) -> bool {
     is_available(worker, shard)
-        && shares_rule(worker, shard, shards)
+        && shares_rule(&worker.cx, shard, shards)
         && is_placed_alike(worker, shard, shards)
 }
 
@@ -134,8 +134,8 @@ pub(crate) fn is_available(worker: &Stack<impl HasRouter>, shard: ShardId) -> bo
 }
 
 /// Returns how many replicas a shard's space can have, or `None` in a static cluster.
-pub(crate) fn replicas_of(worker: &Stack<impl HasRouter>, shard: ShardId) -> Option<usize> {
-    let map = worker.cx.topology.cluster_map()?;
+pub(crate) fn replicas_of(cx: &Context, shard: ShardId) -> Option<usize> {
+    let map = cx.topology.cluster_map()?;
     Some(map.nodes.len().min(map.settings_of(shard)?.replicas.into()))
 }
 
@@ -143,20 +143,20 @@ pub(crate) fn replicas_of(worker: &Stack<impl HasRouter>, shard: ShardId) -> Opt
 pub fn is_placed_alike(worker: &Stack<impl HasRouter>, shard: ShardId, shards: &[ShardId]) -> bool {
     let placement = |shard| {
         let space = worker.cx.topology.cluster_map()?.settings_of(shard)?;
-        let replicas = replicas_of(worker, shard)?;
+        let replicas = replicas_of(&worker.cx, shard)?;
         // Fewer than three replicas survive no failure, so it matters which node has them.
         let node = (replicas < 3).then(|| route_to(worker, shard));
         Some((replicas, node, space.durability, &space.regions, &space.locality.voters))
     };
-    let (host, replicas) = (placement(shard), replicas_of(worker, shard));
+    let (host, replicas) = (placement(shard), replicas_of(&worker.cx, shard));
     shards.is_empty()
         || shards.iter().any(|own| placement(*own) == host)
-            && shards.iter().all(|own| replicas_of(worker, *own) <= replicas)
+            && shards.iter().all(|own| replicas_of(&worker.cx, *own) <= replicas)
 }
 
 /// Whether a shard's nodes may see the keys in `shards`.
-pub fn shares_rule(worker: &Stack<impl HasRouter>, shard: ShardId, shards: &[ShardId]) -> bool {
-    let Some(map) = worker.cx.topology.cluster_map().filter(|map| map.rule_index.has_rules) else {
+pub fn shares_rule(cx: &Context, shard: ShardId, shards: &[ShardId]) -> bool {
+    let Some(map) = cx.topology.cluster_map().filter(|map| map.rule_index.has_rules) else {
         return true;
     };
     let rule = |shard| map.strict_space_of_shard(shard).map(|space| space.id);

@@ -28,7 +28,7 @@ pub(crate) fn decide(worker: &mut Stack<impl RouterHost>, batch: &mut Batch) -> 
     if !worker.replicas.shards.may_execute(shard) {
         // A leadership transfer may yet fail.
         batch.stage = Stage::Deciding;
-        state(worker, shard).mark_stale();
+        state(&mut worker.router, shard).mark_stale();
         return Step::Wait;
     }
     bound_turn(worker);

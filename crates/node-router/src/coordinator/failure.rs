@@ -3,7 +3,7 @@
 
 use crate::coordinator::batch::{Access, Batch, Cohort, Member, Needs};
 use crate::coordinator::{decision, end, state};
-use crate::host::{HasRouter, RouterHost};
+use crate::host::RouterHost;
 use quorate_base::rare::RarePath;
 use quorate_base::{Millis, ShardId};
 use quorate_data::requests::RequestState;
@@ -13,6 +13,7 @@ use quorate_node_context::stack::Stack;
 use quorate_node_executor::leader::finish;
 use quorate_node_executor::locks::admission::refuse_part;
 use quorate_node_executor::migration::target::give_back;
+use quorate_node_replica::shards::Shards;
 use quorate_protocol::peer::answer::{ShardAnswer, contended, more_keys};
 use quorate_protocol::peer::message::Hold;
 use quorate_protocol::replies;
@@ -71,7 +72,7 @@ pub(crate) enum Disposition {
 pub(crate) fn abort(worker: &mut Stack<impl RouterHost>, mut batch: Batch, failure: &Failure) {
     let (own, now, is_alone) =
         (batch.id.coordinator, worker.cx.turn.now.mono, batch.members.len() == 1);
-    remember_needs(worker, &mut batch);
+    remember_needs(&worker.replicas.shards, &mut batch);
     if let Some(rules) = RuleCheck::local(&worker.cx.topology, &worker.cx.commands) {
         // A member may go back to its client's node with these names.
         for member in &mut batch.members {
@@ -148,12 +149,12 @@ pub(crate) fn abort(worker: &mut Stack<impl RouterHost>, mut batch: Batch, failu
 
 /// Lets the next attempt claim from the start what this one has discovered. It would otherwise lose
 /// again to the batches that start meanwhile.
-fn remember_needs(worker: &Stack<impl HasRouter>, batch: &mut Batch) {
+fn remember_needs(shards: &Shards, batch: &mut Batch) {
     let Some(whole) = &mut batch.division.whole else { return };
     let at = batch.members.iter().position(|member| member.is_script).unwrap_or(0);
     let member = &mut batch.members[at];
     let new = whole.more.difference(&member.needs.keys);
-    member.keys.extend(new.map(|key| worker.replicas.shards.db.map().place(key).hash));
+    member.keys.extend(new.map(|key| shards.db.map().place(key).hash));
     member.needs.keys = std::mem::take(&mut whole.more);
     let listed = batch.held.iter().filter(|(_, hold)| **hold == Hold::Shard);
     member.needs.shards = listed.map(|(shard, _)| *shard).collect();
@@ -197,7 +198,7 @@ pub(crate) fn sort_out(
             disposition => disposition,
         };
         if !matches!(disposition, Disposition::Stay | Disposition::Retry) {
-            state(worker, shard)
+            state(&mut worker.router, shard)
                 .dismiss(&member, matches!(disposition, Disposition::Done { .. }).then_some(now));
         }
         match disposition {
@@ -232,13 +233,13 @@ pub(crate) fn sort_out(
     if !returned.is_empty() {
         let follows =
             |member: &Member| member.request.sender().is_some_and(|it| returned.contains(&it));
-        for member in state(worker, shard).take_queued(follows) {
-            state(worker, shard).dismiss(&member, None);
+        for member in state(&mut worker.router, shard).take_queued(follows) {
+            state(&mut worker.router, shard).dismiss(&member, None);
             give_back(worker, member.request, ShardAnswer::Moved.encode());
         }
     }
     if !retried.is_empty() {
-        state(worker, shard).requeue(retried);
+        state(&mut worker.router, shard).requeue(retried);
         worker.replicas.shards.mark_ready(shard);
     }
 }

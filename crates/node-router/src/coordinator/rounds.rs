@@ -24,6 +24,7 @@ use quorate_data::db::{READ_SET_BYTES_MAX, READ_SET_TOO_LARGE};
 use quorate_data::prepared::PREPARED_BYTES_MAX;
 use quorate_data::read_set::DROP;
 use quorate_node_context::command::Command;
+use quorate_node_context::context::Context;
 use quorate_node_context::residency::RuleCheck;
 use quorate_node_context::stack::Stack;
 use quorate_node_executor::atomic_unit::abort_text;
@@ -38,6 +39,7 @@ use quorate_node_executor::read_set::{
     ADOPT, Executed, Execution, GUESSES_MAX, INVALID, MissingInputs, keys_of_whole, listings,
 };
 use quorate_node_executor::shard_list::has_key_patterns;
+use quorate_node_replica::shards::Shards;
 use quorate_protocol::blocking::CONTENTION_MS;
 use quorate_protocol::message::Requested;
 use quorate_protocol::peer::answer::{HOLDS, ShardAnswer, contended_places};
@@ -61,30 +63,24 @@ fn refuse(text: &str) -> Step {
     Step::Abort(Failure::Error(None, replies::error(text)))
 }
 
-fn ask(worker: &mut Stack<impl HasRouter>, batch: &mut Batch, shard: ShardId, body: Body) {
+fn ask(cx: &mut Context, batch: &mut Batch, shard: ShardId, body: Body) {
     batch.missing.insert(shard);
     let internal = InternalRequest::Batch { batch: batch.name(), shard, clients: batch.clients };
-    let (origin, proto) =
-        (Origin::InternalRequest { worker: worker.cx.id, internal }, batch.class.proto);
-    worker.cx.internal_requests.push_back(Requested { shard, origin, proto, body });
+    let (origin, proto) = (Origin::InternalRequest { worker: cx.id, internal }, batch.class.proto);
+    cx.internal_requests.push_back(Requested { shard, origin, proto, body });
 }
 
-fn fetch(worker: &mut Stack<impl HasRouter>, batch: &mut Batch, shard: ShardId) {
+fn fetch(cx: &mut Context, batch: &mut Batch, shard: ShardId) {
     let part = batch.division.parts.get(&shard).cloned().unwrap_or_default();
-    ask_to_fetch(worker, batch, shard, part);
+    ask_to_fetch(cx, batch, shard, part);
 }
 
-pub(crate) fn ask_to_fetch(
-    worker: &mut Stack<impl HasRouter>,
-    batch: &mut Batch,
-    shard: ShardId,
-    part: Part,
-) {
+pub(crate) fn ask_to_fetch(cx: &mut Context, batch: &mut Batch, shard: ShardId, part: Part) {
     let hold = batch.hold_in(shard);
     if hold > Hold::Nothing {
         batch.held.insert(shard, hold);
     }
-    ask(worker, batch, shard, Body::Fetch { id: batch.id, hold, part });
+    ask(cx, batch, shard, Body::Fetch { id: batch.id, hold, part });
 }
 
 /// Returns `next` if no shard was asked.
@@ -93,10 +89,10 @@ fn await_answers(batch: &Batch, next: Step) -> Step {
 }
 
 /// Returns a division that has only the watched keys.
-fn divide_watched(worker: &Stack<impl HasRouter>, batch: &Batch) -> Division {
+fn divide_watched(shards: &Shards, batch: &Batch) -> Division {
     let mut division = Division::default();
     for watched in batch.watched() {
-        let shard = worker.replicas.shards.db.map().place(&watched.0).shard;
+        let shard = shards.db.map().place(&watched.0).shard;
         division.parts.entry(shard).or_default().watched.push(watched.clone());
     }
     division
@@ -104,13 +100,13 @@ fn divide_watched(worker: &Stack<impl HasRouter>, batch: &Batch) -> Division {
 
 /// Starts a batch by holding its watched keys, so that a broken `WATCH` fails only its own member.
 pub(crate) fn begin(worker: &mut Stack<impl HasRouter>, batch: &mut Batch) -> Step {
-    batch.division = divide_watched(worker, batch);
+    batch.division = divide_watched(&worker.replicas.shards, batch);
     if !worker.cx.topology.are_strong(batch.division.parts.keys().copied()) {
         return Step::Abort(Failure::Unsupported);
     }
     Vec::from_iter(batch.division.parts.keys().copied())
         .into_iter()
-        .for_each(|it| fetch(worker, batch, it));
+        .for_each(|it| fetch(&mut worker.cx, batch, it));
     await_answers(batch, Step::Plan)
 }
 
@@ -302,12 +298,12 @@ pub(crate) fn plan(worker: &mut Stack<impl HasRouter>, batch: &mut Batch) -> Ste
     }
     Vec::from_iter(batch.division.parts.keys().copied())
         .into_iter()
-        .for_each(|it| fetch(worker, batch, it));
+        .for_each(|it| fetch(&mut worker.cx, batch, it));
     await_answers(batch, Step::Decide)
 }
 
 fn divide(worker: &mut Stack<impl HasRouter>, batch: &Batch) -> Option<Division> {
-    let mut division = divide_watched(worker, batch);
+    let mut division = divide_watched(&worker.replicas.shards, batch);
     division.plan.exec = true;
     for args in batch.commands() {
         let step = match worker.cx.commands.get(args.first()) {
@@ -408,7 +404,7 @@ fn fetch_read_set(
     let grown =
         batch.division.parts.iter().filter(|(shard, part)| old.parts.get(shard) != Some(part));
     let shards = BTreeSet::from_iter(grown.map(|(shard, _)| shard).chain(listed).copied());
-    shards.into_iter().for_each(|shard| fetch(worker, batch, shard));
+    shards.into_iter().for_each(|shard| fetch(&mut worker.cx, batch, shard));
     await_answers(batch, Step::Execute)
 }
 
@@ -430,7 +426,7 @@ pub(crate) fn execute(worker: &mut Stack<impl RouterHost>, batch: &mut Batch) ->
         let whole = ReadSetCommands { is_rationed: true, ..whole.clone() };
         return fetch_read_set(worker, batch, whole, &[]);
     }
-    let has_new_time = set_time(worker, batch);
+    let has_new_time = set_time(&mut worker.cx, batch);
     if batch.division.missing_listing().is_some() {
         return list(worker, batch, has_new_time);
     }
@@ -469,7 +465,7 @@ pub(crate) fn execute(worker: &mut Stack<impl RouterHost>, batch: &mut Batch) ->
     let is_dragging = is_tried && (is_late || has_shortcut) || is_chain;
     if is_shared {
         worker.cx.turn.mark(RarePath::ScriptsTogether);
-        state(worker, batch.id.coordinator).resize(stopwatch.is_quick());
+        state(&mut worker.router, batch.id.coordinator).resize(stopwatch.is_quick());
     }
     if let Some(failure) = &executed.failure {
         return refuse(&abort_text(batch.members[0].exec, failure));
@@ -541,13 +537,13 @@ fn next_round(
 }
 
 /// Gives a read set its time, or a later one if it needs that. Returns whether it did.
-fn set_time(worker: &mut Stack<impl HasRouter>, batch: &mut Batch) -> bool {
+fn set_time(cx: &mut Context, batch: &mut Batch) -> bool {
     let whole = batch.division.whole.as_mut().expect("it has a read set");
     let is_due = whole.chance.is_none() || batch.time.advance();
     if is_due {
-        let now = batch.shown.values().map(|it| it.time).fold(worker.cx.turn.now.wall, Millis::max);
-        let seed = whole.chance.map_or_else(|| worker.cx.turn.prng.next_u64(), |it| it.seed);
-        whole.chance = Some(ScriptInputs { time_us: worker.cx.turn.next_time_us(), now, seed });
+        let now = batch.shown.values().map(|it| it.time).fold(cx.turn.now.wall, Millis::max);
+        let seed = whole.chance.map_or_else(|| cx.turn.prng.next_u64(), |it| it.seed);
+        whole.chance = Some(ScriptInputs { time_us: cx.turn.next_time_us(), now, seed });
         whole.listings.values_mut().for_each(|reply| *reply = None);
     }
     is_due
@@ -728,7 +724,12 @@ fn prepare(
     };
     for (shard, part) in parts {
         batch.prepared.insert(shard);
-        ask(worker, batch, shard, Body::Prepare { id: batch.id, patient: true, exec, time, part });
+        ask(
+            &mut worker.cx,
+            batch,
+            shard,
+            Body::Prepare { id: batch.id, patient: true, exec, time, part },
+        );
     }
     await_answers(batch, Step::Validate)
 }
@@ -770,7 +771,7 @@ pub(crate) fn validate(worker: &mut Stack<impl HasRouter>, batch: &mut Batch) ->
         if keeps_hold {
             batch.prepared.insert(shard);
         }
-        ask(worker, batch, shard, body);
+        ask(&mut worker.cx, batch, shard, body);
     }
     await_answers(batch, Step::Decide)
 }

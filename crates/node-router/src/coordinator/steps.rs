@@ -87,7 +87,7 @@ pub(crate) fn scout(worker: &mut Stack<impl RouterHost>, batch: &mut Batch) -> S
     worker.cx.turn.mark(RarePath::ScriptStepped);
     batch.begin_stage(Stage::Stepping, worker.cx.turn.now.mono);
     for (shard, part) in &queries.parts {
-        ask_to_fetch(worker, batch, *shard, part.clone());
+        ask_to_fetch(&mut worker.cx, batch, *shard, part.clone());
     }
     let steps = Steps { execution, lacked, queries, answers: BTreeMap::new() };
     worker.router.scouts.0.insert(batch.id, steps);

@@ -7,13 +7,12 @@
 //! Migrating keys are not missed: a page is fetched again if a migration ended during it.
 
 use crate::fanout::{How, Scope};
-use crate::host::HasRouter;
 use quorate_cluster::Feature;
 use quorate_data::commands::element_scan::KeyWalk;
 use quorate_data::database;
 use quorate_data::db::scan::{cursor_at, place_at};
 use quorate_data::place::{PLACES, group_start, place_hash};
-use quorate_node_context::stack::Stack;
+use quorate_node_context::context::Context;
 use quorate_protocol::parts::{bulks, page_of};
 use quorate_protocol::request::Args;
 use quorate_resp::{ErrorReply, Reply};
@@ -37,13 +36,10 @@ pub struct Progress {
     names: Vec<u8>,
 }
 
-pub(crate) fn plan(
-    worker: &Stack<impl HasRouter>,
-    args: &[&[u8]],
-) -> Result<(How, Scope, Args), ErrorReply> {
+pub(crate) fn plan(cx: &Context, args: &[&[u8]]) -> Result<(How, Scope, Args), ErrorReply> {
     let cursor = KeyWalk::parse(args)?.cursor;
     let place = place_at(cursor);
-    if worker.cx.topology.cluster_map().is_some_and(|map| map.has(Feature::ScanAllSpaces)) {
+    if cx.topology.cluster_map().is_some_and(|map| map.has(Feature::ScanAllSpaces)) {
         let scope = Scope::Place(database::of_command(args), place.unwrap_or(0));
         return Ok((How::Same, scope, Args::new(args)));
     }

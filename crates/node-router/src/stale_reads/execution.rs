@@ -21,6 +21,7 @@ use quorate_node_executor::jobs::loading::data_calls;
 use quorate_node_replica::handlers::{loader, proposer};
 use quorate_node_replica::log_outputs::{drain, set_deadline};
 use quorate_node_replica::repair::check_damage;
+use quorate_node_replica::shards::Shards;
 use quorate_protocol::calls::Caller;
 use quorate_protocol::ids::{ReplyId, home};
 use quorate_protocol::message::Message;
@@ -220,15 +221,17 @@ fn awaits_disk(
     reads: &[(Proto, Args)],
     until: Option<Millis>,
 ) -> bool {
-    if !is_cold(worker, shard) || until.is_some_and(|at| at <= worker.cx.turn.latest.mono) {
+    if !is_cold(&worker.replicas.shards, shard)
+        || until.is_some_and(|at| at <= worker.cx.turn.latest.mono)
+    {
         return false;
     }
-    let calls = data_calls(worker, reads.iter().map(|(_, args)| args));
+    let calls = data_calls(&worker.cx, reads.iter().map(|(_, args)| args));
     loader(worker).request_in(Execution::Final, shard, &calls, &[]) == Wait::Brief
 }
 
-fn is_cold(worker: &Stack<impl HasRouter>, shard: ShardId) -> bool {
-    !worker.replicas.shards.are_resident(&[shard]) && worker.replicas.shards.is_serving(shard)
+fn is_cold(shards: &Shards, shard: ShardId) -> bool {
+    !shards.are_resident(&[shard]) && shards.is_serving(shard)
 }
 
 /// Executes reads on the local replica, up to the first that it cannot answer.
@@ -281,7 +284,7 @@ fn execute_one(
         _ => return Err(Fallback::Ineligible),
     };
     let keys = keys_of(spec, &args);
-    if is_cold(worker, shard)
+    if is_cold(&worker.replicas.shards, shard)
         && loader(worker).request_in(Execution::Final, shard, &[(spec, &args)], &[]) != Wait::No
     {
         return Err(Fallback::Loading);

@@ -7,7 +7,7 @@ use crate::eventual::sessions::note_session_request;
 use crate::forwarding::{on_client_request, on_named_request};
 use crate::gateway::is_same_client;
 use crate::handlers::driver;
-use crate::host::{HasRouter, RouterHost};
+use crate::host::RouterHost;
 use crate::rerouting::{keep_early, request_elsewhere};
 use crate::router::ShardRoute;
 use crate::transactions::listings;
@@ -32,6 +32,7 @@ use quorate_data::prepared::TransactionId;
 use quorate_data::requests::RequestId;
 use quorate_log::raft::FAR_MS;
 use quorate_node_context::command::{Command, Commands};
+use quorate_node_context::context::Context;
 use quorate_node_context::functions::instances::ExecutionId;
 use quorate_node_context::links::Links;
 use quorate_node_context::per_shard::PerShard;
@@ -509,16 +510,13 @@ pub fn on_transaction(worker: &mut Stack<impl RouterHost>, what: TransactionRequ
 }
 
 /// Whether a client's request that took the unordered path can go to a coordinator after all.
-pub(crate) fn is_for_coordinator(
-    worker: &Stack<impl HasRouter>,
-    what: &TransactionRequest,
-) -> bool {
+pub(crate) fn is_for_coordinator(cx: &Context, what: &TransactionRequest) -> bool {
     let division = &what.division;
     what.origin.reply_id().is_some()
         && what.limits.is_none()
         && division.watching.is_empty()
         && division.whole.as_ref().is_none_or(|whole| !whole.is_alone)
-        && choice::may_coordinate(worker, &Vec::from_iter(division.parts.keys().copied()))
+        && choice::may_coordinate(cx, &Vec::from_iter(division.parts.keys().copied()))
 }
 
 pub(crate) fn hand_to_pipeline(worker: &mut Stack<impl RouterHost>, what: TransactionRequest) {
@@ -649,7 +647,7 @@ pub(crate) fn continue_transaction(
             Next::Name | Next::Await if driver(worker).runs_one_by_one(&transaction) => {
                 driver(worker).begin_one_by_one(number, &mut transaction)
             }
-            Next::Name if takes_at_coordinator(worker, &transaction) => {
+            Next::Name if takes_at_coordinator(&worker.cx, &transaction) => {
                 take_whole(worker, number, &mut transaction)
             }
             Next::Look => driver(worker).read_all(number, &mut transaction),

@@ -39,7 +39,7 @@ pub(crate) fn needs_coordinator(worker: &Stack<impl HasRouter>, division: &Divis
     let listed = division.whole.iter().flat_map(|whole| shards_of(worker, &whole.listings));
     let shards = Vec::from_iter(listed.chain(division.parts.keys().copied()));
     RuleCheck::local(&worker.cx.topology, &worker.cx.commands).is_some()
-        && choice::may_coordinate(worker, &shards)
+        && choice::may_coordinate(&worker.cx, &shards)
 }
 
 /// Requests the first missing listing.

@@ -26,6 +26,7 @@ use quorate_base::ShardId;
 use quorate_base::codec::Reader;
 use quorate_data::command::{KeyPositions, Wait};
 use quorate_node_context::command::Command;
+use quorate_node_context::context::Context;
 use quorate_node_context::stack::Stack;
 use quorate_node_executor::participant::answers::{replies_of, tokens_of};
 use quorate_node_executor::read_set::remote_key::with_key;
@@ -106,7 +107,7 @@ pub(crate) fn pick(
     };
     let proto = transaction.what.proto;
     let shards = Vec::from_iter(division.parts.keys().copied());
-    if shards.len() > 1 && choice::may_coordinate(worker, &shards) {
+    if shards.len() > 1 && choice::may_coordinate(&worker.cx, &shards) {
         let part = Part { watched: division.watched(), commands: division.commands() };
         take_at_coordinator(worker, number, transaction, part, &shards);
     } else if shards.len() > 1 {
@@ -124,14 +125,11 @@ pub(crate) fn pick(
 }
 
 /// Whether a blocking command that has something to commit leaves that to a coordinator.
-pub(crate) fn takes_at_coordinator(
-    worker: &Stack<impl HasRouter>,
-    transaction: &Transaction,
-) -> bool {
+pub(crate) fn takes_at_coordinator(cx: &Context, transaction: &Transaction) -> bool {
     let division = &transaction.what.division;
     transaction.what.limits.is_some()
         && division.whole.is_some()
-        && choice::may_coordinate(worker, &Vec::from_iter(division.parts.keys().copied()))
+        && choice::may_coordinate(cx, &Vec::from_iter(division.parts.keys().copied()))
 }
 
 /// Has a coordinator execute the whole command, which does not block there.

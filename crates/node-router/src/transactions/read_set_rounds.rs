@@ -66,7 +66,7 @@ pub(crate) fn execute_together(
     let end = |reply: Vec<u8>| or_abort(Next::Answer(reply.clone()), AbortReason::Answer(reply));
     let division = &transaction.what.division;
     let whole = division.whole.as_ref().expect("only indivisible commands have a read set");
-    if whole.commands.iter().any(|args| lacks_functions(worker, args)) {
+    if whole.commands.iter().any(|args| lacks_functions(&worker.cx, args)) {
         return or_abort(Next::Look, AbortReason::Busy);
     }
     let is_at =

@@ -73,7 +73,7 @@ fn user_of(what: &TransactionRequest) -> Option<Vec<u8>> {
 
 /// Begins a transaction, or appends it to its script queue if that is busy.
 pub(crate) fn enter_line(worker: &mut Stack<impl RouterHost>, what: TransactionRequest) {
-    if is_for_coordinator(worker, &what) {
+    if is_for_coordinator(&worker.cx, &what) {
         return hand_to_pipeline(worker, what);
     } else if let Some(line) = driver(worker).line_of(&what) {
         let lines = &mut worker.router.transactions.lines.waiting;

@@ -4,6 +4,7 @@ use crate::conn::{Conn, Parked};
 use crate::dispatch::jobs::is_blocked;
 use crate::host::HasSessions;
 use quorate_node_context::stack::Stack;
+use quorate_node_executor::executor::Executor;
 use quorate_protocol::message::TrackingMode;
 use quorate_resp::Proto;
 use std::fmt::Write as _;
@@ -29,7 +30,7 @@ pub fn client_line(worker: &Stack<impl HasSessions>, conn: &Conn) -> String {
         shown(&conn.name),
         now.saturating_sub(conn.created) / 1000,
         now.saturating_sub(conn.used) / 1000,
-        client_flags(worker, conn),
+        client_flags(&worker.executor, conn),
         conn.selected.number,
         sub.len(),
         psub.len(),
@@ -50,14 +51,14 @@ pub fn client_line(worker: &Stack<impl HasSessions>, conn: &Conn) -> String {
     line
 }
 
-pub(crate) fn client_flags(worker: &Stack<impl HasSessions>, conn: &Conn) -> String {
+pub(crate) fn client_flags(executor: &Executor, conn: &Conn) -> String {
     let mode = conn.tracking.as_ref().map(|tracking| tracking.options.mode);
     let broadcasts = mode == Some(TrackingMode::Broadcast);
     let flags = [
         ('O', conn.is_monitor),
         ('P', conn.subscription_count() > 0),
         ('x', conn.multi.is_some()),
-        ('b', is_blocked(&worker.executor.jobs, conn)),
+        ('b', is_blocked(&executor.jobs, conn)),
         ('t', conn.tracking.is_some()),
         ('R', conn.tracking.as_ref().is_some_and(|tracking| tracking.is_broken)),
         ('B', broadcasts),

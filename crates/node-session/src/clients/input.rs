@@ -38,7 +38,7 @@ pub fn on_received(worker: &mut Stack<impl SessionHost>, id: ConnId, bytes: &[u8
 /// Decodes and executes until the input is used up or the client is parked.
 pub(crate) fn feed(worker: &mut Stack<impl SessionHost>, client: &mut Client, mut bytes: &[u8]) {
     let Client { decoder, conn } = client;
-    ordered::begin_gathering(worker, conn, bytes);
+    ordered::begin_gathering(&worker.cx, conn, bytes);
     loop {
         let authenticated = !matches!(conn.access, Access::LoggedOut);
         let bulk_bytes_max = worker.cx.settings.proto_max_bulk_len;

@@ -23,7 +23,7 @@ pub fn on_connected(
 ) {
     worker.cx.metrics.stats.connections += 1;
     let mut conn = Conn::new(conn, peer, local, worker.cx.turn.now.mono);
-    authenticator(worker).log_out(&mut conn);
+    authenticator(&mut worker.cx).log_out(&mut conn);
     conn.selected = worker.cx.databases.database(0);
     let client = Client { decoder: quorate_resp::Decoder::new(), conn };
     worker.sessions.clients.connected.insert(client.conn.id, Box::new(client));

@@ -20,6 +20,7 @@ use crate::clients::CLIENTS_MAX;
 use crate::clients::lifecycle::on_disconnected;
 use crate::conn::{BACKLOG_BYTES_MAX, BLOCKED_BACKLOG_BYTES_MAX, Conn, Parked};
 use crate::host::{HasSessions, SessionHost};
+use crate::sessions::Sessions;
 use quorate_base::Millis;
 use quorate_cluster::config::Config;
 use quorate_node_context::command::Command;
@@ -183,9 +184,9 @@ pub fn check_unread(worker: &mut Stack<impl SessionHost>) {
 }
 
 /// Whether the node-wide limit holds this command.
-pub(crate) fn waits_for_readers(worker: &mut Stack<impl HasSessions>, command: Command) -> bool {
-    let waits = worker.sessions.clients.unread.stops_all() && command.needs_shards();
-    worker.sessions.clients.unread.stopped |= waits;
+pub(crate) fn waits_for_readers(sessions: &mut Sessions, command: Command) -> bool {
+    let waits = sessions.clients.unread.stops_all() && command.needs_shards();
+    sessions.clients.unread.stopped |= waits;
     waits
 }
 

@@ -16,6 +16,7 @@ use quorate_data::database::DATABASES;
 use quorate_data::parse::integer;
 use quorate_data::{Spec, database};
 use quorate_node_context::command::Command;
+use quorate_node_context::context::Context;
 use quorate_node_context::databases::Selected;
 use quorate_node_context::stack::Stack;
 use quorate_node_executor::databases::{is_ready, number_events, unready_database, within};
@@ -40,11 +41,7 @@ const FIXED: &str =
     "ERR A static cluster (--peers) supports only database 0; one formed with --members has all";
 
 /// Validates the argument of `SELECT`.
-pub fn selectable(
-    worker: &Stack<impl HasSessions>,
-    conn: &Conn,
-    number: &[u8],
-) -> Result<Selected, ErrorReply> {
+pub fn selectable(cx: &Context, conn: &Conn, number: &[u8]) -> Result<Selected, ErrorReply> {
     let number = integer(number).ok_or("ERR value is not an integer or out of range")?;
     if i32::try_from(number).is_err() {
         let (min, max) = (i32::MIN, i32::MAX);
@@ -55,7 +52,7 @@ pub fn selectable(
     if number > 0 && conn.redirects != Redirects::Never {
         return Err(error_reply!("ERR SELECT {ONLY_0}"));
     }
-    Ok(worker.cx.databases.database(number))
+    Ok(cx.databases.database(number))
 }
 
 /// Returns the first database that the command uses and that has no shards yet.
@@ -68,7 +65,7 @@ pub(crate) fn unready(
     match command {
         Command::Data(spec) => unready_database(worker, conn.selected, spec, args),
         Command::Server(spec) if spec.name == "select" => {
-            let inside = selectable(worker, conn, args[1]).ok()?.inside;
+            let inside = selectable(&worker.cx, conn, args[1]).ok()?.inside;
             (!is_ready(worker, inside)).then_some(inside)
         }
         Command::Server(_) => None,
@@ -123,15 +120,10 @@ pub fn tick_databases(worker: &mut Stack<impl SessionHost>) {
 }
 
 /// A `SELECT` that is queued in a transaction applies to the commands queued after it.
-pub(crate) fn note_queued(
-    worker: &Stack<impl HasSessions>,
-    conn: &mut Conn,
-    command: Command,
-    args: &[&[u8]],
-) {
+pub(crate) fn note_queued(cx: &Context, conn: &mut Conn, command: Command, args: &[&[u8]]) {
     if command.name() == "select" {
         // Errors are reported at execution.
-        conn.selected = selectable(worker, conn, args[1]).unwrap_or(conn.selected);
+        conn.selected = selectable(cx, conn, args[1]).unwrap_or(conn.selected);
     }
 }
 

@@ -4,6 +4,7 @@ use crate::clients::lifecycle::put_back;
 use crate::conn::{Conn, NEVER, Parked};
 use crate::host::{HasSessions, SessionHost};
 use crate::pipeline::{barriers, ordered};
+use crate::sessions::Sessions;
 use crate::transaction::{execute_queued, unwatch_all, watch_here};
 use quorate_base::ShardId;
 use quorate_data::Spec;
@@ -40,14 +41,15 @@ pub(crate) fn park(
         return refuse_work(worker, conn, &work, &refusal);
     }
     let is_pipelined = matches!(work, Work::Command { .. }) && !conn.output.is_empty();
-    let ahead = (is_pipelined && ordered::orders_all(worker)).then_some(conn.selected.inside);
+    let ahead =
+        (is_pipelined && ordered::orders_all(&worker.sessions)).then_some(conn.selected.inside);
     let job = worker
         .executor
         .jobs
         .new_job(Origin::Local(conn.id), conn.proto, work, shards)
         .with_database_ahead(ahead);
     conn.parked = Some(Parked::Job(job.id()));
-    if barriers::raise_barrier(worker, conn) {
+    if barriers::raise_barrier(&mut worker.cx, conn) {
         // A borrowed shard could otherwise overtake a command that waits at its home.
         worker.executor.jobs.hold(job);
     } else {
@@ -183,8 +185,8 @@ pub fn refuse_job(worker: &mut Stack<impl HasSessions>, id: ConnId, job: &Job, r
 }
 
 /// Ends a client's blocked job with `reply`, unless the client has left.
-pub fn end_blocked_job(worker: &mut Stack<impl HasSessions>, id: ConnId, job: JobId, reply: &[u8]) {
-    let clients = &mut worker.sessions.clients;
+pub fn end_blocked_job(sessions: &mut Sessions, id: ConnId, job: JobId, reply: &[u8]) {
+    let clients = &mut sessions.clients;
     let Some(client) = clients.connected.get_mut(&id) else { return };
     if client.conn.cutoff.is_some() {
         client.conn.parked = Some(Parked::Closing);

@@ -9,6 +9,7 @@ use quorate_data::db::prefetch::LookUps;
 use quorate_data::place::database;
 use quorate_data::value::WARM_MAX;
 use quorate_node_context::command::Command;
+use quorate_node_context::context::Context;
 use quorate_node_context::stack::Stack;
 use quorate_node_replica::handlers::loader;
 use quorate_protocol::ids::ConnId;
@@ -67,7 +68,7 @@ pub fn warm(worker: &Stack<impl HasSessions>, database: u8, bytes: &[u8]) -> Opt
     let map = worker.replicas.shards.db.map();
     let (mut wanted, mut commands) = (LookUps::default(), 0);
     let len = look_ahead(bytes, |args| {
-        match step_between_keys(worker, args) {
+        match step_between_keys(&worker.cx, args) {
             Some(step) => {
                 args[1..].iter().step_by(step).for_each(|key| wanted.add_key(map, database, key));
             }
@@ -84,11 +85,11 @@ pub fn warm(worker: &Stack<impl HasSessions>, database: u8, bytes: &[u8]) -> Opt
 }
 
 /// Returns the stride between the keys of a long command such as `MGET` or `MSET`.
-fn step_between_keys(worker: &Stack<impl HasSessions>, args: &[&[u8]]) -> Option<usize> {
+fn step_between_keys(cx: &Context, args: &[&[u8]]) -> Option<usize> {
     if args.len() < MANY_ARGS {
         return None;
     }
-    let Command::Data(spec) = worker.cx.commands.get(args[0])? else { return None };
+    let Command::Data(spec) = cx.commands.get(args[0])? else { return None };
     let Keys::Range { first: 1, last: -1, step } = spec.keys else { return None };
     Some(step)
 }

@@ -9,8 +9,9 @@ use crate::clients::memory;
 use crate::clients::unread::cut_off;
 use crate::conn::{Conn, Parked};
 use crate::handlers::notifier;
-use crate::host::{HasSessions, SessionHost};
+use crate::host::SessionHost;
 use crate::notify::{Notifier, sentinel_events};
+use crate::sessions::Sessions;
 use quorate_cluster::config::Config;
 use quorate_data::parse::glob;
 use quorate_node_context::stack::Stack;
@@ -131,26 +132,16 @@ fn cost(config: &Config, name: &[u8]) -> usize {
 }
 
 /// Counts the clients of this node that would get the message of a `PUBLISH` or `SPUBLISH`.
-pub fn count_receivers(worker: &Stack<impl HasSessions>, sharded: bool, args: &[&[u8]]) -> i64 {
-    if is_forged(worker, sharded, args[1], args[2]) {
+pub fn count_receivers(sessions: &Sessions, sharded: bool, args: &[&[u8]]) -> i64 {
+    if is_forged(sessions, sharded, args[1], args[2]) {
         return 0;
     }
-    worker.sessions.notifications.pubsub.receivers(sharded, args[1])
+    sessions.notifications.pubsub.receivers(sharded, args[1])
 }
 
 /// Whether a published message imitates a Sentinel event. Nobody receives such a message.
-pub fn is_forged(
-    worker: &Stack<impl HasSessions>,
-    sharded: bool,
-    channel: &[u8],
-    payload: &[u8],
-) -> bool {
-    !sharded
-        && sentinel_events::is_event(
-            channel,
-            payload,
-            &worker.sessions.clients.settings.master_name,
-        )
+pub fn is_forged(sessions: &Sessions, sharded: bool, channel: &[u8], payload: &[u8]) -> bool {
+    !sharded && sentinel_events::is_event(channel, payload, &sessions.clients.settings.master_name)
 }
 
 /// Publishes to the subscribers of this node only. `foreign` marks another node's keyspace
@@ -181,7 +172,7 @@ pub fn deliver(
     foreign: bool,
 ) {
     // Older releases pass on whatever their clients publish.
-    if is_forged(worker, sharded, channel, payload) {
+    if is_forged(&worker.sessions, sharded, channel, payload) {
         return;
     }
     let mut receivers = Vec::new();

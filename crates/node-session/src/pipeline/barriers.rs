@@ -16,6 +16,7 @@ use quorate_base::mutation::Mutation;
 use quorate_data::command::{Channels, Trait, flag};
 use quorate_data::database;
 use quorate_node_context::command::Command;
+use quorate_node_context::context::Context;
 use quorate_node_context::stack::Stack;
 use quorate_node_executor::jobs::acquire::start_again;
 use quorate_protocol::ids::{ConnId, ReplyId, home};
@@ -42,7 +43,7 @@ pub(crate) fn holds(
             Admission::Unordered => {}
         }
     }
-    let is_ordered_here = !worker.cx.topology.in_cluster() && ordered::orders_all(worker);
+    let is_ordered_here = !worker.cx.topology.in_cluster() && ordered::orders_all(&worker.sessions);
     if is_ordered_here && (matches!(command, Command::Data(_)) || command.has(Trait::Independent)) {
         // Routing knows its shards.
         return false;
@@ -73,7 +74,7 @@ pub(crate) fn holds(
     }
     let follows = place
         .is_some_and(|it| conn.in_flight.workers[..] == [home(it.shard, worker.cx.config.workers)]);
-    let is_held = !follows && raise_barrier(worker, conn);
+    let is_held = !follows && raise_barrier(&mut worker.cx, conn);
     if is_held {
         (conn.held, conn.parked) = (Some(Args::new(args)), Some(AT_BARRIER));
     }
@@ -88,10 +89,10 @@ fn is_signal(command: Command) -> bool {
 }
 
 /// Returns false if no other worker may still have to execute a command of the client.
-pub(crate) fn raise_barrier(worker: &mut Stack<impl HasSessions>, conn: &mut Conn) -> bool {
+pub(crate) fn raise_barrier(cx: &mut Context, conn: &mut Conn) -> bool {
     for other in conn.in_flight.workers.drain(..).filter(|_| conn.output.owed() > 0) {
         conn.in_flight.awaited += 1;
-        worker.cx.turn.send(other, Message::Barrier(conn.id));
+        cx.turn.send(other, Message::Barrier(conn.id));
     }
     conn.in_flight.awaited > 0
 }

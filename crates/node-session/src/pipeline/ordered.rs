@@ -19,12 +19,14 @@ use crate::conn::Conn;
 use crate::dispatch::jobs::run_server_command;
 use crate::host::{HasSessions, SessionHost};
 use crate::pipeline::{Gathering, Route, Target, Turn, Unsent};
+use crate::sessions::Sessions;
 use quorate_base::mutation::Mutation;
 use quorate_base::rare::RarePath;
 use quorate_base::{Index, ShardId, mutation};
 use quorate_data::command::{Channels, KeyPositions, Trait, flag};
 use quorate_data::{Spec, database, timeout};
 use quorate_node_context::command::{Command, ServerEntry};
+use quorate_node_context::context::Context;
 use quorate_node_context::residency::RuleCheck;
 use quorate_node_context::stack::Stack;
 use quorate_node_executor::participant::definitions;
@@ -73,8 +75,8 @@ pub(crate) enum Admission {
 
 /// Whether `pipeline-order` covers all commands in strong spaces.
 #[inline]
-pub(crate) fn orders_all(worker: &Stack<impl HasSessions>) -> bool {
-    matches!(worker.sessions.clients.settings.order, PipelineOrder::Strong | PipelineOrder::Full)
+pub(crate) fn orders_all(sessions: &Sessions) -> bool {
+    matches!(sessions.clients.settings.order, PipelineOrder::Strong | PipelineOrder::Full)
         && !mutation::active(Mutation::PipelineUnordered)
 }
 
@@ -82,8 +84,8 @@ pub(crate) fn orders_all(worker: &Stack<impl HasSessions>) -> bool {
 #[inline]
 pub(crate) fn takes(worker: &Stack<impl HasSessions>, conn: &Conn, shards: &[ShardId]) -> bool {
     !conn.is_trusted
-        && (orders_all(worker) || shards.len() > 1 || conn.pipeline.is_busy())
-        && may_coordinate(worker, shards)
+        && (orders_all(&worker.sessions) || shards.len() > 1 || conn.pipeline.is_busy())
+        && may_coordinate(&worker.cx, shards)
 }
 
 /// Decides, before a command is routed, whether it would overtake an earlier one.
@@ -103,12 +105,12 @@ pub(crate) fn admission(
         Command::Data(_) => false,
         Command::Server(spec) if spec.is(flag::EXECUTES_QUEUED) => can_order_exec(worker, conn),
         Command::Server(spec) if spec.has(Trait::Independent) => return Admission::Proceed,
-        Command::Server(spec) => is_busy && can_publish_later(worker, spec),
+        Command::Server(spec) => is_busy && can_publish_later(&worker.sessions, spec),
     };
     if is_busy && conn.pipeline.has_messages() && may_publish(conn, command) {
         Admission::Wait
     } else if is_ordered
-        && (is_busy || orders_all(worker))
+        && (is_busy || orders_all(&worker.sessions))
         && worker.cx.topology.has_coordinators(&worker.cx.links)
     {
         Admission::Proceed
@@ -154,11 +156,11 @@ fn can_order_exec(worker: &Stack<impl HasSessions>, conn: &Conn) -> bool {
             }))
 }
 
-fn can_publish_later(worker: &Stack<impl HasSessions>, spec: &ServerEntry) -> bool {
+fn can_publish_later(sessions: &Sessions, spec: &ServerEntry) -> bool {
     // The other forms may redirect, or ask other nodes for their subscribers.
     spec.channels == Channels::Published
         && !spec.has_keys()
-        && !worker.sessions.clients.settings.covers_all_nodes
+        && !sessions.clients.settings.covers_all_nodes
 }
 
 /// Holds a `PUBLISH` until the earlier commands are answered, without holding the later ones.
@@ -253,8 +255,8 @@ fn gather(worker: &mut Stack<impl SessionHost>, conn: &mut Conn, shards: &[Shard
 
 /// Prepares for an input with several commands.
 #[inline]
-pub(crate) fn begin_gathering(worker: &Stack<impl HasSessions>, conn: &mut Conn, input: &[u8]) {
-    if worker.cx.topology.in_cluster() && look_ahead(input, |_| false) < input.len() {
+pub(crate) fn begin_gathering(cx: &Context, conn: &mut Conn, input: &[u8]) {
+    if cx.topology.in_cluster() && look_ahead(input, |_| false) < input.len() {
         conn.pipeline.set_gathering(Gathering::Begun);
     }
 }
@@ -380,7 +382,7 @@ fn may_follow(
     }
     !matches!(request.route, Route::Here(_))
         && request_bytes(&request.body) <= BATCH_BYTES_MAX / 4
-        && shares_rule(worker, target.shard, shards)
+        && shares_rule(&worker.cx, target.shard, shards)
         && match shards {
             _ if !target.has_writes && !worker.cx.commands.changes_data(&request.body) => true,
             [] => is_placed_alike(
@@ -494,16 +496,17 @@ fn send_unsent(worker: &mut Stack<impl SessionHost>, conn: &mut Conn) -> Option<
                 continue;
             }
             Some(target) => {
-                let follows = may_coordinate(worker, &shards)
+                let follows = may_coordinate(&worker.cx, &shards)
                     && may_follow(worker, target, &mut request, &shards);
                 follows.then_some(target)
             }
             None => {
                 let target = first_target(worker, &request, &shards);
-                let is_strong = target.is_none_or(|target| may_coordinate(worker, &[target.shard]));
+                let is_strong =
+                    target.is_none_or(|target| may_coordinate(&worker.cx, &[target.shard]));
                 if matches!(request.route, Route::Here(_))
                     || !is_strong
-                    || !may_coordinate(worker, &shards)
+                    || !may_coordinate(&worker.cx, &shards)
                 {
                     return Some(request);
                 } else if target.is_none() {

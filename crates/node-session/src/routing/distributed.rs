@@ -2,6 +2,7 @@
 
 use crate::conn::{Conn, Parked};
 use crate::host::{HasSessions, SessionHost};
+use crate::sessions::Sessions;
 use quorate_cluster::Feature;
 use quorate_data::command::flag;
 use quorate_node_context::call::keys_of;
@@ -81,7 +82,7 @@ pub(crate) fn transaction_in_line(
 ) {
     let line = division.coordinator();
     let is_coordinated =
-        choice::may_coordinate(worker, &Vec::from_iter(division.parts.keys().copied()));
+        choice::may_coordinate(&worker.cx, &Vec::from_iter(division.parts.keys().copied()));
     transaction(worker, conn, division);
     let has_begun = conn.deferred.is_none() && !is_coordinated;
     if conn.parked.take_if(|parked| has_begun && matches!(parked, Parked::Soon(_))).is_some() {
@@ -129,11 +130,11 @@ pub fn on_waits(
 /// Makes a client's next command wait for all its replies. Returns how many of those are in flight,
 /// apart from the commands that are held behind `first`.
 pub fn hold_next_command(
-    worker: &mut Stack<impl HasSessions>,
+    sessions: &mut Sessions,
     id: ConnId,
     first: Option<ReplyId>,
 ) -> Option<usize> {
-    let conn = &mut worker.sessions.clients.connected.get_mut(&id)?.conn;
+    let conn = &mut sessions.clients.connected.get_mut(&id)?.conn;
     conn.wait_for_all();
     let held = first.map_or(0, |first| conn.pipeline.held_after(first));
     conn.output.owed().checked_sub(held + usize::from(conn.deferred.is_some()))

@@ -10,26 +10,23 @@ use quorate_data::Spec;
 use quorate_data::command::{KeyPositions, flag};
 use quorate_data::database::unescape;
 use quorate_node_context::command::Command;
+use quorate_node_context::context::Context;
 use quorate_node_context::stack::Stack;
 use quorate_node_router::routes::route_to;
 
 /// Returns the host and port at which the client `conn` can reach `node`.
-pub fn client_address(
-    worker: &Stack<impl HasSessions>,
-    node: NodeId,
-    conn: &Conn,
-) -> Option<(String, u16)> {
-    if node == worker.cx.links.node {
-        let own = &worker.cx.config.about.client_address;
+pub fn client_address(cx: &Context, node: NodeId, conn: &Conn) -> Option<(String, u16)> {
+    if node == cx.links.node {
+        let own = &cx.config.about.client_address;
         return parse_address(own).or_else(|| parse_address(&conn.local));
     }
-    let about = worker.cx.links.about(node);
+    let about = cx.links.about(node);
     let advertised = about.and_then(|about| parse_address(&about.client_address));
     let address = advertised.or_else(|| {
-        let map = worker.cx.topology.cluster_map()?;
+        let map = cx.topology.cluster_map()?;
         parse_address(&map.nodes.get(&node)?.client_address)
     })?;
-    let own = parse_address(&worker.cx.config.about.client_address);
+    let own = parse_address(&cx.config.about.client_address);
     (!leads_astray(&address, own.as_ref(), is_local(&conn.peer))).then_some(address)
 }
 
@@ -59,7 +56,7 @@ pub(crate) fn redirect(
     if !conn.watched.is_empty() || !fits(first) || !keys.all(fits) {
         return None;
     }
-    let (host, port) = client_address(worker, leader, conn)?;
+    let (host, port) = client_address(&worker.cx, leader, conn)?;
     Some(format!("MOVED {slot} {host}:{port}"))
 }
 

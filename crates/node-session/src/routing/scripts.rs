@@ -2,7 +2,7 @@
 
 use crate::conn::Conn;
 use crate::dispatch::jobs::execute_now;
-use crate::host::{HasSessions, SessionHost};
+use crate::host::SessionHost;
 use crate::pipeline::ordered;
 use crate::routing::ask_shard;
 use crate::routing::distributed::transaction_in_line;
@@ -12,6 +12,7 @@ use quorate_base::slot::hash_tag;
 use quorate_cluster::SpaceKind;
 use quorate_data::Spec;
 use quorate_data::command::KeyPositions;
+use quorate_node_context::context::Context;
 use quorate_node_context::stack::Stack;
 use quorate_node_executor::script::{travelling_args, travelling_script};
 use quorate_node_executor::shard_list::ShardList;
@@ -35,7 +36,7 @@ pub(crate) fn route_script(
     let shard = match shards[..] {
         [] => return execute_without_keys(worker, conn, spec, args),
         [shard] => shard,
-        _ if is_ordered(worker, conn, shards) => {
+        _ if is_ordered(&worker.cx, conn, shards) => {
             return order_script(worker, conn, args, shards);
         }
         _ => return execute_together_with(worker, conn, args, BTreeSet::new()),
@@ -43,10 +44,10 @@ pub(crate) fn route_script(
     if let Some(text) = redirect(worker, conn, spec, args, positions, shard) {
         return conn.error(&text);
     }
-    if is_ordered(worker, conn, shards) {
+    if is_ordered(&worker.cx, conn, shards) {
         return order_script(worker, conn, args, shards);
     }
-    let id = script_id(worker, spec, args);
+    let id = script_id(&worker.executor, spec, args);
     let reach = worker.router.reach_of(id);
     let has_tag = |at: &usize| args.get(*at).is_some_and(|key| hash_tag(key).len() < key.len());
     let may_be_content = match worker.cx.topology.kind(shard) {
@@ -81,7 +82,7 @@ pub(crate) fn execute_without_keys(
     execute_now(worker, conn, spec, args, &ShardList::new());
     let Some(wanted) = worker.executor.scripts.take_wanted() else { return };
     let first = wanted.first().map(|key| worker.replicas.shards.db.map().place(key).shard);
-    if is_ordered(worker, conn, first.as_slice()) {
+    if is_ordered(&worker.cx, conn, first.as_slice()) {
         conn.written.note(first.as_slice());
         order_script(worker, conn, args, first.as_slice());
     } else {
@@ -117,10 +118,6 @@ pub(crate) fn execute_together_with(
     }
 }
 
-pub(crate) fn is_ordered(
-    worker: &Stack<impl HasSessions>,
-    conn: &Conn,
-    shards: &[ShardId],
-) -> bool {
-    !conn.is_trusted && choice::may_coordinate(worker, shards)
+pub(crate) fn is_ordered(cx: &Context, conn: &Conn, shards: &[ShardId]) -> bool {
+    !conn.is_trusted && choice::may_coordinate(cx, shards)
 }

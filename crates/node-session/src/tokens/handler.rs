@@ -3,8 +3,9 @@
 use crate::clients::lifecycle::on_disconnected;
 use crate::clients::replies::on_reply;
 use crate::conn::{Conn, Parked};
-use crate::host::{HasSessions, SessionHost};
+use crate::host::SessionHost;
 use crate::pipeline::barriers::waits_for_answers;
+use crate::sessions::Sessions;
 use crate::tokens::Token;
 use quorate_base::{Millis, ShardId};
 use quorate_cluster::SpaceKind;
@@ -162,8 +163,8 @@ pub(crate) fn note_used(topology: &Topology, conn: &mut Conn, shards: &[ShardId]
 }
 
 /// A client of this worker uses the eventual shard `shard`.
-pub fn on_shard_used(worker: &mut Stack<impl HasSessions>, conn: ConnId, shard: ShardId) {
-    if let Some(client) = worker.sessions.clients.connected.get_mut(&conn) {
+pub fn on_shard_used(sessions: &mut Sessions, conn: ConnId, shard: ShardId) {
+    if let Some(client) = sessions.clients.connected.get_mut(&conn) {
         client.conn.used_shards.note(shard);
     }
 }

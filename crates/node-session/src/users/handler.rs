@@ -2,6 +2,7 @@
 
 use crate::definitions::broadcast_definitions;
 use crate::host::{HasSessions, SessionHost};
+use crate::sessions::Sessions;
 use crate::users::confirmations::Confirmations;
 use crate::users::fetch::Step;
 use quorate_base::ids::NodeId;
@@ -86,10 +87,10 @@ pub fn on_fetch_answer(worker: &mut Stack<impl SessionHost>, answer: &[u8]) {
 /// Lets all workers serve. Each has been sent the newest users before.
 fn finish_fetch(worker: &mut Stack<impl HasSessions>) {
     worker.cx.turn.broadcast(&worker.cx.topology, &|| Message::UsersFetched);
-    on_fetched(worker);
+    on_fetched(&mut worker.sessions);
 }
 
-pub fn on_fetched(worker: &mut Stack<impl HasSessions>) {
-    worker.sessions.user_fetch.finish();
-    worker.sessions.clients.release_held();
+pub fn on_fetched(sessions: &mut Sessions) {
+    sessions.user_fetch.finish();
+    sessions.clients.release_held();
 }

@@ -8,6 +8,7 @@ use quorate_cluster::config::Config;
 use quorate_cluster::definitions::Definitions;
 use quorate_cluster::users::{Admission, Credentials, DEFAULT, User};
 use quorate_node_context::command::Commands;
+use quorate_node_context::context::Context;
 use quorate_node_context::functions::Functions;
 use quorate_node_context::rights::{Access, Denied, check_access, check_access_inside, refusal};
 use quorate_node_context::stack::Stack;
@@ -58,9 +59,9 @@ fn may_keep_blocking(conn: &Conn) -> bool {
 
 /// Withholds the pending replies to reads that the client may no longer make. They could show what is
 /// written after the change.
-fn deny_pending_reads(worker: &Stack<impl HasSessions>, conn: &mut Conn) {
-    let is_deleted = conn.is_user_deleted
-        || worker.cx.functions.known.definitions.users.get(&conn.user).is_none();
+fn deny_pending_reads(cx: &Context, conn: &mut Conn) {
+    let is_deleted =
+        conn.is_user_deleted || cx.functions.known.definitions.users.get(&conn.user).is_none();
     conn.pending_reads.deny(|command, args| {
         let denied = check_access_inside(&conn.access, command, args).err();
         let denied = denied.or_else(|| is_deleted.then(|| Denied::Command(command.name().into())));
@@ -84,8 +85,8 @@ pub(crate) fn follow_users(worker: &mut Stack<impl SessionHost>, new: &Definitio
         let conn = &mut client.conn;
         conn.is_user_deleted |= old.users.get(&conn.user).is_some()
             && old.user_number(&conn.user) != new.user_number(&conn.user);
-        let stays = authenticator(worker).renew_access(conn) && may_keep_blocking(conn);
-        deny_pending_reads(worker, conn);
+        let stays = authenticator(&mut worker.cx).renew_access(conn) && may_keep_blocking(conn);
+        deny_pending_reads(&worker.cx, conn);
         // A client that deleted its own user is logged out now, and closed after its reply.
         let awaits_reply =
             conn.parked.is_some() && conn.may_change_users() && conn.subscription_count() == 0;

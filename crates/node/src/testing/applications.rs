@@ -103,7 +103,7 @@ fn a_loaded_script_reaches_every_node_and_outlasts_other_scripts() {
                 .state
                 .executor
                 .scripts
-                .load(n.to_string(), b"", &script_limits(&worker.state))
+                .load(n.to_string(), b"", &script_limits(&worker.state.cx))
                 .unwrap();
         });
     }

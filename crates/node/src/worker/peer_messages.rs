@@ -11,6 +11,7 @@ use quorate_node_admin::commands::sentinel;
 use quorate_node_admin::inquiries;
 use quorate_node_admin::layers::WorkerState;
 use quorate_node_admin::redis_sync::{on_follower_gone, on_source_of_node, send_source};
+use quorate_node_context::context::Context;
 use quorate_node_control::handlers::{membership, scheduler};
 use quorate_node_control::membership::members::on_map;
 use quorate_node_control::rollout::handler;
@@ -47,11 +48,11 @@ pub(crate) fn on_peer_up(worker: &mut WorkerState, node: NodeId) {
         return;
     }
     send_marker(worker, node);
-    introduce(worker, node);
+    introduce(&mut worker.cx, node);
     membership(worker).send_map(node);
     track_link(worker, node, true);
     notifier(worker).announce_listeners_to(node);
-    send_source(worker, node);
+    send_source(&mut worker.cx, node);
     inquiries::on_peer_up(worker, node);
     sentinel::announce(worker);
     worker.replicas.maintenance.sizes.on_peer_up();
@@ -130,25 +131,25 @@ pub(crate) fn on_peer(worker: &mut WorkerState, from: NodeId, bytes: &[u8]) {
 }
 
 /// Sends this node's client address, version, free space and feature level to a peer.
-fn introduce(worker: &mut WorkerState, node: NodeId) {
-    let about = &worker.cx.config.about;
-    let disk_free_bytes = worker.cx.disk.free_bytes;
-    if worker.cx.id == 0 {
+fn introduce(cx: &mut Context, node: NodeId) {
+    let about = &cx.config.about;
+    let disk_free_bytes = cx.disk.free_bytes;
+    if cx.id == 0 {
         let about = PeerAbout {
             client_address: about.client_address.clone(),
             version: about.version.clone(),
             disk_free_bytes,
             level: LEVEL,
         };
-        worker.cx.links.post(node, Address::Worker(0), &PeerMessage::About(about));
+        cx.links.post(node, Address::Worker(0), &PeerMessage::About(about));
     }
 }
 
 /// Records the free disk space and announces it for placement.
-pub(crate) fn on_disk_free(worker: &mut WorkerState, bytes: u64) {
-    worker.cx.disk.free_bytes = Some(bytes);
-    let linked: Vec<NodeId> = worker.cx.links.reachable().collect();
-    linked.into_iter().for_each(|node| introduce(worker, node));
+pub(crate) fn on_disk_free(cx: &mut Context, bytes: u64) {
+    cx.disk.free_bytes = Some(bytes);
+    let linked: Vec<NodeId> = cx.links.reachable().collect();
+    linked.into_iter().for_each(|node| introduce(cx, node));
 }
 
 fn on_worker_message(worker: &mut WorkerState, from: NodeId, message: PeerMessage) {

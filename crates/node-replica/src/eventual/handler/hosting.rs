@@ -28,6 +28,7 @@ use crate::maintenance::read_ahead::Reader;
 use crate::repair::{check_damage, lost, on_failed_replay, on_failed_use, reopen};
 use crate::replication::replica::Phase;
 use crate::replication::snapshot::transfer::end_snapshots;
+use crate::shards::Shards;
 use quorate_base::ids::NodeId;
 use quorate_base::mutation::{EventualBug, Mutation, active};
 use quorate_base::{Millis, ShardId};
@@ -107,7 +108,7 @@ fn tick_replica(worker: &mut Stack<impl ReplicaHost>, shard: ShardId, wanted: Op
 /// kept.
 fn give_up_replica(worker: &mut Stack<impl ReplicaHost>, shard: ShardId, wanted: Listed) {
     let id = wanted.name.id;
-    let may_have_writes = may_have_writes(worker, shard, id);
+    let may_have_writes = may_have_writes(&mut worker.replicas.shards, shard, id);
     if may_have_writes && !lost::is_replaceable(worker, shard, wanted) {
         return;
     }
@@ -125,9 +126,8 @@ fn give_up_replica(worker: &mut Stack<impl ReplicaHost>, shard: ShardId, wanted:
 }
 
 /// Whether this node's table and log are those of replica `id`, and not of a predecessor.
-fn may_have_writes(worker: &mut Stack<impl HasReplicas>, shard: ShardId, id: ReplicaId) -> bool {
-    let (local, keyspace) =
-        (&worker.replicas.shards.logs[shard], worker.replicas.shards.db.shard(shard));
+fn may_have_writes(shards: &mut Shards, shard: ShardId, id: ReplicaId) -> bool {
+    let (local, keyspace) = (&shards.logs[shard], shards.db.shard(shard));
     match local.log.copy() {
         _ if local.log.last_index() == 0 && local.log.entries_after_gap().is_empty() => false,
         Some(ReplicaName::NONE) if keyspace.durable().applied == 0 => true,
@@ -143,7 +143,7 @@ fn salvage_backlog<H: ReplicaHost>(worker: &mut Stack<H>, shard: ShardId, id: Re
     if log.commit() < log.last_index() || is_flushing {
         return;
     }
-    let (first, durable) = (log.journal_from(), reopen(worker, shard));
+    let (first, durable) = (log.journal_from(), reopen(&mut worker.replicas.shards, shard));
     let log = worker.replicas.shards[shard].entries_after(durable.max(first - 1));
     let mut loss = std::mem::take(&mut worker.replicas.shards.eventual_mut(shard).loss);
     loss.add_own(Vec::from_iter(
