@@ -5,10 +5,11 @@ use crate::support::members::{Place, run, token, wait_until_healthy};
 use crate::support::network::Network;
 use crate::support::node::{quorate, quorate_in};
 use crate::support::{Client, Node, TIMEOUT, certificates, eventually};
+use quorate_rig::{Process, Start as _};
 use std::io::{Read as _, Write as _};
 use std::net::TcpListener;
 use std::path::Path;
-use std::process::{Child, Command, Output, Stdio};
+use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
 fn text(bytes: &[u8]) -> String {
@@ -176,7 +177,7 @@ fn a_node_that_requires_a_password_is_not_down() {
 struct Machines<'a> {
     network: &'a Network,
     place: Place,
-    running: Vec<Child>,
+    running: Vec<Process>,
 }
 
 impl Machines<'_> {
@@ -197,14 +198,13 @@ impl Machines<'_> {
             node.args(["serve", "--node", &(at + 1).to_string(), "--peers", &peers.join(",")]);
             node.arg("--data").arg(self.place.data(&at.to_string())).args(flags);
             let quiet = node.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
-            self.running.push(quiet.spawn().expect("the binary starts"));
+            self.running.push(quiet.start().expect("the binary starts"));
         }
     }
 
     fn stop(&mut self) {
         for mut node in self.running.drain(..) {
-            let _ = node.kill();
-            let _ = node.wait();
+            let _ = node.crash();
         }
     }
 

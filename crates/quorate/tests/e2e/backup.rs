@@ -5,10 +5,11 @@ use crate::support::members::{Place, run, token, wait_until_healthy};
 use crate::support::node::{quorate, run_to_end};
 use crate::support::{Client, Node, Redis, eventually, free_address};
 use quorate_base::Prng;
-use rustix::process::{Pid, Signal, kill_process};
+use quorate_rig::Signal;
+use quorate_rig::{Process, Start as _};
 use std::net::SocketAddr;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::JoinHandle;
@@ -68,11 +69,11 @@ fn transfer(client: &mut Client, turn: u64) -> std::io::Result<()> {
     client.try_call(&["EXEC"]).map(drop)
 }
 
-fn follow(node: &Node, url: &Path) -> Child {
+fn follow(node: &Node, url: &Path) -> Process {
     let at = node.address.to_string();
     let mut command = quorate();
     command.args(["backup", "follow"]).arg(url).args(["--at", &at]);
-    command.stderr(Stdio::null()).spawn().expect("the binary runs")
+    command.stderr(Stdio::null()).start().expect("the binary runs")
 }
 
 /// Returns the restore points, parsed from the names of the log objects.
@@ -227,7 +228,7 @@ fn a_backup_continues_after_a_restart_and_beside_an_archiver() {
     assert!(said.contains("archived by the running archiver"), "{said}");
     node.client().line("SET last 1");
     // The archiver stores that write before it exits.
-    kill_process(Pid::from_child(&followed), Signal::TERM).expect("it runs");
+    followed.signal(Signal::TERM).expect("it runs");
     assert!(followed.wait().expect("it ran until now").success());
     node.kill();
     let data = place.data("restored");
@@ -294,7 +295,7 @@ fn a_restore_that_was_killed_is_not_served_and_can_be_repeated() {
     eventually("a restore is killed before its end", || {
         let _ = std::fs::remove_dir_all(&data);
         let mut child =
-            restore(&url, &data).stdout(Stdio::null()).spawn().expect("the binary runs");
+            restore(&url, &data).stdout(Stdio::null()).start().expect("the binary runs");
         while !data.join("store").exists() && child.try_wait().is_ok_and(|exit| exit.is_none()) {
             std::thread::yield_now();
         }

@@ -3,15 +3,16 @@
 use crate::support::members::{Place, run, token, wait_until_healthy};
 use crate::support::node::quorate;
 use crate::support::{Node, eventually};
-use rustix::process::{Pid, Signal, kill_process};
+use quorate_rig::Signal;
+use quorate_rig::{Process, Start as _};
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Output};
+use std::process::{Command, Output};
 
 const ONE_WORKER: &[&str] = &["--workers", "1"];
 
 /// A running `quorate backup follow`.
-struct Follower(Child);
+struct Follower(Process);
 
 impl Follower {
     /// Its messages go to `follow.log`.
@@ -19,19 +20,13 @@ impl Follower {
         let log = fs::File::create(place.data("follow.log")).expect("our directory");
         let mut command = quorate();
         command.args(["backup", "follow", &url(place), "--at", &node.address.to_string()]);
-        Self(command.args(args).stderr(log).spawn().expect("the binary runs"))
+        Self(command.args(args).stderr(log).start().expect("the binary runs"))
     }
 
     /// Sends SIGTERM and returns whether the archiver exited successfully.
     fn stop(mut self) -> bool {
-        kill_process(Pid::from_child(&self.0), Signal::TERM).expect("a child of ours");
+        self.0.signal(Signal::TERM).expect("a child of ours");
         self.0.wait().expect("a child of ours").success()
-    }
-}
-
-impl Drop for Follower {
-    fn drop(&mut self) {
-        let _ = self.0.kill().and_then(|()| self.0.wait());
     }
 }
 

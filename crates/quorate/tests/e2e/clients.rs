@@ -3,10 +3,11 @@
 use crate::support::members::{Place, joined, run, token, wait_until_healthy};
 use crate::support::nodes::leads;
 use crate::support::{Node, TIMEOUT, alone, eventually};
+use quorate_rig::{Process, Start as _};
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::sync::mpsc::{Receiver, channel};
 use tempfile::TempDir;
 
@@ -34,7 +35,7 @@ fn redis_py_works_with_a_standalone_node() {
 
 /// A client that writes until its input ends.
 struct Writer {
-    child: Child,
+    child: Process,
     lines: Receiver<String>,
     done: u64,
 }
@@ -43,7 +44,7 @@ impl Writer {
     fn start(mut command: Command, addresses: &[SocketAddr]) -> Self {
         let ports = addresses.iter().map(|address| address.port().to_string());
         let piped = command.args(ports).stdin(Stdio::piped()).stdout(Stdio::piped());
-        let mut child = piped.spawn().unwrap_or_else(|error| panic!("{piped:?}: {error}"));
+        let mut child = piped.start().unwrap_or_else(|error| panic!("{piped:?}: {error}"));
         let output = BufReader::new(child.stdout.take().expect("it is piped"));
         let (sender, lines) = channel();
         std::thread::spawn(move || {
@@ -75,13 +76,6 @@ impl Writer {
         println!("{line}");
         assert!(line.starts_with("fine"), "{line}");
         assert!(self.child.wait().expect("a child of ours").success());
-    }
-}
-
-impl Drop for Writer {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }
 

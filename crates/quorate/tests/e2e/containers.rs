@@ -3,11 +3,12 @@
 use crate::support::network::Network;
 use crate::support::node::{quorate, without_settings};
 use crate::support::{Client, TIMEOUT, alone, eventually, http};
+use quorate_rig::Start as _;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::fs;
 use std::net::SocketAddr;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use tempfile::TempDir;
 
 const SECRET: &str = "0123456789abcdef";
@@ -17,14 +18,6 @@ struct Container {
     hosts: Vec<String>,
     args: Vec<String>,
     environment: BTreeMap<String, String>,
-}
-
-struct Running(Child);
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        let _ = (self.0.kill(), self.0.wait());
-    }
 }
 
 #[test]
@@ -108,14 +101,12 @@ fn survives_a_lost_volume(containers: &[Container], probes: &[String]) {
         command
     };
     let start = |at: usize| {
-        Running(
-            quorate_in(at)
-                .args(&containers[at].args)
-                .stdout(Stdio::null())
-                .stderr(fs::File::create(path("log", at)).expect("a log file"))
-                .spawn()
-                .expect("the node starts"),
-        )
+        quorate_in(at)
+            .args(&containers[at].args)
+            .stdout(Stdio::null())
+            .stderr(fs::File::create(path("log", at)).expect("a log file"))
+            .start()
+            .expect("the node starts")
     };
     let waits = |at| {
         eventually("it waits", || {

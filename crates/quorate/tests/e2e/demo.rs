@@ -2,11 +2,12 @@
 
 use crate::support::node::quorate;
 use crate::support::{Client, TIMEOUT, eventually, http};
-use rustix::process::{Pid, Signal, kill_process};
+use quorate_rig::Signal;
+use quorate_rig::{Process, Start as _};
 use serde_json::{Value as Json, json};
 use std::io::{BufRead, BufReader, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener};
-use std::process::{Child, Stdio};
+use std::process::Stdio;
 use std::time::Duration;
 
 const FRANKFURT: usize = 0;
@@ -14,7 +15,7 @@ const VIRGINIA: usize = 1;
 const TOKYO: usize = 2;
 
 struct Demo {
-    child: Child,
+    child: Process,
     http: SocketAddr,
     ports: Vec<SocketAddr>,
     /// Its working, home and temporary directory.
@@ -31,7 +32,7 @@ impl Demo {
         let mut command = quorate();
         command.args(["demo", "--no-browser"]).args(args).stdout(Stdio::piped());
         command.current_dir(&dir).env("HOME", dir.path()).env("TMPDIR", dir.path());
-        let mut child = command.spawn().expect("it starts");
+        let mut child = command.start().expect("it starts");
         let lines = BufReader::new(child.stdout.take().expect("it is piped")).lines();
         let banner = lines.map_while(Result::ok).take_while(|line| !line.contains("Ctrl-C"));
         let port = |line: String| {
@@ -96,13 +97,6 @@ impl Demo {
     }
 }
 
-impl Drop for Demo {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
-}
-
 /// The node that leads the strong space.
 fn leader(view: &Json) -> Option<&Json> {
     let columns = view["columns"].as_array()?.iter();
@@ -157,7 +151,7 @@ fn the_ports_serve_redis_clients_and_ctrl_c_leaves_nothing() {
         |view: &Json| view["events"].to_string().matches("restarting the check").count() >= 2;
     assert_eq!(demo.until("/api/demo", "both checks restart", both_restarted)["counts"]["lost"], 0);
 
-    kill_process(Pid::from_child(&demo.child), Signal::INT).unwrap();
+    demo.child.signal(Signal::INT).unwrap();
     assert!(demo.child.wait().unwrap().success());
     assert_eq!(std::fs::read_dir(&demo.dir).unwrap().count(), 0);
 }

@@ -1,6 +1,6 @@
 //! Eventual spaces as operators meet them: settings, `quorate space`, `quorate status`, metrics and health.
 
-use crate::support::free_ports;
+use crate::support::free_addresses;
 use crate::support::http::{get, samples};
 use crate::support::members::{Place, joined, run, token, wait_until_healthy};
 use crate::support::node::{quorate, run_to_end};
@@ -163,7 +163,7 @@ fn a_node_without_a_majority_serves_and_reports_its_backlog() {
     for node in &mut nodes {
         node.kill();
     }
-    let http = free_ports(1)[0];
+    let http = free_addresses(1)[0];
     nodes[0].launch.args.extend(["--http".into(), http.to_string()]);
     nodes[0].start_again();
     let mut client = nodes[0].client();

@@ -3,15 +3,15 @@
 
 mod contents;
 mod load;
-mod proxy;
 
 use crate::redis_sync::{catch_up, info};
 use crate::support::members::{Place, joined, run, token};
 use crate::support::{Client, Node, Redis, alone, eventually, free_address, seed};
 use contents::assert_equal;
-use proxy::Proxy;
 use quorate_base::Prng;
+use quorate_rig::Relay;
 use std::net::{SocketAddr, TcpListener};
+use std::time::Duration;
 
 const FAST: [&str; 4] = ["--repl-diskless-sync-delay", "0", "--hz", "100"];
 
@@ -81,14 +81,17 @@ fn an_export_has_all_keys_of_a_cache_above_its_limit() {
 fn follow_random_load(version: &str, node: &Node, rounds: usize) {
     let mut random = Prng::new(seed());
     let redis = Redis::start_version(version, &FAST);
-    let (mut source, mut client, proxy) =
-        (redis.client(), node.client(), Proxy::start(redis.address));
+    let (mut source, mut client, proxy) = (
+        redis.client(),
+        node.client(),
+        Relay::start(redis.address, Duration::ZERO).expect("a port is free"),
+    );
     load::run(&mut source, &mut random, 300);
-    proxy.break_after(random.below(1_000));
+    proxy.break_after(random.below(1_000) as usize);
     ok(&mut client, &replicaof(proxy.address));
     assert_equal(&mut source, &mut client);
     for round in 0..rounds {
-        proxy.break_after(random.below(5_000));
+        proxy.break_after(random.below(5_000) as usize);
         if round == rounds / 2 {
             ok(
                 &mut source,

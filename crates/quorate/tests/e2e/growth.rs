@@ -1,6 +1,6 @@
 //! Membership changes under a checked write load: nodes join a single node, drain and leave.
 
-use crate::support::free_ports;
+use crate::support::free_addresses;
 use crate::support::load::Load;
 use crate::support::members::{Place, Token, run, token, wait_until_empty, wait_until_healthy};
 use crate::support::node::run_to_end;
@@ -144,7 +144,7 @@ fn joining_requires_a_valid_token() {
         with(String::from_utf8(text).expect("digits"))
     };
     let refused = |name: &str, token: &Token, words: &str| {
-        let listen = free_ports(1)[0].to_string();
+        let listen = free_addresses(1)[0].to_string();
         let args = ["--join", &token.address, "--token", &token.token, "--name", name];
         let args = [&args[..], &["--peer-listen", &listen]].concat();
         let exit = run_to_end(free_address(), &place.data("stranger"), &args);
@@ -232,7 +232,7 @@ fn nodes_speak_with_certificates_that_the_operator_brought_and_with_no_others() 
     first.start_again();
     wait_until_healthy(&first);
     // An untrusted certificate is rejected regardless of the token.
-    let listen = free_ports(1)[0].to_string();
+    let listen = free_addresses(1)[0].to_string();
     let with_theirs = args(&files("d", "theirs"));
     let join = ["--join", &token.address, "--token", &token.token, "--peer-listen", &listen];
     let with_theirs: Vec<_> = with_theirs.iter().map(String::as_str).chain(join).collect();

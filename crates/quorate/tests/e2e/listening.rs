@@ -1,6 +1,6 @@
 //! Where a node listens for clients.
 
-use crate::support::free_ports;
+use crate::support::free_addresses;
 use crate::support::members::{Place, token};
 use crate::support::node::quorate;
 use crate::support::{Client, TIMEOUT, eventually};
@@ -46,7 +46,7 @@ fn input_after_quit_does_not_cost_the_replies_before_it() {
 
 #[test]
 fn every_listed_address_serves() {
-    let (place, addresses) = (Place::new(), free_ports(2));
+    let (place, addresses) = (Place::new(), free_addresses(2));
     let list = format!("{},{}", addresses[0], addresses[1]);
     let mut command = quorate();
     command.args(["serve", "--listen", &list, "--data"]).arg(place.data("a"));

@@ -3,10 +3,10 @@
 use crate::support::members::{Place, run, token, wait_until_healthy};
 use crate::support::node::Launch;
 use crate::support::nodes::ask;
-use crate::support::{Node, alone, eventually, free_ports, released};
+use crate::support::{Node, alone, eventually, free_addresses, released};
 
 fn start_released(place: &Place, name: &str, join: &[&str]) -> Node {
-    let ports = free_ports(2);
+    let ports = free_addresses(2);
     let peer_listen = ports[1].to_string();
     let args = ["--workers", "1", "--name", name, "--peer-listen", &peer_listen];
     let launch = Launch::new(&place.data(name), &[&args, join].concat());

@@ -3,6 +3,7 @@
 use crate::support::disk::SmallDisk;
 use crate::support::node::{quorate, run_to_end};
 use crate::support::{Client, Exit, Node, TIMEOUT, eventually, free_address};
+use quorate_rig::{Process, Start as _};
 use rustix::process::{Pid, Signal, kill_process};
 use std::fs::File;
 use std::io::{Read as _, Write as _};
@@ -284,7 +285,7 @@ fn signals_and_shutdown_stop_in_order() {
 }
 
 /// Starts a node by a shell command that ends with what `$0` and its arguments stand for.
-fn start_by_shell(command: &str, data: &Path) -> (std::process::Child, Client) {
+fn start_by_shell(command: &str, data: &Path) -> (Process, Client) {
     let address = free_address();
     let child = Command::new("sh")
         .args(["-c", &format!("{command} exec \"$0\" serve --listen {address} --data \"$1\"")])
@@ -292,7 +293,7 @@ fn start_by_shell(command: &str, data: &Path) -> (std::process::Child, Client) {
         .arg(data)
         .stdout(File::create("/dev/full").expect("it is always there"))
         .stderr(File::create("/dev/full").expect("it is always there"))
-        .spawn()
+        .start()
         .expect("a shell starts");
     let client = eventually("it listens", || Client::connect(address, TIMEOUT).ok());
     (child, client)
@@ -305,7 +306,7 @@ fn a_node_that_nobody_listens_to_stops_in_order() {
     for signal in [Signal::HUP, Signal::TERM] {
         let (mut child, mut client) = start_by_shell("", data.path());
         assert!(client.line("INCR starts").number().is_some());
-        kill_process(Pid::from_child(&child), signal).expect("a child of ours");
+        child.signal(signal).expect("a child of ours");
         let status = eventually("it ends", || child.try_wait().expect("a child of ours"));
         assert!(status.success(), "{signal:?}: {status}");
     }

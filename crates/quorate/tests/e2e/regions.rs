@@ -4,12 +4,13 @@
 //! That needs root and `ip`, as each node has a network of its own. Other tests place the leaders,
 //! voters and readers of strong spaces.
 
-use crate::support::distance::relay;
 use crate::support::http::get;
 use crate::support::members::{Place, run, token, wait_for, wait_until_healthy};
 use crate::support::network::Network;
+use crate::support::network::within;
 use crate::support::node::{Launch, quorate};
 use crate::support::{Node, eventually};
+use quorate_rig::Relay;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::process::Command;
@@ -29,7 +30,7 @@ const ONE_WAY: Duration = Duration::from_millis(40);
 fn both_sides_of_a_partition_accept_writes_and_converge() {
     let network = Network::new();
     let place = Place::new();
-    let nodes = start(&network, &place);
+    let (nodes, _relays) = start(&network, &place);
     let create = ["space", "create", "shop", "--prefix", "shop:", "--consistency", "eventual"];
     let made = run(&nodes[0], &[&create[..], &["--shards", "2"]].concat());
     assert!(made.status.success(), "{made:?}");
@@ -55,7 +56,7 @@ fn both_sides_of_a_partition_accept_writes_and_converge() {
 #[ignore = "needs root and ip"]
 fn a_node_without_a_link_to_the_leaders_is_not_ready() {
     let (network, place) = (Network::new(), Place::new());
-    let nodes = start(&network, &place);
+    let (nodes, _relays) = start(&network, &place);
     wait_until_healthy(&nodes[0]);
     wait_for(&nodes[0], "space alter default --leaders america", "altered");
     wait_for(&nodes[0], "space show default", "leaders by region: america 16");
@@ -139,11 +140,14 @@ fn check_backup(nodes: &[Node], place: &Place) {
 }
 
 /// A node in each region, which the others reach only through its relay.
-fn start(network: &Network, place: &Place) -> Vec<Node> {
+fn start(network: &Network, place: &Place) -> (Vec<Node>, Vec<Relay>) {
     let mut nodes: Vec<Node> = Vec::new();
+    let mut relays = Vec::new();
     for (region, at) in REGIONS.into_iter().zip(network.places()) {
         let inside = SocketAddr::new(at.peer.ip(), at.peer.port() + 1);
-        relay(at.namespace.as_deref().expect("it has a namespace"), at.peer, inside, ONE_WAY);
+        let namespace = at.namespace.as_deref().expect("it has a namespace");
+        let relay = within(namespace, || Relay::start_at(at.peer, inside, ONE_WAY));
+        relays.push(relay.expect("nobody else listens in the namespace"));
         let (listen, advertise) = (inside.to_string(), at.peer.to_string());
         let own = ["--name", region, "--region", region, "--workers", "1"];
         let peers = ["--peer-listen", &listen, "--advertise", &advertise];
@@ -158,7 +162,7 @@ fn start(network: &Network, place: &Place) -> Vec<Node> {
         launch.namespace = at.namespace;
         nodes.push(Node::launch(at.client, launch));
     }
-    nodes
+    (nodes, relays)
 }
 
 /// Runs a part of the script.

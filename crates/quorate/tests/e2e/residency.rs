@@ -4,24 +4,15 @@
 use crate::support::members::{Place, token, wait_until_healthy};
 use crate::support::node::{quorate, run_to_end};
 use crate::support::{Node, alone, eventually, free_address};
+use quorate_rig::{Process, Start as _};
 use std::fs;
-use std::process::{Child, Command};
+use std::process::Command;
 
 /// One node in `us` and one in `eu`. The first has the meta group's only voter.
 struct Regions {
     us: Node,
     eu: Node,
     place: Place,
-}
-
-/// A command in the background, which is killed on drop.
-struct Running(Child);
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
 }
 
 impl Regions {
@@ -72,15 +63,13 @@ impl Regions {
         assert!(!is_done && text.contains(says), "{line}: {text}");
     }
 
-    fn spawn(&self, line: &str, log: &str) -> Running {
+    fn spawn(&self, line: &str, log: &str) -> Process {
         let log = fs::File::create(self.place.data(log)).expect("the file system works");
-        Running(
-            self.command(line)
-                .stdout(log.try_clone().expect("the file system works"))
-                .stderr(log)
-                .spawn()
-                .expect("the binary runs"),
-        )
+        self.command(line)
+            .stdout(log.try_clone().expect("the file system works"))
+            .stderr(log)
+            .start()
+            .expect("the binary runs")
     }
 
     fn await_log(&self, log: &str, says: &str) {
@@ -155,7 +144,7 @@ fn a_new_rule_stops_or_narrows_a_running_backup() {
     eventually("it archives", || it.place.data("b").exists().then_some(()));
     it.confine("eu", "strong");
     it.await_log("plain.log", "--region");
-    assert!(!eventually("it stops", || plain.0.try_wait().unwrap()).success());
+    assert!(!eventually("it stops", || plain.try_wait().unwrap()).success());
     it.await_log("us.log", "starting a new series");
     it.await_log("us.log", "NOT IN THIS BACKUP");
     it.ok("backup create b-us --region us --at @us", "NOT IN THIS BACKUP");

@@ -1,7 +1,7 @@
 //! The shards of the default space on each kind of node, with and without the setting `shards`.
 
 use crate::support::members::{Place, output, token, wait_until_healthy};
-use crate::support::{Node, free_ports};
+use crate::support::{Node, free_addresses};
 
 const AUTO: [&str; 4] = ["--shards", "auto", "--workers", "2"];
 
@@ -65,7 +65,7 @@ fn a_given_count_stays_until_it_is_lowered() {
 #[test]
 fn listed_members_found_a_cluster_of_one_shard() {
     let place = Place::new();
-    let (peer, secret) = (free_ports(1)[0].to_string(), place.data("secret"));
+    let (peer, secret) = (free_addresses(1)[0].to_string(), place.data("secret"));
     std::fs::write(&secret, "0123456789abcdef").expect("a file of ours");
     let secret = secret.display().to_string();
     for (shards, count) in [("auto", 1), ("5", 5)] {

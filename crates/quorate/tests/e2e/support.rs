@@ -9,7 +9,7 @@ pub(crate) mod byzantine;
 pub(crate) mod certificates;
 pub(crate) mod client;
 pub(crate) mod disk;
-pub(crate) mod distance;
+
 pub(crate) mod filled;
 pub(crate) mod http;
 pub(crate) mod journal;
@@ -18,14 +18,14 @@ pub(crate) mod members;
 pub(crate) mod network;
 pub(crate) mod node;
 pub(crate) mod nodes;
-mod ports;
+
 pub(crate) mod redis;
 mod released;
 
 pub(crate) use certificates::certificates;
 pub(crate) use client::{Client, Value};
 pub(crate) use node::{Exit, Node};
-pub(crate) use ports::{free_address, free_ports};
+pub(crate) use quorate_rig::{free_address, free_addresses};
 pub(crate) use redis::Redis;
 pub(crate) use released::released;
 

@@ -2,7 +2,7 @@
 //!
 //! The older release is this build held back with `--level`, or the binary of a released commit.
 
-use crate::support::free_ports;
+use crate::support::free_addresses;
 use crate::support::load::Load;
 use crate::support::members::{Place, token, wait_until_healthy};
 use crate::support::node::{Launch, run_to_end};
@@ -32,7 +32,7 @@ struct Upgraded {
 impl Upgraded {
     /// Starts a node of the older release.
     fn start(place: &Place, name: &str, join: &[&str], release: Option<&Path>) -> Self {
-        let ports = free_ports(2);
+        let ports = free_addresses(2);
         let peer_listen = ports[1].to_string();
         let args = ["--workers", "1", "--name", name, "--peer-listen", &peer_listen];
         let newer = Launch::new(&place.data(name), &[&args, join].concat());

@@ -11,8 +11,13 @@ fn every_kind_of_error_is_still_sent_with_its_words() {
         "cluster",
         "data",
         "node",
+        "node-admin",
         "node-context",
+        "node-control",
+        "node-executor",
         "node-replica",
+        "node-router",
+        "node-session",
         "protocol",
         "server",
     ] {

@@ -39,6 +39,7 @@ struct Policy {
 const POLICIES: &[Policy] = &[
     Policy { name: "base", inner: &[], outer: &["crc", "xxhash-rust"], rules: Rules::Pure },
     Policy { name: "resp", inner: &["base"], outer: &["serde", "smallvec"], rules: Rules::Pure },
+    Policy { name: "rig", inner: &["base"], outer: &["rustix"], rules: Rules::Anything },
     Policy { name: "log", inner: &["base"], outer: &["raft", "slog"], rules: Rules::Pure },
     Policy { name: "placement", inner: &["base"], outer: &[], rules: Rules::Pure },
     Policy {
@@ -108,10 +109,101 @@ const POLICIES: &[Policy] = &[
         rules: Rules::Pure,
     },
     Policy {
-        name: "node",
+        name: "node-executor",
         inner: &[
+            "base",
+            "archive",
+            "resp",
+            "data",
+            "log",
+            "cluster",
+            "protocol",
+            "script",
             "node-context",
             "node-replica",
+        ],
+        outer: &["smallvec"],
+        rules: Rules::Pure,
+    },
+    Policy {
+        name: "node-router",
+        inner: &[
+            "base",
+            "resp",
+            "data",
+            "log",
+            "cluster",
+            "protocol",
+            "node-context",
+            "node-replica",
+            "node-executor",
+        ],
+        outer: &["smallvec"],
+        rules: Rules::Pure,
+    },
+    Policy {
+        name: "node-control",
+        inner: &[
+            "base",
+            "resp",
+            "data",
+            "log",
+            "ledger",
+            "placement",
+            "cluster",
+            "protocol",
+            "node-context",
+            "node-replica",
+            "node-executor",
+            "node-router",
+        ],
+        outer: &[],
+        rules: Rules::Pure,
+    },
+    Policy {
+        name: "node-session",
+        inner: &[
+            "base",
+            "archive",
+            "log",
+            "resp",
+            "data",
+            "cluster",
+            "protocol",
+            "script",
+            "node-context",
+            "node-replica",
+            "node-executor",
+            "node-router",
+            "node-control",
+        ],
+        outer: &["rustc-hash", "smallvec"],
+        rules: Rules::Pure,
+    },
+    Policy {
+        name: "node-admin",
+        inner: &[
+            "base",
+            "resp",
+            "data",
+            "ledger",
+            "log",
+            "cluster",
+            "protocol",
+            "script",
+            "node-context",
+            "node-replica",
+            "node-executor",
+            "node-router",
+            "node-control",
+            "node-session",
+        ],
+        outer: &["serde"],
+        rules: Rules::Pure,
+    },
+    Policy {
+        name: "node",
+        inner: &[
             "base",
             "archive",
             "resp",
@@ -121,9 +213,16 @@ const POLICIES: &[Policy] = &[
             "placement",
             "cluster",
             "protocol",
+            "node-context",
+            "node-replica",
+            "node-executor",
+            "node-router",
+            "node-control",
+            "node-session",
+            "node-admin",
             "script",
         ],
-        outer: &["rustc-hash", "serde", "smallvec"],
+        outer: &[],
         rules: Rules::Pure,
     },
     Policy {
@@ -135,7 +234,17 @@ const POLICIES: &[Policy] = &[
     // Between the node and its files, which do not know each other.
     Policy {
         name: "drivers",
-        inner: &["base", "resp", "log", "data", "cluster", "node", "storage", "byzantine"],
+        inner: &[
+            "base",
+            "protocol",
+            "resp",
+            "log",
+            "data",
+            "cluster",
+            "node",
+            "storage",
+            "byzantine",
+        ],
         outer: &["thiserror"],
         rules: Rules::Pure,
     },
@@ -145,6 +254,7 @@ const POLICIES: &[Policy] = &[
         name: "sim",
         inner: &[
             "base",
+            "ledger",
             "resp",
             "log",
             "data",
@@ -217,6 +327,7 @@ const POLICIES: &[Policy] = &[
         name: "server",
         inner: &[
             "base",
+            "ledger",
             "resp",
             "connection",
             "data",
@@ -293,7 +404,7 @@ const POLICIES: &[Policy] = &[
     // of keys and the protocol.
     Policy {
         name: "xtask",
-        inner: &["base", "resp", "connection"],
+        inner: &["base", "rig", "resp", "connection"],
         outer: &["bytes", "clap", "h2", "http", "serde_json", "tokio"],
         rules: Rules::Anything,
     },
@@ -388,7 +499,8 @@ fn nothing_below_the_edge_touches_the_outside() {
 #[test]
 fn the_node_matches_on_the_kind_of_a_shard() {
     let sources = |name: &str| measure::sources(&crates_dir().join(name).join("src"));
-    for (path, tokens) in ["node", "node-context", "node-replica"].into_iter().flat_map(sources) {
+    let layers = POLICIES.iter().map(|it| it.name).filter(|name| name.starts_with("node"));
+    for (path, tokens) in layers.flat_map(sources) {
         let may_test = path.contains("eventual") || path.starts_with("cluster");
         assert!(
             may_test || !measure::tests_for_eventual(&tokens),

@@ -2,9 +2,9 @@
 //!
 //! The repository is on the node's own disk, the worst case for contention.
 
+use quorate_rig::Process;
 use std::fs;
 use std::path::Path;
-use std::process::Child;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -115,7 +115,7 @@ fn median(values: &[f64]) -> f64 {
 }
 
 /// Samples the load until `background` exits, or [`SLICES`] times if there is no such process.
-fn slices(driver: &mut Driver, mut background: Option<&mut Child>) -> Outcome<Vec<Driven>> {
+fn slices(driver: &mut Driver, mut background: Option<&mut Process>) -> Outcome<Vec<Driven>> {
     let mut slices = Vec::new();
     loop {
         let slice = driver.run(Action::Put, WRITTEN_KEYS, SLICE)?;
@@ -135,7 +135,7 @@ fn slices(driver: &mut Driver, mut background: Option<&mut Child>) -> Outcome<Ve
 }
 
 /// Starts `quorate backup VERB` or `quorate restore`.
-fn run(program: &Path, port: u16, words: &[&str], home: &Path) -> Outcome<Child> {
+fn run(program: &Path, port: u16, words: &[&str], home: &Path) -> Outcome<Process> {
     let path = |name: &str| home.join(name).display().to_string();
     let mut words: Vec<String> = words.iter().map(|&word| word.to_owned()).collect();
     let more = match &*words[0] {
@@ -146,7 +146,7 @@ fn run(program: &Path, port: u16, words: &[&str], home: &Path) -> Outcome<Child>
     launch(program, None, &words, home)
 }
 
-fn succeed(mut child: Child, home: &Path) -> Outcome<()> {
+fn succeed(mut child: Process, home: &Path) -> Outcome<()> {
     match child.wait() {
         Ok(status) if status.success() => Ok(()),
         Ok(status) => Err(format!("quorate exited: {status}{}", log_tail(home))),

@@ -11,12 +11,13 @@ use super::drive::{Action, Driver};
 use super::families::Plan;
 use super::growth::{Nodes, Shards};
 use super::machine::CpuTime;
-use super::relay::Relay;
 use super::report::{Cell, Competitor, Metric, Section, grouped};
+use super::servers::relay_to;
 use super::servers::{Guarantee, Program, Server, System};
 use super::session::Protocol;
 use super::stats::{Better, order, summary};
 use crate::Outcome;
+use quorate_rig::Relay;
 
 /// The one-way delay between regions.
 const DELAY: Duration = Duration::from_millis(40);
@@ -142,12 +143,12 @@ impl<'a> Setup<'a> {
         if replicas == 0 {
             return Ok(Self::Servers(servers, None));
         }
-        let relay = Relay::start(servers[0].port, DELAY)?;
+        let relay = relay_to(servers[0].port, DELAY)?;
         // Match Quorate's backlog, and start a full sync without delay.
         ask(servers[0].port, &["CONFIG", "SET", "repl-backlog-size", "256mb"])?;
         ask(servers[0].port, &["CONFIG", "SET", "repl-diskless-sync-delay", "0"])?;
         for replica in &servers[1..] {
-            ask(replica.port, &["REPLICAOF", "127.0.0.1", &relay.port.to_string()])?;
+            ask(replica.port, &["REPLICAOF", "127.0.0.1", &relay.address.port().to_string()])?;
             wait_until("timed out waiting for a replica to connect", || {
                 let Value::Bulk(info) = ask(replica.port, &["INFO"])? else { return Ok(false) };
                 Ok(info_field(&String::from_utf8_lossy(&info), "master_link_status") == Some("up"))

@@ -8,9 +8,10 @@
 //! A step ends when no replica has been added or removed for [`REST`]; its duration runs to the
 //! last such change. The clients and the write gaps are those of `failover`.
 
+use super::servers::relay_to;
+use quorate_rig::Process;
 use std::fs;
 use std::path::PathBuf;
-use std::process::Child;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -19,12 +20,12 @@ use quorate_resp::Value;
 use super::client::{Client, load_large};
 use super::failover::{Load, RANGES, read_back};
 use super::families::Plan;
-use super::relay::Relay;
 use super::report::{Cell, Competitor, Metric, Section, grouped};
 use super::servers::{Program, free_ports, launch, launch_sharded, log_tail};
 use super::session::Protocol;
 use super::stats::Better;
 use crate::Outcome;
+use quorate_rig::Relay;
 
 /// The default number of 1 KiB values on the first node.
 pub(super) const VALUES: u64 = 500_000;
@@ -136,7 +137,7 @@ pub(super) enum Shards {
 
 struct Node {
     port: u16,
-    child: Child,
+    child: Process,
 }
 
 impl<'a> Nodes<'a> {
@@ -254,7 +255,7 @@ impl<'a> Nodes<'a> {
     }
 
     fn add(&mut self, more: &[&str]) -> Outcome<()> {
-        let [port, peer_port] = free_ports(2)?[..] else { unreachable!("two were asked for") };
+        let [port, peer_port] = free_ports(2)[..] else { unreachable!("two were asked for") };
         let name = format!("node-{}", self.nodes.len() + 1);
         let home = self.directory.join(&name);
         fs::create_dir_all(&home).map_err(|e| format!("cannot create {}: {e}", home.display()))?;
@@ -265,8 +266,8 @@ impl<'a> Nodes<'a> {
         let mut words: Vec<String> =
             words.iter().chain(more).map(|word| (*word).to_owned()).collect();
         if let Some(delay) = self.delay {
-            let relay = Relay::start(peer_port, delay)?;
-            words.extend(["--advertise".into(), format!("127.0.0.1:{}", relay.port)]);
+            let relay = relay_to(peer_port, delay)?;
+            words.extend(["--advertise".into(), format!("127.0.0.1:{}", relay.address.port())]);
             self.relays.push(relay);
         }
         if let Some(workers) = self.program.workers {
@@ -316,8 +317,7 @@ impl<'a> Nodes<'a> {
 impl Drop for Nodes<'_> {
     fn drop(&mut self) {
         for node in &mut self.nodes {
-            let _ = node.child.kill();
-            let _ = node.child.wait();
+            let _ = node.child.crash();
         }
         let _ = fs::remove_dir_all(&self.directory);
     }

@@ -31,7 +31,6 @@ mod machine;
 pub(crate) mod nodes;
 mod placement;
 mod regions;
-mod relay;
 mod report;
 mod scale;
 pub(crate) mod servers;
@@ -62,7 +61,7 @@ const QUICK_DIVIDE: u64 = 50;
 pub(crate) const LONG_ABOUT: &str = "\
 Benchmarks Quorate against Redis 7, Valkey 9, Kvrocks and etcd on this machine.
 
-Starts the servers (ports from 21000, data below --dir), runs them in alternating rounds and \
+Starts the servers (on free loopback ports, data below --dir), runs them in alternating rounds and \
 prints medians with their range. Ratios are taken within a round and exceed 1 when Quorate is \
 better. Progress goes to stderr and the Markdown report to stdout. A full run takes over an \
 hour; keep the machine otherwise idle.";

@@ -3,9 +3,9 @@
 //! Each node has two ports, a directory and a log. Dropping a cluster kills its processes by id and
 //! removes its directory.
 
+use quorate_rig::Process;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Child;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -84,7 +84,7 @@ pub(crate) struct Cluster<'a> {
 struct Node {
     client_port: u16,
     peer_port: u16,
-    child: Option<Child>,
+    child: Option<Process>,
 }
 
 impl<'a> Cluster<'a> {
@@ -95,7 +95,7 @@ impl<'a> Cluster<'a> {
         run_directory: &Path,
         settings: Option<&str>,
     ) -> Outcome<Self> {
-        let ports = free_ports(2 * NODES)?;
+        let ports = free_ports(2 * NODES);
         let directory = run_directory.join(format!("cluster-{}", ports[0]));
         fs::create_dir_all(&directory)
             .map_err(|e| format!("cannot create {}: {e}", directory.display()))?;
@@ -119,7 +119,7 @@ impl<'a> Cluster<'a> {
 
     /// The process ids of the nodes that run.
     pub(crate) fn pids(&self) -> Vec<u32> {
-        self.nodes.iter().filter_map(|node| node.child.as_ref()).map(Child::id).collect()
+        self.nodes.iter().filter_map(|node| node.child.as_ref()).map(|it| it.id()).collect()
     }
 
     /// Ends a node as a crash would (SIGKILL).
@@ -332,8 +332,7 @@ impl Drop for Cluster<'_> {
     fn drop(&mut self) {
         for child in self.nodes.iter_mut().filter_map(|node| node.child.as_mut()) {
             // The process may already be gone.
-            let _ = child.kill();
-            let _ = child.wait();
+            let _ = child.crash();
         }
         // What cannot be removed now is removed at the next start.
         let _ = fs::remove_dir_all(&self.directory);

@@ -88,7 +88,7 @@ pub(crate) fn regions(plan: &Plan<'_>) -> Outcome<Section> {
 fn run_concurrently(plan: &Plan<'_>, scenarios: &[Scenario], section: &mut Section) -> Outcome<()> {
     let products = Product::all(plan.programs);
     let nodes: usize = scenarios.iter().map(|scenario| scenario.nodes).sum();
-    let mut free = free_ports(2 * nodes * products.len())?.into_iter();
+    let mut free = free_ports(2 * nodes * products.len()).into_iter();
     let names: Vec<_> = scenarios.iter().map(|scenario| scenario.name).collect();
     plan.progress("regions", &format!("starting: {}", names.join(", ")));
     thread::scope(|scope| {

@@ -1,13 +1,14 @@
 //! Starting and stopping the systems under test.
 //!
-//! Every server gets a free port from 21000 up, and a directory with a log file below the run's
+//! Every server gets a free port, and a directory with a log file below the run's
 //! directory. Dropping a server kills its process by id and removes its directory.
 
+use quorate_rig::{Process, Relay, Signal, Start as _, free_address, free_addresses};
 use std::ffi::OsStr;
 use std::fs::{self, File};
-use std::net::{Ipv4Addr, TcpListener};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -18,8 +19,6 @@ use super::failover::RANGES;
 use super::machine::{find_program, first_line};
 use crate::Outcome;
 
-const PORT_FIRST: u16 = 21_000;
-const PORT_LAST: u16 = 21_999;
 /// Longest wait until a server with an empty directory answers PING.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 /// Longest wait for a clean stop, which may include writing a snapshot.
@@ -360,7 +359,7 @@ fn jemalloc() -> Option<PathBuf> {
 /// A running server.
 pub(crate) struct Server {
     pub(crate) port: u16,
-    child: Child,
+    child: Process,
     directory: PathBuf,
 }
 
@@ -381,7 +380,7 @@ impl Server {
     /// Starts the system on an empty directory below `run_directory` and waits until it answers
     /// PING.
     pub(crate) fn start(system: &System<'_>, run_directory: &Path) -> Outcome<Self> {
-        let port = free_port()?;
+        let port = free_address().port();
         let directory = run_directory.join(format!("server-{port}"));
         fs::create_dir_all(&directory)
             .map_err(|e| format!("cannot create {}: {e}", directory.display()))?;
@@ -431,24 +430,18 @@ impl Server {
 
     /// Ends the process as a crash would (SIGKILL) and keeps its data.
     pub(crate) fn kill(mut self) -> Outcome<StoppedServer> {
-        self.child.kill().map_err(|e| format!("cannot kill the server: {e}"))?;
-        self.child.wait().map_err(|e| format!("cannot wait for the server: {e}"))?;
+        self.child.crash().map_err(|e| format!("cannot kill the server: {e}"))?;
         Ok(self.remains())
     }
 
     /// Asks the process to stop (SIGTERM), waits until it has, and keeps its data.
     pub(crate) fn terminate(mut self) -> Outcome<StoppedServer> {
-        let pid = self.pid().to_string();
-        let asked = Command::new("kill").args(["-TERM", &pid]).status();
-        asked.map_err(|e| format!("cannot run kill: {e}"))?;
-        let deadline = Instant::now() + STOP_TIMEOUT;
-        while self.check_alive().is_ok() {
-            if Instant::now() > deadline {
-                return Err(format!("the server ignores SIGTERM{}", self.log_tail()));
-            }
-            thread::sleep(Duration::from_millis(2));
+        let ended =
+            self.child.signal(Signal::TERM).and_then(|()| self.child.wait_for(STOP_TIMEOUT));
+        match ended.map_err(|e| format!("cannot stop the server: {e}"))? {
+            Some(_) => Ok(self.remains()),
+            None => Err(format!("the server ignores SIGTERM{}", self.log_tail())),
         }
-        Ok(self.remains())
     }
 
     /// Takes the directory. The empty path keeps `drop` from removing it.
@@ -464,8 +457,7 @@ impl Server {
 impl Drop for Server {
     fn drop(&mut self) {
         // The process may already be gone; what cannot be removed is removed at the next start.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
+        let _ = self.child.crash();
         if !self.directory.as_os_str().is_empty() {
             let _ = fs::remove_dir_all(&self.directory);
         }
@@ -497,7 +489,7 @@ pub(crate) fn launch(
     preload: Option<&Path>,
     arguments: &[String],
     directory: &Path,
-) -> Outcome<Child> {
+) -> Outcome<Process> {
     let preload = preload.map(|library| ("LD_PRELOAD", library.as_os_str()));
     launch_with(path, preload.as_slice(), arguments, directory)
 }
@@ -508,7 +500,7 @@ pub(crate) fn launch_sharded(
     path: &Path,
     arguments: &[String],
     directory: &Path,
-) -> Outcome<Child> {
+) -> Outcome<Process> {
     let shards = RANGES.to_string();
     launch_with(path, &[(SHARDS, shards.as_ref())], arguments, directory)
 }
@@ -519,7 +511,7 @@ pub(crate) fn launch_with(
     variables: &[(&str, &OsStr)],
     arguments: &[String],
     directory: &Path,
-) -> Outcome<Child> {
+) -> Outcome<Process> {
     let log = File::options()
         .create(true)
         .append(true)
@@ -537,7 +529,7 @@ pub(crate) fn launch_with(
     // The report states the number of shards, so the caller's shell must not change it.
     command.env_remove(SHARDS).envs(variables.iter().copied());
     command.args(arguments).stdin(Stdio::null()).stdout(log).stderr(errors);
-    command.spawn().map_err(|e| format!("cannot start {}: {e}", path.display()))
+    command.start().map_err(|e| format!("cannot start {}: {e}", path.display()))
 }
 
 /// Returns the last lines of a [`launch`]ed program's log, as a suffix for an error message.
@@ -548,18 +540,15 @@ pub(crate) fn log_tail(directory: &Path) -> String {
     if tail.is_empty() { String::new() } else { format!("; its log ends:\n{}", tail.join("\n")) }
 }
 
-fn free_port() -> Outcome<u16> {
-    Ok(free_ports(1)?[0])
+/// Returns `count` distinct ports that are currently free.
+pub(crate) fn free_ports(count: usize) -> Vec<u16> {
+    free_addresses(count).iter().map(SocketAddr::port).collect()
 }
 
-/// Returns `count` distinct ports that are currently free.
-pub(crate) fn free_ports(count: usize) -> Outcome<Vec<u16>> {
-    let free = |port: &u16| TcpListener::bind((Ipv4Addr::LOCALHOST, *port)).is_ok();
-    let ports: Vec<u16> = (PORT_FIRST..=PORT_LAST).filter(free).take(count).collect();
-    if ports.len() < count {
-        return Err(format!("fewer than {count} free ports from {PORT_FIRST} to {PORT_LAST}"));
-    }
-    Ok(ports)
+/// Starts a relay to a server of this machine.
+pub(crate) fn relay_to(port: u16, delay: Duration) -> Outcome<Relay> {
+    let relay = Relay::start((Ipv4Addr::LOCALHOST, port).into(), delay);
+    relay.map_err(|error| format!("cannot start a relay: {error}"))
 }
 
 #[cfg(test)]

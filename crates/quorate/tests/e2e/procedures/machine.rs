@@ -11,15 +11,16 @@
 //! | `redis-cli …` | fails if the reply is an error |
 //! | `HOST`, `NAME` and the like | what the test fills in, as a reader does |
 
-use crate::support::free_ports;
+use crate::support::free_addresses;
 use crate::support::node::{answers, quorate, without_settings};
 use crate::support::{TIMEOUT, eventually};
+use quorate_rig::{Process, Start as _};
 use rustix::process::{Pid, Signal, kill_process};
 use std::fs::{self, File, Permissions};
 use std::net::SocketAddr;
 use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::Duration;
 use tempfile::TempDir;
 
@@ -55,7 +56,7 @@ pub(crate) struct Machine {
 
 /// A node that was started on a machine.
 struct Node {
-    child: Child,
+    child: Process,
     address: SocketAddr,
     output: PathBuf,
 }
@@ -63,7 +64,7 @@ struct Node {
 impl Machine {
     pub(crate) fn new(name: &str) -> Self {
         let folder = TempDir::new().expect("a temporary directory");
-        let ports = free_ports(PORTS.len());
+        let ports = free_addresses(PORTS.len());
         let (name, unit, nodes) = (name.to_owned(), String::new(), Vec::new());
         let machine = Self { name, folder, ports, nodes, unit };
         for directory in DIRECTORIES {
@@ -201,7 +202,7 @@ impl Machine {
         if !self.name.is_empty() {
             command.env("QUORATE_NAME", &self.name);
         }
-        let child = command.spawn().expect("sh runs");
+        let child = command.start().expect("sh runs");
         self.nodes.push(Node { child, address, output });
         let node = self.nodes.last_mut().expect("it was just added");
         eventually("the node answers", || {
@@ -233,7 +234,7 @@ impl Machine {
         self.nodes.iter_mut().rfind(|node| node.address == address)
     }
 
-    fn child(&mut self, port: u16) -> &mut Child {
+    fn child(&mut self, port: u16) -> &mut Process {
         &mut self.node(port).expect("a node was started there").child
     }
 
@@ -276,8 +277,7 @@ fn said(output: &Path) -> String {
 impl Drop for Machine {
     fn drop(&mut self) {
         for node in &mut self.nodes {
-            let _ = node.child.kill();
-            let _ = node.child.wait();
+            let _ = node.child.crash();
             if std::thread::panicking() {
                 eprintln!("--- node {} at {} ---\n{}", self.name, node.address, said(&node.output));
             }

@@ -1,6 +1,6 @@
 //! Nodes that join a cluster, as processes.
 
-use super::free_ports;
+use super::free_addresses;
 use crate::support::node::quorate;
 use crate::support::{Node, TIMEOUT};
 use std::path::PathBuf;
@@ -22,7 +22,7 @@ impl Place {
 
     /// Starts a node with a free peer port.
     pub(crate) fn start(&self, name: &str, args: &[&str]) -> Node {
-        let peer_listen = free_ports(1)[0].to_string();
+        let peer_listen = free_addresses(1)[0].to_string();
         let own = ["--name", name, "--peer-listen", &peer_listen];
         Node::start(&self.data(name), &[&own, args].concat())
     }

@@ -1,11 +1,12 @@
 //! A Quorate process.
 
 use super::{Client, TIMEOUT, eventually, free_address};
+use quorate_rig::{Process, Start as _};
 use rustix::process::{Pid, Signal, kill_process};
 use std::fs::File;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus};
+use std::process::{Command, ExitStatus};
 use tempfile::TempDir;
 
 const QUORATE: &str = env!("CARGO_BIN_EXE_quorate");
@@ -15,7 +16,7 @@ const START_ATTEMPTS_MAX: usize = 10;
 
 /// A running node; it is killed when this is dropped.
 pub(crate) struct Node {
-    child: Child,
+    child: Process,
     pub(crate) address: SocketAddr,
     /// How it was started, and is started again.
     pub(crate) launch: Launch,
@@ -93,7 +94,7 @@ impl Launch {
         }
     }
 
-    fn spawn(&self, address: SocketAddr, output: &Path) -> Child {
+    fn spawn(&self, address: SocketAddr, output: &Path) -> Process {
         let file = |name| {
             let path = output.join(name);
             File::options().create(true).append(true).open(path).expect("a file of ours")
@@ -109,7 +110,7 @@ impl Launch {
             .stdin(std::process::Stdio::null())
             .stdout(file("stdout"))
             .stderr(file("stderr"))
-            .spawn()
+            .start()
             .expect("the binary starts")
     }
 }
@@ -122,22 +123,12 @@ fn said(output: &Path, name: &str) -> String {
 /// Runs a node that is expected to end by itself.
 pub(crate) fn run_to_end(address: SocketAddr, data: &Path, args: &[&str]) -> Exit {
     let output = TempDir::new().expect("a temporary directory");
-    let mut child = Reaper(Launch::new(data, args).spawn(address, output.path()));
+    let mut child = Launch::new(data, args).spawn(address, output.path());
     let status = eventually("the node ends by itself", || {
-        child.0.try_wait().expect("a child of ours can be waited for")
+        child.try_wait().expect("a child of ours can be waited for")
     });
     let (stdout, stderr) = (said(output.path(), "stdout"), said(output.path(), "stderr"));
     Exit { status, stdout, stderr }
-}
-
-/// Kills the child on drop.
-struct Reaper(Child);
-
-impl Drop for Reaper {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
 }
 
 impl Node {
@@ -239,8 +230,7 @@ impl Node {
 
 impl Drop for Node {
     fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
+        let _ = self.child.crash();
         if std::thread::panicking() {
             eprintln!("--- the node's log ---\n{}", self.stderr());
         }

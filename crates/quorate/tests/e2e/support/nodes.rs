@@ -3,13 +3,14 @@
 use super::network::Network;
 use crate::support::client::{Client, Value};
 use crate::support::node::{self, Exit};
-use crate::support::{TIMEOUT, eventually, free_ports};
-use rustix::process::{Pid, Signal, kill_process};
+use crate::support::{TIMEOUT, eventually, free_addresses};
+use quorate_rig::Signal;
+use quorate_rig::{Process, Start as _};
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Stdio};
+use std::process::Stdio;
 use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
@@ -36,13 +37,13 @@ pub(crate) struct Cluster {
 
 struct Member {
     place: Place,
-    child: Option<Child>,
+    child: Option<Process>,
 }
 
 impl Cluster {
     /// Starts a cluster on this machine and waits until it serves.
     pub(crate) fn start(args: &[&str]) -> Self {
-        let ports = free_ports(2 * NODES);
+        let ports = free_addresses(2 * NODES);
         let place =
             |ports: &[SocketAddr]| Place { client: ports[0], peer: ports[1], namespace: None };
         Self::start_at(ports.chunks(2).map(place).collect(), args)
@@ -182,7 +183,7 @@ impl Cluster {
     /// Sends a signal to a node.
     pub(crate) fn signal(&self, at: usize, signal: Signal) {
         let child = self.nodes[at].child.as_ref().expect("the node runs");
-        kill_process(Pid::from_child(child), signal).expect("a child can be signalled");
+        child.signal(signal).expect("a child can be signalled");
     }
 
     fn spawn(&mut self, at: usize, args: &[&str]) {
@@ -203,7 +204,7 @@ impl Cluster {
             .stdin(Stdio::null())
             .stdout(output())
             .stderr(output())
-            .spawn()
+            .start()
             .expect("the binary starts");
         self.nodes[at].child = Some(child);
     }
@@ -223,8 +224,7 @@ impl Cluster {
 impl Drop for Cluster {
     fn drop(&mut self) {
         for child in self.nodes.iter_mut().filter_map(|node| node.child.as_mut()) {
-            let _ = child.kill();
-            let _ = child.wait();
+            let _ = child.crash();
         }
         if std::thread::panicking() {
             for at in 0..NODES {

@@ -1,9 +1,10 @@
 //! A Redis process, the oracle for replies.
 
 use super::{Client, TIMEOUT, eventually, free_address};
+use quorate_rig::{Process, Start as _};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use tempfile::TempDir;
 
 /// A free port may be taken by another process before Redis has it.
@@ -11,7 +12,7 @@ const START_ATTEMPTS_MAX: usize = 10;
 
 /// A running Redis; it is killed when this is dropped.
 pub(crate) struct Redis {
-    child: Child,
+    child: Process,
     pub(crate) address: SocketAddr,
     _dir: TempDir,
 }
@@ -63,7 +64,7 @@ impl Redis {
                 .stdin(Stdio::null())
                 .stdout(Stdio::null())
                 .stderr(Stdio::null())
-                .spawn()
+                .start()
                 .unwrap_or_else(|error| panic!("this test needs {}: {error}", binary.display()));
             let mut redis = Self { child, address, _dir: dir };
             let ready = eventually("Redis answers PING", || {
@@ -83,13 +84,6 @@ impl Redis {
     /// A new connection.
     pub(crate) fn client(&self) -> Client {
         Client::connect(self.address, TIMEOUT).expect("Redis accepts connections")
-    }
-}
-
-impl Drop for Redis {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }
 

@@ -4,9 +4,9 @@
 //! jobs. Each job enqueues its successor and appends a byte to the file `BENCH_DONE`. Errors are
 //! appended to the file `BENCH_ERRORS`. Processes that the program forks end with it.
 
+use quorate_rig::Process;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
-use std::process::Child;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -87,7 +87,7 @@ impl Queue {
 pub(super) struct Workers {
     directory: PathBuf,
     /// Each with its own directory.
-    children: Vec<(Child, PathBuf)>,
+    children: Vec<(Process, PathBuf)>,
 }
 
 impl Workers {
@@ -144,7 +144,7 @@ impl Workers {
 
     /// Returns the jobs that each worker has finished. Fails if one has exited.
     fn done(&mut self) -> Outcome<Vec<u64>> {
-        let done = |(child, home): &mut (Child, PathBuf)| {
+        let done = |(child, home): &mut (Process, PathBuf)| {
             if let Some(status) = child.try_wait().map_err(|e| e.to_string())? {
                 let errors = fs::read_to_string(home.join(ERRORS)).unwrap_or_default();
                 let last = errors.lines().last().unwrap_or_default();
@@ -161,8 +161,7 @@ impl Drop for Workers {
     fn drop(&mut self) {
         for (child, _) in &mut self.children {
             // The process may already be gone.
-            let _ = child.kill();
-            let _ = child.wait();
+            let _ = child.crash();
         }
         let _ = fs::remove_dir_all(&self.directory);
     }

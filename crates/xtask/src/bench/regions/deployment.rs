@@ -1,8 +1,8 @@
 //! The processes of a Quorate or etcd cluster across regions.
 
+use quorate_rig::Process;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Child;
 use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -11,8 +11,8 @@ use super::admin::{self, ask};
 use super::network::{EU, Network, REGIONS, RoundTrips};
 use crate::Outcome;
 use crate::bench::nodes::Product;
-use crate::bench::relay::Relay;
 use crate::bench::servers::{Program, launch_sharded, log_tail};
+use quorate_rig::Relay;
 
 /// The longest wait for a node or a placement. At the bound: the scenario fails.
 const READY_TIMEOUT: Duration = Duration::from_secs(120);
@@ -33,7 +33,7 @@ struct Node {
     peer_port: u16,
     relay: Relay,
     home: PathBuf,
-    child: Option<Child>,
+    child: Option<Process>,
 }
 
 impl<'a> Deployment<'a> {
@@ -77,8 +77,7 @@ impl<'a> Deployment<'a> {
     pub(super) fn kill(&mut self, at: usize) {
         if let Some(mut child) = self.nodes[at].child.take() {
             // The process may already be gone.
-            let _ = child.kill();
-            let _ = child.wait();
+            let _ = child.crash();
         }
     }
 
@@ -118,7 +117,7 @@ impl<'a> Deployment<'a> {
         let deadline = Instant::now() + READY_TIMEOUT;
         loop {
             for node in &mut self.nodes {
-                if let Some(Ok(Some(status))) = node.child.as_mut().map(Child::try_wait) {
+                if let Some(Ok(Some(status))) = node.child.as_mut().map(|it| it.try_wait()) {
                     return Err(format!("a node exited: {status}{}", log_tail(&node.home)));
                 }
             }
@@ -150,17 +149,18 @@ impl<'a> Deployment<'a> {
             "serve --name n{at} --region {} --listen 127.0.0.1:{port} --peer-listen \
              127.0.0.1:{peer_port} --advertise 127.0.0.1:{} --memory 256mb --workers {}",
             REGIONS[*region],
-            relay.port,
+            relay.address.port(),
             program.workers.unwrap_or(1)
         )
     }
 
     fn etcd_line(&self, at: usize) -> String {
         let url = |port: u16| format!("http://127.0.0.1:{port}");
-        let member = |(at, node): (usize, &Node)| format!("n{at}={}", url(node.relay.port));
+        let member =
+            |(at, node): (usize, &Node)| format!("n{at}={}", url(node.relay.address.port()));
         let members: Vec<_> = self.nodes.iter().enumerate().map(member).collect();
         let node = &self.nodes[at];
-        let [client, peer, relay] = [node.port, node.peer_port, node.relay.port].map(url);
+        let [client, peer, relay] = [node.port, node.peer_port, node.relay.address.port()].map(url);
         let round_trip = self.network.longest_round_trip();
         format!(
             "--name n{at} --listen-client-urls {client} --advertise-client-urls {client} \

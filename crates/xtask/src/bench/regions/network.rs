@@ -5,13 +5,13 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::net::TcpStream;
+use std::net::{Ipv4Addr, TcpStream};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use crate::Outcome;
-use crate::bench::relay::{Relay, Route};
+use quorate_rig::{Relay, Route};
 
 pub(super) const REGIONS: [&str; 3] = ["eu", "us", "ap"];
 pub(super) const EU: usize = 0;
@@ -40,7 +40,8 @@ impl Network {
     /// Starts the relay of a node in `region`.
     pub(super) fn relay(self: &Arc<Self>, region: usize, peer_port: u16) -> Outcome<Relay> {
         let network = Arc::clone(self);
-        Relay::start_routed(peer_port, move |stream| {
+        let [at, to] = [0, peer_port].map(|port| (Ipv4Addr::LOCALHOST, port).into());
+        Relay::start_routed(at, to, move |stream| {
             let accepted = Instant::now();
             let origin = (0..LOOKUP_TRIES).find_map(|_| network.origin(stream))?;
             let route = network.route(origin, region);
@@ -48,6 +49,7 @@ impl Network {
             thread::sleep(route.round_trip.saturating_sub(accepted.elapsed()));
             Some(route)
         })
+        .map_err(|error| format!("cannot start a relay: {error}"))
     }
 
     pub(super) fn register(&self, pid: u32, region: usize) {

@@ -1,4 +1,4 @@
-//! Loopback ports for the servers that tests start.
+//! Loopback ports for the servers that tests and benchmarks start.
 
 use std::hash::{BuildHasher as _, RandomState};
 use std::net::{SocketAddr, TcpListener};
@@ -16,7 +16,7 @@ static NEXT: LazyLock<AtomicU64> =
     LazyLock::new(|| AtomicU64::new(RandomState::new().hash_one(0) % (PORTS.end - PORTS.start)));
 
 /// A loopback address that nothing listened on a moment ago.
-pub(crate) fn free_address() -> SocketAddr {
+pub fn free_address() -> SocketAddr {
     let bind = |_| {
         let offset = NEXT.fetch_add(1, Ordering::Relaxed) % (PORTS.end - PORTS.start);
         TcpListener::bind(("127.0.0.1", (PORTS.start + offset) as u16)).ok()
@@ -26,6 +26,6 @@ pub(crate) fn free_address() -> SocketAddr {
 }
 
 /// `count` different addresses from [`free_address`].
-pub(crate) fn free_ports(count: usize) -> Vec<SocketAddr> {
+pub fn free_addresses(count: usize) -> Vec<SocketAddr> {
     (0..count).map(|_| free_address()).collect()
 }
