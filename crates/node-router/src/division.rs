@@ -1,4 +1,4 @@
-//! Routes a client's command to the home workers of its shards in a cluster.
+//! Divides a command or transaction over several shards into one part for each.
 //!
 //! A command or transaction whose keys share a shard executes there. Any other is divided among its
 //! shards or, if indivisible, executes on a read set.

@@ -283,17 +283,7 @@ pub fn send_parts(worker: &mut Stack<impl RouterHost>, mut whole: FanOutCommand)
         let is_own = |slot| share.iter().any(|(first, last)| (*first..=*last).contains(&slot));
         shards.retain(|shard| map.slots(*shard).is_some_and(|(first, _)| is_own(first)));
         if shards.is_empty() {
-            return end_round(
-                worker,
-                Gather {
-                    whole,
-                    parts: BTreeMap::new(),
-                    missing: 0,
-                    must_restart: false,
-                    request: None,
-                    continued: BTreeMap::new(),
-                },
-            );
+            return end_round(worker, Gather::new(whole));
         }
     }
     if whole.phase == Phase::Probe {
@@ -314,18 +304,9 @@ pub fn send_parts(worker: &mut Stack<impl RouterHost>, mut whole: FanOutCommand)
     let gathers = &mut worker.router.gathers;
     gathers.last += 1;
     let (gather, proto) = (gathers.last, whole.proto);
-    let (parts, missing, must_restart) = (BTreeMap::new(), shards.len(), false);
-    gathers.running.insert(
-        gather,
-        Gather {
-            whole,
-            parts,
-            missing,
-            must_restart,
-            request: Some(body.clone()),
-            continued: continued.clone(),
-        },
-    );
+    let (missing, request) = (shards.len(), Some(body.clone()));
+    let running = Gather { missing, request, continued: continued.clone(), ..Gather::new(whole) };
+    gathers.running.insert(gather, running);
     for shard in shards {
         let origin = Origin::Gather { worker: worker.cx.id, gather, shard };
         request_from_shard(
@@ -529,5 +510,11 @@ impl Gather {
             }
         }
         out
+    }
+
+    /// Returns a round in which no shard has been asked.
+    fn new(whole: FanOutCommand) -> Self {
+        let (parts, continued) = (BTreeMap::new(), BTreeMap::new());
+        Self { whole, parts, missing: 0, must_restart: false, request: None, continued }
     }
 }

@@ -1,4 +1,17 @@
-//! TODO
+//! The router layer of a node: it takes requests to the leaders of their shards, retries them, and
+//! drives transactions over several shards. It reports to the layers above through [`RouterHost`](host::RouterHost).
+//!
+//! ```text
+//! router.rs       the layer's state
+//! gateway/        this node's requests for one shard, until they are answered; forwarding.rs sends them
+//! admission.rs    the checks of a request at the leader, and the way back of its answer
+//! rerouting.rs    requests whose keys have migrated
+//! division.rs     splits a command over several shards; fanout.rs: commands over all of them
+//! coordinator/    at a leader: executes the requests that need other shards, in batches
+//! transactions/   at a client's node: two-phase commit where no coordinator does it
+//! stale_reads/    reads with bounded staleness from the nearest replica
+//! eventual/       the choice of an eventual replica
+//! ```
 
 #![expect(missing_docs, reason = "only the node's crates use it")]
 

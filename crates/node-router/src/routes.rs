@@ -1,4 +1,4 @@
-//! The routing table that all workers of a node share, and `MOVED` redirects.
+//! The route of each shard, which all workers of a node share.
 //!
 //! Any node serves any key by forwarding, so a redirect is only an optimization. It goes only to
 //! cluster-aware clients: those that fetched the slot map or sent READONLY, READWRITE or ASKING.

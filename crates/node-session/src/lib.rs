@@ -1,4 +1,19 @@
-//! TODO
+//! The session layer of a node: client connections, from their input to their replies. It calls the
+//! server commands above it through [`SessionHost`](host::SessionHost).
+//!
+//! ```text
+//! sessions.rs     the layer's state
+//! conn.rs         one connection; clients/ has all of them, their input, replies and limits
+//! dispatch.rs     looks a command up, checks it, and decides where it executes
+//! routing/        hands a command to the router, in a cluster
+//! pipeline/       keeps a connection's commands in order
+//! transaction/    MULTI and WATCH
+//! databases/      SELECT and SWAPDB
+//! users/          logins and rights; definitions.rs changes users, functions and settings
+//! notify/         pub/sub, keyspace events, client-side caching
+//! wait/, tokens/  WAIT, and the session tokens of eventual spaces
+//! byzantine/      hands the requests for byzantine spaces to the runtime
+//! ```
 
 #![expect(missing_docs, reason = "only the node's crates use it")]
 

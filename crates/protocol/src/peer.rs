@@ -41,7 +41,8 @@ use quorate_base::{Millis, ShardId};
 const MESSAGE_BATCH_BYTES_USUAL: usize = 512;
 
 const LOG: u8 = Tag::Log as u8;
-const BUSY: u8 = Tag::Busy as u8;
+/// The whole of a `PeerMessage::Busy`.
+const BUSY_MESSAGE: [u8; 1] = [Tag::Busy as u8];
 const MARKER: u8 = Tag::Marker as u8;
 const RUNNING_SCRIPT: u8 = Tag::RunningScript as u8;
 
@@ -106,7 +107,7 @@ pub fn running_script(worker: WorkerId, workers: WorkerId) -> Vec<u8> {
 /// Whether the sender of a message batch says that it may be silent for [`BUSY_MS`].
 pub fn says_busy(message_batch: &[u8]) -> bool {
     let mut reader = Reader::new(message_batch);
-    std::iter::from_fn(|| next(&mut reader)).any(|(_, body)| body == [BUSY])
+    std::iter::from_fn(|| next(&mut reader)).any(|(_, body)| body == BUSY_MESSAGE)
 }
 
 /// Splits a message batch into the messages that may overtake earlier ones, and the rest.
@@ -117,7 +118,7 @@ pub(crate) fn split_urgent(message_batch: &[u8]) -> (Vec<u8>, Vec<u8>) {
         let is_urgent = match body {
             [LOG, bytes @ ..] => quorate_log::raft::is_urgent(bytes),
             [RUNNING_SCRIPT, ..] => true,
-            _ => body == [BUSY],
+            _ => body == BUSY_MESSAGE,
         };
         let (message, after) = rest.split_at(rest.len() - reader.rest().len());
         if is_urgent { &mut urgent } else { &mut bulk }.extend_from_slice(message);

@@ -27,6 +27,8 @@ pub enum Trait {
     OnlyDeletes,
     /// Pops from the first of its keys that is not empty.
     PopsFirst,
+    /// Chooses the database of the later commands.
+    SelectsDatabase,
 }
 
 /// A set of them.

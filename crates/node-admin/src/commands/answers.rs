@@ -3,6 +3,7 @@
 use crate::commands::client::{begin_pause, kill_clients, matches_filter, unblock_client};
 use crate::commands::config::apply_settings;
 use crate::commands::info::info;
+use crate::commands::latency;
 use crate::commands::quorate::replica_lines;
 use crate::commands::tracking::conclude_tracking;
 use crate::inquiries;
@@ -140,29 +141,11 @@ pub(crate) fn conclude(
             conn.is_monitor = true;
             conn.reply().ok();
         }
-        Question::Latency(names) => {
-            let mut all = CallCounts::default();
-            for answer in &answers {
-                if let Answer::Calls(one) = answer {
-                    all.add(one);
-                }
-            }
-            crate::commands::latency::write_histograms(conn, &all, names);
+        Question::Latency(names) => latency::write_histograms(conn, &all_calls(&answers), names),
+        Question::Spikes(view) => {
+            latency::write_spikes(&worker.cx, conn, &all_spikes(&answers), view)
         }
-        Question::Spikes(_) | Question::ForgetSpikes(_) => {
-            let mut all = Spikes::default();
-            for answer in &answers {
-                if let Answer::Spikes(one) = answer {
-                    all.add(one);
-                }
-            }
-            match question {
-                Question::Spikes(view) => {
-                    crate::commands::latency::write_spikes(&worker.cx, conn, &all, view)
-                }
-                _ => conn.reply().int(all.iter().len() as i64),
-            }
-        }
+        Question::ForgetSpikes(_) => conn.reply().int(all_spikes(&answers).iter().len() as i64),
         Question::SlowLog(count) => {
             let slow = answers.into_iter().filter_map(|answer| match answer {
                 Answer::Slow(slow) => Some(slow),
@@ -375,4 +358,24 @@ fn sum(answers: &[Answer]) -> u64 {
         _ => 0,
     });
     counts.sum()
+}
+
+fn all_calls(answers: &[Answer]) -> CallCounts {
+    let mut all = CallCounts::default();
+    for answer in answers {
+        if let Answer::Calls(one) = answer {
+            all.add(one);
+        }
+    }
+    all
+}
+
+fn all_spikes(answers: &[Answer]) -> Spikes {
+    let mut all = Spikes::default();
+    for answer in answers {
+        if let Answer::Spikes(one) = answer {
+            all.add(one);
+        }
+    }
+    all
 }

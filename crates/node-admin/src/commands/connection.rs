@@ -166,6 +166,7 @@ fn auth(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
 pub(crate) const SELECT: ServerSpec =
     command("select", 2, flag::LOADING | flag::STALE | flag::FAST, select)
         .marked(Trait::Independent)
+        .marked(Trait::SelectsDatabase)
         .doc("index", "Chooses the database, 0 to 15.");
 
 fn select(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {

@@ -1,4 +1,4 @@
-//! The worker's entry points for rollouts.
+//! Asks the other nodes to confirm a version of the definitions, and confirms theirs.
 
 use crate::host::{ControlHost, HasControl};
 use crate::rollout::{CONFIRM_MS, HeldReply, Sequel};

@@ -1,4 +1,4 @@
-//! The worker's side of `locks.rs`.
+//! Queues the requests for locked, held or unloaded keys, and admits them when those are free.
 
 use crate::host::{ExecutorHost, HasExecutor};
 use crate::jobs::acquire::{advance, release_shards_of};

@@ -32,6 +32,9 @@ use quorate_resp::ErrorReply;
 /// The prefix of the locked key that holds the changes.
 const CHANGES_PREFIX: &[u8] = b"\0quorate:changes ";
 
+/// The command that takes the place of one that a transaction leaves out.
+pub const PLACEHOLDER: &[u8] = b"ping";
+
 /// The command that stands for a change in a transaction, until the coordinator removes it.
 pub const STAGE_NAME: &str = "definitions|stage";
 
@@ -54,7 +57,7 @@ pub fn is_lock(args: &Args) -> bool {
 /// Removes the changes from a transaction that no coordinator can execute. Returns whether it had any.
 pub fn withdraw(commands: &mut [Args]) -> bool {
     let stages = commands.iter_mut().filter(|args| is_stage(args));
-    stages.map(|args| *args = Args::new(&[b"ping"])).count() > 0
+    stages.map(|args| *args = Args::new(&[PLACEHOLDER])).count() > 0
 }
 
 fn decode(bytes: &[u8]) -> Vec<Change> {

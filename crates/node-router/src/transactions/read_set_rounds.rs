@@ -13,10 +13,11 @@ use quorate_base::rare::RarePath;
 use quorate_cluster::Feature;
 use quorate_data::command::flag;
 use quorate_data::db::READ_SET_TOO_LARGE;
+use quorate_data::place::SpaceMap;
 use quorate_data::prepared::PREPARED_BYTES_MAX;
 use quorate_data::read_set::PROBE;
 use quorate_node_context::call::keys_of;
-use quorate_node_context::command::Command;
+use quorate_node_context::command::{Command, Commands};
 use quorate_node_context::functions::instances::ExecutionId;
 use quorate_node_context::long_work;
 use quorate_node_context::residency::RuleCheck;
@@ -69,12 +70,7 @@ pub(crate) fn execute_together(
     if whole.commands.iter().any(|args| lacks_functions(&worker.cx, args)) {
         return or_abort(Next::Look, AbortReason::Busy);
     }
-    let is_at =
-        |shard: ShardId, key: &Vec<u8>| worker.replicas.shards.db.map().place(key).shard == shard;
-    let mut parts = division.parts.iter();
-    if !parts
-        .all(|(at, part)| worker.cx.commands.keys_of_part(part).iter().all(|key| is_at(*at, key)))
-    {
+    if !is_still_placed(&worker.cx.commands, worker.replicas.shards.db.map(), division) {
         // The cluster map has changed.
         return or_abort(Next::Replan, AbortReason::Moved);
     }
@@ -361,4 +357,11 @@ impl Transaction {
             _ => unreachable!("a read set arrives only while reading or preparing"),
         })
     }
+}
+
+/// Whether the keys of each part are still in its shard.
+fn is_still_placed(commands: &Commands, map: &SpaceMap, division: &Division) -> bool {
+    division.parts.iter().all(|(shard, part)| {
+        commands.keys_of_part(part).iter().all(|key| map.place(key).shard == *shard)
+    })
 }

@@ -1,4 +1,4 @@
-//! The worker's entry points for databases.
+//! Selects, awaits and swaps databases for clients.
 
 use crate::conn::{Conn, Multi, NEVER, Parked, Redirects};
 use crate::databases::Waiting;
@@ -10,7 +10,7 @@ use quorate_base::{Millis, mutation};
 use quorate_cluster::change::NOT_YET;
 use quorate_cluster::definitions::{Change as Definition, Numbers};
 use quorate_cluster::{Change, Feature};
-use quorate_data::command::flag;
+use quorate_data::command::{Trait, flag};
 use quorate_data::commands::in_database;
 use quorate_data::database::DATABASES;
 use quorate_data::parse::integer;
@@ -64,7 +64,7 @@ pub(crate) fn unready(
 ) -> Option<u8> {
     match command {
         Command::Data(spec) => unready_database(worker, conn.selected, spec, args),
-        Command::Server(spec) if spec.name == "select" => {
+        Command::Server(spec) if spec.has(Trait::SelectsDatabase) => {
             let inside = selectable(&worker.cx, conn, args[1]).ok()?.inside;
             (!is_ready(worker, inside)).then_some(inside)
         }
@@ -121,7 +121,7 @@ pub fn tick_databases(worker: &mut Stack<impl SessionHost>) {
 
 /// A `SELECT` that is queued in a transaction applies to the commands queued after it.
 pub(crate) fn note_queued(cx: &Context, conn: &mut Conn, command: Command, args: &[&[u8]]) {
-    if command.name() == "select" {
+    if command.has(Trait::SelectsDatabase) {
         // Errors are reported at execution.
         conn.selected = selectable(cx, conn, args[1]).unwrap_or(conn.selected);
     }

@@ -17,6 +17,7 @@ use quorate_base::mutation::Mutation;
 use quorate_data::command::{Channels, Trait, flag};
 use quorate_node_context::command::Command;
 use quorate_node_context::stack::Stack;
+use quorate_node_executor::participant::definitions::PLACEHOLDER;
 use quorate_protocol::ids::{ConnId, ReplyId};
 use quorate_protocol::request::Args;
 use quorate_resp::{Reply, take_value};
@@ -46,7 +47,7 @@ impl LocalCommands {
         let rehearsal = stages.then(|| Rehearsal::new(worker, conn, &queued));
         let sent = &mut conn.multi.as_mut()?.queued;
         for entry in sent.iter_mut().filter(|(command, _)| is_local(*command)) {
-            *entry = worker.cx.commands.call(&[b"ping"]);
+            *entry = worker.cx.commands.call(&[PLACEHOLDER]);
         }
         rehearsal.iter().for_each(|rehearsal| rehearsal.substitute(&worker.cx.commands, sent));
         Some(Box::new(Self { queued, rehearsal }))
@@ -158,5 +159,5 @@ fn run(
 /// while queueing.
 fn is_local(command: Command) -> bool {
     matches!(command, Command::Server(spec)
-        if spec.channels != Channels::Published && !["ping", "select"].contains(&spec.name))
+        if spec.channels != Channels::Published && !spec.has(Trait::SelectsDatabase) && spec.name.as_bytes() != PLACEHOLDER)
 }

@@ -1,6 +1,6 @@
 //! Turns a standalone node into the first of a cluster, once nothing is in flight.
 
-use crate::worker::on_message;
+use crate::worker::messages::on_message;
 use quorate_cluster::config::Cluster;
 use quorate_node_admin::layers::WorkerState;
 use quorate_node_context::links::Links;

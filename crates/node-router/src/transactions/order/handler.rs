@@ -1,4 +1,4 @@
-//! The worker's side of `order.rs`.
+//! Begins a client's transactions in the order of its pipeline.
 
 use crate::gateway::is_same_client;
 use crate::host::RouterHost;
