@@ -18,4 +18,9 @@ impl Admin {
     pub fn deadline(&self) -> Option<Millis> {
         self.early_questions.deadline().into_iter().chain(self.inquiries.deadline()).min()
     }
+
+/// Panics unless the state is consistent. Call it between turns.
+pub fn check_invariants(&self) {
+    self.inquiries.check_invariants();
+}
 }

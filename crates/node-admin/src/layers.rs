@@ -7,6 +7,7 @@ pub mod router;
 pub mod session;
 
 use crate::admin::Admin;
+use quorate_node_context::context::Context;
 use quorate_node_context::stack::{Layers, Stack};
 use quorate_node_control::control::Control;
 use quorate_node_executor::executor::Executor;
@@ -26,4 +27,17 @@ impl Layers for AllLayers {
     type Control = Control;
     type Sessions = Sessions;
     type Admin = Admin;
+}
+
+/// Puts empty upper layers on a worker's shards.
+pub fn assemble(cx: Context, replicas: Replicas) -> WorkerState {
+    WorkerState {
+        replicas,
+        executor: Executor::default(),
+        router: Router::default(),
+        control: Control::new(&cx),
+        sessions: Sessions::new(&cx),
+        admin: Admin::default(),
+        cx,
+    }
 }

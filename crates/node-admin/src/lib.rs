@@ -11,6 +11,8 @@
 
 #![expect(missing_docs, reason = "only the node's crates use it")]
 
+#[cfg(test)]
+mod tests;
 pub mod admin;
 pub mod commands;
 pub mod inquiries;

@@ -52,6 +52,7 @@ pub struct Mode {
 }
 
 /// The result of executing a request.
+#[derive(Default)]
 pub struct Done {
     pub reply: Vec<u8>,
     pub changed: bool,

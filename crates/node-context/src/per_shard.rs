@@ -11,6 +11,11 @@ pub struct PerShard<T> {
 }
 
 impl<T> PerShard<T> {
+        /// Returns the values that have been changed.
+    pub fn values(&self) -> impl Iterator<Item = &T> {
+        self.changed.iter().filter_map(Option::as_deref)
+    }
+
     /// Drops a shard's value.
     pub fn reset(&mut self, shard: ShardId) {
         self.changed.get_mut(shard as usize).map(Option::take);

@@ -70,6 +70,13 @@ impl Control {
     pub fn on_statement_part(&mut self, from: WorkerId, part: StatementPart) {
         self.statements.parts.insert(from, part);
     }
+
+/// Panics unless the state is consistent. Call it between turns.
+pub fn check_invariants(&self, cx: &Context) {
+    assert_eq!(self.dynamic.is_some(), cx.topology.is_dynamic(), "only a cluster with a map has membership state");
+    assert!(self.early.is_empty() || !cx.topology.in_cluster(), "messages still wait for a completed conversion");
+    assert!(self.quiescing.is_none() || !cx.topology.in_cluster(), "a cluster prepares its conversion");
+}
 }
 
 /// Returns when the layer next needs a tick.

@@ -12,6 +12,9 @@
 
 #![expect(missing_docs, reason = "only the node's crates use it")]
 
+#[cfg(test)]
+mod tests;
+mod testing;
 pub mod control;
 pub mod conversion;
 pub mod handlers;

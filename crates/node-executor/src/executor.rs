@@ -59,6 +59,21 @@ impl Executor {
     pub fn forget_shard(&mut self, shard: ShardId) {
         self.shards.reset(shard);
     }
+
+/// Panics if a command has left its state behind, so that the turn would commit half of it.
+#[inline]
+pub fn assert_between_commands(&self) {
+    assert!(!self.unit.is_open(), "a turn ends inside an atomic unit");
+    assert!(self.read_set.is_none(), "a turn ends while commands execute on a read set");
+}
+
+/// Panics unless the state is consistent. Call it between turns.
+pub fn check_invariants(&self) {
+    self.assert_between_commands();
+    self.jobs.check_invariants();
+    self.scripts.check_invariants();
+    self.shards.values().for_each(|shard| shard.waiting.check_invariants());
+}
 }
 
 /// What waits at, or is owed by, the replica of a shard that executes commands.

@@ -9,41 +9,39 @@ use crate::atomic_unit::{abort_text, commit_unit, publish_at_commit};
 use crate::execute::{execute_detached, execute_in, try_in};
 use crate::handlers::{migrator, participant};
 use crate::host::{ExecutorHost, HasExecutor};
+use crate::jobs::{Job, Work};
 use crate::jobs::acquire::{advance_next, release_shards_of};
 use crate::jobs::archive::answer_archiver;
 use crate::jobs::blocked::{block_on_keys, cancel, unregister, wake_waiters, wake_waiters_for};
-use crate::jobs::{Job, Work};
 use crate::leader::queries::{SEEN, reply_applied, reply_conflicts, reply_replica_count};
 use crate::locks::admission::{defer, pass_locks, recall_waiters, refuse_part};
 use crate::migration::target::{redirect_to_shard, serve_or_redirect};
-use crate::participant::{
-    at_time, decide, definitions, fetch, look, prepare, release_hold, settle, validate_hold,
-};
+use crate::participant::{at_time, decide, definitions, fetch, look, prepare, release_hold, settle, validate_hold};
 use crate::script::wanted_keys::{expect_wanted, widen_script};
 use crate::writable::{check_all_writable, check_writable};
+use quorate_base::{Index, ShardId, mutation};
 use quorate_base::codec::put_varint;
 use quorate_base::mutation::{Mutation, NodeGuard};
 use quorate_base::rare::RarePath;
-use quorate_base::{Index, ShardId, mutation};
 use quorate_data::Error;
 use quorate_data::command::{Channels, Split, flag};
 use quorate_data::requests::{Outcome, RequestId, RequestState};
+use quorate_node_context::long_work;
 use quorate_node_context::call::{Done, Mode, TRANSACTION_TOO_LARGE, keys_of, owned};
 use quorate_node_context::command::Command;
-use quorate_node_context::long_work;
 use quorate_node_context::residency::RuleCheck;
 use quorate_node_context::stack::Stack;
 use quorate_node_context::turn::Turn;
+use quorate_node_replica::meter;
 use quorate_node_replica::archive::ARCHIVE;
 use quorate_node_replica::eventual::handler::CONFLICTS;
-use quorate_node_replica::meter;
 use quorate_node_replica::meter::origins::COPIES;
 use quorate_node_replica::repair::check_damage;
 use quorate_node_replica::shards::Shards;
-use quorate_protocol::peer::answer::{NewDefinitions, ShardAnswer};
-use quorate_protocol::peer::message::{Body, Hold};
-use quorate_protocol::plan::Part;
 use quorate_protocol::replies;
+use quorate_protocol::peer::answer::{NewDefinitions, ShardAnswer};
+use quorate_protocol::peer::message::{Body, Hold, Refusal};
+use quorate_protocol::plan::Part;
 use quorate_protocol::request::{Args, Origin, PendingRequest, ReplyTo};
 use quorate_resp::{ErrorReply, Proto, Reply};
 use std::collections::BTreeSet;
@@ -627,3 +625,49 @@ pub fn lost_reply(turn: &Turn, shard: ShardId, id: RequestId) -> Vec<u8> {
         "UNKNOWN {id} the command was executed; its reply was too long to keep, or was purged"
     ))
 }
+
+/// Answers a request that was already executed or voided. Returns false for a new request.
+pub fn answer_repeated(worker: &mut Stack<impl ExecutorHost>,
+    request: PendingRequest,
+    id: RequestId,
+    body: &Body,
+) -> Result<bool, Refusal> {
+    let transactions = matches!(body, Body::Decide { .. } | Body::Prepare { .. });
+    let (index, reply) = match worker.replicas.shards.db.shard(request.shard).request_state(id) {
+        RequestState::New => return Ok(false),
+        RequestState::NoSession => return Err(Refusal::NoSession),
+        RequestState::Executed(index, Outcome::Reply(reply)) => (index, reply),
+        RequestState::Executed(index, Outcome::NotKept) => {
+            (index, lost_reply(&worker.cx.turn, request.shard, id))
+        }
+        // The transaction can retry with a new id.
+        RequestState::Executed(index, Outcome::Void) if transactions => {
+            (index, ShardAnswer::Busy.encode())
+        }
+        RequestState::Executed(_, Outcome::Void) => {
+            // The request was either abandoned or needs a new id.
+            worker.cx.turn.mark(RarePath::RequestVoid);
+            let reply = match body {
+                Body::Transact { .. } => ShardAnswer::Moved.encode(),
+                _ => migrator(worker).elsewhere(request.shard, body),
+            };
+            hold_behind_all(worker, request, reply);
+            return Ok(true);
+        }
+        // The preallocated id has aged out. Only the gateway knows whether it was sent before.
+        RequestState::Forgotten if matches!(body, Body::Decide { .. }) => {
+            return Err(Refusal::NoSession);
+        }
+        RequestState::Forgotten => {
+            worker.cx.turn.mark(RarePath::RequestVoid);
+            let id = worker.cx.turn.request_ids.format(request.shard, id);
+            let text = format!("UNKNOWN {id} the outcome of this command is no longer recorded");
+            (0, replies::error(&text))
+        }
+    };
+    worker.cx.turn.mark(RarePath::RequestRepeated);
+    let read = worker.replicas.shards.read_barrier(request.shard);
+    hold_answer(worker, request, index, read, reply);
+    Ok(true)
+}
+

@@ -23,6 +23,9 @@
 
 #![expect(missing_docs, reason = "only the node's crates use it")]
 
+#[cfg(test)]
+mod tests;
+mod testing;
 pub mod atomic_unit;
 pub mod databases;
 pub mod execute;

@@ -299,4 +299,10 @@ impl Waiting {
         self.wake();
         gone
     }
+
+pub(crate) fn check_invariants(&self) {
+    let loading = self.requests.iter().filter(|waiter| waiter.load != Wait::No).count();
+    assert!(loading <= self.loading as usize, "a request waits for the disk, and nothing will wake it");
+    assert!(self.brief <= self.loading, "more waits are brief than there are");
+}
 }

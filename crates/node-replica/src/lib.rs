@@ -20,6 +20,7 @@
 
 #![expect(missing_docs, reason = "only the node's crates use it")]
 
+pub mod testing;
 pub mod archive;
 pub mod comparison;
 pub mod eventual;

@@ -1,26 +1,23 @@
 //! Admits the requests of gateways at a shard's leader, and sends the answers back.
 
+use crate::{coordinator, gateway, script_digests};
 use crate::forwarding::answered;
 use crate::handlers::stale_reader;
 use crate::host::{HasRouter, RouterHost};
-use crate::{coordinator, gateway, script_digests};
+use quorate_base::{ShardId, mutation};
 use quorate_base::ids::NodeId;
 use quorate_base::mutation::Mutation;
 use quorate_base::rare::RarePath;
-use quorate_base::{ShardId, mutation};
 use quorate_cluster::SpaceKind;
 use quorate_data::requests::{Outcome, RequestId, RequestState};
-use quorate_node_context::command::{Command, Commands};
 use quorate_node_context::long_work;
+use quorate_node_context::command::{Command, Commands};
 use quorate_node_context::residency::RuleCheck;
 use quorate_node_context::stack::Stack;
-use quorate_node_executor::databases::key_names::RESERVED;
 use quorate_node_executor::databases::number_events;
+use quorate_node_executor::databases::key_names::RESERVED;
 use quorate_node_executor::gateways::{cancel_requests, drop_requests_of, forget_gateway};
-use quorate_node_executor::handlers::migrator;
-use quorate_node_executor::leader::{
-    carry_out_request, forget_waiting, hold_answer, hold_behind_all, lost_reply, refuse_discarded,
-};
+use quorate_node_executor::leader::{answer_repeated, carry_out_request, forget_waiting, hold_answer, hold_behind_all, refuse_discarded};
 use quorate_node_executor::locks::admission::{cancel_waiters, pass_locks};
 use quorate_node_executor::migration::target::{give_back, serve_or_redirect};
 use quorate_node_executor::participant::definitions;
@@ -33,13 +30,11 @@ use quorate_node_replica::log_outputs::bound_turn;
 use quorate_node_replica::meter::origins;
 use quorate_node_replica::repair::refuse_unserved;
 use quorate_node_replica::shards::Shards;
+use quorate_protocol::replies;
 use quorate_protocol::calls::Caller;
 use quorate_protocol::peer::Address;
 use quorate_protocol::peer::answer::ShardAnswer;
-use quorate_protocol::peer::message::{
-    Body, Cancel, PeerMessage, Place, Refusal, Request, Sequence,
-};
-use quorate_protocol::replies;
+use quorate_protocol::peer::message::{Body, Cancel, PeerMessage, Place, Refusal, Request, Sequence};
 use quorate_protocol::request::{Args, PendingRequest, ReplyTo};
 use quorate_resp::Proto;
 use std::collections::BTreeSet;
@@ -258,51 +253,6 @@ pub(crate) fn has_all_keys_for(
     shards[..] == [shard] && worker.replicas.shards.db.shard(shard).ownership().is_settled()
 }
 
-/// Answers a request that was already executed or voided. Returns false for a new request.
-pub(crate) fn answer_repeated(
-    worker: &mut Stack<impl RouterHost>,
-    request: PendingRequest,
-    id: RequestId,
-    body: &Body,
-) -> Result<bool, Refusal> {
-    let transactions = matches!(body, Body::Decide { .. } | Body::Prepare { .. });
-    let (index, reply) = match worker.replicas.shards.db.shard(request.shard).request_state(id) {
-        RequestState::New => return Ok(false),
-        RequestState::NoSession => return Err(Refusal::NoSession),
-        RequestState::Executed(index, Outcome::Reply(reply)) => (index, reply),
-        RequestState::Executed(index, Outcome::NotKept) => {
-            (index, lost_reply(&worker.cx.turn, request.shard, id))
-        }
-        // The transaction can retry with a new id.
-        RequestState::Executed(index, Outcome::Void) if transactions => {
-            (index, ShardAnswer::Busy.encode())
-        }
-        RequestState::Executed(_, Outcome::Void) => {
-            // The request was either abandoned or needs a new id.
-            worker.cx.turn.mark(RarePath::RequestVoid);
-            let reply = match body {
-                Body::Transact { .. } => ShardAnswer::Moved.encode(),
-                _ => migrator(worker).elsewhere(request.shard, body),
-            };
-            hold_behind_all(worker, request, reply);
-            return Ok(true);
-        }
-        // The preallocated id has aged out. Only the gateway knows whether it was sent before.
-        RequestState::Forgotten if matches!(body, Body::Decide { .. }) => {
-            return Err(Refusal::NoSession);
-        }
-        RequestState::Forgotten => {
-            worker.cx.turn.mark(RarePath::RequestVoid);
-            let id = worker.cx.turn.request_ids.format(request.shard, id);
-            let text = format!("UNKNOWN {id} the outcome of this command is no longer recorded");
-            (0, replies::error(&text))
-        }
-    };
-    worker.cx.turn.mark(RarePath::RequestRepeated);
-    let read = worker.replicas.shards.read_barrier(request.shard);
-    hold_answer(worker, request, index, read, reply);
-    Ok(true)
-}
 
 /// Returns the requesting client if it is connected to this node.
 pub fn caller_of(worker: &Stack<impl HasRouter>, request: &PendingRequest) -> Option<Caller> {

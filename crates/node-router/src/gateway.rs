@@ -757,6 +757,14 @@ impl Gateway {
             }
         }
     }
+
+pub(crate) fn check_invariants(&self) {
+    let reads = self.requests.values().filter(|request| !request.writes).count();
+    assert_eq!(self.reads, reads, "the gateway has miscounted its reads");
+    let is_pending = |ticket| self.requests.contains_key(ticket);
+    assert!(self.cancelled.keys().all(is_pending), "a cancellation has outlived its request");
+    assert!(self.requests.keys().all(|&ticket| ticket <= self.last_ticket), "a ticket will be used twice");
+}
 }
 
 impl Pending {

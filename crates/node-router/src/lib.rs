@@ -15,6 +15,9 @@
 
 #![expect(missing_docs, reason = "only the node's crates use it")]
 
+#[cfg(test)]
+mod tests;
+mod testing;
 pub mod admission;
 pub mod coordinator;
 pub mod departures;

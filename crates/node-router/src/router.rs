@@ -108,6 +108,12 @@ impl Router {
     pub fn forget_shard(&mut self, shard: ShardId) {
         self.shards.reset(shard);
     }
+
+/// Panics unless the state is consistent. Call it between turns.
+pub fn check_invariants(&self) {
+    self.transactions.check_invariants();
+    self.shards.values().for_each(|shard| shard.gateway.check_invariants());
+}
 }
 
 /// This node's requests for a shard of this worker.

@@ -17,6 +17,9 @@
 
 #![expect(missing_docs, reason = "only the node's crates use it")]
 
+#[cfg(test)]
+mod tests;
+mod testing;
 pub mod byzantine;
 pub mod clients;
 pub mod conn;

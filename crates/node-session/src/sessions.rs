@@ -86,4 +86,9 @@ impl Sessions {
         self.user_fetch = UserFetch::new(config);
         self.clients.end_pause();
     }
+
+/// Panics unless the state is consistent. Call it between turns.
+pub fn check_invariants(&self) {
+    self.clients.check_invariants();
+}
 }

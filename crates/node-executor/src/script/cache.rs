@@ -236,6 +236,12 @@ impl Scripts {
     pub fn allow_wanted_keys(&mut self) {
         self.wanted = Some(BTreeSet::new());
     }
+
+pub(crate) fn check_invariants(&self) {
+    let bytes = self.kept.values().map(|script| script.body.len()).sum::<usize>();
+    let wide = self.kept.values().filter(|script| script.wide).count();
+    assert_eq!((self.bytes, self.wide), (bytes, wide), "the totals of the script cache are wrong");
+}
 }
 
 #[cfg(test)]

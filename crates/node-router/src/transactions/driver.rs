@@ -117,6 +117,11 @@ impl Transactions {
             self.ended.push(origin);
         }
     }
+
+pub(crate) fn check_invariants(&self) {
+    let timers = self.running.iter().filter_map(|(&number, it)| Some((it.due?, number)));
+    assert_eq!(self.due, BTreeSet::from_iter(timers), "the timers of transactions are stale");
+}
 }
 
 #[derive(Debug)]
