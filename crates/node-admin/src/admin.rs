@@ -9,8 +9,8 @@ use quorate_base::Millis;
 #[derive(Default)]
 pub struct Admin {
     pub(crate) accepted_settings: AcceptedValues,
-    pub inquiries: Inquiries,
-    pub early_questions: EarlyQuestions,
+    pub(crate) inquiries: Inquiries,
+    pub(crate) early_questions: EarlyQuestions,
 }
 
 impl Admin {
@@ -19,8 +19,8 @@ impl Admin {
         self.early_questions.deadline().into_iter().chain(self.inquiries.deadline()).min()
     }
 
-/// Panics unless the state is consistent. Call it between turns.
-pub fn check_invariants(&self) {
-    self.inquiries.check_invariants();
-}
+    /// Panics unless the state is consistent. Call it between turns.
+    pub fn check_invariants(&self) {
+        self.inquiries.check_invariants();
+    }
 }

@@ -61,10 +61,13 @@ impl Inquiries {
         self.running.first_key_value().map(|(_, it)| it.until)
     }
 
-pub(crate) fn check_invariants(&self) {
-    let is_waiting = |inquiry: &Inquiry| !inquiry.missing.is_empty();
-    assert!(self.running.values().all(is_waiting), "all nodes have answered, and the client still waits");
-}
+    pub(crate) fn check_invariants(&self) {
+        let is_waiting = |inquiry: &Inquiry| !inquiry.missing.is_empty();
+        assert!(
+            self.running.values().all(is_waiting),
+            "all nodes have answered, and the client still waits"
+        );
+    }
 }
 
 impl Total {

@@ -11,11 +11,11 @@
 
 #![expect(missing_docs, reason = "only the node's crates use it")]
 
-#[cfg(test)]
-mod tests;
 pub mod admin;
 pub mod commands;
 pub mod inquiries;
 pub mod layers;
 pub mod redis_sync;
 pub mod status;
+#[cfg(test)]
+mod tests;

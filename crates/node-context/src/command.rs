@@ -225,7 +225,7 @@ pub struct Commands {
 pub struct Entry {
     pub command: Command,
     pub group: &'static str,
-    pub category: &'static str,
+    pub(crate) category: &'static str,
 }
 
 /// The longest name of a command.

@@ -72,4 +72,4 @@ impl Context {
 }
 
 /// A command may load at least the smallest `memory` setting, which simulations go below.
-pub const LOAD_BYTES_MIN: u64 = 16 << 20;
+pub(crate) const LOAD_BYTES_MIN: u64 = 16 << 20;

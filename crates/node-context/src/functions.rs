@@ -28,7 +28,7 @@ pub struct Functions {
     pub wide: BTreeSet<Vec<u8>>,
     /// Cached permissions, by username.
     pub rights: HashMap<Vec<u8>, Arc<Rights>>,
-    pub staging: Option<Staging>,
+    pub(crate) staging: Option<Staging>,
 }
 
 #[derive(Debug)]
@@ -53,7 +53,7 @@ impl Functions {
     }
 
     /// Like [`Self::replace_definitions`], without work for each user.
-    pub fn change_in_place(&mut self, change: Change) -> Result<(), ErrorReply> {
+    pub(crate) fn change_in_place(&mut self, change: Change) -> Result<(), ErrorReply> {
         if matches!(change, Change::Libraries(_)) {
             let mut next = self.known.definitions.clone();
             change.apply(&mut next)?;

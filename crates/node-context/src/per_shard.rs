@@ -11,7 +11,7 @@ pub struct PerShard<T> {
 }
 
 impl<T> PerShard<T> {
-        /// Returns the values that have been changed.
+    /// Returns the values that have been changed.
     pub fn values(&self) -> impl Iterator<Item = &T> {
         self.changed.iter().filter_map(Option::as_deref)
     }

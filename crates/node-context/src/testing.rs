@@ -1,7 +1,9 @@
 //! What the tests of all layers share: a configuration, and a host that records its calls.
 
 use crate::stack::Layers;
-use quorate_cluster::config::{About, Config, Durability, LOAD_WINDOW_MS, Limits, Proof, RETAINED_BYTES_MAX, Space};
+use quorate_cluster::config::{
+    About, Config, Durability, LOAD_WINDOW_MS, Limits, Proof, RETAINED_BYTES_MAX, Space,
+};
 use quorate_data::place::{SpaceMap, SpaceShards};
 use quorate_protocol::ids::WorkerId;
 use std::marker::PhantomData;
@@ -49,7 +51,6 @@ pub fn config(workers: WorkerId, shards: u32, durability: Durability) -> Config 
         },
     }
 }
-
 
 /// A host that only records its calls, in the place of the admin layer. Each layer implements its host trait for
 /// it with [`record_calls`](crate::record_calls). The parameters are the layers under test; the rest are `()`.
@@ -110,4 +111,3 @@ macro_rules! record_calls {
         })*
     };
 }
-

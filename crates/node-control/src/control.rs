@@ -25,15 +25,15 @@ pub struct Control {
     /// The last report of each shard to the meta group's leader, with its receiver and time.
     pub(crate) reported: PerShard<Option<(NodeId, Millis, Report)>>,
     pub(crate) shards: PerShard<ShardLife>,
-    pub slowness: Slowness,
-    pub balance: Balance,
+    pub(crate) slowness: Slowness,
+    pub(crate) balance: Balance,
     pub(crate) residency: Residency,
-    pub statements: Statements,
-    pub rollouts: Rollouts,
+    pub(crate) statements: Statements,
+    pub(crate) rollouts: Rollouts,
     /// Set while a standalone node prepares its conversion to a cluster.
-    pub quiescing: Option<Quiescing>,
+    pub(crate) quiescing: Option<Quiescing>,
     /// Messages from workers that completed the conversion before this one.
-    pub early: Vec<(WorkerId, Message)>,
+    pub(crate) early: Vec<(WorkerId, Message)>,
 }
 
 /// The beginning and the end of a shard, as this worker sees them.
@@ -71,12 +71,22 @@ impl Control {
         self.statements.parts.insert(from, part);
     }
 
-/// Panics unless the state is consistent. Call it between turns.
-pub fn check_invariants(&self, cx: &Context) {
-    assert_eq!(self.dynamic.is_some(), cx.topology.is_dynamic(), "only a cluster with a map has membership state");
-    assert!(self.early.is_empty() || !cx.topology.in_cluster(), "messages still wait for a completed conversion");
-    assert!(self.quiescing.is_none() || !cx.topology.in_cluster(), "a cluster prepares its conversion");
-}
+    /// Panics unless the state is consistent. Call it between turns.
+    pub fn check_invariants(&self, cx: &Context) {
+        assert_eq!(
+            self.dynamic.is_some(),
+            cx.topology.is_dynamic(),
+            "only a cluster with a map has membership state"
+        );
+        assert!(
+            self.early.is_empty() || !cx.topology.in_cluster(),
+            "messages still wait for a completed conversion"
+        );
+        assert!(
+            self.quiescing.is_none() || !cx.topology.in_cluster(),
+            "a cluster prepares its conversion"
+        );
+    }
 }
 
 /// Returns when the layer next needs a tick.

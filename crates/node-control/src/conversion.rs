@@ -65,9 +65,9 @@ pub fn resume_quiescing(worker: &mut Stack<impl ControlHost>, is_paused: bool) -
 #[derive(Debug, Default)]
 pub struct Quiescing {
     /// Each shard's commit index when quiescing began.
-    pub from: BTreeMap<ShardId, Index>,
+    pub(crate) from: BTreeMap<ShardId, Index>,
     /// Whether [`Effect::Quiet`] has been emitted.
-    pub is_announced: bool,
+    pub(crate) is_announced: bool,
 }
 
 // --- from standalone to cluster ----------------------------------------------------------

@@ -12,9 +12,6 @@
 
 #![expect(missing_docs, reason = "only the node's crates use it")]
 
-#[cfg(test)]
-mod tests;
-mod testing;
 pub mod control;
 pub mod conversion;
 pub mod handlers;
@@ -24,3 +21,6 @@ pub mod membership;
 pub mod residency;
 pub mod rollout;
 pub mod scheduler;
+mod testing;
+#[cfg(test)]
+mod tests;

@@ -5,8 +5,8 @@ use crate::handlers::membership;
 use crate::membership::members::check_map;
 use quorate_base::ShardId;
 use quorate_base::ids::NodeId;
-use quorate_cluster::{Change, ClusterMap, Space, LEVEL, Member};
 use quorate_cluster::config::Cluster;
+use quorate_cluster::{Change, ClusterMap, LEVEL, Member, Space};
 use quorate_node_context::stack::Stack;
 use quorate_node_context::testing::{Calls, Recorder};
 use quorate_node_executor::executor::Executor;
@@ -41,16 +41,38 @@ fn commit(worker: &mut Worker) {
 fn a_node_with_a_token_enters_the_map_once_its_admission_has_committed() {
     let space = Space { shards: 1, replicas: 1, ..Space::default() };
     let nodes = [(1, member(1))].into();
-    let map = ClusterMap { meta: META, nodes, last_node: 1, spaces: vec![space], ..ClusterMap::default() };
-    let (cx, replicas) = start(Some(Cluster::with_map(1, map.clone())), &[0, META], data_commands());
-    let worker = &mut Stack { replicas, executor: Executor::default(), router: Router::default(), control: Control::new(&cx), sessions: (), admin: Calls::default(), cx };
+    let map = ClusterMap {
+        meta: META,
+        nodes,
+        last_node: 1,
+        spaces: vec![space],
+        ..ClusterMap::default()
+    };
+    let (cx, replicas) =
+        start(Some(Cluster::with_map(1, map.clone())), &[0, META], data_commands());
+    let worker = &mut Stack {
+        replicas,
+        executor: Executor::default(),
+        router: Router::default(),
+        control: Control::new(&cx),
+        sessions: (),
+        admin: Calls::default(),
+        cx,
+    };
     elect(worker);
     propose(worker, &Change::Found(Box::new(map)));
-    propose(worker, &Change::AddToken { hash: b"token".to_vec(), lasts: 60_000, region: Default::default() });
+    propose(
+        worker,
+        &Change::AddToken { hash: b"token".to_vec(), lasts: 60_000, region: Default::default() },
+    );
     commit(worker);
     worker.admin.take();
 
-    let admit = |hash: &[u8]| Change::Admit { hash: hash.to_vec(), candidate: Box::new(member(2)), newer_than: None };
+    let admit = |hash: &[u8]| Change::Admit {
+        hash: hash.to_vec(),
+        candidate: Box::new(member(2)),
+        newer_than: None,
+    };
     assert!(propose(worker, &admit(b"guess")).starts_with('-'));
     assert_eq!(propose(worker, &admit(b"token")), ":2\r\n");
     assert_eq!(worker.cx.links.nodes, [1]);

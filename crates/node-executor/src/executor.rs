@@ -20,7 +20,7 @@ pub struct Executor {
     /// Set while commands execute on a read set.
     pub(crate) read_set: Option<ActiveReadSet>,
     /// The shards whose migrations are checked in the next turn, ahead of the periodic check.
-    pub hurried: BTreeSet<ShardId>,
+    pub(crate) hurried: BTreeSet<ShardId>,
     /// The runtime knows that this standalone node uses other databases than 0.
     pub(crate) has_reported_databases: bool,
 }
@@ -60,27 +60,27 @@ impl Executor {
         self.shards.reset(shard);
     }
 
-/// Panics if a command has left its state behind, so that the turn would commit half of it.
-#[inline]
-pub fn assert_between_commands(&self) {
-    assert!(!self.unit.is_open(), "a turn ends inside an atomic unit");
-    assert!(self.read_set.is_none(), "a turn ends while commands execute on a read set");
-}
+    /// Panics if a command has left its state behind, so that the turn would commit half of it.
+    #[inline]
+    pub fn assert_between_commands(&self) {
+        assert!(!self.unit.is_open(), "a turn ends inside an atomic unit");
+        assert!(self.read_set.is_none(), "a turn ends while commands execute on a read set");
+    }
 
-/// Panics unless the state is consistent. Call it between turns.
-pub fn check_invariants(&self) {
-    self.assert_between_commands();
-    self.jobs.check_invariants();
-    self.scripts.check_invariants();
-    self.shards.values().for_each(|shard| shard.waiting.check_invariants());
-}
+    /// Panics unless the state is consistent. Call it between turns.
+    pub fn check_invariants(&self) {
+        self.assert_between_commands();
+        self.jobs.check_invariants();
+        self.scripts.check_invariants();
+        self.shards.values().for_each(|shard| shard.waiting.check_invariants());
+    }
 }
 
 /// What waits at, or is owed by, the replica of a shard that executes commands.
 #[derive(Debug, Default)]
 pub struct ShardWork {
     /// Requests for locked keys.
-    pub waiting: Waiting,
+    pub(crate) waiting: Waiting,
     pub(crate) gateways: Gateways,
     /// Elements reserved for unblocked clients.
     pub offers: VecDeque<Offer>,

@@ -23,12 +23,12 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 pub struct Jobs {
     pub by_id: BTreeMap<JobId, Job>,
     /// Jobs that can make progress now.
-    pub runnable: VecDeque<JobId>,
+    pub(crate) runnable: VecDeque<JobId>,
     /// When blocked jobs time out.
-    pub deadlines: BTreeSet<(Millis, JobId)>,
+    pub(crate) deadlines: BTreeSet<(Millis, JobId)>,
     /// Jobs of other workers' clients whose replies may be complete.
-    pub replying: Vec<JobId>,
-    pub barriers: Barriers,
+    pub(crate) replying: Vec<JobId>,
+    pub(crate) barriers: Barriers,
     pub(crate) loan: crate::jobs::loan::Loan,
     last_id: JobId,
 }
@@ -91,7 +91,7 @@ impl Jobs {
         self.by_id.get(&job).is_some_and(|job| job.state == State::Blocked)
     }
 
-    pub fn jobs_of_requests(
+    pub(crate) fn jobs_of_requests(
         &self,
         shard: ShardId,
         which: impl Fn(&PendingRequest) -> bool,
@@ -222,37 +222,37 @@ pub enum State {
 
 #[derive(Debug)]
 pub struct Job {
-    pub id: JobId,
-    pub origin: Origin,
-    pub work: Work,
-    pub state: State,
-    pub proto: Proto,
+    pub(crate) id: JobId,
+    pub(crate) origin: Origin,
+    pub(crate) work: Work,
+    pub(crate) state: State,
+    pub(crate) proto: Proto,
     /// All shards it needs, ascending.
-    pub shards: Vec<ShardId>,
+    pub(crate) shards: Vec<ShardId>,
     /// Its client's pipeline continues in this database, so the loan includes all shards of that.
-    pub database_ahead: Option<u8>,
+    pub(crate) database_ahead: Option<u8>,
     /// Shards still to acquire, in ascending order of homes.
-    pub need: VecDeque<(WorkerId, Vec<ShardId>)>,
+    pub(crate) need: VecDeque<(WorkerId, Vec<ShardId>)>,
     /// The shards at the front of `need` have been requested.
-    pub claimed: bool,
+    pub(crate) claimed: bool,
     /// It was blocked before.
-    pub retried: bool,
+    pub(crate) retried: bool,
     /// Keys it is registered for.
-    pub keys: Vec<Vec<u8>>,
-    pub deadline: Option<Millis>,
-    pub on_timeout: OnTimeout,
+    pub(crate) keys: Vec<Vec<u8>>,
+    pub(crate) deadline: Option<Millis>,
+    pub(crate) on_timeout: OnTimeout,
     /// When it began to wait for shards or values, which counts towards its timeout.
-    pub since: Option<Millis>,
+    pub(crate) since: Option<Millis>,
     /// It must not block again: its deadline has passed, or its client has left.
-    pub late: bool,
+    pub(crate) late: bool,
     /// From this time on it must not execute, because its client has left.
-    pub cutoff: Millis,
+    pub(crate) cutoff: Millis,
     /// The client is gone.
-    pub cancelled: bool,
+    pub(crate) cancelled: bool,
     /// The user of another worker's blocking command.
-    pub user: Option<Box<[u8]>>,
+    pub(crate) user: Option<Box<[u8]>>,
     /// Replies of jobs for other workers.
-    pub output: Option<Output>,
+    pub(crate) output: Option<Output>,
 }
 
 impl Job {
@@ -280,13 +280,13 @@ pub struct Barriers {
     /// Forwarded jobs that could not execute at once.
     pub(crate) delayed: std::collections::BTreeSet<(ConnId, JobId)>,
     /// Clients whose first delayed job may be one that has waited behind another.
-    pub moved_on: Vec<ConnId>,
-    pub waiting: Vec<(WorkerId, ConnId)>,
+    pub(crate) moved_on: Vec<ConnId>,
+    pub(crate) waiting: Vec<(WorkerId, ConnId)>,
 }
 
 impl Barriers {
     #[inline]
-    pub fn first_delayed(&self, conn: ConnId) -> Option<JobId> {
+    pub(crate) fn first_delayed(&self, conn: ConnId) -> Option<JobId> {
         self.delayed.range((conn, JobId(0))..=(conn, JobId(u64::MAX))).next().map(|(_, job)| *job)
     }
 }

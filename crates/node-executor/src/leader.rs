@@ -9,39 +9,41 @@ use crate::atomic_unit::{abort_text, commit_unit, publish_at_commit};
 use crate::execute::{execute_detached, execute_in, try_in};
 use crate::handlers::{migrator, participant};
 use crate::host::{ExecutorHost, HasExecutor};
-use crate::jobs::{Job, Work};
 use crate::jobs::acquire::{advance_next, release_shards_of};
 use crate::jobs::archive::answer_archiver;
 use crate::jobs::blocked::{block_on_keys, cancel, unregister, wake_waiters, wake_waiters_for};
+use crate::jobs::{Job, Work};
 use crate::leader::queries::{SEEN, reply_applied, reply_conflicts, reply_replica_count};
 use crate::locks::admission::{defer, pass_locks, recall_waiters, refuse_part};
 use crate::migration::target::{redirect_to_shard, serve_or_redirect};
-use crate::participant::{at_time, decide, definitions, fetch, look, prepare, release_hold, settle, validate_hold};
+use crate::participant::{
+    at_time, decide, definitions, fetch, look, prepare, release_hold, settle, validate_hold,
+};
 use crate::script::wanted_keys::{expect_wanted, widen_script};
 use crate::writable::{check_all_writable, check_writable};
-use quorate_base::{Index, ShardId, mutation};
 use quorate_base::codec::put_varint;
 use quorate_base::mutation::{Mutation, NodeGuard};
 use quorate_base::rare::RarePath;
+use quorate_base::{Index, ShardId, mutation};
 use quorate_data::Error;
 use quorate_data::command::{Channels, Split, flag};
 use quorate_data::requests::{Outcome, RequestId, RequestState};
-use quorate_node_context::long_work;
 use quorate_node_context::call::{Done, Mode, TRANSACTION_TOO_LARGE, keys_of, owned};
 use quorate_node_context::command::Command;
+use quorate_node_context::long_work;
 use quorate_node_context::residency::RuleCheck;
 use quorate_node_context::stack::Stack;
 use quorate_node_context::turn::Turn;
-use quorate_node_replica::meter;
 use quorate_node_replica::archive::ARCHIVE;
 use quorate_node_replica::eventual::handler::CONFLICTS;
+use quorate_node_replica::meter;
 use quorate_node_replica::meter::origins::COPIES;
 use quorate_node_replica::repair::check_damage;
 use quorate_node_replica::shards::Shards;
-use quorate_protocol::replies;
 use quorate_protocol::peer::answer::{NewDefinitions, ShardAnswer};
 use quorate_protocol::peer::message::{Body, Hold, Refusal};
 use quorate_protocol::plan::Part;
+use quorate_protocol::replies;
 use quorate_protocol::request::{Args, Origin, PendingRequest, ReplyTo};
 use quorate_resp::{ErrorReply, Proto, Reply};
 use std::collections::BTreeSet;
@@ -619,7 +621,7 @@ pub fn answer_ended_wait(
     finish(worker, request, Done { reply, changed: false, observed: 0 });
 }
 
-pub fn lost_reply(turn: &Turn, shard: ShardId, id: RequestId) -> Vec<u8> {
+pub(crate) fn lost_reply(turn: &Turn, shard: ShardId, id: RequestId) -> Vec<u8> {
     let id = turn.request_ids.format(shard, id);
     replies::error(&format!(
         "UNKNOWN {id} the command was executed; its reply was too long to keep, or was purged"
@@ -627,7 +629,8 @@ pub fn lost_reply(turn: &Turn, shard: ShardId, id: RequestId) -> Vec<u8> {
 }
 
 /// Answers a request that was already executed or voided. Returns false for a new request.
-pub fn answer_repeated(worker: &mut Stack<impl ExecutorHost>,
+pub fn answer_repeated(
+    worker: &mut Stack<impl ExecutorHost>,
     request: PendingRequest,
     id: RequestId,
     body: &Body,
@@ -670,4 +673,3 @@ pub fn answer_repeated(worker: &mut Stack<impl ExecutorHost>,
     hold_answer(worker, request, index, read, reply);
     Ok(true)
 }
-

@@ -23,9 +23,6 @@
 
 #![expect(missing_docs, reason = "only the node's crates use it")]
 
-#[cfg(test)]
-mod tests;
-mod testing;
 pub mod atomic_unit;
 pub mod databases;
 pub mod execute;
@@ -43,5 +40,8 @@ pub mod read_set;
 pub mod script;
 pub mod shard_list;
 pub mod space_rules;
+mod testing;
+#[cfg(test)]
+mod tests;
 pub mod timeouts;
 pub mod writable;

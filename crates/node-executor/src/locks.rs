@@ -139,7 +139,7 @@ struct Waiter {
 /// A key reserved for a woken client.
 #[derive(Debug)]
 pub struct Offer {
-    pub until: Millis,
+    pub(crate) until: Millis,
     pub(crate) key: Vec<u8>,
     /// The woken request, or `None` if not yet known.
     to: Option<ReplyTo>,
@@ -300,9 +300,12 @@ impl Waiting {
         gone
     }
 
-pub(crate) fn check_invariants(&self) {
-    let loading = self.requests.iter().filter(|waiter| waiter.load != Wait::No).count();
-    assert!(loading <= self.loading as usize, "a request waits for the disk, and nothing will wake it");
-    assert!(self.brief <= self.loading, "more waits are brief than there are");
-}
+    pub(crate) fn check_invariants(&self) {
+        let loading = self.requests.iter().filter(|waiter| waiter.load != Wait::No).count();
+        assert!(
+            loading <= self.loading as usize,
+            "a request waits for the disk, and nothing will wake it"
+        );
+        assert!(self.brief <= self.loading, "more waits are brief than there are");
+    }
 }

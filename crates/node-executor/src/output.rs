@@ -245,7 +245,7 @@ impl Output {
     }
 
     /// Takes the whole output, provided that none of it is held.
-    pub fn take_all(&mut self, committed: impl Fn(ShardId) -> Index) -> Option<Vec<u8>> {
+    pub(crate) fn take_all(&mut self, committed: impl Fn(ShardId) -> Index) -> Option<Vec<u8>> {
         let is_free = |segment: &Segment| {
             segment.barriers.iter().all(|barrier| committed(barrier.shard) >= barrier.index)
         };

@@ -394,9 +394,9 @@ fn versions_show_all(keyspace: &mut Keyspace, keys: &[Vec<u8>], answer: &[u8]) -
 /// Keeps a shard's locks, prepared writes and decisions for distributed transactions.
 pub struct Participant<'a> {
     pub(crate) commands: &'a Commands,
-    pub topology: &'a Topology,
-    pub turn: &'a mut Turn,
-    pub shards: &'a mut Shards,
+    pub(crate) topology: &'a Topology,
+    pub(crate) turn: &'a mut Turn,
+    pub(crate) shards: &'a mut Shards,
     pub(crate) work: &'a mut PerShard<ShardWork>,
 }
 

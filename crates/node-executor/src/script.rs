@@ -266,7 +266,11 @@ pub fn learn_script(worker: &mut Stack<impl HasExecutor>, body: &[u8]) -> Result
 }
 
 /// Whether a script is known to use undeclared keys of other workers.
-pub fn needs_all_shards(worker: &Stack<impl HasExecutor>, spec: &Spec, args: &[&[u8]]) -> bool {
+pub(crate) fn needs_all_shards(
+    worker: &Stack<impl HasExecutor>,
+    spec: &Spec,
+    args: &[&[u8]],
+) -> bool {
     if worker.cx.topology.in_cluster() {
         return false;
     }

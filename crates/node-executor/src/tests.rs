@@ -53,7 +53,15 @@ fn commit(worker: &mut Worker) -> Vec<Vec<u8>> {
 fn a_repeated_request_gets_its_first_reply_and_executes_once() {
     let cluster = Cluster { node: 1, nodes: vec![1], map: None };
     let (cx, replicas) = start(Some(cluster), &[0], data_commands());
-    let worker = &mut Stack { replicas, executor: Executor::default(), router: (), control: (), sessions: (), admin: Calls::default(), cx };
+    let worker = &mut Stack {
+        replicas,
+        executor: Executor::default(),
+        router: (),
+        control: (),
+        sessions: (),
+        admin: Calls::default(),
+        cx,
+    };
     elect(worker);
     assert_eq!(increment(worker, 1), Err(Refusal::NoSession));
     carry_out_request(worker, request(None), Proto::Resp2, Body::Open(SESSION));

@@ -9,7 +9,7 @@ pub const REQUEST_MS: Millis = 5_000;
 /// The request timeout in round trips to the farthest node, if that is longer. A transaction that locks
 /// 16 shards in turn takes up to 32.
 /// At the bound: `NOQUORUM`, `UNKNOWN` or `TRYAGAIN`.
-pub const REQUEST_ROUND_TRIPS: u64 = 40;
+pub(crate) const REQUEST_ROUND_TRIPS: u64 = 40;
 
 /// Returns what distance adds to [`REQUEST_MS`].
 pub fn extra_timeout_ms(round_trip_ms: Millis) -> Millis {

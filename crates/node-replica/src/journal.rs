@@ -66,7 +66,7 @@ impl Journal {
     }
 
     /// Like [`Journal::notify`], for a standalone shard, which may be at another worker by then.
-    pub fn notify_commit(&mut self, shard: ShardId, seq: u64, index: Index) {
+    pub(crate) fn notify_commit(&mut self, shard: ShardId, seq: u64, index: Index) {
         self.notify(shard, seq);
         self.next.commits.push(index);
     }

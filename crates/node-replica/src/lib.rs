@@ -20,7 +20,6 @@
 
 #![expect(missing_docs, reason = "only the node's crates use it")]
 
-pub mod testing;
 pub mod archive;
 pub mod comparison;
 pub mod eventual;
@@ -37,5 +36,6 @@ pub mod replicas;
 pub mod replication;
 pub mod shards;
 pub mod standalone;
+pub mod testing;
 #[cfg(test)]
 mod tests;

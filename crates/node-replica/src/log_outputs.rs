@@ -116,7 +116,7 @@ pub fn submit_replicas(worker: &mut Stack<impl HasReplicas>) {
 
 /// Notifies the logs that a journal frame is durable, and sends the messages that waited for
 /// it.
-pub fn replicas_persisted(worker: &mut Stack<impl ReplicaHost>, waiting: journal::Waiting) {
+pub(crate) fn replicas_persisted(worker: &mut Stack<impl ReplicaHost>, waiting: journal::Waiting) {
     for (shard, seq) in waiting.logs {
         proposer(worker).propose_one(shard);
         let local = &mut worker.replicas.shards[shard];
@@ -400,7 +400,7 @@ pub fn begin_next_turn(worker: &mut Stack<impl ReplicaHost>) {
 }
 
 /// Proposes the turn's changes so far, to bound the size of a frame.
-pub fn divide_turn(worker: &mut Stack<impl ReplicaHost>) {
+pub(crate) fn divide_turn(worker: &mut Stack<impl ReplicaHost>) {
     let begun = std::mem::take(&mut worker.cx.turn.touched);
     for &shard in &begun {
         proposer(worker).propose_one(shard);

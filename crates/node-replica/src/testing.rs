@@ -10,9 +10,9 @@ use quorate_cluster::config::{Cluster, Durability};
 use quorate_data::Keyspace;
 use quorate_data::table::NoTable;
 use quorate_log::Restored;
-use quorate_node_context::record_calls;
 use quorate_node_context::command::Commands;
 use quorate_node_context::context::Context;
+use quorate_node_context::record_calls;
 use quorate_node_context::stack::Stack;
 use quorate_node_context::testing::{Recorder, config};
 use quorate_protocol::event::Effect;
@@ -50,13 +50,16 @@ impl<E, Ro, C, S> ReplicaHost for Recorder<Replicas, E, Ro, C, S> {
     }
 }
 
-
 /// Returns the lowest two layers of a node's only worker, with empty replicas of `shards`.
 ///
 /// # Panics
 ///
 /// If the cluster's configuration is invalid.
-pub fn start(cluster: Option<Cluster>, shards: &[ShardId], commands: Arc<Commands>) -> (Context, Replicas) {
+pub fn start(
+    cluster: Option<Cluster>,
+    shards: &[ShardId],
+    commands: Arc<Commands>,
+) -> (Context, Replicas) {
     let mut config = config(1, 1, Durability::Sync);
     if let Some(map) = cluster.as_ref().and_then(|cluster| cluster.map.as_ref()) {
         (config.map, config.spaces) = (map.places(), map.space_settings());
@@ -111,4 +114,3 @@ pub fn elect(worker: &mut Stack<impl ReplicaHost>) {
         sync(worker);
     }
 }
-

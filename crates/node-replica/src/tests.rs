@@ -14,7 +14,15 @@ type Worker = Stack<Recorder<Replicas>>;
 
 fn start(cluster: Option<Cluster>) -> Worker {
     let (cx, replicas) = testing::start(cluster, &[0], data_commands());
-    Stack { replicas, executor: (), router: (), control: (), sessions: (), admin: Calls::default(), cx }
+    Stack {
+        replicas,
+        executor: (),
+        router: (),
+        control: (),
+        sessions: (),
+        admin: Calls::default(),
+        cx,
+    }
 }
 
 /// Sets a key in a new turn, and returns the index of its entry.

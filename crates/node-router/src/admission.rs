@@ -1,23 +1,26 @@
 //! Admits the requests of gateways at a shard's leader, and sends the answers back.
 
-use crate::{coordinator, gateway, script_digests};
 use crate::forwarding::answered;
 use crate::handlers::stale_reader;
 use crate::host::{HasRouter, RouterHost};
-use quorate_base::{ShardId, mutation};
+use crate::{coordinator, gateway, script_digests};
 use quorate_base::ids::NodeId;
 use quorate_base::mutation::Mutation;
 use quorate_base::rare::RarePath;
+use quorate_base::{ShardId, mutation};
 use quorate_cluster::SpaceKind;
 use quorate_data::requests::{Outcome, RequestId, RequestState};
-use quorate_node_context::long_work;
 use quorate_node_context::command::{Command, Commands};
+use quorate_node_context::long_work;
 use quorate_node_context::residency::RuleCheck;
 use quorate_node_context::stack::Stack;
-use quorate_node_executor::databases::number_events;
 use quorate_node_executor::databases::key_names::RESERVED;
+use quorate_node_executor::databases::number_events;
 use quorate_node_executor::gateways::{cancel_requests, drop_requests_of, forget_gateway};
-use quorate_node_executor::leader::{answer_repeated, carry_out_request, forget_waiting, hold_answer, hold_behind_all, refuse_discarded};
+use quorate_node_executor::leader::{
+    answer_repeated, carry_out_request, forget_waiting, hold_answer, hold_behind_all,
+    refuse_discarded,
+};
 use quorate_node_executor::locks::admission::{cancel_waiters, pass_locks};
 use quorate_node_executor::migration::target::{give_back, serve_or_redirect};
 use quorate_node_executor::participant::definitions;
@@ -30,11 +33,13 @@ use quorate_node_replica::log_outputs::bound_turn;
 use quorate_node_replica::meter::origins;
 use quorate_node_replica::repair::refuse_unserved;
 use quorate_node_replica::shards::Shards;
-use quorate_protocol::replies;
 use quorate_protocol::calls::Caller;
 use quorate_protocol::peer::Address;
 use quorate_protocol::peer::answer::ShardAnswer;
-use quorate_protocol::peer::message::{Body, Cancel, PeerMessage, Place, Refusal, Request, Sequence};
+use quorate_protocol::peer::message::{
+    Body, Cancel, PeerMessage, Place, Refusal, Request, Sequence,
+};
+use quorate_protocol::replies;
 use quorate_protocol::request::{Args, PendingRequest, ReplyTo};
 use quorate_resp::Proto;
 use std::collections::BTreeSet;
@@ -252,7 +257,6 @@ pub(crate) fn has_all_keys_for(
     shards_of(worker, spec, &args.slices(), &mut shards);
     shards[..] == [shard] && worker.replicas.shards.db.shard(shard).ownership().is_settled()
 }
-
 
 /// Returns the requesting client if it is connected to this node.
 pub fn caller_of(worker: &Stack<impl HasRouter>, request: &PendingRequest) -> Option<Caller> {

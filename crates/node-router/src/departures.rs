@@ -56,7 +56,7 @@ pub(crate) fn cancellation(
 }
 
 /// Whether a request is a blocking command, or the pop of a cross-shard one.
-pub fn may_pop(commands: &Commands, origin: Origin, body: &Body) -> bool {
+pub(crate) fn may_pop(commands: &Commands, origin: Origin, body: &Body) -> bool {
     match (origin, body) {
         // Its transaction withdraws it at the cutoff.
         (_, Body::Transact { .. }) => false,

@@ -271,7 +271,7 @@ impl Gateway {
     }
 
     /// Clears the backoff, for example after a leader change.
-    pub fn clear_backoff(&mut self) {
+    pub(crate) fn clear_backoff(&mut self) {
         self.refused_until = None;
     }
 
@@ -660,7 +660,7 @@ impl Gateway {
         self.target
     }
 
-    pub fn is_aimed_at(&self, peer: NodeId) -> bool {
+    pub(crate) fn is_aimed_at(&self, peer: NodeId) -> bool {
         matches!(self.target, Some(Target::Peer { node, .. }) if node == peer)
     }
 
@@ -711,12 +711,12 @@ impl Gateway {
     }
 
     /// Returns the ticket and body of each request.
-    pub fn bodies(&self) -> impl Iterator<Item = (u64, &Body)> {
+    pub(crate) fn bodies(&self) -> impl Iterator<Item = (u64, &Body)> {
         self.requests.iter().map(|(ticket, request)| (*ticket, &request.body))
     }
 
     /// Returns the ticket, origin and body of each request on behalf of `client`.
-    pub fn requests_of(&self, client: ConnId) -> impl Iterator<Item = (u64, Origin, &Body)> {
+    pub(crate) fn requests_of(&self, client: ConnId) -> impl Iterator<Item = (u64, Origin, &Body)> {
         let all = self.requests.iter().map(|(ticket, it)| (*ticket, it.origin, &it.body));
         all.filter(move |(_, origin, _)| origin.client() == Some(client))
     }
@@ -758,13 +758,16 @@ impl Gateway {
         }
     }
 
-pub(crate) fn check_invariants(&self) {
-    let reads = self.requests.values().filter(|request| !request.writes).count();
-    assert_eq!(self.reads, reads, "the gateway has miscounted its reads");
-    let is_pending = |ticket| self.requests.contains_key(ticket);
-    assert!(self.cancelled.keys().all(is_pending), "a cancellation has outlived its request");
-    assert!(self.requests.keys().all(|&ticket| ticket <= self.last_ticket), "a ticket will be used twice");
-}
+    pub(crate) fn check_invariants(&self) {
+        let reads = self.requests.values().filter(|request| !request.writes).count();
+        assert_eq!(self.reads, reads, "the gateway has miscounted its reads");
+        let is_pending = |ticket| self.requests.contains_key(ticket);
+        assert!(self.cancelled.keys().all(is_pending), "a cancellation has outlived its request");
+        assert!(
+            self.requests.keys().all(|&ticket| ticket <= self.last_ticket),
+            "a ticket will be used twice"
+        );
+    }
 }
 
 impl Pending {

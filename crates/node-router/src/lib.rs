@@ -15,9 +15,6 @@
 
 #![expect(missing_docs, reason = "only the node's crates use it")]
 
-#[cfg(test)]
-mod tests;
-mod testing;
 pub mod admission;
 pub mod coordinator;
 pub mod departures;
@@ -35,4 +32,7 @@ pub mod routes;
 pub mod script_digests;
 pub mod script_reach;
 pub mod stale_reads;
+mod testing;
+#[cfg(test)]
+mod tests;
 pub mod transactions;

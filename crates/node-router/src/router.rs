@@ -26,19 +26,19 @@ use std::collections::BTreeMap;
 pub struct Router {
     pub shards: PerShard<ShardRoute>,
     pub(crate) gathers: Gathers,
-    pub departures: Departures,
+    pub(crate) departures: Departures,
     /// Messages about shards that this worker has not heard of yet.
     pub(crate) early: Vec<Message>,
     /// Redirected requests for shards that this node does not know yet, with their deadlines.
     pub(crate) unroutable: Vec<(Millis, ShardId, (Origin, Proto, Body))>,
-    pub transactions: Transactions,
+    pub(crate) transactions: Transactions,
     pub(crate) scouts: Scouts,
-    pub hot_keys: HotKeys,
+    pub(crate) hot_keys: HotKeys,
     pub(crate) known_commits: KnownCommits,
     pub(crate) relay: Relay,
-    pub reaches: Reaches,
+    pub(crate) reaches: Reaches,
     /// The route of every shard, including those of other workers.
-    pub routes: BTreeMap<ShardId, Route>,
+    pub(crate) routes: BTreeMap<ShardId, Route>,
 }
 
 impl Router {
@@ -109,11 +109,11 @@ impl Router {
         self.shards.reset(shard);
     }
 
-/// Panics unless the state is consistent. Call it between turns.
-pub fn check_invariants(&self) {
-    self.transactions.check_invariants();
-    self.shards.values().for_each(|shard| shard.gateway.check_invariants());
-}
+    /// Panics unless the state is consistent. Call it between turns.
+    pub fn check_invariants(&self) {
+        self.transactions.check_invariants();
+        self.shards.values().for_each(|shard| shard.gateway.check_invariants());
+    }
 }
 
 /// This node's requests for a shard of this worker.
@@ -125,10 +125,10 @@ pub struct ShardRoute {
     /// The route last sent to the other workers.
     pub(crate) routed: Routed,
     /// The last observed leader, and whether commands executed here then.
-    pub last_leader: (Option<NodeId>, bool),
+    pub(crate) last_leader: (Option<NodeId>, bool),
     pub coordinator: Coordinator,
     /// The last long entry announced to gateways.
-    pub long_entry: LongEntry,
+    pub(crate) long_entry: LongEntry,
 }
 
 /// The inputs of a `Route`, which is rebuilt when they change.
@@ -137,6 +137,6 @@ pub(crate) type Routed = (Option<NodeId>, Index);
 /// The progress of a long entry, as last announced to gateways.
 #[derive(Debug, Default)]
 pub struct LongEntry {
-    pub index: Index,
-    pub at: Millis,
+    pub(crate) index: Index,
+    pub(crate) at: Millis,
 }

@@ -23,7 +23,7 @@ use quorate_node_context::stack::Stack;
 use quorate_protocol::message::{Message, Route};
 
 /// Broadcasts a home shard's route to the other workers if it has changed.
-pub fn note_route(worker: &mut Stack<impl HasRouter>, shard: ShardId) {
+pub(crate) fn note_route(worker: &mut Stack<impl HasRouter>, shard: ShardId) {
     let leader = worker.replicas.shards.leader_of(shard);
     let replica = worker.replicas.shards.replica(shard);
     let now = (leader, replica.locations.since());

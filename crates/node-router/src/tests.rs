@@ -4,8 +4,8 @@ use crate::forwarding::{on_client_request, on_peer_answer};
 use crate::router::Router;
 use crate::routes::follow_leader;
 use quorate_base::ids::NodeId;
-use quorate_cluster::{ClusterMap, Member, Space};
 use quorate_cluster::config::Cluster;
+use quorate_cluster::{ClusterMap, Member, Space};
 use quorate_log::Members;
 use quorate_node_context::stack::Stack;
 use quorate_node_context::testing::{Calls, Recorder};
@@ -13,8 +13,8 @@ use quorate_node_executor::executor::Executor;
 use quorate_node_replica::hosting::lifecycle::{hosting, on_leads};
 use quorate_node_replica::replicas::Replicas;
 use quorate_node_replica::testing::{data_commands, start};
-use quorate_protocol::peer;
 use quorate_protocol::event::Effect;
+use quorate_protocol::peer;
 use quorate_protocol::peer::message::{Body, PeerMessage, Request};
 use quorate_protocol::request::{Args, Origin};
 use quorate_resp::Proto;
@@ -26,9 +26,18 @@ fn start_gateway() -> Worker {
     let member = |node| (node, Member { name: format!("n{node}"), weight: 1, ..Member::default() });
     let space = Space { shards: 1, replicas: 2, ..Space::default() };
     let nodes = [1, 2, 3].map(member).into();
-    let map = ClusterMap { version: 1, meta: 1, nodes, spaces: vec![space], ..ClusterMap::default() };
+    let map =
+        ClusterMap { version: 1, meta: 1, nodes, spaces: vec![space], ..ClusterMap::default() };
     let (cx, replicas) = start(Some(Cluster::with_map(1, map)), &[], data_commands());
-    let mut worker = Stack { replicas, executor: Executor::default(), router: Router::default(), control: (), sessions: (), admin: Calls::default(), cx };
+    let mut worker = Stack {
+        replicas,
+        executor: Executor::default(),
+        router: Router::default(),
+        control: (),
+        sessions: (),
+        admin: Calls::default(),
+        cx,
+    };
     hosting(&mut worker).fill_absent(0);
     for node in [2, 3] {
         worker.cx.links.on_up(node, 0);

@@ -35,9 +35,9 @@ pub struct Clients {
     /// The node assigns the ids, so a cheap hash is safe. A client is taken out while it executes.
     pub connected: HashMap<ConnId, Box<Client>, FxBuildHasher>,
     /// Clients whose next command may execute now.
-    pub resumed: Vec<ConnId>,
+    pub(crate) resumed: Vec<ConnId>,
     /// Clients with output to send at the end of the turn.
-    pub active: Vec<ConnId>,
+    pub(crate) active: Vec<ConnId>,
     /// The `CLIENT PAUSE` in effect.
     pub pause: Option<Pause>,
     /// Clients that wait for a pause or for backpressure to end, in order of arrival.
@@ -46,7 +46,7 @@ pub struct Clients {
     pub monitors: Vec<(WorkerId, ConnId)>,
 
     pub interruptions: Interruptions,
-    pub long_input: LongInput,
+    pub(crate) long_input: LongInput,
     pub unread: Unread,
     pub memory: ClientMemory,
     pub denials: DenialLog,

@@ -45,7 +45,7 @@ pub const SUBSCRIBER_BYTES_MAX: usize = 32 << 20;
 /// A client's request decoder and connection state.
 #[derive(Debug)]
 pub struct Client {
-    pub decoder: Decoder,
+    pub(crate) decoder: Decoder,
     pub conn: Conn,
 }
 
@@ -58,85 +58,85 @@ pub struct Conn {
     pub proto: Proto,
     pub output: Output,
     /// Whether the connection is in `Clients::active`.
-    pub active: bool,
+    pub(crate) active: bool,
     /// Why its next command may not execute yet.
     pub parked: Option<Parked>,
     /// Bytes received while parked.
-    pub backlog: Vec<u8>,
+    pub(crate) backlog: Vec<u8>,
     /// When the last input arrived or the last blocking command ended. The next one's timeout
     /// counts from here.
-    pub arrival: Millis,
+    pub(crate) arrival: Millis,
     /// Set once the input has ended: from this time on, no blocking command executes.
-    pub cutoff: Option<Millis>,
+    pub(crate) cutoff: Option<Millis>,
     /// The client executes no further command, and is disconnected after the replies that are under way.
-    pub is_killed: bool,
+    pub(crate) is_killed: bool,
     /// The runtime has been asked to stop reading the socket.
-    pub paused: bool,
+    pub(crate) paused: bool,
     /// Bytes passed to the runtime but not yet to the socket, and when the client last read some.
     pub unsent: usize,
-    pub took: Millis,
+    pub(crate) took: Millis,
     /// Total unread output as last recorded, and its current limit (`unread.rs`).
-    pub unread: usize,
-    pub unread_max: usize,
+    pub(crate) unread: usize,
+    pub(crate) unread_max: usize,
     pub selected: Selected,
     /// The database to select if the pending transaction executes.
-    pub selecting: Option<Selected>,
-    pub multi: Option<Multi>,
+    pub(crate) selecting: Option<Selected>,
+    pub(crate) multi: Option<Multi>,
     /// Commands to run locally once the pending transaction has executed.
-    pub local_commands: Option<Box<LocalCommands>>,
+    pub(crate) local_commands: Option<Box<LocalCommands>>,
     /// A transaction's reply that waits for its changes of definitions to spread, and its place.
-    pub held_reply: Option<(ReplyId, Vec<u8>)>,
+    pub(crate) held_reply: Option<(ReplyId, Vec<u8>)>,
     pub memory: Charges,
     /// A queued transaction is executing.
     pub in_exec: bool,
     pub watched: Vec<Watched>,
     /// Keys whose WATCH tokens have been requested.
-    pub watching: Vec<Vec<u8>>,
+    pub(crate) watching: Vec<Vec<u8>>,
     /// The shards that WAIT covers.
-    pub written: Written,
-    pub in_flight: InFlight,
-    pub pipeline: Pipeline,
+    pub(crate) written: Written,
+    pub(crate) in_flight: InFlight,
+    pub(crate) pipeline: Pipeline,
     /// The command that may be blocked.
-    pub blocking: Option<Box<Blocking>>,
+    pub(crate) blocking: Option<Box<Blocking>>,
     /// Overrides `cluster-split-answers`.
     pub splits_answers: Option<bool>,
     /// The shards that the session token covers.
-    pub used_shards: crate::tokens::UsedShards,
+    pub(crate) used_shards: crate::tokens::UsedShards,
     /// Workers to which commands were forwarded.
-    pub forwarded: Vec<WorkerId>,
+    pub(crate) forwarded: Vec<WorkerId>,
     /// The last command, cached because clients tend to repeat commands.
-    pub last: Option<Command>,
+    pub(crate) last: Option<Command>,
     /// The last command with subcommands and which one it was.
     pub last_sub: Option<(&'static str, &'static str)>,
     /// The next command waits for all pending replies, for example because keys have migrated.
-    pub unsettled: bool,
+    pub(crate) unsettled: bool,
     /// The script queue of the latest commands (`distributed_txn/script_batches.rs`). Further
     /// scripts for that queue need not wait for their replies.
-    pub line: Option<quorate_base::ShardId>,
+    pub(crate) line: Option<quorate_base::ShardId>,
     /// A distributed transaction that waits for earlier commands.
-    pub deferred: Option<Box<TransactionRequest>>,
+    pub(crate) deferred: Option<Box<TransactionRequest>>,
     /// A command that waits for the end of `CLIENT PAUSE`.
-    pub held: Option<Args>,
+    pub(crate) held: Option<Args>,
     /// The number of the last command that monitors were shown. A held one keeps its number.
-    pub monitored: u64,
-    pub subscriptions: [BTreeSet<Vec<u8>>; 3],
+    pub(crate) monitored: u64,
+    pub(crate) subscriptions: [BTreeSet<Vec<u8>>; 3],
     /// The ACL user and its permissions.
     pub user: Vec<u8>,
     pub access: Access,
     /// The client has authenticated.
     pub logged_in: bool,
     /// Its user was deleted, although another of that name may exist.
-    pub is_user_deleted: bool,
-    pub pending_reads: PendingReads,
+    pub(crate) is_user_deleted: bool,
+    pub(crate) pending_reads: PendingReads,
     pub name: Vec<u8>,
     pub lib_name: Vec<u8>,
     pub lib_version: Vec<u8>,
     pub created: Millis,
-    pub used: Millis,
+    pub(crate) used: Millis,
     pub commands: u64,
     /// The command count up to which keys have been requested from the disk.
-    pub prefetched_until: u64,
-    pub timed: Timed,
+    pub(crate) prefetched_until: u64,
+    pub(crate) timed: Timed,
     pub reply_mode: ReplyMode,
     pub redirects: Redirects,
     /// Reply `CROSSSLOT` wherever Redis Cluster would.

@@ -235,7 +235,7 @@ pub(crate) fn send_change(worker: &mut Stack<impl SessionHost>, conn: &mut Conn,
 }
 
 /// Handles the commit of a client's change.
-pub fn on_functions_changed(
+pub(crate) fn on_functions_changed(
     worker: &mut Stack<impl SessionHost>,
     id: ConnId,
     reply_id: ReplyId,

@@ -58,7 +58,7 @@ fn is_http(word: &[u8]) -> bool {
 
 /// Handles one client request. Returns `Break` if the next one must wait.
 #[inline]
-pub fn on_request(
+pub(crate) fn on_request(
     worker: &mut Stack<impl SessionHost>,
     conn: &mut Conn,
     args: &[&[u8]],
@@ -583,7 +583,7 @@ pub(crate) fn is_paused_for(
 }
 
 /// Drops a finished command's reply if `CLIENT REPLY` suppresses it.
-pub fn silence(conn: &mut Conn) {
+pub(crate) fn silence(conn: &mut Conn) {
     let next = match conn.reply_mode {
         ReplyMode::SkipNext => ReplyMode::Skip,
         ReplyMode::Skip => ReplyMode::On,

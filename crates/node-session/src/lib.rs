@@ -17,9 +17,6 @@
 
 #![expect(missing_docs, reason = "only the node's crates use it")]
 
-#[cfg(test)]
-mod tests;
-mod testing;
 pub mod byzantine;
 pub mod clients;
 pub mod conn;
@@ -32,6 +29,9 @@ pub mod notify;
 pub mod pipeline;
 pub mod routing;
 pub mod sessions;
+mod testing;
+#[cfg(test)]
+mod tests;
 pub mod tokens;
 pub mod transaction;
 pub mod users;

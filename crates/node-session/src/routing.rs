@@ -186,7 +186,7 @@ pub(crate) fn watch_replicated(
 }
 
 /// Stores the tokens requested by `watch_replicated`, and returns the client's reply.
-pub fn take_tokens(conn: &mut Conn, tokens: &[u8]) -> Vec<u8> {
+pub(crate) fn take_tokens(conn: &mut Conn, tokens: &[u8]) -> Vec<u8> {
     let keys = std::mem::take(&mut conn.watching);
     let mut reader = Reader::new(tokens);
     for key in keys {

@@ -22,13 +22,13 @@ pub struct Sessions {
     pub clients: Clients,
     pub notifications: Notifications,
     pub(crate) databases: DatabaseUse,
-    pub swaps: SwapProgress,
-    pub surveys: Surveys,
-    pub waits: ReplicaWaits,
-    pub tokens: TokenWaits,
+    pub(crate) swaps: SwapProgress,
+    pub(crate) surveys: Surveys,
+    pub(crate) waits: ReplicaWaits,
+    pub(crate) tokens: TokenWaits,
     /// When to route the returned requests of clients again.
-    pub pipeline_retries: BTreeSet<(Millis, ConnId)>,
-    pub user_fetch: UserFetch,
+    pub(crate) pipeline_retries: BTreeSet<(Millis, ConnId)>,
+    pub(crate) user_fetch: UserFetch,
     /// The last change of the users that this node has seen; kept by worker 0.
     pub user_change: Option<Confirmations>,
     /// Scratch buffer for key names with their database prefix.
@@ -87,8 +87,8 @@ impl Sessions {
         self.clients.end_pause();
     }
 
-/// Panics unless the state is consistent. Call it between turns.
-pub fn check_invariants(&self) {
-    self.clients.check_invariants();
-}
+    /// Panics unless the state is consistent. Call it between turns.
+    pub fn check_invariants(&self) {
+        self.clients.check_invariants();
+    }
 }

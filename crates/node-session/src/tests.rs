@@ -24,15 +24,27 @@ fn replies(worker: &mut Worker) -> String {
     worker.sessions.clients.activate(CLIENT);
     send_replies(worker, 0);
     worker.sessions.check_invariants();
-    let sent = worker.cx.turn.effects.extract_if(.., |effect| matches!(effect, Effect::Send { .. }));
-    let bytes = sent.flat_map(|effect| if let Effect::Send { bytes, .. } = effect { bytes } else { Vec::new() });
+    let sent =
+        worker.cx.turn.effects.extract_if(.., |effect| matches!(effect, Effect::Send { .. }));
+    let bytes =
+        sent.flat_map(
+            |effect| if let Effect::Send { bytes, .. } = effect { bytes } else { Vec::new() },
+        );
     String::from_utf8(bytes.collect()).unwrap()
 }
 
 #[test]
 fn the_replies_of_a_pipeline_keep_their_order_and_wait_for_its_first_write() {
     let (cx, replicas) = start(None, &[0], data_commands());
-    let worker = &mut Stack { replicas, executor: Executor::default(), router: Router::default(), control: Control::new(&cx), sessions: Sessions::new(&cx), admin: Calls::default(), cx };
+    let worker = &mut Stack {
+        replicas,
+        executor: Executor::default(),
+        router: Router::default(),
+        control: Control::new(&cx),
+        sessions: Sessions::new(&cx),
+        admin: Calls::default(),
+        cx,
+    };
     sync(worker);
     worker.cx.turn.number += 1;
     on_connected(worker, CLIENT, "127.0.0.1:1".into(), "127.0.0.1:6379".into());

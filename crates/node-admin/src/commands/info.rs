@@ -382,7 +382,7 @@ fn percent(part: u64, whole: u64) -> String {
 }
 
 /// Bytes in the largest unit that makes them at least 1, as Redis prints them.
-pub fn human(bytes: u64) -> String {
+pub(crate) fn human(bytes: u64) -> String {
     if bytes < 1024 {
         return format!("{bytes}B");
     }

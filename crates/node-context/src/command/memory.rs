@@ -24,6 +24,6 @@ const fn sub(name: &'static str) -> ServerEntry {
 }
 
 /// Returns the server-side subcommands of a data command.
-pub fn other_half(spec: &Spec) -> Option<&'static ServerEntry> {
+pub(crate) fn other_half(spec: &Spec) -> Option<&'static ServerEntry> {
     (spec.name == SERVER_HALF.name).then_some(&SERVER_HALF)
 }

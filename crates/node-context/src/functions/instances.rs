@@ -14,8 +14,8 @@ const BORROWED_MAX: usize = 8;
 /// Identifies an execution on a read set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ExecutionId {
-    pub worker: WorkerId,
-    pub number: u64,
+    pub(crate) worker: WorkerId,
+    pub(crate) number: u64,
 }
 
 type Instance = Vec<Registered>;

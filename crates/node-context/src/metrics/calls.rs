@@ -235,7 +235,7 @@ impl Heaviest {
 }
 
 /// The replacement for a secret argument.
-pub const REDACTED: &[u8] = b"(redacted)";
+pub(crate) const REDACTED: &[u8] = b"(redacted)";
 
 #[cfg(test)]
 mod tests {

@@ -20,7 +20,7 @@ const RETRY_MS: Millis = 2_000;
 #[derive(Debug, Default)]
 pub struct Statements {
     /// Each worker's latest part. Only the first worker has them.
-    pub parts: BTreeMap<WorkerId, StatementPart>,
+    pub(crate) parts: BTreeMap<WorkerId, StatementPart>,
     /// The request that was last answered, and when the answer may be repeated.
     sent: (String, Millis),
     /// When the daily request may be repeated.

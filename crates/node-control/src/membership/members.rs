@@ -121,7 +121,7 @@ impl MembershipState {
     }
 }
 
-pub fn dynamic_deadline(worker: &Stack<impl HasControl>) -> Option<Millis> {
+pub(crate) fn dynamic_deadline(worker: &Stack<impl HasControl>) -> Option<Millis> {
     let dynamic = worker.control.dynamic.as_ref()?;
     if worker.executor.is_hurried() {
         return Some(worker.cx.turn.now.mono);

@@ -46,7 +46,7 @@ const SHARDS_PER_CLAIM: usize = 64;
 #[derive(Debug, Default)]
 pub struct Balance {
     /// The time of the next check; `None` if it leads all that it should.
-    pub next: Option<Millis>,
+    pub(crate) next: Option<Millis>,
     /// The shard claimed last, for round-robin order.
     last: ShardId,
     wary: LeadershipBackoff,

@@ -57,7 +57,7 @@ impl Slowness {
     }
 }
 
-pub fn slowness_deadline(worker: &Stack<impl HasControl>) -> Option<Millis> {
+pub(crate) fn slowness_deadline(worker: &Stack<impl HasControl>) -> Option<Millis> {
     let slow = worker.replicas.journal().late_at(SLOW_SYNC_MS);
     // The retries already cover a frame that is overdue.
     let slow = slow.filter(|at| *at > worker.cx.turn.now.mono);

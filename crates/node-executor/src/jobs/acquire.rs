@@ -278,7 +278,11 @@ fn release_shards(worker: &mut Stack<impl HasExecutor>, job: &Job) {
     release_shards_of(worker, &job.shards, job.id);
 }
 
-pub fn release_shards_of(worker: &mut Stack<impl HasExecutor>, shards: &[ShardId], id: JobId) {
+pub(crate) fn release_shards_of(
+    worker: &mut Stack<impl HasExecutor>,
+    shards: &[ShardId],
+    id: JobId,
+) {
     worker.replicas.shards.release(shards, id);
     shards.iter().for_each(|&shard| pump(worker, shard));
 }

@@ -103,7 +103,7 @@ pub fn wake(worker: &mut Stack<impl HasExecutor>, id: JobId) {
 }
 
 /// Ends the registrations of a job that will not wait any more.
-pub fn unregister(worker: &mut Stack<impl HasExecutor>, job: &mut Job) {
+pub(crate) fn unregister(worker: &mut Stack<impl HasExecutor>, job: &mut Job) {
     if job.keys.is_empty() {
         return;
     }

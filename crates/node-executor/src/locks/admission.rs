@@ -242,7 +242,7 @@ pub(crate) fn defer(
 }
 
 /// Withdraws the offers to a client that another shard has served.
-pub fn withdraw_offers(
+pub(crate) fn withdraw_offers(
     worker: &mut Stack<impl HasExecutor>,
     shard: ShardId,
     to: impl Fn(&ReplyTo) -> bool,
@@ -267,7 +267,7 @@ pub fn end_offers(worker: &mut Stack<impl HasExecutor>, shard: ShardId) {
 }
 
 /// Retries all waiters in order after locks were released.
-pub fn admit_waiters(worker: &mut Stack<impl ExecutorHost>, shard: ShardId) {
+pub(crate) fn admit_waiters(worker: &mut Stack<impl ExecutorHost>, shard: ShardId) {
     let waiting = std::mem::take(&mut worker.executor.shards[shard].waiting);
     for (job, load) in waiting.jobs {
         wake(worker, job);
@@ -434,7 +434,7 @@ impl Participant<'_> {
     }
 
     /// Drops the matching waiters without a reply: they were resent or abandoned.
-    pub fn drop_waiters(&mut self, shard: ShardId, which: impl Fn(&PendingRequest) -> bool) {
+    pub(crate) fn drop_waiters(&mut self, shard: ShardId, which: impl Fn(&PendingRequest) -> bool) {
         self.work[shard].waiting.remove(|waiter| which(&waiter.request));
     }
 }

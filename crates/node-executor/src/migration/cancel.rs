@@ -15,7 +15,7 @@ use quorate_base::{Index, Millis};
 /// The entry with which this leader has done its part of a cancellation.
 #[derive(Clone, Copy, Debug)]
 pub struct Fence {
-    pub index: Index,
+    pub(crate) index: Index,
     /// The earliest time of the next confirmation.
-    pub confirms_at: Millis,
+    pub(crate) confirms_at: Millis,
 }

@@ -541,7 +541,7 @@ fn fence_migration(
 // --- source ------------------------------------------------------------------------------
 
 /// Lifts a seal that a replica has not acknowledged in time.
-pub fn lift_late_seal(
+pub(crate) fn lift_late_seal(
     worker: &mut Stack<impl ExecutorHost>,
     shard: ShardId,
     id: u64,

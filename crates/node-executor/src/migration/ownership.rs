@@ -22,7 +22,12 @@ impl Migrator<'_> {
 
     /// Returns whether a piece has a key that its eventual target rejects. Remembers that key until
     /// an attempt gets past it.
-    pub fn find_blocker(&mut self, migration: &Migration, items: &[u8], copied_until: u64) -> bool {
+    pub(crate) fn find_blocker(
+        &mut self,
+        migration: &Migration,
+        items: &[u8],
+        copied_until: u64,
+    ) -> bool {
         let shard = migration.from;
         let Some((key, what)) = first_unmergeable(items) else {
             // A big value may follow the piece that has passed its place.
@@ -53,7 +58,7 @@ impl Migrator<'_> {
 
     /// Returns the next migration to run. A sealed one comes first, because its keys are
     /// unavailable.
-    pub fn next_migration(&self, shard: ShardId) -> Option<Migration> {
+    pub(crate) fn next_migration(&self, shard: ShardId) -> Option<Migration> {
         let ownership = self.shards.db.get(shard)?.ownership();
         let sealed = ownership.shares.iter().find(|share| matches!(share.role, Role::Sealed(_)));
         if let Some(Share { id, other, part, .. }) = sealed {
@@ -68,7 +73,7 @@ impl Migrator<'_> {
 
     /// Seals the keys of the current migration if this leader was recovered by force. The target may be
     /// serving them already.
-    pub fn seal_after_recovery(&mut self, shard: ShardId) {
+    pub(crate) fn seal_after_recovery(&mut self, shard: ShardId) {
         if !std::mem::replace(&mut self.work[shard].moves.has_led, true)
             && has_forced_members(&*self.shards[shard].log)
             && let Some(Migration { id, to: other, part, .. }) = self.next_migration(shard)
@@ -80,17 +85,17 @@ impl Migrator<'_> {
     }
 
     /// Returns the index of this turn's entry.
-    pub fn log_index(&self, shard: ShardId) -> Index {
+    pub(crate) fn log_index(&self, shard: ShardId) -> Index {
         let local = &self.shards[shard];
         local.log.next_index()
     }
 
     /// Records a migration's state in the shard's log.
-    pub fn note_share(&mut self, shard: ShardId, share: Share) {
+    pub(crate) fn note_share(&mut self, shard: ShardId, share: Share) {
         self.change_ownership(shard, |ownership| ownership.put(share));
     }
 
-    pub fn change_ownership(
+    pub(crate) fn change_ownership(
         &mut self,
         shard: ShardId,
         change: impl FnOnce(&mut quorate_data::keyspace::slot_ownership::SlotOwnership),
@@ -108,7 +113,7 @@ impl Migrator<'_> {
     }
 
     /// Returns the tokens of the watched keys that `shard` has sealed, if their target can keep them.
-    pub fn export_watches(&mut self, shard: ShardId) -> Vec<u8> {
+    pub(crate) fn export_watches(&mut self, shard: ShardId) -> Vec<u8> {
         let Some(outgoing) = &self.work[shard].moves.outgoing else { return Vec::new() };
         let Migration { to, part, .. } = outgoing.migration.clone();
         if !self.topology.are_strong([shard, to].into_iter())
@@ -121,7 +126,7 @@ impl Migrator<'_> {
 
     /// Returns the shard's effective replica count. Forgotten nodes do not count, and an even
     /// number of voters is rounded down, because the extra one tolerates no further failure.
-    pub fn safety(&self, shard: ShardId) -> u64 {
+    pub(crate) fn safety(&self, shard: ShardId) -> u64 {
         let map = self.topology.cluster_map();
         let is_known = |node: &&NodeId| map.is_none_or(|map| map.nodes.contains_key(*node));
         let voters = self.shards.keepers(shard).iter().filter(is_known).count() as u64;
@@ -132,14 +137,14 @@ impl Migrator<'_> {
     }
 
     /// Removes the record of an incoming migration that map `version` shows as complete.
-    pub fn forget_share(&mut self, shard: ShardId, id: u64, version: u64) {
+    pub(crate) fn forget_share(&mut self, shard: ShardId, id: u64, version: u64) {
         self.change_ownership(shard, |ownership| {
             ownership.floor = ownership.floor.max(version);
             ownership.remove(id);
         });
     }
 
-    pub fn has_decisions(&self, shard: ShardId) -> bool {
+    pub(crate) fn has_decisions(&self, shard: ShardId) -> bool {
         self.shards.db.get(shard).is_some_and(|keyspace| keyspace.decisions().next().is_some())
     }
 

@@ -64,56 +64,56 @@ pub const ROUNDS_MAX: u32 = 8;
 
 /// Migrated keys that the source deletes at a time.
 /// At the bound: the rest waits until clients are served.
-pub const DROP_KEYS_MAX: usize = 500;
+pub(crate) const DROP_KEYS_MAX: usize = 500;
 
 /// The retry interval for reporting a completed or cancelled migration to the meta group.
 pub const REPEAT_MS: Millis = 2_000;
 
 /// The leader seals keys only after it has known of the migration for this long. By then the other
 /// nodes know of it too, and keep their pipelines in order (`distributed_txn/resharded.rs`).
-pub const NOTICE_MS: Millis = 500;
+pub(crate) const NOTICE_MS: Millis = 500;
 
 /// The delay before a new attempt, after an eventual target has rejected one.
-pub const REST_MS: Millis = 500;
+pub(crate) const REST_MS: Millis = 500;
 
 /// The target's reply codes. They fill the two low bits; the other bits hold a key count.
-pub const AGAIN: u64 = 0;
-pub const TAKEN: u64 = 1;
-pub const READY: u64 = 2;
-pub const OPENED: u64 = 3;
+pub(crate) const AGAIN: u64 = 0;
+pub(crate) const TAKEN: u64 = 1;
+pub(crate) const READY: u64 = 2;
+pub(crate) const OPENED: u64 = 3;
 
 /// A migration attempt that this node drives. A new leader starts its own.
 #[derive(Debug)]
 pub struct OutgoingMigration {
-    pub migration: Migration,
-    pub attempt: u64,
+    pub(crate) migration: Migration,
+    pub(crate) attempt: u64,
     /// The target has accepted the attempt.
-    pub begun: bool,
+    pub(crate) begun: bool,
     /// The place from which keys are still to be sent.
-    pub from: Option<u64>,
-    pub pace: Pace,
-    pub draft: Option<Draft>,
+    pub(crate) from: Option<u64>,
+    pub(crate) pace: Pace,
+    pub(crate) draft: Option<Draft>,
     /// The fewest pending changes after any round since all keys were sent and the target was
     /// ready. `rounds` counts the rounds that did not lower it.
-    pub least: usize,
-    pub rounds: u32,
+    pub(crate) least: usize,
+    pub(crate) rounds: u32,
     /// Whether a piece is in flight. `requested_at` is the time of the last one.
-    pub waits: bool,
-    pub requested_at: Millis,
+    pub(crate) waits: bool,
+    pub(crate) requested_at: Millis,
     /// The target has enough replicas.
-    pub ready: bool,
-    pub drain: LockDrain,
+    pub(crate) ready: bool,
+    pub(crate) drain: LockDrain,
     /// The index of the seal, which was proposed at `sealed_at`.
-    pub sealed: Option<Index>,
-    pub sealed_at: Millis,
+    pub(crate) sealed: Option<Index>,
+    pub(crate) sealed_at: Millis,
 }
 
 /// A piece that is being gathered. One turn scans a bounded number of keys, or reads one page of a big
 /// value. A piece of `factor` times the size takes that many scans, and all pages that fit.
 pub struct Draft {
-    pub factor: usize,
-    pub scans: usize,
-    pub items: Vec<u8>,
+    pub(crate) factor: usize,
+    pub(crate) scans: usize,
+    pub(crate) items: Vec<u8>,
 }
 
 impl Draft {
@@ -131,39 +131,39 @@ impl std::fmt::Debug for Draft {
 /// A request that waits for sealed keys.
 #[derive(Debug)]
 pub struct ParkedRequest {
-    pub request: PendingRequest,
-    pub proto: Proto,
-    pub body: Body,
+    pub(crate) request: PendingRequest,
+    pub(crate) proto: Proto,
+    pub(crate) body: Body,
     /// It also names keys that are not sealed, on which later requests do not wait for it.
-    pub has_other_keys: bool,
+    pub(crate) has_other_keys: bool,
 }
 
 /// The in-memory migration state of a shard's leader.
 #[derive(Debug, Default)]
 pub struct Moves {
     pub outgoing: Option<Box<OutgoingMigration>>,
-    pub parked: Vec<ParkedRequest>,
+    pub(crate) parked: Vec<ParkedRequest>,
     /// The cursor for deleting migrated keys: migration id and place.
-    pub tidying: (u64, u64),
+    pub(crate) tidying: (u64, u64),
     /// The last completed migration reported to the meta group, and when.
-    pub announced: (u64, Millis),
+    pub(crate) announced: (u64, Millis),
     /// The cursor for deleting an earlier attempt's keys: attempt and place.
     pub(crate) clearing: (u64, u64),
     /// Migrations up to this id may be sealed from this time; see [`NOTICE_MS`].
-    pub notice: (u64, Millis),
+    pub(crate) notice: (u64, Millis),
     /// The earliest start of the next attempt; see [`REST_MS`].
-    pub rests_until: Millis,
+    pub(crate) rests_until: Millis,
     /// The replica has led since it started or was recovered by force.
     pub has_led: bool,
     /// The key at which attempts fail.
     pub blocker: Option<Blocker>,
     /// By migration id.
-    pub fences: BTreeMap<u64, Fence>,
+    pub(crate) fences: BTreeMap<u64, Fence>,
 }
 
 impl Moves {
     /// Whether an attempt of this migration is in progress.
-    pub fn is_sending(&self, id: u64) -> bool {
+    pub(crate) fn is_sending(&self, id: u64) -> bool {
         self.outgoing.as_ref().is_some_and(|outgoing| outgoing.migration.id == id)
     }
 
@@ -177,10 +177,10 @@ impl Moves {
 /// A key that the eventual target of a migration rejects.
 #[derive(Debug)]
 pub struct Blocker {
-    pub migration: u64,
-    pub target: ShardId,
-    pub what: Unmergeable,
+    pub(crate) migration: u64,
+    pub(crate) target: ShardId,
+    pub(crate) what: Unmergeable,
     /// The wall-clock time at which this leader first met it.
-    pub since: Millis,
+    pub(crate) since: Millis,
     pub(crate) place: u64,
 }

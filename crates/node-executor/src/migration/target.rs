@@ -117,7 +117,7 @@ pub fn serve_or_redirect(
 }
 
 /// Redirects a request to shard `to`.
-pub fn redirect_to_shard(
+pub(crate) fn redirect_to_shard(
     worker: &mut Stack<impl ExecutorHost>,
     request: PendingRequest,
     to: ShardId,
@@ -292,7 +292,7 @@ impl Migrator<'_> {
 
     // --- key ownership -----------------------------------------------------------------------
 
-    pub fn whose(&self, shard: ShardId, body: &Body) -> KeyOwner {
+    pub(crate) fn whose(&self, shard: ShardId, body: &Body) -> KeyOwner {
         let ownership = self.shards.db.get(shard).expect("log and data stay together").ownership();
         let map = self.shards.db.map();
         let mut whose = None;

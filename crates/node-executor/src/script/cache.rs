@@ -31,14 +31,14 @@ pub struct Scripts {
     /// Undeclared shards that the last script used, each with its prior batch size.
     pub(crate) widened: Vec<(ShardId, usize)>,
     /// The last script must be retried holding all shards of its database.
-    pub wants_all: bool,
+    pub(crate) wants_all: bool,
     /// The last script must be retried once its data is loaded (`maintenance/script_misses.rs`).
-    pub wants_data: bool,
+    pub(crate) wants_data: bool,
     /// Of the running script, if its caller can retry it.
     pub(crate) misses: Option<Misses>,
     /// In a cluster: keys of other shards with which the last script must be retried. `None` if the
     /// caller cannot retry.
-    pub wanted: Option<BTreeSet<Vec<u8>>>,
+    pub(crate) wanted: Option<BTreeSet<Vec<u8>>>,
     /// The retry also needs the shards of other databases.
     pub(crate) wants_databases: bool,
     /// How many scripts are known to need all shards.
@@ -237,11 +237,15 @@ impl Scripts {
         self.wanted = Some(BTreeSet::new());
     }
 
-pub(crate) fn check_invariants(&self) {
-    let bytes = self.kept.values().map(|script| script.body.len()).sum::<usize>();
-    let wide = self.kept.values().filter(|script| script.wide).count();
-    assert_eq!((self.bytes, self.wide), (bytes, wide), "the totals of the script cache are wrong");
-}
+    pub(crate) fn check_invariants(&self) {
+        let bytes = self.kept.values().map(|script| script.body.len()).sum::<usize>();
+        let wide = self.kept.values().filter(|script| script.wide).count();
+        assert_eq!(
+            (self.bytes, self.wide),
+            (bytes, wide),
+            "the totals of the script cache are wrong"
+        );
+    }
 }
 
 #[cfg(test)]

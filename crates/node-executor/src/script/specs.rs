@@ -31,7 +31,7 @@ pub const INTERNAL: &[Spec] = &[
 pub(crate) const KIND: u32 = flag::FUNCTION | flag::READONLY;
 
 /// Returns the name of the internal variant for these flags.
-pub fn name_since(flags: u32) -> &'static str {
+pub(crate) fn name_since(flags: u32) -> &'static str {
     let is_it = |spec: &&Spec| spec.is(flag::SCRIPT) && spec.flags & KIND == flags & KIND;
     INTERNAL.iter().find(is_it).expect("there is one of each kind").name
 }

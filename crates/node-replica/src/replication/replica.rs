@@ -167,7 +167,7 @@ impl Replica {
 
     /// Creates a replica whose table, flushed up to `durable`, does not match its log. It waits for a
     /// snapshot.
-    pub fn without_table(durable: Index) -> Self {
+    pub(crate) fn without_table(durable: Index) -> Self {
         Self { phase: Phase::Damaged { is_logged: false, ask_at: 0 }, ..Self::new(durable) }
     }
 

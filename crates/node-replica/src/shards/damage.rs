@@ -65,7 +65,7 @@ pub struct Damage {
 pub struct Offer {
     attempt: u64,
     table: Box<dyn Table>,
-    pub until: Millis,
+    pub(crate) until: Millis,
 }
 
 impl Damage {

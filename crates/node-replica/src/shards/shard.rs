@@ -24,7 +24,7 @@ pub struct Shard {
     /// Journal writes under way. On a standalone node, whose shards move between workers with their
     /// writes under way, this is reset once the write with the sequence number `last_write` is durable.
     pub persists: usize,
-    pub last_write: u64,
+    pub(crate) last_write: u64,
     /// Jobs blocked on keys.
     pub blocked: HashMap<Vec<u8>, Waiters>,
     /// A prepared flush that waits until its index is committed.

@@ -69,10 +69,10 @@ pub(crate) type Versions = BTreeMap<Vec<u8>, (bool, u64)>;
 /// The transactions that this worker drives.
 #[derive(Debug, Default)]
 pub struct Transactions {
-    pub running: BTreeMap<u64, Transaction>,
+    pub(crate) running: BTreeMap<u64, Transaction>,
     last: u64,
     /// Scripts on the same keys.
-    pub lines: ScriptQueues,
+    pub(crate) lines: ScriptQueues,
     /// Transactions to replan after a migration.
     pub(crate) moved: Vec<TransactionRequest>,
     /// Transactions queued behind another of the same client. A client normally has only one, but a
@@ -83,9 +83,9 @@ pub struct Transactions {
     /// When `moved` and `resharded` were last replanned.
     replanned_at: Millis,
     /// Clients whose next transaction may begin.
-    pub ended: Vec<Origin>,
+    pub(crate) ended: Vec<Origin>,
     /// When blocking commands reach their next limit.
-    pub due: BTreeSet<(Millis, u64)>,
+    pub(crate) due: BTreeSet<(Millis, u64)>,
     /// The number of the latest round of change notifications.
     pub(crate) rounds: u64,
 }
@@ -93,7 +93,7 @@ pub struct Transactions {
 impl Transactions {
     /// Returns when to replan the held transactions, if there are any. A static cluster has them
     /// too: a shard returns a resent request whose id it has voided.
-    pub fn replan_deadline(&self) -> Option<Millis> {
+    pub(crate) fn replan_deadline(&self) -> Option<Millis> {
         let is_holding = !self.moved.is_empty() || !self.resharded.is_empty();
         is_holding.then_some(self.replanned_at + REPLAN_MS)
     }
@@ -118,15 +118,15 @@ impl Transactions {
         }
     }
 
-pub(crate) fn check_invariants(&self) {
-    let timers = self.running.iter().filter_map(|(&number, it)| Some((it.due?, number)));
-    assert_eq!(self.due, BTreeSet::from_iter(timers), "the timers of transactions are stale");
-}
+    pub(crate) fn check_invariants(&self) {
+        let timers = self.running.iter().filter_map(|(&number, it)| Some((it.due?, number)));
+        assert_eq!(self.due, BTreeSet::from_iter(timers), "the timers of transactions are stale");
+    }
 }
 
 #[derive(Debug)]
 pub struct Transaction {
-    pub what: TransactionRequest,
+    pub(crate) what: TransactionRequest,
     /// The script queue that this transaction heads.
     pub(crate) line: Option<ShardId>,
     pub(crate) looks: u32,
@@ -769,7 +769,7 @@ fn send_replanned(worker: &mut Stack<impl RouterHost>, what: TransactionRequest)
 }
 
 /// Hands a request of this node to the home of its shard.
-pub fn run_internal_request(worker: &mut Stack<impl RouterHost>, requested: Requested) {
+pub(crate) fn run_internal_request(worker: &mut Stack<impl RouterHost>, requested: Requested) {
     let worker_id: WorkerId = home(requested.shard, worker.cx.config.workers);
     if worker_id == worker.cx.id {
         let Requested { shard, origin, proto, body } = requested;

@@ -45,7 +45,7 @@ pub struct ScriptQueues {
     count: usize,
     waiting: BTreeMap<ShardId, VecDeque<TransactionRequest>>,
     /// Queues whose next batch may begin.
-    pub free: Vec<ShardId>,
+    pub(crate) free: Vec<ShardId>,
 }
 
 impl Default for ScriptQueues {
@@ -86,7 +86,7 @@ pub(crate) fn enter_line(worker: &mut Stack<impl RouterHost>, what: TransactionR
 }
 
 /// Begins the next batch of a script queue.
-pub fn begin_next_in(worker: &mut Stack<impl RouterHost>, line: ShardId) {
+pub(crate) fn begin_next_in(worker: &mut Stack<impl RouterHost>, line: ShardId) {
     let ScriptQueues { count: most, waiting: lines, .. } = &mut worker.router.transactions.lines;
     let (most, Some(waiting)) = (*most, lines.get_mut(&line)) else { return };
     let is_alone =

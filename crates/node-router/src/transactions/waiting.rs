@@ -217,7 +217,11 @@ pub fn end_transactions(
 }
 
 /// Cancels the blocking command of a client that has left.
-pub fn cut_off_transactions(worker: &mut Stack<impl RouterHost>, client: ConnId, cutoff: Millis) {
+pub(crate) fn cut_off_transactions(
+    worker: &mut Stack<impl RouterHost>,
+    client: ConnId,
+    cutoff: Millis,
+) {
     restrict_transactions(
         worker,
         |what| what.limits.is_some() && what.origin.client() == Some(client),

@@ -42,7 +42,7 @@ impl LongInput {
     }
 
     /// Whether this client must wait before it sends more.
-    pub fn must_wait(&self, conn: ConnId, now: Millis) -> bool {
+    pub(crate) fn must_wait(&self, conn: ConnId, now: Millis) -> bool {
         self.0.contains_key(&conn)
             && self.0.range(..conn).any(|(_, (_, heard_at))| now < heard_at + SILENCE_MS)
             && self.0.values().map(|(bytes, _)| bytes).sum::<usize>() > BYTES_MAX

@@ -14,11 +14,11 @@ use std::sync::Arc;
 
 /// Approximate bytes of a MONITOR line.
 /// At the bound: the remaining arguments are only counted.
-pub const LINE_BYTES_MAX: usize = 64 << 10;
+pub(crate) const LINE_BYTES_MAX: usize = 64 << 10;
 
 /// Bytes of an argument in a MONITOR line.
 /// At the bound: the remaining bytes are only counted.
-pub const ARG_BYTES_MAX: usize = 16 << 10;
+pub(crate) const ARG_BYTES_MAX: usize = 16 << 10;
 
 /// Registers or unregisters a monitor.
 pub fn set_monitor(

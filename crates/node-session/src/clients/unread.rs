@@ -191,7 +191,7 @@ pub(crate) fn waits_for_readers(sessions: &mut Sessions, command: Command) -> bo
 }
 
 /// Closes a stalled client immediately, discarding its output.
-pub fn cut_off(worker: &mut Stack<impl SessionHost>, id: ConnId, why: &str) {
+pub(crate) fn cut_off(worker: &mut Stack<impl SessionHost>, id: ConnId, why: &str) {
     let Some(client) = worker.sessions.clients.connected.get(&id) else { return };
     let (peer, mib) = (&client.conn.peer, (client.conn.unsent + client.conn.output.len()) >> 20);
     let text = format!(

@@ -86,7 +86,7 @@ impl SwapProgress {
         self.check_at = now;
     }
 
-    pub fn on_ready(&mut self, swapping: &Swapping, from: NodeId, ready: SwapReady) {
+    pub(crate) fn on_ready(&mut self, swapping: &Swapping, from: NodeId, ready: SwapReady) {
         if swapping.is_pending() && ready.through == swapping.agreed().last_id() {
             self.ready.insert((from, ready.worker), ready);
         }

@@ -64,7 +64,7 @@ pub fn expect_inputs<'a>(
 
 /// Prefetches for the first commands of a pipeline. Returns their length in bytes, or `None` if
 /// they have fewer than two keys.
-pub fn warm(worker: &Stack<impl HasSessions>, database: u8, bytes: &[u8]) -> Option<usize> {
+pub(crate) fn warm(worker: &Stack<impl HasSessions>, database: u8, bytes: &[u8]) -> Option<usize> {
     let map = worker.replicas.shards.db.map();
     let (mut wanted, mut commands) = (LookUps::default(), 0);
     let len = look_ahead(bytes, |args| {

@@ -328,7 +328,7 @@ fn push_message(conn: &mut Conn, message: &Published) {
 }
 
 /// Writes a push message ahead of a blocked command's reply, as Redis does.
-pub fn write_message_to(conn: &mut Conn, write: impl FnOnce(&mut Vec<u8>)) {
+pub(crate) fn write_message_to(conn: &mut Conn, write: impl FnOnce(&mut Vec<u8>)) {
     match conn.parked {
         Some(Parked::Reply(reply_id) | Parked::Soon(reply_id)) => {
             conn.output.write_before(reply_id, write);

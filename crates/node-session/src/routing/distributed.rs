@@ -59,7 +59,7 @@ pub(crate) fn begin_after_earlier(
 }
 
 /// Begins a client's deferred transaction once all earlier replies have arrived.
-pub fn begin_deferred(worker: &mut Stack<impl SessionHost>, client: ConnId) {
+pub(crate) fn begin_deferred(worker: &mut Stack<impl SessionHost>, client: ConnId) {
     let conn = worker.sessions.clients.connected.get_mut(&client).map(|client| &mut client.conn);
     let ready = conn.and_then(|conn| conn.deferred.take_if(|_| conn.output.owed() == 1));
     let Some(mut what) = ready else { return };

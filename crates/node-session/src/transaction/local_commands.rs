@@ -81,7 +81,7 @@ pub(crate) fn load_scripts<H: SessionHost>(worker: &mut Stack<H>, conn: &mut Con
 
 /// If `reply` ends a transaction with local commands, runs these. Returns the client's reply.
 #[inline]
-pub fn run_local_commands(
+pub(crate) fn run_local_commands(
     worker: &mut Stack<impl SessionHost>,
     id: ConnId,
     reply_id: ReplyId,

@@ -67,7 +67,7 @@ fn poll_replica_counts(worker: &mut Stack<impl SessionHost>, number: u64) {
 }
 
 /// Handles a leader's reply to a poll.
-pub fn on_replica_count(
+pub(crate) fn on_replica_count(
     worker: &mut Stack<impl SessionHost>,
     number: u64,
     shard: ShardId,

@@ -15,7 +15,7 @@ pub struct LockDrain {
 impl LockDrain {
     /// Notes that only locks prevent the seal. A lock stays while its coordinator is unreachable, so
     /// a drain ends after half a request timeout, and pauses for a whole one.
-    pub fn on_locked(&mut self, now: Millis, round_trip_ms: Millis) {
+    pub(crate) fn on_locked(&mut self, now: Millis, round_trip_ms: Millis) {
         if now >= self.next {
             let timeout_ms = REQUEST_MS + extra_timeout_ms(round_trip_ms);
             self.until = now + timeout_ms / 2;

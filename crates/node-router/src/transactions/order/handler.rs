@@ -11,7 +11,7 @@ use quorate_protocol::message::{Message, TransactionRequest};
 use quorate_protocol::request::Origin;
 
 /// Begins the client's next queued transaction, unless an earlier one remains.
-pub fn begin_next_of(worker: &mut Stack<impl RouterHost>, origin: Origin) {
+pub(crate) fn begin_next_of(worker: &mut Stack<impl RouterHost>, origin: Origin) {
     let Transactions { moved, behind, .. } = &mut worker.router.transactions;
     let is_its = |what: &TransactionRequest| is_same_client(what.origin, origin);
     // Extend the deadlines while the pipeline progresses.
