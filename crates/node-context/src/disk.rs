@@ -7,7 +7,7 @@ pub struct Disk {
     pub is_full: bool,
     /// `None` until the first report.
     pub free_bytes: Option<u64>,
-    /// See [`Event::ReserveUsed`](crate::Event::ReserveUsed).
+    /// See [`Event::ReserveUsed`](quorate_protocol::event::Event::ReserveUsed).
     pub reserve_used: bool,
     /// Writes wait until the tables have caught up with the journal.
     pub throttled: bool,

@@ -12,7 +12,7 @@
 //!
 //! An RDB file is a consistent *cut*. New flushes are held back; once none is running, a job that
 //! holds all shards starts a flush of each in one turn. Each table goes to the runtime as soon as
-//! that flush completes (`node/src/redis_sync.rs`).
+//! that flush completes (`node-admin/src/redis_sync.rs`).
 
 use quorate_cluster::definitions::Authority;
 use quorate_protocol::redis_sync::{SaveFacts, SourceFacts};

@@ -2,7 +2,7 @@
 //!
 //! | where | job |
 //! |---|---|
-//! | `cluster/ledger.rs` | the ledger's head in the cluster map, and what is recorded of the map |
+//! | `cluster/src/ledger.rs` | the ledger's head in the cluster map, and what is recorded of the map |
 //! | `store.rs` | appends and reads records, at the meta group's leader |
 //! | `statements.rs` | signs this node's statements |
 //!

@@ -1,9 +1,8 @@
 //! Adding and removing nodes, replicas and shards at run time.
 //!
 //! ```text
-//! members.rs     the cluster map, and turning a standalone node into a cluster
-//! hosting.rs     creating and removing replicas; absent.rs stands in where there is none
-//! founding.rs    creating shards
+//! members.rs     the cluster map
+//! founding.rs    creating shards; ended_shards.rs removes them
 //! recovery.rs    recovering from the permanent loss of a majority
 //! map_repair.rs  restoring a map that the meta group has lost
 //! ```

@@ -2,7 +2,7 @@
 //!
 //! | where | job |
 //! |---|---|
-//! | `cluster/residency.rs` | the rules and their stages, in the cluster map |
+//! | `cluster/src/residency.rs` | the rules and their stages, in the cluster map |
 //! | `links/fence.rs` | filters every message between nodes |
 //! | `node-context/src/residency.rs` | rejects requests that would break a rule |
 //! | `exports.rs` | does the same for backups, RDB files and `REPLICAOF` |

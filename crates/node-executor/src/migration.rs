@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! source.rs    the protocol, and the source's side of it
+//! driver.rs    advances the migrations of the shards that this worker leads
 //! target.rs    the target's side, and the check that a shard owns a request's keys
 //! precheck.rs  the search for keys that would block a migration
 //! cancel.rs    how both sides cancel one

@@ -1,5 +1,5 @@
 //! Indivisible commands over several shards. A node fetches their keys, the *read set*, and executes
-//! them locally. A coordinator holds the keys meanwhile (`worker/coordinator/rounds.rs`). Without one,
+//! them locally. A coordinator holds the keys meanwhile (`node-router/src/coordinator/rounds.rs`). Without one,
 //! the client's node does this:
 //!
 //! ```text
@@ -15,7 +15,7 @@
 //! - *Serializable*: a shard adopts effects only if none of its keys in the read set has changed.
 //!   Participants validate when they lock, the coordinator when it decides, so the command could
 //!   have executed at the decision.
-//! - *No starvation*: after [`LOOKS_MAX`](crate::distributed_txn::driver::LOOKS_MAX) conflicts all
+//! - *No starvation*: after the router's `LOOKS_MAX` conflicts all
 //!   keys, including the coordinator's, are locked before they are fetched. The driver waits at the
 //!   first shard and tries the others in parallel; if that fails, it waits at each in order. Each
 //!   shard receives its effects before the decision.
@@ -86,7 +86,7 @@ pub struct ActiveReadSet {
     keys: BTreeSet<Vec<u8>>,
     /// Further keys that scripts or SORT patterns have used.
     wanted: BTreeSet<Vec<u8>>,
-    /// See `worker/listings.rs`.
+    /// See `read_set/listings.rs`.
     pub(crate) listings: Listings,
     pub(crate) lacks_listing: bool,
     /// The missing listings that it has taken for empty, in order.

@@ -5,7 +5,7 @@
 //! treated as a write ([`flag::MAY_REPLICATE`]).
 //!
 //! Every worker caches compiled scripts by SHA-1. A forwarded EVALSHA is rewritten to carry the
-//! script's text, so the receiver need not have it cached; `worker/script_digests.rs` keeps that off the
+//! script's text, so the receiver need not have it cached; `node-router/src/script_digests.rs` keeps that off the
 //! network. Functions execute in the same way but are persistent: see `functions.rs`.
 
 pub mod cache;

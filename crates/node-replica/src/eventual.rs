@@ -13,7 +13,7 @@
 //!
 //! Each replica has a local log without consensus (`quorate_log::LocalLog`), so requests, the
 //! journal and flushes work as in any other shard. `quorate_data::eventual` has the CRDT merge
-//! rules, and `cluster/replica_sets.rs` the membership.
+//! rules, and `cluster/src/replica_sets.rs` the membership.
 //!
 //! | state | handler, in `eventual/handler/` | topic |
 //! |---|---|---|

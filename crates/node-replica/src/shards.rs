@@ -140,7 +140,7 @@ impl Shards {
     // --- roles -------------------------------------------------------------------------------
 
     /// Returns the kind of a shard whose home is this worker; any other shard counts as strong.
-    /// [`Topology::kind`](crate::topology::Topology::kind) answers for every shard, from the map.
+    /// [`Topology::kind`](quorate_node_context::topology::Topology::kind) answers for every shard, from the map.
     ///
     /// Match the result without a wildcard, so that a new kind fails to compile at each decision.
     #[inline]

@@ -1,5 +1,5 @@
 //! At a shard's leader: executes the requests that need other shards, in batches.
-//! [`crate::distributed_txn`] describes the protocol.
+//! [`crate::transactions`] describes the protocol.
 //!
 //! ```text
 //! rounds.rs     watch, fetch, execute, prepare and validate

@@ -26,7 +26,7 @@
 //! # Interface
 //!
 //! The gateway knows nothing of leadership, transport or execution. The worker
-//! (`worker/forwarding.rs`) sets the target ([`Gateway::aim`]), pulls requests to send
+//! (`forwarding.rs`) sets the target ([`Gateway::aim`]), pulls requests to send
 //! ([`Gateway::next`]) and reports the results. Replies to clients are left in the [`Turn`].
 
 pub mod cancellation;
@@ -116,7 +116,7 @@ pub(crate) struct NewRequest {
     pub(crate) body: Body,
     /// A preallocated request id.
     pub(crate) id: Option<RequestId>,
-    /// The number of the write authority known to this node (`redis_sync.rs`).
+    /// The number of the write authority known to this node (`node-admin/src/redis_sync.rs`).
     pub(crate) authority: u64,
     /// See [`PendingRequest`](quorate_protocol::request::PendingRequest).
     pub(crate) swaps_known: u64,

@@ -4,7 +4,7 @@
 //!  client's worker     gateway                              leader of the declared keys
 //!     ├── the script ─────┼───────────────────────────────────▶│ executes until it needs a key of
 //!     │                   │◀── the additional keys ────────────┤ another shard; rolls back
-//!     │                   │ retries on a read set: `distributed_txn/read_set.rs`
+//!     │                   │ retries on a read set: `transactions/read_set_rounds.rs`
 //! ```
 //!
 //! That is the path below level 17 and in eventual spaces. Any other script is ordered, whatever

@@ -12,7 +12,7 @@
 //! serving.rs    at a replica: checks that it may answer; at the leader: reports its position
 //! ```
 //!
-//! `worker/stale_reads.rs` executes the reads. A shard that gets none causes no messages.
+//! `stale_reads/execution.rs` executes the reads. A shard that gets none causes no messages.
 
 pub mod execution;
 pub mod freshness;

@@ -1,25 +1,18 @@
 //! Commands and transactions over several shards.
 //!
 //! ```text
-//! coordinator.rs        at a leader: the queue of requests, and their batches
-//! holds.rs              at the leaders: locks in memory on what a batch has read
-//! hot_keys.rs           at the client's node: which coordinator has a contended key
-//! known_commits.rs      at a leader: when a read needs no second round
-//! read_set.rs           indivisible commands, executed on a fetched read set
-//! remote_key.rs         keys too big to fetch
-//! scouting.rs           long chains of dependent reads
-//! multi_pop.rs          commands that pop from the first non-empty key
-//! waiting.rs            blocking commands
-//! participant.rs        at the leaders: read, prepare, decide, settle
-//! definitions.rs        changes of users, functions and settings in a transaction
-//! locks.rs              at the leaders: wait queues for locked keys
-//! recovery.rs           at the leaders: resolving in-doubt transactions
-//! driver.rs             at the client's node: transactions without a coordinator, with
-//!                       script_batches.rs, one_by_one.rs, order.rs and resharded.rs
+//! driver.rs           at the client's node: transactions without a coordinator, with
+//!                     script_batches.rs, one_by_one.rs, order.rs and resharded.rs
+//! read_set_rounds.rs  indivisible commands, executed on a fetched read set
+//! multi_pop.rs        commands that pop from the first non-empty key
+//! waiting.rs          blocking commands
+//! recovery.rs         at the leaders: resolving in-doubt transactions
 //! ```
 //!
+//! The participants' side is in the executor: `participant.rs`, `locks.rs` and `read_set.rs`.
+//!
 //! A request goes to the leader of one shard, its *coordinator*. Requests that wait there for the same
-//! key or connection form a *batch*, which commits as one transaction (`worker/coordinator.rs`).
+//! key or connection form a *batch*, which commits as one transaction (`coordinator.rs`).
 //!
 //! ```text
 //!  gateway               coordinator                       participants
@@ -42,7 +35,7 @@
 //!   taken to execute at that moment, in their order in the batch, and it lies between the arrival and
 //!   the reply of each. A hold can vanish with its leader; the batch then fails this validation. So a fetch
 //!   that takes a hold needs no read barrier.
-//! - *In order*: a connection's undecided requests are all at one coordinator (`worker/ordered.rs`),
+//! - *In order*: a connection's undecided requests are all at one coordinator (`node-session/src/pipeline/ordered.rs`),
 //!   which never starts one before an earlier one is decided, except later in the same batch.
 //! - *At most once*: a batch commits only if the ids of all its members are still new, and its decision
 //!   records them. Retries and `QUORATE OUTCOME` are answered from those records.

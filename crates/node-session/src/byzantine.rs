@@ -8,7 +8,6 @@
 //! spaces.rs    the known spaces, and which one a command uses
 //! requests.rs  commands, transactions and receipts
 //! keyspace.rs  commands without keys: SCAN, KEYS, FLUSHALL, subscriptions
-//! admin.rs     QUORATE BYZANTINE and QUORATE SPACE
 //! ```
 
 pub mod keyspace;

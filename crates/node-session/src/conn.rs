@@ -110,7 +110,7 @@ pub struct Conn {
     pub last_sub: Option<(&'static str, &'static str)>,
     /// The next command waits for all pending replies, for example because keys have migrated.
     pub(crate) unsettled: bool,
-    /// The script queue of the latest commands (`distributed_txn/script_batches.rs`). Further
+    /// The script queue of the latest commands (`node-router/src/transactions/script_batches.rs`). Further
     /// scripts for that queue need not wait for their replies.
     pub(crate) line: Option<quorate_base::ShardId>,
     /// A distributed transaction that waits for earlier commands.
@@ -155,7 +155,7 @@ pub struct Conn {
     pub byzantine: byzantine::spaces::Session,
 }
 
-/// Which commands get `MOVED` if another node leads their shard (`worker/redirects.rs`).
+/// Which commands get `MOVED` if another node leads their shard (`routing/redirects.rs`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Redirects {
     /// All commands are forwarded: the client is not known to be cluster-aware.

@@ -6,7 +6,7 @@
 //! A standalone node has shards for every database. A cluster creates them when a database is first
 //! selected, and the client waits until they appear in the cluster map.
 //!
-//! SWAPDB changes which database has which number, for all nodes at once (`clients/swap.rs`).
+//! SWAPDB changes which database has which number, for all nodes at once (`databases/swap.rs`).
 
 pub mod handler;
 pub mod swap;

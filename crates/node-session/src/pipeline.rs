@@ -1,4 +1,4 @@
-//! A connection's ordered requests, from their arrival until their replies (`worker/ordered.rs`).
+//! A connection's ordered requests, from their arrival until their replies (`pipeline/ordered.rs`).
 
 pub mod barriers;
 pub mod in_flight;

@@ -2,7 +2,7 @@
 //!
 //! A transaction holds the shards of all its keys while it executes, so nothing comes between its
 //! commands; what they change reaches the journal in one frame, so a crash keeps all of it or
-//! nothing. A failure of the server aborts it without effect (`worker/atomic_unit.rs`).
+//! nothing. A failure of the server aborts it without effect (`node-executor/src/atomic_unit.rs`).
 
 pub mod definition_changes;
 pub mod local_commands;

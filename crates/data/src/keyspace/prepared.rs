@@ -7,7 +7,7 @@
 //! after which the coordinator forgets the decision. A transaction without a decision was not
 //! committed (presumed abort).
 //!
-//! This state is replayed, flushed and included in snapshots. `node/src/distributed_txn.rs` drives
+//! This state is replayed, flushed and included in snapshots. `node-router/src/transactions.rs` drives
 //! the protocol and explains why it is correct.
 //!
 //! ```text

@@ -240,7 +240,7 @@ const APPENDFSYNC: &str = "appendfsync";
 /// A cluster-wide, persistent setting.
 const NOTIFY: &str = "notify-keyspace-events";
 
-/// Whether keyspace events follow the rule of `notify/listeners.rs`. Also cluster-wide and
+/// Whether keyspace events follow the rule of `node-session/src/notify/listeners.rs`. Also cluster-wide and
 /// persistent.
 const BY_ADDRESS: &str = "notify-dedupe-by-address";
 

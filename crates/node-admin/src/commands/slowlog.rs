@@ -1,4 +1,4 @@
-//! SLOWLOG: slow commands, as timed by [`Calls`](crate::metrics::calls::Calls).
+//! SLOWLOG: slow commands, as timed by [`Calls`](quorate_node_context::metrics::calls::Calls).
 //!
 //! Each worker logs its own clients' commands; a worker that executes a forwarded command reports
 //! it back.

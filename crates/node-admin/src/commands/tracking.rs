@@ -1,4 +1,4 @@
-//! CLIENT TRACKING and related subcommands; see `notify/tracking.rs`.
+//! CLIENT TRACKING and related subcommands; see `node-session/src/notify/tracking.rs`.
 
 use crate::commands::ask::ask;
 use crate::commands::{ServerSpec, command};

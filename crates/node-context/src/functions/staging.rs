@@ -1,7 +1,7 @@
 //! Uncommitted changes of users, functions and settings, which only their own transaction sees.
 //!
 //! While its commands execute, the worker's definitions are replaced by a copy with those changes.
-//! Staging ends within the same step. `worker/definition_changes.rs` explains how they commit.
+//! Staging ends within the same step. `node-session/src/transaction/definition_changes.rs` explains how they commit.
 
 use crate::functions::Functions;
 use quorate_cluster::definitions::Definitions;

@@ -19,7 +19,7 @@
 //! No member is added before that, so by the time the shard has moved away, the meta group's map
 //! names no founder. A founder asks again after each restart, because its stored map may be stale.
 //! It has one request outstanding at a time, so a late reply is never mistaken for a new one. If it
-//! stays unreachable, the shard gets a new id and a new founder (`cluster/layout.rs`).
+//! stays unreachable, the shard gets a new id and a new founder (`cluster/src/layout.rs`).
 
 use crate::host::{ControlHost, HasControl};
 use quorate_base::ids::NodeId;

@@ -1,10 +1,4 @@
-//! Maintains the cluster map of a dynamic cluster, and turns a standalone node into a cluster.
-//!
-//! ```text
-//! members.rs     the map, which the meta group's leader changes and broadcasts
-//! hosting.rs     locating, creating and removing replicas
-//! scheduler.rs   moves that the meta group's leader plans and shard leaders execute
-//! ```
+//! Maintains the cluster map of a dynamic cluster: the meta group's leader changes and broadcasts it.
 
 use crate::handlers::{membership, scheduler, signer};
 use crate::host::{ControlHost, HasControl};

@@ -1,4 +1,4 @@
-//! A shard's part in cancelling a migration; `cluster/undo.rs` has the stages.
+//! A shard's part in cancelling a migration; `cluster/src/undo.rs` has the stages.
 //!
 //! Each side raises its `floor` to a map that shows its stage, and confirms once that entry is final.
 //! Every later leader then knows of the cancellation.

@@ -1,8 +1,8 @@
 //! Searches for keys that would block a migration into an eventual space, before it begins.
 //!
-//! The search is a fan-out (`clients/fanout.rs`) in which each shard is asked for one page of keys after
+//! The search is a fan-out (`node-router/src/fanout.rs`) in which each shard is asked for one page of keys after
 //! another. Its commands are in `data/src/commands/unmergeable.rs`. A key that is written behind the
-//! search still blocks the migration; `cluster/undo.rs` deals with that.
+//! search still blocks the migration; `cluster/src/undo.rs` deals with that.
 
 use quorate_base::ShardId;
 use quorate_base::ids::NodeId;

@@ -1,6 +1,6 @@
 //! The migration protocol, which moves keys from a source shard to a target while both serve.
 //!
-//! The cluster map lists the migrations (`cluster/layout.rs`), and the source's leader drives each.
+//! The cluster map lists the migrations (`cluster/src/layout.rs`), and the source's leader drives each.
 //! It sends ordinary requests to the target, so they are routed to its leader, committed there and
 //! executed once. Each side records its state in its log (`data/src/keyspace/slot_ownership.rs`).
 //!
@@ -70,7 +70,7 @@ pub(crate) const DROP_KEYS_MAX: usize = 500;
 pub const REPEAT_MS: Millis = 2_000;
 
 /// The leader seals keys only after it has known of the migration for this long. By then the other
-/// nodes know of it too, and keep their pipelines in order (`distributed_txn/resharded.rs`).
+/// nodes know of it too, and keep their pipelines in order (`node-router/src/transactions/resharded.rs`).
 pub(crate) const NOTICE_MS: Millis = 500;
 
 /// The delay before a new attempt, after an eventual target has rejected one.

@@ -1,7 +1,7 @@
 //! Commands over all keys, inside the scripts and transactions of a cluster.
 //!
 //! A database with one shard executes them there. Otherwise they execute on a read set
-//! (`distributed_txn/read_set.rs`). The first run finds that it lacks a *listing*, which is the reply of
+//! (`node-router/src/transactions/read_set_rounds.rs`). The first run finds that it lacks a *listing*, which is the reply of
 //! the same command on its own. The transaction fetches that, and runs again. The listing is then
 //! corrected for what the transaction has changed. `FLUSHDB` deletes the listed keys. With a
 //! coordinator, a listed key that is only deleted is never fetched.

@@ -1,5 +1,5 @@
 //! The queue in which a shard's leader orders the requests that it coordinates, and groups them into
-//! batches. `worker/coordinator.rs` executes the batches.
+//! batches. `coordinator.rs` executes the batches.
 //!
 //! A running batch *claims* the keys and connections of its members. A request that needs none of
 //! those starts in the turn in which it arrives. The others wait, and share the next batch.

@@ -1,4 +1,4 @@
-//! Fetches what a scouting execution waits for; see `distributed_txn/scouting.rs`.
+//! Fetches what a scouting execution waits for; see `node-executor/src/read_set/scouting.rs`.
 
 use crate::coordinator::Step;
 use crate::coordinator::batch::{Batch, Stage};

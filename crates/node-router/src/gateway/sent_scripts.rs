@@ -1,4 +1,4 @@
-//! Which scripts a shard's leader has had from this node (`worker/script_digests.rs`).
+//! Which scripts a shard's leader has had from this node (`script_digests.rs`).
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! The state machine that drives a transaction from the client's node. [`crate::distributed_txn`]
+//! The state machine that drives a transaction from the client's node. [`crate::transactions`]
 //! describes the protocol.
 
 use crate::coordinator::choice;

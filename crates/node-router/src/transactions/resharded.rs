@@ -1,5 +1,5 @@
 //! Preserves pipeline order for an unordered request whose keys a migration separates. Runs at the
-//! client's worker. For ordered requests, see `worker/ordered.rs`.
+//! client's worker. For ordered requests, see `node-session/src/pipeline/ordered.rs`.
 //!
 //! It was sent to one shard and has to become a transaction over several. Meanwhile that shard would
 //! execute later commands of the pipeline whose keys it still has.

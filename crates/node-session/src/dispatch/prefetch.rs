@@ -46,7 +46,7 @@ pub(crate) fn from_disk(worker: &mut Stack<impl HasSessions>, conn: &mut Conn, p
 }
 
 /// Prefetches for the first command of each input. Call this before passing the inputs to
-/// [`Worker::step`](crate::Worker::step).
+/// `Worker::step`.
 pub fn expect_inputs<'a>(
     worker: &Stack<impl HasSessions>,
     inputs: impl Iterator<Item = (ConnId, &'a [u8])>,

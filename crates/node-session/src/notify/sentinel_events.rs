@@ -2,7 +2,7 @@
 //!
 //! Applications and Sentinel clients share a port, and the latter send their passwords to any
 //! address that an event names. So only the node itself may send one
-//! (`server_commands/sentinel.rs`). Some clients reconnect on any message of `+switch-master`, so that
+//! (`node-admin/src/commands/sentinel.rs`). Some clients reconnect on any message of `+switch-master`, so that
 //! channel is reserved. On the others, a message without the form of an event is ordinary.
 //!
 //! ```text

@@ -1,4 +1,4 @@
-//! What a client has in flight, so that later commands can wait for it (`worker/pipelines.rs`).
+//! What a client has in flight, so that later commands can wait for it (`pipeline/barriers.rs`).
 
 use quorate_protocol::ids::WorkerId;
 use smallvec::SmallVec;

@@ -3,7 +3,7 @@
 //! They commit together with the transaction's keys. A standalone node holds the shard that stores the
 //! definitions, and writes them in the same frame. In a cluster, the worker first *rehearses* the
 //! commands that change them, and sends their changes in their place. The meta group then takes
-//! part in the commit (`worker/definition_commit.rs`).
+//! part in the commit (`node-executor/src/participant/definitions.rs`).
 //!
 //! As for a single change, the reply waits until the other workers and nodes know the result. An empty
 //! change after the transaction does that.

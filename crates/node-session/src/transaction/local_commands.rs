@@ -4,7 +4,7 @@
 //! its node. So `CLIENT`, `HELLO`, `CONFIG` and the like stay behind, and a `PING` takes the place of
 //! each. If the transaction is executed, they run at the caller's worker before its next command, and
 //! their replies replace the `PONG`s. Changes of users, functions and persistent settings commit with the
-//! transaction instead (`worker/definition_changes.rs`).
+//! transaction instead (`transaction/definition_changes.rs`).
 
 use crate::clients::lifecycle::put_back;
 use crate::conn::{Conn, Parked};

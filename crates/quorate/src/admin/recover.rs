@@ -1,7 +1,7 @@
 //! `quorate recover`: restarts shards after the permanent loss of nodes.
 //!
 //! Collects the surviving replicas and reports what will be lost before changing anything.
-//! `crates/node/src/membership/recovery.rs` explains the steps and why they are safe.
+//! `crates/node-control/src/membership/recovery.rs` explains the steps and why they are safe.
 
 use super::end;
 use crate::cli::RecoverArgs;

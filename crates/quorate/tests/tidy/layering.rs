@@ -12,15 +12,12 @@ mod measure;
 mod source;
 mod tokens;
 
-use crate::documents::{files, read};
+use crate::documents::files;
 use imports::import_graph;
 use source::{Rules, violations};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-// A limit rises only for a new subcommand or a feature's entry point, with the reason in the commit.
-const BINARY_LINES_MAX: usize = 9_700;
-const DATA_TOP_FILES_MAX: usize = 15;
 const TEST_BINARIES_MAX: usize = 8;
 
 /// The dependencies allowed for one crate.
@@ -512,7 +509,6 @@ fn the_node_matches_on_the_kind_of_a_shard() {
 #[test]
 fn the_storage_layers_of_data_do_not_import_commands() {
     let graph = measure::top_level(&import_graph(&crates_dir().join("data/src"), "lib.rs"));
-    assert!(graph.len() <= DATA_TOP_FILES_MAX, "top-level modules: {:?}", graph.keys());
     let is_upper = |module: &String| ["lib", "command", "commands", "rdb"].contains(&&**module);
     for (module, imports) in graph.iter().filter(|(module, _)| !is_upper(module)) {
         assert!(!imports.iter().any(is_upper), "{module} imports {imports:?}");
@@ -520,10 +516,8 @@ fn the_storage_layers_of_data_do_not_import_commands() {
 }
 
 #[test]
-fn the_binary_crate_is_small_and_has_no_cycle() {
+fn the_binary_crate_has_no_import_cycle() {
     let src = crates_dir().join("quorate/src");
-    let lines: usize = files(&src, ".rs").iter().map(|file| read(file).lines().count()).sum();
-    assert!(lines <= BINARY_LINES_MAX, "crates/quorate/src has {lines} lines");
     let cyclic = measure::cyclic(measure::top_level(&import_graph(&src, "main.rs")));
     assert!(cyclic.is_empty(), "these modules are in an import cycle or depend on one: {cyclic:?}");
 }

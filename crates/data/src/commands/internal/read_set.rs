@@ -12,7 +12,7 @@
 //! ```
 //!
 //! The effects are valid only while the keys are unchanged since they were read. The coordinator
-//! ensures that (`node/src/distributed_txn/read_set.rs`).
+//! ensures that (`node-router/src/transactions/read_set_rounds.rs`).
 
 use crate::command::demand::Demand;
 use crate::command::{Ctx, Keys, OnTimeout, Spec, Wanted, flag};

@@ -1,4 +1,4 @@
-//! Drives the local replica through the states in the cluster map (`cluster/replica_sets.rs`).
+//! Drives the local replica through the states in the cluster map (`cluster/src/replica_sets.rs`).
 //!
 //! ```text
 //! the map lists it as   its node

@@ -1,5 +1,5 @@
 //! Migration from or to an eventual shard follows the protocol of strong shards
-//! (`migration/source.rs`). The primary acts as the leader, and its entries count as committed once
+//! (`node-executor/src/migration/source.rs`). The primary acts as the leader, and its entries count as committed once
 //! *every* replica has them:
 //!
 //! - A seal is an ordinary batch, and a replica that has merged it stops serving the sealed keys.

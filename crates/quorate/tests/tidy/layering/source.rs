@@ -89,23 +89,13 @@ const ITERATIONS: &[&str] = &[
 /// Hash maps that are iterated although their order is random: file below the crate's `src`,
 /// name, and why nothing depends on the order.
 const UNORDERED: &[(&str, &str, &str)] = &[
-    ("clients/databases/worker.rs", "connected", "each is changed by itself"),
-    ("clients/registry.rs", "connected", "it only asks whether any client matches"),
+    ("databases/handler.rs", "connected", "each is changed by itself"),
+    ("clients.rs", "connected", "it only asks whether any client matches"),
     ("keyspace/watchers.rs", "keys", "the ready keys are sorted"),
-    ("membership/members.rs", "connected", "each is changed by itself"),
-    ("server_commands/answers.rs", "connected", "lines are sorted by client, the rest are sums"),
-    (
-        "server_commands/client.rs",
-        "connected",
-        "the ids found are sorted before anything is closed",
-    ),
+    ("commands/answers.rs", "connected", "lines are sorted by client, the rest are sums"),
+    ("commands/client.rs", "connected", "the ids found are sorted before anything is closed"),
     ("users/rights.rs", "connected", "the ids found are sorted before anything is closed"),
     ("command.rs", "by_name", "the commands found are sorted by name"),
-    (
-        "eventual_requests/routing.rs",
-        "connected",
-        "the ids found are sorted before anything is closed",
-    ),
 ];
 
 /// Everything below `dir` that `rules` forbid, as `FILE:LINE: what`.
