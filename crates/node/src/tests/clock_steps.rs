@@ -1,0 +1,79 @@
+//! A wall clock that was far ahead and is corrected leaves no trace in the TTLs of new keys.
+
+use crate::testing::Node;
+use crate::testing::cluster::Cluster;
+use crate::tests::eventual::three;
+use crate::tests::layout::{check, cluster_of, settle};
+use quorate_protocol::ids::Time;
+
+const DAY_MS: i64 = 86_400_000;
+
+pub(super) fn step_clock(node: &mut Node, by_ms: i64) {
+    let wall = node.now.wall.checked_add_signed(by_ms).unwrap();
+    node.now = Time::from_us(wall * 1_000, node.now.mono_us);
+}
+
+#[test]
+fn on_a_standalone_node() {
+    let mut node = Node::new(1);
+    let client = node.client();
+    step_clock(&mut node, DAY_MS);
+    node.check(client, "SET k early", "+OK|");
+    step_clock(&mut node, -DAY_MS);
+    node.check(client, "SET k v EX 60", "+OK|");
+    node.check(client, "PEXPIRETIME k", &format!(":{}|", node.now.wall + 60_000));
+    node.advance(60_001);
+    node.check(client, "GET k", "$-1|");
+}
+
+#[test]
+fn a_small_step_back_does_not_bring_an_expired_key_back() {
+    let mut node = Node::new(1);
+    let client = node.client();
+    node.check(client, "SET k v PX 1000", "+OK|");
+    step_clock(&mut node, 2_000);
+    node.check(client, "GET k", "$-1|");
+    step_clock(&mut node, -2_000);
+    node.check(client, "GET k", "$-1|");
+}
+
+/// The clock of node `at` is a day ahead while `key` is written there.
+fn check_ttls_after_a_step(cluster: &mut Cluster, at: usize, key: &str, restarts: bool) {
+    step_clock(&mut cluster.nodes[at], DAY_MS);
+    check(cluster, at, &format!("SET {key} early"), "+OK|");
+    cluster.advance(500);
+    step_clock(&mut cluster.nodes[at], -DAY_MS);
+    if restarts {
+        cluster.crash(at);
+        cluster.restart(at);
+    }
+    cluster.advance(3_000);
+    for (writer, reader) in [(at, (at + 1) % 3), ((at + 1) % 3, at)] {
+        check(cluster, writer, &format!("SET {key} v EX 60"), "+OK|");
+        cluster.advance(1_000);
+        let client = cluster.nodes[reader].client();
+        let reply = cluster.wait(reader, client, &format!("EXPIRETIME {key}"), 6_000);
+        let expiry: u64 = reply.trim_matches([':', '|']).parse().expect(&reply);
+        let ttl = expiry - cluster.nodes[reader].now.wall / 1_000;
+        assert!((55..=60).contains(&ttl), "written at {writer}: {ttl}");
+    }
+}
+
+#[test]
+fn in_a_strong_shard() {
+    let mut cluster = cluster_of(3, 1);
+    let shard = cluster.nodes[0].workers[0].state.replicas.shards.db.map().place(b"k").shard;
+    for restarts in [false, true] {
+        let leader = cluster.leader(shard).unwrap();
+        check_ttls_after_a_step(&mut cluster, leader, "k", restarts);
+        settle(&mut cluster);
+    }
+}
+
+#[test]
+fn in_an_eventual_shard() {
+    let mut cluster = three();
+    for restarts in [false, true] {
+        check_ttls_after_a_step(&mut cluster, 2, "e:k", restarts);
+    }
+}

@@ -1,0 +1,333 @@
+//! Keyspace events on their way to subscribers.
+
+use crate::testing::Node;
+use crate::testing::cluster::Cluster;
+use crate::tests::layout;
+use quorate_cluster::config::Durability;
+use quorate_cluster::{Feature, LEVEL};
+use quorate_protocol::ids::ConnId;
+
+const ALL: &str = "CONFIG SET notify-keyspace-events KEA";
+
+/// The events among what a subscriber to `__keyevent*` got, as `event key`.
+fn told(text: &str) -> Vec<String> {
+    let mut words = text.split('|').filter(|word| !word.starts_with(['$', '*', '>']));
+    let mut events = Vec::new();
+    while let Some(word) = words.next() {
+        if word == "pmessage" {
+            let (_, channel, key) = (words.next(), words.next().unwrap(), words.next().unwrap());
+            events.push(format!("{} {key}", channel.strip_prefix("__keyevent@0__:").unwrap()));
+        }
+    }
+    events
+}
+
+#[test]
+fn events_are_told_in_order_once_their_changes_are_durable() {
+    let mut node = Node::new(2);
+    let (writer, subscriber) = (node.client_at(0), node.client_at(1));
+    node.run(subscriber, "PSUBSCRIBE __keyevent*");
+    node.run(writer, "SET before 1");
+    node.check(writer, ALL, "+OK|");
+    node.check(
+        writer,
+        "CONFIG GET notify-keyspace-events",
+        "*2|$22|notify-keyspace-events|$3|AKE|",
+    );
+    assert_eq!(node.text(subscriber), "");
+    node.manual_sync = true;
+    node.run(writer, "MSET a 1 b 2 c 3 d 4 e 5");
+    assert_eq!(node.text(subscriber), "");
+    node.manual_sync = false;
+    node.sync();
+    node.settle();
+    assert_eq!(told(&node.text(subscriber)), ["set a", "set b", "set c", "set d", "set e"]);
+
+    node.feed(writer, b"MULTI\r\nRENAME a z\r\nSET k v PX 500\r\nINCR z\r\nEXEC\r\n");
+    node.settle();
+    let expected = ["rename_from a", "rename_to z", "set k", "expire k", "incrby z"];
+    assert_eq!(told(&node.text(subscriber)), expected);
+    node.run(writer, "EVAL \"redis.call('LPUSH',KEYS[1],1) redis.call('LPOP',KEYS[1])\" 1 l");
+    assert_eq!(told(&node.text(subscriber)), ["lpush l", "lpop l", "del l"]);
+    node.advance(1_000);
+    assert_eq!(told(&node.text(subscriber)), ["expired k"]);
+}
+
+#[test]
+fn the_channel_of_a_key_tells_its_events() {
+    let mut node = Node::new(1);
+    let (writer, subscriber) = (node.client(), node.client());
+    node.run(subscriber, "SUBSCRIBE __keyspace@0__:k __keyevent@0__:set");
+    node.check(writer, "CONFIG SET notify-keyspace-events K$ maxmemory-samples 6", "+OK|");
+    node.run(writer, "SET k v");
+    node.run(writer, "DEL k");
+    let message = "*3|$7|message|$16|__keyspace@0__:k|$3|set|";
+    assert_eq!(node.text(subscriber), message);
+    node.check(writer, "CONFIG SET notify-keyspace-events \"\"", "+OK|");
+    node.run(writer, "SET k v");
+    assert_eq!(node.text(subscriber), "");
+    let error = "-ERR CONFIG SET failed (possibly related to argument 'notify-keyspace-events') - \
+                 Invalid event class character. Use 'Ag$lshzxeKEtmdn'.|";
+    node.check(writer, "CONFIG SET notify-keyspace-events Q", error);
+}
+
+#[test]
+fn the_setting_survives_a_restart() {
+    let mut node = Node::new(2);
+    let client = node.client();
+    node.check(client, "CONFIG SET notify-keyspace-events Ex", "+OK|");
+    node.restart();
+    let client = node.client_at(1);
+    let setting = "*2|$22|notify-keyspace-events|$2|xE|";
+    node.check(client, "CONFIG GET notify-keyspace-events", setting);
+}
+
+/// Creates a three-node cluster with a subscriber to all events on each node.
+fn cluster_with_listeners() -> (Cluster, Vec<ConnId>) {
+    let first = Node::with_durability(2, layout::SHARDS, Durability::Sync);
+    let mut cluster = Cluster::grown_at(first, LEVEL);
+    for _ in 1..3 {
+        cluster.join(0, 2);
+    }
+    layout::settle(&mut cluster);
+    layout::check(&mut cluster, 1, ALL, "+OK|");
+    cluster.advance(1_000);
+    let mut listeners = Vec::new();
+    for at in 0..3 {
+        let listener = cluster.nodes[at].client();
+        cluster.run(at, listener, "PSUBSCRIBE __keyevent*");
+        listeners.push(listener);
+    }
+    (cluster, listeners)
+}
+
+fn told_sorted(cluster: &mut Cluster, at: usize, listener: ConnId) -> Vec<String> {
+    let mut events = told(&cluster.nodes[at].text(listener));
+    events.sort_unstable();
+    events
+}
+
+#[test]
+fn events_of_all_shards_come_to_every_node_once() {
+    let (mut cluster, listeners) = cluster_with_listeners();
+    let client = cluster.nodes[2].client();
+    let mut expected = Vec::new();
+    for n in 0..8 {
+        assert_eq!(cluster.wait(2, client, &format!("SET k{n} v PX 5000"), 1_000), "+OK|");
+        expected.extend([format!("expire k{n}"), format!("set k{n}")]);
+    }
+    // Across shards: with two-phase commit, and with read sets.
+    cluster.wait(2, client, "MSET a 1 b 2 c 3 d 4", 1_000);
+    cluster.wait(2, client, "RENAME a e", 1_000);
+    cluster.wait(2, client, "DEL b c d none", 1_000);
+    for key in ["a", "b", "c", "d"] {
+        expected.push(format!("set {key}"));
+    }
+    for event in ["rename_from a", "rename_to e", "del b", "del c", "del d"] {
+        expected.push(event.into());
+    }
+    expected.sort_unstable();
+    cluster.advance(1_000);
+    for (at, &listener) in listeners.iter().enumerate() {
+        assert_eq!(told_sorted(&mut cluster, at, listener), expected, "node {at}");
+    }
+    cluster.advance(6_000);
+    let expected: Vec<String> = (0..8).map(|n| format!("expired k{n}")).collect();
+    for (at, &listener) in listeners.iter().enumerate() {
+        assert_eq!(told_sorted(&mut cluster, at, listener), expected, "node {at}");
+    }
+}
+
+#[test]
+fn events_resume_after_a_failover() {
+    let (mut cluster, listeners) = cluster_with_listeners();
+    cluster.crash(0);
+    cluster.advance(20_000);
+    let client = cluster.nodes[1].client();
+    let mut expected = Vec::new();
+    for n in 0..8 {
+        assert_eq!(cluster.wait(1, client, &format!("SET k{n} v"), 10_000), "+OK|");
+        expected.push(format!("set k{n}"));
+    }
+    cluster.advance(1_000);
+    for at in [1, 2] {
+        assert_eq!(told_sorted(&mut cluster, at, listeners[at]), expected, "node {at}");
+    }
+    cluster.restart(0);
+    cluster.advance(5_000);
+    let client = cluster.nodes[0].client();
+    let setting = "*2|$22|notify-keyspace-events|$3|AKE|";
+    assert_eq!(cluster.wait(0, client, "CONFIG GET notify-keyspace-events", 1_000), setting);
+}
+
+#[test]
+fn the_setting_waits_until_all_nodes_know_it() {
+    let first = Node::with_durability(1, layout::SHARDS, Durability::Sync);
+    let mut cluster = Cluster::grown_at(first, Feature::KeyspaceEvents.level() - 1);
+    let client = cluster.nodes[0].client();
+    let reply = cluster.wait(0, client, ALL, 1_000);
+    assert!(reply.contains("before all nodes are upgraded"), "{reply}");
+}
+
+/// A Redis Cluster client subscribes on every node, and each node reports only its own keys.
+#[test]
+fn a_subscriber_at_every_node_gets_each_event_once_only_if_the_setting_says_so() {
+    let (mut cluster, listeners) = cluster_with_listeners();
+    let client = cluster.nodes[2].client();
+    cluster.wait(2, client, "CLUSTER SLOTS", 1_000);
+    cluster.advance(100);
+    let write = |cluster: &mut Cluster, round: u32| -> Vec<String> {
+        let writer = cluster.nodes[0].client();
+        let keys = (0..12).map(|n| format!("{round}:{n}"));
+        let mut expected: Vec<String> = keys.map(|key| format!("set {key}")).collect();
+        for event in &expected {
+            let line = format!("{} v", event.to_uppercase());
+            assert_eq!(cluster.wait(0, writer, &line, 1_000), "+OK|");
+        }
+        cluster.advance(500);
+        expected.sort_unstable();
+        expected
+    };
+    let expected = write(&mut cluster, 0);
+    for (at, &listener) in listeners.iter().enumerate() {
+        assert_eq!(told_sorted(&mut cluster, at, listener), expected, "node {at}");
+    }
+    let set = cluster.wait(2, client, "CONFIG SET notify-dedupe-by-address yes", 1_000);
+    assert_eq!(set, "+OK|");
+    cluster.advance(100);
+    let expected = write(&mut cluster, 1);
+    let mut all = Vec::new();
+    for (at, &listener) in listeners.iter().enumerate() {
+        let told = told_sorted(&mut cluster, at, listener);
+        assert!(told.len() < 12, "node {at}: {told:?}");
+        all.extend(told);
+    }
+    all.sort_unstable();
+    assert_eq!(all, expected);
+    // With one of them gone, the others receive all events again.
+    cluster.nodes[0].disconnect(listeners[0]);
+    cluster.advance(100);
+    let expected = write(&mut cluster, 2);
+    for at in [1, 2] {
+        assert_eq!(told_sorted(&mut cluster, at, listeners[at]), expected, "node {at}");
+    }
+}
+
+#[test]
+fn keys_that_a_command_creates_in_another_shard_were_not_missed() {
+    let mut cluster = layout::cluster_of(3, 1);
+    let (writer, subscriber) = (cluster.nodes[0].client(), cluster.nodes[0].client());
+    let set = "CONFIG SET notify-keyspace-events KEAm";
+    assert_eq!(cluster.wait(0, writer, set, 6_000), "+OK|");
+    cluster.run(0, subscriber, "PSUBSCRIBE __keyevent*");
+    for n in 0..8 {
+        assert_eq!(cluster.wait(0, writer, &format!("SET a{n} v"), 6_000), "+OK|");
+        assert_eq!(cluster.wait(0, writer, &format!("RENAME a{n} b{n}"), 6_000), "+OK|");
+    }
+    assert_eq!(cluster.wait(0, writer, "GET a0", 6_000), "$-1|");
+    cluster.advance(100);
+    let told = told(&cluster.nodes[0].text(subscriber));
+    let missed: Vec<_> = told.iter().filter(|event| event.starts_with("keymiss")).collect();
+    assert_eq!(missed, ["keymiss a0"], "{told:?}");
+    assert_eq!(told.iter().filter(|event| event.starts_with("rename_to")).count(), 8);
+}
+
+#[test]
+fn a_blocking_pop_over_several_shards_misses_no_keys() {
+    let mut cluster = layout::cluster_of(3, 1);
+    let (writer, subscriber) = (cluster.nodes[0].client(), cluster.nodes[0].client());
+    assert_eq!(cluster.wait(0, writer, "CONFIG SET notify-keyspace-events Elm", 6_000), "+OK|");
+    assert_eq!(cluster.wait(0, writer, "RPUSH h one", 6_000), ":1|");
+    cluster.run(0, subscriber, "PSUBSCRIBE __keyevent*");
+    assert_eq!(cluster.wait(0, writer, "BLPOP a b c d e f g h 1", 6_000), "*2|$1|h|$3|one|");
+    cluster.advance(100);
+    assert_eq!(told(&cluster.nodes[0].text(subscriber)), ["lpop h"]);
+}
+
+#[test]
+fn keys_that_move_to_another_shard_are_not_new() {
+    let mut cluster = layout::cluster_of(3, 1);
+    let (writer, subscriber) = (cluster.nodes[0].client(), cluster.nodes[0].client());
+    assert_eq!(cluster.wait(0, writer, "CONFIG SET notify-keyspace-events EAn", 6_000), "+OK|");
+    assert_eq!(cluster.wait(0, writer, "MSET cart:1 a cart:2 b", 6_000), "+OK|");
+    cluster.advance(100);
+    cluster.run(0, subscriber, "PSUBSCRIBE __keyevent*");
+    cluster.wait(0, writer, "QUORATE SPACE CREATE carts PREFIX cart:", 6_000);
+    layout::settle(&mut cluster);
+    assert_eq!(cluster.wait(0, writer, "DEL cart:1", 6_000), ":1|");
+    cluster.advance(100);
+    assert_eq!(cluster.nodes[0].map().unwrap().spaces.len(), 2);
+    assert_eq!(told(&cluster.nodes[0].text(subscriber)), ["del cart:1"]);
+}
+
+#[test]
+fn a_read_that_waits_for_missing_streams_of_several_shards_misses_them_once() {
+    let mut cluster = layout::cluster_of(3, 1);
+    let (reader, subscriber) = (cluster.nodes[0].client(), cluster.nodes[0].client());
+    assert_eq!(cluster.wait(0, reader, "CONFIG SET notify-keyspace-events Em", 6_000), "+OK|");
+    cluster.run(0, subscriber, "PSUBSCRIBE __keyevent*");
+    assert_eq!(cluster.run(0, reader, "XREAD BLOCK 0 STREAMS a b c d 0 0 0 0"), "");
+    cluster.advance(200);
+    assert!(!told(&cluster.nodes[0].text(subscriber)).is_empty());
+    cluster.advance(2_000);
+    assert_eq!(cluster.nodes[0].text(subscriber), "");
+    let writer = cluster.nodes[1].client();
+    assert_eq!(cluster.wait(1, writer, "XADD c 1-1 field value", 6_000), "$3|1-1|");
+    cluster.advance(200);
+    assert!(cluster.nodes[0].text(reader).contains("value"));
+}
+
+#[test]
+fn keys_that_expire_while_they_migrate_are_reported_once() {
+    let mut cluster = layout::cluster_of(3, 1);
+    let (writer, subscriber) = (cluster.nodes[0].client(), cluster.nodes[0].client());
+    assert_eq!(cluster.wait(0, writer, "CONFIG SET notify-keyspace-events Ex", 6_000), "+OK|");
+    cluster.run(0, subscriber, "PSUBSCRIBE __keyevent*");
+    for n in 1..=60 {
+        assert_eq!(cluster.wait(0, writer, &format!("SET cart:{n} v PX {n}00"), 6_000), "+OK|");
+    }
+    cluster.wait(0, writer, "QUORATE SPACE CREATE carts PREFIX cart:", 6_000);
+    layout::settle(&mut cluster);
+    cluster.advance(7_000);
+    let expected = Vec::from_iter((1..=60).map(|n| format!("expired cart:{n}")));
+    assert_eq!(told(&cluster.nodes[0].text(subscriber)), expected);
+}
+
+#[test]
+fn a_transaction_that_a_watched_key_aborts_misses_no_keys() {
+    let mut cluster = layout::cluster_of(3, 1);
+    let (client, subscriber) = (cluster.nodes[0].client(), cluster.nodes[0].client());
+    assert_eq!(cluster.wait(0, client, "CONFIG SET notify-keyspace-events Em", 6_000), "+OK|");
+    cluster.run(0, subscriber, "PSUBSCRIBE __keyevent*");
+    for (between, reply, misses) in [("SET watched 1", "*-1|", 0), ("PING", "*1|:0|", 4)] {
+        for line in ["WATCH watched", between, "MULTI", "EXISTS a b c d"] {
+            cluster.wait(0, client, line, 6_000);
+        }
+        assert_eq!(cluster.wait(0, client, "EXEC", 6_000), reply);
+        cluster.advance(200);
+        assert_eq!(told(&cluster.nodes[0].text(subscriber)).len(), misses);
+    }
+}
+
+/// Found by seed 98741508774 of `--reshape --load equivalence`.
+#[test]
+fn a_read_whose_reply_is_lost_reports_its_miss_and_nothing_else() {
+    let mut cluster = layout::cluster_of(3, 1);
+    let key = super::distributed_txn::key_in(&cluster, "k", 0);
+    let leader = cluster.leader(0).unwrap();
+    let at = (leader + 1) % 3;
+    let (reader, subscriber) = (cluster.nodes[at].client(), cluster.nodes[leader].client());
+    assert_eq!(cluster.wait(at, reader, "CONFIG SET notify-keyspace-events KEAm", 6_000), "+OK|");
+    cluster.run(leader, subscriber, "PSUBSCRIBE __keyevent*");
+    cluster.nodes[at].feed(reader, format!("GET {key}\r\n").as_bytes());
+    cluster.nodes[at].settle();
+    while let Some((to, batch)) = cluster.nodes[at].message_batches.pop_front() {
+        cluster.deliver(at as u64 + 1, to, &batch);
+    }
+    cluster.cut(at, leader, true);
+    cluster.isolate(at, true);
+    cluster.advance(6_000);
+    let reply = cluster.nodes[at].text(reader);
+    assert!(reply.starts_with("-NOQUORUM"), "{reply}");
+    assert_eq!(told(&cluster.nodes[leader].text(subscriber)), [format!("keymiss {key}")]);
+}

@@ -1,0 +1,110 @@
+//! A cluster follows a Redis server.
+
+use crate::testing::cluster::Cluster;
+use crate::tests::layout::{check, cluster_of};
+use quorate_protocol::event::Event;
+use quorate_protocol::ids::ConnId;
+use quorate_protocol::redis_sync::SourceFacts;
+
+const REFUSED: &str = "-READONLY You can't write against a read only replica.|";
+
+/// Opens the runtime's trusted connection, which carries the Redis replication stream.
+fn trusted_client(cluster: &mut Cluster, at: usize) -> ConnId {
+    let client = cluster.nodes[at].client();
+    let worker = cluster.nodes[at].worker_of(client);
+    cluster.nodes[at].turn(worker, vec![Event::Trusted { conn: client }]);
+    client
+}
+
+#[track_caller]
+fn expect(cluster: &mut Cluster, (at, client): (usize, ConnId), line: &str, reply: &str) {
+    assert_eq!(cluster.wait(at, client, line, 6_000), reply, "{line}");
+}
+
+fn tell(cluster: &mut Cluster, at: usize, facts: &SourceFacts) {
+    for worker in 0..cluster.nodes[at].workers.len() as u16 {
+        let facts = Event::Following(Some(Box::new(facts.clone())));
+        cluster.nodes[at].turn(worker, vec![facts]);
+    }
+}
+
+#[test]
+fn a_cluster_follows_by_one_of_its_nodes() {
+    for workers in [1, 2] {
+        let mut cluster = cluster_of(3, workers);
+        let waiting = cluster.nodes[1].client();
+        cluster.nodes[1].feed(waiting, b"BLPOP list 0\r\n");
+        cluster.advance(100);
+        let source = (0, trusted_client(&mut cluster, 0));
+        expect(&mut cluster, source, "REPLICAOF old 6379", "+OK|");
+        cluster.advance(500);
+        let unblocked = cluster.nodes[1].text(waiting);
+        assert!(unblocked.starts_with("-UNBLOCKED"), "{unblocked}");
+        // Whichever node leads their shards, keys stay until the source deletes them.
+        for key in 0..20 {
+            expect(&mut cluster, source, &format!("SET {key} 1 PX 5"), "+OK|");
+        }
+        expect(&mut cluster, source, "RPUSH list x", ":1|");
+        cluster.advance(10_000);
+        for at in 0..3 {
+            check(&mut cluster, at, "SET a 1", REFUSED);
+            check(&mut cluster, at, "EVAL \"return 1\" 0", REFUSED);
+            check(&mut cluster, at, "DBSIZE", ":21|");
+        }
+        cluster.crash(1);
+        cluster.restart(1);
+        cluster.advance(5_000);
+        expect(&mut cluster, source, "PERSIST 7", ":1|");
+        expect(&mut cluster, source, "INCR 8", ":2|");
+        for key in 10..20 {
+            expect(&mut cluster, source, &format!("RENAME {key} other:{key}"), "+OK|");
+            expect(&mut cluster, source, &format!("PERSIST other:{key}"), ":1|");
+        }
+        check(&mut cluster, 1, "SET a 1", REFUSED);
+
+        // Every node reports the progress.
+        tell(&mut cluster, 0, &SourceFacts { is_up: true, offset: 700, ..SourceFacts::default() });
+        cluster.advance(500);
+        for at in 0..3 {
+            check(&mut cluster, at, "ROLE", "*5|$5|slave|$3|old|:6379|$9|connected|:700|");
+        }
+        let client = cluster.nodes[1].client();
+        let name = cluster.nodes[0].map().unwrap().nodes[&1].name.clone();
+        let text = cluster.wait(1, client, "INFO replication", 1_000);
+        assert!(text.contains(&format!("|quorate_followed_by:{name}|")), "{text}");
+        // Another one ends it.
+        let other = (2, trusted_client(&mut cluster, 2));
+        expect(&mut cluster, other, "REPLICAOF NO ONE", "+OK|");
+        cluster.advance(500);
+        let logged = &cluster.nodes[0].logged;
+        assert!(logged.iter().any(|(_, text)| text == "unfollow"), "{logged:?}");
+        for at in 0..3 {
+            check(&mut cluster, at, "GET other:12", "$1|1|");
+            check(&mut cluster, at, "MGET 7 8", &format!("*2|$1|{}|$-1|", at + 1));
+            check(&mut cluster, at, "INCR 7", &format!(":{}|", at + 2));
+        }
+    }
+}
+
+#[test]
+fn a_cluster_whose_follower_is_gone_says_so() {
+    let mut cluster = cluster_of(3, 1);
+    let source = (0, trusted_client(&mut cluster, 0));
+    expect(&mut cluster, source, "REPLICAOF old 6379", "+OK|");
+    expect(&mut cluster, source, "SET a 1", "+OK|");
+    tell(&mut cluster, 0, &SourceFacts { is_up: true, offset: 700, ..SourceFacts::default() });
+    cluster.advance(500);
+    check(&mut cluster, 1, "ROLE", "*5|$5|slave|$3|old|:6379|$9|connected|:700|");
+    cluster.crash(0);
+    cluster.advance(8_000);
+    check(&mut cluster, 1, "ROLE", "*5|$5|slave|$3|old|:6379|$7|connect|:0|");
+    check(&mut cluster, 1, "SET a 2", REFUSED);
+    // Another node starts over, which voids anything the first one still has in flight.
+    let other = (1, trusted_client(&mut cluster, 1));
+    expect(&mut cluster, other, "REPLICAOF old 6379", "+OK|");
+    expect(&mut cluster, other, "SET a 2", "+OK|");
+    cluster.restart(0);
+    cluster.advance(5_000);
+    check(&mut cluster, 0, "SET a 3", REFUSED);
+    check(&mut cluster, 0, "GET a", "$1|2|");
+}
