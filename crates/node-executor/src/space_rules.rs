@@ -47,8 +47,9 @@ pub(crate) fn check_mergeable(
     shards: &[ShardId],
 ) -> Result<(), ErrorReply> {
     let merging = space_rules(&worker.cx).merging_of(spec, args);
-    let is_copy = |shard: &&ShardId| {
-        worker.replicas.shards.get(**shard).is_some_and(|it| it.log.copy().is_some())
+    let is_copy = |shard: &&ShardId| match worker.replicas.shards.kind(**shard) {
+        SpaceKind::Strong => false,
+        SpaceKind::Eventual => worker.replicas.shards.hosts(**shard),
     };
     if !matches!(merging, Some(Merging::NeedsAgreement | Merging::Refused))
         || has_read_set(&worker.executor)

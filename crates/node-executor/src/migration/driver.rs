@@ -547,9 +547,11 @@ pub(crate) fn lift_late_seal(
     id: u64,
     since: Millis,
 ) {
-    if worker.replicas.shards.eventual(shard).is_some()
-        && worker.cx.turn.now.mono >= since + SEAL_MS_MAX
-    {
+    let is_late = match worker.replicas.shards.kind(shard) {
+        SpaceKind::Strong => false,
+        SpaceKind::Eventual => worker.cx.turn.now.mono >= since + SEAL_MS_MAX,
+    };
+    if is_late {
         migrator(worker).end_attempt(shard);
         migrator(worker).change_ownership(shard, |ownership| ownership.remove(id));
         serve_parked(worker, shard);
