@@ -144,7 +144,7 @@ pub enum Change {
     SetShardBytes(u64),
     /// Sets [`ClusterMap::shard_load_max`].
     SetShardLoad(u64),
-    /// Changes function libraries, users or settings; see `cluster/definitions.rs`.
+    /// Changes function libraries, users or settings; see `cluster/src/definitions.rs`.
     Functions(Vec<u8>),
     /// Turns the cluster into a drill; see [`ClusterMap::become_drill`].
     BecomeDrill {
@@ -159,7 +159,7 @@ pub enum Change {
     Residency(ResidencyChange),
     /// Concerns the undo of a change of spaces.
     Undo(UndoChange),
-    /// Reads or extends the residency ledger; `ledger/store.rs` executes it.
+    /// Reads or extends the residency ledger; `node-control/src/ledger/store.rs` executes it.
     Ledger(LedgerRequest),
     /// Reserves the name and prefix of a byzantine space.
     Reserve(String, Vec<u8>),

@@ -1,4 +1,4 @@
-//! Encoding of the cluster map. `cluster.rs` describes the layout.
+//! Encoding of the cluster map. `lib.rs` describes the layout.
 
 use super::ca::CaState;
 use super::ledger::LedgerMark;

@@ -4,12 +4,12 @@
 //! state    libraries, or nothing                     while users and settings are at their defaults
 //!          2 │ users with a varint length │ libraries
 //!          3 │ users with a varint length │ count │ count × (setting │ value) │ libraries
-//! change   1, 2, 3 …                                 of the libraries, see `script/libraries.rs`
+//! change   1, 2, 3 …                                 of the libraries, see `libraries.rs`
 //!          4 │ change of the users, see `users.rs`
 //!          5 │ setting │ value
 //!          6 │ number u8 │ number u8                 two databases are swapped: one more setting
 //!          7 │ server, or nothing                    the cluster follows it: one more setting
-//!          8 │ number u8 │ number u8                 a swap begins, see `clients/swap.rs`: one more setting
+//!          8 │ number u8 │ number u8                 a swap begins, see `node-session/src/databases/swap.rs`: one more setting
 //!          9 │ id varint │ commit u8                 the swaps up to this one end
 //!          10 │ number u8 │ database u8 │ 6 or 8 …   a swap, if the number still names that database
 //!          11 │ change of the users                  the same as 4, and a new user gets a serial number: more settings

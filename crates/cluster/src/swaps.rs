@@ -1,4 +1,4 @@
-//! The replicated state of `SWAPDB`; `clients/swap.rs` has the protocol.
+//! The replicated state of `SWAPDB`; `node-session/src/databases/swap.rs` has the protocol.
 //!
 //! ```text
 //! ended │ first aborted │ last aborted │ 16 × last move │ ( number u8 │ number u8 ) …    varints

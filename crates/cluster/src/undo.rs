@@ -9,7 +9,7 @@
 //! Cancelled       the keys have never left the source
 //! ```
 //!
-//! `migration/cancel.rs` has the shards' side. A migration that is already sealed may complete instead.
+//! `node-executor/src/migration/cancel.rs` has the shards' side. A migration that is already sealed may complete instead.
 //! All stay listed, and so route as before, until each is cancelled or complete. Then they are replaced
 //! by migrations that bring back the keys which have moved.
 

@@ -1,6 +1,6 @@
 //! Users and their permissions, as Redis ACL rules.
 //!
-//! Users are replicated to all nodes (`cluster/definitions.rs`). Each is stored as the rules that
+//! Users are replicated to all nodes (`cluster/src/definitions.rs`). Each is stored as the rules that
 //! `ACL LIST` shows, so releases with different commands or categories can read each other's data.
 //! Passwords are stored as SHA-256 hashes; the plaintext never leaves the node that received it.
 //!
@@ -10,7 +10,7 @@
 //!          2 │ name …                                      users to delete
 //! ```
 //!
-//! `rights.rs` checks commands against these rules.
+//! `node-context/src/rights.rs` checks commands against these rules.
 
 use crate::staleness::Setting;
 use quorate_base::codec::{Reader, put_bytes, put_varint};

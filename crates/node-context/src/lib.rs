@@ -12,6 +12,7 @@
 //! redis_sync.rs  the Redis server that the node follows
 //! events.rs      keyspace events that wait for a commit
 //! per_shard.rs   a table for the state that a layer keeps for each shard
+//! long_work.rs   keeps work on very many keys from causing a failover
 //! disk.rs        free space and write throttling
 //! metrics.rs     counters, latencies and the slow log
 //! ```

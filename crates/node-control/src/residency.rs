@@ -3,10 +3,10 @@
 //! | where | job |
 //! |---|---|
 //! | `cluster/src/residency.rs` | the rules and their stages, in the cluster map |
-//! | `links/fence.rs` | filters every message between nodes |
+//! | `node-context/src/links/fence.rs` | filters every message between nodes |
 //! | `node-context/src/residency.rs` | rejects requests that would break a rule |
-//! | `exports.rs` | does the same for backups, RDB files and `REPLICAOF` |
-//! | `worker.rs` | does this node's part of each stage, and confirms it |
+//! | `node-context/src/residency/exports.rs` | does the same for backups, RDB files and `REPLICAOF` |
+//! | `stages.rs` | does this node's part of each stage, and confirms it |
 //! | `purge.rs` | removes a space's residue from replicas |
 //! | `wipe.rs` | has the runtime remove it from files |
 

@@ -12,6 +12,7 @@
 //! read_set/       executes commands on copies of the keys of several shards
 //! script/         Lua scripts and functions
 //! migration/      moves keys to another shard
+//! timeouts.rs     how long a request may take
 //! databases.rs, shard_list.rs, space_rules.rs, writable.rs   checks before a command
 //! ```
 //!

@@ -13,9 +13,9 @@
 //! that waits too long gets `LOADING`.
 //!
 //! Blocked clients (BLPOP) are served in arrival order, including multi-shard waiters
-//! (`waiting.rs`). Those pop in a later transaction, so the element is *offered* to them: later
-//! waiters leave it until the key changes or the offer ends. A client woken by two shards pops from
-//! one, and the other offer ends within `OFFER_MS`.
+//! (`node-router/src/transactions/waiting.rs`). Those pop in a later transaction, so the element is
+//! *offered* to them: later waiters leave it until the key changes or the offer ends. A client woken by
+//! two shards pops from one, and the other offer ends within `OFFER_MS`.
 
 pub mod admission;
 

@@ -25,7 +25,7 @@
 //!   PUBLISH is deferred until the commit.
 //!
 //! The client's reply is computed before the decision and recorded with it. For commands that block
-//! instead, see `waiting.rs`.
+//! instead, see `node-router/src/transactions/waiting.rs`.
 
 pub mod execution;
 pub mod fetched;

@@ -6,7 +6,7 @@
 //!
 //! Every worker caches compiled scripts by SHA-1. A forwarded EVALSHA is rewritten to carry the
 //! script's text, so the receiver need not have it cached; `node-router/src/script_digests.rs` keeps that off the
-//! network. Functions execute in the same way but are persistent: see `functions.rs`.
+//! network. Functions execute in the same way but are persistent: see `node-context/src/functions.rs`.
 
 pub mod cache;
 pub mod calls;
@@ -195,7 +195,7 @@ fn run_function(
 
 /// Removes from the engine what discarded runs have left there, before the next run.
 fn prepare_engine(worker: &mut Stack<impl HasExecutor>, runs: LuaRuns) {
-    // A run on a read set may be discarded later. It has variables of its own (`instances.rs`).
+    // A run on a read set may be discarded later. It has variables of its own (`node-context/src/functions/instances.rs`).
     let is_tentative = has_read_set(&worker.executor);
     let (is_first, undone) =
         worker.executor.unit.begin_lua(if is_tentative { LuaRuns::Scripts } else { runs });

@@ -5,14 +5,14 @@
 //! that has applied that index may answer. Every other read goes to the leader like a linearizable one.
 //!
 //! ```text
-//! setting.rs    which bound applies to a connection, and to which commands
 //! freshness.rs  the index that a read needs
 //! queue.rs      each client's reads, in pipeline order
 //! handler.rs    at the client's node: chooses who answers
 //! serving.rs    at a replica: checks that it may answer; at the leader: reports its position
 //! ```
 //!
-//! `stale_reads/execution.rs` executes the reads. A shard that gets none causes no messages.
+//! `node-session/src/routing/staleness.rs` finds the bound of a command, and `stale_reads/execution.rs`
+//! executes the reads. A shard that gets none causes no messages.
 
 pub mod execution;
 pub mod freshness;

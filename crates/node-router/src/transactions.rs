@@ -9,7 +9,7 @@
 //! recovery.rs         at the leaders: resolving in-doubt transactions
 //! ```
 //!
-//! The participants' side is in the executor: `participant.rs`, `locks.rs` and `read_set.rs`.
+//! The participants' side is `node-executor/src/participant.rs`.
 //!
 //! A request goes to the leader of one shard, its *coordinator*. Requests that wait there for the same
 //! key or connection form a *batch*, which commits as one transaction (`coordinator.rs`).
@@ -47,7 +47,7 @@
 //!
 //! # Progress
 //!
-//! - *No deadlock*: batches have a total order, their rank (`locks.rs`). One waits only for batches of a
+//! - *No deadlock*: batches have a total order, their rank (`node-executor/src/locks.rs`). One waits only for batches of a
 //!   higher rank, also when it waits behind other requests, and aborts otherwise. A request on one
 //!   shard holds nothing while it waits. So waiting has no cycle.
 //! - *No livelock*: rank is by coordinator first. The members of a batch that aborts for another

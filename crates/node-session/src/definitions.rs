@@ -15,7 +15,7 @@
 //!  libraries: every worker of this node installs them, then the client gets its reply
 //! ```
 //!
-//! The reply also waits for all reachable nodes (`cluster/src/rollout.rs`). A forwarded call carries
+//! The reply also waits for all reachable nodes (`node-control/src/rollout.rs`). A forwarded call carries
 //! the sender's version of the libraries, and a leader with an older one makes the sender retry.
 
 use crate::clients::lifecycle::put_back;

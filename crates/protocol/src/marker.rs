@@ -1,4 +1,4 @@
-//! The backup marker, which precedes later messages between workers; see `archive.rs`.
+//! The backup marker, which precedes later messages between workers; see `node-replica/src/archive.rs`.
 
 use quorate_base::Millis;
 

@@ -172,9 +172,9 @@ pub enum Message {
         /// It is an event for a key whose shard another node leads.
         foreign: bool,
     },
-    /// The bytes of memory that the sender's clients use; see `clients/memory.rs`.
+    /// The bytes of memory that the sender's clients use; see `node-session/src/clients/memory.rs`.
     ClientMemory(usize),
-    /// The bytes of memory that the sender's data uses; see `maintenance/budget.rs`.
+    /// The bytes of memory that the sender's data uses; see `node-replica/src/maintenance/budget.rs`.
     DataMemory(u64),
     /// Reads have ended in a shard that the receiver had borrowed.
     Fetched(ShardId),
@@ -186,16 +186,16 @@ pub enum Message {
     Inquiry(NodeId, Box<crate::peer::inquiry::InquiryMessage>),
     /// Reports to the meta group's home worker that databases are paused for a swap.
     SwapReady(SwapReady),
-    /// See `clients/swap.rs`.
+    /// See `node-session/src/databases/swap.rs`.
     SwapDrained {
         /// The last swap from before which the sender has no command left.
         own: u64,
         /// The last one for which it knows that of all workers.
         all: u64,
     },
-    /// See `cluster/rollout.rs`.
+    /// See `node-control/src/rollout.rs`.
     AwaitVersion(Asker),
-    /// To the meta group's home: the sender has replayed its logs. See `users/fetch.rs`.
+    /// To the meta group's home: the sender has replayed its logs. See `node-session/src/users/fetch.rs`.
     Started,
     /// From the meta group's home: clients need no longer wait for the users.
     UsersFetched,
@@ -226,7 +226,7 @@ pub enum Message {
         /// The slow log entry.
         command: Box<SlowCommand>,
     },
-    /// An archiver has issued a marker; see `archive.rs`.
+    /// An archiver has issued a marker; see `node-replica/src/archive.rs`.
     Marker(Marker),
     /// The sender's part of the node's statement for the residency ledger.
     StatementPart(Box<StatementPart>),
@@ -381,7 +381,7 @@ pub struct Asker {
     pub version: Version,
 }
 
-/// A worker has paused the databases of the pending swaps; see `clients/swap.rs`.
+/// A worker has paused the databases of the pending swaps; see `node-session/src/databases/swap.rs`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SwapReady {
     /// The id of the last of these swaps.
@@ -393,7 +393,7 @@ pub struct SwapReady {
     pub linked: Vec<NodeId>,
 }
 
-/// Keys that a script has read without naming them; see `notify/tracking.rs`.
+/// Keys that a script has read without naming them; see `node-session/src/notify/tracking.rs`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UnnamedReads {
     pub keys: Vec<Vec<u8>>,

@@ -10,7 +10,7 @@
 //!
 //! Nodes may have different numbers of workers, so most messages are addressed to a shard, which
 //! the receiving node maps to its home; answers are addressed to the worker that asked. [`split`]
-//! divides a batch among the workers, and gives backup markers (`archive.rs`) to all of them. The
+//! divides a batch among the workers, and gives backup markers (`node-replica/src/archive.rs`) to all of them. The
 //! runtime frames, checksums and transports batches, and preserves their order while a link lasts;
 //! only urgent messages ([`split_urgent`]) may overtake others.
 

@@ -201,7 +201,7 @@ pub struct PendingRequest {
     ///
     /// [`Authority::number`]: quorate_cluster::definitions::Authority::number
     pub authority: u64,
-    /// How many `SWAPDB`s the gateway knew of when it accepted the request; see `clients/swap.rs`.
+    /// How many `SWAPDB`s the gateway knew of when it accepted the request; see `node-session/src/databases/swap.rs`.
     pub swaps_known: u64,
     /// See [`Request`](crate::peer::message::Request) for these two.
     pub sequence: Option<Sequence>,

@@ -5,7 +5,7 @@
 //! limits on bytes and requests, and little of a worker's time. Splits and merges do not oscillate,
 //! because
 //!
-//! - load is a mean over whole windows (`meter.rs`), so that a short peak splits nothing;
+//! - load is a mean over whole windows (`node-replica/src/meter.rs`), so that a short peak splits nothing;
 //! - a merged shard must grow eightfold before it is split; and
 //! - a shard must stay small for [`CALM_WINDOWS`] windows before it is merged, so that periodic
 //!   load changes nothing.

@@ -2,7 +2,7 @@
 //!
 //! A job whose shards are all at home here claims them. The others share the worker's next loan
 //! (`loan.rs`), which acquires its shards home by home, in ascending order of workers and all shards of
-//! one home at the same moment (`shards/lending.rs`). So no two loans can wait for each other.
+//! one home at the same moment (`node-replica/src/shards/lending.rs`). So no two loans can wait for each other.
 
 use crate::databases::shards_wanted;
 use crate::execute::execute;

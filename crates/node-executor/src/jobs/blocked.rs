@@ -1,7 +1,7 @@
 //! Blocking commands such as BLPOP.
 //!
 //! A blocked job is registered with the shard of each of its keys, and the registrations move with
-//! a lent shard. A write wakes the jobs that it may serve (`waiters.rs`). Each retries its command
+//! a lent shard. A write wakes the jobs that it may serve (`node-replica/src/shards/waiters.rs`). Each retries its command
 //! and blocks again if it finds nothing.
 
 use crate::host::{ExecutorHost, HasExecutor};

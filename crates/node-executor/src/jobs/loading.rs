@@ -1,4 +1,4 @@
-//! Resumes the requests that wait for the disk (`maintenance/loading.rs`).
+//! Resumes the requests that wait for the disk (`node-replica/src/maintenance/loading.rs`).
 
 use crate::handlers::migrator;
 use crate::host::{ExecutorHost, HasExecutor};

@@ -35,7 +35,7 @@
 //! A request that preceded the seal is answered from the request record. A redirected request was
 //! not executed here and never will be, because every later leader has the seal.
 //!
-//! `eventual/handler/migration.rs` adapts the protocol to eventual shards, which have no leaders.
+//! `node-replica/src/eventual/handler/migration.rs` adapts the protocol to eventual shards, which have no leaders.
 //!
 //! # Big values
 //!

@@ -32,7 +32,7 @@ pub struct Scripts {
     pub(crate) widened: Vec<(ShardId, usize)>,
     /// The last script must be retried holding all shards of its database.
     pub(crate) wants_all: bool,
-    /// The last script must be retried once its data is loaded (`maintenance/script_misses.rs`).
+    /// The last script must be retried once its data is loaded (`node-replica/src/maintenance/script_misses.rs`).
     pub(crate) wants_data: bool,
     /// Of the running script, if its caller can retry it.
     pub(crate) misses: Option<Misses>,

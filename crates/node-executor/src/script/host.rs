@@ -91,7 +91,7 @@ pub(crate) struct ScriptHost<'a, H: ExecutorHost> {
     database: u8,
     /// The database that it has selected since.
     selected: Selected,
-    /// After a cache miss: the empty database on which it scouts (`maintenance/script_misses.rs`).
+    /// After a cache miss: the empty database on which it scouts (`node-replica/src/maintenance/script_misses.rs`).
     scratch: Option<Box<Scratch>>,
     scouting_left: usize,
 }

@@ -1,5 +1,5 @@
 //! Keeps a shard usable whose only copy is damaged: lets clients overwrite its lost keys, and has its
-//! keys recounted afterwards (`keyspace/overwriting.rs` and `recount.rs` in `quorate_data`).
+//! keys recounted afterwards (`data/src/keyspace/overwriting.rs` and `data/src/keyspace/recount.rs` in `quorate_data`).
 
 use crate::maintenance::loading::Loading;
 use crate::shards::Shards;

@@ -8,7 +8,7 @@
 //! ```
 //!
 //! The excerpts of several peers add up until they cover every place that the log needs. A collection that
-//! a peer cannot send whole is repaired by ranges, each in a flush of its own (`element_repair.rs`).
+//! a peer cannot send whole is repaired by ranges, each in a flush of its own (`data/src/eventual/element_repair.rs`).
 //!
 //! Once the damage has lasted, the replica does without what no source has. It drops the unreadable batches
 //! of its backlog (`eventual/stranded.rs`), and the histories that depend on them or whose keys are unreadable.

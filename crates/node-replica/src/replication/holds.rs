@@ -2,7 +2,7 @@
 //!
 //! A hold costs no log entry and stalls no read. It vanishes with its leader, its coordinator's link
 //! or its timeout, so it only prevents conflicts: the transaction still validates what it has read.
-//! Held keys are not deleted when they expire (`coordinator/time.rs`), and a held shard evicts none.
+//! Held keys are not deleted when they expire (`node-router/src/coordinator/time.rs`), and a held shard evicts none.
 
 use quorate_base::Millis;
 use quorate_base::ids::NodeId;

@@ -2,7 +2,7 @@
 //!
 //! One rule does that: **all requests that a connection has in flight go to one shard**, that of the
 //! first. Its leader executes them in order. It coordinates those that need other shards, in batches
-//! (`coordinator.rs`), so a pipeline takes a few commits whatever its keys.
+//! (`node-router/src/coordinator.rs`), so a pipeline takes a few commits whatever its keys.
 //!
 //! A coordinator's log alone holds a decision for a while. So a request waits instead of following if
 //! that shard is easier to lose than its own, unless the pipeline only reads.

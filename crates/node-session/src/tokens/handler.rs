@@ -1,4 +1,4 @@
-//! Creates session tokens and waits for them (`crate::eventual::tokens`).
+//! Creates session tokens and waits for them (`crate::tokens`).
 
 use crate::clients::lifecycle::on_disconnected;
 use crate::clients::replies::on_reply;

@@ -1,6 +1,6 @@
 //! Tracks which nodes have confirmed the last change of the users, for `quorate status`.
 //!
-//! A client's reply waits for the other nodes only briefly (`cluster/src/rollout.rs`). Worker 0 of every
+//! A client's reply waits for the other nodes only briefly (`node-control/src/rollout.rs`). Worker 0 of every
 //! node that sees the change keeps asking with the same messages, until all have confirmed.
 
 use quorate_base::Millis;

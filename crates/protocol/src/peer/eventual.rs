@@ -94,7 +94,7 @@ pub enum EventualMessage {
     Cache(Box<CacheReport>),
 }
 
-/// What a replica of a cache reports to the others; see `eventual/cache.rs`.
+/// What a replica of a cache reports to the others; see `node-replica/src/eventual/cache.rs`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct CacheReport {
     /// Its author.

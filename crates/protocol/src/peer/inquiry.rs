@@ -1,4 +1,4 @@
-//! Questions to all nodes about their clients and scripts (`worker/inquiries.rs`).
+//! Questions to all nodes about their clients and scripts (`node-admin/src/inquiries.rs`).
 //!
 //! ```text
 //! 0 ASK     ticket │ worker │ args      ticket 0 needs no answer

@@ -22,31 +22,31 @@
 //! 20 CLAIM    count │ count × node: those that the sender reaches
 //! 21 PIECE    worker │ bytes left │ bytes of a longer message     22 TAKEN  shard + 1, or 0: such a piece
 //! 23 GOES-ON  a long entry is on its way into the shard's log     24 BUSY  the sender may be, soon
-//! 25 SUBSCRIBERS? ticket │ worker │ kind u8 │ exact u8 │ name …: see `notify/subscribers.rs`
+//! 25 SUBSCRIBERS? ticket │ worker │ kind u8 │ exact u8 │ name …: see `node-session/src/notify/subscribers.rs`
 //! 26 SUBSCRIBERS  ticket │ ( name │ number ) …
 //! 27 EVENTS    ( event │ key ) …: what happened to keys of the sender's shards
 //! 28 SIZES    worker │ ( space │ bytes ) …: its shards' sizes in spaces with a size limit
 //! 30 to 32 are not for workers: see `process_identity.rs`
 //! 33 TRACK    ticket │ worker: subscribes to invalidations; ticket 0 unsubscribes
 //! 34 TRACKED  ticket │ by │ of: worker `by` of `of` confirms     35 CHANGED  all u8 │ key …
-//! 36 LISTENING  worker │ count │ reader … │ ( address │ subscription │ number ) …: see `notify/listeners.rs`
-//! 37 MARKER   time │ backed up │ verified: for every worker, see `archive.rs`
+//! 36 LISTENING  worker │ count │ reader … │ ( address │ subscription │ number ) …: see `node-session/src/notify/listeners.rs`
+//! 37 MARKER   time │ backed up │ verified: for every worker, see `node-replica/src/archive.rs`
 //! 38 OWN      ( client │ key ) …: like CHANGED, but not for the client that wrote the key
 //! 39 SOURCE    up u8 │ syncing u8 │ offset │ heard │ left out │ id: see `redis_sync.rs`. From level 14 on
 //!              optionally: │ incomplete │ count │ (address │ up u8 │ offset) …
 //! 40 EVENTUAL  see `eventual.rs`
-//! 41 and 42 are not for workers: see `status/query.rs`
-//! 43 SWAP READY  through │ worker │ workers │ count │ node …: see `clients/swap.rs`
-//! 44 UNNAMED READS  may be stale u8 │ count │ key …: see `notify/tracking.rs`
+//! 41 and 42 are not for workers: see `status_query.rs`
+//! 43 SWAP READY  through │ worker │ workers │ count │ node …: see `node-session/src/databases/swap.rs`
+//! 44 UNNAMED READS  may be stale u8 │ count │ key …: see `node-session/src/notify/tracking.rs`
 //! 46 AWAIT VERSION  source u8 │ number │ worker     47 KNOWS VERSION  source u8 │ number │ by │ of:
-//!             see `cluster/rollout.rs`
+//!             see `node-control/src/rollout.rs`
 //! 50 STALE    see `stale.rs`     55 INQUIRY  see `inquiry.rs`
 //! 56 RUNNING SCRIPT  worker │ workers: for every worker     57 REPAIR  see `repair.rs`
 //! 60 to 63 are not for workers: see `proof.rs` and `peer_session/flow.rs`
 //!
 //! body        1 COMMAND args │ 2 PART map │ args │ 3 EXEC count × ( key │ live u8 │ token ), count × args
 //!             │ 4 WATCH args │ 5 OPEN session u64 │ 6 OUTCOME session u64 │ number
-//!             │ 7 CHANGE of the cluster map, see `cluster/change.rs` │ 8 EXPLAIN shard
+//!             │ 7 CHANGE of the cluster map, see `cluster/src/change.rs` │ 8 EXPLAIN shard
 //!             │ 9 LOOK args │ commands │ 10 PREPARE transaction │ patient u8 │ exec u8 │ part
 //!             │ 11 DECIDE patient u8 │ part │ plan, see `plan.rs` │ count × ( shard │ replies )
 //!             │ 12 SETTLE transaction │ committed u8 │ 13 FATE session u64 │ number
@@ -205,9 +205,9 @@ pub enum PeerMessage {
         ticket: u64,
         found: SubscriberCounts,
     },
-    /// Keyspace events; see `notify/events.rs`.
+    /// Keyspace events; see `node-session/src/notify/events.rs`.
     Events(Vec<(Vec<u8>, Vec<u8>)>),
-    /// Subscribes to invalidations; see `notify/tracking.rs`.
+    /// Subscribes to invalidations; see `node-session/src/notify/tracking.rs`.
     Track {
         ticket: u64,
         worker: WorkerId,

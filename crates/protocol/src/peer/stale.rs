@@ -1,4 +1,4 @@
-//! The messages of reads with bounded staleness (`stale_reads.rs`), from feature level 15 on.
+//! The messages of reads with bounded staleness (`node-router/src/stale_reads.rs`), from feature level 15 on.
 //!
 //! ```text
 //! 1 ANSWER  ticket │ commit │ its term │ last index │ time │ reply

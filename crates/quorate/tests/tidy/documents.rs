@@ -94,7 +94,12 @@ fn links_lead_to_files_and_headings() {
 fn source_files_that_are_named_exist() {
     let sources = files(&root().join("crates"), ".rs");
     let mut missing = Vec::new();
-    for (path, lines) in documents() {
+    let comments = sources.iter().map(|file| {
+        let text = read(file);
+        let lines = text.lines().filter(|line| line.trim_start().starts_with("//"));
+        (file.clone(), Vec::from_iter(lines.map(str::to_owned)))
+    });
+    for (path, lines) in documents().into_iter().chain(comments) {
         let names = lines.iter().flat_map(|line| code(line)).filter(|name| name.ends_with(".rs"));
         let unknown = names.filter(|name| !sources.iter().any(|source| source.ends_with(name)));
         missing.extend(unknown.map(|name| format!("{}: {name}", path.display())));

@@ -34,7 +34,7 @@ pub struct Request {
     pub sequence: Option<Sequence>,
     /// For a coordinator's request, the node of the clients that it serves.
     pub on_behalf_of: Option<NodeId>,
-    /// Each script's text is replaced by its digest (`worker/script_digests.rs`).
+    /// Each script's text is replaced by its digest (`node-router/src/script_digests.rs`).
     pub has_digests: bool,
     /// For a resent read, writes that followed it. It must fail if one of them has executed.
     pub later_writes: Vec<RequestId>,
