@@ -45,6 +45,7 @@ fn a_node_with_a_token_enters_the_map_once_its_admission_has_committed() {
         meta: META,
         nodes,
         last_node: 1,
+        level: LEVEL,
         spaces: vec![space],
         ..ClusterMap::default()
     };

@@ -6,6 +6,7 @@ use quorate_cluster::config::Cluster;
 use quorate_data::requests::RequestId;
 use quorate_node_context::stack::Stack;
 use quorate_node_context::testing::{Calls, Recorder};
+use quorate_node_replica::log_outputs::ask_for_reads;
 use quorate_node_replica::replicas::Replicas;
 use quorate_node_replica::testing::{data_commands, elect, end_turn, start, sync};
 use quorate_protocol::peer::message::{Body, Refusal};
@@ -42,6 +43,7 @@ fn increment(worker: &mut Worker, number: u64) -> Result<(), Refusal> {
 
 /// Commits the turn, and returns the answers that this releases.
 fn commit(worker: &mut Worker) -> Vec<Vec<u8>> {
+    ask_for_reads(worker, 0);
     end_turn(worker);
     sync(worker);
     release_answers(worker, 0);

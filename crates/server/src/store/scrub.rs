@@ -101,7 +101,7 @@ mod tests {
     fn a_pass_sleeps_for_what_it_reads_and_reports_each_fault() {
         let dir = tempfile::tempdir().unwrap();
         let store = Store::open(dir.path(), StoreOptions::default()).unwrap();
-        let ops = (0..250).map(|n| TableOp::Put(vec![n], vec![n; 8_000])).collect();
+        let ops = (0..250).map(|n| TableOp::Put(vec![0, n], vec![n; 8_000])).collect();
         let mark = Checkpoint::default();
         store.write(Flush { shard: 4, mark, clear: false, durable: true, ops }).unwrap();
         store.persist(4).unwrap();
@@ -112,8 +112,8 @@ mod tests {
 
         let ((inboxes, _workers), (untidy, _requests)) = (Inboxes::new(1), channel());
         let read_errors = super::super::watch_reads(&store, inboxes, untidy);
-        assert!(store.table(4).get(&[0]).is_ok() && read_errors.try_recv().is_err());
-        assert!(store.table(4).get(&[2]).is_err() && read_errors.try_recv().is_ok());
+        assert!(store.table(4).get(&[0, 0]).is_ok() && read_errors.try_recv().is_err());
+        assert!(store.table(4).get(&[0, 2]).is_err() && read_errors.try_recv().is_ok());
 
         let (passes, faults) = (RefCell::new(Vec::new()), RefCell::new(Vec::new()));
         let slept = RefCell::new(Duration::ZERO);
@@ -125,7 +125,7 @@ mod tests {
         repeat(&store, (&sleep, &sleep), &report, &|pass| passes.borrow_mut().push(pass));
         let [pass] = passes.take()[..] else { panic!("there was not one pass") };
         assert_eq!((pass.bytes, pass.faults), (bytes.len() as u64, 1));
-        assert!(matches!(&faults.take()[..], [(4, Some(keys))] if keys.contains(&[2])));
+        assert!(matches!(&faults.take()[..], [(4, Some(keys))] if keys.contains(&[0, 2])));
         let slept = slept.take();
         assert!(slept >= LEAST_PAUSE + PAUSE_SHORTEST + Duration::from_millis(230), "{slept:?}");
     }
