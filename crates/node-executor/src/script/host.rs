@@ -271,7 +271,9 @@ impl<'a, H: ExecutorHost> ScriptHost<'a, H> {
             self.shards.iter().any(|(held, _)| held == shard)
                 || !self.worker.cx.topology.in_cluster() && self.is_free(*shard)
         };
-        let is_miss = !self.worker.replicas.shards.are_resident(shards)
+        // A migrating key has no shard, so the first test must precede the others.
+        let is_miss = shards.iter().all(is_here)
+            && !self.worker.replicas.shards.are_resident(shards)
             && self
                 .worker
                 .executor
@@ -279,7 +281,6 @@ impl<'a, H: ExecutorHost> ScriptHost<'a, H> {
                 .misses
                 .as_ref()
                 .is_some_and(|it| it.may_retry(self.changed_bytes()))
-            && shards.iter().all(is_here)
             && loader(self.worker).request(Execution::InScript, shards, &[(spec, args)], &[])
                 != Wait::No;
         if let Some(misses) = self.worker.executor.scripts.misses.as_mut().filter(|_| is_miss) {

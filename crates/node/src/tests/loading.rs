@@ -530,6 +530,22 @@ fn a_woken_command_waits_for_its_data_and_keeps_its_turn() {
 }
 
 #[test]
+fn a_script_that_has_missed_may_go_on_to_a_migrating_key() {
+    let config = Config { memory_bytes_max: 1, ..Node::config(1, 1, Durability::Sync) };
+    let mut cluster = Cluster::grown_from(Node::with_config(config));
+    let [client, admin] = [0, 1].map(|_| cluster.nodes[0].client());
+    (0..300).for_each(|n| drop(cluster.wait(0, client, &format!("SET cold{n} v"), 1_000)));
+    cluster.advance(5_000);
+    cluster.run(0, admin, "QUORATE SPACE CREATE m PREFIX m: SHARDS 1");
+    for n in 0..300 {
+        let script =
+            format!("EVAL \"redis.call('GET', 'cold{n}') return redis.call('INCR', 'm:n')\" 1 own");
+        assert_eq!(cluster.wait(0, client, &script, 5_000), format!(":{}|", n + 1));
+        cluster.advance(5);
+    }
+}
+
+#[test]
 fn a_script_loads_only_what_it_uses_of_a_declared_collection() {
     let (mut cluster, at, [client, other]) = cold_leader(&[&format!("HSET h {}", fields())]);
     let before = table_reads(&cluster.nodes[at]);
