@@ -12,6 +12,7 @@ use quorate_base::rare::RarePath;
 use quorate_base::{Millis, ShardId};
 use quorate_cluster::config::{Config, Durability};
 use quorate_data::Keyspace;
+use quorate_data::eventual::ReplicaId;
 use quorate_data::keyspace::effects::ReplayError;
 use quorate_log::{Log, Outputs, Record};
 use quorate_node_context::context::Context;
@@ -19,7 +20,7 @@ use quorate_node_context::functions::KEY as KEPT_AT;
 use quorate_node_context::turn::Turn;
 use quorate_protocol::ids::home;
 use quorate_protocol::marker::Marker;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// A worker's shards, and what keeps them durable and replicated.
 pub struct Replicas {
@@ -32,6 +33,8 @@ pub struct Replicas {
     /// When each replica in a cluster needs its next tick.
     pub(crate) deadlines: BTreeSet<(Millis, ShardId)>,
     pub(crate) catch_ups: Transfers,
+    /// For each eventual shard, the last local replica whose unsent writes were handed on or reported as lost.
+    pub(crate) ended: BTreeMap<ShardId, ReplicaId>,
     /// A standalone node's logs keep the entries that its tables lack, since it is about to become a cluster.
     pub(crate) keeps_entries: bool,
     /// Buffers for the outputs of a standalone log, and of a replicated one.
@@ -85,6 +88,7 @@ impl Replicas {
             marker: Marker::default(),
             backup_history: History::default(),
             deadlines: BTreeSet::new(),
+            ended: BTreeMap::new(),
             catch_ups: Transfers::default(),
             keeps_entries: false,
             outputs: Outputs::default(),

@@ -192,7 +192,8 @@ fn begin(worker: &mut Stack<impl ReplicaHost>, shard: ShardId) {
             let repair = repair(&mut worker.replicas.shards, shard);
             let may_wait =
                 repair.blocked_after().is_none() && now < repair.since() + UPGRADE_WAIT_MS;
-            if may_wait || is_sole_voter {
+            // Its replacement would drop the unsent writes after the unreadable one.
+            if may_wait || is_sole_voter || !is_replaceable {
                 return fail(worker, shard);
             }
             abandon_table(worker, shard, "its table stays unreadable");

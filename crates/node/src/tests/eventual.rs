@@ -22,8 +22,13 @@ pub(super) fn config(workers: u16) -> Config {
 
 /// Creates a cluster with the eventual space `e`, whose keys begin with `e:`.
 pub(super) fn cluster_with(nodes: usize, config: Config, options: &str) -> Cluster {
+    cluster_at(quorate_cluster::LEVEL, nodes, config, options)
+}
+
+/// The same, with a first node that supports only `level`.
+pub(super) fn cluster_at(level: u32, nodes: usize, config: Config, options: &str) -> Cluster {
     let workers = config.workers;
-    let mut cluster = Cluster::grown_from(Node::with_config(config));
+    let mut cluster = Cluster::grown_at(Node::with_config(config), level);
     for _ in 1..nodes {
         cluster.join(0, workers);
     }

@@ -39,6 +39,7 @@ use quorate_data::eventual::{Dot, ReplicaId, VersionVector, causal_prefix};
 use quorate_data::keyspace::fetching::Wait;
 use quorate_log::ReplicaName;
 use quorate_node_context::stack::Stack;
+use quorate_node_context::turn::Turn;
 use quorate_protocol::event::Effect;
 use quorate_protocol::peer::Address;
 use quorate_protocol::peer::eventual::{Batch, EventualMessage};
@@ -65,9 +66,7 @@ pub(crate) fn tick_local_replica(worker: &mut Stack<impl ReplicaHost>, shard: Sh
             Some(wanted) if wanted.state == EventualState::Joining => {
                 replicator(worker).begin_joining(shard, wanted);
             }
-            Some(wanted) => {
-                ask_meta_for(worker, shard, ReplicaSetChange::Gone(wanted.name.id));
-            }
+            Some(wanted) => declare_gone(worker, shard, wanted.name.id),
             None => {}
         },
         // This node's map may be older than its replica.
@@ -116,13 +115,22 @@ fn give_up_replica(worker: &mut Stack<impl ReplicaHost>, shard: ShardId, wanted:
     let other = copies.members().find(|it| it.name.id != id && it.state.writes());
     let other = other.map(|it| it.name.id);
     if !may_have_writes {
-        ask_meta_for(worker, shard, ReplicaSetChange::Gone(id));
+        declare_gone(worker, shard, id);
     } else if wanted.state == EventualState::Retired {
         salvage_backlog(worker, shard, id);
     } else {
         let retire = other.map(|other| ReplicaSetChange::Retire(id, other));
         ask_meta_for(worker, shard, retire.unwrap_or(ReplicaSetChange::Gone(id)));
     }
+}
+
+/// Has the map drop a replica of which nothing is left here. Unless this node has dropped it itself, its
+/// unsent writes have vanished with its files.
+fn declare_gone(worker: &mut Stack<impl ReplicaHost>, shard: ShardId, id: ReplicaId) {
+    if worker.replicas.ended.insert(shard, id) != Some(id) {
+        report_possible_loss(&mut worker.cx.turn, shard);
+    }
+    ask_meta_for(worker, shard, ReplicaSetChange::Gone(id));
 }
 
 /// Whether this node's table and log are those of replica `id`, and not of a predecessor.
@@ -177,6 +185,8 @@ pub(crate) fn ask_meta_for<H: ReplicaHost>(
 fn drop_local_replica(worker: &mut Stack<impl ReplicaHost>, shard: ShardId) {
     if !matches!(&worker.replicas.shards.replica(shard).phase, Phase::Installing(it) if it.is_writing())
     {
+        let listed = worker.replicas.shards.eventual_ref(shard).copies.at(worker.cx.links.node);
+        worker.replicas.ended.extend(listed.map(|it| (shard, it.name.id)));
         worker.cx.turn.report_shard_event(shard, ShardEventKind::ReplicaRemoved, None);
         leave(worker, shard);
     }
@@ -457,11 +467,15 @@ fn report_unknown_writes(
     if shards[shard].log.copy() == Some(ReplicaName::NONE)
         || shards.db.get(shard).is_some_and(|it| it.may_have_stored_beyond(seen, own.id))
     {
-        worker.cx.turn.report_write_loss(format!(
-            "shard {shard} may have lost its latest writes on this node: if no other replica had \
-             received them, no readable copy is left. Check the disk"
-        ));
+        report_possible_loss(&mut worker.cx.turn, shard);
     }
+}
+
+fn report_possible_loss(turn: &mut Turn, shard: ShardId) {
+    turn.report_write_loss(format!(
+        "shard {shard} may have lost its latest writes on this node: if no other replica had \
+         received them, no readable copy is left. Check the disk"
+    ));
 }
 
 /// Drops a replica whose remaining batches follow one that no replica has.
