@@ -128,7 +128,7 @@ pub fn retry_early(worker: &mut Stack<impl RouterHost>) {
                 on_client_request(worker, shard, origin, proto, body);
             }
             Message::Ordered(requested, ordering) => {
-                on_ordered_request(worker, *requested, ordering)
+                on_ordered_request(worker, *requested, ordering);
             }
             Message::Transaction(what) => on_transaction(worker, *what),
             _ => unreachable!("only requests wait for a map"),

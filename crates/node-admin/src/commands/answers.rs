@@ -143,7 +143,7 @@ pub(crate) fn conclude(
         }
         Question::Latency(names) => latency::write_histograms(conn, &all_calls(&answers), names),
         Question::Spikes(view) => {
-            latency::write_spikes(&worker.cx, conn, &all_spikes(&answers), view)
+            latency::write_spikes(&worker.cx, conn, &all_spikes(&answers), view);
         }
         Question::ForgetSpikes(_) => conn.reply().int(all_spikes(&answers).iter().len() as i64),
         Question::SlowLog(count) => {
@@ -168,7 +168,7 @@ pub(crate) fn conclude(
         }
         Question::Status => conclude_status(&worker.cx, conn, answers),
         Question::Memory { doctor } => {
-            crate::commands::memory::write(worker, conn, &answers, *doctor)
+            crate::commands::memory::write(worker, conn, &answers, *doctor);
         }
         Question::Recover(shard, _) => match lines_of(answers).pop() {
             Some((_, why)) if why.is_empty() => conn.reply().ok(),

@@ -35,7 +35,7 @@ const CHANGES: u32 = LOOKS | flag::NO_ASYNC_LOADING;
 pub(crate) const COMMANDS: &[ServerSpec] = &[
     CLUSTER,
     command("asking", 1, flag::FAST, |worker, conn, _| {
-        set_redirects(&mut worker.cx, conn, Redirects::All)
+        set_redirects(&mut worker.cx, conn, Redirects::All);
     })
     .categories(&["connection"])
     .doc("", "Enables redirects for this connection."),

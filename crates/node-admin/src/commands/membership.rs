@@ -47,7 +47,7 @@ pub(crate) fn cluster(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]])
         [word, name] if is_word(verb, "init") && is_word(word, "name") => {
             match std::str::from_utf8(name) {
                 Ok(name) if !name.is_empty() && name.len() <= 255 => {
-                    init(&mut worker.cx, conn, name)
+                    init(&mut worker.cx, conn, name);
                 }
                 _ => conn.error("ERR A cluster name must be 1 to 255 bytes of UTF-8"),
             }

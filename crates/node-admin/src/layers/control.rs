@@ -45,10 +45,10 @@ impl ControlHost for AllLayers {
     fn on_rolled_out(worker: &mut WorkerState, sequel: Sequel) {
         match sequel {
             Sequel::Change(conn, reply_id, answer) => {
-                reply_to_change(worker, conn, reply_id, &answer)
+                reply_to_change(worker, conn, reply_id, &answer);
             }
             Sequel::Swapped(conn, reply_id) => {
-                on_reply(worker, conn, reply_id, b"+OK\r\n".to_vec())
+                on_reply(worker, conn, reply_id, b"+OK\r\n".to_vec());
             }
             Sequel::Settle(id) => settle_after_definitions(worker, id),
         }

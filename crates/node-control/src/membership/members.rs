@@ -81,7 +81,7 @@ pub struct MembershipState {
 }
 
 impl MembershipState {
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self {
             untold: true,
             proposed: None,

@@ -44,7 +44,7 @@ pub(crate) fn on_internal_request(
             listings::on_listed(worker, transaction, reply);
         }
         InternalRequest::FetchUsers => {
-            quorate_node_session::users::handler::on_fetch_answer(worker, &reply)
+            quorate_node_session::users::handler::on_fetch_answer(worker, &reply);
         }
         InternalRequest::Nothing => {}
     }

@@ -64,7 +64,7 @@ pub(crate) fn on_message(worker: &mut WorkerState, from: WorkerId, message: Mess
         Message::Shown(shown) => execution::note_shown(worker, shown),
         Message::Transaction(spanning) => on_transaction(worker, *spanning),
         Message::InternalRequest(answered) => {
-            on_internal_request(worker, answered.internal, answered.reply)
+            on_internal_request(worker, answered.internal, answered.reply);
         }
         Message::CancelInternal(unneeded) => forget_internal_request(worker, from, &unneeded),
         Message::Withdraw(withdrawal) => on_withdrawal(worker, &withdrawal),
@@ -76,7 +76,7 @@ pub(crate) fn on_message(worker: &mut WorkerState, from: WorkerId, message: Mess
         Message::Reaches(script) => worker.router.note_reach(script, Reach::Others),
         Message::SessionsLost(shard) => end_sessions(worker, shard),
         Message::PartForwarded { transaction, shard } => {
-            note_session_part(worker, transaction, shard)
+            note_session_part(worker, transaction, shard);
         }
         Message::ShardUsed { conn, shard } => on_shard_used(&mut worker.sessions, conn, shard),
         Message::Ended { conn } => refuse_ended(worker, from, conn),
@@ -95,13 +95,13 @@ pub(crate) fn on_message(worker: &mut WorkerState, from: WorkerId, message: Mess
         Message::Inquiry(node, message) => inquiries::on_message(worker, node, *message),
         Message::Wake { job } => wake(worker, job),
         Message::Release { shard, key, job } => {
-            release_waiter(worker, Release { shard, key, worker: from, job })
+            release_waiter(worker, Release { shard, key, worker: from, job });
         }
         Message::Registered(registration) => {
-            worker.sessions.notifications.pubsub.register(from, registration)
+            worker.sessions.notifications.pubsub.register(from, registration);
         }
         Message::Publish { sharded, channel, payload, foreign } => {
-            deliver(worker, sharded, &channel, &payload, foreign)
+            deliver(worker, sharded, &channel, &payload, foreign);
         }
         Message::DataMemory(bytes) => {
             worker.replicas.maintenance.budget.on_report(from, bytes);
@@ -112,12 +112,12 @@ pub(crate) fn on_message(worker: &mut WorkerState, from: WorkerId, message: Mess
         Message::SwapDrained { own, all } => swap::on_drained(worker, from, own, all),
         Message::AwaitVersion(asker) => on_confirmation_request(worker, asker),
         Message::SwapReady(ready) => {
-            worker.sessions.on_swap_ready(&worker.cx, worker.cx.links.node, ready)
+            worker.sessions.on_swap_ready(&worker.cx, worker.cx.links.node, ready);
         }
         Message::UnnamedReads(reads) => on_unnamed_reads(worker, reads),
         Message::Unread(bytes) => worker.sessions.clients.unread.heard(from, bytes),
         Message::Sizes { node, worker: of, report } => {
-            worker.replicas.maintenance.sizes.on_report(node, of, report)
+            worker.replicas.maintenance.sizes.on_report(node, of, report);
         }
         Message::Monitored { conn, line } => show_line(worker, conn, &line),
         Message::Slow { conn, command } => keep_slow(worker, Some(conn), *command),
@@ -125,10 +125,10 @@ pub(crate) fn on_message(worker: &mut WorkerState, from: WorkerId, message: Mess
         Message::Marker(marker) => on_backup_marker(worker, marker),
         Message::Map(map) => follow_map(worker, &map),
         Message::StageDone { stage, round } => {
-            residency::stages::on_done(worker, from, (stage, round))
+            residency::stages::on_done(worker, from, (stage, round));
         }
         Message::MetaLeader(leader) if worker.cx.topology.is_dynamic() => {
-            worker.cx.meta_leader = leader
+            worker.cx.meta_leader = leader;
         }
         Message::MetaLeader(_) => {}
         Message::Route { shard, route } => worker.router.on_route(shard, route),
@@ -139,10 +139,10 @@ pub(crate) fn on_message(worker: &mut WorkerState, from: WorkerId, message: Mess
         Message::Source(node, facts) => on_source(worker, node, &facts),
         Message::Changed(changes) => on_changes(worker, changes),
         Message::Listening { from, worker: of, listening } => {
-            notifier(worker).on_listening(from, of, listening)
+            notifier(worker).on_listening(from, of, listening);
         }
         Message::Invalidated { to, of, what } => {
-            send_redirected_invalidation(worker, to, of, &what)
+            send_redirected_invalidation(worker, to, of, &what);
         }
         Message::RedirectGone(conn) => notifier(worker).on_redirect_gone(conn),
         Message::Track { from, worker: of, ticket } => notifier(worker).on_track(from, of, ticket),
