@@ -6,7 +6,7 @@
 //! | `store.rs` | appends and reads records, at the meta group's leader |
 //! | `statements.rs` | signs this node's statements |
 //!
-//! A client passes the items of `QUORATE RESIDENCY READ` to [`Report::from_records`] to verify them.
+//! A client passes the items of `QUORATE RESIDENCY READ` to `Report::from_records` to verify them.
 
 pub mod statements;
 pub mod store;

@@ -46,7 +46,7 @@ const NOSCRIPT: Error = Error::text("NOSCRIPT No matching script. Please use EVA
 
 type Words<'a> = &'a [&'a [u8]];
 
-/// Skips the extra argument of a [`SINCE`] call, so that positions match the public command.
+/// Skips the extra argument of a `SINCE` call, so that positions match the public command.
 pub fn own_args<'a>(spec: &Spec, args: Words<'a>) -> Words<'a> {
     if spec.is(flag::INTERNAL) { &args[1..] } else { args }
 }

@@ -39,7 +39,7 @@
 //!   which never starts one before an earlier one is decided, except later in the same batch.
 //! - *At most once*: a batch commits only if the ids of all its members are still new, and its decision
 //!   records them. Retries and `QUORATE OUTCOME` are answered from those records.
-//! - *No orphaned locks*: a participant that keeps a lock, hold or waiting request for [`recovery::TIMEOUT_MS`] asks the
+//! - *No orphaned locks*: a participant that keeps a lock, hold or waiting request for a second asks the
 //!   coordinator's leader. A batch that it neither runs nor has decided is aborted: its id is never
 //!   reused, and an earlier leader can no longer commit. Decisions are resent until all have settled.
 //! - *Keys may migrate*: a shard that no longer serves all keys of its part rejects it, and the batch

@@ -11,7 +11,7 @@
 //! flight. Later ordered messages to the same receiver queue behind it.
 //!
 //! Copying a very long message blocks a worker. So while one is arriving, the node sends BUSY to
-//! all peers, which then tolerate its silence for [`BUSY_MS`].
+//! all peers, which then tolerate its silence for `BUSY_MS`.
 //!
 //! Requests do not time out merely because their shard is processing something long: each
 //! acknowledged piece counts as progress, and so does GOES-ON from a leader with a long entry.

@@ -39,7 +39,7 @@
 //!
 //! # Big values
 //!
-//! No piece is much larger than [`PIECE_BYTES`], so other requests can interleave on both sides. A
+//! No piece is much larger than `PIECE_BYTES`, so other requests can interleave on both sides. A
 //! larger value is sent in several pieces, and concurrent changes to it follow element by element
 //! (`data/src/keyspace/change_tracker.rs`). Only the latest changes remain to be sent after the
 //! seal. A value that is repeatedly overwritten is sent once, after the seal. Pieces grow only if a

@@ -9,12 +9,12 @@ pub fn versions(tokens: &[u8]) -> impl Iterator<Item = (bool, u64)> {
     std::iter::from_fn(move || Some((reader.u8()? == 1, reader.varint()?)))
 }
 
-/// The tokens in an answer to [`Body::Look`].
+/// The tokens in an answer to `Body::Look`.
 pub fn tokens_of(seen: &[u8]) -> &[u8] {
     Reader::new(&seen[1..]).bytes().unwrap_or_default()
 }
 
-/// The replies in an answer to [`Body::Look`] or [`Body::Prepare`].
+/// The replies in an answer to `Body::Look` or `Body::Prepare`.
 pub fn replies_of(answer: &[u8], looked: bool) -> Vec<Vec<u8>> {
     let mut reader = Reader::new(&answer[1..]);
     if looked {
