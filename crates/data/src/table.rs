@@ -41,6 +41,11 @@ pub const DUPLICATED_KEYS: std::ops::RangeInclusive<u8> = 0x80..=0x92;
 /// as the only record of an unsent write, so no table file may have values of both.
 pub const SEPARATED_PREFIXES: [&[u8]; 2] = [BACKLOG_PREFIX, HISTORY_PREFIX];
 
+/// Returns the keys of an eventual replica's backlog. Their values never change, so each is valid alone.
+pub fn backlog_keys() -> KeyRange {
+    KeyRange { from: BACKLOG_PREFIX.to_vec(), to: vec![BACKLOG_PREFIX[0] + 1] }
+}
+
 /// Reads one shard's durable state as of its last completed [`Flush`].
 pub trait Table: Send {
     /// The value of `key`.

@@ -24,7 +24,7 @@ use quorate_base::{Index, Prng, ShardId};
 use quorate_cluster::replica_sets::EventualState;
 use quorate_cluster::{ClusterMap, SpaceKind};
 use quorate_data::Keyspace;
-use quorate_data::table::{Checkpoint, Table, read_pairs};
+use quorate_data::table::{Checkpoint, Table, backlog_keys, read_pairs};
 use quorate_log::raft::{state_with_gap, state_without_table};
 use quorate_log::{
     Body, ElectionRule, Engine, Entry, LocalLog, Log, Opening, Outputs, Record, RestoreError,
@@ -382,10 +382,13 @@ impl<'a> Start<'a> {
     }
 }
 
-/// Whether a table has content before its first checkpoint. A log must not be replayed on that.
+/// Whether a table has content before its first checkpoint, other than a rescued backlog. A log must not be
+/// replayed on that.
 fn has_partial_snapshot(table: &dyn Table) -> bool {
+    let backlog = backlog_keys();
+    let is_empty = |from, until| read_pairs(table, from, until, 1).is_ok_and(|it| it.0.is_empty());
     table.mark() == Checkpoint::default()
-        && !read_pairs(table, &[], None, 1).is_ok_and(|(pairs, _)| pairs.is_empty())
+        && !(is_empty(&[], Some(&backlog.from)) && is_empty(&backlog.to, None))
 }
 
 impl Plan {

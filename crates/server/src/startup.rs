@@ -5,6 +5,7 @@ use crate::error::ServeError;
 use crate::{damage, known, read_errors};
 use quorate_base::ShardId;
 use quorate_client::os::random;
+use quorate_data::table::{Checkpoint, Flush, TableOp, backlog_keys};
 use quorate_drivers::start::{Defect, Opened, Start, StartError};
 use quorate_storage::journal::{
     Contents, Expected, FileDisk, Journal, Options, Recovered, RootDetail, Shortfall,
@@ -98,15 +99,37 @@ impl Found {
                 );
             }
         }
+        let backlogs =
+            Vec::from_iter(unreadable.keys().filter_map(|it| rescue_backlog(&store, config, *it)));
         for (shard, error) in &unreadable {
             damage::set_table_aside(dir, *shard, error)?;
         }
         for shard in store.remove_leftovers()? {
             damage::log_rewritten(&dir.store().join(format!("{shard}/pointer")));
         }
+        for flush in backlogs {
+            let shard = flush.shard;
+            store.write(flush)?;
+            store.persist(shard)?;
+        }
         let replicas = start.open(plan, &mut journal, &store)?;
         Ok(Self { store: Arc::new(store), journal, replicas, cut_bytes })
     }
+}
+
+/// Returns the first flush for the successor of an eventual table that does not open: the writes in its
+/// intact files that other replicas may lack.
+fn rescue_backlog(store: &Store, config: &quorate_node::Config, shard: ShardId) -> Option<Flush> {
+    config.cluster.as_ref()?.map.as_ref()?.copies.get(&shard)?;
+    let pairs = store.rescue(shard, &backlog_keys()).into_iter();
+    let ops = Vec::from_iter(pairs.map(|(key, batch)| TableOp::Put(key, batch)));
+    (!ops.is_empty()).then_some(Flush {
+        shard,
+        mark: Checkpoint::default(),
+        clear: false,
+        durable: true,
+        ops,
+    })
 }
 
 /// Opens a journal, which is created if missing, without regard to its root.

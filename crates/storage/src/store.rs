@@ -121,6 +121,8 @@ struct Shared {
     /// The next tree's id in the caches.
     next_tree: AtomicU64,
     is_read_only: bool,
+    /// See [`Store::rescue`].
+    skips_lost_files: bool,
     owner: u64,
     on_read_error: OnceLock<Box<OnReadError>>,
     patience: OnceLock<Patience>,
@@ -130,18 +132,19 @@ struct Shared {
 type OnReadError = dyn Fn(ShardId, &ReadError) + Send + Sync;
 
 impl Shared {
-    fn new(options: StoreOptions, is_read_only: bool) -> Arc<Self> {
-        Arc::new(Self {
+    fn new(options: StoreOptions, is_read_only: bool) -> Self {
+        Self {
             cache: Arc::new(Cache::with_capacity_bytes(options.cache_bytes)),
             descriptors: DescriptorTable::new(options.open_files_max),
             allows_chunks: AtomicBool::new(false),
             written_bytes: AtomicU64::new(0),
             next_tree: AtomicU64::new(0),
             is_read_only,
+            skips_lost_files: false,
             owner: options.owner,
             on_read_error: OnceLock::new(),
             patience: OnceLock::new(),
-        })
+        }
     }
 
     fn report(&self, shard: ShardId, error: &ReadError) {
@@ -179,7 +182,7 @@ impl Store {
         let dir = std::path::absolute(dir.as_ref())
             .map_err(|e| StoreError::io("find", dir.as_ref(), e))?;
         files::create_dir(&dir)?;
-        Self::open_shards(dir, Shared::new(options, false), is_needed)
+        Self::open_shards(dir, Arc::new(Shared::new(options, false)), is_needed)
     }
 
     /// Like [`Store::open_intact`], but no read or scrub changes a file. The store must not be written.
@@ -188,7 +191,21 @@ impl Store {
         options: StoreOptions,
         is_needed: &dyn Fn(ShardId) -> bool,
     ) -> Result<(Self, BTreeMap<ShardId, StoreError>), StoreError> {
-        Self::open_shards(dir.to_owned(), Shared::new(options, true), is_needed)
+        Self::open_shards(dir.to_owned(), Arc::new(Shared::new(options, true)), is_needed)
+    }
+
+    /// Returns the pairs in `range` that are left of a shard that does not open because an older release's
+    /// file is lost. That file may have deleted or replaced them.
+    pub fn rescue(&self, shard: ShardId, range: &KeyRange) -> Vec<(Vec<u8>, Vec<u8>)> {
+        let options = StoreOptions { owner: self.shared.owner, ..StoreOptions::default() };
+        let shared = Arc::new(Shared { skips_lost_files: true, ..Shared::new(options, true) });
+        let (path, mut pairs) = (self.dir.join(shard.to_string()), Vec::new());
+        let open = |number| Shard::open(shard, path.clone(), number, shared);
+        if let Ok(Some(rest)) = leftovers::open_current(&path, true, open) {
+            let mut keep = |key: &[u8], value: &[u8]| pairs.push((key.to_vec(), value.to_vec()));
+            Reader::Newest(rest.published()).surviving_pairs(range, &mut keep);
+        }
+        pairs
     }
 
     fn open_shards(

@@ -215,6 +215,19 @@ impl Backlog {
         self.add(BacklogEntry { index, dot: batch.dot, now: batch.now, changes, bytes, payload });
     }
 
+    /// Adds a salvaged batch at its index unless it is there already, or else at the end. The log may
+    /// overlap or precede a backlog that was rescued without its checkpoint.
+    pub(super) fn insert(&mut self, index: Option<Index>, batch: &Batch<'_>) {
+        let index = index.unwrap_or_else(|| self.batches.back().map_or(0, |last| last.index) + 1);
+        let Err(at) = self.batches.binary_search_by_key(&index, |entry| entry.index) else {
+            return;
+        };
+        let changes = batch.operations().filter(Operation::changes_keys).count() as u32;
+        self.push(index, batch, changes, batch.rewritten(|it| !matches!(it, Operation::Local(_))));
+        let entry = self.batches.pop_back().expect("a batch was pushed");
+        self.batches.insert(at, entry);
+    }
+
     fn add(&mut self, entry: BacklogEntry) {
         self.bytes += u64::from(entry.bytes);
         self.changes += u64::from(entry.changes);

@@ -285,16 +285,21 @@ impl Keyspace {
     }
 
     /// Loads nothing but the readable batches of the table and of `log`, so that a replica that is given
-    /// up can offer them for adoption. The keyspace must be new.
-    pub fn salvage_backlog<'a>(&mut self, log: impl Iterator<Item = (Index, &'a [u8])>) {
+    /// up can offer them for adoption. One without an index follows the others. The keyspace must be new.
+    pub fn salvage_backlog<'a>(&mut self, log: impl Iterator<Item = (Option<Index>, &'a [u8])>) {
         let mut backlog = self.load_intact_backlog(&VersionVector::default()).unwrap_or_default();
         for (index, payload) in log {
             let Ok(batch) = Batch::parse(payload) else { continue };
-            let changes = batch.operations().filter(Operation::changes_keys).count() as u32;
-            let shared = batch.rewritten(|it| !matches!(it, Operation::Local(_)));
-            backlog.push(index, &batch, changes, shared);
+            backlog.insert(index, &batch);
         }
         self.eventual = Some(Box::new(Eventual { backlog, ..Eventual::default() }));
+    }
+
+    /// Whether the table may have a part of a backlog.
+    pub fn table_may_have_backlog(&self) -> bool {
+        let (keys, table) = (crate::table::backlog_keys(), self.table.snapshot());
+        !crate::table::read_pairs(&*table, &keys.from, Some(&keys.to), 1)
+            .is_ok_and(|it| it.0.is_empty())
     }
 }
 

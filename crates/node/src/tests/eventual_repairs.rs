@@ -8,7 +8,9 @@ use quorate_cluster::config::Config;
 use quorate_cluster::replica_sets::EventualState;
 use quorate_cluster::{Change, Feature};
 use quorate_data::eventual::Backlog;
-use quorate_data::table::{Flush, KeyRange, KeyRanges, Table, TableError, TableOp};
+use quorate_data::table::{
+    Checkpoint, Flush, KeyRange, KeyRanges, Table, TableError, TableOp, backlog_keys, read_pairs,
+};
 use quorate_log::{Entry, Gap};
 use quorate_node_replica::handlers::eventual_view;
 use quorate_protocol::event::Event;
@@ -478,6 +480,11 @@ fn lose_table(cluster: &mut Cluster) {
     let node = &mut cluster.nodes[0];
     let flushed = std::mem::take(&mut node.tables[SHARD as usize]).mark().applied;
     node.disk[SHARD as usize].entries.retain(|entry| entry.index > flushed);
+    restart_as_lost(cluster);
+}
+
+fn restart_as_lost(cluster: &mut Cluster) {
+    let node = &mut cluster.nodes[0];
     node.disk[SHARD as usize].has_lost_end = true;
     cluster.restart(0);
     cluster.nodes[0].disk[SHARD as usize].has_lost_end = false;
@@ -501,6 +508,25 @@ fn a_replica_that_has_lost_its_table_and_its_journal_reports_one_possible_loss()
     cluster.nodes[0].disk[SHARD as usize].entries.clear();
     lose_table(&mut cluster);
     assert_eq!(cluster.nodes[0].workers[0].state.cx.turn.write_losses(), 1);
+}
+
+#[test]
+fn a_backlog_that_was_rescued_from_a_lost_table_is_delivered_once() {
+    for (journal, second) in [("nothing", "100"), ("the rest", "101"), ("all", "101")] {
+        let mut cluster = with_unsent_writes();
+        let (node, keys) = (&mut cluster.nodes[0], backlog_keys());
+        let old = std::mem::take(&mut node.tables[SHARD as usize]);
+        let pairs = read_pairs(&old, &keys.from, Some(&keys.to), usize::MAX).unwrap().0;
+        let ops = pairs.into_iter().map(|(key, batch)| TableOp::Put(key, batch)).collect();
+        let flush =
+            Flush { shard: SHARD, mark: Checkpoint::default(), clear: false, durable: true, ops };
+        node.tables[SHARD as usize].apply(&flush);
+        let entries = &mut node.disk[SHARD as usize].entries;
+        let from = old.mark().applied + 1;
+        entries.retain(|entry| journal == "all" || journal == "the rest" && entry.index >= from);
+        restart_as_lost(&mut cluster);
+        everywhere(&mut cluster, "MGET e:n0 e:n1", &format!("*2|$3|102|$3|{second}|"));
+    }
 }
 
 #[test]

@@ -93,8 +93,10 @@ impl Generation {
         let mut runs = Vec::new();
         for (level, files) in manifest.runs {
             let parts = files.into_iter().map(|listed| open_part(&dir, listed));
+            let parts = parts.filter(|part| part.is_ok() || !shared.skips_lost_files);
             runs.push(Run { level, parts: parts.collect::<Result<_, _>>()? });
         }
+        runs.retain(|run| !run.parts.is_empty());
         let generation = Self::new(number, dir, Runs::new(manifest.version, runs), manifest.state);
         generation.needs_manifest.store(needs_manifest, Relaxed);
         Ok(generation)

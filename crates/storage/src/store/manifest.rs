@@ -80,7 +80,7 @@ pub(super) struct Listed {
 }
 
 /// What opening a shard needs of its tree. The tree has it as records too, for older releases.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub(super) struct State {
     pub(super) checkpoint: Checkpoint,
     pub(super) gone: RangeTombstones,

@@ -122,6 +122,9 @@ impl Shard {
     ) -> Result<Self, StoreError> {
         let live = Generation::open((id, number), dir.join(number.to_string()), &shared)?;
         let State { checkpoint, gone, duplicates } = live.load_state(|| {
+            if shared.skips_lost_files {
+                return Ok(State::default());
+            }
             let view = View::capture(&live, Recent::default(), RangeTombstones::default());
             let state = view.stored_state().map_err(|error| error.at_open(live.path()))?;
             state.ok_or_else(|| StoreError::damaged(live.path(), "it has no checkpoint"))

@@ -136,9 +136,12 @@ fn declare_gone(worker: &mut Stack<impl ReplicaHost>, shard: ShardId, id: Replic
 /// Whether this node's table and log are those of replica `id`, and not of a predecessor.
 fn may_have_writes(shards: &mut Shards, shard: ShardId, id: ReplicaId) -> bool {
     let (local, keyspace) = (&shards.logs[shard], shards.db.shard(shard));
+    let has_entries = local.log.last_index() > 0 || !local.log.entries_after_gap().is_empty();
     match local.log.copy() {
-        _ if local.log.last_index() == 0 && local.log.entries_after_gap().is_empty() => false,
-        Some(ReplicaName::NONE) if keyspace.durable().applied == 0 => true,
+        Some(ReplicaName::NONE) if keyspace.durable().applied == 0 => {
+            has_entries || keyspace.table_may_have_backlog()
+        }
+        _ if !has_entries => false,
         Some(ReplicaName::NONE) => keyspace.table_knows_replica(id) != Ok(false),
         name => name.is_some_and(|name| name.id == id) && !local.log.is_lost(),
     }
@@ -157,8 +160,8 @@ fn salvage_backlog<H: ReplicaHost>(worker: &mut Stack<H>, shard: ShardId, id: Re
     loss.add_own(Vec::from_iter(
         worker.replicas.shards[shard].log.entries_after_gap().into_iter().map(|it| it.payload),
     ));
-    let gathered = (log.last().map_or(durable, |it| it.index) + 1..).zip(loss.batches());
-    let batches = log.iter().map(|it| (it.index, &it.payload[..])).chain(gathered);
+    let gathered = loss.batches().map(|batch| (None, batch));
+    let batches = log.iter().map(|it| (Some(it.index), &it.payload[..])).chain(gathered);
     worker.replicas.shards.db.shard(shard).salvage_backlog(batches);
     worker.replicas.shards.eventual_mut(shard).loss = loss;
     let own = LocalReplica::new(id, durable, &VersionVector::default());

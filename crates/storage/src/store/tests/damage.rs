@@ -216,6 +216,10 @@ fn of_older_release(first: u16, count: u16) -> tempfile::TempDir {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path());
     commit(&store, (first..first + count).map(|n| put(key(n), [7; 300])));
+    as_older_release(dir, &store)
+}
+
+fn as_older_release(dir: tempfile::TempDir, store: &Store) -> tempfile::TempDir {
     let runs = store.shard(0).published().read().unwrap().view().unwrap().generation().runs();
     let tree = dir.path().join("0/1");
     manifest::switch(&tree, manifest::prepare(&tree, &runs, None).unwrap()).unwrap();
@@ -239,6 +243,22 @@ fn an_older_releases_tree_takes_no_key_range_from_a_foreign_file() {
         }
         let opened = Store::open(dir.path(), small());
         assert!(matches!(opened, Err(StoreError::Damaged { .. })), "{way}");
+    }
+}
+
+#[test]
+fn the_other_files_of_an_older_releases_tree_can_be_rescued() {
+    for lost in [0, 1] {
+        let dir = tempfile::tempdir().unwrap();
+        let store = open(dir.path());
+        (0..2).for_each(|n| commit(&store, [put(key(n), [7; 300])]));
+        let dir = as_older_release(dir, &store);
+        drop(store);
+        fs::remove_file(file(dir.path(), lost.into())).unwrap();
+        let (store, damaged) = Store::open_intact(dir.path(), small(), &|_| true).unwrap();
+        assert!(damaged.contains_key(&0));
+        let rest = store.rescue(0, &KeyRange { from: key(0), to: key(2) });
+        assert_eq!(rest, [(key(1 - lost), vec![7; 300])]);
     }
 }
 
