@@ -15,6 +15,7 @@ pub struct Admin {
 
 impl Admin {
     /// Returns when a question to other workers or nodes next needs a tick.
+    #[inline]
     pub fn deadline(&self) -> Option<Millis> {
         self.early_questions.deadline().into_iter().chain(self.inquiries.deadline()).min()
     }

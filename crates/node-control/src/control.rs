@@ -90,6 +90,7 @@ impl Control {
 }
 
 /// Returns when the layer next needs a tick.
+#[inline]
 pub fn control_deadline(worker: &Stack<impl HasControl>) -> Option<Millis> {
     let Control { rollouts, balance, .. } = &worker.control;
     let all =

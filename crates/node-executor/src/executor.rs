@@ -27,25 +27,30 @@ pub struct Executor {
 
 impl Executor {
     /// Returns what a shard's leader keeps about its gateways.
+    #[inline]
     pub fn gateways(&self, shard: ShardId) -> &Gateways {
         &self.shards[shard].gateways
     }
 
+    #[inline]
     pub fn gateways_mut(&mut self, shard: ShardId) -> &mut Gateways {
         &mut self.shards[shard].gateways
     }
 
     /// Returns the requests that wait for locked keys of a shard.
+    #[inline]
     pub fn waiting(&self, shard: ShardId) -> &Waiting {
         &self.shards[shard].waiting
     }
 
     /// Returns when the first element that a shard has reserved for an unblocked client is free again.
+    #[inline]
     pub fn shard_deadline(&self, shard: ShardId) -> Option<Millis> {
         self.shards[shard].offers.front().map(|offer| offer.until)
     }
 
     /// Whether the migrations of some shard should be checked at once.
+    #[inline]
     pub fn is_hurried(&self) -> bool {
         !self.hurried.is_empty()
     }

@@ -43,12 +43,14 @@ pub struct Router {
 
 impl Router {
     /// Returns when a transaction next needs a tick.
+    #[inline]
     pub fn deadline(&self) -> Option<Millis> {
         let limit = self.transactions.due.first().map(|&(at, _)| at);
         limit.into_iter().chain(self.transactions.replan_deadline()).min()
     }
 
     /// Returns when the requests for a shard next need a tick.
+    #[inline]
     pub fn shard_deadline(&self, shard: ShardId, now: Millis) -> Option<Millis> {
         let route = &self.shards[shard];
         // Bounded reads are handled at the end of a turn, so another tick within it would spin.
@@ -57,16 +59,19 @@ impl Router {
     }
 
     /// Whether this node has unanswered requests for a shard.
+    #[inline]
     pub fn has_requests(&self, shard: ShardId) -> bool {
         self.shards[shard].gateway.has_requests()
     }
 
     /// Whether a bounded read has waited for the entries up to `applied`.
+    #[inline]
     pub fn has_reads_up_to(&self, shard: ShardId, applied: Index) -> bool {
         self.shards[shard].stale.may_resume(applied)
     }
 
     /// Whether a shard's coordinator has requests for a new batch.
+    #[inline]
     pub fn has_batch_to_start(&self, shard: ShardId) -> bool {
         self.shards[shard].coordinator.is_due()
     }

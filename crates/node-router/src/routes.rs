@@ -47,6 +47,7 @@ pub fn route_to(worker: &Stack<impl HasRouter>, shard: ShardId) -> Option<NodeId
 }
 
 /// Announces a shard's route, and sends its requests on, if its leader has changed.
+#[inline]
 pub fn follow_leader(worker: &mut Stack<impl RouterHost>, shard: ShardId) {
     note_route(worker, shard);
     let now = (worker.replicas.shards.leader_of(shard), worker.replicas.shards.may_execute(shard));

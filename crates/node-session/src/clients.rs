@@ -175,6 +175,7 @@ impl Clients {
     }
 
     /// Returns when some client next needs a tick.
+    #[inline]
     pub fn deadline(&self, now: Millis) -> Option<Millis> {
         if !self.resumed.is_empty() {
             return Some(now);

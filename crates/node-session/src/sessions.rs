@@ -53,6 +53,7 @@ impl Sessions {
     }
 
     /// Returns when a wait for other nodes next needs a tick.
+    #[inline]
     pub fn cluster_deadline(&self, cx: &Context) -> Option<Millis> {
         [
             self.notifications.tracking.deadline(),

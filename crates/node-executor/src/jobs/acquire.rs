@@ -63,6 +63,7 @@ pub fn start(worker: &mut Stack<impl HasExecutor>, mut job: Job) {
 }
 
 /// Starts a forwarded job whose turn has come in its client's order. Returns false if no client has moved on.
+#[inline]
 pub fn start_next_forwarded(worker: &mut Stack<impl HasExecutor>) -> bool {
     let Some(conn) = worker.executor.jobs.barriers.moved_on.pop() else { return false };
     let first = worker.executor.jobs.barriers.first_delayed(conn);
@@ -102,6 +103,7 @@ pub fn renew_loan(worker: &mut Stack<impl ExecutorHost>) {
 }
 
 /// Advances one job that can make progress. Returns false if there is none.
+#[inline]
 pub fn advance_next(worker: &mut Stack<impl ExecutorHost>) -> bool {
     worker.executor.jobs.runnable.pop_front().map(|job| advance(worker, job)).is_some()
 }
@@ -428,6 +430,7 @@ pub fn pass_barriers(worker: &mut Stack<impl HasExecutor>) {
 }
 
 /// Sends the committed replies of the jobs that other workers have forwarded.
+#[inline]
 pub fn send_job_replies(worker: &mut Stack<impl HasExecutor>) {
     let mut replying = std::mem::take(&mut worker.executor.jobs.replying);
     for id in replying.drain(..) {

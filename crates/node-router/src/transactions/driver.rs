@@ -984,11 +984,13 @@ impl Driver<'_> {
 }
 
 /// Sends one of the requests that the worker has made itself. Returns false if there is none.
+#[inline]
 pub fn send_next_internal(worker: &mut Stack<impl RouterHost>) -> bool {
     worker.cx.internal_requests.pop_front().map(|it| run_internal_request(worker, it)).is_some()
 }
 
 /// Begins one transaction whose predecessor has ended. Returns false if there is none.
+#[inline]
 pub fn begin_next_transaction(worker: &mut Stack<impl RouterHost>) -> bool {
     if let Some(line) = worker.router.transactions.lines.free.pop() {
         begin_next_in(worker, line);

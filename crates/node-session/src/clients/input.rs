@@ -128,6 +128,7 @@ pub fn resume(worker: &mut Stack<impl SessionHost>, id: ConnId) {
 }
 
 /// Continues with one client whose next command may execute. Returns false if there is none.
+#[inline]
 pub fn resume_next(worker: &mut Stack<impl SessionHost>) -> bool {
     worker.sessions.clients.resumed.pop().map(|conn| resume(worker, conn)).is_some()
 }

@@ -51,6 +51,7 @@ pub(crate) fn on_internal_request(
 }
 
 /// Delivers the turn's replies to their origins. Returns false if there are none.
+#[inline]
 pub(crate) fn deliver_answers(worker: &mut WorkerState) -> bool {
     if worker.cx.turn.replies.is_empty() && worker.cx.turn.returned.is_empty() {
         return false;
