@@ -1,6 +1,8 @@
 //! For tests: a table in memory, a harness that executes commands without a node, and a replica
 //! that replays what the harness logs and must hold the same.
 
+pub mod examples;
+
 use crate::command::{Block, Ctx, KeyPositions, Spec, flag};
 use crate::commands::all;
 use crate::commands::in_database;

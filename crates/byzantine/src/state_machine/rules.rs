@@ -28,7 +28,8 @@ const LINEAR: &str = "append bitcount bitfield bitfield_ro bitop bitpos copy dum
     sinter sintercard sinterstore sort sort_ro sscan sunion sunionstore xautoclaim xgroup xinfo \
     xpending zdiff zdiffstore zinter zintercard zinterstore zscan zunion zunionstore";
 
-/// The other data commands, with the reason for refusing them.
+/// The other data commands that the rules know, with the reason for refusing them. A newer command
+/// is not listed, so that it is refused like an unknown one.
 pub(crate) const REFUSED: [(&str, &str); 5] = [
     (
         "hexpire hexpireat hexpiretime hgetex hpersist hpexpire hpexpireat hpexpiretime hpttl hsetex \

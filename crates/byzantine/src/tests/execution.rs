@@ -128,12 +128,19 @@ fn rules_1_has_the_commands_and_options_of_its_first_release() {
     );
 }
 
+/// A replica that has a newer command must reply like one that lacks it.
 #[test]
-fn every_data_command_is_allowed_or_refused_with_a_reason() {
-    let refused = rules::REFUSED.iter().flat_map(|(names, _)| names.split(' '));
-    let listed = BTreeSet::from_iter(rules::allowed().iter().map(|it| it.spec.name).chain(refused));
-    let all = BTreeSet::from_iter(quorate_data::commands::all().map(|spec| spec.name));
-    assert_eq!(&listed ^ &all, BTreeSet::new());
+fn a_command_that_the_rules_do_not_list_is_refused_like_an_unknown_one() {
+    let refused = Vec::from_iter(rules::REFUSED.iter().flat_map(|(names, _)| names.split(' ')));
+    assert_eq!(refused.len(), 26, "the reason for a refusal is a reply, which the rules fix");
+    let mut unlisted = BTreeSet::from_iter(quorate_data::commands::all().map(|spec| spec.name));
+    for name in rules::allowed().iter().map(|it| it.spec.name).chain(refused) {
+        assert!(unlisted.remove(name), "{name} is listed twice, or is not a data command");
+    }
+    let mut space = Space::new(1 << 20);
+    for name in unlisted.into_iter().chain(["unknown"]) {
+        space.check(&format!("{name} l:k"), "it is not a data command of the charter's rules");
+    }
 }
 
 #[test]

@@ -54,32 +54,12 @@ pub fn is_from_now(spec: &Spec, args: &[&[u8]]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::flag;
     use crate::commands::all;
-
-    /// What is left of these commands after 1,500 ms.
-    const LEFT: &[(&str, &str)] = &[
-        ("blpop a b 2", "blpop a b 0.500"),
-        ("brpop a 1.6", "brpop a 0.100"),
-        ("blmove a b left left 61.5", "blmove a b left left 60.000"),
-        ("brpoplpush a b 1.5", "brpoplpush a b 0.001"),
-        ("blmpop 2 1 a left", "blmpop 0.500 1 a left"),
-        ("bzpopmin a 1", "bzpopmin a 0.001"),
-        ("bzpopmax a 2", "bzpopmax a 0.500"),
-        ("bzmpop 2 1 a min", "bzmpop 0.500 1 a min"),
-        (
-            "xread count 9 block 2000 streams block 3000",
-            "xread count 9 block 500 streams block 3000",
-        ),
-        (
-            "xreadgroup group block 2 noack block 9 BLOCK 1501 streams a >",
-            "xreadgroup group block 2 noack block 9 BLOCK 1 streams a >",
-        ),
-    ];
+    use crate::testing::examples;
 
     fn shorten(line: &str) -> Option<String> {
         let mut args: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
-        let spec = all().find(|spec| spec.name.as_bytes() == args[0]).unwrap();
+        let spec = all().find(|spec| parse::is_word(args[0], spec.name)).unwrap();
         let (at, timeout) = left(spec, &args, 1_500)?;
         args[at] = &timeout;
         Some(String::from_utf8(args.join(&b' ')).unwrap())
@@ -87,12 +67,8 @@ mod tests {
 
     #[test]
     fn every_command_that_waits_can_wait_for_what_is_left() {
-        for (line, expected) in LEFT {
+        for (line, expected) in examples::all().iter().flat_map(|entry| &entry.timeouts) {
             assert_eq!(shorten(line).as_deref(), Some(*expected));
-        }
-        let waits = |spec: &Spec| spec.is(flag::BLOCKING) && !spec.is(flag::INTERNAL);
-        for spec in all().filter(|spec| waits(spec)) {
-            assert!(LEFT.iter().any(|(line, _)| line.starts_with(spec.name)), "{}", spec.name);
         }
     }
 

@@ -15,6 +15,7 @@ mod unloaded;
 use super::Arrival;
 use crate::keyspace::effects::HEADER_BYTES;
 use crate::testing::Harness;
+use crate::testing::examples;
 use commands::Mix;
 use replicas::{Bug, Replica, run};
 
@@ -88,7 +89,7 @@ fn exchange(replicas: &mut [Replica; 2], batches: [Option<Vec<u8>>; 2]) {
 /// Applies `before` on two replicas, then runs one line on each concurrently and merges.
 fn concurrently(before: &str, lines: [&str; 2]) -> [Replica; 2] {
     let mut replicas = [0, 1].map(|me| Replica::new(me, 2));
-    let before: Vec<&str> = before.split(';').filter(|line| !line.is_empty()).collect();
+    let before = Vec::from_iter(examples::commands(before));
     let batch = replicas[0].execute(&before, false);
     exchange(&mut replicas, [batch, None]);
     // The second replica's clock is ahead, so its write is later.

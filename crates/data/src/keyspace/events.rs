@@ -320,10 +320,7 @@ pub fn in_order(mut events: Vec<Event>) -> Vec<Event> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::{Spec, flag};
-    use crate::commands::all;
-    use crate::testing::{Harness, events_of_redis};
-    use std::collections::BTreeSet;
+    use crate::testing::{Harness, events_of_redis, examples};
 
     #[test]
     fn letters_are_read_in_any_order_and_written_as_by_redis() {
@@ -354,33 +351,13 @@ mod tests {
         in_order(all).into_iter().map(text).collect()
     }
 
-    /// Commands that Redis 7.2 lacks.
-    const NEWER_EVENTS: [(&str, &str); 10] = [
-        ("HSETEX ttls EX 9 FIELDS 2 a 1 b 2", "new hset hexpire"),
-        ("HEXPIRE ttls 9 FIELDS 1 a", "hexpire"),
-        ("HPEXPIRE ttls 9 FIELDS 1 a", "hexpire"),
-        ("HPERSIST ttls FIELDS 1 a", "hpersist"),
-        ("HEXPIREAT ttls 9000000000 FIELDS 1 a", "hexpire"),
-        ("HGETEX ttls PERSIST FIELDS 1 a", "hpersist"),
-        ("HPEXPIREAT ttls 1 FIELDS 1 a", "hdel"),
-        ("HGETDEL ttls FIELDS 1 b", "hdel del"),
-        ("SET ttls 1", "new set"),
-        ("DELIFEQ ttls 1", "del"),
-    ];
-
     /// The differential tests check these expectations against a real Redis.
     #[test]
-    fn events_are_those_of_redis_and_every_command_that_writes_is_looked_at() {
-        let (mut h, mut seen) = (Harness::new(16), BTreeSet::new());
+    fn events_are_those_of_redis() {
+        let mut h = Harness::new(16);
         h.db.want_events(Classes::parse(b"KEAnm").unwrap().noted().into());
         let mut wrong = Vec::new();
-        let newer = NEWER_EVENTS.iter().map(|(line, events)| {
-            (
-                Vec::from_iter(line.split(' ').map(Vec::from)),
-                Vec::from_iter(events.split(' ').map(|it| format!("{it} ttls"))),
-            )
-        });
-        for (words, expected) in events_of_redis().into_iter().chain(newer) {
+        for (words, expected) in events_of_redis() {
             let args: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
             h.run_args(&args);
             let told = events(&mut h);
@@ -388,21 +365,20 @@ mod tests {
             if told != expected {
                 wrong.push(format!("{line}: {told:?} instead of {expected:?}"));
             }
-            let word = |at: usize| {
-                String::from_utf8_lossy(args.get(at).unwrap_or(&&b""[..])).to_lowercase()
-            };
-            seen.extend([word(0), format!("{}|{}", word(0), word(1))]);
         }
         assert!(wrong.is_empty(), "{}", wrong.join("\n"));
-        for spec in all().filter(|spec| spec.is(flag::WRITE)) {
-            let named = |sub: &Spec| match sub.name {
-                name if spec.subs.is_empty() => name.to_owned(),
-                name => format!("{}|{name}", spec.name),
-            };
-            let each = if spec.subs.is_empty() { std::slice::from_ref(spec) } else { spec.subs };
-            for sub in each.iter().filter(|sub| sub.name != "help") {
-                assert!(seen.contains(&named(sub)), "events/redis_7_2.txt lacks {}", named(sub));
+    }
+
+    #[test]
+    fn events_are_those_of_the_examples() {
+        for (script, expected) in examples::all().iter().flat_map(|entry| &entry.events) {
+            let (mut h, mut last) = (Harness::new(16), Vec::new());
+            h.db.want_events(Classes::parse(b"KEAnm").unwrap().noted().into());
+            for line in examples::commands(script) {
+                examples::run(&mut h, line);
+                last = events(&mut h);
             }
+            assert_eq!(last.join(", "), *expected, "{script}");
         }
     }
 

@@ -370,21 +370,12 @@ fn help(_: &mut WorkerState, conn: &mut Conn, _: &[&[u8]]) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::collections::BTreeMap;
-
-    /// Lines of categories that end in a colon, each followed by the commands with exactly those.
-    const OF_REDIS: &str = include_str!("catalog/redis.txt");
+    use quorate_data::testing::examples;
 
     #[test]
     fn every_command_has_the_categories_that_it_has_in_redis() {
-        let (mut known, mut categories) = (BTreeMap::new(), Vec::new());
-        for line in OF_REDIS.lines().filter(|line| !line.starts_with('#')) {
-            match line.strip_suffix(':') {
-                Some(names) => categories = names.split(' ').collect(),
-                None => known.extend(line.split_whitespace().map(|c| (c, categories.clone()))),
-            }
-        }
-        // Quorate's own commands.
+        let mut known = examples::acl_categories();
+        // Quorate's own server commands.
         let (admin, usual) = (&["admin", "slow", "dangerous"][..], &["slow"][..]);
         let own = [
             ("quorate", usual),
@@ -409,7 +400,7 @@ mod tests {
             ("quorate|stale", &["slow", "connection"]),
             ("quorate|status", usual),
         ];
-        known.extend(own.map(|(name, categories)| (name, categories.to_vec())));
+        known.extend(own.map(|(name, categories)| (name.to_owned(), categories.to_vec())));
         let all = crate::commands::table::commands().all().into_iter();
         for (name, categories) in all.flat_map(with_categories) {
             // Actions and the subcommands of SENTINEL are listed only if they differ from their parent.

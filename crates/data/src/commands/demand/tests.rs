@@ -5,35 +5,13 @@ use crate::commands::all;
 use crate::keyspace::fetching::Fetched;
 use crate::keyspace::summary::SUMMARY_PREFIX;
 use crate::table::TableOp;
-use crate::testing::{Harness, dump, fetch};
+use crate::testing::{Harness, dump, examples, fetch};
 use quorate_base::Prng;
 
-/// `#` is a number, `?` an index from either end, and `@` a long string.
-const COMMANDS: &str = "
-    HSET h f# # f# #; HSET h f# # f# # f# #; HSETNX h f# #; HINCRBY h f# 1; HDEL h f# f#; HGET h f#
-    HMGET h f# f#; HEXISTS h f#; HSTRLEN h f#; HLEN h; HSCAN h 0 COUNT 2; HGETALL h; HGET l f#
-    HPEXPIRE h #0 FIELDS 2 f# f#; HSETEX h PX #0 FIELDS 2 f# # f# #; HPERSIST h FIELDS 2 f# f#
-    HGETEX h PX # FIELDS 1 f#; HGETDEL h FIELDS 1 f#; HPTTL h FIELDS 2 f# f#; XREAD STREAMS x +
-    SET k # IFEQ @; DELIFEQ k @; OBJECT ENCODING h; OBJECT ENCODING l
-    SADD s m# m# m#; SREM s m# m#; SISMEMBER s m#; SMISMEMBER s m# m#; SCARD s; SMOVE s t m#
-    SSCAN s 0 COUNT 3; SCARD t
-    RPUSH l # # # # # #; LPUSH l # # # # # #; RPUSHX l # # #; LPOP l; RPOP l; LPOP l 3; RPOP l 2; LLEN l
-    LINDEX l ?; LSET l ? #; LRANGE l ? ?; LTRIM l 1 -2; LMOVE l l LEFT RIGHT; LMOVE l l LEFT LEFT
-    RPOPLPUSH l m; BLPOP m l 0; BRPOP l 0; LMPOP 2 m l RIGHT COUNT 2; LINSERT l AFTER # #
-    ZADD z # m# # m# # m# # m#; ZADD z # m# # m# # m# # m#; ZADD z GT CH # m#; ZINCRBY z # m#; ZREM z m#
-    ZSCORE z m#; ZMSCORE z m# m#; ZCARD z; ZPOPMIN z; ZPOPMAX z 2; BZPOPMIN z 0; ZMPOP 1 z MAX
-    ZRANGE z ? ? WITHSCORES; ZRANGE z ? ? REV; ZREVRANGE z ? ?; ZREMRANGEBYRANK z 1 1; ZRANK z m#
-    ZSCAN z 0 COUNT 2; ZRANGE z # # BYSCORE
-    XADD x 0-* f #; XADD x 0-* f #; XADD x 0-* f #; XADD x 0-* f #; XADD x MAXLEN 12 0-* f #
-    XTRIM x MINID ~ 0-#; XADD x MINID 0-# 0-* f #; XTRIM x MAXLEN ~ 9; XDEL x 0-#; XLEN x
-    XRANGE x 0-# + COUNT 2; XRANGE x (0-# 0-#; XREVRANGE x + - COUNT 3; XREVRANGE x 0-# - COUNT 2
-    XREAD COUNT 2 STREAMS x 0-#; XGROUP CREATE x g 0; XGROUP SETID x g 0-#; XACK x g 0-#
-    XREADGROUP GROUP g c COUNT 2 STREAMS x >; XREADGROUP GROUP g c COUNT 3 STREAMS x 0; XPENDING x g
-    XCLAIM x g d 0 0-# 0-#; XAUTOCLAIM x g d 0 0 COUNT 1; XINFO STREAM x; XINFO GROUPS x
-    SET k @; SET k @ NX; SET k # XX KEEPTTL; SET k @ GET; GET k; MGET k h n#; APPEND k #; DEL k n#
-    EXISTS k h n#; TYPE k; TTL k; EXPIRE k 1#; PERSIST k; EXPIRE z 1#; SET n# #; RENAME t u
-    SCAN 0 COUNT 100";
+/// A rename and its rollback must remember that a key is absent.
+const RENAME_COMMANDS: &str = "SADD t m#; RENAME t u; RENAME u t; DEL u; EXISTS t u; SCARD t";
 
+/// Consumer groups reach their rarer states only in a load of their own.
 const GROUP_COMMANDS: &str = "
     XADD x 0-* f #; XADD x 0-* f #; XADD x 0-* f #; XADD x 0-* f #; XDEL x 0-#; XINFO STREAM x
     XGROUP CREATE x g 0; XGROUP SETID x g 0-#; XGROUP CREATE x h 0; XGROUP DESTROY x h
@@ -117,6 +95,12 @@ impl Cold {
     }
 }
 
+/// The `cold` templates of all commands.
+fn all_commands() -> String {
+    Vec::from_iter(examples::all().iter().flat_map(|entry| &entry.cold).copied()).join(";")
+}
+
+/// `#` is a number, `?` an index from either end, and `@` a long string.
 fn draw(prng: &mut Prng, commands: &str) -> String {
     let all = Vec::from_iter(commands.trim().split([';', '\n']));
     let template = all[prng.below(all.len() as u64) as usize];
@@ -183,15 +167,15 @@ fn compare(seed: u64, commands: &str) {
 
 #[test]
 fn cold_shards_answer_and_log_like_resident_ones() {
-    // In seeds 37 and 252, a rename and its rollback forgot that a key was absent.
-    (0..20).chain([37, 252]).for_each(|seed| compare(seed, COMMANDS));
+    (0..25).for_each(|seed| compare(seed, &all_commands()));
+    (0..3).for_each(|seed| compare(seed, RENAME_COMMANDS));
     (0..5).for_each(|seed| compare(seed, GROUP_COMMANDS));
 }
 
 #[test]
 #[ignore = "long"]
 fn cold_shards_do_so_for_many_seeds() {
-    (20..300).for_each(|seed| compare(seed, COMMANDS));
+    (25..350).for_each(|seed| compare(seed, &all_commands()));
     (5..150).for_each(|seed| compare(seed, GROUP_COMMANDS));
 }
 

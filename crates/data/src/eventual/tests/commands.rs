@@ -2,7 +2,7 @@
 
 use super::super::BatchFormat;
 use super::model::{Intent, NEVER, Part, View, integer, score};
-use super::rules::EXAMPLES;
+use crate::testing::examples::{Merge, merges};
 use crate::value::entry::Kind;
 use crate::value::long_double::LongDouble;
 use quorate_base::{Millis, Prng};
@@ -27,8 +27,9 @@ pub(super) enum Mix {
 /// A command line. `next` numbers the elements of lists, so that no two are the same.
 pub(super) fn random(prng: &mut Prng, mix: Mix, next: &mut usize) -> String {
     if mix == Mix::Every {
-        let (_, before, here, there, _) = EXAMPLES[prng.below(EXAMPLES.len() as u64) as usize];
-        let lines: Vec<&str> = before.split(';').chain([here, there]).collect();
+        let all = Vec::from_iter(merges());
+        let Merge { before, here, there, .. } = *all[prng.below(all.len() as u64) as usize];
+        let lines: Vec<&str> = before.split(';').map(str::trim).chain([here, there]).collect();
         // Some examples begin with nothing.
         return match lines[prng.below(lines.len() as u64) as usize] {
             "" => here.to_owned(),
