@@ -12,7 +12,7 @@ pub use digest::Digest;
 pub use patch::Patch;
 pub use ranges::{KeyRange, KeyRanges};
 
-use crate::keyspace::flush::{BACKLOG_PREFIX, HISTORY_PREFIX};
+use crate::keyspace::flush::{BACKLOG_PREFIX, HISTORY_PREFIX, RECORD, split_key};
 use crate::keyspace::loading::take_from;
 use crate::keyspace::size_estimate::weigh;
 use quorate_base::codec::{Reader, put_bytes, put_varint};
@@ -44,6 +44,11 @@ pub const SEPARATED_PREFIXES: [&[u8]; 2] = [BACKLOG_PREFIX, HISTORY_PREFIX];
 /// Returns the keys of an eventual replica's backlog. Their values never change, so each is valid alone.
 pub fn backlog_keys() -> KeyRange {
     KeyRange { from: BACKLOG_PREFIX.to_vec(), to: vec![BACKLOG_PREFIX[0] + 1] }
+}
+
+/// Returns the place hash and the name of a user's key, if `key` is the table key of its record.
+pub fn record_of(key: &[u8]) -> Option<(u64, &[u8])> {
+    split_key(key).and_then(|(place, tag, name)| (tag == RECORD).then_some((place, name)))
 }
 
 /// Reads one shard's durable state as of its last completed [`Flush`].

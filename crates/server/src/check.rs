@@ -132,7 +132,8 @@ fn run(args: &CheckArgs) -> Result<Report, Failure> {
         |journal: &Contents, shard| is_standalone || journal.has_state(shard) != Some(false);
     let is_needed = |shard| journal.needs_table(shard) && is_hosted(&journal, shard);
     let mut scrubber = Scrubber::default();
-    let options = StoreOptions { owner, ..StoreOptions::default() };
+    let seed = identity.as_ref().map(|it| it.seed);
+    let options = StoreOptions { owner, seed, ..StoreOptions::default() };
     let (store, unopened) = scrubber.open(&dir.join("store"), options, &is_needed)?;
     let mut shards = BTreeSet::from_iter(store.shards().into_iter().chain(journal.shards()));
     shards.extend(unopened.keys().copied().chain(0..identity.map_or(0, |it| it.map().shards())));

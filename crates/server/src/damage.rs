@@ -7,6 +7,8 @@
 //!   applies to a missing journal and to a replacement directory (`known.rs`).
 //! - **A table** is set aside once the journal records its replica as lost.
 
+pub(crate) mod rescue;
+
 use crate::datadir::DataDir;
 use crate::error::ServeError;
 use crate::startup::{journal_disk, journal_options, open_journal};

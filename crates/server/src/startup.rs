@@ -1,11 +1,12 @@
 //! Opens and recovers the journal and the store at startup. Both are checked before either changes.
 
+use crate::damage::rescue;
 use crate::datadir::DataDir;
 use crate::error::ServeError;
 use crate::{damage, known, read_errors};
 use quorate_base::ShardId;
 use quorate_client::os::random;
-use quorate_data::table::{Checkpoint, Flush, TableOp, backlog_keys};
+use quorate_data::table::backlog_keys;
 use quorate_drivers::start::{Defect, Opened, Start, StartError};
 use quorate_storage::journal::{
     Contents, Expected, FileDisk, Journal, Options, Recovered, RootDetail, Shortfall,
@@ -61,13 +62,14 @@ impl Found {
         let mut start = Start::new(config, seed).rolled_back(is_rolled_back);
         damage::finish(&dir.journal())?;
         let mut contents = read_journal(dir, start.has_peers())?;
-        let options =
-            StoreOptions { cache_bytes, owner: dir.identity.journal, ..StoreOptions::default() };
+        rescue::finish(&dir.store())?;
+        let (owner, seed) = (dir.identity.journal, Some(config.map.seed()));
+        let options = StoreOptions { cache_bytes, owner, seed, ..StoreOptions::default() };
         let is_needed = |shard| {
             contents.needs_table(shard)
                 && config.starts_with(contents.has_state(shard).unwrap_or(true))
         };
-        let (store, unreadable) = read_errors::retry(StoreError::is_device_error, || {
+        let (mut store, unreadable) = read_errors::retry(StoreError::is_device_error, || {
             Store::open_intact(dir.store(), options, &is_needed)
         })?;
         store.set_patience(read_errors::patience());
@@ -99,37 +101,24 @@ impl Found {
                 );
             }
         }
-        let backlogs =
-            Vec::from_iter(unreadable.keys().filter_map(|it| rescue_backlog(&store, config, *it)));
+        let map = config.cluster.as_ref().and_then(|cluster| cluster.map.as_ref());
+        let backlogs = (unreadable.keys().copied())
+            .filter(|shard| map.is_some_and(|map| map.copies.contains_key(shard)))
+            .map(|shard| (shard, store.rescue(shard, &backlog_keys())));
+        rescue::prepare(&dir.store(), options, backlogs)?;
         for (shard, error) in &unreadable {
             damage::set_table_aside(dir, *shard, error)?;
         }
         for shard in store.remove_leftovers()? {
             damage::log_rewritten(&dir.store().join(format!("{shard}/pointer")));
         }
-        for flush in backlogs {
-            let shard = flush.shard;
-            store.write(flush)?;
-            store.persist(shard)?;
+        if rescue::finish(&dir.store())? {
+            store = Store::open(dir.store(), options)?;
+            store.set_patience(read_errors::patience());
         }
         let replicas = start.open(plan, &mut journal, &store)?;
         Ok(Self { store: Arc::new(store), journal, replicas, cut_bytes })
     }
-}
-
-/// Returns the first flush for the successor of an eventual table that does not open: the writes in its
-/// intact files that other replicas may lack.
-fn rescue_backlog(store: &Store, config: &quorate_node::Config, shard: ShardId) -> Option<Flush> {
-    config.cluster.as_ref()?.map.as_ref()?.copies.get(&shard)?;
-    let pairs = store.rescue(shard, &backlog_keys()).into_iter();
-    let ops = Vec::from_iter(pairs.map(|(key, batch)| TableOp::Put(key, batch)));
-    (!ops.is_empty()).then_some(Flush {
-        shard,
-        mark: Checkpoint::default(),
-        clear: false,
-        durable: true,
-        ops,
-    })
 }
 
 /// Opens a journal, which is created if missing, without regard to its root.

@@ -47,6 +47,7 @@ mod layout;
 mod leftovers;
 mod manifest;
 mod policy;
+mod provenance;
 mod reader;
 mod recent;
 mod run_writer;
@@ -83,11 +84,13 @@ pub struct StoreOptions {
     pub open_files_max: usize,
     /// Identifies the data directory. A tree of another is damaged; 0 matches any.
     pub owner: u64,
+    /// The seed of the keys' place hashes, if it is known. It identifies the files of older releases.
+    pub seed: Option<u64>,
 }
 
 impl Default for StoreOptions {
     fn default() -> Self {
-        Self { cache_bytes: 64 << 20, open_files_max: 512, owner: 0 }
+        Self { cache_bytes: 64 << 20, open_files_max: 512, owner: 0, seed: None }
     }
 }
 
@@ -124,6 +127,7 @@ struct Shared {
     /// See [`Store::rescue`].
     skips_lost_files: bool,
     owner: u64,
+    seed: Option<u64>,
     on_read_error: OnceLock<Box<OnReadError>>,
     patience: OnceLock<Patience>,
 }
@@ -142,6 +146,7 @@ impl Shared {
             is_read_only,
             skips_lost_files: false,
             owner: options.owner,
+            seed: options.seed,
             on_read_error: OnceLock::new(),
             patience: OnceLock::new(),
         }
@@ -197,7 +202,8 @@ impl Store {
     /// Returns the pairs in `range` that are left of a shard that does not open because an older release's
     /// file is lost. That file may have deleted or replaced them.
     pub fn rescue(&self, shard: ShardId, range: &KeyRange) -> Vec<(Vec<u8>, Vec<u8>)> {
-        let options = StoreOptions { owner: self.shared.owner, ..StoreOptions::default() };
+        let Shared { owner, seed, .. } = *self.shared;
+        let options = StoreOptions { owner, seed, ..StoreOptions::default() };
         let shared = Arc::new(Shared { skips_lost_files: true, ..Shared::new(options, true) });
         let (path, mut pairs) = (self.dir.join(shard.to_string()), Vec::new());
         let open = |number| Shard::open(shard, path.clone(), number, shared);

@@ -29,7 +29,7 @@ const SEGMENT_BYTES: u64 = 4 << 20;
 
 /// The table is read only at startup and for snapshots.
 pub(super) const STORE_OPTIONS: StoreOptions =
-    StoreOptions { cache_bytes: 1 << 20, open_files_max: 16, owner: 0 };
+    StoreOptions { cache_bytes: 1 << 20, open_files_max: 16, owner: 0, seed: None };
 
 /// The idle time after which the journal is marked, and the interval of retries on a full disk.
 const PAUSE: Duration = Duration::from_secs(1);

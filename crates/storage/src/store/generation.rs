@@ -14,9 +14,10 @@ use super::manifest::{self, Copies, Identity, Listed, State};
 use super::policy::{Merge, Plan};
 use super::recent::Recent;
 use super::runs::{BASE, Part, Run, Runs};
+use super::sums::Medium;
 use super::table_file::{Caching, TableFile, TreeDir};
 use super::waste::Estimator;
-use super::{ReadError, Shared, StoreError, files, keys, run_writer};
+use super::{ReadError, Shared, StoreError, files, keys, provenance, run_writer};
 use lsm_tree::SeqNo;
 use quorate_base::ShardId;
 use std::collections::BTreeSet;
@@ -66,12 +67,12 @@ impl Generation {
     }
 
     /// Opens the tree in `path`, and changes nothing. Only the files of an older release's manifest
-    /// must exist, and are read.
+    /// must exist, and are read. Also returns one of those that cannot be verified.
     pub(super) fn open(
         (shard, number): (ShardId, u64),
         path: PathBuf,
         shared: &Arc<Shared>,
-    ) -> Result<Arc<Self>, StoreError> {
+    ) -> Result<(Arc<Self>, Option<u64>), StoreError> {
         let manifest = manifest::read(&path)?;
         let identity = Identity { shard, owner: shared.owner };
         match manifest.identity {
@@ -90,16 +91,25 @@ impl Generation {
         let needs_manifest =
             lacks_owner || manifest.state.is_none() || manifest.copies != Copies::Both;
         let dir = tree_dir(shard, path, shared);
-        let mut runs = Vec::new();
+        let (mut runs, mut unverified) = (Vec::new(), None);
         for (level, files) in manifest.runs {
-            let parts = files.into_iter().map(|listed| open_part(&dir, listed));
-            let parts = parts.filter(|part| part.is_ok() || !shared.skips_lost_files);
-            runs.push(Run { level, parts: parts.collect::<Result<_, _>>()? });
+            let mut parts = Vec::new();
+            for listed in files {
+                match open_part(&dir, listed) {
+                    Err(_) if shared.skips_lost_files => {}
+                    Ok((part, is_unverified)) => {
+                        unverified = unverified.or(is_unverified.then_some(part.file.id));
+                        parts.push(part);
+                    }
+                    Err(error) => return Err(error),
+                }
+            }
+            runs.push(Run { level, parts });
         }
         runs.retain(|run| !run.parts.is_empty());
         let generation = Self::new(number, dir, Runs::new(manifest.version, runs), manifest.state);
         generation.needs_manifest.store(needs_manifest, Relaxed);
-        Ok(generation)
+        Ok((generation, unverified))
     }
 
     fn new(number: u64, dir: Arc<TreeDir>, runs: Runs, state: Option<State>) -> Arc<Self> {
@@ -314,21 +324,21 @@ fn tree_dir(shard: ShardId, path: PathBuf, shared: &Arc<Shared>) -> Arc<TreeDir>
     Arc::new(TreeDir { path, shard, id, shared: Arc::clone(shared) })
 }
 
-fn open_part(dir: &Arc<TreeDir>, listed: Listed) -> Result<Part, StoreError> {
+/// Also returns whether the file is an older release's, and cannot be verified.
+fn open_part(dir: &Arc<TreeDir>, listed: Listed) -> Result<(Part, bool), StoreError> {
     let Listed { id, checksum, layout, holes } = listed;
     let path = files::table_path(&dir.path, id);
     let fail = |cause| StoreError::at_open(&dir.path, &path, cause);
-    let file = match layout {
-        Some(layout) => TableFile::open(dir, id, checksum, layout),
-        None => {
-            let layout = Layout::read(&path, id, &dir.shared).map_err(|it| fail(it.into()))?;
-            let file = TableFile::open(dir, id, checksum, layout);
-            // The key range of another file would make this one's keys read as missing.
-            if file.has_foreign_layout() {
-                return Err(fail(Cause::Checksum));
-            }
-            file
-        }
-    };
-    Ok(Part { file: Arc::new(file), holes })
+    let is_old = layout.is_none();
+    let layout = layout.map_or_else(|| Layout::read(&path, id, &dir.shared), Ok);
+    let file = TableFile::open(dir, id, checksum, layout.map_err(|it| fail(it.into()))?);
+    let verified = if is_old { file.verify(Medium::PageCache, &mut |_| true) } else { Ok(()) };
+    let part = Part { file: Arc::new(file), holes };
+    if matches!(verified, Err(Cause::Checksum)) && provenance::has_foreign_layout(dir, &part.file)
+        || verified.is_err()
+            && dir.shared.seed.is_some_and(|it| provenance::has_foreign_key(&part, it))
+    {
+        return Err(fail(Cause::Checksum));
+    }
+    Ok((part, verified.is_err()))
 }

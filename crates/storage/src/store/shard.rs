@@ -14,7 +14,7 @@ use super::manifest::State;
 use super::policy::Plan;
 use super::recent::{Batch, Recent};
 use super::snapshot::{Published, Snapshot, View};
-use super::{ReadError, Shared, StoreError, StoreStats, files};
+use super::{ReadError, Shared, StoreError, StoreStats, files, provenance};
 use lsm_tree::SeqNo;
 use quorate_base::ShardId;
 use quorate_data::table::{Checkpoint, Flush, KeyRange, KeyRanges, TableOp};
@@ -120,7 +120,8 @@ impl Shard {
         number: u64,
         shared: Arc<Shared>,
     ) -> Result<Self, StoreError> {
-        let live = Generation::open((id, number), dir.join(number.to_string()), &shared)?;
+        let (live, unverified) =
+            Generation::open((id, number), dir.join(number.to_string()), &shared)?;
         let State { checkpoint, gone, duplicates } = live.load_state(|| {
             if shared.skips_lost_files {
                 return Ok(State::default());
@@ -136,6 +137,16 @@ impl Shard {
             (writer.pointed, writer.next_generation) = (Some(number), number + 1);
             (writer.live, writer.gone, writer.duplicates) = (Some(live), gone, duplicates);
             shard.publish(&mut writer);
+        }
+        if let Some(file) = unverified
+            && shard.shared.seed.is_some()
+            && !shard.shared.skips_lost_files
+        {
+            let table = shard.published.read().expect("no holder of this lock panics");
+            if !provenance::has_key_count(&table, checkpoint.keys) {
+                let what = format!("its file {file} is damaged, and belongs to another table");
+                return Err(StoreError::damaged(&shard.dir.join(number.to_string()), what));
+            }
         }
         Ok(shard)
     }

@@ -127,19 +127,6 @@ impl TableFile {
         file
     }
 
-    /// Reads the whole file, and returns whether the layout that was read from it may be another file's.
-    /// A bad block alone does not put that in doubt.
-    pub(super) fn has_foreign_layout(&self) -> bool {
-        let (path, shared) = (self.path(), &self.dir.shared);
-        let is_copy_of = |other: PathBuf| {
-            Layout::read(&other, self.id, shared).is_ok_and(|it| it.has_same_index(&self.layout))
-        };
-        matches!(self.verify(Medium::PageCache, &mut |_| true), Err(Cause::Checksum))
-            && (layout::is_well_formed(&path, shared)
-                || layout::first_key(&path).is_some_and(|key| *key != *self.layout.min)
-                || files::namesakes(&self.dir.path, self.id).into_iter().any(is_copy_of))
-    }
-
     /// Returns a range that contains all its keys.
     pub(super) fn range(&self) -> KeyRange {
         self.range_of(&self.all_keys())

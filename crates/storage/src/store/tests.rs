@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 type Model = BTreeMap<Vec<u8>, Vec<u8>>;
 
 fn small() -> StoreOptions {
-    StoreOptions { cache_bytes: 256 << 10, open_files_max: 8, owner: 0 }
+    StoreOptions { cache_bytes: 256 << 10, open_files_max: 8, ..StoreOptions::default() }
 }
 
 fn open(dir: &Path) -> Store {

@@ -247,6 +247,34 @@ fn an_older_releases_tree_takes_no_key_range_from_a_foreign_file() {
 }
 
 #[test]
+fn a_damaged_file_of_another_directory_does_not_pass_for_a_bad_block() {
+    let tree = |seed: u64, split: u16| {
+        let dir = tempfile::tempdir().unwrap();
+        let store = open(dir.path());
+        for numbers in [0..split, split..2000] {
+            let mark =
+                Checkpoint { applied: numbers.end.into(), term: 1, keys: numbers.end.into() };
+            let ops = Vec::from_iter(numbers.map(key).map(|name| {
+                let place = quorate_data::place::place_hash(seed, &name).to_be_bytes();
+                put([&place[..], &[0], &name].concat(), [7; 300])
+            }));
+            store.write(Flush { shard: 0, mark, clear: false, durable: true, ops }).unwrap();
+            store.persist(0).unwrap();
+        }
+        as_older_release(dir, &store)
+    };
+    for (source, seed, split) in
+        [("own", 1, 1500), ("another cluster", 2, 1500), ("a peer", 1, 1400)]
+    {
+        let (dir, other) = (tree(1, 1500), tree(seed, split));
+        fs::copy(file(other.path(), 0), file(dir.path(), 0)).unwrap();
+        change(&file(dir.path(), 0), |bytes| bytes[300_000] ^= 1);
+        let opened = Store::open(dir.path(), StoreOptions { seed: Some(1), ..small() });
+        assert_eq!(opened.is_ok(), source == "own", "{source}");
+    }
+}
+
+#[test]
 fn the_other_files_of_an_older_releases_tree_can_be_rescued() {
     for lost in [0, 1] {
         let dir = tempfile::tempdir().unwrap();
