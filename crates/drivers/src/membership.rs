@@ -480,8 +480,11 @@ impl<W> MembershipDriver<W> {
         let Here { node, address, directory, .. } = here;
         let is_same = |known: &Member| directory.is_none_or(|own| own == known.directory);
         if self.map.nodes.get(&node).is_some_and(is_same) {
-            self.moved.insert(node, address);
-            notices.push(Notice::Places);
+            // A process that only asks whether it may start has no address.
+            if !address.is_empty() {
+                self.moved.insert(node, address);
+                notices.push(Notice::Places);
+            }
             Answer::Noted
         } else if directory.is_none() && node <= self.map.last_node {
             // The caller runs an older release, which does not send its map.

@@ -23,7 +23,7 @@ use quorate_client::dial::connect_now;
 use quorate_cluster::{ClusterMap, Member};
 use rustls::{ClientConnection, StreamOwned};
 use std::io::{Read, Write};
-use std::net::TcpStream;
+use std::net::{SocketAddr, TcpStream};
 use std::sync::mpsc::Sender;
 use std::time::Duration;
 use tokio::sync::oneshot;
@@ -245,22 +245,32 @@ fn malformed() -> std::io::Error {
 // --- at the node that is called --------------------------------------------------------------
 
 /// Forwards a call to the membership thread and sends back its response.
-pub(crate) async fn answer(mut wire: Wire, calls: &Sender<membership::Request>) {
+///
+/// If a member has announced a host name, returns it with the address that it called from: DNS caches
+/// may keep the address of its previous container for a while.
+pub(crate) async fn answer(
+    mut wire: Wire,
+    calls: &Sender<membership::Request>,
+) -> Option<(NodeId, SocketAddr)> {
     // Drop malformed and slow calls silently.
-    let Ok(Ok(call)) = tokio::time::timeout(CALL_TIMEOUT, read_call(&mut wire)).await else {
-        return;
-    };
+    let call = tokio::time::timeout(CALL_TIMEOUT, read_call(&mut wire)).await.ok()?.ok()?;
     if call.caller().is_some_and(|node| !wire.may_be(node)) {
-        return;
+        return None;
     }
     let (sender, receiver) = oneshot::channel();
-    let timeout = call.timeout();
-    if calls.send(membership::Request::Call { call, answer: sender }).is_err() {
-        return;
-    }
-    let Ok(Ok(answer)) = tokio::time::timeout(timeout, receiver).await else { return };
+    let (timeout, source) = (call.timeout(), source(&call, &wire));
+    calls.send(membership::Request::Call { call, answer: sender }).ok()?;
+    let answer = tokio::time::timeout(timeout, receiver).await.ok()?.ok()?;
     let bytes = framed(&answer.encode());
     let _ = tokio::time::timeout(CALL_TIMEOUT, wire.write_all(&bytes)).await;
+    source.filter(|_| answer == Answer::Noted)
+}
+
+fn source(call: &Call, wire: &Wire) -> Option<(NodeId, SocketAddr)> {
+    let Call::Here { node, address, .. } = call else { return None };
+    let mut source: SocketAddr = wire.peer().parse().ok()?;
+    source.set_port(address.rsplit_once(':')?.1.parse().ok()?);
+    address.parse::<SocketAddr>().is_err().then_some((*node, source))
 }
 
 async fn read_call(wire: &mut Wire) -> std::io::Result<Call> {
@@ -299,4 +309,10 @@ pub(crate) fn ask(
     let mut body = vec![0; checked_len(len)?];
     stream.read_exact(&mut body)?;
     Answer::decode(&body).ok_or_else(malformed)
+}
+
+/// Whether the peer's certificate failed verification.
+pub(crate) fn is_stranger(error: &std::io::Error) -> bool {
+    let inner = error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>());
+    matches!(inner, Some(rustls::Error::InvalidCertificate(_)))
 }

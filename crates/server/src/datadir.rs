@@ -10,11 +10,16 @@
 //!   cluster.map     the cluster that the node has joined or founded (cluster_identity.rs)
 //!   ledger.key      signs statements in the residency ledger (ledger_key.rs)
 //!   restoring       a backup is being restored into the directory (restored.rs)
+//!   REJECTED        the directory is a copy (admission/rejection.rs)
+//!   former.peers    addresses from before the node moved (admission/former.rs)
+//!   previous-node/  the files of a removed or unused node (datadir/previous.rs)
 //!   root/           copies of the identity files (identity_files.rs), and the journal's root
 //!   journal/        the write-ahead log
 //!   store/<shard>/  one LSM tree per shard
 //!   byzantine/      one directory per byzantine space (byzantine/directory.rs)
 //! ```
+
+mod previous;
 
 use crate::cluster_identity::ClusterMembership;
 use crate::config::{Cluster, Config, DEFAULT_SPACE_SHARDS};
@@ -51,6 +56,10 @@ const DATABASE_SHARDS: u32 = 1;
 
 /// The file that marks an incomplete restore.
 pub(crate) const RESTORING: &str = "restoring";
+
+pub(crate) const REJECTED: &str = "REJECTED";
+pub(crate) const FORMER_ADDRESSES: &str = "former.peers";
+pub(crate) const PREVIOUS: &str = "previous-node";
 
 /// An opened data directory; the lock is held as long as this lives.
 pub(crate) struct DataDir {
@@ -145,6 +154,7 @@ impl DataDir {
         if path.join(RESTORING).exists() {
             return Err(ServeError::Restoring(path));
         }
+        previous::finish(&path).map_err(|e| dir("move a previous node's files in", e))?;
         let stored = read_identity(&path)?;
         let is_new = stored.is_none();
         let (identity, belongs) = match stored {
@@ -160,6 +170,15 @@ impl DataDir {
             }
         }
         Ok(Self { path, identity, belongs, is_new, _lock: lock })
+    }
+
+    /// Sets the node's files aside, and gives the directory a new identity.
+    pub(crate) fn renew(&mut self, config: &Config) -> Result<(), ServeError> {
+        let (doing, path) = ("move the node's files in", self.path.clone());
+        previous::set_aside(&path).map_err(|source| ServeError::DataDir { doing, path, source })?;
+        (self.identity, self.belongs, self.is_new) =
+            (Identity::create(&self.path, config)?, None, true);
+        Ok(())
     }
 
     /// Wraps a directory whose lock the caller has taken.
@@ -268,7 +287,10 @@ impl Identity {
 
     fn create(dir: &Path, config: &Config) -> Result<Self, ServeError> {
         let file = |doing, source| ServeError::DataDir { doing, path: dir.join(NODE), source };
-        redis_files::check_first_start(dir)?;
+        // The previous node may have written an RDB file.
+        if !dir.join(PREVIOUS).exists() {
+            redis_files::check_first_start(dir)?;
+        }
         let identity = Self::new(config, ClusterIdentity::of(config)?)
             .map_err(|e| file("generate random numbers for", e))?;
         if !config.replace {
@@ -288,6 +310,10 @@ impl Identity {
         let path = dir.join(NODE);
         let cluster = ClusterIdentity::of(config)?;
         if let Some(belongs) = belongs {
+            // With `--members`, a removed node joins again.
+            if config.description.is_some() {
+                return Ok(self);
+            }
             return self.check_membership(belongs, cluster.is_some(), dir);
         }
         self.check_cluster(cluster.as_ref(), dir)?;

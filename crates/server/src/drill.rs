@@ -13,7 +13,7 @@
 
 use crate::args::DrillArgs;
 use crate::cluster_identity::ClusterMembership;
-use crate::datadir::{Drill, Identity, lock, read_identity};
+use crate::datadir::{Drill, FORMER_ADDRESSES, Identity, REJECTED, lock, read_identity};
 use crate::error::ServeError;
 use crate::identity_files::NODE;
 use quorate_base::hash::hash64;
@@ -52,7 +52,8 @@ Then start the copies on ports that the original cluster does not use:
   quorate serve --data COPY --listen ADDR:PORT                     the first; it prints its peer address
   quorate serve --data COPY --listen ADDR:PORT --join HOST:PORT    each other one, with that address
 
-For a static cluster, use --node as before and list the copies' addresses in --peers.";
+For a static cluster, use --node as before and list the copies' addresses in --peers.
+Copies that list each other in --members need no --join.";
 
 impl Copy {
     fn open(path: &Path) -> Result<Self, ServeError> {
@@ -103,6 +104,11 @@ impl Copy {
             (None, Some(fixed)) => (fixed.node.to_string(), format!("{}-{name}", fixed.name)),
             (None, None) => unreachable!("`open` rejects a standalone node"),
         };
+        for file in [REJECTED, FORMER_ADDRESSES].map(|name| self.path.join(name)) {
+            if file.exists() {
+                std::fs::remove_file(file).map_err(failed)?;
+            }
+        }
         Ok(format!(
             "{}: now node {node} of the cluster '{cluster}', which is separate from the original{note}",
             self.path.display()

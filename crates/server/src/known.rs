@@ -136,6 +136,10 @@ impl Known {
         })
     }
 
+    pub(crate) fn dir(&self) -> &Path {
+        &self.dir
+    }
+
     pub(crate) fn starts(&self) -> Ref<'_, Starts> {
         self.starts.borrow()
     }

@@ -19,9 +19,12 @@
 mod discovery;
 mod here;
 mod join;
+mod listed;
 pub(crate) mod probe;
 mod region;
+mod removal;
 mod rotation;
+mod unused;
 
 use crate::config::described::Description;
 use here::Here;
@@ -32,6 +35,9 @@ use quorate_client::os::random;
 use quorate_node::ReplyId;
 use quorate_resp::ErrorCode;
 
+use crate::admission::Admitted;
+use crate::admission::former::FormerAddresses;
+use crate::admission::inquiry::Inquirer;
 use crate::call::{Answer, Call};
 use crate::cluster_identity::ClusterMembership;
 use crate::config::Config;
@@ -171,6 +177,7 @@ struct Membership {
     /// This node's peer address.
     address: String,
     roster: watch::Sender<Arc<Places>>,
+    former: FormerAddresses,
 }
 
 /// A member's state at startup.
@@ -178,6 +185,7 @@ pub(crate) struct Start {
     pub(crate) belongs: ClusterMembership,
     pub(crate) listener: TcpListener,
     pub(crate) own: Member,
+    pub(crate) admitted: Admitted,
 }
 
 impl MembershipThread {
@@ -256,7 +264,7 @@ impl MembershipThread {
             Request::Call { call, answer } => self.on_call(call, answer),
             Request::Probe { probe, answer } => {
                 let (config, directory) = (Arc::clone(&self.config), self.identity.node);
-                let standing = |description: &_| self.standing(description);
+                let standing = |description: &_| self.standing(description, &probe);
                 // A caller that timed out will retry.
                 let _ = answer.send(probe::answer(
                     config.description.as_ref(),
@@ -429,7 +437,7 @@ impl MembershipThread {
             path: self.dir.clone(),
             source,
         })?;
-        let links = self.belong(Start { belongs, listener, own })?;
+        let links = self.belong(Start { belongs, listener, own, admitted: Admitted::default() })?;
         let cluster = config::Cluster::with_map(FOUNDER, map);
         for worker in 0..self.around.inboxes.len() {
             self.around.inboxes.send(worker, Input::Convert(Box::new(cluster.clone())));
@@ -449,7 +457,8 @@ impl MembershipThread {
 
     /// Enters the member state and returns the links to run.
     fn belong(&mut self, start: Start) -> Result<Links, ServeError> {
-        let Start { belongs: ClusterMembership { node, pass, map }, listener, own } = start;
+        let Start { belongs: ClusterMembership { node, pass, map }, listener, own, admitted } =
+            start;
         let tls = match &self.brought {
             Some(brought) => brought.clone(),
             None => Tls::issued(&map, &pass)?,
@@ -458,7 +467,8 @@ impl MembershipThread {
         let (address, directory) = (own.peer_address.clone(), own.directory);
         let driver = MembershipDriver::new(node, map, own, copy);
         let cluster = driver.link_id();
-        let (roster, places) = watch::channel(Arc::new(driver.places()));
+        let former = FormerAddresses::read(&self.dir, &self.config);
+        let (roster, places) = watch::channel(usable_places(&driver, &former));
         let links = Own {
             node,
             cluster_id: cluster,
@@ -473,6 +483,7 @@ impl MembershipThread {
             cluster,
             directory,
             address: address.clone(),
+            moved_from: admitted.moved_from,
             config: Arc::clone(&self.config),
             tls: tls.clone(),
             roster: roster.subscribe(),
@@ -480,7 +491,14 @@ impl MembershipThread {
             membership: self.sender.clone(),
         };
         spawn("here".into(), move || here.run())?;
-        self.state = State::Member(Membership { driver, pass, tls, address, roster });
+        if let Some(description) = self.config.description.clone() {
+            let inquirer = Inquirer::new((cluster, node, directory), Some(tls.clone()))?;
+            let (observed, roster) = (Arc::clone(&self.around.observed), roster.subscribe());
+            spawn("listed".into(), move || {
+                listed::watch(&description, &inquirer, &observed, &roster)
+            })?;
+        }
+        self.state = State::Member(Membership { driver, pass, tls, address, roster, former });
         Links::new(links, listener, places, self.around.clone()).map_err(ServeError::Thread)
     }
 
@@ -507,7 +525,9 @@ impl MembershipThread {
             }
             Notice::Map(map) => inboxes.send(home(map.meta, inboxes.len()), Input::Map(map)),
             Notice::Token(Waiting::Prober, _) => {}
-            Notice::Places => drop(member.roster.send_replace(Arc::new(member.driver.places()))),
+            Notice::Places => {
+                drop(member.roster.send_replace(usable_places(&member.driver, &member.former)))
+            }
             Notice::Token(Waiting::Client(client, secret), Ok(())) => {
                 let authority = Authority::from_secrets(&map.secrets);
                 let fingerprint = authority.map_or(Vec::new(), |known| known.fingerprint());
@@ -580,8 +600,14 @@ impl MembershipThread {
         }
     }
 
-    /// Requests a join token for the shared secret, unless the cluster has one.
-    fn standing(&mut self, description: &Description) -> ProbeState {
+    /// Answers a probe. For an empty node it requests a join token, unless the cluster has one.
+    fn standing(&mut self, description: &Description, probe: &probe::Probe) -> ProbeState {
+        if let State::Member(Membership { driver, .. }) = &self.state
+            && let Some(state) =
+                probe::standing_of_asker(probe, driver.map(), driver.link_id(), true)
+        {
+            return state;
+        }
         let hash = tls::hash(&description.token_secret());
         let until = self.around.clock.now().wall + SHARED_TOKEN_MS / 2;
         if let State::Member(member) = &self.state
@@ -632,24 +658,6 @@ impl MembershipThread {
         self.note_level(map.level);
     }
 
-    /// Exits after this node's removal. Other nodes have its data.
-    fn leave(&mut self) {
-        let State::Member(member) = &mut self.state else { return };
-        let mut belongs = member.belongs(member.driver.map());
-        belongs.map.nodes.remove(&belongs.node);
-        // If this fails, the peers report the removal again on the next start.
-        let _ = belongs.write(&self.dir);
-        let said = format!(
-            "this node was removed from the cluster '{}' and is exiting; you can delete its \
-             data directory {}",
-            belongs.map.name,
-            self.dir.display()
-        );
-        tracing::info!("{said}");
-        eprintln!("quorate: {said}");
-        std::process::exit(0);
-    }
-
     fn on_call(&mut self, call: Call, answer: oneshot::Sender<Answer>) {
         let (call, who) = match call {
             Call::Join { secret, candidate, any_name, public_key } => {
@@ -658,6 +666,9 @@ impl MembershipThread {
                 (call, Waiting::Newcomer(answer, public_key))
             }
             Call::Here { node, address, cluster, directory, knows_elsewhere } => {
+                if let State::Member(member) = &mut self.state {
+                    member.former.remove(&address);
+                }
                 let is_linked = knows_elsewhere && self.around.observed.is_linked(node);
                 let here = membership::Here { node, address, cluster, directory, is_linked };
                 (membership::Call::Here(here), Waiting::Caller(answer))
@@ -700,6 +711,15 @@ impl Membership {
     fn belongs(&self, map: &ClusterMap) -> ClusterMembership {
         ClusterMembership { node: self.driver.node(), pass: self.pass.clone(), map: map.clone() }
     }
+}
+
+/// Returns the nodes' addresses, without those that this node must keep away from.
+fn usable_places(driver: &MembershipDriver<Waiting>, former: &FormerAddresses) -> Arc<Places> {
+    let mut places = driver.places();
+    for (_, addresses) in places.iter_mut().filter(|it| *it.0 != driver.node()) {
+        addresses.retain(|address| !former.contains(address));
+    }
+    Arc::new(places)
 }
 
 /// Creates a cluster of one node, with a new certificate authority.

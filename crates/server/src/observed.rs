@@ -165,6 +165,11 @@ impl Observed {
         locked(&self.links).get(&node).is_some_and(|link| link.links > 0 && link.reason.is_none())
     }
 
+    /// Returns the peers that this process has had a link with.
+    pub(crate) fn ever_linked(&self) -> Vec<NodeId> {
+        locked(&self.links).values().filter(|link| link.links > 0).map(|link| link.node).collect()
+    }
+
     /// Records a round-trip time.
     pub(crate) fn round_trip(&self, node: NodeId, us: u64) {
         self.with_link(node, |link| link.round_trip_us = Some(us));

@@ -17,6 +17,7 @@ mod session;
 
 pub(crate) use line::flush_here;
 
+use crate::admission::rejection::{self, Rivals};
 use crate::clock::Clock;
 use crate::error::ServeError;
 use crate::inbox::{Inboxes, Input};
@@ -32,12 +33,12 @@ use quorate_client::dial::{self, Name};
 use quorate_client::os::random;
 use quorate_protocol::peer_session::QUEUED_BYTES_MAX;
 use quorate_protocol::peer_session::{Hello, Incarnation, LINK_VERSION, MESSAGE_BATCH_BYTES_MAX};
-use quorate_protocol::process_identity::Process;
+use quorate_protocol::process_identity::{Process, TurnedAway};
 use session::{Broken, Session};
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::io::ErrorKind;
-use std::net::TcpListener;
+use std::net::{SocketAddr, TcpListener};
 use std::rc::Rc;
 use std::sync::mpsc::Sender;
 use std::sync::{Arc, Mutex, MutexGuard, RwLock};
@@ -216,6 +217,7 @@ impl Links {
             last_session: Cell::new(0),
             up: RefCell::default(),
             dialled: RefCell::default(),
+            sources: RefCell::default(),
             strangers: Cell::new(0),
             complaints: RefCell::default(),
             echo: rollback::Echo::default(),
@@ -243,6 +245,8 @@ struct Shared {
     up: RefCell<HashMap<NodeId, u64>>,
     /// Nodes that a task dials.
     dialled: RefCell<BTreeSet<NodeId>>,
+    /// Where unlinked nodes have called from ([`call::answer`]).
+    sources: RefCell<BTreeMap<NodeId, SocketAddr>>,
     strangers: Cell<usize>,
     /// The last error per address, to avoid repeated log lines.
     complaints: RefCell<HashMap<String, Complaint>>,
@@ -306,8 +310,10 @@ impl Shared {
     async fn dial(self: Rc<Self>, peer: NodeId) {
         let mut backoff = BACKOFF_MIN;
         let mut names: Vec<Name> = Vec::new();
+        let mut rivals = Rivals::default();
         for attempt in 0.. {
-            let Some(places) = self.roster.borrow().get(&peer).cloned() else { break };
+            let Some(mut places) = self.roster.borrow().get(&peer).cloned() else { break };
+            places.extend(self.sources.borrow().get(&peer).map(ToString::to_string));
             names.retain(|name| places.iter().any(|place| place == name.text()));
             for place in &places {
                 if names.iter().all(|name| name.text() != place) {
@@ -318,6 +324,13 @@ impl Shared {
                 0 => Some(Broken::Nowhere),
                 len => self.dial_once(peer, &mut names[attempt % len], &mut backoff).await,
             };
+            // Other clusters find a rival through calls (`membership/here.rs`).
+            let has_rival = matches!(broken, Some(Broken::Stranger(TurnedAway::UsTwice { .. })))
+                && self.own.calls.is_none()
+                && !self.observed.ever_linked().contains(&peer);
+            if rivals.note(Vec::from_iter(has_rival.then_some(peer))) > 0 {
+                rejection::reject_running(self.own.known.dir());
+            }
             if let Some(broken) = broken {
                 self.observed.not_linked(peer, &broken.to_string());
             }
@@ -381,7 +394,8 @@ impl Shared {
             Err(_) => return self.complain(&name, &Broken::NoAnswer),
         };
         if let Some(calls) = self.own.calls.as_ref().filter(|_| wire.is_call()) {
-            return call::answer(wire, calls).await;
+            let source = call::answer(wire, calls).await;
+            return self.sources.borrow_mut().extend(source);
         }
         let mut session = Session::new(&self, wire, Err(stranger));
         let broken = session.run().await;
@@ -440,6 +454,7 @@ impl Shared {
         let session = self.last_session.get() + 1;
         self.last_session.set(session);
         self.up.borrow_mut().insert(node, session);
+        self.sources.borrow_mut().remove(&node);
         self.own.known.on_up(node, process);
         self.observed.linked(node);
         *outbox.outgoing() = Outgoing { session: Some(session), ..Outgoing::default() };

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! main      binds, opens the data directory, recovers, waits for a signal
+//! lobby     answers until the node has started, and receives that signal (lobby.rs)
 //! worker N  serves clients and shards (event_loop.rs)
 //! journal   appends and syncs the frames of all workers (journal.rs)
 //! store     flushes to the LSM trees (store.rs)
@@ -28,6 +29,7 @@ use crate::error::{Error, ServeError};
 use crate::inbox::{Inboxes, Input};
 use crate::known::Known;
 use crate::listeners::{self, Listeners};
+use crate::lobby::{Lobby, StopSignal};
 use crate::membership::MembershipThread;
 use crate::observed::Observed;
 use crate::rdb_file::ExportCluster;
@@ -36,8 +38,8 @@ use crate::startup::Found;
 use crate::tls::Tls;
 use crate::watch::Watch;
 use crate::{
-    backup_history, byzantine, event_loop, first_password, http, ignored_settings, journal,
-    membership, peers, queue, redis_files, redis_sync, renewal, store, watch,
+    admission, backup_history, byzantine, event_loop, first_password, http, ignored_settings,
+    journal, membership, peers, queue, redis_files, redis_sync, renewal, store, watch,
 };
 use quorate_base::text::printable;
 use quorate_client::args::Durability;
@@ -129,33 +131,45 @@ fn run(args: &ServeArgs, export_cluster: ExportCluster) -> Result<(), ServeError
     let http = config.http.map(listen_http).transpose()?;
     let shown =
         config.client_tls().map_err(ServeError::Config)?.map(ClientAcceptor::new).transpose()?;
+    let shown = shown.map(Arc::new);
+    let lobby = Lobby::open(&listener, http.as_ref(), shown.clone(), !is_hangup_ignored())?;
     let fixed = config.cluster().map_err(ServeError::Config)?.map(Fixed::listen).transpose()?;
     let files = config.certificates().map_err(ServeError::Config)?;
     let brought = files.map(Tls::brought).transpose()?;
     let mut dir = DataDir::open(&config)?;
     let warnings = [crate::permissions::warning(&dir.path), redis_files::warning(&dir.path)];
     warnings.iter().flatten().for_each(|warning| tracing::warn!("{warning}"));
-    let membership = match fixed {
-        Some(fixed) => Membership::Fixed(fixed),
-        None => membership::join(&mut config, &mut dir, brought.as_ref())?
-            .map_or(Membership::None, Membership::Joined),
+    let tls = brought.as_ref();
+    let (peers, membership) = match fixed {
+        Some(fixed) => {
+            let peers =
+                admission::fixed::admit(&fixed.cluster, &dir, tls, &fixed.listener, &lobby)?;
+            (peers, Membership::Fixed(fixed))
+        }
+        None => match membership::join(&mut config, &mut dir, tls, &lobby)? {
+            Some(start) => (start.admitted.peers.clone(), Membership::Joined(start)),
+            None => (Vec::new(), Membership::None),
+        },
     };
+    lobby.end_wait();
     if dir.identity.cluster.is_some() || dir.belongs.is_some() {
         let map = dir.belongs.as_ref().map(|belongs| &belongs.map);
         ignored_settings::settings(&config, map).iter().for_each(|text| tracing::warn!("{text}"));
     }
     let config = Arc::new(config);
     let node = Node::start(&config, &dir, membership, http, (shown, brought), export_cluster)?;
+    let signal = lobby.close();
+    admission::wait_for_links(&peers, &node.observed);
     announce(&config, &dir, &node, started);
     if let Some(parent) = parent {
         // Other local users must not reach the data.
-        drop(listener);
+        drop((listener, signal));
         node.inboxes.send(0, Input::Trusted(parent));
         loop {
             std::thread::park();
         }
     }
-    node.wait(listener)
+    node.wait(listener, signal)
 }
 
 /// Makes this process exit with its parent. Returns the connection to the parent.
@@ -252,7 +266,7 @@ impl Node {
         dir: &DataDir,
         membership: Membership,
         http: Option<TcpListener>,
-        (shown, brought): (Option<ClientAcceptor>, Option<Tls>),
+        (shown, brought): (Option<Arc<ClientAcceptor>>, Option<Tls>),
         export_cluster: ExportCluster,
     ) -> Result<Self, ServeError> {
         let memory = config.memory();
@@ -279,7 +293,6 @@ impl Node {
         });
         spawn("purge".into(), || crate::allocator::purge_forever())?;
         let reader = Self::start_readers(&inboxes, &found.store)?;
-        let shown = shown.map(Arc::new);
         let renewed = shown.iter().map(|shown| shown.files());
         let renewed: Vec<_> = renewed.chain(brought.iter().filter_map(Tls::files)).collect();
         if !renewed.is_empty() {
@@ -469,12 +482,12 @@ impl Node {
     }
 
     /// Accepts clients until asked to stop, then shuts down cleanly.
-    fn wait(mut self, listener: Listeners) -> Result<(), ServeError> {
+    fn wait(mut self, listener: Listeners, stop: StopSignal) -> Result<(), ServeError> {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()
             .map_err(ServeError::Thread)?;
-        let name = runtime.block_on(self.accept_until_stop(listener));
+        let name = runtime.block_on(self.accept_until_stop(listener, stop));
         let name = name.map_err(ServeError::Thread)?;
         tracing::info!("{name}: shutting down (send another signal to exit immediately)");
         std::thread::spawn(move || {
@@ -497,15 +510,17 @@ impl Node {
     }
 
     /// Distributes connections to the workers round-robin, until a signal or `SHUTDOWN`.
-    async fn accept_until_stop(&self, listeners: Listeners) -> std::io::Result<&'static str> {
+    async fn accept_until_stop(
+        &self,
+        listeners: Listeners,
+        mut signal: StopSignal,
+    ) -> std::io::Result<&'static str> {
         let mut acceptors = listeners.acceptors()?;
-        let signal = signal(!is_hangup_ignored());
-        tokio::pin!(signal);
         let (mut next, mut refused, mut warned_at) = (0, 0, None);
         loop {
             let accepted = tokio::select! {
                 accepted = listeners::accept(&mut acceptors) => accepted,
-                name = &mut signal => return name,
+                name = &mut signal => return name.map_err(std::io::Error::other),
                 () = self.stop.notified() => return Ok("SHUTDOWN"),
             };
             match accepted {

@@ -66,7 +66,9 @@ pub(crate) fn rotate(at: &At, args: &RotateCaArgs) -> Result<String, String> {
     Ok(format!(
         "The cluster has a new certificate authority, {}. The old key and all earlier join \
          tokens are now invalid.\nNodes that joined earlier are still members. Check that you \
-         know them all: quorate node list{}",
+         know them all: quorate node list{}\nIf the nodes use --members, their cluster secret still \
+         admits new nodes. To lock out a machine that knows it, restart every node with a new \
+         secret, then rotate again.",
         status.fingerprint,
         at.flags()
     ))

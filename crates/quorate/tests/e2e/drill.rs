@@ -1,8 +1,8 @@
 //! Nodes started from copied data directories while the original cluster is reachable.
 
 use crate::support::members::{Place, run, token, wait_until_healthy};
-use crate::support::node::quorate;
-use crate::support::{Node, eventually};
+use crate::support::node::{Launch, quorate};
+use crate::support::{Node, eventually, free_address};
 use std::path::Path;
 use std::process::Command;
 
@@ -55,8 +55,10 @@ fn a_running_cluster_does_not_notice_copies_of_itself() {
     let mut live = backed_up(&place);
     start_again(&mut live);
     let mut copies = NAMES.map(|name| {
-        let copy = format!("backup-{name}");
-        place.start(&copy, &["--workers", "1"])
+        let data = format!("copy-{name}");
+        copy(&place, &format!("backup-{name}"), &data);
+        let args = ["--peer-listen", &free_address().to_string()];
+        Node::spawn(free_address(), Launch::new(&place.data(&data), &args))
     });
     for copy in &copies {
         eventually("a copy is told that it is one", || {
@@ -64,9 +66,6 @@ fn a_running_cluster_does_not_notice_copies_of_itself() {
         });
         assert!(!copy.stderr().contains("linked with node"), "it was taken for a node");
     }
-    eventually("a node tells whom it has turned away", || {
-        live.iter().any(|node| node.stderr().contains("is turned away")).then_some(())
-    });
     check_agreement(&live, "during");
     copies.iter_mut().for_each(|copy| drop(copy.kill()));
     check_agreement(&live, "after");
@@ -77,6 +76,9 @@ fn a_running_cluster_does_not_notice_copies_of_itself() {
     let mut clone = place.start("backup-c", &["--workers", "1"]);
     eventually("it is told", || {
         clone.stderr().contains("this process is turned away").then_some(())
+    });
+    eventually("a node tells whom it has turned away", || {
+        live.iter().any(|node| node.stderr().contains("is turned away")).then_some(())
     });
     eventually("its workers know", || {
         let status = run(&clone, &["status"]).stdout;

@@ -173,7 +173,7 @@ fn joining_requires_a_valid_token() {
     let map = std::fs::metadata(place.data("stranger").join("cluster.map")).expect("it is there");
     assert_eq!(map.permissions().mode() & 0o777, 0o600);
     let used = place.data("a-copy");
-    drop(Node::start(&used, &[]));
+    assert_eq!(Node::start(&used, &[]).client().line("SET own key").bytes(), b"OK");
     let args = ["--join", &good.address, "--token", &good.token];
     let exit = run_to_end(free_address(), &used, &args);
     assert!(exit.stderr.contains("only a node without data can join"), "{exit:?}");

@@ -23,6 +23,7 @@ mod drill;
 mod eventual;
 mod following;
 mod growth;
+mod identity;
 mod import;
 mod lab;
 mod listening;

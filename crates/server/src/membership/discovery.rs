@@ -4,16 +4,16 @@
 //! says that it is empty and has the same list. So a node that lost its directory cannot found a second
 //! cluster, whichever others are down.
 
-use super::probe::{self, PROBE_BYTES, PROBE_TIMEOUT, ProbeState};
+use super::probe::{self, ProbeState};
+use crate::admission::responder::Responder;
 use crate::config::described::Description;
+use crate::error::ServeError;
+use crate::lobby::Lobby;
 use std::collections::BTreeSet;
-use std::io::{self, Read, Write};
-use std::net::{TcpListener, TcpStream};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::net::TcpListener;
 use std::time::Duration;
 
 const ROUND_PAUSE: Duration = Duration::from_millis(300);
-const ACCEPT_PAUSE: Duration = Duration::from_millis(10);
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Step {
@@ -28,48 +28,24 @@ pub(super) fn discover(
     listener: &TcpListener,
     directory: u64,
     has_identity: bool,
-) -> io::Result<(Step, Option<String>)> {
-    listener.set_nonblocking(true)?;
-    let (is_done, mut last_reason) = (AtomicBool::new(false), String::new());
-    std::thread::scope(|scope| {
-        scope.spawn(|| {
-            while !is_done.load(Ordering::Relaxed) {
-                match listener.accept() {
-                    // The other node reports a failure.
-                    Ok((stream, _)) => _ = serve(stream, description, directory),
-                    Err(_) => std::thread::sleep(ACCEPT_PAUSE),
-                }
+    lobby: &Lobby,
+) -> Result<(Step, Option<String>), ServeError> {
+    let own = description.clone();
+    let answer = move |probe: &_| probe::answer(Some(&own), probe, directory, Description::empty);
+    let _responder = Responder::start(listener, answer)?;
+    loop {
+        let ask = |it: &String| description.probe_as(it, None).map_err(|error| error.to_string());
+        let answers = Vec::from_iter(description.members.iter().map(ask));
+        match decide(description, &answers, directory, has_identity) {
+            Ok(decided) => return Ok(decided),
+            Err(reason) => {
+                lobby.wait(&format!(
+                    "this empty node cannot join or found its cluster yet: {reason}"
+                ));
             }
-        });
-        loop {
-            let answers = description
-                .members
-                .iter()
-                .map(|it| description.probe(it).map_err(|error| error.to_string()));
-            match decide(description, &Vec::from_iter(answers), directory, has_identity) {
-                Ok(decided) => {
-                    is_done.store(true, Ordering::Relaxed);
-                    return Ok(decided);
-                }
-                Err(reason) if reason != last_reason => {
-                    tracing::warn!(
-                        "this empty node cannot join or found its cluster yet: {reason}"
-                    );
-                    last_reason = reason;
-                }
-                Err(_) => {}
-            }
-            std::thread::sleep(ROUND_PAUSE);
         }
-    })
-}
-
-fn serve(mut stream: TcpStream, description: &Description, directory: u64) -> io::Result<()> {
-    let mut probe = [0; PROBE_BYTES];
-    stream.set_nonblocking(false)?;
-    stream.set_read_timeout(Some(PROBE_TIMEOUT))?;
-    stream.read_exact(&mut probe)?;
-    stream.write_all(&probe::answer(Some(description), &probe, directory, Description::empty))
+        std::thread::sleep(ROUND_PAUSE);
+    }
 }
 
 /// Decides on one answer per listed node, or returns the reason to wait.

@@ -14,10 +14,13 @@
 //! ```
 
 use super::Request;
+use super::join::with_port;
+use crate::admission::rejection::{self, Rivals};
+use crate::admission::rules::rivals_needed;
 use crate::call::{self, Answer, Call};
 use crate::config::Config;
 use crate::observed::Observed;
-use crate::peers::Roster;
+use crate::peers::{Places, Roster};
 use crate::tls::Tls;
 use quorate_base::ids::NodeId;
 use quorate_cluster::ClusterMap;
@@ -40,6 +43,8 @@ pub(super) struct Here {
     pub(super) directory: u64,
     /// This node's peer address.
     pub(super) address: String,
+    /// The recorded one, if this start has changed it.
+    pub(super) moved_from: Option<String>,
     pub(super) config: Arc<Config>,
     pub(super) tls: Tls,
     pub(super) roster: Roster,
@@ -50,22 +55,37 @@ pub(super) struct Here {
 impl Here {
     /// Calls others until the process ends.
     pub(super) fn run(self) {
-        let mut elsewhere = 0;
+        let (mut elsewhere, mut rivals) = (0, Rivals::default());
         loop {
             let places = Arc::clone(&self.roster.borrow());
             let others = places.iter().filter(|(node, _)| **node != self.node);
             let (linked, silent): (Vec<_>, Vec<_>) =
                 others.partition(|(node, _)| self.observed.is_linked(**node));
-            // All known peers may be gone, so also try the `--join` address.
-            let guide = self.config.join.as_ref().filter(|_| linked.is_empty());
             let mut is_heard = !linked.is_empty();
-            let mut other = None;
-            for address in silent.into_iter().flat_map(|(_, addresses)| addresses).chain(guide) {
-                match self.call(address) {
-                    Some(Answer::Noted) => is_heard = true,
-                    Some(Answer::Elsewhere) => other = Some(address),
-                    _ => {}
+            let guides = self.guides(&places, linked.is_empty(), silent.len() > linked.len());
+            for address in &guides {
+                self.call(address);
+            }
+            let (mut other, mut witnesses) = (None, Vec::new());
+            for (node, addresses) in silent {
+                for (at, address) in addresses.iter().enumerate() {
+                    match self.call(address) {
+                        Some(Answer::Noted) => is_heard = true,
+                        // An announced address may be that of a copy.
+                        Some(Answer::Elsewhere) if at == 0 => {
+                            other = Some(address);
+                            witnesses.push(*node);
+                        }
+                        _ => {}
+                    }
                 }
+            }
+            // Such a peer may mean an earlier link with this very process.
+            let met = self.observed.ever_linked();
+            witnesses.retain(|node| !met.contains(node));
+            is_heard &= witnesses.is_empty();
+            if rivals.note(witnesses) >= rivals_needed(self.moved_from.is_some()) {
+                rejection::reject_running(&self.config.data);
             }
             elsewhere = other.map_or(0, |_| elsewhere + 1);
             if elsewhere == ELSEWHERE_MAX
@@ -77,9 +97,26 @@ impl Here {
                      run `quorate drill` on the copies first"
                 );
             }
-            is_heard |= elsewhere >= ELSEWHERE_MAX;
             std::thread::sleep(if is_heard { LATER } else { FIRST });
         }
+    }
+
+    /// Returns further addresses at which peers may be, since all known ones may be outdated.
+    fn guides(&self, places: &Places, is_alone: bool, misses_most: bool) -> Vec<String> {
+        let mut guides =
+            Vec::from_iter(self.config.join.as_deref().filter(|_| is_alone).map(with_port));
+        if misses_most || places.values().any(Vec::is_empty) {
+            guides.extend(self.config.description.iter().flat_map(|it| it.members.clone()));
+        }
+        // Nodes that shared this node's machine have probably moved with it.
+        let old = self.moved_from.as_ref().and_then(|it| it.rsplit_once(':'));
+        if let Some(((old, _), (new, _))) = old.zip(self.address.rsplit_once(':')) {
+            let silent = places.iter().filter(|it| !self.observed.is_linked(*it.0));
+            let known = silent.flat_map(|it| it.1).filter_map(|it| it.rsplit_once(':'));
+            guides.extend(known.filter(|it| it.0 == old).map(|(_, port)| format!("{new}:{port}")));
+        }
+        guides.retain(|it| *it != self.address && !places.values().any(|known| known.contains(it)));
+        guides
     }
 
     /// Announces this node to `address` and returns the answer.

@@ -1,12 +1,14 @@
-//! Joins an empty node to a cluster, before its threads start.
+//! Resumes a member, or joins an empty node to a cluster, before its threads start.
 
 use super::discovery::{self, Step};
-use super::{SECRET_BYTES, Start, region, unhex};
+use super::{SECRET_BYTES, Start, region, removal, unhex, unused};
+use crate::admission::{self, Admitted};
 use crate::call::{self, Answer, Call};
 use crate::cluster_identity::ClusterMembership;
 use crate::config::{Config, PEER_PORT_OFFSET};
 use crate::datadir::DataDir;
 use crate::error::ServeError;
+use crate::lobby::Lobby;
 use crate::tls::{self, FINGERPRINT_BYTES, NodeCredentials, Tls};
 use quorate_client::certificates::TlsError;
 use quorate_resp::ErrorCode;
@@ -33,60 +35,65 @@ pub(crate) fn join(
     config: &mut Config,
     dir: &mut DataDir,
     brought: Option<&Tls>,
+    lobby: &Lobby,
 ) -> Result<Option<Start>, ServeError> {
-    if dir.belongs.is_none() {
-        let address = config.join.as_deref().map(with_port);
-        if address.is_none() && config.description.is_none() {
-            return match (config.stateless, &config.token) {
-                (false, None) => Ok(None),
-                (true, _) => Err(ServeError::Config(
-                    "a gateway must join a cluster: --stateless needs --join HOST:PORT".into(),
-                )),
-                (_, Some(_)) => {
-                    Err(ServeError::Config("a join token needs --join HOST:PORT".into()))
-                }
-            };
+    if let Some(belongs) = dir.belongs.clone() {
+        if belongs.is_member()
+            && let Some(start) = resume(config, dir, belongs, brought, lobby)?
+        {
+            return Ok(Some(start));
         }
-        if dir.was_used() && address.is_none() {
-            return Err(ServeError::Cluster { path: dir.path.clone(), reason: "it holds the data of a standalone node, and --members founds a cluster only \
-                         of empty nodes. To keep the data, start without --members, run `quorate cluster \
-                         init`, and restart with it".into() });
-        } else if dir.was_used() {
-            return Err(ServeError::Cluster {
-                path: dir.path.clone(),
-                reason: "it holds the data of a standalone node, and only a node without data can \
-                     join. Choose another directory with --data, or omit --join"
-                    .into(),
-            });
-        }
-        let listener = listen(config)?;
-        let belongs = match address {
-            Some(address) => ask(config, dir, brought, &address, config.token.as_deref())?,
-            None => loop {
-                match form(config, dir, brought, &listener) {
-                    Err(ServeError::Join { reason, .. })
-                        if ErrorCode::of(&reason) == ErrorCode::NoQuorum =>
-                    {
-                        tracing::warn!(
-                            "{reason}. If most nodes lost their data, see `quorate recover --help`"
-                        );
-                        std::thread::sleep(AGAIN);
-                    }
-                    result => break result?,
-                }
-            },
-        };
-        belongs.write(&dir.path).map_err(|source| ServeError::DataDir {
-            doing: "write the cluster map to",
-            path: dir.path.clone(),
-            source,
-        })?;
-        let own = belongs.map.nodes[&belongs.node].clone();
-        tracing::info!("joined the cluster '{}' as node {}", belongs.map.name, belongs.node);
-        dir.belongs = Some(belongs.clone());
-        return Ok(Some(Start { belongs, listener, own }));
+        removal::start_over(config, dir, lobby)?;
     }
-    let Some(belongs) = dir.belongs.clone() else { return Ok(None) };
+    let address = config.join.as_deref().map(with_port);
+    if address.is_none() && config.description.is_none() {
+        return match (config.stateless, &config.token) {
+            (false, None) => Ok(None),
+            (true, _) => Err(ServeError::Config(
+                "a gateway must join a cluster: --stateless needs --join HOST:PORT".into(),
+            )),
+            (_, Some(_)) => Err(ServeError::Config("a join token needs --join HOST:PORT".into())),
+        };
+    }
+    if dir.was_used() {
+        unused::start_over(config, dir)?;
+    }
+    let listener = listen(config)?;
+    let belongs = match address {
+        Some(address) => ask(config, dir, brought, &address, config.token.as_deref(), lobby)?,
+        None => loop {
+            match form(config, dir, brought, &listener, lobby) {
+                Err(ServeError::Join { reason, .. })
+                    if ErrorCode::of(&reason) == ErrorCode::NoQuorum =>
+                {
+                    lobby.wait(&format!(
+                        "{reason}. If most nodes lost their data, see `quorate recover --help`"
+                    ));
+                    std::thread::sleep(AGAIN);
+                }
+                result => break result?,
+            }
+        },
+    };
+    belongs.write(&dir.path).map_err(|source| ServeError::DataDir {
+        doing: "write the cluster map to",
+        path: dir.path.clone(),
+        source,
+    })?;
+    let own = belongs.map.nodes[&belongs.node].clone();
+    tracing::info!("joined the cluster '{}' as node {}", belongs.map.name, belongs.node);
+    dir.belongs = Some(belongs.clone());
+    Ok(Some(Start { belongs, listener, own, admitted: Admitted::default() }))
+}
+
+/// Waits until a member may run. Returns `None` if it was removed, and is to join again.
+fn resume(
+    config: &mut Config,
+    dir: &DataDir,
+    belongs: ClusterMembership,
+    brought: Option<&Tls>,
+    lobby: &Lobby,
+) -> Result<Option<Start>, ServeError> {
     region::check(&belongs.map, belongs.node, &config.region)
         .map_err(|why| ServeError::Config(format!("{why}. {}", region::ADVICE)))?;
     let listener = listen(config)?;
@@ -96,18 +103,19 @@ pub(crate) fn join(
     {
         config.advertise.clone_from(&known.peer_address);
     }
-    let own = config.member(dir.identity.node, known, None).map_err(ServeError::Config)?;
-    if own.level < belongs.map.level {
+    if config.level < belongs.map.level {
         return Err(ServeError::Cluster {
             path: dir.path.clone(),
             reason: format!(
                 "the cluster is at feature level {}, but this node supports only up to {}. The \
                  level cannot be lowered: reinstall the newer release, or omit --level",
-                belongs.map.level, own.level
+                belongs.map.level, config.level
             ),
         });
     }
-    Ok(Some(Start { belongs, listener, own }))
+    let admitted = admission::admit(config, (dir, &belongs), brought, &listener, lobby)?;
+    let own = config.member(dir.identity.node, known, None).map_err(ServeError::Config)?;
+    Ok(admitted.map(|admitted| Start { belongs, listener, own, admitted }))
 }
 
 /// Founds or joins a described cluster. The node's entry in the list is its default name and address.
@@ -116,12 +124,12 @@ fn form(
     dir: &DataDir,
     brought: Option<&Tls>,
     listener: &TcpListener,
+    lobby: &Lobby,
 ) -> Result<ClusterMembership, ServeError> {
     let description = config.description.clone().expect("there is no --join");
     let has_identity = !config.name.is_empty() && !config.advertise.is_empty();
     let (step, entry) =
-        discovery::discover(&description, listener, dir.identity.node, has_identity)
-            .map_err(ServeError::Thread)?;
+        discovery::discover(&description, listener, dir.identity.node, has_identity, lobby)?;
     if let Some(entry) = entry {
         if config.name.is_empty() {
             config.name = description.name_of(&entry);
@@ -133,7 +141,7 @@ fn form(
     match step {
         Step::Join { address, token } => {
             tracing::info!("asking {address} to admit this empty node, which takes a majority");
-            ask(config, dir, brought, &address, Some(&super::hex(&token)))
+            ask(config, dir, brought, &address, Some(&super::hex(&token)), lobby)
         }
         Step::Found if config.stateless => Err(ServeError::Config(
             "a gateway cannot found a cluster: list only data nodes in --members".into(),
@@ -165,6 +173,7 @@ fn ask(
     brought: Option<&Tls>,
     address: &str,
     token: Option<&str>,
+    lobby: &Lobby,
 ) -> Result<ClusterMembership, ServeError> {
     let failed = |reason: String| ServeError::Join { address: address.to_owned(), reason };
     let token = token.ok_or_else(|| {
@@ -205,7 +214,7 @@ fn ask(
             }
             Ok(Answer::Refused(why)) => return Err(failed(why)),
             Ok(_) => return Err(failed("invalid answer".into())),
-            Err(error) if is_stranger(&error) => {
+            Err(error) if call::is_stranger(&error) => {
                 return Err(failed(
                     "that node's certificate does not match the token, so the secret was not \
                      sent. The token is for another cluster or predates `quorate cluster \
@@ -222,7 +231,7 @@ fn ask(
             }
             Err(error) if began.elapsed() >= TIMEOUT => return Err(failed(error.to_string())),
             Err(error) => {
-                tracing::warn!("no answer from {address}, trying again: {error}");
+                lobby.wait(&format!("no answer from {address}, trying again: {error}"));
                 std::thread::sleep(AGAIN);
             }
         }
@@ -230,7 +239,7 @@ fn ask(
 }
 
 /// Appends the default peer port if `address` has none.
-fn with_port(address: &str) -> String {
+pub(super) fn with_port(address: &str) -> String {
     let has_port = address.rsplit_once(':').is_some_and(|(host, port)| {
         port.parse::<u16>().is_ok() && (!host.contains(':') || host.ends_with(']'))
     });
@@ -269,12 +278,6 @@ fn answers_clients(address: &str) -> std::io::Result<bool> {
     let mut first = [0];
     stream.read_exact(&mut first)?;
     Ok(matches!(first, [b'+' | b'-']))
-}
-
-/// Whether the peer's certificate failed verification.
-fn is_stranger(error: &std::io::Error) -> bool {
-    let inner = error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>());
-    matches!(inner, Some(rustls::Error::InvalidCertificate(_)))
 }
 
 #[cfg(test)]

@@ -5,14 +5,17 @@
 //!
 //! ```text
 //! probe   "P1" │ nonce 16 B │ HMAC of all before
+//!         "P2" │ nonce 8 B │ node u64 │ HMAC of all before     from a member
 //! answer  directory u64 │ state u8 │ detail 16 B │ HMAC of the probe and all before
 //! ```
 //!
-//! A node with another secret, or none, answers with zeros.
+//! A node with another secret, or none, answers with zeros. Older releases take "P2" for "P1".
 
 use super::{Request, SECRET_BYTES};
 use crate::config::described::Description;
 use crate::{call, tls};
+use quorate_base::ids::NodeId;
+use quorate_cluster::ClusterMap;
 use ring::hmac;
 use std::io::{self, Read, Write};
 use std::sync::mpsc::Sender;
@@ -21,31 +24,46 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 /// No TLS record or link begins like this.
 const MAGIC: &[u8; 2] = b"P1";
+const MEMBER_MAGIC: &[u8; 2] = b"P2";
+const MEMBER_NONCE_BYTES: usize = 8;
 const DETAIL_BYTES: usize = tls::FINGERPRINT_BYTES;
 const TAG_BYTES: usize = 32;
 const ANSWER_BYTES: usize = 9 + DETAIL_BYTES + TAG_BYTES;
 
 /// How long either side of a probe waits.
 /// At the bound: the node counts as unreachable in this round.
-pub(super) const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+pub(crate) const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(crate) type Probe = [u8; PROBE_BYTES];
-pub(super) const PROBE_BYTES: usize = MAGIC.len() + SECRET_BYTES + TAG_BYTES;
+pub(crate) const PROBE_BYTES: usize = MAGIC.len() + SECRET_BYTES + TAG_BYTES;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum ProbeState {
+pub(crate) enum ProbeState {
     /// With a digest of its list of members.
     Empty(Vec<u8>),
     /// A member whose cluster has no token for the secret yet.
     Member,
     /// A member that admits nodes, with the fingerprint of its authority.
     Admitting(Vec<u8>),
+    /// A member's answer to a member, with its [`ClusterMap::link_id`].
+    Of { cluster: u64, is_running: bool, has_removed_asker: bool },
 }
 
 impl Description {
     /// Returns the directory id and the standing of the node at `address`.
-    pub(super) fn probe(&self, address: &str) -> io::Result<(u64, ProbeState)> {
-        let mut sent = [&MAGIC[..], &super::secret()?].concat();
+    /// `asker` is this node's id, unless it is empty.
+    pub(crate) fn probe_as(
+        &self,
+        address: &str,
+        asker: Option<NodeId>,
+    ) -> io::Result<(u64, ProbeState)> {
+        let nonce = super::secret()?;
+        let mut sent = match asker {
+            Some(node) => {
+                [&MEMBER_MAGIC[..], &nonce[..MEMBER_NONCE_BYTES], &node.to_le_bytes()].concat()
+            }
+            None => [&MAGIC[..], &nonce].concat(),
+        };
         sent.extend(hmac::sign(&self.key, &sent).as_ref());
         let (mut stream, mut answer) = (call::connect(address)?, [0; ANSWER_BYTES]);
         stream.set_read_timeout(Some(PROBE_TIMEOUT))?;
@@ -54,12 +72,20 @@ impl Description {
             .read_exact(&mut answer)
             .map_err(|_| io::Error::other("no answer; is that its peer port?"))?;
         if !self.is_signed(&[&sent[..], &answer].concat()) {
-            return Err(io::Error::other("it has another cluster secret, or none"));
+            return Err(io::Error::new(
+                io::ErrorKind::PermissionDenied,
+                "it has another cluster secret, or none",
+            ));
         }
         let (directory, rest) = answer.split_first_chunk().expect("its length is fixed");
         let standing = match (rest[0], rest[1..=DETAIL_BYTES].to_vec()) {
             (0, digest) => ProbeState::Empty(digest),
             (2, fingerprint) => ProbeState::Admitting(fingerprint),
+            (3, detail) => ProbeState::Of {
+                cluster: u64::from_le_bytes(*detail.first_chunk().expect("its length is fixed")),
+                is_running: detail[8] == 1,
+                has_removed_asker: detail[9] == 1,
+            },
             _ => ProbeState::Member,
         };
         Ok((u64::from_le_bytes(*directory), standing))
@@ -81,13 +107,29 @@ impl Description {
     }
 }
 
+/// Returns a member's answer to another member, or `None` if an empty node asks.
+pub(crate) fn standing_of_asker(
+    probe: &Probe,
+    map: &ClusterMap,
+    cluster: u64,
+    is_running: bool,
+) -> Option<ProbeState> {
+    let asker = probe.strip_prefix(MEMBER_MAGIC)?[MEMBER_NONCE_BYTES..].first_chunk()?;
+    let asker = NodeId::from_le_bytes(*asker);
+    let has_removed_asker = is_running && asker <= map.last_node && !map.nodes.contains_key(&asker);
+    Some(ProbeState::Of { cluster, is_running, has_removed_asker })
+}
+
 /// Encodes the answer. `standing` is called only for an authentic probe.
-pub(super) fn answer(
+pub(crate) fn answer(
     description: Option<&Description>,
     probe: &Probe,
     directory: u64,
     standing: impl FnOnce(&Description) -> ProbeState,
 ) -> Vec<u8> {
+    if probe[0] != MAGIC[0] {
+        return Vec::new();
+    }
     let Some(description) = description.filter(|it| it.is_signed(probe)) else {
         return vec![0; ANSWER_BYTES];
     };
@@ -95,6 +137,10 @@ pub(super) fn answer(
         ProbeState::Empty(digest) => (0, digest),
         ProbeState::Member => (1, vec![0; DETAIL_BYTES]),
         ProbeState::Admitting(fingerprint) => (2, fingerprint),
+        ProbeState::Of { cluster, is_running, has_removed_asker } => {
+            let flags = [is_running.into(), has_removed_asker.into(), 0, 0, 0, 0, 0, 0];
+            (3, [cluster.to_le_bytes(), flags].concat())
+        }
     };
     let mut signed = [&probe[..], &directory.to_le_bytes(), &[state], &detail].concat();
     signed.extend(hmac::sign(&description.key, &signed).as_ref());

@@ -10,14 +10,12 @@
 use super::{CONNECT_TIMEOUT, HANDSHAKE_TIMEOUT, Shared};
 use crate::call::{self, Answer, Call};
 use crate::membership::Request;
+use crate::restart::restart;
 use crate::serve::Fatal;
 use quorate_base::ids::NodeId;
 use quorate_client::dial::{self, Name};
 use std::cell::Cell;
 use std::io;
-use std::os::unix::process::CommandExt as _;
-use std::path::Path;
-use std::process::Command;
 use std::rc::Rc;
 use std::sync::mpsc::channel;
 use std::time::Duration;
@@ -130,29 +128,16 @@ pub(super) async fn watch(shared: Rc<Shared>) {
             && Some(update_map(&shared, &witnesses).await) != refusing_map
             && is_due()
         {
-            let error =
-                known.begin_rollback(peers(&shared)).map_or_else(|error| error, |()| restart());
-            Fatal.stop(&format!(
-                "the data directory was rolled back, and a restart failed: {error}"
-            ));
+            match known.begin_rollback(peers(&shared)) {
+                Ok(()) => restart(
+                    "the data directory was rolled back. This node restarts, and its replicas do \
+                     not vote until they have caught up",
+                ),
+                Err(error) => Fatal.stop(&format!(
+                    "the data directory was rolled back, which cannot be recorded: {error}"
+                )),
+            }
         }
         tokio::time::sleep(RETRY).await;
     }
-}
-
-/// Replaces this process with a new one, which recovers as after a crash.
-fn restart() -> io::Error {
-    tracing::warn!(
-        "the data directory was rolled back. This node restarts, and its replicas do not vote until \
-         they have caught up"
-    );
-    let mut args = std::env::args_os();
-    let name = args.next().unwrap_or_default();
-    let program = match std::env::current_exe() {
-        Ok(program) => program,
-        Err(error) => return error,
-    };
-    // Linux marks the path of a program that an upgrade has replaced.
-    let path = program.to_str().and_then(|path| path.strip_suffix(" (deleted)"));
-    Command::new(path.map_or(&*program, Path::new)).arg0(name).args(args).exec()
 }

@@ -7,12 +7,16 @@ use quorate_storage::durable::sync_dir;
 use std::path::Path;
 use std::{fs, io};
 
-/// Durably deletes the node's RDB files, finished or not, and the corrupt files that it set aside.
+/// Durably deletes the node's RDB files, finished or not, and the files that it set aside.
 pub(super) fn remove_copies(dir: &Path) -> Result<(), String> {
     let failed = |path: &Path, error| format!("cannot wipe {}: {error}", path.display());
     let dump = dir.join(DUMP_NAME);
     let mut paths = damage::list_set_aside(dir).map_err(|error| failed(dir, error))?;
-    paths.extend([rdb_file::unfinished(&dump), dir.join(SCRATCH_NAME)]);
+    paths.extend([
+        rdb_file::unfinished(&dump),
+        dir.join(SCRATCH_NAME),
+        dir.join(crate::datadir::PREVIOUS),
+    ]);
     if dump.is_file() {
         if rdb_file::has_our_header(&dump).map_err(|error| failed(&dump, error))? {
             paths.push(dump);

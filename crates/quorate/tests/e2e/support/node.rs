@@ -152,10 +152,24 @@ impl Node {
 
     /// Like [`Node::launch`], but returns the exit of a node that refuses to start.
     pub(crate) fn try_launch(address: SocketAddr, launch: Launch) -> Result<Self, Exit> {
+        let mut node = Self::spawn(address, launch);
+        node.wait_until_ready().map(|()| node)
+    }
+
+    /// Starts a node without waiting for it.
+    pub(crate) fn spawn(address: SocketAddr, launch: Launch) -> Self {
         let output = TempDir::new().expect("a temporary directory");
         let child = launch.spawn(address, output.path());
-        let mut node = Self { child, address, launch, output };
-        node.wait_until_ready().map(|()| node)
+        Self { child, address, launch, output }
+    }
+
+    /// Waits until the node refuses clients for a reason with these words.
+    pub(crate) fn wait_for_refusal(&self, words: &str) {
+        eventually(words, || {
+            let reply =
+                Client::connect(self.address, TIMEOUT).ok()?.try_call(&["PING"]).ok()?.text();
+            (reply.starts_with("LOADING") && reply.contains(words)).then_some(())
+        });
     }
 
     /// Waits until the node answers PING or exits.
