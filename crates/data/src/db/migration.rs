@@ -107,6 +107,7 @@ impl Db {
         let mut later = std::mem::take(&mut tracker.changed);
         // Reserve half of the piece for uncopied keys, so that writes cannot starve the copy.
         let is_copying = from.is_some() || tracker.is_unfinished();
+        let sends_whole = tracker.keeps_strings_whole;
         let changes_max = if is_copying { bytes_max / 2 } else { bytes_max };
         while items.len() < changes_max
             && far.len() < KEYS_MAX
@@ -123,6 +124,10 @@ impl Db {
             }
         }
         later.extend(far);
+        // One value that cannot be split may have filled both halves, and would again in every piece.
+        let is_overfull = sends_whole && items.len() >= bytes_max;
+        let bytes_max = if is_overfull { items.len() + bytes_max } else { bytes_max };
+        let limits = Limits { bytes: bytes_max, ..limits };
         let has_room = self.migrate_more(shard, bytes_max, items)?;
         if let Some(place) = from.filter(|_| has_room) {
             *from = self.migrate_some(shard, part, place, limits, items)?;
