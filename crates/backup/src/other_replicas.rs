@@ -1,17 +1,20 @@
 //! Collects the writes to eventual shards that the archived replica lacks. The other replicas'
-//! nodes are contacted directly, as they may be partitioned.
+//! nodes are contacted directly where possible, as they may be partitioned.
 
 use crate::nodes::declare_region;
 use quorate_archive::{About, Cut, Record, UnsharedAnswer};
 use quorate_base::ShardId;
+use quorate_base::ids::NodeId;
 use quorate_client::args::At;
 use quorate_client::connection::Session;
+use quorate_client::route::Route;
 use quorate_cluster::replica_sets::{EventualState, Listed, ReplicaSet};
 use quorate_cluster::{ClusterMap, Member};
 use quorate_data::eventual::VersionVector;
 use quorate_resp::ErrorCode;
 use quorate_resp::{Value, write_request};
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 /// The reply timeout.
@@ -40,7 +43,7 @@ pub(crate) struct Collector {
 
 #[derive(Default)]
 struct Node {
-    session: Option<Session>,
+    session: Option<(Session, Route)>,
     /// When the last request failed; cleared on success.
     failed: Option<Instant>,
 }
@@ -120,7 +123,7 @@ impl Collector {
                     let ask = move || {
                         let mut records = Vec::new();
                         (
-                            node.ask((at, region), member, shards, bounds, &mut records),
+                            node.ask((at, region), (*id, member), shards, bounds, &mut records),
                             records,
                             node,
                         )
@@ -183,7 +186,7 @@ impl Node {
     fn ask(
         &mut self,
         (at, region): (&At, Option<&str>),
-        member: &Member,
+        (id, member): (NodeId, &Member),
         mut shards: Vec<(ShardId, Listed, VersionVector)>,
         bounds: Bounds,
         records: &mut Vec<Record>,
@@ -191,12 +194,12 @@ impl Node {
         if self.session.is_none() && self.failed.is_some_and(|failed| failed.elapsed() < REST) {
             return Ok(());
         }
-        let mut session = match self.session.take() {
+        let (mut session, route) = match self.session.take() {
             Some(session) => session,
             None => {
-                let mut session = Session::connect(at, &member.client_address, REPLY_TIMEOUT)?;
+                let (mut session, route) = connect(at, id, &member.client_address)?;
                 declare_region(&mut session, region)?;
-                session
+                (session, route)
             }
         };
         let (mut result, mut bytes, until) = (Ok(()), 0, Instant::now() + bounds.wait);
@@ -206,8 +209,8 @@ impl Node {
             for (shard, _, kept) in &shards {
                 let (shard, mut context) = (shard.to_string(), Vec::new());
                 kept.encode(&mut context);
-                let args: [&[u8]; 5] =
-                    [b"QUORATE", b"ARCHIVE", b"UNSHARED", shard.as_bytes(), &context];
+                let mut args = Vec::from_iter(route.prefix().into_iter().map(str::as_bytes));
+                args.extend([&b"ARCHIVE"[..], b"UNSHARED", shard.as_bytes(), &context]);
                 write_request(&mut requests, &args);
             }
             session.send(&requests)?;
@@ -253,7 +256,19 @@ impl Node {
                 std::thread::sleep(REOPENING_PAUSE);
             }
         }
-        self.session = Some(session);
+        self.session = Some((session, route));
         result.map(|()| self.failed = None)
     }
+}
+
+/// Connects to a node's client address or, if that does not lead to it, to a node that relays.
+fn connect(at: &At, node: NodeId, address: &str) -> Result<(Session, Route), String> {
+    let open = |route: Route| Ok((Session::connect(at, &route.address, REPLY_TIMEOUT)?, route));
+    let (direct, there) =
+        (Route::direct(address), At { nodes: vec![address.into()], ..at.clone() });
+    let is_loopback = address.parse::<SocketAddr>().is_ok_and(|it| it.ip().is_loopback());
+    if is_loopback && !Route::through(&there, node).is_ok_and(|it| it.is_direct) {
+        return open(Route::through(at, node).unwrap_or(direct));
+    }
+    open(direct).or_else(|why| Route::through(at, node).map_or(Err(why), open))
 }

@@ -126,6 +126,8 @@ features! {
     EventDatabaseNumbers = 17,
     /// A swap of databases can depend on the numbering that was searched for byzantine prefixes.
     CheckedSwap = 17,
+    /// A node passes administrative commands on to another.
+    Relay = 17,
     /// The limits of scripts are settings.
     ScriptLimits = 17,
     /// Leaders keep the order of connections, and coordinate transactions.

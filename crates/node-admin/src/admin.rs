@@ -3,6 +3,7 @@
 use crate::commands::ask::EarlyQuestions;
 use crate::commands::config::accepted::AcceptedValues;
 use crate::inquiries::Inquiries;
+use crate::relay::Relays;
 use quorate_base::Millis;
 
 /// What the server commands keep between calls.
@@ -10,6 +11,7 @@ use quorate_base::Millis;
 pub struct Admin {
     pub(crate) accepted_settings: AcceptedValues,
     pub(crate) inquiries: Inquiries,
+    pub(crate) relays: Relays,
     pub(crate) early_questions: EarlyQuestions,
 }
 
@@ -17,7 +19,12 @@ impl Admin {
     /// Returns when a question to other workers or nodes next needs a tick.
     #[inline]
     pub fn deadline(&self) -> Option<Millis> {
-        self.early_questions.deadline().into_iter().chain(self.inquiries.deadline()).min()
+        self.early_questions
+            .deadline()
+            .into_iter()
+            .chain(self.inquiries.deadline())
+            .chain(self.relays.deadline())
+            .min()
     }
 
     /// Panics unless the state is consistent. Call it between turns.

@@ -5,6 +5,7 @@
 
 use crate::commands::ask::answer_to;
 use crate::layers::WorkerState;
+use crate::relay;
 use quorate_base::Millis;
 use quorate_base::ids::NodeId;
 use quorate_cluster::Feature;
@@ -127,10 +128,17 @@ pub fn tick(worker: &mut WorkerState) {
     let (now, running) = (worker.cx.turn.now.mono, &worker.admin.inquiries.running);
     let over = running.iter().filter(|(_, it)| it.missing.is_empty() || it.until <= now);
     Vec::from_iter(over.map(|it| *it.0)).into_iter().for_each(|ticket| finish(worker, ticket));
+    relay::tick(worker);
 }
 
 pub fn on_message(worker: &mut WorkerState, from: NodeId, message: InquiryMessage) {
     match message {
+        InquiryMessage::Relay { ticket, worker: asker, command } => {
+            relay::on_relay(worker, Inquirer { node: from, worker: asker, ticket }, *command);
+        }
+        InquiryMessage::Relayed { ticket, reply, .. } => {
+            relay::on_relayed(worker, from, ticket, reply);
+        }
         InquiryMessage::Ask { ticket, worker: asker, ref words } => {
             let (words, inquirer) =
                 (words.slices(), Inquirer { node: from, worker: asker, ticket });

@@ -4,6 +4,7 @@
 //! ```text
 //! commands.rs     the families of server commands; commands/ has one file for each
 //! inquiries.rs    commands that cover the clients or scripts of all nodes
+//! relay.rs        administrative commands for another node
 //! status.rs       a worker's part of the status report
 //! redis_sync.rs   following a Redis server
 //! layers.rs       `WorkerState`; layers/ implements the host trait of each layer
@@ -16,6 +17,7 @@ pub mod commands;
 pub mod inquiries;
 pub mod layers;
 pub mod redis_sync;
+pub mod relay;
 pub mod status;
 #[cfg(test)]
 mod tests;

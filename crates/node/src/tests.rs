@@ -63,6 +63,7 @@ mod purges;
 mod rdb_cuts;
 mod read_sets;
 mod regions;
+mod relay;
 mod remote_keys;
 mod repairs;
 mod reserved_keys;

@@ -391,6 +391,7 @@ mod tests {
             ("quorate|outcome", &["slow", "connection"]),
             ("quorate|receipt", &["slow", "connection"]),
             ("quorate|recover", admin),
+            ("quorate|relay", admin),
             ("quorate|residency", admin),
             ("quorate|scope", &["slow", "connection"]),
             ("sentinel", &["slow", "connection"]),

@@ -20,7 +20,7 @@ use quorate_protocol::message::Question;
 
 pub(crate) const COMMANDS: &[ServerSpec] = &[QUORATE];
 
-const QUORATE: ServerSpec =
+pub(crate) const QUORATE: ServerSpec =
     container("quorate", SUBS, |worker, conn, args| run_sub(worker, conn, &QUORATE, args))
         .with(flag::NO_MULTI_IN_CLUSTER)
         .doc("", "Commands specific to Quorate.");
@@ -70,6 +70,10 @@ const SUBS: &[ServerSpec] = &[
     command("recover", -3, ADMIN, crate::commands::membership::recover).subs(actions::RECOVER).doc(
         "action [arg...]",
         "Restarts a shard that has permanently lost its quorum; may lose acknowledged writes.",
+    ),
+    command("relay", -3, ADMIN, crate::relay::command).doc(
+        "node [arg...]",
+        "Passes an administrative command to another node; for internal use.",
     ),
     command("residency", -3, ADMIN, |_, conn, _| conn.error(crate::commands::ledger::USAGE)).subs(actions::RESIDENCY).doc(
         "action [arg...]",
@@ -197,6 +201,10 @@ fn show_help(_: &mut WorkerState, conn: &mut Conn, _: &[&[u8]]) {
         (
             "RECOVER LIST|<shard> [EMPTY] [FORCE]",
             "Restart a shard that has permanently lost its quorum; see quorate recover.",
+        ),
+        (
+            "RELAY <node id> [<subcommand> ...]",
+            "Pass an administrative command to another node; for internal use.",
         ),
         (
             "RESIDENCY HEAD | READ <index> | ATTEST | BACKUP <region> <location>",

@@ -72,7 +72,10 @@ impl Fence {
                 Verdict::Pass
             }
             Scope::Reply(reply) if is_status_or_count(reply) => Verdict::Pass,
-            Scope::Shard | Scope::Reply(_) => {
+            Scope::OfShard(shard) if is_within_fence(map, Address::Shard(shard), receiver) => {
+                Verdict::Pass
+            }
+            Scope::Shard | Scope::Reply(_) | Scope::OfShard(_) => {
                 self.blocked += 1;
                 Verdict::Drop
             }

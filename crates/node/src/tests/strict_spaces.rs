@@ -315,3 +315,11 @@ fn a_transaction_on_strict_keys_can_change_users() {
     let replies = super::coordinators::call(&mut cluster, INSIDE, lines);
     assert!(replies.ends_with("*2|+OK|+OK|*2|$7|default|$4|shop|"), "{replies}");
 }
+
+#[test]
+fn an_outside_node_relays_no_data_of_a_strict_shard() {
+    let mut cluster = with_rule(" CONSISTENCY eventual");
+    let shard = *cluster.nodes[INSIDE].map().unwrap().copies.keys().next().unwrap();
+    let lines = format!("QUORATE ARCHIVE REGION eu; QUORATE RELAY 2 ARCHIVE UNSHARED {shard} x");
+    assert_rejected(&mut cluster, OUTSIDE, &lines);
+}

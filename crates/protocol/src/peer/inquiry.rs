@@ -1,15 +1,20 @@
-//! Questions to all nodes about their clients and scripts (`node-admin/src/inquiries.rs`).
+//! Questions to all nodes about their clients and scripts (`node-admin/src/inquiries.rs`), and commands
+//! for one node (`node-admin/src/relay.rs`).
 //!
 //! ```text
 //! 0 ASK     ticket │ worker │ args      ticket 0 needs no answer
 //! 1 ANSWER  ticket │ of │ count │ text  from one of `of` workers
+//! 2 RELAY   ticket │ worker │ flags u8 │ user │ region │ args    flags: 1 RESP3, 2 logged in
+//! 3 RELAYED ticket │ 0 │ shard + 1, or 0 │ reply
 //! ```
 
 use super::message::{args, put_args};
 use crate::ids::{ConnId, WorkerId};
 use crate::message::ClientFilter;
 use crate::request::Args;
+use quorate_base::ShardId;
 use quorate_base::codec::{Reader, put_bytes, put_varint};
+use quorate_resp::Proto;
 
 /// The first word of a question: counts the receivers of a channel, or of a sharded one.
 pub const RECEIVERS: &[u8] = b"receivers";
@@ -27,8 +32,40 @@ pub const WANT: &[u8] = b"want";
 /// A question or an answer.
 #[derive(Clone, Debug, PartialEq)]
 pub enum InquiryMessage {
-    Ask { ticket: u64, worker: WorkerId, words: Args },
-    Answer { ticket: u64, of: WorkerId, count: u64, text: Vec<u8> },
+    Ask {
+        ticket: u64,
+        worker: WorkerId,
+        words: Args,
+    },
+    Answer {
+        ticket: u64,
+        of: WorkerId,
+        count: u64,
+        text: Vec<u8>,
+    },
+    Relay {
+        ticket: u64,
+        worker: WorkerId,
+        command: Box<RelayedCommand>,
+    },
+    /// The reply contains no user data but that of `shard`.
+    Relayed {
+        ticket: u64,
+        shard: Option<ShardId>,
+        reply: Vec<u8>,
+    },
+}
+
+/// An administrative command, and the state of its connection.
+#[derive(Clone, Debug, PartialEq)]
+pub struct RelayedCommand {
+    pub proto: Proto,
+    /// `None` unless the client has logged in.
+    pub user: Option<Vec<u8>>,
+    /// The region that an archiver has declared, or empty.
+    pub region: String,
+    /// The words after `QUORATE`.
+    pub words: Args,
 }
 
 impl InquiryMessage {
@@ -41,6 +78,19 @@ impl InquiryMessage {
             Self::Answer { ticket, of, count, text } => {
                 [1, *ticket, (*of).into(), *count].into_iter().for_each(|it| put_varint(out, it));
                 put_bytes(out, text);
+            }
+            Self::Relay { ticket, worker, command } => {
+                let RelayedCommand { proto, user, region, words } = &**command;
+                [2, *ticket, (*worker).into()].into_iter().for_each(|it| put_varint(out, it));
+                out.push(u8::from(*proto == Proto::Resp3) | u8::from(user.is_some()) << 1);
+                put_bytes(out, user.as_deref().unwrap_or_default());
+                put_bytes(out, region.as_bytes());
+                put_args(out, words);
+            }
+            Self::Relayed { ticket, shard, reply } => {
+                let shard = shard.map_or(0, |shard| u64::from(shard) + 1);
+                [3, *ticket, 0, shard].into_iter().for_each(|it| put_varint(out, it));
+                put_bytes(out, reply);
             }
         }
     }
@@ -56,6 +106,21 @@ impl InquiryMessage {
                 count: reader.varint()?,
                 text: reader.bytes()?.to_vec(),
             }),
+            2 => {
+                let flags = reader.u8()?;
+                let command = Box::new(RelayedCommand {
+                    proto: if flags & 1 == 0 { Proto::Resp2 } else { Proto::Resp3 },
+                    user: (flags & 2 != 0).then_some(reader.bytes()?.to_vec()),
+                    region: String::from_utf8(reader.bytes()?.to_vec()).ok()?,
+                    words: args(reader, 1)?,
+                });
+                Some(Self::Relay { ticket, worker, command })
+            }
+            3 => {
+                let shard =
+                    reader.varint()?.checked_sub(1).map(ShardId::try_from).transpose().ok()?;
+                Some(Self::Relayed { ticket, shard, reply: reader.bytes()?.to_vec() })
+            }
             _ => None,
         }
     }
@@ -63,7 +128,8 @@ impl InquiryMessage {
     pub(super) fn content_bytes(&self) -> usize {
         match self {
             Self::Ask { words, .. } => words.memory_bytes(),
-            Self::Answer { text, .. } => text.len(),
+            Self::Relay { command, .. } => command.words.memory_bytes(),
+            Self::Answer { text, .. } | Self::Relayed { reply: text, .. } => text.len(),
         }
     }
 

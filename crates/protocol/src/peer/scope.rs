@@ -6,9 +6,11 @@
 use crate::marker::Marker;
 use crate::message::{ShardSizes, Sizes, SubscriberQuery, SwapReady, UnnamedReads};
 use crate::peer::eventual::EventualMessage;
+use crate::peer::inquiry::InquiryMessage;
 use crate::peer::message::{Cancel, PeerMessage, Refusal};
 use crate::peer::placement::{Order, Report};
 use crate::redis_sync::SourceFacts;
+use quorate_base::ShardId;
 use quorate_base::mutation::ResidencyBug;
 use quorate_cluster::definitions::Version;
 use quorate_cluster::status::PeerAbout;
@@ -24,6 +26,8 @@ pub enum Scope<'a> {
     Shard,
     /// That shard's reply, which may be no more than a status or a count.
     Reply(&'a [u8]),
+    /// Data of this shard, in a message to a worker.
+    OfShard(ShardId),
     /// A message on this channel.
     Channel(&'a [u8]),
     /// A list of names. This is the same message with only the permitted ones.
@@ -103,6 +107,9 @@ impl PeerMessage {
                 let mut found = found.clone();
                 found.retain(|name, _| channel(name));
                 Scope::filtered(Self::Subscribed { ticket: *ticket, found })
+            }
+            Self::Inquiry(InquiryMessage::Relayed { shard: Some(shard), .. }) => {
+                Scope::OfShard(*shard)
             }
             Self::Inquiry(message) => message
                 .redacted(channel)

@@ -17,7 +17,7 @@ use crate::cli::byzantine::ByzantineVerb;
 use quorate_base::text::printable;
 use quorate_byzantine::Charter;
 use quorate_client::args::At;
-use quorate_client::connection::{Session, ask_any};
+use quorate_client::connection::{RequestError, Session, ask_any};
 use quorate_client::legacy;
 use quorate_client::survey::Survey;
 use quorate_server::byzantine::directory::LocalMember;
@@ -94,7 +94,11 @@ fn only(at: &At, address: &str) -> At {
 fn ask(at: &At, words: &[&str]) -> Result<String, String> {
     let reads_all_keys = matches!(words[0], "EXPORT" | "RESERVE");
     let timeout = if reads_all_keys { SCAN_TIMEOUT } else { REPLY_TIMEOUT };
-    match ask_any(at, &[&["QUORATE", "BYZANTINE"], words].concat(), timeout) {
+    text_of(ask_any(at, &[&["QUORATE", "BYZANTINE"], words].concat(), timeout))
+}
+
+fn text_of(reply: Result<serde_json::Value, RequestError>) -> Result<String, String> {
+    match reply {
         Ok(reply) => Ok(reply.as_str().unwrap_or_default().to_owned()),
         Err(why) if why.reply().is_some_and(legacy::lacks_group) => {
             Err("that node runs a release without byzantine spaces; upgrade all nodes first".into())
@@ -103,9 +107,8 @@ fn ask(at: &At, words: &[&str]) -> Result<String, String> {
     }
 }
 
-fn ask_member(at: &At, verb: &str, name: &str) -> Result<LocalMember, String> {
-    serde_json::from_str(&ask(at, &[verb, name])?)
-        .map_err(|error| format!("malformed reply: {error}"))
+fn parse_member(reply: &str) -> Result<LocalMember, String> {
+    serde_json::from_str(reply).map_err(|error| format!("malformed reply: {error}"))
 }
 
 /// Reserves a prefix, unless it has ordinary keys, which would become unreachable. Older nodes do

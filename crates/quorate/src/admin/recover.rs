@@ -9,7 +9,7 @@ use quorate_base::ids::NodeId;
 use quorate_base::text::{printable, shell_quote};
 use quorate_client::args::At;
 use quorate_client::connection::RequestError;
-use quorate_client::connection::command;
+use quorate_client::route::Route;
 use quorate_client::survey::{Survey, numbers};
 use quorate_client::terminal::count;
 use quorate_cluster::replica_sets::EventualState;
@@ -34,7 +34,7 @@ const CONSENT: &str = "lose it";
 #[derive(Debug, PartialEq, Eq)]
 struct Survivor {
     name: String,
-    address: String,
+    route: Route,
     /// A gateway cannot host a shard.
     gateway: bool,
     /// The version of the cluster map that it knows.
@@ -106,7 +106,7 @@ pub(crate) fn recover(args: &RecoverArgs) -> ExitCode {
 fn run(args: &RecoverArgs) -> Result<String, String> {
     let at = &args.at;
     let survey = Survey::take(at);
-    let (left, gone) = sort_nodes(&survey)?;
+    let (left, gone) = sort_nodes(at, &survey)?;
     if survey.members().is_empty() {
         return Err(
             "recovery does not apply to a standalone node or static cluster; nothing was changed"
@@ -115,7 +115,7 @@ fn run(args: &RecoverArgs) -> Result<String, String> {
     }
     let mut copies = Vec::new();
     for node in &left {
-        let lines = command(at, &node.address, &["QUORATE", "RECOVER", "LIST"], TIMEOUT)?;
+        let lines = node.route.ask(at, &["RECOVER", "LIST"], TIMEOUT)?;
         copies.push(read_copies(&lines, |node| survey.member(node).is_some())?);
     }
     let mut stuck = find_stuck(&left, &copies);
@@ -186,8 +186,11 @@ fn name_of(survey: &Survey, node: NodeId) -> String {
 type Gone = (String, String);
 
 /// Sorts the nodes into survivors and the others. Fails if one runs but does not answer.
-fn sort_nodes(survey: &Survey) -> Result<(Vec<Survivor>, Vec<Gone>), String> {
+fn sort_nodes(at: &At, survey: &Survey) -> Result<(Vec<Survivor>, Vec<Gone>), String> {
     let name = |node| name_of(survey, node);
+    let must_answer = |node, why: &dyn std::fmt::Display| {
+        format!("{} is running and must answer before recovery can start: {why}", name(node))
+    };
     let (mut left, mut gone) = (Vec::new(), Vec::new());
     for surveyed in &survey.nodes {
         match (&surveyed.answer, &surveyed.address) {
@@ -196,7 +199,8 @@ fn sort_nodes(survey: &Survey) -> Result<(Vec<Survivor>, Vec<Gone>), String> {
                 let gateway = survey.member(surveyed.node).is_some_and(|member| member.gateway);
                 left.push(Survivor {
                     name: name(surveyed.node),
-                    address: address.clone(),
+                    route: Route::find(at, surveyed.node, address)
+                        .map_err(|why| must_answer(surveyed.node, &why))?,
                     gateway,
                     map,
                 });
@@ -205,10 +209,7 @@ fn sort_nodes(survey: &Survey) -> Result<(Vec<Survivor>, Vec<Gone>), String> {
             (Err(silence), _)
                 if surveyed.node != 0 && (silence.refuses() || survey.is_linked(surveyed.node)) =>
             {
-                return Err(format!(
-                    "{} is running and must answer before recovery can start: {silence}",
-                    name(surveyed.node)
-                ));
+                return Err(must_answer(surveyed.node, silence));
             }
             (Err(silence), _) if surveyed.node != 0 => {
                 gone.push((name(surveyed.node), silence.why.clone()));
@@ -252,7 +253,7 @@ fn staying_down(down: &[Stuck]) -> Vec<String> {
 fn surviving_rules(at: &At, left: &[Survivor]) -> Result<String, String> {
     let mut lists = BTreeSet::new();
     for node in left {
-        let spaces = command(at, &node.address, &["QUORATE", "SPACE", "LIST"], TIMEOUT)?;
+        let spaces = node.route.ask(at, &["SPACE", "LIST"], TIMEOUT)?;
         let strict =
             spaces.as_array().into_iter().flatten().filter(|it| !it["residency"].is_null());
         let text = |value: &Value| printable(value.as_str().unwrap_or_default());
@@ -291,7 +292,7 @@ fn eventual_spaces_down(
     let hosts: Vec<_> = hosts.filter(|member| !member.gateway).collect();
     let mut advice = Vec::new();
     for name in names {
-        let space = command(at, &left[0].address, &["QUORATE", "SPACE", "SHOW", name], TIMEOUT)?;
+        let space = left[0].route.ask(at, &["SPACE", "SHOW", name], TIMEOUT)?;
         let regions = space["regions"].as_str().unwrap_or_default();
         let has_host = |region: &str| hosts.iter().any(|member| member.region == region);
         if !regions.is_empty() && !regions.split(',').any(has_host) {
@@ -521,7 +522,7 @@ fn carry_out(
     stuck: &[Stuck],
 ) -> Result<(), String> {
     let say = |node: &Survivor, args: &[&str]| -> Result<(), String> {
-        command(at, &node.address, args, TIMEOUT).map(drop).map_err(|error| match error {
+        node.route.ask(at, args, TIMEOUT).map(drop).map_err(|error| match error {
             RequestError::Reply(text) => format!("{} refuses: {text}", node.name),
             RequestError::Connection(why) => why,
         })
@@ -540,7 +541,7 @@ fn carry_out(
     };
     let restart = |node: &Survivor, stuck: &Stuck, passing: &str| {
         let shard = stuck.shard.to_string();
-        let mut words = vec!["QUORATE", "RECOVER", &shard];
+        let mut words = vec!["RECOVER", &shard];
         words.extend(stuck.from.is_none().then_some("ANEW"));
         words.extend(stuck.is_outside.then_some("FORCE"));
         insist(node, &words, passing)
@@ -568,7 +569,7 @@ fn carry_out(
         restart(first, stuck, "may have a copy")?;
     }
     for (name, _) in gone {
-        insist(first, &["QUORATE", "NODE", "FORGET", name], "NOQUORUM")?;
+        insist(first, &["NODE", "FORGET", name], "NOQUORUM")?;
     }
     for stuck in stuck.iter().filter(fresh).filter(|stuck| !stuck.meta) {
         // Retry until the node has received the map without the lost nodes.
@@ -590,7 +591,7 @@ mod tests {
     fn two_nodes() -> [Survivor; 2] {
         ["a", "b"].map(|name| Survivor {
             name: name.into(),
-            address: String::new(),
+            route: Route::default(),
             gateway: false,
             map: 1,
         })

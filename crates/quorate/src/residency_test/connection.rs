@@ -4,6 +4,7 @@ use quorate_backup::call;
 use quorate_client::args::At;
 use quorate_client::connection::{Session, ask_any, command};
 use quorate_client::residency::Rules;
+use quorate_client::route::check_address;
 use quorate_client::survey::Survey;
 use quorate_cluster::status::MemberStatus;
 use quorate_resp::{ErrorCode, ErrorKind, Value};
@@ -67,7 +68,9 @@ impl Node {
         let node = |member: &MemberStatus| {
             let surveyed = survey.nodes.iter().find(|surveyed| surveyed.node == member.node);
             let address = match surveyed.map(|surveyed| (&surveyed.answer, &surveyed.address)) {
-                Some((Ok(_), Some(address))) => Ok(address.clone()),
+                Some((Ok(_), Some(address))) => check_address(at, member.node, address)
+                    .map(|()| address.clone())
+                    .map_err(String::from),
                 Some((Err(silence), _)) => Err(silence.to_string()),
                 _ => Err("its client address is unknown".into()),
             };

@@ -1,13 +1,15 @@
 //! Drafts a charter. Nothing is binding until the members' operators accept it.
 
-use super::{ask_member, only, reserve};
+use super::{REPLY_TIMEOUT, only, parse_member, reserve, text_of};
 use crate::cli::SpaceOptions;
 use crate::cli::byzantine::MemberOptions;
 use quorate_base::hex::hex;
+use quorate_base::ids::NodeId;
 use quorate_base::text::printable;
 use quorate_byzantine::{Access, Charter, Member, Profile, RULES};
 use quorate_client::args::At;
 use quorate_client::os::random;
+use quorate_client::route::{Route, node_at};
 use quorate_client::survey::{Survey, SurveyedNode};
 use quorate_cluster::regions;
 use quorate_cluster::reserved::check_name;
@@ -27,6 +29,9 @@ const TIMEOUT_ROUND_TRIPS: u64 = 8;
 /// A running node that could become a member.
 struct Candidate {
     name: String,
+    node: NodeId,
+    /// The address in `--at` of a node of its cluster.
+    entry: String,
     client_address: String,
     /// The host at which other nodes reach it.
     host: String,
@@ -162,10 +167,12 @@ fn add_nodes(
     at.nodes.iter().try_for_each(|address| reserve(&only(at, address), charter))
 }
 
-/// Returns whether `wanted` names each member, by either of its names.
+/// Returns whether `wanted` names each member, by either of its names. An address that several
+/// members have, each on its own machine, names only the first.
 fn select(wanted: &[String], members: &[[&str; 2]]) -> Result<Vec<bool>, String> {
     let matches = |word: &String, names: &[&str; 2]| {
-        word.eq_ignore_ascii_case("all") || names.contains(&word.trim())
+        word.eq_ignore_ascii_case("all")
+            || members.iter().find(|it| it.contains(&word.trim())) == Some(names)
     };
     if let Some(unknown) =
         wanted.iter().find(|word| !members.iter().any(|names| matches(word, names)))
@@ -206,12 +213,13 @@ fn choose_replicas(
 fn candidates(at: &At) -> Result<Vec<Candidate>, String> {
     let mut all: Vec<Candidate> = Vec::new();
     for address in &at.nodes {
+        let first = node_at(at, address)?;
         let mut survey = Survey::take(&only(at, address));
-        survey.nodes.sort_by_key(|surveyed| surveyed.address.as_ref() != Some(address));
+        survey.nodes.sort_by_key(|surveyed| surveyed.node != first);
         if let Err(silence) = &survey.nodes[0].answer {
             return Err(format!("cannot reach {address}: {}", silence.why));
         }
-        for new in survey.nodes.iter().filter_map(|surveyed| Candidate::of(&survey, surveyed)) {
+        for new in survey.nodes.iter().filter_map(|it| Candidate::of(&survey, it, address)) {
             if all.iter().all(|old| old.name != new.name) {
                 all.push(new);
             }
@@ -221,7 +229,7 @@ fn candidates(at: &At) -> Result<Vec<Candidate>, String> {
 }
 
 impl Candidate {
-    fn of(survey: &Survey, surveyed: &SurveyedNode) -> Option<Self> {
+    fn of(survey: &Survey, surveyed: &SurveyedNode, entry: &str) -> Option<Self> {
         let (facts, client_address) = (surveyed.facts()?, surveyed.address.clone()?);
         let member = survey.member(surveyed.node);
         let hosted = facts.byzantine.iter().filter(|space| !space.member.is_empty());
@@ -232,6 +240,8 @@ impl Candidate {
             holds_data: member.is_none_or(|it| !it.gateway && !it.draining),
             round_trip_ms: facts.farthest_ms(),
             spaces: hosted.map(|space| space.name.clone()).collect(),
+            node: surveyed.node,
+            entry: entry.into(),
             client_address,
         })
     }
@@ -244,7 +254,9 @@ impl Candidate {
         is_replica: bool,
         others: &[Member],
     ) -> Result<Member, String> {
-        let local = ask_member(&only(at, &self.client_address), "KEY", space);
+        let route = Route::find(&only(at, &self.entry), self.node, &self.client_address);
+        let reply = route.and_then(|it| it.ask(at, &["BYZANTINE", "KEY", space], REPLY_TIMEOUT));
+        let local = text_of(reply).and_then(|reply| parse_member(&reply));
         let local = local.map_err(|why| format!("node {}: {why}", self.name))?;
         let mut addresses = (local.port..=u16::MAX).map(|port| format!("{}:{port}", self.host));
         let address =

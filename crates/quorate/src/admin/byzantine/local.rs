@@ -1,6 +1,6 @@
 //! The verbs that work only on a member's own machine; see `quorate_server::byzantine::directory`.
 
-use super::{REPLY_TIMEOUT, ask, ask_member, reserve};
+use super::{REPLY_TIMEOUT, ask, parse_member, reserve};
 use quorate_base::hex::hex;
 use quorate_base::prefix;
 use quorate_byzantine::Charter;
@@ -122,7 +122,7 @@ fn check_reports_loss(at: &At) -> Result<(), &'static str> {
 
 /// Returns the node's membership, provided that its directory is on this machine.
 fn find(at: &At, name: &str) -> Result<LocalMember, String> {
-    let remote = ask_member(at, "MEMBER", name)?;
+    let remote = ask(at, &["MEMBER", name]).and_then(|reply| parse_member(&reply))?;
     let why = match LocalMember::read(&remote.directory) {
         Ok(local) if local.key == remote.key => return Ok(local),
         Ok(_) => "it belongs to another node".into(),
