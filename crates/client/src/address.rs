@@ -73,6 +73,10 @@ pub fn list(text: &str) -> impl Iterator<Item = &str> {
 pub fn to_listen(text: &str, default_host: IpAddr) -> Option<SocketAddr> {
     let Address { host, port, .. } = Address::parse(text).ok().filter(|it| !it.wants_tls)?;
     let Some(host) = host else { return Some(SocketAddr::new(default_host, port?)) };
+    // `[::]` stands for all addresses, also where the kernel has no IPv6.
+    if host == "[::]" && std::net::UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0)).is_err() {
+        return Some(SocketAddr::from(([0; 4], port?)));
+    }
     let addresses: Vec<_> = format!("{host}:{}", port?).to_socket_addrs().ok()?.collect();
     // Local names often resolve to both families; clients try IPv4 first.
     addresses.iter().find(|address| address.is_ipv4()).or(addresses.first()).copied()

@@ -151,6 +151,8 @@ pub struct About {
     pub config_file: String,
     /// The client `ADDR:PORT` advertised to peers; empty if not advertised.
     pub client_address: String,
+    /// The IP addresses on which it listens for clients, separated by spaces.
+    pub bind: String,
     /// The path of its Unix socket, or empty.
     pub unix_socket: String,
 }

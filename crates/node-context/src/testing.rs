@@ -45,6 +45,7 @@ pub fn config(workers: WorkerId, shards: u32, durability: Durability) -> Config 
             origin: 1,
             os: "Test".into(),
             data_dir: "/data".into(),
+            bind: "127.0.0.1".into(),
             unix_socket: String::new(),
             config_file: String::new(),
             client_address: "127.0.0.1:6379".into(),

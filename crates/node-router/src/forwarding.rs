@@ -229,8 +229,9 @@ fn send_request<H: RouterHost>(
                 let gateway = &mut worker.router.shards[shard].gateway;
                 return gateway.end_unsupported(&mut worker.cx.turn, shard, request.ticket);
             }
-            request.author =
-                request.author.filter(|_| worker.cx.topology.has(Feature::RequestAuthors));
+            request.author = request.author.filter(|_| {
+                !worker.cx.topology.has_older(&worker.cx.links, Feature::RequestAuthors)
+            });
             script_digests::abbreviate(worker, shard, &mut request);
             worker.cx.links.post_in_order(
                 node,

@@ -133,7 +133,7 @@ pub struct ServeArgs {
     #[arg(long, hide = true)]
     pub(crate) for_parent: bool,
 
-    /// Give the default user this password, unless it has one already. Other users of the machine can
+    /// Give the default user this password, if it has none or this setting has changed. Other users of the machine can
     /// see flags: prefer --requirepass-file or QUORATE_REQUIREPASS
     #[arg(long, value_name = "PASSWORD", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     pub(crate) requirepass: Option<String>,

@@ -8,6 +8,7 @@
 //!   backup.history  the backup markers that this directory has seen (backup_history.rs)
 //!   starts.json     the latest process of each node (known.rs)
 //!   cluster.map     the cluster that the node has joined or founded (cluster_identity.rs)
+//!   password.hash   the last value of `requirepass` (declared_password/record.rs)
 //!   ledger.key      signs statements in the residency ledger (ledger_key.rs)
 //!   restoring       a backup is being restored into the directory (restored.rs)
 //!   REJECTED        the directory is a copy (admission/rejection.rs)

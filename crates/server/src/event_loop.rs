@@ -596,6 +596,11 @@ impl Shared {
         };
         let unix = stream.local_addr().err().and_then(|_| crate::listeners::unix_address(&stream));
         let address = |a: std::io::Result<std::net::SocketAddr>| {
+            // A listener on `[::]` sees IPv4 clients under mapped addresses.
+            let a = a.map(|mut a| {
+                a.set_ip(a.ip().to_canonical());
+                a
+            });
             a.map_or_else(|_| unix.clone().unwrap_or("?:0".into()), |a| a.to_string())
         };
         let conn = ConnId(self.outlets.last_conn.fetch_add(1, Ordering::Relaxed) + 1);

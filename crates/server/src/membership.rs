@@ -380,6 +380,7 @@ impl MembershipThread {
             _ => CLUSTER_NAME.to_owned(),
         };
         tracing::info!("becoming the first node of the cluster '{name}'");
+        crate::clock_source::check(self.config.reads);
         let waiting = vec![(client, control)];
         let (quiet, is_second, is_spread) = (0, false, false);
         let databases = BTreeSet::new();

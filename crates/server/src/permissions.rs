@@ -4,7 +4,7 @@
 use quorate_base::text::shell_quote;
 use rustix::fs::Mode;
 use std::io;
-use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::path::Path;
 
 /// The permission bits of the group and of others.
@@ -30,7 +30,11 @@ pub(crate) fn create_dir(path: &Path) -> io::Result<()> {
 
 /// A warning if other users have access to a data directory.
 pub(crate) fn warning(dir: &Path) -> Option<String> {
-    let mode = std::fs::metadata(dir).ok()?.permissions().mode() & 0o777;
+    let (found, user) = (std::fs::metadata(dir).ok()?, rustix::process::geteuid());
+    let mode = found.mode() & 0o777;
+    if !user.is_root() && found.uid() != user.as_raw() {
+        return volume_warning(dir, mode);
+    }
     (mode & NOT_OWNER != 0).then(|| {
         format!(
             "other users have access to the data directory (mode {mode:03o}), which holds the \
@@ -39,4 +43,38 @@ pub(crate) fn warning(dir: &Path) -> Option<String> {
             shell_quote(&dir.to_string_lossy())
         )
     })
+}
+
+/// The same for a directory that is granted through its group, as by Kubernetes' `fsGroup`. The node
+/// cannot change its mode, and it does no harm if others can list private files.
+fn volume_warning(dir: &Path, mode: u32) -> Option<String> {
+    let mut entries = std::fs::read_dir(dir).ok()?.flatten().flat_map(|entry| entry.metadata());
+    let shows_files = mode & 0o001 != 0 && entries.any(|it| it.mode() & 0o007 != 0);
+    (mode & 0o002 != 0 || shows_files).then(|| {
+        format!(
+            "other users have access to the data directory (mode {mode:03o}), which belongs to \
+             another user; its owner can restrict it with: chmod o= {}",
+            shell_quote(&dir.to_string_lossy())
+        )
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_volume_is_reported_only_if_others_can_read_or_replace_files() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = std::fs::File::create(dir.path().join("node.json")).unwrap();
+        for (dir_mode, file_mode, warns) in [
+            (0o775, 0o660, false),
+            (0o770, 0o644, false),
+            (0o775, 0o644, true),
+            (0o777, 0o600, true),
+        ] {
+            file.set_permissions(std::fs::Permissions::from_mode(file_mode)).unwrap();
+            assert_eq!(volume_warning(dir.path(), dir_mode).is_some(), warns);
+        }
+    }
 }

@@ -38,7 +38,7 @@ use crate::startup::Found;
 use crate::tls::Tls;
 use crate::watch::Watch;
 use crate::{
-    admission, backup_history, byzantine, event_loop, first_password, http, ignored_settings,
+    admission, backup_history, byzantine, declared_password, event_loop, http, ignored_settings,
     journal, membership, peers, queue, redis_files, redis_sync, renewal, store, watch,
 };
 use quorate_base::text::printable;
@@ -154,6 +154,7 @@ fn run(args: &ServeArgs, export_cluster: ExportCluster) -> Result<(), ServeError
     lobby.end_wait();
     if dir.identity.cluster.is_some() || dir.belongs.is_some() {
         let map = dir.belongs.as_ref().map(|belongs| &belongs.map);
+        crate::clock_source::check(config.reads);
         ignored_settings::settings(&config, map).iter().for_each(|text| tracing::warn!("{text}"));
     }
     let config = Arc::new(config);
@@ -403,7 +404,7 @@ impl Node {
         spawn("member".into(), move || thread.run())?;
         // Set the password before serving the dashboard, which has the same users.
         if let Some(password) = &config.password {
-            first_password::apply(password, &node.inboxes)?;
+            declared_password::apply(password, &dir.path, &node.inboxes)?;
             node.is_open = false;
         }
         let runtime = tokio::runtime::Builder::new_current_thread()
@@ -638,6 +639,7 @@ pub(crate) fn node_config(
             os: std::env::consts::OS.into(),
             data_dir: dir.path.display().to_string(),
             client_address: client_address(config)?,
+            bind: config.listening.hosts(config.listen),
             unix_socket: config
                 .listening
                 .unix_socket

@@ -170,9 +170,9 @@ fn set_shared(worker: &mut WorkerState, conn: &mut Conn, (name, value): (String,
     let is_known = if limits::Setting::find(&name).is_some() {
         worker.cx.topology.all_know(&worker.cx.links, Feature::ScriptLimits)
     } else if CHOICES.iter().any(|it| it.0 == name) {
-        worker.cx.topology.has(Feature::Listings)
+        !worker.cx.topology.has_older(&worker.cx.links, Feature::Listings)
     } else {
-        worker.cx.topology.has(Feature::KeyspaceEvents)
+        !worker.cx.topology.has_older(&worker.cx.links, Feature::KeyspaceEvents)
     };
     if !is_known {
         return conn.error(&format!("ERR {name} cannot change before all nodes are upgraded"));
@@ -298,7 +298,7 @@ fn fixed(worker: &WorkerState) -> Vec<(&'static str, String)> {
     let mut all = vec![
         ("aclfile", String::new()),
         (APPENDFSYNC, text(sync)),
-        ("bind", text("* -::*")),
+        ("bind", config.about.bind.clone()),
         ("client-output-buffer-limit", output_limits(config)),
         ("client-query-buffer-limit", config.query_buffer_bytes_max.to_string()),
         ("cluster-enabled", text(if worker.cx.topology.in_cluster() { "yes" } else { "no" })),

@@ -400,7 +400,10 @@ fn describe(cx: &Context, conn: &mut Conn, id: SpaceId, whole: bool) {
     text("name", settings.name.as_bytes());
     match places.database() {
         0 => text("prefix", &places.prefix),
-        number => text("prefix", format!("(database {number})").as_bytes()),
+        inside => {
+            let number = cx.databases.numbers.number_of(inside);
+            text("prefix", format!("(database {number})").as_bytes());
+        }
     }
     text("durability", if settings.durability == Durability::Sync { b"sync" } else { b"relaxed" });
     text("consensus", elections::name_of(settings.elections).as_bytes());

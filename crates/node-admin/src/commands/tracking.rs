@@ -36,7 +36,7 @@ pub(crate) fn tracking(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]
             {
                 return conn.error(text);
             }
-            if !worker.cx.topology.has(Feature::KeyspaceEvents) {
+            if worker.cx.topology.has_older(&worker.cx.links, Feature::KeyspaceEvents) {
                 return conn
                     .error("ERR CLIENT TRACKING is not available before all nodes are upgraded");
             }

@@ -825,3 +825,12 @@ fn draw_change(prng: &mut Prng, cluster: &Cluster) -> Change {
         }
     }
 }
+
+#[test]
+fn a_swapped_database_is_listed_under_its_new_number() {
+    let mut cluster = cluster_of(1, 1);
+    check(&mut cluster, 0, "SELECT 3", "+OK|");
+    check(&mut cluster, 0, "SWAPDB 0 3", "+OK|");
+    let list = super::regions::ask(&mut cluster, 0, "QUORATE SPACE LIST");
+    assert!(list.contains("database-3|$6|prefix|$12|(database 0)|"), "{list}");
+}

@@ -1,5 +1,6 @@
 //! `quorate cluster` and `quorate node`: wrappers around the `QUORATE` server commands.
 
+use crate::admin::drain::warn_of_last_reader;
 use crate::admin::{end, node_list, status, wait_until_empty};
 use crate::cli::{ClusterArgs, ClusterSetting, ClusterVerb, NodeArgs, NodeVerb, StatusArgs};
 use quorate_base::text::shell_quote;
@@ -8,7 +9,7 @@ use quorate_client::connection::{RequestError, ask_any};
 use quorate_client::legacy;
 use quorate_resp::ErrorKind;
 use serde_json::Value;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
@@ -78,7 +79,8 @@ pub(crate) fn node(args: &NodeArgs) -> ExitCode {
                 shell_quote(node),
                 args.at.flags()
             );
-            let drained = change("DRAIN", node, done);
+            let drained =
+                change("DRAIN", node, done).inspect(|_| warn_of_last_reader(&args.at, node));
             if *wait { drained.and_then(|_| wait_until_empty(&args.at, node)) } else { drained }
         }
         NodeVerb::Undrain { node } => {
@@ -117,6 +119,14 @@ fn token(at: &At, expires: u64, region: Option<&str>) -> Result<String, String> 
     let (Some(address), Some(token)) = (part(0), part(1)) else {
         return Err("invalid answer from the node".into());
     };
+    if let Some(listen) = remote_listener(at) {
+        // Not part of the command, which scripts take apart and extend.
+        eprintln!(
+            "note: this node accepts remote clients. For the new one to do so too, make sure that the \
+             cluster has a password, and add: --listen {}",
+            shell_quote(&listen.to_string())
+        );
+    }
     let time = time(expires);
     let whom = if address.parse::<SocketAddr>().is_ok_and(|address| address.ip().is_loopback()) {
         format!(
@@ -128,6 +138,17 @@ fn token(at: &At, expires: u64, region: Option<&str>) -> Result<String, String> 
     };
     let (address, token) = (shell_quote(address), shell_quote(token));
     Ok(format!("{whom}\n\n  quorate serve --join {address} --token {token}{region}"))
+}
+
+/// Returns a `--listen` address for any machine, if this node listens beyond loopback.
+fn remote_listener(at: &At) -> Option<SocketAddr> {
+    let settings = ask(at, &["CONFIG", "GET", "bind", "port"]).ok()?;
+    let mut hosts = settings["bind"].as_str()?.split(' ').flat_map(str::parse::<IpAddr>);
+    let any = match hosts.find(|it| !it.is_loopback())? {
+        IpAddr::V4(_) => IpAddr::from([0_u8; 4]),
+        IpAddr::V6(_) => IpAddr::from([0_u8; 16]),
+    };
+    Some(SocketAddr::new(any, settings["port"].as_str()?.parse().ok()?))
 }
 
 /// Formats seconds in the largest unit that divides them.

@@ -7,6 +7,7 @@ use quorate_client::health::kept_from_leaving;
 use quorate_client::survey::{Survey, numbers};
 use quorate_client::terminal::count;
 use quorate_cluster::reserved::STILL_A_MEMBER;
+use quorate_cluster::status::MemberStatus;
 use std::time::Duration;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -17,13 +18,40 @@ const STALLED_POLLS: u32 = 10;
 /// The timeout for that explanation.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
+/// Warns of the spaces that have no other node for their readers in a draining node's region.
+pub(super) fn warn_of_last_reader(at: &At, node: &str) {
+    let survey = Survey::take(at);
+    let Some(member) = find(&survey, node).filter(|it| !it.gateway) else { return };
+    let mut others = survey.members().iter().filter(|it| it.node != member.node);
+    if others.any(|it| it.region == member.region && !it.gateway && !it.draining) {
+        return;
+    }
+    for space in survey.spaces().into_values() {
+        if space.locality.as_ref().is_some_and(|it| it.readers.contains(&member.region)) {
+            let warning = format!(
+                "warning: space {} loses its last reader in region {}, so reads there go to other \
+                 regions; add a node there, or cancel: quorate node undrain {}{}",
+                space.name,
+                member.region,
+                shell_quote(node),
+                at.flags()
+            );
+            eprintln!("{}", printable_lines(&warning));
+        }
+    }
+}
+
+/// Finds a member by its name or id.
+fn find<'a>(survey: &'a Survey, node: &str) -> Option<&'a MemberStatus> {
+    survey.members().iter().find(|it| it.name == node || it.node.to_string() == node)
+}
+
 /// Prints a node's replica count until it is zero. Fails if the drain cannot finish.
 pub(crate) fn wait_until_empty(at: &At, node: &str) -> Result<String, String> {
     let (mut before, mut stalled) = (None, 0);
     loop {
         let survey = Survey::take(at);
-        let is_meant = |id: u64, name: &str| name == node || id.to_string() == node;
-        let member = survey.members().iter().find(|member| is_meant(member.node, &member.name));
+        let member = find(&survey, node);
         let id = match (member, survey.nodes.first().map(|surveyed| &surveyed.answer)) {
             (Some(member), _) => member.node,
             (None, Some(Err(why))) => return Err(format!("no node answers: {why}")),

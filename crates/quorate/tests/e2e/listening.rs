@@ -1,7 +1,7 @@
 //! Where a node listens for clients.
 
 use crate::support::free_addresses;
-use crate::support::members::{Place, token};
+use crate::support::members::{Place, output, token};
 use crate::support::node::quorate;
 use crate::support::{Client, TIMEOUT, eventually};
 use std::io::{Read, Write};
@@ -65,4 +65,13 @@ fn clients_are_told_the_announced_address() {
     let node = place.start("a", &["--announce", "db.example:443"]);
     token(&node, "");
     assert!(node.client().line("CLUSTER NODES").text().contains(" db.example:443@"));
+}
+
+#[test]
+fn bind_shows_the_address_and_a_local_node_suggests_no_other() {
+    let place = Place::new();
+    let node = place.start("a", &[]);
+    let bind = node.client().line("CONFIG GET bind").items()[1].text();
+    assert_eq!(bind, node.address.ip().to_string());
+    assert!(!output(&node, "cluster token").contains("add: --listen"));
 }

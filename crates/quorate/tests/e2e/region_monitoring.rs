@@ -80,3 +80,15 @@ fn readers_and_bounded_reads_are_reported_and_an_isolated_region_serves_its_spac
         eventually("it serves", || eu.client().line("INCR prices:1").number());
     }
 }
+
+#[test]
+#[ignore = "long"]
+fn draining_the_last_reader_of_a_region_warns() {
+    let place = Place::new();
+    let first = place.start("a", &["--region", "eu", "--shards", "1"]);
+    let _readers = ["b", "c"].map(|it| place.join(it, &token(&first, ""), &["--region", "us"]));
+    output(&first, "space alter default --voters eu --readers us");
+    assert!(!output(&first, "node drain b").contains("warning"));
+    let said = output(&first, "node drain c");
+    assert!(said.contains("space default loses its last reader in region us"), "{said}");
+}

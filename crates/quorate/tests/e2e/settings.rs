@@ -1,6 +1,6 @@
 //! Startup handling of passwords, environment variables and existing files.
 
-use crate::support::members::{Place, run, token};
+use crate::support::members::{Place, joined, run, token};
 use crate::support::node::{quorate, run_to_end};
 use crate::support::{Node, eventually, free_address};
 use quorate_data::rdb::RdbWriter;
@@ -68,6 +68,47 @@ fn requirepass_protects_a_cluster_and_never_replaces_its_password() {
         assert!(needs_password(node) && accepts(node, "first"));
         assert!(node.stderr().contains("requirepass is ignored"));
     }
+}
+
+#[test]
+fn a_changed_requirepass_applies_once_and_only_after_a_recorded_one() {
+    let place = Place::new();
+    let mut node = place.start("a", &["--requirepass", "first"]);
+    restart_with(&mut node, "second");
+    assert!(accepts(&node, "second") && !accepts(&node, "first"));
+    let mut client = node.client();
+    client.line("AUTH second");
+    assert_eq!(client.line("ACL SETUSER default resetpass >manual >next").text(), "OK");
+    for setting in ["second", "next"] {
+        restart_with(&mut node, setting);
+        assert!(accepts(&node, "manual") && !accepts(&node, "second"));
+    }
+    fs::remove_file(place.data("a").join("password.hash")).unwrap();
+    restart_with(&mut node, "first");
+    assert!(!accepts(&node, "first"));
+    restart_with(&mut node, "last");
+    assert!(accepts(&node, "last") && !accepts(&node, "manual"));
+}
+
+#[test]
+#[ignore = "long"]
+fn a_changed_requirepass_waits_for_a_quorum_and_the_node_does_not() {
+    let place = Place::new();
+    let mut nodes = joined(&place, &["--workers", "1", "--shards", "1"]);
+    nodes[0].launch.args.extend(["--requirepass".into(), String::new()]);
+    restart_with(&mut nodes[0], "first");
+    nodes[1..].iter_mut().for_each(|node| _ = node.terminate());
+    restart_with(&mut nodes[0], "second");
+    assert!(accepts(&nodes[0], "first") && nodes[0].stderr().contains("is not applied yet"));
+    nodes[1].start_again();
+    eventually("the change applies", || accepts(&nodes[1], "second").then_some(()));
+}
+
+/// Restarts a node whose last argument is its password.
+fn restart_with(node: &mut Node, password: &str) {
+    node.terminate();
+    *node.launch.args.last_mut().expect("it has a password") = password.into();
+    node.start_again();
 }
 
 #[test]

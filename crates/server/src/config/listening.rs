@@ -21,6 +21,15 @@ pub(crate) struct Listening {
 }
 
 impl Listening {
+    /// Returns the hosts as Redis' `bind` lists them, in which `-` marks an optional one.
+    pub(crate) fn hosts(&self, first: SocketAddr) -> String {
+        let all = [&first].into_iter().chain(self.addresses.iter().skip(1));
+        let mut hosts = Vec::from_iter(all.map(|it| it.ip().to_string()));
+        hosts.extend(self.adds_ipv6_loopback.then(|| "-::1".into()));
+        hosts.dedup();
+        hosts.join(" ")
+    }
+
     pub(super) fn read(values: &Values) -> Result<Self, String> {
         let is_localhost = |text: String| {
             Address::parse(&text).is_ok_and(|it| it.host.is_none_or(|host| host == "localhost"))

@@ -1,4 +1,4 @@
-//! The password that the default user gets if it has none: `requirepass` and `requirepass_file`.
+//! The declared password of the default user: `requirepass` and `requirepass_file`.
 
 use super::given::Values;
 use quorate_client::environment::{self, without_line_end};
