@@ -2,6 +2,31 @@
 groups:
   - name: quorate
     rules:
+      # These two cover every problem of quorate status. Each node reports on the whole cluster, so they
+      # also fire for a member whose scrape target is gone.
+      - alert: QuorateDown
+        expr: max without (instance, pod) (quorate_problems{health="down"}) > 0
+        for: 30s
+        annotations:
+          summary: "Some requests are not served ({{ $labels.kind }})"
+          action: "quorate status names the cause and the remedy."
+      - alert: QuorateDegraded
+        expr: max without (instance, pod) (quorate_problems{health="degraded"}) > 0
+        for: 5m
+        annotations:
+          summary: "The cluster has reduced safety or speed ({{ $labels.kind }})"
+          action: "quorate status names the cause and the remedy."
+      - alert: QuorateAbsent
+        expr: absent(quorate_info)
+        for: 2m
+        annotations:
+          summary: "No node reports metrics"
+          action: "All nodes are gone, or Prometheus does not find them."
+      - alert: QuorateByzantineFault
+        expr: increase(quorate_byzantine_replica_faults_total[1h]) > 0
+        annotations:
+          summary: "Replica {{ $labels.replica }} of space {{ $labels.space }} has misbehaved"
+          action: "quorate status says what it did. Check its machine."
       - alert: QuorateNodeAway
         expr: up{job="quorate"} == 0
         for: 1m
@@ -92,7 +117,9 @@ groups:
           summary: "The clock of node {{ $labels.peer }} is far ahead of that of {{ $labels.instance }}"
           action: "Its writes win conflicts in eventual spaces. Set the clocks right."
       - alert: QuorateLinkFlaps
+        # The links that a rollout breaks leave the window before this fires.
         expr: increase(quorate_peer_links_total[10m]) > 3
+        for: 15m
         annotations:
           summary: "The link between {{ $labels.instance }} and {{ $labels.peer }} keeps breaking"
           action: "Look at the network between them."
@@ -118,3 +145,9 @@ groups:
         annotations:
           summary: "The last backup is more than 36 hours old"
           action: "Does quorate backup still run? quorate status shows up to when there is a backup."
+      - alert: QuorateBackupMissing
+        expr: absent_over_time(quorate_backup_until_seconds[14d])
+        for: 36h
+        annotations:
+          summary: "No backup has been reported"
+          action: "Run quorate backup, or delete this rule if the data needs none."

@@ -1,11 +1,13 @@
-//! Derives problems and advice from a survey, as a pure function.
+//! Explains the verdict (`verdict.rs`) with problems and advice, as a pure function of a survey. A shortfall
+//! without a known cause is a problem too, so only a cluster that is proved to work is healthy.
 //!
 //! ```text
 //! reachability.rs  unreachable nodes, leaderless shards, links, addresses
 //! nodes.rs         problems that a node reports about itself
 //! source.rs        interrupted replication from a Redis server
 //! users.rs         nodes that have missed an ACL change
-//! replicas.rs      missing, lagging and unmovable replicas
+//! replicas.rs      missing and unmovable replicas
+//! stalls.rs        overdue work, and shortfalls without a known cause
 //! locality.rs      voter and reader regions that lack their replicas
 //! residency.rs     residency rules that are stuck or violated
 //! migrations.rs    migrations that a key blocks
@@ -24,6 +26,7 @@ mod reachability;
 mod replicas;
 mod residency;
 mod source;
+mod stalls;
 #[cfg(test)]
 mod tests;
 mod users;
@@ -32,11 +35,11 @@ use crate::args::At;
 use crate::survey::Survey;
 use crate::terminal::age;
 pub use byzantine::byzantine_problems;
-pub use eventual::LAG_MS_MAX;
 pub use nodes::has_slow_disk;
 use quorate_base::Millis;
 use quorate_base::ids::NodeId;
 pub use replicas::kept_from_leaving;
+pub(crate) use replicas::map_lacks_voters;
 pub use residency::rule_problem;
 use serde::Serialize;
 
@@ -69,6 +72,8 @@ pub struct Problem {
     pub advice: String,
     /// Commands that carry out the advice, in its order.
     pub commands: Vec<String>,
+    /// The check that found it, if it comes from [`problems`] or [`warnings`].
+    pub kind: &'static str,
 }
 
 /// The JSON form of a problem.
@@ -80,13 +85,14 @@ struct ProblemJson {
     for_ms: Option<Millis>,
     r#do: String,
     commands: Vec<String>,
+    kind: &'static str,
 }
 
 impl From<Problem> for ProblemJson {
     fn from(problem: Problem) -> Self {
         let r#do = problem.whole_advice();
-        let Problem { health, nodes, what, for_ms, commands, .. } = problem;
-        Self { health, nodes, what, for_ms, r#do, commands }
+        let Problem { health, nodes, what, for_ms, commands, kind, .. } = problem;
+        Self { health, nodes, what, for_ms, r#do, commands, kind }
     }
 }
 
@@ -105,7 +111,15 @@ impl Problem {
     fn new(health: Health, nodes: &[NodeId], what: String, advice: impl Into<String>) -> Self {
         // Node 0 is a standalone node, which has no number.
         let nodes = nodes.iter().copied().filter(|node| *node != 0).collect();
-        Self { health, nodes, what, for_ms: None, advice: advice.into(), commands: Vec::new() }
+        Self {
+            health,
+            nodes,
+            what,
+            for_ms: None,
+            advice: advice.into(),
+            commands: Vec::new(),
+            kind: "",
+        }
     }
 
     fn lasting(self, for_ms: Option<Millis>) -> Self {
@@ -142,34 +156,69 @@ impl Problem {
     }
 }
 
-/// Returns all problems, the most severe first, and likely causes before their effects.
+/// A kind of problem, which is a label of a metric, and the function that finds it.
+type Check = (&'static str, fn(&Survey, &mut Vec<Problem>));
+
+/// The kind of a shortfall without a known cause. Statuses are not taken at one instant, so a replica that
+/// moves can look like one.
+pub const UNEXPLAINED: &str = "unexplained";
+
+/// Likely causes come before their effects.
+const CHECKS: &[Check] = &[
+    ("unavailable", reachability::leaders),
+    ("node_unreachable", reachability::silent_nodes),
+    ("link_down", reachability::links),
+    ("process", nodes::processes),
+    ("disk", nodes::disks),
+    ("certificate", nodes::certificates),
+    ("replica_state", nodes::replica_states),
+    ("redis_source", source::find),
+    ("acl", users::find),
+    ("placement", replicas::unmovable),
+    ("under_replicated", replicas::missing),
+    ("lag", stalls::lag),
+    ("locality", locality::find),
+    ("residency", residency::find),
+    ("clock", eventual::clocks),
+    ("eventual", eventual::find),
+    ("migration_blocked", migrations::find),
+    ("migration_stalled", stalls::migrations),
+    ("byzantine", byzantine::find),
+    (UNEXPLAINED, stalls::unexplained),
+];
+
+/// Returns every kind that [`problems`] can report.
+pub fn kinds() -> impl Iterator<Item = &'static str> {
+    CHECKS.iter().map(|(kind, _)| *kind)
+}
+
+/// Returns all problems, the most severe first.
 pub fn problems(survey: &Survey) -> Vec<Problem> {
-    let mut found = Vec::new();
-    reachability::find(survey, &mut found);
-    nodes::find(survey, &mut found);
-    source::find(survey, &mut found);
-    users::find(survey, &mut found);
-    replicas::find(survey, &mut found);
-    locality::find(survey, &mut found);
-    residency::find(survey, &mut found);
-    eventual::find(survey, &mut found);
-    migrations::find(survey, &mut found);
-    found.extend(survey.byzantine().iter().flat_map(byzantine_problems));
-    found.sort_by_key(|problem| std::cmp::Reverse(problem.health));
-    found
+    run(CHECKS, survey)
 }
 
 /// Returns probable mistakes. They may be intended, so they do not affect the cluster's health.
 pub fn warnings(survey: &Survey) -> Vec<Problem> {
-    let mut found = Vec::new();
-    prefixes::find(survey, &mut found);
+    run(&[("prefix", prefixes::find), ("address", reachability::addresses)], survey)
+}
+
+fn run(checks: &[Check], survey: &Survey) -> Vec<Problem> {
+    let mut found: Vec<Problem> = Vec::new();
+    for (kind, find) in checks {
+        let before = found.len();
+        find(survey, &mut found);
+        found[before..].iter_mut().for_each(|problem| problem.kind = kind);
+    }
+    found.sort_by_key(|problem| std::cmp::Reverse(problem.health));
     found
 }
 
-/// Returns whether a shard is unserved for a probably transient reason: startup or an election.
+/// Returns whether the verdict has a probably transient cause: startup, an election or a moving replica.
 pub fn may_pass(survey: &Survey) -> bool {
     survey.answers().all(|facts| facts.quorum)
-        && (reachability::lacks_leaders(survey) || eventual::unserved(survey).is_some())
+        && (reachability::lacks_leaders(survey)
+            || eventual::unserved(survey).is_some()
+            || problems(survey).iter().any(|it| it.kind == UNEXPLAINED))
 }
 
 /// Returns the highest severity.

@@ -1,5 +1,6 @@
 //! Collects the status of every node and merges the reports.
 
+mod addresses;
 pub mod byzantine;
 pub mod eventual;
 pub mod locality;
@@ -15,17 +16,26 @@ use crate::survey::eventual::ReplicaReport;
 use quorate_base::{ShardId, SpaceId};
 use quorate_cluster::replica_sets::EventualState;
 use quorate_cluster::status::{
-    ClusterStatus, MemberStatus, NodeStatus, PeerStatus, PlacementStatus, ReplicaState, Role,
-    ShardStatus, SpaceStatus,
+    Availability, ClusterStatus, MemberStatus, NodeStatus, PeerStatus, PlacementStatus,
+    ReplicaState, Role, ShardStatus, SpaceStatus,
 };
 use serde::Deserialize as _;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 /// Rounds of querying newly discovered nodes.
 const ROUNDS_MAX: usize = 3;
 
 const FAILOVER_ROUND_TRIPS: u64 = 12;
+
+/// The time for a node to collect its peers' statuses.
+/// At the bound: their client ports are tried.
+const RELAY_TIMEOUT: Duration = Duration::from_secs(8);
+
+/// The time allowed for a leadership transfer, and how often to survey again for one.
+const SETTLE_PAUSE: Duration = Duration::from_millis(300);
+const SETTLE_RETRIES: usize = 3;
 
 /// The result of querying one node.
 #[derive(Clone, Debug)]
@@ -64,7 +74,8 @@ impl SurveyedNode {
 }
 
 impl Survey {
-    /// Queries the first node of `at` that answers, then every node discovered through it.
+    /// Asks the first node of `at` that answers for the statuses of all. The others' client ports are tried
+    /// only if they do not answer it, as in a partition or in an older release.
     pub fn take(at: &At) -> Self {
         let first = at.nodes.iter().map(|address| ask(at, 0, Some(address.clone())));
         let mut failed = Vec::new();
@@ -75,7 +86,15 @@ impl Survey {
         };
         let host = first.address.as_deref().and_then(|a| a.rsplit_once(':')).map(|(host, _)| host);
         let host = host.unwrap_or("").to_owned();
-        let mut nodes = BTreeMap::from([(first.node, first)]);
+        let mut relayed = relayed_by(at, &first);
+        let answer = relayed.remove(&first.node).map_or(first.answer, Ok);
+        let mut nodes = BTreeMap::from([(first.node, SurveyedNode { answer, ..first })]);
+        let addresses = wanted(&nodes, &host);
+        for (node, answer) in relayed {
+            let address = addresses.get(&node).cloned().flatten();
+            let address = address.or_else(|| Some(answer.facts.client_address.clone()));
+            nodes.insert(node, SurveyedNode { node, address, answer: Ok(answer) });
+        }
         for _ in 0..ROUNDS_MAX {
             let wanted = wanted(&nodes, &host);
             if wanted.is_empty() {
@@ -91,7 +110,28 @@ impl Survey {
             });
             nodes.extend(surveyed.into_iter().map(|surveyed| (surveyed.node, surveyed)));
         }
-        Self { nodes: nodes.into_values().collect(), by: None }
+        let mut survey = Self { nodes: nodes.into_values().collect(), by: None };
+        // Such an address leads to this machine, so what happened there says nothing about the node.
+        let hidden = survey.loopback_addresses();
+        for surveyed in
+            survey.nodes.iter_mut().filter(|it| it.answer.is_err() && hidden.contains_key(&it.node))
+        {
+            surveyed.answer = Err(silence("it sends no status over the peer links".into()));
+        }
+        survey
+    }
+
+    /// Like [`Survey::take`], but allows an election or a leadership transfer a moment to end.
+    pub fn take_settled(at: &At) -> Self {
+        let mut survey = Self::take(at);
+        for _ in 0..SETTLE_RETRIES {
+            if !crate::health::may_pass(&survey) {
+                break;
+            }
+            std::thread::sleep(SETTLE_PAUSE + Duration::from_millis(survey.farthest_ms()));
+            survey = Self::take(at);
+        }
+        survey
     }
 
     /// Builds a survey from a node's own status and those that its peers sent.
@@ -120,6 +160,17 @@ impl Survey {
     /// Returns the statuses of the nodes that answered.
     pub fn answers(&self) -> impl Iterator<Item = &NodeStatus> {
         self.nodes.iter().filter_map(SurveyedNode::facts)
+    }
+
+    /// Returns the status of `node`, if it answered.
+    pub fn status(&self, node: u64) -> Option<&NodeStatus> {
+        self.nodes[self.nodes.binary_search_by_key(&node, |it| it.node).ok()?].facts()
+    }
+
+    /// Returns all spaces of the newest cluster map, including databases of which no node reports a key.
+    pub(crate) fn inventory(&self) -> &[Availability] {
+        let versions = self.answers().filter_map(|it| Some((it.cluster.as_ref()?.version, it)));
+        versions.max_by_key(|(version, _)| *version).map_or(&[], |(_, it)| &it.availability)
     }
 
     /// Returns whether the nodes belong to a cluster.
@@ -161,7 +212,7 @@ impl Survey {
 
     /// Returns whether `node` answered, or is connected to a node that did.
     pub fn runs(&self, node: u64) -> bool {
-        self.answers().any(|facts| facts.node == node) || self.is_linked(node)
+        self.status(node).is_some() || self.is_linked(node)
     }
 
     /// Returns the longest round trip between nodes, for scaling timeouts.
@@ -176,8 +227,13 @@ impl Survey {
 
     /// Returns the link to `to` as `from` reports it.
     pub fn link(&self, from: u64, to: u64) -> Option<&PeerStatus> {
-        let facts = self.answers().find(|facts| facts.node == from)?;
-        facts.peers.iter().find(|peer| peer.node == to)
+        self.status(from)?.peers.iter().find(|peer| peer.node == to)
+    }
+
+    /// Returns whether two nodes have a link, or `None` if neither reports on it.
+    pub fn are_linked(&self, one: u64, other: u64) -> Option<bool> {
+        let ends = [self.link(one, other), self.link(other, one)].into_iter().flatten();
+        ends.map(|link| link.up).min().or((one == other).then_some(true))
     }
 
     /// Returns whether any node reports a live link to `node`, which shows that it is running.
@@ -217,6 +273,13 @@ impl Survey {
                     *best = seen;
                 }
             }
+        }
+        // A node with an older map may report shards that were merged or dropped since.
+        let lists: Option<Vec<_>> =
+            self.inventory().iter().map(|it| it.shard_ids.as_ref()).collect();
+        if let Some(lists) = lists.filter(|it| !it.is_empty()) {
+            let listed = BTreeSet::from_iter(lists.into_iter().flatten());
+            shards.retain(|shard, _| listed.contains(shard));
         }
         for led in shards.values_mut() {
             led.leader = self.leader_of(led);
@@ -269,10 +332,11 @@ impl Led<'_> {
         self.shard.role == Role::Copy
     }
 
-    /// Returns whether the shard has a leader or a serving eventual replica.
+    /// Returns whether the shard has a working leader or a serving eventual replica.
     pub fn is_served(&self, survey: &Survey) -> bool {
         let listed = survey.eventual_shard(self.shard.shard);
-        self.leader.is_some() || listed.is_some_and(|listed| survey.has_serving_copy(listed))
+        self.group(survey).leader.is_some()
+            || listed.is_some_and(|listed| survey.has_serving_copy(listed))
     }
 
     /// Returns the largest replica lag, in log entries or, for an eventual shard, changes.
@@ -327,6 +391,21 @@ fn wanted(nodes: &BTreeMap<u64, SurveyedNode>, host: &str) -> BTreeMap<u64, Opti
         }
     }
     wanted
+}
+
+/// Returns the statuses that a node collects over its links, including a new one of its own.
+fn relayed_by(at: &At, first: &SurveyedNode) -> BTreeMap<u64, Answer> {
+    let has_links = first.facts().is_some_and(|it| it.peers.iter().any(|peer| peer.up));
+    let request = |address| {
+        connection::command(at, address, &["QUORATE", "STATUS", "CLUSTER"], RELAY_TIMEOUT)
+    };
+    let Some(Ok(Value::Array(all))) = first.address.as_deref().filter(|_| has_links).map(request)
+    else {
+        return BTreeMap::new();
+    };
+    let parse =
+        |raw| NodeStatus::deserialize(&raw).ok().map(|facts| (facts.node, Answer { facts, raw }));
+    all.into_iter().filter_map(parse).collect()
 }
 
 fn ask(at: &At, node: u64, address: Option<String>) -> SurveyedNode {

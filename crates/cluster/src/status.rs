@@ -14,6 +14,7 @@ mod report;
 mod residency;
 mod stale;
 mod traffic;
+mod waits;
 
 use crate::config::Config;
 use crate::histogram::Histogram;
@@ -33,6 +34,7 @@ pub use residency::{ResidencyStatus, RuleStatus};
 pub use stale::{FallbackStatus, StaleReadsStatus};
 use std::sync::Arc;
 pub use traffic::Traffic;
+pub use waits::{Wait, Work};
 
 /// One worker's part of the status.
 #[derive(Clone, Debug, PartialEq)]
@@ -70,6 +72,10 @@ pub struct WorkerStatus {
     pub pause: Option<PauseStatus>,
     /// The server that is followed.
     pub following: Option<FollowingStatus>,
+    /// See [`NodeStatus::quorum`].
+    pub quorum: bool,
+    /// See [`DiskStatus::stalled_ms`].
+    pub disk_stalled_ms: Millis,
     /// Writes are refused because the disk is full.
     pub disk_full: bool,
     /// Writes wait because the tables are far behind the journal.
@@ -137,6 +143,10 @@ pub struct RuntimeFacts {
     pub byzantine: Vec<ByzantineStatus>,
     /// The last completed pass of the scrub.
     pub scrub: Option<ScrubStatus>,
+    /// The age of an unfinished test write.
+    pub disk_stalled_ms: Millis,
+    /// See [`NodeStatus::waits`].
+    pub waits: Vec<Wait>,
 }
 
 /// A link as the runtime sees it.
@@ -180,7 +190,6 @@ impl NodeStatus {
         workers.for_each(|one| all.add(one));
         all.shards.sort_unstable_by_key(|shard| shard.shard);
         let about = &config.about;
-        let up = all.peers.iter().filter(|peer| peer.up).count() + 1;
         let links = runtime.as_ref().map_or(&[][..], |runtime| &runtime.links);
         Some(Self {
             format: report::FORMAT,
@@ -194,7 +203,7 @@ impl NodeStatus {
             uptime_ms: all.now.mono.saturating_sub(all.started.mono),
             started_ms: all.started.wall,
             stopping: all.stopping,
-            quorum: up > all.peers.len().div_ceil(2),
+            quorum: all.quorum,
             backup: all.backup,
             pause: all.pause,
             following: all.following,
@@ -228,6 +237,9 @@ impl NodeStatus {
                 full: all.disk_full,
                 throttled: all.throttled,
                 flush_pending_bytes: all.stats.now.dirty_bytes,
+                stalled_ms: all
+                    .disk_stalled_ms
+                    .max(runtime.as_ref().map_or(0, |it| it.disk_stalled_ms)),
             },
             rare_paths: rare_paths(&all.reached),
             turned_away: all.turned_away,
@@ -242,6 +254,7 @@ impl NodeStatus {
             user_change: all.user_change,
             write_losses: all.write_losses,
             scrub: runtime.as_ref().and_then(|runtime| runtime.scrub),
+            waits: runtime.as_ref().map_or(Vec::new(), |runtime| runtime.waits.clone()),
             shards: all.shards,
             certificates: runtime.map_or(Vec::new(), |runtime| runtime.certificates),
         })
@@ -449,6 +462,8 @@ impl WorkerStatus {
             peer.about = peer.about.take().or(seen.about);
             peer.up &= seen.up;
         }
+        self.quorum &= other.quorum;
+        self.disk_stalled_ms = self.disk_stalled_ms.max(other.disk_stalled_ms);
         self.disk_full |= other.disk_full;
         self.throttled |= other.throttled;
         self.backup.until_ms = self.backup.until_ms.max(other.backup.until_ms);

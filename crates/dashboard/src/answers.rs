@@ -220,7 +220,9 @@ fn all_served(scene: &Scene, spaces: &[Space]) -> Text {
     let cells = spaces.iter().flat_map(|space| &space.cells);
     let refused: f64 = cells.map(|cell| cell.refused_per_second).sum();
     let is_down = scene.problems.iter().any(|problem| problem.health == Health::Down);
-    Text::default().say(if scene.is_electing {
+    Text::default().say(if !outvoted_spaces(scene).is_empty() {
+        "Replies may be wrong.".into()
+    } else if scene.is_electing {
         "Some are waiting for a leader election.".into()
     } else if refused >= 1.0 {
         format!("Some are refused: {} per second.", count(refused.round() as usize, "request"))
@@ -243,7 +245,10 @@ fn data(scene: &Scene, spaces: &[Space], tolerance: &Tolerance) -> Text {
     let unreachable = names(|space| space.level == Level::Bad);
     let partitioned = names(|space| space.is_eventual && space.level == Level::Warn);
     let text = Text::default();
-    let text = if damaged.any(|shard| !is_whole(shard.shard)) {
+    let outvoted = outvoted_spaces(scene);
+    let text = if !outvoted.is_empty() {
+        text.say("Too many replicas of ").names(outvoted).say(" are faulty: its data may be wrong.")
+    } else if damaged.any(|shard| !is_whole(shard.shard)) {
         text.say("Some data is corrupt, and no other replica is reachable.")
     } else if !unreachable.is_empty() && !scene.all_run() {
         let text = text.say("Safe if the silent nodes keep their disks: the newest writes to ");
@@ -271,6 +276,17 @@ fn data(scene: &Scene, spaces: &[Space], tolerance: &Tolerance) -> Text {
         }
         _ => text,
     }
+}
+
+/// Returns the byzantine spaces with more faulty replicas than they tolerate.
+fn outvoted_spaces(scene: &Scene) -> Vec<String> {
+    scene
+        .survey
+        .byzantine()
+        .into_iter()
+        .filter(|it| it.has_too_many_liars())
+        .map(|it| it.status.name)
+        .collect()
 }
 
 impl Text {

@@ -6,6 +6,7 @@ use quorate_base::Millis;
 use quorate_base::ids::NodeId;
 use quorate_client::health::{Health, has_slow_disk};
 use quorate_client::survey::SurveyedNode;
+use quorate_client::verdict::has_stalled_disk;
 use quorate_cluster::status::NodeStatus;
 use serde::Serialize;
 use std::collections::BTreeSet;
@@ -146,6 +147,7 @@ fn state(scene: &Scene, status: &NodeStatus, leads: usize) -> (Level, String) {
     let states = [
         (status.turned_away, Level::Bad, "rejected"),
         (!status.quorum, Level::Bad, "no majority"),
+        (has_stalled_disk(status), Level::Bad, "disk stalled"),
         (status.disk.full, Level::Bad, "disk full"),
         (status.pause.is_some(), Level::Bad, "paused"),
         (status.stopping, Level::Warn, "stopping"),
@@ -181,7 +183,7 @@ pub(crate) fn links(scene: &Scene, columns: &[Column]) -> Vec<Link> {
 
 fn link(scene: &Scene, columns: &[Column], a: usize, b: usize) -> Link {
     let pairs = || columns[a].ids().flat_map(|one| columns[b].ids().map(move |other| (one, other)));
-    let is = |(one, other), up| scene.are_linked(one, other) == Some(up);
+    let is = |(one, other), up| scene.survey.are_linked(one, other) == Some(up);
     let is_broken = |(one, other)| is((one, other), false) && scene.runs(one) && scene.runs(other);
     let state = match pairs().any(|pair| is(pair, true)) {
         true if pairs().any(is_broken) => LinkState::Partly,

@@ -57,6 +57,15 @@ pub struct Cursor {
     /// The process's run id and start time.
     pub(crate) run: (String, Millis),
     pub(crate) uptime_ms: Option<Millis>,
+    /// The requester wants no history. Older releases send it regardless.
+    is_at_end: bool,
+}
+
+impl Cursor {
+    /// Returns the position after all history, to ask for only a status.
+    pub fn end() -> Self {
+        Self { is_at_end: true, ..Self::default() }
+    }
 }
 
 /// What a node sends to the node that serves the dashboard. Different releases exchange it, so
@@ -117,10 +126,16 @@ impl Recorder {
     /// Builds a report from the current `status` and the history after `known`.
     pub fn report(&self, status: NodeStatus, known: &Cursor) -> Report {
         let run = (status.run_id.clone(), status.started_ms);
-        let known = known.uptime_ms.filter(|_| known.run == run);
+        // A report without history must not advance the cursor of a dashboard that reuses it.
+        let uptime_ms = self.last.as_ref().map(|last| last.uptime_ms).filter(|_| !known.is_at_end);
+        let known = if known.is_at_end {
+            Some(Millis::MAX)
+        } else {
+            known.uptime_ms.filter(|_| known.run == run)
+        };
         let is_new = |uptime_ms: Millis| Some(uptime_ms) > known;
         Report {
-            cursor: Cursor { run, uptime_ms: self.last.as_ref().map(|last| last.uptime_ms) },
+            cursor: Cursor { run, uptime_ms, is_at_end: false },
             samples: self.samples.iter().filter(|it| is_new(it.uptime_ms)).copied().collect(),
             events: self.events.iter().filter(|it| is_new(it.uptime_ms)).cloned().collect(),
             requests_per_second: self.rate(),

@@ -46,12 +46,15 @@ impl Scene {
     /// Treats leaderless shards as electing, and drops their problems.
     pub(crate) fn await_election(&mut self) {
         self.is_electing = true;
-        self.problems.retain(|problem| problem.health < Health::Down || !problem.nodes.is_empty());
+        self.problems.retain(|it| {
+            it.kind != health::UNEXPLAINED
+                && (it.health < Health::Down || !it.nodes.is_empty() || it.kind == "byzantine")
+        });
     }
 
     /// Returns the status of `node`, if it answered.
     pub(crate) fn status(&self, node: NodeId) -> Option<&NodeStatus> {
-        self.survey.answers().find(|status| status.node == node)
+        self.survey.status(node)
     }
 
     /// Returns whether `node` answered, or is connected to a node that did.
@@ -61,12 +64,6 @@ impl Scene {
 
     pub(crate) fn all_run(&self) -> bool {
         self.survey.nodes.iter().all(|surveyed| self.runs(surveyed.node))
-    }
-
-    /// Returns whether two nodes are connected, or `None` if neither reported.
-    pub(crate) fn are_linked(&self, one: NodeId, other: NodeId) -> Option<bool> {
-        let link = self.survey.link(one, other).or_else(|| self.survey.link(other, one));
-        link.map(|link| link.up).or((one == other).then_some(true))
     }
 
     /// Returns when the observing node lost its link to `node`.

@@ -6,7 +6,7 @@ use crate::scene::Scene;
 use quorate_base::ids::NodeId;
 use quorate_base::{ShardId, SpaceId};
 use quorate_client::survey::Led;
-use quorate_client::survey::tolerance::Group;
+use quorate_client::verdict::{Group, Serves, SpaceVerdict, is_read_only};
 use quorate_cluster::status::{NodeStatus, SpaceStatus, TrafficStatus};
 use serde::Serialize;
 
@@ -73,46 +73,45 @@ pub(crate) struct Shard {
 
 /// Returns the spaces reported by any node, sorted by id.
 pub(crate) fn spaces(scene: &Scene, grouping: Grouping, columns: &[Column]) -> Vec<Space> {
-    let led = scene.survey.shards();
-    let space = |(id, status): (SpaceId, &SpaceStatus)| {
-        let own = led.iter().filter(|led| led.shard.space == id);
-        let mut shards: Vec<_> = own.map(|led| shard(scene, led)).collect();
-        shards.sort_by_key(|shard| shard.first_slot);
-        let mut space = space(scene, status, shards);
+    let statuses = scene.survey.spaces();
+    let space = |verdict: &SpaceVerdict<'_>| {
+        let id = verdict.id?;
+        // No node reports a database without keys, or without a reachable replica.
+        let unlisted = SpaceStatus {
+            name: verdict.name.clone(),
+            consistency: "strong".into(),
+            ..SpaceStatus::default()
+        };
+        let status =
+            statuses.get(&id).copied().or((verdict.unreported_shards > 0).then_some(&unlisted))?;
+        let mut space = space(scene, status, verdict);
         space.cells =
             columns.iter().map(|column| cell(scene, grouping, column, id, &space)).collect();
-        space
+        Some(space)
     };
-    scene.survey.spaces().into_iter().map(space).collect()
+    scene.survey.verdict().iter().filter_map(space).collect()
 }
 
-fn shard(scene: &Scene, led: &Led<'_>) -> Shard {
-    let reported = led.shard;
-    let Group { voters, live: nodes, needed } = led.group(&scene.survey);
-    let copies_wanted = reported.voters_wanted.unwrap_or(0).max(voters.len());
-    // A partitioned leader may not have stepped down yet.
-    let reached =
-        |leader| voters.iter().filter(|it| scene.are_linked(leader, **it) != Some(false)).count();
-    let leader = led.leader.filter(|leader| reached(*leader) >= needed);
+fn shard(scene: &Scene, led: &Led<'_>, group: &Group) -> Shard {
     Shard {
-        shard: reported.shard,
-        first_slot: reported.first_slot,
-        last_slot: reported.last_slot,
-        leader: leader.map(|leader| scene.name(leader)),
-        is_served: !nodes.is_empty() && (led.is_eventual() || leader.is_some()),
-        leader_node: leader,
-        nodes,
-        needed,
-        copies_wanted,
+        shard: led.shard.shard,
+        first_slot: led.shard.first_slot,
+        last_slot: led.shard.last_slot,
+        leader: group.leader.map(|leader| scene.name(leader)),
+        is_served: led.is_served(&scene.survey),
+        leader_node: group.leader,
+        nodes: group.live.clone(),
+        needed: group.needed,
+        copies_wanted: led.shard.voters_wanted.unwrap_or(0).max(group.voters.len()),
     }
 }
 
-fn space(scene: &Scene, status: &SpaceStatus, shards: Vec<Shard>) -> Space {
+fn space(scene: &Scene, status: &SpaceStatus, verdict: &SpaceVerdict<'_>) -> Space {
     let is_eventual = status.is_eventual();
-    // If all nodes answered, an unreported shard is still being created.
-    let is_complete = scene.survey.nodes.iter().all(|surveyed| surveyed.answer.is_ok());
-    let shard_count =
-        if is_complete { shards.len() } else { shards.len().max(status.shards as usize) };
+    let mut shards =
+        Vec::from_iter(verdict.shards.iter().map(|(led, group)| shard(scene, led, group)));
+    shards.sort_by_key(|shard| shard.first_slot);
+    let shard_count = shards.len() + verdict.unreported_shards;
     let served = shards.iter().filter(|shard| shard.is_served).count();
     let weakest = shards.iter().max_by_key(|it| it.copies_wanted.saturating_sub(it.nodes.len()));
     let (copies, copies_wanted) = weakest.map_or((0, 0), |it| (it.nodes.len(), it.copies_wanted));
@@ -122,7 +121,14 @@ fn space(scene: &Scene, status: &SpaceStatus, shards: Vec<Shard>) -> Space {
         _ if served < shard_count => {
             (Level::Bad, format!("{served} of {shard_count} shards served"))
         }
-        0 => (Level::Well, "healthy".into()),
+        _ if verdict.serves == Serves::No => (Level::Bad, "refuses some requests".into()),
+        _ if verdict.serves == Serves::Unknown
+            || verdict.unknown.iter().any(|it| scene.runs(*it)) =>
+        {
+            (Level::Warn, "unknown".into())
+        }
+        0 if verdict.stalled.is_empty() => (Level::Well, "healthy".into()),
+        0 => (Level::Warn, "behind".into()),
         _ if is_eventual && !scene.all_run() => (Level::Warn, "partitioned, will merge".into()),
         1 => (Level::Warn, "1 replica missing".into()),
         short => (Level::Warn, format!("{short} replicas missing")),
@@ -168,7 +174,7 @@ fn cell(scene: &Scene, grouping: Grouping, column: &Column, id: SpaceId, space: 
         _ if seen.iter().all(|it| it.pause.is_some()) => {
             (Some(Failure::Paused), "paused", "on request")
         }
-        _ if seen.iter().all(|it| it.disk.full) => {
+        _ if seen.iter().all(|it| is_read_only(it, Some(id))) => {
             (Some(Failure::Writes), "read-only", "disk full")
         }
         Some(served) if served >= all => return cell,
@@ -182,10 +188,13 @@ fn cell(scene: &Scene, grouping: Grouping, column: &Column, id: SpaceId, space: 
 
 /// Counts the shards of `space` that a node's clients can reach.
 fn served_at(scene: &Scene, status: &NodeStatus, space: &Space) -> usize {
-    let reaches = |node: &NodeId| scene.are_linked(status.node, *node) == Some(true);
+    let reaches = |node: &NodeId| scene.survey.are_linked(status.node, *node) == Some(true);
     let is_reachable = |shard: &&Shard| match &shard.leader_node {
         Some(leader) => reaches(leader),
-        None => shard.nodes.iter().any(reaches),
+        None => scene
+            .survey
+            .eventual_shard(shard.shard)
+            .is_some_and(|it| it.servers().any(|it| reaches(&it))),
     };
     space.shards.iter().filter(|shard| shard.is_served).filter(is_reachable).count()
 }

@@ -117,10 +117,19 @@ pub fn on_follower_gone(worker: &mut WorkerState, node: NodeId) {
 
 pub(crate) fn following_status(cx: &Context) -> Option<FollowingStatus> {
     let RedisSync { source, authority, is_followed_here, .. } = &cx.redis_sync;
-    let SourceFacts { host, port, .. } = &**source.as_ref()?;
+    let source = source.as_ref()?;
     let node = authority.server.as_ref().map_or(0, |server| server.node);
     let ended = node != 0 && node == cx.links.node && !is_followed_here;
-    Some(FollowingStatus { host: host.clone(), port: *port, node, ended })
+    Some(FollowingStatus {
+        host: source.host.clone(),
+        port: source.port,
+        node,
+        ended,
+        up: Some(source.is_up),
+        syncing: source.is_syncing,
+        incomplete: source.missing().is_some(),
+        heard_ms: source.heard_s.saturating_mul(1_000),
+    })
 }
 
 /// Sets the source. Following suspends local expiry and unblocks waiting clients, which would

@@ -19,6 +19,7 @@ use quorate_node_replica::log_outputs::reached;
 use quorate_node_replica::replication::replica::Phase;
 use quorate_node_replica::shards::Shards;
 use quorate_node_replica::shards::shard::{Shard, log_kind};
+use quorate_node_router::routes::is_in_majority;
 use quorate_node_session::sessions::Sessions;
 use quorate_protocol::ids::Time;
 use std::sync::Arc;
@@ -51,6 +52,12 @@ pub fn status(worker: &WorkerState, now: Time) -> WorkerStatus {
         pause: pause_status(&worker.sessions, now),
         following: following_status(&worker.cx),
         map: worker.cx.topology.cluster_map().map(|map| Arc::clone(map.shared())),
+        quorum: is_in_majority(worker),
+        disk_stalled_ms: worker
+            .replicas
+            .journal()
+            .late_at(0)
+            .map_or(0, |at| now.mono.saturating_sub(at)),
         disk_full: worker.cx.disk.is_full,
         throttled: worker.cx.disk.throttled,
         stopping: worker.cx.stopping,

@@ -31,7 +31,8 @@ pub(crate) fn note_route(worker: &mut Stack<impl HasRouter>, shard: ShardId) {
         return;
     }
     worker.router.shards[shard].routed = now;
-    let route = Route { leader, replicas: replica.locations.all().collect() };
+    let voters = replica.locations.members.voters.clone();
+    let route = Route { leader, replicas: replica.locations.all().collect(), voters };
     worker
         .cx
         .turn
@@ -44,6 +45,24 @@ pub fn route_to(worker: &Stack<impl HasRouter>, shard: ShardId) -> Option<NodeId
     let leader = worker.router.routes.get(&shard)?.leader?;
     let here = leader == worker.cx.links.node || worker.cx.links.is_up(leader);
     here.then_some(leader)
+}
+
+/// Whether the node is on the serving side of any partition: it reaches a majority of the voters of the
+/// cluster map, or of most shards of the default space. Members without such votes do not count.
+pub fn is_in_majority(worker: &Stack<impl HasRouter>) -> bool {
+    let links = &worker.cx.links;
+    let Some(map) = worker.cx.topology.cluster_map().filter(|map| map.nodes.len() > 1) else {
+        return !worker.cx.topology.in_cluster() || links.has_quorum();
+    };
+    let reaches = |shard: &ShardId| {
+        let voters = worker.router.routes.get(shard).map_or(&[][..], |route| &route.voters);
+        2 * voters.iter().filter(|it| **it == links.node || links.is_up(**it)).count()
+            > voters.len()
+    };
+    let default = worker.replicas.shards.db.map().space_of(b"");
+    !links.is_turned_away()
+        && (reaches(&map.meta)
+            || 2 * default.shards().filter(reaches).count() > default.count() as usize)
 }
 
 /// Announces a shard's route, and sends its requests on, if its leader has changed.

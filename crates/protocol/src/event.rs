@@ -312,6 +312,15 @@ pub enum Effect {
         /// The requesting job.
         job: JobId,
     },
+    /// Collect the statuses of this node and its peers; answered by [`Event::Controlled`].
+    Survey {
+        /// The client.
+        conn: ConnId,
+        /// Its reserved reply.
+        reply_id: ReplyId,
+        /// Its protocol.
+        proto: quorate_resp::Proto,
+    },
     /// Record the worker-to-worker round-trip time to a peer.
     RoundTrip {
         /// The peer.

@@ -702,6 +702,8 @@ pub struct Route {
     pub leader: Option<NodeId>,
     /// Empty if every node has a replica.
     pub replicas: Vec<NodeId>,
+    /// The replicas that vote.
+    pub voters: Vec<NodeId>,
 }
 
 /// A transaction for the worker that drives it: the coordinator shard's home.

@@ -100,6 +100,7 @@ Examples:
   quorate status                             # the cluster of 127.0.0.1:6379
   quorate status --at host1:6379,host2:6379  # use the first node that answers
   quorate status --shards                    # each shard's leader, term and lag
+  quorate status --wait 5m                   # in scripts: wait until it is healthy
   quorate status --json | jq .health         # see docs/monitoring.md
 
 Exit code: 0 healthy, 1 unhealthy or unreachable, 2 invalid options.
@@ -118,6 +119,9 @@ pub(crate) struct StatusArgs {
     /// Print JSON
     #[arg(long)]
     pub(crate) json: bool,
+    /// Wait until the cluster is healthy, for at most this long (10m without a value)
+    #[arg(long, value_name = "DURATION", num_args = 0..=1, default_missing_value = "10m", value_parser = quorate_client::args::seconds_flag)]
+    pub(crate) wait: Option<u64>,
 }
 
 const TOP_HELP: &str = "\

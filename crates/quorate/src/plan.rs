@@ -99,7 +99,7 @@ fn read(path: &Path) -> Result<(String, String), String> {
 
 /// A node that runs but does not answer may have shards that no other node reports.
 fn survey(at: &At) -> Result<Survey, Error> {
-    let survey = Survey::take(at);
+    let survey = Survey::take_settled(at);
     let is_incomplete = survey.map().is_some_and(|map| map.shards > survey.shards().len());
     for surveyed in &survey.nodes {
         if let Err(silence) = &surveyed.answer

@@ -76,6 +76,10 @@ pub struct ServeArgs {
     #[arg(long, value_name = "ADDR:PORT", value_parser = config::address_flag)]
     pub(crate) http: Option<String>,
 
+    /// Require a user and password for GET /status, as for the dashboard
+    #[arg(long)]
+    pub(crate) protect_status: bool,
+
     /// The data directory, created if missing [default: ./quorate-data]
     #[arg(long, value_name = "DIR")]
     pub(crate) data: Option<PathBuf>,

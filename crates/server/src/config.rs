@@ -62,6 +62,8 @@ pub struct Config {
     pub(crate) description: Option<described::Description>,
     /// The address for the dashboard, metrics and health checks, if enabled.
     pub http: Option<SocketAddr>,
+    /// `/status` needs a login.
+    pub(crate) protect_status: bool,
     pub(crate) data: PathBuf,
     /// Durability of the default space.
     pub(crate) durability: Durability,
@@ -202,6 +204,7 @@ fn flags(args: &ServeArgs) -> Vec<(&'static str, Option<String>)> {
     vec![
         ("listen", args.listen.clone()),
         ("http", args.http.clone()),
+        ("protect_status", args.protect_status.then(|| "true".into())),
         ("data", path(&args.data)),
         ("durability", args.durability.as_ref().and_then(name_of)),
         ("max_size", args.max_size.map(|bytes| bytes.to_string())),
@@ -246,6 +249,7 @@ impl Default for Config {
             listening: Default::default(),
             description: None,
             http: None,
+            protect_status: false,
             data: PathBuf::from("quorate-data"),
             durability: Durability::Sync,
             size: SizeLimit::default(),
@@ -365,6 +369,9 @@ impl Config {
             listen: listening.addresses.first().copied().unwrap_or(default.listen),
             listening,
             description: None,
+            protect_status: values
+                .get("protect_status", "true or false", quorate_base::units::boolean)?
+                .unwrap_or(false),
             http: values.get("http", ADDRESS, |text| address::to_listen(text, here))?,
             data: path("data")?.unwrap_or(default.data),
             durability: word(&values, "durability")?.unwrap_or(default.durability),

@@ -70,6 +70,7 @@ pub(crate) struct Outlets {
     pub(crate) redis_sync: Sender<redis_sync::Request>,
     pub(crate) byzantine: Arc<crate::byzantine::Spaces>,
     pub(crate) observed: Arc<Observed>,
+    pub(crate) surveys: crate::watch::SurveyRequests,
     pub(crate) shard_events: Arc<ShardEvents>,
     pub(crate) backup_history: Arc<HistoryFile>,
     pub(crate) fatal: Fatal,
@@ -377,6 +378,14 @@ impl Shared {
             Effect::Observe { job } => {
                 let runtime = Box::new(self.outlets.observed.facts());
                 self.step(Event::Observed { job, runtime });
+            }
+            Effect::Survey { conn, reply_id, proto } => {
+                let client = membership::Client { worker: self.id, conn, reply_id };
+                if self.outlets.surveys.try_send((client, proto)).is_err() {
+                    let reply =
+                        b"-TRYAGAIN Too many clients wait for the cluster's status\r\n".to_vec();
+                    self.outlets.inboxes.send(self.id, Input::Controlled { conn, reply_id, reply });
+                }
             }
             Effect::RoundTrip { node, stamp } => {
                 let us = self.clock.now().mono_us.saturating_sub(stamp);

@@ -5,7 +5,7 @@
 use crate::peers::Places;
 use quorate_base::ids::NodeId;
 use quorate_cluster::status::{
-    ByzantineStatus, CertificateStatus, JournalFacts, LinkFacts, RuntimeFacts, ScrubStatus,
+    ByzantineStatus, CertificateStatus, JournalFacts, LinkFacts, RuntimeFacts, ScrubStatus, Wait,
 };
 use quorate_node::Histogram;
 use std::collections::BTreeMap;
@@ -28,6 +28,9 @@ pub(crate) struct Observed {
     scrub: Mutex<Option<ScrubStatus>>,
     /// The last pass over the table of each byzantine space.
     byzantine_scrubs: Mutex<BTreeMap<String, ScrubStatus>>,
+    /// When the unfinished probe of the disk began.
+    disk_probe: Mutex<Option<Instant>>,
+    waits: Mutex<Vec<Wait>>,
     disk_free_bytes: AtomicU64,
     refused_clients: AtomicU64,
     was_active: AtomicBool,
@@ -53,6 +56,8 @@ impl Default for Observed {
             byzantine: Mutex::default(),
             scrub: Mutex::default(),
             byzantine_scrubs: Mutex::default(),
+            disk_probe: Mutex::default(),
+            waits: Mutex::default(),
             disk_free_bytes: AtomicU64::new(UNKNOWN),
             refused_clients: AtomicU64::new(0),
             was_active: AtomicBool::new(false),
@@ -124,6 +129,16 @@ impl Observed {
             (all.bytes, all.faults) = (all.bytes + pass.bytes, all.faults + pass.faults);
         }
         Some(all)
+    }
+
+    /// Records that a probe of the disk has begun, or ended.
+    pub(crate) fn probing_disk(&self, since: Option<Instant>) {
+        *locked(&self.disk_probe) = since;
+    }
+
+    /// Records the node's unfinished work.
+    pub(crate) fn waits(&self, waits: Vec<Wait>) {
+        *locked(&self.waits) = waits;
     }
 
     /// Records the journal's size.
@@ -199,6 +214,9 @@ impl Observed {
             certificates: locked(&self.certificates).clone(),
             byzantine: self.byzantine().values().cloned().collect(),
             scrub: self.last_scrub(),
+            disk_stalled_ms: locked(&self.disk_probe)
+                .map_or(0, |it| it.elapsed().as_millis() as u64),
+            waits: locked(&self.waits).clone(),
             disk_free_bytes: self.free_bytes(),
             process_bytes: process_bytes(),
             machine_bytes: kib_of("/proc/meminfo", "MemTotal:"),

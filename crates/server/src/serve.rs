@@ -301,7 +301,12 @@ impl Node {
             // Never joined.
             spawn("renewal".into(), move || renewal::watch(&renewed, &observed))?;
         }
+        let (probed, probe_results) = (dir.path.clone(), Arc::clone(&observed));
+        // Never joined.
+        spawn("probe".into(), move || crate::disk_probe::run(&probed, &probe_results))?;
+        let (surveys, survey_requests) = watch::survey_requests();
         let outlets = event_loop::Outlets {
+            surveys,
             inboxes: inboxes.clone(),
             journal: journal_sender.clone(),
             store: store_sender.clone(),
@@ -412,10 +417,12 @@ impl Node {
             .build()
             .map_err(ServeError::Thread)?;
         if let Some(listener) = http {
-            runtime.spawn(http::serve(listener, Arc::clone(&watch), shown));
+            runtime.spawn(http::serve(listener, Arc::clone(&watch), shown, config.protect_status));
         }
         // Never joined.
-        spawn("http".into(), move || runtime.block_on(watch.run(message_batches)))?;
+        spawn("http".into(), move || {
+            runtime.block_on(watch.run(message_batches, survey_requests))
+        })?;
         Ok(node)
     }
 

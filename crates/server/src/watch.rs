@@ -1,11 +1,11 @@
-//! Collects the status of this node and its peers for the HTTP endpoints.
+//! Collects the status of this node and its peers, for HTTP and `QUORATE STATUS CLUSTER`.
 //!
 //! A status is a snapshot of all workers, taken between turns. It is cached for [`FRESH`], so
 //! frequent requests do not load the workers.
 //!
 //! Every node records its last few minutes, even without `--http`, and serves them to peers over
-//! the links. A node queries its peers only while its dashboard is open. The dashboard therefore
-//! needs no other connections or passwords.
+//! the links. A node queries its peers only when it is asked. An operator therefore needs no other
+//! connections or passwords.
 //!
 //! ```text
 //! question   JSON of a cursor: how much of the history the requester has
@@ -13,13 +13,18 @@
 //! ```
 
 use crate::inbox::Input;
+use crate::membership::Client;
 use crate::peers::RuntimeHandles;
 use quorate_base::Millis;
 use quorate_base::ids::NodeId;
+use quorate_client::survey::Survey;
+use quorate_client::verdict::Progress;
 use quorate_cluster::status::NodeStatus;
 use quorate_dashboard::{Cursor, Observer, Recorder, Report, View};
 use quorate_node::{Admission, Credentials};
 use quorate_protocol::status_query::StatusQuery;
+use quorate_resp::{Proto, Reply};
+use serde::Serialize as _;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -36,11 +41,11 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 /// At the bound: the workers are queried again.
 const FRESH: Duration = Duration::from_millis(100);
 
-/// Age of a cached dashboard view, shared by all viewers.
+/// Age of a cached survey or dashboard view, shared by all viewers.
 /// At the bound: the peers are queried again.
 const VIEW_FRESH: Duration = Duration::from_millis(700);
 
-/// Time that a dashboard view waits for peers' reports.
+/// Time that a survey or dashboard view waits for peers' reports.
 /// At the bound: a recent report is reused, or the node is shown as silent.
 const REPORT_TIMEOUT: Duration = Duration::from_millis(900);
 
@@ -71,6 +76,18 @@ pub(crate) fn message_batches() -> (MessageBatches, mpsc::Receiver<(NodeId, Stat
     mpsc::channel(MESSAGE_BATCHES_MAX)
 }
 
+/// Clients that wait for `QUORATE STATUS CLUSTER`.
+/// At the bound: `TRYAGAIN`.
+const SURVEY_REQUESTS_MAX: usize = 1_024;
+
+/// Carries `QUORATE STATUS CLUSTER` from the workers.
+pub(crate) type SurveyRequests = mpsc::Sender<(Client, Proto)>;
+
+/// Creates the channel from the workers to [`Watch::run`].
+pub(crate) fn survey_requests() -> (SurveyRequests, mpsc::Receiver<(Client, Proto)>) {
+    mpsc::channel(SURVEY_REQUESTS_MAX)
+}
+
 pub(crate) struct Watch {
     around: RuntimeHandles,
     /// The last snapshot, and when it was taken.
@@ -80,6 +97,8 @@ pub(crate) struct Watch {
     reports: Mutex<BTreeMap<NodeId, (Instant, Report)>>,
     reported: Notify,
     views: tokio::sync::Mutex<Views>,
+    /// The last survey for a route, and when it ended.
+    survey: tokio::sync::Mutex<Option<(Instant, Arc<Survey>)>>,
 }
 
 #[derive(Default)]
@@ -98,27 +117,70 @@ impl Watch {
             reports: Mutex::default(),
             reported: Notify::new(),
             views: tokio::sync::Mutex::default(),
+            survey: tokio::sync::Mutex::default(),
         }
     }
 
     /// Records history and handles peers' status messages forever.
-    pub(crate) async fn run(&self, mut message_batches: mpsc::Receiver<(NodeId, StatusQuery)>) {
+    pub(crate) async fn run(
+        &self,
+        mut message_batches: mpsc::Receiver<(NodeId, StatusQuery)>,
+        requests: mpsc::Receiver<(Client, Proto)>,
+    ) {
         let hear = async {
             while let Some((from, message_batch)) = message_batches.recv().await {
                 self.hear(from, message_batch).await;
             }
         };
-        tokio::join!(self.record(), hear);
+        tokio::join!(self.record(), hear, self.answer_clients(requests));
+    }
+
+    /// Answers all waiting clients from one round of queries, which begins after their requests.
+    async fn answer_clients(&self, mut requests: mpsc::Receiver<(Client, Proto)>) {
+        let mut waiting = Vec::new();
+        while requests.recv_many(&mut waiting, SURVEY_REQUESTS_MAX).await > 0 {
+            let all = self.statuses().await.map(|(own, others)| [vec![own], others].concat());
+            for (Client { worker, conn, reply_id }, proto) in waiting.drain(..) {
+                let mut reply = Vec::new();
+                let mut out = Reply::new(&mut reply, proto);
+                match &all {
+                    Ok(all) => all.serialize(&mut out).expect("a status has no maps of its own"),
+                    Err(why) => out.error(format!("ERR {why}").as_bytes()),
+                }
+                self.around.inboxes.send(worker, Input::Controlled { conn, reply_id, reply });
+            }
+        }
+    }
+
+    /// Returns a recent survey of the cluster.
+    pub(crate) async fn survey(&self) -> Result<Arc<Survey>, String> {
+        let mut last = self.survey.lock().await;
+        if let Some((_, survey)) = last.as_ref().filter(|(at, _)| at.elapsed() < VIEW_FRESH) {
+            return Ok(Arc::clone(survey));
+        }
+        let (own, others) = self.statuses().await?;
+        let survey = Arc::new(Survey::by_node(own, others.into_iter()));
+        *last = Some((Instant::now(), Arc::clone(&survey)));
+        Ok(survey)
+    }
+
+    /// Returns new statuses of this node, and of the peers that answer in time.
+    async fn statuses(&self) -> Result<(NodeStatus, Vec<NodeStatus>), String> {
+        let began = Instant::now();
+        let own = self.take_snapshot(began + ANSWER_TIMEOUT).await?;
+        let reports = self.gather(&own, |_| Cursor::end()).await.into_iter();
+        let others = reports.filter(|(at, _)| *at >= began).map(|(_, report)| report.status);
+        Ok((own, others.collect()))
     }
 
     /// Adds a sample to the history every second.
     async fn record(&self) {
         let mut ticks = tokio::time::interval(RECORD_EVERY);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut skips = 0;
+        let (mut skips, mut progress) = (0, Progress::default());
         loop {
             ticks.tick().await;
-            if !self.around.observed.take_activity() && skips > 0 {
+            if !self.around.observed.take_activity() && skips > 0 && progress.is_idle() {
                 skips -= 1;
                 locked(&self.recorder).note_idle();
                 continue;
@@ -128,6 +190,7 @@ impl Watch {
             if let Ok(status) = self.take_snapshot(Instant::now() + ANSWER_TIMEOUT).await {
                 skips = (status.shards.len() / SHARDS_PER_SKIP).min(IDLE_SKIPS_MAX);
                 locked(&self.recorder).note(&status);
+                self.around.observed.waits(progress.note(&status));
             }
         }
     }
@@ -143,7 +206,7 @@ impl Watch {
                 let report = serde_json::from_slice(&body).ok();
                 let report = report.filter(|report: &Report| report.status.node == from)?;
                 locked(&self.reports).insert(from, (Instant::now(), report));
-                self.reported.notify_one();
+                self.reported.notify_waiters();
             }
         }
         Some(())
@@ -217,24 +280,25 @@ impl Watch {
             return Ok(Arc::clone(view));
         }
         let status = self.status().await?;
-        let linked = status.peers.iter().filter(|peer| peer.up);
-        let travel = Duration::from_millis(REPORT_ROUND_TRIPS * status.farthest_ms());
-        let others = self.gather(observer, linked.map(|peer| peer.node).collect(), travel).await;
+        let others = self.gather(&status, |node| observer.cursor(node)).await;
+        let others = others.into_iter().map(|(_, report)| report).collect();
         let own = self.report(&observer.cursor(status.node)).await?;
         let view = Arc::new(observer.view(self.around.clock.now().wall, own, others));
         *last = Some((Instant::now(), Arc::clone(&view)));
         Ok(view)
     }
 
+    /// Queries the peers that have a link. Returns their latest reports, and when each came.
     async fn gather(
         &self,
-        observer: &Observer,
-        nodes: Vec<NodeId>,
-        travel: Duration,
-    ) -> Vec<Report> {
+        own: &NodeStatus,
+        cursor: impl Fn(NodeId) -> Cursor,
+    ) -> Vec<(Instant, Report)> {
+        let nodes = Vec::from_iter(own.peers.iter().filter(|it| it.up).map(|it| it.node));
+        let travel = Duration::from_millis(REPORT_ROUND_TRIPS * own.farthest_ms());
         let sent_at = Instant::now();
         for &node in &nodes {
-            let question = StatusQuery::Question(json(&observer.cursor(node)));
+            let question = StatusQuery::Question(json(&cursor(node)));
             self.around.outboxes.send_now(node, question.encode());
         }
         let has_answered =
@@ -249,11 +313,11 @@ impl Watch {
         reports.retain(|node, (at, _)| {
             nodes.contains(node) && at.elapsed() < REPORT_LASTS + 2 * travel
         });
-        reports.values().map(|(_, report)| report.clone()).collect()
+        reports.values().cloned().collect()
     }
 
     async fn report(&self, known: &Cursor) -> Result<Report, String> {
-        let status = NodeStatus::clone(&*self.status().await?);
+        let status = self.take_snapshot(Instant::now() + ANSWER_TIMEOUT).await?;
         Ok(locked(&self.recorder).report(status, known))
     }
 }

@@ -2,10 +2,15 @@
 
 use super::Health::{Degraded, Down};
 use super::Problem;
+use crate::survey::Survey;
 use crate::survey::byzantine::ByzantineSpace;
 use quorate_cluster::status::ByzantineStatus;
 
 const ACCEPT: &str = "run `quorate space accept` with the charter";
+
+pub(super) fn find(survey: &Survey, found: &mut Vec<Problem>) {
+    found.extend(survey.byzantine().iter().flat_map(byzantine_problems));
+}
 
 /// Returns the problems of one space.
 pub fn byzantine_problems(space: &ByzantineSpace) -> Vec<Problem> {
@@ -40,9 +45,19 @@ pub fn byzantine_problems(space: &ByzantineSpace) -> Vec<Problem> {
         );
         found.push(Problem::new(if is_down { Down } else { Degraded }, &[], what, advice));
     }
+    if space.has_too_many_liars() {
+        let what = format!(
+            "replies of byzantine space {name} may be wrong: {} of {} replicas are accused, which is more than it tolerates",
+            space.liars(),
+            space.replicas.len()
+        );
+        let advice = "keep clients away, and compare the members' data and logs; an accuser may itself be lying";
+        found.insert(0, Problem::new(Down, &[], what, advice));
+    }
     for replica in &space.replicas {
         let Some(problem) = replica.problem() else { continue };
         let advice = match replica.status.state.as_str() {
+            "wrong" if space.has_too_many_liars() => "check its machine, and those of its accusers",
             "wrong" => {
                 "the others outvote it, and it repairs corrupt data by itself. If this recurs, \
                         check its machine or replace it in the charter"

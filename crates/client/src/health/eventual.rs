@@ -5,20 +5,17 @@ use super::{Problem, called};
 use crate::survey::Survey;
 use crate::survey::eventual::{Lag, ReplicaReport};
 use crate::terminal::{age, bytes, count};
+use crate::verdict::LAG_MS_MAX;
 use quorate_base::Millis;
 use quorate_base::ids::NodeId;
 use quorate_cluster::replica_sets::EventualState;
 use quorate_cluster::status::{EventualShardStatus, ReplicaState};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The lag above which a replica is reported. Some lag is normal under load.
-pub const LAG_MS_MAX: Millis = 10_000;
-
 pub(super) fn find(survey: &Survey, found: &mut Vec<Problem>) {
     found.extend(unserved(survey));
     found.extend(damaged_everywhere(survey));
     found.extend(full(survey));
-    found.extend(clocks(survey));
     found.extend(retired(survey));
     found.extend(behind(survey));
 }
@@ -95,7 +92,7 @@ fn full(survey: &Survey) -> Vec<Problem> {
     tally(survey.copies().filter(is_full).map(|report| report.node)).map(problem).collect()
 }
 
-fn clocks(survey: &Survey) -> Vec<Problem> {
+pub(super) fn clocks(survey: &Survey, found: &mut Vec<Problem>) {
     let mut ahead: BTreeMap<NodeId, (Millis, BTreeSet<NodeId>)> = BTreeMap::new();
     for report in survey.copies() {
         for other in report.copy.others.iter().filter(|other| other.clock_ahead_ms > 0) {
@@ -114,7 +111,7 @@ fn clocks(survey: &Survey) -> Vec<Problem> {
              real time passes their timestamps";
         Problem::new(Degraded, &[node], what, advice)
     };
-    ahead.into_iter().map(problem).collect()
+    found.extend(ahead.into_iter().map(problem));
 }
 
 fn retired(survey: &Survey) -> Vec<Problem> {

@@ -4,11 +4,12 @@ use super::Health::{Degraded, Down};
 use super::{Problem, called};
 use crate::survey::Survey;
 use crate::terminal::{age, count};
+use crate::verdict::{has_stalled_disk, is_read_only};
 use quorate_base::ShardId;
 use quorate_base::ids::NodeId;
 use quorate_cluster::replica_sets::EventualState;
 use quorate_cluster::status::{
-    CertificateStatus, NodeStatus, PauseStatus, ReplicaState, ShardStatus,
+    CertificateStatus, NodeStatus, PauseStatus, ReplicaState, Role, ShardStatus,
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,15 +22,13 @@ const REPAIRS: &str = "it repairs itself if another replica has the right data; 
 
 const CATCHES_UP: &str = "it catches up automatically; if this persists, check its log";
 
-pub(super) fn find(survey: &Survey, found: &mut Vec<Problem>) {
-    let new = being_made(survey);
+/// Reports nodes that are paused, rejected or stopping.
+pub(super) fn processes(survey: &Survey, found: &mut Vec<Problem>) {
     for surveyed in &survey.nodes {
         let Some(facts) = surveyed.facts() else { continue };
         if let Some(pause) = &facts.pause {
             found.push(paused(facts, pause, surveyed.address.as_deref()));
         }
-        of_disk(facts, found);
-        found.extend(facts.certificates.iter().filter(|c| c.runs_out).map(|c| expiring(facts, c)));
         if facts.turned_away {
             let what = format!("{} is turned away by the cluster", called(&[facts.node]));
             let advice = "do not recover from this node: stop it and follow the advice in its log";
@@ -40,6 +39,24 @@ pub(super) fn find(survey: &Survey, found: &mut Vec<Problem>) {
             let advice = "wait for it to exit, then start it again";
             found.push(Problem::new(Degraded, &[facts.node], what, advice));
         }
+    }
+}
+
+pub(super) fn disks(survey: &Survey, found: &mut Vec<Problem>) {
+    survey.answers().for_each(|facts| of_disk(facts, found));
+}
+
+pub(super) fn certificates(survey: &Survey, found: &mut Vec<Problem>) {
+    for facts in survey.answers() {
+        found.extend(
+            facts.certificates.iter().filter(|it| it.runs_out).map(|it| expiring(facts, it)),
+        );
+    }
+}
+
+pub(super) fn replica_states(survey: &Survey, found: &mut Vec<Problem>) {
+    let new = being_made(survey);
+    for facts in survey.answers() {
         of_replicas(facts, &new, found);
         found.extend(of_map_replica(facts));
     }
@@ -66,12 +83,23 @@ fn paused(facts: &NodeStatus, pause: &PauseStatus, address: Option<&str>) -> Pro
 
 fn of_disk(facts: &NodeStatus, found: &mut Vec<Problem>) {
     let name = called(&[facts.node]);
+    if has_stalled_disk(facts) {
+        let is_used = facts.shards.iter().any(|it| it.role != Role::Follower);
+        let what = format!("the disk of {name} does not complete writes");
+        let advice = "check its disk or volume; if it does not recover, stop the node";
+        let problem =
+            Problem::new(if is_used { Down } else { Degraded }, &[facts.node], what, advice);
+        found.push(problem.lasting(Some(facts.disk.stalled_ms)));
+    }
     let mut say = |health, what, advice: &str| {
         found.push(Problem::new(health, &[facts.node], what, advice));
     };
-    if facts.disk.full {
+    if is_read_only(facts, None) {
         let what = format!("the disk of {name} is full: writes are refused, reads still work");
         say(Down, what, "free up space on its data disk; writes resume automatically");
+    } else if facts.disk.full {
+        let what = format!("the disk of {name} is full: other nodes execute its clients' writes");
+        say(Degraded, what, "free up space on its data disk");
     }
     if facts.disk.throttled {
         let what =

@@ -1,28 +1,40 @@
 //! Unreachable nodes, broken links, and the shards that they leave without a leader.
 
-use super::Health::{Degraded, Down};
+use super::Health::{Degraded, Down, Healthy};
 use super::{Problem, called};
 use crate::connection::{Cause, StatusError};
 use crate::survey::{Led, Survey, SurveyedNode, numbers};
 use crate::terminal::count;
+use crate::verdict::DISK_STALL_MS;
 use quorate_base::ids::NodeId;
 use quorate_base::text::shell_quote;
+use quorate_cluster::status::NodeStatus;
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
 
-pub(super) fn find(survey: &Survey, found: &mut Vec<Problem>) {
-    let away = away(survey);
-    leaders(survey, &away, found);
-    let hidden = hidden(survey);
+/// After this time without a link to a leader, requests fail instead of waiting.
+const UNROUTED_MS: u64 = 5_000;
+
+/// Reports the nodes that sent no status.
+pub(super) fn silent_nodes(survey: &Survey, found: &mut Vec<Problem>) {
     for surveyed in &survey.nodes {
-        if let Err(silence) = &surveyed.answer
-            && !(hidden.contains_key(&surveyed.node) && survey.is_linked(surveyed.node))
-        {
-            found.push(silent(survey, surveyed, silence));
+        if let Err(silence) = &surveyed.answer {
+            found.push(
+                replaced(survey, surveyed.node)
+                    .unwrap_or_else(|| silent(survey, surveyed, silence)),
+            );
         }
     }
-    found.extend(addresses(survey, &hidden));
-    links(survey, found);
+}
+
+/// Reports the progress of an automatic replacement.
+fn replaced(survey: &Survey, node: NodeId) -> Option<Problem> {
+    let successor = survey.member(node)?.successor()?;
+    let left = survey.copies_on(node).map_or("its replicas".into(), |it| count(it, "replica"));
+    let what = format!(
+        "{successor} is replacing node {node}, which lost its data: {left} left to rebuild"
+    );
+    let advice = "this needs no action; stop no other node until it is done";
+    Some(Problem::new(Degraded, &[node], what, advice).lasting(survey.absence_ms(node)))
 }
 
 /// Returns whether a strong shard has no leader.
@@ -39,11 +51,11 @@ fn away(survey: &Survey) -> Vec<NodeId> {
     survey.nodes.iter().filter(is_away).map(|surveyed| surveyed.node).collect()
 }
 
-/// Counts the strong shards with no known leader.
+/// Counts the strong shards with no leader that can commit.
 fn unserved(survey: &Survey, away: &[NodeId]) -> usize {
     let mut shards = survey.shards();
     shards.retain(|led| !led.is_eventual());
-    let leaderless = shards.iter().filter(|led: &&Led<'_>| led.leader.is_none()).count();
+    let leaderless = shards.iter().filter(|led: &&Led<'_>| !led.is_served(survey)).count();
     let all = survey.map().map_or(0, |map| map.shards.saturating_sub(map.eventual.len()));
     // A running node that could not be queried may host the unreported shards.
     let runs_unasked =
@@ -68,7 +80,9 @@ fn refusals(survey: &Survey) -> Option<String> {
         .then(|| format!("check the links below; meanwhile clients get NOQUORUM {list}"))
 }
 
-fn leaders(survey: &Survey, away: &[NodeId], found: &mut Vec<Problem>) {
+/// Reports strong shards that are not served, or not at some nodes.
+pub(super) fn leaders(survey: &Survey, found: &mut Vec<Problem>) {
+    let away = &away(survey)[..];
     if survey.answers().next().is_none() {
         return;
     }
@@ -88,6 +102,8 @@ fn leaders(survey: &Survey, away: &[NodeId], found: &mut Vec<Problem>) {
                  and reachable replicas serve eventual spaces"
             };
             found.push(Problem::new(Down, &cut_off, what, advice));
+        } else {
+            found.extend(without_route(survey));
         }
         return;
     }
@@ -97,8 +113,14 @@ fn leaders(survey: &Survey, away: &[NodeId], found: &mut Vec<Problem>) {
     let may_recover = !survey.members().is_empty();
     let lacks_replica = survey.shards().len() < all;
     let is_replaced =
-        |node| survey.members().iter().any(|it| it.name.ends_with(&format!("-lost-{node}")));
-    found.push(if away.iter().any(is_replaced) {
+        |node: &NodeId| survey.member(*node).is_some_and(|it| it.successor().is_some());
+    let hung = Vec::from_iter(
+        survey.answers().filter(|it| it.disk.stalled_ms > DISK_STALL_MS).map(|it| it.node),
+    );
+    found.push(if !hung.is_empty() {
+        let what = format!("{unserved} of {} cannot commit writes", count(all, "shard"));
+        Problem::new(Down, &[], what, format!("check the disk of {}", called(&hung)))
+    } else if away.iter().any(is_replaced) {
         let advice =
             "a node came back without its data; if this persists with all nodes running, recover";
         Problem::new(Down, &[], what, advice).run("quorate recover")
@@ -145,6 +167,23 @@ fn leaders(survey: &Survey, away: &[NodeId], found: &mut Vec<Problem>) {
         let advice = format!("an election takes {time}; if this persists, {last}");
         Problem::new(Down, &[], what, advice)
     });
+}
+
+/// Reports nodes in the majority that have long had no link to some leader. Nodes do not relay requests.
+fn without_route(survey: &Survey) -> Option<Problem> {
+    let shards = survey.shards();
+    let lacks_route = |status: &&NodeStatus| {
+        let cut = status
+            .peers
+            .iter()
+            .filter(|it| !it.up && status.time_ms.saturating_sub(it.since_ms) > UNROUTED_MS);
+        cut.flat_map(|peer| shards.iter().filter(|led| led.leader == Some(peer.node)))
+            .any(|led| !status.is_outside(status.node, led.shard.space))
+    };
+    let nodes = Vec::from_iter(survey.answers().filter(lacks_route).map(|it| it.node));
+    let what = format!("{} cannot reach the leaders of some shards", called(&nodes));
+    let advice = "check the links below; meanwhile, use other nodes";
+    (!nodes.is_empty()).then(|| Problem::new(Down, &nodes, what, advice))
 }
 
 /// Reports a node that returned no status.
@@ -224,6 +263,11 @@ fn silent(
              its unreplicated writes to eventual spaces",
         )
         .run("quorate recover"),
+        Some(0) if !member.draining && !member.gateway => {
+            problem("start it again, or remove it: it holds no replicas")
+                .run(format!("quorate node drain {} --wait", shell_quote(&member.name)))
+                .run(remove)
+        }
         Some(0) => problem("start it again, or remove it: it holds no replicas").run(remove),
         _ if member.draining => problem("remove it once it is drained, which needs a spare node")
             .run(format!("quorate node drain {} --wait", shell_quote(&member.name)))
@@ -238,65 +282,58 @@ fn silent(
     }
 }
 
-// --- addresses -----------------------------------------------------------------------------------
-
-/// Returns the nodes that advertise a loopback client address in a multi-machine cluster.
-fn hidden(survey: &Survey) -> BTreeMap<NodeId, String> {
-    let (mut hosts, mut reported) = (BTreeSet::new(), BTreeMap::new());
-    for member in survey.members().iter().filter(|member| !member.gateway) {
-        hosts.insert(host(&member.address));
-        reported.insert(member.node, member.client_address.clone());
-    }
-    for peer in survey.answers().flat_map(|facts| &facts.peers) {
-        hosts.extend(peer.address.as_deref().map(host));
-        if let Some(address) = &peer.client_address {
-            reported.insert(peer.node, address.clone());
-        }
-    }
-    for facts in survey.answers().filter(|facts| facts.node != 0) {
-        reported.insert(facts.node, facts.client_address.clone());
-    }
-    // A loopback peer address means that the nodes share a machine.
-    if hosts.len() < 2 || hosts.iter().any(|host| is_local(host)) {
-        return BTreeMap::new();
-    }
-    // Clients are not sent to a gateway, which leads nothing.
-    let is_gateway = |node: NodeId| survey.member(node).is_some_and(|member| member.gateway);
-    reported.retain(|node, address| is_local(host(address)) && !is_gateway(*node));
-    reported
-}
-
-fn addresses(survey: &Survey, hidden: &BTreeMap<NodeId, String>) -> Option<Problem> {
-    let nodes: Vec<NodeId> = hidden.keys().copied().collect();
-    let address = hidden.values().next()?;
+/// Warns of client ports that other machines cannot reach. That is the safe default without a password.
+pub(super) fn addresses(survey: &Survey, found: &mut Vec<Problem>) {
+    let hidden = survey.loopback_addresses();
+    let Some(address) = hidden.values().next() else { return };
+    let nodes = Vec::from_iter(hidden.keys().copied());
     let port = address.rsplit_once(':').map_or("6379", |(_, port)| port);
     let what = format!(
         "the client address {address} of {} is unreachable from other machines",
         called(&nodes)
     );
-    let unasked = survey.nodes.iter().any(|a| a.answer.is_err() && hidden.contains_key(&a.node));
-    let effect = if unasked { ", and this command cannot query every node" } else { "" };
-    let advice = format!(
-        "other nodes forward commands instead of redirecting clients{effect}: set a password, \
-         and change the setting `listen` on each node to an address that clients can reach"
-    );
-    let problem = Problem::new(Degraded, &nodes, what, advice);
-    Some(problem.run(format!("quorate serve --listen 0.0.0.0:{port}")))
+    let advice = "for clients on other machines, set a password, and change the setting `listen` on each \
+         node to an address that they can reach";
+    let problem = Problem::new(Healthy, &nodes, what, advice);
+    found.push(problem.run(format!("quorate serve --listen 0.0.0.0:{port}")));
 }
 
-fn host(address: &str) -> &str {
-    address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']'])
-}
-
-fn is_local(host: &str) -> bool {
-    host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
-}
-
-// --- links ---------------------------------------------------------------------------------------
-
-fn links(survey: &Survey, found: &mut Vec<Problem>) {
-    let answered = numbers(survey);
-    let mut seen = BTreeSet::new();
+/// Reports regions that are cut off, and the other broken links between nodes that answered.
+pub(super) fn links(survey: &Survey, found: &mut Vec<Problem>) {
+    let (answered, mut seen) = (numbers(survey), BTreeSet::new());
+    let mut regions: BTreeMap<&str, Vec<NodeId>> = BTreeMap::new();
+    for member in survey.members().iter().filter(|it| it.successor().is_none()) {
+        regions.entry(survey.region(member.node)).or_default().push(member.node);
+    }
+    let mut regions = Vec::from_iter(regions);
+    regions.sort_by_key(|(_, nodes)| {
+        nodes.iter().any(|it| survey.status(*it).is_some_and(|it| it.quorum))
+    });
+    for (region, inside) in regions {
+        let outside = answered.iter().filter(|it| !inside.contains(it));
+        let pairs = BTreeSet::from_iter(
+            outside.flat_map(|a| inside.iter().map(move |b| [*a.min(b), *a.max(b)])),
+        );
+        // A single silent node or broken link has a problem of its own.
+        let is_several = inside.len() > 1 || answered.contains(&inside[0]) && pairs.len() > 1;
+        if is_several
+            && !pairs.is_subset(&seen)
+            && pairs.iter().all(|[a, b]| survey.are_linked(*a, *b) == Some(false))
+        {
+            let what = format!(
+                "region {region} is cut off: no other region has a link to {}",
+                called(&inside)
+            );
+            let problem = Problem::new(
+                Degraded,
+                &inside,
+                what,
+                "check the network to that region, and its nodes",
+            );
+            found.push(problem.lasting(survey.absence_ms(inside[0])));
+            seen.extend(pairs);
+        }
+    }
     for (&from, &to) in answered.iter().flat_map(|a| answered.iter().map(move |b| (a, b))) {
         let Some(peer) = survey.link(from, to).filter(|peer| !peer.up) else { continue };
         let pair = [from.min(to), from.max(to)];

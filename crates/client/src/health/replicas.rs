@@ -1,29 +1,32 @@
-//! Missing, lagging and misplaced replicas.
+//! Missing and misplaced replicas.
 
 use super::Health::Degraded;
 use super::{Problem, called, locality};
 use crate::survey::tolerance::MAP_DUTIES;
-use crate::survey::{Led, Survey, numbers};
+use crate::survey::{Led, Survey};
 use crate::terminal::count;
 use quorate_base::ids::NodeId;
 use quorate_base::text::shell_quote;
-use quorate_cluster::status::{StuckCause, StuckStatus};
+use quorate_cluster::status::{ReplicaState, StuckCause, StuckStatus};
 use std::collections::BTreeMap;
-
-/// The lag in log entries, beyond those in flight, above which a replica is reported. An entry holds
-/// one turn's changes.
-const LAG_ENTRIES_MAX: u64 = 1_000;
 
 /// The size of the meta group, given enough nodes.
 const MAP_VOTERS_MAX: usize = 5;
 
-pub(super) fn find(survey: &Survey, found: &mut Vec<Problem>) {
+pub(super) fn unmovable(survey: &Survey, found: &mut Vec<Problem>) {
     found.extend(stuck(survey, |_| true));
+}
+
+pub(super) fn missing(survey: &Survey, found: &mut Vec<Problem>) {
     found.extend(few(survey));
     found.extend(forgotten(survey));
     found.extend(map_without_majority(survey));
     found.extend(of_map(survey));
-    found.extend(behind(survey));
+}
+
+/// Whether the meta group has fewer voters than it should.
+pub(crate) fn map_lacks_voters(survey: &Survey) -> bool {
+    of_map(survey).is_some()
 }
 
 /// Returns the problem that blocks a drain until an operator acts, ignoring an outdated plan.
@@ -84,6 +87,10 @@ fn stuck_alike(survey: &Survey, alike: &[&StuckStatus]) -> Option<Problem> {
         Problem::new(Degraded, &nodes, what, advice).run("quorate cluster token")
     };
     match first.cause {
+        _ if survey.member(first.node).is_some_and(|it| it.successor().is_some()) => {
+            let what = format!("{name} cannot be replaced: {lacks}");
+            Some(problem(what, join))
+        }
         StuckCause::Drain => {
             let member = survey.member(first.node).filter(|member| member.draining)?;
             let what = format!("{name} cannot be drained: {lacks}");
@@ -118,9 +125,7 @@ fn stuck_alike(survey: &Survey, alike: &[&StuckStatus]) -> Option<Problem> {
 
 fn few(survey: &Survey) -> Option<Problem> {
     let shards = survey.shards();
-    let is_few =
-        |led: &&Led<'_>| led.shard.voters_wanted.is_some_and(|wanted| led.shard.voters < wanted);
-    let few: Vec<_> = shards.iter().filter(is_few).collect();
+    let few = Vec::from_iter(shards.iter().filter(|led| led.is_under_replicated()));
     let all = count(shards.len(), "shard");
     let what = format!("{} of {all} are under-replicated", few.len());
     let advice = "replicas are added automatically; to see the next step";
@@ -147,13 +152,23 @@ fn map_without_majority(survey: &Survey) -> Option<Problem> {
     let mut group = survey.meta_group().filter(|group| group.live.len() < group.needed)?;
     group.voters.retain(|node| !group.live.contains(node));
     let what = format!("the cluster map has no majority: {MAP_DUTIES} have stopped");
-    if group.voters.iter().all(|node| survey.runs(*node)) {
+    let has_lost_data = |node: &NodeId| {
+        let state = survey.status(*node).and_then(|it| it.cluster.as_ref()?.replica);
+        matches!(state, Some(ReplicaState::Lost | ReplicaState::Damaged))
+    };
+    if group.voters.iter().all(has_lost_data) {
         let advice =
             "most of its replicas have lost data; if this persists, continue from the best one";
         return Some(Problem::new(Degraded, &group.voters, what, advice).run("quorate recover"));
     }
-    group.voters.retain(|node| !survey.runs(*node));
-    let advice = format!("start {} again, or repair the network", called(&group.voters));
+    let away = Vec::from_iter(group.voters.iter().copied().filter(|node| !survey.runs(*node)));
+    let advice = if !away.is_empty() {
+        format!("start {} again, or repair the network", called(&away))
+    } else if group.leader.is_none() {
+        format!("check the links and the disks of {}", called(&group.voters))
+    } else {
+        return None;
+    };
     survey.answers().any(|facts| facts.quorum).then(|| Problem::new(Degraded, &[], what, advice))
 }
 
@@ -185,30 +200,4 @@ fn of_map(survey: &Survey) -> Option<Problem> {
         what,
         format!("it is replicated to {wanted} nodes automatically"),
     ))
-}
-
-fn behind(survey: &Survey) -> Vec<Problem> {
-    let answered = numbers(survey);
-    let mut behind: BTreeMap<NodeId, (usize, u64)> = BTreeMap::new();
-    let per_second: f64 = survey.answers().map(|facts| facts.load.commands_per_second).sum();
-    let shards = survey.shards();
-    for (led, lag) in shards.iter().flat_map(|led| led.shard.lag.iter().map(move |it| (led, it))) {
-        // Every command of the last two round trips may be an entry in flight.
-        let round_trip_us = survey.link(led.node, lag.node).and_then(|peer| peer.round_trip_us);
-        let round_trip_ms = (round_trip_us.unwrap_or(0) / 1_000).min(survey.farthest_ms());
-        let in_flight = (per_second as u64).saturating_mul(2 * round_trip_ms) / 1_000;
-        if lag.entries > LAG_ENTRIES_MAX + in_flight && answered.contains(&lag.node) {
-            let (shards, most) = behind.entry(lag.node).or_default();
-            *shards += 1;
-            *most = lag.entries.max(*most);
-        }
-    }
-    let problem = |(node, (shards, most)): (NodeId, (usize, u64))| {
-        let shards = count(shards, "shard");
-        let what = format!("node {node} is behind in {shards}, by up to {most} entries");
-        let advice =
-            "it catches up automatically; if the lag grows, the node or its disk is too slow";
-        Problem::new(Degraded, &[node], what, advice)
-    };
-    behind.into_iter().map(problem).collect()
 }

@@ -1,22 +1,19 @@
-//! Detects that the node which ran `REPLICAOF` for the cluster has stopped replicating.
+//! Replication from a Redis server that is broken, unfinished or incomplete.
 
 use super::{Health, Problem};
 use crate::survey::Survey;
-use quorate_cluster::status::FollowingStatus;
+use quorate_cluster::status::{FollowingStatus, NodeStatus};
 
 pub(super) fn find(survey: &Survey, found: &mut Vec<Problem>) {
     let mut reported = survey.answers().filter_map(|facts| facts.following.as_ref());
-    let Some(FollowingStatus { host, port, node, .. }) = reported.next().filter(|f| f.node != 0)
-    else {
-        return;
-    };
+    let Some(FollowingStatus { host, port, node, .. }) = reported.next() else { return };
     let own = survey.answers().find(|facts| facts.node == *node);
     let why = match own {
         Some(facts) if facts.following.as_ref().is_some_and(|following| following.ended) => {
             "has restarted"
         }
-        None if !survey.is_linked(*node) => "is unreachable",
-        _ => return,
+        None if *node != 0 && !survey.is_linked(*node) => "is unreachable",
+        _ => return found.extend(own.and_then(of_link)),
     };
     let what = format!(
         "all writes are refused: the cluster replicated {host}:{port} through node {node}, \
@@ -34,4 +31,23 @@ pub(super) fn find(survey: &Survey, found: &mut Vec<Problem>) {
             .run(format!("redis-cli{at} replicaof {host} {port} replace"))
             .run(format!("redis-cli{at} replicaof no one")),
     );
+}
+
+fn of_link(status: &NodeStatus) -> Option<Problem> {
+    let FollowingStatus { host, port, up, syncing, incomplete, heard_ms, .. } =
+        status.following.as_ref()?;
+    let problem = |what, advice| Problem::new(Health::Degraded, &[status.node], what, advice);
+    if *syncing {
+        let what = format!("the full sync from {host}:{port} is not finished");
+        Some(problem(what, "wait for it before the cutover"))
+    } else if *up == Some(false) {
+        let what = format!("the replication link to {host}:{port} is down");
+        let silent_ms = (*heard_ms > 0).then(|| status.time_ms.saturating_sub(*heard_ms));
+        let advice =
+            "the node's log names the cause; a cutover now would lose that server's later writes";
+        Some(problem(what, advice).lasting(silent_ms))
+    } else {
+        let what = format!("some data of {host}:{port} was not replicated");
+        incomplete.then(|| problem(what, "the node's log and `INFO replication` say which"))
+    }
 }

@@ -1,6 +1,7 @@
 use super::*;
 use crate::connection::{Cause, StatusError};
 use crate::survey::testing::{cluster, survey, with_eventual, with_reader};
+use crate::verdict::LAG_MS_MAX;
 use serde_json::{Value, json};
 
 fn said(survey: &Survey) -> (Health, Vec<String>) {
@@ -112,7 +113,13 @@ fn a_node_that_is_gone_is_emptied_and_then_forgotten() {
     nodes[0]["cluster"]["placement"] = json!({"copies": [{"node": 3, "copies": 2}]});
     assert_eq!(next(&nodes), both);
     nodes[0]["cluster"]["placement"] = json!({"copies": []});
+    assert_eq!(next(&nodes), both, "a data node cannot be removed before a drain");
+    (0..2).for_each(|at| nodes[at]["cluster"]["nodes"][2]["draining"] = json!(true));
     assert_eq!(next(&nodes), both[1..]);
+    (0..2).for_each(|at| nodes[at]["cluster"]["nodes"][2]["name"] = json!("c-lost-3"));
+    assert!(
+        next(&nodes).is_empty() && said(&survey(&nodes)).1[0].starts_with("c is replacing node 3")
+    );
 }
 
 #[test]
@@ -193,19 +200,17 @@ fn copies_that_cannot_leave_are_named_with_what_helps() {
 #[test]
 fn addresses_that_lead_elsewhere_are_named_with_the_setting() {
     let mut nodes = members();
-    for (at, node) in nodes.iter_mut().enumerate() {
+    for node in &mut nodes {
         node["client_address"] = json!("127.0.0.1:6379");
         for peer in node["peers"].as_array_mut().unwrap() {
             peer["client_address"] = json!("127.0.0.1:6379");
             peer["address"] = json!(format!("host{}:7379", peer["node"]));
         }
-        if at > 0 {
-            *node = json!("node 1 answers there");
-        }
     }
-    let problems = problems(&survey(&nodes));
+    assert_eq!(said(&survey(&nodes)), (Health::Healthy, vec![]));
+    let problems = warnings(&survey(&nodes));
     let [problem] = &problems[..] else { panic!("{problems:?}") };
-    assert_eq!((problem.health, &problem.nodes[..]), (Health::Degraded, &[1, 2, 3][..]));
+    assert_eq!((problem.health, &problem.nodes[..]), (Health::Healthy, &[1, 2, 3][..]));
     assert!(problem.advice.contains("the setting `listen`"), "{problem:?}");
     assert_eq!(problem.commands, ["quorate serve --listen 0.0.0.0:6379"]);
     // Loopback addresses are fine on a single machine.
@@ -216,7 +221,7 @@ fn addresses_that_lead_elsewhere_are_named_with_the_setting() {
             member["address"] = json!("host1:7379");
         }
     }
-    assert_eq!(said(&survey(&nodes)), (Health::Healthy, vec![]));
+    assert_eq!(warnings(&survey(&nodes)), []);
 }
 
 #[test]
@@ -225,7 +230,7 @@ fn programs_read_the_commands_in_the_advice_and_by_themselves() {
         Problem::new(Health::Down, &[0, 2], "it waits".into(), "go on with").run("do this");
     let expected = json!({
         "health": "down", "nodes": [2], "what": "it waits", "for_ms": null,
-        "do": "go on with: do this", "commands": ["do this"],
+        "do": "go on with: do this", "commands": ["do this"], "kind": "",
     });
     assert_eq!(serde_json::to_value(problem).unwrap(), expected);
 }
@@ -246,7 +251,28 @@ fn each_trouble_is_named() {
             "node 2: the certificate presented to clients is valid for 3 more days",
         ),
         (2, "/shards/1/state", json!("lost"), Health::Degraded, "node 3: 1 replica lost"),
-        (0, "/peers/0/up", json!(false), Health::Degraded, "nodes 1 and 2 have no link"),
+        (
+            0,
+            "/peers/0",
+            json!({"node": 2, "since_ms": 99_000}),
+            Health::Degraded,
+            "nodes 1 and 2 have no link",
+        ),
+        (2, "/disk/full", json!(true), Health::Degraded, "the disk of node 3 is full"),
+        (
+            2,
+            "/disk",
+            json!({"stalled_ms": 4_000}),
+            Health::Degraded,
+            "the disk of node 3 does not complete",
+        ),
+        (
+            2,
+            "/shards",
+            json!([]),
+            Health::Degraded,
+            "some replicas of space default are not known to work",
+        ),
         (
             0,
             "/shards/0/lag",
@@ -295,6 +321,21 @@ fn a_cluster_that_nobody_feeds_refuses_writes() {
         let begin = "redis-cli -h host1 -p 6379 replicaof";
         let commands = ["old 6379 replace", "no one"].map(|end| format!("{begin} {end}"));
         assert_eq!(problem.commands, commands);
+    }
+}
+
+#[test]
+fn a_broken_or_unfinished_live_migration_degrades() {
+    for (link, words) in [
+        (json!({"up": false}), "is down"),
+        (json!({"up": false, "syncing": true}), "is not finished"),
+        (json!({"up": true, "incomplete": true}), "was not replicated"),
+    ] {
+        let mut nodes = cluster();
+        nodes[0]["following"] = link;
+        nodes[0]["following"]["node"] = json!(1);
+        let (health, said) = said(&survey(&nodes));
+        assert!(health == Health::Degraded && said[0].ends_with(words), "{said:?}");
     }
 }
 

@@ -69,6 +69,23 @@ fn merge(mut views: Vec<ByzantineStatus>) -> Option<ByzantineSpace> {
     Some(ByzantineSpace { replicas: replicas.collect(), status, views })
 }
 
+impl ByzantineSpace {
+    /// Returns the replicas that take part in decisions and are not accused.
+    pub fn live(&self) -> impl Iterator<Item = &ByzantineReplica> {
+        self.replicas.iter().map(|it| &it.status).filter(|it| it.state == "ok")
+    }
+
+    /// Counts the replicas that are accused of wrong answers.
+    pub fn liars(&self) -> usize {
+        self.replicas.iter().filter(|it| it.status.state == "wrong").count()
+    }
+
+    /// Whether more replicas are accused than the others can outvote.
+    pub fn has_too_many_liars(&self) -> bool {
+        self.liars() > self.status.replicas.len().saturating_sub(self.status.quorum)
+    }
+}
+
 impl Replica {
     /// Describes its state as the end of a sentence, unless that is `ok`.
     pub fn problem(&self) -> Option<String> {

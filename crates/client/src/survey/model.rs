@@ -2,7 +2,7 @@
 
 use super::Survey;
 use super::locality::UNNAMED;
-use super::tolerance;
+use crate::verdict::{self, Serves, SpaceVerdict};
 use quorate_base::SpaceId;
 use quorate_base::ids::NodeId;
 use quorate_cluster::locality::Leaders;
@@ -94,41 +94,29 @@ impl Model<'_> {
 
     fn spaces(&self) -> Vec<Space> {
         let (survey, statuses) = (self.survey, self.survey.spaces());
-        let new = |id| self.space(id, statuses.get(&id).copied());
-        let mut all = BTreeMap::from_iter(statuses.keys().map(|id| (*id, new(*id))));
-        let moves = survey.map().map_or(&[][..], |map| &map.moves);
-        for led in survey.shards() {
-            // The new shard of a split serves nothing while it gains its replicas.
-            let is_growing =
-                led.shard.voters_wanted.is_some_and(|wanted| led.shard.voters < wanted);
-            if is_growing && moves.iter().any(|it| it.to == led.shard.shard) {
-                continue;
+        let space = |verdict: &SpaceVerdict<'_>| {
+            let id = verdict.id?;
+            let mut space = self.space(id, statuses.get(&id).copied());
+            for (led, group) in verdict.shards.iter().filter(|it| !it.0.is_growing_target(survey)) {
+                if space.settings.replicas == 0 {
+                    space.settings.replicas = group.voters.len();
+                }
+                let (leader, readers) =
+                    (self.indexes(group.leader).pop(), self.indexes(led.readers(survey)));
+                space.groups.push(Group { leader, readers, ..self.group(group) });
             }
-            let space = all.entry(led.shard.space).or_insert_with(|| new(led.shard.space));
-            let group = led.group(survey);
-            if space.settings.replicas == 0 {
-                space.settings.replicas = group.voters.len();
-            }
-            let (leader, readers) =
-                (self.indexes(led.leader).pop(), self.indexes(led.readers(survey)));
-            space.groups.push(Group { leader, readers, ..self.group(&group) });
-        }
-        let holds_data = |id| survey.member(id).is_none_or(|it| !it.gateway);
-        let is_complete = self.ids.iter().all(|id| survey.runs(*id) || !holds_data(*id));
-        for (id, space) in &mut all {
-            // Nobody reports a shard whose replicas are all down.
-            if !is_complete
-                && statuses
-                    .get(id)
-                    .is_some_and(|it| it.shards > (space.groups.len() + moves.len()) as u64)
+            // No count of replicas shows an unreported shard, or one that fails to elect a leader.
+            if verdict.serves != Serves::Yes
+                && space.groups.iter().all(|it| it.voters.len() >= it.needed)
             {
                 space.groups.push(Group { needed: 1, ..Group::default() });
             }
             let bytes: u64 =
-                survey.answers().filter_map(|it| it.space(*id)).map(|it| it.key_bytes).sum();
+                survey.answers().filter_map(|it| it.space(id)).map(|it| it.key_bytes).sum();
             space.data_gb = bytes as f64 / GB / space.settings.replicas.max(1) as f64;
-        }
-        all.into_values().collect()
+            Some(space)
+        };
+        survey.verdict().iter().filter_map(space).collect()
     }
 
     fn space(&self, id: SpaceId, status: Option<&SpaceStatus>) -> Space {
@@ -160,40 +148,38 @@ impl Model<'_> {
 
     /// Running replicas outside the cluster lower the quorum that its own nodes must provide.
     fn byzantine_spaces(&self) -> impl Iterator<Item = Space> {
-        self.survey.byzantine().into_iter().map(|it| it.status).filter(|it| it.quorum > 0).map(
-            |space| {
-                let running = Vec::from_iter(space.replicas.iter().filter(|it| it.state != "down"));
-                let voters = self.indexes(running.iter().filter_map(|replica| {
-                    let is_it =
-                        |it: &ByzantineStatus| it.name == space.name && it.member == replica.name;
-                    Some(self.survey.answers().find(|it| it.byzantine.iter().any(is_it))?.node)
-                }));
-                let needed = space.quorum.saturating_sub(running.len() - voters.len());
-                // Only members see the data.
-                let members = self.survey.answers().filter(|it| {
-                    it.byzantine.iter().any(|it| it.name == space.name && !it.member.is_empty())
-                });
-                let regions =
-                    BTreeSet::from_iter(members.map(|it| self.survey.region(it.node).to_owned()));
-                Space {
-                    settings: Settings {
-                        consistency: Consistency::Byzantine,
-                        replicas: space.replicas.len(),
-                        regions: regions.into_iter().collect(),
-                        strict: true,
-                        ..Settings::default()
-                    },
-                    groups: vec![Group { voters, needed, ..Group::default() }],
-                    data_gb: space.bytes as f64 / GB,
-                    name: space.name,
-                    may_lack_backup: false,
-                    prefix: space.prefix,
-                }
-            },
-        )
+        self.survey.byzantine().into_iter().filter(|it| it.status.quorum > 0).map(|space| {
+            let (running, space) = (Vec::from_iter(space.live().cloned()), space.status);
+            let voters = self.indexes(running.iter().filter_map(|replica| {
+                let is_it =
+                    |it: &ByzantineStatus| it.name == space.name && it.member == replica.name;
+                Some(self.survey.answers().find(|it| it.byzantine.iter().any(is_it))?.node)
+            }));
+            let needed = space.quorum.saturating_sub(running.len() - voters.len());
+            // Only members see the data.
+            let members = self.survey.answers().filter(|it| {
+                it.byzantine.iter().any(|it| it.name == space.name && !it.member.is_empty())
+            });
+            let regions =
+                BTreeSet::from_iter(members.map(|it| self.survey.region(it.node).to_owned()));
+            Space {
+                settings: Settings {
+                    consistency: Consistency::Byzantine,
+                    replicas: space.replicas.len(),
+                    regions: regions.into_iter().collect(),
+                    strict: true,
+                    ..Settings::default()
+                },
+                groups: vec![Group { voters, needed, ..Group::default() }],
+                data_gb: space.bytes as f64 / GB,
+                name: space.name,
+                may_lack_backup: false,
+                prefix: space.prefix,
+            }
+        })
     }
 
-    fn group(&self, group: &tolerance::Group) -> Group {
+    fn group(&self, group: &verdict::Group) -> Group {
         Group {
             voters: self.indexes(group.live.iter().copied()),
             needed: group.needed,

@@ -1,9 +1,7 @@
 //! What may still fail without stopping a space or the cluster map.
 
-use super::{Led, Survey};
+use super::Survey;
 use crate::terminal::count;
-use quorate_base::ids::NodeId;
-use quorate_cluster::status::ReplicaState;
 use quorate_plan::{Domain, Failure};
 use serde::Serialize;
 use std::collections::BTreeSet;
@@ -26,6 +24,8 @@ pub struct Tolerance {
     pub risks: Vec<Risk>,
     #[serde(skip)]
     shards_have_spare: bool,
+    #[serde(skip)]
+    is_served: bool,
 }
 
 /// What the loss of a region or zone would stop.
@@ -39,56 +39,7 @@ pub struct Risk {
     pub cluster_map: bool,
 }
 
-/// The replicas of a shard or of the cluster map, without readers.
-pub struct Group {
-    /// The voters, or an eventual shard's serving replicas.
-    pub voters: Vec<NodeId>,
-    /// Those that are running and intact.
-    pub live: Vec<NodeId>,
-    /// How many it takes to serve.
-    pub needed: usize,
-}
-
-impl Led<'_> {
-    /// Returns the replicas on which the shard's availability depends.
-    pub fn group(&self, survey: &Survey) -> Group {
-        let voters: Vec<NodeId> = match survey.eventual_shard(self.shard.shard) {
-            Some(listed) => listed.servers().collect(),
-            // The first release reports only its followers.
-            None if self.shard.voter_nodes.is_empty() => {
-                let followers = self.shard.lag.iter().filter(|lag| !lag.learns && !lag.reader);
-                followers.map(|lag| lag.node).chain([self.node]).collect()
-            }
-            None => self.shard.voter_nodes.clone(),
-        };
-        let is_live = |node: &NodeId| match survey.answers().find(|it| it.node == *node) {
-            Some(status) => status.shards.iter().all(|own| {
-                own.shard != self.shard.shard
-                    || !matches!(own.state, ReplicaState::Damaged | ReplicaState::Lost)
-            }),
-            None => survey.is_linked(*node),
-        };
-        let needed = if self.is_eventual() { 1 } else { voters.len() / 2 + 1 };
-        Group { live: voters.iter().copied().filter(is_live).collect(), voters, needed }
-    }
-}
-
 impl Survey {
-    /// Returns the meta group, preferably as its leader reports it.
-    pub(crate) fn meta_group(&self) -> Option<Group> {
-        let maps = self.answers().filter_map(|facts| facts.cluster.as_ref());
-        let known = maps.filter(|map| !map.voter_nodes.is_empty());
-        let voters =
-            known.max_by_key(|it| (it.version, it.placement.is_some()))?.voter_nodes.clone();
-        let is_live = |node: &NodeId| {
-            let map = self.answers().find(|it| it.node == *node).and_then(|it| it.cluster.as_ref());
-            let state = map.and_then(|map| map.replica);
-            self.runs(*node) && !matches!(state, Some(ReplicaState::Damaged | ReplicaState::Lost))
-        };
-        let live = voters.iter().copied().filter(is_live).collect();
-        Some(Group { needed: voters.len() / 2 + 1, voters, live })
-    }
-
     /// Works out what may fail next.
     pub fn tolerance(&self) -> Tolerance {
         let cluster = self.model();
@@ -106,7 +57,9 @@ impl Survey {
         let shards_have_spare =
             groups.peek().is_some() && groups.all(|it| it.voters.len() > it.needed);
         let survives = cluster.review(None).survives.filter(|_| shards_have_spare);
-        Tolerance { spans, survives, risks, shards_have_spare }
+        let is_served =
+            cluster.spaces.iter().flat_map(|it| &it.groups).all(|it| it.voters.len() >= it.needed);
+        Tolerance { spans, survives, risks, shards_have_spare, is_served }
     }
 }
 
@@ -118,6 +71,7 @@ impl Tolerance {
             None if self.shards_have_spare => {
                 format!("The cluster map has no voter to spare; {MAP_DUTIES} need its majority.")
             }
+            None if !self.is_served => "Some shards have too few working replicas.".into(),
             None => "The next failure may stop some writes.".into(),
         }
     }

@@ -39,6 +39,8 @@ pub struct Availability {
     pub without_quorum: usize,
     /// Other shards, of which the node has reached no leader for longer than an election takes.
     pub without_leader: usize,
+    /// Its founded shards, if there is a cluster map; older releases omit them.
+    pub shard_ids: Option<Vec<ShardId>>,
 }
 
 impl LocalityStatus {
@@ -74,6 +76,8 @@ pub(super) fn availability(
             .shards()
             .filter(|it| without_leader.contains(it) && !lost.contains(it))
             .count(),
+        shard_ids: map
+            .map(|map| space.shards().filter(|it| !map.founders.contains_key(it)).collect()),
     };
     config.map.spaces().iter().chain(config.map.databases()).map(of).collect()
 }

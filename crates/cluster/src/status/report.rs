@@ -4,7 +4,9 @@
 //! These types are the schema; docs/monitoring.md explains it. Fields may be added but never change
 //! meaning. Readers skip unknown fields and use defaults for those that an older node omits.
 
-use super::{Availability, ByzantineStatus, LocalityStatus, ResidencyStatus, StaleReadsStatus};
+use super::{
+    Availability, ByzantineStatus, LocalityStatus, ResidencyStatus, StaleReadsStatus, Wait,
+};
 use crate::histogram::Histogram;
 use crate::replica_sets::EventualState;
 use quorate_base::ids::NodeId;
@@ -41,7 +43,7 @@ pub struct NodeStatus {
     pub started_ms: Millis,
     /// It is about to stop.
     pub stopping: bool,
-    /// It reaches more than half of the nodes, itself included.
+    /// It reaches a majority of the voters of the cluster map, or of most shards of the default space.
     pub quorum: bool,
     /// Backup progress reported since the nodes started.
     pub backup: BackupStatus,
@@ -87,6 +89,8 @@ pub struct NodeStatus {
     pub scrub: Option<ScrubStatus>,
     /// How often since its start the node has given up eventual writes, because damage left no copy of them.
     pub write_losses: u64,
+    /// Work that has waited for a second or more.
+    pub waits: Vec<Wait>,
 }
 
 /// A pass of the scrub, which verifies all table files.
@@ -163,6 +167,14 @@ pub struct FollowingStatus {
     pub node: NodeId,
     /// Set by that node if it has restarted and no longer follows.
     pub ended: bool,
+    /// The link is connected, and its full sync is complete; older releases omit it.
+    pub up: Option<bool>,
+    /// A full sync is in progress.
+    pub syncing: bool,
+    /// Some of the server's data is known to be missing here.
+    pub incomplete: bool,
+    /// When the server last sent data, by the wall clock; 0 if never.
+    pub heard_ms: Millis,
 }
 
 /// The cluster map as a node knows it.
@@ -685,6 +697,8 @@ pub struct DiskStatus {
     pub throttled: bool,
     /// Bytes of changes that await a flush.
     pub flush_pending_bytes: u64,
+    /// The age of its oldest unfinished write, less an allowance for that write's size.
+    pub stalled_ms: Millis,
 }
 
 /// An operator-supplied certificate.
@@ -733,10 +747,13 @@ impl NodeStatus {
 
     /// Whether the node has a serving replica of `shard`.
     pub fn has_whole(&self, shard: ShardId) -> bool {
-        let at = self.shards.binary_search_by_key(&shard, |own| own.shard);
-        at.is_ok_and(|at| {
-            matches!(self.shards[at].state, ReplicaState::Serving | ReplicaState::Degraded)
-        })
+        self.replica(shard)
+            .is_some_and(|it| matches!(it.state, ReplicaState::Serving | ReplicaState::Degraded))
+    }
+
+    /// Returns the node's replica of `shard`.
+    pub fn replica(&self, shard: ShardId) -> Option<&ShardStatus> {
+        Some(&self.shards[self.shards.binary_search_by_key(&shard, |own| own.shard).ok()?])
     }
 
     /// The space that has this id.
@@ -744,6 +761,13 @@ impl NodeStatus {
         let id_at = |at: usize, space: &SpaceStatus| space.id.map_or(at, usize::from);
         let mut spaces = self.spaces.iter().enumerate();
         spaces.find(|(at, space)| id_at(*at, space) == usize::from(id)).map(|(_, space)| space)
+    }
+}
+
+impl MemberStatus {
+    /// Returns the name of the member that has replaced this one, which lost its directory.
+    pub fn successor(&self) -> Option<&str> {
+        self.name.strip_suffix(&format!("-lost-{}", self.node)).filter(|_| self.draining)
     }
 }
 

@@ -13,9 +13,10 @@ use quorate_node_replica::log_outputs::replicas;
 use quorate_node_replica::replication::replica::ReplicaView;
 use quorate_node_replica::shards::shard::log_kind;
 use quorate_node_session::byzantine::requests;
-use quorate_node_session::conn::Conn;
+use quorate_node_session::conn::{Conn, Parked};
 use quorate_node_session::routing::ask_outcome;
 use quorate_node_session::tokens::handler::make_token;
+use quorate_protocol::event::Effect;
 use quorate_protocol::message::Question;
 
 pub(crate) const COMMANDS: &[ServerSpec] = &[QUORATE];
@@ -90,11 +91,29 @@ const SUBS: &[ServerSpec] = &[
     command("space", -3, ADMIN, |_, conn, _| conn.error(crate::commands::spaces::USAGE)).subs(actions::SPACE)
         .doc("action [arg...]", "Lists, shows, creates, alters or drops spaces."),
     STALE,
-    command("status", 2, ANY | flag::IN_PAUSE, |worker, conn, _| {
-        ask(worker, conn, &Question::Status);
-    })
-    .doc("", "Reports this node's status: peers, shards, load, memory, journal and disk."),
+    command("status", -2, ANY | flag::IN_PAUSE, status)
+        .doc("[CLUSTER]", "Reports this node's status: peers, shards, load, memory, journal and disk."),
 ];
+
+/// `QUORATE STATUS [CLUSTER]`.
+fn status(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
+    match args[2..] {
+        [] => ask(worker, conn, &Question::Status),
+        [word] if is_word(word, "cluster") && conn.in_exec => {
+            conn.error("ERR QUORATE STATUS CLUSTER is not allowed inside a transaction");
+        }
+        [word] if is_word(word, "cluster") => {
+            let reply_id = conn.output.reserve(0);
+            conn.parked = Some(Parked::Reply(reply_id));
+            worker.cx.turn.effects.push(Effect::Survey {
+                conn: conn.id,
+                reply_id,
+                proto: conn.proto,
+            });
+        }
+        _ => conn.error("ERR wrong number of arguments for 'quorate|status' command"),
+    }
+}
 
 const SCOPE: ServerSpec = command("scope", 3, ANY, scope)
     .categories(&["connection"])
@@ -233,6 +252,7 @@ fn show_help(_: &mut WorkerState, conn: &mut Conn, _: &[&[u8]]) {
             "Set or show how stale this connection's reads may be; overrides user and space.",
         ),
         ("STATUS", "Report this node's status: peers, shards, load, memory, journal and disk."),
+        ("STATUS CLUSTER", "List the statuses of this node and of the peers that answer it."),
     ];
     help(&mut conn.reply(), "QUORATE", &lines);
 }

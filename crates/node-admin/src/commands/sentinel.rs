@@ -9,7 +9,7 @@ use crate::layers::WorkerState;
 use quorate_base::ids::NodeId;
 use quorate_data::command::flag;
 use quorate_node_context::topology::Distance;
-use quorate_node_router::routes::route_to;
+use quorate_node_router::routes::is_in_majority;
 use quorate_node_session::conn::Conn;
 use quorate_node_session::handlers::notifier;
 use quorate_node_session::notify::sentinel_events::SWITCH_MASTER;
@@ -123,15 +123,7 @@ impl View {
     fn new(worker: &WorkerState, conn: &Conn) -> Self {
         let mut reached = Vec::from_iter(worker.cx.links.reachable().chain([worker.cx.links.node]));
         reached.sort_unstable();
-        let has_quorum = match worker.cx.topology.cluster_map() {
-            None => worker.cx.links.has_quorum(),
-            Some(map) => {
-                let holders = map.nodes.iter().filter(|(_, member)| member.weight > 0);
-                2 * holders.clone().filter(|it| reached.binary_search(it.0).is_ok()).count()
-                    > holders.count()
-                    || route_to(worker, map.meta).is_some_and(|it| it != worker.cx.links.node)
-            }
-        };
+        let has_quorum = is_in_majority(worker);
         let near = reached
             .into_iter()
             .filter(|id| worker.cx.topology.distance(*id) != Distance::OtherRegion);

@@ -43,7 +43,12 @@ pub(crate) fn cluster(args: &ClusterArgs) -> ExitCode {
     let at = &args.at;
     end(match &args.verb {
         ClusterVerb::Status { shards, json } => {
-            return status(&StatusArgs { at: at.clone(), shards: *shards, json: *json });
+            return status(&StatusArgs {
+                at: at.clone(),
+                shards: *shards,
+                json: *json,
+                wait: None,
+            });
         }
         ClusterVerb::Token { expires, region } => token(at, *expires, region.as_deref()),
         ClusterVerb::Init { name: None } => ask(at, &["QUORATE", "CLUSTER", "INIT"]).map(founded),

@@ -6,16 +6,17 @@ mod locality;
 use crate::cli::StatusArgs;
 use crate::tty::terminal_width;
 use quorate_client::args::At;
-use quorate_client::health::{Health, Problem, health, may_pass, problems, warnings};
+use quorate_client::health::{Health, Problem, health, problems, warnings};
 use quorate_client::survey::{Led, Survey, SurveyedNode};
 use quorate_client::terminal::{
     Cell, Line, Style, age, bytes, cell, count, duration, folded, short,
 };
-use quorate_cluster::status::{Lag, MemberStatus, NodeStatus, ReplicaState, SpaceStatus};
+use quorate_client::verdict::{Serves, SpaceVerdict, has_stalled_disk};
+use quorate_cluster::status::{Lag, MemberStatus, NodeStatus, ReplicaState};
 use serde_json::{Value, json};
 use std::io::Write as _;
 use std::process::ExitCode;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// The version of the JSON output. Additions do not raise it.
 const FORMAT: u64 = 1;
@@ -23,19 +24,16 @@ const FORMAT: u64 = 1;
 /// The age above which a backup is highlighted.
 const BACKUP_OLD_MS: u64 = 36 * 3_600 * 1_000;
 
-/// The time allowed for a leadership transfer, and how often to survey again for one.
-const TRANSFER_PAUSE: Duration = Duration::from_millis(300);
-const TRANSFER_RETRIES: usize = 3;
+/// The interval between the surveys of `--wait`.
+const WAIT_PAUSE: Duration = Duration::from_millis(500);
 
 /// Prints the status. The exit code is 0 only if the cluster is healthy.
 pub(crate) fn status(args: &StatusArgs) -> ExitCode {
-    let mut survey = Survey::take(&args.at);
-    for _ in 0..TRANSFER_RETRIES {
-        if !may_pass(&survey) {
-            break;
-        }
-        std::thread::sleep(TRANSFER_PAUSE + Duration::from_millis(survey.farthest_ms()));
-        survey = Survey::take(&args.at);
+    let (began, wait) = (Instant::now(), Duration::from_secs(args.wait.unwrap_or(0)));
+    let mut survey = Survey::take_settled(&args.at);
+    while !problems(&survey).is_empty() && began.elapsed() < wait {
+        std::thread::sleep(WAIT_PAUSE);
+        survey = Survey::take_settled(&args.at);
     }
     let mut problems = problems(&survey);
     problems.iter_mut().for_each(|problem| problem.ask_as(&args.at));
@@ -45,6 +43,7 @@ pub(crate) fn status(args: &StatusArgs) -> ExitCode {
     if args.json {
         let mut json = json_of(&survey, &problems);
         json["warnings"] = json!(warnings);
+        json["spaces"] = json!(survey.verdict());
         let _ = writeln!(out, "{json:#}");
     } else {
         let colours = crate::tty::has_colours();
@@ -279,6 +278,7 @@ pub(super) fn state(facts: &NodeStatus, member: Option<&MemberStatus>) -> Cell {
         () if facts.stopping => (Style::Warn, "stopping"),
         () if facts.turned_away => (Style::Bad, "turned away"),
         () if !facts.quorum => (Style::Bad, "no quorum"),
+        () if has_stalled_disk(facts) => (Style::Bad, "disk stalled"),
         () if facts.disk.full => (Style::Bad, "disk full"),
         () if unwell => (Style::Warn, "repairing"),
         () if facts.disk.throttled => (Style::Warn, "throttled"),
@@ -316,26 +316,36 @@ fn links(survey: &Survey, width: usize) -> Vec<Line> {
 }
 
 fn spaces(survey: &Survey, width: usize) -> Vec<Line> {
-    let Some(facts) = survey.answers().next() else { return Vec::new() };
-    let shards = survey.shards();
-    let row = |space: &SpaceStatus| -> Vec<Cell> {
-        let is_own = |led: &&Led<'_>| facts.space(led.shard.space) == Some(space);
-        let own: Vec<&Led<'_>> = shards.iter().filter(is_own).collect();
-        let served = own.iter().filter(|led| led.is_served(survey)).count();
-        let style = if served == own.len() { Style::Good } else { Style::Bad };
-        let lag = own.iter().map(|led| led.lag(survey)).max().unwrap_or(0);
-        vec![
-            cell(&space.name),
-            cell(if space.prefix.is_empty() { "(all others)" } else { &space.prefix }),
-            cell(&space.durability),
-            cell(if space.is_eventual() { "eventual" } else { "strong" }),
-            cell(if space.is_eventual() { "-" } else { &space.consensus }),
-            cell(own.len()),
-            (style, served.to_string()),
-            cell(lag),
-            cell(short(own.iter().map(|led| led.shard.keys).sum::<u64>() as f64)),
-            cell(bytes(own.iter().map(|led| led.shard.memory_bytes).sum())),
-        ]
+    let statuses = survey.spaces();
+    let row = |verdict: &SpaceVerdict<'_>| -> Option<Vec<Cell>> {
+        let id = verdict.id?;
+        let space =
+            statuses.get(&id).copied().or_else(|| survey.answers().find_map(|it| it.space(id)));
+        // No node reports a database without keys, or without a reachable replica.
+        let settings = match space {
+            Some(space) => [
+                if space.prefix.is_empty() { "(all others)" } else { &space.prefix },
+                &space.durability,
+                if space.is_eventual() { "eventual" } else { "strong" },
+                if space.is_eventual() { "-" } else { &space.consensus },
+            ],
+            None if verdict.unreported_shards > 0 => ["?"; 4],
+            None => return None,
+        };
+        let own = || verdict.shards.iter().map(|(led, _)| led);
+        let style = if verdict.serves == Serves::Yes { Style::Good } else { Style::Bad };
+        let stalled = verdict.stalled.iter().map(|it| it.for_ms).max();
+        let figures = [
+            cell(own().len() + verdict.unreported_shards),
+            (style, own().filter(|led| led.is_served(survey)).count().to_string()),
+            cell(own().map(|led| led.lag(survey)).max().unwrap_or(0)),
+            cell(short(own().map(|led| led.shard.keys).sum::<u64>() as f64)),
+            cell(bytes(own().map(|led| led.shard.memory_bytes).sum())),
+            (style, verdict.serves.name().into()),
+            verdict.survives.map_or(cell("-"), cell),
+            stalled.map_or(cell("-"), |ms| (Style::Warn, age(ms))),
+        ];
+        Some([cell(&verdict.name)].into_iter().chain(settings.map(cell)).chain(figures).collect())
     };
     let titles = [
         "SPACE",
@@ -348,8 +358,11 @@ fn spaces(survey: &Survey, width: usize) -> Vec<Line> {
         ">MOST LAG",
         ">KEYS",
         ">IN MEMORY",
+        "SERVES",
+        ">SURVIVES",
+        ">STALLED",
     ];
-    folded(&titles, facts.spaces.iter().map(row).collect(), width)
+    folded(&titles, survey.verdict().iter().filter_map(row).collect(), width)
 }
 
 /// Describes the newest backup that any node knows of.

@@ -50,3 +50,4 @@ mod support;
 mod tls;
 mod upgrade;
 mod users;
+mod verdict;

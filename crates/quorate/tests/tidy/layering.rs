@@ -245,8 +245,24 @@ const POLICIES: &[Policy] = &[
         outer: &["thiserror"],
         rules: Rules::Pure,
     },
+    Policy { name: "connection", inner: &["resp"], outer: &[], rules: Rules::Anything },
+    Policy {
+        name: "client",
+        inner: &["base", "resp", "connection", "log", "data", "cluster", "plan"],
+        outer: &[
+            "clap",
+            "rcgen",
+            "rustls",
+            "rustls-native-certs",
+            "serde",
+            "serde_json",
+            "thiserror",
+            "tokio",
+        ],
+        rules: Rules::Anything,
+    },
     // A world of its own beside the binary; what it needs of storage is the journal, in memory, and
-    // of `resp` what a client needs.
+    // of `resp` what a client needs, and of `client` the verdict.
     Policy {
         name: "sim",
         inner: &[
@@ -263,25 +279,10 @@ const POLICIES: &[Policy] = &[
             "drivers",
             "byzantine",
             "plan",
+            "client",
         ],
         outer: &[],
         rules: Rules::Simulated,
-    },
-    Policy { name: "connection", inner: &["resp"], outer: &[], rules: Rules::Anything },
-    Policy {
-        name: "client",
-        inner: &["base", "resp", "connection", "log", "data", "cluster", "plan"],
-        outer: &[
-            "clap",
-            "rcgen",
-            "rustls",
-            "rustls-native-certs",
-            "serde",
-            "serde_json",
-            "thiserror",
-            "tokio",
-        ],
-        rules: Rules::Anything,
     },
     Policy {
         name: "dashboard",
@@ -340,6 +341,7 @@ const POLICIES: &[Policy] = &[
         ],
         outer: &[
             "axum",
+            "base64",
             "clap",
             "mimalloc",
             "rcgen",
@@ -350,6 +352,7 @@ const POLICIES: &[Policy] = &[
             "serde",
             "serde_json",
             "strsim",
+            "tempfile",
             "thiserror",
             "tokio",
             "tokio-rustls",

@@ -13,9 +13,10 @@ use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
 /// Each setting: its name in the file with its table, its flag if it has one, and its variable.
-const SETTINGS: [(&str, &str, &str); 39] = [
+const SETTINGS: [(&str, &str, &str); 40] = [
     ("listen", "--listen", "QUORATE_LISTEN"),
     ("http", "--http", "QUORATE_HTTP"),
+    ("protect_status", "--protect-status", "QUORATE_PROTECT_STATUS"),
     ("data", "--data", "QUORATE_DATA"),
     ("durability", "--durability", "QUORATE_DURABILITY"),
     ("max_size", "--max-size", "QUORATE_MAX_SIZE"),

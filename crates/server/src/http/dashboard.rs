@@ -6,12 +6,13 @@
 
 use crate::watch::{Watch, locked};
 use axum::extract::{DefaultBodyLimit, Request, State};
-use axum::http::header::{COOKIE, HOST, RETRY_AFTER, SET_COOKIE};
+use axum::http::header::{AUTHORIZATION, COOKIE, HOST, RETRY_AFTER, SET_COOKIE, WWW_AUTHENTICATE};
 use axum::http::{HeaderMap, StatusCode};
-use axum::middleware::{Next, from_fn};
+use axum::middleware::{Next, from_fn, from_fn_with_state};
 use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::{get, post};
 use axum::{Extension, Json, Router};
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use quorate_dashboard::{Attempts, Caller, Sessions, View};
 use quorate_node::{Admission, Credentials};
 use ring::rand::{SystemRandom, generate};
@@ -23,9 +24,12 @@ use std::sync::{Arc, Mutex};
 /// At the bound: HTTP 413.
 const LOGIN_BYTES_MAX: usize = 4 << 10;
 
-struct Page {
+/// The state of the routes that need a login.
+pub(super) struct Page {
     watch: Arc<Watch>,
     address: SocketAddr,
+    /// Plain HTTP is redirected to `https://`, or refused.
+    is_tls_only: bool,
     sessions: Mutex<Sessions>,
     attempts: Mutex<Attempts>,
 }
@@ -47,16 +51,48 @@ struct ViewResponse<'a> {
 /// An HTTP error and its message.
 type Refusal = (StatusCode, String);
 
-/// Builds the routes. With `is_tls_only`, plain HTTP is redirected to `https://`.
-pub(super) fn router(watch: Arc<Watch>, address: SocketAddr, is_tls_only: bool) -> Router {
-    let page = Page { watch, address, sessions: Mutex::default(), attempts: Mutex::default() };
+/// Builds the routes.
+pub(super) fn router(page: Arc<Page>) -> Router {
+    let is_tls_only = page.is_tls_only;
     let api = Router::new()
         .route("/api/cluster", get(cluster))
         .route("/api/login", post(log_in).layer(DefaultBodyLimit::max(LOGIN_BYTES_MAX)))
         .route("/api/logout", post(log_out))
-        .with_state(Arc::new(page));
+        .with_state(page);
     let site = quorate_dashboard::site(&[], api);
     if is_tls_only { site.layer(from_fn(insist_on_tls)) } else { site }
+}
+
+/// Limits `routes` to the dashboard's users, who log in with HTTP basic authentication.
+pub(super) fn protect<S: Clone + Send + Sync + 'static>(
+    page: &Arc<Page>,
+    routes: Router<S>,
+) -> Router<S> {
+    let routes = routes.route_layer(from_fn_with_state(Arc::clone(page), require_login));
+    if page.is_tls_only { routes.route_layer(from_fn(insist_on_tls)) } else { routes }
+}
+
+async fn require_login(
+    State(page): State<Arc<Page>>,
+    Extension(caller): Extension<Caller>,
+    request: Request,
+    next: Next,
+) -> Response {
+    let refusal = match basic_login(request.headers()) {
+        Some(login) => page.authenticate(caller, &login).await.err(),
+        None => Some((StatusCode::UNAUTHORIZED, "Log in to see the status.\n").into_response()),
+    };
+    match refusal {
+        Some(refusal) => ([(WWW_AUTHENTICATE, "Basic realm=\"Quorate\"")], refusal).into_response(),
+        None => next.run(request).await,
+    }
+}
+
+fn basic_login(headers: &HeaderMap) -> Option<Login> {
+    let (scheme, encoded) = headers.get(AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
+    let text = String::from_utf8(BASE64_STANDARD.decode(encoded.trim()).ok()?).ok()?;
+    let (user, password) = text.split_once(':').filter(|_| scheme.eq_ignore_ascii_case("basic"))?;
+    Some(Login { user: user.into(), password: password.into() })
 }
 
 async fn insist_on_tls(
@@ -102,23 +138,10 @@ async fn log_in(
     headers: HeaderMap,
     Json(login): Json<Login>,
 ) -> Result<Response, Refusal> {
-    if let Err(wait_ms) = locked(&page.attempts).begin(page.watch.now_ms(), caller.address) {
-        let seconds = wait_ms.div_ceil(1_000);
-        let text = format!("Too many attempts. Try again in {seconds} s.\n");
-        return Ok((StatusCode::TOO_MANY_REQUESTS, [(RETRY_AFTER, seconds)], text).into_response());
-    }
-    let user = if login.user.is_empty() { "default" } else { &login.user };
-    let who = Credentials::new(user, &login.password);
-    let admission = page.watch.admission(Some(who.clone())).await.map_err(unavailable)?;
-    if admission == Admission::WrongPassword {
-        tracing::warn!(from = %caller.address, "dashboard login failed");
-        return Err((StatusCode::UNAUTHORIZED, "Wrong user or password.\n".into()));
-    }
-    locked(&page.attempts).succeed(caller.address);
-    if admission == Admission::Forbidden {
-        let text = "This user may not see the status. It needs the rule +quorate|status.\n";
-        return Err((StatusCode::FORBIDDEN, text.into()));
-    }
+    let who = match page.authenticate(caller, &login).await {
+        Ok(who) => who,
+        Err(refusal) => return Ok(refusal),
+    };
     // Otherwise a login as a passwordless user would bypass the `Host` check.
     if page.address.ip().is_loopback()
         && page.watch.admission(None).await.map_err(unavailable)? == Admission::Admitted
@@ -149,6 +172,44 @@ fn unavailable(why: String) -> Refusal {
 }
 
 impl Page {
+    pub(super) fn new(watch: Arc<Watch>, address: SocketAddr, is_tls_only: bool) -> Arc<Self> {
+        Arc::new(Self {
+            watch,
+            address,
+            is_tls_only,
+            sessions: Mutex::default(),
+            attempts: Mutex::default(),
+        })
+    }
+
+    /// Checks a password and the user's right to see the status, and limits the rate of attempts.
+    async fn authenticate(&self, caller: Caller, login: &Login) -> Result<Credentials, Response> {
+        if let Err(wait_ms) = locked(&self.attempts).begin(self.watch.now_ms(), caller.address) {
+            let seconds = wait_ms.div_ceil(1_000);
+            let text = format!("Too many attempts. Try again in {seconds} s.\n");
+            return Err(
+                (StatusCode::TOO_MANY_REQUESTS, [(RETRY_AFTER, seconds)], text).into_response()
+            );
+        }
+        let user = if login.user.is_empty() { "default" } else { &login.user };
+        let who = Credentials::new(user, &login.password);
+        let admission = self
+            .watch
+            .admission(Some(who.clone()))
+            .await
+            .map_err(|why| unavailable(why).into_response())?;
+        if admission == Admission::WrongPassword {
+            tracing::warn!(from = %caller.address, "dashboard login failed");
+            return Err((StatusCode::UNAUTHORIZED, "Wrong user or password.\n").into_response());
+        }
+        locked(&self.attempts).succeed(caller.address);
+        if admission == Admission::Forbidden {
+            let text = "This user may not see the status. It needs the rule +quorate|status.\n";
+            return Err((StatusCode::FORBIDDEN, text).into_response());
+        }
+        Ok(who)
+    }
+
     /// Returns the cookie's name. It includes the port, because browsers scope cookies by host
     /// only.
     fn cookie(&self, caller: Caller) -> String {

@@ -7,7 +7,9 @@ mod byzantine;
 mod eventual;
 mod locality;
 mod residency;
+mod verdict;
 
+use quorate_client::survey::Survey;
 use quorate_cluster::status::{
     BackupStatus, CertificateStatus, DiskStatus, JournalStatus, LoadStatus, NodeStatus,
     ReplicaState, Role,
@@ -20,7 +22,7 @@ use std::fmt::{Display, Write as _};
 const BOUNDS: std::ops::RangeInclusive<u32> = 5..=24;
 
 /// Renders all metrics.
-pub(super) fn text(status: &NodeStatus) -> String {
+pub(super) fn text(status: &NodeStatus, survey: Option<&Survey>) -> String {
     let mut out = Metrics(String::with_capacity(16 << 10));
     about(status, &mut out);
     load(&status.load, &mut out);
@@ -55,6 +57,11 @@ pub(super) fn text(status: &NodeStatus) -> String {
         out.gauge("strong_compared_seconds", help, at / 1_000);
         let differences: u64 = status.shards.iter().map(|shard| shard.differences).sum();
         out.gauge("strong_differences", "Comparisons in which one of them differed.", differences);
+    }
+    let stalled = status.disk.stalled_ms as f64 / 1e3;
+    out.gauge("disk_stalled_seconds", "The age of the oldest unfinished disk write.", stalled);
+    if let Some(survey) = survey {
+        verdict::all(survey, &mut out);
     }
     out.0
 }

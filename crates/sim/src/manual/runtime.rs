@@ -119,7 +119,9 @@ impl ManualCluster {
                 let link = &mut self.observer.nodes[node].links[peer as usize - 1];
                 link.round_trip_us = Some(now_us.saturating_sub(stamp));
             }
-            Effect::Control { conn, reply_id, .. } | Effect::RedisSync { conn, reply_id, .. } => {
+            Effect::Control { conn, reply_id, .. }
+            | Effect::Survey { conn, reply_id, .. }
+            | Effect::RedisSync { conn, reply_id, .. } => {
                 let reply = NOT_HERE.to_vec();
                 self.world.deliver(node, worker, Input::Controlled { conn, reply_id, reply });
             }

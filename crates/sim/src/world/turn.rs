@@ -206,6 +206,7 @@ impl World {
             | Effect::Observe { .. }
             | Effect::RoundTrip { .. }
             | Effect::Control { .. }
+            | Effect::Survey { .. }
             | Effect::RedisSync { .. }
             | Effect::Replicate { .. } => self.cue(Cue::Effect { node, worker, effect }),
             Effect::Byzantine { conn, reply_id, task } => {

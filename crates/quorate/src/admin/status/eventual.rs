@@ -2,10 +2,10 @@
 
 use quorate_base::ids::NodeId;
 use quorate_base::{ShardId, SpaceId};
-use quorate_client::health::LAG_MS_MAX;
 use quorate_client::survey::Survey;
 use quorate_client::survey::eventual::Lag;
 use quorate_client::terminal::{Cell, Line, Style, age, bytes, cell, duration, folded, short};
+use quorate_client::verdict::LAG_MS_MAX;
 use quorate_cluster::replica_sets::EventualState;
 use quorate_cluster::status::{EventualShardStatus, EventualStatus, ListedReplicaStatus};
 use std::collections::{BTreeMap, BTreeSet};
