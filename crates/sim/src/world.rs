@@ -18,6 +18,7 @@
 //! world/cache.rs         checks the size limit of an eventual space
 //! world/stability.rs     checks that distance alone breaks nothing
 //! world/inspect.rs       periodic checks of all replicas
+//! world/verdict.rs       checks the health verdict against the truth
 //! world/residency.rs     changes residency rules, and searches outside nodes for marks
 //! world/sequential.rs    reports the cluster's state to a sequential load
 //! world/end.rs           the final liveness checks and replica comparison
@@ -48,6 +49,7 @@ mod tests;
 mod turn;
 mod undos;
 mod upgrade;
+mod verdict;
 mod witness;
 
 use crate::agree::Agreement;
@@ -214,6 +216,7 @@ pub(crate) struct World {
     operator: Option<eventual::Operator>,
     witness: witness::Witness,
     oversized: cache::Oversized,
+    monitor: verdict::Monitor,
     last_fault_at: Option<Micros>,
     /// When a process last ended.
     last_exit_at: Micros,
@@ -297,6 +300,7 @@ impl World {
             operator: shape.eventual.as_ref().map(|_| eventual::Operator::new(seed, &shape)),
             witness: witness::Witness::default(),
             oversized: cache::Oversized::default(),
+            monitor: verdict::Monitor::default(),
             last_fault_at: None,
             last_exit_at: 0,
             healed: false,

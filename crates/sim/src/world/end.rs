@@ -51,6 +51,7 @@ impl World {
         self.end_sequential();
         self.answer_all();
         self.outwait_abandoned();
+        self.await_healthy();
         self.lose_most();
         self.await_convergence();
         self.finish_eviction();

@@ -236,6 +236,7 @@ impl World {
         let mut arrivals = Vec::new();
         for &(from, to) in pairs {
             self.net.mend(self.now, from, to, &mut arrivals);
+            self.note_mended(from, to);
         }
         for (at, packet) in arrivals {
             self.queue.push(at, What::Packet(packet));

@@ -26,6 +26,7 @@ impl World {
         self.note_views();
         self.watch_promptness();
         self.watch_cache_size();
+        self.watch_verdict();
         self.rotate();
         self.queue.push(self.now + EVERY, What::Inspect);
     }
