@@ -16,6 +16,22 @@ const CALM_WRITES: u64 = 300;
 /// The feature level of the older release.
 const OLDER: [&str; 2] = ["--level", "1"];
 
+/// Commands of every release, most of which span shards. `#` varies the keys.
+const COMMON: [&str; 12] = [
+    "SET a# 1 EX 1000",
+    "MSET b# 1 c# 2",
+    "MGET a# b#",
+    "COPY b# d# REPLACE",
+    "RPUSH l# 1 2",
+    "BLPOP m# l# 1",
+    "SADD s# 1",
+    "SUNIONSTORE t# s# u#",
+    "EVAL return(redis.call('incr',KEYS[2])) 2 a# c#",
+    "SCAN 0",
+    "DBSIZE",
+    "PUBLISH channel #",
+];
+
 /// Writes keys that lie in several shards, which came with level 2.
 fn span(client: &mut Client) -> Value {
     let pairs = (0..8).flat_map(|key| [format!("span:{key}"), "v".into()]);
@@ -136,4 +152,54 @@ fn a_static_cluster_keeps_its_format_until_every_node_has_been_upgraded() {
     eventually("all have the format", || {
         (0..3).all(|at| format(&cluster, at) == Some(3)).then_some(())
     });
+}
+
+#[test]
+#[ignore = "needs the released binaries"]
+fn a_static_cluster_is_upgraded_from_release_591f9c0() {
+    upgrade_static(&released("591f9c0"));
+}
+
+#[test]
+#[ignore = "needs the released binaries"]
+fn a_static_cluster_is_upgraded_from_release_8da1496() {
+    upgrade_static(&released("8da1496"));
+}
+
+#[test]
+#[ignore = "needs the released binaries"]
+fn a_static_cluster_is_upgraded_from_release_c345f54() {
+    upgrade_static(&released("c345f54"));
+}
+
+/// What all releases can do works through every node, at every stage.
+fn upgrade_static(release: &Path) {
+    let (place, ports) = (Place::new(), free_addresses(6));
+    let peers = format!("1={},2={},3={}", ports[3], ports[4], ports[5]);
+    let launch = |at: usize| {
+        let id = (at + 1).to_string();
+        Launch::new(&place.data(&id), &["--workers", "1", "--node", &id, "--peers", &peers])
+    };
+    let mut nodes = [0, 1, 2].map(|at| {
+        let mut older = launch(at);
+        older.program = release.into();
+        Node::launch(ports[at], older)
+    });
+    for upgraded in 0..=3_usize {
+        if let Some(at) = upgraded.checked_sub(1) {
+            nodes[at].terminate();
+            nodes[at].launch = launch(at);
+            nodes[at].start_again();
+        }
+        for (at, node) in nodes.iter().enumerate() {
+            let mut client = node.client();
+            // Only the newer releases have it, and it adds to each request.
+            client.line("CLIENT TRACKING on NOLOOP");
+            for (key, line) in (0..8).flat_map(|key| COMMON.map(|line| (key, line))) {
+                let line = line.replace('#', &key.to_string());
+                let reply = ask(&mut client, &Vec::from_iter(line.split(' ')));
+                assert!(!reply.is_error(), "{upgraded} upgraded, {line} at {at}: {reply:?}");
+            }
+        }
+    }
 }
