@@ -8,15 +8,22 @@ x-node: &node
     QUORATE_MEMBERS: quorate-1,quorate-2,quorate-3
     QUORATE_CLUSTER_SECRET: ${CLUSTER_SECRET:?set it to the output of openssl rand -hex 16}
     QUORATE_REQUIREPASS: ${PASSWORD:?set the password for clients}
-    # For the health check and `docker compose exec`.
+    # For `docker compose exec`.
     QUORATE_PASSWORD: ${PASSWORD}
   init: true
   restart: unless-stopped
   stop_grace_period: 1m
   mem_limit: 2g
   healthcheck:
-    # Passes while every key has three replicas.
-    test: [CMD, quorate, status]
+    # Passes once this node votes, so that another may stop. The image has no HTTP client.
+    test:
+      - CMD
+      - bash
+      - -c
+      - >-
+        exec 3<>/dev/tcp/127.0.0.1/9121
+        && printf 'GET /health/ready HTTP/1.0\r\n\r\n' >&3
+        && head -n 1 <&3 | grep -q ' 200 '
     interval: 10s
     start_period: 2m
 

@@ -41,13 +41,14 @@ spec:
   replicas: 3
   # No node is ready until the others run.
   podManagementPolicy: Parallel
-  # Time to catch up before a rolling update stops the next node.
+  # Time for clients to return before a rolling update stops the next node.
   minReadySeconds: 30
   selector:
     matchLabels: { app.kubernetes.io/name: quorate }
   template:
     metadata:
       labels: { app.kubernetes.io/name: quorate }
+      annotations: { prometheus.io/scrape: "true", prometheus.io/port: "9121" }
     spec:
       # These would define QUORATE_PORT and the like.
       enableServiceLinks: false
@@ -58,27 +59,39 @@ spec:
         runAsUser: 999
         fsGroup: 999
         fsGroupChangePolicy: OnRootMismatch
+      # Two pods on one host would be a majority that fails together.
+      affinity:
+        podAntiAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - topologyKey: kubernetes.io/hostname
+              labelSelector:
+                matchLabels: { app.kubernetes.io/name: quorate }
       topologySpreadConstraints:
         - maxSkew: 1
-          topologyKey: kubernetes.io/hostname
-          whenUnsatisfiable: DoNotSchedule
+          topologyKey: topology.kubernetes.io/zone
+          whenUnsatisfiable: ScheduleAnyway
           labelSelector:
             matchLabels: { app.kubernetes.io/name: quorate }
       containers:
         - name: quorate
           # Built from the Dockerfile; add your registry.
           image: quorate:0.3.0
-          args: [serve, --listen, "0.0.0.0:6379", --http, "0.0.0.0:9121"]
+          # IPv4 and IPv6.
+          args: [serve, --listen, "[::]:6379", --http, "[::]:9121"]
           env:
             - name: QUORATE_MEMBERS
               value: quorate-0.quorate-nodes,quorate-1.quorate-nodes,quorate-2.quorate-nodes
             - name: QUORATE_CLUSTER_SECRET
               valueFrom: { secretKeyRef: { name: quorate, key: cluster-secret } }
-            - name: QUORATE_REQUIREPASS
-              valueFrom: { secretKeyRef: { name: quorate, key: password } }
+            # Unlike an empty variable, an empty file stops the node.
+            - name: QUORATE_REQUIREPASS_FILE
+              value: /etc/quorate/password
             # For `kubectl exec`.
             - name: QUORATE_PASSWORD
-              value: $(QUORATE_REQUIREPASS)
+              valueFrom: { secretKeyRef: { name: quorate, key: password } }
+            # The default would follow the host's cores.
+            - name: QUORATE_WORKERS
+              valueFrom: { resourceFieldRef: { resource: requests.cpu } }
             - name: NAMESPACE
               valueFrom: { fieldRef: { fieldPath: metadata.namespace } }
             - name: QUORATE_NAME
@@ -90,7 +103,11 @@ spec:
             - { name: redis, containerPort: 6379 }
             - { name: peers, containerPort: 7379 }
             - { name: http, containerPort: 9121 }
-          # An empty node does not answer until it has joined.
+          # Keeps serving until the service has stopped sending new clients.
+          lifecycle:
+            preStop:
+              exec: { command: [sleep, "5"] }
+          # The first start after an upgrade reads all tables.
           startupProbe:
             httpGet: { path: /health/live, port: http }
             periodSeconds: 2
@@ -99,8 +116,9 @@ spec:
             httpGet: { path: /health/live, port: http }
             timeoutSeconds: 5
             failureThreshold: 6
+          # Passes once this node votes, so that the disruption budget may let another stop.
           readinessProbe:
-            httpGet: { path: /health, port: http }
+            httpGet: { path: /health/ready, port: http }
             periodSeconds: 3
             timeoutSeconds: 3
           resources:
@@ -108,6 +126,12 @@ spec:
             limits: { memory: 2Gi }
           volumeMounts:
             - { name: data, mountPath: /data }
+            - { name: password, mountPath: /etc/quorate, readOnly: true }
+      volumes:
+        - name: password
+          secret:
+            secretName: quorate
+            items: [{ key: password, path: password }]
   volumeClaimTemplates:
     - metadata:
         name: data

@@ -1,4 +1,4 @@
-# Fill in both values, for example from `openssl rand -hex 16`. Nodes do not start without the secret.
+# Fill in both values, for example from `openssl rand -hex 16`. Nodes do not start without them.
 apiVersion: v1
 kind: Secret
 metadata:

@@ -1,152 +1,117 @@
-//! The files for Compose and Kubernetes. Their commands and environments run in network namespaces.
+//! The files for Compose and Kubernetes. Their commands, environments and probes run in network
+//! namespaces.
 
-use crate::support::network::Network;
-use crate::support::node::{quorate, without_settings};
-use crate::support::{Client, TIMEOUT, alone, eventually, http};
-use quorate_rig::Start as _;
-use serde_json::Value;
-use std::collections::BTreeMap;
-use std::fs;
-use std::net::SocketAddr;
-use std::process::{Command, Stdio};
-use tempfile::TempDir;
+mod engine;
+mod kubernetes;
+mod month;
+
+use crate::support::eventually;
+use engine::{Container, Engine};
+use kubernetes::Kubernetes;
+use serde_json::{Value, from_value};
+use std::process::Command;
+
+pub(crate) const PAGE: &str = "docs/containers.md";
 
 const SECRET: &str = "0123456789abcdef";
-
-struct Container {
-    /// The first is the node's name, and the last is announced to clients.
-    hosts: Vec<String>,
-    args: Vec<String>,
-    environment: BTreeMap<String, String>,
-}
 
 #[test]
 #[ignore = "needs root and docker-compose"]
 fn the_compose_file_forms_one_cluster() {
     let config: Value =
         serde_json::from_slice(&shell("docker-compose config --format json")).unwrap();
+    let mut engine = Engine::new(3);
     let containers =
         config["services"].as_object().unwrap().iter().map(|(name, service)| Container {
             hosts: vec![name.clone()],
-            args: serde_json::from_value(service["command"].clone()).unwrap(),
-            environment: serde_json::from_value(service["environment"].clone()).unwrap(),
+            args: from_value(service["command"].clone()).unwrap(),
+            environment: from_value(service["environment"].clone()).unwrap(),
+            mounts: vec![("/data".into(), engine.volume(&format!("data-{name}")))],
         });
-    survives_a_lost_volume(&Vec::from_iter(containers), &[]);
+    let containers = Vec::from_iter(containers);
+    let check: Vec<String> =
+        from_value(config["services"]["quorate-1"]["healthcheck"]["test"].clone()).unwrap();
+    survives_a_lost_volume(&mut engine, &containers, |engine, at| {
+        engine.exec(at, &check[1..]).is_ok()
+    });
 }
 
 #[test]
 #[ignore = "needs root and kubernetes-validate"]
 fn the_kubernetes_manifests_form_one_cluster() {
-    shell("kubernetes-validate --strict kubernetes/*.yaml");
-    let to_json = "import json, sys, yaml; print(json.dumps(list(yaml.safe_load_all(sys.stdin))))";
-    let json = shell(&format!(
-        "(cat kubernetes/secret.yaml; echo ---; cat kubernetes/quorate.yaml) | python3 -c '{to_json}'"
-    ));
-    let objects: Vec<Value> = serde_json::from_slice(&json).unwrap();
-    let (secret, set, text) =
-        (&objects[0], objects.last().unwrap(), |it: &Value| it.as_str().unwrap().to_owned());
-    let container = &set["spec"]["template"]["spec"]["containers"][0];
-    let pods = (0..set["spec"]["replicas"].as_u64().unwrap()).map(|n| {
-        let pod = format!("{}-{n}", text(&set["metadata"]["name"]));
-        let mut environment = BTreeMap::<String, String>::new();
-        for variable in container["env"].as_array().unwrap() {
-            let from = &variable["valueFrom"];
-            let value = match (
-                from["fieldRef"]["fieldPath"].as_str(),
-                from["secretKeyRef"]["key"].as_str(),
-            ) {
-                (Some("metadata.name"), _) => pod.clone(),
-                (Some("metadata.namespace"), _) => "default".into(),
-                (_, Some(key)) if secret["stringData"][key].is_string() => SECRET.into(),
-                _ => environment.iter().fold(text(&variable["value"]), |it, (name, value)| {
-                    it.replace(&format!("$({name})"), value)
-                }),
-            };
-            environment.insert(text(&variable["name"]), value);
-        }
-        let host = format!("{pod}.{}", text(&set["spec"]["serviceName"]));
-        let args = serde_json::from_value(container["args"].clone()).unwrap();
-        Container { hosts: vec![pod, host.clone(), host + ".default.svc"], args, environment }
-    });
-    let probes = ["startupProbe", "livenessProbe", "readinessProbe"]
-        .map(|it| text(&container[it]["httpGet"]["path"]));
-    survives_a_lost_volume(&Vec::from_iter(pods), &probes);
+    shell("kubernetes-validate --strict kubernetes/*.yaml kubernetes/jobs/*.yaml");
+    three_pods(Kubernetes::new(3));
 }
 
-fn survives_a_lost_volume(containers: &[Container], probes: &[String]) {
-    let (_turn, network, dir) =
-        (alone(), Network::new(), TempDir::new().expect("a temporary directory"));
-    let (places, path) =
-        (network.places(), |name: &str, at: usize| dir.path().join(format!("{name}{at}")));
-    let hosts = places
-        .iter()
-        .zip(containers)
-        .map(|(place, it)| format!("{} {}\n", place.peer.ip(), it.hosts.join(" ")));
-    fs::write(path("hosts", 0), String::from_iter(hosts)).expect("a hosts file");
-    let quorate_in = |at: usize| {
-        let mut command = Command::new("ip");
-        without_settings(&mut command)
-            .args([
-                "netns",
-                "exec",
-                places[at].namespace.as_ref().expect("a namespace"),
-                "unshare",
-                "--mount",
-            ])
-            .args(["sh", "-c", r#"mount --bind "$0" /etc/hosts && exec "$@""#])
-            .arg(path("hosts", 0))
-            .arg(quorate().get_program())
-            .env("QUORATE_DATA", path("volume", at))
-            .envs(&containers[at].environment);
-        command
+#[test]
+#[ignore = "needs root, IPv6 and kubernetes-validate"]
+fn pods_with_only_ipv6_addresses_form_one_cluster() {
+    let mut cluster = Kubernetes::new(3);
+    cluster.engine.has_ipv6 = true;
+    three_pods(cluster);
+}
+
+#[test]
+#[ignore = "needs root and kubernetes-validate"]
+fn a_pod_does_not_start_with_an_empty_password() {
+    let mut cluster = Kubernetes::new(1);
+    cluster.secret["password"] = "".into();
+    cluster.start(0);
+    eventually("it exits", || cluster.engine.has_exited(0).then_some(()));
+    assert!(cluster.engine.log(0).contains("the file is empty"));
+}
+
+fn three_pods(mut cluster: Kubernetes) {
+    let (pods, probes) = ([0, 1, 2].map(|at| cluster.pod(at)), cluster.probes());
+    survives_a_lost_volume(&mut cluster.engine, &pods, |engine, at| {
+        probes.iter().all(|path| engine.passes(at, path))
+    });
+}
+
+fn survives_a_lost_volume(
+    engine: &mut Engine,
+    containers: &[Container],
+    is_ready: impl Fn(&Engine, usize) -> bool,
+) {
+    let start = |engine: &mut Engine, at: usize| engine.start(at, containers[at].clone());
+    let start_founder = |engine: &mut Engine| {
+        let before = engine.log(0).len();
+        start(engine, 0);
+        eventually("it waits", || engine.log(0)[before..].find("cannot join or found"));
+        assert!(!is_ready(engine, 0));
     };
-    let start = |at: usize| {
-        quorate_in(at)
-            .args(&containers[at].args)
-            .stdout(Stdio::null())
-            .stderr(fs::File::create(path("log", at)).expect("a log file"))
-            .start()
-            .expect("the node starts")
-    };
-    let waits = |at| {
-        eventually("it waits", || {
-            fs::read_to_string(path("log", at)).ok()?.find("cannot join or found")
-        })
-    };
-    let client = |at: usize| {
-        eventually("three nodes are healthy", || {
-            let status = quorate_in(at).arg("status").output().expect("the command starts");
-            let page = String::from_utf8_lossy(&status.stdout);
-            (status.status.success()
-                && containers.iter().all(|it| page.contains(&it.hosts[0]))
-                && !page.contains("-lost-"))
-            .then_some(())
-        });
-        let mut client = Client::connect(places[at].client, TIMEOUT).expect("the node listens");
+    let client = |engine: &Engine, at: usize| {
+        let page = engine.wait_until_healthy(at, 3);
+        assert!(
+            containers.iter().all(|it| page.contains(&it.hosts[0])) && !page.contains("-lost-"),
+            "{page}"
+        );
+        eventually("it is ready", || is_ready(engine, at).then_some(()));
+        let mut client = engine.client(at);
         assert!(client.line("GET k").text().starts_with("NOAUTH"));
         assert_eq!(
             [client.call(&["AUTH", SECRET]).text(), client.line("SELECT 1").text()],
             ["OK"; 2]
         );
+        assert!(client.line("CLIENT INFO").text().contains(" addr=198.18."));
         client
     };
 
-    let early = [start(2), start(0)];
-    waits(0);
-    let last = start(1);
-    assert_eq!(client(1).line("SET k v").text(), "OK");
-    let master = client(2).line("SENTINEL get-master-addr-by-name mymaster");
+    start(engine, 2);
+    start_founder(engine);
+    start(engine, 1);
+    assert_eq!(client(engine, 1).line("SET k v").text(), "OK");
+    let master = client(engine, 2).line("SENTINEL get-master-addr-by-name mymaster");
     assert_eq!(Some(&master.items()[0].text()), containers[0].hosts.last());
-    for probe in probes {
-        assert_eq!(http::get(SocketAddr::new(places[0].client.ip(), 9121), probe).0, 200);
-    }
 
-    drop((early, last));
-    fs::remove_dir_all(path("volume", 0)).expect("the volume exists");
-    let _founder = start(0);
-    waits(0);
-    let _others = [start(1), start(2)];
-    assert_eq!(client(0).line("GET k").text(), "v");
+    (0..3).for_each(|at| engine.kill(at));
+    engine.replace_volume(&format!("data-{}", containers[0].hosts[0]));
+    start_founder(engine);
+    (1..3).for_each(|at| start(engine, at));
+    assert_eq!(client(engine, 0).line("GET k").text(), "v");
+    let token = engine.exec(0, &["quorate", "cluster", "token"]).expect("a token");
+    assert!(token.contains("add: --listen") && token.contains(&containers[0].args[2]), "{token}");
+    assert!(!engine.log(1).contains("chmod"));
 }
 
 /// Runs a command in `packaging/`.

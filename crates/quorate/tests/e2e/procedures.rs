@@ -3,8 +3,9 @@
 //! A new `sh` block, on whatever page, belongs to one of the tests below or to [`NOT_RUN`].
 
 mod machine;
-mod pages;
+pub(crate) mod pages;
 mod planning;
+mod separate_machines;
 mod tutorial;
 
 use crate::support::{Redis, eventually};
@@ -91,8 +92,9 @@ procedures! {
 fn every_command_is_run_or_there_is_a_reason() {
     let not_run = NOT_RUN.iter().map(|(page, heading, _)| (*page, *heading));
     let known: BTreeSet<_> = RUN.iter().copied().chain(not_run).collect();
-    // The tutorial's test runs that whole page.
-    for page in pages().into_iter().filter(|page| page != tutorial::PAGE) {
+    // Each of these pages has a test that runs all of it.
+    let whole = [tutorial::PAGE, crate::containers::PAGE];
+    for page in pages().into_iter().filter(|page| !whole.contains(&page.as_str())) {
         let page = page.as_str();
         for block in blocks(page).iter().filter(|block| block.language == "sh") {
             let heading = block.heading.as_str();

@@ -10,9 +10,13 @@
 //! | `systemctl …` | starts and stops what the manual's unit does ([`Machine::systemctl`]) |
 //! | `redis-cli …` | fails if the reply is an error |
 //! | `HOST`, `NAME` and the like | what the test fills in, as a reader does |
+//!
+//! A machine with a network namespace ([`Machine::apart`]) keeps the printed ports and the default
+//! addresses.
 
 use crate::support::free_addresses;
-use crate::support::node::{answers, quorate, without_settings};
+use crate::support::network::{Network, within};
+use crate::support::node::{answers, quorate, quorate_in};
 use crate::support::{TIMEOUT, eventually};
 use quorate_rig::{Process, Start as _};
 use rustix::process::{Pid, Signal, kill_process};
@@ -47,6 +51,7 @@ const PAUSE: Duration = Duration::from_millis(100);
 pub(crate) struct Machine {
     /// The name of the machine's node, if any.
     name: String,
+    namespace: Option<String>,
     folder: TempDir,
     ports: Vec<SocketAddr>,
     nodes: Vec<Node>,
@@ -63,10 +68,19 @@ struct Node {
 
 impl Machine {
     pub(crate) fn new(name: &str) -> Self {
+        Self::with(name, None, free_addresses(PORTS.len()))
+    }
+
+    /// Returns a machine in each namespace of the network.
+    pub(crate) fn apart(network: &Network) -> Vec<Self> {
+        let ports = PORTS.map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
+        network.places().into_iter().map(|it| Self::with("", it.namespace, ports.into())).collect()
+    }
+
+    fn with(name: &str, namespace: Option<String>, ports: Vec<SocketAddr>) -> Self {
         let folder = TempDir::new().expect("a temporary directory");
-        let ports = free_addresses(PORTS.len());
         let (name, unit, nodes) = (name.to_owned(), String::new(), Vec::new());
-        let machine = Self { name, folder, ports, nodes, unit };
+        let machine = Self { name, namespace, folder, ports, nodes, unit };
         for directory in DIRECTORIES {
             fs::create_dir_all(machine.path(directory)).expect("a folder of ours");
         }
@@ -168,9 +182,9 @@ impl Machine {
     }
 
     fn sh(&self, script: &str) -> Command {
-        let mut command = Command::new("sh");
+        let mut command = quorate_in(self.namespace.as_deref(), Path::new("sh"));
         let path = std::env::var("PATH").expect("programs are found by it");
-        without_settings(&mut command)
+        command
             .args(["-c", script])
             .current_dir(self.folder.path())
             .env("PATH", format!("{}:{path}", self.path("/usr/local/bin").display()))
@@ -192,11 +206,13 @@ impl Machine {
         let line = self.here(line.trim_end_matches('&'));
         let mut command = self.sh(&format!("{TERMINAL} exec {line}"));
         command
-            .env("QUORATE_LISTEN", address.to_string())
             .env("QUORATE_WORKERS", "1")
             .stdout(file.try_clone().expect("a file of ours"))
             .stderr(file);
-        if !line.contains("--peers") {
+        if self.namespace.is_none() {
+            command.env("QUORATE_LISTEN", address.to_string());
+        }
+        if self.namespace.is_none() && !line.contains("--peers") {
             command.env("QUORATE_PEER_LISTEN", self.address(port + TO_PEERS).to_string());
         }
         if !self.name.is_empty() {
@@ -208,7 +224,8 @@ impl Machine {
         eventually("the node answers", || {
             let ended = node.child.try_wait().expect("a child of ours");
             assert!(ended.is_none(), "{line}: {ended:?}\n{}", said(&node.output));
-            answers(address).then_some(())
+            let answers = || answers(address);
+            self.namespace.as_ref().map_or_else(answers, |it| within(it, answers)).then_some(())
         });
     }
 

@@ -1,8 +1,9 @@
 //! Builds a plan with its printed commands, and judges the result.
 
-use super::machine::{CLIENTS, Machine};
+use super::machine::Machine;
 use super::pages::blocks;
-use crate::support::{Client, TIMEOUT, alone, http};
+use crate::support::alone;
+use crate::support::network::Network;
 use serde_json::Value;
 
 #[test]
@@ -28,18 +29,21 @@ fn the_planner_explains_itself_and_its_exit_code_is_its_verdict() {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "needs root, redis-cli and curl"]
 fn the_printed_commands_build_a_cluster_that_fails_as_planned() {
     let _alone = alone();
-    let (mut first, mut others, mut join) = (Machine::new(""), Vec::new(), String::new());
     let file = blocks("docs/planning.md").into_iter().find(|it| it.language == "toml").unwrap();
-    first.write("shop.toml", &file.text);
-    let printed = first.run("quorate plan shop.toml").replace("\\\n", "");
+    let mut laptop = Machine::new("");
+    laptop.write("shop.toml", &file.text);
+    let printed = laptop.run("quorate plan shop.toml").replace("\\\n", "");
+    let network = Network::of(printed.matches("\nquorate serve").count()).with_default_routes();
+    let (mut machines, mut join) = (Machine::apart(&network), String::new());
+    let mut others = machines.iter_mut();
+    let first = others.next().unwrap();
     for line in printed.lines() {
         match Vec::from_iter(line.split(' '))[..] {
             ["quorate", "serve", "JOIN", ..] => {
-                others.push(Machine::new(""));
-                others.last_mut().unwrap().run(&line.replace("JOIN", &join))
+                others.next().unwrap().run(&line.replace("JOIN", &join))
             }
             ["quorate", "serve", ..] => first.run(&format!("{line} --http 9121")),
             ["quorate", "cluster", "token"] => {
@@ -50,7 +54,7 @@ fn the_printed_commands_build_a_cluster_that_fails_as_planned() {
             ["#", .., "healthy"] => first.repeat("quorate status", |_| true),
             // `follow` runs until it is stopped, which must store everything.
             ["quorate", "backup", ..] => first.run(&format!(
-                "{} > log 2>&1 & until quorate status | grep -qi backup; do kill -0 $! || exit 1; sleep 1; done; kill $!; wait $!",
+                "{} > log 2>&1 & until quorate status | grep -qi backup; do kill -0 $! || exit 1; sleep 1; done; kill $!; wait $! && ! grep 'does not answer' log",
                 line.replace("s3://", "./")
             )),
             ["quorate", ..] => first.run(line),
@@ -58,7 +62,7 @@ fn the_printed_commands_build_a_cluster_that_fails_as_planned() {
         };
     }
     let json = |text: &str| serde_json::from_str::<Value>(text).unwrap();
-    let planned = json(&first.run("quorate plan shop.toml --json"));
+    let planned = json(&laptop.run("quorate plan shop.toml --json"));
     let outline = |report: &Value| {
         let part = |list: &Value, fields: &[&str]| {
             let items = list.as_array().unwrap().iter();
@@ -87,20 +91,19 @@ fn the_printed_commands_build_a_cluster_that_fails_as_planned() {
     let judge = "quorate plan --at 6379 --survive region --json";
     let judged = json(&first.repeat(judge, |said| outline(&json(said)) == outline(&planned)));
     assert_eq!(judged["verdict"], "This cluster survives the loss of any one region.");
-    let mut client = Client::connect(first.address(CLIENTS), TIMEOUT).unwrap();
     for key in ["a", "user:1", "cart:1"] {
-        assert_eq!(client.call(&["INCR", key]).number(), Some(1));
+        assert_eq!(first.run(&format!("redis-cli incr {key}")), "1");
     }
 
     first.run("quorate space alter people --replicas 1");
-    let dashboard = first.address(9121);
-    first.repeat("quorate plan --at 6379 --json", |said| {
-        let review = &json(said)["review"];
-        let request = b"GET /api/cluster HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n";
-        let page = http::rest(http::send(dashboard, request));
+    let both =
+        "quorate plan --at 6379 --json && echo PAGE && curl --silent 127.0.0.1:9121/api/cluster";
+    first.repeat(both, |said| {
+        let (judged, page) = said.split_once("PAGE").unwrap();
+        let review = &json(judged)["review"];
         review["risks"][0] == "Losing region frankfurt would stop space people."
             && review["advice"][0]["command"] == "quorate space alter people --replicas 3"
-            && *review == json(page.split_once("\r\n\r\n").unwrap().1)["review"]
+            && *review == json(page)["review"]
     });
     assert!(first.attempt(judge).is_err());
 }

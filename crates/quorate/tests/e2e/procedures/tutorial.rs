@@ -2,17 +2,19 @@
 
 use super::machine::Machine;
 use super::pages::{blocks, commands};
+use crate::support::network::Network;
 
 pub(super) const PAGE: &str = "docs/tutorial.md";
 
 #[test]
-#[ignore = "needs redis-cli"]
+#[ignore = "needs root and redis-cli"]
 fn the_tutorial_works_as_printed() {
     let shell_blocks = blocks(PAGE).into_iter().filter(|block| block.language == "sh");
     let mut headings: Vec<_> = shell_blocks.map(|block| block.heading).collect();
     headings.dedup();
     let [start, form, fail, back_up, clean_up] = exactly(headings);
-    let mut machine = Machine::new("");
+    let network = Network::of(1).with_default_routes();
+    let mut machine = Machine::apart(&network).remove(0);
 
     let [serve, save_pid, set] = steps(&start);
     machine.run(&serve);

@@ -34,6 +34,9 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(8);
 /// How long a writer waits before it tries the next node.
 const RECONNECT: Duration = Duration::from_millis(10);
 
+/// The pause of a light load between pipelines.
+const LIGHT_PAUSE: Duration = Duration::from_millis(200);
+
 /// The outcome of a write.
 #[derive(Clone, Debug, PartialEq)]
 enum Fate {
@@ -111,6 +114,15 @@ struct Writer {
     writes: Vec<Write>,
     random: Prng,
     patient: bool,
+    manner: Manner,
+}
+
+/// How writers use a connection.
+#[derive(Clone, Copy, Default)]
+struct Manner {
+    /// The user and the password.
+    login: Option<[&'static str; 2]>,
+    pause: Duration,
 }
 
 impl Load {
@@ -121,6 +133,15 @@ impl Load {
 
     /// Starts writers whose keys include `name`, to keep loads apart.
     pub(crate) fn named(name: &str, addresses: &[SocketAddr], seed: u64) -> Self {
+        Self::with(name, addresses, seed, Manner::default())
+    }
+
+    /// Starts writers that log in, and are slow enough to run for many minutes.
+    pub(crate) fn light(addresses: &[SocketAddr], seed: u64, login: [&'static str; 2]) -> Self {
+        Self::with("", addresses, seed, Manner { login: Some(login), pause: LIGHT_PAUSE })
+    }
+
+    fn with(name: &str, addresses: &[SocketAddr], seed: u64, manner: Manner) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
         let pulse = Arc::new(Pulse {
             started: Instant::now(),
@@ -138,6 +159,7 @@ impl Load {
                 writes: Vec::new(),
                 random: Prng::new(seed + at as u64),
                 patient: at.is_multiple_of(2),
+                manner,
             };
             std::thread::spawn(move || {
                 for address in addresses.iter().cycle() {
@@ -180,7 +202,13 @@ impl Writer {
     /// Writes until the connection breaks or the load ends.
     fn write(&mut self, address: SocketAddr, stop: &AtomicBool, pulse: &Pulse) -> io::Result<()> {
         let mut client = Client::connect(address, REPLY_TIMEOUT)?;
+        if let Some([user, password]) = self.manner.login
+            && client.try_call(&["AUTH", user, password])?.is_error()
+        {
+            return Ok(());
+        }
         while !stop.load(Ordering::SeqCst) {
+            std::thread::sleep(self.manner.pause);
             let depth = if self.patient { 1 } else { 1 + self.random.below(DEPTH_MAX) };
             let first = self.writes.len();
             for _ in 0..depth {

@@ -10,6 +10,7 @@
 
 use super::nodes::{NODES, Place};
 use std::fs::File;
+use std::net::IpAddr;
 use std::process::Command;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -45,6 +46,24 @@ impl Network {
             namespace: Some(self.namespace(at)),
         };
         (0..self.nodes).map(place).collect()
+    }
+
+    /// Gives each node a default route, from which it infers its address. It leads only to the bridge.
+    pub(crate) fn with_default_routes(self) -> Self {
+        for at in 0..self.nodes {
+            ip(&format!("-n {} route add default dev peers", self.namespace(at)))
+                .expect("the link is there");
+        }
+        self
+    }
+
+    /// Replaces a node's address on the bridge.
+    pub(crate) fn readdress(&self, at: usize, address: IpAddr) {
+        let (namespace, mask) =
+            (self.namespace(at), if address.is_ipv4() { "24" } else { "64 nodad" });
+        ip(&format!("-n {namespace} addr flush dev peers scope global"))
+            .and_then(|()| ip(&format!("-n {namespace} addr add {address}/{mask} dev peers")))
+            .expect("the link is there");
     }
 
     /// Cuts a node off from the others; its clients still reach it.
