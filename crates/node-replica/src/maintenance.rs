@@ -58,8 +58,8 @@ const FULL_FLUSH_PARTS: usize = 64;
 /// At the bound: the others wait.
 const FLUSHES_MAX: usize = 2;
 
-/// How long shutdown waits for peers, which may also be stopping, to commit the entries of a flush
-/// and to answer blocking commands.
+/// How long shutdown waits for peers, which may also be stopping, to commit the entries of a flush,
+/// to confirm eventual writes and to answer blocking commands.
 /// At the bound: unflushed entries stay in the journal, and the clients are disconnected.
 pub const STOP_TIMEOUT: Millis = 5_000;
 

@@ -71,7 +71,7 @@ pub(crate) fn admit(
     let tls = brought.cloned().map_or_else(|| Tls::issued(map, &belongs.pass), Ok)?;
     let inquirer = Inquirer::new((map.link_id(), belongs.node, directory), Some(tls))?;
     let description = config.description.clone();
-    let _responder = Responder::of_member(listener, &inquirer, description.clone(), map.clone())?;
+    let _responder = Responder::of_member(listener, &inquirer, description.clone())?;
     let mut former = FormerAddresses::read(&dir.path, config);
     let members = description.as_ref().map_or(&[][..], |it| &it.members);
     let own = config.member(directory, Some(known), None).map_err(ServeError::Config)?;
@@ -79,7 +79,7 @@ pub(crate) fn admit(
     let mut evidence = Evidence {
         has_moved: own.peer_address != *recorded && !recorded.is_empty(),
         was_listed: members.contains(recorded),
-        is_first_start: !dir.path.join(STARTS).exists(),
+        is_restored: map.nodes.len() == 1 && !dir.path.join(STARTS).exists(),
         nodes: map.nodes.len(),
         listed: Vec::from_iter(members.iter().map(|it| (it.clone(), Listed::Silent))),
         ..Evidence::default()
@@ -90,10 +90,11 @@ pub(crate) fn admit(
             (began, rivals) = (Instant::now(), Rivals::default());
         }
         let deadline = Instant::now() + INQUIRY_TIMEOUT * if evidence.has_moved { 3 } else { 1 };
-        let occupant = inquirer.ask_address(recorded);
+        // The address that a restore records is only a placeholder.
+        let occupant = (!evidence.is_restored).then(|| inquirer.ask_address(recorded));
         let peers = inquirer.ask_peers(map, &former);
         let listed = description.as_ref().map(|it| inquirer.ask_listed(it));
-        evidence.occupant = occupant.until(deadline).pop().unwrap_or_default();
+        evidence.occupant = occupant.and_then(|it| it.until(deadline).pop()).unwrap_or_default();
         evidence.peers = peers.until(deadline);
         evidence.note_listed(listed.map(|it| it.until(deadline)).unwrap_or_default());
         evidence.lasting_rivals = rivals.note(evidence.rivals());

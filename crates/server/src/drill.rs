@@ -17,6 +17,7 @@ use crate::datadir::{Drill, FORMER_ADDRESSES, Identity, REJECTED, lock, read_ide
 use crate::error::ServeError;
 use crate::identity_files::NODE;
 use quorate_base::hash::hash64;
+use quorate_cluster::Member;
 use std::fmt::Write as _;
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -96,6 +97,11 @@ impl Copy {
         self.identity.save(&self.path).map_err(failed)?;
         let (node, cluster) = match (&mut self.belongs, &self.identity.cluster) {
             (Some(belongs), _) => {
+                // A removed node's eventual replicas may have writes that its cluster lacks.
+                let (directory, level) = (self.identity.node, belongs.map.level);
+                let removed =
+                    Member { name: "removed".into(), directory, level, ..Member::default() };
+                belongs.map.nodes.entry(belongs.node).or_insert(removed);
                 belongs.map.become_drill(id, name);
                 belongs.write(&self.path).map_err(failed)?;
                 let called = belongs.map.nodes.get(&belongs.node).map_or("", |own| &own.name);

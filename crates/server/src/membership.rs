@@ -604,10 +604,14 @@ impl MembershipThread {
     /// Answers a probe. For an empty node it requests a join token, unless the cluster has one.
     fn standing(&mut self, description: &Description, probe: &probe::Probe) -> ProbeState {
         if let State::Member(Membership { driver, .. }) = &self.state
-            && let Some(state) =
-                probe::standing_of_asker(probe, driver.map(), driver.link_id(), true)
+            && let Some(asker) = probe::asker(probe)
         {
-            return state;
+            let has_removed_asker = removal::is_removed(driver.map(), asker, &self.around.observed);
+            return ProbeState::Of {
+                cluster: driver.link_id(),
+                is_running: true,
+                has_removed_asker,
+            };
         }
         let hash = tls::hash(&description.token_secret());
         let until = self.around.clock.now().wall + SHARED_TOKEN_MS / 2;

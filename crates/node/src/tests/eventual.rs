@@ -703,3 +703,22 @@ fn a_stream_that_blocks_a_migration_holds_up_no_client_and_can_be_renamed() {
     until(&mut cluster, "the migration ends", |it| map(it).moving.is_empty());
     at_once(&mut cluster, 0, "XADD {m:x} 2 f v", "$3|2-0|");
 }
+
+#[test]
+fn a_stopping_node_first_delivers_its_writes_if_it_can() {
+    for is_isolated in [false, true] {
+        let mut cluster = three();
+        (0..2).for_each(|to| cluster.delay(2, to, 200));
+        if is_isolated {
+            cluster.isolate(2, true);
+        }
+        at_once(&mut cluster, 2, "SET e:k v", "+OK|");
+        for worker in 0..cluster.nodes[2].workers.len() {
+            cluster.nodes[2].turn(worker.try_into().unwrap(), vec![crate::Event::Shutdown]);
+        }
+        for (ms, is_stopped) in [(100, is_isolated), (2_000, true)] {
+            cluster.advance(ms);
+            assert_eq!(cluster.nodes[2].workers.iter().all(crate::Worker::is_stopped), is_stopped);
+        }
+    }
+}

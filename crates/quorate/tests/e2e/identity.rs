@@ -215,6 +215,30 @@ fn a_removed_node_joins_again_on_its_old_volume_but_not_by_itself() {
 }
 
 #[test]
+#[ignore = "long"]
+fn unreplicated_writes_can_be_read_after_a_start_without_the_volume() {
+    let (_turn, set) = (alone(), Set::new());
+    let mut nodes = set.start();
+    output(&nodes[0], "space create likes --prefix like: --consistency eventual --shards 1");
+    crate::eventual::wait_for_replicas(&nodes[0], 3);
+    nodes[..2].iter_mut().for_each(|node| drop(node.kill()));
+    expect(&nodes[2], "SET like:k alone", "OK");
+    nodes[2].kill();
+    std::fs::rename(set.data(2), set.data(3)).unwrap();
+    nodes.iter_mut().for_each(Node::start_again);
+    settle(&nodes);
+    nodes[2].terminate();
+    std::fs::remove_dir_all(set.data(2)).unwrap();
+    std::fs::rename(set.data(3), set.data(2)).unwrap();
+    nodes[2].start_again();
+    assert!(nodes[2].stderr().contains("eventual writes that the cluster lacks"));
+    settle(&nodes);
+    copy(&set.data(2).join("previous-node"), &set.place.data("old"));
+    assert!(quorate().arg("drill").arg(set.place.data("old")).output().unwrap().status.success());
+    expect(&set.place.start("old", &["--workers", "1"]), "GET like:k", "alone");
+}
+
+#[test]
 fn a_waiting_node_says_why_and_stops_on_a_signal() {
     let (set, routes) = (Set::new(), free_address());
     let mut launch = set.launch(0);

@@ -31,7 +31,7 @@ const CARD_BYTES: usize = TOKEN_BYTES + 9;
 /// The process that asks.
 #[derive(Clone)]
 pub(crate) struct Inquirer {
-    cluster: u64,
+    pub(super) cluster: u64,
     node: NodeId,
     pub(super) directory: u64,
     /// Tells this process from others on copies of its directory.

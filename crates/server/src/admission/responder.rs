@@ -4,7 +4,6 @@ use super::inquiry::{Inquirer, KNOCK};
 use crate::config::described::Description;
 use crate::error::ServeError;
 use crate::membership::probe::{self, PROBE_BYTES, PROBE_TIMEOUT, Probe, ProbeState};
-use quorate_cluster::ClusterMap;
 use std::io;
 use std::net::TcpListener;
 use std::sync::Arc;
@@ -46,15 +45,20 @@ impl Responder {
         listener: &TcpListener,
         inquirer: &Inquirer,
         description: Option<Description>,
-        map: ClusterMap,
     ) -> Result<Self, ServeError> {
-        let (card, directory) = (inquirer.card(false), inquirer.directory);
+        let (card, &Inquirer { cluster, directory, .. }) = (inquirer.card(false), inquirer);
         Self::start(listener, move |first| match first {
             &KNOCK => card.clone(),
-            probe => probe::answer(description.as_ref(), probe, directory, |_| {
-                probe::standing_of_asker(probe, &map, map.link_id(), false)
-                    .unwrap_or(ProbeState::Member)
-            }),
+            probe => {
+                probe::answer(description.as_ref(), probe, directory, |_| {
+                    match probe::asker(probe) {
+                        Some(_) => {
+                            ProbeState::Of { cluster, is_running: false, has_removed_asker: false }
+                        }
+                        None => ProbeState::Member,
+                    }
+                })
+            }
         })
     }
 }

@@ -57,8 +57,8 @@ pub(crate) struct Evidence {
     pub(crate) has_moved: bool,
     /// `--members` has the recorded address.
     pub(crate) was_listed: bool,
-    /// The directory has never run, as after a restore.
-    pub(crate) is_first_start: bool,
+    /// It is its cluster's only node, and has never run.
+    pub(crate) is_restored: bool,
     /// The nodes in its cluster map.
     pub(crate) nodes: usize,
     pub(crate) occupant: Occupant,
@@ -188,8 +188,7 @@ impl Evidence {
     fn restoration(&self, waited: Duration) -> Option<Doubt> {
         let silent = self.count(Listed::Silent);
         let is_unsure = self.listed.len() > 1 && 2 * silent >= self.listed.len();
-        (self.is_first_start && self.nodes == 1 && is_unsure && waited < RESTORED_WAIT)
-            .then_some(Doubt::Restored)
+        (self.is_restored && is_unsure && waited < RESTORED_WAIT).then_some(Doubt::Restored)
     }
 
     fn count(&self, kind: Listed) -> usize {
@@ -265,7 +264,7 @@ mod tests {
         assert_eq!(node(false, &[ThisNode, Silent, Foreign]).minority(), None);
         assert!(node(false, &[ThisNode, Running, Foreign, Foreign]).minority().is_some());
         let mut alone = Evidence { nodes: 1, peers: Vec::new(), ..node(false, &[Silent; 3]) };
-        alone.is_first_start = true;
+        alone.is_restored = true;
         assert_eq!(now_and_later(&alone), [Wait(Doubt::Restored), Run]);
         alone.note_listed(vec![("b".into(), Foreign)]);
         alone.note_listed(vec![("c".into(), Empty)]);

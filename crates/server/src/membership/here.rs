@@ -62,7 +62,8 @@ impl Here {
             let (linked, silent): (Vec<_>, Vec<_>) =
                 others.partition(|(node, _)| self.observed.is_linked(**node));
             let mut is_heard = !linked.is_empty();
-            let guides = self.guides(&places, linked.is_empty(), silent.len() > linked.len());
+            let needs_list = silent.len() > linked.len() || silent.iter().any(|it| it.1.is_empty());
+            let guides = self.guides(&places, linked.is_empty(), needs_list);
             for address in &guides {
                 self.call(address);
             }
@@ -102,10 +103,10 @@ impl Here {
     }
 
     /// Returns further addresses at which peers may be, since all known ones may be outdated.
-    fn guides(&self, places: &Places, is_alone: bool, misses_most: bool) -> Vec<String> {
+    fn guides(&self, places: &Places, is_alone: bool, needs_list: bool) -> Vec<String> {
         let mut guides =
             Vec::from_iter(self.config.join.as_deref().filter(|_| is_alone).map(with_port));
-        if misses_most || places.values().any(Vec::is_empty) {
+        if needs_list {
             guides.extend(self.config.description.iter().flat_map(|it| it.members.clone()));
         }
         // Nodes that shared this node's machine have probably moved with it.

@@ -15,7 +15,6 @@ use super::{Request, SECRET_BYTES};
 use crate::config::described::Description;
 use crate::{call, tls};
 use quorate_base::ids::NodeId;
-use quorate_cluster::ClusterMap;
 use ring::hmac;
 use std::io::{self, Read, Write};
 use std::sync::mpsc::Sender;
@@ -45,7 +44,7 @@ pub(crate) enum ProbeState {
     Member,
     /// A member that admits nodes, with the fingerprint of its authority.
     Admitting(Vec<u8>),
-    /// A member's answer to a member, with its [`ClusterMap::link_id`].
+    /// A member's answer to a member, with its cluster's id on links.
     Of { cluster: u64, is_running: bool, has_removed_asker: bool },
 }
 
@@ -107,17 +106,10 @@ impl Description {
     }
 }
 
-/// Returns a member's answer to another member, or `None` if an empty node asks.
-pub(crate) fn standing_of_asker(
-    probe: &Probe,
-    map: &ClusterMap,
-    cluster: u64,
-    is_running: bool,
-) -> Option<ProbeState> {
-    let asker = probe.strip_prefix(MEMBER_MAGIC)?[MEMBER_NONCE_BYTES..].first_chunk()?;
-    let asker = NodeId::from_le_bytes(*asker);
-    let has_removed_asker = is_running && asker <= map.last_node && !map.nodes.contains_key(&asker);
-    Some(ProbeState::Of { cluster, is_running, has_removed_asker })
+/// Returns the id of the member that asks, or `None` for an empty node.
+pub(crate) fn asker(probe: &Probe) -> Option<NodeId> {
+    let id = probe.strip_prefix(MEMBER_MAGIC)?[MEMBER_NONCE_BYTES..].first_chunk()?;
+    Some(NodeId::from_le_bytes(*id))
 }
 
 /// Encodes the answer. `standing` is called only for an authentic probe.

@@ -9,7 +9,10 @@ use crate::config::Config;
 use crate::datadir::{DataDir, PREVIOUS};
 use crate::error::ServeError;
 use crate::lobby::Lobby;
+use crate::observed::Observed;
 use crate::restart::restart;
+use quorate_base::ids::NodeId;
+use quorate_cluster::ClusterMap;
 
 /// The file that makes the next process wait instead of joining.
 const JUST_REMOVED: &str = "just-removed";
@@ -39,6 +42,15 @@ impl MembershipThread {
     }
 }
 
+/// Whether a starting `node` must join again. So must one that has been replaced, unless its votes may be
+/// needed: it would drop its eventual replicas, which may have writes that no other node has.
+pub(super) fn is_removed(map: &ClusterMap, node: NodeId, observed: &Observed) -> bool {
+    let Some(member) = map.nodes.get(&node) else { return node <= map.last_node };
+    let absent = map.nodes.iter().filter(|(id, it)| it.weight > 0 && !observed.is_linked(**id));
+    // This node, the asker and its successor.
+    absent.count() <= 3 && !map.copies.is_empty() && map.lost().any(|it| it == member)
+}
+
 /// Empties the directory of a removed node, unless this very process was removed.
 pub(super) fn start_over(
     config: &Config,
@@ -54,9 +66,15 @@ pub(super) fn start_over(
             std::thread::park();
         }
     }
+    let has_eventual = dir.belongs.as_ref().is_some_and(|it| it.map.copies_on(it.node) > 0);
+    let advice = if has_eventual {
+        "They may have eventual writes that the cluster lacks: see docs/containers.md, \"A lost volume\""
+    } else {
+        "You can delete them"
+    };
     tracing::warn!(
-        "this node was removed from its cluster, and joins as a new node. Its files are moved to {}, \
-         which you can delete",
+        "this node was removed from its cluster, and joins as a new node. Its files are moved to {}. \
+         {advice}",
         dir.path.join(PREVIOUS).display()
     );
     dir.renew(config)

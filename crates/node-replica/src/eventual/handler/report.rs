@@ -71,6 +71,16 @@ impl EventualView<'_> {
         if ahead > CLOCK_AHEAD_MS_MAX { ahead } else { 0 }
     }
 
+    /// Whether a local replica has writes that it can deliver, but that no linked replica has confirmed.
+    pub fn has_undelivered_writes(&self) -> bool {
+        let replicas =
+            self.shards.ids().filter(|shard| self.shards.local_replica(*shard).is_some());
+        replicas.filter_map(|shard| self.eventual_status(shard, self.turn.now.mono)).any(|own| {
+            let linked = own.others.iter().filter(|other| other.linked && other.serves());
+            linked.map(|other| other.lag_changes).min().is_some_and(|changes| changes > 0)
+        })
+    }
+
     /// Returns the local replica's status, if the shard is eventual.
     pub fn eventual_status(&self, shard: ShardId, now: Millis) -> Option<EventualStatus> {
         let (copies, id) =
