@@ -48,6 +48,8 @@ pub enum Cause {
     LoginRejected,
     /// The node has reached its limit of connections.
     TooManyClients,
+    /// The server has not started to serve, and says why.
+    Waiting,
     /// A running server failed the request in another way.
     Refused,
 }
@@ -57,9 +59,9 @@ impl StatusError {
         Self { why: why.into(), cause }
     }
 
-    /// Whether a server is running at the address.
+    /// Whether a server runs at the address, other than one that waits for its cluster.
     pub fn refuses(&self) -> bool {
-        self.cause != Cause::Unreachable
+        !matches!(self.cause, Cause::Unreachable | Cause::Waiting)
     }
 }
 
@@ -291,6 +293,8 @@ fn describe_rejection(error: &str) -> StatusError {
         let why = "authentication failed: check QUORATE_PASSWORD, and QUORATE_USER unless you use \
                    the default user";
         StatusError::new(Cause::LoginRejected, why)
+    } else if ErrorCode::of(error) == ErrorCode::Loading {
+        StatusError::new(Cause::Waiting, error.split_once(' ').map_or(error, |(_, why)| why))
     } else if kind == Some(resp::ErrorKind::TlsRequired) {
         StatusError::new(Cause::Refused, "it accepts only TLS: use --tls, or --cacert FILE")
     } else {

@@ -79,15 +79,20 @@ impl Lobby {
 
     /// Publishes why the node waits, and logs it if it is new.
     pub(crate) fn wait(&self, reason: &str) {
-        if self.reason.send_replace(reason.to_owned()) != reason {
+        if self.publish(reason) {
             tracing::warn!("{reason}");
         }
+    }
+
+    /// Publishes why the node waits. Returns whether that is new.
+    pub(crate) fn publish(&self, reason: &str) -> bool {
+        self.reason.send_replace(reason.to_owned()) != reason
     }
 
     /// Withdraws the reason, if any: what is left is an ordinary start.
     pub(crate) fn end_wait(&self) {
         if !self.reason.borrow().is_empty() {
-            self.reason.send_replace("this node is starting".into());
+            self.publish("this node is starting");
         }
     }
 

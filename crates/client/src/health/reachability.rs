@@ -204,6 +204,16 @@ fn silent(
             "use the node's client port (--listen, 6379 by default), not its HTTP or peer port";
         return Problem::new(Degraded, own, what, advice);
     }
+    if *cause == Cause::Waiting {
+        let health = if survey.answers().next().is_none() { Down } else { Degraded };
+        let what = format!("{}{address} runs but does not serve: {why}", called(own));
+        return Problem::new(
+            health,
+            own,
+            what,
+            "resolve that reason; it is also in the node's log",
+        );
+    }
     if *cause != Cause::Unreachable {
         let name = if node == 0 { "a node".into() } else { called(own) };
         let what = format!("{name} runs{address} but did not report its status: {why}");

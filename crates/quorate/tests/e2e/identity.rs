@@ -239,6 +239,22 @@ fn unreplicated_writes_can_be_read_after_a_start_without_the_volume() {
 }
 
 #[test]
+#[ignore = "long"]
+fn empty_nodes_that_wait_for_a_majority_do_not_block_its_recovery() {
+    let (_turn, set) = (alone(), Set::new());
+    let mut nodes = set.start();
+    nodes[1..].iter_mut().for_each(|node| drop(node.kill()));
+    for at in [1, 2] {
+        std::fs::remove_dir_all(set.data(at)).unwrap();
+        nodes[at] = Node::spawn(nodes[at].address, set.launch(at));
+    }
+    nodes[1..].iter().for_each(|node| node.wait_for_refusal(""));
+    let recovery = run(&nodes[0], &["recover", "--yes"]);
+    assert!(recovery.status.success(), "{recovery:?}");
+    settle(&nodes);
+}
+
+#[test]
 fn a_waiting_node_says_why_and_stops_on_a_signal() {
     let (set, routes) = (Set::new(), free_address());
     let mut launch = set.launch(0);
@@ -250,7 +266,7 @@ fn a_waiting_node_says_why_and_stops_on_a_signal() {
     assert!(code == 503 && body.contains(&missing), "{body}");
     assert_eq!(http::get(routes, "/health/live").0, 200);
     let status = output(&node, "status");
-    assert!(status.contains(&missing) && !status.contains("start one"), "{status}");
+    assert!(status.contains(&missing) && status.contains("does not serve"), "{status}");
     assert!(node.terminate().status.success());
 }
 

@@ -140,7 +140,10 @@ fn form(
     }
     match step {
         Step::Join { address, token } => {
-            tracing::info!("asking {address} to admit this empty node, which takes a majority");
+            let asking =
+                format!("asking {address} to admit this empty node, which takes a majority");
+            tracing::info!("{asking}");
+            lobby.publish(&asking);
             ask(config, dir, brought, &address, Some(&super::hex(&token)), lobby)
         }
         Step::Found if config.stateless => Err(ServeError::Config(
