@@ -167,6 +167,7 @@ pub const UNEXPLAINED: &str = "unexplained";
 const CHECKS: &[Check] = &[
     ("unavailable", reachability::leaders),
     ("node_unreachable", reachability::silent_nodes),
+    ("member_missing", nodes::missing_members),
     ("link_down", reachability::links),
     ("process", nodes::processes),
     ("disk", nodes::disks),

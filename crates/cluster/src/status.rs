@@ -147,6 +147,8 @@ pub struct RuntimeFacts {
     pub disk_stalled_ms: Millis,
     /// See [`NodeStatus::waits`].
     pub waits: Vec<Wait>,
+    /// See [`NodeStatus::listed_members`].
+    pub listed_members: usize,
 }
 
 /// A link as the runtime sees it.
@@ -253,6 +255,7 @@ impl NodeStatus {
             ),
             user_change: all.user_change,
             write_losses: all.write_losses,
+            listed_members: runtime.as_ref().map_or(0, |runtime| runtime.listed_members),
             scrub: runtime.as_ref().and_then(|runtime| runtime.scrub),
             waits: runtime.as_ref().map_or(Vec::new(), |runtime| runtime.waits.clone()),
             shards: all.shards,

@@ -34,6 +34,7 @@ pub(crate) struct Observed {
     disk_free_bytes: AtomicU64,
     refused_clients: AtomicU64,
     was_active: AtomicBool,
+    listed_members: usize,
 }
 
 #[derive(Default)]
@@ -61,11 +62,17 @@ impl Default for Observed {
             disk_free_bytes: AtomicU64::new(UNKNOWN),
             refused_clients: AtomicU64::new(0),
             was_active: AtomicBool::new(false),
+            listed_members: 0,
         }
     }
 }
 
 impl Observed {
+    /// `listed_members` counts the addresses in `--members`.
+    pub(crate) fn new(listed_members: usize) -> Self {
+        Self { listed_members, ..Self::default() }
+    }
+
     /// Records that a worker has handled an event that may show in the node's history.
     pub(crate) fn note_activity(&self) {
         // Reading first keeps the cache line shared between the workers.
@@ -214,6 +221,7 @@ impl Observed {
             certificates: locked(&self.certificates).clone(),
             byzantine: self.byzantine().values().cloned().collect(),
             scrub: self.last_scrub(),
+            listed_members: self.listed_members,
             disk_stalled_ms: locked(&self.disk_probe)
                 .map_or(0, |it| it.elapsed().as_millis() as u64),
             waits: locked(&self.waits).clone(),

@@ -281,7 +281,8 @@ impl Node {
         let workers = node_config.workers;
         let clock = Clock::start();
         let (inboxes, receivers) = Inboxes::new(workers);
-        let (observed, outboxes) = (Arc::<Observed>::default(), Arc::default());
+        let listed = config.description.as_ref().map_or(0, |it| it.members.len());
+        let (observed, outboxes) = (Arc::new(Observed::new(listed)), Arc::default());
         let (membership_sender, membership_requests) = channel();
         let (redis_sync_sender, redis_sync_requests) = channel();
         let (journal_sender, journal_requests) = queue::queue(journal::Request::is_awaited);

@@ -42,6 +42,17 @@ pub(super) fn processes(survey: &Survey, found: &mut Vec<Problem>) {
     }
 }
 
+/// Reports a cluster with fewer nodes than one of them lists in `--members`.
+pub(super) fn missing_members(survey: &Survey, found: &mut Vec<Problem>) {
+    let listed = survey.answers().map(|facts| facts.listed_members).max().unwrap_or(0);
+    let nodes = survey.members().len();
+    if nodes < listed {
+        let what = format!("the cluster has only {nodes} of the {listed} nodes in --members");
+        let advice = "start the others and check their logs, or shorten the list on every node";
+        found.push(Problem::new(Degraded, &[], what, advice));
+    }
+}
+
 pub(super) fn disks(survey: &Survey, found: &mut Vec<Problem>) {
     survey.answers().for_each(|facts| of_disk(facts, found));
 }

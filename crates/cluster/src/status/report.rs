@@ -91,6 +91,8 @@ pub struct NodeStatus {
     pub write_losses: u64,
     /// Work that has waited for a second or more.
     pub waits: Vec<Wait>,
+    /// The number of addresses in its `--members`.
+    pub listed_members: usize,
 }
 
 /// A pass of the scrub, which verifies all table files.

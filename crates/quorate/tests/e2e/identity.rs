@@ -173,6 +173,8 @@ fn no_minority_of_the_list_serves_beside_another_cluster() {
     }
     let first = set.spawn(0);
     expect(&first, "GET k", "0");
+    wait_for(&first, "status", "only 1 of the 3 nodes");
+    assert!(!run(&first, &["status"]).status.success());
     let second = set.spawn(1);
     for node in [&first, &second] {
         node.wait_for_refusal("different clusters");
