@@ -164,7 +164,8 @@ fn run(args: &RecoverArgs) -> Result<String, String> {
     if !args.yes && !consents() {
         return Err("nothing was changed".into());
     }
-    carry_out(at, &left, &gone, &stuck)?;
+    let silent = survey.nodes.iter().filter(|it| it.node != 0 && it.answer.is_err());
+    carry_out(at, &left, &Vec::from_iter(silent.map(|it| it.node)), &stuck)?;
     let done = match stuck.len() {
         0 => format!("{} removed", count(gone.len(), "node")),
         shards => format!("{} recovered and now served again", count(shards, "shard")),
@@ -515,12 +516,7 @@ fn consents() -> bool {
     std::io::stdin().read_line(&mut line).is_ok() && line.trim() == CONSENT
 }
 
-fn carry_out(
-    at: &At,
-    left: &[Survivor],
-    gone: &[(String, String)],
-    stuck: &[Stuck],
-) -> Result<(), String> {
+fn carry_out(at: &At, left: &[Survivor], gone: &[NodeId], stuck: &[Stuck]) -> Result<(), String> {
     let say = |node: &Survivor, args: &[&str]| -> Result<(), String> {
         node.route.ask(at, args, TIMEOUT).map(drop).map_err(|error| match error {
             RequestError::Reply(text) => format!("{} refuses: {text}", node.name),
@@ -568,8 +564,13 @@ fn carry_out(
     for stuck in stuck.iter().filter(fresh).filter(|stuck| stuck.meta) {
         restart(first, stuck, "may have a copy")?;
     }
-    for (name, _) in gone {
-        insist(first, &["NODE", "FORGET", name], "NOQUORUM")?;
+    // An empty node that has waited for a majority may have taken the name by now, and the cluster then
+    // removes its predecessor.
+    for node in gone {
+        match insist(first, &["NODE", "FORGET", &node.to_string()], "NOQUORUM") {
+            Err(why) if !why.contains(&format!("no node '{node}'")) => return Err(why),
+            _ => {}
+        }
     }
     for stuck in stuck.iter().filter(fresh).filter(|stuck| !stuck.meta) {
         // Retry until the node has received the map without the lost nodes.

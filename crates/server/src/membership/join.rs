@@ -26,6 +26,9 @@ const PING_TIMEOUT: Duration = Duration::from_secs(2);
 /// The default peer port.
 const PEER_PORT: u16 = 6379 + PEER_PORT_OFFSET;
 
+/// How the refusal of a request begins that may predate a removal. A new request succeeds.
+const FENCED: &str = "a node was removed while";
+
 /// Pause between attempts.
 const AGAIN: Duration = Duration::from_millis(500);
 
@@ -69,6 +72,10 @@ pub(crate) fn join(
                     lobby.wait(&format!(
                         "{reason}. If most nodes lost their data, see `quorate recover --help`"
                     ));
+                    std::thread::sleep(AGAIN);
+                }
+                Err(ServeError::Join { reason, .. }) if reason.starts_with(FENCED) => {
+                    lobby.wait(&reason);
                     std::thread::sleep(AGAIN);
                 }
                 result => break result?,
