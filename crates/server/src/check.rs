@@ -105,7 +105,9 @@ fn run(args: &CheckArgs) -> Result<Report, Failure> {
     let files = inspection.findings.iter().map(Finding::to_string).collect();
     let has_outage = inspection.findings.iter().any(|it| matches!(it, Finding::Unreadable(_)));
     let mut report = Report { is_member, files, has_outage, ..Report::default() };
-    let identity = read_identity(dir).ok().flatten().map(|(identity, _)| identity);
+    let (identity, cluster) = read_identity(dir).ok().flatten().unzip();
+    // A node that has joined uses its cluster's seed.
+    let seed = cluster.flatten().map(|it| it.map.seed).or(identity.as_ref().map(|it| it.seed));
     let is_standalone = is_member == Some(false);
     if args.salvage.is_some() && identity.is_none() {
         return Err(NO_IDENTITY.into());
@@ -132,7 +134,6 @@ fn run(args: &CheckArgs) -> Result<Report, Failure> {
         |journal: &Contents, shard| is_standalone || journal.has_state(shard) != Some(false);
     let is_needed = |shard| journal.needs_table(shard) && is_hosted(&journal, shard);
     let mut scrubber = Scrubber::default();
-    let seed = identity.as_ref().map(|it| it.seed);
     let options = StoreOptions { owner, seed, ..StoreOptions::default() };
     let (store, unopened) = scrubber.open(&dir.join("store"), options, &is_needed)?;
     let mut shards = BTreeSet::from_iter(store.shards().into_iter().chain(journal.shards()));

@@ -64,10 +64,6 @@ impl Layout {
         })
     }
 
-    pub(super) fn has_same_index(&self, other: &Self) -> bool {
-        self.index.sum == other.index.sum
-    }
-
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
         put_bytes(out, &self.min);
         put_bytes(out, &self.max);
@@ -126,6 +122,11 @@ pub(super) fn is_well_formed(path: &Path, shared: &Shared) -> bool {
         Ok::<_, Error>(())
     };
     read().is_ok()
+}
+
+/// Returns when a table file was written, in nanoseconds.
+pub(super) fn created_at(path: &Path, shared: &Shared) -> Option<u128> {
+    Some(*open(path, shared).ok()?.metadata.created_at)
 }
 
 /// Returns the first key of a table file, if its first block is intact.

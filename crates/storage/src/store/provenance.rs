@@ -5,19 +5,21 @@
 //! the file counts only if what is readable of it agrees with everything else that is known.
 
 use super::cursor::{Cursor, Order, Query};
-use super::layout::{self, Layout};
+use super::layout;
 use super::runs::Part;
 use super::snapshot::Snapshot;
 use super::table_file::{Caching, TableFile, TreeDir};
 use super::{files, keys};
+use lsm_tree::Slice;
 use quorate_data::place::place_hash;
 use quorate_data::table::{KeyRange, record_of};
 use std::path::PathBuf;
 
 /// Whether the layout of a file that fails its checksum may be another file's.
 pub(super) fn has_foreign_layout(dir: &TreeDir, file: &TableFile) -> bool {
+    let created_at = layout::created_at(&file.path(), &dir.shared);
     let is_copy_of = |other: PathBuf| {
-        Layout::read(&other, file.id, &dir.shared).is_ok_and(|it| it.has_same_index(&file.layout))
+        created_at.is_some() && layout::created_at(&other, &dir.shared) == created_at
     };
     layout::is_well_formed(&file.path(), &dir.shared)
         || layout::first_key(&file.path()).is_some_and(|key| *key != *file.layout.min)
@@ -27,8 +29,10 @@ pub(super) fn has_foreign_layout(dir: &TreeDir, file: &TableFile) -> bool {
 /// Whether a key of the file was hashed with another seed, and so by another cluster or node.
 pub(super) fn has_foreign_key(part: &Part, seed: u64) -> bool {
     let query = readable_pairs();
+    // The layout has two keys even if no block is readable.
+    let ends = [&part.file.layout.min, &part.file.layout.max].map(|key| Slice::new(key));
+    let stored = Cursor::new(part, &query).flatten().map(|pair| pair.key.user_key).chain(ends);
     // The tree has only the start of a very long key.
-    let stored = Cursor::new(part, &query).flatten().map(|pair| pair.key.user_key);
     stored
         .filter(|key| keys::group(key).is_none())
         .any(|key| record_of(&key).is_some_and(|(place, name)| place != place_hash(seed, name)))

@@ -304,7 +304,9 @@ impl View {
         let checkpoint =
             keys::decode_checkpoint(&pair.value).ok_or_else(|| self.malformed(keys::CHECKPOINT))?;
         let mut records = Vec::new();
-        let query = Query::new(gone::RECORDS_FROM, gone::RECORDS_TO, Order::Ascending, Caching::On);
+        // A lost range tombstone costs only disk space: its pairs have a generation that nothing refers to.
+        let query = Query::new(gone::RECORDS_FROM, gone::RECORDS_TO, Order::Ascending, Caching::On)
+            .skipping_damage();
         for pair in self.pairs(&query) {
             let pair = pair?;
             if is_live(&pair) {

@@ -263,15 +263,38 @@ fn a_damaged_file_of_another_directory_does_not_pass_for_a_bad_block() {
         }
         as_older_release(dir, &store)
     };
-    for (source, seed, split) in
-        [("own", 1, 1500), ("another cluster", 2, 1500), ("a peer", 1, 1400)]
-    {
-        let (dir, other) = (tree(1, 1500), tree(seed, split));
+    for (source, seed, splits, bad_byte) in [
+        ("own", 1, [1500, 1500], 300_000),
+        ("own", 1, [5, 5], 100),
+        ("another cluster", 2, [1500, 1500], 300_000),
+        ("another cluster", 2, [5, 5], 100),
+        ("a peer", 1, [1500, 1400], 300_000),
+    ] {
+        let (dir, other) = (tree(1, splits[0]), tree(seed, splits[1]));
         fs::copy(file(other.path(), 0), file(dir.path(), 0)).unwrap();
-        change(&file(dir.path(), 0), |bytes| bytes[300_000] ^= 1);
+        change(&file(dir.path(), 0), |bytes| bytes[bad_byte] ^= 1);
+        // Another shard's file may have an equal index.
+        fs::rename(tree(1, splits[0]).path().join("0"), dir.path().join("1")).unwrap();
         let opened = Store::open(dir.path(), StoreOptions { seed: Some(1), ..small() });
-        assert_eq!(opened.is_ok(), source == "own", "{source}");
+        assert_eq!(opened.is_ok(), source == "own", "{source}, {splits:?}");
     }
+}
+
+#[test]
+fn a_bad_block_with_an_outdated_checkpoint_does_not_cost_an_older_releases_tree() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(dir.path());
+    commit(&store, [put(key(1), vec![1; 100_000])]);
+    commit(&store, [put(key(2), "new")]);
+    let dir = as_older_release(dir, &store);
+    drop(store);
+    change(&file(dir.path(), 0), |bytes| {
+        let checkpoint = bytes.windows(4).position(|it| it == b"mark").unwrap();
+        bytes[checkpoint] ^= 1;
+    });
+    let table = open(dir.path()).table(0);
+    assert!(table.get(&key(1)).is_err());
+    assert_eq!(table.get(&key(2)), Ok(Some("new".into())));
 }
 
 #[test]
