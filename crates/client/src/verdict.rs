@@ -124,6 +124,8 @@ impl Survey {
         let of_unreported = match unreported_shards > 0 || self.answers().all(lacks_quorum) {
             true if is_complete => Serves::No,
             true => Serves::Unknown,
+            // Its shards are not founded yet.
+            false if shards.is_empty() && listed.is_some() => Serves::Unknown,
             false => Serves::Yes,
         };
         let serves = shards.iter().map(|(_, group)| group.serves).fold(of_unreported, Ord::min);
