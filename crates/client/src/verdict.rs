@@ -33,6 +33,10 @@ use std::collections::{BTreeMap, BTreeSet};
 /// At the bound: the replica no longer counts.
 pub const LAG_MS_MAX: Millis = 10_000;
 
+/// A replica's lag in log entries beyond those in flight, for leaders that do not know its age.
+/// At the bound: the replica is reported as behind.
+pub(crate) const LAG_ENTRIES_MAX: u64 = 1_000;
+
 /// The age of an unfinished disk write.
 /// At the bound: the node's replicas no longer count, and it is not ready.
 pub const DISK_STALL_MS: Millis = 3_000;

@@ -2,27 +2,16 @@
 
 use super::Health::{Degraded, Down};
 use super::{Problem, called, health};
-use crate::survey::{Led, Survey};
+use crate::survey::Survey;
 use crate::terminal::count;
-use crate::verdict::{Serves, SpaceVerdict};
+use crate::verdict::{LAG_ENTRIES_MAX, Serves, SpaceVerdict};
 use quorate_base::Millis;
 use quorate_base::ids::NodeId;
 use quorate_cluster::status::{Wait, Work};
 use std::collections::BTreeMap;
 
-/// The lag in log entries, beyond those in flight, above which a replica is reported even if that lag is
-/// recent, or its leader's release does not measure its age.
-const LAG_ENTRIES_MAX: u64 = 1_000;
-
 /// Reports strong replicas that are behind.
 pub(super) fn lag(survey: &Survey, found: &mut Vec<Problem>) {
-    let per_second: f64 = survey.answers().map(|facts| facts.load.commands_per_second).sum();
-    // Every command of the last two round trips may be an entry in flight.
-    let in_flight = |led: &Led<'_>, node| {
-        let round_trip_us = survey.link(led.node, node).and_then(|peer| peer.round_trip_us);
-        let round_trip_ms = (round_trip_us.unwrap_or(0) / 1_000).min(survey.farthest_ms());
-        (per_second as u64).saturating_mul(2 * round_trip_ms) / 1_000
-    };
     let mut behind: BTreeMap<NodeId, (usize, u64, Option<Millis>)> = BTreeMap::new();
     for led in survey.shards() {
         let overdue = survey.overdue(&led);
@@ -30,7 +19,9 @@ pub(super) fn lag(survey: &Survey, found: &mut Vec<Problem>) {
             let Some(status) = survey.status(lag.node) else { continue };
             let own = overdue.iter().filter(|it| it.node == lag.node && it.work != Work::Migration);
             let age = own.map(|it| it.for_ms).max();
-            if age.is_some() || lag.entries > LAG_ENTRIES_MAX + in_flight(&led, lag.node) {
+            if age.is_some()
+                || lag.entries > LAG_ENTRIES_MAX + led.entries_in_flight(survey, lag.node)
+            {
                 let unapplied = status
                     .replica(led.shard.shard)
                     .map_or(0, |it| it.committed.saturating_sub(it.applied));

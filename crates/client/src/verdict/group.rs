@@ -1,7 +1,7 @@
 //! Which replicas of a shard, or of the cluster map, are proved to work.
 
 use super::{DISK_STALL_MS, Serves};
-use crate::survey::{Led, Survey};
+use crate::survey::{Led, Survey, SurveyedNode};
 use quorate_base::ids::NodeId;
 use quorate_cluster::status::{NodeStatus, ReplicaState, Work};
 
@@ -97,6 +97,15 @@ impl Led<'_> {
         self.shard.voters_wanted.is_some_and(|wanted| self.shard.voters < wanted)
     }
 
+    /// Returns how many entries may be on their way to `node`: one per command of two round trips.
+    pub(crate) fn entries_in_flight(&self, survey: &Survey, node: NodeId) -> u64 {
+        let per_second: f64 = survey.answers().map(|it| it.load.commands_per_second).sum();
+        let round_trip_us = survey.link(self.node, node).and_then(|peer| peer.round_trip_us);
+        let farthest_ms = survey.status(self.node).map_or(0, NodeStatus::farthest_ms);
+        let round_trip_ms = (round_trip_us.unwrap_or(0) / 1_000).min(farthest_ms);
+        (per_second as u64).saturating_mul(2 * round_trip_ms) / 1_000
+    }
+
     fn voters(&self, survey: &Survey) -> Vec<NodeId> {
         match survey.eventual_shard(self.shard.shard) {
             Some(listed) => listed.servers().collect(),
@@ -107,7 +116,7 @@ impl Led<'_> {
                 followers.map(|lag| lag.node).chain([self.node]).collect()
             }
             None => {
-                let may_vote = |it: &&crate::survey::SurveyedNode| {
+                let may_vote = |it: &&SurveyedNode| {
                     it.facts().is_none_or(|it| it.replica(self.shard.shard).is_some())
                 };
                 survey.nodes.iter().filter(may_vote).map(|it| it.node).collect()

@@ -3,11 +3,12 @@
 //! No probe fails because of another node's fault, as long as this one is in the majority. Otherwise the
 //! loss of one node would take all of them out of a load balancer.
 
-use super::{has_stalled_disk, is_read_only, progress};
+use super::{LAG_ENTRIES_MAX, has_stalled_disk, is_read_only, progress};
 use crate::health::map_lacks_voters;
 use crate::survey::{Led, Survey};
 use crate::terminal::{age, count};
 use quorate_base::Millis;
+use quorate_base::ids::NodeId;
 use quorate_cluster::status::{EventualStatus, NodeStatus, ReplicaState, Work};
 use quorate_data::database::DATABASES;
 use std::collections::BTreeSet;
@@ -102,8 +103,16 @@ pub fn ready(status: &NodeStatus, survey: &Survey) -> Vec<String> {
     // While a data node is away, shards may be unable to gain their voters.
     let can_grow = member.is_some_and(|it| !it.gateway)
         && survey.members().iter().all(|it| it.gateway || it.draining || survey.runs(it.node));
-    let is_short = |led: &Led<'_>| led.is_under_replicated() && !led.is_growing_target(survey);
-    if can_grow && (shards.iter().any(is_short) || map_lacks_voters(survey)) {
+    // The nodes that have the data stay in service meanwhile.
+    let awaits_node = |voters: &[NodeId]| voters.len() < 3 && !voters.contains(&status.node);
+    let is_short = |led: &Led<'_>| {
+        led.is_under_replicated()
+            && !led.is_growing_target(survey)
+            && awaits_node(&led.shard.voter_nodes)
+    };
+    let is_map_short =
+        map_lacks_voters(survey) && survey.meta_group().is_some_and(|it| awaits_node(&it.voters));
+    if can_grow && (shards.iter().any(is_short) || is_map_short) {
         reasons.push("the cluster is still adding replicas".into());
     }
     reasons
@@ -127,6 +136,13 @@ fn is_behind(status: &NodeStatus, led: &Led<'_>, survey: &Survey) -> bool {
             .any(|it| it.node == own && it.lag_changes > 0 && it.lag_ms > CAUGHT_UP_MS);
     };
     match survey.status(leader) {
+        // A new leader does not know how old the lag is.
+        _ if led.shard.lag.iter().any(|it| {
+            it.node == own && it.entries > LAG_ENTRIES_MAX + led.entries_in_flight(survey, own)
+        }) =>
+        {
+            true
+        }
         Some(leader) => {
             (progress::waits_of(leader, shard).chain(progress::waits_of(status, shard))).any(|it| {
                 it.node == own

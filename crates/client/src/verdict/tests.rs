@@ -110,6 +110,11 @@ fn only_the_node_that_lacks_data_is_unready() {
         assert_eq!([1, 2, 3].map(|node| unready(&nodes, node).len()), [0, 0, 1]);
     };
     check(&|nodes| nodes[2]["shards"][0]["state"] = json!("lost"));
+    check(&|nodes| nodes[0]["shards"][0]["lag"][1]["entries"] = json!(5_000));
+    check(&|nodes| {
+        nodes[0]["shards"][0]["voters_wanted"] = json!(3);
+        nodes[0]["shards"][0]["voter_nodes"] = json!([1, 2]);
+    });
     check(&|nodes| {
         nodes[0]["waits"] = json!([{"work": "replication", "node": 3, "for_ms": 3_000}])
     });
