@@ -92,7 +92,8 @@ pub(crate) fn admit(
         let deadline = Instant::now() + INQUIRY_TIMEOUT * if evidence.has_moved { 3 } else { 1 };
         // The address that a restore records is only a placeholder.
         let occupant = (!evidence.is_restored).then(|| inquirer.ask_address(recorded));
-        let peers = inquirer.ask_peers(map, &former);
+        let peers =
+            inquirer.ask_peers(map, &former, description.clone().filter(|_| evidence.has_moved));
         let listed = description.as_ref().map(|it| inquirer.ask_listed(it));
         evidence.occupant = occupant.and_then(|it| it.until(deadline).pop()).unwrap_or_default();
         evidence.peers = peers.until(deadline);
@@ -115,7 +116,7 @@ pub(crate) fn admit(
     }
     if evidence.has_moved {
         tracing::info!("this node's peer address is no longer {recorded}");
-        if description.is_some() {
+        if description.is_some() && !evidence.is_apart() {
             let addresses = map.nodes.values().map(|it| it.peer_address.clone());
             former.replace(addresses.filter(|it| !it.is_empty()))?;
         }

@@ -69,12 +69,20 @@ impl Inquirer {
         self.ask_each([address.to_owned()], |me, address| me.occupant(&address))
     }
 
-    /// Finds the peers that run at their recorded addresses.
-    pub(super) fn ask_peers(&self, map: &ClusterMap, former: &FormerAddresses) -> Answers<Peer> {
+    /// Finds the peers that run at their recorded addresses, and which have the secret in `description`.
+    pub(super) fn ask_peers(
+        &self,
+        map: &ClusterMap,
+        former: &FormerAddresses,
+        description: Option<Description>,
+    ) -> Answers<Peer> {
         let peers = map.nodes.iter().map(|(node, it)| (*node, it.peer_address.clone()));
         let peers = peers.filter(|it| it.0 != self.node && !former.contains(&it.1));
         self.ask_each(peers, move |me, (node, address)| {
-            Some(Peer { node, has_rival: me.call(&address).ok()? == Answer::Elsewhere })
+            let has_rival = me.call(&address).ok()? == Answer::Elsewhere;
+            let shares_secret =
+                description.as_ref().is_some_and(|it| it.probe_as(&address, Some(me.node)).is_ok());
+            Some(Peer { node, has_rival, shares_secret })
         })
     }
 

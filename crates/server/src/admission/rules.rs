@@ -31,6 +31,8 @@ pub(crate) struct Peer {
     pub(crate) node: NodeId,
     /// It has a link with a process of this node.
     pub(crate) has_rival: bool,
+    /// It has this process's cluster secret.
+    pub(crate) shares_secret: bool,
 }
 
 /// What is at an address of `--members`.
@@ -165,20 +167,29 @@ impl Evidence {
             .then(|| Doubt::Minority(foreign.join(", ")))
     }
 
+    /// Whether peers run at their recorded addresses, but the list leads to none of them.
+    pub(crate) fn is_apart(&self) -> bool {
+        let is_listed = self.own_entry().is_some();
+        let is_rotating = is_listed && self.count(Listed::OtherSecret) > 0;
+        let lists_others = self.listed.len() > usize::from(is_listed);
+        !self.peers.is_empty() && lists_others && self.count(Listed::Running) == 0 && !is_rotating
+    }
+
     /// Objects if this may be a copy whose original is down for the moment.
     fn displacement(&self, waited: Duration) -> Option<Doubt> {
         if self.occupant == Occupant::ThisProcess || self.peers.is_empty() {
             return None;
         }
         let (has_list, is_listed) = (!self.listed.is_empty(), self.own_entry().is_some());
-        let is_rotating = is_listed && self.count(Listed::OtherSecret) > 0;
-        let lists_others = self.listed.len() > usize::from(is_listed);
-        let is_apart = lists_others && self.count(Listed::Running) == 0 && !is_rotating;
-        if is_apart && self.has_moved {
+        let is_apart = self.is_apart();
+        // The first node of a cluster that moves may already list only the future addresses.
+        let may_be_first =
+            self.peers.iter().any(|it| it.shares_secret) && self.count(Listed::Starting) == 0;
+        if is_apart && self.has_moved && !may_be_first {
             return Some(Doubt::OtherSettings);
         }
         let is_doubtful = if self.has_moved {
-            self.occupant == Occupant::Unidentified || self.was_listed && !is_listed
+            is_apart || self.occupant == Occupant::Unidentified || self.was_listed && !is_listed
         } else {
             is_apart || has_list && self.occupant == Occupant::Vacant
         };
@@ -207,7 +218,13 @@ mod tests {
         Evidence {
             has_moved,
             nodes: 3,
-            peers: [2, 3].map(|node| Peer { node, has_rival: false }).into(),
+            peers: [2, 3]
+                .map(|node| Peer {
+                    node,
+                    has_rival: false,
+                    shares_secret: !listed.contains(&OtherSecret),
+                })
+                .into(),
             listed: ('a'..).map(String::from).zip(listed.iter().copied()).collect(),
             ..Evidence::default()
         }
@@ -240,6 +257,7 @@ mod tests {
         }
         let same_list = [Silent, Running, Running];
         for evidence in [
+            node(true, &[ThisNode, Silent, Silent]),
             Evidence { was_listed: true, ..node(true, &same_list) },
             Evidence { occupant: Occupant::Vacant, ..node(false, &same_list) },
             Evidence { occupant: Occupant::Unidentified, ..node(true, &[]) },
