@@ -4,8 +4,9 @@
 //! root/NAME.1, root/NAME.2   checksum u64 of the name and the rest │ counter u64 │ the file
 //! ```
 //!
-//! The valid copy with the higher counter is the file's content. The plain file counts only if there
-//! is no such copy, and is written last. Copies are kept once `node.json` has one, which is only after
+//! The content is that of a valid copy which the plain file confirms, so one misplaced copy is outvoted.
+//! Otherwise the higher counter decides. The plain file counts alone only if no copy is valid, and is
+//! written last. Copies are kept once `node.json` has one, which is only after
 //! its format keeps out the releases that would not update them.
 
 use crate::datadir::write_file;
@@ -101,13 +102,16 @@ fn write_copies(dir: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
 
 /// Fails if no copy is valid and one could not be read: that error may pass.
 fn newest_copy(dir: &Path, name: &str) -> io::Result<Option<(u64, Vec<u8>)>> {
-    let (mut newest, mut failure) = (None, None);
+    let (mut copies, mut failure) = (Vec::new(), None);
     for path in copy_paths(dir, name) {
         match read_copy(&path, name) {
-            Ok(copy) => newest = newest.max(copy),
+            Ok(copy) => copies.extend(copy),
             Err(error) => failure = Some(error),
         }
     }
+    let plain = std::fs::read(dir.join(name)).ok();
+    let newest =
+        copies.into_iter().max_by_key(|(counter, bytes)| (Some(bytes) == plain.as_ref(), *counter));
     failure.filter(|_| newest.is_none()).map_or(Ok(newest), Err)
 }
 
@@ -147,10 +151,14 @@ mod tests {
         let older: Vec<_> = paths.iter().map(|path| fs::read(path).unwrap()).collect();
         write(dir, PEERS, b"new").unwrap();
         let other = fs::read(dir.join("root/node.json.1")).unwrap();
+        let body = [&9_u64.to_le_bytes()[..], b"another directory's"].concat();
+        let foreign = [&checksum(PEERS, &body).to_le_bytes()[..], &body].concat();
         for (path, older) in paths.iter().zip(older) {
             let mut flipped = fs::read(path).unwrap();
             *flipped.last_mut().unwrap() ^= 1;
-            for wrong in [None, Some(flipped), Some(older), Some(other.clone())] {
+            for wrong in
+                [None, Some(flipped), Some(older), Some(other.clone()), Some(foreign.clone())]
+            {
                 wrong.map_or_else(|| fs::remove_file(path), |it| fs::write(path, it)).unwrap();
                 assert_eq!(read(dir, PEERS).unwrap().unwrap(), b"new");
                 assert_eq!(repair(dir).unwrap(), std::slice::from_ref(path));

@@ -53,14 +53,23 @@ pub enum Shortfall {
 impl Contents {
     /// Reads the journal on `disk`. Damage is not an error; see [`Contents::damage`].
     pub fn read<D: Disk>(disk: &mut D, expected: Expected) -> Result<Self, JournalError> {
+        let segments = recover::list(disk)?;
         let (mut root, mut invalid_roots) = (None, Vec::new());
         if matches!(expected, Expected::AnyRoot | Expected::Root) {
-            let copies = Root::read_copies(disk)?;
+            let mut copies = Root::read_copies(disk)?;
+            // If one copy is another directory's, the segments tell which.
+            if let [Some(one), Some(other)] = &copies
+                && one.journal != other.journal
+                && let Ok((intact, _)) = recover::read(disk, &segments)
+                && let Some(own) =
+                    [one, other].iter().position(|it| it.journal == intact.end().journal)
+            {
+                copies[1 - own] = None;
+            }
             let invalid = (0..ROOT_COPIES).filter(|copy| copies[*copy].is_none());
             invalid_roots = invalid.map(|copy| disk.root_path(copy)).collect();
             root = Root::newest(copies);
         }
-        let segments = recover::list(disk)?;
         let lacks_root = expected == Expected::Root && root.is_none();
         let read = if lacks_root {
             Err(rot(disk.root_path(0), (0, 0), "every copy of the root is missing or corrupt"))

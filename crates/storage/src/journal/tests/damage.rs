@@ -57,6 +57,22 @@ fn a_cut_anywhere_in_a_long_frame_leaves_the_end_of_the_log_unknown() {
 }
 
 #[test]
+fn the_segments_outvote_a_root_of_another_directory() {
+    let (mut other, _) =
+        Journal::open(MemoryDisk::default(), Options { id: options().id + 1, ..options() })
+            .unwrap();
+    other.append(&[entry(1, 1, "x")], true).unwrap();
+    other.keep_root(RootDetail::Summary).unwrap();
+    (0..50).for_each(|_| other.sync_root().unwrap());
+    for copy in 0..ROOT_COPIES {
+        let mut disk = rooted().into_disk();
+        disk.root_mut(copy).clone_from(other.disk_mut().root_mut(0));
+        let contents = read(&mut disk);
+        assert_eq!((contents.damage(), contents.invalid_roots().len()), (None, 1));
+    }
+}
+
+#[test]
 fn either_copy_of_the_root_reveals_a_deleted_segment() {
     for lost_copy in 0..ROOT_COPIES {
         let mut disk = rooted().into_disk();
