@@ -5,7 +5,7 @@ mod dashboard;
 mod metrics;
 
 use crate::client_tls::ClientAcceptor;
-use crate::watch::Watch;
+use crate::watch::{VIEW_FRESH, Watch};
 use axum::Router;
 use axum::extract::{Query, State};
 use axum::http::header::{ALLOW, CACHE_CONTROL, CONTENT_TYPE};
@@ -18,9 +18,14 @@ use quorate_dashboard::Tls;
 use std::net::TcpListener;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::Duration;
 
 const OPEN_PATHS: [&str; 5] =
     ["/metrics", "/health", "/health/eventual", "/health/live", "/health/ready"];
+
+/// Age of the survey by which a ready node checks its lag.
+/// At the bound: the peers are queried again.
+const READY_FRESH: Duration = Duration::from_secs(5);
 
 struct Routes {
     watch: Arc<Watch>,
@@ -56,7 +61,7 @@ async fn answer(State(routes): State<Arc<Routes>>, method: Method, uri: Uri) -> 
     }
     match (uri.path(), watch.status().await) {
         ("/metrics", Ok(status)) => {
-            let survey = watch.survey().await.ok();
+            let survey = watch.survey(VIEW_FRESH).await.ok();
             reply(StatusCode::OK, METRICS, metrics::text(&status, survey.as_deref()))
         }
         ("/status", Ok(status)) => {
@@ -120,17 +125,18 @@ fn serving(status: &NodeStatus, uri: &Uri) -> Response {
 }
 
 impl Routes {
-    /// Returns why another node may not stop yet. A node that was ready asks its peers again only after a
-    /// fault of its own, so that theirs cannot take it out of service.
+    /// Returns why another node may not stop yet. Only a fault of its own makes a ready node unready, so
+    /// that those of its peers cannot take it out of service.
     async fn unready(&self, status: &NodeStatus) -> Vec<String> {
-        if self.was_ready.load(Relaxed) && readiness::stays_ready(status) {
-            return Vec::new();
-        }
-        let survey = self.watch.survey().await;
-        let reasons = survey.map_or_else(
-            |why| vec![why],
-            |it| readiness::ready(it.status(status.node).unwrap_or(status), &it),
-        );
+        let stays_ready = self.was_ready.load(Relaxed) && readiness::stays_ready(status);
+        let reasons =
+            match self.watch.survey(if stays_ready { READY_FRESH } else { VIEW_FRESH }).await {
+                Ok(survey) if stays_ready && !readiness::has_fallen_behind(status, &survey) => {
+                    Vec::new()
+                }
+                Ok(survey) => readiness::ready(status, &survey),
+                Err(why) => vec![why],
+            };
         self.was_ready.store(reasons.is_empty(), Relaxed);
         reasons
     }

@@ -43,7 +43,7 @@ const FRESH: Duration = Duration::from_millis(100);
 
 /// Age of a cached survey or dashboard view, shared by all viewers.
 /// At the bound: the peers are queried again.
-const VIEW_FRESH: Duration = Duration::from_millis(700);
+pub(crate) const VIEW_FRESH: Duration = Duration::from_millis(700);
 
 /// Time that a survey or dashboard view waits for peers' reports.
 /// At the bound: a recent report is reused, or the node is shown as silent.
@@ -153,9 +153,9 @@ impl Watch {
     }
 
     /// Returns a recent survey of the cluster.
-    pub(crate) async fn survey(&self) -> Result<Arc<Survey>, String> {
+    pub(crate) async fn survey(&self, age_max: Duration) -> Result<Arc<Survey>, String> {
         let mut last = self.survey.lock().await;
-        if let Some((_, survey)) = last.as_ref().filter(|(at, _)| at.elapsed() < VIEW_FRESH) {
+        if let Some((_, survey)) = last.as_ref().filter(|(at, _)| at.elapsed() < age_max) {
             return Ok(Arc::clone(survey));
         }
         let (own, others) = self.statuses().await?;
@@ -191,6 +191,7 @@ impl Watch {
                 skips = (status.shards.len() / SHARDS_PER_SKIP).min(IDLE_SKIPS_MAX);
                 locked(&self.recorder).note(&status);
                 self.around.observed.waits(progress.note(&status));
+                self.around.observed.availability(&status.availability);
             }
         }
     }

@@ -33,7 +33,11 @@ fn replaced(survey: &Survey, node: NodeId) -> Option<Problem> {
     let what = format!(
         "{successor} is replacing node {node}, which lost its data: {left} left to rebuild"
     );
-    let advice = "this needs no action; stop no other node until it is done";
+    let advice = if lacks_leaders(survey) {
+        "only shards with a majority can be rebuilt"
+    } else {
+        "this needs no action; stop no other node until it is done"
+    };
     Some(Problem::new(Degraded, &[node], what, advice).lasting(survey.absence_ms(node)))
 }
 
@@ -122,7 +126,8 @@ pub(super) fn leaders(survey: &Survey, found: &mut Vec<Problem>) {
         Problem::new(Down, &[], what, format!("check the disk of {}", called(&hung)))
     } else if away.iter().any(is_replaced) {
         let advice =
-            "a node came back without its data; if this persists with all nodes running, recover";
+            "a node came back without its data; if this persists with all nodes running, and its old \
+             volume cannot return, recover";
         Problem::new(Down, &[], what, advice).run("quorate recover")
     } else if let Some(node) = survey.shards().iter().find_map(|it| survey.leader_without_replica(it)) {
         let advice = format!(
@@ -238,7 +243,8 @@ fn silent(
         Problem::new(Degraded, own, what.clone(), advice).lasting(survey.absence_ms(node))
     };
     if survey.is_linked(node) {
-        return problem(&match survey.by {
+        let is_cut = |from: &NodeId| survey.link(*from, node).is_some_and(|peer| !peer.up);
+        return problem(&match survey.by.or_else(|| numbers(survey).into_iter().find(is_cut)) {
             Some(by) if survey.link(by, node).is_some_and(|peer| peer.up) => {
                 "it hangs, or runs a release that has no dashboard: upgrade it, or check its log"
                     .into()

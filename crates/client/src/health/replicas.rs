@@ -5,6 +5,7 @@ use super::{Problem, called, locality};
 use crate::survey::tolerance::MAP_DUTIES;
 use crate::survey::{Led, Survey};
 use crate::terminal::count;
+use crate::verdict::Serves;
 use quorate_base::ids::NodeId;
 use quorate_base::text::shell_quote;
 use quorate_cluster::status::{ReplicaState, StuckCause, StuckStatus};
@@ -149,7 +150,7 @@ fn forgotten(survey: &Survey) -> Option<Problem> {
 
 /// Reports the meta group's loss, unless it follows from the loss of most nodes.
 fn map_without_majority(survey: &Survey) -> Option<Problem> {
-    let mut group = survey.meta_group().filter(|group| group.live.len() < group.needed)?;
+    let mut group = survey.meta_group().filter(|group| group.serves != Serves::Yes)?;
     group.voters.retain(|node| !group.live.contains(node));
     let what = format!("the cluster map has no majority: {MAP_DUTIES} have stopped");
     let has_lost_data = |node: &NodeId| {

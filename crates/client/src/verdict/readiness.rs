@@ -3,13 +3,13 @@
 //! No probe fails because of another node's fault, as long as this one is in the majority. Otherwise the
 //! loss of one node would take all of them out of a load balancer.
 
-use super::{LAG_ENTRIES_MAX, has_stalled_disk, is_read_only, progress};
+use super::{LAG_ENTRIES_MAX, LAG_MS_MAX, has_stalled_disk, is_read_only, progress};
 use crate::health::map_lacks_voters;
 use crate::survey::{Led, Survey};
 use crate::terminal::{age, count};
-use quorate_base::Millis;
 use quorate_base::ids::NodeId;
-use quorate_cluster::status::{EventualStatus, NodeStatus, ReplicaState, Work};
+use quorate_base::{Millis, SpaceId};
+use quorate_cluster::status::{EventualStatus, NodeStatus, ReplicaState, Wait, Work};
 use quorate_data::database::DATABASES;
 use std::collections::BTreeSet;
 
@@ -56,6 +56,9 @@ pub fn serving_spaces<'a>(status: &NodeStatus, names: &[&'a str]) -> Result<Vec<
         if status.is_outside(status.node, space.id) {
             reasons.push(format!("this node is outside the regions of the strict space {name}"));
         }
+        if cannot_commit(status, space.id) {
+            reasons.push(format!("writes to space {name} are not being committed"));
+        }
         let lacks = [
             (space.without_quorum, "majority"),
             (space.without_leader, "leader"),
@@ -75,9 +78,23 @@ pub fn stays_ready(status: &NodeStatus) -> bool {
     let is_intact = |state| matches!(state, ReplicaState::Serving | ReplicaState::Degraded);
     let mut votes = status.shards.iter().filter(|it| it.voter_nodes.contains(&status.node));
     let map = status.cluster.as_ref().filter(|map| map.voter_nodes.contains(&status.node));
+    let mut members = status.cluster.iter().flat_map(|map| &map.nodes);
     serving(status).is_empty()
+        && !members.any(|it| it.node == status.node && it.successor().is_some())
         && votes.all(|it| is_intact(it.state))
         && map.and_then(|map| map.replica).is_none_or(is_intact)
+}
+
+/// Whether a node's full disk or lasting lag leaves a shard to its other voters.
+pub fn has_fallen_behind(status: &NodeStatus, survey: &Survey) -> bool {
+    survey.shards().iter().any(|led| {
+        let (own, group) = (status.node, led.group(survey));
+        let lags = |it: &Wait| it.node == own && matches!(it.work, Work::Replication | Work::Apply);
+        // With a broken link, either end may be at fault.
+        let is_slow = group.leader.is_some_and(|it| survey.are_linked(own, it) == Some(true))
+            && survey.overdue(led).iter().any(lags);
+        (status.disk.full || is_slow) && group.voters.contains(&own) && !group.live.is_empty()
+    })
 }
 
 /// Whether the node serves and has its share of the data, so that another node may stop.
@@ -90,6 +107,9 @@ pub fn ready(status: &NodeStatus, survey: &Survey) -> Vec<String> {
             lost.name
         ));
     }
+    if member.is_some_and(|it| it.successor().is_some()) {
+        reasons.push("this node was replaced, and only hands over its replicas".into());
+    }
     let shards = survey.shards();
     let map = status.cluster.as_ref().filter(|map| map.voter_nodes.contains(&status.node));
     let lacks_map = map.is_some_and(|it| {
@@ -99,6 +119,8 @@ pub fn ready(status: &NodeStatus, survey: &Survey) -> Vec<String> {
         shards.iter().filter(|led| is_behind(status, led, survey)).count() + usize::from(lacks_map);
     if behind > 0 {
         reasons.push(format!("the node has not caught up in {}", count(behind, "shard")));
+    } else if has_fallen_behind(status, survey) {
+        reasons.push("the node does not keep up with its shards".into());
     }
     // While a data node is away, shards may be unable to gain their voters.
     let can_grow = member.is_some_and(|it| !it.gateway)
@@ -157,6 +179,13 @@ fn is_behind(status: &NodeStatus, led: &Led<'_>, survey: &Survey) -> bool {
     }
 }
 
+/// Whether the node leads a shard of `space` whose followers have long stored nothing.
+fn cannot_commit(status: &NodeStatus, space: SpaceId) -> bool {
+    let overdue =
+        status.waits.iter().filter(|it| it.work == Work::Commit && it.for_ms > LAG_MS_MAX);
+    overdue.filter_map(|it| status.replica(it.shard)).any(|it| it.space == space)
+}
+
 fn of_process(status: &NodeStatus) -> impl Iterator<Item = String> {
     let stopping = status.stopping.then(|| "the node is shutting down".into());
     let rejected =
@@ -186,7 +215,7 @@ pub fn warnings(status: &NodeStatus) -> Vec<String> {
     warnings.extend(without_copy(status));
     let is_in_use = |id| status.cluster.is_some() || status.space(id).is_some();
     for space in status.availability.iter().filter(|it| status.quorum && is_in_use(it.id)) {
-        if space.without_quorum + space.without_leader > 0 {
+        if space.without_quorum + space.without_leader > 0 || cannot_commit(status, space.id) {
             warnings.push(format!("space {} is unavailable", space.name));
         }
     }

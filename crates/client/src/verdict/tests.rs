@@ -110,6 +110,7 @@ fn only_the_node_that_lacks_data_is_unready() {
         assert_eq!([1, 2, 3].map(|node| unready(&nodes, node).len()), [0, 0, 1]);
     };
     check(&|nodes| nodes[2]["shards"][0]["state"] = json!("lost"));
+    check(&|nodes| nodes[2]["disk"]["full"] = json!(true));
     check(&|nodes| nodes[0]["shards"][0]["lag"][1]["entries"] = json!(5_000));
     check(&|nodes| {
         nodes[0]["shards"][0]["voters_wanted"] = json!(3);
@@ -125,7 +126,10 @@ fn only_the_node_that_lacks_data_is_unready() {
 }
 
 #[test]
-fn a_shard_that_is_damaged_everywhere_takes_no_node_out_of_service() {
+fn a_fault_of_all_nodes_takes_none_out_of_service() {
+    let mut nodes = cluster();
+    nodes.iter_mut().for_each(|node| node["disk"]["full"] = json!(true));
+    assert_eq!((judged(&nodes).2, unready(&nodes, 1).len()), (Health::Down, 0));
     let mut nodes = cluster();
     nodes.iter_mut().for_each(|node| node["shards"][0]["state"] = json!("damaged"));
     assert_eq!((judged(&nodes).2, unready(&nodes, 1).len()), (Health::Down, 0));

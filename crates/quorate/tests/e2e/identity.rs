@@ -60,7 +60,7 @@ impl Set {
     }
 }
 
-fn copy(from: &Path, to: &Path) {
+pub(crate) fn copy(from: &Path, to: &Path) {
     assert!(Command::new("cp").arg("-a").args([from, to]).status().expect("cp runs").success());
 }
 
@@ -238,6 +238,44 @@ fn unreplicated_writes_can_be_read_after_a_start_without_the_volume() {
     copy(&set.data(2).join("previous-node"), &set.place.data("old"));
     assert!(quorate().arg("drill").arg(set.place.data("old")).output().unwrap().status.success());
     expect(&set.place.start("old", &["--workers", "1"]), "GET like:k", "alone");
+}
+
+#[test]
+#[ignore = "long"]
+fn a_returning_volume_keeps_a_shard_s_only_replica() {
+    let (_turn, set) = (alone(), Set::new());
+    let mut third = set.launch(2);
+    third.args.extend(["--region", "us"].map(String::from));
+    let mut nodes = [set.spawn(0), set.spawn(1), Node::spawn(free_address(), third)];
+    settle(&nodes);
+    output(&nodes[0], "space create likes --prefix like: --consistency eventual --shards 1");
+    output(&nodes[0], "space create one --prefix one: --regions us --replicas 1 --shards 1");
+    wait_for(&nodes[0], "status --json", r#""moves": []"#);
+    settle(&nodes);
+    expect(&nodes[0], "SET one:k v", "OK");
+    nodes[2].terminate();
+    std::fs::rename(set.data(2), set.data(3)).unwrap();
+    nodes[2].start_again();
+    wait_for(&nodes[0], "status", "only shards with a majority can be rebuilt");
+    nodes[2].terminate();
+    std::fs::remove_dir_all(set.data(2)).unwrap();
+    std::fs::rename(set.data(3), set.data(2)).unwrap();
+    nodes[2].start_again();
+    expect(&nodes[0], "GET one:k", "v");
+}
+
+#[test]
+#[ignore = "long"]
+fn a_cluster_moves_node_by_node_to_a_list_of_new_addresses() {
+    let (_turn, mut set) = (alone(), Set::new());
+    let mut nodes = set.start();
+    set.peers = free_addresses(3);
+    set.members.clone_from(&set.peers);
+    for at in 0..3 {
+        nodes[at].kill();
+        nodes[at] = set.spawn(at);
+        settle(&nodes);
+    }
 }
 
 #[test]

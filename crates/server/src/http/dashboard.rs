@@ -31,7 +31,8 @@ pub(super) struct Page {
     /// Plain HTTP is redirected to `https://`, or refused.
     is_tls_only: bool,
     sessions: Mutex<Sessions>,
-    attempts: Mutex<Attempts>,
+    /// Held during a check, so that concurrent logins with the right password do not count as failures.
+    attempts: tokio::sync::Mutex<Attempts>,
 }
 
 #[derive(Deserialize)]
@@ -178,13 +179,14 @@ impl Page {
             address,
             is_tls_only,
             sessions: Mutex::default(),
-            attempts: Mutex::default(),
+            attempts: tokio::sync::Mutex::default(),
         })
     }
 
     /// Checks a password and the user's right to see the status, and limits the rate of attempts.
     async fn authenticate(&self, caller: Caller, login: &Login) -> Result<Credentials, Response> {
-        if let Err(wait_ms) = locked(&self.attempts).begin(self.watch.now_ms(), caller.address) {
+        let mut attempts = self.attempts.lock().await;
+        if let Err(wait_ms) = attempts.begin(self.watch.now_ms(), caller.address) {
             let seconds = wait_ms.div_ceil(1_000);
             let text = format!("Too many attempts. Try again in {seconds} s.\n");
             return Err(
@@ -202,7 +204,7 @@ impl Page {
             tracing::warn!(from = %caller.address, "dashboard login failed");
             return Err((StatusCode::UNAUTHORIZED, "Wrong user or password.\n").into_response());
         }
-        locked(&self.attempts).succeed(caller.address);
+        attempts.succeed(caller.address);
         if admission == Admission::Forbidden {
             let text = "This user may not see the status. It needs the rule +quorate|status.\n";
             return Err((StatusCode::FORBIDDEN, text).into_response());

@@ -48,7 +48,10 @@ pub(super) fn is_removed(map: &ClusterMap, node: NodeId, observed: &Observed) ->
     let Some(member) = map.nodes.get(&node) else { return node <= map.last_node };
     let absent = map.nodes.iter().filter(|(id, it)| it.weight > 0 && !observed.is_linked(**id));
     // This node, the asker and its successor.
-    absent.count() <= 3 && !map.copies.is_empty() && map.lost().any(|it| it == member)
+    absent.count() <= 3
+        && observed.reaches_all_shards()
+        && !map.copies.is_empty()
+        && map.lost().any(|it| it == member)
 }
 
 /// Empties the directory of a removed node, unless this very process was removed.

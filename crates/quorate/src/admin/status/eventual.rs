@@ -123,7 +123,7 @@ mod tests {
         let words = |line: String| line.split_whitespace().collect::<Vec<_>>().join(" ");
         let lines: Vec<_> = lines.iter().map(|line| words(line.show(false, usize::MAX))).collect();
         for expected in [
-            "likes like: eventual - 1 1 1200 0 0 B",
+            "likes like: eventual - 1 1 1200 0 0 B yes 2 45 s",
             "likes 3 0 1 0 0 B 7 0 0",
             "1 · 0 1.2k, 45 s",
             "3 0 0 ·",
