@@ -100,6 +100,8 @@ pub struct Plan {
     /// The tables that contradict their logs.
     mismatched: BTreeSet<ShardId>,
     replayed: usize,
+    /// The journal may have lost every trace of a replica.
+    may_lack_replicas: bool,
 }
 
 /// A shard's only replica, which is damaged.
@@ -123,6 +125,8 @@ pub struct Opened {
     pub durable: BTreeMap<ShardId, Index>,
     /// The number of entries to replay on top of the tables.
     pub replayed: usize,
+    /// No replica is lost, or can have vanished.
+    pub is_intact: bool,
 }
 
 /// Returns the records for a new journal that make `node` the only replica of a shard, with a log
@@ -180,7 +184,8 @@ impl<'a> Start<'a> {
         tables: &dyn Tables,
         unreadable: &BTreeSet<ShardId>,
     ) -> Result<Plan, StartError> {
-        let mut plan = Plan::default();
+        let may_lack_replicas = self.is_rolled_back || journal.damage().is_some();
+        let mut plan = Plan { may_lack_replicas, ..Plan::default() };
         let stored = BTreeSet::from_iter(tables.shards());
         for shard in 0..self.config.map.shards() {
             let is_unreadable = unreadable.contains(&shard);
@@ -202,7 +207,8 @@ impl<'a> Start<'a> {
         journal: &mut Journal<D>,
         tables: &dyn Tables,
     ) -> Result<Opened, StartError> {
-        let mut opened = Opened { replayed: plan.replayed, ..Opened::default() };
+        let is_intact = !plan.may_lack_replicas && plan.lost.is_empty();
+        let mut opened = Opened { replayed: plan.replayed, is_intact, ..Opened::default() };
         opened.starts.resize_with(self.config.workers.into(), Vec::new);
         for (shard, log) in plan.logs {
             if plan.mismatched.contains(&shard)

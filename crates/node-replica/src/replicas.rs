@@ -35,6 +35,8 @@ pub struct Replicas {
     pub(crate) catch_ups: Transfers,
     /// For each eventual shard, the last local replica whose unsent writes were handed on or reported as lost.
     pub(crate) ended: BTreeMap<ShardId, ReplicaId>,
+    /// The start found no damage, so a replica that is absent was dropped on purpose, or never created.
+    pub(crate) has_started_intact: bool,
     /// A standalone node's logs keep the entries that its tables lack, since it is about to become a cluster.
     pub(crate) keeps_entries: bool,
     /// Buffers for the outputs of a standalone log, and of a replicated one.
@@ -89,6 +91,7 @@ impl Replicas {
             backup_history: History::default(),
             deadlines: BTreeSet::new(),
             ended: BTreeMap::new(),
+            has_started_intact: false,
             catch_ups: Transfers::default(),
             keeps_entries: false,
             outputs: Outputs::default(),
@@ -112,6 +115,11 @@ impl Replicas {
             }
             self.journal.submit(&mut cx.turn);
         }
+    }
+
+    /// Records whether the start found all of the node's replicas complete.
+    pub fn set_started_intact(&mut self, is_intact: bool) {
+        self.has_started_intact = is_intact;
     }
 
     pub fn journal(&self) -> &Journal {

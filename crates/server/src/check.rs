@@ -136,6 +136,12 @@ fn run(args: &CheckArgs) -> Result<Report, Failure> {
     let mut scrubber = Scrubber::default();
     let options = StoreOptions { owner, seed, ..StoreOptions::default() };
     let (store, unopened) = scrubber.open(&dir.join("store"), options, &is_needed)?;
+    let unsummed = identity.as_ref().filter(|it| !it.has_root());
+    match unsummed.map(|it| crate::damage::key_layout::verify(dir, &it.map(), &store)) {
+        Some(Err(error)) if target.is_some() => return Err(error.into()),
+        Some(Err(error)) => report.files.push(error.to_string()),
+        Some(Ok(())) | None => {}
+    }
     let mut shards = BTreeSet::from_iter(store.shards().into_iter().chain(journal.shards()));
     shards.extend(unopened.keys().copied().chain(0..identity.map_or(0, |it| it.map().shards())));
     for shard in shards {

@@ -7,6 +7,7 @@
 //!   applies to a missing journal and to a replacement directory (`known.rs`).
 //! - **A table** is set aside once the journal records its replica as lost.
 
+pub(crate) mod key_layout;
 pub(crate) mod rescue;
 
 use crate::datadir::DataDir;

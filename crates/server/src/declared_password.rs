@@ -6,6 +6,8 @@
 
 mod record;
 
+pub(crate) use record::forget;
+
 use crate::config::Password;
 use crate::error::ServeError;
 use crate::inbox::Inboxes;

@@ -47,7 +47,8 @@ use quorate_client::os::{random, signal};
 use quorate_cluster::config::{
     About, LOAD_PAIRS, LONG_BYTES, PIECE_BYTES, Proof, RETAINED_BYTES_MAX, Space,
 };
-use quorate_node::{CLIENTS_MAX, ShardStart, Worker};
+use quorate_drivers::start::Opened;
+use quorate_node::{CLIENTS_MAX, Worker};
 use quorate_storage::store::Store;
 use std::io::Write as _;
 use std::net::{SocketAddr, TcpListener};
@@ -354,7 +355,7 @@ impl Node {
         };
         let storage = Storage {
             journal: Arc::clone(&journal),
-            durable: found.replicas.durable,
+            durable: found.replicas.durable.clone(),
             journal_requests,
             behind_bytes_max: config.journal,
             store: Arc::clone(&found.store),
@@ -400,7 +401,7 @@ impl Node {
         node.start_workers(
             &node_config,
             &outlets,
-            found.replicas.starts,
+            found.replicas,
             receivers,
             clock,
             (of_worker, shortcut),
@@ -444,7 +445,7 @@ impl Node {
         &mut self,
         config: &Arc<quorate_node::Config>,
         outlets: &event_loop::Outlets,
-        starts: Vec<Vec<ShardStart>>,
+        Opened { starts, is_intact, .. }: Opened,
         inboxes: Vec<UnboundedReceiver<Input>>,
         clock: Clock,
         (mut links, mut shortcut): (Option<peers::Links>, Option<journal::Shortcut>),
@@ -460,7 +461,10 @@ impl Node {
                         .enable_all()
                         .build_local(Default::default())
                         .map_err(ServeError::Thread)?;
-                    Ok::<_, ServeError>((runtime, Worker::new(id, config, starts, seed)?))
+                    Ok::<_, ServeError>((
+                        runtime,
+                        Worker::new(id, config, starts, seed)?.started_intact(is_intact),
+                    ))
                 };
                 let (runtime, worker) = match start() {
                     Ok(started) => started,

@@ -1,9 +1,9 @@
 //! Opens and recovers the journal and the store at startup. Both are checked before either changes.
 
-use crate::damage::rescue;
+use crate::damage::{key_layout, rescue};
 use crate::datadir::DataDir;
 use crate::error::ServeError;
-use crate::{damage, known, read_errors};
+use crate::{damage, declared_password, known, read_errors};
 use quorate_base::ShardId;
 use quorate_client::os::random;
 use quorate_data::table::backlog_keys;
@@ -39,6 +39,7 @@ impl Found {
         cache_bytes: u64,
     ) -> Result<Self, ServeError> {
         if known::is_rolled_back(&dir.path)? {
+            declared_password::forget(&dir.path)?;
             match Self::recover(dir, config, cache_bytes, true) {
                 Ok(found) => return known::end_rollback(&dir.path).map(|()| found),
                 Err(ServeError::Damaged { why, .. }) => tracing::error!(
@@ -73,6 +74,9 @@ impl Found {
             Store::open_intact(dir.store(), options, &is_needed)
         })?;
         store.set_patience(read_errors::patience());
+        if !dir.identity.has_root() && dir.belongs.is_none() {
+            key_layout::verify(&dir.path, &config.map, &store)?;
+        }
         let plan = start.plan(&mut contents, &store, &unreadable.keys().copied().collect());
         let plan = plan.map_err(|why| refusal(dir, &contents, &unreadable, why))?;
 
@@ -116,7 +120,9 @@ impl Found {
             store = Store::open(dir.store(), options)?;
             store.set_patience(read_errors::patience());
         }
-        let replicas = start.open(plan, &mut journal, &store)?;
+        let mut replicas = start.open(plan, &mut journal, &store)?;
+        // Without a root, a directory that has lost all its replicas looks like one that never had any.
+        replicas.is_intact &= dir.is_new || dir.identity.has_root() || !replicas.durable.is_empty();
         Ok(Self { store: Arc::new(store), journal, replicas, cut_bytes })
     }
 }

@@ -424,6 +424,7 @@ impl Machine {
         for (id, starts) in (0..shape.workers).zip(replicas.starts) {
             let worker = Worker::new(id, Arc::clone(&config), starts, self.prng.next_u64());
             let worker = worker.map_err(|error| format!("worker {id} cannot replay: {error}"))?;
+            let worker = worker.started_intact(replicas.is_intact);
             for replica in worker.replicas().iter().filter(|replica| !replica.serving) {
                 found.push(format!("the table of shard {} cannot be read", replica.shard));
             }

@@ -271,6 +271,9 @@ pub fn on_removed(worker: &mut Stack<impl ReplicaHost>, shard: ShardId, index: I
 
 /// Starts removing the local replica.
 pub fn leave(worker: &mut Stack<impl ReplicaHost>, shard: ShardId) {
+    let listed =
+        worker.replicas.shards.eventual(shard).and_then(|it| it.copies.at(worker.cx.links.node));
+    worker.replicas.ended.extend(listed.map(|it| (shard, it.name.id)));
     worker.replicas.shards[shard].damage = Damage::default();
     suspend(worker, shard, Phase::Leaving);
     resume_leaving(worker, shard);

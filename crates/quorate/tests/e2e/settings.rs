@@ -104,6 +104,30 @@ fn a_changed_requirepass_waits_for_a_quorum_and_the_node_does_not() {
     eventually("the change applies", || accepts(&nodes[1], "second").then_some(()));
 }
 
+#[test]
+#[ignore = "long"]
+fn a_volume_snapshot_brings_no_earlier_password_back() {
+    let place = Place::new();
+    let mut nodes = joined(&place, &["--workers", "1", "--shards", "1"]);
+    nodes[0].launch.args.extend(["--requirepass".into(), String::new()]);
+    restart_with(&mut nodes[0], "first");
+    nodes[0].terminate();
+    crate::identity::copy(&place.data("a"), &place.data("snapshot"));
+    nodes[0].start_again();
+    restart_with(&mut nodes[0], "second");
+    let mut client = nodes[0].client();
+    client.line("AUTH second");
+    assert_eq!(client.line("CONFIG SET requirepass third").text(), "OK");
+    nodes[0].terminate();
+    fs::remove_dir_all(place.data("a")).unwrap();
+    fs::rename(place.data("snapshot"), place.data("a")).unwrap();
+    nodes[0].start_again();
+    eventually("the setting is ignored", || {
+        nodes[0].stderr().contains("requirepass is ignored").then_some(())
+    });
+    assert!(accepts(&nodes[1], "third") && !accepts(&nodes[1], "second"));
+}
+
 /// Restarts a node whose last argument is its password.
 fn restart_with(node: &mut Node, password: &str) {
     node.terminate();

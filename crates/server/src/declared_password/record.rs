@@ -8,6 +8,7 @@
 
 use crate::config::Password;
 use crate::datadir::write_file;
+use crate::error::ServeError;
 use ring::digest::{SHA256, digest};
 use ring::hmac;
 use ring::rand::{SecureRandom as _, SystemRandom};
@@ -47,6 +48,18 @@ pub(super) fn save(dir: &Path, password: &Password) {
         // An outdated record would apply the setting again at every start.
         let _ = fs::remove_file(&path);
         tracing::warn!(%error, "cannot record requirepass; this node will ignore its next change");
+    }
+}
+
+/// Deletes the record of a directory that was rolled back. A change that the cluster has applied since, and
+/// may have superseded, would otherwise be applied again.
+pub(crate) fn forget(dir: &Path) -> Result<(), ServeError> {
+    let path = dir.join(FILE);
+    match fs::remove_file(&path) {
+        Err(source) if source.kind() != io::ErrorKind::NotFound => {
+            Err(ServeError::DataDir { doing: "remove", path, source })
+        }
+        _ => Ok(()),
     }
 }
 

@@ -34,3 +34,16 @@ fn a_voter_that_has_not_heard_of_its_promotion_votes() {
         Options { load, kinds, faults_us: 15 * SECOND, shrink_max: 0, ..Options::default() };
     assert_eq!(run_seed(12, &options).failure.map(|it| it.what), None);
 }
+
+#[test]
+#[ignore = "long"]
+fn a_replica_that_was_dropped_on_purpose_is_not_reported_as_lost() {
+    let options = Options {
+        load: Some("residency"),
+        grows: true,
+        faults_us: 20 * SECOND,
+        shrink_max: 0,
+        ..Options::default()
+    };
+    assert_eq!(run_seed(0, &options).failure.map(|it| it.what), None);
+}

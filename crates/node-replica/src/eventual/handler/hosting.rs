@@ -127,7 +127,9 @@ fn give_up_replica(worker: &mut Stack<impl ReplicaHost>, shard: ShardId, wanted:
 /// Has the map drop a replica of which nothing is left here. Unless this node has dropped it itself, its
 /// unsent writes have vanished with its files.
 fn declare_gone(worker: &mut Stack<impl ReplicaHost>, shard: ShardId, id: ReplicaId) {
-    if worker.replicas.ended.insert(shard, id) != Some(id) {
+    let may_be_damage = !worker.replicas.has_started_intact
+        || worker.replicas.shards[shard].log.copy() == Some(ReplicaName::NONE);
+    if worker.replicas.ended.insert(shard, id) != Some(id) && may_be_damage {
         report_possible_loss(&mut worker.cx.turn, shard);
     }
     ask_meta_for(worker, shard, ReplicaSetChange::Gone(id));
@@ -188,8 +190,6 @@ pub(crate) fn ask_meta_for<H: ReplicaHost>(
 fn drop_local_replica(worker: &mut Stack<impl ReplicaHost>, shard: ShardId) {
     if !matches!(&worker.replicas.shards.replica(shard).phase, Phase::Installing(it) if it.is_writing())
     {
-        let listed = worker.replicas.shards.eventual_ref(shard).copies.at(worker.cx.links.node);
-        worker.replicas.ended.extend(listed.map(|it| (shard, it.name.id)));
         worker.cx.turn.report_shard_event(shard, ShardEventKind::ReplicaRemoved, None);
         leave(worker, shard);
     }
