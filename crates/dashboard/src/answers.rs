@@ -9,6 +9,7 @@ use crate::{Level, NAMED, named, separators};
 use quorate_base::Millis;
 use quorate_base::ids::NodeId;
 use quorate_client::health::{Health, Problem};
+use quorate_client::survey::byzantine::ByzantineSpace;
 use quorate_client::survey::tolerance::Tolerance;
 use quorate_client::terminal::{age, count};
 use quorate_cluster::status::ReplicaState;
@@ -284,7 +285,7 @@ fn outvoted_spaces(scene: &Scene) -> Vec<String> {
         .survey
         .byzantine()
         .into_iter()
-        .filter(|it| it.has_too_many_liars())
+        .filter(ByzantineSpace::has_too_many_liars)
         .map(|it| it.status.name)
         .collect()
 }

@@ -97,7 +97,7 @@ pub(crate) fn admit(
         let listed = description.as_ref().map(|it| inquirer.ask_listed(it));
         evidence.occupant = occupant.and_then(|it| it.until(deadline).pop()).unwrap_or_default();
         evidence.peers = peers.until(deadline);
-        evidence.note_listed(listed.map(|it| it.until(deadline)).unwrap_or_default());
+        evidence.note_listed(&listed.map(|it| it.until(deadline)).unwrap_or_default());
         evidence.lasting_rivals = rivals.note(evidence.rivals());
         if let Some(entry) = evidence.own_entry()
             && config.advertise.is_empty()

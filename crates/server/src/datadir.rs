@@ -212,11 +212,16 @@ impl DataDir {
 pub(crate) fn read_identity(
     dir: &Path,
 ) -> Result<Option<(Identity, Option<ClusterMembership>)>, ServeError> {
-    let Some(identity) = Identity::read(dir)? else {
+    let Some(mut identity) = Identity::read(dir)? else {
         let has_data = dir.join("journal").exists() || dir.join("store").exists();
         return if has_data { Err(ServeError::NoIdentity(dir.join(NODE))) } else { Ok(None) };
     };
     let belongs = ClusterMembership::read(dir)?;
+    // An older release's `node.json` has no checksum, but its cluster map has.
+    let member = belongs.as_ref().and_then(|it| it.map.nodes.get(&it.node));
+    if let Some(member) = member.filter(|it| it.directory != 0 && !identity.has_root()) {
+        identity.node = member.directory;
+    }
     let has_met_peers = [PEERS, STARTS].iter().any(|name| dir.join(name).exists());
     if belongs.is_none() && identity.cluster.is_none() && has_met_peers {
         let reason = "it is missing, but the directory belongs to a cluster".into();

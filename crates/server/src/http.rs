@@ -17,7 +17,7 @@ use quorate_cluster::status::NodeStatus;
 use quorate_dashboard::Tls;
 use std::net::TcpListener;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 const OPEN_PATHS: [&str; 5] =
@@ -29,8 +29,8 @@ const READY_FRESH: Duration = Duration::from_secs(5);
 
 struct Routes {
     watch: Arc<Watch>,
-    /// The last answer of `/health/ready`.
-    was_ready: AtomicBool,
+    /// The wall-clock time of the last answer of `/health/ready`; 0 if that failed.
+    ready_ms: AtomicU64,
 }
 
 /// Serves HTTP forever, and HTTPS too if client TLS is enabled.
@@ -46,7 +46,7 @@ pub(crate) async fn serve(
     let status = Router::new().route("/status", any(answer));
     let status = if protects_status { dashboard::protect(&page, status) } else { status };
     let router = (OPEN_PATHS.iter().fold(status, |router, path| router.route(path, any(answer))))
-        .with_state(Arc::new(Routes { watch, was_ready: AtomicBool::new(false) }))
+        .with_state(Arc::new(Routes { watch, ready_ms: AtomicU64::new(0) }))
         .merge(dashboard::router(page))
         .fallback(async || reply(StatusCode::NOT_FOUND, TEXT, NOT_FOUND.into()));
     let tls = shown.map(|shown| Arc::new(move || shown.config()) as Tls);
@@ -128,7 +128,8 @@ impl Routes {
     /// Returns why another node may not stop yet. Only a fault of its own makes a ready node unready, so
     /// that those of its peers cannot take it out of service.
     async fn unready(&self, status: &NodeStatus) -> Vec<String> {
-        let stays_ready = self.was_ready.load(Relaxed) && readiness::stays_ready(status);
+        let ready_ms = self.ready_ms.load(Relaxed);
+        let stays_ready = ready_ms > 0 && readiness::stays_ready(status, ready_ms);
         let reasons =
             match self.watch.survey(if stays_ready { READY_FRESH } else { VIEW_FRESH }).await {
                 Ok(survey) if stays_ready && !readiness::has_fallen_behind(status, &survey) => {
@@ -137,7 +138,7 @@ impl Routes {
                 Ok(survey) => readiness::ready(status, &survey),
                 Err(why) => vec![why],
             };
-        self.was_ready.store(reasons.is_empty(), Relaxed);
+        self.ready_ms.store(if reasons.is_empty() { status.time_ms } else { 0 }, Relaxed);
         reasons
     }
 }

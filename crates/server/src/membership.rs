@@ -496,7 +496,7 @@ impl MembershipThread {
             let inquirer = Inquirer::new((cluster, node, directory), Some(tls.clone()))?;
             let (observed, roster) = (Arc::clone(&self.around.observed), roster.subscribe());
             spawn("listed".into(), move || {
-                listed::watch(&description, &inquirer, &observed, &roster)
+                listed::watch(&description, &inquirer, &observed, &roster);
             })?;
         }
         self.state = State::Member(Membership { driver, pass, tls, address, roster, former });
@@ -527,7 +527,7 @@ impl MembershipThread {
             Notice::Map(map) => inboxes.send(home(map.meta, inboxes.len()), Input::Map(map)),
             Notice::Token(Waiting::Prober, _) => {}
             Notice::Places => {
-                drop(member.roster.send_replace(usable_places(&member.driver, &member.former)))
+                drop(member.roster.send_replace(usable_places(&member.driver, &member.former)));
             }
             Notice::Token(Waiting::Client(client, secret), Ok(())) => {
                 let authority = Authority::from_secrets(&map.secrets);

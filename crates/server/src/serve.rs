@@ -423,7 +423,7 @@ impl Node {
         }
         // Never joined.
         spawn("http".into(), move || {
-            runtime.block_on(watch.run(message_batches, survey_requests))
+            runtime.block_on(watch.run(message_batches, survey_requests));
         })?;
         Ok(node)
     }

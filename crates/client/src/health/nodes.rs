@@ -16,7 +16,8 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The journal sync latency above which a disk is reported as slow.
 const SYNC_US_MAX: u64 = 500_000;
 
-const REPAIRS: &str = "it repairs itself if another replica has the right data; if none has, restore a \
+const REPAIRS: &str = "it repairs itself if another replica has the right data, which may need \
+     an upgrade to be finished on all nodes; if none has, restore a \
      backup, or salvage an only replica with `quorate check DIR --salvage NEW_DIR`. Check its disk and \
      its log";
 

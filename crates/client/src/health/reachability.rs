@@ -35,6 +35,8 @@ fn replaced(survey: &Survey, node: NodeId) -> Option<Problem> {
     );
     let advice = if lacks_leaders(survey) {
         "only shards with a majority can be rebuilt"
+    } else if !survey.byzantine().is_empty() {
+        "if it was a member of a byzantine space, replace it in the charter; stop no other node meanwhile"
     } else {
         "this needs no action; stop no other node until it is done"
     };

@@ -3,7 +3,7 @@
 use super::{DISK_STALL_MS, Serves};
 use crate::survey::{Led, Survey, SurveyedNode};
 use quorate_base::ids::NodeId;
-use quorate_cluster::status::{NodeStatus, ReplicaState, Work};
+use quorate_cluster::status::{EventualStatus, NodeStatus, ReplicaState, Work};
 
 /// The replicas of a shard or of the cluster map, without readers.
 #[derive(Clone, Debug)]
@@ -68,7 +68,7 @@ impl Led<'_> {
             let Some(status) = survey.status(node) else { return Fitness::Unknown };
             let replica = status.replica(self.shard.shard);
             let is_full =
-                replica.and_then(|it| it.copy.as_ref()).is_some_and(|it| it.refuses_writes());
+                replica.and_then(|it| it.copy.as_ref()).is_some_and(EventualStatus::refuses_writes);
             fitness(status, replica.map(|it| it.state)).min(if is_overdue(Work::Commit, node) {
                 Fitness::Unfit
             } else if is_full || is_overdue(Work::Apply, node) {

@@ -5,6 +5,7 @@
 
 use super::{LAG_ENTRIES_MAX, LAG_MS_MAX, has_stalled_disk, is_read_only, progress};
 use crate::health::map_lacks_voters;
+use crate::survey::byzantine::ByzantineSpace;
 use crate::survey::{Led, Survey};
 use crate::terminal::{age, count};
 use quorate_base::ids::NodeId;
@@ -20,6 +21,10 @@ const DISK_DEAD_MS: Millis = 60_000;
 /// The lag of a replica that is catching up.
 /// At the bound: its node is not ready yet.
 const CAUGHT_UP_MS: Millis = 2_000;
+
+/// The time for a starting byzantine replica to reach the others.
+/// At the bound: their absence no longer keeps its node unready.
+const LINKING_MS: Millis = 10_000;
 
 /// Whether the process should keep running.
 pub fn live(status: &NodeStatus) -> Vec<String> {
@@ -73,13 +78,16 @@ pub fn serving_spaces<'a>(status: &NodeStatus, names: &[&'a str]) -> Result<Vec<
     Ok(reasons)
 }
 
-/// Whether a node that was ready still is, as far as its own status shows. If not, ask [`ready`].
-pub fn stays_ready(status: &NodeStatus) -> bool {
+/// Whether a node that was ready at the wall-clock time `ready_ms` still is, as far as its own status shows. If not, ask [`ready`].
+pub fn stays_ready(status: &NodeStatus, ready_ms: Millis) -> bool {
+    // If all its links are newer, it was paused or cut off between two probes.
+    let linked_ms = status.peers.iter().filter(|it| it.up).map(|it| it.since_ms).min();
     let is_intact = |state| matches!(state, ReplicaState::Serving | ReplicaState::Degraded);
     let mut votes = status.shards.iter().filter(|it| it.voter_nodes.contains(&status.node));
     let map = status.cluster.as_ref().filter(|map| map.voter_nodes.contains(&status.node));
     let mut members = status.cluster.iter().flat_map(|map| &map.nodes);
     serving(status).is_empty()
+        && linked_ms.is_none_or(|it| it <= ready_ms)
         && !members.any(|it| it.node == status.node && it.successor().is_some())
         && votes.all(|it| is_intact(it.state))
         && map.and_then(|map| map.replica).is_none_or(is_intact)
@@ -122,6 +130,10 @@ pub fn ready(status: &NodeStatus, survey: &Survey) -> Vec<String> {
     } else if has_fallen_behind(status, survey) {
         reasons.push("the node does not keep up with its shards".into());
     }
+    for space in survey.byzantine().iter().filter(|it| is_catching_up(status, it)) {
+        reasons
+            .push(format!("the node's replica of space {} has not caught up", space.status.name));
+    }
     // While a data node is away, shards may be unable to gain their voters.
     let can_grow = member.is_some_and(|it| !it.gateway)
         && survey.members().iter().all(|it| it.gateway || it.draining || survey.runs(it.node));
@@ -140,6 +152,23 @@ pub fn ready(status: &NodeStatus, survey: &Survey) -> Vec<String> {
     reasons
 }
 
+/// Whether the node's replica of a byzantine space lacks blocks that a working one has, or cannot know yet.
+fn is_catching_up(status: &NodeStatus, space: &ByzantineSpace) -> bool {
+    let Some(view) = status.byzantine.iter().find(|it| it.name == space.status.name) else {
+        return false;
+    };
+    let Some(own) = space.replicas.iter().find(|it| it.status.name == view.member) else {
+        return false;
+    };
+    let is_unlinked = !view.available || own.status.state == "down";
+    // The state follows only after seconds. Faulty replicas may claim any block.
+    let ahead = view.replicas.iter().filter(|it| it.index > view.index).count();
+    ahead > view.replicas.len().saturating_sub(view.quorum)
+        || is_unlinked && status.uptime_ms < LINKING_MS
+        || ["behind", "fetching"].contains(&own.status.state.as_str())
+            && space.live().next().is_some()
+}
+
 /// Whether the node votes in a shard, and lacks data that another voter may have.
 fn is_behind(status: &NodeStatus, led: &Led<'_>, survey: &Survey) -> bool {
     let (shard, own, group) = (led.shard.shard, status.node, led.group(survey));
@@ -151,32 +180,32 @@ fn is_behind(status: &NodeStatus, led: &Led<'_>, survey: &Survey) -> bool {
             .iter()
             .any(|it| survey.status(*it).is_none_or(|it| it.has_whole(shard)));
     }
-    let Some(leader) = group.leader else {
+    // The oldest releases send their peers no status.
+    let owes_status = |node: &NodeId| {
+        let link = survey.link(own, *node).filter(|it| it.up && survey.status(*node).is_none());
+        link.is_some_and(|it| it.version.as_ref() == Some(&status.version))
+    };
+    if group.voters.iter().any(owes_status) {
+        return true;
+    } else if led.is_eventual() {
         let reports = survey.answers().filter_map(|it| it.replica(shard)?.copy.as_ref());
         return reports
             .flat_map(|it| &it.others)
             .any(|it| it.node == own && it.lag_changes > 0 && it.lag_ms > CAUGHT_UP_MS);
-    };
-    match survey.status(leader) {
-        // A new leader does not know how old the lag is.
-        _ if led.shard.lag.iter().any(|it| {
-            it.node == own && it.entries > LAG_ENTRIES_MAX + led.entries_in_flight(survey, own)
-        }) =>
-        {
-            true
-        }
-        Some(leader) => {
-            (progress::waits_of(leader, shard).chain(progress::waits_of(status, shard))).any(|it| {
-                it.node == own
-                    && matches!(it.work, Work::Replication | Work::Apply)
-                    && it.for_ms > CAUGHT_UP_MS
-            })
-        }
-        // The oldest releases send their peers no status.
-        None => {
-            survey.link(own, leader).is_some_and(|it| it.version.as_ref() == Some(&status.version))
-        }
     }
+    // A new leader does not know how old the lag is, and during an election there is none to ask.
+    let applied = survey.status(own).and_then(|it| it.replica(shard)).map_or(0, |it| it.applied);
+    let margin = group.leader.map_or(0, |_| LAG_ENTRIES_MAX + led.entries_in_flight(survey, own));
+    let others = survey.answers().filter_map(|it| it.replica(shard));
+    let required = others.map(|it| it.flushed.max(it.committed.saturating_sub(margin))).max();
+    let reporters = [led.node, own].into_iter().filter_map(|it| survey.status(it));
+    // Without a majority it cannot catch up, and nothing depends on it.
+    Some(applied) < required && group.live.len() >= group.needed
+        || reporters.flat_map(|it| progress::waits_of(it, shard)).any(|it| {
+            it.node == own
+                && matches!(it.work, Work::Replication | Work::Apply)
+                && it.for_ms > CAUGHT_UP_MS
+        })
 }
 
 /// Whether the node leads a shard of `space` whose followers have long stored nothing.

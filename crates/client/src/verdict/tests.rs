@@ -111,13 +111,22 @@ fn only_the_node_that_lacks_data_is_unready() {
     };
     check(&|nodes| nodes[2]["shards"][0]["state"] = json!("lost"));
     check(&|nodes| nodes[2]["disk"]["full"] = json!(true));
-    check(&|nodes| nodes[0]["shards"][0]["lag"][1]["entries"] = json!(5_000));
+    check(&|nodes| {
+        let replicas = json!([{"name": "a", "state": "ok"}, {"name": "c", "state": "fetching"}]);
+        nodes[2]["byzantine"] = json!([{"member": "c", "available": true, "replicas": replicas}]);
+    });
+    for (field, index) in [("committed", 5_000), ("flushed", 5)] {
+        check(&|nodes| {
+            nodes[0]["shards"][0][field] = json!(index);
+            (0..2).for_each(|at| nodes[at]["shards"][0]["applied"] = json!(index));
+        });
+    }
     check(&|nodes| {
         nodes[0]["shards"][0]["voters_wanted"] = json!(3);
         nodes[0]["shards"][0]["voter_nodes"] = json!([1, 2]);
     });
     check(&|nodes| {
-        nodes[0]["waits"] = json!([{"work": "replication", "node": 3, "for_ms": 3_000}])
+        nodes[0]["waits"] = json!([{"work": "replication", "node": 3, "for_ms": 3_000}]);
     });
     check(&|nodes| {
         let lost = json!({"node": 9, "name": "c-lost-9", "draining": true});
@@ -162,4 +171,14 @@ fn a_migration_is_stalled_only_if_no_node_sees_progress() {
     assert_eq!(problems(&survey(&nodes)), []);
     nodes[2]["waits"] = wait;
     assert_eq!(problems(&survey(&nodes))[0].kind, "migration_stalled");
+}
+
+#[test]
+fn a_node_whose_links_are_all_new_must_prove_its_readiness_again() {
+    let mut status = survey(&cluster()).status(3).unwrap().clone();
+    let stays = [0, 1].map(|at| {
+        status.peers[at].since_ms = 99_000;
+        readiness::stays_ready(&status, 90_000)
+    });
+    assert_eq!(stays, [true, false]);
 }

@@ -76,13 +76,14 @@ impl Inquirer {
         former: &FormerAddresses,
         description: Option<Description>,
     ) -> Answers<Peer> {
-        let peers = map.nodes.iter().map(|(node, it)| (*node, it.peer_address.clone()));
+        let peers =
+            map.nodes.iter().map(|(node, it)| (*node, it.peer_address.clone(), it.weight > 0));
         let peers = peers.filter(|it| it.0 != self.node && !former.contains(&it.1));
-        self.ask_each(peers, move |me, (node, address)| {
+        self.ask_each(peers, move |me, (node, address, has_data)| {
             let has_rival = me.call(&address).ok()? == Answer::Elsewhere;
             let shares_secret =
                 description.as_ref().is_some_and(|it| it.probe_as(&address, Some(me.node)).is_ok());
-            Some(Peer { node, has_rival, shares_secret })
+            Some(Peer { node, has_rival, shares_secret, has_data })
         })
     }
 

@@ -33,6 +33,8 @@ pub(crate) struct Peer {
     pub(crate) has_rival: bool,
     /// It has this process's cluster secret.
     pub(crate) shares_secret: bool,
+    /// It is no gateway.
+    pub(crate) has_data: bool,
 }
 
 /// What is at an address of `--members`.
@@ -124,7 +126,7 @@ pub(crate) fn rivals_needed(has_moved: bool) -> usize {
 
 impl Evidence {
     /// Records a round's answers. Another cluster does not cease to exist by falling silent.
-    pub(crate) fn note_listed(&mut self, answers: Vec<(String, Listed)>) {
+    pub(crate) fn note_listed(&mut self, answers: &[(String, Listed)]) {
         for (address, known) in &mut self.listed {
             let new = answers.iter().find(|it| it.0 == *address).map_or(Listed::Silent, |it| it.1);
             if (*known, new) != (Listed::Foreign, Listed::Silent) {
@@ -167,12 +169,17 @@ impl Evidence {
             .then(|| Doubt::Minority(foreign.join(", ")))
     }
 
-    /// Whether peers run at their recorded addresses, but the list leads to none of them.
+    /// Whether data nodes run at their recorded addresses, but the list leads to none of them.
     pub(crate) fn is_apart(&self) -> bool {
         let is_listed = self.own_entry().is_some();
-        let is_rotating = is_listed && self.count(Listed::OtherSecret) > 0;
+        // A silent entry may be the original of a copy that has another secret.
+        let is_rotating =
+            self.count(Listed::OtherSecret) > 0 && (is_listed || self.count(Listed::Silent) == 0);
         let lists_others = self.listed.len() > usize::from(is_listed);
-        !self.peers.is_empty() && lists_others && self.count(Listed::Running) == 0 && !is_rotating
+        self.peers.iter().any(|it| it.has_data)
+            && lists_others
+            && self.count(Listed::Running) == 0
+            && !is_rotating
     }
 
     /// Objects if this may be a copy whose original is down for the moment.
@@ -222,6 +229,7 @@ mod tests {
                 .map(|node| Peer {
                     node,
                     has_rival: false,
+                    has_data: true,
                     shares_secret: !listed.contains(&OtherSecret),
                 })
                 .into(),
@@ -242,6 +250,16 @@ mod tests {
             node(false, &[ThisNode, Running, Running, Empty, Silent]),
             node(true, &[]),
             node(true, &[ThisNode]),
+            node(true, &[OtherSecret; 3]),
+            Evidence {
+                peers: vec![Peer {
+                    node: 4,
+                    has_rival: false,
+                    shares_secret: true,
+                    has_data: false,
+                }],
+                ..node(true, &[ThisNode, Starting, Starting])
+            },
             node(true, &[ThisNode, Running, Silent]),
             node(true, &[ThisNode, OtherSecret, OtherSecret]),
             Evidence { peers: Vec::new(), ..node(true, &[ThisNode, Starting, Silent]) },
@@ -284,10 +302,10 @@ mod tests {
         let mut alone = Evidence { nodes: 1, peers: Vec::new(), ..node(false, &[Silent; 3]) };
         alone.is_restored = true;
         assert_eq!(now_and_later(&alone), [Wait(Doubt::Restored), Run]);
-        alone.note_listed(vec![("b".into(), Foreign)]);
-        alone.note_listed(vec![("c".into(), Empty)]);
+        alone.note_listed(&[("b".into(), Foreign)]);
+        alone.note_listed(&[("c".into(), Empty)]);
         assert_eq!(alone.decide(Duration::MAX), Wait(Doubt::Minority("b".into())));
-        alone.note_listed(vec![("a".into(), ThisNode), ("b".into(), Empty)]);
+        alone.note_listed(&[("a".into(), ThisNode), ("b".into(), Empty)]);
         assert_eq!(alone.decide(Duration::ZERO), Run);
     }
 }

@@ -31,7 +31,7 @@ pub(super) fn watch(
             ..Evidence::default()
         };
         let deadline = Instant::now() + PROBE_TIMEOUT;
-        evidence.note_listed(inquirer.ask_listed(description).until(deadline));
+        evidence.note_listed(&inquirer.ask_listed(description).until(deadline));
         if let Some(doubt) = evidence.minority() {
             // The new process waits until that is resolved.
             restart(&doubt.to_string());

@@ -89,7 +89,7 @@ fn a_run_ends_only_after_migrated_keys_are_deleted() {
 
 #[test]
 fn a_node_that_restarts_alone_owes_prompt_replies_only_after_its_wait_for_the_users() {
-    let mut world = two_replicas(40);
+    let mut world = two_replicas(120);
     world.healed = false;
     let cut = Fault::Cut { pairs: vec![(0, 1), (1, 0)], for_us: 20 * SECOND };
     let kills = [0, 1].map(|node| Fault::Kill { node, down_us: MILLISECOND });

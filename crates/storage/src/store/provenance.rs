@@ -6,7 +6,7 @@
 
 use super::cursor::{Cursor, Order, Query};
 use super::layout;
-use super::runs::Part;
+use super::runs::{Part, Runs};
 use super::snapshot::Snapshot;
 use super::table_file::{Caching, TableFile, TreeDir};
 use super::{files, keys};
@@ -42,7 +42,7 @@ pub(super) fn has_foreign_key(part: &Part, seed: u64) -> bool {
 pub(super) fn has_key_count(table: &Snapshot, count: u64) -> bool {
     let (mut found, query) = (0_u64, readable_pairs());
     table.known_keys(&KeyRange::all(), &mut |key| found += u64::from(record_of(key).is_some()));
-    let unreadable = table.files().into_iter().flat_map(|runs| runs.parts()).map(|part| {
+    let unreadable = table.files().into_iter().flat_map(Runs::parts).map(|part| {
         part.file.layout.pairs.saturating_sub(Cursor::new(part, &query).flatten().count() as u64)
     });
     found.abs_diff(count) <= unreadable.sum()

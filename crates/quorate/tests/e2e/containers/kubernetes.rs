@@ -32,12 +32,12 @@ impl Kubernetes {
         let number = |word: &str| word.trim_start_matches("quorate-").parse().expect("a number");
         match Vec::from_iter(line.split(' '))[1..] {
             ["apply", "-f", "packaging/kubernetes"] => {
-                self.scale(number(&self.set["spec"]["replicas"].to_string()))
+                self.scale(number(&self.set["spec"]["replicas"].to_string()));
             }
             ["apply", "-f", file] if file.contains("/jobs/") => self.run_job(file),
             ["scale", "statefulset", "quorate", "--replicas", count] => self.scale(number(count)),
             ["rollout", "status", "statefulset", "quorate"] => {
-                (0..self.replicas).for_each(|at| self.wait_until_ready(at))
+                (0..self.replicas).for_each(|at| self.wait_until_ready(at));
             }
             ["rollout", "restart", "statefulset", "quorate"] => {
                 for at in (0..self.replicas).rev() {
