@@ -150,7 +150,7 @@ fn forgotten(survey: &Survey) -> Option<Problem> {
 
 /// Reports the meta group's loss, unless it follows from the loss of most nodes.
 fn map_without_majority(survey: &Survey) -> Option<Problem> {
-    let mut group = survey.meta_group().filter(|group| group.serves != Serves::Yes)?;
+    let mut group = survey.meta_group().filter(|group| group.live.len() < group.needed)?;
     group.voters.retain(|node| !group.live.contains(node));
     let what = format!("the cluster map has no majority: {MAP_DUTIES} have stopped");
     let has_lost_data = |node: &NodeId| {
@@ -163,7 +163,7 @@ fn map_without_majority(survey: &Survey) -> Option<Problem> {
         return Some(Problem::new(Degraded, &group.voters, what, advice).run("quorate recover"));
     }
     let away = Vec::from_iter(group.voters.iter().copied().filter(|node| !survey.runs(*node)));
-    let advice = if !away.is_empty() {
+    let advice = if !away.is_empty() && group.serves != Serves::Yes {
         format!("start {} again, or repair the network", called(&away))
     } else if group.leader.is_none() {
         format!("check the links and the disks of {}", called(&group.voters))
