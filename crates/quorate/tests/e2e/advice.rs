@@ -229,12 +229,11 @@ fn advice_resolves_unreachable_client_addresses() {
     let network = Network::new();
     let mut machines = Machines { network: &network, place: Place::new(), running: Vec::new() };
     machines.start(&[]);
-    let page =
-        machines.status(0, "▲ degraded: the client address 127.0.0.1:6379 of nodes 1, 2 and 3");
-    assert!(!page.contains("does not answer"), "the same is said once: {page}");
+    let page = machines.status(0, "● healthy: 3 nodes");
+    assert!(page.contains("the client address 127.0.0.1:6379 of nodes 1, 2 and 3"), "{page}");
     let serve = commands(&page)[0].strip_prefix("quorate serve ").expect("it is to be started");
     machines.start(&serve.split(' ').collect::<Vec<_>>());
-    machines.status(0, "● healthy");
+    assert!(!machines.status(0, "● healthy").contains("Warnings"));
 
     // An isolated node cannot distinguish a partition from the loss of its peers.
     network.cut(2);
