@@ -54,7 +54,7 @@ pub(super) fn wait_for_override(dir: &Path, lobby: &Lobby) -> bool {
         lobby.wait(&format!(
             "this process is turned away, because its data directory is a copy: {}. To run it as a \
              separate cluster, stop it and run `quorate drill` on the directory. To let it replace \
-             the original, stop that for good and delete {}",
+             the original, stop that permanently and delete {}",
             std::fs::read_to_string(&path).unwrap_or_default().trim(),
             path.display()
         ));
