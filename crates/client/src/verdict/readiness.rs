@@ -108,6 +108,15 @@ pub fn has_fallen_behind(status: &NodeStatus, survey: &Survey) -> bool {
 /// Whether the node serves and has its share of the data, so that another node may stop.
 pub fn ready(status: &NodeStatus, survey: &Survey) -> Vec<String> {
     let (mut reasons, member) = (serving(status), survey.member(status.node));
+    // The survey may be older than a link. The oldest releases send their peers no status.
+    let linked = status
+        .peers
+        .iter()
+        .filter(|it| it.up && it.version.as_ref().is_none_or(|it| *it == status.version));
+    let holds_data = |node| survey.member(node).is_none_or(|it| !it.gateway);
+    for peer in linked.filter(|it| holds_data(it.node) && survey.status(it.node).is_none()) {
+        reasons.push(format!("node {} has not reported its replicas yet", peer.node));
+    }
     let name = member.map(|it| it.name.as_str());
     for lost in survey.members().iter().filter(|it| name.is_some() && it.successor() == name) {
         reasons.push(format!(
@@ -137,8 +146,8 @@ pub fn ready(status: &NodeStatus, survey: &Survey) -> Vec<String> {
     // While a data node is away, shards may be unable to gain their voters.
     let can_grow = member.is_some_and(|it| !it.gateway)
         && survey.members().iter().all(|it| it.gateway || it.draining || survey.runs(it.node));
-    // The nodes that have the data stay in service meanwhile.
-    let awaits_node = |voters: &[NodeId]| voters.len() < 3 && !voters.contains(&status.node);
+    // The oldest voter stays in service meanwhile. A second one does not make it dispensable.
+    let awaits_node = |voters: &[NodeId]| voters.len() < 3 && voters.first() != Some(&status.node);
     let is_short = |led: &Led<'_>| {
         led.is_under_replicated()
             && !led.is_growing_target(survey)
@@ -180,14 +189,7 @@ fn is_behind(status: &NodeStatus, led: &Led<'_>, survey: &Survey) -> bool {
             .iter()
             .any(|it| survey.status(*it).is_none_or(|it| it.has_whole(shard)));
     }
-    // The oldest releases send their peers no status.
-    let owes_status = |node: &NodeId| {
-        let link = survey.link(own, *node).filter(|it| it.up && survey.status(*node).is_none());
-        link.is_some_and(|it| it.version.as_ref() == Some(&status.version))
-    };
-    if group.voters.iter().any(owes_status) {
-        return true;
-    } else if led.is_eventual() {
+    if led.is_eventual() {
         let reports = survey.answers().filter_map(|it| it.replica(shard)?.copy.as_ref());
         return reports
             .flat_map(|it| &it.others)

@@ -122,10 +122,6 @@ fn only_the_node_that_lacks_data_is_unready() {
         });
     }
     check(&|nodes| {
-        nodes[0]["shards"][0]["voters_wanted"] = json!(3);
-        nodes[0]["shards"][0]["voter_nodes"] = json!([1, 2]);
-    });
-    check(&|nodes| {
         nodes[0]["waits"] = json!([{"work": "replication", "node": 3, "for_ms": 3_000}]);
     });
     check(&|nodes| {
@@ -181,4 +177,19 @@ fn a_node_whose_links_are_all_new_must_prove_its_readiness_again() {
         readiness::stays_ready(&status, 90_000)
     });
     assert_eq!(stays, [true, false]);
+}
+
+#[test]
+fn only_the_oldest_voter_is_ready_until_a_shard_survives_a_failure() {
+    let mut nodes = with_eventual();
+    nodes[0]["shards"][0]["voters_wanted"] = json!(3);
+    nodes[0]["shards"][0]["voter_nodes"] = json!([1, 3]);
+    assert_eq!([1, 2, 3].map(|node| unready(&nodes, node).len()), [0, 1, 1]);
+}
+
+#[test]
+fn a_survey_from_before_the_first_links_proves_no_readiness() {
+    let linked = survey(&with_eventual()).status(3).unwrap().clone();
+    let alone = NodeStatus { peers: Vec::new(), shards: Vec::new(), ..linked.clone() };
+    assert_eq!(readiness::ready(&linked, &Survey::by_node(alone, [].into_iter())).len(), 2);
 }
