@@ -1,4 +1,4 @@
-//! `QUORATE RELAY`: runs an administrative command on a node whose client port is out of reach.
+//! `QUORATE RELAY`: runs an administrative command on a node whose client port is unreachable.
 //!
 //! The command crosses one peer link, so it needs no quorum. Its target executes it for a *guest*: a
 //! client without a socket, which has the caller's user and lasts for that one command. Both nodes check
