@@ -112,13 +112,7 @@ fn run(args: &CheckArgs) -> Result<Report, Failure> {
     if args.salvage.is_some() && identity.is_none() {
         return Err(NO_IDENTITY.into());
     }
-    if crate::known::is_rolled_back(dir).unwrap_or(false) {
-        if args.salvage.is_some() {
-            return Err(format!("{ROLLED_BACK}. A salvage could contradict its cluster").into());
-        }
-        report.is_rolled_back = true;
-        report.files.push(ROLLED_BACK.into());
-    }
+    check_rollback(args, &mut report)?;
     let owner = identity.as_ref().map_or(0, |identity| identity.journal);
     let had_byzantine = identity.as_ref().is_some_and(|identity| identity.byzantine);
     let identity = identity.filter(|_| is_standalone);
@@ -195,6 +189,17 @@ fn run(args: &CheckArgs) -> Result<Report, Failure> {
         (None, None) => None,
     };
     Ok(report)
+}
+
+fn check_rollback(args: &CheckArgs, report: &mut Report) -> Result<(), Failure> {
+    if crate::known::is_rolled_back(&args.dir).unwrap_or(false) {
+        if args.salvage.is_some() {
+            return Err(format!("{ROLLED_BACK}. A salvage could contradict its cluster").into());
+        }
+        report.is_rolled_back = true;
+        report.files.push(ROLLED_BACK.into());
+    }
+    Ok(())
 }
 
 impl Source<'_> {

@@ -20,6 +20,7 @@ use crate::unsent::Unsent;
 use crate::{journal, membership, queue, script_clock, store};
 use quorate_base::ids::NodeId;
 use quorate_node::{ConnId, Effect, Event, Frame, Worker, WorkerId, peer};
+use quorate_protocol::shard_event::ShardEvent;
 use rustc_hash::FxHashMap;
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
@@ -332,15 +333,7 @@ impl Shared {
             },
             Effect::Notice(text) => tracing::info!("{text}"),
             Effect::Warning(text) => tracing::warn!("{text}"),
-            Effect::Shard(event) => {
-                if self.outlets.shard_events.note(event) {
-                    let events = Arc::clone(&self.outlets.shard_events);
-                    tokio::task::spawn_local(async move {
-                        tokio::time::sleep(shard_events::GATHER).await;
-                        events.log_pending();
-                    });
-                }
-            }
+            Effect::Shard(event) => self.log_shard_event(event),
             Effect::Damage(text) => tracing::error!("{text}"),
             Effect::OpenTable { shard } => self.ask_store(store::Request::Open(shard)),
             // Sending fails only during shutdown.
@@ -394,6 +387,16 @@ impl Shared {
             Effect::Message { to, message } => {
                 self.outlets.inboxes.send(to, Input::Message { from: self.id, message });
             }
+        }
+    }
+
+    fn log_shard_event(&self, event: ShardEvent) {
+        if self.outlets.shard_events.note(event) {
+            let events = Arc::clone(&self.outlets.shard_events);
+            tokio::task::spawn_local(async move {
+                tokio::time::sleep(shard_events::GATHER).await;
+                events.log_pending();
+            });
         }
     }
 

@@ -56,32 +56,7 @@ pub fn byzantine_problems(space: &ByzantineSpace) -> Vec<Problem> {
     }
     for replica in &space.replicas {
         let Some(problem) = replica.problem() else { continue };
-        let advice = match replica.status.state.as_str() {
-            "wrong" if space.has_too_many_liars() => "check its machine, and those of its accusers",
-            "wrong" => {
-                "the others outvote it, and it repairs corrupt data by itself. If this recurs, \
-                        check its machine or replace it in the charter"
-            }
-            "down" if space.status.effective_version == 0 => {
-                "start its node, accept the charter there, and open its port. If it runs, this node \
-                 is not yet or no longer in its charter"
-            }
-            "down" => {
-                "start its node, accept the charter there, and open its port; if its disk is \
-                       lost, replace it in the charter"
-            }
-            "lost" => {
-                "start and upgrade the other replicas. If none has the blocks, keep all directories \
-                 and follow \"Resume a stopped space\" in docs/byzantine.md"
-            }
-            "damaged" => {
-                "check its disk. It fetches the table from the others, or writes it from memory at \
-                 its next checkpoint; until then, do not restart it"
-            }
-            "other-charter" => "compare the members' `quorate space charter`",
-            "clock-skew" => "synchronise the members' clocks",
-            _ => "wait; if it stays behind, check its disk and network",
-        };
+        let advice = replica_advice(space, &replica.status.state);
         let what = format!("replica {} of byzantine space {name} {problem}", replica.status.name);
         found.push(Problem::new(Degraded, &[], what, advice));
     }
@@ -119,6 +94,35 @@ pub fn byzantine_problems(space: &ByzantineSpace) -> Vec<Problem> {
         ));
     }
     found
+}
+
+fn replica_advice(space: &ByzantineSpace, state: &str) -> &'static str {
+    match state {
+        "wrong" if space.has_too_many_liars() => "check its machine, and those of its accusers",
+        "wrong" => {
+            "the others outvote it, and it repairs corrupt data by itself. If this recurs, \
+                        check its machine or replace it in the charter"
+        }
+        "down" if space.status.effective_version == 0 => {
+            "start its node, accept the charter there, and open its port. If it runs, this node \
+                 is not yet or no longer in its charter"
+        }
+        "down" => {
+            "start its node, accept the charter there, and open its port; if its disk is \
+                       lost, replace it in the charter"
+        }
+        "lost" => {
+            "start and upgrade the other replicas. If none has the blocks, keep all directories \
+                 and follow \"Resume a stopped space\" in docs/byzantine.md"
+        }
+        "damaged" => {
+            "check its disk. It fetches the table from the others, or writes it from memory at \
+                 its next checkpoint; until then, do not restart it"
+        }
+        "other-charter" => "compare the members' `quorate space charter`",
+        "clock-skew" => "synchronise the members' clocks",
+        _ => "wait; if it stays behind, check its disk and network",
+    }
 }
 
 fn member_problem(view: &ByzantineStatus, newest: &ByzantineStatus) -> Option<Problem> {
