@@ -76,14 +76,16 @@ impl Inquirer {
         former: &FormerAddresses,
         description: Option<Description>,
     ) -> Answers<Peer> {
-        let peers =
-            map.nodes.iter().map(|(node, it)| (*node, it.peer_address.clone(), it.weight > 0));
+        let peers = map
+            .nodes
+            .iter()
+            .map(|(node, it)| (*node, it.peer_address.clone(), it.weight > 0, it.directory));
         let peers = peers.filter(|it| it.0 != self.node && !former.contains(&it.1));
-        self.ask_each(peers, move |me, (node, address, has_data)| {
+        self.ask_each(peers, move |me, (node, address, has_data, directory)| {
             let has_rival = me.call(&address).ok()? == Answer::Elsewhere;
             let shares_secret =
                 description.as_ref().is_some_and(|it| it.probe_as(&address, Some(me.node)).is_ok());
-            Some(Peer { node, has_rival, shares_secret, has_data })
+            Some(Peer { node, directory, has_rival, shares_secret, has_data })
         })
     }
 
@@ -162,7 +164,7 @@ impl Inquirer {
             }
             Ok((_, ProbeState::Of { has_removed_asker: true, .. })) => return Listed::Remover,
             Ok((_, ProbeState::Of { is_running: true, .. })) => return Listed::Running,
-            Ok((_, ProbeState::Of { .. })) => return Listed::Starting,
+            Ok((directory, ProbeState::Of { .. })) => return Listed::Starting(directory),
             // An older release does not name its cluster.
             Ok(_) => Listed::Running,
             Err(error) if error.kind() == ErrorKind::PermissionDenied => Listed::OtherSecret,

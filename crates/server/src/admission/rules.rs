@@ -7,6 +7,10 @@ use std::time::Duration;
 /// At the bound: it runs as the node.
 const ORIGINAL_WAIT: Duration = Duration::from_secs(30);
 
+/// The same, if it also has another cluster secret. The cluster waits as long for an absent node.
+/// At the bound: it runs as the node.
+const OTHER_SECRET_WAIT: Duration = Duration::from_secs(300);
+
 /// How long a restored node waits for most listed members, which may have been restored too.
 /// At the bound: it serves until one of them answers for another cluster.
 const RESTORED_WAIT: Duration = Duration::from_secs(15);
@@ -29,6 +33,7 @@ pub(crate) enum Occupant {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Peer {
     pub(crate) node: NodeId,
+    pub(crate) directory: u64,
     /// It has a link with a process of this node.
     pub(crate) has_rival: bool,
     /// It has this process's cluster secret.
@@ -42,8 +47,8 @@ pub(crate) struct Peer {
 pub(crate) enum Listed {
     ThisNode,
     Empty,
-    /// A member of this cluster, or a copy of one, that does not run yet.
-    Starting,
+    /// A member of this cluster, or a copy of one, that does not run yet; with its directory's id.
+    Starting(u64),
     Running,
     /// A running member with another cluster secret, or none.
     OtherSecret,
@@ -97,17 +102,16 @@ pub(crate) enum Doubt {
     Rival,
     #[error(
         "this node may run on a copy of its data directory, because its address in the cluster does \
-         not lead to it. It starts unless the original returns within {} s",
-        ORIGINAL_WAIT.as_secs()
+         not lead to it. It starts unless the original returns within {} s. To move a node at once, \
+         list its new address and a running member in --members",
+        .0.as_secs()
     )]
-    Displaced,
+    Displaced(Duration),
     #[error(
-        "this node seems to run on a copy of its data directory: it has a new address, and its \
-         settings do not describe the cluster that still runs at the old ones. To use a copy, run \
-         `quorate drill` on it. To move the node, list its new address and a running member in \
-         --members"
+        "this node seems to run on a copy of its data directory: it has a new address, and \
+         --members lists the copy of a node that still runs. To use copies, run `quorate drill` on them"
     )]
-    OtherSettings,
+    AmongCopies,
     #[error("this restored node waits up to {} s for the listed members", RESTORED_WAIT.as_secs())]
     Restored,
     #[error(
@@ -189,18 +193,20 @@ impl Evidence {
         }
         let (has_list, is_listed) = (!self.listed.is_empty(), self.own_entry().is_some());
         let is_apart = self.is_apart();
-        // The first node of a cluster that moves may already list only the future addresses.
-        let may_be_first =
-            self.peers.iter().any(|it| it.shares_secret) && self.count(Listed::Starting) == 0;
-        if is_apart && self.has_moved && !may_be_first {
-            return Some(Doubt::OtherSettings);
+        let is_copied = |peer: &Peer| self.count(Listed::Starting(peer.directory)) > 0;
+        let has_left = is_apart && self.has_moved;
+        if has_left && self.peers.iter().any(is_copied) {
+            return Some(Doubt::AmongCopies);
         }
+        // The first node of a cluster that moves may already have the future list and secret.
+        let has_other_secret = has_left && !self.peers.iter().any(|it| it.shares_secret);
+        let wait = if has_other_secret { OTHER_SECRET_WAIT } else { ORIGINAL_WAIT };
         let is_doubtful = if self.has_moved {
             is_apart || self.occupant == Occupant::Unidentified || self.was_listed && !is_listed
         } else {
             is_apart || has_list && self.occupant == Occupant::Vacant
         };
-        (is_doubtful && waited < ORIGINAL_WAIT).then_some(Doubt::Displaced)
+        (is_doubtful && waited < wait).then_some(Doubt::Displaced(wait))
     }
 
     fn restoration(&self, waited: Duration) -> Option<Doubt> {
@@ -228,6 +234,7 @@ mod tests {
             peers: [2, 3]
                 .map(|node| Peer {
                     node,
+                    directory: node,
                     has_rival: false,
                     has_data: true,
                     shares_secret: !listed.contains(&OtherSecret),
@@ -254,15 +261,16 @@ mod tests {
             Evidence {
                 peers: vec![Peer {
                     node: 4,
+                    directory: 4,
                     has_rival: false,
                     shares_secret: true,
                     has_data: false,
                 }],
-                ..node(true, &[ThisNode, Starting, Starting])
+                ..node(true, &[ThisNode, Starting(2), Starting(3)])
             },
             node(true, &[ThisNode, Running, Silent]),
             node(true, &[ThisNode, OtherSecret, OtherSecret]),
-            Evidence { peers: Vec::new(), ..node(true, &[ThisNode, Starting, Silent]) },
+            Evidence { peers: Vec::new(), ..node(true, &[ThisNode, Starting(2), Silent]) },
         ] {
             assert_eq!(now_and_later(&evidence), [Run, Run], "{evidence:?}");
         }
@@ -270,17 +278,23 @@ mod tests {
 
     #[test]
     fn a_copy_waits_for_an_original_that_is_down() {
-        for listed in [[ThisNode, Starting, Silent], [Silent, OtherSecret, OtherSecret]] {
-            assert_eq!(node(true, &listed).decide(Duration::MAX), Wait(Doubt::OtherSettings));
-        }
+        let staging = node(true, &[ThisNode, Starting(2), Silent]);
+        assert_eq!(staging.decide(Duration::MAX), Wait(Doubt::AmongCopies));
+        let other_secret = node(true, &[Silent, OtherSecret, OtherSecret]);
+        assert_eq!(now_and_later(&other_secret), [Wait(Doubt::Displaced(OTHER_SECRET_WAIT)), Run]);
         let same_list = [Silent, Running, Running];
         for evidence in [
             node(true, &[ThisNode, Silent, Silent]),
+            node(true, &[ThisNode, Starting(4), Silent]),
             Evidence { was_listed: true, ..node(true, &same_list) },
             Evidence { occupant: Occupant::Vacant, ..node(false, &same_list) },
             Evidence { occupant: Occupant::Unidentified, ..node(true, &[]) },
         ] {
-            assert_eq!(now_and_later(&evidence), [Wait(Doubt::Displaced), Run], "{evidence:?}");
+            assert_eq!(
+                now_and_later(&evidence),
+                [Wait(Doubt::Displaced(ORIGINAL_WAIT)), Run],
+                "{evidence:?}"
+            );
         }
     }
 
