@@ -128,6 +128,8 @@ features! {
     CheckedSwap = 17,
     /// A node passes administrative commands on to another.
     Relay = 17,
+    /// A replaced member whose directory returns takes its place back.
+    NodeReturn = 17,
     /// The limits of scripts are settings.
     ScriptLimits = 17,
     /// Leaders keep the order of connections, and coordinate transactions.

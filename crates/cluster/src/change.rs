@@ -414,6 +414,9 @@ fn drain(map: &mut ClusterMap, node: &str, on: bool) -> Result<(), ErrorReply> {
 
 fn remove(map: &mut ClusterMap, node: &str) -> Result<(), ErrorReply> {
     let node = find(map, node)?;
+    if map.is_lost(node) {
+        map.copies.values_mut().for_each(|copies| copies.forget(node));
+    }
     let member = &map.nodes[&node];
     if member.weight > 0 && !member.draining {
         return Err(error_reply!(
@@ -508,6 +511,11 @@ fn has_removed_after(map: &ClusterMap, node: NodeId) -> bool {
 fn introduce(map: &mut ClusterMap, node: NodeId, now: &Candidate) -> Result<(), ErrorReply> {
     check(now)?;
     check_level(map, now)?;
+    if let Some(successor) = map.successor(node, now) {
+        let draining = map.nodes[&successor].draining;
+        map.nodes.entry(node).and_modify(|member| member.draining = draining);
+        map.mark_lost(successor);
+    }
     if let Some(other) = map.named(&now.name).filter(|other| *other != node) {
         return Err(error_reply!("ERR node {other} has the name '{}'", now.name));
     }

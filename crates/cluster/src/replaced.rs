@@ -1,7 +1,8 @@
 //! A node that lost its data directory returns as a new member, with its old name and address.
 //!
 //! The old member has forgotten its votes, so it cannot be reused. It is renamed and drained, and the
-//! meta group's leader removes it once its replicas are rebuilt.
+//! meta group's leader removes it once its replicas are rebuilt. If its directory returns before that, it
+//! replaces its successor in turn.
 
 use super::{ClusterMap, Member};
 use crate::Feature;
@@ -26,20 +27,35 @@ impl ClusterMap {
             .then_some(old)
     }
 
-    /// Frees the name and address of a member. Eventual writes that only it had are lost already.
+    /// Returns the member whose place the replaced `node` claims back by describing itself as `now`.
+    pub fn successor(&self, node: NodeId, now: &Member) -> Option<NodeId> {
+        let at_address = self.nodes.iter().rfind(|it| it.1.peer_address == now.peer_address);
+        let is_returning = self.has(Feature::NodeReturn) && self.is_lost(node);
+        at_address.map(|it| *it.0).filter(|_| is_returning)
+    }
+
+    /// Frees the name and address of a member.
     pub(super) fn mark_lost(&mut self, node: NodeId) {
         let old = self.nodes.get_mut(&node).expect("it is a member");
         let kept = old.name.char_indices().take_while(|it| it.0 < KEPT_NAME_BYTES).map(|it| it.1);
         old.name = String::from_iter(kept) + &suffix(node);
         (old.peer_address, old.client_address, old.draining) = (String::new(), String::new(), true);
-        self.copies.values_mut().for_each(|copies| copies.forget(node));
+        let may_return = self.has(Feature::NodeReturn);
+        for copies in self.copies.values_mut() {
+            if may_return { copies.retire_at(node) } else { copies.forget(node) }
+        }
+    }
+
+    /// Whether the member has been replaced.
+    pub fn is_lost(&self, node: NodeId) -> bool {
+        self.nodes.get(&node).is_some_and(|it| {
+            it.draining && it.peer_address.is_empty() && it.name.ends_with(&suffix(node))
+        })
     }
 
     /// Returns the members that have been replaced.
     pub fn lost(&self) -> impl Iterator<Item = &Member> {
-        let draining =
-            self.nodes.iter().filter(|(_, it)| it.draining && it.peer_address.is_empty());
-        draining.filter(|(node, it)| it.name.ends_with(&suffix(**node))).map(|it| it.1)
+        self.nodes.iter().filter(|it| self.is_lost(*it.0)).map(|it| it.1)
     }
 }
 

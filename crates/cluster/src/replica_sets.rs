@@ -140,6 +140,17 @@ impl ReplicaSet {
         }
     }
 
+    /// Stops waiting for the replica of a node that may still return with its writes.
+    pub(super) fn retire_at(&mut self, node: NodeId) {
+        match self.at(node).filter(|copy| copy.state != EventualState::Joining) {
+            Some(copy) => {
+                self.edit(copy.name.id, |copy| copy.state = EventualState::Retired);
+                self.end_change();
+            }
+            None => self.forget(node),
+        }
+    }
+
     fn change(&mut self, change: ReplicaSetChange) -> Result<(), ErrorReply> {
         let before = self.all.clone();
         let state_of = |id| self.get(id).map(|copy| copy.state);

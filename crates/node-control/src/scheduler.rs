@@ -123,16 +123,16 @@ pub struct Moving {
 }
 
 impl Moving {
-    /// Counts the reported replicas on `node`.
-    pub(crate) fn replicas_on(&self, node: NodeId) -> usize {
-        let members = self.reports.values().map(|report| &report.members);
-        members.filter(|members| all(members).any(|member| member == node)).count()
+    /// Returns the shards that report a replica on `node`.
+    pub(crate) fn replicas_on(&self, node: NodeId) -> impl Iterator<Item = ShardId> {
+        let has_node = move |report: &Report| all(&report.members).any(|member| member == node);
+        self.reports.iter().filter(move |it| has_node(it.1)).map(|it| *it.0)
     }
 
-    /// Counts the shards that have not reported to this leader of the meta group.
-    pub(crate) fn unknown_shards(&self, map: &ClusterMap) -> usize {
+    /// Returns the shards that have not reported to this leader of the meta group.
+    pub(crate) fn unknown_shards(&self, map: &ClusterMap) -> impl Iterator<Item = ShardId> {
         let shards = map.shards_in_use().into_iter().filter(|shard| *shard != map.meta);
-        shards.filter(|shard| !self.reports.contains_key(shard)).count()
+        shards.filter(|shard| !self.reports.contains_key(shard))
     }
 
     /// Whether these nodes may be able to serve a strong shard without the others. A new shard has fewer
@@ -534,7 +534,7 @@ fn plan_meta(worker: &mut Stack<impl ControlHost>, meta: ShardId, map: &ClusterM
 pub fn placement_status(worker: &Stack<impl HasControl>) -> Option<PlacementStatus> {
     let dynamic = worker.control.dynamic.as_ref()?;
     let (map, moving) = (worker.cx.topology.dynamic_map(), &dynamic.moving);
-    let version = moving.planned_by.filter(|_| moving.unknown_shards(map) == 0)?;
+    let version = moving.planned_by.filter(|_| moving.unknown_shards(map).next().is_none())?;
     let mut copies: BTreeMap<NodeId, usize> = BTreeMap::new();
     let members = moving.reports.values().flat_map(|report| all(&report.members));
     members

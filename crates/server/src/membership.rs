@@ -606,7 +606,8 @@ impl MembershipThread {
         if let State::Member(Membership { driver, .. }) = &self.state
             && let Some(asker) = probe::asker(probe)
         {
-            let has_removed_asker = removal::is_removed(driver.map(), asker, &self.around.observed);
+            let map = driver.map();
+            let has_removed_asker = asker <= map.last_node && !map.nodes.contains_key(&asker);
             return ProbeState::Of {
                 cluster: driver.link_id(),
                 is_running: true,

@@ -5,8 +5,7 @@
 use crate::peers::Places;
 use quorate_base::ids::NodeId;
 use quorate_cluster::status::{
-    Availability, ByzantineStatus, CertificateStatus, JournalFacts, LinkFacts, RuntimeFacts,
-    ScrubStatus, Wait,
+    ByzantineStatus, CertificateStatus, JournalFacts, LinkFacts, RuntimeFacts, ScrubStatus, Wait,
 };
 use quorate_node::Histogram;
 use std::collections::BTreeMap;
@@ -35,7 +34,6 @@ pub(crate) struct Observed {
     disk_free_bytes: AtomicU64,
     refused_clients: AtomicU64,
     was_active: AtomicBool,
-    reaches_all_shards: AtomicBool,
     listed_members: usize,
 }
 
@@ -64,7 +62,6 @@ impl Default for Observed {
             disk_free_bytes: AtomicU64::new(UNKNOWN),
             refused_clients: AtomicU64::new(0),
             was_active: AtomicBool::new(false),
-            reaches_all_shards: AtomicBool::new(false),
             listed_members: 0,
         }
     }
@@ -149,17 +146,6 @@ impl Observed {
     /// Records the node's unfinished work.
     pub(crate) fn waits(&self, waits: Vec<Wait>) {
         *locked(&self.waits) = waits;
-    }
-
-    /// Records which shards the node reaches.
-    pub(crate) fn availability(&self, spaces: &[Availability]) {
-        let has_all = spaces.iter().all(|it| it.without_quorum + it.without_leader == 0);
-        self.reaches_all_shards.store(has_all, Ordering::Relaxed);
-    }
-
-    /// Whether every strong shard had a reachable majority and leader in the last status.
-    pub(crate) fn reaches_all_shards(&self) -> bool {
-        self.reaches_all_shards.load(Ordering::Relaxed)
     }
 
     /// Records the journal's size.

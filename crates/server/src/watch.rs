@@ -191,7 +191,6 @@ impl Watch {
                 skips = (status.shards.len() / SHARDS_PER_SKIP).min(IDLE_SKIPS_MAX);
                 locked(&self.recorder).note(&status);
                 self.around.observed.waits(progress.note(&status));
-                self.around.observed.availability(&status.availability);
             }
         }
     }

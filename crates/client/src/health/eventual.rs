@@ -126,7 +126,8 @@ fn retired(survey: &Survey) -> Vec<Problem> {
     };
     let nodes =
         survey.eventual_shards().iter().flat_map(|listed| listed.nodes(EventualState::Retired));
-    tally(nodes).map(problem).collect()
+    let stays = |node: &NodeId| survey.member(*node).is_none_or(|it| it.successor().is_none());
+    tally(nodes.filter(stays)).map(problem).collect()
 }
 
 fn behind(survey: &Survey) -> Vec<Problem> {

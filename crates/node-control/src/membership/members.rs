@@ -438,8 +438,12 @@ impl Membership<'_> {
 
     /// Rejects removing a node that still has replicas, and forgetting a reachable node.
     fn check_removal(&self, change: &Change, map: Option<&ClusterMap>) -> Result<(), ErrorReply> {
-        if let (Change::Admit { candidate, .. }, Some(map)) = (change, map)
-            && let Some(old) = map.predecessor(candidate)
+        let replaced = map.and_then(|map| match change {
+            Change::Admit { candidate, .. } => map.predecessor(candidate),
+            Change::Introduce { node, candidate } => map.successor(*node, candidate),
+            _ => None,
+        });
+        if let Some(old) = replaced
             && (old == self.links.node || self.links.is_up(old))
         {
             return Err(error_reply!(
@@ -468,14 +472,17 @@ impl Membership<'_> {
             return Err(error_reply!("ERR node '{node}' {STILL_A_MEMBER}"));
         }
         let copies = map.copies_on(id);
-        if copies > 0 && id != self.links.node && !self.links.is_up(id) {
+        let (runs, is_lost) = (id == self.links.node || self.links.is_up(id), map.is_lost(id));
+        if copies > 0 && !runs && !is_lost {
             return Err(error_reply!(
                 "ERR node '{node}' is unreachable, and its replicas of {copies} eventual shards \
                  may have writes that no other node has; restart it, or give up those writes: \
                  quorate recover"
             ));
         }
-        let unknown = dynamic.moving.unknown_shards(map);
+        // The removal of a replaced member gives up its eventual replicas, unless it has returned.
+        let counts = |shard| !is_lost || !map.copies.contains_key(&shard);
+        let unknown = dynamic.moving.unknown_shards(map).filter(|it| counts(*it)).count();
         if unknown > 0 {
             return Err(error_reply!(
                 "ERR it is not known yet which nodes have replicas of {unknown} shards; try again in \
@@ -484,7 +491,9 @@ impl Membership<'_> {
         }
         let meta = map.meta;
         let votes_in_meta = self.shards.members_of(meta).contains(&id);
-        let shards = dynamic.moving.replicas_on(id) + usize::from(votes_in_meta);
+        let shards = dynamic.moving.replicas_on(id).filter(|it| counts(*it)).count()
+            + usize::from(votes_in_meta)
+            + if is_lost && runs { copies } else { 0 };
         if shards > 0 && map.nodes.get(&id).is_some_and(|member| member.draining) {
             return Err(error_reply!(
                 "ERR node '{node}' is draining and still has replicas of {shards} shards; retry \

@@ -242,7 +242,7 @@ fn unreplicated_writes_can_be_read_after_a_start_without_the_volume() {
 
 #[test]
 #[ignore = "long"]
-fn a_returning_volume_keeps_a_shard_s_only_replica() {
+fn a_returning_volume_takes_its_place_back_with_all_its_data() {
     let (_turn, set) = (alone(), Set::new());
     let mut third = set.launch(2);
     third.args.extend(["--region", "us"].map(String::from));
@@ -253,15 +253,21 @@ fn a_returning_volume_keeps_a_shard_s_only_replica() {
     wait_for(&nodes[0], "status --json", r#""moves": []"#);
     settle(&nodes);
     expect(&nodes[0], "SET one:k v", "OK");
-    nodes[2].terminate();
+    crate::eventual::wait_for_replicas(&nodes[0], 3);
+    nodes[..2].iter_mut().for_each(|node| drop(node.kill()));
+    expect(&nodes[2], "SET like:k alone", "OK");
+    nodes[2].kill();
     std::fs::rename(set.data(2), set.data(3)).unwrap();
-    nodes[2].start_again();
+    nodes.iter_mut().for_each(Node::start_again);
     wait_for(&nodes[0], "status", "only shards with a majority can be rebuilt");
     nodes[2].terminate();
     std::fs::remove_dir_all(set.data(2)).unwrap();
     std::fs::rename(set.data(3), set.data(2)).unwrap();
     nodes[2].start_again();
     expect(&nodes[0], "GET one:k", "v");
+    expect(&nodes[0], "GET like:k", "alone");
+    settle(&nodes);
+    assert!(!output(&nodes[0], "node list").contains("-lost-"));
 }
 
 #[test]

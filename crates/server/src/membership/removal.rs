@@ -9,10 +9,7 @@ use crate::config::Config;
 use crate::datadir::{DataDir, PREVIOUS};
 use crate::error::ServeError;
 use crate::lobby::Lobby;
-use crate::observed::Observed;
 use crate::restart::restart;
-use quorate_base::ids::NodeId;
-use quorate_cluster::ClusterMap;
 
 /// The file that makes the next process wait instead of joining.
 const JUST_REMOVED: &str = "just-removed";
@@ -40,18 +37,6 @@ impl MembershipThread {
         eprintln!("quorate: {said}");
         std::process::exit(0);
     }
-}
-
-/// Whether a starting `node` must join again. So must one that has been replaced, unless its votes may be
-/// needed: it would drop its eventual replicas, which may have writes that no other node has.
-pub(super) fn is_removed(map: &ClusterMap, node: NodeId, observed: &Observed) -> bool {
-    let Some(member) = map.nodes.get(&node) else { return node <= map.last_node };
-    let absent = map.nodes.iter().filter(|(id, it)| it.weight > 0 && !observed.is_linked(**id));
-    // This node, the asker and its successor.
-    absent.count() <= 3
-        && observed.reaches_all_shards()
-        && !map.copies.is_empty()
-        && map.lost().any(|it| it == member)
 }
 
 /// Empties the directory of a removed node, unless this very process was removed.
