@@ -11,6 +11,7 @@ mod backup_series;
 mod big_collections;
 mod byzantine;
 mod check;
+mod client_matrix;
 mod clients;
 mod cluster;
 mod containers;

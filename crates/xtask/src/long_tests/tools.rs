@@ -78,6 +78,11 @@ const TOOLS: &[Tool] = &[
     },
     Tool { name: "node", probe: "command -v node", remedy: "apt-get install nodejs" },
     Tool { name: "npm", probe: "command -v npm", remedy: "apt-get install npm" },
+    Tool {
+        name: "client libraries",
+        probe: r#"test -x "$QUORATE_CLIENTS/go-client" && ruby -r redis -e '' && php --ri redis"#,
+        remedy: ".ci/install-clients DIR && export QUORATE_CLIENTS=DIR",
+    },
     Tool { name: "openssl", probe: "command -v openssl", remedy: "apt-get install openssl" },
     Tool { name: "curl", probe: "command -v curl", remedy: "apt-get install curl" },
     Tool { name: "jq", probe: "command -v jq", remedy: "apt-get install jq" },
