@@ -414,7 +414,7 @@ fn drain(map: &mut ClusterMap, node: &str, on: bool) -> Result<(), ErrorReply> {
 
 fn remove(map: &mut ClusterMap, node: &str) -> Result<(), ErrorReply> {
     let node = find(map, node)?;
-    if map.is_lost(node) {
+    if map.is_dispensable(node) {
         map.copies.values_mut().for_each(|copies| copies.forget(node));
     }
     let member = &map.nodes[&node];

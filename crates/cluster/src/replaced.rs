@@ -6,6 +6,7 @@
 
 use super::{ClusterMap, Member};
 use crate::Feature;
+use crate::replica_sets::EventualState;
 use quorate_base::ids::NodeId;
 
 /// Room for the suffix of a lost member's name.
@@ -31,7 +32,9 @@ impl ClusterMap {
     pub fn successor(&self, node: NodeId, now: &Member) -> Option<NodeId> {
         let at_address = self.nodes.iter().rfind(|it| it.1.peer_address == now.peer_address);
         let is_returning = self.has(Feature::NodeReturn) && self.is_lost(node);
-        at_address.map(|it| *it.0).filter(|_| is_returning)
+        self.named(&now.name)
+            .or(at_address.map(|it| *it.0))
+            .filter(|it| is_returning && *it != node)
     }
 
     /// Frees the name and address of a member.
@@ -51,6 +54,21 @@ impl ClusterMap {
         self.nodes.get(&node).is_some_and(|it| {
             it.draining && it.peer_address.is_empty() && it.name.ends_with(&suffix(node))
         })
+    }
+
+    /// Whether the removal of a replaced member may give up its eventual replicas. A shard's last one is never
+    /// retired, and only an operator may give that up, unless it is a cache.
+    pub fn is_dispensable(&self, node: NodeId) -> bool {
+        let is_cache = |shard| {
+            let id = self.places().space_of_shard(shard).map(|it| it.id);
+            let mut limits = self.spaces.iter().filter(|it| Some(it.id) == id).map(|it| it.size);
+            limits.any(|it| it.bytes > 0 && it.eviction != Default::default())
+        };
+        let mut last = self.copies.iter().filter(|it| it.1.members().any(|it| it.node == node));
+        self.is_lost(node)
+            && last.all(|(shard, copies)| {
+                copies.nodes(EventualState::Retired).any(|it| !self.is_lost(it)) || is_cache(*shard)
+            })
     }
 
     /// Returns the members that have been replaced.

@@ -472,7 +472,8 @@ impl Membership<'_> {
             return Err(error_reply!("ERR node '{node}' {STILL_A_MEMBER}"));
         }
         let copies = map.copies_on(id);
-        let (runs, is_lost) = (id == self.links.node || self.links.is_up(id), map.is_lost(id));
+        let (runs, is_lost) =
+            (id == self.links.node || self.links.is_up(id), map.is_dispensable(id));
         if copies > 0 && !runs && !is_lost {
             return Err(error_reply!(
                 "ERR node '{node}' is unreachable, and its replicas of {copies} eventual shards \

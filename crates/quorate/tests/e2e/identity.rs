@@ -272,6 +272,35 @@ fn a_returning_volume_takes_its_place_back_with_all_its_data() {
 
 #[test]
 #[ignore = "long"]
+fn an_eventual_shard_waits_for_its_only_volume_even_at_another_address() {
+    let (_turn, mut set) = (alone(), Set::new());
+    let mut third = set.launch(2);
+    third.args.extend(["--region", "us"].map(String::from));
+    let mut nodes = [set.spawn(0), set.spawn(1), Node::spawn(free_address(), third)];
+    settle(&nodes);
+    output(
+        &nodes[0],
+        "space create one --prefix one: --consistency eventual --regions us --replicas 1",
+    );
+    wait_for(&nodes[0], "status --json", r#""moves": []"#);
+    settle(&nodes);
+    expect(&nodes[0], "SET one:k v", "OK");
+    nodes[2].terminate();
+    std::fs::rename(set.data(2), set.data(3)).unwrap();
+    nodes[2].start_again();
+    wait_for(&nodes[0], "node list", "n2-lost-");
+    assert!(nodes[0].client().line("GET one:k").is_error());
+    nodes[2].terminate();
+    std::fs::remove_dir_all(set.data(2)).unwrap();
+    std::fs::rename(set.data(3), set.data(2)).unwrap();
+    (set.peers[2], set.members[2]) = (set.peers[3], set.peers[3]);
+    nodes[2] = set.spawn(2);
+    settle(&nodes);
+    assert_eq!(nodes[0].client().line("GET one:k").text(), "v");
+}
+
+#[test]
+#[ignore = "long"]
 fn a_cluster_moves_node_by_node_to_a_list_of_new_addresses() {
     let (_turn, mut set) = (alone(), Set::new());
     let mut nodes = set.start();
