@@ -112,7 +112,7 @@ pub fn ready(status: &NodeStatus, survey: &Survey) -> Vec<String> {
     let linked = status
         .peers
         .iter()
-        .filter(|it| it.up && it.version.as_ref().is_none_or(|it| *it == status.version));
+        .filter(|it| it.up && it.version.as_ref().is_none_or(|it| !it.starts_with("0.1.")));
     let holds_data = |node| survey.member(node).is_none_or(|it| !it.gateway);
     for peer in linked.filter(|it| holds_data(it.node) && survey.status(it.node).is_none()) {
         reasons.push(format!("node {} has not reported its replicas yet", peer.node));
