@@ -130,6 +130,14 @@ features! {
     Relay = 17,
     /// A replaced member whose directory returns takes its place back.
     NodeReturn = 17,
+    /// Published messages and keyspace events are numbered, and resent after a broken link.
+    NumberedMessages = 17,
+    /// A link may pass through a third node.
+    Tunnels = 17,
+    /// Leaders report stream positions, script calls and slow commands to the client's node.
+    ClientReports = 17,
+    /// `MSETEX`, `DELEX`, `DIGEST`, `XACKDEL` and `XDELEX`.
+    Redis8Commands = 17,
     /// The limits of scripts are settings.
     ScriptLimits = 17,
     /// Leaders keep the order of connections, and coordinate transactions.

@@ -46,6 +46,8 @@ pub struct Settings {
     pub load_bytes_max: u64,
     /// Whether PFCOUNT caches its result in the value; not a Redis setting
     pub records_counts: bool,
+    /// Whether options and replies stay those of the first byzantine rules; not a Redis setting
+    pub has_first_rules: bool,
     /// The most bytes that the compressed parts of a `RESTORE` payload may expand to.
     pub expanded_bytes_max: usize,
     /// The error for giving a hash field a TTL, if other replicas could not handle that.
@@ -76,6 +78,7 @@ impl Default for Settings {
             load_bytes_max: u64::MAX,
             command_bytes_max: quorate_base::limits::COMMAND_BYTES_MAX,
             records_counts: true,
+            has_first_rules: false,
             expanded_bytes_max: usize::MAX,
             field_ttl_refusal: None,
         }

@@ -52,6 +52,10 @@ pub fn library(body: &[u8]) -> Result<(Vec<u8>, usize), String> {
             let part = String::from_utf8_lossy(part);
             return Err(format!("ERR Invalid metadata value given: {part}"));
         };
+        let value = match value {
+            [b'"', inner @ .., b'"'] | [b'\'', inner @ .., b'\''] => inner,
+            _ => value,
+        };
         if name.replace(value.to_vec()).is_some() {
             return Err("ERR Invalid metadata value, name argument was given multiple times".into());
         }

@@ -89,6 +89,7 @@ impl Executor {
             expanded_bytes_max: BATCH_BYTES_MAX,
             command_bytes_max: EFFECTS_BYTES_MAX,
             field_ttl_refusal: Some("BYZANTINE A byzantine space has no hash field TTLs"),
+            has_first_rules: true,
             ..Settings::default()
         };
         Self { db, commands: rules::allowed(), settings, checkpoint, bytes: 0 }

@@ -195,7 +195,15 @@ fn smembers(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
         return Ok(());
     };
     ctx.reply.set(set.len());
-    set.elements().iter().for_each(|(member, _)| ctx.reply.bulk(member));
+    let members = set.elements().iter().map(|(member, _)| member);
+    if set.encoding() == INTSET && !ctx.settings.has_first_rules {
+        // Applications rely on the order in which Redis stores a small set of integers.
+        let mut sorted = Vec::from_iter(members);
+        sorted.sort_by_cached_key(|member| crate::parse::integer(member));
+        sorted.into_iter().for_each(|member| ctx.reply.bulk(member));
+    } else {
+        members.for_each(|member| ctx.reply.bulk(member));
+    }
     Ok(())
 }
 

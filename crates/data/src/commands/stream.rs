@@ -9,10 +9,11 @@ use crate::parse;
 use crate::types::stream::id::Id;
 use crate::types::stream::{View, reply_entry};
 use crate::value::entry::Kind;
-pub(crate) use read::{block_option, waits_from_end};
+pub(crate) use read::{block_option, ids as stream_ids, waits_from_end};
 
 mod add;
 pub(super) mod by_stream;
+mod delete;
 mod demand;
 mod group;
 mod info;
@@ -25,6 +26,8 @@ pub(crate) const COMMANDS: &[Spec] = &[
     add::XADD,
     add::XTRIM,
     add::XDEL,
+    delete::XDELEX,
+    delete::XACKDEL,
     add::XSETID,
     XLEN,
     XRANGE,

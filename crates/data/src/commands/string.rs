@@ -3,6 +3,7 @@
 //! Redis stores a short string that it built from an argument as `int` or `embstr` and one that
 //! it changed in place as `raw`; commands here pass that on, and OBJECT ENCODING answers from it.
 
+use crate::command::KeyPositions;
 use crate::command::demand::Demand;
 use crate::command::{Ctx, KeyUse, Keys, Spec, Split, has_option};
 use crate::commands::demand::parts;
@@ -15,9 +16,11 @@ use crate::parse::{int, is_word};
 use crate::types::string::decimal;
 use crate::value::long_double::LongDouble;
 use crate::value::sorted::Val;
+use condition::Condition;
 use quorate_base::Millis;
 use quorate_base::feature::Feature;
 
+pub(super) mod condition;
 mod lcs;
 
 /// The family's commands.
@@ -30,10 +33,13 @@ pub(crate) const COMMANDS: &[Spec] = &[
     GETSET,
     GETDEL,
     DELIFEQ,
+    condition::DELEX,
+    condition::DIGEST,
     GETEX,
     MGET,
     MSET,
     MSETNX,
+    MSETEX,
     APPEND,
     STRLEN,
     INCR,
@@ -72,12 +78,12 @@ fn reply_value(ctx: &mut Ctx<'_>, key: &[u8]) -> Result<(), Error> {
 
 const SET: Spec = Spec::grow("set", -3, Keys::FIRST, set)
     .merges_whole()
-    .needs_agreement_if(|args| has_option(args, 3, "nx") || has_option(args, 3, "ifeq"))
+    .needs_agreement_if(|args| has_option(args, 3, "nx") || condition::compares(args))
     .uses_by_options(set_use)
     .demands(Demand::ByArguments(parts::of_set))
     .doc(
-        "key value [NX|XX|IFEQ value] [GET] [EX seconds|PX milliseconds|EXAT unix-seconds|PXAT \
-         unix-milliseconds|KEEPTTL]",
+        "key value [NX|XX|IFEQ value|IFNE value|IFDEQ digest|IFDNE digest] [GET] \
+         [EX seconds|PX milliseconds|EXAT unix-seconds|PXAT unix-milliseconds|KEEPTTL]",
         "Sets a string, overwriting a value of any type.",
     );
 
@@ -90,17 +96,17 @@ fn set(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
         return Ok(());
     }
     let options = SetOptions::parse(&args[3..])?;
-    let expiry = match options.lifetime {
-        Lifetime::Unsaid => Expiry::Never,
-        Lifetime::Keep => Expiry::Keep,
-        Lifetime::Until(unit, text) => Expiry::At(unit.deadline(text, ctx.now, SET.name)?),
-    };
+    if ctx.settings.has_first_rules && options.condition.is_some_and(|it| it.0 != Condition::EQUAL)
+    {
+        return Err(Error::Syntax);
+    }
+    let expiry = options.lifetime.expiry(ctx.now, SET.name)?;
     if options.get {
         reply_value(ctx, key)?;
     }
-    let is_met = match (options.must_exist, options.must_equal) {
+    let is_met = match (options.must_exist, options.condition) {
         (Some(must_exist), _) => ctx.db.exists(key)? == must_exist,
-        (_, Some(expected)) => ctx.db.string(key)? == Some(expected),
+        (_, Some((condition, operand))) => condition.is_met(ctx.db.string(key)?, operand)?,
         (None, None) => true,
     };
     if !is_met {
@@ -116,9 +122,9 @@ fn set(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     Ok(())
 }
 
-/// SET reads the old value only with GET or IFEQ.
+/// SET reads the old value only with GET or a condition.
 fn set_use(args: &[&[u8]]) -> KeyUse {
-    let gets = args.iter().skip(3).any(|option| is_word(option, "get") || is_word(option, "ifeq"));
+    let gets = has_option(args, 3, "get") || condition::compares(args);
     if gets { KeyUse::CHANGE } else { KeyUse::REPLACE }
 }
 
@@ -144,7 +150,7 @@ fn set_or_expire(ctx: &mut Ctx<'_>, key: &[u8], value: &[u8], expiry: Expiry) ->
 struct SetOptions<'a> {
     /// NX: `Some(false)`, XX: `Some(true)`.
     must_exist: Option<bool>,
-    must_equal: Option<&'a [u8]>,
+    condition: Option<(Condition, &'a [u8])>,
     get: bool,
     lifetime: Lifetime<'a>,
 }
@@ -162,16 +168,18 @@ enum Lifetime<'a> {
 impl<'a> SetOptions<'a> {
     fn parse(words: &[&'a [u8]]) -> Result<Self, Error> {
         let mut options =
-            Self { must_exist: None, must_equal: None, get: false, lifetime: Lifetime::Unsaid };
+            Self { must_exist: None, condition: None, get: false, lifetime: Lifetime::Unsaid };
         let mut at = 0;
         while let Some(&word) = words.get(at) {
             if is_word(word, "NX") && options.must_exist != Some(true) {
                 options.must_exist = Some(false);
             } else if is_word(word, "XX") && options.must_exist != Some(false) {
                 options.must_exist = Some(true);
-            } else if is_word(word, "IFEQ") && options.must_equal.is_none() {
+            } else if let Some(condition) = Condition::parse(word)
+                && options.condition.is_none()
+            {
                 at += 1;
-                options.must_equal = Some(words.get(at).ok_or(Error::Syntax)?);
+                options.condition = Some((condition, words.get(at).ok_or(Error::Syntax)?));
             } else if is_word(word, "GET") {
                 options.get = true;
             } else {
@@ -179,7 +187,7 @@ impl<'a> SetOptions<'a> {
             }
             at += 1;
         }
-        if options.must_exist.is_some() && options.must_equal.is_some() {
+        if options.must_exist.is_some() && options.condition.is_some() {
             return Err(Error::Syntax);
         }
         Ok(options)
@@ -187,6 +195,14 @@ impl<'a> SetOptions<'a> {
 }
 
 impl<'a> Lifetime<'a> {
+    fn expiry(self, now: Millis, command: &str) -> Result<Expiry, Error> {
+        Ok(match self {
+            Self::Unsaid => Expiry::Never,
+            Self::Keep => Expiry::Keep,
+            Self::Until(unit, text) => Expiry::At(unit.deadline(text, now, command)?),
+        })
+    }
+
     /// Takes the option at the head of `words`: `keep` or a unit with its number. Returns how many
     /// words beyond the first it took. Options may repeat, but not mix.
     fn take(&mut self, words: &[&'a [u8]], keep: &str) -> Result<usize, Error> {
@@ -420,6 +436,60 @@ fn msetnx(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     set_pairs(ctx, pairs)?;
     ctx.reply.int(1);
     Ok(())
+}
+
+const MSETEX: Spec = Spec::grow("msetex", -4, Keys::found(msetex_keys), msetex)
+    .merges_whole()
+    .needs_agreement_if(|args| {
+        pair_count(args).is_ok_and(|it| {
+            has_option(args, 2 + 2 * it, "nx") || has_option(args, 2 + 2 * it, "xx")
+        })
+    })
+    .uses(KeyUse::REPLACE)
+    .demands(Demand::Record(Depth::Head))
+    .since(Feature::Redis8Commands)
+    .doc(
+        "numkeys (key value)... [NX|XX] [EX seconds|PX milliseconds|EXAT unix-seconds|PXAT \
+         unix-milliseconds|KEEPTTL]",
+        "Sets several strings with one expiry.",
+    );
+
+fn msetex(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
+    let (pairs, words) = args[2..].split_at(2 * pair_count(args)?);
+    let (pairs, options) = (pairs.as_chunks().0, SetOptions::parse(words)?);
+    if options.get || options.condition.is_some() {
+        return Err(Error::Syntax);
+    }
+    let expiry = options.lifetime.expiry(ctx.now, MSETEX.name)?;
+    for [key, _] in pairs {
+        if let Some(must_exist) = options.must_exist
+            && ctx.db.exists(key)? != must_exist
+        {
+            ctx.reply.int(0);
+            return Ok(());
+        }
+    }
+    for [key, value] in pairs {
+        set_or_expire(ctx, key, value, expiry)?;
+    }
+    ctx.reply.int(1);
+    Ok(())
+}
+
+fn msetex_keys(args: &[&[u8]], out: &mut KeyPositions) -> bool {
+    out.extend((2..).step_by(2).take(pair_count(args).unwrap_or(0)));
+    true
+}
+
+fn pair_count(args: &[&[u8]]) -> Result<usize, Error> {
+    let count = args
+        .get(1)
+        .and_then(|it| int(it).ok())
+        .filter(|count| (1..=i32::MAX.into()).contains(count));
+    let count = count.ok_or(Error::text("ERR invalid numkeys value"))? as usize;
+    (2 + 2 * count <= args.len())
+        .then_some(count)
+        .ok_or(Error::text("ERR wrong number of key-value pairs"))
 }
 
 fn pairs_of<'a, 'b>(args: &'a [&'b [u8]], command: &str) -> Result<&'a [[&'b [u8]; 2]], Error> {

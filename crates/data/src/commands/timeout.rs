@@ -1,6 +1,7 @@
 //! The timeouts of blocking commands, and whether a resend is safe.
 
 use crate::command::{Spec, Timeout, Wait};
+use crate::commands::stream::stream_ids;
 use crate::commands::stream::{block_option, waits_from_end};
 use crate::parse;
 use quorate_base::Millis;
@@ -49,6 +50,13 @@ pub fn has_block_option(spec: &Spec, args: &[&[u8]]) -> bool {
 /// added in between.
 pub fn is_from_now(spec: &Spec, args: &[&[u8]]) -> bool {
     spec.wait == Some(Wait::ToRead) && waits_from_end(args)
+}
+
+/// Returns the ids of a blocked `XREAD`, separated by spaces. `None` for other commands.
+pub fn position(spec: &Spec, args: &[&[u8]]) -> Option<Vec<u8>> {
+    (spec.wait == Some(Wait::ToRead))
+        .then(|| stream_ids(args).join(&b' '))
+        .filter(|it| !it.is_empty())
 }
 
 #[cfg(test)]

@@ -170,7 +170,7 @@ pub(in crate::commands) fn scanned(it: &Probe<'_>) -> Result<(), Gap> {
 }
 
 pub(in crate::commands) fn of_set(args: &[&[u8]]) -> Demand {
-    let reads = has_word(args, 3, "get") || has_word(args, 3, "ifeq");
+    let reads = has_word(args, 3, "get") || crate::commands::string::condition::compares(args);
     Demand::Record(if reads { Depth::Value } else { Depth::Head })
 }
 

@@ -158,6 +158,13 @@ pub(super) fn claimed(it: &Probe<'_>) -> Result<(), Gap> {
     acknowledged(it).and_then(|()| named(it))
 }
 
+/// The named entries, and their deliveries in all groups.
+pub(super) fn referenced(it: &Probe<'_>) -> Result<(), Gap> {
+    groups(it).and_then(|()| named(it))?;
+    let ids = Vec::from_iter(it.args[2..].iter().filter_map(|id| Id::parse(id).ok()));
+    View::new(it.coll).groups().try_for_each(|(_, group)| deliveries(it, &group, &ids))
+}
+
 /// The pending entries that `XAUTOCLAIM` may examine, and the next one for its cursor.
 pub(super) fn examined(it: &Probe<'_>) -> Result<(), Gap> {
     let (Some(group), Ok(from), Ok((count, _))) =

@@ -79,15 +79,16 @@ pub(crate) fn block_option(args: &[&[u8]]) -> Option<usize> {
     blocks.last().map(|at| at + 1).filter(|at| *at < args.len())
 }
 
-/// Returns whether XREAD blocks with the id `$` or `+`.
+/// Returns whether XREAD blocks with the id `$`.
 pub(crate) fn waits_from_end(args: &[&[u8]]) -> bool {
     let mut at = KeyPositions::new();
     keys(args, &mut at);
-    block_option(args).is_some() && at.iter().any(|key| is_relative(args[key + at.len()]))
+    block_option(args).is_some() && at.iter().any(|key| args[key + at.len()] == b"$")
 }
 
-fn is_relative(id: &[u8]) -> bool {
-    matches!(id, b"$" | b"+")
+/// Returns the ids that end the arguments.
+pub(crate) fn ids<'a>(args: &'a [&'a [u8]]) -> &'a [&'a [u8]] {
+    parse_request(args, "", false).map_or(&[], |request| request.ids)
 }
 
 pub(super) const XREAD: Spec = Spec::read("xread", -4, Keys::found(keys), xread)
@@ -134,9 +135,9 @@ fn xread(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
         }
     }
     if !served.finish(&mut ctx.reply) {
-        let rewritten = request.ids.iter().any(|id| is_relative(id)).then(|| {
+        let rewritten = request.ids.iter().any(|id| *id == b"$").then(|| {
             let ids = request.ids.iter().zip(&starts).map(|(arg, id)| match *arg {
-                b"$" | b"+" => id.to_string().into_bytes(),
+                b"$" => id.to_string().into_bytes(),
                 arg => arg.to_vec(),
             });
             let before = args.len() - request.ids.len();

@@ -51,7 +51,8 @@ fn table() -> String {
     };
     writeln!(
         table,
-        "\n**Need agreement:** {}; SET, ZADD and GEOADD with NX; SET with IFEQ; HSETEX with FNX; \
+        "\n**Need agreement:** {}; SET, ZADD and GEOADD with NX; SET with IFEQ and the like; \
+         MSETEX with NX or XX; HSETEX with FNX; \
          COPY and RESTORE without \
          REPLACE. Two clients could both succeed, or get the same element.\n\n**Not possible:** \
          {}; HSETEX with a TTL; RESTORE of a stream or of field TTLs. \

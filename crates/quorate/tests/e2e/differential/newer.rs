@@ -17,12 +17,17 @@ const OF_REDIS: &str = "
     HSETEX K |FNX|FXX|FNX,FXX |KEEPTTL|PX,0|EXAT,5000000000|PXAT,6000000000001 FIELDS 2|2|N F N F N
     HSCAN K 0 MATCH a NOVALUES; SCAN 0 NOVALUES; COPY K K REPLACE; RENAME K K; DEL K; SET s N
     XADD x 1-* f N; XTRIM x MAXLEN N; XREAD STREAMS x + ; XREAD STREAMS y x + +
+    MSETEX 2|2|N K N K N |NX|XX|GET |KEEPTTL|EX,0|EXAT,5000000000; DIGEST K; DELEX K |IFEQ,N|IFNE,N|IFDEQ,N
+    SET K N IFNE,N|IFDEQ,65cd25028f98f158|IFDNE,65cd25028f98f158 |GET; EVAL return(redis.call('DIGEST','s')) 0
+    XADD x 1-* f N; XGROUP CREATE x g|h 0 MKSTREAM; XREADGROUP GROUP g|h c STREAMS x >; XPENDING x g
+    XDELEX,x|XACKDEL,x,g|XACKDEL,x,h |DELREF|ACKED IDS 2|2|N 1-0|1-1 1-1|1-2
     EVAL return#redis.call('KEYS',ARGV[1])+redis.call('DBSIZE') 0 *|k1
     EVAL return#redis.call('SCAN',0,'COUNT',1000)[2] 0; SCAN 0 MATCH k1 COUNT 1000
     EVAL redis.call('SELECT',ARGV[1])return(redis.call('EXISTS','k1')) 0 N; SCRIPT LOAD return(1)";
 
 const OF_VALKEY: &str =
-    "SET K N |NX|IFEQ,N|IFEQ,N|IFEQ |GET|XX|KEEPTTL; DELIFEQ K N; LPUSH s N; GET K";
+    "SET K N |NX|IFEQ,N|IFEQ,N|IFEQ |GET|XX|KEEPTTL; DELIFEQ K N; LPUSH s N; GET K
+    EVAL return(server.call('EXISTS','s')) 0";
 
 /// The last ones look like the elements that hold TTLs.
 const FIELDS: [&[u8]; 5] = [b"a", b"b", b"c", &[0xff; 8], b"\xff\xff\xff\xff\xff\xff\xff\xff\x01a"];

@@ -220,7 +220,7 @@ impl Generator {
                 "key" | "key1" | "key2" | "newkey" | "source" | "destination" => {
                     args.push(draw_key(context.prng, &name, &group, is_nested));
                 }
-                "numkeys" | "numfields" => args.extend(command![repeats]),
+                "numkeys" | "numfields" | "numids" => args.extend(command![repeats]),
                 "nested" => args.extend(self.draw_nested(context)),
                 "call" => args.extend(self.draw_script_arguments(context)),
                 _ if is_placeholder(word) => args.push(self.value(&name, &group, word, context)),
