@@ -1,10 +1,20 @@
 # Three nodes; see docs/containers.md. Put CLUSTER_SECRET and PASSWORD into a file named .env here.
+# The host reaches only port 6379 of each node. Other services have these:
+#
+#   port    for
+#   6380    any library with one address, including StackExchange.Redis
+#   26379   Sentinel clients, with the master name mymaster; this port needs no password
+#   6381    Redis Cluster clients, including valkey-glide
+#   6379    `quorate`, and most libraries in any of these modes
 name: quorate
 
 x-node: &node
   build: ..
   command: [serve, --listen, "0.0.0.0:6379", --http, "0.0.0.0:9121"]
   environment:
+    QUORATE_LISTEN_STANDALONE: "6380"
+    QUORATE_LISTEN_CLUSTER: "6381"
+    QUORATE_LISTEN_SENTINEL: "26379"
     QUORATE_MEMBERS: quorate-1,quorate-2,quorate-3
     QUORATE_CLUSTER_SECRET: ${CLUSTER_SECRET:?set it to the output of openssl rand -hex 16}
     QUORATE_REQUIREPASS: ${PASSWORD:?set the password for clients}

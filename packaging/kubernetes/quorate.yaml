@@ -1,4 +1,10 @@
 # Three nodes; see docs/containers.md.
+#
+#   port    for
+#   6380    any library with one address, including StackExchange.Redis
+#   26379   Sentinel clients, with the master name mymaster; this port needs no password
+#   6381    Redis Cluster clients, including valkey-glide
+#   6379    `quorate`, and most libraries in any of these modes
 apiVersion: v1
 kind: Service
 metadata:
@@ -10,6 +16,9 @@ spec:
   selector: { app.kubernetes.io/name: quorate }
   ports:
     - { name: redis, port: 6379 }
+    - { name: standalone, port: 6380 }
+    - { name: cluster, port: 6381 }
+    - { name: sentinel, port: 26379 }
     - { name: peers, port: 7379 }
     - { name: http, port: 9121 }
 ---
@@ -22,6 +31,9 @@ spec:
   selector: { app.kubernetes.io/name: quorate }
   ports:
     - { name: redis, port: 6379 }
+    - { name: standalone, port: 6380 }
+    - { name: cluster, port: 6381 }
+    - { name: sentinel, port: 26379 }
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
@@ -79,6 +91,12 @@ spec:
           # IPv4 and IPv6.
           args: [serve, --listen, "[::]:6379", --http, "[::]:9121"]
           env:
+            - name: QUORATE_LISTEN_STANDALONE
+              value: "6380"
+            - name: QUORATE_LISTEN_CLUSTER
+              value: "6381"
+            - name: QUORATE_LISTEN_SENTINEL
+              value: "26379"
             - name: QUORATE_MEMBERS
               value: quorate-0.quorate-nodes,quorate-1.quorate-nodes,quorate-2.quorate-nodes
             - name: QUORATE_CLUSTER_SECRET
@@ -101,6 +119,9 @@ spec:
               value: $(QUORATE_NAME).quorate-nodes.$(NAMESPACE).svc
           ports:
             - { name: redis, containerPort: 6379 }
+            - { name: standalone, containerPort: 6380 }
+            - { name: cluster, containerPort: 6381 }
+            - { name: sentinel, containerPort: 26379 }
             - { name: peers, containerPort: 7379 }
             - { name: http, containerPort: 9121 }
           # Keeps serving until the service has stopped sending new clients.

@@ -171,7 +171,7 @@ rare_paths! {
         "The shard no longer knew a request's session.";
     ReadOvertaken, "read overtaken",
         "A read's reply was lost, and a later write of its pipeline executed.";
-    PlaceLost, "place in a stream lost",
+    PlaceKept, "stream position reported",
         "A new leader did not know a blocked client's stream position.";
     NoQuorum, "refused without a majority",
         "A node without a quorum rejected a request at once.";

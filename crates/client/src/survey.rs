@@ -236,6 +236,11 @@ impl Survey {
         ends.map(|link| link.up).min().or((one == other).then_some(true))
     }
 
+    /// Returns the node that carries the link between two others.
+    pub fn tunnel(&self, one: u64, other: u64) -> Option<u64> {
+        [self.link(one, other), self.link(other, one)].into_iter().find_map(|link| link?.through)
+    }
+
     /// Returns whether any node reports a live link to `node`, which shows that it is running.
     pub fn is_linked(&self, node: u64) -> bool {
         self.nodes.iter().any(|other| self.link(other.node, node).is_some_and(|peer| peer.up))

@@ -155,6 +155,12 @@ pub struct About {
     pub bind: String,
     /// The path of its Unix socket, or empty.
     pub unix_socket: String,
+    /// The optional client ports.
+    pub ports: crate::ports::Ports,
+    /// The password of the Sentinel port, as [`crate::users::digest`] returns it.
+    pub sentinel_password: Option<String>,
+    /// The ids of the node's last two starts before this one, the later last; 0 where there was none.
+    pub earlier_starts: [u64; 2],
 }
 
 impl Cluster {

@@ -32,6 +32,7 @@ pub mod ledger;
 pub mod libraries;
 mod literal;
 pub mod locality;
+pub mod ports;
 pub mod regions;
 #[cfg(test)]
 mod released;
@@ -47,6 +48,7 @@ pub mod status;
 pub mod swaps;
 #[cfg(test)]
 mod tests;
+mod tunnels;
 pub mod undo;
 pub mod users;
 

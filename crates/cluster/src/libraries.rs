@@ -18,6 +18,9 @@ use std::collections::BTreeMap;
 
 const FORMAT: u8 = 1;
 
+/// The reply to the deletion of a library that does not exist.
+pub const NOT_FOUND: &str = "ERR Library not found";
+
 /// Total bytes of library code, which every change sends to all nodes.
 /// At the bound: an error reply.
 pub(crate) const LIBRARIES_BYTES_MAX: usize = 1 << 20;
@@ -162,7 +165,7 @@ impl Change {
         match self {
             Self::Flush => all.0.clear(),
             Self::Delete(name) => {
-                all.0.remove(&name).ok_or("ERR Library not found")?;
+                all.0.remove(&name).ok_or(NOT_FOUND)?;
             }
             Self::Load(policy, new) => {
                 let mut next =

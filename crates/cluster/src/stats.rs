@@ -52,6 +52,8 @@ pub struct Gauges {
     pub subscribers: u64,
     /// Clients with tracking enabled, and the keys tracked for them.
     pub tracking: (u64, u64),
+    /// The readers of all tracked keys; counted only for `INFO`.
+    pub tracking_items: u64,
     /// Clients that watch keys.
     pub watching: u64,
     /// Keys of each space by its id, expired ones included until they are removed.
@@ -105,6 +107,7 @@ impl Stats {
         now.subscribers += other.subscribers;
         now.tracking.0 += other.tracking.0;
         now.tracking.1 += other.tracking.1;
+        now.tracking_items += other.tracking_items;
         now.watching += other.watching;
         add_each(&mut now.keys, &other.keys);
         add_each(&mut now.keys_with_expiry, &other.keys_with_expiry);

@@ -118,6 +118,25 @@ pub struct PeerAbout {
     pub disk_free_bytes: Option<u64>,
     /// Its feature level, see [`LEVEL`](crate::LEVEL); 0 for older releases.
     pub level: u32,
+    /// Empty below level 17.
+    pub process: ProcessAbout,
+}
+
+/// What the clients of other nodes depend on in a running process.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ProcessAbout {
+    /// When it started, in microseconds by its wall clock.
+    pub started_us: u64,
+    /// Its age when it sent this.
+    pub uptime_ms: Millis,
+    /// See [`crate::config::About::earlier_starts`].
+    pub earlier_starts: [u64; 2],
+    /// Sentinels name the node with the lowest rank.
+    pub rank: u64,
+    /// Its optional client ports.
+    pub ports: crate::ports::Ports,
+    /// One of its clients has sent `MONITOR`.
+    pub has_monitors: bool,
 }
 
 /// Measurements that only the runtime can take.
@@ -164,6 +183,8 @@ pub struct LinkFacts {
     pub round_trip_us: Option<u64>,
     /// How often the link has been established.
     pub links: u64,
+    /// The node that carries the link, if it is not direct.
+    pub through: Option<NodeId>,
 }
 
 /// The journal's counters since the start.
@@ -417,6 +438,7 @@ impl PeerFacts {
             reason: link.and_then(|link| link.reason.clone()),
             round_trip_us: link.and_then(|link| link.round_trip_us).filter(|_| self.up),
             links: link.map(|link| link.links),
+            through: link.and_then(|link| link.through).filter(|_| self.up),
         }
     }
 

@@ -13,6 +13,9 @@ pub struct Admin {
     pub(crate) inquiries: Inquiries,
     pub(crate) relays: Relays,
     pub(crate) early_questions: EarlyQuestions,
+    pub(crate) shared_settings: crate::shared_settings::SharedSettings,
+    /// The node that sentinels last named under each name.
+    pub(crate) masters: std::collections::BTreeMap<String, quorate_base::ids::NodeId>,
 }
 
 impl Admin {

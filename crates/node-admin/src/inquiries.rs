@@ -4,21 +4,28 @@
 //! necessary. A node that was unreachable gets the loaded scripts when its link returns.
 
 use crate::commands::ask::answer_to;
+use crate::commands::{slowlog, tracking};
 use crate::layers::WorkerState;
 use crate::relay;
+use crate::shared_settings;
 use quorate_base::Millis;
 use quorate_base::ids::NodeId;
 use quorate_cluster::Feature;
 use quorate_node_context::context::Context;
 use quorate_node_session::clients::interruptions::{Asker, Inquirer};
+use quorate_node_session::clients::lifecycle::put_back;
+use quorate_node_session::clients::monitors;
 use quorate_node_session::clients::replies::on_reply;
 use quorate_node_session::conn::Conn;
 use quorate_protocol::ids::{ConnId, ReplyId, WorkerId};
+use quorate_protocol::message::TrackingOptions;
 use quorate_protocol::message::{Answer, ClientFilter, Message, Question};
 use quorate_protocol::peer::Address;
+use quorate_protocol::peer::inquiry::CALLS;
 use quorate_protocol::peer::inquiry::{
     FLUSH, InquiryMessage, KILL, LIST, LOAD, OFFER, RECEIVERS, SHARD_RECEIVERS, WANT,
 };
+use quorate_protocol::peer::inquiry::{MONITORED, SHARE, SLOW, STEP_DOWN};
 use quorate_protocol::peer::message::PeerMessage;
 use quorate_protocol::request::Args;
 use quorate_resp::{Proto, Reply};
@@ -55,6 +62,10 @@ pub(crate) enum Total {
     Lines(String),
     Digest(String),
     Ok,
+    /// The options of `CLIENT TRACKING`, and whether another node has their `REDIRECT` target.
+    Redirect(TrackingOptions, bool),
+    /// The question that waits for the counts of forwarded commands.
+    Calls(Box<Question>),
 }
 
 impl Inquiries {
@@ -77,6 +88,9 @@ impl Total {
             Self::Count(count) => reply.int(*count as i64),
             Self::Found(0) => reply.error(b"ERR No such client"),
             Self::Found(_) | Self::Ok => reply.ok(),
+            // `finish` continues these commands.
+            Self::Redirect(_, true) | Self::Calls(_) => {}
+            Self::Redirect(..) => reply.error(tracking::NO_REDIRECT.as_bytes()),
             Self::Lines(text) => reply.verbatim("txt", text),
             Self::Digest(sha) => reply.bulk(sha.as_bytes()),
         }
@@ -87,8 +101,8 @@ impl Total {
 /// transaction cannot wait for them.
 pub(crate) fn reply(worker: &mut WorkerState, conn: &mut Conn, words: &[&[u8]], total: Total) {
     let changes = [LOAD, FLUSH, KILL].contains(&words[0]);
-    let covers_all =
-        worker.sessions.clients.settings.covers_all_nodes || [LOAD, FLUSH].contains(&words[0]);
+    let covers_all = worker.sessions.clients.covers_all_nodes(conn)
+        || !matches!(total, Total::Count(_) | Total::Found(_) | Total::Lines(_));
     if !covers_all || conn.in_exec && !changes {
         return total.write(conn.reply());
     }
@@ -109,8 +123,20 @@ pub(crate) fn reply(worker: &mut WorkerState, conn: &mut Conn, words: &[&[u8]], 
     worker.admin.inquiries.running.insert(ticket, inquiry);
 }
 
+/// Replies `OK` once all reachable workers have handled what this one has sent them.
+pub(crate) fn confirm(worker: &mut WorkerState, conn: &mut Conn) {
+    reply(worker, conn, &[SHARE], Total::Ok);
+    if !conn.in_exec {
+        conn.wait_for_last();
+    }
+}
+
 /// Offers the loaded scripts to a node that may have restarted.
 pub fn on_peer_up(worker: &mut WorkerState, node: NodeId) {
+    // First, so that a node that has missed a flush has no script to hand back.
+    if worker.cx.id == 0 {
+        shared_settings::send(worker, node);
+    }
     let digests = Vec::from_iter(worker.executor.scripts.loaded().map(|(sha, _)| sha.to_owned()));
     if worker.cx.id == 0 && !digests.is_empty() {
         let words = [OFFER].into_iter().chain(digests.iter().map(String::as_bytes));
@@ -142,7 +168,7 @@ pub fn on_message(worker: &mut WorkerState, from: NodeId, message: InquiryMessag
         InquiryMessage::Ask { ticket, worker: asker, ref words } => {
             let (words, inquirer) =
                 (words.slices(), Inquirer { node: from, worker: asker, ticket });
-            let Some(question) = question(&words) else {
+            let Some(question) = question(from, &words) else {
                 let count = answer_for_node(worker, from, &words);
                 return inquirer.answer(&mut worker.cx.links, 1, Answer::Count(count));
             };
@@ -160,6 +186,10 @@ pub fn on_message(worker: &mut WorkerState, from: NodeId, message: InquiryMessag
             match &mut inquiry.total {
                 Total::Count(sum) | Total::Found(sum) => *sum = sum.saturating_add(count),
                 Total::Lines(lines) => *lines += &String::from_utf8_lossy(&text),
+                Total::Redirect(_, exists) => *exists |= !text.is_empty(),
+                Total::Calls(_) => {
+                    crate::forwarded_calls::add(&mut worker.cx, &String::from_utf8_lossy(&text));
+                }
                 Total::Digest(_) | Total::Ok => {}
             }
             if inquiry.missing.is_empty() {
@@ -170,12 +200,15 @@ pub fn on_message(worker: &mut WorkerState, from: NodeId, message: InquiryMessag
 }
 
 /// Returns the question, if it is one for every worker.
-fn question(words: &[&[u8]]) -> Option<Question> {
+fn question(from: NodeId, words: &[&[u8]]) -> Option<Question> {
     Some(match *words {
         [LIST, filter] => Question::ClientList(ClientFilter::decode(filter)?),
         [KILL, filter] => Question::ClientKill(ClientFilter::decode(filter)?, false),
         [LOAD, body] => Question::KeepScript(body.to_vec()),
         [FLUSH] => Question::FlushScripts,
+        [CALLS] => Question::CallsOf(from),
+        [SHARE, ref settings @ ..] => Question::Share(shared_settings::decode(settings)?),
+        [STEP_DOWN] => Question::StepDown,
         _ => return None,
     })
 }
@@ -191,6 +224,8 @@ fn answer_for_node(worker: &mut WorkerState, from: NodeId, words: &[&[u8]]) -> u
             return worker.sessions.notifications.pubsub.receivers(kind == SHARD_RECEIVERS, channel)
                 as u64;
         }
+        [MONITORED, line] => monitors::show_to_all(worker, line),
+        [SLOW, ..] => slowlog::on_report(worker, from, words),
         [OFFER, ref digests @ ..] => {
             let own = loaded(worker);
             let lacking = digests.iter().copied().filter(|sha| !own.contains_key(*sha));
@@ -208,7 +243,7 @@ fn answer_for_node(worker: &mut WorkerState, from: NodeId, words: &[&[u8]]) -> u
     0
 }
 
-fn ask(cx: &mut Context, node: NodeId, ticket: u64, words: &[&[u8]]) {
+pub(crate) fn ask(cx: &mut Context, node: NodeId, ticket: u64, words: &[&[u8]]) {
     let message = InquiryMessage::Ask { ticket, worker: cx.id, words: Args::new(words) };
     cx.links.post_in_order(node, Address::Worker(0), PeerMessage::Inquiry(message));
 }
@@ -218,4 +253,13 @@ fn finish(worker: &mut WorkerState, ticket: u64) {
     let mut out = Vec::new();
     inquiry.total.write(Reply::new(&mut out, inquiry.proto));
     on_reply(worker, inquiry.conn, inquiry.reply_id, out);
+    let Some(mut client) = worker.sessions.clients.connected.remove(&inquiry.conn) else { return };
+    match inquiry.total {
+        Total::Redirect(options, true) => {
+            tracking::begin_redirected(worker, &mut client.conn, options);
+        }
+        Total::Calls(question) => crate::commands::ask::ask(worker, &mut client.conn, &question),
+        _ => {}
+    }
+    put_back(worker, client);
 }

@@ -14,10 +14,12 @@
 
 pub mod admin;
 pub mod commands;
+mod forwarded_calls;
 pub mod inquiries;
 pub mod layers;
 pub mod redis_sync;
 pub mod relay;
+mod shared_settings;
 pub mod status;
 #[cfg(test)]
 mod tests;

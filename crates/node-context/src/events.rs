@@ -6,9 +6,10 @@
 use quorate_base::{Index, ShardId};
 use quorate_data::events::{Classes, Event, in_order};
 use quorate_data::watchers::Changes;
+use quorate_protocol::peer::feed::Gap;
 
 /// Keyspace events that wait for a commit.
-/// At the bound: further events are dropped.
+/// At the bound: further events are dropped, and their subscribers disconnected.
 const HELD_EVENTS_MAX: usize = 1 << 20;
 
 /// Events not yet published.
@@ -18,6 +19,8 @@ pub struct Events {
     pub classes: Classes,
     held: Vec<Batch>,
     count: usize,
+    /// What was dropped since the subscribers were last told.
+    gap: Option<Gap>,
 }
 
 /// The notifications of one proposal, published together to keep their order.
@@ -62,6 +65,7 @@ impl Events {
         }
         if self.count + all.events.len() > HELD_EVENTS_MAX {
             all.events.clear();
+            self.note_gap(Gap::Events);
         }
         if all.changes.len() > HELD_EVENTS_MAX {
             all.changes = Changes::everything();
@@ -84,9 +88,21 @@ impl Events {
         due
     }
 
-    /// Drops those of a shard whose changes may never be committed.
+    /// Drops those of a shard whose changes only the next leader can commit.
     pub fn forget(&mut self, shard: ShardId, commit: Index) {
         self.held.retain(|batch| batch.entries.iter().all(|&(s, i)| s != shard || i <= commit));
-        self.count = self.held.iter().map(|batch| batch.notifications.events.len()).sum();
+        let count = self.held.iter().map(|batch| batch.notifications.events.len()).sum();
+        if std::mem::replace(&mut self.count, count) > count {
+            self.note_gap(Gap::Events);
+        }
+    }
+
+    pub fn note_gap(&mut self, gap: Gap) {
+        self.gap = self.gap.max(Some(gap));
+    }
+
+    #[inline]
+    pub fn take_gap(&mut self) -> Option<Gap> {
+        self.gap.take()
     }
 }

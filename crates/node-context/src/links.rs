@@ -19,6 +19,7 @@ use quorate_base::{Millis, ShardId};
 use quorate_cluster::Feature;
 use quorate_cluster::config::Config;
 use quorate_cluster::known::KnownMap;
+use quorate_cluster::status::ProcessAbout;
 use quorate_cluster::status::{PeerAbout, PeerFacts};
 use quorate_protocol::event::Effect;
 use quorate_protocol::ids::WorkerId;
@@ -53,6 +54,8 @@ pub struct Links {
     /// The maximum of the links' round trips.
     farthest_ms: Millis,
     pub fence: Fence,
+    /// This node's rank as Sentinel master, once it has stepped down.
+    pub rank: Option<u64>,
 }
 
 /// The link to one node.
@@ -155,6 +158,17 @@ impl Links {
 
     pub fn is_up(&self, node: NodeId) -> bool {
         self.session(node).is_some()
+    }
+
+    /// Whether `node` is this one or has a link with it.
+    pub fn reaches(&self, node: NodeId) -> bool {
+        node == self.node || self.is_up(node)
+    }
+
+    /// Returns a reachable peer's process, once that has described itself.
+    pub fn process(&self, node: NodeId) -> Option<&ProcessAbout> {
+        let link = self.links.get(&node).filter(|link| link.is_introduced)?;
+        Some(&link.about.as_ref()?.process)
     }
 
     /// Returns the reachable peers.

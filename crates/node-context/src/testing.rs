@@ -49,6 +49,7 @@ pub fn config(workers: WorkerId, shards: u32, durability: Durability) -> Config 
             unix_socket: String::new(),
             config_file: String::new(),
             client_address: "127.0.0.1:6379".into(),
+            ..About::default()
         },
     }
 }

@@ -284,7 +284,7 @@ pub fn note_call(
         secret_from: None,
         failed: reply.first() == Some(&b'-'),
         reply_bytes: reply.len(),
-        caller,
+        caller: caller.or(worker.cx.metrics.calls.caller).filter(|it| is_reported(&worker.cx, *it)),
     };
     if !spec.subs.is_empty() {
         let sub = args.get(1).and_then(|name| spec.sub_named(name));
@@ -301,6 +301,12 @@ pub fn note_call(
             [name.as_bytes()].into_iter().chain(args[2..].iter().copied()).collect();
         worker.cx.metrics.calls.called(&Called { args: &args, ..called });
     }
+}
+
+/// Whether the caller's node takes reports of its commands. Otherwise this one accounts for them.
+#[inline]
+pub fn is_reported(cx: &Context, caller: Caller) -> bool {
+    !matches!(caller, Caller::Node(..)) || cx.topology.all_know(&cx.links, Feature::ClientReports)
 }
 
 /// Executes a server command that no client of this worker has sent, and returns its reply.

@@ -14,6 +14,7 @@ use quorate_node_context::stack::Stack;
 use quorate_node_replica::replication::holds::Holds;
 use quorate_node_replica::replication::recovery_tasks::RecoveryTasks;
 use quorate_protocol::peer::Address;
+use quorate_protocol::peer::feed::Gap;
 use quorate_protocol::peer::message::{Cancel, PeerMessage, Refusal, STEPPED_DOWN};
 use quorate_protocol::replies;
 use quorate_protocol::request::{Origin, PendingRequest, ReplyTo, Sender};
@@ -126,6 +127,9 @@ pub fn drop_all_requests(worker: &mut Stack<impl HasExecutor>, shard: ShardId) {
         cancel(worker, job);
     }
     let replica = worker.replicas.shards.replica(shard);
+    if replica.duties.messages.values().any(|it| !it.is_empty()) {
+        worker.cx.events.note_gap(Gap::Anything);
+    }
     (replica.holds, replica.duties) = (Holds::default(), RecoveryTasks::default());
     let work = &mut worker.executor.shards[shard];
     work.waiting = Waiting::default();

@@ -25,6 +25,7 @@ use quorate_base::codec::put_varint;
 use quorate_base::mutation::{Mutation, NodeGuard};
 use quorate_base::rare::RarePath;
 use quorate_base::{Index, ShardId, mutation};
+use quorate_cluster::Feature;
 use quorate_data::Error;
 use quorate_data::command::{Channels, Split, flag};
 use quorate_data::requests::{Outcome, RequestId, RequestState};
@@ -99,7 +100,10 @@ pub fn carry_out_request<H: ExecutorHost>(
         meter::begin(&mut worker.replicas.shards, &worker.cx.config, &request, &body, |visit| {
             worker.cx.commands.for_each_key(&body, visit);
         });
+    let caller = H::caller_of(worker, &request);
+    let outer = std::mem::replace(&mut worker.cx.metrics.calls.caller, caller);
     serve_body(worker, request, proto, body);
+    worker.cx.metrics.calls.caller = outer;
     meter::end(&mut worker.replicas.shards, &worker.cx.config, metered);
     worker.replicas.shards.db.change_for(before);
     if check_damage(worker, shard) {
@@ -277,12 +281,11 @@ fn serve_command<H: ExecutorHost>(
             worker.replicas.shards.db.shard(request.shard).keys() as usize / LISTED_PER_KEY,
         );
     }
-    let caller = H::caller_of(worker, &request);
     if spec.flags & flag::SCRIPT != 0 {
         expect_wanted(worker, &request, std::iter::once(args[0]));
     }
     let mode = Mode { may_miss: true, ..Mode::default() };
-    let (mut done, result) = try_in(worker, request.shard, proto, spec, &args, mode, caller);
+    let (mut done, result) = try_in(worker, request.shard, proto, spec, &args, mode, None);
     if let Some(rules) = RuleCheck::local(&worker.cx.topology, &worker.cx.commands)
         && Command::Data(spec).lists_keys()
         && let Err(text) =
@@ -308,6 +311,12 @@ fn serve_command<H: ExecutorHost>(
     }
     let keys = keys_of(spec, &args);
     let work = Work::Command { command: Command::Data(spec), args: owned(&args, &block) };
+    if let Some(position) = crate::jobs::blocked::position(&work, &block)
+        && worker.cx.topology.all_know(&worker.cx.links, Feature::ClientReports)
+    {
+        // Like the reply to a read, it must be committed and current.
+        finish(worker, request, Done { reply: position, ..done });
+    }
     let job = worker.executor.jobs.new_job(
         Origin::PendingRequest(request),
         proto,
@@ -434,7 +443,7 @@ pub fn run_commands(
 fn run_in_unit(
     worker: &mut Stack<impl ExecutorHost>,
     shard: ShardId,
-    proto: Proto,
+    mut proto: Proto,
     commands: &[Args],
 ) -> Result<(Vec<Vec<u8>>, Done), Error> {
     let mut all = Done { reply: Vec::new(), changed: false, observed: 0 };
@@ -443,6 +452,7 @@ fn run_in_unit(
 
     for args in commands {
         long_work::note_progress(&worker.cx.config, replies.len());
+        proto = crate::proto_switch::of(args).unwrap_or(proto);
         let args = args.slices();
         match worker.cx.commands.get(args[0]).ok_or(Error::failure(UNKNOWN_COMMAND))? {
             Command::Data(spec) => {

@@ -37,6 +37,7 @@ pub mod locks;
 pub mod migration;
 pub mod output;
 pub mod participant;
+pub mod proto_switch;
 pub mod read_set;
 pub mod script;
 pub mod shard_list;

@@ -34,6 +34,7 @@ use quorate_node_replica::meter::origins;
 use quorate_node_replica::repair::refuse_unserved;
 use quorate_node_replica::shards::Shards;
 use quorate_protocol::calls::Caller;
+use quorate_protocol::ids::NO_CONN;
 use quorate_protocol::peer::Address;
 use quorate_protocol::peer::answer::ShardAnswer;
 use quorate_protocol::peer::message::{
@@ -258,9 +259,19 @@ pub(crate) fn has_all_keys_for(
     shards[..] == [shard] && worker.replicas.shards.db.shard(shard).ownership().is_settled()
 }
 
-/// Returns the requesting client if it is connected to this node.
+/// Returns the requesting client.
 pub fn caller_of(worker: &Stack<impl HasRouter>, request: &PendingRequest) -> Option<Caller> {
-    let ReplyTo::Here(ticket) = request.reply_to else { return None };
+    // A batch names the node of its first member, which may not be allowed to see the others' commands.
+    if request.on_behalf_of.is_some()
+        && worker.cx.topology.cluster_map().is_some_and(|map| map.rule_index.has_rules)
+    {
+        return None;
+    }
+    if let Some(node) = request.on_behalf_of.or(request.reply_to.peer()) {
+        let client = request.sequence.map_or(NO_CONN, |it| it.client);
+        return (node != worker.cx.links.node).then_some(Caller::Node(node, client));
+    }
+    let ticket = request.reply_to.ticket();
     crate::forwarding::caller(
         worker.cx.id,
         worker.router.shards[request.shard].gateway.origin(ticket)?,

@@ -36,6 +36,7 @@ use quorate_node_context::stack::Stack;
 use quorate_node_executor::leader::answer_ended_wait;
 use quorate_node_executor::locks::admission::refuse_part;
 use quorate_node_executor::participant::definitions;
+use quorate_node_executor::proto_switch;
 use quorate_node_executor::timeouts::{REQUEST_MS, extra_timeout_ms};
 use quorate_node_replica::hosting::lifecycle::reaches_quorum;
 use quorate_node_replica::log_outputs::set_deadline;
@@ -123,7 +124,8 @@ pub fn enqueue(
         None if !part.watched.is_empty() || !names_all || is_hot() => Access::Held,
         None => Access::Optimistic,
     };
-    let uses_read_set = uses_read_set || is_script || !names_all;
+    let switches_proto = exec && part.commands.iter().any(|it| proto_switch::of(it).is_some());
+    let uses_read_set = uses_read_set || is_script || !names_all || switches_proto;
     let member = Member {
         request,
         exec,

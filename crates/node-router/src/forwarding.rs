@@ -279,6 +279,9 @@ pub fn answered(worker: &mut Stack<impl RouterHost>, shard: ShardId, ticket: u64
     if answer == ShardAnswer::Pending {
         return worker.router.shards[shard].gateway.extend(worker.cx.turn.now.mono, ticket);
     }
+    if let ShardAnswer::Position(ids) = answer {
+        return worker.router.shards[shard].gateway.on_position(&mut worker.cx.turn, ticket, ids);
+    }
     if answer.is_returned() && worker.router.shards[shard].gateway.is_ordered(ticket) {
         let target = worker.router.shards[shard].gateway.target();
         worker.router.shards[shard].gateway.give_back(&mut worker.cx.turn, ticket, reply);
@@ -506,6 +509,11 @@ pub(crate) fn enqueue(
     };
     let gateway = &mut worker.router.shards[shard].gateway;
     gateway.set_distance(worker.cx.links.farthest_ms());
+    if blocks {
+        gateway.expect_positions(
+            worker.cx.topology.all_know(&worker.cx.links, Feature::ClientReports),
+        );
+    }
     let ticket = gateway.next_ticket();
     let is_admitted = gateway.admit(&mut worker.cx.turn, new);
     if let Some(cancellation) = cancellation {

@@ -50,6 +50,7 @@ use quorate_data::{Spec, timeout};
 use quorate_node_context::turn::Turn;
 use quorate_node_executor::timeouts::{REQUEST_MS, extra_timeout_ms};
 use quorate_node_replica::eventual::nearest::Target;
+use quorate_protocol::blocking::with_position;
 use quorate_protocol::blocking::{Cancellation, shorten_timeout};
 use quorate_protocol::ids::ConnId;
 use quorate_protocol::message::{Ordering, Returned};
@@ -107,6 +108,8 @@ pub struct Gateway {
     went_on_at: Millis,
     /// What distance adds to [`REQUEST_MS`].
     extra_ms: Millis,
+    /// Leaders do not report what `$` stands for, as below level 17.
+    lacks_positions: bool,
 }
 
 /// A request that has come in.
@@ -176,6 +179,10 @@ impl Gateway {
     /// Fits the timeout of all requests to the longest round trip in the cluster.
     pub(crate) fn set_distance(&mut self, round_trip_ms: Millis) {
         self.extra_ms = extra_timeout_ms(round_trip_ms);
+    }
+
+    pub(crate) fn expect_positions(&mut self, are_reported: bool) {
+        self.lacks_positions = !are_reported;
     }
 
     /// Queues a request. If the queue is full, replies with an error and returns false.
@@ -312,8 +319,7 @@ impl Gateway {
                 self.conclude(turn, ticket, overtaken());
                 continue;
             }
-            if request.lost_its_place() {
-                turn.mark(RarePath::PlaceLost);
+            if self.lacks_positions && request.awaits_position() {
                 self.conclude(turn, ticket, place_lost());
                 continue;
             }
@@ -424,6 +430,18 @@ impl Gateway {
             reply = unknown(&turn.request_ids, shard, *id);
         }
         self.conclude(turn, ticket, reply);
+    }
+
+    /// Makes a blocked `XREAD` continue from these ids at any later leader, and tells its client's worker.
+    pub(crate) fn on_position(&mut self, turn: &mut Turn, ticket: u64, ids: &[u8]) {
+        if let Some(request) = self.requests.get_mut(&ticket).filter(|it| it.awaits_position())
+            && let Body::Command(command) = &mut request.body
+        {
+            *command = with_position(command, ids);
+            turn.mark(RarePath::PlaceKept);
+            let client = request.origin.reply_id().map(|_| request.origin);
+            turn.replies.extend(client.map(|it| (it, ShardAnswer::Position(ids).encode())));
+        }
     }
 
     /// Removes a request and queues its final reply.
@@ -730,6 +748,18 @@ impl Gateway {
         self.tickets(|request| request.blocks && of(&request.origin))
     }
 
+    /// Counts the clients that wait at the leader.
+    pub(crate) fn blocked_clients(&self) -> usize {
+        let is_blocked = |it: &&Pending| {
+            let (Body::Command(command), Some(spec)) = (&it.body, it.spec) else { return false };
+            it.waits_at_leader()
+                && it.origin.reply_id().is_some()
+                && timeout::of(spec, &command.slices()).is_some()
+                && (self.lacks_positions || !it.awaits_position())
+        };
+        self.requests.values().filter(is_blocked).count()
+    }
+
     fn tickets(&self, which: impl Fn(&Pending) -> bool) -> Vec<u64> {
         let found = self.requests.iter().filter(|(_, request)| which(request));
         found.map(|(&ticket, _)| ticket).collect()
@@ -795,9 +825,8 @@ impl Pending {
         self.blocks && self.sent > 0
     }
 
-    /// Whether this is a blocked stream read from `$`, whose position only the previous leader
-    /// knew.
-    fn lost_its_place(&self) -> bool {
+    /// Whether this is a blocked stream read from `$`, whose position only its leader knows.
+    fn awaits_position(&self) -> bool {
         let (Body::Command(command), Some(spec)) = (&self.body, self.spec) else { return false };
         self.waits_at_leader() && timeout::is_from_now(spec, &command.slices())
     }

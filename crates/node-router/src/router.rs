@@ -86,6 +86,11 @@ impl Router {
         self.shards[shard].gateway.goes_on(now);
     }
 
+    /// Counts this node's clients that are blocked on one of this worker's shards.
+    pub fn blocked_clients(&self) -> usize {
+        self.shards.values().map(|shard| shard.gateway.blocked_clients()).sum()
+    }
+
     /// Returns the routes of all shards, including those of other workers.
     pub fn routes(&self) -> &BTreeMap<ShardId, Route> {
         &self.routes

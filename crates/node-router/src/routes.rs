@@ -65,6 +65,17 @@ pub fn is_in_majority(worker: &Stack<impl HasRouter>) -> bool {
             || 2 * default.shards().filter(reaches).count() > default.count() as usize)
 }
 
+/// Whether this node reaches a majority of a strong shard's voters, or a replica of an eventual one.
+pub fn can_serve(worker: &Stack<impl HasRouter>, shard: ShardId) -> bool {
+    let links = &worker.cx.links;
+    let Some(map) = worker.cx.topology.cluster_map() else { return is_in_majority(worker) };
+    if let Some(copies) = map.copies.get(&shard) {
+        return copies.members().any(|it| it.state.writes() && links.reaches(it.node));
+    }
+    let voters = worker.router.routes.get(&shard).map_or(&[][..], |route| &route.voters);
+    2 * voters.iter().filter(|it| links.reaches(**it)).count() > voters.len()
+}
+
 /// Announces a shard's route, and sends its requests on, if its leader has changed.
 #[inline]
 pub fn follow_leader(worker: &mut Stack<impl RouterHost>, shard: ShardId) {

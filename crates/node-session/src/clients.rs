@@ -8,6 +8,7 @@ pub mod lifecycle;
 pub mod long_input;
 pub mod memory;
 pub mod monitors;
+pub mod outage;
 pub mod replies;
 pub mod settings;
 pub mod sweep;
@@ -24,6 +25,7 @@ use crate::conn::{Client, Conn, Parked};
 use crate::users::denials::DenialLog;
 use quorate_base::Millis;
 use quorate_cluster::config::Config;
+use quorate_cluster::ports::Port;
 use quorate_protocol::ids::{ConnId, JobId, WorkerId};
 use quorate_protocol::message::Answer;
 use quorate_protocol::request::Args;
@@ -53,8 +55,6 @@ pub struct Clients {
     pub settings: ClientSettings,
     /// When to look for idle clients, and for blocked ones whose database was swapped.
     pub sweep_at: Option<Millis>,
-    /// The address that `+switch-master` last named.
-    pub master: Option<(String, u16)>,
     pub byzantine: byzantine::spaces::Spaces,
 }
 
@@ -75,7 +75,6 @@ impl Clients {
             denials: DenialLog::default(),
             settings: ClientSettings::new(&Default::default()),
             sweep_at: (config.idle_timeout_s > 0).then_some(0),
-            master: None,
             byzantine: Default::default(),
         }
     }
@@ -106,7 +105,24 @@ impl Clients {
 
     /// Whether `conn` is told only this node's share of keys and subscribers.
     pub(crate) fn splits_answers(&self, conn: &Conn) -> bool {
-        conn.splits_answers.unwrap_or(self.settings.splits_answers && !conn.is_trusted)
+        conn.splits_answers.unwrap_or(match conn.port {
+            Port::Main => self.settings.splits_answers && !conn.is_trusted,
+            port => port == Port::Cluster,
+        })
+    }
+
+    /// Whether `PUBLISH`, `CLIENT LIST` and `CLIENT KILL` cover all nodes for `conn`.
+    pub fn covers_all_nodes(&self, conn: &Conn) -> bool {
+        conn.port == Port::Standalone || conn.port == Port::Main && self.settings.covers_all_nodes
+    }
+
+    /// Returns the matching clients, in a repeatable order.
+    pub(crate) fn ids(&self, which: impl Fn(&Conn) -> bool) -> Vec<ConnId> {
+        let mut ids = Vec::from_iter(
+            self.connected.values().filter(|it| which(&it.conn)).map(|it| it.conn.id),
+        );
+        ids.sort_unstable();
+        ids
     }
 
     /// Marks a client as having something to send.

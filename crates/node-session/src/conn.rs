@@ -9,9 +9,11 @@ use crate::pipeline::Pipeline;
 use crate::pipeline::in_flight::InFlight;
 use crate::routing::staleness::Staleness;
 use crate::transaction::local_commands::LocalCommands;
+use crate::transaction::questions::Questions;
 use crate::users::pending_reads::PendingReads;
 use crate::wait::Written;
 use quorate_base::Millis;
+use quorate_cluster::ports::Port;
 use quorate_data::command::Trait;
 use quorate_data::timeout;
 use quorate_node_context::command::Command;
@@ -55,6 +57,7 @@ pub struct Conn {
     pub id: ConnId,
     pub peer: String,
     pub local: String,
+    pub port: Port,
     pub proto: Proto,
     pub output: Output,
     /// Whether the connection is in `Clients::active`.
@@ -153,6 +156,13 @@ pub struct Conn {
     /// The state of `CLIENT TRACKING`.
     pub tracking: Option<Box<ClientTracking>>,
     pub byzantine: byzantine::spaces::Session,
+    /// When it last began to have subscriptions.
+    pub(crate) subscribed_at: Millis,
+    /// What it has used, which decides whether it stays during an outage.
+    pub(crate) routed_shards: crate::tokens::UsedShards,
+    pub(crate) uses_byzantine: bool,
+    pub has_published: bool,
+    pub questions: Questions,
 }
 
 /// Which commands get `MOVED` if another node leads their shard (`routing/redirects.rs`).
@@ -164,6 +174,13 @@ pub enum Redirects {
     /// For commands that may write; it chose this node for its reads (`READONLY`).
     Writes,
     All,
+}
+
+impl Redirects {
+    /// Returns those of a new connection.
+    pub fn of(port: Port) -> Self {
+        if port == Port::Cluster { Self::All } else { Self::Never }
+    }
 }
 
 /// Why a connection does not execute its next command.
@@ -352,6 +369,12 @@ impl Conn {
             no_touch: false,
             tracking: None,
             byzantine: Default::default(),
+            port: Port::Main,
+            subscribed_at: now,
+            routed_shards: Default::default(),
+            uses_byzantine: false,
+            has_published: false,
+            questions: Questions::default(),
         }
     }
 

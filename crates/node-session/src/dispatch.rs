@@ -102,6 +102,11 @@ fn handle(
             }
         },
     };
+    if !crate::ports::offers(conn.port, args) {
+        conn.last = None;
+        refuse(worker, conn, &unknown_command(args));
+        return ControlFlow::Continue(());
+    }
     conn.last = Some(command);
     if !command.accepts(args.len()) {
         refuse(worker, conn, Error::WrongArity(command.name().into()).to_string().as_bytes());
@@ -168,7 +173,9 @@ fn proceed(
         return ControlFlow::Continue(());
     }
     if !skips_checks(worker, conn) {
-        if worker.cx.stopping && command.needs_shards() {
+        if worker.cx.stopping
+            && (command.needs_shards() || command.channels() == Channels::Published)
+        {
             // Clients fail over or retry on a closed connection, but not on an error reply.
             conn.parked = Some(Parked::Closing);
             return ControlFlow::Break(());
@@ -262,6 +269,7 @@ fn execute_or_queue(
     if !worker.sessions.clients.byzantine.is_empty()
         && byzantine::requests::divert(worker, conn, command, args)
     {
+        conn.uses_byzantine = true;
         return conn.parked.map_or(ControlFlow::Continue(()), |_| ControlFlow::Break(()));
     }
     if (conn.selected.inside > 0) | command.names_database() | key_names::may_be_special(args) {

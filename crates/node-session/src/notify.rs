@@ -2,6 +2,7 @@
 //! client-side caching.
 
 pub mod events;
+pub mod feed;
 pub mod listeners;
 pub mod pubsub;
 pub mod sentinel_events;
@@ -27,6 +28,10 @@ pub struct Notifications {
     pub pubsub: pubsub::PubSub,
     pub tracking: tracking::Tracking,
     pub listeners: listeners::Listeners,
+    pub(crate) outgoing: feed::outgoing::Outgoing,
+    pub(crate) incoming: feed::incoming::Incoming,
+    /// Which shards of the default space this node led when the cluster port last had subscribers.
+    pub(crate) led_shards: Option<Vec<bool>>,
 }
 
 /// Manages subscriptions and key tracking, and announces them to other workers and nodes.

@@ -1,6 +1,7 @@
 //! The state of the session layer.
 
 use crate::clients::Clients;
+use crate::clients::outage::Outage;
 use crate::databases::DatabaseUse;
 use crate::databases::swap::SwapProgress;
 use crate::notify::Notifications;
@@ -33,6 +34,7 @@ pub struct Sessions {
     pub user_change: Option<Confirmations>,
     /// Scratch buffer for key names with their database prefix.
     pub(crate) names: Vec<u8>,
+    pub(crate) outage: Outage,
 }
 
 impl Sessions {
@@ -48,6 +50,7 @@ impl Sessions {
             pipeline_retries: BTreeSet::new(),
             user_fetch: UserFetch::new(&cx.config),
             user_change: None,
+            outage: Outage::default(),
             names: Vec::new(),
         }
     }
@@ -62,6 +65,9 @@ impl Sessions {
             self.surveys.deadline(),
             self.waits.deadline(),
             self.tokens.deadline(),
+            self.outage.deadline(),
+            self.notifications.outgoing.deadline(),
+            self.notifications.incoming.deadline(),
         ]
         .into_iter()
         .flatten()
@@ -75,6 +81,11 @@ impl Sessions {
     /// Notes that a peer has sent its cluster map.
     pub fn on_peer_map(&mut self) {
         self.user_fetch.on_peer_map();
+    }
+
+    /// Counts the clients that are blocked in `WAIT`.
+    pub fn waiting_clients(&self) -> usize {
+        self.waits.clients().filter(|it| self.clients.conn(*it).is_some()).count()
     }
 
     /// Notes that a node has stopped using the databases of a `SWAPDB`.

@@ -6,6 +6,7 @@
 
 pub mod definition_changes;
 pub mod local_commands;
+pub mod questions;
 
 use crate::byzantine;
 use crate::clients::memory;
@@ -249,10 +250,13 @@ pub(crate) fn execute_queued(
         worker.executor.unit.roll_back(&mut worker.replicas.shards.db);
         (conn.selected, conn.proto) = (multi.began_in, proto);
         conn.output.buffer().truncate(start);
+        conn.questions = Default::default();
         conn.error(&abort_text(true, &failure));
     }
     conn.in_exec = false;
     conn.end_caching_mark();
+    conn.questions.cut(conn.output.buffer());
+    questions::ask_next(worker, conn);
 }
 
 /// Executes the commands and writes the reply. A failure leaves the atomic unit open.
@@ -301,6 +305,7 @@ fn run_queued(
                     publish_deferred(worker);
                 }
                 run_server_command(worker, conn, spec, &args);
+                conn.questions.note_offset(conn.output.mark());
             }
         }
         if last == Some(at) {

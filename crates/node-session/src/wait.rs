@@ -97,6 +97,10 @@ impl ReplicaWaits {
         self.running.values().any(|wait| wait.conn == conn)
     }
 
+    pub(crate) fn clients(&self) -> impl Iterator<Item = ConnId> {
+        self.running.values().map(|wait| wait.conn)
+    }
+
     pub fn has(&self, number: u64) -> bool {
         number >= FIRST
     }

@@ -143,3 +143,10 @@ pub fn shorten_timeout(spec: &Spec, args: &[&[u8]], waited_ms: Millis) -> Option
     args[at] = &left;
     Some(Args::new(&args))
 }
+
+/// Returns an `XREAD` with the ids of a [`ShardAnswer::Position`](crate::peer::answer::ShardAnswer).
+pub fn with_position(command: &Args, ids: &[u8]) -> Args {
+    let mut args = command.slices();
+    args.iter_mut().rev().zip(ids.rsplit(|byte| *byte == b' ')).for_each(|(arg, id)| *arg = id);
+    Args::new(&args)
+}

@@ -80,10 +80,12 @@ pub struct SlowCommand {
 }
 
 /// The origin of a command.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Caller {
     /// The recipient of its reply.
     Owner(Owner),
     /// A client of the given worker.
     Client(WorkerId, ConnId),
+    /// A client of another node; `NO_CONN` if the request does not name it.
+    Node(quorate_base::ids::NodeId, ConnId),
 }

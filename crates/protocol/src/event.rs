@@ -223,6 +223,8 @@ pub enum Event<'a> {
         /// The reply in RESP.
         reply: Vec<u8>,
     },
+    /// The node fails its health probe, so sentinels should name another. Sent to worker 0.
+    Unfit,
 }
 
 /// A client command that the runtime executes.

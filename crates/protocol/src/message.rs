@@ -5,6 +5,7 @@ use crate::calls::{CallCounts, SlowCommand};
 use crate::ids::ReplyId;
 use crate::ids::{ConnId, JobId, WorkerId};
 use crate::marker::Marker;
+use crate::peer::feed::Gap;
 use crate::peer::message::Body;
 use crate::peer::placement::{Order, Report};
 use crate::peer::stale::Shown;
@@ -169,8 +170,8 @@ pub enum Message {
         channel: Vec<u8>,
         /// The message.
         payload: Vec<u8>,
-        /// It is an event for a key whose shard another node leads.
-        foreign: bool,
+        /// Which subscribers get it.
+        audience: Audience,
     },
     /// The bytes of memory that the sender's clients use; see `node-session/src/clients/memory.rs`.
     ClientMemory(usize),
@@ -308,6 +309,10 @@ pub enum Message {
         /// The answer.
         answer: Answer,
     },
+    /// Those who have subscribed by this time may have missed something.
+    Gap(Gap, Millis),
+    /// An invalidation from another node, for the worker that has this client.
+    Redirected(ConnId, Forget),
 }
 
 /// What one worker contributes to a statement.
@@ -541,6 +546,12 @@ pub enum Question {
         /// In RESP.
         reply: Vec<u8>,
     },
+    /// Applies the newer of these settings, each a name, a timestamp and a value.
+    Share(Vec<(String, u64, String)>),
+    /// Gives this node the last rank as Sentinel master.
+    StepDown,
+    /// Takes the counts of the commands of this node's clients.
+    CallsOf(NodeId),
 }
 
 impl Question {
@@ -606,6 +617,23 @@ pub enum Forget {
     Keys(Vec<Vec<u8>>),
     /// All values.
     All,
+}
+
+/// Which of a channel's subscribers get a message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Audience {
+    /// Only those who have subscribed by this time.
+    pub subscribed_by: Millis,
+    /// It is another node's keyspace event, which may be deduplicated.
+    pub is_foreign: bool,
+    /// It is a keyspace event that cluster clients get from another node.
+    pub skips_cluster_port: bool,
+}
+
+impl Audience {
+    /// Every subscriber.
+    pub const ALL: Self =
+        Self { subscribed_by: Millis::MAX, is_foreign: false, skips_cluster_port: false };
 }
 
 /// The filter of CLIENT LIST and CLIENT KILL. A client must match every field that is set.

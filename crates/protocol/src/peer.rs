@@ -18,6 +18,7 @@ pub mod answer;
 pub mod comparison;
 pub mod delivery;
 pub mod eventual;
+pub mod feed;
 mod gist;
 pub mod inquiry;
 pub mod message;

@@ -209,6 +209,16 @@ pub struct ReadSetCommands {
     pub is_rationed: bool,
     /// The number of keys that are being fetched.
     pub key_count: usize,
+    /// In a coordinator's batch, the sender of each command.
+    pub senders: Vec<CommandSender>,
+}
+
+/// The request that a command of a batch belongs to.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct CommandSender {
+    pub caller: Option<crate::calls::Caller>,
+    /// The protocol of the reply, which `HELLO` may change within a transaction.
+    pub proto: quorate_resp::Proto,
 }
 
 /// Commands over all keys, with their replies once these are fetched.

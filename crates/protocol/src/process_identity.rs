@@ -340,6 +340,13 @@ impl Starts {
         })
     }
 
+    /// Returns the linked nodes that report a link with `peer`.
+    pub fn linked_with(&self, peer: NodeId) -> impl Iterator<Item = NodeId> {
+        let has_peer =
+            move |node: &NodeId| self.company.get(node).is_some_and(|it| it.contains_key(&peer));
+        self.linked.keys().copied().filter(has_peer)
+    }
+
     /// Consumes a peer's company message. Returns false for any other message batch.
     pub fn take_company(&mut self, from: NodeId, message_batch: &[u8]) -> bool {
         let Some((COMPANY, mut reader)) = read(message_batch) else { return false };

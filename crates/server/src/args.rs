@@ -68,6 +68,22 @@ pub struct ServeArgs {
     #[arg(long, value_name = "OCTAL")]
     pub(crate) unixsocketperm: Option<String>,
 
+    /// Further port that acts as one Redis server, on the hosts of --listen
+    #[arg(long, value_name = "PORT")]
+    pub(crate) standalone_port: Option<String>,
+
+    /// Further port that acts as Redis Sentinel
+    #[arg(long, value_name = "PORT")]
+    pub(crate) sentinel_port: Option<String>,
+
+    /// Password of that port; or set QUORATE_SENTINEL_PASSWORD [default: none]
+    #[arg(long, value_name = "PASSWORD")]
+    pub(crate) sentinel_password: Option<String>,
+
+    /// Further port that acts as a node of Redis Cluster
+    #[arg(long, value_name = "PORT")]
+    pub(crate) cluster_port: Option<String>,
+
     /// Close clients that are idle for this long [default: 0, never]
     #[arg(long, value_name = "SECONDS")]
     pub(crate) timeout: Option<String>,
@@ -178,6 +194,10 @@ pub struct ServeArgs {
     /// File with the secret for --members; or set QUORATE_CLUSTER_SECRET
     #[arg(long, value_name = "FILE", help_heading = "Cluster")]
     pub(crate) cluster_secret_file: Option<PathBuf>,
+
+    /// Whether a broken link may pass through a third node [default: any]
+    #[arg(long, value_name = "any|direct", help_heading = "Cluster")]
+    pub(crate) links: Option<String>,
 
     /// This node's id in --peers, for a static cluster
     #[arg(long, value_name = "ID", value_parser = config::node_flag, help_heading = "Cluster")]

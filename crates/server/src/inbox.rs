@@ -58,6 +58,8 @@ pub(crate) enum Input {
     },
     /// A peer has rejected this process.
     TurnedAway(NodeId),
+    /// The node fails its health probe.
+    Unfit,
     /// Part of a message batch. Call [`Inboxes::took_peer_bytes`] after handling it.
     Peer {
         from: NodeId,

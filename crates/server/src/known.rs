@@ -261,6 +261,13 @@ fn read<T: Default + DeserializeOwned>(dir: &Path, name: &str) -> Result<T, Serv
         .map_err(|error| ServeError::Identity { path: dir.join(name), reason: error.to_string() })
 }
 
+/// Returns the last two recorded starts; 0 where there was none.
+pub(crate) fn last_starts(dir: &Path, directory: u64) -> Result<[u64; 2], ServeError> {
+    let file: StartsFile = read(dir, STARTS)?;
+    // The list begins with the directory's id.
+    Ok(file.own.into_iter().filter(|it| *it != directory).fold([0; 2], |last, it| [last[1], it]))
+}
+
 fn is_full(error: &std::io::Error) -> bool {
     matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded)
 }

@@ -31,6 +31,16 @@ impl Listeners {
     pub(crate) fn bind(config: &Config) -> Result<Self, ServeError> {
         let mut addresses =
             Vec::from_iter(config.listening.addresses.iter().copied().chain([config.listen]));
+        let hosts = Vec::from_iter(addresses.iter().map(SocketAddr::ip));
+        let optional = || config.listening.ports.iter().map(|it| it.1);
+        for port in optional() {
+            if addresses.iter().any(|it| it.port() == port) {
+                return Err(ServeError::Config(format!(
+                    "two kinds of client port have the number {port}: give each its own"
+                )));
+            }
+            addresses.extend(hosts.iter().map(|host| SocketAddr::new(*host, port)));
+        }
         addresses.sort_unstable();
         addresses.dedup();
         // The IPv6 wildcard also takes IPv4 connections.
@@ -44,7 +54,8 @@ impl Listeners {
             addresses.iter().filter(|it| !is_covered(it)).map(bind).collect::<Result<_, _>>()?;
         if config.listening.adds_ipv6_loopback {
             // Many containers have no IPv6.
-            tcp.extend(TcpListener::bind((Ipv6Addr::LOCALHOST, config.listen.port())));
+            let ports = optional().chain([config.listen.port()]);
+            tcp.extend(ports.flat_map(|port| TcpListener::bind((Ipv6Addr::LOCALHOST, port))));
         }
         let unix = config.listening.unix_socket.as_ref().map(|(path, mode)| {
             bind_unix(path, *mode).map_err(|error| {

@@ -27,6 +27,7 @@ mod rotation;
 mod unused;
 
 use crate::config::described::Description;
+use crate::peers::tunnel::Policy;
 use here::Here;
 pub(crate) use join::join;
 use probe::ProbeState;
@@ -219,6 +220,7 @@ impl MembershipThread {
         let own_level = if has_static_peers { 0 } else { thread.config.level };
         thread.note_level(start.as_ref().map_or(own_level, |it| it.belongs.map.level));
         let links = start.map(|start| thread.belong(start)).transpose()?;
+        thread.allow_tunnels();
         Ok((thread, links))
     }
 
@@ -288,6 +290,17 @@ impl MembershipThread {
         if let Err(error) = self.raise_format(level) {
             tracing::warn!(%error, "cannot raise the format of the data directory");
         }
+        self.allow_tunnels();
+    }
+
+    fn allow_tunnels(&self) {
+        self.around.tunnel_policy.send_replace(match &self.state {
+            _ if self.config.listening.has_only_direct_links => Policy::None,
+            State::Member(member) => Policy::Of(Box::new(member.driver.map().clone())),
+            // The format shows that all nodes have had the level, even if one is unreachable now.
+            _ if self.identity.cluster.is_some() && self.identity.has_root() => Policy::Any,
+            _ => Policy::None,
+        });
     }
 
     fn raise_format(&mut self, level: u32) -> std::io::Result<()> {

@@ -170,11 +170,17 @@ impl Observed {
     }
 
     /// Records that a link is up.
-    pub(crate) fn linked(&self, node: NodeId) {
+    pub(crate) fn linked(&self, node: NodeId, through: Option<NodeId>) {
         self.with_link(node, |link| {
             link.links += 1;
+            link.through = through;
             (link.reason, link.round_trip_us) = (None, None);
         });
+    }
+
+    /// Returns what is known of a link.
+    pub(crate) fn link(&self, node: NodeId) -> LinkFacts {
+        locked(&self.links).get(&node).cloned().unwrap_or_default()
     }
 
     /// Records why a link is down.

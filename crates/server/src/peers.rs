@@ -2,7 +2,7 @@
 //!
 //! Each pair of nodes has one connection, dialled by the lower id. A connection is one session of a
 //! link (`session.rs`); when it breaks, the dialler starts another. Workers get exactly one up and
-//! one down event per session, in order.
+//! one down event per session, in order. If dialling fails, a third node may carry it (`tunnel.rs`).
 //!
 //! The *roster* lists the nodes and follows the cluster map. New nodes are dialled. A removed node
 //! is disconnected after a grace period, in which it can learn of its removal.
@@ -14,6 +14,7 @@
 mod line;
 mod rollback;
 mod session;
+pub(crate) mod tunnel;
 
 pub(crate) use line::flush_here;
 
@@ -63,6 +64,9 @@ const STRANGERS_MAX: usize = 64;
 
 /// How long a usually transient error must last before it is logged.
 const PASSING_MS: Millis = 3_000;
+
+/// How long dialling must fail while others reach the peer, before a tunnel is tried.
+const TUNNEL_AFTER_MS: Millis = 500;
 
 /// How long accepting pauses after it failed.
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
@@ -168,6 +172,7 @@ pub(crate) struct RuntimeHandles {
     pub(crate) outboxes: Arc<Outboxes>,
     pub(crate) observed: Arc<Observed>,
     pub(crate) status_queries: MessageBatches,
+    pub(crate) tunnel_policy: watch::Sender<tunnel::Policy>,
 }
 
 /// The links with all other nodes, before they are run.
@@ -222,6 +227,8 @@ impl Links {
             complaints: RefCell::default(),
             echo: rollback::Echo::default(),
             rejected: Notify::new(),
+            tunnel_policy: self.around.tunnel_policy,
+            carried: Cell::new(0),
         });
         tokio::task::spawn_local(rollback::settle(Rc::clone(&shared)));
         tokio::task::spawn_local(rollback::watch(Rc::clone(&shared)));
@@ -253,6 +260,9 @@ struct Shared {
     echo: rollback::Echo,
     /// A peer has rejected this process.
     rejected: Notify,
+    tunnel_policy: watch::Sender<tunnel::Policy>,
+    /// The tunnels that this node carries.
+    carried: Cell<usize>,
 }
 
 struct Complaint {
@@ -311,6 +321,7 @@ impl Shared {
         let mut backoff = BACKOFF_MIN;
         let mut names: Vec<Name> = Vec::new();
         let mut rivals = Rivals::default();
+        let (mut tunnel, mut reachable_since) = (None::<tokio::task::JoinHandle<()>>, None);
         for attempt in 0.. {
             let Some(mut places) = self.roster.borrow().get(&peer).cloned() else { break };
             places.extend(self.sources.borrow().get(&peer).map(ToString::to_string));
@@ -320,6 +331,8 @@ impl Shared {
                     names.push(Name::new(place.clone()));
                 }
             }
+            let carriers = self.carriers(peer);
+            reachable_since = carriers.first().and(reachable_since.or(Some(self.clock.now().mono)));
             let broken = match names.len() {
                 0 => Some(Broken::Nowhere),
                 len => self.dial_once(peer, &mut names[attempt % len], &mut backoff).await,
@@ -331,7 +344,14 @@ impl Shared {
             if rivals.note(Vec::from_iter(has_rival.then_some(peer))) > 0 {
                 rejection::reject_running(self.own.known.dir());
             }
-            if let Some(broken) = broken {
+            reachable_since =
+                reachable_since.filter(|_| broken.as_ref().is_some_and(Broken::is_of_route));
+            if reachable_since.is_some_and(|it| self.clock.now().mono >= it + TUNNEL_AFTER_MS)
+                && tunnel.as_ref().is_none_or(tokio::task::JoinHandle::is_finished)
+            {
+                tunnel = Some(tokio::task::spawn_local(Rc::clone(&self).tunnel(peer, carriers)));
+            }
+            if let Some(broken) = broken.filter(|_| !self.up.borrow().contains_key(&peer)) {
                 self.observed.not_linked(peer, &broken.to_string());
             }
             let half = backoff.as_millis() as u64 / 2;
@@ -351,7 +371,7 @@ impl Shared {
     ) -> Option<Broken> {
         let broken = match self.connect(peer, name).await {
             Ok(wire) => {
-                let mut session = Session::new(self, wire, Ok(peer));
+                let mut session = Session::new(self, wire, Ok(peer), None);
                 let broken = session.run().await;
                 if session.end(&broken) {
                     *backoff = BACKOFF_MIN;
@@ -378,9 +398,11 @@ impl Shared {
 
     /// Serves an accepted connection: a link from a lower node id, or a call.
     async fn serve(self: Rc<Self>, stream: TcpStream, name: String) {
-        let stranger = HandshakeGuard::new(&self.strangers);
+        let stranger = Counted::new(&self.strangers);
+        let mut through = None;
         let accepting = async {
-            let stream = self.echo.intercept(stream).await?;
+            let (stream, carrier) = self.read_preface(self.echo.intercept(stream).await?).await?;
+            through = carrier;
             let stream = match &self.own.calls {
                 Some(member) => crate::membership::probe::intercept(stream, member).await?,
                 None => stream,
@@ -397,7 +419,7 @@ impl Shared {
             let source = call::answer(wire, calls).await;
             return self.sources.borrow_mut().extend(source);
         }
-        let mut session = Session::new(&self, wire, Err(stranger));
+        let mut session = Session::new(&self, wire, Err(stranger), through);
         let broken = session.run().await;
         let peer = session.peer();
         if session.end(&broken) {
@@ -446,7 +468,13 @@ impl Shared {
     }
 
     /// Registers a session, ends any earlier one to the same node, and notifies the workers.
-    fn on_up(&self, node: NodeId, process: Option<Process>, outbox: &Outbox) -> u64 {
+    fn on_up(
+        &self,
+        node: NodeId,
+        process: Option<Process>,
+        through: Option<NodeId>,
+        outbox: &Outbox,
+    ) -> u64 {
         let earlier = self.up.borrow().get(&node).copied();
         if let Some(earlier) = earlier {
             self.on_down(node, earlier, outbox);
@@ -456,7 +484,7 @@ impl Shared {
         self.up.borrow_mut().insert(node, session);
         self.sources.borrow_mut().remove(&node);
         self.own.known.on_up(node, process);
-        self.observed.linked(node);
+        self.observed.linked(node, through);
         *outbox.outgoing() = Outgoing { session: Some(session), ..Outgoing::default() };
         for worker in 0..self.inboxes.len() {
             self.inboxes.send(worker, Input::PeerUp { node, session });
@@ -495,17 +523,17 @@ impl Shared {
     }
 }
 
-/// Counts a connection until its peer is identified.
-struct HandshakeGuard<'a>(&'a Cell<usize>);
+/// Counts a connection until it is dropped.
+struct Counted<'a>(&'a Cell<usize>);
 
-impl<'a> HandshakeGuard<'a> {
+impl<'a> Counted<'a> {
     fn new(count: &'a Cell<usize>) -> Self {
         count.set(count.get() + 1);
         Self(count)
     }
 }
 
-impl Drop for HandshakeGuard<'_> {
+impl Drop for Counted<'_> {
     fn drop(&mut self) {
         self.0.set(self.0.get() - 1);
     }
@@ -536,6 +564,7 @@ mod tests {
                 outboxes: Arc::clone(&outboxes),
                 observed: Arc::clone(&observed),
                 status_queries: crate::watch::message_batches().0,
+                tunnel_policy: Default::default(),
             };
             let dir = tempfile::TempDir::new().unwrap();
             let known = Known::open(dir.path(), node).unwrap();

@@ -378,7 +378,14 @@ impl Node {
         // Never joined: an incomplete file has a temporary name.
         spawn("exchange".into(), move || thread.run())?;
         let (status_queries, message_batches) = watch::message_batches();
-        let around = peers::RuntimeHandles { clock, inboxes, outboxes, observed, status_queries };
+        let around = peers::RuntimeHandles {
+            clock,
+            inboxes,
+            outboxes,
+            observed,
+            status_queries,
+            tunnel_policy: Default::default(),
+        };
         let watch = Arc::new(Watch::new(around.clone()));
         let (fixed, joined) = match membership {
             Membership::None => (None, None),
@@ -648,6 +655,9 @@ pub(crate) fn node_config(
             port: config.listen.port(),
             run_id,
             origin: dir.identity.origin(),
+            ports: config.listening.ports,
+            sentinel_password: config.listening.sentinel_password.clone(),
+            earlier_starts: crate::known::last_starts(&dir.path, dir.identity.node)?,
             os: std::env::consts::OS.into(),
             data_dir: dir.path.display().to_string(),
             client_address: client_address(config)?,

@@ -191,6 +191,11 @@ impl Watch {
                 skips = (status.shards.len() / SHARDS_PER_SKIP).min(IDLE_SKIPS_MAX);
                 locked(&self.recorder).note(&status);
                 self.around.observed.waits(progress.note(&status));
+                // The workers notice a lost majority themselves.
+                if status.quorum && !quorate_client::verdict::readiness::serving(&status).is_empty()
+                {
+                    self.around.inboxes.send(0, Input::Unfit);
+                }
             }
         }
     }

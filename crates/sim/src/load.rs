@@ -41,6 +41,7 @@ mod queues;
 pub(crate) mod residency;
 mod scans;
 pub(crate) mod stale;
+mod subscribers;
 #[cfg(test)]
 mod tests;
 pub(crate) mod undos;
@@ -250,7 +251,7 @@ impl Default for Options {
 }
 
 /// The names that [`by_name`] knows.
-pub const NAMES: [&str; 26] = [
+pub const NAMES: [&str; 27] = [
     "registers",
     "counters",
     "lists",
@@ -277,6 +278,7 @@ pub const NAMES: [&str; 26] = [
     "undos",
     "pipelines",
     "deadlines",
+    "subscribers",
 ];
 
 /// The loads whose final reads depend on the time.
@@ -328,6 +330,7 @@ fn play<P: players::Play + 'static>(play: P, options: &Options) -> Box<dyn Load>
 /// | `jobs` | a write and LPUSH in one pipeline; BLPOP, then EXISTS | a popped job exists |
 /// | `pipelines` | pipelines of commands, transactions and scripts on common keys | strictly serializable, each connection in the order sent |
 /// | `deadlines` | transactions and scripts on keys or fields with one expiry | all are live or none |
+/// | `subscribers` | PUBLISH, also in scripts; writes with keyspace events | a subscriber gets each, or is disconnected |
 /// | `departures` | blocking pops whose clients time out, close or reset | nothing is popped after a nil or a departure |
 /// | `undos` | SADD SREM, and XADD or HSETEX, which block moves into eventual spaces | acknowledged additions and removals survive the undo |
 /// | `cold` | scripts on undeclared keys, and KEYS, with little memory | scripts apply once and whole, aborted ones not at all; listings are current |
@@ -364,6 +367,7 @@ pub fn by_name(name: &str, options: Options) -> Option<Box<dyn Load>> {
         "undos" => play(undos::Undos::default(), &Options { pause_max_us: 100_000, ..options }),
         "pipelines" => play(pipelines::Pipelines::new(options), &options),
         "deadlines" => play(deadlines::Deadlines::default(), &options),
+        "subscribers" => Box::new(subscribers::Subscribers::default()),
         "jobs" => play(jobs::Jobs::new(options), &options),
         "groups" => play(groups::Groups::new(options), &options),
         "scans" => play(scans::Scans::new(options), &options),

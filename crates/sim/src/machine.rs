@@ -400,7 +400,9 @@ impl Machine {
     ) -> Result<(), String> {
         assert!(self.process.is_none(), "node {} is already running", self.id());
         self.clock.restart(now);
-        let config = Arc::new(shape.config(self.id(), self.map.as_ref()));
+        let mut config = shape.config(self.id(), self.map.as_ref());
+        config.about.earlier_starts = [self.life.saturating_sub(1), self.life].map(u64::from);
+        let config = Arc::new(config);
         let is_rolled_back = self.rollback.take_if(|it| *it == Rollback::Noticed).is_some();
         let mut start = Start::new(&config, self.prng.next_u64()).rolled_back(is_rolled_back);
         let mut unreadable = BTreeSet::new();

@@ -19,6 +19,7 @@ use quorate_byzantine::message_name;
 use quorate_node::peer::{MessageKind, MessageSummary};
 use quorate_protocol::peer_session::Link;
 use quorate_protocol::process_identity::Greeting;
+use std::collections::BTreeMap;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -103,6 +104,8 @@ pub(crate) struct Net {
     pub(crate) sent: u64,
     pub(crate) lost: u64,
     pub(crate) damaged: u64,
+    /// The node that carries each tunnel, by session.
+    carriers: BTreeMap<u64, usize>,
 }
 
 impl Net {
@@ -122,6 +125,7 @@ impl Net {
             wan: shape.wan,
             cuts_drop: prng.below(2) == 0,
             last_session: 0,
+            carriers: BTreeMap::new(),
             prng,
             sent: 0,
             lost: 0,
@@ -168,7 +172,9 @@ impl Net {
         let told = |arrives, [damaged, doubled, resent]: [bool; 3]| {
             move || NoteKind::Packet { from, to, arrives, bytes, damaged, doubled, resent, gists }
         };
-        let base = self.latency_us[from * self.nodes + to];
+        let (carrier, latency) =
+            (self.carriers.get(&packet.session), |a, b| self.latency_us[a * self.nodes + b]);
+        let base = carrier.map_or(latency(from, to), |it| latency(from, *it) + latency(*it, to));
         let jitter = self.prng.below(base * self.jitter / 1_000 + 1);
         let carried_us = (bytes as u64).checked_div(self.bytes_us(from, to)).unwrap_or(0);
         let wan = self.wan_between(from, to);
@@ -176,7 +182,9 @@ impl Net {
         lane.free_us = lane.free_us.max(now) + carried_us;
         let mut at = lane.free_us + base + jitter + lane.extra_us;
         let is_frame = bytes > 0;
-        if is_frame && ppm(&mut self.prng, noise.lose) || lane.cuts > 0 && self.cuts_drop {
+        if is_frame && ppm(&mut self.prng, noise.lose)
+            || lane.cuts > 0 && self.cuts_drop && carrier.is_none()
+        {
             self.lost += 1;
             trace.record(now, told(None, [false; 3]));
             return;
@@ -212,6 +220,9 @@ impl Net {
 
     /// Returns an arriving packet, unless a cut drops or holds it.
     pub(crate) fn arrive(&mut self, packet: Packet) -> Option<Packet> {
+        if let Some(&carrier) = self.carriers.get(&packet.session) {
+            return self.can_carry([packet.from, packet.to], carrier).then_some(packet);
+        }
         let lane = &mut self.lanes[packet.from * self.nodes + packet.to];
         if lane.cuts == 0 && lane.held.is_empty() {
             return Some(packet);
@@ -228,6 +239,29 @@ impl Net {
     pub(crate) fn new_session(&mut self) -> u64 {
         self.last_session += 1;
         self.last_session
+    }
+
+    pub(crate) fn begin_tunnel(&mut self, session: u64, carrier: usize) {
+        self.carriers.insert(session, carrier);
+    }
+
+    /// Returns the node that carries the session of `node` with `peer`.
+    pub(crate) fn carrier(&self, node: usize, peer: usize) -> Option<usize> {
+        self.carriers.get(&self.end_of(node, peer)?.session).copied()
+    }
+
+    /// Whether `carrier` has a working direct link with both ends.
+    pub(crate) fn can_carry(&self, ends: [usize; 2], carrier: usize) -> bool {
+        ends.into_iter().all(|end| {
+            self.end_of(carrier, end).is_some_and(|it| it.up)
+                && self.carrier(carrier, end).is_none()
+                && !self.is_broken(carrier, end)
+        })
+    }
+
+    /// Whether either direction is cut.
+    pub(crate) fn is_broken(&self, a: usize, b: usize) -> bool {
+        self.is_cut(a, b) || self.is_cut(b, a)
     }
 
     pub(crate) fn last_session(&self) -> u64 {

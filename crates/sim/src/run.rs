@@ -197,8 +197,11 @@ pub fn run_seed(seed: u64, options: &Options) -> Outcome {
         "equivalence" => shape.fit_one_stream(seed, options),
         "residency" => shape.fit_rules(),
         "undos" => shape.fit_undos(),
-        // Older feature levels do not order pipelines.
-        "pipelines" => shape.level = quorate_cluster::LEVEL,
+        // Older feature levels do not order pipelines or number messages.
+        "pipelines" | "subscribers" => {
+            shape.level = quorate_cluster::LEVEL;
+            shape.has_tunnels = seed % 2 == 1 && !shape.clones;
+        }
         // Each key expires by its leader's clock, so equal expiries coincide only if the clocks agree.
         "deadlines" => {
             shape.level = quorate_cluster::LEVEL;
@@ -307,6 +310,7 @@ fn draw_load(seed: u64, shape: &Shape, options: &Options) -> &'static str {
         "undos",
         "pipelines",
         "deadlines",
+        "subscribers",
     ];
     let drawable = load::NAMES.into_iter().filter(|name| !apart.contains(name));
     let names: Vec<&str> = drawable.filter(fits).collect();

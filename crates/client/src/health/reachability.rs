@@ -176,7 +176,7 @@ pub(super) fn leaders(survey: &Survey, found: &mut Vec<Problem>) {
     });
 }
 
-/// Reports nodes in the majority that have long had no link to some leader. Nodes do not relay requests.
+/// Reports nodes in the majority that have long had no link to some leader.
 fn without_route(survey: &Survey) -> Option<Problem> {
     let shards = survey.shards();
     let lacks_route = |status: &&NodeStatus| {
@@ -353,6 +353,17 @@ pub(super) fn links(survey: &Survey, found: &mut Vec<Problem>) {
         }
     }
     for (&from, &to) in answered.iter().flat_map(|a| answered.iter().map(move |b| (a, b))) {
+        if let Some(through) = survey.tunnel(from, to)
+            && seen.insert([from.min(to), from.max(to)])
+        {
+            let what = format!(
+                "{} have no link of their own: {} carries their traffic",
+                called(&[from, to]),
+                called(&[through])
+            );
+            let advice = "check the network between their peer addresses";
+            found.push(Problem::new(Degraded, &[from, to], what, advice));
+        }
         let Some(peer) = survey.link(from, to).filter(|peer| !peer.up) else { continue };
         let pair = [from.min(to), from.max(to)];
         if !seen.insert(pair) {

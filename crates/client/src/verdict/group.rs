@@ -194,7 +194,11 @@ fn linked(
     let starting_at = |first: usize| {
         let mut set = Vec::new();
         for &node in fit[first..].iter().chain(&fit[..first]) {
-            if set.iter().chain(&leader).all(|it| survey.are_linked(*it, node) == Some(true)) {
+            // A tunnel ends with the node that carries it.
+            let is_direct = |it: &NodeId| {
+                survey.are_linked(*it, node) == Some(true) && survey.tunnel(*it, node).is_none()
+            };
+            if set.iter().chain(&leader).all(is_direct) {
                 set.push(node);
             }
         }

@@ -363,6 +363,9 @@ pub struct PeerStatus {
     pub round_trip_us: Option<u64>,
     /// How often the link has been established.
     pub links: Option<u64>,
+    /// The node that carries the link, if it is not direct.
+    #[serde(default)]
+    pub through: Option<NodeId>,
 }
 
 /// A space.

@@ -9,6 +9,7 @@ use crate::commands::tracking::conclude_tracking;
 use crate::inquiries;
 use crate::inquiries::Total;
 use crate::layers::WorkerState;
+use crate::shared_settings::{self, SCRIPT_FLUSH};
 use crate::status::status;
 use quorate_cluster::stats::spikes::Spikes;
 use quorate_cluster::stats::{Gauges, Stats};
@@ -41,7 +42,8 @@ pub(crate) fn answer(
         Question::Memory { .. } => Answer::Stats(Box::new(stats_now(worker, asker))),
         Question::Info(_) => {
             note_memory_peak(worker);
-            let stats = stats_now(worker, asker);
+            let mut stats = stats_now(worker, asker);
+            stats.now.tracking_items = worker.sessions.notifications.tracking.items() as u64;
             let rates = worker.cx.metrics.recent.rates(worker.cx.turn.now.mono, &stats);
             let calls = worker.cx.metrics.calls.counts.clone();
             Answer::Info(Box::new(InfoNumbers { stats, rates, calls }))
@@ -85,6 +87,15 @@ pub(crate) fn answer(
             begin_pause(worker, *ms, *all);
             Answer::Count(1)
         }
+        Question::Share(settings) => {
+            shared_settings::merge(worker, settings);
+            Answer::Count(1)
+        }
+        Question::StepDown => {
+            crate::commands::sentinel::step_down(worker);
+            Answer::Count(1)
+        }
+        Question::CallsOf(node) => crate::forwarded_calls::take(&mut worker.cx, *node),
         Question::Unpause => {
             worker.sessions.clients.end_pause();
             Answer::Count(1)
@@ -201,7 +212,20 @@ pub(crate) fn conclude(
         Question::KeepScript(body) => {
             inquiries::reply(worker, conn, &[LOAD, body], Total::Digest(sha1_hex(body)));
         }
-        Question::FlushScripts => inquiries::reply(worker, conn, &[FLUSH], Total::Ok),
+        Question::FlushScripts => {
+            shared_settings::share(worker, &[(SCRIPT_FLUSH.into(), String::new())]);
+            inquiries::reply(worker, conn, &[FLUSH], Total::Ok);
+        }
+        Question::ConfigSet(values) => {
+            shared_settings::share(worker, values);
+            if values.iter().any(|it| {
+                crate::commands::config::shared_name(&worker.cx.topology, &it.0).is_some()
+            }) {
+                inquiries::confirm(worker, conn);
+            } else {
+                conn.reply().ok();
+            }
+        }
         Question::Track { options, .. } => {
             let options = options.clone().unwrap_or_default();
             conclude_tracking(worker, conn, options, sum(&answers));
@@ -209,7 +233,9 @@ pub(crate) fn conclude(
         Question::LoadScript(_)
         | Question::Pause(..)
         | Question::Unpause
-        | Question::ConfigSet(_)
+        | Question::Share(_)
+        | Question::StepDown
+        | Question::CallsOf(_)
         | Question::ForgetSlow
         | Question::ForgetDenials
         | Question::ResetStats => conn.reply().ok(),
@@ -234,7 +260,7 @@ fn conclude_info(
             _ => {}
         }
     }
-    let text = info(worker, sections, &all, &runtime);
+    let text = info(worker, conn.port, sections, &all, &runtime);
     conn.reply().verbatim("txt", &text);
 }
 
@@ -335,7 +361,9 @@ pub fn stats_now(worker: &WorkerState, asker: Option<&Conn>) -> Stats {
         worker.sessions.clients.pause.map_or(0, |_| worker.sessions.clients.paused_clients());
     Stats {
         now,
-        blocked: worker.cx.metrics.stats.blocked + paused,
+        blocked: worker.cx.metrics.stats.blocked
+            + paused
+            + (worker.router.blocked_clients() + worker.sessions.waiting_clients()) as u64,
         ..worker.cx.metrics.stats.clone()
     }
 }

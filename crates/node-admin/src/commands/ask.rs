@@ -9,7 +9,9 @@ use quorate_node_session::clients::departure;
 use quorate_node_session::clients::interruptions::Asker;
 use quorate_node_session::clients::lifecycle::put_back;
 use quorate_node_session::conn::{Conn, Parked};
+use quorate_node_session::transaction::questions;
 use quorate_protocol::event::Effect;
+use quorate_protocol::ids::NO_CONN;
 use quorate_protocol::ids::{JobId, WorkerId};
 use quorate_protocol::message::{Answer, Message, Question};
 
@@ -33,9 +35,14 @@ impl EarlyQuestions {
     }
 }
 
-/// Asks all workers, this one first, and lets `conclude` write the reply. Inside
-/// EXEC only this one is waited for, because the next command of the transaction cannot wait.
+/// Asks all workers, this one first, and lets `conclude` write the reply. A transaction or
+/// script cannot wait for the others, so it gets only this one's answer unless the question is postponed.
 pub(crate) fn ask(worker: &mut WorkerState, conn: &mut Conn, question: &Question) {
+    let may_postpone =
+        worker.cx.config.workers > 1 && conn.id != NO_CONN && !worker.cx.functions.is_staging();
+    if conn.in_exec && may_postpone && conn.questions.postpone(question) {
+        return;
+    }
     let this = worker.cx.id;
     let waits = !conn.in_exec && is_too_early(worker, question);
     let mut commands = interrupted_by(worker, question);
@@ -158,5 +165,6 @@ pub fn on_answer(worker: &mut WorkerState, id: JobId, answer: Answer) {
     let Some(mut client) = worker.sessions.clients.connected.remove(&conn) else { return };
     worker.sessions.clients.unpark(&mut client.conn, id);
     conclude(worker, &mut client.conn, &question, answers);
+    questions::ask_next(worker, &mut client.conn);
     put_back(worker, client);
 }

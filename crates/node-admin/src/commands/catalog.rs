@@ -395,6 +395,7 @@ mod tests {
             ("quorate|residency", admin),
             ("quorate|scope", &["slow", "connection"]),
             ("sentinel", &["slow", "connection"]),
+            ("sentinel|failover", &["admin", "slow", "dangerous", "connection"]),
             ("quorate|seen", &["slow", "connection"]),
             ("quorate|shards", usual),
             ("quorate|space", admin),

@@ -8,15 +8,18 @@
 //!
 //! These commands never change the cluster; `QUORATE` does.
 
+use crate::commands::info::is_cluster;
 use crate::commands::{ServerSpec, command, container, run_sub};
 use crate::layers::WorkerState;
 use quorate_base::ids::NodeId;
 use quorate_base::limits::SLOTS;
 use quorate_base::slot::slot_of;
+use quorate_cluster::ports::Port;
 use quorate_data::command::{Spec, flag};
 use quorate_data::parse::integer;
 use quorate_data::place::HASH_BITS;
 use quorate_node_context::context::Context;
+use quorate_node_router::routes::is_in_majority;
 use quorate_node_router::routes::route_to;
 use quorate_node_session::conn::{Conn, Redirects};
 use quorate_node_session::handlers::notifier;
@@ -40,7 +43,7 @@ pub(crate) const COMMANDS: &[ServerSpec] = &[
     .categories(&["connection"])
     .doc("", "Enables redirects for this connection."),
     command("readonly", 1, ANY | flag::FAST, |worker, conn, _| {
-        conn.staleness.is_readonly = worker.cx.topology.in_cluster();
+        conn.staleness.is_readonly = is_cluster(&worker.cx, conn.port);
         set_redirects(&mut worker.cx, conn, Redirects::Writes);
     })
     .categories(&["connection"])
@@ -57,7 +60,7 @@ pub(crate) const COMMANDS: &[ServerSpec] = &[
 ];
 
 const CLUSTER: ServerSpec =
-    container("cluster", SUBS, |worker, conn, args| match worker.cx.topology.in_cluster() {
+    container("cluster", SUBS, |worker, conn, args| match is_cluster(&worker.cx, conn.port) {
         true => run_sub(worker, conn, &CLUSTER, args),
         false => conn.error(DISABLED),
     })
@@ -123,7 +126,7 @@ fn unsupported(_: &mut WorkerState, conn: &mut Conn, _: &[&[u8]]) {
 
 /// Records that the client understands redirects.
 fn set_redirects(cx: &mut Context, conn: &mut Conn, redirects: Redirects) {
-    if !cx.topology.in_cluster() {
+    if !is_cluster(cx, conn.port) {
         return conn.error(DISABLED);
     }
     if conn.selected.number == 0 {
@@ -132,13 +135,19 @@ fn set_redirects(cx: &mut Context, conn: &mut Conn, redirects: Redirects) {
     conn.reply().ok();
 }
 
-/// Enables redirects for a client that reads the slot map.
-fn note_slot_map_read(worker: &mut WorkerState, conn: &mut Conn) {
-    notifier(worker).note_map_reader(&conn.peer);
+/// Enables redirects for a client that reads the slot map. Returns false if it should ask another node.
+fn admit_map_reader(worker: &mut WorkerState, conn: &mut Conn) -> bool {
+    if conn.port == Port::Main {
+        notifier(worker).note_map_reader(&conn.peer);
+    } else if !is_in_majority(worker) {
+        conn.error("CLUSTERDOWN This node cannot reach a majority; ask another one");
+        return false;
+    }
     // The slots are those of database 0.
     if conn.redirects == Redirects::Never && conn.selected.number == 0 {
         conn.redirects = Redirects::All;
     }
+    true
 }
 
 // --- the cluster as Redis would see it -------------------------------------------------------
@@ -171,7 +180,8 @@ fn cluster_view(worker: &WorkerState, conn: &Conn) -> BTreeMap<NodeId, NodeView>
         let address = client_address(&worker.cx, node, conn);
         (node, NodeView { address, up, ..NodeView::default() })
     };
-    let mut all: BTreeMap<NodeId, NodeView> = worker.cx.links.nodes.iter().map(see).collect();
+    let mut all: BTreeMap<NodeId, NodeView> =
+        worker.cx.links.nodes.iter().chain([&own]).map(see).collect();
     let space = worker.replicas.shards.default_space();
     let mut copies = Vec::new();
     let mut first = 0;
@@ -211,7 +221,9 @@ const SHOW_SLOTS: ServerSpec =
     command("slots", 2, SEES, slots).doc("", "Shows which node leads which slots.");
 
 fn slots(worker: &mut WorkerState, conn: &mut Conn, _: &[&[u8]]) {
-    note_slot_map_read(worker, conn);
+    if !admit_map_reader(worker, conn) {
+        return;
+    }
     let all = cluster_view(worker, conn);
     let mut ranges: Vec<(Range, NodeId)> = Vec::new();
     for (node, seen) in &all {
@@ -245,7 +257,9 @@ const SHARDS: ServerSpec =
     command("shards", 2, SEES, shards).doc("", "Shows the masters with their slots and replicas.");
 
 fn shards(worker: &mut WorkerState, conn: &mut Conn, _: &[&[u8]]) {
-    note_slot_map_read(worker, conn);
+    if !admit_map_reader(worker, conn) {
+        return;
+    }
     let all = cluster_view(worker, conn);
     let masters: Vec<_> = all.iter().filter(|(_, seen)| seen.master.is_none()).collect();
     let mut reply = conn.reply();
@@ -318,7 +332,9 @@ const NODES: ServerSpec =
     command("nodes", 2, SEES, nodes).doc("", "Describes each node in a line.");
 
 fn nodes(worker: &mut WorkerState, conn: &mut Conn, _: &[&[u8]]) {
-    note_slot_map_read(worker, conn);
+    if !admit_map_reader(worker, conn) {
+        return;
+    }
     let all = cluster_view(worker, conn);
     let text: String = all.iter().map(|(node, seen)| line(&worker.cx, *node, seen)).collect();
     conn.reply().verbatim("txt", &text);
@@ -373,7 +389,11 @@ const INFO: ServerSpec =
 fn info(worker: &mut WorkerState, conn: &mut Conn, _: &[&[u8]]) {
     let all = cluster_view(worker, conn);
     let space = worker.replicas.shards.default_space();
-    let led = (0..SLOTS).filter(|slot| route_to(worker, space.shard_at(*slot)).is_some()).count();
+    let led = (0..SLOTS)
+        .filter(|slot| {
+            !worker.cx.topology.in_cluster() || route_to(worker, space.shard_at(*slot)).is_some()
+        })
+        .count();
     let masters = all.values().filter(|seen| !seen.slots.is_empty()).count();
     let version = worker.cx.topology.cluster_map().map_or(0, |map| map.version);
     let state = if led == usize::from(SLOTS) { "ok" } else { "fail" };

@@ -45,8 +45,10 @@ const ADMIN: u32 = flag::ADMIN | flag::NOSCRIPT | flag::LOADING | flag::STALE;
 const SUBS: &[ServerSpec] = &[
     GET,
     Spec::help(help),
-    command("resetstat", 2, ADMIN, |worker, conn, _| ask(worker, conn, &Question::ResetStats))
-        .doc("", "Resets the statistics that INFO reports."),
+    command("resetstat", 2, ADMIN, |worker, conn, _| {
+        crate::forwarded_calls::collect(worker, conn, Question::ResetStats);
+    })
+    .doc("", "Resets the statistics that INFO reports."),
     REWRITE,
     SET,
 ];
@@ -219,6 +221,7 @@ pub(crate) fn apply_settings(worker: &mut WorkerState, values: &[(String, String
             worker.admin.accepted_settings.insert(APPENDFSYNC, value.clone());
         }
     }
+    worker.sessions.notifications.tracking.on_limit_changed();
     if worker.cx.settings.idle_timeout_s > 0 {
         worker.sessions.clients.sweep_at = Some(worker.cx.turn.now.mono);
     }
@@ -302,6 +305,7 @@ fn fixed(worker: &WorkerState) -> Vec<(&'static str, String)> {
         ("client-output-buffer-limit", output_limits(config)),
         ("client-query-buffer-limit", config.query_buffer_bytes_max.to_string()),
         ("cluster-enabled", text(if worker.cx.topology.in_cluster() { "yes" } else { "no" })),
+        ("daemonize", text("no")),
         ("databases", text("16")),
         ("dbfilename", text(RDB_FILE)),
         ("dir", config.about.data_dir.clone()),
@@ -331,6 +335,8 @@ fn fixed(worker: &WorkerState) -> Vec<(&'static str, String)> {
     all.extend(
         limits::SETTINGS.map(|limit| (limit.name, limit.value(settings, config).to_string())),
     );
+    let source = all.iter().find(|it| it.0 == "replicaof").map(|it| ("slaveof", it.1.clone()));
+    all.extend(source);
     let mut shared = settings::values(settings);
     if !can_order_pipelines(&worker.cx)
         && worker.sessions.clients.settings.order == PipelineOrder::Strong
@@ -363,6 +369,14 @@ fn get(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
     let patterns: Vec<Vec<u8>> = args[2..].iter().map(|p| p.to_ascii_lowercase()).collect();
     let wanted = |name: &str| patterns.iter().any(|p| glob(p, name.as_bytes()));
     let mut found = fixed(worker);
+    let is_cluster = crate::commands::info::is_cluster(&worker.cx, conn.port);
+    for (name, value) in &mut found {
+        match (*name, worker.cx.config.about.ports.number(conn.port)) {
+            ("cluster-enabled", _) => *value = if is_cluster { "yes" } else { "no" }.into(),
+            ("port", Some(port)) => *value = port.to_string(),
+            _ => {}
+        }
+    }
     for setting in SETTINGS {
         let value = (setting.get)(&worker.cx.settings).to_string();
         found.push((setting.name, value.clone()));
@@ -429,7 +443,21 @@ pub(crate) fn is_persistent(topology: &Topology, args: &[&[u8]]) -> bool {
 pub(crate) fn set_on_node(worker: &mut WorkerState, values: Vec<(String, String)>) {
     if !values.is_empty() {
         apply_settings(worker, &values);
+        crate::shared_settings::share(worker, &values);
         worker.cx.turn.broadcast_question(&worker.cx.topology, &Question::ConfigSet(values));
+    }
+}
+
+/// Returns the current name of a setting that is not stored, if it takes effect where commands execute.
+pub(crate) fn shared_name<'a>(topology: &Topology, name: &'a str) -> Option<&'a str> {
+    match name {
+        "acllog-max-len"
+        | "latency-monitor-threshold"
+        | "slowlog-max-len"
+        | "timeout"
+        | "tracking-table-max-keys" => None,
+        MAXMEMORY | MAXMEMORY_POLICY => topology.in_cluster().then_some(name),
+        _ => Setting::find(name).map(|setting| setting.name),
     }
 }
 
@@ -461,12 +489,16 @@ fn change(worker: &mut WorkerState, conn: &mut Conn, mut values: Vec<(String, St
         values.push((MAXMEMORY.into(), worker.cx.config.memory_bytes_max.to_string()));
     }
     if size != NewSize::default() && worker.cx.topology.cluster_map().is_some() {
-        if values.iter().any(|(name, _)| ![MAXMEMORY, MAXMEMORY_POLICY].contains(&&**name)) {
+        let others = Vec::from_iter(
+            values.extract_if(.., |it| ![MAXMEMORY, MAXMEMORY_POLICY].contains(&&*it.0)),
+        );
+        if others.iter().any(|(name, _)| is_shared(name) || conn.in_exec) {
             return conn.error(
                 "ERR CONFIG SET failed - maxmemory and maxmemory-policy are settings of the \
                  whole cluster: set them in a separate command",
             );
         }
+        set_on_node(worker, others);
         let change = Change::SizeDefault(new_size(&values));
         if !worker.cx.functions.is_staging() {
             return ask_meta(worker, conn, change, true);
@@ -496,7 +528,10 @@ fn change(worker: &mut WorkerState, conn: &mut Conn, mut values: Vec<(String, St
 }
 
 /// Validates a `CONFIG SET`. Returns the normalized changes, or Redis' error.
-fn valid(worker: &WorkerState, pairs: &[(String, &[u8])]) -> Result<Vec<(String, String)>, String> {
+pub(crate) fn valid(
+    worker: &WorkerState,
+    pairs: &[(String, &[u8])],
+) -> Result<Vec<(String, String)>, String> {
     let failed = |name: &str, why: &str| {
         format!("ERR CONFIG SET failed (possibly related to argument '{name}') - {why}")
     };

@@ -3,6 +3,7 @@
 use crate::commands::info::redis_mode;
 use crate::commands::{REDIS_VERSION, ServerSpec, command, table};
 use crate::layers::WorkerState;
+use quorate_cluster::ports::Port;
 use quorate_cluster::users::DEFAULT;
 use quorate_data::command::{Trait, flag};
 use quorate_data::parse::{integer, is_word};
@@ -110,7 +111,7 @@ fn hello(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
         conn.name = name;
     }
     conn.proto = proto;
-    let id = conn.id;
+    let (id, port) = (conn.id, conn.port);
     let mut reply = conn.reply();
     reply.map(7);
     for (field, value) in [("server", "redis"), ("version", REDIS_VERSION)] {
@@ -121,7 +122,7 @@ fn hello(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
     reply.int(if proto == Proto::Resp3 { 3 } else { 2 });
     reply.bulk(b"id");
     reply.int(id.0 as i64);
-    for (field, value) in [("mode", redis_mode(&worker.cx)), ("role", "master")] {
+    for (field, value) in [("mode", redis_mode(&worker.cx, port)), ("role", "master")] {
         reply.bulk(field.as_bytes());
         reply.bulk(value.as_bytes());
     }
@@ -145,7 +146,7 @@ const AUTH: ServerSpec = command("auth", -2, BEFORE_AUTH, auth)
 fn auth(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
     let default = worker.cx.functions.known.definitions.users.get(DEFAULT);
     let accepted = match args {
-        [_, _] if default.is_some_and(|user| user.any_password) => {
+        [_, _] if conn.port != Port::Sentinel && default.is_some_and(|user| user.any_password) => {
             return conn.error(
                 "ERR AUTH <password> called without any password configured for the default user. \
                  Are you sure your configuration is correct?",
@@ -223,7 +224,7 @@ fn reset(worker: &mut WorkerState, conn: &mut Conn, _: &[&[u8]]) {
     conn.reply_mode = ReplyMode::On;
     (conn.no_evict, conn.no_touch, conn.one_slot) = (false, false, false);
     conn.splits_answers = None;
-    conn.redirects = Redirects::Never;
+    conn.redirects = Redirects::of(conn.port);
     (conn.staleness.own, conn.staleness.is_readonly) = (None, false);
     authenticator(&mut worker.cx).log_out(conn);
     conn.reply().simple("RESET");

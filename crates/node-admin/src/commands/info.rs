@@ -10,6 +10,7 @@ use crate::commands::redis_sync::last_save_s;
 use crate::layers::WorkerState;
 use quorate_base::text::{printable, printable_field};
 use quorate_cluster::config::Durability;
+use quorate_cluster::ports::Port;
 use quorate_cluster::stats::{Rates, Stats};
 use quorate_cluster::status::{Fallback, RuntimeFacts, StaleReadsStatus};
 use quorate_data::database::DATABASES;
@@ -29,6 +30,7 @@ pub struct Facts<'a> {
     rates: &'a Rates,
     calls: &'a CallCounts,
     runtime: &'a RuntimeFacts,
+    port: Port,
 }
 
 /// Every section in order, and whether `default` includes it.
@@ -44,16 +46,25 @@ pub const SECTIONS: &[(&str, bool, Section)] = &[
     ("Commandstats", false, command_stats),
     ("Errorstats", true, error_stats),
     ("Latencystats", false, latency_stats),
-    ("Cluster", true, |w, _, out| {
-        line(out, "cluster_enabled", u8::from(w.cx.topology.in_cluster()));
+    ("Cluster", true, |w, facts, out| {
+        line(out, "cluster_enabled", u8::from(is_cluster(&w.cx, facts.port)));
     }),
     ("Keyspace", true, keyspace),
     ("Quorate", true, quorate),
 ];
 
 pub(crate) fn info_command(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
+    if conn.port == Port::Sentinel {
+        return crate::commands::sentinel::info(worker, conn);
+    }
     let sections = args[1..].iter().map(|section| section.to_vec()).collect();
-    ask(worker, conn, &Question::Info(sections));
+    let has_calls =
+        |it: &&[u8]| ["commandstats", "all", "everything"].iter().any(|name| is_word(it, name));
+    if args[1..].iter().any(has_calls) {
+        crate::forwarded_calls::collect(worker, conn, Question::Info(sections));
+    } else {
+        ask(worker, conn, &Question::Info(sections));
+    }
 }
 
 fn line(out: &mut String, name: &str, value: impl std::fmt::Display) {
@@ -68,12 +79,13 @@ fn field(text: &[u8]) -> String {
 /// The text of INFO for these sections, with the numbers of all workers.
 pub(crate) fn info(
     worker: &WorkerState,
+    port: Port,
     wanted: &[Vec<u8>],
     numbers: &InfoNumbers,
     runtime: &RuntimeFacts,
 ) -> String {
     let InfoNumbers { stats, rates, calls } = numbers;
-    let facts = Facts { stats, rates, calls, runtime };
+    let facts = Facts { stats, rates, calls, runtime, port };
     let any = |words: &[&str]| wanted.iter().any(|w| words.iter().any(|word| is_word(w, word)));
     let everything = any(&["all", "everything"]);
     let default = wanted.is_empty() || any(&["default"]);
@@ -94,8 +106,17 @@ pub(crate) fn uptime_seconds(cx: &Context) -> u64 {
     (cx.turn.now.mono - cx.metrics.started.mono) / 1000
 }
 
-pub(crate) fn redis_mode(cx: &Context) -> &'static str {
-    if cx.topology.in_cluster() { "cluster" } else { "standalone" }
+pub(crate) fn redis_mode(cx: &Context, port: Port) -> &'static str {
+    match port {
+        Port::Sentinel => "sentinel",
+        _ if is_cluster(cx, port) => "cluster",
+        _ => "standalone",
+    }
+}
+
+/// Whether the clients of a port see a Redis Cluster.
+pub(crate) fn is_cluster(cx: &Context, port: Port) -> bool {
+    port == Port::Cluster || port == Port::Main && cx.topology.in_cluster()
 }
 
 /// Returns the durability of the default space.
@@ -105,7 +126,7 @@ pub(crate) fn default_durability(worker: &WorkerState) -> Durability {
     default.map_or(Durability::Sync, |s| worker.cx.config.spaces[s.id as usize].durability)
 }
 
-fn server(worker: &WorkerState, _: &Facts<'_>, out: &mut String) {
+fn server(worker: &WorkerState, facts: &Facts<'_>, out: &mut String) {
     let about = &worker.cx.config.about;
     let uptime = uptime_seconds(&worker.cx);
     line(out, "redis_version", REDIS_VERSION);
@@ -113,13 +134,13 @@ fn server(worker: &WorkerState, _: &Facts<'_>, out: &mut String) {
     line(out, "redis_git_sha1", "00000000");
     line(out, "redis_git_dirty", 0);
     line(out, "redis_build_id", "0");
-    line(out, "redis_mode", redis_mode(&worker.cx));
+    line(out, "redis_mode", redis_mode(&worker.cx, facts.port));
     line(out, "os", &about.os);
     line(out, "arch_bits", 64);
     line(out, "process_id", about.pid);
     line(out, "process_supervised", "no");
     line(out, "run_id", &about.run_id);
-    line(out, "tcp_port", about.port);
+    line(out, "tcp_port", about.ports.number(facts.port).unwrap_or(about.port));
     line(out, "server_time_usec", worker.cx.turn.now.wall_us);
     line(out, "uptime_in_seconds", uptime);
     line(out, "uptime_in_days", uptime / 86_400);
@@ -172,6 +193,7 @@ fn memory(worker: &WorkerState, facts: &Facts<'_>, out: &mut String) {
     line(out, "mem_fragmentation_bytes", 0);
     line(out, "mem_clients_normal", stats.now.unsent_bytes);
     line(out, "mem_allocator", "mimalloc");
+    line(out, "number_of_cached_scripts", worker.executor.scripts.count());
 }
 
 /// Reports the journal as an append-only file.
@@ -234,6 +256,8 @@ fn stats(worker: &WorkerState, facts: &Facts<'_>, out: &mut String) {
     for &reason in Fallback::ALL {
         line(out, &format!("stale_reads_leader_{}", reason.name()), stale.count(reason));
     }
+    line(out, "tracking_total_items", stats.now.tracking_items);
+    line(out, "tracking_total_prefixes", worker.sessions.notifications.tracking.prefixes());
 }
 
 fn replication(worker: &WorkerState, _: &Facts<'_>, out: &mut String) {
@@ -287,9 +311,10 @@ fn cpu(_: &WorkerState, facts: &Facts<'_>, out: &mut String) {
 }
 
 fn command_stats(_: &WorkerState, facts: &Facts<'_>, out: &mut String) {
-    for calls in &facts.calls.commands {
-        let us = calls.took.sum_us();
-        let each = us as f64 / calls.took.count().max(1) as f64;
+    for calls in facts.calls.commands.iter().filter(|it| it.calls + it.rejected > 0) {
+        // The times also cover the calls that this node has executed for others.
+        let each = calls.took.sum_us() as f64 / calls.took.count().max(1) as f64;
+        let us = (each * calls.calls as f64).round();
         let _ = write!(
             out,
             "cmdstat_{}:calls={},usec={us},usec_per_call={each:.2},rejected_calls={},\

@@ -45,7 +45,7 @@ const HISTOGRAM: ServerSpec =
 
 fn histogram(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
     let names = args[2..].iter().map(|name| name.to_ascii_lowercase()).collect();
-    ask(worker, conn, &Question::Latency(names));
+    crate::forwarded_calls::collect(worker, conn, Question::Latency(names));
 }
 
 /// Writes the HISTOGRAM reply: each command's call count and cumulative latency distribution.

@@ -8,11 +8,14 @@ use quorate_data::command::{Channels, KeyUse, Keys, Spec, Trait, flag};
 use quorate_data::parse::is_word;
 use quorate_node_session::conn::Conn;
 use quorate_node_session::handlers::notifier;
-use quorate_node_session::notify::pubsub::{deliver, is_forged};
+use quorate_node_session::notify::feed;
+use quorate_node_session::notify::pubsub::is_forged;
+use quorate_node_session::notify::pubsub::publish_here;
 use quorate_node_session::notify::subscribers::Shape;
-use quorate_protocol::message::{Kind, Message, SubscriberQuery};
+use quorate_protocol::message::Audience;
+use quorate_protocol::message::{Kind, SubscriberQuery};
+use quorate_protocol::peer::feed::Item;
 use quorate_protocol::peer::inquiry::{RECEIVERS, SHARD_RECEIVERS};
-use std::collections::BTreeMap;
 
 pub(crate) const COMMON: u32 = flag::PUBSUB | flag::NOSCRIPT | flag::LOADING | flag::STALE;
 
@@ -112,10 +115,7 @@ pub(crate) fn publish(
     if is_forged(&worker.sessions, sharded, channel, payload) {
         return conn.reply().int(0);
     }
-    let mut workers = BTreeMap::new();
-    for (_, subscribers) in worker.sessions.notifications.pubsub.concerned(sharded, channel) {
-        workers.extend(subscribers.elsewhere.iter().map(|(&w, _)| (w, ())));
-    }
+    conn.has_published = true;
     let total =
         Total::Count(worker.sessions.notifications.pubsub.receivers(sharded, channel) as u64);
     inquiries::reply(
@@ -124,12 +124,12 @@ pub(crate) fn publish(
         &[if sharded { SHARD_RECEIVERS } else { RECEIVERS }, channel],
         total,
     );
-    notifier(worker).publish_elsewhere(sharded, channel, payload);
-    deliver(worker, sharded, channel, payload, false);
-    for worker_id in workers.into_keys() {
-        let (channel, payload, foreign) = (channel.to_vec(), payload.to_vec(), false);
-        worker.cx.turn.send(worker_id, Message::Publish { sharded, channel, payload, foreign });
-    }
+    feed::publish(worker, || Item::Message {
+        sharded,
+        channel: channel.to_vec(),
+        payload: payload.to_vec(),
+    });
+    publish_here(worker, sharded, channel, payload, Audience::ALL);
 }
 
 pub(crate) fn pubsub(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {

@@ -86,6 +86,9 @@ const ROLE: ServerSpec = command("role", 1, QUICK | flag::NOSCRIPT, role)
     .doc("", "Returns the replication role.");
 
 fn role(worker: &mut WorkerState, conn: &mut Conn, _: &[&[u8]]) {
+    if conn.port == quorate_cluster::ports::Port::Sentinel {
+        return crate::commands::sentinel::role(worker, conn);
+    }
     let mut reply = conn.reply();
     if let Some(source) = worker.cx.redis_sync.source() {
         reply.array(5);

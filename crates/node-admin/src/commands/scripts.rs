@@ -152,6 +152,7 @@ fn flush_functions(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
         [mode] if is_word(mode, "sync") || is_word(mode, "async") => {
             change_functions(worker, conn, Change::Flush);
         }
+        [_, _, ..] => conn.error(&crate::commands::wrong_subcommand("FUNCTION", args[1])),
         _ => conn.error("ERR FUNCTION FLUSH only supports SYNC|ASYNC option"),
     }
 }

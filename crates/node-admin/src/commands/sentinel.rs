@@ -1,21 +1,32 @@
 //! The Sentinel protocol, through which plain clients find another node when theirs fails.
 //!
-//! Any node serves any key, so the *master* is only a recommendation and needs no election: the
-//! reachable node with the lowest id in the asked node's region. A node that is cut off from the
-//! majority names none, and clients then ask the next.
+//! Any node serves any key, so the *master* is only a recommendation and needs no election. It is the
+//! reachable node of the asked node's region that has served for longest, so it does not fail back. A
+//! node that is cut off from the majority names none, and clients then ask the next. Under the name of
+//! a space, it names one for as long as it serves that space.
 
+use crate::commands::REDIS_VERSION;
+use crate::commands::cluster::name as run_id;
 use crate::commands::{ServerSpec, command, container, run_sub};
 use crate::layers::WorkerState;
 use quorate_base::ids::NodeId;
+use quorate_cluster::Feature;
+use quorate_cluster::ports::Port;
 use quorate_data::command::flag;
 use quorate_node_context::topology::Distance;
+use quorate_node_router::routes::can_serve;
 use quorate_node_router::routes::is_in_majority;
 use quorate_node_session::conn::Conn;
+use quorate_node_session::conn::Parked;
 use quorate_node_session::handlers::notifier;
+use quorate_node_session::introduction;
 use quorate_node_session::notify::sentinel_events::SWITCH_MASTER;
-use quorate_node_session::routing::redirects::client_address;
+use quorate_node_session::routing::redirects::{port_address, ports_of};
 use quorate_protocol::ids::NO_CONN;
+use quorate_protocol::message::{Message, Question};
+use quorate_protocol::peer::inquiry::STEP_DOWN;
 use quorate_resp::Reply;
+use std::collections::BTreeSet;
 
 pub(crate) const COMMANDS: &[ServerSpec] = &[SENTINEL];
 
@@ -29,12 +40,19 @@ const SENTINEL: ServerSpec =
 
 const SUBS: &[ServerSpec] = &[
     command("ckquorum", 3, ANY, sentinel).doc("name", "Checks that this node reaches a majority."),
+    command("failover", 3, ANY | flag::ADMIN, sentinel)
+        .doc("name", "Makes the sentinels name another node."),
     command("get-master-addr-by-name", 3, ANY, sentinel)
+        .doc("name", "Returns the address of the node to use."),
+    command("get-primary-addr-by-name", 3, ANY, sentinel)
         .doc("name", "Returns the address of the node to use."),
     ServerSpec::help(sentinel).with(ANY),
     command("master", 3, ANY, sentinel).doc("name", "Describes the node to use."),
     command("masters", 2, ANY, sentinel).doc("", "Returns a list that describes the node to use."),
     command("myid", 2, ANY, sentinel).doc("", "Returns this node's id."),
+    command("primaries", 2, ANY, sentinel)
+        .doc("", "Returns a list that describes the node to use."),
+    command("primary", 3, ANY, sentinel).doc("name", "Describes the node to use."),
     command("replicas", 3, ANY, sentinel).doc("name", "Describes the other nodes of this region."),
     command("sentinels", 3, ANY, sentinel)
         .doc("name", "Describes the other nodes of this region as sentinels."),
@@ -43,6 +61,7 @@ const SUBS: &[ServerSpec] = &[
 
 const HELP: &[(&str, &str)] = &[
     ("CKQUORUM <name>", "Check that this node reaches a majority."),
+    ("FAILOVER <name>", "Name another node."),
     ("GET-MASTER-ADDR-BY-NAME <name>", "Return the address of the node to use."),
     ("MASTER <name>", "Describe that node."),
     ("MASTERS", "Return a list with that description."),
@@ -53,51 +72,122 @@ const HELP: &[(&str, &str)] = &[
 
 const NO_QUORUM: &str = "NOQUORUM This node does not reach a majority; ask another one";
 
+const NO_ADDRESS: &str = "ERR This node has no address for clients; start it with --announce";
+
 /// The reachable nodes of this region, the master first.
 struct View {
     name: String,
     nodes: Vec<Peer>,
     has_quorum: bool,
+    /// Clients refuse a replica that says it is a master, so the Sentinel port lists none.
+    lists_replicas: bool,
 }
 
 struct Peer {
     id: NodeId,
     host: String,
     port: u16,
+    sentinel_port: Option<u16>,
 }
 
 fn sentinel(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
-    let (view, own) = (View::new(worker, conn), worker.cx.links.node);
-    let Some(master) = view.nodes.first() else {
-        return conn.error("ERR This node has no address for clients; start it with --announce");
-    };
-    let (sub, mut reply) = (args[1].to_ascii_lowercase(), conn.reply());
-    let is_known = args.get(2) == Some(&view.name.as_bytes());
-    match &sub[..] {
-        b"help" => crate::commands::help(&mut reply, "SENTINEL", HELP),
-        b"myid" => reply.bulk(crate::commands::cluster::name(own).as_bytes()),
-        b"masters" => view.list(&mut reply, "master", |it| it == master.id),
-        b"get-master-addr-by-name" if !is_known || !view.has_quorum => reply.null_array(),
-        b"get-master-addr-by-name" => {
+    let (views, own, port) = (View::all(worker, conn), worker.cx.links.node, conn.port);
+    let Some(master) = views[0].nodes.first() else { return conn.error(NO_ADDRESS) };
+    let sub = String::from_utf8_lossy(args[1]).to_lowercase().replace("primary", "master");
+    let view = views.iter().find(|it| args.get(2) == Some(&it.name.as_bytes()));
+    let mut reply = conn.reply();
+    match (&*sub, view) {
+        ("help", _) => crate::commands::help(&mut reply, "SENTINEL", HELP),
+        ("myid", _) => reply.bulk(run_id(own).as_bytes()),
+        ("masters" | "primaries", _) => {
+            reply.array(views.len());
+            views.iter().for_each(|view| view.describe(&mut reply, "master", master));
+        }
+        ("get-master-addr-by-name", Some(view)) if view.has_quorum => {
             reply.array(2);
             reply.bulk(master.host.as_bytes());
             reply.bulk(master.port.to_string().as_bytes());
         }
-        b"master" | b"replicas" | b"slaves" | b"sentinels" | b"ckquorum" if !is_known => {
-            reply.error(b"ERR No such master with that name");
+        // Only this makes every library ask the next sentinel. Some take a null or an error as final.
+        ("get-master-addr-by-name", Some(_)) if port == Port::Sentinel => {
+            conn.parked = Some(Parked::Closing)
         }
-        b"master" => view.describe(&mut reply, "master", master),
-        b"replicas" | b"slaves" => view.list(&mut reply, "slave", |it| it != master.id),
-        b"sentinels" => view.list(&mut reply, "sentinel", |it| it != own),
-        b"ckquorum" if view.has_quorum => {
+        ("get-master-addr-by-name", _) => reply.null_array(),
+        (_, None) => reply.error(b"ERR No such master with that name"),
+        ("master", Some(view)) => view.describe(&mut reply, "master", master),
+        ("replicas" | "slaves", Some(view)) => {
+            view.list(&mut reply, "slave", |it| view.lists_replicas && it.id != master.id);
+        }
+        ("sentinels", Some(view)) => {
+            view.list(&mut reply, "sentinel", |it| it.id != own && it.sentinel_port.is_some());
+        }
+        (_, Some(view)) if !view.has_quorum => conn.error(NO_QUORUM),
+        ("ckquorum", Some(view)) => {
             reply.simple(&format!("OK {} usable Sentinels", view.nodes.len()));
         }
-        b"ckquorum" => reply.error(NO_QUORUM.as_bytes()),
+        ("failover", Some(view)) => fail_over(worker, conn, view),
         _ => unreachable!("SUBS has no other subcommand"),
     }
 }
 
-/// Sends `+switch-master` if the master has changed.
+fn fail_over(worker: &mut WorkerState, conn: &mut Conn, view: &View) {
+    let is_open = conn.port == Port::Sentinel && worker.cx.config.about.sentinel_password.is_none();
+    let default = worker.cx.functions.known.definitions.users.get(quorate_cluster::users::DEFAULT);
+    if is_open && !default.is_some_and(|user| user.accepts(b"")) {
+        conn.error("NOPERM This port has no password: log in at the main port to start a failover");
+    } else if view.nodes.len() < 2 || !has_ranks(worker) {
+        conn.error("NOGOODSLAVE No suitable replica to promote");
+    } else if view.nodes[0].id == worker.cx.links.node {
+        crate::commands::ask::ask(worker, conn, &Question::StepDown);
+    } else {
+        crate::inquiries::ask(&mut worker.cx, view.nodes[0].id, 0, &[STEP_DOWN]);
+        crate::inquiries::confirm(worker, conn);
+    }
+}
+
+/// Replies to `ROLE` on the Sentinel port.
+pub(crate) fn role(worker: &WorkerState, conn: &mut Conn) {
+    let (views, mut reply) = (View::all(worker, conn), conn.reply());
+    reply.array(2);
+    reply.bulk(b"sentinel");
+    reply.array(views.len());
+    views.iter().for_each(|view| reply.bulk(view.name.as_bytes()));
+}
+
+/// Replies to `INFO` on the Sentinel port, which tells nothing about the data.
+pub(crate) fn info(worker: &WorkerState, conn: &mut Conn) {
+    let (views, id) = (View::all(worker, conn), run_id(worker.cx.links.node));
+    let mut text = format!(
+        "# Server\r\nredis_version:{REDIS_VERSION}\r\nredis_mode:sentinel\r\nrun_id:{id}\r\n"
+    );
+    text += &format!("\r\n# Sentinel\r\nsentinel_masters:{}\r\nsentinel_tilt:0\r\n", views.len());
+    for (at, View { name, nodes, has_quorum, .. }) in views.iter().enumerate() {
+        let Some(Peer { host, port, .. }) = nodes.first() else { continue };
+        let status = if *has_quorum { "ok" } else { "sdown" };
+        text += &format!("master{at}:name={name},status={status},address={host}:{port},");
+        text += &format!("slaves=0,sentinels={}\r\n", nodes.len());
+    }
+    conn.reply().verbatim("txt", &text);
+}
+
+/// Ranks this node behind all others. Worker 0 decides, and tells the rest.
+pub fn step_down(worker: &mut WorkerState) {
+    let cx = &mut worker.cx;
+    if cx.id != 0 || !cx.topology.in_cluster() {
+        return;
+    }
+    let ranks = cx.links.nodes.iter().filter_map(|it| Some(cx.links.about(*it)?.process.rank + 1));
+    cx.links.rank = Some(ranks.fold(cx.turn.now.wall, u64::max));
+    let (node, about) = (cx.links.node, introduction::describe(worker));
+    worker
+        .cx
+        .turn
+        .broadcast(&worker.cx.topology, &|| Message::About { node, about: about.clone() });
+    introduction::send_to_all(worker);
+    announce(worker);
+}
+
+/// Sends the events of a failover if the master has changed.
 pub fn announce(worker: &mut WorkerState) {
     // Subscribers reach other nodes in the way that they reach this one.
     let entry =
@@ -106,62 +196,131 @@ pub fn announce(worker: &mut WorkerState) {
         .filter(|it| !it.client_address.is_empty())
         .map_or(&worker.cx.config.about.client_address, |it| &it.client_address)
         .replace("localhost", "127.0.0.1");
-    let View { name, nodes, has_quorum } =
-        View::new(worker, &Conn::new(NO_CONN, own.clone(), own, 0));
-    let Some(Peer { host, port, .. }) = nodes.into_iter().next().filter(|_| has_quorum) else {
+    let conn = Conn::new(NO_CONN, own.clone(), own, 0);
+    let Some(new) = View::new(worker, &conn, "", true).nodes.first().map(|it| it.id) else {
         return;
     };
-    let new = (host, port);
-    if let Some(old) = worker.sessions.clients.master.replace(new.clone()).filter(|old| *old != new)
-    {
-        let text = format!("{name} {} {} {} {}", old.0, old.1, new.0, new.1);
-        notifier(worker).send_to_channel(SWITCH_MASTER, text.as_bytes());
+    if BTreeSet::from_iter(worker.admin.masters.values()) == [&new].into() {
+        return;
+    }
+    let views = View::all(worker, &conn);
+    let known = std::mem::take(&mut worker.admin.masters);
+    for (at, View { name, has_quorum, .. }) in views.iter().enumerate() {
+        // A name that is new has had the same master as the others.
+        let old = known.get(name).or(known.values().next()).copied().unwrap_or(new);
+        worker.admin.masters.insert(name.clone(), if *has_quorum { new } else { old });
+        for port in [Port::Main, Port::Sentinel].into_iter().filter(|_| *has_quorum && old != new) {
+            let [from, to] = [old, new].map(|node| {
+                let (host, port) =
+                    data_address(worker, node, &conn, port).unwrap_or(("?".into(), 0));
+                format!("{host} {port}")
+            });
+            let (is_down, master) =
+                (!worker.cx.links.reaches(old), format!("master {name} {from}"));
+            let mut send =
+                |channel, text: &str| notifier(worker).send_event(port, channel, text.as_bytes());
+            if port == Port::Sentinel {
+                if is_down {
+                    send(b"+sdown", &master);
+                    send(b"+odown", &format!("{master} #quorum 1/1"));
+                }
+                send(b"+failover-end", &master);
+            }
+            if port == Port::Sentinel || at == 0 {
+                send(SWITCH_MASTER, &format!("{name} {from} {to}"));
+            }
+        }
     }
 }
 
+/// Older releases name the lowest id, and all sentinels should agree.
+fn has_ranks(worker: &WorkerState) -> bool {
+    !worker.cx.topology.has_older(&worker.cx.links, Feature::ClientReports)
+}
+
+/// Returns where the Sentinel clients of `port` send their commands.
+fn data_address(
+    worker: &WorkerState,
+    node: NodeId,
+    conn: &Conn,
+    port: Port,
+) -> Option<(String, u16)> {
+    port_address(
+        &worker.cx,
+        node,
+        conn,
+        if port == Port::Sentinel { Port::Standalone } else { port },
+    )
+}
+
 impl View {
-    fn new(worker: &WorkerState, conn: &Conn) -> Self {
-        let mut reached = Vec::from_iter(worker.cx.links.reachable().chain([worker.cx.links.node]));
-        reached.sort_unstable();
-        let has_quorum = is_in_majority(worker);
-        let near = reached
-            .into_iter()
-            .filter(|id| worker.cx.topology.distance(*id) != Distance::OtherRegion);
-        let nodes = near.filter_map(|id| {
-            client_address(&worker.cx, id, conn).map(|(host, port)| Peer { id, host, port })
-        });
-        Self {
-            name: worker.sessions.clients.settings.master_name.clone(),
-            nodes: nodes.collect(),
-            has_quorum,
+    /// Returns the view under the configured name, and then one for each named space.
+    fn all(worker: &WorkerState, conn: &Conn) -> Vec<Self> {
+        let first = &worker.sessions.clients.settings.master_name;
+        let mut all = vec![Self::new(worker, conn, first, is_in_majority(worker))];
+        let Some(map) = worker.cx.topology.cluster_map() else { return all };
+        let shards = map.shards_in_use().into_iter().filter(|it| !can_serve(worker, *it));
+        let unserved = BTreeSet::from_iter(shards.filter_map(|it| Some(map.space_of(it)?.id)));
+        for space in map
+            .spaces
+            .iter()
+            .filter(|it| it.name != *first && (!it.prefix.is_empty() || !it.regions.is_empty()))
+        {
+            let is_inside =
+                space.residency.is_none() || map.is_inside(&space.regions, worker.cx.links.node);
+            all.push(Self::new(
+                worker,
+                conn,
+                &space.name,
+                is_inside && !unserved.contains(&space.id),
+            ));
         }
+        all
     }
 
-    fn list(&self, reply: &mut Reply<'_>, role: &str, includes: impl Fn(NodeId) -> bool) {
-        let nodes = self.nodes.iter().filter(|it| includes(it.id));
+    fn new(worker: &WorkerState, conn: &Conn, name: &str, has_quorum: bool) -> Self {
+        let (cx, has_ranks) = (&worker.cx, has_ranks(worker));
+        let rank = |id| match cx.links.process(id) {
+            _ if !has_ranks => 0,
+            _ if id == cx.links.node => introduction::rank(cx),
+            process => process.map_or(u64::MAX, |it| it.rank),
+        };
+        let mut near = Vec::from_iter(cx.links.reachable().chain([cx.links.node]));
+        near.retain(|id| cx.topology.distance(*id) != Distance::OtherRegion);
+        near.sort_unstable_by_key(|id| (rank(*id), *id));
+        let lists_replicas = conn.port == Port::Main;
+        let nodes = near.into_iter().filter_map(|id| {
+            let (host, port) = data_address(worker, id, conn, conn.port)?;
+            let sentinel_port =
+                if lists_replicas { Some(port) } else { ports_of(cx, id).number(Port::Sentinel) };
+            Some(Peer { id, host, port, sentinel_port })
+        });
+        Self { name: name.into(), nodes: nodes.collect(), has_quorum, lists_replicas }
+    }
+
+    fn list(&self, reply: &mut Reply<'_>, role: &str, includes: impl Fn(&Peer) -> bool) {
+        let nodes = self.nodes.iter().filter(|it| includes(it));
         reply.array(nodes.clone().count());
         nodes.for_each(|node| self.describe(reply, role, node));
     }
 
     fn describe(&self, reply: &mut Reply<'_>, role: &str, node: &Peer) {
         let (master, others) = (&self.nodes[0], (self.nodes.len() - 1).to_string());
-        let name = if role == "master" {
-            self.name.clone()
-        } else {
-            format!("{}:{}", node.host, node.port)
-        };
+        let port = node.sentinel_port.filter(|_| role == "sentinel").unwrap_or(node.port);
+        let name =
+            if role == "master" { self.name.clone() } else { format!("{}:{port}", node.host) };
         let mut fields = vec![
             ("name", name),
             ("ip", node.host.clone()),
-            ("port", node.port.to_string()),
-            ("runid", crate::commands::cluster::name(node.id)),
+            ("port", port.to_string()),
+            ("runid", run_id(node.id)),
             ("flags", if self.has_quorum { role.into() } else { format!("s_down,{role}") }),
         ];
         match role {
             "master" => fields.extend([
                 ("role-reported", role.into()),
                 ("config-epoch", "0".into()),
-                ("num-slaves", others.clone()),
+                ("num-slaves", if self.lists_replicas { others.clone() } else { "0".into() }),
                 ("num-other-sentinels", others),
                 ("quorum", (self.nodes.len() / 2 + 1).to_string()),
             ]),

@@ -1,17 +1,20 @@
 //! SLOWLOG: slow commands, as timed by [`Calls`](quorate_node_context::metrics::calls::Calls).
 //!
-//! Each worker logs its own clients' commands; a worker that executes a forwarded command reports
-//! it back.
+//! Each worker logs its own clients' commands; a worker or node that executes a forwarded command
+//! reports it back.
 
 use crate::commands::ask::ask;
 use crate::commands::{ServerSpec, command, container, run_sub, wrong_subcommand};
 use crate::layers::WorkerState;
+use quorate_base::ids::NodeId;
 use quorate_data::command::{Spec, flag};
 use quorate_data::parse::integer;
 use quorate_node_session::conn::Conn;
 use quorate_protocol::calls::{Caller, SlowCommand};
 use quorate_protocol::ids::{ConnId, Owner};
 use quorate_protocol::message::{Message, Question};
+use quorate_protocol::peer::inquiry::{InquiryMessage, SLOW};
+use quorate_protocol::request::Args;
 use quorate_protocol::request::Origin;
 
 /// The maximum `slowlog-max-len`.
@@ -21,7 +24,7 @@ pub(crate) const SLOW_COMMANDS_MAX: usize = 100_000;
 /// The default entry count of GET.
 const SHOWN: usize = 10;
 
-/// The address shown for a client of another node.
+/// The address shown for an unknown client.
 const ELSEWHERE: &str = "?:0";
 
 const ADMIN: u32 = flag::LOADING | flag::STALE | flag::ADMIN;
@@ -66,6 +69,12 @@ pub fn log_slow(worker: &mut WorkerState, mut slow: SlowCommand, caller: Option<
             Some(Origin::Remote { worker: worker_id, conn, .. }) => Some((worker_id, conn)),
             _ => None,
         },
+        Some(Caller::Node(node, conn)) => {
+            let numbers = [conn.0, slow.us].map(|it| it.to_string().into_bytes());
+            let words =
+                [SLOW].into_iter().chain(numbers.iter().chain(&slow.args).map(Vec::as_slice));
+            return crate::inquiries::ask(&mut worker.cx, node, 0, &Vec::from_iter(words));
+        }
         None => None,
     };
     match client {
@@ -74,6 +83,22 @@ pub fn log_slow(worker: &mut WorkerState, mut slow: SlowCommand, caller: Option<
         }
         here => keep_slow(worker, here.map(|(_, conn)| conn), slow),
     }
+}
+
+/// Handles a leader's report of a slow command. Workers pass it on until one has the client.
+pub(crate) fn on_report(worker: &mut WorkerState, from: NodeId, words: &[&[u8]]) {
+    let [_, conn, us, args @ ..] = words else { return };
+    let [conn, us] = [conn, us].map(|it| integer(it).unwrap_or(0) as u64);
+    let (conn, next) = (ConnId(conn), worker.cx.id + 1);
+    if worker.sessions.clients.conn(conn).is_none() && next < worker.cx.config.workers {
+        let message = InquiryMessage::Ask { ticket: 0, worker: 0, words: Args::new(words) };
+        return worker.cx.turn.send(next, Message::Inquiry(from, Box::new(message)));
+    }
+    let (at, args) = (worker.cx.turn.now.wall / 1_000, args.iter().map(|it| it.to_vec()).collect());
+    if (1..=us / 1_000).contains(&worker.cx.settings.latency_monitor_threshold) {
+        worker.cx.metrics.spikes.note(false, at, us / 1_000);
+    }
+    keep_slow(worker, Some(conn), SlowCommand { at, us, args, ..SlowCommand::default() });
 }
 
 /// Logs a slow command of a local client, or of another node's.

@@ -2,6 +2,7 @@
 
 use crate::commands::ask::ask;
 use crate::commands::{ServerSpec, command};
+use crate::inquiries::{self, Total};
 use crate::layers::WorkerState;
 use quorate_cluster::Feature;
 use quorate_data::command::flag;
@@ -11,7 +12,9 @@ use quorate_node_session::clients::memory;
 use quorate_node_session::conn::Conn;
 use quorate_node_session::handlers::notifier;
 use quorate_protocol::ids::{ConnId, NO_CONN, WorkerId};
+use quorate_protocol::message::ClientFilter;
 use quorate_protocol::message::{Question, TrackingMode, TrackingOptions};
+use quorate_protocol::peer::inquiry::LIST;
 use quorate_resp::{ErrorReply, error_reply};
 use std::collections::BTreeSet;
 
@@ -92,7 +95,7 @@ fn parse(mut args: &[&[u8]]) -> Result<TrackingOptions, ErrorReply> {
     Ok(options)
 }
 
-const NO_REDIRECT: &str = "ERR The client ID you want redirect to does not exist";
+pub(crate) const NO_REDIRECT: &str = "ERR The client ID you want redirect to does not exist";
 
 const NO_REDIRECT_HERE: &str = "ERR The client ID you want redirect to does not exist at this node: \
                                 both connections must go to the same node";
@@ -155,17 +158,48 @@ fn overlapping<'a>(prefixes: &BTreeSet<&'a [u8]>, prefix: &'a [u8]) -> Option<&'
 pub(crate) fn conclude_tracking(
     worker: &mut WorkerState,
     conn: &mut Conn,
-    mut options: TrackingOptions,
+    options: TrackingOptions,
     has_redirect: u64,
 ) {
     if options.redirect != NO_CONN && has_redirect == 0 {
         notifier(worker).announce_tracking(conn);
+        if !conn.in_exec && worker.cx.topology.all_know(&worker.cx.links, Feature::NumberedMessages)
+        {
+            let filter =
+                ClientFilter { ids: Some(vec![options.redirect]), ..ClientFilter::default() };
+            inquiries::reply(
+                worker,
+                conn,
+                &[LIST, &filter.encode()],
+                Total::Redirect(options, false),
+            );
+            return conn.wait_for_last();
+        }
         return conn.error(if worker.cx.topology.in_cluster() {
             NO_REDIRECT_HERE
         } else {
             NO_REDIRECT
         });
     }
+    begin(worker, conn, options, Some(has_redirect.saturating_sub(1) as WorkerId));
+}
+
+/// Enables tracking for a client whose `REDIRECT` target is at another node.
+pub(crate) fn begin_redirected(
+    worker: &mut WorkerState,
+    conn: &mut Conn,
+    options: TrackingOptions,
+) {
+    begin(worker, conn, options, None);
+    notifier(worker).announce_tracking(conn);
+}
+
+fn begin(
+    worker: &mut WorkerState,
+    conn: &mut Conn,
+    mut options: TrackingOptions,
+    redirect_worker: Option<WorkerId>,
+) {
     if options.mode == TrackingMode::Broadcast {
         if let Some(old) = &conn.tracking {
             options.prefixes.splice(..0, old.options.prefixes.iter().cloned());
@@ -177,7 +211,6 @@ pub(crate) fn conclude_tracking(
         options.prefixes.dedup();
     }
     conn.memory.prefixes = cost(&options);
-    let redirect_worker = has_redirect.saturating_sub(1) as WorkerId;
     notifier(worker).begin_tracking(conn, options, redirect_worker);
 }
 

@@ -17,7 +17,6 @@ use quorate_node_router::handlers::stale_reader;
 use quorate_node_router::rerouting::send_internal_request;
 use quorate_node_router::transactions::recovery;
 use quorate_node_router::{admission, coordinator};
-use quorate_node_session::clients::monitors::show_command;
 use quorate_node_session::conn::Conn;
 use quorate_node_session::dispatch::jobs;
 use quorate_node_session::notify::pubsub;
@@ -79,9 +78,7 @@ impl ExecutorHost for AllLayers {
     }
 
     fn on_script_call(worker: &mut WorkerState, database: u8, command: Command, args: &[&[u8]]) {
-        if !worker.sessions.clients.monitors.is_empty() {
-            show_command(worker, database, "lua", command, args);
-        }
+        crate::commands::monitor::show_script_call(worker, database, command, args);
     }
 
     fn on_script_denied(

@@ -29,7 +29,7 @@ use std::collections::{BTreeMap, VecDeque};
 /// At the bound: further pieces wait.
 const UNDER_WAY_MAX: usize = 16;
 
-/// Bytes queued for a node behind a long message. Publishers have no other backpressure.
+/// Bytes queued for a node below level 17 behind a long message. Publishers have no other backpressure.
 /// At the bound: published messages are not forwarded to that node.
 const PUBLISHED_BYTES_MAX: usize = 64 << 20;
 

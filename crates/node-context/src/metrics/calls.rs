@@ -9,9 +9,11 @@
 //!  next step, 5.030 s   10 ms      10 ms      10 ms      slow: KEYS, 30 ms
 //! ```
 
+use quorate_base::ids::NodeId;
 use quorate_data::command::flag;
 use quorate_data::database;
 use quorate_protocol::calls::{CallCounts, Caller, CommandCalls, SlowCommand};
+use std::collections::BTreeMap;
 
 /// Distinct error prefixes counted, as in Redis; scripts can invent new ones.
 /// At the bound: further ones count only in the total.
@@ -79,6 +81,10 @@ pub struct Calls {
     heaviest: Heaviest,
     /// The duration of the last step's heaviest command, and whether it is a `fast` command.
     pub last_step: Option<(u64, bool)>,
+    /// The client of the request that a leader executes.
+    pub caller: Option<Caller>,
+    /// The calls and failures of other nodes' clients that those have not collected, by node and row.
+    forwarded: BTreeMap<(NodeId, usize), [u64; 2]>,
 }
 
 /// The heaviest command of the current step, in reused buffers.
@@ -100,9 +106,15 @@ impl Calls {
     #[inline]
     pub fn called(&mut self, called: &Called<'_>) {
         let row = self.find(called.name, called.sub);
-        let counts = &mut self.counts.commands[row];
-        counts.calls += 1;
-        counts.failed += u64::from(called.failed);
+        let own = &mut self.counts.commands[row];
+        let [calls, failed] = match called.caller {
+            Some(Caller::Node(node, _)) => {
+                self.forwarded.entry((node, row)).or_default().each_mut()
+            }
+            _ => [&mut own.calls, &mut own.failed],
+        };
+        *calls += 1;
+        *failed += u64::from(called.failed);
         self.step_calls += 1;
         match self.step.last_mut() {
             Some((last, times)) if *last == row => *times += 1,
@@ -194,8 +206,30 @@ impl Calls {
         took_us.saturating_sub(all_us.saturating_sub(usual_us(self.heaviest.row)))
     }
 
+    /// Takes the counts for a node's clients: each command's name, calls, failures and mean time.
+    pub fn take_forwarded(&mut self, node: NodeId) -> impl Iterator<Item = (String, [u64; 3])> {
+        let rows = self.forwarded.extract_if((node, 0)..=(node, usize::MAX), |_, _| true);
+        rows.map(|((_, row), [calls, failed])| {
+            let row = &self.counts.commands[row];
+            (row.full_name(), [calls, failed, row.took.sum_us() / row.took.count().max(1)])
+        })
+    }
+
+    /// Adds what another node has executed for this one's clients.
+    pub fn add(&mut self, name: &'static str, sub: &'static str, [calls, failed, us]: [u64; 3]) {
+        let row = self.find(name, sub);
+        let row = &mut self.counts.commands[row];
+        (row.calls, row.failed) = (row.calls + calls, row.failed + failed);
+        row.took.record(us, calls);
+    }
+
+    /// Keeps only what other nodes have yet to collect.
     pub fn reset(&mut self) {
-        *self = Self { began_us: self.began_us, ..Self::default() };
+        let old = std::mem::replace(self, Self { began_us: self.began_us, ..Self::default() });
+        for ((node, row), counts) in old.forwarded {
+            let row = self.find(old.counts.commands[row].name, old.counts.commands[row].sub);
+            self.forwarded.insert((node, row), counts);
+        }
     }
 }
 

@@ -9,7 +9,7 @@ use crate::jobs::acquire::start;
 use crate::jobs::{Job, State, Work};
 use crate::leader::answer_ended_wait;
 use quorate_base::{Millis, ShardId};
-use quorate_data::command::{Block, OnTimeout, flag};
+use quorate_data::command::{Block, OnTimeout};
 use quorate_data::timeout;
 use quorate_node_context::command::Command;
 use quorate_node_context::stack::Stack;
@@ -18,6 +18,7 @@ use quorate_node_replica::shards::lending::Release;
 use quorate_node_replica::shards::waiters::{Waiter, Waiters};
 use quorate_protocol::ids::{ConnId, JobId, home};
 use quorate_protocol::message::Message;
+use quorate_protocol::peer::answer::ShardAnswer;
 use quorate_protocol::request::{Args, Origin};
 use quorate_resp::{Proto, Reply};
 
@@ -34,6 +35,11 @@ pub fn block_on_keys(
     job.state = State::Blocked;
     if !job.retried {
         job.on_timeout = block.on_timeout;
+        let client = match job.origin {
+            Origin::Local(conn) => Some(Origin::Reply { conn, reply_id: Default::default() }),
+            origin => Some(origin).filter(|it| matches!(it, Origin::Remote { .. })),
+        };
+        worker.cx.turn.replies.extend(client.zip(position(&job.work, block)));
         if block.timeout_ms > 0 {
             let deadline =
                 job.since.unwrap_or(worker.cx.turn.now.mono).saturating_add(block.timeout_ms);
@@ -237,10 +243,16 @@ fn wake_anywhere(worker: &mut Stack<impl HasExecutor>, (home, job): Waiter) {
     }
 }
 
-/// Whether the job counts as a blocked client. A multi-shard wait is counted at the client's node
-/// instead.
+/// Whether the job counts as a blocked client. In a cluster, the client's node counts it.
 fn is_clients(job: &Job) -> bool {
-    !matches!(&job.work, Work::Command { command, .. } if command.is(flag::INTERNAL))
+    !matches!(job.origin, Origin::PendingRequest(_))
+}
+
+/// Returns the [`ShardAnswer::Position`] of a command that has just resolved `$`.
+pub(crate) fn position(work: &Work, block: &Block) -> Option<Vec<u8>> {
+    let Work::Command { command: Command::Data(spec), .. } = work else { return None };
+    let args = Vec::from_iter(block.rewritten.as_ref()?.iter().map(Vec::as_slice));
+    Some(ShardAnswer::Position(&timeout::position(spec, &args)?).encode())
 }
 
 /// Ends the blocking commands of a client that has left, or lets them execute only until `cutoff`.

@@ -164,7 +164,11 @@ impl Execution {
                 continue;
             }
             let proto = whole.members.get(at).map_or(self.proto, |member| member.proto);
+            let (caller, proto) =
+                whole.senders.get(at).map_or((None, proto), |it| (it.caller, it.proto));
+            let outer = std::mem::replace(&mut worker.cx.metrics.calls.caller, caller);
             let reply = execute_or_defer(worker, args, &self.shards, self.mode, proto);
+            worker.cx.metrics.calls.caller = outer;
             let read_set = active(&mut worker.executor);
             if read_set.scouting.as_ref().is_some_and(Scouting::is_suspended) {
                 break;

@@ -97,6 +97,10 @@ impl Scripts {
         self.bytes
     }
 
+    pub fn count(&self) -> usize {
+        self.kept.len()
+    }
+
     pub fn heap_bytes(&self) -> usize {
         self.engine.as_ref().map_or(0, |engine| engine.memory_bytes())
     }

@@ -6,6 +6,7 @@
 //!           └─ divisible reads: fetch ─────────────────────────┘
 //! ```
 
+use crate::admission::caller_of;
 use crate::coordinator::batch::{AT_DECISION, Access, Batch, Member, Stage};
 use crate::coordinator::failure::{Disposition, Failure};
 use crate::coordinator::queue::SHARED_ROUNDS_MAX;
@@ -32,6 +33,7 @@ use quorate_node_executor::participant::answers::{
     replies_of, split_commit, split_expiry, tokens_of, versions,
 };
 use quorate_node_executor::participant::definitions;
+use quorate_node_executor::proto_switch;
 use quorate_node_executor::read_set::fetched::{FetchedKeys, fetched_keys};
 use quorate_node_executor::read_set::scouting::{FIRST_ROUND, Scouting};
 use quorate_node_executor::read_set::stopwatch::Stopwatch;
@@ -45,6 +47,7 @@ use quorate_protocol::message::Requested;
 use quorate_protocol::peer::answer::{HOLDS, ShardAnswer, contended_places};
 use quorate_protocol::peer::message::{Body, Hold};
 use quorate_protocol::peer::stale::Shown;
+use quorate_protocol::plan::CommandSender;
 use quorate_protocol::plan::{Division, Part, ReadSetCommands, ScriptInputs, args_of};
 use quorate_protocol::request::{Args, InternalRequest, Origin};
 use quorate_protocol::{plan, replies};
@@ -267,6 +270,14 @@ pub(crate) fn plan(worker: &mut Stack<impl HasRouter>, batch: &mut Batch) -> Ste
         let listed = Vec::from_iter(listed.copied().filter(|it| is_listable(worker, *it)));
         batch.division = Division::default();
         let client_node = batch.members[0].request.reply_to.peer();
+        let mut senders = Vec::new();
+        for member in &batch.members {
+            let (caller, mut proto) = (caller_of(worker, &member.request), member.class.proto);
+            for args in &member.part.commands {
+                proto = proto_switch::of(args).unwrap_or(proto);
+                senders.push(CommandSender { caller, proto });
+            }
+        }
         return fetch_read_set(
             worker,
             batch,
@@ -276,6 +287,7 @@ pub(crate) fn plan(worker: &mut Stack<impl HasRouter>, batch: &mut Batch) -> Ste
                 commands,
                 more,
                 client_node,
+                senders,
                 ..ReadSetCommands::default()
             },
             &listed,

@@ -29,6 +29,7 @@ use quorate_base::codec::Reader;
 use quorate_base::{Millis, ShardId};
 use quorate_data::Spec;
 use quorate_data::command::Wait;
+use quorate_data::timeout;
 use quorate_data::value::entry::Kind;
 use quorate_node_context::command::Command;
 use quorate_node_context::stack::Stack;
@@ -41,6 +42,7 @@ use quorate_protocol::ids::{ConnId, WorkerId, home};
 use quorate_protocol::message::{
     CancelledRequest, Message, Requested, TransactionRequest, Withdrawal,
 };
+use quorate_protocol::peer::answer::ShardAnswer;
 use quorate_protocol::peer::message::{Body, Cancel};
 use quorate_protocol::replies;
 use quorate_protocol::request::{InternalRequest, Origin};
@@ -94,6 +96,15 @@ pub(crate) fn await_change(
     let whole = division.whole.as_ref().expect("only commands on a read set can block");
     let command = whole.commands[0].slices();
     let Some(Command::Data(spec)) = worker.cx.commands.get(command[0]) else { return Next::Look };
+    if let Some(ids) = timeout::position(spec, &command)
+        && transaction.what.origin.reply_id().is_some()
+    {
+        worker
+            .cx
+            .turn
+            .replies
+            .push((transaction.what.origin, ShardAnswer::Position(&ids).encode()));
+    }
     let (kind, only_first) = awaited(spec);
     let mut queries = Vec::new();
     for (&shard, part) in &division.parts {

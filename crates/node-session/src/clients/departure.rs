@@ -76,7 +76,14 @@ pub(crate) fn close_if_ended(worker: &mut Stack<impl SessionHost>, id: ConnId) {
 
 /// Disconnects a client after the replies that are under way, which may carry popped elements.
 pub fn kill(worker: &mut Stack<impl SessionHost>, id: ConnId) {
-    let Some(mut client) = worker.sessions.clients.connected.remove(&id) else { return };
+    if close_after_replies(worker, id) {
+        worker.sessions.clients.interruptions.on_killed(worker.cx.turn.now.mono, id);
+    }
+}
+
+/// Like [`kill`], but waits for as long as the replies take. Returns whether any are under way.
+pub(crate) fn close_after_replies(worker: &mut Stack<impl SessionHost>, id: ConnId) -> bool {
+    let Some(mut client) = worker.sessions.clients.connected.remove(&id) else { return false };
     // It must get no further message.
     notifier(worker).unsubscribe_all(&mut client.conn);
     end_monitor(worker, &mut client.conn);
@@ -89,15 +96,17 @@ pub fn kill(worker: &mut Stack<impl SessionHost>, id: ConnId) {
         _ => false,
     };
     if !is_executing && conn.output.is_empty() {
-        return disconnect(worker, id);
+        disconnect(worker, id);
+        return false;
     }
     (conn.is_killed, conn.cutoff) = (true, Some(0));
-    worker.sessions.clients.interruptions.on_killed(worker.cx.turn.now.mono, id);
     if is_executing || conn.is_blocking() {
-        return close_if_ended(worker, id);
+        close_if_ended(worker, id);
+    } else {
+        conn.parked = Some(Parked::Closing);
+        worker.sessions.clients.activate(id);
     }
-    conn.parked = Some(Parked::Closing);
-    worker.sessions.clients.activate(id);
+    true
 }
 
 /// Disconnects a client at once, if it is still connected.

@@ -8,6 +8,7 @@ use crate::dispatch::prefetch::warm;
 use crate::dispatch::{on_request, prefetch, silence};
 use crate::host::{HasSessions, SessionHost};
 use crate::pipeline::ordered;
+use quorate_cluster::ports::Port;
 use quorate_data::command::{Trait, flag};
 use quorate_node_context::command;
 use quorate_node_context::rights::Access;
@@ -43,8 +44,10 @@ pub(crate) fn feed(worker: &mut Stack<impl SessionHost>, client: &mut Client, mu
         let authenticated = !matches!(conn.access, Access::LoggedOut);
         let bulk_bytes_max = worker.cx.settings.proto_max_bulk_len;
         let limits = decoder.limits();
-        if (limits.bulk_bytes_max, limits.authenticated) != (bulk_bytes_max, authenticated) {
-            decoder.set_limits(Limits { bulk_bytes_max, authenticated, ..limits });
+        // Anybody may use the Sentinel port, so it takes only short commands.
+        let takes_all = authenticated && conn.port != Port::Sentinel;
+        if (limits.bulk_bytes_max, limits.authenticated) != (bulk_bytes_max, takes_all) {
+            decoder.set_limits(Limits { bulk_bytes_max, authenticated: takes_all, ..limits });
         }
         let mut len = bytes.len();
         // What is not warmed returns to the backlog, and a long one must not be copied often.

@@ -2,6 +2,8 @@
 
 use crate::clients::departure;
 use crate::clients::monitors::end_monitor;
+use crate::clients::outage;
+use crate::conn::Redirects;
 use crate::conn::{Client, Conn, Parked};
 use crate::handlers::{authenticator, notifier};
 use crate::host::{HasSessions, SessionHost};
@@ -23,6 +25,11 @@ pub fn on_connected(
 ) {
     worker.cx.metrics.stats.connections += 1;
     let mut conn = Conn::new(conn, peer, local, worker.cx.turn.now.mono);
+    conn.port = worker.cx.config.about.ports.of(&conn.local);
+    conn.redirects = Redirects::of(conn.port);
+    if outage::lacks_links(worker) {
+        outage::watch(worker);
+    }
     authenticator(&mut worker.cx).log_out(&mut conn);
     conn.selected = worker.cx.databases.database(0);
     let client = Client { decoder: quorate_resp::Decoder::new(), conn };

@@ -31,6 +31,7 @@ pub fn set_monitor(
     if on {
         worker.sessions.clients.monitors.push((worker_id, conn));
     }
+    crate::introduction::send_to_all(worker);
 }
 
 /// Unregisters a client on all workers if it is a monitor.
@@ -57,7 +58,12 @@ pub fn show_command(
         return;
     }
     let line = line(worker.cx.turn.now.wall_us, (database, from), args, command.secret_from(args));
-    let line: Arc<[u8]> = line.into_bytes().into();
+    show_to_all(worker, line.as_bytes());
+}
+
+/// Sends a line to all monitors of this node.
+pub fn show_to_all(worker: &mut Stack<impl SessionHost>, line: &[u8]) {
+    let line: Arc<[u8]> = line.into();
     for (worker_id, conn) in worker.sessions.clients.monitors.clone() {
         if worker_id == worker.cx.id {
             show_line(worker, conn, &line);

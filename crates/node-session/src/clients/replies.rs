@@ -1,6 +1,7 @@
 //! Takes the replies to a client's commands, and sends those that may leave.
 
 use crate::clients::lifecycle::on_disconnected;
+use crate::clients::lifecycle::put_back;
 use crate::clients::{departure, sweep};
 use crate::conn::Parked;
 use crate::definitions::on_functions_changed;
@@ -11,6 +12,7 @@ use crate::routing::take_tokens;
 use crate::tokens::handler::on_seen;
 use crate::transaction::definition_changes;
 use crate::transaction::local_commands::run_local_commands;
+use crate::transaction::questions;
 use crate::wait::handler::on_replica_count;
 use quorate_base::ShardId;
 use quorate_node_context::stack::Stack;
@@ -71,6 +73,9 @@ pub fn on_reply(
     reply_id: ReplyId,
     bytes: Vec<u8>,
 ) {
+    if let ShardAnswer::Position(ids) = ShardAnswer::decode(&bytes) {
+        return sweep::on_position(&mut worker.sessions.clients, id, ids);
+    }
     if NewDefinitions::is_tagged(&bytes) {
         return on_functions_changed(worker, id, reply_id, &bytes);
     }
@@ -92,6 +97,7 @@ pub fn on_reply(
         conn.parked = Some(Parked::Closing);
         conn.output.fill(reply_id, Vec::new());
     } else {
+        let bytes = crate::ports::translate(conn, bytes);
         conn.output.fill(reply_id, bytes);
     }
     worker.sessions.clients.unread.note(
@@ -107,6 +113,13 @@ pub fn on_reply(
         worker.sessions.clients.resumed.push(id);
     }
     let (is_deferring, has_unsent) = (conn.deferred.is_some(), conn.pipeline.has_unsent());
+    if conn.parked.is_none()
+        && conn.questions.are_due()
+        && let Some(mut client) = worker.sessions.clients.connected.remove(&id)
+    {
+        questions::ask_next(worker, &mut client.conn);
+        put_back(worker, client);
+    }
     worker.sessions.clients.activate(id);
     if has_unsent {
         ordered::advance(worker, id);

@@ -3,11 +3,12 @@
 use quorate_cluster::definitions::SharedSettings;
 
 /// Each setting with its values, the default first. With only a default, any word is valid.
-pub const CHOICES: [(&str, &[&str]); 4] = [
+pub const CHOICES: [(&str, &[&str]); 5] = [
     ("pipeline-order", &["strong", "signals", "per-key", "full"]),
     ("cluster-split-answers", &["no", "yes"]),
     ("cluster-wide-clients", &["no", "yes"]),
     ("sentinel-master-name", &["mymaster"]),
+    ("subscriber-gaps", &["disconnect", "ignore"]),
 ];
 
 /// Which pipelined commands wait for earlier ones on other keys.
@@ -29,11 +30,13 @@ pub struct ClientSettings {
     /// `PUBLISH`, `CLIENT LIST` and `CLIENT KILL` cover all nodes.
     pub covers_all_nodes: bool,
     pub master_name: String,
+    /// Subscribers stay connected although they may have missed messages.
+    pub(crate) ignores_gaps: bool,
 }
 
 impl ClientSettings {
     pub fn new(settings: &SharedSettings) -> Self {
-        let [order, splits, covers, master_name] = values(settings).map(|(_, value)| value);
+        let [order, splits, covers, master_name, gaps] = values(settings).map(|(_, value)| value);
         let order = match &*order {
             "per-key" => PipelineOrder::PerKey,
             "full" => PipelineOrder::Full,
@@ -44,13 +47,14 @@ impl ClientSettings {
             order,
             splits_answers: splits == "yes",
             covers_all_nodes: covers == "yes",
+            ignores_gaps: gaps == "ignore",
             master_name,
         }
     }
 }
 
 /// Returns each name with its current value.
-pub fn values(settings: &SharedSettings) -> [(&'static str, String); 4] {
+pub fn values(settings: &SharedSettings) -> [(&'static str, String); 5] {
     CHOICES.map(|(name, words)| {
         let value = settings.get(name.as_bytes()).map_or(words[0].as_bytes(), Vec::as_slice);
         (name, String::from_utf8_lossy(value).into_owned())

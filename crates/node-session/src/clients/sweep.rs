@@ -1,10 +1,14 @@
 //! Periodic passes over the clients: closes idle ones, and moves blocked ones after `SWAPDB`.
 
+use crate::clients::Clients;
 use crate::conn::{Blocking, Conn, Parked};
 use crate::host::SessionHost;
 use quorate_base::Millis;
+use quorate_data::timeout;
+use quorate_node_context::command::Command;
 use quorate_node_context::stack::Stack;
 use quorate_node_executor::jobs::blocked::cancel;
+use quorate_protocol::blocking::with_position;
 use quorate_protocol::ids::{ConnId, ReplyId};
 use quorate_protocol::replies;
 use quorate_protocol::request::Args;
@@ -44,6 +48,16 @@ pub(crate) fn note_blocking(conn: &mut Conn, args: &[&[u8]]) {
     let since = conn.arrival;
     conn.blocking =
         conn.held.is_none().then(|| Box::new(Blocking { args, number, since, database }));
+}
+
+/// Makes a blocked `XREAD` keep its ids when it is restarted, as in Redis.
+pub(crate) fn on_position(clients: &mut Clients, id: ConnId, ids: &[u8]) {
+    if let Some(conn) = clients.connected.get_mut(&id).map(|it| &mut it.conn)
+        && let (Some(blocking), Some(Command::Data(spec))) = (&mut conn.blocking, conn.last)
+        && timeout::is_from_now(spec, &blocking.args.slices())
+    {
+        blocking.args = with_position(&blocking.args, ids);
+    }
 }
 
 /// Restarts a command that `reply` has interrupted. Returns what the client gets instead.

@@ -2,14 +2,18 @@
 
 use crate::host::SessionHost;
 use crate::notify::Notifier;
+use crate::notify::feed;
 use crate::notify::pubsub::publish_here;
 use crate::notify::tracking::handler::send_changes;
+use quorate_base::ShardId;
+use quorate_base::slot::slot_of;
+use quorate_cluster::ports::Port;
 use quorate_data::database;
 use quorate_data::events::{Classes, Event, Tags, Wanted};
 use quorate_node_context::events::KeyNotifications;
 use quorate_node_context::stack::Stack;
-use quorate_protocol::peer::Address;
-use quorate_protocol::peer::message::PeerMessage;
+use quorate_protocol::message::Audience;
+use quorate_protocol::peer::feed::{Gap, Item};
 
 /// Publishes the events and invalidations whose changes have committed.
 #[inline]
@@ -17,6 +21,29 @@ pub fn publish_events(worker: &mut Stack<impl SessionHost>) {
     if !worker.cx.events.is_empty() {
         publish_committed_events(worker);
     }
+    if worker.cx.config.about.ports.number(Port::Cluster).is_some() {
+        follow_slots(worker);
+    }
+    feed::flush(worker);
+}
+
+/// On the cluster port a master sends only the events of its slots. Nodes learn of a new leader at different
+/// times, so subscribers may miss events when that changes.
+fn follow_slots(worker: &mut Stack<impl SessionHost>) {
+    let is_used = !worker.cx.events.classes.is_empty()
+        && worker.sessions.notifications.pubsub.has_listeners();
+    let shards = worker.replicas.shards.default_space().shards();
+    let new = is_used.then(|| Vec::from_iter(shards.map(|shard| leads(worker, shard))));
+    let known = &mut worker.sessions.notifications.led_shards;
+    let has_changed = known.as_ref().zip(new.as_ref()).is_some_and(|(old, new)| old != new);
+    *known = new;
+    if has_changed {
+        feed::disconnect(worker, Gap::Events, |conn| conn.port == Port::Cluster);
+    }
+}
+
+fn leads(worker: &Stack<impl SessionHost>, shard: ShardId) -> bool {
+    worker.router.routes().get(&shard).is_some_and(|it| it.leader == Some(worker.cx.links.node))
 }
 
 #[cold]
@@ -35,34 +62,33 @@ fn publish_committed_events(worker: &mut Stack<impl SessionHost>) {
     }
     let events: Vec<(Vec<u8>, Vec<u8>)> =
         events.into_iter().map(|event| (event.tagged_name(), event.key)).collect();
-    let this = worker.cx.links.node;
-    for node in worker.cx.links.nodes.clone().into_iter().filter(|node| *node != this) {
-        let message = PeerMessage::Events(events.clone());
-        worker.cx.links.post_in_order(node, Address::Worker(0), message);
-    }
-    show_events(worker, &events, false);
+    feed::publish(worker, || Item::Events(events.clone()));
+    show_events(worker, &events, Audience::ALL);
 }
 
-/// Publishes events to this node's subscribers. `foreign` events come from another node.
+/// Publishes events to this node's subscribers.
 pub fn show_events(
     worker: &mut Stack<impl SessionHost>,
     events: &[(Vec<u8>, Vec<u8>)],
-    foreign: bool,
+    mut audience: Audience,
 ) {
     let classes = worker.cx.events.classes;
     if !worker.sessions.notifications.pubsub.has_listeners() {
         return;
     }
+    let is_master = worker.sessions.notifications.led_shards.iter().flatten().any(|leads| *leads);
     for (event, key) in events {
         let (Tags { channel: only, database }, event) = Event::untag(event);
         let (inside, key) = database::split(key);
+        audience.skips_cluster_port = is_master
+            && !leads(worker, worker.replicas.shards.default_space().shard_at(slot_of(key)));
         let database =
             database.unwrap_or_else(|| worker.cx.databases.database_inside(inside).number);
         if classes.has(Classes::KEYSPACE) && only != Some(b'E') {
-            publish_here(worker, false, &channel("keyspace", database, key), event, foreign);
+            publish_here(worker, false, &channel("keyspace", database, key), event, audience);
         }
         if classes.has(Classes::KEYEVENT) && only != Some(b'K') {
-            publish_here(worker, false, &channel("keyevent", database, event), key, foreign);
+            publish_here(worker, false, &channel("keyevent", database, event), key, audience);
         }
     }
 }

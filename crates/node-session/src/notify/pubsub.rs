@@ -11,14 +11,15 @@ use crate::conn::{Conn, Parked};
 use crate::handlers::notifier;
 use crate::host::SessionHost;
 use crate::notify::{Notifier, sentinel_events};
+use crate::ports::SENTINEL_SUBSCRIPTIONS_MAX;
 use crate::sessions::Sessions;
 use quorate_cluster::config::Config;
+use quorate_cluster::ports::Port;
 use quorate_data::parse::glob;
 use quorate_node_context::stack::Stack;
 use quorate_protocol::ids::{ConnId, WorkerId};
+use quorate_protocol::message::Audience;
 use quorate_protocol::message::{Kind, Message, Registration};
-use quorate_protocol::peer::Address;
-use quorate_protocol::peer::message::PeerMessage;
 use quorate_resp::Reply;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -144,22 +145,21 @@ pub fn is_forged(sessions: &Sessions, sharded: bool, channel: &[u8], payload: &[
     !sharded && sentinel_events::is_event(channel, payload, &sessions.clients.settings.master_name)
 }
 
-/// Publishes to the subscribers of this node only. `foreign` marks another node's keyspace
-/// event, which may be deduplicated.
+/// Publishes to the subscribers of this node only.
 pub fn publish_here(
     worker: &mut Stack<impl SessionHost>,
     sharded: bool,
     channel: &[u8],
     payload: &[u8],
-    foreign: bool,
+    audience: Audience,
 ) {
     let concerned = worker.sessions.notifications.pubsub.concerned(sharded, channel);
     let workers: BTreeSet<WorkerId> =
         concerned.flat_map(|(_, s)| s.elsewhere.keys().copied()).collect();
-    deliver(worker, sharded, channel, payload, foreign);
+    deliver(worker, sharded, channel, payload, audience);
     for worker_id in workers {
         let (channel, payload) = (channel.to_vec(), payload.to_vec());
-        worker.cx.turn.send(worker_id, Message::Publish { sharded, channel, payload, foreign });
+        worker.cx.turn.send(worker_id, Message::Publish { sharded, channel, payload, audience });
     }
 }
 
@@ -169,7 +169,7 @@ pub fn deliver(
     sharded: bool,
     channel: &[u8],
     payload: &[u8],
-    foreign: bool,
+    audience: Audience,
 ) {
     // Older releases pass on whatever their clients publish.
     if is_forged(&worker.sessions, sharded, channel, payload) {
@@ -180,7 +180,7 @@ pub fn deliver(
         let pattern = pattern.map(<[u8]>::to_vec);
         receivers.extend(subscribers.here.iter().map(|&conn| (conn, pattern.clone())));
     }
-    if foreign {
+    if audience.is_foreign {
         let notifier = notifier(worker);
         receivers.retain(|(id, pattern)| {
             let (kind, name) = match pattern {
@@ -188,7 +188,10 @@ pub fn deliver(
                 None => (Kind::Channel, channel),
             };
             let client = notifier.clients.connected.get(id);
-            !client.is_some_and(|client| notifier.hears_elsewhere(&client.conn.peer, kind, name))
+            !client.is_some_and(|client| {
+                client.conn.port == Port::Main
+                    && notifier.hears_elsewhere(&client.conn.peer, kind, name)
+            })
         });
     }
     for (id, pattern) in receivers {
@@ -200,6 +203,11 @@ pub fn deliver(
             continue;
         };
         let conn = &mut client.conn;
+        if conn.subscribed_at > audience.subscribed_by
+            || audience.skips_cluster_port && conn.port == Port::Cluster
+        {
+            continue;
+        }
         if conn.is_subscriber_full() {
             cut_off(worker, id, "that exceeds the limit for a subscriber");
         } else {
@@ -210,24 +218,29 @@ pub fn deliver(
 }
 
 impl Notifier<'_> {
-    /// Sends a message to this worker's subscribers of exactly this channel, but not of patterns.
-    pub fn send_to_channel(&mut self, channel: &[u8], payload: &[u8]) {
-        let message = Published {
-            sharded: false,
-            pattern: None,
-            channel: channel.to_vec(),
-            payload: payload.to_vec(),
-        };
-        let exact = self.notifications.pubsub.concerned(false, channel).filter(|it| it.0.is_none());
-        for id in exact.flat_map(|(_, subscribers)| &subscribers.here) {
-            if let Some(client) = self.clients.connected.get_mut(id) {
-                push_message(&mut client.conn, &message);
-                self.clients.activate(*id);
+    /// Sends a Sentinel event to this worker's subscribers at `port`. On the main port, patterns are those of
+    /// applications, which expect no such message.
+    pub fn send_event(&mut self, port: Port, channel: &[u8], payload: &[u8]) {
+        for id in self.clients.ids(|conn| conn.port == port && !conn.is_subscriber_full()) {
+            let conn = &mut self.clients.connected.get_mut(&id).expect("it was just listed").conn;
+            let [channels, patterns, _] = &conn.subscriptions;
+            let patterns = patterns.iter().filter(|it| port == Port::Sentinel && glob(it, channel));
+            let exact = channels.contains(channel).then_some(None);
+            for pattern in Vec::from_iter(exact.into_iter().chain(patterns.cloned().map(Some))) {
+                let (channel, payload) = (channel.to_vec(), payload.to_vec());
+                push_message(conn, &Published { sharded: false, pattern, channel, payload });
             }
+            self.clients.activate(id);
         }
     }
 
     pub fn subscribe(&mut self, conn: &mut Conn, kind: Kind, names: &[&[u8]]) {
+        if conn.port == Port::Sentinel && conn.subscription_count() >= SENTINEL_SUBSCRIPTIONS_MAX {
+            return conn.error("ERR This client has too many subscriptions for the Sentinel port");
+        }
+        if conn.subscription_count() == 0 {
+            conn.subscribed_at = self.turn.now.mono;
+        }
         let new = names.iter().filter(|name| !conn.subscriptions[kind as usize].contains(**name));
         let bytes = new.map(|name| cost(self.config, name)).sum();
         if let Err(text) = self.clients.memory.admit(conn.charges(), bytes) {
@@ -236,9 +249,7 @@ impl Notifier<'_> {
         for &name in names {
             if conn.subscriptions[kind as usize].insert(name.to_vec()) {
                 conn.memory.subscriptions += cost(self.config, name);
-                let registration = self.notifications.pubsub.change(kind, name, conn.id, true);
-                self.announce(&registration);
-                self.note_listener(&conn.peer, kind, name, true);
+                self.register(conn, kind, name, true);
             }
             confirm(conn, SUBSCRIBED[kind as usize], kind, Some(name));
         }
@@ -257,9 +268,7 @@ impl Notifier<'_> {
         for name in slices {
             if conn.subscriptions[kind as usize].remove(name) {
                 conn.memory.subscriptions -= cost(self.config, name);
-                let registration = self.notifications.pubsub.change(kind, name, conn.id, false);
-                self.announce(&registration);
-                self.note_listener(&conn.peer, kind, name, false);
+                self.register(conn, kind, name, false);
             }
             confirm(conn, UNSUBSCRIBED[kind as usize], kind, Some(name));
         }
@@ -270,28 +279,19 @@ impl Notifier<'_> {
         conn.memory.subscriptions = 0;
         for kind in [Kind::Channel, Kind::Pattern, Kind::Sharded] {
             for name in std::mem::take(&mut conn.subscriptions[kind as usize]) {
-                let registration = self.notifications.pubsub.change(kind, &name, conn.id, false);
-                self.announce(&registration);
-                self.note_listener(&conn.peer, kind, &name, false);
+                self.register(conn, kind, &name, false);
             }
         }
     }
 
-    fn announce(&mut self, registration: &Registration) {
-        for worker in 0..self.config.workers {
-            if worker != self.id {
-                self.turn.send(worker, Message::Registered(registration.clone()));
-            }
+    /// Tells all workers of a subscription or its end. The Sentinel port has channels of its own.
+    fn register(&mut self, conn: &Conn, kind: Kind, name: &[u8], subscribes: bool) {
+        if conn.port != Port::Sentinel {
+            let registration = self.notifications.pubsub.change(kind, name, conn.id, subscribes);
+            self.turn.broadcast(self.topology, &|| Message::Registered(registration.clone()));
         }
-    }
-
-    /// Sends a message to the other nodes of the cluster, for their subscribers.
-    pub fn publish_elsewhere(&mut self, sharded: bool, channel: &[u8], payload: &[u8]) {
-        let this = self.links.node;
-        for node in self.links.nodes.clone().into_iter().filter(|node| *node != this) {
-            let (channel, payload) = (channel.to_vec(), payload.to_vec());
-            let message = PeerMessage::Publish { sharded, channel, payload };
-            self.links.post_in_order(node, Address::Worker(0), message);
+        if conn.port == Port::Main {
+            self.note_listener(&conn.peer, kind, name, subscribes);
         }
     }
 

@@ -42,8 +42,8 @@ const CONFIRM_MS: Millis = 1_000;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClientTracking {
     pub options: TrackingOptions,
-    /// The worker of the `REDIRECT` target.
-    redirect_worker: WorkerId,
+    /// The worker of the `REDIRECT` target; `None` if that is at another node.
+    redirect_worker: Option<WorkerId>,
     /// The `REDIRECT` target has disconnected.
     pub is_broken: bool,
     /// `CLIENT CACHING` was sent for the next command.
@@ -116,6 +116,21 @@ impl Tracking {
     /// Counts the tracked keys.
     pub fn keys(&self) -> usize {
         self.keys.len()
+    }
+
+    /// Counts the readers of all tracked keys.
+    pub fn items(&self) -> usize {
+        self.keys.values().map(SmallVec::len).sum()
+    }
+
+    /// Counts the distinct prefixes of this node's `BCAST` clients.
+    pub fn prefixes(&self) -> usize {
+        BTreeSet::from_iter(self.broadcasts.values().flatten()).len()
+    }
+
+    /// Makes the end of the turn apply a new size limit.
+    pub fn on_limit_changed(&mut self) {
+        self.has_grown = true;
     }
 
     /// Whether a client of this node uses `NOLOOP`.

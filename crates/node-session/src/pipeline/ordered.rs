@@ -105,7 +105,7 @@ pub(crate) fn admission(
         Command::Data(_) => false,
         Command::Server(spec) if spec.is(flag::EXECUTES_QUEUED) => can_order_exec(worker, conn),
         Command::Server(spec) if spec.has(Trait::Independent) => return Admission::Proceed,
-        Command::Server(spec) => is_busy && can_publish_later(&worker.sessions, spec),
+        Command::Server(spec) => is_busy && can_publish_later(&worker.sessions, conn, spec),
     };
     if is_busy && conn.pipeline.has_messages() && may_publish(conn, command) {
         Admission::Wait
@@ -156,11 +156,11 @@ fn can_order_exec(worker: &Stack<impl HasSessions>, conn: &Conn) -> bool {
             }))
 }
 
-fn can_publish_later(sessions: &Sessions, spec: &ServerEntry) -> bool {
+fn can_publish_later(sessions: &Sessions, conn: &Conn, spec: &ServerEntry) -> bool {
     // The other forms may redirect, or ask other nodes for their subscribers.
     spec.channels == Channels::Published
         && !spec.has_keys()
-        && !sessions.clients.settings.covers_all_nodes
+        && !sessions.clients.covers_all_nodes(conn)
 }
 
 /// Holds a `PUBLISH` until the earlier commands are answered, without holding the later ones.

@@ -33,6 +33,8 @@ pub fn ask_slot(
 ) {
     if conn.in_exec {
         return conn.error("ERR The keys of a slot cannot be queried in a transaction or script");
+    } else if !worker.cx.topology.in_cluster() {
+        return conn.error("ERR The keys of a slot cannot be queried on a standalone node");
     }
     let how = if args.len() == 2 { How::Sum } else { How::Some(count) };
     begin_gather(worker, conn, how, Scope::Slot(slot), Args::new(args), None);

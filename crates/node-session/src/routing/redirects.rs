@@ -6,6 +6,7 @@ use crate::users::rights::is_local;
 use quorate_base::ShardId;
 use quorate_base::ids::NodeId;
 use quorate_base::slot::slot_of;
+use quorate_cluster::ports::{Port, Ports};
 use quorate_data::Spec;
 use quorate_data::command::{KeyPositions, flag};
 use quorate_data::database::unescape;
@@ -16,9 +17,27 @@ use quorate_node_router::routes::route_to;
 
 /// Returns the host and port at which the client `conn` can reach `node`.
 pub fn client_address(cx: &Context, node: NodeId, conn: &Conn) -> Option<(String, u16)> {
+    port_address(cx, node, conn, conn.port)
+}
+
+/// Like [`client_address`], for the given port. The main one stands in if `node` has not opened that.
+pub fn port_address(cx: &Context, node: NodeId, conn: &Conn, port: Port) -> Option<(String, u16)> {
+    let (host, main) = main_address(cx, node, conn)?;
+    Some((host, ports_of(cx, node).number(port).unwrap_or(main)))
+}
+
+pub fn ports_of(cx: &Context, node: NodeId) -> Ports {
+    let of_peer = || cx.links.about(node).map(|it| it.process.ports).unwrap_or_default();
+    if node == cx.links.node { cx.config.about.ports } else { of_peer() }
+}
+
+fn main_address(cx: &Context, node: NodeId, conn: &Conn) -> Option<(String, u16)> {
     if node == cx.links.node {
         let own = &cx.config.about.client_address;
-        return parse_address(own).or_else(|| parse_address(&conn.local));
+        let main = |(host, port)| {
+            (host, if conn.port == Port::Main { port } else { cx.config.about.port })
+        };
+        return parse_address(own).or_else(|| parse_address(&conn.local).map(main));
     }
     let about = cx.links.about(node);
     let advertised = about.and_then(|about| parse_address(&about.client_address));

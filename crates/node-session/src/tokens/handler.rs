@@ -156,6 +156,7 @@ pub fn end_sessions(worker: &mut Stack<impl SessionHost>, shard: ShardId) {
 /// Records which eventual shards a client uses.
 #[inline]
 pub(crate) fn note_used(topology: &Topology, conn: &mut Conn, shards: &[ShardId]) {
+    shards.iter().for_each(|shard| conn.routed_shards.note(*shard));
     if topology.has_eventual {
         let eventual = shards.iter().filter(|shard| topology.kind(**shard) == SpaceKind::Eventual);
         eventual.for_each(|shard| conn.used_shards.note(*shard));

@@ -18,8 +18,10 @@ use quorate_data::command::{Channels, Trait, flag};
 use quorate_node_context::command::Command;
 use quorate_node_context::stack::Stack;
 use quorate_node_executor::participant::definitions::PLACEHOLDER;
+use quorate_node_executor::proto_switch;
 use quorate_protocol::ids::{ConnId, ReplyId};
 use quorate_protocol::request::Args;
+use quorate_resp::Proto;
 use quorate_resp::{Reply, take_value};
 
 /// The original commands of an in-flight transaction that has local commands.
@@ -47,7 +49,13 @@ impl LocalCommands {
         let rehearsal = stages.then(|| Rehearsal::new(worker, conn, &queued));
         let sent = &mut conn.multi.as_mut()?.queued;
         for entry in sent.iter_mut().filter(|(command, _)| is_local(*command)) {
-            *entry = worker.cx.commands.call(&[PLACEHOLDER]);
+            let commands = &worker.cx.commands;
+            let placeholder = match (entry.0.name(), &entry.1.slices()[1..]) {
+                ("hello", [b"2", ..]) => commands.call(&proto_switch::to(Proto::Resp2)),
+                ("hello", [b"3", ..]) => commands.call(&proto_switch::to(Proto::Resp3)),
+                _ => commands.call(&[PLACEHOLDER]),
+            };
+            *entry = placeholder;
         }
         rehearsal.iter().for_each(|rehearsal| rehearsal.substitute(&worker.cx.commands, sent));
         Some(Box::new(Self { queued, rehearsal }))
@@ -132,6 +140,7 @@ fn run(
                 let start = conn.output.mark();
                 run_server_command(worker, conn, spec, &args.slices());
                 out.extend(conn.output.buffer().drain(start..));
+                conn.questions.note_offset(out.len());
             }
             _ => {
                 out.extend_from_slice(reply);
@@ -152,6 +161,7 @@ fn run(
     }
     conn.in_exec = false;
     conn.end_caching_mark();
+    conn.questions.cut(&mut out);
     out
 }
 

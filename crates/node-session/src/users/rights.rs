@@ -6,6 +6,7 @@ use crate::handlers::authenticator;
 use crate::host::{HasSessions, SessionHost};
 use quorate_cluster::config::Config;
 use quorate_cluster::definitions::Definitions;
+use quorate_cluster::ports::Port;
 use quorate_cluster::users::{Admission, Credentials, DEFAULT, User};
 use quorate_node_context::command::Commands;
 use quorate_node_context::context::Context;
@@ -110,6 +111,16 @@ pub struct Authenticator<'a> {
 impl Authenticator<'_> {
     /// Gives a connection the rights of a user, if the password is right.
     pub fn log_in(&mut self, conn: &mut Conn, name: &[u8], password: &[u8]) -> bool {
+        if conn.port == Port::Sentinel {
+            // Without a password of its own it takes any, since some libraries send that of the data.
+            let expected = self.config.about.sentinel_password.as_ref();
+            let is_right =
+                expected.is_none_or(|it| *it == quorate_cluster::users::digest(password));
+            if is_right {
+                conn.access = Access::Free;
+            }
+            return is_right;
+        }
         let found = self.functions.known.definitions.users.get(name);
         let Some(user) = found.filter(|user| user.accepts(password)).cloned() else { return false };
         conn.access = self.functions.access_of(self.commands, &user);
@@ -122,6 +133,11 @@ impl Authenticator<'_> {
 
     /// Resets a connection to the default user, which may require a login.
     pub fn log_out(&mut self, conn: &mut Conn) {
+        if conn.port == Port::Sentinel {
+            let is_open = self.config.about.sentinel_password.is_none();
+            conn.access = if is_open { Access::Free } else { Access::LoggedOut };
+            return;
+        }
         (conn.logged_in, conn.is_user_deleted) = (false, false);
         let user = self.functions.known.definitions.users.get(DEFAULT).cloned();
         conn.staleness.user = user.as_ref().and_then(|user| user.stale);
@@ -139,6 +155,9 @@ impl Authenticator<'_> {
     /// Refreshes a connection's permissions after the users change. Returns false if it must be
     /// closed.
     pub fn renew_access(&mut self, conn: &mut Conn) -> bool {
+        if conn.port == Port::Sentinel {
+            return true;
+        }
         let before = conn.access.clone();
         if !conn.logged_in {
             self.log_out(conn);

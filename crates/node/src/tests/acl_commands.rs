@@ -318,7 +318,7 @@ fn actions_and_sentinel_subcommands_have_their_own_entries() {
         let sign = |line| if node.run(client, line).starts_with("-NOPERM") { '-' } else { '+' };
         assert_eq!(String::from_iter(LINES.map(sign)), expected, "{rules}");
     }
-    for rule in ["+quorate|space|foo", "+quorate|status|x", "+sentinel|failover", "+config|get|x"] {
+    for rule in ["+quorate|space|foo", "+quorate|status|x", "+sentinel|monitor", "+config|get|x"] {
         let reply = node.run(admin, &format!("ACL SETUSER u {rule}"));
         assert!(reply.contains("Unknown command or category"), "{rule}: {reply}");
     }

@@ -285,7 +285,8 @@ fn all_is_forgotten_when_a_leader_or_a_link_is_lost() {
     cluster.advance(10_000);
     read_all(&mut cluster, &readers, &[2]);
     cluster.isolate(2, true);
-    cluster.advance(10_000);
+    // After five seconds the reader would be disconnected.
+    cluster.advance(3_000);
     for n in 0..12 {
         assert_eq!(cluster.wait(1, writer, &format!("SET k{n} w"), 10_000), "+OK|");
     }

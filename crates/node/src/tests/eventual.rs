@@ -362,7 +362,7 @@ fn a_planned_move_closes_no_connection_while_other_nodes_write() {
 }
 
 #[test]
-fn subscribers_get_no_events_for_writes_on_the_other_side_of_a_partition() {
+fn subscribers_get_the_events_of_the_other_side_of_a_partition() {
     let mut cluster = three();
     check(&mut cluster, 0, "CONFIG SET notify-keyspace-events EA", "+OK|");
     let listener = cluster.nodes[0].client();
@@ -375,7 +375,7 @@ fn subscribers_get_no_events_for_writes_on_the_other_side_of_a_partition() {
     settle(&mut cluster);
     at_once(&mut cluster, 0, "EXISTS e:during", ":1|");
     let events = cluster.nodes[0].text(listener);
-    assert!(events.contains("e:before") && !events.contains("e:during"), "{events}");
+    assert!(events.contains("e:before") && events.matches("e:during").count() == 1, "{events}");
 }
 
 #[test]

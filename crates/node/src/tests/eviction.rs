@@ -197,7 +197,8 @@ fn config_set_of_a_cluster_counts_everywhere_and_stays() {
     let client = cluster.nodes[2].client();
     let set = "CONFIG SET maxmemory 5mb maxmemory-policy allkeys-random";
     assert_eq!(cluster.wait(2, client, set, 6_000), "+OK|");
-    let refused = cluster.wait(2, client, "CONFIG SET maxmemory 6mb hz 10", 6_000);
+    assert_eq!(cluster.wait(2, client, "CONFIG SET maxmemory 6mb hz 10", 6_000), "+OK|");
+    let refused = cluster.wait(2, client, "CONFIG SET maxmemory 6mb pipeline-order full", 6_000);
     assert!(refused.contains("whole cluster"), "{refused}");
     assert_eq!(cluster.wait(2, client, "CONFIG SET maxmemory 0", 6_000), "+OK|");
     assert_eq!(cluster.wait(2, client, set, 6_000), "+OK|");

@@ -142,7 +142,7 @@ fn events_of_all_shards_come_to_every_node_once() {
 fn events_resume_after_a_failover() {
     let (mut cluster, listeners) = cluster_with_listeners();
     cluster.crash(0);
-    cluster.advance(20_000);
+    cluster.advance(3_000);
     let client = cluster.nodes[1].client();
     let mut expected = Vec::new();
     for n in 0..8 {

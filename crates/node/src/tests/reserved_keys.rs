@@ -86,6 +86,8 @@ fn a_restricted_user_gets_only_the_outcomes_of_its_own_requests() {
 
     let (session, number) = id.rsplit_once('-').unwrap();
     let before = format!("QUORATE OUTCOME {session}-{}", number.parse::<u64>().unwrap() - 1);
+    let shop = cluster.nodes[at].client();
+    cluster.wait(at, shop, "AUTH shop any", 1_000);
     assert!(cluster.wait(at, shop, &before, 6_000).starts_with("-NOPERM"));
     let other = (at + 1) % 3;
     let shop = cluster.nodes[other].client();

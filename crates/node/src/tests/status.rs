@@ -65,12 +65,11 @@ fn the_reply_includes_runtime_measurements() {
     assert_eq!(value(&reply, "bytes"), ":678");
     assert_eq!(value(&reply, "client_address"), "$14");
     assert_eq!(reply.matches("|first_slot|").count(), 8);
-    // A transaction cannot wait for the runtime or for other workers.
     node.run(client, "MULTI");
     node.run(client, "QUORATE STATUS");
     let reply = node.run(client, "EXEC");
-    assert_eq!(value(&reply, "free_bytes"), "$-1");
-    assert_eq!(reply.matches("|first_slot|").count(), 4);
+    assert_eq!(value(&reply, "free_bytes"), ":12345");
+    assert_eq!(reply.matches("|first_slot|").count(), 8);
     node.check(client, "PING", "+PONG|");
 }
 
@@ -238,6 +237,11 @@ fn what_a_later_release_says_of_itself_is_skipped() {
         version: "9".into(),
         disk_free_bytes: Some(1 << 40),
         level: 300,
+        process: quorate_cluster::status::ProcessAbout {
+            rank: 7,
+            earlier_starts: [1, 2],
+            ..Default::default()
+        },
     };
     let mut bytes = PeerMessage::About(about.clone()).encode();
     bytes.extend([7, 2, b'e', b'u']);

@@ -375,7 +375,7 @@ fn clients_wait_on_while_links_are_lost_for_a_moment() {
 }
 
 #[test]
-fn who_reads_from_the_end_of_a_stream_is_told_that_entries_may_be_missed() {
+fn who_reads_from_the_end_of_a_stream_misses_no_entry_during_a_partition() {
     let (mut cluster, clients) = cluster(1);
     let stream = key_in(&cluster, "s", 0);
     let leader = cluster.leader(0).unwrap();
@@ -391,7 +391,7 @@ fn who_reads_from_the_end_of_a_stream_is_told_that_entries_may_be_missed() {
     cluster.isolate(at, false);
     cluster.advance(2_000);
     let reply = cluster.nodes[at].text(from_end);
-    assert!(reply.starts_with("-UNBLOCKED"), "{reply}");
+    assert!(reply.contains("|1-1|"), "{reply}");
     assert!(cluster.nodes[at].text(from_id).contains("|1-1|"));
 }
 

@@ -18,8 +18,10 @@ use quorate_node_router::forwarding::{pump_requests, time_out_requests};
 use quorate_node_router::stale_reads::execution;
 use quorate_node_router::transactions::driver::replan_if_due;
 use quorate_node_router::transactions::waiting::time_out_transactions;
+use quorate_node_session::clients::outage;
 use quorate_node_session::databases::swap::tick_swaps;
 use quorate_node_session::notify::events::publish_events;
+use quorate_node_session::notify::feed;
 use quorate_node_session::notify::subscribers::handler::end_surveys;
 use quorate_node_session::notify::tracking::handler::tick_tracking;
 use quorate_node_session::pipeline::ordered;
@@ -44,6 +46,7 @@ pub(crate) fn tick_replicas(worker: &mut WorkerState) {
     tick_tokens(worker);
     tick_tracking(worker);
     tick_swaps(worker);
+    outage::tick(worker);
     answer_early_questions(worker);
     tick_dynamic(worker);
     replan_if_due(worker);
@@ -73,6 +76,9 @@ pub(crate) fn settle_replicas(worker: &mut WorkerState) {
         }
         if worker.cx.turn.touched.is_empty() && !worker.replicas.shards.has_ready() {
             publish_events(worker);
+            if worker.cx.stopping {
+                feed::end(worker);
+            }
             return submit_replicas(worker);
         }
     }

@@ -34,7 +34,9 @@ use quorate_node_session::clients::replies::{on_reply, on_shard_reply};
 use quorate_node_session::databases::swap;
 use quorate_node_session::definitions::follow_functions;
 use quorate_node_session::handlers::notifier;
+use quorate_node_session::notify::feed;
 use quorate_node_session::notify::pubsub::deliver;
+use quorate_node_session::notify::tracking::handler::on_redirected;
 use quorate_node_session::notify::tracking::handler::{
     on_changes, on_unnamed_reads, send_redirected_invalidation,
 };
@@ -100,8 +102,8 @@ pub(crate) fn on_message(worker: &mut WorkerState, from: WorkerId, message: Mess
         Message::Registered(registration) => {
             worker.sessions.notifications.pubsub.register(from, registration);
         }
-        Message::Publish { sharded, channel, payload, foreign } => {
-            deliver(worker, sharded, &channel, &payload, foreign);
+        Message::Publish { sharded, channel, payload, audience } => {
+            deliver(worker, sharded, &channel, &payload, audience);
         }
         Message::DataMemory(bytes) => {
             worker.replicas.maintenance.budget.on_report(from, bytes);
@@ -144,6 +146,8 @@ pub(crate) fn on_message(worker: &mut WorkerState, from: WorkerId, message: Mess
         Message::Invalidated { to, of, what } => {
             send_redirected_invalidation(worker, to, of, &what);
         }
+        Message::Gap(gap, subscribed_by) => feed::on_gap(worker, gap, subscribed_by),
+        Message::Redirected(to, what) => on_redirected(worker, to, &what),
         Message::RedirectGone(conn) => notifier(worker).on_redirect_gone(conn),
         Message::Track { from, worker: of, ticket } => notifier(worker).on_track(from, of, ticket),
         Message::Report(report) => scheduler(worker).on_report(*report),

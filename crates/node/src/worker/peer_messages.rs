@@ -4,14 +4,13 @@ use crate::worker::eventual_messages::on_eventual_message;
 use quorate_base::ShardId;
 use quorate_base::ids::NodeId;
 use quorate_base::rare::RarePath;
+use quorate_cluster::ClusterMap;
 use quorate_cluster::status::PeerAbout;
-use quorate_cluster::{ClusterMap, LEVEL};
 use quorate_data::watchers::Changes;
 use quorate_node_admin::commands::sentinel;
 use quorate_node_admin::inquiries;
 use quorate_node_admin::layers::WorkerState;
 use quorate_node_admin::redis_sync::{on_follower_gone, on_source_of_node, send_source};
-use quorate_node_context::context::Context;
 use quorate_node_control::handlers::{membership, scheduler};
 use quorate_node_control::membership::members::on_map;
 use quorate_node_control::rollout::handler;
@@ -28,9 +27,13 @@ use quorate_node_replica::replication::snapshot::transfer::{on_chunk, on_chunk_r
 use quorate_node_router::admission::{on_cancel, on_request_of, stop_requests_of};
 use quorate_node_router::forwarding::{on_peer_answer, pump_requests, refused};
 use quorate_node_router::long_entries::warn_of_long_work;
+use quorate_node_router::routes::is_in_majority;
 use quorate_node_router::stale_reads::execution;
+use quorate_node_session::clients::outage;
 use quorate_node_session::handlers::notifier;
+use quorate_node_session::introduction;
 use quorate_node_session::notify::events::show_events;
+use quorate_node_session::notify::feed;
 use quorate_node_session::notify::pubsub::publish_here;
 use quorate_node_session::notify::subscribers::handler::{on_subscribed, survey_without};
 use quorate_node_session::notify::tracking::handler::{
@@ -38,6 +41,7 @@ use quorate_node_session::notify::tracking::handler::{
 };
 use quorate_protocol::event::Effect;
 use quorate_protocol::ids::{Time, WorkerId, home};
+use quorate_protocol::message::Audience;
 use quorate_protocol::message::{Asker, Message, SizeReport};
 use quorate_protocol::peer;
 use quorate_protocol::peer::message::PeerMessage;
@@ -48,7 +52,8 @@ pub(crate) fn on_peer_up(worker: &mut WorkerState, node: NodeId) {
         return;
     }
     send_marker(worker, node);
-    introduce(&mut worker.cx, node);
+    introduction::send(worker, node);
+    feed::on_peer_up(worker, node);
     membership(worker).send_map(node);
     track_link(worker, node, true);
     notifier(worker).announce_listeners_to(node);
@@ -82,6 +87,7 @@ pub(crate) fn on_peer_up(worker: &mut WorkerState, node: NodeId) {
 }
 
 pub(crate) fn on_peer_down(worker: &mut WorkerState, node: NodeId) {
+    let was_in_majority = is_in_majority(worker);
     if !worker.cx.links.on_down(node, worker.cx.turn.now.wall) {
         return;
     }
@@ -105,6 +111,11 @@ pub(crate) fn on_peer_down(worker: &mut WorkerState, node: NodeId) {
     worker.cx.links.forget_removed();
     survey_without(worker, node);
     inquiries::on_peer_down(worker, node);
+    feed::on_peer_down(worker, node);
+    outage::watch(worker);
+    if was_in_majority && !is_in_majority(worker) {
+        sentinel::step_down(worker);
+    }
     sentinel::announce(worker);
     handler::release_replies(worker);
     track_link(worker, node, false);
@@ -130,34 +141,22 @@ pub(crate) fn on_peer(worker: &mut WorkerState, from: NodeId, bytes: &[u8]) {
     }
 }
 
-/// Sends this node's client address, version, free space and feature level to a peer.
-fn introduce(cx: &mut Context, node: NodeId) {
-    let about = &cx.config.about;
-    let disk_free_bytes = cx.disk.free_bytes;
-    if cx.id == 0 {
-        let about = PeerAbout {
-            client_address: about.client_address.clone(),
-            version: about.version.clone(),
-            disk_free_bytes,
-            level: LEVEL,
-        };
-        cx.links.post(node, Address::Worker(0), &PeerMessage::About(about));
-    }
-}
-
 /// Records the free disk space and announces it for placement.
-pub(crate) fn on_disk_free(cx: &mut Context, bytes: u64) {
-    cx.disk.free_bytes = Some(bytes);
-    let linked: Vec<NodeId> = cx.links.reachable().collect();
-    linked.into_iter().for_each(|node| introduce(cx, node));
+pub(crate) fn on_disk_free(worker: &mut WorkerState, bytes: u64) {
+    worker.cx.disk.free_bytes = Some(bytes);
+    introduction::send_to_all(worker);
 }
 
 fn on_worker_message(worker: &mut WorkerState, from: NodeId, message: PeerMessage) {
     match message {
         PeerMessage::Publish { sharded, channel, payload } => {
-            publish_here(worker, sharded, &channel, &payload, false);
+            publish_here(worker, sharded, &channel, &payload, Audience::ALL);
         }
-        PeerMessage::Events(events) => show_events(worker, &events, true),
+        PeerMessage::Events(events) => {
+            show_events(worker, &events, Audience { is_foreign: true, ..Audience::ALL });
+        }
+        PeerMessage::Feed(numbered) => feed::on_item(worker, from, &numbered),
+        PeerMessage::FeedReceived(number) => feed::on_received(worker, from, number),
         PeerMessage::Listening { worker: worker_id, listening } => {
             notifier(worker).on_listening(from, worker_id, listening);
         }
@@ -298,6 +297,8 @@ fn on_shard_message(worker: &mut WorkerState, from: NodeId, shard: ShardId, mess
         }
         PeerMessage::Publish { .. }
         | PeerMessage::Events(_)
+        | PeerMessage::Feed(_)
+        | PeerMessage::FeedReceived(_)
         | PeerMessage::Track { .. }
         | PeerMessage::Tracked { .. }
         | PeerMessage::Changed { .. }
@@ -372,7 +373,9 @@ pub(crate) fn on_about(worker: &mut WorkerState, from: NodeId, about: PeerAbout)
         .turn
         .broadcast(&worker.cx.topology, &|| Message::About { node: from, about: about.clone() });
     let before = worker.cx.topology.static_level(&worker.cx.links);
+    let process = about.process;
     note_about(worker, from, about);
+    feed::on_process(worker, from, &process);
     let level = worker.cx.topology.static_level(&worker.cx.links);
     if level > before && !worker.cx.topology.is_dynamic() {
         worker.cx.turn.effects.push(Effect::StaticLevel(level));
@@ -380,6 +383,9 @@ pub(crate) fn on_about(worker: &mut WorkerState, from: NodeId, about: PeerAbout)
 }
 
 pub(crate) fn note_about(worker: &mut WorkerState, node: NodeId, about: PeerAbout) {
+    if node == worker.cx.links.node {
+        worker.cx.links.rank = Some(about.process.rank);
+    }
     worker.cx.links.on_about(node, about);
     quorate_node_admin::commands::sentinel::announce(worker);
 }

@@ -19,6 +19,7 @@ const RESTART: u8 = 17;
 const MORE_KEYS: u8 = 18;
 const CONTENDED: u8 = 19;
 const PENDING: u8 = 20;
+const POSITION: u8 = 21;
 
 /// The tag of [`NewDefinitions`]. Those answer clients and [`HELD`] answers coordinators, so the two
 /// never meet.
@@ -65,6 +66,8 @@ pub enum ShardAnswer<'a> {
     Contended(ShardId, &'a [u8]),
     /// The coordinator is still working on the request, whose answer comes later.
     Pending,
+    /// An `XREAD` has blocked at these ids, which replace its `$`. Its answer comes later.
+    Position(&'a [u8]),
 }
 
 /// The keys in [`ShardAnswer::MoreKeys`].
@@ -95,6 +98,7 @@ impl<'a> ShardAnswer<'a> {
                 with_shard(rest).map_or(other, |(shard, keys)| Self::Contended(shard, keys))
             }
             [PENDING] => Self::Pending,
+            [POSITION, ids @ ..] => Self::Position(ids),
             _ => other,
         }
     }
@@ -115,6 +119,7 @@ impl<'a> ShardAnswer<'a> {
             Self::MoreKeys(EncodedKeys(keys)) => (MORE_KEYS, None, keys),
             Self::Contended(shard, keys) => (CONTENDED, Some(shard), keys),
             Self::Pending => (PENDING, None, &[]),
+            Self::Position(ids) => (POSITION, None, ids),
         };
         let mut answer = vec![tag];
         shard.into_iter().for_each(|shard| put_varint(&mut answer, u64::from(shard)));

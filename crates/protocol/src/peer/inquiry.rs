@@ -28,6 +28,16 @@ pub const FLUSH: &[u8] = b"flush";
 /// Followed by the digests of scripts that the sender has, or lacks.
 pub const OFFER: &[u8] = b"offer";
 pub const WANT: &[u8] = b"want";
+/// Followed by the name, timestamp and value of each setting that all nodes share.
+pub const SHARE: &[u8] = b"share";
+/// Followed by a line for `MONITOR` about a script of one of the receiver's own clients.
+pub const MONITORED: &[u8] = b"monitored";
+/// Followed by one of the receiver's clients, a duration and the command that it has sent.
+pub const SLOW: &[u8] = b"slow";
+/// Asks the receiver to stop being the Sentinel master.
+pub const STEP_DOWN: &[u8] = b"step-down";
+/// Asks for the counts of the commands that the receiver has executed for the sender.
+pub const CALLS: &[u8] = b"calls";
 
 /// A question or an answer.
 #[derive(Clone, Debug, PartialEq)]

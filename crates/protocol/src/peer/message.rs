@@ -13,8 +13,8 @@
 //! 7 CHUNK     transfer u64 │ number │ applied │ term │ keys │ last u8 │ ( key │ value ) …
 //! 8 RECEIVED  transfer u64 │ number
 //! 9 WANT      a snapshot of the shard
-//! 10 ABOUT    ( field │ value ) …: 1 client address, 2 version, 3 free bytes of its disk, 4 level; of the
-//!             sender
+//! 10 ABOUT    ( field │ value ) …: 1 client address, 2 version, 3 free bytes of its disk, 4 level,
+//!             5 started │ uptime │ 2 earlier starts │ rank │ 3 ports │ has monitors u8; of the sender
 //! 11 PING     stamp
 //! 12 PONG     stamp
 //! 13 LEADS    term │ index │ members      14 HOST  index │ members      15 MEMBER  here u8
@@ -40,6 +40,7 @@
 //! 44 UNNAMED READS  may be stale u8 │ count │ key …: see `node-session/src/notify/tracking.rs`
 //! 46 AWAIT VERSION  source u8 │ number │ worker     47 KNOWS VERSION  source u8 │ number │ by │ of:
 //!             see `node-control/src/rollout.rs`
+//! 48 FEED     see `feed.rs`      49 FEED RECEIVED  number
 //! 50 STALE    see `stale.rs`     55 INQUIRY  see `inquiry.rs`
 //! 56 RUNNING SCRIPT  worker │ workers: for every worker     57 REPAIR  see `repair.rs`
 //! 60 to 63 are not for workers: see `proof.rs` and `peer_session/flow.rs`
@@ -75,6 +76,7 @@ use crate::message::{
 };
 use crate::peer::comparison::ComparisonMessage;
 use crate::peer::eventual::EventualMessage;
+use crate::peer::feed::Numbered;
 use crate::peer::inquiry::InquiryMessage;
 use crate::peer::placement::{Order, Report};
 use crate::peer::repair::RepairMessage;
@@ -88,7 +90,9 @@ use quorate_base::ids::NodeId;
 use quorate_base::{Index, ShardId, Term};
 use quorate_cluster::definitions::Version;
 use quorate_cluster::known::MigrationEpoch;
+use quorate_cluster::ports::Ports;
 use quorate_cluster::status::PeerAbout;
+use quorate_cluster::status::ProcessAbout;
 use quorate_data::table::Checkpoint;
 use quorate_log::Members;
 use request::BodyTag;
@@ -256,6 +260,9 @@ pub enum PeerMessage {
     Comparison(ComparisonMessage),
     /// About the clients and scripts of all nodes.
     Inquiry(InquiryMessage),
+    Feed(Numbered),
+    /// The sender has the receiving worker's feed up to this number.
+    FeedReceived(u64),
 }
 
 /// Why a request was not executed.
@@ -368,6 +375,10 @@ impl PeerMessage {
                 }
                 put_varint(out, 4);
                 put_bytes(out, &about.level.to_le_bytes());
+                if about.process != ProcessAbout::default() {
+                    put_varint(out, 5);
+                    put_bytes(out, &encode_process(&about.process));
+                }
             }
             Self::Ping { stamp } => {
                 Tag::Ping.put(out);
@@ -445,6 +456,14 @@ impl PeerMessage {
             Self::Repair(message) => {
                 Tag::Repair.put(out);
                 message.encode(out);
+            }
+            Self::Feed(numbered) => {
+                Tag::Feed.put(out);
+                numbered.encode(out);
+            }
+            Self::FeedReceived(number) => {
+                Tag::FeedReceived.put(out);
+                put_varint(out, *number);
             }
             Self::GoesOn => Tag::GoesOn.put(out),
             Self::Busy => Tag::Busy.put(out),
@@ -573,6 +592,7 @@ impl PeerMessage {
             Self::Answer { reply: bytes, .. } | Self::Publish { payload: bytes, .. } => bytes.len(),
             Self::Chunk(chunk) => chunk.pairs.iter().map(|(key, val)| key.len() + val.len()).sum(),
             Self::Eventual(message) => message.content_bytes(),
+            Self::Feed(numbered) => numbered.item.bytes(),
             Self::Stale(message) => message.content_bytes(),
             Self::Repair(message) => message.content_bytes(),
             Self::Inquiry(message) => message.content_bytes(),
@@ -682,6 +702,8 @@ impl PeerMessage {
                 let shard = reader.varint()?.checked_sub(1).map(ShardId::try_from);
                 Self::Taken { shard: shard.transpose().ok()? }
             }
+            Tag::Feed => Self::Feed(Numbered::decode(&mut reader)?),
+            Tag::FeedReceived => Self::FeedReceived(reader.varint()?),
             Tag::GoesOn => Self::GoesOn,
             Tag::Eventual => Self::Eventual(EventualMessage::decode(&mut reader)?),
             Tag::Stale => Self::Stale(StaleMessage::decode(&mut reader)?),
@@ -818,10 +840,38 @@ fn about(reader: &mut Reader<'_>) -> Option<PeerAbout> {
             2 => about.version = text()?,
             3 => about.disk_free_bytes = Some(u64::from_le_bytes(value.try_into().ok()?)),
             4 => about.level = u32::from_le_bytes(value.try_into().ok()?),
+            5 => about.process = process(&mut Reader::new(value))?,
             _ => {}
         }
     }
     Some(about)
+}
+
+fn encode_process(process: &ProcessAbout) -> Vec<u8> {
+    let ProcessAbout {
+        started_us,
+        uptime_ms,
+        earlier_starts: [older, newer],
+        rank,
+        ports,
+        has_monitors,
+    } = *process;
+    let (mut out, numbers) = (Vec::new(), [started_us, uptime_ms, older, newer, rank]);
+    numbers.into_iter().chain(ports.0.map(u64::from)).for_each(|it| put_varint(&mut out, it));
+    out.push(has_monitors.into());
+    out
+}
+
+fn process(reader: &mut Reader<'_>) -> Option<ProcessAbout> {
+    let port = |reader: &mut Reader<'_>| reader.varint()?.try_into().ok();
+    Some(ProcessAbout {
+        started_us: reader.varint()?,
+        uptime_ms: reader.varint()?,
+        earlier_starts: [reader.varint()?, reader.varint()?],
+        rank: reader.varint()?,
+        ports: Ports([port(reader)?, port(reader)?, port(reader)?]),
+        has_monitors: flag(reader)?,
+    })
 }
 
 fn query(reader: &mut Reader<'_>) -> Option<SubscriberQuery> {

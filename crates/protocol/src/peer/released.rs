@@ -76,6 +76,7 @@ fn others() -> Vec<PeerMessage> {
         version: "0.2.0".into(),
         disk_free_bytes: Some(300),
         level: 16,
+        ..PeerAbout::default()
     };
     let source = SourceFacts {
         is_syncing: true,

@@ -6,6 +6,7 @@
 use crate::marker::Marker;
 use crate::message::{ShardSizes, Sizes, SubscriberQuery, SwapReady, UnnamedReads};
 use crate::peer::eventual::EventualMessage;
+use crate::peer::feed::Numbered;
 use crate::peer::inquiry::InquiryMessage;
 use crate::peer::message::{Cancel, PeerMessage, Refusal};
 use crate::peer::placement::{Order, Report};
@@ -126,6 +127,12 @@ impl PeerMessage {
             // Every node needs the map's prefixes, functions and ACL patterns. The message in a piece is
             // checked before it is split, and again after it is reassembled.
             Self::Map(_) | Self::Piece { .. } => Scope::Control,
+            Self::Feed(numbered) => {
+                numbered.item.redacted(&permits).map_or(Scope::Control, |item| {
+                    Scope::filtered(Self::Feed(Numbered { item: item.into(), ..*numbered }))
+                })
+            }
+            Self::FeedReceived(number) => control(&[number]),
             Self::Want | Self::GoesOn | Self::Busy => control(&[]),
             Self::Refused { round, ticket, why } => control(&[round, ticket, why]),
             Self::Cancel { ticket, how } => control(&[ticket, how]),

@@ -51,6 +51,8 @@ wire_tags! {
         ShardSizes = 45,
         AwaitVersion = 46,
         KnowsVersion = 47,
+        Feed = 48,
+        FeedReceived = 49,
         Stale = 50,
         Inquiry = 55,
         RunningScript = 56,

@@ -36,6 +36,8 @@ impl World {
             launch.args.extend(["--join".into(), token.address, "--token".into(), token.token]);
         }
         launch.namespace = place.namespace;
+        // With tunnels, the hub would connect all nodes.
+        launch.args.extend(["--links", "direct"].map(String::from));
         self.nodes.push(Node::launch(place.client, launch));
     }
 

@@ -5,6 +5,7 @@
 //! voters and readers of strong spaces.
 
 use crate::support::http::get;
+use crate::support::load::Load;
 use crate::support::members::{Place, run, token, wait_for, wait_until_healthy};
 use crate::support::network::Network;
 use crate::support::network::within;
@@ -54,7 +55,7 @@ fn both_sides_of_a_partition_accept_writes_and_converge() {
 
 #[test]
 #[ignore = "needs root and ip"]
-fn a_node_without_a_link_to_the_leaders_is_not_ready() {
+fn a_third_node_carries_a_broken_link_unless_a_residency_rule_excludes_it() {
     let (network, place) = (Network::new(), Place::new());
     let (nodes, _relays) = start(&network, &place);
     wait_until_healthy(&nodes[0]);
@@ -65,6 +66,25 @@ fn a_node_without_a_link_to_the_leaders_is_not_ready() {
     };
     assert_eq!([health(0, "database-15").0, health(0, "database-16").0], [200, 404]);
 
+    let load = Load::named("", &[nodes[ISLAND].address], 1);
+    let (mut subscriber, mut publisher) = (nodes[ISLAND].client(), nodes[1].client());
+    subscriber.line("SUBSCRIBE news");
+    network.part(1, ISLAND);
+    publisher.line("PUBLISH news around");
+    assert_eq!(subscriber.read().unwrap().items()[2].text(), "around");
+    wait_for(&nodes[0], "status", "node 1 carries their traffic");
+    load.wait_for(10);
+    network.rejoin(1, ISLAND);
+    wait_until_healthy(&nodes[0]);
+    load.wait_for(10);
+    load.stop().check(&mut publisher);
+
+    wait_for(
+        &nodes[0],
+        "space create far --prefix far: --regions america,asia --strict --shards 1",
+        "far",
+    );
+    wait_until_healthy(&nodes[0]);
     network.part(1, ISLAND);
     eventually("the node is not ready", || {
         let (code, _, body) = health(ISLAND, "default");

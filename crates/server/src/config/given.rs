@@ -13,7 +13,7 @@ use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
 /// Each setting: its name in the file with its table, its flag if it has one, and its variable.
-const SETTINGS: [(&str, &str, &str); 40] = [
+const SETTINGS: [(&str, &str, &str); 45] = [
     ("listen", "--listen", "QUORATE_LISTEN"),
     ("http", "--http", "QUORATE_HTTP"),
     ("protect_status", "--protect-status", "QUORATE_PROTECT_STATUS"),
@@ -54,6 +54,12 @@ const SETTINGS: [(&str, &str, &str); 40] = [
     ("cluster.members", "--members", "QUORATE_MEMBERS"),
     ("cluster.secret", "", "QUORATE_CLUSTER_SECRET"),
     ("cluster.secret_file", "--cluster-secret-file", "QUORATE_CLUSTER_SECRET_FILE"),
+    // Kubernetes sets QUORATE_SENTINEL_PORT for a service that is named quorate-sentinel.
+    ("standalone_port", "--standalone-port", "QUORATE_LISTEN_STANDALONE"),
+    ("sentinel_port", "--sentinel-port", "QUORATE_LISTEN_SENTINEL"),
+    ("sentinel_password", "--sentinel-password", "QUORATE_SENTINEL_PASSWORD"),
+    ("cluster_port", "--cluster-port", "QUORATE_LISTEN_CLUSTER"),
+    ("cluster.links", "--links", "QUORATE_LINKS"),
 ];
 
 const PREFIX: &str = "QUORATE_";

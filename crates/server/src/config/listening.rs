@@ -4,6 +4,7 @@ use super::ADDRESS;
 use super::given::Values;
 use quorate_client::address::{self, Address};
 use quorate_client::environment;
+use quorate_cluster::ports::Ports;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
@@ -18,6 +19,11 @@ pub(crate) struct Listening {
     /// The host and, optionally, the port.
     pub(crate) announced: Option<(String, Option<u16>)>,
     pub(crate) idle_timeout_s: u64,
+    pub(crate) ports: Ports,
+    /// As a digest.
+    pub(crate) sentinel_password: Option<String>,
+    /// The node neither uses nor carries tunnels.
+    pub(crate) has_only_direct_links: bool,
 }
 
 impl Listening {
@@ -42,6 +48,11 @@ impl Listening {
         let idle_timeout_s = values.get("timeout", "a number of seconds, such as 300", |text| {
             text.trim_end_matches('s').parse::<i32>().ok()?.try_into().ok()
         })?;
+        let port = |name| {
+            values
+                .get(name, "a port, such as 26379", |text| text.parse::<u16>().ok())
+                .map(Option::unwrap_or_default)
+        };
         Ok(Self {
             addresses: values.get("listen", ADDRESS, addresses)?.unwrap_or_default(),
             adds_ipv6_loopback: values.text("listen").is_none_or(is_localhost),
@@ -50,6 +61,16 @@ impl Listening {
                 Address::parse(text).ok().and_then(|it| Some((it.host?, it.port)))
             })?,
             idle_timeout_s: idle_timeout_s.unwrap_or(0),
+            ports: Ports([port("standalone_port")?, port("sentinel_port")?, port("cluster_port")?]),
+            sentinel_password: values
+                .text("sentinel_password")
+                .filter(|it| !it.is_empty())
+                .map(|it| quorate_cluster::users::digest(it.as_bytes())),
+            has_only_direct_links: values
+                .get("cluster.links", "any or direct", |text| {
+                    ["any", "direct"].contains(&text).then_some(text == "direct")
+                })?
+                .unwrap_or(false),
         })
     }
 }

@@ -1,7 +1,7 @@
 //! A session: one connection of a link to a peer.
 
 use super::line::Line;
-use super::{HandshakeGuard, Outbox, Shared};
+use super::{Counted, Outbox, Shared};
 use crate::inbox::Input;
 use crate::tls::{LinkTrust, Tls};
 use crate::wire::Wire;
@@ -68,9 +68,19 @@ pub(super) enum Broken {
     Removed,
     #[error("the peer presented no certificate from the cluster's current CA")]
     Untrusted,
+    #[error("its tunnel is not allowed")]
+    Tunnel,
 }
 
 impl Broken {
+    /// Whether another route to the peer may work.
+    pub(super) fn is_of_route(&self) -> bool {
+        matches!(
+            self,
+            Self::Link(_) | Self::Socket(_) | Self::NoAnswer | Self::Closed | Self::TurnedAway
+        )
+    }
+
     /// Whether the error can occur transiently in a healthy cluster.
     pub(super) fn may_pass(&self) -> bool {
         use TurnedAway::{ThemTwice, UsTwice};
@@ -84,7 +94,7 @@ pub(super) struct Session<'a> {
     /// Never borrowed across an await.
     line: Rc<RefCell<Line>>,
     /// Set while an accepted connection's peer is unidentified.
-    stranger: Option<HandshakeGuard<'a>>,
+    stranger: Option<Counted<'a>>,
     /// The exchange of process identities in progress, and its deadline.
     greeting: Option<(Greeting, Millis)>,
     up: Option<Up>,
@@ -93,6 +103,8 @@ pub(super) struct Session<'a> {
     ping_at: Millis,
     /// The next scheduled wake-up.
     rests_until: Millis,
+    /// The node that carries the session, if it is not direct.
+    through: Option<NodeId>,
 }
 
 /// A session that the workers know of.
@@ -111,7 +123,8 @@ impl<'a> Session<'a> {
     pub(super) fn new(
         shared: &'a Shared,
         wire: Wire,
-        expected: Result<NodeId, HandshakeGuard<'a>>,
+        expected: Result<NodeId, Counted<'a>>,
+        through: Option<NodeId>,
     ) -> Self {
         let now = shared.clock.now().mono;
         let (expected, stranger) = match expected {
@@ -128,6 +141,7 @@ impl<'a> Session<'a> {
             events: Vec::new(),
             ping_at: 0,
             rests_until: now,
+            through,
         }
     }
 
@@ -172,6 +186,7 @@ impl<'a> Session<'a> {
         if self.greeting.as_ref().is_some_and(|(_, until)| now >= *until) {
             return Err(Broken::NoAnswer);
         }
+        self.check_tunnel()?;
         self.line().gather(now)?;
         self.ping_and_verify(now)?;
         self.line().write()?;
@@ -264,6 +279,19 @@ impl<'a> Session<'a> {
         }
     }
 
+    /// Ends a tunnel that a residency rule forbids, or that would replace a direct session.
+    fn check_tunnel(&self) -> Result<(), Broken> {
+        match self.through.and_then(|carrier| Some((carrier, self.peer()?))) {
+            Some((_, peer)) if self.shared.is_direct(peer) => Err(Broken::Replaced),
+            Some((carrier, peer))
+                if !self.shared.admits_tunnel([self.shared.own.node, peer], carrier) =>
+            {
+                Err(Broken::Tunnel)
+            }
+            _ => Ok(()),
+        }
+    }
+
     fn deliver(&mut self) -> Result<(), Broken> {
         let mut events = std::mem::take(&mut self.events);
         for event in events.drain(..) {
@@ -329,6 +357,7 @@ impl<'a> Session<'a> {
     }
 
     fn on_up(&mut self, process: Option<Process>) -> Result<(), Broken> {
+        self.check_tunnel()?;
         let node = self.peer().expect("a link that is up has a peer");
         let trust = match (&self.shared.own.tls, self.line().wire.connection()) {
             (Some(Tls::Issued(issued)), Some(connection)) => {
@@ -344,12 +373,15 @@ impl<'a> Session<'a> {
         self.stranger = None;
         self.line().link.start_probing(self.now());
         let outbox = self.shared.outboxes.of(node);
-        let session = self.shared.on_up(node, process, &outbox);
+        let session = self.shared.on_up(node, process, self.through, &outbox);
         Line::attach(&self.line, Arc::clone(&outbox), session);
         self.up = Some(Up { node, session, outbox, listed_at: self.now(), trust });
         self.shared.complaints.borrow_mut().clear();
         let address = self.line().wire.peer();
-        tracing::info!("linked with node {node} at {address}");
+        match self.through {
+            None => tracing::info!("linked with node {node} at {address}"),
+            Some(carrier) => tracing::warn!("linked with node {node} through node {carrier}"),
+        }
         Ok(())
     }
 

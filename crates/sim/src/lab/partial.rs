@@ -22,7 +22,8 @@ pub(super) const EXPERIMENT: Experiment = Experiment {
          missing entries from its voters. That matters when a network fails partially. Here \
          all links break except those of one node, the hub, which has missed some writes. Only \
          the hub can reach a quorum. Watch the responses to the hub's vote requests in two \
-         runs with the same faults.",
+         runs with the same faults. The nodes have --links direct; by default the hub would carry \
+         the broken links.",
     topics: &["paxos", "partial-partition"],
     options: &["--nodes", "--cut", "--for", "--latency"],
     variations: &[

@@ -21,6 +21,7 @@ fn served() -> impl Iterator<Item = &'static str> {
             "undos",
             "pipelines",
             "deadlines",
+            "subscribers",
         ]
         .contains(name)
     })

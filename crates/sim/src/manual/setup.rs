@@ -130,6 +130,7 @@ impl Setup {
             has_wide_damage: false,
             has_rules: false,
             undoes_moves: false,
+            has_tunnels: false,
             byzantine: None,
             follows: false,
             workers: 1,

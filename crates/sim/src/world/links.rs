@@ -47,9 +47,26 @@ impl World {
             return;
         }
         let session = self.net.new_session();
+        if let Some(carrier) = (0..self.shape.nodes).find(|it| self.uses_tunnel([node, peer], *it))
+        {
+            self.net.begin_tunnel(session, carrier);
+            *self.happened.entry("tunnels dialled").or_default() += 1;
+        }
         self.transmit(node, peer, session, Payload::Dial);
         // Retry in case this attempt fails.
         self.plan_dial(node, peer, 0);
+    }
+
+    /// Whether a link needs a tunnel, and `carrier` provides one.
+    fn uses_tunnel(&self, ends: [usize; 2], carrier: usize) -> bool {
+        self.shape.has_tunnels
+            && self.net.is_broken(ends[0], ends[1])
+            && self.net.can_carry(ends, carrier)
+            && self.machines[carrier].paused_until <= self.now
+            && self.machines[carrier]
+                .map
+                .as_ref()
+                .is_none_or(|map| map.admits_tunnel(ends.map(|it| self.id(it)), self.id(carrier)))
     }
 
     /// Begins this node's end of a session.
@@ -244,6 +261,9 @@ impl World {
 
     /// Runs a link's timers.
     fn tick_link(&mut self, node: usize, peer: usize) {
+        if self.net.carrier(node, peer).is_some_and(|it| !self.uses_tunnel([node, peer], it)) {
+            return self.end_session(node, peer, true);
+        }
         let now = self.machines[node].clock.read(self.now).mono;
         let Some(end) = self.net.end(node, peer) else { return };
         if end.link.next_deadline() > now {

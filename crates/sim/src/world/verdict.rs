@@ -8,6 +8,7 @@ use quorate_base::ids::NodeId;
 use quorate_client::health::{Problem, problems};
 use quorate_client::survey::Survey;
 use quorate_client::verdict::{Group, Progress, Serves, readiness};
+use quorate_cluster::status::LinkFacts;
 use quorate_cluster::status::{NodeStatus, RuntimeFacts};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -153,8 +154,13 @@ impl World {
         let status = |node: usize| {
             let machine = &self.machines[node];
             let (slots, time) = (&machine.process.as_ref()?.slots, machine.clock.read(self.now));
+            let tunnel = |peer| {
+                let through = Some(self.id(self.net.carrier(node, peer)?));
+                Some(LinkFacts { node: self.id(peer), through, ..LinkFacts::default() })
+            };
             let runtime = RuntimeFacts {
                 byzantine: Vec::from_iter(self.byzantine_status(node)),
+                links: (0..self.shape.nodes).filter_map(tunnel).collect(),
                 ..RuntimeFacts::default()
             };
             let workers = slots.iter().map(|slot| slot.worker.status(time));
@@ -170,7 +176,8 @@ impl World {
         let answers = |other: &&NodeStatus| {
             own.peers.iter().filter(|peer| peer.node == other.node).any(|peer| {
                 let (a, b) = (own.node as usize - 1, peer.node as usize - 1);
-                uses_client_ports || peer.up && !self.net.is_cut(a, b) && !self.net.is_cut(b, a)
+                uses_client_ports
+                    || peer.up && (peer.through.is_some() || !self.net.is_broken(a, b))
             })
         };
         Survey::by_node(own.clone(), all.iter().filter(answers).cloned())
@@ -203,7 +210,11 @@ fn check(survey: &Survey, own: &NodeStatus, outages: &BTreeSet<Outage>) -> Resul
             let rest = || {
                 group.voters.iter().enumerate().filter(|it| failed >> it.0 & 1 == 0).map(|it| *it.1)
             };
-            rest().any(|a| rest().filter(|b| talk(a, *b)).count() >= group.needed)
+            // A carrier that is no voter could fail too, so tunnels count only without failures.
+            let carries = |a, b, it| failures == 0 && talk(a, it) && talk(it, b);
+            let reaches =
+                |a, b| talk(a, b) || survey.tunnel(a, b).is_some_and(|it| carries(a, b, it));
+            rest().any(|a| rest().filter(|b| reaches(a, *b)).count() >= group.needed)
         })
     };
     for space in survey.verdict() {

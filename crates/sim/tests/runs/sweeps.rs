@@ -91,7 +91,7 @@ fn clusters_keep_their_promises() {
         "repeated request given up before",
         "session of requests dropped",
         "read overtaken",
-        "place in a stream lost",
+        "stream position reported",
         "no leader in time",
         "outcome unknown in time",
         "outcome told",
@@ -395,6 +395,20 @@ fn nothing_is_popped_after_a_timeout_or_a_departure() {
 
 #[test]
 #[ignore = "long"]
+fn subscribers_get_every_message_or_are_disconnected() {
+    let options =
+        Options { load: Some("subscribers"), faults_us: 10 * SECOND, ..Options::default() };
+    let mut stats = Stats::default();
+    for seed in 0..12 {
+        let outcome = run_seed(seed, &Options { grows: seed >= 8, ..options.clone() });
+        assert_sound(&outcome);
+        stats.add(&outcome.stats);
+    }
+    assert!(stats.tally.keys > 1_000, "{:?}", stats.tally);
+}
+
+#[test]
+#[ignore = "long"]
 fn a_contended_read_of_streams_with_entries_is_not_nil() {
     let options =
         Options { load: Some("feeds"), faults_us: 2 * SECOND, shrink_max: 0, ..Options::default() };
@@ -683,7 +697,7 @@ fn seeds_that_found_bugs_stay_sound() {
         "session of requests dropped",
         "no leader in time",
         "outcome told",
-        "place in a stream lost",
+        "stream position reported",
         "handed over by a slow node",
         "write given up by a question",
         "snapshot begun anew after a stall",

@@ -7,6 +7,7 @@ use crate::conn::{Conn, Parked};
 use crate::handlers::notifier;
 use crate::host::{HasSessions, SessionHost};
 use crate::notify::Notifier;
+use crate::notify::feed;
 use crate::notify::tracking::{
     ASK_AGAIN_MS, CONFIRM_MS, ClientTracking, PendingConfirmation, Tracking,
 };
@@ -23,8 +24,10 @@ use quorate_protocol::message::{
     Forget, Message, Question, TrackingMode, TrackingOptions, UnnamedReads,
 };
 use quorate_protocol::peer::Address;
+use quorate_protocol::peer::feed::Item;
 use quorate_protocol::peer::message::PeerMessage;
 use quorate_resp::{Proto, Reply};
+use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 
 // --- what clients read -------------------------------------------------------------------
@@ -183,8 +186,8 @@ pub fn on_changes(worker: &mut Stack<impl SessionHost>, changes: Changes) {
         .trackers
         .iter()
         .filter_map(|id| worker.sessions.clients.connected.get(id));
-    let broadcasts: Vec<_> = clients.filter_map(|it| broadcast(&it.conn, &keys)).collect();
-    for (id, keys) in broadcasts {
+    let messages: Vec<_> = clients.flat_map(|it| broadcasts(&it.conn, &keys)).collect();
+    for (id, keys) in messages {
         send_invalidation(worker, id, Forget::Keys(keys));
     }
     keys.into_iter().for_each(|(key, author)| forget_key(worker, key, author, None));
@@ -202,6 +205,8 @@ fn forget_key(
         return;
     };
     worker.sessions.notifications.tracking.key_bytes -= memory::cost(&key, 1);
+    // A client that has switched to `BCAST` has got the key with its prefix.
+    readers.retain(|id| !worker.sessions.notifications.tracking.broadcasts.contains_key(id));
     for id in readers.iter().filter(|id| Some(**id) != author) {
         let what = Forget::Keys(vec![key.clone()]);
         match executing {
@@ -255,7 +260,10 @@ fn send_invalidation(worker: &mut Stack<impl SessionHost>, id: ConnId, what: For
     let Some(tracking) = &conn.tracking else { return };
     if tracking.options.redirect > NO_CONN {
         let (worker_id, to) = (tracking.redirect_worker, tracking.options.redirect);
-        return pass_on(worker, worker_id, to, (worker.cx.id, id), what);
+        return match worker_id {
+            Some(worker_id) => pass_on(worker, worker_id, to, (worker.cx.id, id), what),
+            None => feed::publish(worker, || Item::Invalidation(to, what)),
+        };
     }
     if conn.proto == Proto::Resp3 {
         // Pushes come whether or not it reads, so pausing its commands does not bound them.
@@ -283,6 +291,11 @@ fn pass_on(
     } else {
         worker.cx.turn.send(worker_id, Message::Invalidated { to, of, what });
     }
+}
+
+/// Sends an invalidation from another node to its target, if that is a client of this worker.
+pub fn on_redirected(worker: &mut Stack<impl SessionHost>, to: ConnId, what: &Forget) {
+    send_redirected_invalidation(worker, to, (worker.cx.id, NO_CONN), what);
 }
 
 /// Sends an invalidation for client `of` to its `REDIRECT` target `to`.
@@ -473,7 +486,7 @@ impl Notifier<'_> {
         &mut self,
         conn: &mut Conn,
         options: TrackingOptions,
-        redirect_worker: WorkerId,
+        redirect_worker: Option<WorkerId>,
     ) {
         let (is_broken, is_marked) = (false, false);
         let tracking = ClientTracking { options, redirect_worker, is_broken, is_marked };
@@ -631,26 +644,27 @@ fn keys_read(command: Command, args: &[&[u8]]) -> Vec<Vec<u8>> {
     }
 }
 
-/// Returns the changed keys that match a `BCAST` client's prefixes, if any.
-fn broadcast(
+/// Returns the changed keys that match each prefix of a `BCAST` client.
+fn broadcasts(
     conn: &Conn,
     changed: &BTreeSet<(Vec<u8>, Option<ConnId>)>,
-) -> Option<(ConnId, Vec<Vec<u8>>)> {
-    let options = &conn.tracking.as_ref()?.options;
-    if options.mode != TrackingMode::Broadcast {
-        return None;
-    }
-    // The prefixes are sorted, and overlap only if the first is empty.
-    let fits = |name: &[u8]| {
-        let up_to_name = options.prefixes.partition_point(|prefix| &prefix[..] <= name);
-        let before = &options.prefixes[..up_to_name];
-        before.first().into_iter().chain(before.last()).any(|prefix| name.starts_with(prefix))
+) -> Vec<(ConnId, Vec<Vec<u8>>)> {
+    let options = conn.tracking.as_ref().map(|it| &it.options);
+    let Some(options) = options.filter(|it| it.mode == TrackingMode::Broadcast) else {
+        return Vec::new();
     };
-    let others = changed.iter().filter(|(_, author)| *author != Some(conn.id));
-    let mut keys: Vec<_> =
-        others.map(|(key, _)| key).filter(|key| fits(database::name(key))).cloned().collect();
-    keys.dedup();
-    (!keys.is_empty()).then_some((conn.id, keys))
+    let mut by_prefix = BTreeMap::<_, BTreeSet<_>>::new();
+    for (key, _) in changed.iter().filter(|(_, author)| *author != Some(conn.id)) {
+        // The prefixes are sorted, and overlap only if the first is empty.
+        let name = database::name(key);
+        let before = &options.prefixes[..options.prefixes.partition_point(|it| &it[..] <= name)];
+        for prefix in
+            before.first().into_iter().chain(before.last()).filter(|it| name.starts_with(it))
+        {
+            by_prefix.entry(prefix).or_default().insert(key.clone());
+        }
+    }
+    by_prefix.into_values().map(|keys| (conn.id, Vec::from_iter(keys))).collect()
 }
 
 /// Queues a push behind all pending replies. A blocked client also gets it immediately.

@@ -1,0 +1,103 @@
+//! Disconnects the clients that this node can no longer serve.
+//!
+//! Libraries look for another node when a connection closes, but not after an error that they do not
+//! know. Clients that have used no data, such as the administrative tools, stay.
+
+use crate::clients::departure;
+use crate::conn::{Conn, Parked};
+use crate::host::{HasSessions, SessionHost};
+use crate::notify::feed;
+use crate::routing::staleness;
+use quorate_base::{Millis, ShardId};
+use quorate_cluster::ports::Port;
+use quorate_node_context::stack::Stack;
+use quorate_node_router::routes::{can_serve, is_in_majority};
+use quorate_protocol::event::Effect;
+use std::collections::BTreeMap;
+
+const CHECK_MS: Millis = 500;
+
+/// How long a node may be unable to serve a client, which covers a restart of its peers.
+/// At the bound: the client is disconnected after its pending replies.
+const UNSERVED_MS: Millis = 5_000;
+
+/// What a worker knows while some node is unreachable.
+#[derive(Default)]
+pub(crate) struct Outage {
+    check_at: Option<Millis>,
+    /// The shards in use, and since when each cannot be served.
+    shards: BTreeMap<ShardId, Option<Millis>>,
+    in_minority_since: Option<Millis>,
+}
+
+impl Outage {
+    pub(crate) fn deadline(&self) -> Option<Millis> {
+        self.check_at
+    }
+}
+
+/// Starts the periodic checks, which end when all links are up.
+pub fn watch(worker: &mut Stack<impl HasSessions>) {
+    worker.sessions.outage.check_at.get_or_insert(worker.cx.turn.now.mono + CHECK_MS);
+}
+
+pub(crate) fn lacks_links(worker: &Stack<impl HasSessions>) -> bool {
+    !worker.cx.links.nodes.iter().all(|node| worker.cx.links.reaches(*node))
+}
+
+pub fn tick(worker: &mut Stack<impl SessionHost>) {
+    let now = worker.cx.turn.now.mono;
+    if worker.sessions.outage.check_at.is_none_or(|at| now < at) {
+        return;
+    }
+    feed::check_absent(worker);
+    let old = std::mem::take(&mut worker.sessions.outage);
+    if !lacks_links(worker) {
+        return;
+    }
+    let since = |is_served: bool, old: Option<Millis>| (!is_served).then_some(old.unwrap_or(now));
+    let shards = match worker.cx.topology.cluster_map() {
+        Some(map) => Vec::from_iter(map.shards_in_use()),
+        None => Vec::from_iter(0..worker.replicas.shards.db.map().shards()),
+    };
+    let state =
+        |shard| (shard, since(can_serve(worker, shard), old.shards.get(&shard).copied().flatten()));
+    worker.sessions.outage = Outage {
+        check_at: Some(now + CHECK_MS),
+        shards: shards.into_iter().map(state).collect(),
+        in_minority_since: since(is_in_majority(worker), old.in_minority_since),
+    };
+    let serves_any = worker.sessions.outage.shards.values().any(Option::is_none);
+    let ids = worker.sessions.clients.ids(|conn| is_unserved(worker, conn, serves_any));
+    if !ids.is_empty() {
+        let text = format!("clients that this node cannot serve were disconnected: {}", ids.len());
+        worker.cx.turn.effects.push(Effect::Notice(text));
+    }
+    ids.into_iter().for_each(|id| _ = departure::close_after_replies(worker, id));
+}
+
+fn is_unserved(worker: &Stack<impl HasSessions>, conn: &Conn, serves_any: bool) -> bool {
+    let (outage, now) = (&worker.sessions.outage, worker.cx.turn.now.mono);
+    let has_lasted = |since: Option<Millis>, ms: Millis| {
+        since.is_some_and(|it| now.saturating_sub(it.max(conn.created)) >= ms)
+    };
+    let mut shards =
+        conn.routed_shards.all().iter().filter_map(|it| outage.shards.get_key_value(it)).peekable();
+    if conn.is_trusted
+        || conn.uses_byzantine
+        || conn.is_killed
+        || conn.parked == Some(Parked::Closing)
+    {
+        false
+    } else if shards.peek().is_some() {
+        shards.all(|(shard, since)| {
+            let stale_ms = staleness::bound_ms(&worker.cx.topology, &conn.staleness, *shard);
+            has_lasted(*since, UNSERVED_MS.max(stale_ms.unwrap_or(0)))
+        })
+    } else {
+        // Messages belong to no space, so they stay with a node that serves any.
+        (conn.has_published || conn.subscription_count() > 0)
+            && (!serves_any || conn.port == Port::Sentinel)
+            && has_lasted(outage.in_minority_since, UNSERVED_MS)
+    }
+}

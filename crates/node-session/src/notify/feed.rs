@@ -1,0 +1,184 @@
+//! Carries messages and keyspace events to other nodes. A subscriber gets all of them, or is disconnected.
+//!
+//! Each worker numbers what it publishes, and keeps it until every peer has acknowledged it
+//! (`outgoing.rs`). Worker 0 of each peer drops duplicates, and notices when a feed breaks off
+//! (`incoming.rs`).
+//!
+//! | a gap arises when | it is noticed by |
+//! |---|---|
+//! | the sender drops an item that a peer lacks | the sender, which sends [`Item::Gap`] in its place |
+//! | a leader steps down with uncommitted events | the same |
+//! | a process ends without [`Item::End`] | its peers, when it stays away, restarts or is removed |
+
+pub(crate) mod incoming;
+pub(crate) mod outgoing;
+
+use crate::clients::departure;
+use crate::conn::Conn;
+use crate::host::{HasSessions, SessionHost};
+use crate::notify::events::show_events;
+use crate::notify::pubsub::publish_here;
+use crate::notify::sentinel_events;
+use crate::notify::tracking::handler::on_redirected;
+use quorate_base::Millis;
+use quorate_base::ids::NodeId;
+use quorate_cluster::Feature;
+use quorate_cluster::ports::Port;
+use quorate_cluster::status::ProcessAbout;
+use quorate_node_context::stack::Stack;
+use quorate_protocol::event::Effect;
+use quorate_protocol::message::{Audience, Message};
+use quorate_protocol::peer::Address;
+use quorate_protocol::peer::feed::{Gap, Item, Numbered};
+use quorate_protocol::peer::message::PeerMessage;
+
+/// Sends an item to all other nodes.
+pub fn publish(worker: &mut Stack<impl HasSessions>, item: impl FnOnce() -> Item) {
+    let cx = &mut worker.cx;
+    if !cx.topology.in_cluster() {
+        return;
+    }
+    if cx.topology.has_older(&cx.links, Feature::NumberedMessages) && cx.topology.is_dynamic() {
+        let item = item();
+        for node in Vec::from_iter(cx.links.reachable()) {
+            outgoing::send_unnumbered(&mut cx.links, node, &item);
+        }
+    } else {
+        worker.sessions.notifications.outgoing.push(cx, item());
+    }
+}
+
+/// Sends what is due at the end of a turn.
+#[inline]
+pub fn flush(worker: &mut Stack<impl SessionHost>) {
+    if let Some(gap) = worker.cx.events.take_gap() {
+        publish(worker, || Item::Gap(gap));
+        report_gap(worker, gap, Millis::MAX);
+    }
+    let notifications = &mut worker.sessions.notifications;
+    notifications.outgoing.flush(&mut worker.cx);
+    for ((node, to), number) in notifications.incoming.take_receipts(worker.cx.turn.now.mono) {
+        worker.cx.links.post(node, Address::Worker(to), &PeerMessage::FeedReceived(number));
+    }
+}
+
+/// Ends the feed of a stopping worker that has nothing left to publish.
+pub fn end(worker: &mut Stack<impl HasSessions>) {
+    if worker.cx.events.is_empty() && !worker.sessions.notifications.outgoing.has_ended() {
+        let workers = worker.cx.config.workers;
+        publish(worker, || Item::End(workers));
+    }
+}
+
+/// Whether all reachable peers have the whole feed.
+pub fn is_delivered(worker: &Stack<impl HasSessions>) -> bool {
+    worker.sessions.notifications.outgoing.is_delivered(&worker.cx.links)
+}
+
+pub fn on_received(worker: &mut Stack<impl HasSessions>, from: NodeId, number: u64) {
+    worker.sessions.notifications.outgoing.on_received(from, number);
+}
+
+pub fn on_item(worker: &mut Stack<impl SessionHost>, from: NodeId, numbered: &Numbered) {
+    let now = worker.cx.turn.latest.mono;
+    if !worker.sessions.notifications.incoming.accept(now, from, numbered) {
+        return;
+    }
+    let audience =
+        Audience { subscribed_by: no_earlier_than(now, numbered.age_ms), ..Audience::ALL };
+    match &*numbered.item {
+        Item::Message { sharded, channel, payload } => {
+            publish_here(worker, *sharded, channel, payload, audience);
+        }
+        Item::Events(events) => {
+            show_events(worker, events, Audience { is_foreign: true, ..audience });
+        }
+        Item::Gap(gap) => report_gap(worker, *gap, audience.subscribed_by),
+        Item::Invalidation(client, what) => {
+            worker
+                .cx
+                .turn
+                .broadcast(&worker.cx.topology, &|| Message::Redirected(*client, what.clone()));
+            on_redirected(worker, *client, what);
+        }
+        Item::End(_) | Item::Withheld => {}
+    }
+}
+
+/// Handles a peer's description of itself, at worker 0.
+pub fn on_process(worker: &mut Stack<impl SessionHost>, node: NodeId, process: &ProcessAbout) {
+    let cx = &worker.cx;
+    let is_numbered = cx.links.supports(node, Feature::NumberedMessages, None) == Some(true)
+        && cx.topology.has(Feature::NumberedMessages);
+    if worker.sessions.notifications.incoming.on_process(node, process) && is_numbered {
+        report_gap(worker, Gap::Anything, no_earlier_than(cx.turn.latest.mono, process.uptime_ms));
+    }
+}
+
+pub fn on_peer_up(worker: &mut Stack<impl HasSessions>, node: NodeId) {
+    worker.sessions.notifications.outgoing.rewind(node);
+}
+
+pub fn on_peer_down(worker: &mut Stack<impl HasSessions>, node: NodeId) {
+    worker.sessions.notifications.incoming.on_down(worker.cx.turn.latest.mono, node);
+}
+
+/// Gives up on the feeds of nodes that stay away.
+pub(crate) fn check_absent(worker: &mut Stack<impl SessionHost>) {
+    let (cx, incoming) = (&worker.cx, &mut worker.sessions.notifications.incoming);
+    if let Some(subscribed_by) = incoming.give_up(cx.turn.now.mono, &cx.links.nodes)
+        && !cx.topology.has_older(&cx.links, Feature::NumberedMessages)
+    {
+        report_gap(worker, Gap::Anything, subscribed_by);
+    }
+}
+
+/// Converts another node's age of something to a local time, allowing for rounding and clock drift.
+fn no_earlier_than(now: Millis, age_ms: Millis) -> Millis {
+    (now + 2 + age_ms / 16).saturating_sub(age_ms)
+}
+
+fn report_gap(worker: &mut Stack<impl SessionHost>, gap: Gap, subscribed_by: Millis) {
+    worker.cx.turn.broadcast(&worker.cx.topology, &|| Message::Gap(gap, subscribed_by));
+    on_gap(worker, gap, subscribed_by);
+}
+
+/// Disconnects this worker's subscribers that a gap concerns.
+pub fn on_gap(worker: &mut Stack<impl SessionHost>, gap: Gap, subscribed_by: Millis) {
+    disconnect(worker, gap, |conn| conn.subscribed_at <= subscribed_by);
+}
+
+pub(crate) fn disconnect(
+    worker: &mut Stack<impl SessionHost>,
+    gap: Gap,
+    which: impl Fn(&Conn) -> bool,
+) {
+    let clients = &worker.sessions.clients;
+    let ids = clients.ids(|it| !clients.settings.ignores_gaps && which(it) && may_miss(it, gap));
+    if !ids.is_empty() {
+        let text =
+            format!("subscribers that may have missed messages were disconnected: {}", ids.len());
+        worker.cx.turn.effects.push(Effect::Notice(text));
+    }
+    ids.into_iter().for_each(|id| _ = departure::close_after_replies(worker, id));
+}
+
+fn may_miss(conn: &Conn, gap: Gap) -> bool {
+    const EVENTS: &[u8] = b"__key";
+    let [channels, patterns, sharded] = &conn.subscriptions;
+    let may_match_events = |pattern: &Vec<u8>| {
+        let literal = pattern.iter().take_while(|byte| !b"*?[\\".contains(byte));
+        literal.zip(EVENTS).all(|(one, other)| one == other)
+    };
+    match gap {
+        _ if conn.port == Port::Sentinel => false,
+        Gap::Events => {
+            channels.iter().any(|it| it.starts_with(EVENTS))
+                || patterns.iter().any(may_match_events)
+        }
+        Gap::Anything => {
+            !sharded.is_empty()
+                || channels.iter().chain(patterns).any(|it| it != sentinel_events::SWITCH_MASTER)
+        }
+    }
+}

@@ -1,0 +1,172 @@
+//! The sending end of a worker's feed.
+
+use quorate_base::Millis;
+use quorate_base::ids::NodeId;
+use quorate_base::mutation::{self, Mutation};
+use quorate_cluster::Feature;
+use quorate_node_context::context::Context;
+use quorate_node_context::links::Links;
+use quorate_protocol::peer::Address;
+use quorate_protocol::peer::feed::{Gap, Item, Numbered};
+use quorate_protocol::peer::message::PeerMessage;
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+/// Bytes of a worker's messages and events that some node has not acknowledged, besides the oldest.
+/// At the bound: the oldest are dropped, and the subscribers that lack them are disconnected.
+const KEPT_BYTES_MAX: u64 = 64 << 20;
+
+/// How long they are kept.
+/// At the bound: they are dropped, and the subscribers that lack them are disconnected.
+const KEPT_MS: Millis = 30_000;
+
+/// Unacknowledged bytes of a worker's messages and events on one link.
+/// At the bound: further ones wait.
+pub(super) const WINDOW_BYTES: u64 = 16 << 20;
+
+/// An item's number, and when it was published.
+#[derive(Clone, Copy, Default)]
+struct Place {
+    number: u64,
+    at: Millis,
+}
+
+/// How far a peer has the feed.
+#[derive(Default)]
+struct Cursor {
+    sent: u64,
+    received: u64,
+}
+
+#[derive(Default)]
+pub(crate) struct Outgoing {
+    kept: VecDeque<(Place, Arc<Item>)>,
+    /// The last item that is no longer kept.
+    dropped: Place,
+    last: u64,
+    /// The last number when the turn began.
+    flushed: u64,
+    cursors: BTreeMap<NodeId, Cursor>,
+    /// A reachable peer may have more to be sent, or acknowledged items may be dropped.
+    has_work: bool,
+    has_ended: bool,
+}
+
+impl Outgoing {
+    pub(super) fn push(&mut self, cx: &mut Context, item: Item) {
+        self.last += item.bytes() as u64;
+        self.has_ended = matches!(item, Item::End(_));
+        self.kept.push_back((Place { number: self.last, at: cx.turn.latest.mono }, Arc::new(item)));
+        self.send(cx);
+    }
+
+    #[inline]
+    pub(super) fn flush(&mut self, cx: &mut Context) {
+        // Commands read no clock, so only now is it known how late they have published.
+        let flushed = std::mem::replace(&mut self.flushed, self.last);
+        let new = self.kept.iter_mut().rev().take_while(|it| it.0.number > flushed);
+        new.for_each(|it| it.0.at = cx.turn.latest.mono);
+        if self.has_work || self.deadline().is_some_and(|at| at <= cx.turn.now.mono) {
+            self.send(cx);
+        }
+    }
+
+    pub(crate) fn deadline(&self) -> Option<Millis> {
+        self.kept.front().map(|it| (it.0.at + KEPT_MS).next_multiple_of(1_000))
+    }
+
+    /// Sends the unacknowledged items again, on a new link.
+    pub(super) fn rewind(&mut self, node: NodeId) {
+        if let Some(cursor) = self.cursors.get_mut(&node)
+            && !mutation::active(Mutation::ForgetPublished)
+        {
+            cursor.sent = cursor.received;
+        }
+        self.has_work = true;
+    }
+
+    pub(super) fn on_received(&mut self, node: NodeId, number: u64) {
+        self.cursors.entry(node).and_modify(|it| it.received = number.clamp(it.received, it.sent));
+        self.has_work = true;
+    }
+
+    pub(super) fn has_ended(&self) -> bool {
+        self.has_ended
+    }
+
+    pub(super) fn is_delivered(&self, links: &Links) -> bool {
+        self.cursors.iter().all(|(node, it)| it.received == self.last || !links.is_up(*node))
+    }
+
+    fn send(&mut self, cx: &mut Context) {
+        self.has_work = false;
+        self.cursors.retain(|node, _| cx.links.nodes.binary_search(node).is_ok());
+        for at in 0..cx.links.nodes.len() {
+            let node = cx.links.nodes[at];
+            if node != cx.links.node {
+                self.send_to(cx, node);
+            }
+        }
+        let received = self.cursors.values().map(|it| it.received).min().unwrap_or(self.last);
+        let is_over = |(it, _): &mut (Place, _)| {
+            it.number <= received
+                || self.last - it.number > KEPT_BYTES_MAX
+                || it.at + KEPT_MS <= cx.turn.now.mono
+        };
+        while let Some((place, _)) = self.kept.pop_front_if(is_over) {
+            self.dropped = place;
+        }
+        self.kept.shrink_to(4 * self.kept.len().max(256));
+    }
+
+    fn send_to(&mut self, cx: &mut Context, node: NodeId) {
+        let cursor = self.cursors.entry(node).or_default();
+        if !cx.links.is_up(node) || cursor.sent == self.last {
+            return;
+        }
+        let Some(is_numbered) =
+            cx.links.supports(node, Feature::NumberedMessages, cx.topology.cluster_map())
+        else {
+            self.has_work = true;
+            return;
+        };
+        let gap = (cursor.sent < self.dropped.number)
+            .then(|| (self.dropped, Arc::new(Item::Gap(Gap::Anything))));
+        let first = self.kept.partition_point(|it| it.0.number <= cursor.sent);
+        for (Place { number, at }, item) in gap.iter().chain(self.kept.range(first..)).cloned() {
+            if cursor.sent - cursor.received >= WINDOW_BYTES {
+                return;
+            }
+            cursor.sent = number;
+            let is_new = number > self.flushed;
+            if is_numbered {
+                let age_ms = if is_new { 0 } else { cx.turn.latest.mono.saturating_sub(at) };
+                let numbered = Numbered {
+                    worker: cx.id,
+                    feed: cx.metrics.started.wall_us,
+                    number,
+                    age_ms,
+                    item,
+                };
+                cx.links.post_in_order(node, Address::Worker(0), PeerMessage::Feed(numbered));
+            } else {
+                cursor.received = number;
+                if is_new {
+                    send_unnumbered(&mut cx.links, node, &item);
+                }
+            }
+        }
+    }
+}
+
+/// Sends an item once, as nodes below level 17 expect it.
+pub(super) fn send_unnumbered(links: &mut Links, node: NodeId, item: &Item) {
+    let message = match item.clone() {
+        Item::Message { sharded, channel, payload } => {
+            PeerMessage::Publish { sharded, channel, payload }
+        }
+        Item::Events(events) => PeerMessage::Events(events),
+        Item::Withheld | Item::Gap(_) | Item::End(_) | Item::Invalidation(..) => return,
+    };
+    links.post_in_order(node, Address::Worker(0), message);
+}

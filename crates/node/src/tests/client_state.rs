@@ -1,0 +1,122 @@
+//! A client's state and diagnostics stay at its node, whichever node leads.
+
+use crate::testing::Node;
+use crate::testing::cluster::Cluster;
+use crate::tests::layout::{check, cluster_of};
+use quorate_protocol::ids::ConnId;
+
+/// Returns a cluster with one shard, its leader and another node.
+fn cluster() -> (Cluster, usize, usize) {
+    let cluster = Cluster::new(3, 2, 1);
+    let leader = cluster.leader(0).unwrap();
+    (cluster, leader, (leader + 1) % 3)
+}
+
+fn start(cluster: &mut Cluster, at: usize, line: &str) -> (ConnId, String) {
+    let client = cluster.nodes[at].client_at(1);
+    let reply = cluster.run(at, client, &line.replace("; ", "\r\n"));
+    cluster.advance(300);
+    (client, reply + &cluster.nodes[at].text(client))
+}
+
+fn run(cluster: &mut Cluster, at: usize, line: &str) -> String {
+    start(cluster, at, line).1
+}
+
+#[test]
+fn a_read_from_the_end_of_a_stream_keeps_its_position_at_the_next_leader() {
+    let (mut cluster, leader, other) = cluster();
+    run(&mut cluster, other, "XADD s 1 f old");
+    let (reader, _) = start(&mut cluster, other, "XREAD BLOCK 0 STREAMS s $");
+    assert!(run(&mut cluster, other, "INFO clients").contains("blocked_clients:1"));
+    assert!(run(&mut cluster, leader, "INFO clients").contains("blocked_clients:0"));
+    cluster.cut(leader, other, true);
+    check(&mut cluster, leader, "XADD s 2 f new", "$3|2-0|");
+    cluster.crash(leader);
+    cluster.advance(3_000);
+    assert_eq!(cluster.nodes[other].text(reader), "*1|*2|$1|s|*1|*2|$3|2-0|*2|$1|f|$3|new|");
+}
+
+#[test]
+fn a_read_from_the_end_keeps_its_position_in_a_swapped_database() {
+    for worker in 0..2 {
+        let mut node = Node::with_databases(2);
+        let (reader, writer) = (node.client_at(worker), node.client());
+        node.run(writer, "XADD s 1 f v\r\nSELECT 1\r\nXADD s 1 f v\r\nXADD s 2 f v");
+        node.check(reader, "XREAD BLOCK 0 STREAMS s $", "");
+        node.check(writer, "SWAPDB 0 1", "+OK|");
+        node.advance(600);
+        assert_eq!(node.text(reader), "*1|*2|$1|s|*1|*2|$3|2-0|*2|$1|f|$1|v|");
+    }
+}
+
+#[test]
+fn monitor_slowlog_and_statistics_describe_the_node_s_own_clients() {
+    let (mut cluster, leader, other) = cluster();
+    let monitors = [other, leader].map(|at| (at, start(&mut cluster, at, "MONITOR").0));
+    run(&mut cluster, other, "CONFIG SET slowlog-log-slower-than 0");
+    run(&mut cluster, other, "EVAL \"return redis.call('INCR', KEYS[1])\" 1 n");
+    run(&mut cluster, other, "SADD set member");
+    for (at, monitor) in monitors {
+        let found = [
+            cluster.nodes[at].text(monitor).contains("lua] \"INCR\""),
+            run(&mut cluster, at, "SLOWLOG GET").contains("member"),
+            run(&mut cluster, at, "INFO commandstats").contains("cmdstat_incr:calls=1,"),
+        ];
+        assert_eq!(found, [at == other; 3]);
+    }
+    assert!(
+        !run(&mut cluster, other, "GET n; CONFIG RESETSTAT; INFO commandstats")
+            .contains("cmdstat_get")
+    );
+}
+
+#[test]
+fn settings_and_a_flush_of_scripts_reach_a_node_that_was_away() {
+    let (mut cluster, leader, other) = cluster();
+    let (away, sha) = (3 - leader - other, run(&mut cluster, other, "SCRIPT LOAD 'return 1'"));
+    cluster.isolate(away, true);
+    let lines =
+        "SCRIPT FLUSH; CONFIG SET hash-max-ziplist-entries 0; HSET h f v; OBJECT ENCODING h";
+    assert_eq!(run(&mut cluster, other, lines), "+OK|+OK|:1|$9|hashtable|");
+    cluster.isolate(away, false);
+    for at in 0..3 {
+        check(&mut cluster, at, &format!("SCRIPT EXISTS {}", &sha[4..44]), "*1|:0|");
+        assert!(run(&mut cluster, at, "CONFIG GET hash-max-listpack-entries").ends_with("|0|"));
+    }
+}
+
+#[test]
+fn info_in_a_transaction_covers_all_workers() {
+    let lines =
+        "MULTI\r\nINCR a\r\nINFO clients\r\nINCR b\r\nSLOWLOG LEN\r\nSLOWLOG RESET\r\nEXEC\r\nPING";
+    let (mut node, (mut cluster, _, other)) = (Node::new(2), cluster());
+    let (client, _) = (node.client_at(1), (node.client_at(0), cluster.nodes[other].client_at(0)));
+    for reply in [node.run(client, lines), run(&mut cluster, other, lines)] {
+        assert!(reply.contains("*5|:1|$") && reply.contains("connected_clients:2"), "{reply}");
+        assert!(reply.ends_with("||:1|:0|+OK|+PONG|"), "{reply}");
+    }
+}
+
+#[test]
+fn hello_in_a_transaction_changes_the_later_replies() {
+    let mut cluster = cluster_of(3, 2);
+    for others in ["DEL k", "DEL a b c d e f"] {
+        let reply = run(&mut cluster, 1, &format!("MULTI; {others}; GET k; HELLO 3; GET k; EXEC"));
+        assert!(reply.contains("*4|:0|$-1|%7|") && reply.ends_with("|_|"), "{reply}");
+    }
+}
+
+#[test]
+fn invalidations_follow_a_redirect_to_another_node_one_for_each_prefix() {
+    let (mut cluster, leader, other) = cluster();
+    // Unlike real nodes, these number their clients alike.
+    (0..9).for_each(|_| _ = cluster.nodes[leader].client());
+    let (target, _) = start(&mut cluster, leader, "SUBSCRIBE __redis__:invalidate");
+    assert!(run(&mut cluster, other, "CLIENT TRACKING on REDIRECT 999").contains("does not exist"));
+    let lines =
+        format!("CLIENT TRACKING on REDIRECT {target} BCAST PREFIX a PREFIX b; MSET a 1 b 1");
+    assert_eq!(run(&mut cluster, other, &lines), "+OK|+OK|");
+    let message = |key| format!("*3|$7|message|$20|__redis__:invalidate|*1|$1|{key}|");
+    assert_eq!(cluster.nodes[leader].text(target), message("a") + &message("b"));
+}

@@ -1,0 +1,131 @@
+//! A subscriber gets every message, or is disconnected.
+
+use crate::testing::cluster::Cluster;
+use crate::tests::layout::{check, cluster_of};
+use quorate_protocol::event::Event;
+use quorate_protocol::ids::ConnId;
+
+fn subscribe(cluster: &mut Cluster, at: usize, channel: &str) -> ConnId {
+    let client = cluster.nodes[at].client_at(1);
+    cluster.run(at, client, &format!("SUBSCRIBE {channel}"));
+    cluster.advance(10);
+    client
+}
+
+fn publish(cluster: &mut Cluster, at: usize, text: &str) {
+    let client = cluster.nodes[at].client_at(1);
+    assert!(cluster.run(at, client, &format!("PUBLISH news {text}")).starts_with(':'));
+}
+
+fn payloads(cluster: &mut Cluster, at: usize, client: ConnId) -> String {
+    assert!(!cluster.nodes[at].is_closed(client));
+    Vec::from_iter(cluster.nodes[at].text(client).split('|').skip(6).step_by(7)).join(" ")
+}
+
+#[test]
+fn messages_cross_a_broken_link_once_and_reach_only_earlier_subscribers() {
+    let mut cluster = Cluster::new(3, 2, 1);
+    let early = subscribe(&mut cluster, 0, "news");
+    publish(&mut cluster, 1, "unacknowledged");
+    cluster.cut(0, 1, true);
+    publish(&mut cluster, 1, "kept");
+    cluster.advance(1_000);
+    let late = subscribe(&mut cluster, 0, "news");
+    publish(&mut cluster, 1, "last");
+    cluster.advance(1_000);
+    cluster.cut(0, 1, false);
+    cluster.advance(7_000);
+    assert_eq!(payloads(&mut cluster, 0, early), "unacknowledged kept last");
+    assert_eq!(payloads(&mut cluster, 0, late), "last");
+}
+
+#[test]
+fn each_bound_disconnects_the_subscribers_that_lack_messages() {
+    let mut cluster = Cluster::new(3, 2, 1);
+    let [first, other] = [0, 2].map(|at| subscribe(&mut cluster, at, "news"));
+    cluster.cut(0, 1, true);
+    cluster.advance(6_000);
+    assert!(cluster.nodes[0].is_closed(first));
+    let second = subscribe(&mut cluster, 0, "news");
+    publish(&mut cluster, 1, "old");
+    cluster.advance(32_000);
+    let third = subscribe(&mut cluster, 0, "news");
+    cluster.cut(0, 1, false);
+    assert!(cluster.nodes[0].is_closed(second) && !cluster.nodes[0].is_closed(third));
+    cluster.cut(0, 1, true);
+    let (publisher, long) = (cluster.nodes[1].client_at(1), "x".repeat(1 << 20));
+    for _ in 0..66 {
+        cluster.nodes[1].ask(publisher, &["PUBLISH", "other", &long]);
+        cluster.settle();
+    }
+    cluster.cut(0, 1, false);
+    assert!(cluster.nodes[0].is_closed(third));
+    assert_eq!(payloads(&mut cluster, 2, other), "old");
+}
+
+#[test]
+fn a_crash_disconnects_the_subscribers_of_other_nodes_and_a_clean_stop_does_not() {
+    let mut cluster = cluster_of(3, 2);
+    for (is_clean, gaps, stays) in
+        [(true, "disconnect", true), (false, "disconnect", false), (false, "ignore", true)]
+    {
+        check(&mut cluster, 0, &format!("CONFIG SET subscriber-gaps {gaps}"), "+OK|");
+        let [client, sentinel] =
+            ["news", "+switch-master"].map(|it| subscribe(&mut cluster, 0, it));
+        for worker in (0..2).filter(|_| is_clean) {
+            cluster.nodes[2].turn(worker, vec![Event::Shutdown]);
+        }
+        cluster.advance(100);
+        cluster.crash(2);
+        cluster.advance(if is_clean { 6_000 } else { 100 });
+        cluster.restart(2);
+        cluster.advance(1_000);
+        assert_eq!(cluster.nodes[0].is_closed(client), !stays, "{is_clean} {gaps}");
+        assert!(!cluster.nodes[0].is_closed(sentinel));
+    }
+}
+
+#[test]
+fn a_write_that_the_next_leader_commits_disconnects_the_subscribers_of_events() {
+    let mut cluster = Cluster::new(3, 2, 1);
+    check(&mut cluster, 0, "CONFIG SET notify-keyspace-events E$", "+OK|");
+    let leader = cluster.leader(0).unwrap();
+    let others = [1, 2].map(|it| (leader + it) % 3);
+    let [events, news] =
+        ["__keyevent@0__:set", "news"].map(|it| subscribe(&mut cluster, others[0], it));
+    check(&mut cluster, leader, "SET k 1", "+OK|");
+    others.iter().for_each(|other| cluster.delay(*other, leader, 100));
+    let writer = cluster.nodes[leader].client();
+    assert_eq!(cluster.run(leader, writer, "SET k 2"), "");
+    cluster.isolate(leader, true);
+    cluster.advance(2_000);
+    cluster.isolate(leader, false);
+    cluster.advance(1_000);
+    check(&mut cluster, others[0], "GET k", "$1|2|");
+    assert_eq!([events, news].map(|it| cluster.nodes[others[0]].is_closed(it)), [true, false]);
+}
+
+#[test]
+fn a_node_that_is_cut_off_lets_go_of_only_the_clients_that_it_cannot_serve() {
+    let mut cluster = cluster_of(3, 2);
+    check(&mut cluster, 0, "QUORATE SPACE CREATE likes PREFIX like: CONSISTENCY eventual", ":1|");
+    cluster.advance(20_000);
+    let clients =
+        ["SET k 1", "GET k", "BLPOP list 0", "SET like:k 1", "QUORATE STATUS"].map(|line| {
+            let client = cluster.nodes[2].client();
+            cluster.wait(2, client, line, 200);
+            client
+        });
+    cluster.delay(2, 0, 50);
+    cluster.delay(2, 1, 50);
+    cluster.run(2, clients[0], "SET k 2");
+    cluster.isolate(2, true);
+    cluster.advance(7_000);
+    assert!(cluster.nodes[2].text(clients[0]).starts_with("-UNKNOWN"));
+    assert_eq!(clients.map(|it| cluster.nodes[2].is_closed(it)), [true, true, true, false, false]);
+    let new = cluster.nodes[2].client();
+    assert!(cluster.wait(2, new, "GET k", 1_000).starts_with("-NOQUORUM"));
+    cluster.advance(1_000);
+    assert_eq!(cluster.run(2, new, "SENTINEL GET-MASTER-ADDR-BY-NAME mymaster"), "*-1|");
+    assert!(cluster.run(2, new, "SENTINEL GET-MASTER-ADDR-BY-NAME likes").starts_with("*2|"));
+}

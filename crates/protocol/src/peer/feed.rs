@@ -1,0 +1,152 @@
+//! A worker's *feed*: the numbered items that it sends to the subscribers of all other nodes.
+//!
+//! ```text
+//! numbered  worker │ feed │ number │ age │ item
+//! item      0 WITHHELD │ 1 MESSAGE sharded u8 │ channel │ payload │ 2 EVENTS ( event │ key ) …
+//!           │ 3 GAP only events u8 │ 4 END workers │ 5 INVALIDATION client │ all u8 │ key …
+//! ```
+
+use super::message::flag;
+use super::scope::Name;
+use crate::ids::{ConnId, WorkerId};
+use crate::message::Forget;
+use quorate_base::Millis;
+use quorate_base::codec::{Reader, put_bytes, put_varint};
+use quorate_base::mutation::ResidencyBug;
+use std::sync::Arc;
+
+/// The memory of an item, or of one of its events, besides the user's bytes.
+const OVERHEAD_BYTES: usize = 128;
+
+/// An item and its place in a feed.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Numbered {
+    pub worker: WorkerId,
+    /// Differs between the processes of a node.
+    pub feed: u64,
+    /// The total size of the feed's items up to this one.
+    pub number: u64,
+    /// The item is not for those who have subscribed within this time.
+    pub age_ms: Millis,
+    pub item: Arc<Item>,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub enum Item {
+    /// A message that a residency rule keeps from the receiver.
+    Withheld,
+    Message {
+        sharded: bool,
+        channel: Vec<u8>,
+        payload: Vec<u8>,
+    },
+    /// Keyspace events with their keys.
+    Events(Vec<(Vec<u8>, Vec<u8>)>),
+    Gap(Gap),
+    /// The sender, one of this many workers, stops cleanly.
+    End(WorkerId),
+    /// For the target of `CLIENT TRACKING … REDIRECT`.
+    Invalidation(ConnId, Forget),
+}
+
+/// What subscribers may have missed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Gap {
+    Events,
+    Anything,
+}
+
+impl Item {
+    /// Returns the approximate memory that it takes, which is never 0.
+    pub fn bytes(&self) -> usize {
+        OVERHEAD_BYTES
+            + match self {
+                Self::Message { channel, payload, .. } => channel.len() + payload.len(),
+                Self::Events(events) => events.iter().map(|it| OVERHEAD_BYTES + it.1.len()).sum(),
+                Self::Invalidation(_, Forget::Keys(keys)) => {
+                    keys.iter().map(|it| OVERHEAD_BYTES + it.len()).sum()
+                }
+                Self::Withheld | Self::Gap(_) | Self::End(_) | Self::Invalidation(..) => 0,
+            }
+    }
+
+    /// Returns the item without the names that its receiver may not learn; `None` if it has none.
+    pub(super) fn redacted(&self, permits: impl Fn(Name<'_>) -> bool) -> Option<Self> {
+        match self {
+            Self::Message { channel, .. } => {
+                (!permits(Name::Channel(channel))).then_some(Self::Withheld)
+            }
+            Self::Events(_) if ResidencyBug::UnfilteredEvents.is_active() => None,
+            Self::Events(events) => Some(Self::Events(
+                events.iter().filter(|it| permits(Name::Key(&it.1))).cloned().collect(),
+            )),
+            Self::Invalidation(client, Forget::Keys(keys)) => keys
+                .iter()
+                .any(|key| !permits(Name::Key(key)))
+                .then_some(Self::Invalidation(*client, Forget::All)),
+            Self::Withheld | Self::Gap(_) | Self::End(_) | Self::Invalidation(_, Forget::All) => {
+                None
+            }
+        }
+    }
+}
+
+impl Numbered {
+    pub(super) fn encode(&self, out: &mut Vec<u8>) {
+        for number in [self.worker.into(), self.feed, self.number, self.age_ms] {
+            put_varint(out, number);
+        }
+        match &*self.item {
+            Item::Withheld => out.push(0),
+            Item::Message { sharded, channel, payload } => {
+                out.extend([1, u8::from(*sharded)]);
+                put_bytes(out, channel);
+                put_bytes(out, payload);
+            }
+            Item::Events(events) => {
+                out.push(2);
+                events.iter().flat_map(|it| [&it.0, &it.1]).for_each(|it| put_bytes(out, it));
+            }
+            Item::Gap(gap) => out.extend([3, u8::from(*gap == Gap::Events)]),
+            Item::End(workers) => {
+                out.push(4);
+                put_varint(out, (*workers).into());
+            }
+            Item::Invalidation(client, what) => {
+                out.push(5);
+                put_varint(out, client.0);
+                out.push(u8::from(*what == Forget::All));
+                if let Forget::Keys(keys) = what {
+                    keys.iter().for_each(|key| put_bytes(out, key));
+                }
+            }
+        }
+    }
+
+    pub(super) fn decode(reader: &mut Reader<'_>) -> Option<Self> {
+        let worker = reader.varint()?.try_into().ok()?;
+        let (feed, number, age_ms) = (reader.varint()?, reader.varint()?, reader.varint()?);
+        let bytes = |reader: &mut Reader<'_>| reader.bytes().map(<[u8]>::to_vec);
+        let item = match reader.u8()? {
+            0 => Item::Withheld,
+            1 => Item::Message {
+                sharded: flag(reader)?,
+                channel: bytes(reader)?,
+                payload: bytes(reader)?,
+            },
+            2 => Item::Events(rest(reader, |it| Some((bytes(it)?, bytes(it)?)))?),
+            3 => Item::Gap(if flag(reader)? { Gap::Events } else { Gap::Anything }),
+            4 => Item::End(reader.varint()?.try_into().ok()?),
+            5 => Item::Invalidation(
+                ConnId(reader.varint()?),
+                if flag(reader)? { Forget::All } else { Forget::Keys(rest(reader, bytes)?) },
+            ),
+            _ => return None,
+        };
+        Some(Self { worker, feed, number, age_ms, item: Arc::new(item) })
+    }
+}
+
+fn rest<T>(reader: &mut Reader<'_>, one: impl Fn(&mut Reader<'_>) -> Option<T>) -> Option<Vec<T>> {
+    std::iter::from_fn(|| (!reader.is_empty()).then(|| one(reader))).collect()
+}
