@@ -19,6 +19,7 @@ use crate::forwarding::pump_requests;
 use crate::host::{HasRouter, RouterHost};
 use quorate_base::ShardId;
 use quorate_base::ids::NodeId;
+use quorate_cluster::SpaceKind;
 use quorate_node_context::stack::Stack;
 use quorate_protocol::message::{Message, Route};
 
@@ -54,11 +55,7 @@ pub fn is_in_majority(worker: &Stack<impl HasRouter>) -> bool {
     let Some(map) = worker.cx.topology.cluster_map().filter(|map| map.nodes.len() > 1) else {
         return !worker.cx.topology.in_cluster() || links.has_quorum();
     };
-    let reaches = |shard: &ShardId| {
-        let voters = worker.router.routes.get(shard).map_or(&[][..], |route| &route.voters);
-        2 * voters.iter().filter(|it| **it == links.node || links.is_up(**it)).count()
-            > voters.len()
-    };
+    let reaches = |shard: &ShardId| reaches_voters(worker, *shard);
     let default = worker.replicas.shards.db.map().space_of(b"");
     !links.is_turned_away()
         && (reaches(&map.meta)
@@ -69,11 +66,20 @@ pub fn is_in_majority(worker: &Stack<impl HasRouter>) -> bool {
 pub fn can_serve(worker: &Stack<impl HasRouter>, shard: ShardId) -> bool {
     let links = &worker.cx.links;
     let Some(map) = worker.cx.topology.cluster_map() else { return is_in_majority(worker) };
-    if let Some(copies) = map.copies.get(&shard) {
-        return copies.members().any(|it| it.state.writes() && links.reaches(it.node));
+    match worker.cx.topology.kind(shard) {
+        SpaceKind::Eventual => map
+            .copies
+            .get(&shard)
+            .into_iter()
+            .flat_map(|it| it.members())
+            .any(|it| it.state.writes() && links.reaches(it.node)),
+        SpaceKind::Strong => reaches_voters(worker, shard),
     }
+}
+
+fn reaches_voters(worker: &Stack<impl HasRouter>, shard: ShardId) -> bool {
     let voters = worker.router.routes.get(&shard).map_or(&[][..], |route| &route.voters);
-    2 * voters.iter().filter(|it| links.reaches(**it)).count() > voters.len()
+    2 * voters.iter().filter(|it| worker.cx.links.reaches(**it)).count() > voters.len()
 }
 
 /// Announces a shard's route, and sends its requests on, if its leader has changed.

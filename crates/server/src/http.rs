@@ -135,7 +135,16 @@ impl Routes {
                 Ok(survey) if stays_ready && !readiness::has_fallen_behind(status, &survey) => {
                     Vec::new()
                 }
-                Ok(survey) => readiness::ready(status, &survey),
+                Ok(survey) => {
+                    let mut reasons = readiness::ready(status, &survey);
+                    if reasons.is_empty()
+                        && !readiness::has_reached(status, &survey)
+                        && !self.watch.reaches(&survey).await
+                    {
+                        reasons.push("the node has not caught up with its leaders".into());
+                    }
+                    reasons
+                }
                 Err(why) => vec![why],
             };
         self.ready_ms.store(if reasons.is_empty() { status.time_ms } else { 0 }, Relaxed);

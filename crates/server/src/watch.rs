@@ -19,6 +19,7 @@ use quorate_base::Millis;
 use quorate_base::ids::NodeId;
 use quorate_client::survey::Survey;
 use quorate_client::verdict::Progress;
+use quorate_client::verdict::readiness;
 use quorate_cluster::status::NodeStatus;
 use quorate_dashboard::{Cursor, Observer, Recorder, Report, View};
 use quorate_node::{Admission, Credentials};
@@ -30,6 +31,9 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::{Instant, MissedTickBehavior, timeout, timeout_at};
+
+/// The time in which a replica that keeps up applies a committed entry.
+const CATCH_UP_PAUSE: Duration = Duration::from_millis(500);
 
 /// The interval between access checks while the node fetches the users, which takes seconds at most.
 const ADMISSION_RETRY: Duration = Duration::from_millis(50);
@@ -164,6 +168,13 @@ impl Watch {
         Ok(survey)
     }
 
+    /// Whether this node soon has all that was committed at the time of a survey.
+    pub(crate) async fn reaches(&self, survey: &Survey) -> bool {
+        tokio::time::sleep(CATCH_UP_PAUSE).await;
+        let later = self.take_snapshot(Instant::now() + ANSWER_TIMEOUT).await;
+        later.is_ok_and(|later| readiness::has_reached(&later, survey))
+    }
+
     /// Returns new statuses of this node, and of the peers that answer in time.
     async fn statuses(&self) -> Result<(NodeStatus, Vec<NodeStatus>), String> {
         let began = Instant::now();
@@ -192,8 +203,7 @@ impl Watch {
                 locked(&self.recorder).note(&status);
                 self.around.observed.waits(progress.note(&status));
                 // The workers notice a lost majority themselves.
-                if status.quorum && !quorate_client::verdict::readiness::serving(&status).is_empty()
-                {
+                if status.quorum && !readiness::serving(&status).is_empty() {
                     self.around.inboxes.send(0, Input::Unfit);
                 }
             }

@@ -161,6 +161,18 @@ pub fn ready(status: &NodeStatus, survey: &Survey) -> Vec<String> {
     reasons
 }
 
+/// Whether a node has applied all that the leaders in an earlier survey had committed. [`ready`] must
+/// allow for entries in flight, and an older leader does not tell how old those are.
+pub fn has_reached(later: &NodeStatus, survey: &Survey) -> bool {
+    survey.shards().iter().filter(|led| !led.is_eventual()).all(|led| {
+        let (shard, group) = (led.shard.shard, led.group(survey));
+        let leader = group.leader.filter(|_| group.voters.contains(&later.node));
+        let committed =
+            leader.and_then(|it| survey.status(it)?.replica(shard)).map(|it| it.committed);
+        later.replica(shard).map(|it| it.applied) >= committed
+    })
+}
+
 /// Whether the node's replica of a byzantine space lacks blocks that a working one has, or cannot know yet.
 fn is_catching_up(status: &NodeStatus, space: &ByzantineSpace) -> bool {
     let Some(view) = status.byzantine.iter().find(|it| it.name == space.status.name) else {

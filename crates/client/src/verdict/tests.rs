@@ -131,6 +131,17 @@ fn only_the_node_that_lacks_data_is_unready() {
 }
 
 #[test]
+fn a_few_missing_entries_count_if_they_are_still_missing_later() {
+    let mut nodes = cluster();
+    nodes[0]["shards"][0]["committed"] = json!(5);
+    let earlier = survey(&nodes);
+    let mut later = earlier.status(3).unwrap().clone();
+    assert!(!readiness::has_reached(&later, &earlier));
+    later.shards[0].applied = 5;
+    assert!(readiness::has_reached(&later, &earlier));
+}
+
+#[test]
 fn a_fault_of_all_nodes_takes_none_out_of_service() {
     let mut nodes = cluster();
     nodes.iter_mut().for_each(|node| node["disk"]["full"] = json!(true));

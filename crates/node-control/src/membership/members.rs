@@ -13,6 +13,7 @@ use quorate_base::ids::NodeId;
 use quorate_base::rare::RarePath;
 use quorate_base::text::shell_quote;
 use quorate_base::{Index, Millis, ShardId, Term};
+use quorate_cluster::SpaceKind;
 use quorate_cluster::change::BEING_REPAIRED;
 use quorate_cluster::definitions::Definitions;
 use quorate_cluster::known::KnownMap;
@@ -482,7 +483,10 @@ impl Membership<'_> {
             ));
         }
         // The removal of a replaced member gives up its eventual replicas, unless it has returned.
-        let counts = |shard| !is_lost || !map.copies.contains_key(&shard);
+        let counts = |shard| match self.topology.kind(shard) {
+            SpaceKind::Strong => true,
+            SpaceKind::Eventual => !is_lost,
+        };
         let unknown = dynamic.moving.unknown_shards(map).filter(|it| counts(*it)).count();
         if unknown > 0 {
             return Err(error_reply!(

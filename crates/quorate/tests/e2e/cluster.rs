@@ -605,14 +605,19 @@ fn flip_byte(path: &Path, at: u64) {
 }
 
 #[test]
-fn invalidations_are_not_redirected_to_a_namesake_at_another_node() {
+fn invalidations_are_redirected_to_another_node_and_not_to_a_namesake() {
     let _turn = alone();
     let cluster = Cluster::start(&["--workers", "1"]);
     let mut listeners: Vec<_> = (0..20).map(|_| cluster.client(0)).collect();
     let _namesakes: Vec<_> = (0..100).map(|_| cluster.client(1)).collect();
     let id = listeners[19].line("CLIENT ID").number().expect("an id");
     let redirect = format!("CLIENT TRACKING ON REDIRECT {id}");
-    let refused = cluster.client(1).line(&redirect).text();
-    assert!(refused.contains("both connections must go to the same node"), "{refused}");
+    listeners[19].line("SUBSCRIBE __redis__:invalidate");
+    let mut reader = cluster.client(1);
+    assert_eq!(reader.line(&redirect).text(), "OK");
+    for line in ["GET k", "SET k v"] {
+        assert!(!reader.line(line).is_error());
+    }
+    assert_eq!(listeners[19].read().unwrap().items()[0].text(), "message");
     assert_eq!(listeners[0].line(&redirect).text(), "OK");
 }
