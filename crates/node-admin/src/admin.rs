@@ -16,6 +16,8 @@ pub struct Admin {
     pub(crate) shared_settings: crate::shared_settings::SharedSettings,
     /// The node that sentinels last named under each name.
     pub(crate) masters: std::collections::BTreeMap<String, quorate_base::ids::NodeId>,
+    /// Until when the loss of that node is not announced.
+    pub(crate) announce_at: Option<Millis>,
 }
 
 impl Admin {
@@ -27,6 +29,7 @@ impl Admin {
             .into_iter()
             .chain(self.inquiries.deadline())
             .chain(self.relays.deadline())
+            .chain(self.announce_at)
             .min()
     }
 

@@ -35,6 +35,8 @@ pub struct Output {
     muted: bool,
     /// A mark has been set and not been reached.
     marked: bool,
+    /// A reply that is still being extended, and holds back all that follows.
+    open: Option<ReplyId>,
 }
 
 #[derive(Debug, Default)]
@@ -82,6 +84,7 @@ impl Output {
             reply_bytes: FIRST_REPLY_BYTES,
             muted: false,
             marked: false,
+            open: None,
         }
     }
 
@@ -221,6 +224,22 @@ impl Output {
         self.queued_bytes += reply_bytes;
     }
 
+    /// Keeps a reply that was just filled open for [`Output::extend`].
+    pub fn keep_open(&mut self, reply_id: ReplyId) {
+        self.open = Some(reply_id);
+    }
+
+    /// Moves what was written since `start` into the open reply, and closes that if `is_last`.
+    pub fn extend(&mut self, start: usize, is_last: bool) {
+        let bytes = self.tail.bytes.split_off(start);
+        let chunk = self.chunk(self.open.expect("a reply is open"));
+        if let Some(Chunk::Remote { reply: Some(reply), muted: false, .. }) = chunk {
+            reply.extend_from_slice(&bytes);
+            self.queued_bytes += bytes.len();
+        }
+        self.open.take_if(|_| is_last);
+    }
+
     /// Writes a push message just before the given reply if that is pending, otherwise at the end.
     pub fn write_before(&mut self, reply_id: ReplyId, write: impl FnOnce(&mut Vec<u8>)) {
         let written = match self.chunk(reply_id) {
@@ -278,6 +297,9 @@ impl Output {
                     append(out, before);
                     let Some(reply) = reply else { return false };
                     append(out, reply);
+                    if self.open == Some(ReplyId(self.first)) {
+                        return false;
+                    }
                 }
                 Chunk::Checkpoint => self.marked = false,
                 Chunk::Local(segment) => {

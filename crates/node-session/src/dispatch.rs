@@ -576,7 +576,15 @@ pub(crate) fn is_paused_for(
     command: Command,
     args: &[&[u8]],
 ) -> bool {
+    if matches!(command, Command::Server(spec) if spec.channels == quorate_data::command::Channels::Published)
+        && worker.sessions.notifications.outgoing.is_congested()
+    {
+        return true;
+    }
     let Some(pause) = worker.sessions.clients.pause else { return false };
+    if conn.port == quorate_cluster::ports::Port::Sentinel {
+        return false;
+    }
     if !pause.is_own() && (command.is(flag::NO_AUTH) || command.with_args(args).is(flag::IN_PAUSE))
     {
         return false;

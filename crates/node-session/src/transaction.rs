@@ -256,7 +256,11 @@ pub(crate) fn execute_queued(
     conn.in_exec = false;
     conn.end_caching_mark();
     conn.questions.cut(conn.output.buffer());
-    questions::ask_next(worker, conn);
+    if conn.questions.are_due() {
+        let rest = conn.output.reserve(0);
+        conn.output.fill(rest, Vec::new());
+        questions::begin(worker, conn, rest);
+    }
 }
 
 /// Executes the commands and writes the reply. A failure leaves the atomic unit open.

@@ -622,7 +622,7 @@ pub enum Forget {
 /// Which of a channel's subscribers get a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Audience {
-    /// Only those who have subscribed by this time.
+    /// Those who have subscribed after this time are disconnected instead.
     pub subscribed_by: Millis,
     /// It is another node's keyspace event, which may be deduplicated.
     pub is_foreign: bool,

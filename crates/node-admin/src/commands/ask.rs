@@ -40,7 +40,7 @@ impl EarlyQuestions {
 pub(crate) fn ask(worker: &mut WorkerState, conn: &mut Conn, question: &Question) {
     let may_postpone =
         worker.cx.config.workers > 1 && conn.id != NO_CONN && !worker.cx.functions.is_staging();
-    if conn.in_exec && may_postpone && conn.questions.postpone(question) {
+    if conn.in_exec && may_postpone && conn.questions.postpone(question, conn.proto) {
         return;
     }
     let this = worker.cx.id;
@@ -164,7 +164,8 @@ pub fn on_answer(worker: &mut WorkerState, id: JobId, answer: Answer) {
     };
     let Some(mut client) = worker.sessions.clients.connected.remove(&conn) else { return };
     worker.sessions.clients.unpark(&mut client.conn, id);
-    conclude(worker, &mut client.conn, &question, answers);
-    questions::ask_next(worker, &mut client.conn);
+    questions::on_answered(worker, &mut client.conn, |worker, conn| {
+        conclude(worker, conn, &question, answers);
+    });
     put_back(worker, client);
 }

@@ -206,7 +206,9 @@ fn cluster_view(worker: &WorkerState, conn: &Conn) -> BTreeMap<NodeId, NodeView>
             let route = worker.router.routes().get(&shard);
             route.is_some_and(|r| r.replicas.is_empty() || r.replicas.contains(node))
         };
-        seen.master = copies.iter().find(has_replica).map(|&(_, leader)| leader);
+        // Clients subscribe at every master, and a node without slots sends all keyspace events.
+        let any = copies.first().filter(|_| conn.port == Port::Cluster);
+        seen.master = copies.iter().find(has_replica).or(any).map(|&(_, leader)| leader);
     }
     all
 }

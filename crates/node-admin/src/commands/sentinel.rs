@@ -70,6 +70,9 @@ const HELP: &[(&str, &str)] = &[
     ("SENTINELS <name>", "Describe the other nodes of this region as sentinels."),
 ];
 
+/// How long the master may be unreachable without an event, which covers the change to a tunnel.
+const GRACE_MS: quorate_base::Millis = 1_500;
+
 const NO_QUORUM: &str = "NOQUORUM This node does not reach a majority; ask another one";
 
 const NO_ADDRESS: &str = "ERR This node has no address for clients; start it with --announce";
@@ -187,8 +190,23 @@ pub fn step_down(worker: &mut WorkerState) {
     announce(worker);
 }
 
+pub fn on_peer_down(worker: &mut WorkerState, node: NodeId) {
+    if worker.admin.masters.values().any(|it| *it == node) {
+        worker.admin.announce_at.get_or_insert(worker.cx.turn.now.mono + GRACE_MS);
+    }
+}
+
+pub fn tick(worker: &mut WorkerState) {
+    if worker.admin.announce_at.take_if(|at| *at <= worker.cx.turn.now.mono).is_some() {
+        announce(worker);
+    }
+}
+
 /// Sends the events of a failover if the master has changed.
 pub fn announce(worker: &mut WorkerState) {
+    if worker.admin.announce_at.is_some() {
+        return;
+    }
     // Subscribers reach other nodes in the way that they reach this one.
     let entry =
         worker.cx.topology.cluster_map().and_then(|map| map.nodes.get(&worker.cx.links.node));

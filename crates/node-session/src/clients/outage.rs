@@ -13,6 +13,7 @@ use quorate_cluster::ports::Port;
 use quorate_node_context::stack::Stack;
 use quorate_node_router::routes::{can_serve, is_in_majority};
 use quorate_protocol::event::Effect;
+use quorate_protocol::ids::ConnId;
 use std::collections::BTreeMap;
 
 const CHECK_MS: Millis = 500;
@@ -67,8 +68,7 @@ pub fn tick(worker: &mut Stack<impl SessionHost>) {
         shards: shards.into_iter().map(state).collect(),
         in_minority_since: since(is_in_majority(worker), old.in_minority_since),
     };
-    let serves_any = worker.sessions.outage.shards.values().any(Option::is_none);
-    let ids = worker.sessions.clients.ids(|conn| is_unserved(worker, conn, serves_any));
+    let ids = worker.sessions.clients.ids(|conn| is_unserved(worker, conn));
     if !ids.is_empty() {
         let text = format!("clients that this node cannot serve were disconnected: {}", ids.len());
         worker.cx.turn.effects.push(Effect::Notice(text));
@@ -76,7 +76,22 @@ pub fn tick(worker: &mut Stack<impl SessionHost>) {
     ids.into_iter().for_each(|id| _ = departure::close_after_replies(worker, id));
 }
 
-fn is_unserved(worker: &Stack<impl HasSessions>, conn: &Conn, serves_any: bool) -> bool {
+/// Brings the next check forward if a client has just failed for the outage, as idle pooled ones do.
+pub(crate) fn on_error(worker: &mut Stack<impl HasSessions>, id: ConnId) {
+    if worker.sessions.outage.check_at.is_some()
+        && worker
+            .sessions
+            .clients
+            .connected
+            .get(&id)
+            .is_some_and(|it| is_unserved(worker, &it.conn))
+    {
+        worker.sessions.outage.check_at = Some(0);
+    }
+}
+
+/// Whether a client should be disconnected.
+pub fn is_unserved(worker: &Stack<impl HasSessions>, conn: &Conn) -> bool {
     let (outage, now) = (&worker.sessions.outage, worker.cx.turn.now.mono);
     let has_lasted = |since: Option<Millis>, ms: Millis| {
         since.is_some_and(|it| now.saturating_sub(it.max(conn.created)) >= ms)
@@ -95,9 +110,11 @@ fn is_unserved(worker: &Stack<impl HasSessions>, conn: &Conn, serves_any: bool) 
             has_lasted(*since, UNSERVED_MS.max(stale_ms.unwrap_or(0)))
         })
     } else {
-        // Messages belong to no space, so they stay with a node that serves any.
+        // Messages belong to no space, so their clients may return to a node that serves any.
         (conn.has_published || conn.subscription_count() > 0)
-            && (!serves_any || conn.port == Port::Sentinel)
             && has_lasted(outage.in_minority_since, UNSERVED_MS)
+            && (Some(conn.created) <= outage.in_minority_since
+                || conn.port == Port::Sentinel
+                || outage.shards.values().all(Option::is_some))
     }
 }

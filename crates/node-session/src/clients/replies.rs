@@ -91,6 +91,7 @@ pub fn on_reply(
     };
     conn.pipeline.on_reply(reply_id, &bytes);
     let bytes = conn.pending_reads.on_reply(reply_id, bytes);
+    let has_failed = bytes.starts_with(b"-");
     let was_executed = bytes.starts_with(b"*") && !bytes.starts_with(b"*-1");
     let bytes = sweep::on_reply(conn, reply_id, bytes);
     if departure::is_cancelled(conn, reply_id, &bytes) {
@@ -117,7 +118,7 @@ pub fn on_reply(
         && conn.questions.are_due()
         && let Some(mut client) = worker.sessions.clients.connected.remove(&id)
     {
-        questions::ask_next(worker, &mut client.conn);
+        questions::begin(worker, &mut client.conn, reply_id);
         put_back(worker, client);
     }
     worker.sessions.clients.activate(id);
@@ -129,6 +130,9 @@ pub fn on_reply(
     }
     driver(worker).report_replied(id, Some(reply_id));
     resume_resharded_after(worker, id, reply_id);
+    if has_failed {
+        super::outage::on_error(worker, id);
+    }
 }
 
 /// Passes one shard's reply to the fan-out or the wait with this number.

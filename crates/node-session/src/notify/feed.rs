@@ -56,7 +56,9 @@ pub fn flush(worker: &mut Stack<impl SessionHost>) {
         report_gap(worker, gap, Millis::MAX);
     }
     let notifications = &mut worker.sessions.notifications;
-    notifications.outgoing.flush(&mut worker.cx);
+    if notifications.outgoing.flush(&mut worker.cx) {
+        worker.sessions.clients.release_held();
+    }
     for ((node, to), number) in notifications.incoming.take_receipts(worker.cx.turn.now.mono) {
         worker.cx.links.post(node, Address::Worker(to), &PeerMessage::FeedReceived(number));
     }
@@ -76,7 +78,7 @@ pub fn is_delivered(worker: &Stack<impl HasSessions>) -> bool {
 }
 
 pub fn on_received(worker: &mut Stack<impl HasSessions>, from: NodeId, number: u64) {
-    worker.sessions.notifications.outgoing.on_received(from, number);
+    worker.sessions.notifications.outgoing.on_received(worker.cx.turn.now.mono, from, number);
 }
 
 pub fn on_item(worker: &mut Stack<impl SessionHost>, from: NodeId, numbered: &Numbered) {
@@ -84,8 +86,9 @@ pub fn on_item(worker: &mut Stack<impl SessionHost>, from: NodeId, numbered: &Nu
     if !worker.sessions.notifications.incoming.accept(now, from, numbered) {
         return;
     }
-    let audience =
-        Audience { subscribed_by: no_earlier_than(now, numbered.age_ms), ..Audience::ALL };
+    let subscribed_by =
+        if numbered.age_ms == 0 { Millis::MAX } else { no_earlier_than(now, numbered.age_ms) };
+    let audience = Audience { subscribed_by, ..Audience::ALL };
     match &*numbered.item {
         Item::Message { sharded, channel, payload } => {
             publish_here(worker, *sharded, channel, payload, audience);
@@ -93,7 +96,7 @@ pub fn on_item(worker: &mut Stack<impl SessionHost>, from: NodeId, numbered: &Nu
         Item::Events(events) => {
             show_events(worker, events, Audience { is_foreign: true, ..audience });
         }
-        Item::Gap(gap) => report_gap(worker, *gap, audience.subscribed_by),
+        Item::Gap(gap) => on_remote_gap(worker, from, *gap, numbered.age_ms),
         Item::Invalidation(client, what) => {
             worker
                 .cx
@@ -111,7 +114,8 @@ pub fn on_process(worker: &mut Stack<impl SessionHost>, node: NodeId, process: &
     let is_numbered = cx.links.supports(node, Feature::NumberedMessages, None) == Some(true)
         && cx.topology.has(Feature::NumberedMessages);
     if worker.sessions.notifications.incoming.on_process(node, process) && is_numbered {
-        report_gap(worker, Gap::Anything, no_earlier_than(cx.turn.latest.mono, process.uptime_ms));
+        let is_older = process.started_us < cx.metrics.started.wall_us;
+        on_remote_gap(worker, node, Gap::Anything, if is_older { process.uptime_ms } else { 0 });
     }
 }
 
@@ -136,6 +140,15 @@ pub(crate) fn check_absent(worker: &mut Stack<impl SessionHost>) {
 /// Converts another node's age of something to a local time, allowing for rounding and clock drift.
 fn no_earlier_than(now: Millis, age_ms: Millis) -> Millis {
     (now + 2 + age_ms / 16).saturating_sub(age_ms)
+}
+
+/// Reports a gap in another node's feed, unless it ended before this process started.
+fn on_remote_gap(worker: &mut Stack<impl SessionHost>, node: NodeId, gap: Gap, age_ms: Millis) {
+    if worker.sessions.notifications.incoming.was_down(node)
+        || no_earlier_than(worker.cx.turn.latest.mono, age_ms) > worker.cx.metrics.started.mono
+    {
+        report_gap(worker, gap, Millis::MAX);
+    }
 }
 
 fn report_gap(worker: &mut Stack<impl SessionHost>, gap: Gap, subscribed_by: Millis) {

@@ -203,12 +203,15 @@ pub fn deliver(
             continue;
         };
         let conn = &mut client.conn;
-        if conn.subscribed_at > audience.subscribed_by
-            || audience.skips_cluster_port && conn.port == Port::Cluster
-        {
+        if audience.skips_cluster_port && conn.port == Port::Cluster {
             continue;
         }
-        if conn.is_subscriber_full() {
+        if conn.subscribed_at > audience.subscribed_by {
+            // It only seems to predate the subscription if this machine's clock has stood still.
+            if !worker.sessions.clients.settings.ignores_gaps {
+                crate::clients::departure::close_after_replies(worker, id);
+            }
+        } else if conn.is_subscriber_full() {
             cut_off(worker, id, "that exceeds the limit for a subscriber");
         } else {
             push_message(conn, &message);

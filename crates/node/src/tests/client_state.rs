@@ -120,3 +120,13 @@ fn invalidations_follow_a_redirect_to_another_node_one_for_each_prefix() {
     let message = |key| format!("*3|$7|message|$20|__redis__:invalidate|*1|$1|{key}|");
     assert_eq!(cluster.nodes[leader].text(target), message("a") + &message("b"));
 }
+
+#[test]
+fn a_push_follows_the_whole_reply_of_a_transaction() {
+    let lines = "HELLO 3\r\nSUBSCRIBE c\r\nMULTI\r\nINCR a\r\nSLOWLOG LEN\r\nPUBLISH c x\r\nEXEC";
+    let (mut node, (mut cluster, leader, _)) = (Node::new(2), cluster());
+    let client = node.client_at(1);
+    for reply in [node.run(client, lines), run(&mut cluster, leader, lines)] {
+        assert!(reply.ends_with("*3|:1|:0|:1|>3|$7|message|$1|c|$1|x|"), "{reply}");
+    }
+}

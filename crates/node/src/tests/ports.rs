@@ -102,6 +102,10 @@ fn the_master_changes_with_events_and_does_not_fail_back() {
     assert_eq!(master(&mut cluster), 0);
     let subscriber = cluster.nodes[2].client_on(1, SENTINEL);
     cluster.run(2, subscriber, "PSUBSCRIBE *");
+    for is_cut in [true, false] {
+        cluster.cut(0, 2, is_cut);
+        cluster.advance(1_000);
+    }
     cluster.isolate(0, true);
     cluster.advance(7_000);
     cluster.isolate(0, false);

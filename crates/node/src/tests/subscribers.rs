@@ -2,7 +2,7 @@
 
 use crate::testing::cluster::Cluster;
 use crate::tests::layout::{check, cluster_of};
-use quorate_protocol::event::Event;
+use quorate_protocol::event::{Effect, Event};
 use quorate_protocol::ids::ConnId;
 
 fn subscribe(cluster: &mut Cluster, at: usize, channel: &str) -> ConnId {
@@ -36,7 +36,7 @@ fn messages_cross_a_broken_link_once_and_reach_only_earlier_subscribers() {
     cluster.cut(0, 1, false);
     cluster.advance(7_000);
     assert_eq!(payloads(&mut cluster, 0, early), "unacknowledged kept last");
-    assert_eq!(payloads(&mut cluster, 0, late), "last");
+    assert!(cluster.nodes[0].is_closed(late) && cluster.nodes[0].text(late).is_empty());
 }
 
 #[test]
@@ -49,9 +49,9 @@ fn each_bound_disconnects_the_subscribers_that_lack_messages() {
     let second = subscribe(&mut cluster, 0, "news");
     publish(&mut cluster, 1, "old");
     cluster.advance(32_000);
-    let third = subscribe(&mut cluster, 0, "news");
     cluster.cut(0, 1, false);
-    assert!(cluster.nodes[0].is_closed(second) && !cluster.nodes[0].is_closed(third));
+    assert!(cluster.nodes[0].is_closed(second));
+    let third = subscribe(&mut cluster, 0, "news");
     cluster.cut(0, 1, true);
     let (publisher, long) = (cluster.nodes[1].client_at(1), "x".repeat(1 << 20));
     for _ in 0..66 {
@@ -128,4 +128,26 @@ fn a_node_that_is_cut_off_lets_go_of_only_the_clients_that_it_cannot_serve() {
     cluster.advance(1_000);
     assert_eq!(cluster.run(2, new, "SENTINEL GET-MASTER-ADDR-BY-NAME mymaster"), "*-1|");
     assert!(cluster.run(2, new, "SENTINEL GET-MASTER-ADDR-BY-NAME likes").starts_with("*2|"));
+}
+
+#[test]
+fn a_burst_waits_for_reachable_nodes() {
+    let mut cluster = Cluster::new(3, 2, 1);
+    let subscriber = subscribe(&mut cluster, 0, "news");
+    let (publisher, long) = (cluster.nodes[1].client_at(1), "x".repeat(1 << 20));
+    (0..100).for_each(|_| _ = cluster.nodes[1].ask(publisher, &["PUBLISH", "other", &long]));
+    cluster.nodes[1].ask(publisher, &["PUBLISH", "news", "last"]);
+    cluster.advance(1_000);
+    assert_eq!(payloads(&mut cluster, 0, subscriber), "last");
+}
+
+#[test]
+fn a_batch_for_a_broken_link_does_not_cross_the_next_one() {
+    let mut cluster = Cluster::new(3, 1, 1);
+    let [broken, other] = [1, 2].map(|at| cluster.nodes[at].workers[0].state.cx.links.node);
+    let mut effects = Vec::from([broken, other].map(|to| Effect::Peer { to, bytes: vec![0] }));
+    let worker = &mut cluster.nodes[0].workers[0];
+    worker.step(worker.state.cx.turn.now, Event::PeerDown { node: broken }, &mut effects);
+    effects.retain(|it| matches!(it, Effect::Peer { .. }));
+    assert!(matches!(effects[..], [Effect::Peer { to, .. }] if to == other));
 }

@@ -47,6 +47,7 @@ pub(crate) fn tick_replicas(worker: &mut WorkerState) {
     tick_tracking(worker);
     tick_swaps(worker);
     outage::tick(worker);
+    quorate_node_admin::commands::sentinel::tick(worker);
     answer_early_questions(worker);
     tick_dynamic(worker);
     replan_if_due(worker);

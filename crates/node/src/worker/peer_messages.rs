@@ -113,10 +113,10 @@ pub(crate) fn on_peer_down(worker: &mut WorkerState, node: NodeId) {
     inquiries::on_peer_down(worker, node);
     feed::on_peer_down(worker, node);
     outage::watch(worker);
+    sentinel::on_peer_down(worker, node);
     if was_in_majority && !is_in_majority(worker) {
         sentinel::step_down(worker);
     }
-    sentinel::announce(worker);
     handler::release_replies(worker);
     track_link(worker, node, false);
     notifier(worker).forget_listeners(node);

@@ -26,7 +26,7 @@ pub struct Numbered {
     pub feed: u64,
     /// The total size of the feed's items up to this one.
     pub number: u64,
-    /// The item is not for those who have subscribed within this time.
+    /// Its age if it is older than the link, otherwise 0.
     pub age_ms: Millis,
     pub item: Arc<Item>,
 }

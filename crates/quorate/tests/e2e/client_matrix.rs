@@ -93,9 +93,11 @@ fn clients_leave_a_node_that_is_cut_off() {
     let mut matrix = Matrix::start(STAY_WHEN_CUT_OFF);
     matrix.network.cut(matrix.master);
     matrix.wait_for_clients("during the partition", |_| true);
+    // It crashes on a `MOVED` to a node that its map lacks (phpredis pull request 2552).
+    matrix.programs.iter_mut().filter(|it| it.name == "phpredis/cluster").for_each(Program::stop);
     matrix.network.heal(matrix.master);
     wait_until_healthy(&matrix.nodes[matrix.master]);
-    matrix.wait_for_clients("after the partition", |_| true);
+    matrix.wait_for_clients("after the partition", |program| !program.is_stopped);
     matrix.check_writes();
 }
 
@@ -225,6 +227,7 @@ struct Program {
     numbers: Vec<i64>,
     streak: usize,
     last_error: String,
+    is_stopped: bool,
 }
 
 impl Program {
@@ -240,7 +243,20 @@ impl Program {
         std::thread::spawn(move || {
             output.lines().map_while(Result::ok).try_for_each(|line| sender.send(line))
         });
-        Self { name, child, lines, numbers: Vec::new(), streak: 0, last_error: String::new() }
+        Self {
+            name,
+            child,
+            lines,
+            numbers: Vec::new(),
+            streak: 0,
+            last_error: String::new(),
+            is_stopped: false,
+        }
+    }
+
+    fn stop(&mut self) {
+        self.child.kill().expect("it is running");
+        self.is_stopped = true;
     }
 
     fn is_subscriber(&self) -> bool {
@@ -259,7 +275,12 @@ impl Program {
             }
         }
         let exit = self.child.try_wait().expect("a child of ours can be waited for");
-        assert!(exit.is_none(), "{} ended with {exit:?}: {}", self.name, self.last_error);
+        assert!(
+            exit.is_none() || self.is_stopped,
+            "{} ended with {exit:?}: {}",
+            self.name,
+            self.last_error
+        );
     }
 
     fn record(&mut self, number: i64) {

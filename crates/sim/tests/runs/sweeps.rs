@@ -405,6 +405,10 @@ fn subscribers_get_every_message_or_are_disconnected() {
         stats.add(&outcome.stats);
     }
     assert!(stats.tally.keys > 1_000, "{:?}", stats.tally);
+    // The clock of a subscriber's machine stands still.
+    let options = Options { faults_us: 20 * SECOND, ..options };
+    assert_sound(&run_seed(1, &options));
+    assert_sound(&run_seed(4, &Options { grows: true, reshapes: true, ..options }));
 }
 
 #[test]

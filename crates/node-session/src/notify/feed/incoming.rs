@@ -35,6 +35,7 @@ struct Sender {
     ended: BTreeSet<WorkerId>,
     workers: Option<usize>,
     state: State,
+    was_down: bool,
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
@@ -94,9 +95,14 @@ impl Incoming {
         }
     }
 
+    pub(super) fn was_down(&self, node: NodeId) -> bool {
+        self.senders.get(&node).is_some_and(|it| it.was_down)
+    }
+
     pub(super) fn on_down(&mut self, now: Millis, node: NodeId) {
         self.receipts.retain(|(from, _), _| *from != node);
         let Some(sender) = self.senders.get_mut(&node) else { return };
+        sender.was_down = true;
         let has_stopped = Some(std::mem::take(&mut sender.ended).len()) == sender.workers;
         if sender.state == State::Linked {
             sender.state = if has_stopped { State::Stopped } else { State::AbsentSince(now) };

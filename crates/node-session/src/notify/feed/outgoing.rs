@@ -24,6 +24,14 @@ const KEPT_MS: Millis = 30_000;
 /// At the bound: further ones wait.
 pub(super) const WINDOW_BYTES: u64 = 16 << 20;
 
+/// How far a reachable node may be behind a worker's messages.
+/// At the bound: `PUBLISH` waits.
+const LAG_BYTES_MAX: u64 = 32 << 20;
+
+/// How long publishers wait for a node that acknowledges nothing.
+/// At the bound: they continue.
+const STALL_MS: Millis = 2_000;
+
 /// An item's number, and when it was published.
 #[derive(Clone, Copy, Default)]
 struct Place {
@@ -32,10 +40,13 @@ struct Place {
 }
 
 /// How far a peer has the feed.
-#[derive(Default)]
 struct Cursor {
     sent: u64,
     received: u64,
+    /// The last item that is older than the link.
+    before_link: u64,
+    /// When it last acknowledged something, or had everything.
+    progress_at: Millis,
 }
 
 #[derive(Default)]
@@ -50,18 +61,24 @@ pub(crate) struct Outgoing {
     /// A reachable peer may have more to be sent, or acknowledged items may be dropped.
     has_work: bool,
     has_ended: bool,
+    /// Until when publishers wait for a slow peer.
+    congested_until: Option<Millis>,
+    was_congested: bool,
 }
 
 impl Outgoing {
     pub(super) fn push(&mut self, cx: &mut Context, item: Item) {
+        let idle = self.cursors.values_mut().filter(|it| it.received == self.last);
+        idle.for_each(|it| it.progress_at = cx.turn.now.mono);
         self.last += item.bytes() as u64;
         self.has_ended = matches!(item, Item::End(_));
         self.kept.push_back((Place { number: self.last, at: cx.turn.latest.mono }, Arc::new(item)));
         self.send(cx);
     }
 
+    /// Ends a turn. Returns whether waiting publishers may continue.
     #[inline]
-    pub(super) fn flush(&mut self, cx: &mut Context) {
+    pub(super) fn flush(&mut self, cx: &mut Context) -> bool {
         // Commands read no clock, so only now is it known how late they have published.
         let flushed = std::mem::replace(&mut self.flushed, self.last);
         let new = self.kept.iter_mut().rev().take_while(|it| it.0.number > flushed);
@@ -69,10 +86,16 @@ impl Outgoing {
         if self.has_work || self.deadline().is_some_and(|at| at <= cx.turn.now.mono) {
             self.send(cx);
         }
+        !self.is_congested() && std::mem::take(&mut self.was_congested)
+    }
+
+    pub(crate) fn is_congested(&self) -> bool {
+        self.congested_until.is_some()
     }
 
     pub(crate) fn deadline(&self) -> Option<Millis> {
-        self.kept.front().map(|it| (it.0.at + KEPT_MS).next_multiple_of(1_000))
+        self.congested_until
+            .or(self.kept.front().map(|it| (it.0.at + KEPT_MS).next_multiple_of(1_000)))
     }
 
     /// Sends the unacknowledged items again, on a new link.
@@ -80,13 +103,15 @@ impl Outgoing {
         if let Some(cursor) = self.cursors.get_mut(&node)
             && !mutation::active(Mutation::ForgetPublished)
         {
-            cursor.sent = cursor.received;
+            (cursor.sent, cursor.before_link) = (cursor.received, self.last);
         }
         self.has_work = true;
     }
 
-    pub(super) fn on_received(&mut self, node: NodeId, number: u64) {
-        self.cursors.entry(node).and_modify(|it| it.received = number.clamp(it.received, it.sent));
+    pub(super) fn on_received(&mut self, now: Millis, node: NodeId, number: u64) {
+        self.cursors.entry(node).and_modify(|it| {
+            (it.received, it.progress_at) = (number.clamp(it.received, it.sent), now);
+        });
         self.has_work = true;
     }
 
@@ -107,6 +132,13 @@ impl Outgoing {
                 self.send_to(cx, node);
             }
         }
+        let slow = self.cursors.iter().filter(|(node, it)| {
+            self.last - it.received.max(self.dropped.number) > LAG_BYTES_MAX
+                && cx.links.is_up(**node)
+        });
+        self.congested_until =
+            slow.map(|(_, it)| it.progress_at + STALL_MS).max().filter(|at| *at > cx.turn.now.mono);
+        self.was_congested |= self.is_congested();
         let received = self.cursors.values().map(|it| it.received).min().unwrap_or(self.last);
         let is_over = |(it, _): &mut (Place, _)| {
             it.number <= received
@@ -120,7 +152,12 @@ impl Outgoing {
     }
 
     fn send_to(&mut self, cx: &mut Context, node: NodeId) {
-        let cursor = self.cursors.entry(node).or_default();
+        let cursor = self.cursors.entry(node).or_insert(Cursor {
+            sent: 0,
+            received: 0,
+            before_link: self.flushed,
+            progress_at: cx.turn.now.mono,
+        });
         if !cx.links.is_up(node) || cursor.sent == self.last {
             return;
         }
@@ -140,7 +177,11 @@ impl Outgoing {
             cursor.sent = number;
             let is_new = number > self.flushed;
             if is_numbered {
-                let age_ms = if is_new { 0 } else { cx.turn.latest.mono.saturating_sub(at) };
+                let age_ms = if is_new || number > cursor.before_link {
+                    0
+                } else {
+                    cx.turn.latest.mono.saturating_sub(at)
+                };
                 let numbered = Numbered {
                     worker: cx.id,
                     feed: cx.metrics.started.wall_us,
