@@ -1,4 +1,5 @@
-//! Holds keyspace events and cache invalidations until their changes commit.
+//! Holds keyspace events, cache invalidations and the messages of scripts and transactions until
+//! their changes commit.
 //!
 //! The data layer records them with each change (`data/src/keyspace/events.rs`). The worker that
 //! commits the change publishes them to all nodes; followers publish nothing.
@@ -7,10 +8,15 @@ use quorate_base::{Index, ShardId};
 use quorate_data::events::{Classes, Event, in_order};
 use quorate_data::watchers::Changes;
 use quorate_protocol::peer::feed::Gap;
+use quorate_protocol::request::Args;
+use std::collections::{BTreeMap, VecDeque};
 
 /// Keyspace events that wait for a commit.
 /// At the bound: further events are dropped, and their subscribers disconnected.
 const HELD_EVENTS_MAX: usize = 1 << 20;
+
+/// The entry of a message whose request is still executing.
+const UNASSIGNED: Index = Index::MAX;
 
 /// Events not yet published.
 #[derive(Debug, Default)]
@@ -19,6 +25,8 @@ pub struct Events {
     pub classes: Classes,
     held: Vec<Batch>,
     count: usize,
+    /// `PUBLISH` commands of requests in flight, with their entries. No queue is empty.
+    messages: BTreeMap<ShardId, VecDeque<(Index, Args)>>,
     /// What was dropped since the subscribers were last told.
     gap: Option<Gap>,
 }
@@ -76,7 +84,36 @@ impl Events {
     }
 
     pub fn is_empty(&self) -> bool {
-        self.held.is_empty()
+        self.held.is_empty() && !self.has_messages()
+    }
+
+    #[inline]
+    pub fn has_messages(&self) -> bool {
+        !self.messages.is_empty()
+    }
+
+    pub fn shards_with_messages(&self) -> Vec<ShardId> {
+        self.messages.keys().copied().collect()
+    }
+
+    pub fn hold_message(&mut self, shard: ShardId, message: Args) {
+        self.messages.entry(shard).or_default().push_back((UNASSIGNED, message));
+    }
+
+    /// Ties a shard's new messages to an entry. Returns whether there are any.
+    pub fn assign_messages(&mut self, shard: ShardId, index: Index) -> bool {
+        let Some(queue) = self.messages.get_mut(&shard) else { return false };
+        let first = queue.partition_point(|it| it.0 != UNASSIGNED);
+        queue.range_mut(first..).for_each(|it| it.0 = index);
+        first < queue.len()
+    }
+
+    pub fn release_messages(&mut self, shard: ShardId, commit: Index) -> Vec<Args> {
+        let mut queue = self.messages.remove(&shard).unwrap_or_default();
+        let due =
+            queue.drain(..queue.partition_point(|it| it.0 <= commit)).map(|it| it.1).collect();
+        self.messages.extend((!queue.is_empty()).then_some((shard, queue)));
+        due
     }
 
     /// Takes those whose changes are all committed.
@@ -90,6 +127,12 @@ impl Events {
 
     /// Drops those of a shard whose changes only the next leader can commit.
     pub fn forget(&mut self, shard: ShardId, commit: Index) {
+        let committed = self.release_messages(shard, commit);
+        if self.messages.remove(&shard).is_some() {
+            self.note_gap(Gap::Anything);
+        }
+        committed.into_iter().for_each(|it| self.hold_message(shard, it));
+        self.assign_messages(shard, 0);
         self.held.retain(|batch| batch.entries.iter().all(|&(s, i)| s != shard || i <= commit));
         let count = self.held.iter().map(|batch| batch.notifications.events.len()).sum();
         if std::mem::replace(&mut self.count, count) > count {

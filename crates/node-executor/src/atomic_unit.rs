@@ -9,6 +9,7 @@ use crate::execute::execute_detached;
 use crate::host::ExecutorHost;
 use crate::read_set::publish_later;
 use quorate_base::ShardId;
+use quorate_cluster::SpaceKind;
 use quorate_data::command::Keys;
 use quorate_data::{Db, Error};
 use quorate_node_context::command::{Command, ServerEntry};
@@ -89,8 +90,19 @@ impl AtomicUnit {
     }
 }
 
-/// Closes the unit, keeps its changes and publishes its messages.
+/// Closes the unit, keeps its changes and publishes its messages, at a leader once they commit.
 pub fn commit_unit(worker: &mut Stack<impl ExecutorHost>) {
+    let (unit, cx) = (&mut worker.executor.unit, &mut worker.cx);
+    if let (&[shard], [_, ..]) = (&unit.shards[..], &unit.messages[..])
+        && cx.topology.in_cluster()
+    {
+        match cx.topology.kind(shard) {
+            SpaceKind::Strong => {
+                unit.messages.drain(..).for_each(|it| cx.events.hold_message(shard, it))
+            }
+            SpaceKind::Eventual => {}
+        }
+    }
     (worker.executor.unit.is_open, worker.executor.unit.lua) = (false, LuaRuns::None);
     worker
         .executor
@@ -107,6 +119,24 @@ pub fn publish_deferred(worker: &mut Stack<impl ExecutorHost>) {
         let messages = worker.executor.unit.take_messages();
         publish_all(worker, messages);
     }
+}
+
+/// Publishes a shard's committed messages, ahead of their replies. Returns the entry that the messages of
+/// the current request wait for, or 0.
+#[inline]
+pub fn publish_committed(
+    worker: &mut Stack<impl ExecutorHost>,
+    shard: ShardId,
+) -> quorate_base::Index {
+    if !worker.cx.events.has_messages() {
+        return 0;
+    }
+    let (shards, events) = (&worker.replicas.shards, &mut worker.cx.events);
+    let latest = shards.get(shard).map_or(0, |_| shards.latest_index(shard));
+    let has_new = events.assign_messages(shard, latest);
+    let due = events.release_messages(shard, shards.commit_index(shard));
+    publish_all(worker, due);
+    if has_new { latest } else { 0 }
 }
 
 pub fn publish_all(worker: &mut Stack<impl ExecutorHost>, messages: Vec<Args>) {

@@ -5,7 +5,7 @@
 
 pub mod queries;
 
-use crate::atomic_unit::{abort_text, commit_unit, publish_at_commit};
+use crate::atomic_unit::{abort_text, commit_unit, publish_at_commit, publish_committed};
 use crate::execute::{execute_detached, execute_in, try_in};
 use crate::handlers::{migrator, participant};
 use crate::host::{ExecutorHost, HasExecutor};
@@ -588,6 +588,7 @@ pub fn hold_answer<H: ExecutorHost>(
     read: u64,
     reply: Vec<u8>,
 ) {
+    let index = index.max(publish_committed(worker, request.shard));
     let commit = worker.replicas.shards.commit_index(request.shard);
     let replica = worker.replicas.shards.replica(request.shard);
     let index = request.sequence.map_or(index, |it| replica.held.keep_order(it, index));
@@ -605,6 +606,7 @@ pub fn hold_answer<H: ExecutorHost>(
 
 /// Sends the held replies that are ready.
 pub fn release_answers<H: ExecutorHost>(worker: &mut Stack<H>, shard: ShardId) {
+    publish_committed(worker, shard);
     let commit = worker.replicas.shards.commit_index(shard);
     for (to, reply) in worker.replicas.shards.replica(shard).held.release(commit) {
         H::send_answer(worker, shard, to, reply);

@@ -161,7 +161,8 @@ pub struct Conn {
     /// What it has used, which decides whether it stays during an outage.
     pub(crate) routed_shards: crate::tokens::UsedShards,
     pub(crate) uses_byzantine: bool,
-    pub has_published: bool,
+    /// It has published, or called a script without keys.
+    pub works_without_keys: bool,
     pub questions: Questions,
 }
 
@@ -373,7 +374,7 @@ impl Conn {
             subscribed_at: now,
             routed_shards: Default::default(),
             uses_byzantine: false,
-            has_published: false,
+            works_without_keys: false,
             questions: Questions::default(),
         }
     }

@@ -363,6 +363,7 @@ fn skips_checks(worker: &Stack<impl HasSessions>, conn: &Conn) -> bool {
         && !worker.cx.stopping
         && !lacks_free_space(&worker.cx, worker.cx.config.query_buffer_bytes_max)
         && worker.sessions.clients.pause.is_none()
+        && !worker.sessions.notifications.outgoing.is_congested()
         && !worker.cx.swapping.holds_commands()
         && worker.cx.redis_sync.source().is_none()
         && !worker.sessions.clients.unread.stops_all()
@@ -569,14 +570,14 @@ fn unknown_command(args: &[&[u8]]) -> Vec<u8> {
     text
 }
 
-/// True if a pause keeps this client from executing this command now.
+/// True if a pause or a slow peer keeps this client from executing this command now.
 pub(crate) fn is_paused_for(
     worker: &Stack<impl HasSessions>,
     conn: &Conn,
     command: Command,
     args: &[&[u8]],
 ) -> bool {
-    if matches!(command, Command::Server(spec) if spec.channels == quorate_data::command::Channels::Published)
+    if command.channels() == Channels::Published
         && worker.sessions.notifications.outgoing.is_congested()
     {
         return true;

@@ -115,7 +115,7 @@ pub(crate) fn publish(
     if is_forged(&worker.sessions, sharded, channel, payload) {
         return conn.reply().int(0);
     }
-    let is_first = !std::mem::replace(&mut conn.has_published, true);
+    let is_first = !std::mem::replace(&mut conn.works_without_keys, true);
     if is_first && !conn.in_exec && quorate_node_session::clients::outage::is_unserved(worker, conn)
     {
         conn.parked = Some(quorate_node_session::conn::Parked::Closing);

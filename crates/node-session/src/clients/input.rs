@@ -112,7 +112,8 @@ pub fn resume(worker: &mut Stack<impl SessionHost>, id: ConnId) {
     while client.conn.parked.is_none() {
         if let Some(held) = client.conn.held.take() {
             client.conn.commands -= 1;
-            worker.cx.metrics.stats.commands -= 1;
+            // `CONFIG RESETSTAT` may have come in between.
+            worker.cx.metrics.stats.commands = worker.cx.metrics.stats.commands.saturating_sub(1);
             let _ = on_request(worker, &mut client.conn, &held.slices());
             continue;
         }

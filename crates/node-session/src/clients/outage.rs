@@ -111,7 +111,7 @@ pub fn is_unserved(worker: &Stack<impl HasSessions>, conn: &Conn) -> bool {
         })
     } else {
         // Messages belong to no space, so their clients may return to a node that serves any.
-        (conn.has_published || conn.subscription_count() > 0)
+        (conn.works_without_keys || conn.subscription_count() > 0)
             && has_lasted(outage.in_minority_since, UNSERVED_MS)
             && (Some(conn.created) <= outage.in_minority_since
                 || conn.port == Port::Sentinel

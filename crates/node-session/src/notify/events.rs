@@ -48,6 +48,9 @@ fn leads(worker: &Stack<impl SessionHost>, shard: ShardId) -> bool {
 
 #[cold]
 fn publish_committed_events(worker: &mut Stack<impl SessionHost>) {
+    for shard in worker.cx.events.shards_with_messages() {
+        quorate_node_executor::atomic_unit::publish_committed(worker, shard);
+    }
     let shards = &worker.replicas.shards;
     let KeyNotifications { events, changes } = worker.cx.events.release(|shard, index| {
         // The commit index of an unserved shard no longer advances.

@@ -75,6 +75,7 @@ pub(crate) fn execute_without_keys(
     spec: &'static Spec,
     args: &[&[u8]],
 ) {
+    conn.works_without_keys = true;
     if conn.pipeline.is_busy() {
         return order_script(worker, conn, args, &[]);
     }

@@ -122,11 +122,24 @@ fn invalidations_follow_a_redirect_to_another_node_one_for_each_prefix() {
 }
 
 #[test]
-fn a_push_follows_the_whole_reply_of_a_transaction() {
+fn a_push_stays_outside_the_reply_of_a_transaction() {
     let lines = "HELLO 3\r\nSUBSCRIBE c\r\nMULTI\r\nINCR a\r\nSLOWLOG LEN\r\nPUBLISH c x\r\nEXEC";
     let (mut node, (mut cluster, leader, _)) = (Node::new(2), cluster());
     let client = node.client_at(1);
     for reply in [node.run(client, lines), run(&mut cluster, leader, lines)] {
-        assert!(reply.ends_with("*3|:1|:0|:1|>3|$7|message|$1|c|$1|x|"), "{reply}");
+        assert!(reply.contains("*3|:1|:0|:1|") && reply.contains(">3|$7|message|"), "{reply}");
     }
+}
+
+#[test]
+fn a_script_that_does_not_commit_publishes_nothing() {
+    let (mut cluster, leader, _) = cluster();
+    let (subscriber, _) = start(&mut cluster, leader, "SUBSCRIBE c");
+    let script = r#"EVAL "redis.call('INCR', KEYS[1]) redis.call('PUBLISH', 'c', 'x')" 1 a"#;
+    run(&mut cluster, leader, script);
+    assert_eq!(cluster.nodes[leader].text(subscriber), "*3|$7|message|$1|c|$1|x|");
+    cluster.isolate(leader, true);
+    start(&mut cluster, leader, script);
+    cluster.advance(3_000);
+    assert_eq!(cluster.nodes[leader].text(subscriber), "");
 }

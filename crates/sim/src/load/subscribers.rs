@@ -20,7 +20,6 @@ const SCRIPT: &str = "return redis.call('PUBLISH', 'news', KEYS[1])";
 enum Source {
     /// `PUBLISH` on the connection with this number.
     Connection(u64),
-    /// A script runs again if its leader fails, so its message may be repeated.
     Script,
     Event,
 }
@@ -83,7 +82,7 @@ impl Subscribers {
 
     fn on_message(&mut self, client: usize, number: usize) -> Result<(), String> {
         let (connection, source) = (&mut self.connections[client], self.sent[number].source);
-        if !connection.received.insert(number) && source != Source::Script {
+        if !connection.received.insert(number) {
             return Err(format!("got message {number} twice"));
         }
         let Source::Connection(publisher) = source else { return Ok(()) };
