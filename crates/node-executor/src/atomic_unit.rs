@@ -46,6 +46,10 @@ impl AtomicUnit {
         self.is_open
     }
 
+    pub fn shards(&self) -> &[ShardId] {
+        &self.shards
+    }
+
     /// Opens the unit, which `commit_unit` or [`AtomicUnit::roll_back`] must close within
     /// the same step.
     pub fn begin(&mut self) {
@@ -98,7 +102,7 @@ pub fn commit_unit(worker: &mut Stack<impl ExecutorHost>) {
     {
         match cx.topology.kind(shard) {
             SpaceKind::Strong => {
-                unit.messages.drain(..).for_each(|it| cx.events.hold_message(shard, it))
+                unit.messages.drain(..).for_each(|it| cx.events.hold_message(shard, it));
             }
             SpaceKind::Eventual => {}
         }

@@ -112,6 +112,10 @@ pub struct Gateway {
     lacks_positions: bool,
 }
 
+/// How long after its arrival an `XREAD … $` without a reported position may be sent again.
+/// At the bound: it ends with `UNBLOCKED`, since it would skip the entries of that time.
+const POSITION_MS: Millis = 250;
+
 /// A request that has come in.
 pub(crate) struct NewRequest {
     pub(crate) origin: Origin,
@@ -319,7 +323,8 @@ impl Gateway {
                 self.conclude(turn, ticket, overtaken());
                 continue;
             }
-            if self.lacks_positions && request.awaits_position() {
+            let is_late = turn.now.mono > request.came_us / 1_000 + POSITION_MS;
+            if (self.lacks_positions || is_late) && request.awaits_position() {
                 self.conclude(turn, ticket, place_lost());
                 continue;
             }

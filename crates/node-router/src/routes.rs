@@ -71,7 +71,7 @@ pub fn can_serve(worker: &Stack<impl HasRouter>, shard: ShardId) -> bool {
             .copies
             .get(&shard)
             .into_iter()
-            .flat_map(|it| it.members())
+            .flat_map(quorate_cluster::replica_sets::ReplicaSet::members)
             .any(|it| it.state.writes() && links.reaches(it.node)),
         SpaceKind::Strong => reaches_voters(worker, shard),
     }

@@ -40,7 +40,11 @@ impl EarlyQuestions {
 pub(crate) fn ask(worker: &mut WorkerState, conn: &mut Conn, question: &Question) {
     let may_postpone =
         worker.cx.config.workers > 1 && conn.id != NO_CONN && !worker.cx.functions.is_staging();
-    if conn.in_exec && may_postpone && conn.questions.postpone(question, conn.proto) {
+    if conn.in_exec
+        && may_postpone
+        && !conn.output.is_muted()
+        && conn.questions.postpone(question, conn.proto)
+    {
         return;
     }
     let this = worker.cx.id;

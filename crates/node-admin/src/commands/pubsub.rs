@@ -156,7 +156,9 @@ pub(crate) fn pubsub(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) 
         s if is_word(s, "help") => return help(conn),
         s => return conn.error(&crate::commands::wrong_subcommand("PUBSUB", s)),
     };
-    notifier(worker).reply_subscribers(conn, query, shape);
+    let script =
+        (conn.id == quorate_protocol::ids::NO_CONN).then(|| worker.executor.unit.shards().to_vec());
+    notifier(worker).reply_subscribers(conn, query, shape, script.as_deref());
 }
 
 pub(crate) fn help(conn: &mut Conn) {

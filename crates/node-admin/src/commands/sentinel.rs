@@ -13,6 +13,7 @@ use quorate_base::ids::NodeId;
 use quorate_cluster::Feature;
 use quorate_cluster::ports::Port;
 use quorate_data::command::flag;
+use quorate_node_context::rights::check_access;
 use quorate_node_context::topology::Distance;
 use quorate_node_router::routes::can_serve;
 use quorate_node_router::routes::is_in_majority;
@@ -113,7 +114,7 @@ fn sentinel(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
         }
         // Only this makes every library ask the next sentinel. Some take a null or an error as final.
         ("get-master-addr-by-name", Some(_)) if port == Port::Sentinel => {
-            conn.parked = Some(Parked::Closing)
+            conn.parked = Some(Parked::Closing);
         }
         ("get-master-addr-by-name", _) => reply.null_array(),
         (_, None) => reply.error(b"ERR No such master with that name"),
@@ -128,15 +129,18 @@ fn sentinel(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
         ("ckquorum", Some(view)) => {
             reply.simple(&format!("OK {} usable Sentinels", view.nodes.len()));
         }
-        ("failover", Some(view)) => fail_over(worker, conn, view),
+        ("failover", Some(view)) => fail_over(worker, conn, view, args),
         _ => unreachable!("SUBS has no other subcommand"),
     }
 }
 
-fn fail_over(worker: &mut WorkerState, conn: &mut Conn, view: &View) {
+fn fail_over(worker: &mut WorkerState, conn: &mut Conn, view: &View, args: &[&[u8]]) {
     let is_open = conn.port == Port::Sentinel && worker.cx.config.about.sentinel_password.is_none();
     let default = worker.cx.functions.known.definitions.users.get(quorate_cluster::users::DEFAULT);
-    if is_open && !default.is_some_and(|user| user.accepts(b"")) {
+    let anybody = default.filter(|user| user.accepts(b"")).cloned();
+    let access = anybody.map(|user| worker.cx.functions.access_of(&worker.cx.commands, &user));
+    let command = worker.cx.commands.get(args[0]).expect("it is executing");
+    if is_open && access.is_none_or(|it| check_access(&it, command, args).is_err()) {
         conn.error("NOPERM This port has no password: log in at the main port to start a failover");
     } else if view.nodes.len() < 2 || !has_ranks(worker) {
         conn.error("NOGOODSLAVE No suitable replica to promote");

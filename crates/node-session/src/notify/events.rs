@@ -46,6 +46,18 @@ fn leads(worker: &Stack<impl SessionHost>, shard: ShardId) -> bool {
     worker.router.routes().get(&shard).is_some_and(|it| it.leader == Some(worker.cx.links.node))
 }
 
+/// Whether another node is the master of a key's slot, and gets the key's events.
+fn has_other_master(worker: &Stack<impl SessionHost>, key: &[u8]) -> bool {
+    let shard = worker.replicas.shards.default_space().shard_at(slot_of(database::split(key).1));
+    let is_excluded = || {
+        let (map, master) =
+            (worker.cx.topology.cluster_map()?, worker.router.routes().get(&shard)?.leader);
+        let rule = map.strict_space_of_key(key)?;
+        Some(master.is_none_or(|it| !map.is_inside(&rule.regions, it)))
+    };
+    !leads(worker, shard) && is_excluded() != Some(true)
+}
+
 #[cold]
 fn publish_committed_events(worker: &mut Stack<impl SessionHost>) {
     for shard in worker.cx.events.shards_with_messages() {
@@ -82,9 +94,8 @@ pub fn show_events(
     let is_master = worker.sessions.notifications.led_shards.iter().flatten().any(|leads| *leads);
     for (event, key) in events {
         let (Tags { channel: only, database }, event) = Event::untag(event);
+        audience.skips_cluster_port = is_master && has_other_master(worker, key);
         let (inside, key) = database::split(key);
-        audience.skips_cluster_port = is_master
-            && !leads(worker, worker.replicas.shards.default_space().shard_at(slot_of(key)));
         let database =
             database.unwrap_or_else(|| worker.cx.databases.database_inside(inside).number);
         if classes.has(Classes::KEYSPACE) && only != Some(b'E') {

@@ -3,7 +3,7 @@
 //! A transaction cannot wait, so its reply is cut where such a command's belongs. Once it has executed,
 //! the questions are asked in order, and each answer is followed by the next piece. Push messages wait for the last.
 
-use crate::conn::Conn;
+use crate::conn::{Conn, Parked};
 use crate::host::SessionHost;
 use quorate_node_context::stack::Stack;
 use quorate_protocol::ids::ReplyId;
@@ -79,6 +79,7 @@ pub fn on_answered<H: SessionHost>(
 
 fn ask_next<H: SessionHost>(worker: &mut Stack<H>, conn: &mut Conn) {
     if let Some(question) = conn.questions.due.front().map(|it| it.0.clone()) {
+        conn.is_killed |= conn.parked == Some(Parked::Closing);
         H::ask(worker, conn, &question);
     }
 }

@@ -143,3 +143,10 @@ fn a_script_that_does_not_commit_publishes_nothing() {
     cluster.advance(3_000);
     assert_eq!(cluster.nodes[leader].text(subscriber), "");
 }
+
+#[test]
+fn a_muted_transaction_with_info_sends_nothing() {
+    let mut node = Node::new(2);
+    let client = node.client();
+    node.check(client, "CLIENT REPLY OFF\r\nMULTI\r\nINFO\r\nEXEC\r\nCLIENT REPLY ON", "+OK|");
+}

@@ -323,3 +323,18 @@ fn an_outside_node_relays_no_data_of_a_strict_shard() {
     let lines = format!("QUORATE ARCHIVE REGION eu; QUORATE RELAY 2 ARCHIVE UNSHARED {shard} x");
     assert_rejected(&mut cluster, OUTSIDE, &lines);
 }
+
+#[test]
+fn a_script_lists_strict_channels_only_under_their_rule() {
+    let mut cluster = with_rule("");
+    for at in 0..cluster.nodes.len() {
+        let subscriber = cluster.nodes[at].client();
+        cluster.run(at, subscriber, "SUBSCRIBE user:news");
+    }
+    let list = |keys: &str| format!("EVAL \"return redis.call('pubsub', 'channels')\" {keys}");
+    for at in [INSIDE, OUTSIDE] {
+        check(&mut cluster, at, &list("1 plain"), "*0|");
+        check(&mut cluster, at, &list("4 a b c d"), "*0|");
+    }
+    check(&mut cluster, INSIDE, &list("1 user:1"), "*1|$9|user:news|");
+}

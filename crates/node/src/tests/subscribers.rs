@@ -58,6 +58,7 @@ fn each_bound_disconnects_the_subscribers_that_lack_messages() {
         cluster.nodes[1].ask(publisher, &["PUBLISH", "other", &long]);
         cluster.settle();
     }
+    cluster.advance(3_500);
     cluster.cut(0, 1, false);
     assert!(cluster.nodes[0].is_closed(third));
     assert_eq!(payloads(&mut cluster, 2, other), "old");

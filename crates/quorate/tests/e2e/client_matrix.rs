@@ -53,6 +53,9 @@ const STAY_WHEN_PAUSED: &[&str] = &["redis-rb/cluster", "go-redis/cluster"];
 const STAY_WHEN_CUT_OFF: &[&str] =
     &["node-redis/cluster", "redis-rb/cluster", "go-redis/cluster", "predis/cluster"];
 
+/// It follows a null pointer after a `MOVED` to a node that its map lacks (phpredis pull request 2552).
+const CRASHES_WHEN_A_NODE_RETURNS: &str = "phpredis/cluster";
+
 // Each node has its own address, so all use the same ports.
 const STANDALONE_PORT: u16 = 6380;
 const CLUSTER_PORT: u16 = 6381;
@@ -81,8 +84,9 @@ fn clients_leave_a_paused_node() {
     matrix.nodes[matrix.master].signal(Signal::STOP);
     // A subscriber cannot tell a paused node from a quiet channel.
     matrix.wait_for_clients("during the pause", |program| !program.is_subscriber());
+    matrix.stop(CRASHES_WHEN_A_NODE_RETURNS);
     matrix.nodes[matrix.master].signal(Signal::CONT);
-    matrix.wait_for_clients("after the pause", |_| true);
+    matrix.wait_for_clients("after the pause", |program| !program.is_stopped);
     matrix.check_writes();
 }
 
@@ -93,8 +97,7 @@ fn clients_leave_a_node_that_is_cut_off() {
     let mut matrix = Matrix::start(STAY_WHEN_CUT_OFF);
     matrix.network.cut(matrix.master);
     matrix.wait_for_clients("during the partition", |_| true);
-    // It crashes on a `MOVED` to a node that its map lacks (phpredis pull request 2552).
-    matrix.programs.iter_mut().filter(|it| it.name == "phpredis/cluster").for_each(Program::stop);
+    matrix.stop(CRASHES_WHEN_A_NODE_RETURNS);
     matrix.network.heal(matrix.master);
     wait_until_healthy(&matrix.nodes[matrix.master]);
     matrix.wait_for_clients("after the partition", |program| !program.is_stopped);
@@ -156,9 +159,15 @@ impl Matrix {
         }
     }
 
+    fn stop(&mut self, name: &str) {
+        let program = self.programs.iter_mut().find(|it| it.name == name).expect("it was started");
+        program.child.crash().expect("a child of ours can be killed");
+        program.is_stopped = true;
+    }
+
     /// Stops the clients and checks that every acknowledged write is there.
     fn check_writes(&mut self) {
-        for program in &mut self.programs {
+        for program in self.programs.iter_mut().filter(|it| !it.is_stopped) {
             program.child.crash().expect("a child of ours can be killed");
         }
         for program in self.programs.iter().filter(|it| !it.is_subscriber()) {
@@ -252,11 +261,6 @@ impl Program {
             last_error: String::new(),
             is_stopped: false,
         }
-    }
-
-    fn stop(&mut self) {
-        self.child.kill().expect("it is running");
-        self.is_stopped = true;
     }
 
     fn is_subscriber(&self) -> bool {

@@ -428,10 +428,11 @@ fn a_node_that_is_cut_off_says_so_and_the_others_go_on() {
         load.take_gap_ms();
         let alone = cluster.leader_of_most().expect("some node leads");
         network.cut(alone);
-        let mut client = cluster.client(alone);
+        // The node disconnects a client that it has not served for five seconds.
+        let client = || cluster.client(alone);
         let noticed = Instant::now();
         eventually("the minority refuses", || {
-            let reply = client.line("SET cut:off 1");
+            let reply = client().line("SET cut:off 1");
             let text = reply.text();
             assert!(
                 !reply.is_error() || text.starts_with("NOQUORUM") || text.starts_with("UNKNOWN"),
@@ -443,7 +444,7 @@ fn a_node_that_is_cut_off_says_so_and_the_others_go_on() {
         let at_once = Instant::now();
         for key in 0..64 {
             for line in [format!("SET cut:{key} 1"), format!("GET cut:{key}")] {
-                let reply = client.line(&line);
+                let reply = client().line(&line);
                 assert!(reply.text().starts_with("NOQUORUM"), "{line}: {reply:?}");
             }
         }
@@ -457,7 +458,7 @@ fn a_node_that_is_cut_off_says_so_and_the_others_go_on() {
         println!("round {round}: outage of the others {} ms", load.take_gap_ms());
         network.heal(alone);
         let healed = Instant::now();
-        ask(&mut client, &["SET", "healed", "1"]);
+        ask(&mut client(), &["SET", "healed", "1"]);
         println!("round {round}: healed after {} ms", healed.elapsed().as_millis());
     }
     let mut books = load.stop();

@@ -24,13 +24,13 @@ const KEPT_MS: Millis = 30_000;
 /// At the bound: further ones wait.
 pub(super) const WINDOW_BYTES: u64 = 16 << 20;
 
-/// How far a reachable node may be behind a worker's messages.
+/// How far a node may be behind a worker's messages.
 /// At the bound: `PUBLISH` waits.
 const LAG_BYTES_MAX: u64 = 32 << 20;
 
 /// How long publishers wait for a node that acknowledges nothing.
 /// At the bound: they continue.
-const STALL_MS: Millis = 2_000;
+const STALL_MS: Millis = 3_000;
 
 /// An item's number, and when it was published.
 #[derive(Clone, Copy, Default)]
@@ -132,12 +132,11 @@ impl Outgoing {
                 self.send_to(cx, node);
             }
         }
-        let slow = self.cursors.iter().filter(|(node, it)| {
-            self.last - it.received.max(self.dropped.number) > LAG_BYTES_MAX
-                && cx.links.is_up(**node)
+        let slow = self.cursors.values().filter(|it| {
+            self.last - it.received > LAG_BYTES_MAX && it.received >= self.dropped.number
         });
         self.congested_until =
-            slow.map(|(_, it)| it.progress_at + STALL_MS).max().filter(|at| *at > cx.turn.now.mono);
+            slow.map(|it| it.progress_at + STALL_MS).max().filter(|at| *at > cx.turn.now.mono);
         self.was_congested |= self.is_congested();
         let received = self.cursors.values().map(|it| it.received).min().unwrap_or(self.last);
         let is_over = |(it, _): &mut (Place, _)| {

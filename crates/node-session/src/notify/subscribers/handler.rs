@@ -55,9 +55,24 @@ pub fn end_surveys(worker: &mut Stack<impl SessionHost>) {
 
 impl Notifier<'_> {
     /// Replies with the subscribers of all nodes, or only the local ones if the command cannot
-    /// wait.
-    pub fn reply_subscribers(&mut self, conn: &mut Conn, query: SubscriberQuery, shape: Shape) {
-        let found = self.notifications.pubsub.find(&query);
+    /// wait. A script passes its shards: its caller may be outside a channel's rule.
+    pub fn reply_subscribers(
+        &mut self,
+        conn: &mut Conn,
+        query: SubscriberQuery,
+        shape: Shape,
+        script: Option<&[quorate_base::ShardId]>,
+    ) {
+        let mut found = self.notifications.pubsub.find(&query);
+        if let (Shape::Names, Some(shards), Some(map)) =
+            (shape, script, self.topology.cluster_map())
+        {
+            let own = if let [shard] = shards { map.strict_space_of_shard(*shard) } else { None };
+            found.retain(|name, _| {
+                let rule = map.strict_space_of_channel(name);
+                rule.is_none_or(|rule| own.is_some_and(|it| it.is_confined_to(&rule.regions)))
+            });
+        }
         let knows = |node: &NodeId| {
             self.links.supports(*node, Feature::SubscriberCounts, self.topology.cluster_map())
                 == Some(true)
