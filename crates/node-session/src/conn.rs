@@ -163,6 +163,8 @@ pub struct Conn {
     pub(crate) uses_byzantine: bool,
     /// It has published, or called a script without keys.
     pub works_without_keys: bool,
+    /// The bytes that it has published since peers last kept up.
+    pub(crate) congested_bytes: usize,
     pub questions: Questions,
 }
 
@@ -375,6 +377,7 @@ impl Conn {
             routed_shards: Default::default(),
             uses_byzantine: false,
             works_without_keys: false,
+            congested_bytes: 0,
             questions: Questions::default(),
         }
     }

@@ -579,6 +579,7 @@ pub(crate) fn is_paused_for(
 ) -> bool {
     if command.channels() == Channels::Published
         && worker.sessions.notifications.outgoing.is_congested()
+        && crate::notify::feed::exceeds_allowance(conn, args)
     {
         return true;
     }

@@ -594,11 +594,6 @@ pub(crate) fn node_config(
             ..Space::default()
         }
     });
-    let mut run_id = String::new();
-    while run_id.len() < 40 {
-        run_id += &format!("{:016x}", random().map_err(ServeError::Thread)?);
-    }
-    run_id.truncate(40);
     let fixed = dir.identity.cluster.as_ref().map(|cluster| quorate_cluster::config::Cluster {
         node: cluster.node,
         nodes: cluster.nodes.clone(),
@@ -649,26 +644,35 @@ pub(crate) fn node_config(
         limits: quorate_cluster::config::Limits::default(),
         backlog_bytes: config.backlog,
         signing_key: crate::ledger_key::load(&dir.path).map_err(ServeError::Thread)?,
-        about: About {
-            version: env!("CARGO_PKG_VERSION").into(),
-            pid: std::process::id(),
-            port: config.listen.port(),
-            run_id,
-            origin: dir.identity.origin(),
-            ports: config.listening.ports,
-            sentinel_password: config.listening.sentinel_password.clone(),
-            earlier_starts: crate::known::last_starts(&dir.path, dir.identity.node)?,
-            os: std::env::consts::OS.into(),
-            data_dir: dir.path.display().to_string(),
-            client_address: client_address(config)?,
-            bind: config.listening.hosts(config.listen),
-            unix_socket: config
-                .listening
-                .unix_socket
-                .as_ref()
-                .map_or(String::new(), |it| it.0.display().to_string()),
-            config_file: config.file.as_ref().map_or(String::new(), |f| f.display().to_string()),
-        },
+        about: about(config, dir)?,
+    })
+}
+
+fn about(config: &Config, dir: &DataDir) -> Result<About, ServeError> {
+    let mut run_id = String::new();
+    while run_id.len() < 40 {
+        run_id += &format!("{:016x}", random().map_err(ServeError::Thread)?);
+    }
+    run_id.truncate(40);
+    Ok(About {
+        version: env!("CARGO_PKG_VERSION").into(),
+        pid: std::process::id(),
+        port: config.listen.port(),
+        run_id,
+        origin: dir.identity.origin(),
+        ports: config.listening.ports,
+        sentinel_password: config.listening.sentinel_password.clone(),
+        earlier_starts: crate::known::last_starts(&dir.path, dir.identity.node)?,
+        os: std::env::consts::OS.into(),
+        data_dir: dir.path.display().to_string(),
+        client_address: client_address(config)?,
+        bind: config.listening.hosts(config.listen),
+        unix_socket: config
+            .listening
+            .unix_socket
+            .as_ref()
+            .map_or(String::new(), |it| it.0.display().to_string()),
+        config_file: config.file.as_ref().map_or(String::new(), |f| f.display().to_string()),
     })
 }
 

@@ -241,8 +241,14 @@ fn silent(
         );
     }
     let what = format!("{}{address} does not answer: {why}", called(own));
+    unreachable_member(survey, surveyed, &what)
+}
+
+/// Advises on a node that does not answer while others do.
+fn unreachable_member(survey: &Survey, surveyed: &SurveyedNode, what: &str) -> Problem {
+    let node = surveyed.node;
     let problem = |advice: &str| {
-        Problem::new(Degraded, own, what.clone(), advice).lasting(survey.absence_ms(node))
+        Problem::new(Degraded, &[node], what.to_owned(), advice).lasting(survey.absence_ms(node))
     };
     if survey.is_linked(node) {
         let is_cut = |from: &NodeId| survey.link(*from, node).is_some_and(|peer| !peer.up);

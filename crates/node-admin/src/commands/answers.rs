@@ -40,14 +40,7 @@ pub(crate) fn answer(
     let asker = asker.map(|conn| &*conn);
     match question {
         Question::Memory { .. } => Answer::Stats(Box::new(stats_now(worker, asker))),
-        Question::Info(_) => {
-            note_memory_peak(worker);
-            let mut stats = stats_now(worker, asker);
-            stats.now.tracking_items = worker.sessions.notifications.tracking.items() as u64;
-            let rates = worker.cx.metrics.recent.rates(worker.cx.turn.now.mono, &stats);
-            let calls = worker.cx.metrics.calls.counts.clone();
-            Answer::Info(Box::new(InfoNumbers { stats, rates, calls }))
-        }
+        Question::Info(_) => answer_info(worker, asker),
         Question::Monitor { worker: worker_id, conn, on } => {
             set_monitor(worker, *worker_id, *conn, *on);
             Answer::Count(1)
@@ -139,6 +132,15 @@ pub(crate) fn answer(
     }
 }
 
+fn answer_info(worker: &mut WorkerState, asker: Option<&Conn>) -> Answer {
+    note_memory_peak(worker);
+    let mut stats = stats_now(worker, asker);
+    stats.now.tracking_items = worker.sessions.notifications.tracking.items() as u64;
+    let rates = worker.cx.metrics.recent.rates(worker.cx.turn.now.mono, &stats);
+    let calls = worker.cx.metrics.calls.counts.clone();
+    Answer::Info(Box::new(InfoNumbers { stats, rates, calls }))
+}
+
 /// Merges the answers of all workers and replies.
 pub(crate) fn conclude(
     worker: &mut WorkerState,
@@ -216,16 +218,7 @@ pub(crate) fn conclude(
             shared_settings::share(worker, &[(SCRIPT_FLUSH.into(), String::new())]);
             inquiries::reply(worker, conn, &[FLUSH], Total::Ok);
         }
-        Question::ConfigSet(values) => {
-            shared_settings::share(worker, values);
-            if values.iter().any(|it| {
-                crate::commands::config::shared_name(&worker.cx.topology, &it.0).is_some()
-            }) {
-                inquiries::confirm(worker, conn);
-            } else {
-                conn.reply().ok();
-            }
-        }
+        Question::ConfigSet(values) => conclude_config_set(worker, conn, values),
         Question::Track { options, .. } => {
             let options = options.clone().unwrap_or_default();
             conclude_tracking(worker, conn, options, sum(&answers));
@@ -239,6 +232,18 @@ pub(crate) fn conclude(
         | Question::ForgetSlow
         | Question::ForgetDenials
         | Question::ResetStats => conn.reply().ok(),
+    }
+}
+
+fn conclude_config_set(worker: &mut WorkerState, conn: &mut Conn, values: &[(String, String)]) {
+    shared_settings::share(worker, values);
+    if values
+        .iter()
+        .any(|it| crate::commands::config::shared_name(&worker.cx.topology, &it.0).is_some())
+    {
+        inquiries::confirm(worker, conn);
+    } else {
+        conn.reply().ok();
     }
 }
 

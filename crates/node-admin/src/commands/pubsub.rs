@@ -129,6 +129,7 @@ pub(crate) fn publish(
         &[if sharded { SHARD_RECEIVERS } else { RECEIVERS }, channel],
         total,
     );
+    feed::charge(worker, conn, channel.len() + payload.len());
     feed::publish(worker, || Item::Message {
         sharded,
         channel: channel.to_vec(),

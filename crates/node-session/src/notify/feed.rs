@@ -32,6 +32,20 @@ use quorate_protocol::peer::Address;
 use quorate_protocol::peer::feed::{Gap, Item, Numbered};
 use quorate_protocol::peer::message::PeerMessage;
 
+/// What a client may publish while a peer is far behind, so that heavy publishers do not starve it.
+/// At the bound: its `PUBLISH` waits.
+const ALLOWANCE_BYTES: usize = 64 << 10;
+
+/// Counts a client's message against its allowance.
+pub fn charge(worker: &Stack<impl HasSessions>, conn: &mut Conn, bytes: usize) {
+    let is_congested = worker.sessions.notifications.outgoing.is_congested();
+    conn.congested_bytes = if is_congested { conn.congested_bytes + bytes } else { 0 };
+}
+
+pub(crate) fn exceeds_allowance(conn: &Conn, args: &[&[u8]]) -> bool {
+    conn.congested_bytes + args.iter().map(|it| it.len()).sum::<usize>() > ALLOWANCE_BYTES
+}
+
 /// Sends an item to all other nodes.
 pub fn publish(worker: &mut Stack<impl HasSessions>, item: impl FnOnce() -> Item) {
     let cx = &mut worker.cx;
