@@ -273,7 +273,12 @@ pub fn note_call(
         let args = [b"MOVE", database::name(key), number.as_bytes()];
         return note_call(worker, spec, &args, reply, caller);
     }
-    if let Some(error) = reply.strip_prefix(b"-") {
+    let caller =
+        caller.or(worker.cx.metrics.calls.caller).filter(|it| is_reported(&worker.cx, *it));
+    // The client's node counts the errors that are whole replies.
+    if let Some(error) = reply.strip_prefix(b"-")
+        && (worker.executor.unit.is_open() || !matches!(caller, Some(Caller::Node(..))))
+    {
         worker.cx.metrics.count_error(error);
     }
     let mut called = Called {
@@ -284,7 +289,7 @@ pub fn note_call(
         secret_from: None,
         failed: reply.first() == Some(&b'-'),
         reply_bytes: reply.len(),
-        caller: caller.or(worker.cx.metrics.calls.caller).filter(|it| is_reported(&worker.cx, *it)),
+        caller,
     };
     if !spec.subs.is_empty() {
         let sub = args.get(1).and_then(|name| spec.sub_named(name));

@@ -267,6 +267,15 @@ pub fn on_peer_answer(
     if worker.router.shards[shard].stale.is_active() {
         stale_reader(worker).on_answer(shard, (ticket, &reply), None);
     }
+    if let Some(error) = reply.strip_prefix(b"-")
+        && worker.router.shards[shard]
+            .gateway
+            .origin(ticket)
+            .is_some_and(|it| it.client().is_some())
+        && worker.cx.topology.all_know(&worker.cx.links, Feature::ClientReports)
+    {
+        worker.cx.metrics.count_error(error);
+    }
     answered(worker, shard, ticket, reply);
 }
 

@@ -150,3 +150,13 @@ fn a_muted_transaction_with_info_sends_nothing() {
     let client = node.client();
     node.check(client, "CLIENT REPLY OFF\r\nMULTI\r\nINFO\r\nEXEC\r\nCLIENT REPLY ON", "+OK|");
 }
+
+#[test]
+fn errors_and_prefixes_are_counted_for_the_connected_clients() {
+    let (mut cluster, leader, other) = cluster();
+    run(&mut cluster, other, "SET k a; LPOP k; CLIENT TRACKING on");
+    assert!(run(&mut cluster, other, "INFO errorstats").contains("WRONGTYPE:count=1"));
+    assert!(!run(&mut cluster, leader, "INFO errorstats").contains("WRONGTYPE"));
+    let lines = "CLIENT TRACKING on BCAST PREFIX a; CLIENT TRACKING off; INFO stats";
+    assert!(run(&mut cluster, other, lines).contains("tracking_total_prefixes:0"));
+}

@@ -265,6 +265,10 @@ fn send_invalidation(worker: &mut Stack<impl SessionHost>, id: ConnId, what: For
             None => feed::publish(worker, || Item::Invalidation(to, what)),
         };
     }
+    if conn.is_blocking() && worker.cx.turn.replies.iter().any(|it| it.0.client() == Some(id)) {
+        // Its reply has arrived first, and goes first.
+        return worker.sessions.notifications.tracking.late.push((id, what));
+    }
     if conn.proto == Proto::Resp3 {
         // Pushes come whether or not it reads, so pausing its commands does not bound them.
         if conn.unsent + conn.output.len() > worker.sessions.clients.memory.client_bytes_max() {
@@ -519,7 +523,10 @@ impl Notifier<'_> {
         self.notifications.tracking.script_callers.remove(&conn.id);
         conn.memory.prefixes = 0;
         self.notifications.tracking.waiting.retain(|(id, ..)| *id != conn.id);
-        if ended.options.no_loop || self.notifications.tracking.trackers.is_empty() {
+        if ended.options.no_loop
+            || ended.options.mode == TrackingMode::Broadcast
+            || self.notifications.tracking.trackers.is_empty()
+        {
             self.announce_tracking(conn);
         }
         if !self.notifications.tracking.trackers.is_empty() {
