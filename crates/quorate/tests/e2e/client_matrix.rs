@@ -61,7 +61,7 @@ const STANDALONE_PORT: u16 = 6380;
 const CLUSTER_PORT: u16 = 6381;
 const SENTINEL_PORT: u16 = 26379;
 
-/// Successes in a row that show a client to work. So many keys include some of each node's slots.
+/// Consecutive successes that show a client works. Their keys cover slots of every node.
 const STREAK: usize = 30;
 
 const PUBLISH_INTERVAL: Duration = Duration::from_millis(50);
