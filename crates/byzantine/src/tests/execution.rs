@@ -116,9 +116,15 @@ fn the_corpus_has_the_digest_of_rules_1() {
 /// new rules.
 #[test]
 fn rules_1_has_the_commands_and_options_of_its_first_release() {
+    const LATER: [(&str, &str); 3] = [("set", "IFNE"), ("set", "IFDEQ"), ("set", "IFDNE")];
+    for (name, option) in LATER {
+        let line = format!("{name} l:k v {option} 0123456789abcdef");
+        Space::new(1 << 20).check(&line, "-ERR syntax error|");
+    }
     let (allowed, mut digest) = (rules::allowed(), Hasher::new(Domain::State));
     for spec in allowed.iter().flat_map(|it| std::iter::once(it.spec).chain(it.spec.subs)) {
         let words = spec.syntax.split(|it: char| !it.is_ascii_alphabetic());
+        let words = words.filter(|it| !LATER.contains(&(spec.name, it)));
         let options = BTreeSet::from_iter(words.filter(|it| it.starts_with(char::is_uppercase)));
         digest.add(format!("{} {} {options:?}", spec.name, spec.arity).as_bytes());
     }
