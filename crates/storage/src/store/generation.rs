@@ -285,6 +285,9 @@ impl Generation {
         let new = Runs::new(old.version + 1, runs);
         let identity = Identity { shard: self.dir.shard, owner: self.dir.shared.owner };
         let own = state.as_ref().or(held.as_ref()).map(|state| (state, identity));
+        if self.needs_manifest.load(Relaxed) {
+            manifest::restore_primary(self.path())?;
+        }
         let switched = manifest::switch(self.path(), manifest::prepare(self.path(), &new, own)?);
         // After any other failure, either manifest may be current.
         if !matches!(switched, Err(StoreError::Full { .. })) {

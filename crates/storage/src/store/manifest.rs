@@ -150,6 +150,23 @@ fn is_newest(dir: &Path, version: u64, spare: &[u8]) -> Result<bool, StoreError>
     Ok(newest == Some(version) || newest < Some(version) && is_named())
 }
 
+/// Rewrites a damaged `current` or manifest from the spare. This must precede [`prepare`], whose newer
+/// file would disqualify the spare after a crash.
+pub(super) fn restore_primary(dir: &Path) -> Result<(), StoreError> {
+    let (Ok(Manifest { version, copies: Copies::Spare, .. }), Ok(spare)) =
+        (read(dir), fs::read(dir.join(SPARE)))
+    else {
+        return Ok(());
+    };
+    let (current, manifest) = spare.split_at(CURRENT_BYTES.min(spare.len()));
+    for (path, bytes) in [(dir.join(name(version)), manifest), (dir.join(CURRENT), current)] {
+        files::write_synced(&dir.join(CURRENT_NEW), bytes)?;
+        fs::rename(dir.join(CURRENT_NEW), &path)
+            .map_err(|e| StoreError::io("replace", &path, e))?;
+    }
+    files::sync_dir(dir)
+}
+
 /// A manifest that is durable and not current yet.
 pub(super) struct Prepared {
     version: u64,

@@ -542,6 +542,18 @@ fn a_damaged_manifest_costs_nothing_whether_the_scrub_or_a_start_finds_it() {
 }
 
 #[test]
+fn an_interrupted_repair_of_a_manifest_costs_nothing() {
+    for name in ["current", "v1"] {
+        let dir = tempfile::tempdir().unwrap();
+        let (model, tree) = (fill(&open(dir.path()), 1), dir.path().join("0/1"));
+        change(&tree.join(name), |bytes| bytes[3] ^= 1);
+        manifest::restore_primary(&tree).unwrap();
+        fs::write(tree.join("v2"), "torn").unwrap();
+        check_whole(open(dir.path()), dir.path(), &model);
+    }
+}
+
+#[test]
 fn an_older_spare_does_not_replace_a_manifest() {
     for lost in ["current", "v2"] {
         let dir = tempfile::tempdir().unwrap();
