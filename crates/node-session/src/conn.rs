@@ -161,7 +161,7 @@ pub struct Conn {
     /// What it has used, which decides whether it stays during an outage.
     pub(crate) routed_shards: crate::tokens::UsedShards,
     pub(crate) uses_byzantine: bool,
-    /// It has published, or called a script without keys.
+    /// It has published, listed or counted keys, or called a script without keys.
     pub works_without_keys: bool,
     /// The bytes that it has published since peers last kept up.
     pub(crate) congested_bytes: usize,

@@ -55,6 +55,7 @@ pub(crate) fn route_replicated(
     let mut positions = KeyPositions::new();
     if !spec.key_positions(args, &mut positions) {
         if !refers_to_keys(spec) {
+            conn.works_without_keys = true;
             return fan_out(worker, conn, spec, args);
         }
         let shards = shards_of_keys(&worker.replicas.shards, args, &positions);

@@ -38,6 +38,19 @@ fn a_read_from_the_end_of_a_stream_keeps_its_position_at_the_next_leader() {
 }
 
 #[test]
+fn a_read_from_the_end_that_is_resent_late_fails_instead_of_skipping_entries() {
+    let (mut cluster, leader, other) = cluster();
+    cluster.delay(other, leader, 400);
+    let (reader, early) = start(&mut cluster, other, "XREAD BLOCK 0 STREAMS s $");
+    cluster.isolate(other, true);
+    run(&mut cluster, leader, "XADD s 1 f v");
+    cluster.isolate(other, false);
+    cluster.advance(1_000);
+    let reply = early + &cluster.nodes[other].text(reader);
+    assert!(reply.starts_with("-UNBLOCKED"), "{reply}");
+}
+
+#[test]
 fn a_read_from_the_end_keeps_its_position_in_a_swapped_database() {
     for worker in 0..2 {
         let mut node = Node::with_databases(2);

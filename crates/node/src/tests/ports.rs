@@ -2,6 +2,8 @@
 
 use crate::testing::Node;
 use crate::testing::cluster::Cluster;
+use crate::tests::regions::{join, until};
+use quorate_cluster::Space;
 use quorate_cluster::config::{Config, Durability};
 use quorate_cluster::ports::Ports;
 use quorate_protocol::event::Event;
@@ -136,4 +138,35 @@ fn cluster_clients_get_each_key_and_event_once_and_plain_ones_see_all_nodes() {
     assert_eq!((events, events.iter().sum()), (keys, 4));
     assert_eq!(run(&mut cluster, 0, STANDALONE, "DBSIZE"), ":4|");
     assert_eq!(run(&mut cluster, 0, STANDALONE, "PUBLISH news x"), ":3|");
+}
+
+#[test]
+fn cluster_clients_get_strict_events_whose_slot_has_its_master_outside() {
+    let config = Config { about: config().about, ..Node::config(2, 9, Durability::Sync) };
+    let mut cluster = Cluster::grown_from(Node::with_config(config));
+    (0..2).for_each(|_| _ = join(&mut cluster, "eu"));
+    cluster.advance(3_000);
+    run(
+        &mut cluster,
+        0,
+        STANDALONE,
+        "QUORATE SPACE CREATE p PREFIX u: SHARDS 1 REGIONS eu STRICT yes",
+    );
+    until(&mut cluster, "the rule is enforced", |cluster| {
+        cluster.nodes.iter().all(|node| node.map().unwrap().spaces.iter().any(Space::is_enforced))
+    });
+    until(&mut cluster, "every node is a master", |cluster| {
+        (0..3).all(|at| (0..9).any(|shard| cluster.leader(shard) == Some(at)))
+    });
+    run(&mut cluster, 0, STANDALONE, "CONFIG SET notify-keyspace-events E$");
+    let subscribers = [1, 2].map(|at| {
+        let client = cluster.nodes[at].client_on(0, CLUSTER);
+        cluster.run(at, client, "SUBSCRIBE __keyevent@0__:set");
+        (at, client)
+    });
+    let writer = cluster.nodes[1].client();
+    (0..20).for_each(|n| _ = cluster.wait(1, writer, &format!("SET u:{n} 1"), 1_000));
+    cluster.advance(100);
+    let events = subscribers.map(|(at, it)| cluster.nodes[at].text(it)).concat();
+    assert!((0..20).all(|n| events.contains(&format!("|u:{n}|"))), "{events}");
 }

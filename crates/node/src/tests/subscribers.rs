@@ -111,8 +111,8 @@ fn a_node_that_is_cut_off_lets_go_of_only_the_clients_that_it_cannot_serve() {
     let mut cluster = cluster_of(3, 2);
     check(&mut cluster, 0, "QUORATE SPACE CREATE likes PREFIX like: CONSISTENCY eventual", ":1|");
     cluster.advance(20_000);
-    let clients =
-        ["SET k 1", "GET k", "BLPOP list 0", "SET like:k 1", "QUORATE STATUS"].map(|line| {
+    let clients = ["SET k 1", "GET k", "BLPOP list 0", "SET like:k 1", "QUORATE STATUS", "DBSIZE"]
+        .map(|line| {
             let client = cluster.nodes[2].client();
             cluster.wait(2, client, line, 200);
             client
@@ -123,7 +123,10 @@ fn a_node_that_is_cut_off_lets_go_of_only_the_clients_that_it_cannot_serve() {
     cluster.isolate(2, true);
     cluster.advance(7_000);
     assert!(cluster.nodes[2].text(clients[0]).starts_with("-UNKNOWN"));
-    assert_eq!(clients.map(|it| cluster.nodes[2].is_closed(it)), [true, true, true, false, false]);
+    assert_eq!(
+        clients.map(|it| cluster.nodes[2].is_closed(it)),
+        [true, true, true, false, false, true]
+    );
     let new = cluster.nodes[2].client();
     assert!(cluster.wait(2, new, "GET k", 1_000).starts_with("-NOQUORUM"));
     cluster.advance(1_000);
