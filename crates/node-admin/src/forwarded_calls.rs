@@ -26,6 +26,14 @@ pub(crate) fn collect(worker: &mut WorkerState, conn: &mut Conn, then: Question)
     conn.wait_for_last();
 }
 
+pub(crate) fn on_collected(worker: &mut WorkerState, conn: &mut Conn, then: &Question) {
+    ask(worker, conn, then);
+    // Redis counts the reset after it, but this call was counted before it had to wait.
+    if matches!(then, Question::ResetStats) {
+        worker.cx.metrics.calls.add("config", "resetstat", [1, 0, 0]);
+    }
+}
+
 /// Returns a line for each command that this worker has executed for `node`.
 pub(crate) fn take(cx: &mut Context, node: NodeId) -> Answer {
     let rows = cx.metrics.calls.take_forwarded(node);

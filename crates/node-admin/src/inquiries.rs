@@ -258,7 +258,9 @@ fn finish(worker: &mut WorkerState, ticket: u64) {
         Total::Redirect(options, true) => {
             tracking::begin_redirected(worker, &mut client.conn, options);
         }
-        Total::Calls(question) => crate::commands::ask::ask(worker, &mut client.conn, &question),
+        Total::Calls(question) => {
+            crate::forwarded_calls::on_collected(worker, &mut client.conn, &question)
+        }
         _ => {}
     }
     put_back(worker, client);

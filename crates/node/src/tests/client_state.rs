@@ -78,10 +78,8 @@ fn monitor_slowlog_and_statistics_describe_the_node_s_own_clients() {
         ];
         assert_eq!(found, [at == other; 3]);
     }
-    assert!(
-        !run(&mut cluster, other, "GET n; CONFIG RESETSTAT; INFO commandstats")
-            .contains("cmdstat_get")
-    );
+    let stats = run(&mut cluster, other, "GET n; CONFIG RESETSTAT; INFO commandstats");
+    assert!(!stats.contains("cmdstat_get") && stats.contains("resetstat:calls=1,"), "{stats}");
 }
 
 #[test]
