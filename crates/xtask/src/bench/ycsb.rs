@@ -1,5 +1,6 @@
-//! The `ycsb` family: mixed reads and writes of 1 KiB, in memory and at ten times the memory.
+//! The `ycsb` and `backlogs` families, whose data grows to ten times the memory.
 
+mod backlog;
 mod workload;
 
 use std::fs::{self, File};
@@ -55,7 +56,7 @@ pub(crate) fn ycsb(plan: &Plan<'_>) -> Outcome<Section> {
     let systems = same_guarantee(plan.programs.with_kvrocks(), GUARANTEE);
     let mut cells = Vec::new();
     for size in [SMALL, LARGE] {
-        let mut stage = Stage::load(plan, &systems, size)?;
+        let mut stage = Stage::load(plan, &systems, size, load_large)?;
         for workload in WORKLOADS {
             cells.push(stage.measure(workload)?);
         }
@@ -80,6 +81,35 @@ pub(crate) fn ycsb(plan: &Plan<'_>) -> Outcome<Section> {
     })
 }
 
+/// Compares Quorate with Kvrocks on collections that outgrow the memory.
+pub(crate) fn backlogs(plan: &Plan<'_>) -> Outcome<Section> {
+    let mut systems = same_guarantee(plan.programs.with_kvrocks(), GUARANTEE);
+    systems.retain(|system| !system.program.is_memory_only());
+    let mut cells = Vec::new();
+    for (name, keys) in [("1 × memory", 160_000), ("10 × memory", 1_600_000)] {
+        let fill = |port, count| backlog::load(port, count).map_err(|error| error.to_string());
+        let mut stage =
+            Stage::load(plan, &systems, Size { name, keys, cache_mib: 16, ..LARGE }, fill)?;
+        for workload in workload::BACKLOGS {
+            cells.push(stage.measure(workload)?);
+        }
+    }
+    Ok(Section {
+        id: "backlogs",
+        title: "Backlogs",
+        method: format!(
+            "A sorted set and a stream of 160,000 or 1,600,000 elements of 100 bytes, a cache of 16 MiB and 2 s \
+             per run. A *poll* is one client's `ZRANGEBYSCORE … LIMIT 0 1`, `ZREM` and `ZADD`. The *capped stream* \
+             gets `XADD MAXLEN` from {CLIENTS} clients, pipeline {PIPELINE}."
+        ),
+        metrics: METRICS.to_vec(),
+        systems: systems.iter().map(|system| competitor(system, GUARANTEE)).collect(),
+        notes: disturbance(&cells).into_iter().collect(),
+        pairs: Vec::new(),
+        cells,
+    })
+}
+
 /// The systems, loaded with one size of data.
 struct Stage<'a> {
     plan: &'a Plan<'a>,
@@ -93,7 +123,12 @@ struct Stage<'a> {
 }
 
 impl<'a> Stage<'a> {
-    fn load(plan: &'a Plan<'a>, systems: &'a [System<'a>], size: Size) -> Outcome<Self> {
+    fn load(
+        plan: &'a Plan<'a>,
+        systems: &'a [System<'a>],
+        size: Size,
+        fill: fn(u16, u64) -> Outcome<()>,
+    ) -> Outcome<Self> {
         let keys = Keys::new(plan.scaled(size.keys));
         let load = |system: &System<'_>| {
             if !size.fits && system.program.is_memory_only() {
@@ -102,7 +137,7 @@ impl<'a> Stage<'a> {
             plan.progress("ycsb", &format!("{}: loading {}", size.name, system.name()));
             let system = System { cache_mib: Some(size.cache_mib), ..*system };
             let server = Server::start(&system, plan.run_directory)?;
-            load_large(server.port, keys.count()).map_err(|e| format!("{}: {e}", system.name()))?;
+            fill(server.port, keys.count()).map_err(|e| format!("{}: {e}", system.name()))?;
             settle(&server).map(|()| Some(server))
         };
         let servers = systems.iter().map(load).collect::<Outcome<_>>()?;

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use quorate_base::Prng;
 use quorate_resp::{Value, write_request};
 
+use super::backlog;
 use crate::Outcome;
 use crate::bench::client::{Client, VALUE_BYTES, key, value};
 use crate::bench::drive::{Driven, percentile_ms};
@@ -18,31 +19,42 @@ pub(super) const ZIPF_EXPONENT: f64 = 0.99;
 /// A prime above any key count, so that multiplying by it permutes the ranks.
 const SCATTER: u64 = 2_654_435_761;
 
-/// A mix of GET and SET.
 #[derive(Clone, Copy)]
 pub(super) struct Workload {
     pub(super) name: &'static str,
-    write_percent: u64,
-    is_uniform: bool,
+    load: Load,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Load {
+    Strings { write_percent: u64, is_uniform: bool },
+    Poll,
+    CappedStream,
+}
+
+pub(super) const BACKLOGS: [Workload; 2] = [
+    Workload { name: "poll", load: Load::Poll },
+    Workload { name: "capped stream", load: Load::CappedStream },
+];
+
 pub(super) const WORKLOADS: [Workload; 4] = [
-    Workload { name: "A", write_percent: 50, is_uniform: false },
-    Workload { name: "B", write_percent: 5, is_uniform: false },
-    Workload { name: "C", write_percent: 0, is_uniform: false },
-    Workload { name: "C uniform", write_percent: 0, is_uniform: true },
+    Workload { name: "A", load: Load::Strings { write_percent: 50, is_uniform: false } },
+    Workload { name: "B", load: Load::Strings { write_percent: 5, is_uniform: false } },
+    Workload { name: "C", load: Load::Strings { write_percent: 0, is_uniform: false } },
+    Workload { name: "C uniform", load: Load::Strings { write_percent: 0, is_uniform: true } },
 ];
 
 impl Workload {
     /// Sends requests for `time`. The same seed sends the same ones. Latencies are a pipeline's.
     pub(super) fn run(self, port: u16, keys: &Keys, seed: u64, time: Duration) -> Outcome<Driven> {
         let start = Instant::now();
+        let (count, pipeline) = if self.load == Load::Poll { (1, 1) } else { (CLIENTS, PIPELINE) };
         let ends: Vec<_> = thread::scope(|scope| {
             let spawn = |client| {
                 let prng = Prng::new(seed * CLIENTS + client);
                 scope.spawn(move || self.send(port, keys, prng, start + time))
             };
-            let clients: Vec<_> = (0..CLIENTS).map(spawn).collect();
+            let clients: Vec<_> = (0..count).map(spawn).collect();
             clients.into_iter().map(thread::ScopedJoinHandle::join).collect()
         });
         let seconds = start.elapsed().as_secs_f64();
@@ -52,7 +64,7 @@ impl Workload {
         }
         latencies.sort_unstable();
         let [p50_ms, p99_ms] = [50, 99].map(|percent| percentile_ms(&latencies, percent));
-        Ok(Driven { requests: (latencies.len() * PIPELINE) as u64, seconds, p50_ms, p99_ms })
+        Ok(Driven { requests: (latencies.len() * pipeline) as u64, seconds, p50_ms, p99_ms })
     }
 
     /// Sends pipelines until `end`, checks the replies, and returns the latencies in nanoseconds.
@@ -61,11 +73,20 @@ impl Workload {
         let (mut batch, mut latencies) = (Vec::new(), Vec::new());
         let record = value(prng.next_u64()).repeat(RECORD_BYTES / VALUE_BYTES);
         while latencies.is_empty() || Instant::now() < end {
+            let Load::Strings { write_percent, is_uniform } = self.load else {
+                let start = Instant::now();
+                match self.load {
+                    Load::Poll => backlog::poll(&mut client, &mut prng, keys.count())?,
+                    _ => backlog::add_capped(&mut client, PIPELINE, keys.count())?,
+                }
+                latencies.push(start.elapsed().as_nanos() as u64);
+                continue;
+            };
             batch.clear();
-            let writes = [(); PIPELINE].map(|()| prng.below(100) < self.write_percent);
+            let writes = [(); PIPELINE].map(|()| prng.below(100) < write_percent);
             for is_write in writes {
                 let index =
-                    if self.is_uniform { prng.below(keys.count()) } else { keys.zipf(&mut prng) };
+                    if is_uniform { prng.below(keys.count()) } else { keys.zipf(&mut prng) };
                 if is_write {
                     write_request(&mut batch, &[b"SET", key(index).as_bytes(), &record]);
                 } else {
