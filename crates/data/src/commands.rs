@@ -25,6 +25,7 @@ mod sort;
 mod stream;
 mod string;
 pub mod timeout;
+mod trim;
 #[cfg(test)]
 mod twins;
 pub mod unmergeable;

@@ -17,7 +17,6 @@ use crate::eventual::Amount;
 use crate::keyspace::access_stats::Usage;
 use crate::keyspace::coll_mut::CollMut;
 use crate::keyspace::events::{Classes, Wanted};
-use crate::keyspace::lookup::Depth;
 use crate::keyspace::watchers::Author;
 use crate::keyspace::{Expiry, Keyspace};
 use crate::place::database;
@@ -25,9 +24,11 @@ use crate::place::{Place, SpaceMap};
 use crate::types::hash::Fields;
 use crate::value::Value;
 use crate::value::entry::{Coll, EXPIRES, Entry, Kind};
+use crate::value::gap::Gap;
 use quorate_base::mutation::{self, Mutation};
 use quorate_base::{Millis, ShardId};
 use smallvec::SmallVec;
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 
 /// Replicas of an eventual space cannot merge a rename.
@@ -37,6 +38,11 @@ const UNESCAPED_EVENTUAL: &str = "ERR This key is stored in an older format, whi
 /// Bytes in the read set of one command.
 /// At the bound: an error that suggests `{tags}`.
 pub const READ_SET_BYTES_MAX: usize = 32 << 20;
+
+/// Bytes of the values that a command needs whole from several shards, or a sixteenth of the process's
+/// memory limit if that is less.
+/// At the bound: an error that suggests `{tags}`.
+pub const WHOLE_VALUES_BYTES_MAX: usize = 512 << 20;
 
 /// The error for a read set that exceeds its bound.
 pub const READ_SET_TOO_LARGE: &str = "ERR The keys of this command lie in several shards and hold more \
@@ -258,13 +264,15 @@ impl Db {
         (!keyspace.resident).then_some((hash, keyspace))
     }
 
-    /// Whether all of `key` can be read without the disk, another worker or [`Db::adopt_unescaped`].
-    pub(crate) fn is_at_hand(&self, key: &[u8]) -> bool {
+    /// Whether `key` has no `gap`, and so can be read without the disk, another worker or [`Db::adopt_unescaped`].
+    pub(crate) fn is_at_hand(
+        &self,
+        key: &[u8],
+        gap: impl Fn(&Keyspace, u64) -> Option<Gap>,
+    ) -> bool {
         let Place { shard, hash } = self.map.place(key);
         database::unescape(key).len() == key.len()
-            && self
-                .get(self.only.unwrap_or(shard))
-                .is_some_and(|it| it.gap(hash, key, Depth::Elements).is_none())
+            && self.get(self.only.unwrap_or(shard)).is_some_and(|it| gap(it, hash).is_none())
     }
 
     pub(crate) fn keyspace_of(&self, key: &[u8]) -> &Keyspace {
@@ -303,7 +311,11 @@ impl Db {
 
     /// Looks up a key that a value refers to, as in `SORT BY`. On a read set the key is recorded,
     /// and is missing unless it was fetched. Reserved keys are always missing.
-    pub(crate) fn referred(&mut self, key: &[u8]) -> Result<Option<&Entry>, Error> {
+    pub(crate) fn referred(
+        &mut self,
+        key: &[u8],
+        field: Option<&[u8]>,
+    ) -> Result<Option<&Entry>, Error> {
         if self.map.is_reserved(key) && !mutation::active(Mutation::SortReadsReserved) {
             return Ok(None);
         }
@@ -319,7 +331,9 @@ impl Db {
             }
         }
         self.adopt_unescaped(key)?;
-        self.entry(key)
+        let (place, keyspace) = self.at(key);
+        keyspace.load_gaps(place, key, |it| it.gap_to_field(place, key, field))?;
+        Ok(keyspace.fetch_loaded(place, key))
     }
 
     /// Gives a key that release 591f9c0 stored under its plain name the escaped name `key`; see
@@ -362,6 +376,23 @@ impl Db {
             None => Ok(None),
             Some(entry) => entry.value().map(Some).ok_or(Error::WrongType),
         }
+    }
+
+    /// The length of the string at `key`, or `WRONGTYPE`.
+    #[inline]
+    pub(crate) fn string_len(&mut self, key: &[u8]) -> Result<Option<usize>, Error> {
+        self.entry(key)?.map(|it| it.string_len().ok_or(Error::WrongType)).transpose()
+    }
+
+    /// The bytes that `select` picks by the length of the string at `key`, as far as they exist, or `WRONGTYPE`.
+    #[inline]
+    pub(crate) fn substring(
+        &mut self,
+        key: &[u8],
+        select: impl FnOnce(usize) -> std::ops::Range<usize>,
+    ) -> Result<Option<Cow<'_, [u8]>>, Error> {
+        let Some(entry) = self.entry(key)? else { return Ok(None) };
+        Ok(entry.substring(select(entry.string_len().ok_or(Error::WrongType)?)))
     }
 
     /// The collection of type `kind` at `key`, or `WRONGTYPE`.

@@ -42,7 +42,9 @@ pub struct Settings {
     pub idle_timeout_s: u64,
     /// Bytes of stored data that one command may log; not a Redis setting
     pub command_bytes_max: usize,
-    /// The most that one command may load of a collection.
+    /// The size up to which a value is loaded whole when a part would do.
+    pub preload_bytes_max: u64,
+    /// The most of a collection that the process could hold.
     pub load_bytes_max: u64,
     /// Whether PFCOUNT caches its result in the value; not a Redis setting
     pub records_counts: bool,
@@ -76,6 +78,7 @@ impl Default for Settings {
             idle_timeout_s: 0,
             tracking_table_max_keys: 1_000_000,
             load_bytes_max: u64::MAX,
+            preload_bytes_max: u64::MAX,
             command_bytes_max: quorate_base::limits::COMMAND_BYTES_MAX,
             records_counts: true,
             has_first_rules: false,

@@ -7,10 +7,12 @@
 mod digest;
 mod patch;
 mod ranges;
+mod splice;
 
 pub use digest::Digest;
 pub use patch::Patch;
 pub use ranges::{KeyRange, KeyRanges};
+pub use splice::Splice;
 
 use crate::keyspace::flush::{BACKLOG_PREFIX, HISTORY_PREFIX, RECORD, split_key};
 use crate::keyspace::loading::take_from;
@@ -27,7 +29,7 @@ pub type Visit<'a> = dyn FnMut(&[u8], Option<&[u8]>) -> bool + 'a;
 /// Like [`Visit`], with the start of each value and its full length.
 pub type VisitHead<'a> = dyn FnMut(&[u8], Option<(&[u8], usize)>) -> bool + 'a;
 
-/// A table cuts no value to less than this, which covers the header of every record.
+/// A table cuts a value to about this at least. Half of it covers the header of every record.
 pub const HEAD_BYTES: usize = 128;
 
 /// The length of the prefix that the keys of a collection's elements share.
@@ -83,6 +85,12 @@ pub trait Table: Send {
             let len = value.len();
             (value, len)
         }))
+    }
+
+    /// Returns those of `bytes` that the value of `key` has.
+    fn get_part(&self, key: &[u8], bytes: std::ops::Range<usize>) -> Result<Vec<u8>, TableError> {
+        let value = self.get(key)?.unwrap_or_default();
+        Ok(value.get(bytes.start..bytes.end.min(value.len())).unwrap_or_default().to_vec())
     }
 
     /// Like [`Table::scan`], with values as [`Table::get_head`] returns them.
@@ -235,6 +243,8 @@ pub struct Flush {
 pub enum TableOp {
     /// Set `key` to `value`.
     Put(Vec<u8>, Vec<u8>),
+    /// Change parts of the value of `key`, unless it is absent or in a deleted range.
+    Splice(Vec<u8>, Box<Splice>),
     /// Remove `key`, which may be absent.
     Delete(Vec<u8>),
     /// Remove every key that starts with this prefix.

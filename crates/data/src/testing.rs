@@ -74,11 +74,16 @@ impl MemoryTable {
                         Arc::make_mut(&mut content.pairs).remove(key);
                     }
                 }),
-                TableOp::Put(..) => {}
+                TableOp::Put(..) | TableOp::Splice(..) => {}
             }
         }
         for op in &flush.ops {
             match op {
+                TableOp::Splice(key, splice) => {
+                    Arc::make_mut(&mut content.pairs)
+                        .entry(key.clone())
+                        .and_modify(|it| splice.apply(it));
+                }
                 TableOp::Put(key, value) => {
                     Arc::make_mut(&mut content.pairs).insert(key.clone(), value.clone());
                 }
@@ -98,7 +103,7 @@ impl MemoryTable {
             match op {
                 TableOp::Put(key, _) | TableOp::Delete(key) => note(key),
                 TableOp::Run(run) => run.each(|key, _| note(key)),
-                TableOp::DeletePrefix(_) | TableOp::DeleteRange(_) => {}
+                TableOp::DeletePrefix(_) | TableOp::Splice(..) | TableOp::DeleteRange(_) => {}
             }
         }
         content.mark = flush.mark;
@@ -354,7 +359,7 @@ pub struct Harness {
     /// The batches of the last command, by shard; empty where it changed nothing.
     pub batches: Vec<Vec<u8>>,
     replica: Option<Db>,
-    prng: Prng,
+    pub(crate) prng: Prng,
     specs: HashMap<&'static str, &'static Spec>,
 }
 

@@ -1,8 +1,13 @@
 //! Keys and values in memory. This layer knows no shards and no element layouts.
 
+pub(crate) mod blocks;
+mod counts;
 pub mod entry;
+pub(crate) mod gap;
 pub(crate) mod long_double;
 pub(crate) mod partial;
+pub(crate) mod range;
+pub(crate) mod select;
 pub mod sorted;
 
 use entry::Kind;

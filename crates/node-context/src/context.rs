@@ -49,7 +49,8 @@ impl Context {
             id,
             settings: Settings {
                 idle_timeout_s: config.idle_timeout_s,
-                load_bytes_max: config.memory_bytes_max.max(LOAD_BYTES_MIN),
+                preload_bytes_max: config.memory_bytes_max.max(LOAD_BYTES_MIN),
+                load_bytes_max: (config.limits.process_bytes / 4 * 3).max(config.memory_bytes_max),
                 ..Settings::default()
             },
             commands,
@@ -71,5 +72,5 @@ impl Context {
     }
 }
 
-/// A command may load at least the smallest `memory` setting, which simulations go below.
+/// A value may be preloaded up to the smallest `memory` setting, which simulations go below.
 pub(crate) const LOAD_BYTES_MIN: u64 = 16 << 20;

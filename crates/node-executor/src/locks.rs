@@ -10,7 +10,7 @@
 //!
 //! A big value is loaded from the table incrementally (`data/src/keyspace/loading.rs`). Meanwhile
 //! only requests that name its key or change the whole shard, such as FLUSHALL, wait. A request
-//! that waits too long gets `LOADING`.
+//! gets `LOADING` if the disk stalls, or its gateway is too old to be told to wait.
 //!
 //! Blocked clients (BLPOP) are served in arrival order, including multi-shard waiters
 //! (`node-router/src/transactions/waiting.rs`). Those pop in a later transaction, so the element is
@@ -33,6 +33,10 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// How long a request waits for a value to load. Shorter than the gateway's timeout.
 const LOADING_MS: Millis = 3_000;
+
+/// How long a request waits for a load that makes progress.
+/// At the bound: `LOADING`, while the load continues.
+const PROGRESSING_MS: Millis = 600_000;
 
 const LOADING: &str = "LOADING A large value is being read from disk: try again shortly";
 

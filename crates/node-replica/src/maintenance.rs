@@ -3,6 +3,7 @@
 pub mod budget;
 pub mod eviction;
 pub mod loading;
+mod pressure;
 pub mod read_ahead;
 pub mod script_misses;
 pub mod sole_copy;
@@ -126,6 +127,11 @@ pub struct Maintenance {
 impl Maintenance {
     /// Requests a run without waiting for the interval.
     pub fn hurry(&mut self) {
+        self.hurry = true;
+    }
+
+    pub fn defragment(&mut self, now: Millis) {
+        self.budget.pressure.defragment(now);
         self.hurry = true;
     }
 
@@ -440,11 +446,16 @@ impl Maintainer<'_> {
         }
     }
 
+    pub fn on_memory_excess(&mut self, bytes: u64) {
+        self.unloader().on_excess(bytes);
+    }
+
     fn enforce_memory_budget(&mut self) {
         self.maintenance.loading.added_bytes = 0;
         if let Some(shard) = self.unloader().step() {
             self.want_flush(shard);
         }
+        self.maintenance.loading.is_rationed = self.maintenance.budget.is_stuck();
     }
 
     // --- flushing ----------------------------------------------------------------------------
@@ -631,7 +642,9 @@ impl Maintainer<'_> {
             return;
         }
         let count = self.shards.id_count();
-        let headroom = (self.maintenance.budget.share(self.config.memory_bytes_max) / 10 * 9)
+        let headroom =
+            (self.maintenance.budget.share(self.turn.now.mono, self.config.memory_bytes_max) / 10
+                * 9)
             .checked_sub(self.shards.memory_bytes());
         let Some(headroom) = headroom.filter(|_| !self.stopping) else { return };
         let missing =

@@ -225,6 +225,11 @@ pub enum Event<'a> {
     },
     /// The node fails its health probe, so sentinels should name another. Sent to worker 0.
     Unfit,
+    /// The process is larger than its `memory` setting allows. This repeats while it is.
+    MemoryExcess {
+        /// By how much.
+        bytes: u64,
+    },
 }
 
 /// A client command that the runtime executes.

@@ -177,6 +177,10 @@ pub enum Message {
     ClientMemory(usize),
     /// The bytes of memory that the sender's data uses; see `node-replica/src/maintenance/budget.rs`.
     DataMemory(u64),
+    /// What its clients have left unread, while the process is too large.
+    UnreadReplies(u64),
+    /// `MEMORY PURGE`.
+    Defragment,
     /// Reads have ended in a shard that the receiver had borrowed.
     Fetched(ShardId),
     /// Asks to be told when the forwarded commands of this client have executed.

@@ -4,12 +4,22 @@
 //! That would stall a worker for tens of milliseconds after a mass deletion, and would never happen on
 //! an idle node. So a thread of its own purges first.
 
+use crate::inbox::{Inboxes, Input};
+use crate::observed::{Observed, heap_bytes};
+use std::sync::Arc;
 use std::time::Duration;
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-const PURGE_INTERVAL: Duration = Duration::from_secs(1);
+/// How often the size of the process is read.
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Below its limit, a process keeps free memory for this many checks.
+const CHECKS_PER_PURGE: u32 = 10;
+
+/// A byzantine space takes about this many times the size of its data.
+const BYZANTINE_FACTOR: u64 = 2;
 
 /// The smallest unit that mimalloc can purge.
 const PURGED_KIB_MIN: std::ffi::c_long = 64;
@@ -28,10 +38,28 @@ pub(crate) fn avoid_huge_pages() {
     }
 }
 
-/// Runs the thread that returns free memory to the system.
-pub(crate) fn purge_forever() -> ! {
-    loop {
-        std::thread::sleep(PURGE_INTERVAL);
-        mimalloc::collect(true);
+/// Returns the thread that gives free memory back to the system, and tells the workers if the heap still
+/// exceeds `bytes_max`.
+pub(crate) fn purger(
+    bytes_max: u64,
+    observed: &Arc<Observed>,
+    inboxes: &Inboxes,
+) -> impl FnOnce() + use<> {
+    let (observed, inboxes) = (Arc::clone(observed), inboxes.clone());
+    let excess = move || {
+        let excess = heap_bytes()?.checked_sub(bytes_max)?;
+        excess
+            .checked_sub(observed.byzantine().values().map(|it| BYZANTINE_FACTOR * it.bytes).sum())
+    };
+    move || {
+        for check in (0..CHECKS_PER_PURGE).cycle() {
+            std::thread::sleep(CHECK_INTERVAL);
+            if check == 0 || excess().is_some() {
+                mimalloc::collect(true);
+                if let Some(bytes) = excess() {
+                    inboxes.send_all(|| Input::MemoryExcess(bytes));
+                }
+            }
+        }
     }
 }

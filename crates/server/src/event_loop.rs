@@ -535,6 +535,7 @@ impl Shared {
                 self.outlets.inboxes.took_peer_bytes(self.id, bytes.len());
             }
             Input::DiskFree(bytes) => self.step(Event::DiskFree { bytes }),
+            Input::MemoryExcess(bytes) => self.step(Event::MemoryExcess { bytes }),
             Input::Unfit => self.step(Event::Unfit),
             Input::TurnedAway(by) => self.step(Event::TurnedAway { by }),
             Input::ReserveUsed(used) => self.step(Event::ReserveUsed { used }),

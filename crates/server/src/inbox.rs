@@ -60,6 +60,7 @@ pub(crate) enum Input {
     TurnedAway(NodeId),
     /// The node fails its health probe.
     Unfit,
+    MemoryExcess(u64),
     /// Part of a message batch. Call [`Inboxes::took_peer_bytes`] after handling it.
     Peer {
         from: NodeId,

@@ -264,6 +264,11 @@ fn process_bytes() -> Option<u64> {
     kib_of("/proc/self/status", "VmRSS:")
 }
 
+/// Returns the resident memory that the kernel cannot drop.
+pub(crate) fn heap_bytes() -> Option<u64> {
+    kib_of("/proc/self/status", "RssAnon:")
+}
+
 /// Reads a KiB field of a proc file, as bytes.
 fn kib_of(path: &str, name: &str) -> Option<u64> {
     let text = std::fs::read_to_string(path).ok()?;

@@ -294,7 +294,10 @@ impl Node {
             requests: journal_sender.clone(),
             observed: Arc::clone(&observed),
         });
-        spawn("purge".into(), || crate::allocator::purge_forever())?;
+        spawn(
+            "purge".into(),
+            crate::allocator::purger(memory.resident_bytes(), &observed, &inboxes),
+        )?;
         let reader = Self::start_readers(&inboxes, &found.store)?;
         let renewed = shown.iter().map(|shown| shown.files());
         let renewed: Vec<_> = renewed.chain(brought.iter().filter_map(Tls::files)).collect();
@@ -641,7 +644,10 @@ pub(crate) fn node_config(
         long_bytes: LONG_BYTES,
         retained_bytes: RETAINED_BYTES_MAX,
         load_pairs: LOAD_PAIRS,
-        limits: quorate_cluster::config::Limits::default(),
+        limits: quorate_cluster::config::Limits {
+            process_bytes: memory.process_bytes_max(),
+            ..Default::default()
+        },
         backlog_bytes: config.backlog,
         signing_key: crate::ledger_key::load(&dir.path).map_err(ServeError::Thread)?,
         about: about(config, dir)?,

@@ -276,7 +276,7 @@ impl StoreThread {
             notices.drain(..).for_each(|notice| self.pass_on(notice));
             match next {
                 Next::Write(flush) => {
-                    self.store.write(flush)?;
+                    write(&self.store, flush)?;
                     self.driver.on_written(&*self.store, &mut notices);
                 }
                 Next::Sync => {
@@ -336,6 +336,22 @@ impl StoreThread {
             Notice::CompactionWanted(shard) => drop(self.untidy.send(Compact::Shard(shard))),
             Notice::RewriteWanted => drop(self.untidy.send(Compact::Rewrite)),
             Notice::Wiped => self.inboxes.send(0, Input::Wiped),
+        }
+    }
+}
+
+/// How long a flush may fail to read a long string that it changes in part.
+/// At the bound: the node stops. Its next start finds the change in the journal, and the damage.
+const UNREADABLE_TIMEOUT: Duration = Duration::from_secs(30);
+
+fn write(store: &Store, mut flush: quorate_data::table::Flush) -> Result<(), StoreError> {
+    let began = Instant::now();
+    loop {
+        match store.try_write(&mut flush) {
+            Err(StoreError::Unreadable(_)) if began.elapsed() < UNREADABLE_TIMEOUT => {
+                std::thread::sleep(UNREADABLE_TIMEOUT / 100)
+            }
+            result => return result,
         }
     }
 }

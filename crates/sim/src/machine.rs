@@ -52,6 +52,7 @@ pub(crate) enum Input {
     JournalRead(quorate_node::JournalRead, Vec<quorate_log::Entry>),
     DiskFull(bool),
     DiskFree(u64),
+    MemoryExcess(u64),
     ReserveUsed(bool),
     Throttled(bool),
     /// The peer and the session.

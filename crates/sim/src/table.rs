@@ -83,11 +83,14 @@ impl Content {
                         remove(pairs, &mut self.removed, key);
                     }
                 }),
-                TableOp::Put(..) => {}
+                TableOp::Put(..) | TableOp::Splice(..) => {}
             }
         }
         for op in &flush.ops {
             match op {
+                TableOp::Splice(key, splice) => {
+                    pairs.get_mut(key).into_iter().flatten().for_each(|value| splice.apply(value));
+                }
                 TableOp::Put(key, value) => drop(pairs.insert(key.clone(), Some(value.clone()))),
                 TableOp::Delete(_) | TableOp::DeletePrefix(_) | TableOp::DeleteRange(_) => {}
                 TableOp::Run(run) => run.each(|key, value| {
@@ -192,6 +195,9 @@ impl SimTable {
         state.live.apply(&flush);
         let op_bytes = |op: &TableOp| match op {
             TableOp::Put(key, value) => key.len() + value.len(),
+            TableOp::Splice(key, splice) => {
+                key.len() + splice.parts.iter().map(|it| it.1.len()).sum::<usize>()
+            }
             TableOp::Delete(key) | TableOp::DeletePrefix(key) => key.len(),
             TableOp::DeleteRange(range) => range.from.len() + range.to.len(),
             TableOp::Run(run) => {

@@ -588,6 +588,10 @@ impl World {
         match notice {
             store::Notice::Flushed { shard, mark } => {
                 self.deliver(node, home(shard), Input::Flushed(shard, mark));
+                // A node that is short of memory is told at times that its process has outgrown it.
+                if self.shape.knobs.memory_bytes < 16 << 10 && mark.applied % 8 == 0 {
+                    self.deliver_all(node, || Input::MemoryExcess(4 << 10));
+                }
             }
             store::Notice::Opened(shard) => {
                 let Some(process) = &self.machines[node].process else { return };

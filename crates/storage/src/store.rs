@@ -54,6 +54,7 @@ mod run_writer;
 mod runs;
 mod shard;
 mod snapshot;
+mod spliced;
 mod sums;
 mod table_file;
 #[cfg(test)]
@@ -291,7 +292,12 @@ impl Store {
     }
 
     /// Applies `flush`: visible to readers afterwards, durable with the next [`Store::persist`].
-    pub fn write(&self, flush: Flush) -> Result<(), StoreError> {
+    pub fn write(&self, mut flush: Flush) -> Result<(), StoreError> {
+        self.try_write(&mut flush)
+    }
+
+    /// Like [`Store::write`]. After [`StoreError::Unreadable`], neither `flush` nor the store has changed.
+    pub fn try_write(&self, flush: &mut Flush) -> Result<(), StoreError> {
         self.shard(flush.shard).write(flush)
     }
 

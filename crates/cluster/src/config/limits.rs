@@ -45,6 +45,8 @@ const SCRIPT_INSTRUCTIONS_MAX: u64 = 50_000_000;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[expect(missing_docs, reason = "each field's constant describes it")]
 pub struct Limits {
+    /// The memory that the process may use at most.
+    pub process_bytes: u64,
     pub journal_bytes: usize,
     pub turn_bytes: usize,
     pub transaction_bytes: usize,
@@ -60,6 +62,7 @@ pub struct Limits {
 impl Limits {
     /// The limits of the node's own tests.
     pub const SMALL: Self = Self {
+        process_bytes: u64::MAX,
         journal_bytes: 4 << 20,
         turn_bytes: 1 << 20,
         transaction_bytes: 8 << 20,
@@ -76,6 +79,7 @@ impl Limits {
 impl Default for Limits {
     fn default() -> Self {
         Self {
+            process_bytes: u64::MAX,
             journal_bytes: JOURNAL_BYTES_MAX,
             turn_bytes: TURN_BYTES_MAX,
             transaction_bytes: TRANSACTION_BYTES_MAX,

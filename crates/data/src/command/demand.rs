@@ -5,15 +5,21 @@ use crate::db::cursors::Cursors;
 use crate::error::Error;
 use crate::keyspace::Keyspace;
 use crate::keyspace::fetching::Wait;
-use crate::keyspace::lookup::{Depth, Gap};
 use crate::settings::Settings;
 use crate::value::entry::{Coll, Kind};
-use quorate_base::Millis;
+use crate::value::gap::{Depth, Gap};
+use quorate_base::{Millis, Prng};
 
 /// Returns the first thing that a command lacks of a partly loaded collection.
 pub(crate) type Check = fn(&Probe<'_>) -> Result<(), Gap>;
 
-pub(crate) type Referred = fn(&mut Db, &[&[u8]]) -> Result<Vec<Vec<u8>>, Error>;
+/// Returns the bytes that a call uses of a string of this length; `None` if its arguments are invalid.
+pub(crate) type ByteRanges = fn(&[&[u8]], usize) -> Option<Vec<std::ops::Range<usize>>>;
+
+/// A key that a value refers to, and a field if it should be a hash.
+pub(crate) type Reference<'a> = (Vec<u8>, Option<&'a [u8]>);
+
+pub(crate) type Referred = for<'a> fn(&mut Db, &[&'a [u8]]) -> Result<Vec<Reference<'a>>, Error>;
 
 /// What a command uses of the keys that it names.
 #[derive(Clone, Copy, Debug)]
@@ -24,17 +30,23 @@ pub(crate) enum Demand {
     Tried,
     /// Part of a collection of this type.
     Part(Kind, Check),
-    /// Everything if it fits in memory, and otherwise a part.
-    Most(Kind, Check),
-    /// Everything of a string or small collection, and the record of a big one.
+    /// Like `Part`, for a command that draws from [`Probe::prng`].
+    Drawn(Kind, Check),
+    /// Part of a string, and no elements.
+    Bytes(ByteRanges),
+    /// Of each operand of an intersection, the members of a small one.
+    Intersection,
+    /// Of the later operands of a difference, the members of a small first one.
+    Difference,
+    /// Everything of a small value, and the record of a big one.
     Small,
     /// Like `Small`, with the length and first elements of a big collection.
     Sampled,
     /// Everything, unless that seems not to fit.
     Optional,
-    /// Everything. It is refused if that does not fit.
+    /// Everything, unless the command overwrites the key or rejects its type.
     Whole,
-    /// Like `Whole`, and also all of the keys that the function finds in the loaded value.
+    /// Like `Whole`, and also the strings and fields that the function finds in the loaded value.
     Referring(Referred),
     /// The command lists keys. The function queues its reads, unless the arguments are invalid.
     Listing(fn(&mut Db, &[&[u8]]) -> Option<Wait>),
@@ -52,9 +64,14 @@ pub(crate) struct Probe<'a> {
     pub(crate) keyspace: &'a Keyspace,
     pub(crate) place: u64,
     pub(crate) now: Millis,
+    /// The randomness that the command will have, if that is known.
+    pub(crate) prng: Option<&'a Prng>,
 }
 
 impl Demand {
+    /// A change of the expiry.
+    pub(crate) const EXPIRY: Self = Self::Bytes(|_, _| None);
+
     /// Returns the demand on the named keys of a call with these arguments.
     pub(crate) fn of_call(self, args: &[&[u8]]) -> Self {
         match self {
@@ -67,5 +84,13 @@ impl Demand {
     /// Whether the command's own lookups load all of it.
     pub(crate) fn is_reloaded(self) -> bool {
         matches!(self, Self::Record(Depth::Head) | Self::Whole)
+    }
+}
+
+/// A command has used what its demand did not load.
+impl From<Gap> for Error {
+    fn from(gap: Gap) -> Self {
+        debug_assert!(false, "a command lacks {gap:?}");
+        Self::failure("ERR A part of the value was not loaded. This is a bug: please report it")
     }
 }

@@ -1,11 +1,14 @@
 //! Bitmaps: strings seen as bits. Bit 0 is the highest bit of the first byte.
 
+use crate::command::demand::Demand;
 use crate::command::{Ctx, KeyUse, Keys, Spec};
+use crate::commands::demand::parts;
 use crate::commands::string::{clamped_range, inclusive_range};
 use crate::error::Error;
 use crate::keyspace::Expiry;
 use crate::keyspace::events::Classes;
 use crate::parse::{int, integer, is_word};
+use std::ops::Range;
 
 mod bitfield;
 
@@ -17,7 +20,7 @@ pub(crate) const COMMANDS: &[Spec] =
     &[SETBIT, GETBIT, BITCOUNT, BITPOS, BITOP, bitfield::BITFIELD, bitfield::BITFIELD_RO];
 
 /// A bit's position. With `field_bits` a leading `#` counts in fields of that many bits.
-fn bit_offset(ctx: &Ctx<'_>, text: &[u8], field_bits: Option<u32>) -> Result<u64, Error> {
+fn bit_offset(bytes_max: usize, text: &[u8], field_bits: Option<u32>) -> Result<u64, Error> {
     let offset = match (text, field_bits) {
         ([b'#', number @ ..], Some(bits)) => {
             integer(number).and_then(|n| n.checked_mul(i64::from(bits)))
@@ -26,24 +29,35 @@ fn bit_offset(ctx: &Ctx<'_>, text: &[u8], field_bits: Option<u32>) -> Result<u64
     };
     offset
         .and_then(|offset| u64::try_from(offset).ok())
-        .filter(|offset| offset / 8 < ctx.settings.proto_max_bulk_len as u64)
+        .filter(|offset| offset / 8 < bytes_max as u64)
         .ok_or(Error::text("ERR bit offset is not an integer or out of range"))
 }
 
+/// The bytes that hold the bits `from..=to`.
+fn bytes_of((from, to): (u64, u64)) -> Range<usize> {
+    (from / 8) as usize..(to / 8) as usize + 1
+}
+
+const BIT: Demand = Demand::Bytes(|args, len| {
+    let offset = bit_offset(usize::MAX, args[2], None).ok()?.min(8 * len as u64 - 1);
+    parts::bytes(bytes_of((offset, offset)))
+});
+
 const SETBIT: Spec = Spec::grow("setbit", 4, Keys::FIRST, setbit)
     .merges_whole()
+    .demands(BIT)
     .doc("key offset value", "Sets or clears a bit of a string.");
 
 fn setbit(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let key = args[1];
-    let offset = bit_offset(ctx, args[2], None)?;
+    let offset = bit_offset(ctx.settings.proto_max_bulk_len, args[2], None)?;
     let on = match integer(args[3]) {
         Some(0) => false,
         Some(1) => true,
         _ => return Err(Error::text("ERR bit is not an integer or out of range")),
     };
     let (at, mask) = ((offset / 8) as usize, 0x80 >> (offset % 8));
-    let old = ctx.db.string(key)?.unwrap_or_default().get(at).copied();
+    let old = ctx.db.substring(key, |_| at..at + 1)?.and_then(|it| it.first().copied());
     let byte = old.unwrap_or(0);
     let new = if on { byte | mask } else { byte & !mask };
     if old != Some(new) {
@@ -56,12 +70,13 @@ fn setbit(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 
 const GETBIT: Spec = Spec::read("getbit", 3, Keys::FIRST, getbit)
     .fast()
+    .demands(BIT)
     .doc("key offset", "Returns a bit of a string.");
 
 fn getbit(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
-    let offset = bit_offset(ctx, args[2], None)?;
-    let value = ctx.db.string(args[1])?.unwrap_or_default();
-    let byte = value.get((offset / 8) as usize).copied().unwrap_or(0);
+    let offset = bit_offset(ctx.settings.proto_max_bulk_len, args[2], None)?;
+    let value = ctx.db.substring(args[1], |_| bytes_of((offset, offset)))?.unwrap_or_default();
+    let byte = value.first().copied().unwrap_or(0);
     ctx.reply.int(i64::from(byte & 0x80 >> (offset % 8) != 0));
     Ok(())
 }
@@ -94,7 +109,15 @@ fn bit_range(
     resolve(start, end, len).map(|(from, to)| (from * 8, to * 8 + 7))
 }
 
+/// The bytes that the arguments `[start [end [BYTE|BIT]]]` may cover.
+fn range_demand(range: &[&[u8]], len: usize) -> Option<Vec<Range<usize>>> {
+    let bound = |at: usize, default| range.get(at).map_or(Some(default), |it| integer(it));
+    let in_bits = range.get(2).is_some_and(|it| is_word(it, "BIT"));
+    parts::bytes(bytes_of(bit_range(clamped_range, (bound(0, 0)?, bound(1, -1)?), in_bits, len)?))
+}
+
 const BITCOUNT: Spec = Spec::read("bitcount", -2, Keys::FIRST, bitcount)
+    .demands(Demand::Bytes(|args, len| range_demand(&args[2..], len)))
     .doc("key [start end [BYTE|BIT]]", "Counts the bits that are set.");
 
 fn bitcount(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -104,11 +127,14 @@ fn bitcount(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
         5 => (int(args[2])?, int(args[3])?, unit_is_bit(args[4])?),
         _ => return Err(Error::Syntax),
     };
-    let value = ctx.db.string(args[1])?.unwrap_or_default();
-    let count = match bit_range(inclusive_range, (start, end), in_bits, value.len()) {
-        Some((from, to)) => count_ones(value, from, to),
-        None => 0,
-    };
+    let mut bits = None;
+    let window = ctx.db.substring(args[1], |len| {
+        bits = bit_range(inclusive_range, (start, end), in_bits, len);
+        bits.map_or(0..0, bytes_of)
+    })?;
+    let count = window
+        .zip(bits)
+        .map_or(0, |(window, (from, to))| count_ones(&window, from % 8, to - from / 8 * 8));
     ctx.reply.int(count as i64);
     Ok(())
 }
@@ -125,6 +151,7 @@ fn count_ones(bytes: &[u8], from: u64, to: u64) -> u64 {
 }
 
 const BITPOS: Spec = Spec::read("bitpos", -3, Keys::FIRST, bitpos)
+    .demands(Demand::Bytes(|args, len| range_demand(&args[3..], len)))
     .doc("key bit [start [end [BYTE|BIT]]]", "Finds the first bit that is set, or clear.");
 
 fn bitpos(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -138,17 +165,21 @@ fn bitpos(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let start = args.get(3).map_or(Ok(0), |arg| int(arg))?;
     let in_bits = args.get(5).map_or(Ok(false), |arg| unit_is_bit(arg))?;
     let end = args.get(4).map(|arg| int(arg)).transpose()?;
-    let Some(value) = ctx.db.string(args[1])? else {
+    let mut bits = None;
+    let window = ctx.db.substring(args[1], |len| {
+        bits = bit_range(clamped_range, (start, end.unwrap_or(-1)), in_bits, len);
+        bits.map_or(0..0, bytes_of)
+    })?;
+    let Some(window) = window else {
         ctx.reply.int(if bit == 1 { -1 } else { 0 });
         return Ok(());
     };
-    let position = match bit_range(clamped_range, (start, end.unwrap_or(-1)), in_bits, value.len())
-    {
+    let position = match bits {
         None => -1,
-        Some((from, to)) => match first_bit(value, from, to, bit == 1) {
-            Some(position) => position as i64,
+        Some((from, to)) => match first_bit(&window, from % 8, to - from / 8 * 8, bit == 1) {
+            Some(position) => (position + from / 8 * 8) as i64,
             // Without an end, clear bits follow the string.
-            None if bit == 0 && end.is_none() => value.len() as i64 * 8,
+            None if bit == 0 && end.is_none() => to as i64 + 1,
             None => -1,
         },
     };

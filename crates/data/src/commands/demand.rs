@@ -1,29 +1,39 @@
 //! What each command uses of its keys, so that a shard that is not in memory reads no more than that.
 //!
 //! A worker calls [`request`] until nothing is missing, and then [`run`]. A command whose `Spec`
-//! declares no [`Demand`] gets its keys whole, which is always correct. Any other sees partly loaded
-//! values, and must use only what it declares.
+//! declares no [`Demand`] gets the values that it reads whole, which is always correct. Any other sees
+//! partly loaded values, and selects from them with the functions of `value/select.rs`.
 
 pub(super) mod parts;
 #[cfg(test)]
 mod tests;
 
 use super::internal::remote_key;
+use crate::command::KeyUse;
+use crate::command::demand::{ByteRanges, Check};
 use crate::command::demand::{Demand, Probe};
 use crate::command::{Ctx, KeyPositions, Spec, flag};
 use crate::keyspace::fetching::Wait;
-use crate::keyspace::loading::{STEP_PAIRS, gap_to_whole};
-use crate::keyspace::lookup::{Depth, Gap};
+use crate::keyspace::loading::STEP_PAIRS;
 use crate::place::Place;
 use crate::settings::Settings;
+use crate::types::zset::Members;
+use crate::value::entry::Coll;
 use crate::value::entry::{Entry, Kind};
+use crate::value::gap::BRIEF_ELEMENTS;
+use crate::value::gap::{Depth, Gap};
 use crate::{Db, Error};
 use quorate_base::Millis;
+use quorate_base::Prng;
+use quorate_base::hash::hash64;
 
 const TOO_LARGE: Error = Error::failure(
-    "OOM this command needs more of a collection than fits in the node's memory; use a command \
-     for fewer elements, or raise the memory setting",
+    "OOM this command needs more of a collection at once than the memory limit of the process or \
+     machine allows; use a command for fewer elements",
 );
+
+/// A string up to this length is loaded whole for a script that declares it.
+const SMALL_STRING_BYTES: usize = 256 << 10;
 
 /// How a command will run. A script that can be repeated after a miss needs no big collections in
 /// advance.
@@ -38,113 +48,201 @@ pub enum Execution {
 }
 
 /// One key of a command, in a shard that is not resident.
+#[derive(Clone, Copy)]
 struct Use<'a> {
+    spec: &'a Spec,
     args: &'a [&'a [u8]],
+    /// The positions of all its keys, and of this one.
+    keys: &'a [usize],
     at: usize,
     place: u64,
     demand: Demand,
     settings: &'a Settings,
     now: Millis,
+    prng: Option<&'a Prng>,
 }
 
 impl<'a> Use<'a> {
     fn new(
         db: &mut Db,
-        demand: Demand,
-        args: &'a [&'a [u8]],
-        at: usize,
+        (spec, args): (&'a Spec, &'a [&'a [u8]]),
+        (keys, at): (&'a [usize], usize),
         settings: &'a Settings,
     ) -> Option<Self> {
-        let (place, now) =
-            db.cold(args.get(at)?).map(|(place, keyspace)| (place, keyspace.now()))?;
-        Some(Self { args, at, place, demand, settings, now })
+        let (place, now) = db.cold(args[at]).map(|(place, keyspace)| (place, keyspace.now()))?;
+        let demand = match spec.demand.of_call(args) {
+            record @ Demand::Record(_) => record,
+            _ if is_overwritten(spec, args, at == keys[0]) => Demand::Record(Depth::Head),
+            demand => demand,
+        };
+        Some(Self { spec, args, keys, at, place, demand, settings, now, prng: None })
     }
 
     /// Returns the next read, or the error for a command that needs too much.
     fn gap(&self, db: &Db) -> Result<Option<Gap>, Error> {
-        let Self { args, at, place, settings, .. } = *self;
-        let (key, keyspace) = (args[at], db.keyspace_of(args[at]));
-        let within = |gap| keyspace.within(place, key, gap, settings.load_bytes_max);
-        let gap = match self.demand {
-            Demand::Record(depth) => keyspace.gap(place, key, depth),
-            Demand::Small if self.partial_kind(db, false).is_some() => {
-                keyspace.gap(place, key, Depth::Elements)
-            }
-            Demand::Small => keyspace.gap(place, key, Depth::Value),
-            Demand::Sampled => {
-                let demand = self
-                    .partial_kind(db, true)
-                    .map_or(Demand::Small, |kind| Demand::Part(kind, parts::sampled));
-                return Use { demand, ..*self }.gap(db);
-            }
-            Demand::Tried => {
-                let preview = Demand::Part(Kind::List, |it| it.ends(2, 2));
-                let demand = self.partial_kind(db, true).map_or(Demand::Small, |_| preview);
-                return Use { demand, ..*self }.gap(db);
-            }
-            Demand::Optional | Demand::Whole => keyspace.gap(place, key, Depth::Elements),
-            Demand::Part(kind, check) | Demand::Most(kind, check) => {
-                match keyspace.index.get(place, key) {
-                    None => keyspace.gap(place, key, Depth::Head),
-                    Some(Entry::Coll(coll)) if coll.kind == kind && coll.rest.is_some() => {
-                        let whole =
-                            matches!(self.demand, Demand::Most(..)).then(|| gap_to_whole(coll));
-                        whole.and_then(within).filter(|gap| !matches!(gap, Gap::Size(_))).or_else(
-                            || {
-                                check(&Probe {
-                                    coll,
-                                    args,
-                                    at,
-                                    settings,
-                                    cursors: &db.cursors,
-                                    keyspace,
-                                    place,
-                                    now: self.now,
-                                })
-                                .err()
-                            },
-                        )
-                    }
-                    Some(_) => None,
-                }
-            }
-            Demand::Referring(_) | Demand::Listing(_) | Demand::ByArguments(_) => {
-                unreachable!("`of_call` resolves these")
-            }
+        let key = self.args[self.at];
+        let within = |gap| {
+            db.keyspace_of(key)
+                .within(self.place, key, gap, self.settings.load_bytes_max)
+                .ok_or(TOO_LARGE)
         };
-        gap.map(|gap| within(gap).ok_or(TOO_LARGE)).transpose()
+        self.gap_to(db, self.demand).map(within).transpose()
     }
 
-    /// Returns the type of a partly loaded collection, if it is a big or a small one as asked.
-    fn partial_kind(&self, db: &Db, is_big: bool) -> Option<Kind> {
-        let key = self.args[self.at];
-        let coll = db.keyspace_of(key).index.get(self.place, key)?.coll()?;
-        (coll.rest.as_ref()?.is_big == is_big).then_some(coll.kind)
+    fn gap_to(&self, db: &Db, demand: Demand) -> Option<Gap> {
+        let (key, keyspace) = (self.args[self.at], db.keyspace_of(self.args[self.at]));
+        let to_depth = |depth| keyspace.gap(self.place, key, depth);
+        let entry = keyspace.index.get(self.place, key);
+        if entry.is_some_and(Entry::is_whole) {
+            return None;
+        }
+        let (coll, len) = (entry.and_then(Entry::coll), entry.and_then(Entry::string_len));
+        let is_big = coll.is_some_and(Coll::is_big);
+        let probe = |coll, check: Check| check(&self.probe(db, coll)).err();
+        match (demand, coll) {
+            (Demand::Record(depth), _) => to_depth(depth),
+            (Demand::Bytes(_), _) if self.spec.is(flag::WRITE) && !keyspace.writes_blocks() => {
+                to_depth(Depth::Value)
+            }
+            (Demand::Whole | Demand::Intersection | Demand::Difference, Some(coll))
+                if !accepts(self.spec, coll.kind) =>
+            {
+                None
+            }
+            (Demand::Whole | Demand::Optional, _) => to_depth(Depth::Elements),
+            _ if entry.is_none() => to_depth(Depth::Head),
+            (Demand::Bytes(ranges), _) => self.gap_to_bytes(entry?, ranges),
+            (Demand::Part(kind, check) | Demand::Drawn(kind, check), _) => {
+                probe(coll.filter(|it| it.kind == kind)?, check)
+            }
+            (Demand::Intersection | Demand::Difference, _) => self.operand(db, coll?).err(),
+            (Demand::Sampled, Some(coll)) if is_big => probe(coll, parts::sampled),
+            (Demand::Tried, _) if is_big => {
+                probe(coll.filter(|it| it.kind == Kind::List)?, |it| it.ends(2, 2))
+            }
+            (Demand::Small | Demand::Sampled | Demand::Tried, _) => {
+                to_depth(Depth::Elements).filter(|_| !is_big && len <= Some(SMALL_STRING_BYTES))
+            }
+            (Demand::Referring(_) | Demand::Listing(_) | Demand::ByArguments(_), _) => {
+                unreachable!("`of_call` resolves these")
+            }
+        }
+    }
+
+    fn probe(&self, db: &'a Db, coll: &'a Coll) -> Probe<'a> {
+        let Self { args, at, place, settings, now, prng, .. } = *self;
+        Probe {
+            coll,
+            args,
+            at,
+            settings,
+            cursors: &db.cursors,
+            keyspace: db.keyspace_of(args[at]),
+            place,
+            now,
+            prng,
+        }
+    }
+
+    /// A string in frequent use is loaded whole, if it fits.
+    fn gap_to_bytes(&self, entry: &Entry, ranges: ByteRanges) -> Option<Gap> {
+        let blocks = entry.blocks()?;
+        let gap = blocks.require(ranges(self.args, blocks.len())?).err()?;
+        let fits = blocks.len() as u64 <= self.settings.preload_bytes_max;
+        Some(if fits && blocks.is_worth_loading() { Gap::Record(Depth::Value) } else { gap })
+    }
+
+    /// Set operations iterate over the smallest or the first operand, and look its members up in the others.
+    fn operand(&self, db: &Db, coll: &Coll) -> Result<(), Gap> {
+        let mut operands = &self.keys[self.spec.is(flag::WRITE).into()..];
+        if matches!(self.demand, Demand::Difference) {
+            operands = &operands[..1];
+        }
+        if coll.members()? <= BRIEF_ELEMENTS {
+            return coll.whole();
+        }
+        let mut smallest: Option<(usize, &Coll)> = None;
+        for at in operands {
+            // Any other operand is empty, an error, or has a gap of its own.
+            let other = db
+                .loaded(self.args[*at])
+                .and_then(Entry::coll)
+                .filter(|it| accepts(self.spec, it.kind));
+            let Some((Ok(len), other)) = other.map(|it| (it.members(), it)) else { return Ok(()) };
+            smallest = smallest.filter(|it| it.0 <= len).or(Some((len, other)));
+        }
+        let Some((..=BRIEF_ELEMENTS, small)) = smallest else { return coll.whole() };
+        let probe = self.probe(db, coll);
+        match small.kind {
+            _ if small.rest.is_some() => Ok(()),
+            Kind::Zset => probe.members(Members::of(small).by_name().map(|it| it.0)),
+            _ => probe.members(small.elements.iter().map(|it| it.0)),
+        }
     }
 
     /// Queues the next read.
     fn request(&self, db: &mut Db) -> Wait {
         let key = self.args[self.at];
         match (self.gap(db), self.demand) {
-            (Ok(Some(_)), Demand::Optional)
-            | (Ok(Some(Gap::Record(_) | Gap::Range(..))), Demand::Whole) => {
+            (Ok(Some(_)), Demand::Optional) => {
+                db.at(key).1.request_whole(self.place, key, self.settings.preload_bytes_max)
+            }
+            (Ok(Some(Gap::Range(..))), Demand::Whole) => {
                 db.at(key).1.request_whole(self.place, key, self.settings.load_bytes_max)
             }
             (Ok(Some(gap)), _) => db.at(key).1.request(self.place, key, gap),
             (Ok(None), Demand::Tried) => {
                 let waits = remote_key::calls(self.args).map(|call| {
-                    let (args, demand) = (&call.args, call.spec.demand.of_call(&call.args));
-                    Use { args, at: call.key_at, demand, ..*self }.request(db)
+                    let keys = key_positions(call.spec, &call.args);
+                    let uses = Vec::from_iter(keys.iter().filter_map(|at| {
+                        Use::new(db, (call.spec, &call.args), (&keys, *at), self.settings)
+                    }));
+                    uses.iter().map(|it| it.request(db)).max().unwrap_or_default()
                 });
                 let wait = waits.max().unwrap_or_default();
                 remote_key::loaded_bytes_max(self.args).map_or(wait, |max| {
-                    let max = max.min(self.settings.load_bytes_max);
+                    let max = max.min(self.settings.preload_bytes_max);
                     wait.max(db.at(key).1.request_whole(self.place, key, max))
                 })
             }
             _ => Wait::No,
         }
     }
+}
+
+/// Whether a command replaces a key without reading it.
+fn is_overwritten(spec: &Spec, args: &[&[u8]], is_first: bool) -> bool {
+    match (spec.demand, spec.key_uses(args)) {
+        _ if !spec.is(flag::WRITE) => false,
+        // Redis describes the destination of SINTERSTORE as updated.
+        (Demand::Intersection, _) => is_first,
+        (_, (first, others)) => {
+            [KeyUse::REPLACE, KeyUse::CREATE].contains(if is_first { &first } else { &others })
+        }
+    }
+}
+
+/// Whether the commands of a family can use a collection of this type.
+fn accepts(spec: &Spec, kind: Kind) -> bool {
+    let family =
+        super::FAMILIES.iter().find(|it| it.commands.iter().any(|own| own.name == spec.name));
+    match family.map_or("generic", |it| it.group) {
+        "generic" | "server" => true,
+        "sorted-set" => matches!(kind, Kind::Zset | Kind::Set),
+        "geo" => kind == Kind::Zset,
+        group => group == kind.name(),
+    }
+}
+
+/// Returns the seed from which a command draws elements of a shard that is not resident. It is fixed in
+/// advance, so that those elements can be read.
+fn draw_seed<'a>(db: &'a mut Db, spec: &Spec, args: &[&[u8]]) -> Option<(&'a mut u64, Prng)> {
+    let Demand::Drawn(..) = spec.demand else { return None };
+    let call = args[1..].iter().fold(0, |hash, arg| hash64(hash, arg));
+    let seeds = &mut db.cold(args[1])?.1.element_draws;
+    let seed = &mut seeds[call as usize % seeds.len()];
+    let prng = Prng::new(*seed ^ call);
+    Some((seed, prng))
 }
 
 /// Queues reads of what a command lacks. Also returns the last key that it waits for, if that is known.
@@ -160,15 +258,17 @@ pub fn request(
     {
         return (wait, None);
     }
-    let demand = match execution {
-        _ if !spec.is(flag::SCRIPT) => spec.demand.of_call(args),
-        Execution::Alone if !spec.is(flag::FUNCTION) => Demand::Small,
-        _ => Demand::Optional,
+    let of_script = match execution {
+        _ if !spec.is(flag::SCRIPT) => None,
+        Execution::Alone if !spec.is(flag::FUNCTION) => Some(Demand::Small),
+        _ => Some(Demand::Optional),
     };
-    let mut longest = (Wait::No, None);
-    for at in key_positions(spec, args) {
-        let Some(used) = Use::new(db, demand, args, at, settings) else { continue };
-        let wait = used.request(db);
+    let prng = draw_seed(db, spec, args).map(|it| it.1).filter(|_| execution == Execution::Alone);
+    let (keys, mut longest) = (key_positions(spec, args), (Wait::No, None));
+    for &at in &keys {
+        let Some(used) = Use::new(db, (spec, args), (&keys, at), settings) else { continue };
+        let wait = Use { demand: of_script.unwrap_or(used.demand), prng: prng.as_ref(), ..used }
+            .request(db);
         if wait != Wait::No {
             longest = longest.max((wait, Some(at)));
         }
@@ -180,10 +280,10 @@ pub fn request(
         let keys = referred_keys(db, args).unwrap_or_default();
         let (wait, key) = keys
             .iter()
-            .map(|key| (request_all(db, key), &key[..]))
+            .map(|(key, field)| (request_referred(db, key, *field), &key[..]))
             .max_by_key(|it| it.0)
             .unwrap_or_default();
-        keys.iter().for_each(|key| set_pinned(db, key, wait != Wait::No));
+        keys.iter().for_each(|(key, _)| set_pinned(db, key, wait != Wait::No));
         return (wait, (wait != Wait::No).then(|| db.route(key)));
     }
     (longest.0, longest.1.map(|at| db.route(args[at])))
@@ -195,9 +295,11 @@ pub fn request_head(db: &mut Db, key: &[u8]) -> Wait {
     keyspace.gap(place, key, Depth::Head).map_or(Wait::No, |gap| keyspace.request(place, key, gap))
 }
 
-/// Queues reads of all of a key.
-fn request_all(db: &mut Db, key: &[u8]) -> Wait {
-    db.cold(key).map_or(Wait::No, |(place, keyspace)| keyspace.request_whole(place, key, u64::MAX))
+fn request_referred(db: &mut Db, key: &[u8], field: Option<&[u8]>) -> Wait {
+    let Some((place, keyspace)) = db.cold(key) else { return Wait::No };
+    keyspace
+        .gap_to_field(place, key, field)
+        .map_or(Wait::No, |gap| keyspace.request(place, key, gap))
 }
 
 /// Sets whether a key must stay in memory because a request that uses it is waiting.
@@ -209,10 +311,36 @@ pub fn set_pinned(db: &mut Db, key: &[u8], is_pinned: bool) {
 
 /// Runs a command, after reading whatever it still lacks.
 pub fn run(ctx: &mut Ctx<'_>, spec: &Spec, args: &[&[u8]]) -> Result<(), Error> {
-    let (demand, mut partial) = (spec.demand.of_call(args), KeyPositions::new());
-    for at in key_positions(spec, args) {
-        let Some(used) = Use::new(ctx.db, demand, args, at, ctx.settings) else { continue };
-        let used = Use { now: ctx.now, ..used };
+    // Scripts and transactions may be repeated, and must then draw the same elements.
+    let shared =
+        draw_seed(ctx.db, spec, args).filter(|_| !ctx.in_transaction).map(|(seed, own)| {
+            *seed = ctx.prng.next_u64();
+            std::mem::replace(ctx.prng, own)
+        });
+    let result = load(ctx, spec, args).and_then(|loaded| {
+        loaded.iter().for_each(|at| ctx.db.at(args[*at]).1.is_demand_loaded = true);
+        let result = (spec.run)(ctx, args);
+        loaded.iter().for_each(|at| ctx.db.at(args[*at]).1.is_demand_loaded = false);
+        result
+    });
+    if let Some(shared) = shared {
+        *ctx.prng = shared;
+    }
+    result
+}
+
+/// Returns the positions of the keys in whose shards the command's lookups must load nothing more.
+fn load(ctx: &mut Ctx<'_>, spec: &Spec, args: &[&[u8]]) -> Result<KeyPositions, Error> {
+    let (keys, mut loaded, mut is_complete) =
+        (key_positions(spec, args), KeyPositions::new(), true);
+    // What is used of one operand depends on the others.
+    let passes =
+        if matches!(spec.demand, Demand::Intersection | Demand::Difference) { 2 } else { 1 };
+    for &at in keys.iter().cycle().take(passes * keys.len()) {
+        let Some(used) = Use::new(ctx.db, (spec, args), (&keys, at), ctx.settings) else {
+            continue;
+        };
+        let used = Use { now: ctx.now, prng: Some(ctx.prng), ..used };
         while let Some(gap) = used.gap(ctx.db)? {
             // Steps give the size limit a chance to apply.
             let keyspace = ctx.db.at(args[at]).1;
@@ -220,16 +348,17 @@ pub fn run(ctx: &mut Ctx<'_>, spec: &Spec, args: &[&[u8]]) -> Result<(), Error> 
                 Ok(true) => {}
                 Ok(false) => break,
                 // The command may only replace the key. If it needs more, it meets the error itself.
-                Err(error) if demand.is_reloaded() && keyspace.is_lost(&error) => break,
+                Err(error) if used.demand.is_reloaded() && keyspace.is_lost(&error) => {
+                    is_complete &= !matches!(used.demand, Demand::Whole);
+                    break;
+                }
                 Err(error) => return Err(error.into()),
             }
         }
-        partial.extend((!matches!(used.demand, Demand::Whole)).then_some(at));
+        loaded.push(at);
     }
-    partial.iter().for_each(|at| ctx.db.at(args[*at]).1.is_demand_loaded = true);
-    let result = (spec.run)(ctx, args);
-    partial.iter().for_each(|at| ctx.db.at(args[*at]).1.is_demand_loaded = false);
-    result
+    loaded.retain(|_| is_complete);
+    Ok(loaded)
 }
 
 /// Returns the positions of the keys that a command names.

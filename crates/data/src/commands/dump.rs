@@ -16,16 +16,17 @@ use crate::command::{Ctx, KeyUse, Keys, Spec, has_option};
 use crate::error::Error;
 use crate::keyspace::access_stats::Usage;
 use crate::keyspace::events::Classes;
-use crate::keyspace::lookup::Depth;
 use crate::parse;
 use crate::settings::Settings;
 use crate::types::hash::has_ttls;
 use crate::value::Value;
+use crate::value::gap::Depth;
 use crc::{CRC_64_REDIS, Crc, Table};
 
 mod listpack;
 mod lzf;
 mod packed;
+pub(crate) mod paged;
 mod rdb_read;
 mod rdb_write;
 mod stream;

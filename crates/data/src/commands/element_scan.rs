@@ -20,7 +20,9 @@ use crate::parse;
 use crate::settings::Settings;
 use crate::types::hash::Fields;
 use crate::value::entry::{Coll, Kind};
-use crate::value::sorted::{Iter, Sub, prefix_end};
+use crate::value::gap::{Gap, Sought, cursor_of};
+use crate::value::range::Range;
+use crate::value::sorted::{Sub, prefix_end};
 use quorate_base::hash::hash64;
 use quorate_resp::Reply;
 use std::ops::Bound;
@@ -104,7 +106,7 @@ pub(crate) fn collection(ctx: &mut Ctx<'_>, args: &[&[u8]], walk: &Walk) -> Resu
     let elements = coll.elements();
     let place = match place {
         _ if whole || cursor == 0 => None,
-        None if coll.rest.is_none() => find(elements.prefixed(walk.prefix), seed, cursor),
+        None => find(coll, walk.prefix, seed, cursor)?,
         remembered => remembered,
     };
     let end = prefix_end(walk.prefix);
@@ -191,15 +193,11 @@ pub(super) fn position(cursors: &Cursors, key: &[u8], cursor: u64) -> Option<Sub
     cursors.get(cursor).filter(|sub| cursor_of(hash64(0, key), sub) == cursor).cloned()
 }
 
-/// Returns the cursor for the position before `sub`: nonzero, and below 2^53 for clients that parse
-/// it as a double, as JavaScript does.
-fn cursor_of(seed: u64, sub: &[u8]) -> u64 {
-    (hash64(seed, sub) >> 11).max(1)
-}
-
-/// The element that `cursor` names, if it is still there: one pass over the elements.
-fn find(mut elements: Iter<'_>, seed: u64, cursor: u64) -> Option<Sub> {
-    elements.find(|(sub, _)| cursor_of(seed, sub) == cursor).map(|(sub, _)| Sub::from_slice(sub))
+/// Searches for the element at which a forgotten cursor resumes.
+pub(super) fn find(coll: &Coll, prefix: &[u8], seed: u64, cursor: u64) -> Result<Option<Sub>, Gap> {
+    let sought = Sought::Cursor { seed, cursor };
+    coll.search(Range { count: 1, ..Range::prefixed(prefix) }, || sought.clone())?;
+    Ok(coll.elements().prefixed(prefix).find(|it| sought.matches(*it)).map(|it| it.0.into()))
 }
 
 #[cfg(test)]

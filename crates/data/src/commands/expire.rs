@@ -4,8 +4,8 @@ use crate::command::demand::Demand;
 use crate::command::{Ctx, KeyUse, Keys, Spec};
 use crate::error::Error;
 use crate::keyspace::events::Classes;
-use crate::keyspace::lookup::Depth;
 use crate::parse;
+use crate::value::gap::Depth;
 
 /// The family's commands.
 pub(crate) const COMMANDS: &[Spec] =
@@ -20,7 +20,7 @@ const EXPIRE: Spec = Spec::write("expire", -3, Keys::FIRST, expire)
     .fast()
     .uses(KeyUse::UPDATE)
     .frees_space()
-    .demands(Demand::Record(Depth::Value))
+    .demands(Demand::EXPIRY)
     .doc("key seconds [NX|XX|GT|LT]", "Sets the TTL of a key in seconds.");
 
 fn expire(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -32,7 +32,7 @@ const PEXPIRE: Spec = Spec::write("pexpire", -3, Keys::FIRST, pexpire)
     .fast()
     .uses(KeyUse::UPDATE)
     .frees_space()
-    .demands(Demand::Record(Depth::Value))
+    .demands(Demand::EXPIRY)
     .doc("key milliseconds [NX|XX|GT|LT]", "Sets the TTL of a key in milliseconds.");
 
 fn pexpire(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -44,7 +44,7 @@ const EXPIREAT: Spec = Spec::write("expireat", -3, Keys::FIRST, expireat)
     .fast()
     .uses(KeyUse::UPDATE)
     .frees_space()
-    .demands(Demand::Record(Depth::Value))
+    .demands(Demand::EXPIRY)
     .doc("key unix-seconds [NX|XX|GT|LT]", "Sets the expiry of a key as a Unix time in seconds.");
 
 fn expireat(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -56,7 +56,7 @@ const PEXPIREAT: Spec = Spec::write("pexpireat", -3, Keys::FIRST, pexpireat)
     .fast()
     .uses(KeyUse::UPDATE)
     .frees_space()
-    .demands(Demand::Record(Depth::Value))
+    .demands(Demand::EXPIRY)
     .doc(
         "key unix-milliseconds [NX|XX|GT|LT]",
         "Sets the expiry of a key as a Unix time in milliseconds.",
@@ -184,7 +184,7 @@ const PERSIST: Spec = Spec::write("persist", 2, Keys::FIRST, persist)
     .merges()
     .fast()
     .uses(KeyUse::UPDATE)
-    .demands(Demand::Record(Depth::Value))
+    .demands(Demand::EXPIRY)
     .doc("key", "Removes the TTL of a key.");
 
 fn persist(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {

@@ -1,7 +1,9 @@
 //! Geospatial commands, on sorted sets whose scores are geohashes. `geohash` has the arithmetic.
 
 use super::zset;
+use crate::command::demand::Demand;
 use crate::command::{Ctx, KeyUse, Keys, Spec};
+use crate::commands::demand::parts;
 use crate::error::Error;
 use crate::parse::{self, is_word};
 use crate::value::entry::Kind;
@@ -30,6 +32,10 @@ const GEOADD: Spec = Spec::grow("geoadd", -5, Keys::FIRST, geoadd)
     .merges()
     .needs_agreement_if(zset::adds_only_new)
     .uses(KeyUse::UPDATE)
+    .demands(Demand::Part(Kind::Zset, |it| {
+        it.length()?;
+        it.members(it.args[4..].iter().rev().step_by(3).copied())
+    }))
     .doc("key [NX|XX] [CH] (longitude latitude member)...", "Adds members to a geospatial index.");
 
 fn geoadd(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -80,6 +86,7 @@ fn unit_m(name: &[u8]) -> Result<f64, Error> {
 }
 
 const GEODIST: Spec = Spec::read("geodist", -4, Keys::FIRST, geodist)
+    .demands(Demand::Part(Kind::Zset, parts::named))
     .doc("key member1 member2 [M|KM|FT|MI]", "Measures the distance between two members.");
 
 fn geodist(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -98,6 +105,7 @@ fn geodist(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 }
 
 const GEOHASH: Spec = Spec::read("geohash", -2, Keys::FIRST, geohash)
+    .demands(Demand::Part(Kind::Zset, parts::named))
     .doc("key [member]...", "Returns the geohashes of members.");
 
 fn geohash(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -113,6 +121,7 @@ fn geohash(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 }
 
 const GEOPOS: Spec = Spec::read("geopos", -2, Keys::FIRST, geopos)
+    .demands(Demand::Part(Kind::Zset, parts::named))
     .doc("key [member]...", "Returns the coordinates of members.");
 
 fn geopos(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {

@@ -353,14 +353,16 @@ fn hincrbyfloat(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 
 const HRANDFIELD: Spec = Spec::read("hrandfield", -2, Keys::FIRST, hrandfield)
     .nondeterministic()
+    .demands(Demand::Drawn(Kind::Hash, demand::drawn))
     .doc("key [count [WITHVALUES]]", "Returns fields chosen at random.");
 
 fn hrandfield(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let Some(count) = args.get(2) else {
-        let hash = ctx.db.hash(args[1])?;
-        match hash
-            .and_then(|it| it.at_ranks(&[ctx.prng.below(it.len().max(1) as u64) as usize]).pop())
-        {
+        let drawn = match ctx.db.hash(args[1])?.filter(|it| it.len() > 0) {
+            Some(it) => it.at(it.locate(vec![ctx.prng.below(it.len() as u64) as usize])?[0]),
+            None => None,
+        };
+        match drawn {
             Some((field, _)) => ctx.reply.bulk(&field),
             None => ctx.reply.null(),
         }
@@ -379,7 +381,8 @@ fn hrandfield(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
         ctx.reply.array(0);
         return Ok(());
     };
-    let drawn = hash.at_ranks(&sample::ranks(ctx.prng, hash.len(), count)?);
+    let positions = hash.locate(sample::ranks(ctx.prng, hash.len(), count)?)?;
+    let drawn = Vec::from_iter(positions.into_iter().filter_map(|it| hash.at(it)));
     let in_pairs = with_values && ctx.reply.proto() == Proto::Resp3;
     ctx.reply.array(drawn.len() * if with_values && !in_pairs { 2 } else { 1 });
     for (field, value) in drawn {

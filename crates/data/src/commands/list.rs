@@ -1,14 +1,20 @@
 //! Lists. An element's name is its position (see `types/list/position.rs`) and its value the element, so
 //! the order of the collection is the order of the list.
 
+use super::trim::Survivors;
 use crate::command::demand::Demand;
+use crate::command::demand::Probe;
 use crate::command::{Ctx, KeyUse, Keys, Spec};
 use crate::commands::demand::parts;
 use crate::db::effect_size::element_bytes;
 use crate::error::Error;
 use crate::keyspace::events::{Classes, Stored};
 use crate::parse;
+use crate::settings::Settings;
+use crate::types::list::position;
 use crate::value::entry::{Coll, Kind};
+use crate::value::gap::{Gap, Sought};
+use crate::value::range::{self, Range};
 use crate::value::sorted::Sub;
 use edit::{ListMut, Shrink};
 
@@ -259,7 +265,7 @@ fn llen(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 }
 
 const LRANGE: Spec = Spec::read("lrange", 4, Keys::FIRST, lrange)
-    .demands(Demand::Part(Kind::List, |it| it.ranks(2, 3, false)))
+    .demands(Demand::Part(Kind::List, |it| it.ranks(2, 3)))
     .doc("key start stop", "Returns a range of a list.");
 
 fn lrange(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -270,7 +276,7 @@ fn lrange(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     };
     let (from, to) = ranks(start, stop, list.len());
     ctx.reply.array(to - from);
-    for (_, element) in list.iter_ranks(from, to) {
+    for (_, element) in list.iter_ranks(from, to)? {
         ctx.reply.bulk(element);
     }
     Ok(())
@@ -292,7 +298,7 @@ fn rank(index: i64, len: usize) -> Option<usize> {
 }
 
 const LINDEX: Spec = Spec::read("lindex", 3, Keys::FIRST, lindex)
-    .demands(Demand::Part(Kind::List, |it| it.ranks(2, 2, false)))
+    .demands(Demand::Part(Kind::List, |it| it.ranks(2, 2)))
     .doc("key index", "Returns an element by its position.");
 
 fn lindex(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -300,9 +306,8 @@ fn lindex(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
         ctx.reply.null();
         return Ok(());
     };
-    match rank(parse::int(args[2])?, list.len())
-        .and_then(|rank| list.iter_ranks(rank, rank + 1).next())
-    {
+    let (from, to) = rank(parse::int(args[2])?, list.len()).map_or((0, 0), |it| (it, it + 1));
+    match list.iter_ranks(from, to)?.next() {
         Some((_, element)) => ctx.reply.bulk(element),
         None => ctx.reply.null(),
     }
@@ -312,7 +317,7 @@ fn lindex(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 const LSET: Spec = Spec::grow("lset", 4, Keys::FIRST, lset)
     .merges()
     .uses(KeyUse::UPDATE)
-    .demands(Demand::Part(Kind::List, |it| it.ranks(2, 2, false)))
+    .demands(Demand::Part(Kind::List, |it| it.ranks(2, 2)))
     .doc("key index element", "Replaces an element by its position.");
 
 fn lset(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -321,7 +326,7 @@ fn lset(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
         return Err(Error::NoSuchKey);
     }
     let rank = rank(parse::int(args[2])?, list.len()).ok_or(Error::IndexOutOfRange)?;
-    let (sub, _) = list.iter_ranks(rank, rank + 1).next().expect("the rank is inside the list");
+    let (sub, _) = list.iter_ranks(rank, rank + 1)?.next().expect("the rank is inside the list");
     let sub = Sub::from_slice(sub);
     list.grow(ctx.settings, 1, args[3].len());
     list.put(&sub, args[3]);
@@ -335,8 +340,28 @@ const LTRIM: Spec = Spec::write("ltrim", 4, Keys::FIRST, ltrim)
     .merges()
     .uses(KeyUse::DELETE)
     .frees_space()
-    .demands(Demand::Part(Kind::List, parts::trimmed))
+    .demands(Demand::Part(Kind::List, trim_demand))
     .doc("key start stop", "Trims a list to a range.");
+
+fn survivors(
+    list: &Coll,
+    trimming: (&Settings, bool),
+    from: usize,
+    to: usize,
+) -> Result<Option<Survivors>, Gap> {
+    Survivors::of(list, trimming, (to - from, list.len() - (to - from)), || {
+        Ok([list.select_ranks(from, to)?, (0, 0)])
+    })
+}
+
+fn trim_demand(it: &Probe<'_>) -> Result<(), Gap> {
+    match it.rank_range(2, 3)? {
+        Some((from, to)) if from < to && survivors(it.coll, it.trimming(), from, to)?.is_none() => {
+            it.ends(from, it.coll.len() - to)
+        }
+        _ => Ok(()),
+    }
+}
 
 fn ltrim(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let (start, stop) = (parse::int(args[2])?, parse::int(args[3])?);
@@ -350,13 +375,16 @@ fn ltrim(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
         ctx.db.delete(args[1])?;
     } else if to - from < len {
         let mut list = ListMut::open(ctx.db, args[1])?;
-        let ends = list.iter_ranks(0, from).chain(list.iter_ranks(to, len));
-        ctx.settings.check_removed(&list, ends.map(|(sub, _)| sub))?;
-        for _ in 0..from {
-            list.pop(End::Left);
-        }
-        for _ in to..len {
-            list.pop(End::Right);
+        if let Some(survivors) = survivors(&list, (ctx.settings, list.is_merged()), from, to)? {
+            drop(list);
+            survivors.keep_only(ctx.db, args[1])?;
+            list = ListMut::open(ctx.db, args[1])?;
+            list.measure();
+        } else {
+            let ends = list.iter_ranks(0, from)?.chain(list.iter_ranks(to, len)?);
+            ctx.settings.check_removed(&list, ends.map(|(sub, _)| sub))?;
+            (0..from).for_each(|_| drop(list.pop(End::Left)));
+            (to..len).for_each(|_| drop(list.pop(End::Right)));
         }
         list.close(ctx.settings, Shrink::Half);
     }
@@ -371,6 +399,9 @@ fn ltrim(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 const LINSERT: Spec = Spec::grow("linsert", 5, Keys::FIRST, linsert)
     .merges()
     .uses(KeyUse::INSERT)
+    .demands(Demand::Part(Kind::List, |it| {
+        beside(it.coll, it.args[3], parse::is_word(it.args[2], "AFTER")).map(drop)
+    }))
     .doc("key BEFORE|AFTER pivot element", "Inserts an element before or after another.");
 
 fn linsert(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -384,7 +415,7 @@ fn linsert(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
         ctx.reply.int(0);
         return Ok(());
     }
-    let Some(sub) = beside(&list, args[3], after) else {
+    let Some(sub) = beside(&list, args[3], after)? else {
         ctx.reply.int(-1);
         return Ok(());
     };
@@ -398,32 +429,30 @@ fn linsert(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 }
 
 /// A position before or after the first `pivot`.
-fn beside(list: &Coll, pivot: &[u8], after: bool) -> Option<Sub> {
-    let mut elements = list.elements().iter();
-    let mut previous = None;
-    loop {
-        let (sub, element) = elements.next()?;
-        if element == pivot {
-            let neighbours = if after {
-                (Some(sub), elements.next().map(|(s, _)| s))
-            } else {
-                (previous, Some(sub))
-            };
-            return Some(match neighbours {
-                (Some(low), Some(high)) => crate::types::list::position::between(low, high),
-                (Some(last), None) => crate::types::list::position::after(last),
-                (None, Some(first)) => crate::types::list::position::before(first),
-                (None, None) => unreachable!("the pivot is a neighbour"),
-            });
-        }
-        previous = Some(sub);
-    }
+fn beside(list: &Coll, pivot: &[u8], after: bool) -> Result<Option<Sub>, Gap> {
+    let Some((_, sub)) = matches(list, pivot, Range::first(b"", 1), usize::MAX)?.pop() else {
+        return Ok(None);
+    };
+    let next = match after {
+        true => Range::first(&range::successor(sub), 1),
+        false => Range { to: range::End::before(sub), ..Range::last(b"", 1) },
+    };
+    let (from, to) = list.select(next, 0)?;
+    Ok(Some(match (list.elements().iter_ranks(from, to).next(), after) {
+        (Some((high, _)), true) => position::between(sub, high),
+        (Some((low, _)), false) => position::between(low, sub),
+        (None, true) => position::after(sub),
+        (None, false) => position::before(sub),
+    }))
 }
 
 const LREM: Spec = Spec::write("lrem", 4, Keys::FIRST, lrem)
     .merges()
     .uses(KeyUse::DELETE)
     .frees_space()
+    .demands(Demand::Part(Kind::List, |it| {
+        it.integer(2).map_or(Ok(()), |count| removed(it.coll, count, it.args[3]).map(drop))
+    }))
     .doc("key count element", "Removes occurrences of an element.");
 
 fn lrem(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -432,13 +461,8 @@ fn lrem(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
         ctx.reply.int(0);
         return Ok(());
     };
-    let limit = if count == 0 { usize::MAX } else { count.unsigned_abs() as usize };
-    let matching = list.elements().iter().filter(|(_, element)| *element == args[3]);
-    let doomed: Vec<Sub> = if count < 0 {
-        matching.rev().take(limit).map(|(sub, _)| Sub::from_slice(sub)).collect()
-    } else {
-        matching.take(limit).map(|(sub, _)| Sub::from_slice(sub)).collect()
-    };
+    let doomed =
+        Vec::from_iter(removed(list, count, args[3])?.into_iter().map(|it| Sub::from_slice(it.1)));
     if doomed.len() == list.len() {
         ctx.db.delete(args[1])?;
     } else if !doomed.is_empty() {
@@ -454,6 +478,31 @@ fn lrem(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     }
     ctx.reply.int(doomed.len() as i64);
     Ok(())
+}
+
+fn removed<'a>(list: &'a Coll, count: i64, element: &[u8]) -> Result<Vec<(usize, &'a [u8])>, Gap> {
+    let limit = if count == 0 { usize::MAX } else { count.unsigned_abs() as usize };
+    matches(list, element, Range { is_reversed: count < 0, ..Range::first(b"", limit) }, usize::MAX)
+}
+
+/// Returns the positions and names of the first matches, among `compared` elements from one end.
+fn matches<'a>(
+    list: &'a Coll,
+    element: &[u8],
+    first: Range,
+    compared: usize,
+) -> Result<Vec<(usize, &'a [u8])>, Gap> {
+    let Range { count, is_reversed, .. } = first;
+    let (from, to) = if compared < list.length()? {
+        list.select(Range { count: compared, ..first }, 0)?
+    } else {
+        list.search(first, || Sought::Value(element.to_vec()))?;
+        (0, list.elements().len())
+    };
+    let found = (from..to)
+        .zip(list.elements().iter_ranks(from, to))
+        .filter_map(|(at, (sub, val))| (val == element).then_some((at, sub)));
+    Ok(if is_reversed { found.rev().take(count).collect() } else { found.take(count).collect() })
 }
 
 /// An integer that can be negated.
@@ -477,30 +526,40 @@ struct Search {
     compare_max: u64,
 }
 
-const LPOS: Spec = Spec::read("lpos", -3, Keys::FIRST, lpos).doc(
-    "key element [RANK rank] [COUNT count] [MAXLEN length]",
-    "Finds the positions of an element.",
-);
+impl Search {
+    fn ranks(&self, list: &Coll, element: &[u8]) -> Result<Vec<usize>, Gap> {
+        let [skipped, count, compared] =
+            [self.skip_to - 1, self.count.unwrap_or(1), self.compare_max]
+                .map(|it| usize::try_from(it).unwrap_or(usize::MAX));
+        let first = Range {
+            is_reversed: self.from_end,
+            ..Range::first(b"", skipped.saturating_add(count))
+        };
+        let rank = |(position, sub)| match list.rest {
+            None => Ok(position),
+            Some(_) if self.from_end => {
+                Ok(list.len().saturating_sub(list.count(Range::last(sub, usize::MAX))?))
+            }
+            Some(_) => list.count(Range::between(Sub::new(), range::End::before(sub))),
+        };
+        matches(list, element, first, compared)?.into_iter().skip(skipped).map(rank).collect()
+    }
+}
+
+const LPOS: Spec = Spec::read("lpos", -3, Keys::FIRST, lpos)
+    .demands(Demand::Part(Kind::List, |it| {
+        parse_search(&it.args[3..])
+            .map_or(Ok(()), |search| search.ranks(it.coll, it.args[2]).map(drop))
+    }))
+    .doc(
+        "key element [RANK rank] [COUNT count] [MAXLEN length]",
+        "Finds the positions of an element.",
+    );
 
 fn lpos(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let search = parse_search(&args[3..])?;
     let list = ctx.db.coll(args[1], Kind::List)?;
-    let mut found: Vec<usize> = Vec::new();
-    if let Some(list) = list {
-        let len = list.len();
-        let want = usize::try_from(search.count.unwrap_or(1)).unwrap_or(usize::MAX);
-        let compared = usize::try_from(search.compare_max).unwrap_or(usize::MAX);
-        let skip = usize::try_from(search.skip_to - 1).unwrap_or(usize::MAX);
-        let elements = list.elements().iter();
-        let is_match = |&(_, (_, element)): &(usize, (&[u8], &[u8]))| element == args[2];
-        found = if search.from_end {
-            let matches = elements.rev().enumerate().take(compared).filter(is_match);
-            matches.skip(skip).take(want).map(|(at, _)| len - 1 - at).collect()
-        } else {
-            let matches = elements.enumerate().take(compared).filter(is_match);
-            matches.skip(skip).take(want).map(|(at, _)| at).collect()
-        };
-    }
+    let found = list.map_or(Ok(Vec::new()), |list| search.ranks(list, args[2]))?;
     match (search.count, found.first()) {
         (Some(_), _) => {
             ctx.reply.array(found.len());

@@ -4,11 +4,11 @@ use crate::command::demand::Demand;
 use crate::command::{Ctx, KeyUse, Keys, Run, Spec, flag};
 use crate::error::Error;
 use crate::keyspace::access_stats::Usage;
-use crate::keyspace::lookup::Depth;
 use crate::parse;
 use crate::types::stream;
 use crate::types::string::EMBEDDED_BYTES_MAX;
 use crate::value::entry::{Entry, Kind};
+use crate::value::gap::Depth;
 
 /// The commands in Redis' `generic` group.
 pub(crate) const COMMANDS: &[Spec] = &[OBJECT];
@@ -29,7 +29,7 @@ const OBJECT: Spec = Spec::container(
     &[ENCODING, FREQ, Spec::help(|ctx, _| help(ctx, "OBJECT", OBJECT_HELP)), IDLETIME, REFCOUNT],
     |ctx, args| OBJECT.run_sub(ctx, args),
 )
-.demands(Demand::Record(Depth::Value))
+.demands(Demand::Record(Depth::Head))
 .uses_access_times()
 .doc("", "Inspects how a value is stored.");
 
@@ -107,7 +107,7 @@ fn encoding(entry: &Entry) -> &'static str {
     let Some(coll) = entry.coll() else {
         let value = entry.value().unwrap_or_default();
         return match () {
-            () if entry.is_raw() => "raw",
+            () if entry.is_raw() || !entry.is_whole() => "raw",
             () if parse::integer(value).is_some() => "int",
             () if value.len() <= EMBEDDED_BYTES_MAX => "embstr",
             () => "raw",
@@ -165,7 +165,8 @@ fn memory_usage(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 /// Estimates the memory that an entry takes when all of it is loaded.
 fn loaded_size(entry: &Entry) -> usize {
     let Some(coll) = entry.coll().filter(|coll| coll.rest.is_some()) else {
-        return entry.memory_bytes();
+        return entry.memory_bytes() - entry.bytes()
+            + entry.blocks().map_or(entry.bytes(), |_| entry.weight());
     };
     let ranked = coll.elements.prefixed(coll.kind.ranked_prefix().0);
     let (loaded, len) = match coll.kind {
@@ -186,7 +187,7 @@ const MEMORY_HELP: &[&str] = &[
     "MALLOC-STATS",
     "    Report that the allocator keeps no statistics.",
     "PURGE",
-    "    No effect: free memory is returned to the system automatically.",
+    "    Defragment the data in memory, in the background.",
     "STATS",
     "    Show the memory usage of this node.",
     "USAGE <key> [SAMPLES <count>]",

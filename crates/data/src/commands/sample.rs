@@ -2,6 +2,8 @@
 
 use crate::error::Error;
 use crate::parse;
+use crate::value::entry::Coll;
+use crate::value::gap::Gap;
 use quorate_base::Prng;
 use std::collections::BTreeSet;
 
@@ -35,6 +37,13 @@ pub(crate) fn ranks(prng: &mut Prng, len: usize, count: i64) -> Result<Vec<usize
         return Err(Error::text("ERR value is out of range"));
     }
     Ok((0..wanted).map(|_| prng.below(len as u64) as usize).collect())
+}
+
+/// Draws the position of one element of a non-empty set or sorted set.
+#[inline]
+pub(crate) fn one(prng: &mut Prng, coll: &Coll) -> Result<usize, Gap> {
+    let mut drawn = [prng.below(coll.members()? as u64) as usize];
+    coll.locate(&mut drawn).map(|()| drawn[0])
 }
 
 /// Parses the count of the `RANDMEMBER` commands: any integer except `i64::MIN`.

@@ -213,7 +213,7 @@ const SPOP: Spec = Spec::write("spop", -2, Keys::FIRST, spop)
     .uses(KeyUse::TAKE)
     .frees_space()
     .nondeterministic()
-    .demands(Demand::Most(Kind::Set, parts::drawn))
+    .demands(Demand::Drawn(Kind::Set, parts::drawn))
     .doc("key [count]", "Removes and returns random members of a set.");
 
 fn spop(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -231,7 +231,7 @@ fn spop(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
             ctx.reply.null();
             return Ok(());
         }
-        let rank = ctx.prng.below(set.elements().len() as u64) as usize;
+        let rank = sample::one(ctx.prng, &set)?;
         let (member, _) = set.elements().nth(rank).expect("the rank is below the length");
         let member = Sub::from_slice(member);
         set.remove(&member);
@@ -240,7 +240,8 @@ fn spop(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
         ctx.reply.bulk(&member);
         return Ok(());
     };
-    let ranks = sample::distinct(ctx.prng, set.elements().len(), count);
+    let mut ranks = sample::distinct(ctx.prng, set.len(), count);
+    set.locate(&mut ranks)?;
     let member = |rank| set.elements().nth(rank).expect("the rank is below the length").0;
     let members: Vec<Sub> = ranks.into_iter().map(|rank| Sub::from_slice(member(rank))).collect();
     ctx.reply.set(members.len());
@@ -262,6 +263,7 @@ fn spop(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 
 const SRANDMEMBER: Spec = Spec::read("srandmember", -2, Keys::FIRST, srandmember)
     .nondeterministic()
+    .demands(Demand::Drawn(Kind::Set, parts::drawn))
     .doc("key [count]", "Returns members chosen at random.");
 
 fn srandmember(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -275,11 +277,12 @@ fn srandmember(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
         (None, None) => ctx.reply.null(),
         (None, Some(_)) => ctx.reply.array(0),
         (Some(set), None) => {
-            let rank = ctx.prng.below(set.len() as u64) as usize;
+            let rank = sample::one(ctx.prng, set)?;
             ctx.reply.bulk(set.elements().nth(rank).expect("the rank is below the length").0);
         }
         (Some(set), Some(count)) => {
-            let ranks = sample::ranks(ctx.prng, set.len(), count)?;
+            let mut ranks = sample::ranks(ctx.prng, set.len(), count)?;
+            set.locate(&mut ranks)?;
             ctx.reply.array(ranks.len());
             for rank in ranks {
                 ctx.reply.bulk(set.elements().nth(rank).expect("the rank is below the length").0);
@@ -334,6 +337,7 @@ enum Operation {
 }
 
 const SINTER: Spec = Spec::read("sinter", -2, Keys::EVERY, sinter)
+    .demands(Demand::Intersection)
     .doc("key...", "Returns the intersection of sets.");
 
 fn sinter(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -347,8 +351,9 @@ fn sunion(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     answer(ctx, args, Operation::Union)
 }
 
-const SDIFF: Spec =
-    Spec::read("sdiff", -2, Keys::EVERY, sdiff).doc("key...", "Returns the difference of sets.");
+const SDIFF: Spec = Spec::read("sdiff", -2, Keys::EVERY, sdiff)
+    .demands(Demand::Difference)
+    .doc("key...", "Returns the difference of sets.");
 
 fn sdiff(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     answer(ctx, args, Operation::Diff)
@@ -357,6 +362,7 @@ fn sdiff(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 const SINTERSTORE: Spec = Spec::grow("sinterstore", -3, Keys::EVERY, sinterstore)
     .merges_whole()
     .uses_two(KeyUse::UPDATE, KeyUse::READ)
+    .demands(Demand::Intersection)
     .doc("destination key...", "Stores the intersection of sets.");
 
 fn sinterstore(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -375,6 +381,7 @@ fn sunionstore(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 const SDIFFSTORE: Spec = Spec::grow("sdiffstore", -3, Keys::EVERY, sdiffstore)
     .merges_whole()
     .uses_two(KeyUse::REPLACE, KeyUse::READ)
+    .demands(Demand::Difference)
     .doc("destination key...", "Stores the difference of sets.");
 
 fn sdiffstore(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -424,6 +431,7 @@ fn store(
 }
 
 const SINTERCARD: Spec = Spec::read("sintercard", -3, Keys::counted(1), sintercard)
+    .demands(Demand::Intersection)
     .doc("numkeys key... [LIMIT limit]", "Counts the members in the intersection of sets.");
 
 fn sintercard(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {

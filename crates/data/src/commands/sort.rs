@@ -2,6 +2,7 @@
 
 use super::list;
 use crate::command::demand::Demand;
+use crate::command::demand::Reference;
 use crate::command::{Ctx, KeyPositions, KeyUse, Keys, Spec};
 use crate::db::Db;
 use crate::error::Error;
@@ -9,6 +10,7 @@ use crate::parse;
 use crate::place::database;
 use crate::types::hash::Fields;
 use crate::value::entry::Kind;
+use crate::value::gap::Depth;
 use crate::value::sorted::Sub;
 use std::cmp::Ordering;
 
@@ -49,18 +51,18 @@ impl<'a> Pattern<'a> {
     }
 
     /// The key that the pattern refers to for one element.
-    fn key(self, element: &[u8]) -> Option<Vec<u8>> {
-        let Self::Key { database, before, after, .. } = self else { return None };
-        Some(database::key(database, &[before, element, after].concat()))
+    fn key(self, element: &[u8]) -> Option<Reference<'a>> {
+        let Self::Key { database, before, after, field } = self else { return None };
+        Some((database::key(database, &[before, element, after].concat()), field))
     }
 
     /// What the pattern refers to for one element.
     fn resolve<'d>(self, db: &'d mut Db, element: &'d [u8]) -> Result<Option<&'d [u8]>, Error> {
-        let (Self::Key { field, .. }, Some(key)) = (self, self.key(element)) else {
+        let Some((key, field)) = self.key(element) else {
             return Ok(matches!(self, Self::Element).then_some(element));
         };
         let now = db.expired_until(&key);
-        let Some(entry) = db.referred(&key)? else { return Ok(None) };
+        let Some(entry) = db.referred(&key, field)? else { return Ok(None) };
         Ok(match field {
             None => entry.value(),
             Some(field) => entry
@@ -200,10 +202,10 @@ fn run(ctx: &mut Ctx<'_>, key: &[u8], options: &Options<'_>) -> Result<(), Error
 
 /// Returns the keys that the patterns of a SORT refer to, once its own key is loaded. With a LIMIT,
 /// those of GET follow only when those of BY are loaded too.
-fn referred_keys(db: &mut Db, args: &[&[u8]]) -> Result<Vec<Vec<u8>>, Error> {
+fn referred_keys<'a>(db: &mut Db, args: &[&'a [u8]]) -> Result<Vec<Reference<'a>>, Error> {
     let options = Options::parse(args[1], &args[2..], true)?;
     if keys(args, &mut KeyPositions::new())
-        || !db.is_at_hand(args[1])
+        || !db.is_at_hand(args[1], |it, place| it.gap(place, args[1], Depth::Elements))
         || db.loaded(args[1]).is_none()
     {
         return Ok(Vec::new());
@@ -211,7 +213,11 @@ fn referred_keys(db: &mut Db, args: &[&[u8]]) -> Result<Vec<Vec<u8>>, Error> {
     let (mut all, kind) = elements(db, args[1])?;
     let mut keys = Vec::from_iter(all.iter().filter_map(|it| options.by?.key(it)));
     if options.limit.is_some() {
-        if options.gets.is_empty() || !keys.iter().all(|key| db.is_at_hand(key)) {
+        if options.gets.is_empty()
+            || !keys.iter().all(|(key, field)| {
+                db.is_at_hand(key, |it, place| it.gap_to_field(place, key, *field))
+            })
+        {
             return Ok(keys);
         }
         all = select(db, all, kind, &options)?;

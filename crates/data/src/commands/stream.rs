@@ -4,11 +4,11 @@
 use crate::command::demand::Demand;
 use crate::command::{Ctx, KeyUse, Keys, Spec};
 use crate::error::Error;
-use crate::keyspace::lookup::Depth;
 use crate::parse;
 use crate::types::stream::id::Id;
 use crate::types::stream::{View, reply_entry};
 use crate::value::entry::Kind;
+use crate::value::gap::Depth;
 pub(crate) use read::{block_option, ids as stream_ids, waits_from_end};
 
 mod add;

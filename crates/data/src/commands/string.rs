@@ -10,10 +10,10 @@ use crate::commands::demand::parts;
 use crate::error::Error;
 use crate::eventual::Amount;
 use crate::keyspace::events::Classes;
-use crate::keyspace::lookup::Depth;
 use crate::keyspace::{Expiry, Keyspace};
 use crate::parse::{int, is_word};
 use crate::types::string::decimal;
+use crate::value::gap::Depth;
 use crate::value::long_double::LongDouble;
 use crate::value::sorted::Val;
 use condition::Condition;
@@ -589,11 +589,12 @@ const APPEND: Spec = Spec::grow("append", 3, Keys::FIRST, append)
     .merges_whole()
     .fast()
     .uses(KeyUse::INSERT)
+    .demands(Demand::Bytes(|_, len| parts::bytes(len - 1..len)))
     .doc("key value", "Appends to a string, creating it if necessary.");
 
 fn append(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let (key, suffix) = (args[1], args[2]);
-    let Some(len) = ctx.db.string(key)?.map(<[u8]>::len) else {
+    let Some(len) = ctx.db.string_len(key)? else {
         ctx.db.set_string(key, suffix, Expiry::Never, false)?;
         ctx.db.notify(Classes::STRING, "append", key);
         ctx.reply.int(suffix.len() as i64);
@@ -609,10 +610,11 @@ fn append(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 const STRLEN: Spec = Spec::read("strlen", 2, Keys::FIRST, strlen)
     .fast()
     .uses(KeyUse::LOOK)
+    .demands(Demand::Record(Depth::Head))
     .doc("key", "Returns the length of a string.");
 
 fn strlen(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
-    let len = ctx.db.string(args[1])?.map_or(0, <[u8]>::len);
+    let len = ctx.db.string_len(args[1])?.unwrap_or(0);
     ctx.reply.int(len as i64);
     Ok(())
 }
@@ -620,13 +622,17 @@ fn strlen(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 const SETRANGE: Spec = Spec::grow("setrange", 4, Keys::FIRST, setrange)
     .merges_whole()
     .uses(KeyUse::UPDATE)
+    .demands(Demand::Bytes(|args, len| {
+        let offset = usize::try_from(int(args[2]).ok()?).ok()?;
+        parts::bytes(offset.min(len - 1)..(offset + args[3].len()).min(len))
+    }))
     .doc("key offset value", "Overwrites a part of a string.");
 
 fn setrange(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let (key, data) = (args[1], args[3]);
     let offset =
         u64::try_from(int(args[2])?).map_err(|_| Error::text("ERR offset is out of range"))?;
-    let len = ctx.db.string(key)?.map_or(0, <[u8]>::len);
+    let len = ctx.db.string_len(key)?.unwrap_or(0);
     if data.is_empty() {
         ctx.reply.int(len as i64);
         return Ok(());
@@ -647,20 +653,28 @@ fn check_len(ctx: &Ctx<'_>, offset: u64, len: usize) -> Result<(), Error> {
     Ok(())
 }
 
+const RANGE: Demand = Demand::Bytes(|args, len| {
+    parts::bytes(byte_range(int(args[2]).ok()?, int(args[3]).ok()?, len))
+});
+
 const GETRANGE: Spec = Spec::read("getrange", 4, Keys::FIRST, getrange)
+    .demands(RANGE)
     .doc("key start end", "Returns a part of a string.");
 
 const SUBSTR: Spec = Spec::read("substr", 4, Keys::FIRST, getrange)
+    .demands(RANGE)
     .doc("key start end", "Returns a part of a string.");
 
 fn getrange(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let (start, end) = (int(args[2])?, int(args[3])?);
-    let value = ctx.db.string(args[1])?.unwrap_or_default();
-    ctx.reply.bulk(match inclusive_range(start, end, value.len() as u64) {
-        Some((from, to)) => &value[from as usize..=to as usize],
-        None => b"",
-    });
+    ctx.reply
+        .bulk(&ctx.db.substring(args[1], |len| byte_range(start, end, len))?.unwrap_or_default());
     Ok(())
+}
+
+fn byte_range(start: i64, end: i64, len: usize) -> std::ops::Range<usize> {
+    inclusive_range(start, end, len as u64)
+        .map_or(0..0, |(from, to)| from as usize..to as usize + 1)
 }
 
 /// Resolves a range whose ends may count from the end, both inclusive, within `len` units; `None`

@@ -3,6 +3,7 @@
 
 use super::sample;
 use crate::command::demand::Demand;
+use crate::command::demand::Probe;
 use crate::command::{Ctx, KeyUse, Keys, Spec};
 use crate::commands::demand::parts;
 use crate::commands::element_scan::{self, Walk};
@@ -12,6 +13,7 @@ use crate::keyspace::coll_mut::CollMut;
 use crate::keyspace::events::Classes;
 use crate::parse::{self, is_word};
 use crate::value::entry::Kind;
+use crate::value::gap::Gap;
 use quorate_resp::reply::{Proto, Reply, format_double};
 use smallvec::SmallVec;
 
@@ -312,10 +314,12 @@ fn zcard(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 
 const ZRANK: Spec = Spec::read("zrank", -3, Keys::FIRST, |ctx, args| rank(ctx, args, false))
     .fast()
+    .demands(Demand::Part(Kind::Zset, |it| rank_demand(it, false)))
     .doc("key member [WITHSCORE]", "Returns the rank of a member, lowest score first.");
 
 const ZREVRANK: Spec = Spec::read("zrevrank", -3, Keys::FIRST, |ctx, args| rank(ctx, args, true))
     .fast()
+    .demands(Demand::Part(Kind::Zset, |it| rank_demand(it, true)))
     .doc("key member [WITHSCORE]", "Returns the rank of a member, highest score first.");
 
 fn rank(ctx: &mut Ctx<'_>, args: &[&[u8]], reverse: bool) -> Result<(), Error> {
@@ -326,10 +330,7 @@ fn rank(ctx: &mut Ctx<'_>, args: &[&[u8]], reverse: bool) -> Result<(), Error> {
         _ => return Err(Error::WrongArity(String::from_utf8_lossy(args[0]).to_lowercase())),
     };
     let members = ctx.db.coll(args[1], Kind::Zset)?.map(Members::of);
-    let found = members.and_then(|m| {
-        m.rank(args[2])
-            .map(|(rank, score)| (if reverse { m.len() - 1 - rank } else { rank }, score))
-    });
+    let found = members.map_or(Ok(None), |it| ranked(it, args[2], reverse))?;
     match (found, with_score) {
         (Some((rank, _)), false) => ctx.reply.int(rank as i64),
         (Some((rank, score)), true) => {
@@ -341,6 +342,18 @@ fn rank(ctx: &mut Ctx<'_>, args: &[&[u8]], reverse: bool) -> Result<(), Error> {
         (None, true) => ctx.reply.null_array(),
     }
     Ok(())
+}
+
+fn ranked(members: Members<'_>, member: &[u8], reverse: bool) -> Result<Option<(usize, f64)>, Gap> {
+    members
+        .score(member)
+        .map(|score| Ok((members.rank(member, score, reverse)?, score)))
+        .transpose()
+}
+
+fn rank_demand(it: &Probe<'_>, reverse: bool) -> Result<(), Gap> {
+    parts::named_and_length(it)?;
+    ranked(Members::of(it.coll), it.args[2], reverse).map(drop)
 }
 
 const ZSCAN: Spec = Spec::read("zscan", -3, Keys::FIRST, zscan)
@@ -365,13 +378,13 @@ fn zscan(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 
 const ZRANDMEMBER: Spec = Spec::read("zrandmember", -2, Keys::FIRST, zrandmember)
     .nondeterministic()
+    .demands(Demand::Drawn(Kind::Zset, parts::drawn))
     .doc("key [count [WITHSCORES]]", "Returns members chosen at random.");
 
 fn zrandmember(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     if args.len() == 2 {
-        let members = ctx.db.coll(args[1], Kind::Zset)?.map(Members::of);
-        match members.map(|m| nth(m, ctx.prng.below(m.len() as u64) as usize)) {
-            Some((member, _)) => ctx.reply.bulk(member),
+        match ctx.db.coll(args[1], Kind::Zset)? {
+            Some(coll) => ctx.reply.bulk(nth(Members::of(coll), sample::one(ctx.prng, coll)?).0),
             None => ctx.reply.null(),
         }
         return Ok(());
@@ -385,22 +398,24 @@ fn zrandmember(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     if with_scores && count.unsigned_abs() > i64::MAX as u64 / 2 {
         return Err(Error::text("ERR value is out of range"));
     }
-    let Some(members) = ctx.db.coll(args[1], Kind::Zset)?.map(Members::of) else {
+    let Some(coll) = ctx.db.coll(args[1], Kind::Zset)? else {
         ctx.reply.array(0);
         return Ok(());
     };
+    let members = Members::of(coll);
     if count >= members.len() as i64 {
         pairs_reply(&mut ctx.reply, members.iter().rev(), with_scores);
         return Ok(());
     }
-    let ranks = sample::ranks(ctx.prng, members.len(), count)?;
+    let mut ranks = sample::ranks(ctx.prng, members.len(), count)?;
+    coll.locate(&mut ranks)?;
     let pairs = ranks.iter().map(|&rank| nth(members, rank));
     pairs_reply(&mut ctx.reply, pairs, with_scores);
     Ok(())
 }
 
-fn nth(members: Members<'_>, rank: usize) -> (&[u8], f64) {
-    members.ranks(rank, rank + 1).next().expect("the rank is below the number of members")
+fn nth(members: Members<'_>, position: usize) -> (&[u8], f64) {
+    members.at((position, position + 1)).next().expect("the position was located")
 }
 
 // --- replies ---------------------------------------------------------------------------------

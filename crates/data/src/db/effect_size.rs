@@ -30,6 +30,13 @@ impl Settings {
         Err(Error::Failure(text.into()))
     }
 
+    /// Returns how much a command may fetch whole from other shards. Its nodes hold several copies.
+    pub(crate) fn whole_values_bytes(&self) -> usize {
+        (self.load_bytes_max / 12)
+            .clamp(super::READ_SET_BYTES_MAX as u64, super::WHOLE_VALUES_BYTES_MAX as u64)
+            as usize
+    }
+
     /// Fails if removing these elements of `coll` would log too much.
     pub(crate) fn check_removed<'a>(
         &self,

@@ -9,11 +9,11 @@ use super::cell::Cell;
 use super::history::History;
 use crate::keyspace::Keyspace;
 use crate::keyspace::fetching::Wait;
-use crate::keyspace::loading::{STEP_PAIRS, gap_to_length};
-use crate::keyspace::lookup::{Depth, Gap};
+use crate::keyspace::loading::STEP_PAIRS;
 use crate::place::place_hash;
 use crate::table::TableError;
 use crate::value::entry::{Entry, Kind};
+use crate::value::gap::{Depth, Gap};
 
 /// The histories of a shard that are searched, at every retry, for the reads of a remote `FLUSHALL`.
 /// At the bound: the worker reads the surviving values itself.
@@ -82,7 +82,7 @@ impl<'a> Demand<'a> {
         let Some(coll) = keyspace.index.get(place, key).and_then(Entry::coll) else {
             return keyspace.gap(place, key, self.depth);
         };
-        gap_to_length(coll).filter(|_| self.changed == Some(coll.kind)).or_else(|| {
+        coll.length().err().filter(|_| self.changed == Some(coll.kind)).or_else(|| {
             let own = self.elements.iter().filter(|(kind, _)| *kind == coll.kind);
             keyspace.gap_to_names(place, coll, own.map(|it| it.1))
         })

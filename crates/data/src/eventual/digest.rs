@@ -17,13 +17,12 @@ use super::batch::{Batch, Operation};
 use super::dot::VersionVector;
 use crate::keyspace::Keyspace;
 use crate::keyspace::fetching::Wait;
-use crate::keyspace::loading::gap_to_whole;
-use crate::keyspace::lookup::{Depth, Gap};
 use crate::place::group_start;
 use crate::place::{PLACES, place_hash};
 use crate::table::TableError;
 use crate::value::entry::Entry;
-use crate::value::partial::Range;
+use crate::value::gap::{Depth, Gap};
+use crate::value::range::Range;
 use quorate_base::Index;
 use quorate_base::codec::{Reader, put_varint};
 use quorate_base::hash::hash64;
@@ -169,7 +168,7 @@ impl Keyspace {
         };
         let is_short = coll.known_len().is_some_and(|len| len <= 2 * DIGEST_ELEMENTS_MAX);
         coll.rest.as_ref().filter(|rest| !rest.is_big || is_short && is_its_turn)?;
-        match gap_to_whole(coll) {
+        match coll.gap_to_whole() {
             // This reads as much as a small collection has.
             Gap::Range(range, len) if !is_its_turn => {
                 Some(Gap::Range(Range { count: 1, ..range }, len))

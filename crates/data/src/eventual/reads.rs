@@ -1,8 +1,8 @@
 //! Reads that the replicas of an eventual cache report to each other, so that eviction counts them all.
 
 use crate::keyspace::Keyspace;
-use crate::keyspace::lookup::Depth;
 use crate::place::place_hash;
+use crate::value::gap::Depth;
 use std::collections::BTreeMap;
 
 /// Bytes of key names in one report of a replica's reads.

@@ -20,11 +20,11 @@ use super::{Eventual, IS_EVENTUAL};
 use crate::keyspace::Keyspace;
 use crate::keyspace::effects::{CONFLICT, Recorder};
 use crate::keyspace::loading::STEP_PAIRS;
-use crate::keyspace::lookup::Depth;
 use crate::place::place_hash;
 use crate::table::TableError;
 use crate::types::merge::is_derived;
 use crate::value::entry::{Coll, Entry, Kind};
+use crate::value::gap::Depth;
 use quorate_base::Millis;
 
 /// The size up to which an adopted batch grows by conflicts and by the elements that a `DEL` removes.

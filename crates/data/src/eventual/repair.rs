@@ -28,13 +28,13 @@ use crate::keyspace::flush::{
     BACKLOG_PREFIX, CONFLICTS_KEY, HISTORY_PREFIX, RECORD, REQUESTS_KEY, TIMESTAMPS_PREFIX,
     decode_head, split_key,
 };
-use crate::keyspace::lookup::Depth;
 use crate::keyspace::{Keyspace, version};
 use crate::place::place_hash;
 use crate::table::{
     Checkpoint, KeyRange, KeyRanges, Pair, Patch, Table, TableError, TableOp, Visit,
 };
 use crate::value::entry::{Entry, Kind};
+use crate::value::gap::Depth;
 use crate::value::sorted::Sub;
 use quorate_base::{Index, Term};
 use std::collections::{BTreeMap, BTreeSet};
@@ -150,6 +150,7 @@ impl Keyspace {
                 TableOp::Run(run) => run.each(|key, value| {
                     pairs.extend(value.map(|value| (key.to_vec(), value.to_vec())));
                 }),
+                TableOp::Splice(..) => unreachable!("an eventual shard writes strings whole"),
                 TableOp::Delete(_) | TableOp::DeletePrefix(_) | TableOp::DeleteRange(_) => {}
             }
         }

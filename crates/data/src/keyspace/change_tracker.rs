@@ -23,7 +23,7 @@
 //! offset, a u64 in big endian.
 
 use crate::value::entry::Entry;
-use crate::value::partial::Range;
+use crate::value::range::Range;
 use crate::value::sorted::Sub;
 use quorate_base::codec::put_bytes;
 use std::collections::{BTreeMap, BTreeSet};

@@ -5,7 +5,6 @@ use super::coll_mut::CollMut;
 use super::effects::{FLAG_RAW, FLAG_UNREAD, when};
 use super::field_expiry::first_field_expiry;
 use super::flush::record_key;
-use super::lookup::Depth;
 use super::undo::{Moved, Note, Overwritten};
 use super::{
     CHANGE_BYTES_MAX, DELETION_CELLS, EXPIRE_BYTES_MAX, Expiry, Keyspace, MUCH_DELETED_BYTES,
@@ -14,6 +13,7 @@ use super::{
 use crate::table::TableError;
 use crate::types::string::EMBEDDED_BYTES_MAX;
 use crate::value::entry::{Coll, Entry, Kind, RAW, STORED, TOMB};
+use crate::value::gap::Depth;
 use quorate_base::Millis;
 
 impl Keyspace {
@@ -108,6 +108,7 @@ impl Keyspace {
         let maybe_stored = if self.resident { 0 } else { STORED };
         let dirty = self.cycle.dirty();
         let Some(entry) = self.index.get_mut(place, key) else {
+            self.cache_size.take_if(|_| !created);
             self.note(|| Note::Absent(key.into()));
             let mut entry = Entry::string(key, value, version, expiry, raw, accessed);
             entry.set_flags(entry.flags() | dirty | maybe_stored);
@@ -153,7 +154,9 @@ impl Keyspace {
         offset: usize,
         data: &[u8],
     ) -> Result<(), TableError> {
-        self.load(place, key)?;
+        self.load_gaps(place, key, |it| {
+            it.gap_to_bytes(place, key, &(offset..offset + data.len()), true)
+        })?;
         self.purge(place, key);
         if self.index.get(place, key).is_none_or(Entry::is_tomb) {
             let mut value = vec![0; offset];
@@ -176,8 +179,7 @@ impl Keyspace {
     pub(crate) fn place_patch(&mut self, place: u64, key: &[u8], offset: usize, data: &[u8]) {
         let version = self.bump_within(key);
         if let Some(tracker) = self.interest.tracker().filter(|tracker| tracker.follows(key)) {
-            let value = self.index.get(place, key).and_then(Entry::value);
-            let end = value.map_or(0, <[u8]>::len);
+            let end = self.index.get(place, key).and_then(Entry::string_len).unwrap_or(0);
             tracker.note_bytes(key, offset.min(end), offset + data.len());
         }
         if let Some(undo) = &mut self.undo {
@@ -185,11 +187,14 @@ impl Keyspace {
             let note = if undo.is_exact() { overwritten } else { patched };
             undo.push(note(entry, offset, data.len()));
         }
+        let mut added = 0;
         self.change(place, key, |entry| {
+            added = entry.blocks().map_or(0, |it| it.flushed_bytes(offset..offset + data.len()));
             entry.patch(offset, data);
             entry.set_flags(entry.flags() | RAW);
             entry.set_version(version);
         });
+        self.dirty_bytes += added;
     }
 
     /// Sets or clears the expiry of a live key.
@@ -271,6 +276,7 @@ impl Keyspace {
         }
         let Some(entry) = self.index.get_mut(place, key) else {
             assert!(!self.resident, "shard {} deletes a key that it does not hold", self.shard);
+            self.cache_size = None;
             self.deleted_bytes += MUCH_DELETED_BYTES;
             self.insert_tomb(place, key, version);
             return None;
@@ -532,7 +538,9 @@ impl Keyspace {
         let dirty = self.cycle.dirty();
         let entry = self.index.get_mut(place, key).expect("the caller loaded the key");
         let (before, flags) = (entry.bytes(), entry.flags());
+        self.parts.remove(entry);
         f(entry);
+        self.parts.add(entry);
         self.entry_bytes = self.entry_bytes + entry.bytes() - before;
         entry.set_flags(entry.flags() | dirty);
         if flags & dirty == 0 {
@@ -598,12 +606,11 @@ impl Keyspace {
 
 /// Returns a savepoint's note for a patch of `len` bytes.
 fn overwritten(entry: &Entry, offset: usize, len: usize) -> Note {
-    let value = entry.value().expect("only strings are patched");
     Note::Overwritten(Box::new(Overwritten {
         key: entry.key().into(),
         offset,
-        bytes: value.get(offset..value.len().min(offset + len)).unwrap_or_default().to_vec(),
-        len: value.len(),
+        bytes: entry.substring(offset..offset + len).unwrap_or_default().into_owned(),
+        len: entry.string_len().expect("only strings are patched"),
         is_raw: entry.is_raw(),
         version: entry.version(),
     }))

@@ -4,10 +4,10 @@
 use super::field_expiry::FieldExpiries;
 use super::index::Index;
 use super::loading::Parts;
-use super::lookup::Depth;
 use super::slot_ownership::SlotOwnership;
 use super::undo::Note;
 use super::{DELETION_CELLS, Keyspace, Tombstones};
+use crate::value::gap::Depth;
 use quorate_base::Millis;
 use std::collections::BTreeSet;
 use std::mem::{replace, take};

@@ -128,7 +128,7 @@ impl<'a> CollMut<'a> {
         self.keyspace.recorder.put(sub, val);
         let mark = self.keyspace.cycle.dirty();
         let old = self.coll().elements.put(sub, val, mark);
-        self.count(old.is_none().into());
+        self.note_count(sub, old.is_none().into());
         self.keyspace.note(|| Note::Element { sub: Sub::from_slice(sub), val: old.clone() });
         old
     }
@@ -153,7 +153,7 @@ impl<'a> CollMut<'a> {
         let mark = self.keyspace.cycle.dirty();
         let inserted = self.coll().elements.insert_new(sub, val, mark);
         if inserted {
-            self.count(1);
+            self.note_count(sub, 1);
             self.begin();
             self.follow(sub);
             self.keyspace.recorder.put(sub, val);
@@ -203,9 +203,9 @@ impl<'a> CollMut<'a> {
     /// Removes an element that another one implies, so that the undo log need not read its value.
     #[inline]
     pub(crate) fn remove_implied(&mut self, sub: &[u8], val: &[u8]) {
-        if self.keyspace.undo.is_some() && !self.knows(sub) {
+        if !self.knows(sub) {
             self.capture_near(sub);
-            self.coll().elements.insert_new(sub, val, 0);
+            self.coll().add_stored(sub, val);
         }
         self.remove(sub);
     }
@@ -222,8 +222,15 @@ impl<'a> CollMut<'a> {
         if old.is_none() && !self.keyspace.may_store(self.place, coll, sub) {
             return None;
         }
-        coll.rest.iter_mut().for_each(|rest| rest.add_name(sub));
-        self.count(-1);
+        if let Some(rest) = &mut coll.rest {
+            rest.known.add_name(sub);
+            // Its size is unknown, so it counts as an average one.
+            if let (None, Some(len)) = (&old, rest.len) {
+                rest.unloaded_weight -=
+                    rest.unloaded_weight / len.saturating_sub(coll.elements.len()).max(1);
+            }
+        }
+        self.note_count(sub, -1);
         self.begin();
         self.follow(sub);
         self.keyspace.recorder.remove(sub);
@@ -285,9 +292,10 @@ impl<'a> CollMut<'a> {
     }
 
     #[inline]
-    fn count(&mut self, added: isize) {
+    fn note_count(&mut self, sub: &[u8], added: isize) {
         if let Some(rest) = &mut self.coll().rest {
             rest.len = rest.len.and_then(|len| len.checked_add_signed(added));
+            rest.counts.change(sub, added);
             rest.changes = rest.changes.wrapping_add(1);
         }
     }

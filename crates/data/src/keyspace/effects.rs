@@ -813,7 +813,9 @@ impl Keyspace {
     fn replay_expire(&mut self, reader: &mut Reader<'_>) -> Option<Result<(), ApplyError>> {
         let (key, at) = (reader.bytes()?, reader.u64()?);
         let place = place_hash(self.index.seed(), key);
-        if let Err(error) = self.load_record(place, key, super::lookup::Depth::Value) {
+        if let Err(error) =
+            self.load_gaps(place, key, |it| it.gap_to_bytes(place, key, &(0..0), true))
+        {
             return Some(Err(error.into()));
         }
         if self.index.get(place, key).is_none() {
@@ -866,9 +868,10 @@ impl Keyspace {
         offset: usize,
         data: &[u8],
     ) -> Result<(), ApplyError> {
-        self.load(place, key)?;
-        let is_string = self.index.get(place, key).and_then(Entry::value).is_some();
-        if !is_string || offset.saturating_add(data.len()) > VALUE_BYTES_MAX {
+        let bytes = offset..offset.saturating_add(data.len());
+        self.load_gaps(place, key, |it| it.gap_to_bytes(place, key, &bytes, true))?;
+        let is_string = self.index.get(place, key).and_then(Entry::string_len).is_some();
+        if !is_string || bytes.end > VALUE_BYTES_MAX {
             return Err(ApplyError::Unfit("patches a missing or oversized string"));
         }
         self.place_patch(place, key, offset, data);

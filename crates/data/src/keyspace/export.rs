@@ -1,25 +1,81 @@
-//! Iterates over all keys of a table, for backups.
+//! Iterates over all keys of a table, for RDB files.
 //!
-//! The table is scanned once, with one value in memory at a time.
+//! The table is scanned once, with one value in memory at a time. A big collection is only counted, and
+//! its visitor reads it again in pages.
 
+use super::loading::STEP_PAIRS;
+use super::lookup::{Elements, Lookup};
 use crate::keyspace::flush::{ELEMENT, RECORD, decode_record, split_key};
 use crate::table::{Table, TableError};
+use crate::value::entry::Kind;
 use crate::value::entry::{Coll, Entry};
+use crate::value::gap::Gap;
+use crate::value::range::Range;
+use crate::value::sorted::Sub;
 use quorate_base::Millis;
+
+/// The size up to which a collection is loaded.
+const LOADED_BYTES: usize = if cfg!(test) { 100 } else { 1 << 20 };
+
+/// Receives a key, and where its elements are. Returning false ends the scan.
+pub type VisitKey<'a> = dyn FnMut(&Entry, &StoredElements<'_>) -> bool + 'a;
+
+/// The elements of a visited key.
+pub struct StoredElements<'a> {
+    table: &'a dyn Table,
+    place: u64,
+}
+
+impl StoredElements<'_> {
+    /// Visits the pages of `range`, each as a collection of its own, until `visit` returns false.
+    pub(crate) fn each_page(
+        &self,
+        coll: &Coll,
+        mut range: Range,
+        visit: &mut dyn FnMut(&mut Coll) -> Result<bool, TableError>,
+    ) -> Result<(), TableError> {
+        let mut page = super::new_coll(&coll.key, coll.kind);
+        page.generation = coll.generation;
+        page.place_aux(coll.aux());
+        while !range.is_empty() {
+            let found = self.read(coll, Gap::Range(range.clone(), 0))?;
+            found.ranges.iter().for_each(|(from, to)| range.pass(from, to));
+            page.elements = found.pairs;
+            if !visit(&mut page)? {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    pub(crate) fn add_named(&self, page: &mut Coll, names: Vec<Sub>) -> Result<(), TableError> {
+        self.read(page, Gap::Names(names))?
+            .pairs
+            .iter()
+            .for_each(|(sub, val)| drop(page.elements.put(sub, val, 0)));
+        Ok(())
+    }
+
+    fn read(&self, coll: &Coll, gap: Gap) -> Result<Elements, TableError> {
+        Lookup::new(gap, Some(coll), false).elements(self.table, self.place, &mut { STEP_PAIRS })
+    }
+}
 
 /// Hands each key that has not expired by `now` to `visit`, until that returns false.
 pub fn each_key(
     table: &dyn Table,
     now: Millis,
-    visit: &mut dyn FnMut(&Entry) -> bool,
+    visit: &mut VisitKey<'_>,
 ) -> Result<(), TableError> {
     // The collections of one place, whose elements follow all of its records.
     let (mut at, mut open): (u64, Vec<Entry>) = (0, Vec::new());
     let (mut damaged, mut goes_on) = (None, true);
+    let snapshot = table.snapshot();
+    let stored = |place| StoredElements { table: &*snapshot, place };
     table.scan(&[], None, &mut |key, value| {
         let Some((place, tag, name)) = split_key(key) else { return false };
         if place != at {
-            goes_on = finish(&mut open, visit);
+            goes_on = finish(&mut open, &stored(at), visit);
             at = place;
         }
         let Some(value) = value.filter(|_| goes_on) else { return goes_on };
@@ -27,7 +83,7 @@ pub fn each_key(
             RECORD => match decode_record(name, value) {
                 Some(entry) if !entry.is_live(now) => {}
                 Some(entry) if entry.coll().is_some() => open.push(entry),
-                Some(entry) => goes_on = visit(&entry),
+                Some(entry) => goes_on = visit(&entry, &stored(at)),
                 None => damaged = Some(name.to_vec()),
             },
             ELEMENT => {
@@ -38,7 +94,7 @@ pub fn each_key(
                     if let Entry::Coll(coll) = entry
                         && is_owner(coll)
                     {
-                        coll.elements.insert_new(sub, value, 0);
+                        add(coll, sub, value);
                     }
                 }
             }
@@ -53,20 +109,32 @@ pub fn each_key(
         }
         None => {
             if goes_on {
-                finish(&mut open, visit);
+                finish(&mut open, &stored(at), visit);
             }
             Ok(())
         }
     }
 }
 
-/// Visits the collections that are now complete.
-fn finish(open: &mut Vec<Entry>, visit: &mut dyn FnMut(&Entry) -> bool) -> bool {
+/// Counts an element, and keeps it if the collection is small or it belongs to a stream's groups.
+fn add(coll: &mut Coll, sub: &[u8], value: &[u8]) {
+    coll.rest.iter_mut().for_each(|rest| *rest.len.get_or_insert(0) += 1);
+    if coll.elements.bytes() < LOADED_BYTES
+        || coll.kind == Kind::Stream && sub < coll.kind.ranked_prefix().0
+    {
+        coll.elements.insert_new(sub, value, 0);
+    }
+}
+
+/// Visits the collections that the scan has passed.
+fn finish(open: &mut Vec<Entry>, stored: &StoredElements<'_>, visit: &mut VisitKey<'_>) -> bool {
     open.drain(..).all(|mut entry| {
-        if let Entry::Coll(coll) = &mut entry {
+        if let Entry::Coll(coll) = &mut entry
+            && coll.len() == coll.elements.len()
+        {
             coll.rest = None;
         }
-        visit(&entry)
+        visit(&entry, stored)
     })
 }
 
@@ -93,7 +161,7 @@ mod tests {
         let (now, table) = (h.now + 10, MemoryTable::default());
         table.apply(&h.db.shard(0).flush_now(h.index - 1, 1));
         let mut seen = Vec::new();
-        let mut note = |entry: &Entry| {
+        let mut note = |entry: &Entry, _: &StoredElements<'_>| {
             let elements = entry.coll().map_or(1, Coll::len);
             seen.push(format!("{} {elements}", entry.key().escape_ascii()));
             seen.len() < 9
@@ -102,7 +170,7 @@ mod tests {
         seen.sort();
         assert_eq!(seen, ["a 1", "h 1", "l 2", "s 2"]);
         let mut count = 0;
-        let mut stop = |_: &Entry| {
+        let mut stop = |_: &Entry, _: &StoredElements<'_>| {
             count += 1;
             false
         };

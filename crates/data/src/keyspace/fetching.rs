@@ -9,24 +9,24 @@
 //! dropping its tombstone, cancels its read.
 
 use super::Keyspace;
+use super::cache_size;
 use super::index::bucket_hash;
 use super::listing::{Listing, Query};
-use super::lookup::{Depth, Found, Gap, Lookup};
+use super::lookup::{Found, Lookup};
 use super::recount::Census;
 use super::sweep::{Candidates, SweepRange};
 use crate::eventual::read_ahead::{ReadAhead, TimestampReads};
 use crate::place::place_hash;
 use crate::table::{Table, TableError};
 use crate::value::entry::{Coll, Entry};
+use crate::value::gap::BRIEF_ELEMENTS;
+use crate::value::gap::{Depth, Gap};
 use hashbrown::HashTable;
 use quorate_base::ShardId;
 use std::collections::VecDeque;
 
 /// A pin ends after this many calls of [`Keyspace::age_pins`], unless its requester renews it.
 pub(super) const PIN_TICKS: u8 = 3;
-
-/// A range of more elements takes too long for other requests to queue behind it.
-pub(crate) const BRIEF_ELEMENTS: usize = if cfg!(test) { 8 } else { 2_000 };
 
 /// A collection of this size is unloaded even if brief reads of it never pause.
 const CROWDING_BYTES: usize = if cfg!(test) { 500 } else { 1 << 20 };
@@ -54,6 +54,8 @@ pub enum Wait {
 pub(crate) struct Fetching {
     pins: HashTable<Pin>,
     pub(crate) queue: VecDeque<Request>,
+    /// Long loads that wait for memory.
+    deferred: VecDeque<Request>,
 }
 
 #[derive(Debug)]
@@ -68,6 +70,8 @@ struct Pin {
     is_page: bool,
     /// A request was served since the key was last unloaded.
     has_served: bool,
+    /// It is big, and was due to be unloaded.
+    is_crowding: bool,
     /// The last read stopped at its limit, so its request needs several.
     is_continued: bool,
     /// The load continues by itself until the collection is whole or needs this many bytes.
@@ -100,6 +104,8 @@ pub(crate) enum Request {
     Sweep(SweepRange),
     Timestamps(Box<TimestampReads>),
     Census(Box<Census>),
+    /// With the place at which to go on.
+    CacheSize(u64),
 }
 
 #[derive(Debug)]
@@ -109,6 +115,7 @@ enum Response {
     Sweep(Result<Candidates, TableError>),
     Timestamps,
     Census(Box<Census>, Result<(), TableError>),
+    CacheSize(Result<cache_size::Step, TableError>),
 }
 
 /// Reads from a snapshot of one table.
@@ -148,6 +155,9 @@ impl Fetch {
                 let found = query.read(table, from);
                 Response::Listing(query, found)
             }
+            Request::CacheSize(from) => {
+                Response::CacheSize(cache_size::Step::read(table, from, self.pairs))
+            }
             Request::Sweep(range) => Response::Sweep(range.read(table)),
             Request::Timestamps(reads) => {
                 reads.read(table);
@@ -173,10 +183,11 @@ impl Fetching {
         self.get(place, key).is_some_and(|pin| pin.state == State::Absent)
     }
 
-    /// Whether a key that takes `bytes` must stay in memory.
-    pub(crate) fn is_pinned(&self, place: u64, key: &[u8], bytes: usize) -> bool {
-        self.get(place, key).is_some_and(|pin| {
-            let must_yield = bytes > CROWDING_BYTES && pin.has_served && !pin.is_continued;
+    /// Whether a key that takes `bytes` must stay in memory, although it is its turn to be unloaded.
+    pub(crate) fn keeps(&mut self, place: u64, key: &[u8], bytes: usize) -> bool {
+        self.get_mut(place, key).is_some_and(|pin| {
+            pin.is_crowding = bytes > CROWDING_BYTES;
+            let must_yield = pin.is_crowding && pin.has_served && !pin.is_continued;
             pin.long_ticks > 0 || if pin.state.is_pending() { !must_yield } else { pin.ticks > 0 }
         })
     }
@@ -208,7 +219,7 @@ impl Fetching {
     pub(crate) fn forget(&mut self, place: u64, key: &[u8]) {
         if let Some(pin) = self.get_mut(place, key).filter(|pin| pin.state != State::Queued) {
             (pin.state, pin.has_served, pin.whole_up_to) = (State::Idle, false, None);
-            pin.next = None;
+            (pin.next, pin.is_crowding) = (None, false);
         }
     }
 
@@ -226,6 +237,7 @@ impl Fetching {
             long_ticks: 0,
             is_page: false,
             has_served: false,
+            is_crowding: false,
             is_continued: false,
             whole_up_to: None,
             joining: Vec::new(),
@@ -254,19 +266,21 @@ impl Fetching {
 impl Keyspace {
     /// Queues a read of `gap`, unless the key has one pending.
     pub(crate) fn request(&mut self, place: u64, key: &[u8], gap: Gap) -> Wait {
+        self.make_room(place, key);
         let pin = self.fetching.renew(place, key);
         let coll = self.index.get(place, key).and_then(Entry::coll);
         let is_long = match &gap {
-            Gap::Range(range, _) => {
-                range.count > BRIEF_ELEMENTS
-                    && coll.and_then(|it| it.rest.as_ref()).is_some_and(|it| it.is_big)
-            }
+            Gap::Range(range, _) => range.count > BRIEF_ELEMENTS && coll.is_some_and(Coll::is_big),
             Gap::Length | Gap::Size(_) => true,
-            Gap::Record(_) | Gap::Names(_) => false,
+            Gap::Count(_) | Gap::Search(..) => pin.is_continued,
+            Gap::Pages(pages) => pages.len() > 1,
+            Gap::Record(_) | Gap::Blocks(_) | Gap::Names(_) => false,
         };
         if is_long {
-            let is_page =
-                matches!(&gap, Gap::Range(_, elements) if *elements < coll.map_or(0, Coll::len));
+            let is_page = match &gap {
+                Gap::Range(_, elements) => *elements < coll.map_or(0, Coll::len),
+                gap => !matches!(gap, Gap::Length | Gap::Size(_)),
+            };
             pin.is_page = is_page && (pin.is_page || pin.long_ticks == 0);
             pin.long_ticks = PIN_TICKS;
         }
@@ -275,11 +289,57 @@ impl Keyspace {
             return Wait::No;
         } else if !pin.state.is_pending() {
             (pin.state, pin.is_background) = (State::Queued, false);
-            self.fetching.queue.push_back(Request::Key(place, key.into(), Lookup::new(gap, coll)));
+            let lookup = self.lookup(place, key, gap);
+            self.fetching.queue.push_back(Request::Key(place, key.into(), lookup));
         } else if pin.state == State::Queued && pin.joining.len() < JOINING_MAX {
             pin.joining.push(gap);
         }
         wait
+    }
+
+    /// Drops what earlier requests have loaded of a big value. If they never pause, it is always pinned.
+    fn make_room(&mut self, place: u64, key: &[u8]) {
+        let may_unload = self.may_unload()
+            && !self.must_reopen
+            && self.undo.is_none()
+            && !self.transactions.locks(key);
+        let is_unused = |pin: &&mut Pin| {
+            may_unload && pin.has_served && pin.long_ticks == 0 && !pin.state.is_pending()
+        };
+        let (Some(pin), Some(entry)) =
+            (self.fetching.get_mut(place, key).filter(is_unused), self.index.get(place, key))
+        else {
+            return;
+        };
+        if entry.blocks().is_some_and(|it| it.is_crowded()) {
+            pin.has_served = false;
+            self.resize(place, key, |entry| entry.edit_blocks(|it| it.unload_clean()));
+        } else if pin.is_crowding
+            && !pin.is_continued
+            && entry.coll().is_some_and(|it| it.rest.is_some())
+        {
+            self.fetching.forget(place, key);
+            let dirty = self.cycle.dirty();
+            self.resize(place, key, |entry| {
+                if let Entry::Coll(coll) = entry {
+                    coll.unload_clean(dirty);
+                }
+            });
+        }
+    }
+
+    /// Holds back the long loads whose place `admits` rejects, and releases the others. Returns whether any wait.
+    pub fn ration_loads(&mut self, mut admits: impl FnMut(u64) -> bool) -> bool {
+        let it = &mut self.fetching;
+        for request in
+            std::mem::take(&mut it.deferred).into_iter().chain(std::mem::take(&mut it.queue))
+        {
+            let waits = matches!(&request, Request::Key(place, key, lookup) if lookup.is_of_range()
+    && it.get(*place, key).is_some_and(|pin| pin.long_ticks > 0)
+    && !admits(*place));
+            if waits { &mut it.deferred } else { &mut it.queue }.push_back(request);
+        }
+        !it.deferred.is_empty()
     }
 
     /// Like [`Self::request`], taking turns with the clients of the key, who would otherwise always be first.
@@ -338,6 +398,7 @@ impl Keyspace {
     pub(super) fn note_departure(&mut self, place: u64, entry: &Entry) {
         self.listings.on_departure(place, entry);
         self.sweep.on_departure(place);
+        self.cache_size.iter_mut().for_each(|it| it.on_departure(place, entry));
     }
 
     /// Whether a read of `key` is pending.
@@ -383,6 +444,11 @@ impl Keyspace {
                 Request::Sweep(_) => Some(&mut self.sweep.state),
                 Request::Timestamps(_) => self.read_ahead().map(|it| &mut it.state),
                 Request::Census(_) => None,
+                Request::CacheSize(_) => self
+                    .cache_size
+                    .as_mut()
+                    .map(|it| &mut it.state)
+                    .filter(|it| **it == State::Queued),
             };
             state.into_iter().for_each(|state| *state = State::Reading(ticket));
         }
@@ -407,6 +473,7 @@ impl Keyspace {
                     self.sweep.on_read(found.map_err(|error| self.table.fail(error)).ok());
                 }
                 Response::Sweep(_) => {}
+                Response::CacheSize(step) => self.apply_cache_size(awaited, step),
                 Response::Census(census, read) => self.apply_census(census, read),
                 Response::Timestamps => {
                     self.read_ahead()

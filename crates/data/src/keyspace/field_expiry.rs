@@ -2,10 +2,10 @@
 
 use super::coll_mut::CollMut;
 use super::events::{Classes, Event};
-use super::lookup::Gap;
 use super::{EXPIRE_BYTES_MAX, Keyspace};
 use crate::types::hash::{self, Editor, Fields};
 use crate::value::entry::{Entry, Kind};
+use crate::value::gap::Gap;
 use quorate_base::Millis;
 use std::collections::BTreeSet;
 

@@ -24,6 +24,7 @@ use super::listing::Head;
 use super::{summary, version_index};
 use crate::eventual::Eventual;
 use crate::keyspace::index::Index as KeyIndex;
+use crate::table::Splice;
 use crate::types::unmergeable::Unmergeable;
 
 use crate::keyspace::Keyspace;
@@ -177,7 +178,19 @@ impl FlushBuilder {
     }
 
     fn write(&mut self, cycle: Cycle, place: u64, entry: &mut Entry) {
-        if entry.coll().is_none() && entry.bytes() <= PACKED_BYTES_MAX && self.may_pack(place) {
+        if let Some(body_bytes) = entry.blocks().map(|it| it.len()) {
+            let (mut header, has_expiry) = (Vec::new(), entry.expiry().is_some());
+            put_head(&mut header, entry);
+            let (had_expiry, parts) = entry.edit_blocks(|it| it.take_changed(has_expiry));
+            let splice =
+                Splice { old_header_bytes: header_bytes(had_expiry), header, body_bytes, parts };
+            return self
+                .ops
+                .push(TableOp::Splice(record_key(place, entry.key()), Box::new(splice)));
+        } else if entry.coll().is_none()
+            && entry.bytes() <= PACKED_BYTES_MAX
+            && self.may_pack(place)
+        {
             return self.pack(place, entry);
         }
         let key = record_key(place, entry.key());
@@ -359,6 +372,7 @@ impl Keyspace {
         assert!(self.flushing.is_none(), "shard {} is being flushed already", self.shard);
         assert!(!self.must_reopen, "shard {} has abandoned a flush or a batch", self.shard);
         assert!(self.skipped().is_empty(), "shard {} has skipped a part of its log", self.shard);
+        self.sample.note_changed(self.dirty.len());
         let places = LazySort::new(std::mem::take(&mut self.dirty));
         let mut clear = self.is_emptied() | std::mem::take(&mut self.cleared);
         let (durable, lacks_records) = (!ops.is_empty(), clear || !ops.is_empty());
@@ -526,6 +540,10 @@ fn put_head(out: &mut Vec<u8>, entry: &Entry) {
     }
 }
 
+pub(super) fn header_bytes(has_expiry: bool) -> usize {
+    if has_expiry { 18 } else { 10 }
+}
+
 fn put_collection(out: &mut Vec<u8>, coll: &Coll) {
     out.push(coll.encoding);
     out.extend_from_slice(&coll.generation.to_le_bytes());
@@ -580,6 +598,15 @@ pub(crate) fn decode_expiry(record: &[u8]) -> Option<Millis> {
     let mut reader = Reader::new(record);
     let (_kind, flags, _version) = (reader.u8()?, reader.u8()?, reader.u64()?);
     if flags & EXPIRES != 0 { reader.u64() } else { None }
+}
+
+/// Decodes the start of a record of `len` bytes, without a string's value.
+pub(super) fn decode_stored(key: &[u8], start: &[u8], len: usize) -> Option<Entry> {
+    let entry = decode_record(key, start)?;
+    Some(match entry.value() {
+        Some(value @ [_, ..]) => entry.head(value.len() + len - start.len()),
+        _ => entry,
+    })
 }
 
 pub(crate) fn decode_record(key: &[u8], record: &[u8]) -> Option<Entry> {

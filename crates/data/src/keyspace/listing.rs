@@ -54,7 +54,7 @@ pub(crate) struct StoredKey {
 pub(crate) type Listing = (Vec<StoredKey>, Option<u64>);
 
 /// Receives a place, a key and the head of its record, if that is no tombstone.
-type VisitRecord<'a> = dyn FnMut(u64, &[u8], Option<&[u8]>) -> bool + 'a;
+type VisitRecord<'a> = dyn FnMut(u64, &[u8], Option<(&[u8], usize)>) -> bool + 'a;
 
 /// Which stored keys to list.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -280,6 +280,7 @@ fn read(table: &dyn Table, from: u64, limit: usize) -> Result<Listing, TableErro
     let (mut keys, mut removed, mut last, mut next, mut corrupt) =
         (Vec::new(), 0, None, None, None);
     each_record(table, (from, None), &mut |place, name, record| {
+        let record = record.map(|it| it.0);
         let is_new_group = last.replace(place).is_some_and(|last| group(last) != group(place));
         if is_new_group && (keys.len() >= limit || removed >= REMOVED_MAX) {
             next = Some(place);
@@ -314,7 +315,7 @@ pub(super) fn each_record(
         table.scan_heads(&from, end, &mut |key, head| match split_key(key) {
             Some((place, RECORD, name)) => {
                 passed = 0;
-                visit(place, name, head.map(|it| it.0))
+                visit(place, name, head)
             }
             Some((place, ..)) => {
                 passed += 1;

@@ -6,23 +6,24 @@
 use super::Keyspace;
 use super::field_expiry::first_field_expiry;
 use super::flush::{ELEMENT, RECORD, decode_record, element_key, record_key, split_key};
-use super::lookup::{Depth, Elements, Found, Gap, Lookup};
+use super::lookup::{Elements, Found, Lookup};
+use crate::value::blocks::BLOCK_BYTES;
+use crate::value::gap::PAIR_BYTES;
+use crate::value::gap::{Depth, Gap};
 
 use crate::place::place_hash;
 use crate::table::TableError;
 use crate::types::validate::{is_aux, is_element, is_sound};
 use crate::types::{hash, zset};
-use crate::value::entry::{Coll, Entry, HEAD, Kind, STORED};
-use crate::value::partial::Range;
+use crate::value::entry::{Coll, Entry, Kind, STORED};
+use crate::value::range::Range;
 use crate::value::sorted::Sub;
+use std::ops;
 
 /// The pairs of one read on the worker.
 pub(crate) const STEP_PAIRS: usize = if cfg!(test) { 7 } else { 2_000 };
 /// The cost of starting a table scan, in pairs.
 const SCAN_PAIRS: usize = 20;
-
-/// This many value bytes cost as much as one pair.
-const PAIR_BYTES: usize = 1 << 10;
 
 /// Elements that a shard reads during replay, unless they were fetched, only to keep lengths exact.
 /// At the bound: collections are recounted on demand, which keeps a restart short.
@@ -33,6 +34,7 @@ const REPLAY_LOOKUPS_MAX: usize = if cfg!(test) { 8 } else { 2_000 };
 pub(crate) struct Parts {
     pub(crate) count: usize,
     pub(crate) bytes: usize,
+    pub(crate) weight: usize,
 }
 
 impl Parts {
@@ -40,6 +42,7 @@ impl Parts {
         if !entry.is_whole() {
             self.count += 1;
             self.bytes += entry.bytes();
+            self.weight += entry.weight();
         }
     }
 
@@ -47,6 +50,7 @@ impl Parts {
         if !entry.is_whole() {
             self.count -= 1;
             self.bytes -= entry.bytes();
+            self.weight -= entry.weight();
         }
     }
 }
@@ -131,8 +135,62 @@ impl Keyspace {
             None => self.table.may_contain(&record_key(place, key)).then_some(Gap::Record(depth)),
             Some(entry) if entry.is_whole() => None,
             Some(Entry::Flat(_)) => (depth > Depth::Head).then_some(Gap::Record(depth)),
-            Some(Entry::Coll(coll)) => (depth == Depth::Elements).then(|| gap_to_whole(coll)),
+            Some(Entry::Coll(coll)) => (depth == Depth::Elements).then(|| coll.gap_to_whole()),
         }
+    }
+
+    /// Returns what memory lacks to read or write `bytes` of a string. An empty range stands for its expiry.
+    pub(crate) fn gap_to_bytes(
+        &self,
+        place: u64,
+        key: &[u8],
+        bytes: &ops::Range<usize>,
+        writes: bool,
+    ) -> Option<Gap> {
+        if writes && !self.writes_blocks() {
+            return self.gap(place, key, Depth::Value);
+        }
+        let Some(blocks) = self.index.get(place, key).and_then(Entry::blocks) else {
+            return self.gap(place, key, Depth::Head);
+        };
+        blocks
+            .require(Some(bytes.start..bytes.end.min(blocks.len().next_multiple_of(BLOCK_BYTES))))
+            .err()
+    }
+
+    /// Returns what memory lacks of a hash's `field`, or without one of a string.
+    pub(crate) fn gap_to_field(&self, place: u64, key: &[u8], field: Option<&[u8]>) -> Option<Gap> {
+        let Some(field) = field else { return self.gap(place, key, Depth::Value) };
+        self.gap(place, key, Depth::Head).or_else(|| {
+            let coll = self.index.get(place, key)?.coll().filter(|it| it.kind == Kind::Hash)?;
+            let names = Vec::from_iter(hash::Fields::new(coll, 0).names(field));
+            self.gap_to_names(place, coll, names.iter().map(|it| &it[..]))
+        })
+    }
+
+    /// Eventual and byzantine shards need all of a string that they change.
+    pub(crate) fn writes_blocks(&self) -> bool {
+        self.eventual.is_none() && self.has_summaries
+    }
+
+    /// Reads until `gap` returns none, or the key is found to be absent.
+    #[inline]
+    pub(crate) fn load_gaps(
+        &mut self,
+        place: u64,
+        key: &[u8],
+        gap: impl Fn(&Self) -> Option<Gap>,
+    ) -> Result<(), TableError> {
+        while !self.resident
+            && let Some(gap) = gap(self)
+            && self.fill(place, key, gap, &mut { STEP_PAIRS })?
+        {}
+        Ok(())
+    }
+
+    pub(super) fn lookup(&self, place: u64, key: &[u8], gap: Gap) -> Lookup {
+        let measures = self.cache_size.as_ref().is_some_and(|it| it.lacks(place));
+        Lookup::new(gap, self.index.get(place, key).and_then(Entry::coll), measures)
     }
 
     /// Reads and merges `gap`. Returns false if the key does not exist.
@@ -143,7 +201,7 @@ impl Keyspace {
         gap: Gap,
         limit: &mut usize,
     ) -> Result<bool, TableError> {
-        let lookup = Lookup::new(gap, self.index.get(place, key).and_then(Entry::coll));
+        let lookup = self.lookup(place, key, gap);
         let found = self.table.read(|table| lookup.read(table, place, key, limit))?;
         self.merge_found(place, key, found)
     }
@@ -156,11 +214,18 @@ impl Keyspace {
         found: Found,
     ) -> Result<bool, TableError> {
         match found {
+            Found::Absent if self.index.get(place, key).and_then(Entry::blocks).is_some() => {
+                return Err(self.damaged(key));
+            }
             Found::Absent => return Ok(false),
+            Found::Blocks(blocks) => {
+                if self.index.get(place, key).and_then(Entry::blocks).is_some() {
+                    self.resize(place, key, |entry| entry.edit_blocks(|it| it.merge(&blocks)));
+                }
+            }
             Found::Corrupt => return Err(self.damaged(key)),
             Found::Record(entry, elements) => {
-                if self.make_way(place, key) {
-                    let entry = self.admit(place, key, Some(entry))?;
+                if let Some(entry) = self.merge_record(place, key, Some(entry))? {
                     self.index.insert(place, entry);
                 }
                 elements.map_or(Ok(()), |it| self.merge_elements(place, key, it))?;
@@ -188,14 +253,38 @@ impl Keyspace {
         Ok(true)
     }
 
-    /// Returns whether the record of `key` may enter the index. It replaces a mere head.
-    fn make_way(&mut self, place: u64, key: &[u8]) -> bool {
-        match self.index.get(place, key) {
-            Some(entry) if entry.flags() & HEAD == 0 => return false,
-            Some(_) => drop(self.remove_clean(place, key)),
-            None => {}
+    /// Validates a stored record, and returns it if it is new to the index. It completes a partly loaded string.
+    fn merge_record(
+        &mut self,
+        place: u64,
+        key: &[u8],
+        stored: Option<Entry>,
+    ) -> Result<Option<Entry>, TableError> {
+        match (self.index.get(place, key).map(|it| it.blocks().is_some()), stored) {
+            (None, stored) => return self.admit(place, key, stored).map(Some),
+            (Some(true), Some(stored)) if stored.value().is_some() => {
+                self.resize(place, key, |it| it.complete(stored))
+            }
+            (Some(true), Some(Entry::Coll(_)) | None) => return Err(self.damaged(key)),
+            _ => {}
         }
-        true
+        Ok(None)
+    }
+
+    /// Changes how much of an entry is in memory, and updates the totals.
+    pub(super) fn resize<T>(
+        &mut self,
+        place: u64,
+        key: &[u8],
+        change: impl FnOnce(&mut Entry) -> T,
+    ) -> T {
+        let entry = self.index.get_mut(place, key).expect("the caller found the key");
+        let before = entry.bytes();
+        self.parts.remove(entry);
+        let result = change(entry);
+        self.parts.add(entry);
+        self.entry_bytes = self.entry_bytes + entry.bytes() - before;
+        result
     }
 
     fn merge_elements(
@@ -209,14 +298,15 @@ impl Keyspace {
         let (before, kind) = (entry.bytes(), entry.kind());
         let mut is_valid = found.pairs.iter().all(|(sub, val)| is_element(kind, sub, val));
         self.parts.remove(entry);
-        if is_valid
-            && let Entry::Coll(coll) = entry
-            && let Some(rest) = &mut coll.rest
-        {
-            for (sub, val) in found.pairs.iter().filter(|(sub, _)| !rest.covers(sub)) {
-                coll.elements.insert_new(sub, val, 0);
-            }
-            found.ranges.into_iter().for_each(|(from, to)| rest.add(from, to));
+        if is_valid && let Entry::Coll(coll) = entry {
+            found.pairs.iter().for_each(|(sub, val)| coll.add_stored(sub, val));
+            found.counted.into_iter().for_each(|(range, stored)| coll.add_counts(range, &stored));
+            let rest = coll.rest.as_mut().expect("it is partly loaded");
+            found
+                .searched
+                .into_iter()
+                .for_each(|(sought, from, to)| rest.add_searched(sought, from, to));
+            found.ranges.into_iter().for_each(|(from, to)| rest.known.add(from, to));
             rest.is_big |= found.is_cut;
             if coll.is_complete() {
                 let (len, rest) = (coll.known_len(), coll.rest.take());
@@ -258,8 +348,10 @@ impl Keyspace {
         // A command puts an order element only after it has removed the member's old one, and
         // loads the stream elements that it replaces.
         let is_new = is_put && !is_replaying && (is_order || coll.kind == Kind::Stream);
-        if is_new || self.undo.is_none() && rest.len.is_none() {
+        if is_new {
             return;
+        } else if self.undo.is_none() && rest.len.is_none() {
+            return rest.counts.clear();
         }
         let name = element_key(place, coll.generation, sub);
         if !self.table.may_contain(&name) {
@@ -268,13 +360,16 @@ impl Keyspace {
         self.replay_lookups += usize::from(is_replaying);
         if is_replaying && self.undo.is_none() && self.replay_lookups > REPLAY_LOOKUPS_MAX {
             rest.len = None;
-            return;
+            return rest.counts.clear();
         }
         match self.table.get(&name) {
-            Ok(Some(val)) => _ = coll.elements.insert_new(sub, &val, 0),
+            Ok(Some(val)) => coll.add_stored(sub, &val),
             Ok(None) => {}
             // The table has recorded the damage.
-            Err(_) => rest.len = None,
+            Err(_) => {
+                rest.len = None;
+                rest.counts.clear();
+            }
         }
     }
 
@@ -333,8 +428,7 @@ impl Keyspace {
             _ => false,
         })?;
         for (place, key, entry) in strings {
-            if self.make_way(place, &key) {
-                let entry = self.admit(place, &key, entry)?;
+            if let Some(entry) = self.merge_record(place, &key, entry)? {
                 self.index.insert_in_order(place, entry);
             }
         }
@@ -360,24 +454,12 @@ impl Keyspace {
         if let Some(at) = entry.expiry() {
             self.expiries.insert((at, place));
         }
+        self.cache_size.iter_mut().for_each(|it| it.on_arrival(place, &mut entry));
         self.parts.add(&entry);
         self.field_expiries.update(place, None, first_field_expiry(&entry));
         self.entry_bytes += entry.bytes();
         Ok(entry)
     }
-}
-
-/// Returns the next read towards all elements of a partly loaded collection.
-pub(crate) fn gap_to_whole(coll: &Coll) -> Gap {
-    let all = Range::first(b"", usize::MAX);
-    // A corrupt collection lacks nothing. Reading it again repeats the error.
-    Gap::Range(coll.lacks(&all).map_or(all, |it| it.0), coll.len())
-}
-
-/// Returns the next read towards the length of a collection. A small one has no summary, and is loaded.
-pub(crate) fn gap_to_length(coll: &Coll) -> Option<Gap> {
-    let rest = coll.rest.as_ref().filter(|rest| rest.len.is_none())?;
-    Some(if rest.is_big { Gap::Length } else { gap_to_whole(coll) })
 }
 
 /// Subtracts the cost of loading a pair from `limit`.

@@ -1,39 +1,20 @@
 //! Reads part of one key from a table. This needs no keyspace, so any thread can do it.
 
+use super::cache_size;
+use super::flush::{decode_expiry, decode_stored, header_bytes};
 use super::flush::{decode_record, element_key, record_key};
-use super::loading::take_from;
+use super::loading::{STEP_PAIRS, take_from};
 use super::summary::{self, SMALL_ELEMENTS};
 use crate::table::{Table, TableError};
-use crate::value::entry::{Coll, Entry, HEAD, Kind};
-use crate::value::partial::{End, Range, Rest, successor};
+use crate::value::blocks::BLOCK_BYTES;
+use crate::value::entry::{Coll, Entry, Kind};
+use crate::value::gap::{Depth, Gap, PAIR_BYTES, Sought};
+use crate::value::partial::Rest;
+use crate::value::range::{End, Range, successor};
 use crate::value::sorted::{Sorted, Sub, prefix_end};
 
 /// A short range is read on for about this many pairs, since pops and scans will want them next.
 const EXTRA_PAIRS: usize = if cfg!(test) { 1 } else { SMALL_ELEMENTS };
-
-/// What memory lacks of a key.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Gap {
-    Record(Depth),
-    Names(Vec<Sub>),
-    /// With the least number of elements that the command will have in memory.
-    Range(Range, usize),
-    /// The length of a big collection without a summary.
-    Length,
-    /// The mean size of the elements, as far as they fit in this many bytes.
-    Size(u64),
-}
-
-/// How much is read with a record.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Depth {
-    /// No long string.
-    Head,
-    /// No elements.
-    Value,
-    /// The first elements too.
-    Elements,
-}
 
 /// A read that fills a [`Gap`].
 #[derive(Debug)]
@@ -45,6 +26,8 @@ pub(crate) struct Lookup {
     generation: u64,
     /// For [`Gap::Length`]: what overrides the table.
     known: Option<Box<(Rest, Sorted)>>,
+    /// A cache needs the size of a collection with its record.
+    measures: bool,
 }
 
 /// The result of a [`Lookup`].
@@ -54,6 +37,7 @@ pub(crate) enum Found {
     Corrupt,
     Record(Entry, Option<Elements>),
     Elements(Elements),
+    Blocks(Vec<(usize, Vec<u8>)>),
     Length { generation: u64, changes: u32, len: usize },
     Size { generation: u64, mean_bytes: u32 },
 }
@@ -66,15 +50,24 @@ pub(crate) struct Elements {
     pub(crate) ranges: Vec<(Sub, End)>,
     /// A scan stopped before the end of its range.
     pub(crate) is_cut: bool,
+    /// Ranges with their elements, which are only to be counted.
+    pub(crate) counted: Vec<(Range, Sorted)>,
+    /// Ranges whose matches are all among `pairs`.
+    pub(crate) searched: Vec<(Sought, Sub, End)>,
 }
 
 impl Lookup {
-    pub(crate) fn new(gap: Gap, coll: Option<&Coll>) -> Self {
+    pub(crate) fn new(gap: Gap, coll: Option<&Coll>, measures: bool) -> Self {
         let generation = coll.map_or(0, |coll| coll.generation);
         let counted = coll.filter(|_| matches!(gap, Gap::Length));
         let known =
             counted.and_then(|coll| Some(Box::new((*coll.rest.clone()?, coll.elements.clone()))));
-        Self { gap, joined: Vec::new(), generation, known }
+        Self { gap, joined: Vec::new(), generation, known, measures }
+    }
+
+    /// Whether all that it reads stays in memory.
+    pub(crate) fn is_of_range(&self) -> bool {
+        matches!(self.gap, Gap::Range(..))
     }
 
     /// Extends a read of elements.
@@ -94,8 +87,17 @@ impl Lookup {
     ) -> Result<Found, TableError> {
         let generation = self.generation;
         Ok(match &self.gap {
-            Gap::Record(depth) => record(table, place, key, *depth, limit)?,
-            Gap::Range(..) | Gap::Names(_) => Found::Elements(self.elements(table, place, limit)?),
+            Gap::Record(depth) => {
+                let mut found = record(table, place, key, *depth, limit)?;
+                if let (true, Found::Record(entry, _)) = (self.measures, &mut found) {
+                    cache_size::measure(table, place, entry);
+                }
+                found
+            }
+            Gap::Blocks(_) => self.blocks(table, &record_key(place, key))?,
+            Gap::Range(..) | Gap::Names(_) | Gap::Pages(_) | Gap::Count(_) | Gap::Search(..) => {
+                Found::Elements(self.elements(table, place, limit)?)
+            }
             Gap::Size(bytes_max) => {
                 let (prefix, mut bytes, mut count) = (element_key(place, generation, b""), 0, 0);
                 table.scan_heads(&prefix, prefix_end(&prefix).as_deref(), &mut |key, val| {
@@ -117,7 +119,7 @@ impl Lookup {
                 table.scan_heads(&prefix, prefix_end(&prefix).as_deref(), &mut |key, val| {
                     let sub = &key[prefix.len()..];
                     len += usize::from(
-                        val.is_some() && !rest.covers(sub) && loaded.get(sub).is_none(),
+                        val.is_some() && !rest.known.covers(sub) && loaded.get(sub).is_none(),
                     );
                     true
                 })?;
@@ -126,8 +128,28 @@ impl Lookup {
         })
     }
 
-    /// The joined gaps get what the first one leaves of `limit`.
-    fn elements(
+    fn blocks(&self, table: &dyn Table, name: &[u8]) -> Result<Found, TableError> {
+        let Some((head, _)) = table.get_head(name)? else { return Ok(Found::Absent) };
+        let offset =
+            |number: usize| header_bytes(decode_expiry(&head).is_some()) + number * BLOCK_BYTES;
+        let mut blocks = Vec::new();
+        for gap in [&self.gap].into_iter().chain(&self.joined) {
+            let Gap::Blocks(numbers) = gap else { continue };
+            for run in numbers.chunk_by(|a, b| a + 1 == *b) {
+                let bytes = table.get_part(name, offset(run[0])..offset(run[0] + run.len()))?;
+                let mut stored = bytes.chunks(BLOCK_BYTES);
+                blocks
+                    .extend(run.iter().map(|it| (*it, stored.next().unwrap_or_default().to_vec())));
+            }
+            if blocks.len() >= STEP_PAIRS {
+                break;
+            }
+        }
+        Ok(Found::Blocks(blocks))
+    }
+
+    /// The joined gaps get what the first one leaves of `limit`, and enough not to starve beside a scan.
+    pub(super) fn elements(
         &self,
         table: &dyn Table,
         place: u64,
@@ -135,7 +157,7 @@ impl Lookup {
     ) -> Result<Elements, TableError> {
         let mut found = Elements { generation: self.generation, ..Elements::default() };
         found.read(table, place, &self.gap, limit)?;
-        let mut left = *limit;
+        let mut left = (*limit).max(2 * EXTRA_PAIRS);
         for gap in &self.joined {
             if left > 0 {
                 found.read(table, place, gap, &mut left)?;
@@ -163,9 +185,35 @@ impl Elements {
                     }
                 }
             }
-            Gap::Record(_) | Gap::Length | Gap::Size(_) => {}
+            Gap::Pages(pages) => {
+                for page in pages {
+                    self.scan(table, place, page, &mut { *limit })?;
+                }
+            }
+            Gap::Count(range) | Gap::Search(range, _) => {
+                let mut step = Self { generation: self.generation, ..Self::default() };
+                step.scan(table, place, range, limit)?;
+                self.condense(step, gap);
+            }
+            Gap::Record(_) | Gap::Blocks(_) | Gap::Length | Gap::Size(_) => {}
         }
         Ok(())
+    }
+
+    /// Keeps what a count or a search needs of one step. A short range is worth loading instead.
+    fn condense(&mut self, mut step: Self, gap: &Gap) {
+        let (from, to) = step.ranges.pop().expect("a scan covers one range");
+        let mut keep = |(sub, val)| drop(self.pairs.put(sub, val, 0));
+        self.is_cut |= step.is_cut;
+        if step.pairs.is_empty() || !step.is_cut && step.pairs.len() <= EXTRA_PAIRS {
+            step.pairs.iter().for_each(keep);
+            self.ranges.push((from, to));
+        } else if let Gap::Search(_, sought) = gap {
+            step.pairs.iter().filter(|it| sought.matches(*it)).for_each(&mut keep);
+            self.searched.push((Sought::clone(sought), from, to));
+        } else {
+            self.counted.push((Range::between(from, to), step.pairs));
+        }
     }
 
     fn scan(
@@ -190,8 +238,10 @@ impl Elements {
                 next = Some(Sub::from_slice(sub));
                 return false;
             }
-            take_from(limit, val);
-            take_from(&mut extra, val);
+            for left in [&mut *limit, &mut extra] {
+                *left = left.saturating_sub(sub.len() / PAIR_BYTES);
+                take_from(left, val);
+            }
             count += usize::from(val.is_some());
             val.and_then(|val| self.pairs.put(sub, val, 0));
             true
@@ -221,15 +271,15 @@ fn record(
 ) -> Result<Found, TableError> {
     let name = record_key(place, key);
     let stored = match depth {
-        Depth::Head => table.get_head(&name)?.map(|(head, len)| (head.len() < len, head)),
-        Depth::Value | Depth::Elements => table.get(&name)?.map(|record| (false, record)),
+        Depth::Head => table.get_head(&name)?.map(|(head, len)| (len, head)),
+        Depth::Value | Depth::Elements => table.get(&name)?.map(|record| (record.len(), record)),
     };
-    let Some((is_cut, bytes)) = stored else { return Ok(Found::Absent) };
-    let Some(mut entry) = decode_record(key, &bytes) else { return Ok(Found::Corrupt) };
+    let Some((len, bytes)) = stored else { return Ok(Found::Absent) };
+    let is_cut = bytes.len() < len;
+    let entry = if is_cut { decode_stored(key, &bytes, len) } else { decode_record(key, &bytes) };
+    let Some(mut entry) = entry else { return Ok(Found::Corrupt) };
     if is_cut && entry.kind() != Kind::String {
         return record(table, place, key, Depth::Value, limit);
-    } else if is_cut {
-        entry = head_of(&entry);
     }
     let mut elements = None;
     if let Entry::Coll(coll) = &mut entry {
@@ -243,12 +293,4 @@ fn record(
         }
     }
     Ok(Found::Record(entry, elements))
-}
-
-/// Returns a string's entry without its value.
-pub(crate) fn head_of(entry: &Entry) -> Entry {
-    let mut head =
-        Entry::string(entry.key(), b"", entry.version(), entry.expiry(), entry.is_raw(), 0);
-    head.set_flags(head.flags() | HEAD);
-    head
 }

@@ -2,12 +2,12 @@
 
 use super::Keyspace;
 use super::change_tracker::CHANGES_MAX;
-use super::fetching::{BRIEF_ELEMENTS, Wait};
-use super::loading::{STEP_PAIRS, gap_to_length};
-use super::lookup::{Depth, Gap};
+use super::fetching::Wait;
 use crate::table::TableError;
 use crate::value::entry::{Entry, Kind};
-use crate::value::partial::Range;
+use crate::value::gap::BRIEF_ELEMENTS;
+use crate::value::gap::{Depth, Gap};
+use crate::value::range::Range;
 
 /// What a migration is about to do with a key.
 #[derive(Clone, Copy)]
@@ -37,10 +37,7 @@ impl Keyspace {
         key: &[u8],
         step: Step<'_>,
     ) -> Result<(), TableError> {
-        while let Some(gap) = self.step_gap(place, key, step)
-            && self.fill(place, key, gap, &mut { STEP_PAIRS })?
-        {}
-        Ok(())
+        self.load_gaps(place, key, |it| it.step_gap(place, key, step))
     }
 
     /// Loads the first `limit` pairs of a key, which were read ahead. Returns whether it can be sent, and
@@ -74,7 +71,9 @@ impl Keyspace {
         match (step, big) {
             (Step::Replace, _) => None,
             // The length tells when the collection becomes empty.
-            (Step::Apply(changes), _) => gap_to_length(coll)
+            (Step::Apply(changes), _) => coll
+                .length()
+                .err()
                 .filter(|_| coll.kind != Kind::Stream)
                 .or_else(|| self.gap_to_names(place, coll, changes.iter().map(|it| it.0))),
             (Step::Send, Some(big)) => self.gap_to_names(

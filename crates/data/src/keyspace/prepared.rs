@@ -340,9 +340,10 @@ impl Keyspace {
         self.transactions.locks.keys().any(|key| part.contains(place_hash(seed, key), key))
     }
 
-    /// Whether `bytes` more fit within [`PREPARED_BYTES_MAX`].
+    /// Whether `bytes` more fit within [`PREPARED_BYTES_MAX`]. One larger transaction may exceed it.
     pub fn may_prepare(&self, bytes: usize) -> bool {
-        self.transactions.bytes + bytes <= PREPARED_BYTES_MAX
+        self.transactions.bytes + if bytes > PREPARED_BYTES_MAX { 0 } else { bytes }
+            <= PREPARED_BYTES_MAX
     }
 
     /// The transactions that are prepared and not settled, in order.

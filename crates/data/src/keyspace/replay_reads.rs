@@ -8,16 +8,23 @@ use super::effects::{
 };
 use super::fetching::Wait;
 
-use super::lookup::Depth;
 use super::prepared;
 use super::requests::read_outcome;
 use crate::place::place_hash;
 use crate::value::entry::Entry;
+use crate::value::gap::Depth;
 use quorate_base::codec::Reader;
 use std::collections::BTreeMap;
 
-/// By key: the depth of its record, and the elements that are put.
-type Uses<'a> = BTreeMap<&'a [u8], (Depth, Vec<&'a [u8]>)>;
+/// What an entry uses of a key, besides its record.
+#[derive(Default)]
+struct Use<'a> {
+    is_renamed: bool,
+    puts: Vec<&'a [u8]>,
+    patches: Vec<std::ops::Range<usize>>,
+}
+
+type Uses<'a> = BTreeMap<&'a [u8], Use<'a>>;
 
 impl Keyspace {
     /// Queues reads of what [`Keyspace::replay`] lacks for `payload`.
@@ -32,9 +39,8 @@ impl Keyspace {
             _ => return self.request_for_merge(payload),
         }
         let seed = self.index.seed();
-        let waits = uses
-            .iter()
-            .map(|(key, (depth, puts))| self.request_use(place_hash(seed, key), key, *depth, puts));
+        let waits =
+            uses.iter().map(|(key, used)| self.request_use(place_hash(seed, key), key, used));
         let wait = waits.max().unwrap_or_default();
         for key in uses.keys() {
             self.fetching.set_pinned(place_hash(seed, key), key, wait != Wait::No);
@@ -42,8 +48,8 @@ impl Keyspace {
         wait
     }
 
-    fn request_use(&mut self, place: u64, key: &[u8], depth: Depth, puts: &[&[u8]]) -> Wait {
-        if depth == Depth::Elements {
+    fn request_use(&mut self, place: u64, key: &[u8], used: &Use<'_>) -> Wait {
+        if used.is_renamed {
             return self.request_whole(place, key, u64::MAX);
         }
         // The length stays exact only if each put is known to add or to replace.
@@ -53,9 +59,12 @@ impl Keyspace {
                 .get(place, key)
                 .and_then(Entry::coll)
                 .filter(|it| it.known_len().is_some())?;
-            self.gap_to_names(place, coll, puts.iter().copied())
+            self.gap_to_names(place, coll, used.puts.iter().copied())
         };
-        self.gap(place, key, depth)
+        let blocks =
+            || self.index.get(place, key)?.blocks()?.require(used.patches.iter().cloned()).err();
+        self.gap(place, key, Depth::Head)
+            .or_else(blocks)
             .or_else(names)
             .map_or(Wait::No, |gap| self.request_in_background(place, key, gap))
     }
@@ -65,11 +74,6 @@ impl Keyspace {
 fn collect<'a>(effects: &'a [u8], is_prepared: bool, uses: &mut Uses<'a>) -> Option<()> {
     let (reader, mut open) = (&mut Reader::new(effects), None);
     while let Some(code) = reader.u8() {
-        let mut add = |key, depth: Depth| {
-            let used = uses.entry(key).or_insert((depth, Vec::new()));
-            used.0 = used.0.max(depth);
-            key
-        };
         match code {
             SET | DELETE => {
                 let flags = reader.u8()?;
@@ -79,20 +83,30 @@ fn collect<'a>(effects: &'a [u8], is_prepared: bool, uses: &mut Uses<'a>) -> Opt
                 }
                 let key = reader.bytes()?;
                 if is_prepared {
-                    add(key, Depth::Head);
+                    uses.entry(key).or_default();
                 }
                 if code == SET {
                     reader.bytes()?;
                 }
             }
-            PATCH => _ = (add(reader.bytes()?, Depth::Value), reader.varint()?, reader.bytes()?),
-            EXPIRE => _ = (add(reader.bytes()?, Depth::Value), reader.u64()?),
-            RENAME => {
-                _ = (add(reader.bytes()?, Depth::Elements), add(reader.bytes()?, Depth::Head));
+            PATCH => {
+                let (key, offset) = (reader.bytes()?, usize::try_from(reader.varint()?).ok()?);
+                uses.entry(key)
+                    .or_default()
+                    .patches
+                    .push(offset..offset.checked_add(reader.bytes()?.len())?);
             }
-            OPEN => open = Some(add(reader.take(2).and_then(|_| reader.bytes())?, Depth::Head)),
+            EXPIRE => _ = (uses.entry(reader.bytes()?).or_default(), reader.u64()?),
+            RENAME => {
+                uses.entry(reader.bytes()?).or_default().is_renamed = true;
+                uses.entry(reader.bytes()?).or_default();
+            }
+            OPEN => {
+                open = reader.take(2).and_then(|_| reader.bytes());
+                uses.entry(open?).or_default();
+            }
             PUT => {
-                uses.get_mut(open?)?.1.push(reader.bytes()?);
+                uses.get_mut(open?)?.puts.push(reader.bytes()?);
                 reader.bytes()?;
             }
             PREPARED if !is_prepared => {

@@ -28,6 +28,10 @@ pub(crate) struct Sample {
     until: Option<Vec<u8>>,
     /// Consecutive stretches in which no key began.
     inside: u32,
+    /// The keys that flushes have written since sampling began.
+    changed: u64,
+    /// The mean of the sample that this one replaces.
+    previous: Option<u64>,
 }
 
 impl Sample {
@@ -36,8 +40,16 @@ impl Sample {
         Self { keys, bytes, of: keys, ..Self::default() }
     }
 
-    /// Returns the mean bytes per key, if the sample is sufficient and still representative.
+    pub(crate) fn note_changed(&mut self, keys: usize) {
+        self.changed += keys as u64;
+    }
+
+    /// Returns the mean bytes per key, if a sample is sufficient and still representative.
     pub(crate) fn mean(&self, keys: u64, missing: u64) -> Option<u64> {
+        self.own_mean(keys, missing).or(self.previous)
+    }
+
+    fn own_mean(&self, keys: u64, missing: u64) -> Option<u64> {
         let is_big = self.keys >= BIG_KEYS && self.bytes >= BIG_BYTES;
         // The whole table was not a random sample if most keys had yet to be flushed.
         let is_enough =
@@ -67,8 +79,19 @@ impl Keyspace {
     /// Returns the table key at which sampling resumes, or `None` if the size is known. Read with
     /// [`crate::table::read_stretch`] and pass the result to [`Keyspace::note_sample`].
     pub fn samples_from(&mut self) -> Option<Vec<u8>> {
-        if self.data_bytes().is_some() {
+        let mean = self.sample.own_mean(self.keys, self.missing_keys());
+        if self.resident || self.missing_keys() == 0 || self.exact_bytes().is_some() {
             return None;
+        } else if mean.is_some() {
+            if self.sample.changed < (self.keys / 2).max(KEYS) {
+                return None;
+            }
+            self.sample = Sample {
+                of: self.keys,
+                previous: mean,
+                until: Some(Vec::new()),
+                ..Sample::default()
+            };
         }
         if !self.sample.is_like(self.keys) || self.sample.until.is_none() {
             self.sample = Sample { of: self.keys, ..Sample::default() };

@@ -9,7 +9,7 @@
 
 use crate::table::{Table, TableOp};
 use crate::value::entry::{Coll, Kind};
-use crate::value::partial::End;
+use crate::value::range::End;
 use crate::value::sorted::Sub;
 use quorate_base::codec::{Reader, put_varint};
 
@@ -45,6 +45,6 @@ pub(crate) fn read(table: &dyn Table, place: u64, coll: &mut Coll) {
     {
         rest.len = (len > 0 && coll.kind != Kind::Stream).then_some(len as usize);
         rest.is_big = true;
-        rest.add(Sub::from_slice(coll.kind.ranked_prefix().0), End::before(reader.rest()));
+        rest.known.add(Sub::from_slice(coll.kind.ranked_prefix().0), End::before(reader.rest()));
     }
 }

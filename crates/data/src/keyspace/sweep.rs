@@ -3,13 +3,15 @@
 //! Another thread reads the table in steps, and returns only candidates. The owner paces the steps:
 //! without a pause while they find much, and not at all before the earliest unloaded expiry.
 
+use super::cache_size;
 use super::eviction::Eviction;
 use super::fetching::{Request, State};
 use super::field_expiry::first_field_expiry;
+use super::flush::decode_stored;
 use super::flush::{decode_expiry, decode_record, place_of};
 use super::listing::each_record;
 use super::loading::take_from;
-use super::lookup::{Found, head_of};
+use super::lookup::Found;
 use super::{EXPIRE_BYTES_MAX, Keyspace};
 use crate::eventual::read_ahead::TimestampReads;
 use crate::place::PLACES;
@@ -70,6 +72,8 @@ pub(crate) struct SweepRange {
     limit: usize,
     now: Millis,
     policy: Eviction,
+    /// A cache needs the sizes of the candidates.
+    measures: bool,
     timestamps: Option<Box<TimestampReads>>,
 }
 
@@ -120,7 +124,7 @@ impl SweepRange {
     /// Reads up to the next unreadable range, or passes over one that the step begins with.
     pub(super) fn read(self, table: &dyn Table) -> Result<Candidates, TableError> {
         let mut end = PLACES;
-        let found = loop {
+        let mut found = loop {
             let error = match self.scan(table, end) {
                 Err(error) if error.is_unreadable() => error,
                 found => break found?,
@@ -134,6 +138,12 @@ impl SweepRange {
                 return Ok(Candidates { next, damage: Some(error), ..Candidates::default() });
             }
         };
+        if self.measures {
+            found
+                .heads
+                .iter_mut()
+                .for_each(|(place, head)| cache_size::measure(table, *place, head));
+        }
         if let Some(mut reads) = self.timestamps {
             reads.keys.extend(found.heads.iter().map(|(_, head)| head.key().to_vec()));
             reads.read(table);
@@ -149,8 +159,8 @@ impl SweepRange {
                 found.next = Some(place);
                 return false;
             }
-            take_from(&mut limit, head);
-            let Some(head) = head else { return true };
+            take_from(&mut limit, head.map(|it| it.0));
+            let Some((head, len)) = head else { return true };
             let expiry = decode_expiry(head);
             let hash =
                 (head.first() == Some(&(Kind::Hash as u8))).then(|| decode_record(name, head));
@@ -163,10 +173,7 @@ impl SweepRange {
             found.keys += 1;
             if due.is_some_and(|at| at <= self.now) || self.policy.may_take(expiry.is_some()) {
                 // Commands report a corrupt record.
-                let entry = decode_record(name, head);
-                found.heads.extend(
-                    entry.map(|it| (place, if it.coll().is_some() { it } else { head_of(&it) })),
-                );
+                found.heads.extend(decode_stored(name, head, len).map(|it| (place, it)));
             } else {
                 found.earliest = found.earliest.min(due.unwrap_or(Millis::MAX));
             }
@@ -206,6 +213,7 @@ impl Keyspace {
                 limit,
                 now,
                 policy,
+                measures: self.cache_size.is_some(),
                 timestamps,
             }));
         }

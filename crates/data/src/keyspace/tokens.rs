@@ -22,12 +22,12 @@ mod recent;
 mod tests;
 
 use super::field_expiry::first_field_expiry;
-use super::lookup::Depth;
 use super::slot_ownership::{Role, SlotOwnership};
 use super::{DELETION_CELLS, Keyspace, version, version_index};
 use crate::place::Part;
 use crate::table::TableError;
 use crate::value::entry::Entry;
+use crate::value::gap::Depth;
 use deletions::DeletionLog;
 use quorate_base::codec::{Reader, put_bytes, put_varint};
 use quorate_base::hash::hash64;

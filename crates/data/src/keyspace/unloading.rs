@@ -17,6 +17,10 @@ use quorate_base::Millis;
 /// A dirty collection of this size is worth unloading in part.
 const BIG_BYTES: usize = if cfg!(test) { 0 } else { 4 << 10 };
 
+/// The size of a key that defragmentation copies.
+/// At the bound: only unloading frees its pages.
+const COPIED_BYTES_MAX: usize = 256 << 10;
+
 /// The entries of a shard whose idle times are sampled.
 const SAMPLES: usize = 32;
 
@@ -62,7 +66,7 @@ impl Keyspace {
                 continue;
             }
             let place = place_hash(seed, entry.key());
-            if !self.fetching.is_pinned(place, entry.key(), entry.bytes())
+            if !self.fetching.keeps(place, entry.key(), entry.bytes())
                 && !self.transactions.locks(entry.key())
             {
                 victims.push((place, Sub::from_slice(entry.key())));
@@ -85,7 +89,7 @@ impl Keyspace {
                 (place_hash(self.index.seed(), it.key()), it.key().to_vec(), it.bytes())
             }));
         for (place, key, bytes) in keys {
-            if self.may_unload() && !self.fetching.is_pinned(place, &key, bytes) {
+            if self.may_unload() && !self.fetching.keeps(place, &key, bytes) {
                 self.unload_key(place, &key);
             }
         }
@@ -113,9 +117,14 @@ impl Keyspace {
         if is_dirty && !(is_big(entry) && has_stored_elements) {
             return 0;
         }
+        // Page counts are small and take a scan to rebuild, so they leave last.
+        let keeps_counts = entry.coll().is_some_and(|coll| {
+            !coll.elements.is_empty()
+                && coll.rest.as_ref().is_some_and(|rest| !rest.counts.is_empty())
+        });
         self.end_residence();
         self.fetching.forget(place, key);
-        if !is_dirty {
+        if !is_dirty && !keeps_counts {
             let entry = self.remove_clean(place, key);
             if let Some(at) = entry.expiry() {
                 self.interest.unloaded(key, at);
@@ -124,20 +133,35 @@ impl Keyspace {
             self.garbage.add_entry(Some(entry));
             return before + PLACE_BYTES;
         }
-        let entry = self.index.get_mut(place, key).expect("it was just found");
-        self.parts.remove(entry);
-        if let Entry::Coll(coll) = entry {
-            coll.unload_clean(dirty);
+        self.resize(place, key, |entry| {
+            if let Entry::Coll(coll) = entry {
+                coll.unload_clean(dirty);
+            }
+            before.saturating_sub(entry.bytes())
+        })
+    }
+
+    /// Copies the keys of one index segment to new memory, so that the allocator can release the pages that
+    /// they pin. Returns the next `from`, or 0 at the end.
+    pub fn defragment(&mut self, from: u64) -> u64 {
+        let (entries, next) = self.index.segment_from_mut(from);
+        for entry in entries {
+            let bytes = entry.bytes();
+            if bytes <= COPIED_BYTES_MAX {
+                self.parts.remove(entry);
+                *entry = entry.clone();
+                self.parts.add(entry);
+                self.entry_bytes = self.entry_bytes + entry.bytes() - bytes;
+            }
         }
-        self.parts.add(entry);
-        self.entry_bytes = self.entry_bytes + entry.bytes() - before;
-        before.saturating_sub(entry.bytes())
+        next
     }
 
     fn end_residence(&mut self) {
         if self.resident {
             self.sample = Sample::all(self.keys, self.held_bytes());
             self.sweep = Sweep::new(true);
+            self.cache_size.iter_mut().for_each(|it| *it = Default::default());
             // These entries may have been created while the shard was resident.
             for place in &self.dirty {
                 self.index

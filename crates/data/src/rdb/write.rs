@@ -1,8 +1,11 @@
 //! Writes an RDB file of version 10, which Redis 7.0 and every later server read.
 
 use super::shape::opcode;
+use crate::commands::dump::paged;
 use crate::commands::dump::{CRC, put_len, put_string, write};
+use crate::keyspace::export::StoredElements;
 use crate::place::database;
+use crate::table::TableError;
 use crate::value::entry::Entry;
 use crc::{Digest, Table};
 use quorate_base::Millis;
@@ -55,6 +58,30 @@ impl RdbWriter {
         self.out.push(self.value[0]);
         put_string(&mut self.out, database::name_in(inside, entry.key()));
         self.out.extend_from_slice(&self.value[1..]);
+    }
+
+    /// Like [`Self::key`], for a key of a table. Calls `drain` after each piece, until that returns false.
+    pub fn stored_key(
+        &mut self,
+        inside: u8,
+        (entry, stored): (&Entry, &StoredElements<'_>),
+        drain: &mut dyn FnMut(&mut Self) -> bool,
+    ) -> Result<(), TableError> {
+        let Some(coll) = entry.coll().filter(|_| !entry.is_whole()) else {
+            self.key(inside, entry);
+            drain(self);
+            return Ok(());
+        };
+        self.expiry(entry.expiry());
+        let mut name = Some(database::name_in(inside, entry.key()));
+        paged::write(coll, stored, &mut |mut piece| {
+            if let Some(name) = name.take() {
+                self.out.extend(piece.split_off_first());
+                put_string(&mut self.out, name);
+            }
+            self.out.extend_from_slice(piece);
+            drain(self)
+        })
     }
 
     /// Adds a key from its `DUMP` payload. Returns false if the payload is too short.

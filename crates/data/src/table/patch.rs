@@ -59,7 +59,9 @@ impl Patch {
     pub(crate) fn apply_to(self, flush: &mut Flush) {
         let Self { ranges, pairs, mark, .. } = self;
         flush.ops.retain_mut(|op| match op {
-            TableOp::Put(key, _) | TableOp::Delete(key) => !ranges.contains(key),
+            TableOp::Put(key, _) | TableOp::Splice(key, _) | TableOp::Delete(key) => {
+                !ranges.contains(key)
+            }
             // No replica has elements of a deleted collection.
             TableOp::DeletePrefix(_) | TableOp::DeleteRange(_) => true,
             TableOp::Run(run) => {

@@ -278,7 +278,10 @@ fn check_flush(flush: &Flush) {
     for op in &flush.ops {
         match op {
             TableOp::Put(key, _) => check(key),
-            TableOp::Delete(_) | TableOp::DeletePrefix(_) | TableOp::DeleteRange(_) => {}
+            TableOp::Splice(..)
+            | TableOp::Delete(_)
+            | TableOp::DeletePrefix(_)
+            | TableOp::DeleteRange(_) => {}
             TableOp::Run(run) => {
                 let mut last = Vec::new();
                 run.each(|key, value| {

@@ -17,7 +17,8 @@ use crate::keyspace::coll_mut::CollMut;
 use crate::settings::Settings;
 use crate::value::Value;
 use crate::value::entry::{Coll, Kind};
-use crate::value::partial::{End, Range};
+use crate::value::gap::Gap;
+use crate::value::range::{End, Range};
 use crate::value::sorted::{Sorted, Sub, Val};
 use quorate_base::Millis;
 use quorate_base::codec::Reader;
@@ -115,14 +116,25 @@ impl<'a> Fields<'a> {
         elements.take(stored).filter_map(move |(sub, val)| Some((self.field(sub)?, val)))
     }
 
-    /// Returns the fields with these ranks, which must be below the length.
-    pub(crate) fn at_ranks(self, ranks: &[usize]) -> Vec<(Cow<'a, [u8]>, &'a [u8])> {
-        if self.has_expired() {
-            let live = Vec::from_iter(self.iter());
-            return ranks.iter().filter_map(|rank| live.get(*rank).cloned()).collect();
-        }
-        let elements = ranks.iter().filter_map(|rank| self.coll.elements.nth(*rank));
-        elements.filter_map(|(sub, val)| Some((self.field(sub)?, val))).collect()
+    /// Returns the positions of the fields with these ranks, which must be below the length.
+    pub(crate) fn locate(self, mut ranks: Vec<usize>) -> Result<Vec<usize>, Gap> {
+        let before =
+            |(_, field)| self.coll.count(Range::between(Sub::new(), End::before(&escape(field))));
+        let mut expired = self.expired().map(before).collect::<Result<Vec<_>, _>>()?;
+        expired.sort_unstable();
+        // The number of live fields before each expired one.
+        expired
+            .iter_mut()
+            .enumerate()
+            .for_each(|(earlier, rank)| *rank = rank.saturating_sub(earlier));
+        ranks.iter_mut().for_each(|rank| *rank += expired.partition_point(|live| live <= rank));
+        self.coll.locate(&mut ranks).map(|()| ranks)
+    }
+
+    /// Returns the field and value at a position from [`Self::locate`].
+    pub(crate) fn at(self, position: usize) -> Option<(Cow<'a, [u8]>, &'a [u8])> {
+        let (sub, val) = self.coll.elements.nth(position)?;
+        Some((self.field(sub)?, val))
     }
 
     /// Returns the name from which on elements are not fields.

@@ -19,6 +19,8 @@ use super::stream::id::Id;
 use crate::error::Error;
 use crate::keyspace::coll_mut::CollMut;
 use crate::value::entry::Coll;
+use crate::value::gap::Gap;
+use crate::value::range::{End, Range};
 use crate::value::sorted::{Span, Sub};
 use quorate_base::Millis;
 use quorate_base::codec::{Reader, put_bytes, put_varint};
@@ -115,6 +117,10 @@ impl<'a> View<'a> {
         Self { coll }
     }
 
+    pub(crate) fn coll(self) -> &'a Coll {
+        self.coll
+    }
+
     pub(crate) fn header(self) -> Header {
         Header::decode(self.coll.aux())
     }
@@ -184,8 +190,8 @@ impl<'a> View<'a> {
         self.coll.get(&pending_sub(group, id)).map(Pending::decode)
     }
 
-    pub(crate) fn pending_count(self, group: &Group) -> usize {
-        self.coll.elements().prefixed(&numbered(PENDING, group.number)).len()
+    pub(crate) fn pending_count(self, group: &Group) -> Result<usize, Gap> {
+        self.coll.count(list(PENDING, group.number))
     }
 
     /// The entries pending for one consumer from `from` on.
@@ -203,8 +209,8 @@ impl<'a> View<'a> {
         })
     }
 
-    pub(crate) fn owned_count(self, consumer: &Consumer) -> usize {
-        self.coll.elements().prefixed(&numbered(OWNED, consumer.number)).len()
+    pub(crate) fn owned_count(self, consumer: &Consumer) -> Result<usize, Gap> {
+        self.coll.count(list(OWNED, consumer.number))
     }
 
     /// The ids between two names in the pending list of a group or a consumer.
@@ -538,6 +544,13 @@ pub(crate) fn pending_sub(group: &Group, id: Id) -> [u8; PENDING_SUB_BYTES] {
 
 pub(crate) fn owned_sub(consumer: u32, id: Id) -> [u8; PENDING_SUB_BYTES] {
     numbered_id(OWNED, consumer, id)
+}
+
+fn list(prefix: u8, number: u32) -> Range {
+    Range::between(
+        numbered_id(prefix, number, Id::MIN)[..].into(),
+        End::after(&numbered_id(prefix, number, Id::MAX)),
+    )
 }
 
 fn numbered_id(prefix: u8, number: u32, id: Id) -> [u8; PENDING_SUB_BYTES] {

@@ -14,6 +14,9 @@ use crate::keyspace::coll_mut::CollMut;
 use crate::settings::Settings;
 use crate::value::Value;
 use crate::value::entry::{Coll, Kind};
+use crate::value::gap::Gap;
+use crate::value::range::{End, Range};
+use crate::value::select::Positions;
 use crate::value::sorted::{Iter, Sorted, Sub, Val};
 
 /// The encoding number of a sorted set that Redis would keep in a listpack.
@@ -53,6 +56,12 @@ pub(crate) fn order_sub(sortable: u64, member: &[u8]) -> Sub {
     sub.extend_from_slice(&sortable.to_be_bytes());
     sub.extend_from_slice(member);
     sub
+}
+
+/// The order elements of the sortable scores `from..to`.
+#[inline]
+pub(crate) fn score_range(from: u64, to: u64) -> Range {
+    Range::between(order_sub(from, b""), End::Before(order_sub(to, b"")))
 }
 
 /// Whether this is the element that maps a member to its score.
@@ -130,32 +139,31 @@ impl<'a> Members<'a> {
         self.0.get(&member_sub(member)).map(score_of)
     }
 
-    /// The rank of `member`, counted from the lowest score, and its score.
-    pub(crate) fn rank(self, member: &[u8]) -> Option<(usize, f64)> {
-        let score = self.score(member)?;
-        Some((self.0.elements().rank(&order_sub(sortable(score), member)) - self.len(), score))
-    }
-
-    /// Counts the members that sort before this score and name, which need not exist.
-    pub(crate) fn below(self, sortable: u64, member: &[u8]) -> usize {
-        self.0.elements().rank(&order_sub(sortable, member)) - self.len()
+    /// The rank of a member with this score, counted from the lowest or the highest one.
+    pub(crate) fn rank(self, member: &[u8], score: f64, is_reversed: bool) -> Result<usize, Gap> {
+        let sub = order_sub(sortable(score), member);
+        match (self.0.rest.is_some(), is_reversed) {
+            (false, false) => Ok(self.0.elements().rank(&sub) - self.len()),
+            (false, true) => Ok(self.0.len() - 1 - self.0.elements().rank(&sub)),
+            (true, false) => self.0.count(Range::between([ORDER][..].into(), End::Before(sub))),
+            (true, true) => Ok(self.0.count(Range::last(&sub, usize::MAX))?.saturating_sub(1)),
+        }
     }
 
     /// Returns the members with scores in `from..to`.
-    pub(crate) fn scores(self, from: f64, to: f64) -> Ordered<'a> {
-        self.ranks(self.below(sortable(from), b""), self.below(sortable(to), b""))
+    pub(crate) fn scores(self, (from, to): (f64, f64)) -> Result<Ordered<'a>, Gap> {
+        Ok(self.at(self.0.select(score_range(sortable(from), sortable(to)), 0)?))
     }
 
     /// Members and scores in order; reversible.
     pub(crate) fn iter(self) -> Ordered<'a> {
-        self.ranks(0, self.len())
+        self.at((self.len(), self.0.len()))
     }
 
-    /// Returns the members with ranks in `from..to`.
+    /// Returns the members at selected positions.
     #[inline]
-    pub(crate) fn ranks(self, from: usize, to: usize) -> Ordered<'a> {
-        let len = self.len();
-        Ordered(self.0.iter_ranks(len + from, len + to))
+    pub(crate) fn at(self, (from, to): Positions) -> Ordered<'a> {
+        Ordered(self.0.elements().iter_ranks(from, to))
     }
 
     /// Members and scores in order of the members.
@@ -230,29 +238,22 @@ pub(crate) fn place(coll: &mut CollMut<'_>, member_sub: &[u8], val: Option<&[u8]
     }
 }
 
-/// Fails if removing the ranks `from..to` would log too much for one command.
-pub(crate) fn check_ranks(
+/// Removes the members at selected positions, unless that would log too much for one command.
+pub(crate) fn remove_at(
+    coll: &mut CollMut<'_>,
     settings: &Settings,
-    coll: &Coll,
-    from: usize,
-    to: usize,
+    (from, to): Positions,
 ) -> Result<(), Error> {
-    let order = coll.len() / 2;
-    let names = coll.iter_ranks(order + from, order + to).map(|(sub, _)| sub);
+    let doomed = coll.elements().iter_ranks(from, to);
     // A member's 'm' element is no longer than its 's' element.
-    settings.check_removed(coll, names.flat_map(|sub| [sub, sub]))
-}
-
-/// Removes the members with ranks from `from` up to, not including, `to`.
-pub(crate) fn remove_ranks(coll: &mut CollMut<'_>, from: usize, to: usize) {
-    let order = coll.len() / 2;
-    let doomed = coll.iter_ranks(order + from, order + to);
+    settings.check_removed(coll, doomed.clone().flat_map(|(sub, _)| [sub, sub]))?;
     let doomed: Vec<Sub> = doomed.map(|(sub, _)| Sub::from_slice(sub)).collect();
     for sub in &doomed {
         let val = coll.remove(sub).unwrap_or_default();
         let (member, score) = ordered((sub, &val));
         coll.remove_implied(&member_sub(member), &score.to_le_bytes());
     }
+    Ok(())
 }
 
 /// A sorted set as a value for [`crate::Db::put_value`], from pairs in any order. Members differ,

@@ -9,6 +9,7 @@
 //! A collection is a boxed [`Coll`]. A deleted key whose table still holds a record stays as a
 //! *tombstone* until the next flush has completed.
 
+use super::blocks::BlocksMut;
 use super::partial::Rest;
 use crate::value::sorted::{Sorted, Sub, Val};
 use quorate_base::Millis;
@@ -65,7 +66,7 @@ pub const STORED: u8 = 8;
 pub const TOMB: u8 = 16;
 /// Dirty flag of odd flush cycles.
 const DIRTY_ODD: u8 = 32;
-/// A long string whose value is only in the table. Such an entry is never dirty.
+/// A long string of which at most some blocks are in memory; see `blocks.rs`.
 pub(crate) const HEAD: u8 = 64;
 /// Accessed since unloading last passed it, which orders the accesses of one second.
 pub(crate) const USED: u8 = 128;
@@ -282,6 +283,19 @@ impl Entry {
         }
     }
 
+    pub(super) fn after_key(&self) -> &[u8] {
+        if let Self::Flat(bytes) = self { &bytes[key_range(bytes).1..] } else { &[] }
+    }
+
+    /// Changes a string that has the flag [`HEAD`].
+    pub(crate) fn edit_blocks<T>(&mut self, edit: impl FnOnce(&mut BlocksMut<'_>) -> T) -> T {
+        let Self::Flat(own) = self else { unreachable!("only strings have blocks") };
+        let mut bytes = std::mem::take(own).into_vec();
+        let result = edit(&mut BlocksMut { start: key_range(&bytes).1, bytes: &mut bytes });
+        *own = bytes.into_boxed_slice();
+        result
+    }
+
     /// The collection, if it is one.
     #[inline]
     pub fn coll(&self) -> Option<&Coll> {
@@ -455,6 +469,9 @@ impl Entry {
 
     /// Writes `data` at `offset` into a string's value, which grows with zeros as needed.
     pub(crate) fn patch(&mut self, offset: usize, data: &[u8]) {
+        if self.flags() & HEAD != 0 {
+            return self.edit_blocks(|it| it.patch(offset, data));
+        }
         let Self::Flat(bytes) = self else { unreachable!("only strings are patched") };
         let from = key_range(bytes).1 + offset;
         let to = from + data.len();
@@ -469,6 +486,10 @@ impl Entry {
 
     /// Shortens a string's value to `len` bytes. Returns whether it was longer.
     pub(crate) fn truncate(&mut self, len: usize) -> bool {
+        if let Some(before) = self.blocks().map(|it| it.len()) {
+            self.edit_blocks(|it| it.truncate(len));
+            return before > len;
+        }
         let Self::Flat(bytes) = self else { unreachable!("only strings are truncated") };
         let end = key_range(bytes).1 + len;
         let is_longer = bytes.len() > end;

@@ -9,19 +9,27 @@
 //!   the head      an element   a removal     the tail
 //! ```
 
-use super::entry::{Coll, Kind};
-use super::sorted::{Iter, Sub};
+use super::counts::{Counts, PAGE_PAIRS};
+use super::entry::{Coll, Entry, Kind};
+use super::gap::{PAIR_BYTES, Sought};
+use super::range::{End, RANGE_BYTES, Range, Ranges};
+use super::sorted::{Sorted, Sub};
 use std::collections::BTreeMap;
-use std::ops::Bound::{Excluded, Included, Unbounded};
+use std::ops::Bound::{Included, Unbounded};
 
-/// The memory of a known range, with its share of the map.
-const RANGE_BYTES: usize = 3 * size_of::<Sub>();
+/// What an element weighs besides its name and value.
+const ELEMENT_WEIGHT: usize = 8;
 
 /// What is known about the elements that only the table has.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Rest {
-    /// The start and exclusive end of each known range. No two touch.
-    known: BTreeMap<Sub, End>,
+    pub(crate) known: Ranges,
+    pub(crate) counts: Counts,
+    /// Ranges whose matches are all in memory, and the memory of these records.
+    searches: BTreeMap<Sought, Ranges>,
+    search_bytes: usize,
+    /// The weight of the elements that are not in memory. Only caches measure it.
+    pub(crate) unloaded_weight: usize,
     /// The number of all elements. Streams, whose header has their length, keep none.
     pub(crate) len: Option<usize>,
     /// Loading all elements would take several reads.
@@ -32,97 +40,50 @@ pub(crate) struct Rest {
     pub(crate) mean_bytes: Option<u32>,
 }
 
-/// The exclusive end of a range of names.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum End {
-    Before(Sub),
-    Open,
-}
-
-/// Up to `count` elements from one end of a range.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Range {
-    pub(crate) from: Sub,
-    pub(crate) to: End,
-    pub(crate) count: usize,
-    pub(crate) is_reversed: bool,
-}
-
-impl End {
-    pub(crate) fn before(sub: &[u8]) -> Self {
-        Self::Before(Sub::from_slice(sub))
-    }
-
-    pub(crate) fn after(sub: &[u8]) -> Self {
-        Self::Before(successor(sub))
-    }
-
-    fn is_above(&self, sub: &[u8]) -> bool {
-        if let Self::Before(end) = self { sub < end.as_slice() } else { true }
-    }
-}
-
-/// The smallest name above `sub`.
-pub(crate) fn successor(sub: &[u8]) -> Sub {
-    sub.iter().copied().chain([0]).collect()
-}
-
-impl Range {
-    pub(crate) fn first(from: &[u8], count: usize) -> Self {
-        Self { from: Sub::from_slice(from), to: End::Open, count, is_reversed: false }
-    }
-
-    pub(crate) fn last(from: &[u8], count: usize) -> Self {
-        Self { is_reversed: true, ..Self::first(from, count) }
-    }
-}
-
 impl Rest {
-    pub(crate) fn covers(&self, sub: &[u8]) -> bool {
-        self.end_from(sub).is_some()
-    }
-
-    pub(crate) fn add_name(&mut self, sub: &[u8]) {
-        if !self.covers(sub) {
-            self.add(Sub::from_slice(sub), End::after(sub));
-        }
-    }
-
-    pub(crate) fn add(&mut self, mut from: Sub, mut to: End) {
-        if !to.is_above(&from) {
-            return;
-        }
-        loop {
-            let limit = if let End::Before(to) = &to { Included(to) } else { Unbounded };
-            let last = self.known.range::<Sub, _>((Unbounded, limit)).next_back();
-            let Some((start, _)) = last.filter(|(_, end)| **end >= End::before(&from)) else {
-                break;
-            };
-            let (start, end) = self.known.remove_entry(&start.clone()).expect("it was just found");
-            (from, to) = (from.min(start), to.max(end));
-        }
-        self.known.insert(from, to);
-    }
-
     pub(crate) fn bytes(&self) -> usize {
-        size_of::<Self>() + self.known.len() * RANGE_BYTES
+        size_of::<Self>() + self.known.bytes() + self.counts.bytes() + self.search_bytes
     }
 
-    /// Returns the end of the known range that contains `sub`.
-    fn end_from(&self, sub: &[u8]) -> Option<&End> {
-        let (_, end) = self.known.range::<[u8], _>((Unbounded, Included(sub))).next_back()?;
-        end.is_above(sub).then_some(end)
+    pub(super) fn searched(&self, sought: &Sought) -> Option<&Ranges> {
+        self.searches.get(sought)
     }
 
-    /// Returns the start of the known range that reaches `to`.
-    fn start_before(&self, to: &End) -> Option<&Sub> {
-        let limit = if let End::Before(to) = to { Excluded(to) } else { Unbounded };
-        self.known
-            .range::<Sub, _>((Unbounded, limit))
-            .next_back()
-            .filter(|it| it.1 >= to)
-            .map(|it| it.0)
+    pub(crate) fn add_searched(&mut self, sought: Sought, from: Sub, to: End) {
+        if !self.searches.contains_key(&sought) {
+            // A map allocates room for several ranges at once.
+            self.search_bytes +=
+                8 * RANGE_BYTES + if let Sought::Value(it) = &sought { it.len() } else { 0 };
+        }
+        self.searches.entry(sought).or_default().add(from, to);
     }
+}
+
+pub(crate) fn element_weight(sub: &[u8], value_bytes: usize) -> usize {
+    ELEMENT_WEIGHT + sub.len() + value_bytes
+}
+
+impl Entry {
+    /// Returns a size that is close to its memory when loaded, but does not depend on what is loaded.
+    pub(crate) fn weight(&self) -> usize {
+        match self.coll() {
+            Some(coll) => size_of::<Coll>() + coll.key.len() + coll.elements_weight(),
+            None => self.bytes() - self.after_key().len() + self.string_len().unwrap_or(0),
+        }
+    }
+
+    /// Sets the weight of all elements, if this is a partly loaded collection.
+    pub(crate) fn set_elements_weight(&mut self, weight: usize) {
+        if let Self::Coll(coll) = self
+            && let Some(rest) = &mut coll.rest
+        {
+            rest.unloaded_weight = weight.saturating_sub(weight_of(&coll.elements));
+        }
+    }
+}
+
+fn weight_of(elements: &Sorted) -> usize {
+    elements.content_bytes() + elements.len() * ELEMENT_WEIGHT
 }
 
 impl Kind {
@@ -140,7 +101,9 @@ impl Kind {
 
 impl Coll {
     pub(crate) fn knows(&self, sub: &[u8]) -> bool {
-        self.rest.as_ref().is_none_or(|rest| rest.covers(sub) || self.elements.get(sub).is_some())
+        self.rest
+            .as_ref()
+            .is_none_or(|rest| rest.known.covers(sub) || self.elements.get(sub).is_some())
     }
 
     pub(crate) fn known_len(&self) -> Option<usize> {
@@ -148,46 +111,60 @@ impl Coll {
     }
 
     /// Returns the part of `range` that must still be read, and the number of elements before it.
+    #[inline]
     pub(crate) fn lacks(&self, range: &Range) -> Option<(Range, usize)> {
         let (rest, mut left) = (self.rest.as_ref()?, range.clone());
-        let count = |from: &[u8], to: &End| {
-            let to = if let End::Before(to) = to { Excluded(to.as_slice()) } else { Unbounded };
-            self.elements.range(Included(from), to).len()
-        };
         let mut loaded = 0;
-        if range.is_reversed {
-            if let Some(start) = rest.start_before(&range.to) {
-                (loaded, left.to) = (count(start, &range.to), End::before(start));
-            }
-        } else if let Some(end) = rest.end_from(&range.from) {
-            let End::Before(next) = end else { return None };
-            (loaded, left.from) = (count(&range.from, end), next.clone());
+        if let Some(known) = rest.known.front_of(range) {
+            let (from, to) = self.positions(&known);
+            loaded = to - from;
+            left.pass(&known.from, &known.to);
         }
         left.count = range.count.saturating_sub(loaded);
-        (left.count > 0 && left.to.is_above(&left.from)).then_some((left, loaded))
+        (!left.is_empty()).then_some((left, loaded))
     }
 
-    /// Like [`Sorted::iter_ranks`](super::sorted::Sorted::iter_ranks). In a partly loaded list or
-    /// sorted set, everything from one end to these ranks must be known.
-    pub(crate) fn iter_ranks(&self, from: usize, to: usize) -> Iter<'_> {
-        if self.rest.is_none() || from >= to {
-            return self.elements.iter_ranks(from, to);
+    pub(crate) fn elements_weight(&self) -> usize {
+        weight_of(&self.elements) + self.rest.as_ref().map_or(0, |rest| rest.unloaded_weight)
+    }
+
+    /// Adds a stored element, unless its name is known.
+    pub(crate) fn add_stored(&mut self, sub: &[u8], val: &[u8]) {
+        if let Some(rest) = self.rest.as_mut().filter(|rest| !rest.known.covers(sub))
+            && self.elements.insert_new(sub, val, 0)
+        {
+            rest.unloaded_weight =
+                rest.unloaded_weight.saturating_sub(element_weight(sub, val.len()));
         }
-        let (prefix, len) = (self.kind.ranked_prefix().0, self.len());
-        let first = if self.kind == Kind::Zset { len / 2 } else { 0 };
-        let missing_before = match self.lacks(&Range::first(prefix, to.saturating_sub(first))) {
-            None => first.saturating_sub(self.elements.rank(prefix)),
-            Some(_) => len.saturating_sub(self.elements.len()),
-        };
-        self.elements
-            .iter_ranks(from.saturating_sub(missing_before), to.saturating_sub(missing_before))
+    }
+
+    /// Divides `range` into pages and counts their elements, given those that the table has there.
+    pub(crate) fn add_counts(&mut self, range: Range, stored: &Sorted) {
+        let (mut page, mut pairs, mut previous) = (Range { count: 0, ..range }, 0, &b""[..]);
+        for (sub, val) in stored.iter() {
+            if pairs >= PAGE_PAIRS {
+                let edge = &sub[..=sub.iter().zip(previous).take_while(|(a, b)| a == b).count()];
+                self.add_page(Range { to: End::before(edge), ..page.clone() });
+                (page.from, page.count, pairs) = (edge.into(), 0, 0);
+            }
+            page.count += usize::from(!self.knows(sub));
+            (pairs, previous) = (pairs + 1 + (sub.len() + val.len()) / PAIR_BYTES, sub);
+        }
+        self.add_page(page);
+    }
+
+    fn add_page(&mut self, unloaded: Range) {
+        let (from, to) = self.positions(&unloaded);
+        if let Some(rest) = &mut self.rest {
+            rest.counts.add(Range { count: unloaded.count + to - from, ..unloaded });
+        }
     }
 
     /// Returns a name below which there is no ranked element, so that reading a queue's head skips
     /// the tombstones of earlier pops.
     pub(crate) fn floor(&self) -> &[u8] {
         let (prefix, bytes) = self.kind.ranked_prefix();
-        let known_until = self.rest.as_ref().and_then(|rest| match rest.end_from(prefix) {
+        let known_until = self.rest.as_ref().and_then(|rest| match rest.known.end_from(prefix) {
             Some(End::Before(end)) => Some(end.as_slice()),
             Some(End::Open) => None,
             None => Some(prefix),
@@ -200,7 +177,7 @@ impl Coll {
     /// Whether everything is known, although it still counts as partly loaded.
     pub(crate) fn is_complete(&self) -> bool {
         self.rest.as_ref().is_some_and(|rest| {
-            rest.len == Some(self.elements.len()) || rest.end_from(b"") == Some(&End::Open)
+            rest.len == Some(self.elements.len()) || rest.known.end_from(b"") == Some(&End::Open)
         })
     }
 
@@ -209,9 +186,12 @@ impl Coll {
         let len = self.known_len().filter(|_| self.kind != Kind::Stream);
         let changes = self.rest.as_ref().map_or(0, |rest| rest.changes);
         let mut rest = Rest { len, is_big: true, changes, ..Rest::default() };
-        rest.add(Sub::from_slice(self.kind.ranked_prefix().0), End::before(self.floor()));
-        self.removed().iter().for_each(|sub| rest.add_name(sub));
+        rest.known.add(Sub::from_slice(self.kind.ranked_prefix().0), End::before(self.floor()));
+        self.removed().iter().for_each(|sub| rest.known.add_name(sub));
+        let weight = self.elements_weight();
         self.elements = self.elements.marked(dirty);
+        rest.unloaded_weight = weight - weight_of(&self.elements);
+        rest.counts = self.rest.take().map(|it| it.counts).unwrap_or_default();
         self.rest = Some(Box::new(rest));
     }
 }

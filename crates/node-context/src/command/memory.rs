@@ -14,7 +14,7 @@ pub const SERVER_HALF: ServerEntry = Spec::new("memory", -2, 0, Keys::None, HAND
 const SUBS: &[ServerEntry] = &[
     sub("doctor").doc("", "Reports memory problems on this node."),
     sub("malloc-stats").doc("", "Says that the allocator keeps no statistics."),
-    sub("purge").doc("", "Does nothing: free memory is released automatically."),
+    sub("purge").doc("", "Defragments the data in memory, in the background."),
     sub("stats").doc("", "Reports this node's memory usage."),
 ];
 

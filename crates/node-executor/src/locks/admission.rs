@@ -158,10 +158,28 @@ pub(crate) fn end_waiting_parts(
     }
 }
 
-/// Rejects client requests that have waited too long for a load. Other requests are left to
-/// their gateways' timeouts.
-pub(crate) fn refuse_late(worker: &mut Stack<impl ExecutorHost>, shard: ShardId) {
-    let Some(due) = worker.cx.turn.now.mono.checked_sub(LOADING_MS) else { return };
+/// Tells the gateways to keep waiting while a long load makes progress. Otherwise rejects the client
+/// requests that have waited too long for one, and leaves the others to their timeouts.
+pub(crate) fn refuse_late<H: ExecutorHost>(worker: &mut Stack<H>, shard: ShardId) {
+    let Some(mut due) = worker.cx.turn.now.mono.checked_sub(LOADING_MS) else { return };
+    let keyspace = worker.replicas.shards.db.get(shard).expect("log and data stay together");
+    let waiters =
+        || worker.executor.shards[shard].waiting.requests.iter().filter(|it| it.since <= due);
+    let is_loading = |it: &Waiter| {
+        it.load != Wait::No
+            && it.since + super::PROGRESSING_MS > due
+            && it.reach.keys.iter().any(|key| keyspace.is_wanted(key))
+    };
+    if worker.replicas.maintenance.loading.last_result_at > due
+        && waiters().any(is_loading)
+        && worker.cx.topology.all_know(&worker.cx.links, Feature::Coordinators)
+    {
+        for to in Vec::from_iter(waiters().map(|it| it.request.reply_to)) {
+            H::send_answer(worker, shard, to, ShardAnswer::Pending.encode());
+        }
+        let Some(earlier) = due.checked_sub(super::PROGRESSING_MS) else { return };
+        due = earlier;
+    }
     let keyspace = worker.replicas.shards.db.get(shard).expect("log and data stay together");
     let late = worker.executor.shards[shard].waiting.remove(|waiter| {
         let is_reading = match waiter.body {

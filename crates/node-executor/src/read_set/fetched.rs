@@ -5,6 +5,8 @@ use crate::read_set::{COPY, INVALID};
 use quorate_base::codec::Reader;
 use quorate_base::{Millis, ShardId};
 use quorate_data::Error;
+use quorate_data::commands::internal::remote_key::accepts_preview;
+use quorate_data::db::WHOLE_VALUES_BYTES_MAX;
 use quorate_data::db::{READ_SET_BYTES_MAX, READ_SET_TOO_LARGE};
 use quorate_data::remote_key::{REMOTE, WHOLE};
 use quorate_protocol::plan::{Division, ReadSetCommands};
@@ -36,7 +38,7 @@ pub fn fetched_keys(
     division: &Division,
     replies_of: impl Fn(ShardId) -> Vec<Vec<u8>>,
 ) -> Result<FetchedKeys, Vec<u8>> {
-    let (mut copied, mut bytes) = (FetchedKeys::default(), 0);
+    let (mut copied, mut bytes, mut whole_bytes) = (FetchedKeys::default(), 0, 0);
     let chance = division.whole.as_ref().and_then(|whole| whole.chance);
     let now = chance.map(|it| it.now.to_string()).unwrap_or_default();
     for (&shard, part) in &division.parts {
@@ -47,7 +49,8 @@ pub fn fetched_keys(
             }
             let line = reply.iter().position(|&byte| byte == b'\n').map_or(0, |at| at + 1);
             let answer = reply.get(line..reply.len().saturating_sub(2)).unwrap_or_default();
-            bytes += answer.len();
+            let is_whole = args.first() == COPY || !accepts_preview(&args.slices());
+            *if is_whole { &mut whole_bytes } else { &mut bytes } += answer.len();
             let taken = if args.first() == COPY {
                 let items = answer.split_first_chunk();
                 items.map(|(time, items)| copied.add(shard, *time, items))
@@ -58,7 +61,7 @@ pub fn fetched_keys(
         }
     }
     let lacks = division.whole.as_ref().is_some_and(|whole| copied.lacks_bulky(whole));
-    if bytes > READ_SET_BYTES_MAX || lacks {
+    if bytes > READ_SET_BYTES_MAX || whole_bytes > WHOLE_VALUES_BYTES_MAX || lacks {
         return Err(replies::error(READ_SET_TOO_LARGE));
     }
     Ok(copied)

@@ -36,6 +36,7 @@ use quorate_data::command::{Block, Halves, Keys, Split, Trait, Wait, flag};
 use quorate_data::commands::ByStream;
 use quorate_data::commands::demand::key_positions;
 use quorate_data::db::READ_SET_BYTES_MAX;
+use quorate_data::db::WHOLE_VALUES_BYTES_MAX;
 use quorate_data::remote_key::{TRY, encode, is_on_one_key};
 use quorate_data::{Error, Spec};
 use quorate_node_context::call;
@@ -182,7 +183,11 @@ impl RemoteKey {
 /// Builds the command that fetches `key` or tries commands on it.
 pub fn ask_for(whole: &ReadSetCommands, limits: &Limits, key: &[u8]) -> Args {
     if whole.bulky.contains(key) {
-        return Args::new(&[TRY.name.as_bytes(), key, READ_SET_BYTES_MAX.to_string().as_bytes()]);
+        return Args::new(&[
+            TRY.name.as_bytes(),
+            key,
+            WHOLE_VALUES_BYTES_MAX.to_string().as_bytes(),
+        ]);
     }
     ask_to_try(whole, limits, key, whole.remote.get(key).map_or(&[], Vec::as_slice))
 }

@@ -4,6 +4,7 @@
 //! more they get equal shares (max-min fairness). Above its share, a worker unloads its least recently
 //! used keys (`data/src/keyspace/unloading.rs`).
 
+use super::pressure::Pressure;
 use crate::shards::Shards;
 use quorate_base::rare::RarePath;
 use quorate_base::{Millis, ShardId};
@@ -49,6 +50,9 @@ pub struct Budget {
     /// What other workers use.
     others: BTreeMap<WorkerId, u64>,
     reported: u64,
+    /// The unread replies of each worker.
+    unread: BTreeMap<WorkerId, u64>,
+    pub(super) pressure: Pressure,
     /// Memory went above the share, and has not come down by the slack.
     pub(crate) is_exceeded: bool,
     /// The shard at which the next step begins.
@@ -64,11 +68,21 @@ impl Budget {
         self.others.insert(worker, bytes);
     }
 
+    pub fn on_unread(&mut self, worker: WorkerId, bytes: u64) {
+        self.unread.insert(worker, bytes);
+    }
+
+    /// Whether memory is above the share with nothing to unload. The first steps may only have taken second
+    /// chances away, or have met old but dirty keys.
+    pub(crate) fn is_stuck(&self) -> bool {
+        self.is_exceeded && self.futile_steps > OLDEST_PARTS as u32
+    }
+
     /// Returns how much of `total` this worker may use.
-    pub(crate) fn share(&self, total: u64) -> u64 {
+    pub(crate) fn share(&self, now: Millis, total: u64) -> u64 {
         let mut others = Vec::from_iter(self.others.values().copied());
         others.sort_unstable();
-        let (mut left, mut sharing) = (total, others.len() as u64 + 1);
+        let (mut left, mut sharing) = (self.pressure.allowed(now, total), others.len() as u64 + 1);
         for used in others {
             if used < left / sharing {
                 (left, sharing) = (left - used, sharing - 1);
@@ -91,6 +105,17 @@ pub(crate) struct Unloader<'a> {
 }
 
 impl Unloader<'_> {
+    pub(crate) fn on_excess(&mut self, bytes: u64) {
+        let Some(excess) = bytes.checked_sub(self.budget.unread.values().sum()) else { return };
+        let used = self.shards.memory_bytes() + self.budget.others.values().sum::<u64>();
+        self.budget.pressure.on_excess(
+            self.turn.now.mono,
+            excess,
+            (used, self.config.memory_bytes_max),
+        );
+        *self.hurry = true;
+    }
+
     /// Takes one step towards the worker's share. Returns a shard that should be flushed for that.
     pub(crate) fn step(&mut self) -> Option<ShardId> {
         let (used, budget) = (self.shards.memory_bytes(), &mut *self.budget);
@@ -100,7 +125,7 @@ impl Unloader<'_> {
                 .other_workers()
                 .for_each(|it| self.turn.send(it, Message::DataMemory(used)));
         }
-        let share = budget.share(self.config.memory_bytes_max);
+        let share = budget.share(self.turn.now.mono, self.config.memory_bytes_max);
         let excess = used.saturating_sub(share - share / SLACK_PARTS);
         // Shutdown abandons flushes, which leaves dirty entries marked clean.
         budget.is_exceeded = !self.stopping && (used > share || budget.is_exceeded && excess > 0);
@@ -111,8 +136,7 @@ impl Unloader<'_> {
         let budget = &mut *self.budget;
         budget.futile_steps = if freed > 0 { 0 } else { budget.futile_steps.saturating_add(1) };
         budget.is_exceeded = freed < excess as usize;
-        // The first steps may only have taken second chances away, or have met old but dirty keys.
-        let is_stuck = budget.futile_steps > OLDEST_PARTS as u32;
+        let is_stuck = budget.is_stuck();
         *self.hurry |= budget.is_exceeded && !is_stuck;
         let dirty = self
             .shards
@@ -127,7 +151,7 @@ impl Unloader<'_> {
 
     /// Unloads a shard that has just been flushed, for longer if writes have outrun the usual steps.
     pub(crate) fn unload_flushed(&mut self, shard: ShardId) {
-        let share = self.budget.share(self.config.memory_bytes_max);
+        let share = self.budget.share(self.turn.now.mono, self.config.memory_bytes_max);
         self.budget.next = shard;
         for _ in 0..FLUSHED_STEPS_MAX {
             let used = self.shards.memory_bytes();
@@ -170,11 +194,14 @@ impl Unloader<'_> {
         freed
     }
 
-    /// Frees some deleted data and flushed tombstones.
+    /// Frees some deleted data and flushed tombstones. Defragments once nothing else is to be freed.
     pub(crate) fn free_garbage(&mut self) {
         let mut limit = FREED_KEYS_MAX;
         self.shards.db.iter_mut().for_each(|keyspace| keyspace.free_garbage(&mut limit));
         *self.hurry |= limit == 0;
+        if limit > 0 && (!self.budget.is_exceeded || self.budget.is_stuck()) {
+            *self.hurry |= self.budget.pressure.step(self.turn.now.mono, self.shards);
+        }
     }
 }
 
@@ -198,7 +225,7 @@ mod tests {
     fn a_worker_gets_what_the_others_leave_and_at_least_an_equal_share() {
         let share = |others: &[u64]| {
             Budget { others: (0..).zip(others.iter().copied()).collect(), ..Budget::default() }
-                .share(120)
+                .share(0, 120)
         };
         assert_eq!(
             [share(&[]), share(&[0, 0, 10]), share(&[0, 20, 100]), share(&[90, 90])],

@@ -45,9 +45,9 @@ const REPORTED_PART: u64 = 128;
 /// would lose a key whenever another shard grows.
 const FREED_PART: u64 = 64;
 
-/// A non-resident shard may exceed its goal by a tenth before in-memory keys are evicted: on-disk
+/// A non-resident shard may exceed its goal by a twentieth before in-memory keys are evicted: on-disk
 /// keys are colder, but slower to find.
-const UNLOADED_PART: u64 = 10;
+const UNLOADED_PART: u64 = 20;
 
 /// How long the goal of an eventual shard in a full space is not lowered again. After a partition all shards
 /// have a large excess at once, and each would evict that of the others too until it hears their new sizes.
@@ -204,14 +204,20 @@ pub(crate) fn set_goals(worker: &mut Stack<impl HasReplicas>) {
             .map
             .space_of_shard(shard)
             .map(|space| counted_with(&worker.replicas.shards, space));
-        let Some((space, keyspace)) = space.zip(worker.replicas.shards.db.get(shard)) else {
+        let Some(space) = space.filter(|_| worker.replicas.shards.db.get(shard).is_some()) else {
             continue;
         };
+        let keyspace = worker.replicas.shards.db.shard(shard);
+        keyspace.count_uses(limit(space).eviction.counts_uses());
+        if !keyspace.measure_cache(limit(space).applies()) {
+            worker.replicas.maintenance.loading.expect(shard);
+            continue;
+        }
         let is_current =
             worker.cx.topology.cluster_map().is_none_or(|map| agrees_with_map(keyspace, map));
         let bytes = keyspace.data_bytes().filter(|_| is_current);
         let incoming = bytes.map_or(0, |bytes| incoming_bytes(keyspace, bytes));
-        worker.replicas.shards.db.shard(shard).count_uses(limit(space).eviction.counts_uses());
+
         if let Some(bytes) = bytes.filter(|_| limit(space).applies()) {
             led.push(Led { shard, space, bytes: bytes - incoming, incoming });
         }

@@ -7,6 +7,7 @@
 
 use crate::maintenance::script_misses::ScriptMisses;
 use crate::shards::Shards;
+use quorate_base::Millis;
 use quorate_base::ShardId;
 use quorate_cluster::config::Config;
 use quorate_data::Keyspace;
@@ -30,6 +31,10 @@ const TASK_READS_MIN: usize = 4;
 /// At the bound: there are more tasks.
 const TASK_READS_MAX: usize = 32;
 
+/// How long one long load may hold up the others.
+/// At the bound: the next one takes its turn.
+const TURN_MS: Millis = 30_000;
+
 /// A shard and the place hash of a key.
 pub type Awaited = (ShardId, u64);
 
@@ -37,6 +42,12 @@ pub type Awaited = (ShardId, u64);
 #[derive(Debug, Default)]
 pub struct Loading {
     last_ticket: u64,
+    /// When a read last ended.
+    pub last_result_at: Millis,
+    /// Memory is full of what requests wait for, so long loads take turns.
+    pub(crate) is_rationed: bool,
+    /// Whose turn it is, and since when.
+    admitted: Option<(Awaited, Millis)>,
     /// What results have added to memory since the budget was checked.
     pub(crate) added_bytes: u64,
     /// Shards that may have queued reads.
@@ -222,6 +233,7 @@ impl Loader<'_> {
         shards.retain(|it| {
             home(*it, self.config.workers) == self.id && self.shards.db.get(*it).is_some()
         });
+        self.ration(&shards);
         let total: usize = shards.iter().map(|it| self.shards.db.shard(*it).queued_reads()).sum();
         let per_task = total.div_ceil((total / TASK_READS_MIN).clamp(1, TASKS)).min(TASK_READS_MAX);
         let (mut tasks, mut room) = (Vec::<Vec<_>>::new(), 0);
@@ -246,7 +258,25 @@ impl Loader<'_> {
         self.turn.effects.extend(tasks.into_iter().map(effect));
     }
 
+    fn ration(&mut self, shards: &BTreeSet<ShardId>) {
+        let (now, db, loading) = (self.turn.now.mono, &mut self.shards.db, &mut *self.loading);
+        let previous = loading.admitted.take_if(|((shard, place), since)| {
+            now >= *since + TURN_MS || db.get(*shard).is_none_or(|it| !it.is_reading(*place))
+        });
+        for &shard in shards {
+            let admits = |place| {
+                !loading.is_rationed
+                    || previous.is_some_and(|it| it.0 == (shard, place))
+                    || loading.admitted.get_or_insert(((shard, place), now)).0 == (shard, place)
+            };
+            if db.shard(shard).ration_loads(admits) {
+                loading.queued.insert(shard);
+            }
+        }
+    }
+
     pub(crate) fn on_fetched(&mut self, fetched: Fetched) {
+        self.loading.last_result_at = self.turn.now.mono;
         let shard = fetched.shard;
         if self.shards.db.get(shard).is_some() {
             let keyspace = self.shards.db.shard(shard);

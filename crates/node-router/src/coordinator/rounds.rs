@@ -21,8 +21,8 @@ use crate::transactions::read_set_rounds::{TOO_MANY_PAGES, TOO_MANY_STEPS};
 use quorate_base::rare::RarePath;
 use quorate_base::{Millis, ShardId};
 use quorate_data::command::flag;
+use quorate_data::db::WHOLE_VALUES_BYTES_MAX;
 use quorate_data::db::{READ_SET_BYTES_MAX, READ_SET_TOO_LARGE};
-use quorate_data::prepared::PREPARED_BYTES_MAX;
 use quorate_data::read_set::DROP;
 use quorate_node_context::command::Command;
 use quorate_node_context::context::Context;
@@ -675,7 +675,7 @@ pub(crate) fn on_listed(
 
 /// Sends the effects of a complete execution to their shards, with the versions that it has read there.
 fn commit(worker: &mut Stack<impl HasRouter>, batch: &mut Batch, executed: Executed) -> Step {
-    if executed.effects.values().map(Vec::len).sum::<usize>() > PREPARED_BYTES_MAX {
+    if executed.effects.values().map(Vec::len).sum::<usize>() > WHOLE_VALUES_BYTES_MAX {
         return refuse(READ_SET_TOO_LARGE);
     } else if batch.class.access == Access::Optimistic && !executed.effects.is_empty() {
         // Its validation would wait for locks without a rank, while it has some.

@@ -79,7 +79,7 @@ impl Gateway {
         }
     }
 
-    /// Restarts the timeout of a request on which its coordinator is still working.
+    /// Restarts the timeout of a request on which its coordinator or leader is still working.
     pub(crate) fn extend(&mut self, now: Millis, ticket: u64) {
         if let Some(deadline) = self.requests.get_mut(&ticket).and_then(|it| it.deadline.as_mut()) {
             *deadline = now + REQUEST_MS;

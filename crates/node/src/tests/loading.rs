@@ -126,10 +126,7 @@ fn a_leader_serves_other_keys_while_it_loads_a_big_value() {
     let at = cluster.leader(0).unwrap();
     let clients = [0, 1, 2].map(|_| cluster.nodes[at].client());
     cluster.nodes[at].manual_reads = true;
-    assert_eq!(
-        cluster.run(at, clients[0], "HRANDFIELD big 0\r\nHINCRBY big n 1\r\nTOUCH small"),
-        ""
-    );
+    assert_eq!(cluster.run(at, clients[0], "RENAME big big\r\nHINCRBY big n 1\r\nTOUCH small"), "");
     cluster.nodes[at].read();
     assert_eq!(cluster.run(at, clients[2], "HLEN big"), "");
     for (line, reply) in [
@@ -141,7 +138,7 @@ fn a_leader_serves_other_keys_while_it_loads_a_big_value() {
         assert_eq!(cluster.wait(at, clients[1], line, 0), reply, "{line}");
     }
     cluster.nodes[at].manual_reads = false;
-    assert_eq!(cluster.wait(at, clients[0], "PING", 100), "*0|:1|:1|+PONG|");
+    assert_eq!(cluster.wait(at, clients[0], "PING", 100), "+OK|:1|:1|+PONG|");
     assert_eq!(cluster.nodes[at].text(clients[2]), format!(":{}|", FIELDS + 1));
     assert!(cluster.nodes[at].workers[0].reached().count(RarePath::LoadWaited) > 0);
 }
@@ -630,4 +627,51 @@ fn big_collections_enter_an_eventual_space_in_pieces_while_they_change() {
             assert_eq!(cluster.wait(at, client, line, 1_000), alone.run(clients.1, line), "{line}");
         }
     }
+}
+
+#[test]
+fn a_request_waits_for_a_long_load_that_makes_progress() {
+    let config = Config { load_pairs: 1, ..Node::config(1, 1, Durability::Sync) };
+    let mut cluster = Cluster::with(1, &config);
+    cluster.elect();
+    let client = cluster.nodes[0].client();
+    cluster.wait(0, client, &format!("HSET big {}", fields()), 1_000);
+    cluster.nodes[0].flush_all();
+    cluster.crash(0);
+    cluster.restart(0);
+    cluster.elect();
+    let client = cluster.nodes[0].client();
+    cluster.nodes[0].manual_reads = true;
+    assert_eq!(cluster.run(0, client, "COPY big dst\r\nHINCRBY big n 1"), "");
+    for _ in 0..12 {
+        cluster.nodes[0].read();
+        cluster.advance(1_000);
+    }
+    assert_eq!(cluster.nodes[0].text(client), "");
+    cluster.nodes[0].manual_reads = false;
+    cluster.advance(100);
+    assert_eq!(cluster.nodes[0].text(client), ":1|:1|");
+}
+
+#[test]
+fn a_lasting_excess_of_the_process_unloads_data_and_loses_none() {
+    let mut node = Node::with_config(Config {
+        memory_bytes_max: 1 << 20,
+        ..Node::config(1, 2, Durability::Sync)
+    });
+    let client = node.client();
+    (0..700).for_each(|n| node.check(client, &format!("SET {n} {n:01000}"), "+OK|"));
+    node.flush_all();
+    let used = |node: &Node| {
+        node.workers[0].state.replicas.shards.db.iter().map(|it| it.held_bytes()).sum::<u64>()
+    };
+    for report in 0..30 {
+        assert!(report > 1 || used(&node) > 700_000, "it defragments first");
+        node.turn(0, vec![Event::MemoryExcess { bytes: 200_000 }]);
+        node.advance(100);
+    }
+    assert!((150_000..300_000).contains(&used(&node)), "{}", used(&node));
+    node.advance(70_000);
+    assert!(used(&node) > 700_000, "the budget has returned");
+    node.check(client, "DBSIZE", ":700|");
 }

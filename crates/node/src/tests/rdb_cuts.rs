@@ -2,7 +2,7 @@
 
 use crate::testing::{Node, SHARDS};
 use quorate_base::Prng;
-use quorate_data::keyspace::export::each_key;
+use quorate_data::keyspace::export::{StoredElements, each_key};
 use quorate_data::value::entry::Entry;
 use quorate_protocol::event::Event;
 use quorate_protocol::redis_sync::{SourceFacts, SyncTask};
@@ -18,7 +18,7 @@ fn cut(node: &mut Node, on: bool) {
 fn exported(node: &mut Node) -> BTreeMap<Vec<u8>, Vec<u8>> {
     let mut keys = BTreeMap::new();
     for cut in std::mem::take(&mut node.cuts) {
-        let mut note = |entry: &Entry| {
+        let mut note = |entry: &Entry, _: &StoredElements<'_>| {
             let value = entry.value().expect("a string");
             keys.insert(entry.key().to_vec(), value.to_vec()).is_none()
         };

@@ -260,12 +260,16 @@ fn scripts_do_not_reach_what_nodes_ask_shards_for() {
 }
 
 #[test]
-fn what_is_too_much_to_copy_is_refused() {
+fn a_large_value_is_copied_unless_the_process_could_not_hold_it() {
     let (mut cluster, clients) = cluster(1);
     let [low, high] = [key_in(&cluster, "k", 0), key_in(&cluster, "k", 1)];
     let large = quorate_data::db::READ_SET_BYTES_MAX;
     cluster.wait(0, clients[0], &format!("SETRANGE {low} {large} x"), 3000);
-    let reply = cluster.wait(0, clients[0], &format!("RENAME {low} {high}"), 3000);
+    assert_eq!(cluster.wait(0, clients[0], &format!("RENAME {low} {high}"), 3000), "+OK|");
+    for worker in cluster.nodes.iter_mut().flat_map(|node| &mut node.workers) {
+        worker.state.cx.settings.load_bytes_max = 200 << 20;
+    }
+    let reply = cluster.wait(0, clients[0], &format!("RENAME {high} {low}"), 3000);
     assert!(reply.contains("Use a common {tag} to keep its keys in one shard"), "{reply}");
     assert_eq!(cluster.wait(0, clients[0], &format!("EXISTS {low} {high}"), 3000), ":1|");
 }

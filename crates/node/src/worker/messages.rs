@@ -109,6 +109,8 @@ pub(crate) fn on_message(worker: &mut WorkerState, from: WorkerId, message: Mess
             worker.replicas.maintenance.budget.on_report(from, bytes);
             worker.replicas.maintenance.hurry();
         }
+        Message::UnreadReplies(bytes) => worker.replicas.maintenance.budget.on_unread(from, bytes),
+        Message::Defragment => worker.replicas.maintenance.defragment(worker.cx.turn.now.mono),
         Message::Fetched(shard) => loading::on_fetched_elsewhere(worker, shard),
         Message::ClientMemory(bytes) => worker.sessions.clients.memory.heard(from, bytes),
         Message::SwapDrained { own, all } => swap::on_drained(worker, from, own, all),

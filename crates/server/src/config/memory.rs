@@ -20,6 +20,9 @@ pub(crate) const BYTES_MIN: u64 = 16 << 20;
 /// Approximate memory overhead of a busy node.
 const OTHER_BYTES: u64 = 256 << 20;
 
+/// What buffers may add to the budget for data, besides an eighth of it.
+const BUFFER_BYTES: u64 = 64 << 20;
+
 /// The block cache and the flush buffer each get the memory limit divided by this.
 const SERVING_PART: u64 = 32;
 
@@ -42,6 +45,15 @@ impl Memory {
         let all = self.allowed.bytes;
         let rest = all.saturating_sub(OTHER_BYTES);
         self.set.unwrap_or((all / 2).min(rest).max(all / 4).max(BYTES_MIN))
+    }
+
+    pub(crate) fn process_bytes_max(&self) -> u64 {
+        self.allowed.bytes
+    }
+
+    /// Returns the heap size above which the workers make room.
+    pub(crate) fn resident_bytes(&self) -> u64 {
+        self.data_bytes().saturating_add(self.data_bytes() / 8 + BUFFER_BYTES)
     }
 
     /// Bytes of replies that all clients together may leave unread.

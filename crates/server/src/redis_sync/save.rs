@@ -140,16 +140,18 @@ fn of_tables(
             let same = tables.iter().filter(|other| other.database == cut.database);
             writer.database(cut.database.into(), same.map(|t| t.table.mark().keys).sum());
         }
-        let mut written = Ok(());
-        let read = each_key(&*cut.table, now.as_millis() as u64, &mut |entry| {
-            writer.key(cut.inside, entry);
+        let (mut written, mut paged) = (Ok(()), Ok(()));
+        let read = each_key(&*cut.table, now.as_millis() as u64, &mut |entry, stored| {
             keys += 1;
-            if writer.len() >= PIECE_BYTES {
-                written = sink(&writer.take());
-            }
-            written.is_ok()
+            paged = writer.stored_key(cut.inside, (entry, stored), &mut |writer| {
+                if writer.len() >= PIECE_BYTES && written.is_ok() {
+                    written = sink(&writer.take());
+                }
+                written.is_ok()
+            });
+            written.is_ok() && paged.is_ok()
         });
-        read.map_err(|error| error.to_string())?;
+        read.and(paged).map_err(|error| error.to_string())?;
         written?;
     }
     sink(&writer.finish())?;

@@ -23,8 +23,11 @@ use super::snapshot::View;
 use super::table_file::Caching;
 use super::{ReadError, keys};
 use lsm_tree::{InternalValue, Slice, ValueType};
+use quorate_data::table::Splice;
 use quorate_data::table::{HEAD_BYTES, KeyRange};
 use std::collections::BTreeMap;
+use std::collections::BTreeSet;
+use std::ops::Range;
 use xxhash_rust::xxh3::xxh3_64;
 
 /// Part of the format. Longer values are split.
@@ -73,16 +76,69 @@ pub(super) fn owners_of(range: &KeyRange) -> Option<KeyRange> {
 }
 
 impl Tail {
-    /// Returns `start` followed by the chunks.
-    pub(super) fn read(self, view: &View, start: &[u8]) -> Result<Vec<u8>, ReadError> {
-        let len = start.len() + self.bytes;
-        let mut value = Vec::with_capacity(len);
-        value.extend_from_slice(start);
-        for key in self.chunk_keys() {
-            let chunk = view.pair(&key)?.ok_or_else(|| view.malformed(&key))?;
-            value.extend_from_slice(&chunk.value);
+    /// Returns those of `bytes` that `start` followed by the chunks has.
+    pub(super) fn read(
+        self,
+        view: &View,
+        start: &[u8],
+        bytes: Range<usize>,
+    ) -> Result<Vec<u8>, ReadError> {
+        let [from, to] =
+            [bytes.start, bytes.end].map(|it| it.saturating_sub(start.len()).min(self.bytes));
+        let mut value = start[bytes.start.min(start.len())..bytes.end.min(start.len())].to_vec();
+        value.reserve_exact(to - from);
+        for number in (from / CHUNK_BYTES..to.div_ceil(CHUNK_BYTES)).filter(|_| from < to) {
+            let (chunk, offset) = (self.chunk(view, number)?, number * CHUNK_BYTES);
+            value.extend_from_slice(
+                &chunk[from.saturating_sub(offset)..chunk.len().min(to - offset)],
+            );
         }
-        if value.len() == len { Ok(value) } else { Err(view.malformed(&self.chunk_key(0))) }
+        Ok(value)
+    }
+
+    fn chunk(self, view: &View, number: usize) -> Result<Slice, ReadError> {
+        let (key, len) =
+            (self.chunk_key(number), CHUNK_BYTES.min(self.bytes - number * CHUNK_BYTES));
+        view.pair(&key)?
+            .map(|it| it.value)
+            .filter(|it| it.len() == len)
+            .ok_or_else(|| view.malformed(&key))
+    }
+
+    /// Returns the head of a spliced value, and adds its changed chunks. A header of another length moves no
+    /// chunk, because the start of a value may have any length.
+    pub(super) fn splice(
+        self,
+        view: &View,
+        (key, start): (&[u8], &[u8]),
+        splice: &Splice,
+        changes: &mut Changes,
+    ) -> Result<Slice, ReadError> {
+        let inline = start.len() - splice.old_header_bytes;
+        let new = Self { bytes: splice.body_bytes - inline, ..self };
+        let written = splice.parts.iter().map(|(at, bytes)| {
+            at.saturating_sub(inline)..(at + bytes.len()).saturating_sub(inline).min(new.bytes)
+        });
+        let changed = written.chain(Some(self.bytes..new.bytes)).filter(|it| !it.is_empty());
+        for number in BTreeSet::from_iter(
+            changed.flat_map(|it| it.start / CHUNK_BYTES..it.end.div_ceil(CHUNK_BYTES)),
+        ) {
+            let mut chunk = if number < self.chunks() {
+                self.chunk(view, number)?.to_vec()
+            } else {
+                Vec::new()
+            };
+            chunk.resize(CHUNK_BYTES.min(new.bytes - number * CHUNK_BYTES), 0);
+            splice.apply_to_part(inline + number * CHUNK_BYTES, &mut chunk);
+            changes.push((self.chunk_key(number), Some(chunk.into())));
+        }
+        let mut start = start.to_vec();
+        splice.apply_to_start(&mut start);
+        Ok(new.head(&keys::stored_value(key, &start)))
+    }
+
+    fn head(self, start: &[u8]) -> Slice {
+        [HEAD_PREFIX, &self.id, &(self.bytes as u64).to_le_bytes(), start].concat().into()
     }
 
     pub(super) fn chunk_keys(self) -> impl Iterator<Item = Vec<u8>> {
@@ -138,7 +194,7 @@ pub(super) struct Roster {
 }
 
 /// Changes of chunks and of the roster. `None` deletes.
-type Changes = Vec<(Vec<u8>, Option<Slice>)>;
+pub(super) type Changes = Vec<(Vec<u8>, Option<Slice>)>;
 
 impl Roster {
     pub(super) fn load(view: &View) -> Self {
@@ -240,6 +296,6 @@ fn split(
             changes.push((key, Some(Slice::new(chunk))));
         }
     }
-    pair.value = [HEAD_PREFIX, &tail.id, &(tail.bytes as u64).to_le_bytes(), start].concat().into();
+    pair.value = tail.head(start);
     pair.key.value_type = ValueType::Indirection;
 }

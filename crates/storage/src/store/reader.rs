@@ -40,6 +40,10 @@ impl Table for Reader {
         Ok(self.current().get(key, Extent::Head)?)
     }
 
+    fn get_part(&self, key: &[u8], bytes: std::ops::Range<usize>) -> Result<Vec<u8>, TableError> {
+        Ok(self.current().get(key, Extent::Part(bytes.start, bytes.end))?.unwrap_or_default().0)
+    }
+
     fn scan_heads(
         &self,
         from: &[u8],

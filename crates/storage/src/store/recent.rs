@@ -232,8 +232,8 @@ impl Batch {
                     None => self.delete(&keys::stored(key)),
                 }),
                 TableOp::Delete(key) => self.delete(&keys::stored(&key)),
-                TableOp::DeletePrefix(_) | TableOp::DeleteRange(_) => {
-                    unreachable!("ranges were taken out before")
+                TableOp::DeletePrefix(_) | TableOp::DeleteRange(_) | TableOp::Splice(..) => {
+                    unreachable!("ranges and splices were taken out before")
                 }
             }
         }
@@ -312,6 +312,20 @@ pub(super) struct Sorted {
 }
 
 impl Sorted {
+    /// Adds the heads of long values, which it does not hold yet.
+    pub(super) fn add_heads(&mut self, heads: Vec<(Vec<u8>, Slice)>) {
+        for (key, head) in heads {
+            self.bytes += (key.len() + head.len() + size_of::<InternalValue>()) as u64;
+            self.pairs.push(InternalValue::from_components(
+                key,
+                head,
+                self.seqno,
+                ValueType::Indirection,
+            ));
+        }
+        self.pairs.sort_by(|a, b| key_of(a).cmp(key_of(b)));
+    }
+
     /// Adds records of the store's own, which it does not hold yet. `None` is a tombstone.
     pub(super) fn add_records(&mut self, records: Vec<(Vec<u8>, Option<Slice>)>) {
         let first = self.pairs.partition_point(|pair| key_of(pair) < keys::END);
@@ -345,7 +359,10 @@ fn key_of(pair: &InternalValue) -> &[u8] {
 
 fn op_key(op: &TableOp) -> &[u8] {
     match op {
-        TableOp::Put(key, _) | TableOp::Delete(key) | TableOp::DeletePrefix(key) => key,
+        TableOp::Put(key, _)
+        | TableOp::Splice(key, _)
+        | TableOp::Delete(key)
+        | TableOp::DeletePrefix(key) => key,
         TableOp::DeleteRange(range) => &range.from,
         TableOp::Run(run) => run.first(),
     }

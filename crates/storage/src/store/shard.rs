@@ -14,6 +14,7 @@ use super::manifest::State;
 use super::policy::Plan;
 use super::recent::{Batch, Recent};
 use super::snapshot::{Published, Snapshot, View};
+use super::spliced::Spliced;
 use super::{ReadError, Shared, StoreError, StoreStats, files, provenance};
 use lsm_tree::SeqNo;
 use quorate_base::ShardId;
@@ -179,7 +180,7 @@ impl Shard {
     }
 
     /// Makes `flush` visible atomically.
-    pub(super) fn write(&self, flush: Flush) -> Result<(), StoreError> {
+    pub(super) fn write(&self, flush: &mut Flush) -> Result<(), StoreError> {
         assert_eq!(flush.shard, self.id, "a flush went to the wrong shard");
         let mut writer = self.writer();
         self.check(&writer)?;
@@ -198,7 +199,8 @@ impl Shard {
         self.remember(&mut writer, result)
     }
 
-    fn write_into(&self, writer: &mut Writer, flush: Flush) -> Result<(), StoreError> {
+    fn write_into(&self, writer: &mut Writer, flush: &mut Flush) -> Result<(), StoreError> {
+        let spliced = Spliced::take(self.view().as_ref().filter(|_| !flush.clear), &mut flush.ops)?;
         if flush.clear || writer.live.is_none() {
             self.create_next(writer)?;
         }
@@ -217,7 +219,7 @@ impl Shard {
         let generation = Arc::clone(writer.live.as_ref().expect("made if there was none"));
         let seqno = generation.take_seqno();
         let mut batch = Batch::new(seqno);
-        let (mut ops, mut deleted) = (flush.ops, KeyRanges::default());
+        let (mut ops, mut deleted) = (std::mem::take(&mut flush.ops), KeyRanges::default());
         for op in ops.extract_if(.., |op| matches!(op, TableOp::DeleteRange(_))) {
             if let TableOp::DeleteRange(range) = op
                 && let Some(range) = overlap(&range, &KeyRange::all())
@@ -240,7 +242,7 @@ impl Shard {
         }
         batch.add_ops(ops);
         batch.put(keys::CHECKPOINT, &keys::encode_checkpoint(flush.mark));
-        self.push(writer, &generation, batch);
+        self.push(writer, &generation, batch, spliced);
         let view = View::capture(&generation, writer.recent.clone(), writer.gone.clone());
         let is_written =
             |key: &[u8]| writer.recent.get(key).is_some_and(|it| it.key.seqno == seqno);
@@ -251,11 +253,12 @@ impl Shard {
     }
 
     /// Adds `batch` to the memtable, with the changes of chunks that it implies.
-    fn push(&self, writer: &mut Writer, live: &Arc<Generation>, batch: Batch) {
+    fn push(&self, writer: &mut Writer, live: &Arc<Generation>, batch: Batch, spliced: Spliced) {
         let before = View::capture(live, writer.recent.clone(), RangeTombstones::default());
         let mut roster = writer.roster.take().unwrap_or_else(|| Roster::load(&before));
         let mut batch = batch.finish();
         roster.apply(&before, &mut batch, self.shared.allows_chunks.load(Ordering::Relaxed));
+        spliced.add_to(&mut batch);
         // The next write tries to read the rest.
         writer.roster = Some(roster).filter(|roster| !roster.is_partial());
         self.shared.written_bytes.fetch_add(batch.bytes, Ordering::Relaxed);
@@ -455,7 +458,7 @@ impl Shard {
         if reached.is_none() {
             batch.delete(&gone::record_key(&prefix));
         }
-        self.push(writer, &live, batch);
+        self.push(writer, &live, batch, Spliced::default());
         writer.gone_until = reached.unwrap_or_else(|| {
             writer.gone.remove(&prefix);
             Vec::new()

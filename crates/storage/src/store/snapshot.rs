@@ -34,6 +34,8 @@ type Group = Vec<(Vec<u8>, Vec<u8>, Option<Tail>)>;
 #[derive(Clone, Copy)]
 pub(super) enum Extent {
     Head,
+    /// The bytes from one offset to another.
+    Part(usize, usize),
     Whole,
 }
 
@@ -262,6 +264,16 @@ impl View {
         key: &[u8],
         extent: Extent,
     ) -> Result<Option<(Vec<u8>, usize)>, ReadError> {
+        self.with_value(key, |value| {
+            self.read(key, value, extent).map(|(value, len)| (value.into_owned(), len))
+        })
+    }
+
+    pub(super) fn with_value<T>(
+        &self,
+        key: &[u8],
+        read: impl FnOnce(Value<'_>) -> Result<T, ReadError>,
+    ) -> Result<Option<T>, ReadError> {
         let stored = keys::stored(key);
         let Some(pair) = self.pair(&stored)? else { return Ok(None) };
         if self.gone.hides(&stored, pair.key.seqno) {
@@ -272,7 +284,7 @@ impl View {
         if full != key {
             return Ok(None);
         }
-        self.read(key, value, extent).map(|(value, len)| Some((value.into_owned(), len)))
+        read(value).map(Some)
     }
 
     /// Whether a read of a tree key would need a block of the file `id`.
@@ -338,13 +350,16 @@ impl View {
         extent: Extent,
     ) -> Result<(Cow<'a, [u8]>, usize), ReadError> {
         let len = start.len() + tail.map_or(0, |tail| tail.bytes);
-        match (tail, extent) {
-            (Some(tail), Extent::Whole) => {
-                let value = tail.read(self, start).map_err(|error| error.at(KeyRange::of(key)))?;
-                Ok((value.into(), len))
+        let bytes =
+            if let Extent::Part(from, to) = extent { from.min(len)..to.min(len) } else { 0..len };
+        let value = match (tail, extent) {
+            (_, Extent::Head) => start.into(),
+            (None, _) => start[bytes].into(),
+            (Some(tail), _) => {
+                tail.read(self, start, bytes).map_err(|error| error.at(KeyRange::of(key)))?.into()
             }
-            _ => Ok((start.into(), len)),
-        }
+        };
+        Ok((value, len))
     }
 
     pub(super) fn malformed(&self, stored: &[u8]) -> ReadError {

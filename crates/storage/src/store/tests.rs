@@ -1,6 +1,7 @@
 mod compaction;
 mod damage;
 mod long_values;
+mod splices;
 
 use super::*;
 use proptest::prelude::*;
@@ -94,6 +95,9 @@ fn apply(model: &mut Model, flush: &Flush) {
     for op in &flush.ops {
         match op {
             TableOp::Put(key, value) => puts.push((key.clone(), value.clone())),
+            TableOp::Splice(key, splice) => {
+                _ = model.entry(key.clone()).and_modify(|it| splice.apply(it))
+            }
             TableOp::Delete(key) => drop(model.remove(key)),
             TableOp::DeleteRange(range) => model.retain(|key, _| !range.contains(key)),
             TableOp::DeletePrefix(prefix) => model.retain(|key, _| !key.starts_with(prefix)),

@@ -1,10 +1,12 @@
 //! BITFIELD: integers of any width at any bit.
 
+use crate::command::demand::Demand;
 use crate::command::{Ctx, KeyUse, Keys, Spec};
 use crate::commands::bitmap::bit_offset;
 use crate::error::Error;
 use crate::keyspace::events::Classes;
 use crate::parse::{int, integer, is_word};
+use quorate_base::limits::VALUE_BYTES_MAX;
 use smallvec::SmallVec;
 
 /// The most bytes that an unaligned 64-bit field can span.
@@ -39,9 +41,14 @@ struct Step {
     overflow: Overflow,
 }
 
+const FIELDS: Demand = Demand::Bytes(|args, _| {
+    Some(parse(VALUE_BYTES_MAX, &args[2..]).ok()?.iter().map(Step::bytes).collect())
+});
+
 pub(super) const BITFIELD: Spec = Spec::grow("bitfield", -2, Keys::FIRST, bitfield)
     .merges_whole()
     .uses_by_options(bitfield_use)
+    .demands(FIELDS)
     .doc("key [operation]...", "Reads and changes integers of any width within a string.");
 
 /// Without SET and INCRBY it only reads.
@@ -52,8 +59,8 @@ fn bitfield_use(args: &[&[u8]]) -> KeyUse {
 }
 
 fn bitfield(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
-    let (key, steps) = (args[1], parse(ctx, &args[2..])?);
-    let len = ctx.db.string(key)?.map_or(0, <[u8]>::len);
+    let (key, steps) = (args[1], parse(ctx.settings.proto_max_bulk_len, &args[2..])?);
+    let len = ctx.db.string_len(key)?.unwrap_or(0);
     // The string grows to hold all fields before any is written, though all of them may fail.
     let needed = steps.iter().filter(|step| step.operation.writes()).map(Step::end_byte).max();
     if needed.is_none() {
@@ -83,17 +90,22 @@ fn bitfield(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 
 pub(super) const BITFIELD_RO: Spec = Spec::read("bitfield_ro", -2, Keys::FIRST, read_only)
     .fast()
+    .demands(FIELDS)
     .doc("key [(GET encoding offset)]...", "Reads integers of any width within a string.");
 
 fn read_only(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
-    let steps = parse(ctx, &args[2..])?;
+    let steps = parse(ctx.settings.proto_max_bulk_len, &args[2..])?;
     if steps.iter().any(|step| step.operation.writes()) {
         return Err(Error::text("ERR BITFIELD_RO only supports the GET subcommand"));
     }
-    let value = ctx.db.string(args[1])?.unwrap_or_default();
+    let entry = ctx.db.entry(args[1])?;
+    if entry.is_some_and(|it| it.coll().is_some()) {
+        return Err(Error::WrongType);
+    }
     ctx.reply.array(steps.len());
     for step in &steps {
-        ctx.reply.int(step.field.read(value) as i64);
+        let value = entry.and_then(|it| it.substring(step.bytes())).unwrap_or_default();
+        ctx.reply.int(step.field.read(&value) as i64);
     }
     Ok(())
 }
@@ -106,8 +118,8 @@ fn execute(
     changed: &mut bool,
 ) -> Result<Option<i64>, Error> {
     let field = step.field;
-    let value = ctx.db.string(key)?.unwrap_or_default();
-    let old = field.read(value);
+    let value = ctx.db.substring(key, |_| step.bytes())?.unwrap_or_default();
+    let old = field.read(&value);
     let wanted = match step.operation {
         Operation::Get => return Ok(Some(old as i64)),
         // An unsigned field takes the bits of a negative number.
@@ -120,7 +132,7 @@ fn execute(
         let first = (field.offset / 8) as usize;
         let mut window = [0; WINDOW_BYTES];
         let window = &mut window[..step.end_byte() - first];
-        window.copy_from_slice(&value[first..step.end_byte()]);
+        window.copy_from_slice(&value);
         field.write(window, new);
         ctx.db.patch_string(key, first, window)?;
         *changed = true;
@@ -128,7 +140,7 @@ fn execute(
     Ok(Some(if matches!(step.operation, Operation::Set(_)) { old } else { new } as i64))
 }
 
-fn parse(ctx: &Ctx<'_>, words: &[&[u8]]) -> Result<SmallVec<[Step; 4]>, Error> {
+fn parse(bytes_max: usize, words: &[&[u8]]) -> Result<SmallVec<[Step; 4]>, Error> {
     let mut steps = SmallVec::new();
     let mut overflow = Overflow::Wrap;
     let mut words = words;
@@ -139,7 +151,7 @@ fn parse(ctx: &Ctx<'_>, words: &[&[u8]]) -> Result<SmallVec<[Step; 4]>, Error> {
                 after
             }
             [field, offset, after @ ..] if is_word(word, "GET") => {
-                let field = Field::parse(ctx, field, offset)?;
+                let field = Field::parse(bytes_max, field, offset)?;
                 steps.push(Step { field, operation: Operation::Get, overflow });
                 after
             }
@@ -151,7 +163,7 @@ fn parse(ctx: &Ctx<'_>, words: &[&[u8]]) -> Result<SmallVec<[Step; 4]>, Error> {
                 } else {
                     return Err(Error::Syntax);
                 };
-                let field = Field::parse(ctx, field, offset)?;
+                let field = Field::parse(bytes_max, field, offset)?;
                 steps.push(Step { field, operation: operation(int(number)?), overflow });
                 after
             }
@@ -162,6 +174,10 @@ fn parse(ctx: &Ctx<'_>, words: &[&[u8]]) -> Result<SmallVec<[Step; 4]>, Error> {
 }
 
 impl Step {
+    fn bytes(&self) -> std::ops::Range<usize> {
+        (self.field.offset / 8) as usize..self.end_byte()
+    }
+
     /// The first byte after the field.
     fn end_byte(&self) -> usize {
         (self.field.offset + u64::from(self.field.bits)).div_ceil(8) as usize
@@ -184,7 +200,7 @@ impl Overflow {
 }
 
 impl Field {
-    fn parse(ctx: &Ctx<'_>, kind: &[u8], offset: &[u8]) -> Result<Self, Error> {
+    fn parse(bytes_max: usize, kind: &[u8], offset: &[u8]) -> Result<Self, Error> {
         let parsed = match kind {
             [b'i', bits @ ..] => integer(bits).filter(|bits| (1..=64).contains(bits)),
             [b'u', bits @ ..] => integer(bits).filter(|bits| (1..=63).contains(bits)),
@@ -194,15 +210,17 @@ impl Field {
             "ERR Invalid bitfield type. Use something like i16 u8. Note that u64 is not \
              supported but i64 is.",
         ))? as u32;
-        Ok(Self { signed: kind[0] == b'i', bits, offset: bit_offset(ctx, offset, Some(bits))? })
+        Ok(Self {
+            signed: kind[0] == b'i',
+            bits,
+            offset: bit_offset(bytes_max, offset, Some(bits))?,
+        })
     }
 
-    /// Reads the field from `bytes`, padded with zeros.
+    /// Reads the field from those of its bytes that exist.
     fn read(self, bytes: &[u8]) -> i128 {
-        let first = (self.offset / 8).min(bytes.len() as u64) as usize;
         let mut window = [0; 16];
-        let present = &bytes[first..bytes.len().min(first + WINDOW_BYTES)];
-        window[..present.len()].copy_from_slice(present);
+        window[..bytes.len()].copy_from_slice(bytes);
         // The field's highest bit moves to the top; shifting back extends the sign.
         let top = u128::from_be_bytes(window) << (self.offset % 8);
         if self.signed {

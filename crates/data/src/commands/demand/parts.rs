@@ -2,38 +2,38 @@
 //! command fails before it uses any.
 
 use crate::command::demand::{Demand, Probe};
+use crate::commands::sample;
 use crate::commands::{element_scan, object};
-use crate::keyspace::fetching::BRIEF_ELEMENTS;
-use crate::keyspace::loading::{gap_to_length, gap_to_whole};
-use crate::keyspace::lookup::{Depth, Gap};
 use crate::parse;
+use crate::settings::Settings;
 use crate::types::{hash, set, zset};
 use crate::value::entry::Kind;
-use crate::value::partial::{End, Range};
+use crate::value::gap::BRIEF_ELEMENTS;
+use crate::value::gap::{Depth, Gap};
+use crate::value::range::{End, Range};
 use crate::value::sorted::{Sub, prefix_end};
+use quorate_base::hash::hash64;
 use std::ops::Bound::{Excluded, Included};
 
-/// `SPOP` draws from at least this many members of a set that does not fit in memory.
-const DRAWN_FROM: usize = 1_000;
+/// The random elements that are read page by page.
+/// At the bound: the whole collection is loaded.
+const DRAWN_MAX: u64 = 10_000;
 
 impl Probe<'_> {
     pub(in crate::commands) fn names(&self, names: impl Iterator<Item = Sub>) -> Result<(), Gap> {
         let unknown =
             Vec::from_iter(names.filter(|sub| self.keyspace.may_store(self.place, self.coll, sub)));
-        match (unknown.is_empty(), self.is_big() || self.coll.elements.is_empty()) {
+        match (unknown.is_empty(), self.coll.is_big() || self.coll.elements.is_empty()) {
             (true, _) => Ok(()),
             (false, true) => Err(Gap::Names(unknown)),
             // A small collection is worth loading at its second miss.
-            (false, false) => Err(gap_to_whole(self.coll)),
+            (false, false) => Err(self.coll.gap_to_whole()),
         }
     }
 
     pub(in crate::commands) fn range(&self, range: &Range) -> Result<(), Gap> {
         let Some((left, loaded)) = self.coll.lacks(range) else { return Ok(()) };
-        Err(Gap::Range(
-            left,
-            self.coll.known_len().map_or(loaded, |_| range.count.min(self.members())),
-        ))
+        Err(Gap::Range(left, self.coll.members().map_or(loaded, |len| range.count.min(len))))
     }
 
     /// Like [`Self::range`], for a range that has few of the elements.
@@ -50,17 +50,46 @@ impl Probe<'_> {
         self.range(&Range::last(prefix, last))
     }
 
-    /// The members from the nearer end up to the ranks in two arguments.
-    pub(in crate::commands) fn ranks(
+    pub(in crate::commands) fn members<'m>(
+        &self,
+        members: impl Iterator<Item = &'m [u8]>,
+    ) -> Result<(), Gap> {
+        self.names(members.map(|it| self.name(it)))
+    }
+
+    /// Returns the ranks between two arguments, if they are valid.
+    pub(in crate::commands) fn rank_range(
         &self,
         start_at: usize,
         stop_at: usize,
-        is_reversed: bool,
-    ) -> Result<(), Gap> {
-        let Some((from, to)) = self.rank_range(start_at, stop_at)? else { return Ok(()) };
-        let from_end = self.members() - from;
-        let (near, far) = if to <= from_end { (to, 0) } else { (0, from_end) };
-        if is_reversed { self.ends(far, near) } else { self.ends(near, far) }
+    ) -> Result<Option<(usize, usize)>, Gap> {
+        let (len, bounds) =
+            (self.coll.length()?, self.integer(start_at).zip(self.integer(stop_at)));
+        Ok(bounds.map(|(start, stop)| crate::commands::list::ranks(start, stop, len)))
+    }
+
+    /// The elements of a list between the ranks in two arguments.
+    pub(in crate::commands) fn ranks(&self, start_at: usize, stop_at: usize) -> Result<(), Gap> {
+        let (from, to) = self.rank_range(start_at, stop_at)?.unwrap_or_default();
+        self.coll.select_ranks(from, to).map(drop)
+    }
+
+    /// Returns what decides how a collection is trimmed.
+    pub(in crate::commands) fn trimming(&self) -> (&Settings, bool) {
+        (self.settings, self.keyspace.recorder.replica().is_some())
+    }
+
+    /// Counts all pages, and returns the ranks that the command will draw below `len`, if they are known.
+    pub(in crate::commands) fn draw(&self, len: usize) -> Result<Vec<usize>, Gap> {
+        let count = self.integer(2).unwrap_or(1);
+        if count.unsigned_abs() >= DRAWN_MAX.min(len as u64) {
+            self.coll.whole()?;
+        }
+        self.coll.count(Range::first(self.coll.kind.ranked_prefix().0, usize::MAX))?;
+        Ok(self
+            .prng
+            .and_then(|it| sample::ranks(&mut it.clone(), len, count).ok())
+            .unwrap_or_default())
     }
 
     /// Returns an optional count argument.
@@ -68,27 +97,11 @@ impl Probe<'_> {
         self.integer(at).map_or(1, |count| count.try_into().unwrap_or(0))
     }
 
-    fn rank_range(&self, start_at: usize, stop_at: usize) -> Result<Option<(usize, usize)>, Gap> {
-        self.length()?;
-        let bounds = self.integer(start_at).zip(self.integer(stop_at));
-        let ranks =
-            bounds.map(|(start, stop)| crate::commands::list::ranks(start, stop, self.members()));
-        Ok(ranks.filter(|(from, to)| from < to))
-    }
-
     pub(in crate::commands) fn length(&self) -> Result<(), Gap> {
-        gap_to_length(self.coll).map_or(Ok(()), Err)
+        self.coll.length().map(drop)
     }
 
-    fn members(&self) -> usize {
-        self.coll.len() / if self.coll.kind == Kind::Zset { 2 } else { 1 }
-    }
-
-    fn is_big(&self) -> bool {
-        self.coll.rest.as_ref().is_some_and(|rest| rest.is_big)
-    }
-
-    fn integer(&self, at: usize) -> Option<i64> {
+    pub(in crate::commands) fn integer(&self, at: usize) -> Option<i64> {
         parse::integer(self.args.get(at)?)
     }
 
@@ -103,7 +116,7 @@ impl Probe<'_> {
 
 /// Every argument after the key.
 pub(in crate::commands) fn named(it: &Probe<'_>) -> Result<(), Gap> {
-    it.names(it.args[2..].iter().map(|member| it.name(member)))
+    it.members(it.args[2..].iter().copied())
 }
 
 pub(in crate::commands) fn named_and_length(it: &Probe<'_>) -> Result<(), Gap> {
@@ -113,11 +126,11 @@ pub(in crate::commands) fn named_and_length(it: &Probe<'_>) -> Result<(), Gap> {
 /// Members are the last argument and every second one before it. Taking an option for one is harmless.
 pub(in crate::commands) fn scored(it: &Probe<'_>) -> Result<(), Gap> {
     it.length()?;
-    it.names(it.args[3..].iter().rev().step_by(2).map(|member| it.name(member)))
+    it.members(it.args[3..].iter().rev().step_by(2).copied())
 }
 
 pub(in crate::commands) fn drawn(it: &Probe<'_>) -> Result<(), Gap> {
-    it.ends(it.count_at(2).saturating_add(DRAWN_FROM), 0)
+    it.coll.locate(&mut it.draw(it.coll.members()?)?)
 }
 
 pub(in crate::commands) fn sampled(it: &Probe<'_>) -> Result<(), Gap> {
@@ -132,15 +145,7 @@ pub(in crate::commands) fn multi_popped(it: &Probe<'_>) -> Result<(), Gap> {
     it.ends(count, count)
 }
 
-pub(in crate::commands) fn trimmed(it: &Probe<'_>) -> Result<(), Gap> {
-    match it.rank_range(2, 3)? {
-        Some((from, to)) => it.ends(from, it.members() - to),
-        None => Ok(()),
-    }
-}
-
-/// One page, and the element that names the next. A forgotten cursor is searched for in everything
-/// if that fits, and otherwise restarts the scan.
+/// One page, and the element that names the next. A forgotten cursor is searched for.
 pub(in crate::commands) fn scanned(it: &Probe<'_>) -> Result<(), Gap> {
     let (Ok(cursor), Ok(options)) = (
         element_scan::cursor(it.args[2]),
@@ -153,14 +158,14 @@ pub(in crate::commands) fn scanned(it: &Probe<'_>) -> Result<(), Gap> {
         Kind::Zset => (&[zset::MEMBER], it.coll.encoding == zset::SKIPLIST),
         _ => (b"", it.coll.encoding == hash::HASHTABLE),
     };
-    let remembered = element_scan::position(it.cursors, it.args[1], cursor);
-    let is_too_big = || {
-        it.keyspace
-            .within(it.place, it.args[1], gap_to_whole(it.coll), it.settings.load_bytes_max)
-            .is_none()
+    if !is_paged {
+        return it.coll.whole();
+    }
+    let from = match element_scan::position(it.cursors, it.args[1], cursor) {
+        None if cursor != 0 => element_scan::find(it.coll, prefix, hash64(0, it.args[1]), cursor)?,
+        remembered => remembered,
     };
-    let from = remembered.as_deref().or_else(|| (cursor == 0 || is_too_big()).then_some(prefix));
-    let from = from.filter(|_| is_paged).ok_or_else(|| gap_to_whole(it.coll))?;
+    let from = from.as_deref().unwrap_or(prefix);
     let hash = hash::Fields::new(it.coll, 0);
     let to = prefix_end(prefix).as_deref().or(hash.end()).map_or(End::Open, End::before);
     it.range(&Range { to, ..Range::first(from, options.count.saturating_add(1)) })?;
@@ -174,17 +179,14 @@ pub(in crate::commands) fn of_set(args: &[&[u8]]) -> Demand {
     Demand::Record(if reads { Depth::Value } else { Depth::Head })
 }
 
-pub(in crate::commands) fn of_zrange(args: &[&[u8]]) -> Demand {
-    if has_word(args, 4, "byscore") || has_word(args, 4, "bylex") {
-        Demand::Whole
-    } else if has_word(args, 4, "rev") {
-        Demand::Part(Kind::Zset, |it| it.ranks(2, 3, true))
-    } else {
-        Demand::Part(Kind::Zset, |it| it.ranks(2, 3, false))
-    }
-}
-
 /// Whether `word` is among the arguments from position `from` on.
 pub(in crate::commands) fn has_word(args: &[&[u8]], from: usize, word: &str) -> bool {
     args.iter().skip(from).any(|arg| parse::is_word(arg, word))
+}
+
+/// One range of a string.
+pub(in crate::commands) fn bytes(
+    range: std::ops::Range<usize>,
+) -> Option<Vec<std::ops::Range<usize>>> {
+    (!range.is_empty()).then(|| vec![range])
 }

@@ -1,5 +1,7 @@
 //! A shard that keeps being unloaded must behave like one in memory, without reading on its thread.
 
+mod outgrown;
+
 use super::*;
 use crate::commands::all;
 use crate::keyspace::fetching::Fetched;
@@ -7,6 +9,8 @@ use crate::keyspace::summary::SUMMARY_PREFIX;
 use crate::table::TableOp;
 use crate::testing::{Harness, dump, examples, fetch};
 use quorate_base::Prng;
+
+const KEYS: [&str; 8] = ["k", "h", "l", "s", "z", "e", "g", "x"];
 
 /// A rename and its rollback must remember that a key is absent.
 const RENAME_COMMANDS: &str = "SADD t m#; RENAME t u; RENAME u t; DEL u; EXISTS t u; SCARD t";
@@ -20,7 +24,8 @@ const GROUP_COMMANDS: &str = "
     XREADGROUP GROUP h c COUNT 4 STREAMS x >; XREADGROUP GROUP g d COUNT 2 STREAMS x x > 0-#
     XREADGROUP GROUP g c COUNT 3 STREAMS x 0-#; XCLAIM x g e # 0-# 0-# FORCE
     XAUTOCLAIM x g d #0 0-# COUNT 1; XPENDING x g 0-# 0-# ?; XPENDING x g 0-# 0-# 3 c
-    XPENDING x g IDLE #0 - + ?; XPENDING x g IDLE # (0-# + 2 d; XPENDING x h; XGROUP DESTROY x";
+    XPENDING x g IDLE #0 - + ?; XPENDING x g IDLE # (0-# + 2 d; XPENDING x h; XINFO GROUPS x
+    XINFO STREAM x FULL COUNT 2; XGROUP DESTROY x";
 
 /// A shard whose reads complete late, while it flushes and unloads.
 struct Cold {
@@ -80,11 +85,17 @@ impl Cold {
 
     fn request(&mut self, args: &[&[u8]]) -> Wait {
         let Harness { db, settings, .. } = &mut self.harness;
-        let wait = request(db, spec(args), args, settings, Execution::Final).0;
+        let wait = request(db, spec(args), args, settings, Execution::Alone).0;
         key_positions(spec(args), args)
             .iter()
             .for_each(|at| set_pinned(db, args[*at], wait != Wait::No));
         wait
+    }
+
+    /// Makes `warm` draw the same elements for this command.
+    fn share_randomness(&mut self, warm: &mut Harness, args: &[&[u8]]) {
+        let own = draw_seed(&mut self.harness.db, spec(args), args);
+        warm.prng = own.map_or(self.harness.prng.clone(), |it| it.1);
     }
 
     fn run(&mut self, line: &str) -> String {
@@ -98,6 +109,12 @@ impl Cold {
 /// The `cold` templates of all commands.
 fn all_commands() -> String {
     Vec::from_iter(examples::all().iter().flat_map(|entry| &entry.cold).copied()).join(";")
+}
+
+/// Those that use one key, which then reaches its rarer states.
+fn commands_on(key: &str) -> String {
+    Vec::from_iter(all_commands().split(';').filter(|it| it.split(' ').any(|word| word == key)))
+        .join(";")
 }
 
 /// `#` is a number, `?` an index from either end, and `@` a long string.
@@ -122,6 +139,7 @@ fn compare(seed: u64, commands: &str) {
         (0..3).for_each(|_| [&mut leader, &mut follower].into_iter().for_each(|it| it.churn(prng)));
         warm.now += 1;
         leader.harness.now = warm.now;
+        leader.harness.db.shard(0).measure_cache(true);
         leader.harness.db.shard(0).begin_batch(warm.index, warm.now);
         // Its reads are overtaken by the next commands.
         leader.request(&words(&other));
@@ -133,6 +151,7 @@ fn compare(seed: u64, commands: &str) {
             while is_prefetched && leader.request(&args) != Wait::No {
                 leader.churn(prng);
             }
+            leader.share_randomness(&mut warm, &args);
             let reads = leader.harness.tables[0].reads();
             assert_eq!(leader.harness.run(&line), warm.run(&line), "{context}");
             assert!(
@@ -173,8 +192,38 @@ fn cold_shards_answer_and_log_like_resident_ones() {
 }
 
 #[test]
+fn each_type_does_so_in_a_load_of_its_own() {
+    for key in KEYS {
+        (0..3).for_each(|seed| compare(seed, &commands_on(key)));
+    }
+}
+
+#[test]
+fn the_examples_of_every_command_reply_alike_on_unloaded_keys() {
+    for script in examples::all().iter().flat_map(|entry| &entry.calls) {
+        let (mut warm, mut cold) = (harness(), Cold::new(true));
+        for line in examples::setup().chain(examples::commands(script)) {
+            cold.share_randomness(&mut warm, &words(line));
+            let [expected, reply] =
+                [&mut warm, &mut cold.harness].map(|it| examples::run(it, line));
+            match words(line)[0] {
+                // Any key is right, and sizes depend on how a value was built.
+                b"RANDOMKEY" | b"MEMORY" => assert_eq!(reply[..1], expected[..1], "{script}"),
+                _ => assert_eq!(reply, expected, "{script}"),
+            }
+            cold.flush();
+            cold.harness.db.shard(0).unload();
+        }
+        assert_eq!(dump(cold.harness.db.shard(0)), dump(warm.db.shard(0)), "{script}");
+    }
+}
+
+#[test]
 #[ignore = "long"]
 fn cold_shards_do_so_for_many_seeds() {
+    for key in KEYS {
+        (3..60).for_each(|seed| compare(seed, &commands_on(key)));
+    }
     (25..350).for_each(|seed| compare(seed, &all_commands()));
     (5..150).for_each(|seed| compare(seed, GROUP_COMMANDS));
 }
@@ -278,16 +327,19 @@ fn a_collection_of_an_older_release_is_counted_once_without_being_loaded() {
 }
 
 #[test]
-fn what_cannot_fit_is_refused_and_the_collection_stays_usable() {
+fn what_exceeds_the_process_limit_is_refused_and_the_collection_stays_usable() {
     let mut cold = stored(true);
     cold.harness.settings.load_bytes_max = 30_000;
-    for line in ["HGETALL h", "ZRANK z m5", "LRANGE l 0 -1", "XRANGE x - +", "SMEMBERS s"] {
+    for line in ["HGETALL h", "LRANGE l 0 -1", "XRANGE x - +", "SMEMBERS s"] {
         assert!(cold.run(line).contains("OOM this command needs more"), "{line}");
     }
     cold.run("SPOP s 2");
     assert!(cold.run("SCARD s").contains("1998"));
     assert!(cold.run("HSCAN h 0 COUNT 1").contains("f0"));
-    assert!(cold.run("HSCAN h 12345 COUNT 1").contains("f0"), "a forgotten cursor restarts");
+    assert!(
+        cold.run("HSCAN h 12345 COUNT 1").contains("f0"),
+        "a cursor without its element restarts"
+    );
     assert!(cold.run("RESTORE h 0 x REPLACE").contains("payload"));
 }
 
@@ -424,7 +476,7 @@ fn a_collection_is_measured_before_its_first_elements_get_it_refused() {
         });
         cold.flush();
         cold.harness.db.shard(0).unload();
-        assert_eq!(cold.run("LREM l 0 y") == ":0|", fits);
+        assert_eq!(cold.run("COPY l m") == ":1|", fits);
         assert!(fits || cold.harness.db.shard(0).held_bytes() < 150_000);
     }
 }
@@ -450,11 +502,6 @@ fn a_pending_list_that_cannot_fit_can_be_drained() {
     ] {
         assert!(cold.run(line).contains(expected), "{line}");
         assert!(cold.harness.db.shard(0).held_bytes() < 5_000, "{line}");
-    }
-    // The consumer's own list fits, but not together with the group's.
-    cold.harness.run("XAUTOCLAIM x g e 0 0 COUNT 50");
-    for line in ["XGROUP DELCONSUMER x g e", "XPENDING x g"] {
-        assert!(cold.run(line).contains("OOM"), "{line}");
     }
 }
 

@@ -20,53 +20,61 @@ pub(crate) fn write(out: &mut Vec<u8>, entry: &Entry) {
         put_string(out, entry.value().expect("a live entry has a value or elements"));
         return;
     };
+    if coll.kind() == Kind::Stream {
+        out.push(kind::STREAM_LISTPACKS_2);
+        return stream::write(out, &PortableStream::of(coll));
+    }
+    put_header(out, coll, 0);
+    put_elements(out, coll);
+}
+
+/// Appends the type and the length, which for a stream is that of its `nodes`. Field TTLs need Redis 7.4.
+pub(super) fn put_header(out: &mut Vec<u8>, coll: &Coll, nodes: usize) {
+    let earliest = hash::earliest(coll);
+    let (tag, len) = match coll.kind() {
+        Kind::String => unreachable!("a collection is no string"),
+        Kind::List => (kind::LIST, coll.len()),
+        Kind::Set => (kind::SET, coll.len()),
+        Kind::Zset => (kind::ZSET_2, coll.len() / 2),
+        Kind::Hash => {
+            (earliest.map_or(kind::HASH, |_| kind::HASH_TIMES), Fields::new(coll, 0).len())
+        }
+        Kind::Stream => (kind::STREAM_LISTPACKS_2, nodes),
+    };
+    out.push(tag);
+    out.extend(earliest.into_iter().flat_map(u64::to_le_bytes));
+    put_len(out, len as u64);
+}
+
+/// Appends the loaded elements. The reader removes the fields that have expired.
+pub(super) fn put_elements(out: &mut Vec<u8>, coll: &Coll) {
+    let (elements, fields) = (coll.elements(), Fields::new(coll, 0));
     match coll.kind() {
         Kind::String => unreachable!("a collection is no string"),
-        Kind::List => {
-            put_header(out, kind::LIST, coll.len());
-            coll.elements().iter().for_each(|(_, element)| put_string(out, element));
+        Kind::List => elements.iter().for_each(|(_, element)| put_string(out, element)),
+        Kind::Set => elements.iter().for_each(|(member, _)| put_string(out, member)),
+        Kind::Hash => {
+            for (field, value) in fields.iter() {
+                if let Some(earliest) = hash::earliest(coll) {
+                    put_len(
+                        out,
+                        fields.expiry(&field).map_or(0, |at| at.saturating_sub(earliest) + 1),
+                    );
+                }
+                put_string(out, &field);
+                put_string(out, value);
+            }
         }
-        Kind::Set => {
-            put_header(out, kind::SET, coll.len());
-            coll.elements().iter().for_each(|(member, _)| put_string(out, member));
+        // From the greatest score down, as Redis does: it inserts at the head of its skiplist.
+        Kind::Zset => {
+            let ordered = (elements.rank(Kind::Zset.ranked_prefix().0), elements.len());
+            for (member, score) in Members::of(coll).at(ordered).rev() {
+                put_string(out, member);
+                out.extend_from_slice(&score.to_le_bytes());
+            }
         }
-        Kind::Hash => write_hash(out, coll),
-        Kind::Zset => write_zset(out, coll),
-        Kind::Stream => {
-            out.push(kind::STREAM_LISTPACKS_2);
-            stream::write(out, &PortableStream::of(coll));
-        }
+        Kind::Stream => stream::write_nodes(out, &stream::nodes(&PortableStream::of(coll).entries)),
     }
-}
-
-/// Field TTLs need Redis 7.4. The reader removes the fields that have expired.
-fn write_hash(out: &mut Vec<u8>, coll: &Coll) {
-    let (fields, earliest) = (Fields::new(coll, 0), hash::earliest(coll));
-    out.push(if earliest.is_some() { kind::HASH_TIMES } else { kind::HASH });
-    out.extend(earliest.into_iter().flat_map(u64::to_le_bytes));
-    put_len(out, fields.len() as u64);
-    for (field, value) in fields.iter() {
-        if let Some(earliest) = earliest {
-            put_len(out, fields.expiry(&field).map_or(0, |at| at.saturating_sub(earliest) + 1));
-        }
-        put_string(out, &field);
-        put_string(out, value);
-    }
-}
-
-/// From the greatest score down, as Redis does: it inserts at the head of its skiplist.
-fn write_zset(out: &mut Vec<u8>, coll: &Coll) {
-    let members = Members::of(coll);
-    put_header(out, kind::ZSET_2, members.len());
-    for (member, score) in members.iter().rev() {
-        put_string(out, member);
-        out.extend_from_slice(&score.to_le_bytes());
-    }
-}
-
-fn put_header(out: &mut Vec<u8>, kind: u8, len: usize) {
-    out.push(kind);
-    put_len(out, len as u64);
 }
 
 /// Appends a length of 1, 2, 5 or 9 bytes.

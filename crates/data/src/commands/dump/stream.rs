@@ -60,15 +60,29 @@ pub(super) enum Layout {
 pub(super) fn write(out: &mut Vec<u8>, stream: &PortableStream<'_>) {
     let nodes = nodes(&stream.entries);
     put_len(out, nodes.len() as u64);
+    write_nodes(out, &nodes);
+    write_trailer(out, stream, stream.entries.len(), stream.entries.first().map(|it| it.0));
+}
+
+pub(super) fn write_nodes(out: &mut Vec<u8>, nodes: &[&[Entry<'_>]]) {
     for node in nodes {
         put_string(out, &node[0].0.to_be_bytes());
         put_string(out, &write_node(node));
     }
-    put_len(out, stream.entries.len() as u64);
+}
+
+/// Appends what follows the nodes, which hold `len` entries.
+pub(super) fn write_trailer(
+    out: &mut Vec<u8>,
+    stream: &PortableStream<'_>,
+    len: usize,
+    first: Option<u128>,
+) {
+    put_len(out, len as u64);
     put_id(out, stream.last);
-    put_id(out, stream.entries.first().map_or(0, |&(id, _)| id));
+    put_id(out, first.unwrap_or(0));
     put_id(out, stream.max_deleted);
-    put_len(out, stream.added.unwrap_or(stream.entries.len() as u64));
+    put_len(out, stream.added.unwrap_or(len as u64));
     put_len(out, stream.groups.len() as u64);
     stream.groups.iter().for_each(|group| write_group(out, group));
 }
@@ -76,7 +90,7 @@ pub(super) fn write(out: &mut Vec<u8>, stream: &PortableStream<'_>) {
 type Entry<'a> = (u128, Cow<'a, [u8]>);
 
 /// Splits the entries into nodes.
-fn nodes<'s, 'a>(entries: &'s [Entry<'a>]) -> Vec<&'s [Entry<'a>]> {
+pub(super) fn nodes<'s, 'a>(entries: &'s [Entry<'a>]) -> Vec<&'s [Entry<'a>]> {
     let mut nodes = Vec::new();
     let (mut from, mut bytes) = (0, 0);
     for (at, (_, fields)) in entries.iter().enumerate() {

@@ -2,11 +2,15 @@
 
 use super::geohash::{Form, Point, Shape};
 use super::{distance_reply, point, point_reply, unit_m};
+use crate::command::demand::Demand;
+use crate::command::demand::Probe;
 use crate::command::{Ctx, KeyPositions, KeyUse, Keys, Spec};
+use crate::commands::demand::parts;
 use crate::commands::zset::{self, Members};
 use crate::error::Error;
 use crate::parse::{self, is_word};
 use crate::value::entry::{Entry, Kind};
+use crate::value::gap::Gap;
 
 /// Which command is parsed.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -56,12 +60,14 @@ struct Found<'m> {
     distance: f64,
 }
 
-pub(super) const GEOSEARCH: Spec = Spec::read("geosearch", -7, Keys::FIRST, geosearch).doc(
-    "key (FROMMEMBER member|FROMLONLAT longitude latitude) (BYRADIUS radius \
+pub(super) const GEOSEARCH: Spec = Spec::read("geosearch", -7, Keys::FIRST, geosearch)
+    .demands(Demand::Part(Kind::Zset, |it| demand(it, Command::Search)))
+    .doc(
+        "key (FROMMEMBER member|FROMLONLAT longitude latitude) (BYRADIUS radius \
          unit|BYBOX width height unit) [ASC|DESC] [COUNT count [ANY]] [WITHCOORD] \
          [WITHDIST] [WITHHASH]",
-    "Finds the members in a circle or box.",
-);
+        "Finds the members in a circle or box.",
+    );
 
 fn geosearch(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     search(ctx, args, args[1], Command::Search)
@@ -71,6 +77,7 @@ pub(super) const GEOSEARCHSTORE: Spec =
     Spec::grow("geosearchstore", -8, Keys::FIRST_TWO, geosearchstore)
         .merges_whole()
         .uses_two(KeyUse::REPLACE, KeyUse::READ)
+        .demands(Demand::Part(Kind::Zset, |it| demand(it, Command::SearchStore)))
         .doc(
             "destination source (FROMMEMBER member|FROMLONLAT longitude latitude) \
          (BYRADIUS radius unit|BYBOX width height unit) [ASC|DESC] [COUNT count \
@@ -103,6 +110,7 @@ pub(super) const GEORADIUS: Spec =
     Spec::grow("georadius", -6, Keys::first_and(storing_keys), georadius)
         .merges_whole()
         .uses_two(KeyUse::READ, KeyUse::REPLACE)
+        .demands(Demand::Part(Kind::Zset, |it| demand(it, Command::Radius { may_store: true })))
         .doc(
             "key longitude latitude radius M|KM|FT|MI [options]",
             "Finds the members within a radius of a point, and optionally stores them.",
@@ -113,6 +121,7 @@ fn georadius(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 }
 
 pub(super) const GEORADIUS_RO: Spec = Spec::read("georadius_ro", -6, Keys::FIRST, georadius_ro)
+    .demands(Demand::Part(Kind::Zset, |it| demand(it, Command::Radius { may_store: false })))
     .doc(
         "key longitude latitude radius M|KM|FT|MI [options]",
         "Finds the members within a radius of a point.",
@@ -126,6 +135,9 @@ pub(super) const GEORADIUSBYMEMBER: Spec =
     Spec::grow("georadiusbymember", -5, Keys::first_and(storing_keys), georadiusbymember)
         .merges_whole()
         .uses_two(KeyUse::READ, KeyUse::REPLACE)
+        .demands(Demand::Part(Kind::Zset, |it| {
+            demand(it, Command::RadiusByMember { may_store: true })
+        }))
         .doc(
             "key member radius M|KM|FT|MI [options]",
             "Finds the members within a radius of a member, and optionally stores them.",
@@ -136,13 +148,27 @@ fn georadiusbymember(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 }
 
 pub(super) const GEORADIUSBYMEMBER_RO: Spec =
-    Spec::read("georadiusbymember_ro", -5, Keys::FIRST, georadiusbymember_ro).doc(
-        "key member radius M|KM|FT|MI [options]",
-        "Finds the members within a radius of a member.",
-    );
+    Spec::read("georadiusbymember_ro", -5, Keys::FIRST, georadiusbymember_ro)
+        .demands(Demand::Part(Kind::Zset, |it| {
+            demand(it, Command::RadiusByMember { may_store: false })
+        }))
+        .doc(
+            "key member radius M|KM|FT|MI [options]",
+            "Finds the members within a radius of a member.",
+        );
 
 fn georadiusbymember_ro(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     search(ctx, args, args[1], Command::RadiusByMember { may_store: false })
+}
+
+fn demand(it: &Probe<'_>, command: Command) -> Result<(), Gap> {
+    // Any argument may name the centre.
+    parts::named(it)?;
+    let members = Members::of(it.coll);
+    let query = Query::parse(it.args, command, Some(members)).unwrap_or_default();
+    query.shape().map_or(Ok(()), |shape| {
+        shape.cells().try_for_each(|cell| members.scores(cell.scores()).map(drop))
+    })
 }
 
 fn search(ctx: &mut Ctx<'_>, args: &[&[u8]], source: &[u8], command: Command) -> Result<(), Error> {
@@ -150,10 +176,8 @@ fn search(ctx: &mut Ctx<'_>, args: &[&[u8]], source: &[u8], command: Command) ->
     ctx.db.notify_read(source, found);
     let members = ctx.db.loaded(source).and_then(Entry::coll).map(Members::of);
     let query = Query::parse(args, command, members)?;
-    let found = match (members, query.center, query.form) {
-        (Some(members), Some(Center::Point(center)), Some((form, unit_m))) => {
-            query.find(members, &Shape { center, form, unit_m })
-        }
+    let found = match (members, query.shape()) {
+        (Some(members), Some(shape)) => query.find(members, &shape)?,
         _ => Vec::new(),
     };
     if let Some(target) = query.store {
@@ -339,15 +363,22 @@ impl<'a> Query<'a> {
         Ok(())
     }
 
+    fn shape(&self) -> Option<Shape> {
+        let (Center::Point(center), (form, unit_m)) = (self.center?, self.form?) else {
+            return None;
+        };
+        Some(Shape { center, form, unit_m })
+    }
+
     /// The places inside `shape`, in the order of the reply.
-    fn find<'m>(&self, members: Members<'m>, shape: &Shape) -> Vec<Found<'m>> {
+    fn find<'m>(&self, members: Members<'m>, shape: &Shape) -> Result<Vec<Found<'m>>, Gap> {
         let count = if self.count == 0 { usize::MAX } else { self.count };
         let enough = if self.any { count } else { usize::MAX };
-        let inside = shape.cells().flat_map(|cell| {
-            let (from, to) = cell.scores();
-            members.scores(from, to)
-        });
-        let found = inside.filter_map(|(member, score)| {
+        let cells = shape
+            .cells()
+            .map(|cell| members.scores(cell.scores()))
+            .collect::<Result<Vec<_>, _>>()?;
+        let found = cells.into_iter().flatten().filter_map(|(member, score)| {
             let point = Point::of_score(score);
             let distance = shape.distance(point)?;
             Some(Found { member, score, point, distance })
@@ -361,7 +392,7 @@ impl<'a> Query<'a> {
         }
         found.truncate(count);
         found.iter_mut().for_each(|found| found.distance /= shape.unit_m);
-        found
+        Ok(found)
     }
 }
 

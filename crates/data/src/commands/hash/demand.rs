@@ -3,8 +3,8 @@
 use super::options::{Form, Options};
 use crate::command::demand::Probe;
 use crate::commands::string::TimeUnit;
-use crate::keyspace::lookup::Gap;
 use crate::types::hash::{Fields, earliest};
+use crate::value::gap::Gap;
 
 /// A read of the fields from `args[from]` on.
 pub(super) fn read(it: &Probe<'_>, from: usize) -> Result<(), Gap> {
@@ -48,4 +48,10 @@ fn edited(it: &Probe<'_>, list: &[&[u8]], step: usize, changes_ttls: bool) -> Re
         hash.edited_ranges(list.len()).try_for_each(|range| it.sparse_range(&range))?;
     }
     Ok(())
+}
+
+pub(super) fn drawn(it: &Probe<'_>) -> Result<(), Gap> {
+    counted(it)?;
+    let hash = Fields::new(it.coll, it.keyspace.expired_until());
+    hash.locate(it.draw(hash.len())?).map(drop)
 }

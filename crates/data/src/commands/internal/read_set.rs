@@ -18,16 +18,16 @@ use crate::command::demand::Demand;
 use crate::command::{Ctx, Keys, OnTimeout, Spec, Wanted, flag};
 use crate::commands::generic::{DEL, type_name};
 use crate::db::Db;
-use crate::db::{READ_SET_BYTES_MAX, READ_SET_TOO_LARGE};
+use crate::db::READ_SET_TOO_LARGE;
 use crate::error::Error;
 use crate::keyspace::Keyspace;
 use crate::keyspace::effects::{HEADER_BYTES, adopted, event_effect};
-use crate::keyspace::lookup::Depth;
 use crate::keyspace::prepared::TransactionId;
 use crate::keyspace::requests::RequestId;
 use crate::place::SpaceMap;
 use crate::table::{NoTable, TableError};
 use crate::value::entry::{Entry, Kind};
+use crate::value::gap::Depth;
 use quorate_base::{Millis, ShardId};
 use std::collections::BTreeMap;
 
@@ -58,7 +58,7 @@ fn copy(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let mut copied = ctx.now.to_le_bytes().to_vec();
     for key in &args[1..] {
         let bytes = ctx.db.entry(key)?.map_or(0, Entry::logged_bytes);
-        if copied.len() + bytes > READ_SET_BYTES_MAX {
+        if copied.len() + bytes > ctx.settings.whole_values_bytes() {
             return Err(Error::failure(READ_SET_TOO_LARGE));
         }
         ctx.db.migrate_key(shard, key, &mut copied)?;
@@ -389,12 +389,15 @@ mod tests {
 
     #[test]
     fn too_much_is_not_copied() {
+        use crate::db::READ_SET_BYTES_MAX;
         let mut h = Harness::new(1);
         h.check(
             &format!("SETRANGE a {READ_SET_BYTES_MAX} x"),
             &format!(":{}|", READ_SET_BYTES_MAX + 1),
         );
         h.db.pin(Some(0));
+        assert!(h.run_args(&[b"keys|copy", b"b", b"a"]).len() > READ_SET_BYTES_MAX);
+        h.settings.load_bytes_max = 200 << 20;
         let reply = h.run_args(&[b"keys|copy", b"b", b"a"]);
         assert!(reply.starts_with(b"-ERR The keys of this command"), "{reply:?}");
     }

@@ -62,7 +62,8 @@ fn try_out(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let (key, max) = (args[1], number(args[2])?);
     let mut out = ctx.now.to_le_bytes().to_vec();
     let size = ctx.db.entry(key)?.map_or(Some(0), |it| it.is_whole().then(|| it.bytes() as u64));
-    let is_whole = size.is_some_and(|size| size <= max);
+    let is_whole =
+        size.is_some_and(|size| size <= max.min(ctx.settings.whole_values_bytes() as u64));
     let [now, seed, commands @ ..] = &args[3..] else {
         out.push(if is_whole { WHOLE } else { REMOTE });
         if is_whole {
@@ -128,7 +129,6 @@ pub(crate) struct Call<'a> {
     proto: Proto,
     pub(crate) spec: &'static Spec,
     pub(crate) args: Vec<&'a [u8]>,
-    pub(crate) key_at: usize,
 }
 
 impl<'a> Call<'a> {
@@ -140,12 +140,7 @@ impl<'a> Call<'a> {
         let name = args.first()?.to_ascii_lowercase();
         let spec = all().find(|spec| spec.name.as_bytes() == name && spec.accepts(args.len()))?;
         let key_at = *demand::key_positions(spec, &args).first()?;
-        (args[key_at] == key && is_on_one_key(spec, &args)).then_some(Self {
-            proto,
-            spec,
-            args,
-            key_at,
-        })
+        (args[key_at] == key && is_on_one_key(spec, &args)).then_some(Self { proto, spec, args })
     }
 }
 
@@ -155,7 +150,7 @@ pub(crate) fn calls<'a>(args: &[&'a [u8]]) -> impl Iterator<Item = Call<'a>> {
 }
 
 /// Whether the coordinator of a `keys|try` can do without the whole value.
-pub(crate) fn accepts_preview(args: &[&[u8]]) -> bool {
+pub fn accepts_preview(args: &[&[u8]]) -> bool {
     number(args[2]).is_ok_and(|max| max < READ_SET_BYTES_MAX as u64)
 }
 

@@ -71,6 +71,15 @@ impl<'a> ListMut<'a> {
         }
     }
 
+    pub(super) fn is_merged(&self) -> bool {
+        self.coll.replica().is_some()
+    }
+
+    /// Recomputes the size of a list that is entirely in memory.
+    pub(super) fn measure(&mut self) {
+        self.packed_bytes = self.coll.elements().iter().map(|it| packed_len(it.1)).sum();
+    }
+
     /// Adds an element at one end.
     pub(super) fn push(&mut self, end: End, element: &[u8]) {
         let neighbour = self.at_end(end).map(|(sub, _)| sub);

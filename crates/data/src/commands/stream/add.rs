@@ -6,16 +6,21 @@
 //! further.
 
 use super::demand;
+use crate::Db;
 use crate::command::demand::Demand;
 use crate::command::{Ctx, KeyUse, Keys, Spec};
+use crate::commands::trim::Survivors;
 use crate::db::effect_size::element_bytes;
 use crate::error::Error;
 use crate::keyspace::events::Classes;
 use crate::parse;
 use crate::settings::Settings;
+use crate::types::stream::entry_sub;
 use crate::types::stream::id::{Id, NewId};
 use crate::types::stream::{ENTRY_SUB_BYTES, Editor, View};
 use crate::value::entry::Kind;
+use crate::value::gap::Gap;
+use crate::value::range::{End, Range};
 
 /// The most entries that trimming with `~` removes at once, whatever the node size.
 const LIMIT_MAX: u64 = 1_000_000;
@@ -67,7 +72,7 @@ fn xadd(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
         "ERR The ID specified in XADD is equal or smaller than the target stream top item",
     );
     let mut id = None;
-    let options = parse_options(args, ctx.settings, |word| {
+    let mut options = parse_options(args, ctx.settings, |word| {
         id = Some(NewId::parse(word)?);
         Ok(())
     })?;
@@ -87,15 +92,25 @@ fn xadd(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
         return Err(LAST);
     }
     let id = id.resolve(ctx.now, stream.header.last).ok_or(SMALL)?;
-    if let Some(trim) = options.trim {
-        check_trim(trim_count(&stream, trim, ctx.settings), ctx.settings)?;
+    let mut dropped = 0;
+    if let Some(trim) = &mut options.trim {
+        match survivors(stream.view(), *trim, ctx.settings)? {
+            (count, None) => check_trim(count, ctx.settings)?,
+            (count, Some(survivors)) => {
+                drop(stream);
+                stream = keep_only(ctx.db, args[1], &survivors, count)?;
+                (dropped, trim.limit) = (count, trim.limit.map(|it| it - count));
+            }
+        }
     }
     stream.add(id, strings);
-    let trimmed = options.trim.map_or(0, |trim| trim_count(&stream, trim, ctx.settings));
+    let trimmed = options
+        .trim
+        .map_or(Ok(0), |trim| trim_count(stream.view(), stream.header.len, trim, ctx.settings))?;
     trim_front(&mut stream, trimmed);
     stream.close();
     ctx.db.notify(Classes::STREAM, XADD.name, args[1]);
-    if trimmed > 0 {
+    if dropped + trimmed > 0 {
         ctx.db.notify(Classes::STREAM, XTRIM.name, args[1]);
     }
     id.reply(&mut ctx.reply);
@@ -118,12 +133,17 @@ fn xtrim(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let options = parse_options(args, ctx.settings, |_| Err(Error::Syntax))?;
     let trim = options.trim.ok_or(STRATEGY)?;
     let mut removed = 0;
-    if View::open(ctx.db, args[1])?.is_some() {
-        let mut stream = Editor::open(ctx.db, args[1])?;
-        removed = trim_count(&stream, trim, ctx.settings);
-        check_trim(removed, ctx.settings)?;
-        trim_front(&mut stream, removed);
-        stream.close();
+    if let Some(stream) = View::open(ctx.db, args[1])? {
+        let kept;
+        (removed, kept) = survivors(stream, trim, ctx.settings)?;
+        if let Some(survivors) = kept {
+            keep_only(ctx.db, args[1], &survivors, removed)?.close();
+        } else {
+            let mut stream = Editor::open(ctx.db, args[1])?;
+            check_trim(removed, ctx.settings)?;
+            trim_front(&mut stream, removed);
+            stream.close();
+        }
     }
     if removed > 0 {
         ctx.db.notify(Classes::STREAM, XTRIM.name, args[1]);
@@ -193,17 +213,61 @@ pub(super) fn parse_options(
     Ok(options)
 }
 
-/// How many entries are to be removed from the front.
-fn trim_count(stream: &Editor<'_>, trim: Trim, settings: &Settings) -> u64 {
-    match trim.keep {
-        _ if trim.approximate => count_of_whole_nodes(stream, trim, settings),
-        Keep::MaxLen(len) => stream.header.len.saturating_sub(len),
-        Keep::MinId(Id::MIN) => 0,
+/// Returns how many entries a trim removes: with `~`, whole nodes within the limit.
+fn trim_count(stream: View<'_>, len: u64, trim: Trim, settings: &Settings) -> Result<u64, Gap> {
+    let limit = trim.limit.unwrap_or(u64::MAX);
+    let most = match trim.keep {
+        Keep::MaxLen(max) => len.saturating_sub(max).min(limit),
         Keep::MinId(id) => {
-            let before = id.previous().expect("the least id was handled above");
-            stream.view().entries(Id::MIN, before).count() as u64
+            let older = Range {
+                to: End::before(&entry_sub(id)),
+                ..Range::first(&entry_sub(Id::MIN), limit as usize)
+            };
+            stream.coll().count(older)? as u64
         }
+    };
+    let node = settings.stream_node_max_entries as u64;
+    Ok(if trim.approximate && most < len {
+        most - most.checked_rem(node).unwrap_or(most)
+    } else {
+        most
+    })
+}
+
+/// Returns how many entries a trim removes, and the elements to copy if it leaves little.
+pub(super) fn survivors(
+    stream: View<'_>,
+    trim: Trim,
+    settings: &Settings,
+) -> Result<(u64, Option<Survivors>), Gap> {
+    let (coll, len, first) = (stream.coll(), stream.header().len, entry_sub(Id::MIN));
+    let dropped = trim_count(stream, len, trim, settings)?;
+    let (kept, groups) = (
+        len.saturating_sub(dropped) as usize,
+        Range { to: End::before(&first), ..Range::first(b"", usize::MAX) },
+    );
+
+    // Pending lists are copied too, but are worth counting only if few entries stay.
+    if !Survivors::are_few(coll, (kept, dropped as usize)) {
+        return Ok((dropped, None));
     }
+    let select =
+        || Ok([coll.select(groups.clone(), 0)?, coll.select(Range::last(&first, kept), 0)?]);
+    let counts = (kept + coll.count(groups.clone())?, dropped as usize);
+    Ok((dropped, Survivors::of(coll, (settings, false), counts, select)?))
+}
+
+/// Replaces a stream with what a trim leaves of it, and opens that.
+fn keep_only<'a>(
+    db: &'a mut Db,
+    key: &[u8],
+    survivors: &Survivors,
+    dropped: u64,
+) -> Result<Editor<'a>, Error> {
+    survivors.keep_only(db, key)?;
+    let mut stream = Editor::open(db, key)?;
+    stream.header.len -= dropped;
+    Ok(stream)
 }
 
 /// Rejects a trim whose effects would exceed one command's log limit.
@@ -215,29 +279,6 @@ fn trim_front(stream: &mut Editor<'_>, count: u64) {
     for _ in 0..count {
         stream.remove_first();
     }
-}
-
-/// Counts the entries in the nodes that can be removed entirely, within the limit.
-fn count_of_whole_nodes(stream: &Editor<'_>, trim: Trim, settings: &Settings) -> u64 {
-    let node = match settings.stream_node_max_entries {
-        0 => u64::MAX,
-        entries => entries as u64,
-    };
-    let len = stream.header.len;
-    let mut entries = stream.view().entries(Id::MIN, Id::MAX);
-    let mut count = 0;
-    while count < len {
-        let block = node.min(len - count);
-        let goes = match trim.keep {
-            Keep::MaxLen(max) => len - count - block >= max,
-            Keep::MinId(id) => entries.nth(block as usize - 1).is_some_and(|(last, _)| last < id),
-        };
-        if !goes || trim.limit.is_some_and(|limit| count + block > limit) {
-            break;
-        }
-        count += block;
-    }
-    count
 }
 
 pub(super) const XDEL: Spec = Spec::write("xdel", -3, Keys::FIRST, xdel)

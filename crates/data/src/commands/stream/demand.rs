@@ -6,37 +6,32 @@ use super::pending::{ATTEMPTS_PER_COUNT, parse_autoclaim, parse_filter};
 use super::read::parse_request;
 use crate::command::demand::Demand;
 use crate::command::demand::Probe;
-use crate::commands::demand::parts::has_word;
-use crate::keyspace::lookup::Gap;
 use crate::parse;
 use crate::types::stream::id::Id;
 use crate::types::stream::{Consumer, Group, Pending, View, entry_sub, owned_sub, pending_sub};
 use crate::value::entry::Kind;
-use crate::value::partial::{End, Range};
+use crate::value::gap::Gap;
+use crate::value::range::{End, Range};
 use crate::value::sorted::Sub;
 
 /// A search of a pending list is repeated after each read, so beyond this length it loads its whole range.
 const SEARCHED_MAX: usize = if cfg!(test) { 4 } else { 2_000 };
 
-/// Each consumer's list takes a read of its own. With more consumers, all lists are read in one range.
-const CONSUMER_READS_MAX: usize = if cfg!(test) { 2 } else { 8 };
-
 const ALL: [Id; 2] = [Id::MIN, Id::MAX];
 
 pub(super) fn of_xinfo(args: &[&[u8]]) -> Demand {
     match args {
-        _ if has_word(args, 3, "full") => Demand::Whole,
         [_, sub, ..] if parse::is_word(sub, "groups") => Demand::Part(Kind::Stream, counted),
         [_, sub, ..] if parse::is_word(sub, "consumers") => {
-            Demand::Part(Kind::Stream, group_counted)
+            Demand::Part(Kind::Stream, group_summarized)
         }
-        _ => Demand::Part(Kind::Stream, groups),
+        _ => Demand::Part(Kind::Stream, described),
     }
 }
 
 pub(super) fn of_xgroup(args: &[&[u8]]) -> Demand {
     match args {
-        [_, sub, ..] if parse::is_word(sub, "destroy") => Demand::Part(Kind::Stream, group_counted),
+        [_, sub, ..] if parse::is_word(sub, "destroy") => Demand::Part(Kind::Stream, group_removed),
         [_, sub, ..] if parse::is_word(sub, "delconsumer") => {
             Demand::Part(Kind::Stream, consumer_removed)
         }
@@ -46,7 +41,7 @@ pub(super) fn of_xgroup(args: &[&[u8]]) -> Demand {
 
 pub(super) fn of_xpending(args: &[&[u8]]) -> Demand {
     match args.len() {
-        3 => Demand::Part(Kind::Stream, group_counted),
+        3 => Demand::Part(Kind::Stream, group_summarized),
         6..=9 => Demand::Part(Kind::Stream, listed),
         _ => Demand::Part(Kind::Stream, groups),
     }
@@ -58,6 +53,9 @@ pub(super) fn trimmed(it: &Probe<'_>) -> Result<(), Gap> {
     else {
         return Ok(());
     };
+    if super::add::survivors(View::new(it.coll), trim, it.settings)?.1.is_some() {
+        return Ok(());
+    }
     let limit = trim.limit.unwrap_or(u64::MAX);
     let (until, count) = match trim.keep {
         Keep::MaxLen(len) => {
@@ -65,7 +63,7 @@ pub(super) fn trimmed(it: &Probe<'_>) -> Result<(), Gap> {
         }
         Keep::MinId(id) => (id, limit),
     };
-    it.range(&entries(Id::MIN, until, count as usize))
+    it.coll.select(entries(Id::MIN, until, count as usize), 0).map(drop)
 }
 
 pub(super) fn named(it: &Probe<'_>) -> Result<(), Gap> {
@@ -122,20 +120,53 @@ pub(super) fn groups(it: &Probe<'_>) -> Result<(), Gap> {
     it.range(&Range::last(prefix, 1))
 }
 
-/// All pending lists too, whose lengths are not stored.
+/// The length of each group's pending list.
 pub(super) fn counted(it: &Probe<'_>) -> Result<(), Gap> {
-    below(it, it.coll.kind().ranked_prefix().0).and_then(|()| groups(it))
+    groups(it)?;
+    let view = View::new(it.coll);
+    view.groups().try_for_each(|(_, group)| view.pending_count(&group).map(drop))
 }
 
-/// The pending lists of one group.
-pub(super) fn group_counted(it: &Probe<'_>) -> Result<(), Gap> {
-    let Some(group) = named_group(it)? else { return Ok(()) };
-    let consumers = || View::new(it.coll).consumers(&group);
-    if consumers().nth(CONSUMER_READS_MAX).is_some() {
-        return counted(it);
+/// The lengths of a group's pending lists, and the ends of its own.
+fn summarized(it: &Probe<'_>, group: &Group) -> Result<(), Gap> {
+    let (view, [from, to]) = (View::new(it.coll), pending_names(group, None, ALL));
+    view.pending_count(group)?;
+    for is_reversed in [false, true] {
+        it.range(&Range { to: End::after(&to), is_reversed, ..Range::first(&from, 1) })?;
     }
+    view.consumers(group).try_for_each(|(_, consumer)| {
+        // This also reads the short lists of the next consumers.
+        it.range(&Range::first(&owned_sub(consumer.number, Id::MIN), 1))?;
+        view.owned_count(&consumer).map(drop)
+    })
+}
+
+/// `XINFO STREAM`.
+fn described(it: &Probe<'_>) -> Result<(), Gap> {
+    groups(it)?;
+    let (view, Ok(Some(count))) = (View::new(it.coll), super::info::full_count(it.args)) else {
+        return Ok(());
+    };
+    it.range(&entries(Id::MIN, Id::MAX, count))?;
+    view.groups().try_for_each(|(_, group)| {
+        summarized(it, &group)?;
+        let mut owners = [None].into_iter().chain(view.consumers(&group).map(|it| Some(it.1)));
+        owners.try_for_each(|owner| pending_page(it, &group, owner.as_ref(), ALL, count, |_| true))
+    })
+}
+
+fn group_summarized(it: &Probe<'_>) -> Result<(), Gap> {
+    named_group(it)?.map_or(Ok(()), |group| summarized(it, &group))
+}
+
+/// The pending lists that `XGROUP DESTROY` removes.
+fn group_removed(it: &Probe<'_>) -> Result<(), Gap> {
+    let Some(group) = named_group(it)? else { return Ok(()) };
+    summarized(it, &group)?;
     pending_range(it, &group, None, ALL)?;
-    consumers().try_for_each(|(_, consumer)| pending_range(it, &group, Some(&consumer), ALL))
+    View::new(it.coll)
+        .consumers(&group)
+        .try_for_each(|(_, consumer)| pending_range(it, &group, Some(&consumer), ALL))
 }
 
 /// The pending list that `XGROUP DELCONSUMER` removes.
@@ -143,7 +174,7 @@ pub(super) fn consumer_removed(it: &Probe<'_>) -> Result<(), Gap> {
     let (Some(group), Some(name)) = (named_group(it)?, it.args.get(4)) else { return Ok(()) };
     let Some(consumer) = View::new(it.coll).consumer(&group, name) else { return Ok(()) };
     // Ranges load in steps and within the size limit, which named elements do not.
-    if View::new(it.coll).owned_count(&consumer) >= SEARCHED_MAX {
+    if View::new(it.coll).owned_count(&consumer)? >= SEARCHED_MAX {
         return pending_range(it, &group, Some(&consumer), ALL);
     }
     pending_page(it, &group, Some(&consumer), ALL, SEARCHED_MAX, |_| true)

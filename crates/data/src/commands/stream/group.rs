@@ -117,7 +117,7 @@ fn destroy(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let mut stream = Editor::open_quietly(ctx.db, args[2])?;
     let group = stream.view().group(args[3]);
     if let Some(group) = &group {
-        ctx.settings.check_logged(stream.view().pending_count(group) * PENDING_BYTES)?;
+        ctx.settings.check_logged(stream.view().pending_count(group)? * PENDING_BYTES)?;
         stream.remove_group(args[3], group);
         stream.close();
         ctx.db.notify(Classes::STREAM, "xgroup-destroy", args[2]);
@@ -155,7 +155,7 @@ fn delete_consumer(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let group = stream.view().group(args[3]).expect("the stream was opened with the group");
     let mut pending = 0;
     if let Some(consumer) = stream.view().consumer(&group, args[4]) {
-        ctx.settings.check_logged(stream.view().owned_count(&consumer) * PENDING_BYTES)?;
+        ctx.settings.check_logged(stream.view().owned_count(&consumer)? * PENDING_BYTES)?;
         pending = stream.remove_consumer(&group, args[4], &consumer);
         stream.close();
         ctx.db.notify(Classes::STREAM, "xgroup-delconsumer", args[2]);

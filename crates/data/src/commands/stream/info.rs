@@ -41,21 +41,26 @@ const STREAM: Spec = Spec::read("stream", -3, Keys::SECOND, stream)
 fn stream(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let stream = open(ctx.db, args)?;
     let reply = &mut ctx.reply;
-    match &args[3..] {
-        [] => summary(reply, stream, ctx.settings),
-        [full] if parse::is_word(full, "FULL") => {
-            everything(reply, stream, ctx.settings, FULL_COUNT);
-        }
-        [full, word, count] if parse::is_word(full, "FULL") && parse::is_word(word, "COUNT") => {
-            let count = match parse::int(count)? {
-                0 => usize::MAX,
-                count => usize::try_from(count).unwrap_or(FULL_COUNT),
-            };
-            everything(reply, stream, ctx.settings, count);
-        }
-        _ => return Err(subcommand_syntax("XINFO", args[1])),
+    match full_count(args)? {
+        Some(count) => everything(reply, stream, ctx.settings, count)?,
+        None => summary(reply, stream, ctx.settings),
     }
     Ok(())
+}
+
+/// Returns the count of `XINFO STREAM key FULL`, or `None` for the summary.
+pub(super) fn full_count(args: &[&[u8]]) -> Result<Option<usize>, Error> {
+    match &args[3..] {
+        [] => Ok(None),
+        [full] if parse::is_word(full, "FULL") => Ok(Some(FULL_COUNT)),
+        [full, word, count] if parse::is_word(full, "FULL") && parse::is_word(word, "COUNT") => {
+            Ok(Some(match parse::int(count)? {
+                0 => usize::MAX,
+                count => usize::try_from(count).unwrap_or(FULL_COUNT),
+            }))
+        }
+        _ => Err(subcommand_syntax("XINFO", args[1])),
+    }
 }
 
 fn open<'a>(db: &'a mut Db, args: &[&[u8]]) -> Result<View<'a>, Error> {
@@ -114,7 +119,12 @@ fn summary(reply: &mut Reply<'_>, stream: View<'_>, settings: &Settings) {
     }
 }
 
-fn everything(reply: &mut Reply<'_>, stream: View<'_>, settings: &Settings, count: usize) {
+fn everything(
+    reply: &mut Reply<'_>,
+    stream: View<'_>,
+    settings: &Settings,
+    count: usize,
+) -> Result<(), Error> {
     reply.map(9);
     counters(reply, stream, settings);
     field(reply, "entries");
@@ -130,7 +140,7 @@ fn everything(reply: &mut Reply<'_>, stream: View<'_>, settings: &Settings, coun
         field(reply, "name");
         reply.bulk(name);
         delivered_fields(reply, &progress, &group);
-        let pending = stream.pending_count(&group);
+        let pending = stream.pending_count(&group)?;
         int_field(reply, "pel-count", pending as i64);
         field(reply, "pending");
         reply.array(pending.min(count));
@@ -143,11 +153,17 @@ fn everything(reply: &mut Reply<'_>, stream: View<'_>, settings: &Settings, coun
             reply.int(pending.deliveries as i64);
         }
         field(reply, "consumers");
-        full_consumers(reply, stream, &group, count);
+        full_consumers(reply, stream, &group, count)?;
     }
+    Ok(())
 }
 
-fn full_consumers(reply: &mut Reply<'_>, stream: View<'_>, group: &Group, count: usize) {
+fn full_consumers(
+    reply: &mut Reply<'_>,
+    stream: View<'_>,
+    group: &Group,
+    count: usize,
+) -> Result<(), Error> {
     reply.array(stream.consumers(group).count());
     for (name, consumer) in stream.consumers(group) {
         reply.map(5);
@@ -155,7 +171,7 @@ fn full_consumers(reply: &mut Reply<'_>, stream: View<'_>, group: &Group, count:
         reply.bulk(name);
         int_field(reply, "seen-time", consumer.seen as i64);
         int_field(reply, "active-time", consumer.active.map_or(-1, |at| at as i64));
-        let pending = stream.owned_count(&consumer);
+        let pending = stream.owned_count(&consumer)?;
         int_field(reply, "pel-count", pending as i64);
         field(reply, "pending");
         reply.array(pending.min(count));
@@ -166,6 +182,7 @@ fn full_consumers(reply: &mut Reply<'_>, stream: View<'_>, group: &Group, count:
             reply.int(pending.deliveries as i64);
         }
     }
+    Ok(())
 }
 
 fn delivered_fields(reply: &mut Reply<'_>, progress: &Progress, group: &Group) {
@@ -187,7 +204,7 @@ fn groups(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
         field(reply, "name");
         reply.bulk(name);
         int_field(reply, "consumers", stream.consumers(&group).count() as i64);
-        int_field(reply, "pending", stream.pending_count(&group) as i64);
+        int_field(reply, "pending", stream.pending_count(&group)? as i64);
         delivered_fields(reply, &progress, &group);
     }
     Ok(())
@@ -206,7 +223,7 @@ fn consumers(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
         reply.map(4);
         field(reply, "name");
         reply.bulk(name);
-        int_field(reply, "pending", stream.owned_count(&consumer) as i64);
+        int_field(reply, "pending", stream.owned_count(&consumer)? as i64);
         int_field(reply, "idle", since(consumer.seen));
         int_field(reply, "inactive", consumer.active.map_or(-1, since));
     }

@@ -62,7 +62,7 @@ fn xpending(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let Some(filter) = filter else {
         let mut pending = stream.pending(&group, Id::MIN, Id::MAX);
         reply.array(4);
-        reply.int(stream.pending_count(&group) as i64);
+        reply.int(stream.pending_count(&group)? as i64);
         let Some((first, _)) = pending.next() else {
             reply.null();
             reply.null();
@@ -73,9 +73,9 @@ fn xpending(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
         pending.next_back().map_or(first, |(last, _)| last).reply(reply);
         let counts: Vec<(&[u8], usize)> = stream
             .consumers(&group)
-            .map(|(name, consumer)| (name, stream.owned_count(&consumer)))
-            .filter(|&(_, count)| count > 0)
-            .collect();
+            .map(|(name, consumer)| stream.owned_count(&consumer).map(|count| (name, count)))
+            .filter(|it| !matches!(it, Ok((_, 0))))
+            .collect::<Result<_, _>>()?;
         reply.array(counts.len());
         for (name, count) in counts {
             reply.array(2);

@@ -2,6 +2,7 @@
 
 use super::pairs_reply;
 use super::range::store;
+use crate::command::demand::Demand;
 use crate::command::{Ctx, KeyUse, Keys, Spec};
 use crate::db::Db;
 use crate::error::Error;
@@ -289,16 +290,18 @@ fn zunion(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     reply(ctx, args, Operation::Union)
 }
 
-pub(super) const ZINTER: Spec = Spec::read("zinter", -3, Keys::counted(1), zinter).doc(
-    "numkeys key... [WEIGHTS weight...] [AGGREGATE SUM|MIN|MAX] [WITHSCORES]",
-    "Returns the intersection of sorted sets.",
-);
+pub(super) const ZINTER: Spec =
+    Spec::read("zinter", -3, Keys::counted(1), zinter).demands(Demand::Intersection).doc(
+        "numkeys key... [WEIGHTS weight...] [AGGREGATE SUM|MIN|MAX] [WITHSCORES]",
+        "Returns the intersection of sorted sets.",
+    );
 
 fn zinter(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     reply(ctx, args, Operation::Inter)
 }
 
 pub(super) const ZDIFF: Spec = Spec::read("zdiff", -3, Keys::counted(1), zdiff)
+    .demands(Demand::Difference)
     .doc("numkeys key... [WITHSCORES]", "Returns the difference of sorted sets.");
 
 fn zdiff(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -306,6 +309,7 @@ fn zdiff(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 }
 
 pub(super) const ZINTERCARD: Spec = Spec::read("zintercard", -3, Keys::counted(1), zintercard)
+    .demands(Demand::Intersection)
     .doc("numkeys key... [LIMIT limit]", "Counts the members in the intersection of sorted sets.");
 
 fn zintercard(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -346,6 +350,7 @@ pub(super) const ZINTERSTORE: Spec =
     Spec::grow("zinterstore", -4, Keys::FIRST_AND_COUNTED, zinterstore)
         .merges_whole()
         .uses_two(KeyUse::REPLACE, KeyUse::READ)
+        .demands(Demand::Intersection)
         .doc(
             "destination numkeys key... [WEIGHTS weight...] [AGGREGATE SUM|MIN|MAX]",
             "Stores the intersection of sorted sets.",
@@ -359,6 +364,7 @@ pub(super) const ZDIFFSTORE: Spec =
     Spec::grow("zdiffstore", -4, Keys::FIRST_AND_COUNTED, zdiffstore)
         .merges_whole()
         .uses_two(KeyUse::REPLACE, KeyUse::READ)
+        .demands(Demand::Difference)
         .doc("destination numkeys key...", "Stores the difference of sorted sets.");
 
 fn zdiffstore(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {

@@ -7,7 +7,7 @@ use crate::error::Error;
 use crate::keyspace::events::Classes;
 use crate::parse::{self, is_word};
 use crate::place::database;
-use crate::types::zset::{Members, check_ranks, remove_ranks};
+use crate::types::zset::{Members, remove_at};
 use crate::value::entry::Kind;
 use quorate_resp::Proto;
 
@@ -220,12 +220,12 @@ fn pop(ctx: &mut Ctx<'_>, key: &[u8], end: End, count: usize, shape: Shape) -> R
         reply.double(score);
     };
     let (from, to) = if end == End::Min { (0, count) } else { (len - count, len) };
+    let popped = coll.select_ranks(from, to)?;
     match end {
-        End::Min => members.ranks(from, to).for_each(&mut pair),
-        End::Max => members.ranks(from, to).rev().for_each(&mut pair),
+        End::Min => members.at(popped).for_each(&mut pair),
+        End::Max => members.at(popped).rev().for_each(&mut pair),
     }
-    check_ranks(ctx.settings, &coll, from, to)?;
-    remove_ranks(&mut coll, from, to);
+    remove_at(&mut coll, ctx.settings, popped)?;
     drop(coll);
     if count > 0 {
         let event = if end == End::Min { ZPOPMIN.name } else { ZPOPMAX.name };

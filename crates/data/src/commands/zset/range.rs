@@ -2,13 +2,19 @@
 
 use super::pairs_reply;
 use crate::command::demand::Demand;
+use crate::command::demand::Probe;
 use crate::command::{Ctx, KeyUse, Keys, Spec};
-use crate::commands::demand::parts;
+use crate::commands::trim::Survivors;
 use crate::error::Error;
 use crate::keyspace::events::{Classes, Stored};
 use crate::parse::{self, is_word};
-use crate::types::zset::{Members, check_ranks, remove_ranks, sortable, value};
+use crate::settings::Settings;
+use crate::types::zset::{Members, order_sub, remove_at, score_range, sortable, value};
+use crate::value::entry::Coll;
 use crate::value::entry::Kind;
+use crate::value::gap::Gap;
+use crate::value::range::{self, End, successor};
+use crate::value::select::Positions;
 
 /// What the ends of a range are.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -55,21 +61,69 @@ impl<'a> Range<'a> {
         }
     }
 
-    /// Returns the half-open range of ranks. With `reverse`, ranks count from the end, and a
-    /// lexicographic range over unequal scores is searched from the end, as in Redis.
-    fn ranks(&self, members: Members<'_>, reverse: bool) -> (usize, usize) {
-        let (from, to) = match self {
+    /// With `reverse`, ranks count from the end, and a lexicographic range over unequal scores is searched
+    /// from the end, as in Redis.
+    fn resolve(&self, coll: &Coll, reverse: bool) -> Result<Span, Gap> {
+        let len = coll.members()?;
+        Ok(match self {
             Self::Rank(first, last) => {
-                let (from, to) = rank_range(*first, *last, members.len());
-                if reverse { (members.len() - to, members.len() - from) } else { (from, to) }
+                let (from, to) = rank_range(*first, *last, len);
+                if reverse { Span::Ranks(len - to, len - from) } else { Span::Ranks(from, to) }
             }
-            Self::Score(min, max) => (
-                members.below(sortable(min.score) + u64::from(min.exclusive), b""),
-                members.below(sortable(max.score) + u64::from(!max.exclusive), b""),
-            ),
-            Self::Name(min, max) => name_ranks(members, *min, *max, reverse),
+            Self::Score(min, max) => Span::Elements(score_range(
+                sortable(min.score) + u64::from(min.exclusive),
+                sortable(max.score) + u64::from(!max.exclusive),
+            )),
+            Self::Name(min, max) => by_name(coll, *min, *max, reverse)?,
+        })
+    }
+}
+
+/// A range of one sorted set.
+#[derive(Clone)]
+enum Span {
+    Ranks(usize, usize),
+    Elements(range::Range),
+}
+
+impl Span {
+    fn count(self, coll: &Coll) -> Result<usize, Gap> {
+        match self {
+            Self::Ranks(from, to) => Ok(to - from),
+            Self::Elements(range) => coll.count(range),
+        }
+    }
+
+    fn select(
+        self,
+        coll: &Coll,
+        (offset, count): (usize, usize),
+        is_reversed: bool,
+    ) -> Result<Positions, Gap> {
+        let (from, to) = match self {
+            Self::Elements(range) => {
+                return coll.select(range::Range { count, is_reversed, ..range }, offset);
+            }
+            Self::Ranks(from, to) => (from, to),
         };
-        (from, to.max(from))
+        let offset = offset.min(to - from);
+        let count = count.min(to - from - offset);
+        let first = if is_reversed { to - offset - count } else { from + offset };
+        coll.select_ranks(first, first + count)
+    }
+
+    /// Selects the members before and after it.
+    fn outside(&self, coll: &Coll) -> Result<[Positions; 2], Gap> {
+        let from = match self {
+            Self::Ranks(from, _) => *from,
+            Self::Elements(it) => {
+                coll.count(range::Range::between(order_sub(0, b""), End::before(&it.from)))?
+            }
+        };
+        Ok([
+            coll.select_ranks(0, from)?,
+            coll.select_ranks(from + self.clone().count(coll)?, coll.members()?)?,
+        ])
     }
 }
 
@@ -128,39 +182,42 @@ fn rank_range(first: i64, last: i64, len: usize) -> (usize, usize) {
     if first > last || first >= len { (0, 0) } else { (first as usize, last as usize + 1) }
 }
 
-fn name_ranks(members: Members<'_>, min: Name<'_>, max: Name<'_>, reverse: bool) -> (usize, usize) {
-    let (Some((first, low)), Some((last, high))) =
-        (members.iter().next(), members.iter().next_back())
-    else {
-        return (0, 0);
+fn by_name(coll: &Coll, min: Name<'_>, max: Name<'_>, reverse: bool) -> Result<Span, Gap> {
+    let (members, len) = (Members::of(coll), coll.members()?);
+    let first = members.at(coll.select_ranks(0, len.min(1))?).next();
+    let last = members.at(coll.select_ranks(len.saturating_sub(1), len)?).next();
+    let (Some((first, low)), Some((last, high))) = (first, last) else {
+        return Ok(Span::Ranks(0, 0));
     };
     if low == high {
         let score = sortable(low);
         let end = |name: Name<'_>, after: bool| match name {
-            Name::First => 0,
-            Name::Last => members.len(),
-            Name::Included(name) | Name::Excluded(name) => {
-                members.below(score, name) + usize::from(after && members.score(name).is_some())
+            Name::First => order_sub(score, b""),
+            Name::Last => order_sub(score + 1, b""),
+            Name::Included(name) | Name::Excluded(name) if after => {
+                successor(&order_sub(score, name))
             }
+            Name::Included(name) | Name::Excluded(name) => order_sub(score, name),
         };
-        return (
+        let (from, to) = (
             end(min, matches!(min, Name::Excluded(_))),
             end(max, matches!(max, Name::Included(_))),
         );
+        return Ok(Span::Elements(range::Range::between(from, End::Before(to))));
     }
     // With unequal scores, members are not sorted by name. Scan from one end, as Redis does.
     if !min.above(last) || !max.below(first) {
-        return (0, 0);
+        return Ok(Span::Ranks(0, 0));
     }
-    let len = members.len();
+    coll.whole()?;
     if reverse {
         let to = len - members.iter().rev().take_while(|(name, _)| !max.below(name)).count();
-        let run = members.ranks(0, to).rev().take_while(|(name, _)| min.above(name)).count();
-        (to - run, to)
+        let run = members.at((len, len + to)).rev().take_while(|(name, _)| min.above(name)).count();
+        Ok(Span::Ranks(to - run, to))
     } else {
         let from = members.iter().take_while(|(name, _)| !min.above(name)).count();
-        let run = members.ranks(from, len).take_while(|(name, _)| max.below(name)).count();
-        (from, from + run)
+        let run = members.at((len + from, 2 * len)).take_while(|(name, _)| max.below(name)).count();
+        Ok(Span::Ranks(from, from + run))
     }
 }
 
@@ -232,18 +289,17 @@ impl<'a> Query<'a> {
         Ok(Self { range, reverse, with_scores, offset, limit })
     }
 
-    /// The ranks that are asked for, LIMIT applied.
-    fn ranks(&self, members: Members<'_>) -> (usize, usize) {
-        let (from, to) = self.range.ranks(members, self.reverse);
-        let Ok(offset) = usize::try_from(self.offset) else { return (from, from) };
-        let offset = offset.min(to - from);
-        let limit = usize::try_from(self.limit).unwrap_or(usize::MAX).min(to - from - offset);
-        if self.reverse {
-            (to - offset - limit, to - offset)
-        } else {
-            (from + offset, from + offset + limit)
-        }
+    /// Selects the members that are asked for, LIMIT applied.
+    fn select(&self, coll: &Coll) -> Result<Positions, Gap> {
+        let Ok(offset) = usize::try_from(self.offset) else { return Ok((0, 0)) };
+        let limit = usize::try_from(self.limit).unwrap_or(usize::MAX);
+        self.range.resolve(coll, self.reverse)?.select(coll, (offset, limit), self.reverse)
     }
+}
+
+fn read_demand(it: &Probe<'_>, by: Option<By>, reverse: Option<bool>) -> Result<(), Gap> {
+    Query::parse(&it.args[it.at + 1..], by, reverse, false)
+        .map_or(Ok(()), |query| query.select(it.coll).map(drop))
 }
 
 fn read(
@@ -257,9 +313,7 @@ fn read(
         ctx.reply.array(0);
         return Ok(());
     };
-    let members = Members::of(coll);
-    let (from, to) = query.ranks(members);
-    let pairs = members.ranks(from, to);
+    let pairs = Members::of(coll).at(query.select(coll)?);
     if query.reverse {
         pairs_reply(&mut ctx.reply, pairs.rev(), query.with_scores);
     } else {
@@ -269,7 +323,7 @@ fn read(
 }
 
 pub(super) const ZRANGE: Spec = Spec::read("zrange", -4, Keys::FIRST, zrange)
-    .demands(Demand::ByArguments(parts::of_zrange))
+    .demands(Demand::Part(Kind::Zset, |it| read_demand(it, None, None)))
     .doc(
         "key start stop [BYSCORE|BYLEX] [REV] [LIMIT offset count] [WITHSCORES]",
         "Returns members by rank, score or name.",
@@ -280,7 +334,7 @@ fn zrange(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 }
 
 pub(super) const ZREVRANGE: Spec = Spec::read("zrevrange", -4, Keys::FIRST, zrevrange)
-    .demands(Demand::Part(Kind::Zset, |it| it.ranks(2, 3, true)))
+    .demands(Demand::Part(Kind::Zset, |it| read_demand(it, Some(By::Rank), Some(true))))
     .doc("key start stop [WITHSCORES]", "Returns members by rank, highest first.");
 
 fn zrevrange(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -288,6 +342,7 @@ fn zrevrange(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 }
 
 pub(super) const ZRANGEBYSCORE: Spec = Spec::read("zrangebyscore", -4, Keys::FIRST, zrangebyscore)
+    .demands(Demand::Part(Kind::Zset, |it| read_demand(it, Some(By::Score), Some(false))))
     .doc(
         "key min max [WITHSCORES] [LIMIT offset count]",
         "Returns the members between two scores.",
@@ -298,16 +353,19 @@ fn zrangebyscore(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 }
 
 pub(super) const ZREVRANGEBYSCORE: Spec =
-    Spec::read("zrevrangebyscore", -4, Keys::FIRST, zrevrangebyscore).doc(
-        "key max min [WITHSCORES] [LIMIT offset count]",
-        "Returns the members between two scores, highest first.",
-    );
+    Spec::read("zrevrangebyscore", -4, Keys::FIRST, zrevrangebyscore)
+        .demands(Demand::Part(Kind::Zset, |it| read_demand(it, Some(By::Score), Some(true))))
+        .doc(
+            "key max min [WITHSCORES] [LIMIT offset count]",
+            "Returns the members between two scores, highest first.",
+        );
 
 fn zrevrangebyscore(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     read(ctx, args, Some(By::Score), Some(true))
 }
 
 pub(super) const ZRANGEBYLEX: Spec = Spec::read("zrangebylex", -4, Keys::FIRST, zrangebylex)
+    .demands(Demand::Part(Kind::Zset, |it| read_demand(it, Some(By::Name), Some(false))))
     .doc("key min max [LIMIT offset count]", "Returns the members in a lexicographic range.");
 
 fn zrangebylex(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -315,10 +373,12 @@ fn zrangebylex(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 }
 
 pub(super) const ZREVRANGEBYLEX: Spec =
-    Spec::read("zrevrangebylex", -4, Keys::FIRST, zrevrangebylex).doc(
-        "key max min [LIMIT offset count]",
-        "Returns the members in a lexicographic range, in reverse.",
-    );
+    Spec::read("zrevrangebylex", -4, Keys::FIRST, zrevrangebylex)
+        .demands(Demand::Part(Kind::Zset, |it| read_demand(it, Some(By::Name), Some(true))))
+        .doc(
+            "key max min [LIMIT offset count]",
+            "Returns the members in a lexicographic range, in reverse.",
+        );
 
 fn zrevrangebylex(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     read(ctx, args, Some(By::Name), Some(true))
@@ -327,6 +387,7 @@ fn zrevrangebylex(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 pub(super) const ZRANGESTORE: Spec = Spec::grow("zrangestore", -5, Keys::FIRST_TWO, zrangestore)
     .merges_whole()
     .uses_two(KeyUse::REPLACE, KeyUse::READ)
+    .demands(Demand::Part(Kind::Zset, |it| read_demand(it, None, None)))
     .doc(
         "destination source min max [BYSCORE|BYLEX] [REV] [LIMIT offset count]",
         "Stores members by rank, score or name.",
@@ -336,9 +397,8 @@ fn zrangestore(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let query = Query::parse(&args[3..], None, None, true)?;
     let mut pairs: Vec<(Vec<u8>, f64)> = Vec::new();
     if let Some(coll) = ctx.db.coll(args[2], Kind::Zset)? {
-        let members = Members::of(coll);
-        let (from, to) = query.ranks(members);
-        pairs.extend(members.ranks(from, to).map(|(member, score)| (member.to_vec(), score)));
+        let selected = Members::of(coll).at(query.select(coll)?);
+        pairs.extend(selected.map(|(member, score)| (member.to_vec(), score)));
     } else {
         ctx.db.notify_read(args[2], false);
     }
@@ -372,13 +432,18 @@ pub(crate) fn store<M: AsRef<[u8]>>(
 fn count(ctx: &mut Ctx<'_>, args: &[&[u8]], by: By) -> Result<(), Error> {
     let range = Range::parse(by, args[2], args[3])?;
     let coll = ctx.db.coll(args[1], Kind::Zset)?;
-    let (from, to) = coll.map_or((0, 0), |coll| range.ranks(Members::of(coll), false));
-    ctx.reply.int((to - from) as i64);
+    ctx.reply.int(coll.map_or(Ok(0), |coll| range.resolve(coll, false)?.count(coll))? as i64);
     Ok(())
+}
+
+fn count_demand(it: &Probe<'_>, by: By) -> Result<(), Gap> {
+    let Ok(range) = Range::parse(by, it.args[2], it.args[3]) else { return Ok(()) };
+    range.resolve(it.coll, false)?.count(it.coll).map(drop)
 }
 
 pub(super) const ZCOUNT: Spec = Spec::read("zcount", 4, Keys::FIRST, zcount)
     .fast()
+    .demands(Demand::Part(Kind::Zset, |it| count_demand(it, By::Score)))
     .doc("key min max", "Counts the members between two scores.");
 
 fn zcount(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -387,24 +452,57 @@ fn zcount(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 
 pub(super) const ZLEXCOUNT: Spec = Spec::read("zlexcount", 4, Keys::FIRST, zlexcount)
     .fast()
+    .demands(Demand::Part(Kind::Zset, |it| count_demand(it, By::Name)))
     .doc("key min max", "Counts the members in a lexicographic range.");
 
 fn zlexcount(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     count(ctx, args, By::Name)
 }
 
+/// How a range is removed.
+enum Removal {
+    Key,
+    Members(Positions),
+    AllBut(Survivors),
+}
+
+/// Also returns the number of removed members.
+fn removal(
+    coll: &Coll,
+    range: &Range<'_>,
+    trimming: (&Settings, bool),
+) -> Result<(usize, Removal), Gap> {
+    let span = range.resolve(coll, false)?;
+    let removed = span.clone().count(coll)?;
+    let kept = coll.members()?.saturating_sub(removed);
+    if removed == 0 {
+        return Ok((0, Removal::Members((0, 0))));
+    } else if kept == 0 {
+        return Ok((removed, Removal::Key));
+    }
+    Ok(match Survivors::of(coll, trimming, (kept, removed), || span.outside(coll))? {
+        Some(survivors) => (removed, Removal::AllBut(survivors)),
+        None => (removed, Removal::Members(span.select(coll, (0, removed), false)?)),
+    })
+}
+
+fn remove_demand(it: &Probe<'_>, by: By) -> Result<(), Gap> {
+    let Ok(range) = Range::parse(by, it.args[2], it.args[3]) else { return Ok(()) };
+    removal(it.coll, &range, it.trimming()).map(drop)
+}
+
 fn remove(ctx: &mut Ctx<'_>, args: &[&[u8]], by: By, event: &'static str) -> Result<(), Error> {
     let range = Range::parse(by, args[2], args[3])?;
     let mut coll = ctx.db.open(args[1], Kind::Zset)?;
-    let (from, to) = range.ranks(Members::of(&coll), false);
-    let removed = to - from;
-    if removed > 0 && removed * 2 == coll.len() {
-        drop(coll);
-        ctx.db.delete(args[1])?;
-    } else {
-        check_ranks(ctx.settings, &coll, from, to)?;
-        remove_ranks(&mut coll, from, to);
-        drop(coll);
+    let (removed, removal) = removal(&coll, &range, (ctx.settings, coll.replica().is_some()))?;
+    if let Removal::Members(positions) = removal {
+        remove_at(&mut coll, ctx.settings, positions)?;
+    }
+    drop(coll);
+    match removal {
+        Removal::Key => _ = ctx.db.delete(args[1])?,
+        Removal::AllBut(survivors) => survivors.keep_only(ctx.db, args[1])?,
+        Removal::Members(_) => {}
     }
     if removed > 0 {
         ctx.db.notify_taken(Classes::ZSET, event, args[1]);
@@ -418,7 +516,7 @@ pub(super) const ZREMRANGEBYRANK: Spec =
         .merges()
         .uses(KeyUse::DELETE)
         .frees_space()
-        .demands(Demand::Part(Kind::Zset, |it| it.ranks(2, 3, false)))
+        .demands(Demand::Part(Kind::Zset, |it| remove_demand(it, By::Rank)))
         .doc("key start stop", "Removes the members between two ranks.");
 
 fn zremrangebyrank(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -430,6 +528,7 @@ pub(super) const ZREMRANGEBYSCORE: Spec =
         .merges()
         .uses(KeyUse::DELETE)
         .frees_space()
+        .demands(Demand::Part(Kind::Zset, |it| remove_demand(it, By::Score)))
         .doc("key min max", "Removes the members between two scores.");
 
 fn zremrangebyscore(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -441,6 +540,7 @@ pub(super) const ZREMRANGEBYLEX: Spec =
         .merges()
         .uses(KeyUse::DELETE)
         .frees_space()
+        .demands(Demand::Part(Kind::Zset, |it| remove_demand(it, By::Name)))
         .doc("key min max", "Removes the members in a lexicographic range.");
 
 fn zremrangebylex(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {

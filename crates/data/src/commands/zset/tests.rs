@@ -183,7 +183,8 @@ fn both_elements_agree_and_effects_replay() {
                 members.iter().map(|(m, s)| (m.to_vec(), s.to_bits())).collect();
             assert_eq!(by_name, ordered, "step {step}");
             for (rank, (member, score)) in ordered.iter().enumerate() {
-                assert_eq!(members.rank(member), Some((rank, f64::from_bits(*score))));
+                assert_eq!(members.score(member), Some(f64::from_bits(*score)));
+                assert_eq!(members.rank(member, f64::from_bits(*score), false), Ok(rank));
             }
         }
     }

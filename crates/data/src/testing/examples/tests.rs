@@ -63,7 +63,15 @@ fn missing(spec: &Spec, entry: &Entry) -> Vec<String> {
             lines.push(format!("follow  GROUP: {name} ..."));
         }
     }
-    let demands_part = matches!(spec.demand, Demand::Part(..) | Demand::ByArguments(_));
+    let demands_part = matches!(
+        spec.demand,
+        Demand::Part(..)
+            | Demand::Drawn(..)
+            | Demand::Bytes(_)
+            | Demand::Intersection
+            | Demand::Difference
+            | Demand::ByArguments(_)
+    );
     if demands_part && !entry.cold.iter().any(|line| is_own(line)) {
         lines.push(format!("cold    {name} ..."));
     }

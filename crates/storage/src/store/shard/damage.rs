@@ -130,7 +130,7 @@ impl Shard {
         for (prefix, seqno) in writer.gone.iter() {
             batch.put(&gone::record_key(prefix), &seqno.to_le_bytes());
         }
-        self.push(&mut writer, &live, batch);
+        self.push(&mut writer, &live, batch, Default::default());
         writer.recent.delete_from_file(part.file.id, range.clone());
         self.publish(&mut writer);
     }
