@@ -42,7 +42,7 @@ pub const READ_SET_BYTES_MAX: usize = 32 << 20;
 /// Bytes of the values that a command needs whole from several shards, or a sixteenth of the process's
 /// memory limit if that is less.
 /// At the bound: an error that suggests `{tags}`.
-pub const WHOLE_VALUES_BYTES_MAX: usize = 512 << 20;
+pub const WHOLE_VALUES_BYTES_MAX: usize = 128 << 20;
 
 /// The error for a read set that exceeds its bound.
 pub const READ_SET_TOO_LARGE: &str = "ERR The keys of this command lie in several shards and hold more \

@@ -15,8 +15,8 @@ pub use ranges::{KeyRange, KeyRanges};
 pub use splice::Splice;
 
 use crate::keyspace::flush::{BACKLOG_PREFIX, HISTORY_PREFIX, RECORD, split_key};
-use crate::keyspace::loading::take_from;
 use crate::keyspace::size_estimate::weigh;
+use crate::value::gap::PAIR_BYTES;
 use quorate_base::codec::{Reader, put_bytes, put_varint};
 use quorate_base::{Index, ShardId, Term};
 
@@ -147,21 +147,42 @@ pub fn read_stretch(
     from: &[u8],
     mut pairs: usize,
 ) -> Result<Stretch, TableError> {
-    let mut stretch = Stretch::default();
-    table.scan(from, None, &mut |key, value| {
+    let (mut stretch, mut cut) = (Stretch::default(), Vec::new());
+    table.scan_heads(from, None, &mut |key, value| {
         if pairs == 0 {
             stretch.until = Some(key.to_vec());
             return false;
         }
-        take_from(&mut pairs, value);
-        if let Some(value) = value {
-            let (is_key, bytes) = weigh(key, value);
+        pairs = pairs.saturating_sub(1 + value.map_or(0, |it| it.1) / PAIR_BYTES);
+        if let Some((head, len)) = value {
+            let (is_key, bytes) = weigh(key, head);
+            let bytes = bytes + len - head.len();
+            cut.extend((head.len() < len).then(|| (key.to_vec(), len)));
             (stretch.keys, stretch.bytes) =
                 (stretch.keys + u64::from(is_key), stretch.bytes + bytes as u64);
         }
         true
     })?;
+    for (key, len) in cut {
+        each_part(table, &key, 0..len, &mut |_| true)?;
+    }
     Ok(stretch)
+}
+
+/// Visits `bytes`, which reach the end of a long value, in parts of bounded size, until `visit` returns false.
+pub(crate) fn each_part(
+    table: &dyn Table,
+    key: &[u8],
+    bytes: std::ops::Range<usize>,
+    visit: &mut dyn FnMut(&[u8]) -> bool,
+) -> Result<(), TableError> {
+    const PART_BYTES: usize = if cfg!(test) { 1_000 } else { 1 << 20 };
+    for from in bytes.step_by(PART_BYTES) {
+        if !visit(&table.get_part(key, from..from + PART_BYTES)?) {
+            break;
+        }
+    }
+    Ok(())
 }
 
 /// A key of a table and its value.

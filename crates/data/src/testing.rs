@@ -158,6 +158,18 @@ impl Table for MemoryTable {
         Ok(self.get(key)?.map(|value| (value[..value.len().min(HEAD_BYTES)].to_vec(), value.len())))
     }
 
+    fn scan_heads(
+        &self,
+        from: &[u8],
+        to: Option<&[u8]>,
+        visit: &mut crate::table::VisitHead<'_>,
+    ) -> Result<(), TableError> {
+        let head_bytes = |len: usize| if len > 16 << 10 { HEAD_BYTES } else { len };
+        self.scan(from, to, &mut |key, value| {
+            visit(key, value.map(|it| (&it[..head_bytes(it.len())], it.len())))
+        })
+    }
+
     fn surviving_pairs(&self, range: &KeyRange, visit: &mut dyn FnMut(&[u8], &[u8])) {
         let (pairs, rewritten) = {
             let content = self.content();

@@ -259,7 +259,7 @@ fn finish(worker: &mut WorkerState, ticket: u64) {
             tracking::begin_redirected(worker, &mut client.conn, options);
         }
         Total::Calls(question) => {
-            crate::forwarded_calls::on_collected(worker, &mut client.conn, &question)
+            crate::forwarded_calls::on_collected(worker, &mut client.conn, &question);
         }
         _ => {}
     }

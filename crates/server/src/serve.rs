@@ -361,6 +361,7 @@ impl Node {
             durable: found.replicas.durable.clone(),
             journal_requests,
             behind_bytes_max: config.journal,
+            memory_bytes: node.memory.data_bytes(),
             store: Arc::clone(&found.store),
             store_requests,
             unpersisted_bytes: node.memory.unpersisted_bytes(),

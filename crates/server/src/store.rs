@@ -349,7 +349,7 @@ fn write(store: &Store, mut flush: quorate_data::table::Flush) -> Result<(), Sto
     loop {
         match store.try_write(&mut flush) {
             Err(StoreError::Unreadable(_)) if began.elapsed() < UNREADABLE_TIMEOUT => {
-                std::thread::sleep(UNREADABLE_TIMEOUT / 100)
+                std::thread::sleep(UNREADABLE_TIMEOUT / 100);
             }
             result => return result,
         }

@@ -489,16 +489,20 @@ fn removed<'a>(list: &'a Coll, count: i64, element: &[u8]) -> Result<Vec<(usize,
 fn matches<'a>(
     list: &'a Coll,
     element: &[u8],
-    first: Range,
+    mut first: Range,
     compared: usize,
 ) -> Result<Vec<(usize, &'a [u8])>, Gap> {
     let Range { count, is_reversed, .. } = first;
-    let (from, to) = if compared < list.length()? {
-        list.select(Range { count: compared, ..first }, 0)?
-    } else {
-        list.search(first, || Sought::Value(element.to_vec()))?;
-        (0, list.elements().len())
-    };
+    if compared < list.length()? {
+        let mut beyond = Range { count: compared, ..first.clone() };
+        list.skip(&mut beyond)?;
+        match beyond.to {
+            range::End::Before(edge) if is_reversed => first.from = edge,
+            _ => first.to = range::End::Before(beyond.from),
+        }
+    }
+    let (from, to) = list.positions(&first);
+    list.search(first, || Sought::Value(element.to_vec()))?;
     let found = (from..to)
         .zip(list.elements().iter_ranks(from, to))
         .filter_map(|(at, (sub, val))| (val == element).then_some((at, sub)));

@@ -8,7 +8,7 @@ use super::fetching::{Request, State};
 use super::flush::{RECORD, REQUESTS_KEY, decode_stored, element_key, split_key};
 use super::{Keyspace, PLACE_BYTES};
 use crate::table::{ELEMENT_PREFIX_BYTES, Table, TableError};
-use crate::value::entry::Entry;
+use crate::value::entry::{Coll, Entry};
 use crate::value::partial::element_weight;
 use crate::value::sorted::prefix_end;
 use std::collections::BTreeMap;
@@ -42,7 +42,7 @@ pub(super) struct Step(Vec<(u64, Entry)>, Option<u64>);
 impl Size {
     fn of(entry: &Entry) -> Self {
         let total = if entry.is_tomb() { 0 } else { PLACE_BYTES + entry.weight() };
-        Self { total, elements: entry.coll().map_or(0, |coll| coll.elements_weight()) }
+        Self { total, elements: entry.coll().map_or(0, Coll::elements_weight) }
     }
 }
 

@@ -187,6 +187,7 @@ impl Keyspace {
             let note = if undo.is_exact() { overwritten } else { patched };
             undo.push(note(entry, offset, data.len()));
         }
+        self.note_patch(place, key, offset..offset + data.len(), version);
         let mut added = 0;
         self.change(place, key, |entry| {
             added = entry.blocks().map_or(0, |it| it.flushed_bytes(offset..offset + data.len()));
@@ -205,6 +206,7 @@ impl Keyspace {
 
     pub(crate) fn place_expiry(&mut self, place: u64, key: &[u8], expiry: Option<Millis>) {
         let version = self.bump_within(key);
+        self.note_patch(place, key, 0..0, version);
         let (mut old, mut old_version) = (None, 0);
         self.change(place, key, |entry| {
             (old, old_version) = (entry.expiry(), entry.version());

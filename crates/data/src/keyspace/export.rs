@@ -3,9 +3,11 @@
 //! The table is scanned once, with one value in memory at a time. A big collection is only counted, and
 //! its visitor reads it again in pages.
 
+use super::flush::{decode_stored, header_bytes, record_key};
 use super::loading::STEP_PAIRS;
 use super::lookup::{Elements, Lookup};
 use crate::keyspace::flush::{ELEMENT, RECORD, decode_record, split_key};
+use crate::table::each_part;
 use crate::table::{Table, TableError};
 use crate::value::entry::Kind;
 use crate::value::entry::{Coll, Entry};
@@ -48,6 +50,21 @@ impl StoredElements<'_> {
         Ok(())
     }
 
+    /// Visits the value of a long string in parts.
+    pub(crate) fn each_part(
+        &self,
+        entry: &Entry,
+        visit: &mut dyn FnMut(&[u8]) -> bool,
+    ) -> Result<(), TableError> {
+        let from = header_bytes(entry.expiry().is_some());
+        each_part(
+            self.table,
+            &record_key(self.place, entry.key()),
+            from..from + entry.string_len().unwrap_or(0),
+            visit,
+        )
+    }
+
     pub(crate) fn add_named(&self, page: &mut Coll, names: Vec<Sub>) -> Result<(), TableError> {
         self.read(page, Gap::Names(names))?
             .pairs
@@ -72,15 +89,20 @@ pub fn each_key(
     let (mut damaged, mut goes_on) = (None, true);
     let snapshot = table.snapshot();
     let stored = |place| StoredElements { table: &*snapshot, place };
-    table.scan(&[], None, &mut |key, value| {
+    table.scan_heads(&[], None, &mut |key, value| {
         let Some((place, tag, name)) = split_key(key) else { return false };
         if place != at {
             goes_on = finish(&mut open, &stored(at), visit);
             at = place;
         }
-        let Some(value) = value.filter(|_| goes_on) else { return goes_on };
+        let Some((value, len)) = value.filter(|_| goes_on) else { return goes_on };
         match tag {
-            RECORD => match decode_record(name, value) {
+            // Only the record of a string is long enough to be cut.
+            RECORD => match if value.len() < len {
+                decode_stored(name, value, len)
+            } else {
+                decode_record(name, value)
+            } {
                 Some(entry) if !entry.is_live(now) => {}
                 Some(entry) if entry.coll().is_some() => open.push(entry),
                 Some(entry) => goes_on = visit(&entry, &stored(at)),
@@ -94,7 +116,7 @@ pub fn each_key(
                     if let Entry::Coll(coll) = entry
                         && is_owner(coll)
                     {
-                        add(coll, sub, value);
+                        add(coll, sub, Some(value).filter(|it| it.len() == len));
                     }
                 }
             }
@@ -117,8 +139,9 @@ pub fn each_key(
 }
 
 /// Counts an element, and keeps it if the collection is small or it belongs to a stream's groups.
-fn add(coll: &mut Coll, sub: &[u8], value: &[u8]) {
+fn add(coll: &mut Coll, sub: &[u8], value: Option<&[u8]>) {
     coll.rest.iter_mut().for_each(|rest| *rest.len.get_or_insert(0) += 1);
+    let Some(value) = value else { return };
     if coll.elements.bytes() < LOADED_BYTES
         || coll.kind == Kind::Stream && sub < coll.kind.ranked_prefix().0
     {

@@ -18,9 +18,11 @@ use super::sweep::{Candidates, SweepRange};
 use crate::eventual::read_ahead::{ReadAhead, TimestampReads};
 use crate::place::place_hash;
 use crate::table::{Table, TableError};
+use crate::value::blocks::Blocks;
 use crate::value::entry::{Coll, Entry};
 use crate::value::gap::BRIEF_ELEMENTS;
 use crate::value::gap::{Depth, Gap};
+use crate::value::range::End;
 use hashbrown::HashTable;
 use quorate_base::ShardId;
 use std::collections::VecDeque;
@@ -72,6 +74,8 @@ struct Pin {
     has_served: bool,
     /// It is big, and was due to be unloaded.
     is_crowding: bool,
+    /// The long load has been admitted, and no request has been served between its reads.
+    has_turn: bool,
     /// The last read stopped at its limit, so its request needs several.
     is_continued: bool,
     /// The load continues by itself until the collection is whole or needs this many bytes.
@@ -172,6 +176,13 @@ impl Fetch {
     }
 }
 
+impl Pin {
+    fn awaits_turn(&mut self, is_admitted: bool) -> bool {
+        self.has_turn = is_admitted;
+        !is_admitted
+    }
+}
+
 impl State {
     pub(crate) fn is_pending(self) -> bool {
         matches!(self, Self::Queued | Self::Reading(_))
@@ -206,6 +217,7 @@ impl Fetching {
             if pin.is_page && !pin.state.is_pending() {
                 pin.long_ticks = 0;
             }
+            pin.has_turn &= pin.state.is_pending();
             (pin.ticks, pin.has_served) = (pin.long_ticks, true);
         }
     }
@@ -238,6 +250,7 @@ impl Fetching {
             is_page: false,
             has_served: false,
             is_crowding: false,
+            has_turn: false,
             is_continued: false,
             whole_up_to: None,
             joining: Vec::new(),
@@ -278,7 +291,9 @@ impl Keyspace {
         };
         if is_long {
             let is_page = match &gap {
-                Gap::Range(_, elements) => *elements < coll.map_or(0, Coll::len),
+                Gap::Range(range, elements) => {
+                    range.to != End::Open || *elements < coll.map_or(0, Coll::len)
+                }
                 gap => !matches!(gap, Gap::Length | Gap::Size(_)),
             };
             pin.is_page = is_page && (pin.is_page || pin.long_ticks == 0);
@@ -304,20 +319,21 @@ impl Keyspace {
             && self.undo.is_none()
             && !self.transactions.locks(key);
         let is_unused = |pin: &&mut Pin| {
-            may_unload && pin.has_served && pin.long_ticks == 0 && !pin.state.is_pending()
+            may_unload
+                && pin.has_served
+                && !pin.is_continued
+                && pin.long_ticks == 0
+                && !pin.state.is_pending()
         };
         let (Some(pin), Some(entry)) =
             (self.fetching.get_mut(place, key).filter(is_unused), self.index.get(place, key))
         else {
             return;
         };
-        if entry.blocks().is_some_and(|it| it.is_crowded()) {
+        if entry.blocks().is_some_and(Blocks::is_crowded) {
             pin.has_served = false;
-            self.resize(place, key, |entry| entry.edit_blocks(|it| it.unload_clean()));
-        } else if pin.is_crowding
-            && !pin.is_continued
-            && entry.coll().is_some_and(|it| it.rest.is_some())
-        {
+            self.resize(place, key, Entry::unload_clean_blocks);
+        } else if pin.is_crowding && entry.coll().is_some_and(|it| it.rest.is_some()) {
             self.fetching.forget(place, key);
             let dirty = self.cycle.dirty();
             self.resize(place, key, |entry| {
@@ -328,6 +344,14 @@ impl Keyspace {
         }
     }
 
+    /// Whether the load that [`Self::ration_loads`] has admitted at this place goes on.
+    pub fn has_turn(&self, place: u64) -> bool {
+        self.fetching
+            .pins
+            .iter_hash(bucket_hash(place))
+            .any(|pin| pin.place == place && pin.has_turn && pin.state.is_pending())
+    }
+
     /// Holds back the long loads whose place `admits` rejects, and releases the others. Returns whether any wait.
     pub fn ration_loads(&mut self, mut admits: impl FnMut(u64) -> bool) -> bool {
         let it = &mut self.fetching;
@@ -335,8 +359,7 @@ impl Keyspace {
             std::mem::take(&mut it.deferred).into_iter().chain(std::mem::take(&mut it.queue))
         {
             let waits = matches!(&request, Request::Key(place, key, lookup) if lookup.is_of_range()
-    && it.get(*place, key).is_some_and(|pin| pin.long_ticks > 0)
-    && !admits(*place));
+    && it.get_mut(*place, key).filter(|pin| pin.long_ticks > 0).is_some_and(|pin| pin.awaits_turn(admits(*place))));
             if waits { &mut it.deferred } else { &mut it.queue }.push_back(request);
         }
         !it.deferred.is_empty()

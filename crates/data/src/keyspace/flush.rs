@@ -26,6 +26,7 @@ use crate::eventual::Eventual;
 use crate::keyspace::index::Index as KeyIndex;
 use crate::table::Splice;
 use crate::types::unmergeable::Unmergeable;
+use crate::value::blocks::Blocks;
 
 use crate::keyspace::Keyspace;
 use crate::keyspace::slot_ownership::SlotOwnership;
@@ -178,7 +179,7 @@ impl FlushBuilder {
     }
 
     fn write(&mut self, cycle: Cycle, place: u64, entry: &mut Entry) {
-        if let Some(body_bytes) = entry.blocks().map(|it| it.len()) {
+        if let Some(body_bytes) = entry.blocks().map(Blocks::len) {
             let (mut header, has_expiry) = (Vec::new(), entry.expiry().is_some());
             put_head(&mut header, entry);
             let (had_expiry, parts) = entry.edit_blocks(|it| it.take_changed(has_expiry));
@@ -384,6 +385,7 @@ impl Keyspace {
             }
         }
         self.cycle.swap();
+        self.patches.clear();
         (self.dirty_bytes, self.deleted_bytes) = (0, 0);
         self.flushing = Some(Vec::new());
         let mark = Checkpoint { applied, term, keys: self.keys };

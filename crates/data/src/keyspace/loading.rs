@@ -7,7 +7,6 @@ use super::Keyspace;
 use super::field_expiry::first_field_expiry;
 use super::flush::{ELEMENT, RECORD, decode_record, element_key, record_key, split_key};
 use super::lookup::{Elements, Found, Lookup};
-use crate::value::blocks::BLOCK_BYTES;
 use crate::value::gap::PAIR_BYTES;
 use crate::value::gap::{Depth, Gap};
 
@@ -153,9 +152,8 @@ impl Keyspace {
         let Some(blocks) = self.index.get(place, key).and_then(Entry::blocks) else {
             return self.gap(place, key, Depth::Head);
         };
-        blocks
-            .require(Some(bytes.start..bytes.end.min(blocks.len().next_multiple_of(BLOCK_BYTES))))
-            .err()
+        let len = blocks.len();
+        blocks.require([bytes.start..bytes.end.min(len), bytes.end..bytes.end]).err()
     }
 
     /// Returns what memory lacks of a hash's `field`, or without one of a string.
@@ -263,7 +261,7 @@ impl Keyspace {
         match (self.index.get(place, key).map(|it| it.blocks().is_some()), stored) {
             (None, stored) => return self.admit(place, key, stored).map(Some),
             (Some(true), Some(stored)) if stored.value().is_some() => {
-                self.resize(place, key, |it| it.complete(stored))
+                self.resize(place, key, |it| it.complete(stored));
             }
             (Some(true), Some(Entry::Coll(_)) | None) => return Err(self.damaged(key)),
             _ => {}

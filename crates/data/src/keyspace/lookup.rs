@@ -8,7 +8,7 @@ use super::summary::{self, SMALL_ELEMENTS};
 use crate::table::{Table, TableError};
 use crate::value::blocks::BLOCK_BYTES;
 use crate::value::entry::{Coll, Entry, Kind};
-use crate::value::gap::{Depth, Gap, PAIR_BYTES, Sought};
+use crate::value::gap::{BRIEF_ELEMENTS, Depth, Gap, PAIR_BYTES, Sought};
 use crate::value::partial::Rest;
 use crate::value::range::{End, Range, successor};
 use crate::value::sorted::{Sorted, Sub, prefix_end};
@@ -67,7 +67,7 @@ impl Lookup {
 
     /// Whether all that it reads stays in memory.
     pub(crate) fn is_of_range(&self) -> bool {
-        matches!(self.gap, Gap::Range(..))
+        matches!(self.gap, Gap::Range(..) | Gap::Pages(_))
     }
 
     /// Extends a read of elements.
@@ -94,7 +94,7 @@ impl Lookup {
                 }
                 found
             }
-            Gap::Blocks(_) => self.blocks(table, &record_key(place, key))?,
+            Gap::Blocks(_) => self.blocks(table, &record_key(place, key), limit)?,
             Gap::Range(..) | Gap::Names(_) | Gap::Pages(_) | Gap::Count(_) | Gap::Search(..) => {
                 Found::Elements(self.elements(table, place, limit)?)
             }
@@ -128,7 +128,12 @@ impl Lookup {
         })
     }
 
-    fn blocks(&self, table: &dyn Table, name: &[u8]) -> Result<Found, TableError> {
+    fn blocks(
+        &self,
+        table: &dyn Table,
+        name: &[u8],
+        limit: &mut usize,
+    ) -> Result<Found, TableError> {
         let Some((head, _)) = table.get_head(name)? else { return Ok(Found::Absent) };
         let offset =
             |number: usize| header_bytes(decode_expiry(&head).is_some()) + number * BLOCK_BYTES;
@@ -144,6 +149,10 @@ impl Lookup {
             if blocks.len() >= STEP_PAIRS {
                 break;
             }
+        }
+        // Such a request may need further reads, until which these blocks must stay.
+        if blocks.len() > 2 * EXTRA_PAIRS {
+            *limit = 0;
         }
         Ok(Found::Blocks(blocks))
     }
@@ -176,7 +185,7 @@ impl Elements {
         limit: &mut usize,
     ) -> Result<(), TableError> {
         match gap {
-            Gap::Range(range, _) => self.scan(table, place, range, limit)?,
+            Gap::Range(range, _) => self.scan(table, place, (range, EXTRA_PAIRS), limit)?,
             Gap::Names(names) => {
                 for sub in names {
                     match table.get(&element_key(place, self.generation, sub))? {
@@ -187,12 +196,17 @@ impl Elements {
             }
             Gap::Pages(pages) => {
                 for page in pages {
-                    self.scan(table, place, page, &mut { *limit })?;
+                    // Writes move the drawn rank a little meanwhile, so all of a counted page is read.
+                    let page = Range {
+                        count: if page.to == End::Open { page.count } else { BRIEF_ELEMENTS },
+                        ..page.clone()
+                    };
+                    self.scan(table, place, (&page, EXTRA_PAIRS / 4), &mut { *limit })?;
                 }
             }
             Gap::Count(range) | Gap::Search(range, _) => {
                 let mut step = Self { generation: self.generation, ..Self::default() };
-                step.scan(table, place, range, limit)?;
+                step.scan(table, place, (range, EXTRA_PAIRS), limit)?;
                 self.condense(step, gap);
             }
             Gap::Record(_) | Gap::Blocks(_) | Gap::Length | Gap::Size(_) => {}
@@ -220,7 +234,7 @@ impl Elements {
         &mut self,
         table: &dyn Table,
         place: u64,
-        range: &Range,
+        (range, mut extra): (&Range, usize),
         limit: &mut usize,
     ) -> Result<(), TableError> {
         let generation = self.generation;
@@ -230,7 +244,7 @@ impl Elements {
             End::Before(sub) => Some(element_key(place, generation, sub)),
             End::Open => prefix_end(&prefix),
         };
-        let (mut count, mut next, mut extra) = (0, None, EXTRA_PAIRS);
+        let (mut count, mut next) = (0, None);
         *limit = (*limit).max(1);
         let mut visit = |key: &[u8], val: Option<&[u8]>| {
             let sub = &key[prefix.len()..];
@@ -287,9 +301,12 @@ fn record(
         if depth == Depth::Elements
             && let Some((range, _)) = coll.lacks(&Range::first(b"", usize::MAX))
         {
-            elements
-                .insert(Elements { generation: coll.generation, ..Elements::default() })
-                .scan(table, place, &range, limit)?;
+            elements.insert(Elements { generation: coll.generation, ..Elements::default() }).scan(
+                table,
+                place,
+                (&range, EXTRA_PAIRS),
+                limit,
+            )?;
         }
     }
     Ok(Found::Record(entry, elements))

@@ -66,6 +66,8 @@ impl Keyspace {
         self.recorder.rewind(savepoint.batch_bytes, savepoint.operation);
         self.noted.truncate(savepoint.events);
         self.interest.roll_back();
+        // Their versions will be used again.
+        self.patches.clear();
         self.dead.truncate(savepoint.dead);
         (self.keys, self.deleted_bytes) = (savepoint.keys, savepoint.deleted_bytes);
     }

@@ -2,8 +2,8 @@
 //!
 //! The owner samples idle times over its shards and picks a cutoff. A hand then passes over each
 //! index and unloads the clean keys that are idle for longer. Stamps count seconds, so at the cutoff
-//! itself a used key gets a second chance, as in CLOCK. A big dirty collection loses only
-//! its clean elements.
+//! itself a used key gets a second chance, as in CLOCK. A big dirty value loses only
+//! its clean elements or blocks.
 
 use super::field_expiry::first_field_expiry;
 use super::size_estimate::Sample;
@@ -59,7 +59,9 @@ impl Keyspace {
         for entry in entries {
             done.examined += 1;
             let (flags, idle) = (entry.flags(), self.uses.idle(now, entry.accessed()));
-            if idle < idle_cutoff || flags & dirty != 0 && !is_big(entry) {
+            if idle < idle_cutoff
+                || flags & dirty != 0 && !is_big(entry) && !self.patches.covers(entry)
+            {
                 continue;
             } else if idle == idle_cutoff && flags & USED != 0 {
                 entry.set_flags(flags & !USED);
@@ -114,7 +116,7 @@ impl Keyspace {
         let has_stored_elements = entry
             .coll()
             .is_some_and(|it| super::version_index(it.generation) <= self.durable.applied);
-        if is_dirty && !(is_big(entry) && has_stored_elements) {
+        if is_dirty && !(is_big(entry) && has_stored_elements || self.patches.covers(entry)) {
             return 0;
         }
         // Page counts are small and take a scan to rebuild, so they leave last.
@@ -133,12 +135,16 @@ impl Keyspace {
             self.garbage.add_entry(Some(entry));
             return before + PLACE_BYTES;
         }
-        self.resize(place, key, |entry| {
-            if let Entry::Coll(coll) = entry {
-                coll.unload_clean(dirty);
+        let mut patches = std::mem::take(&mut self.patches);
+        let after = self.resize(place, key, |entry| {
+            match entry {
+                Entry::Coll(coll) => coll.unload_clean(dirty),
+                Entry::Flat(_) => patches.unload_clean(entry),
             }
-            before.saturating_sub(entry.bytes())
-        })
+            entry.bytes()
+        });
+        self.patches = patches;
+        before.saturating_sub(after)
     }
 
     /// Copies the keys of one index segment to new memory, so that the allocator can release the pages that

@@ -67,14 +67,14 @@ impl RdbWriter {
         (entry, stored): (&Entry, &StoredElements<'_>),
         drain: &mut dyn FnMut(&mut Self) -> bool,
     ) -> Result<(), TableError> {
-        let Some(coll) = entry.coll().filter(|_| !entry.is_whole()) else {
+        if entry.is_whole() {
             self.key(inside, entry);
             drain(self);
             return Ok(());
-        };
+        }
         self.expiry(entry.expiry());
         let mut name = Some(database::name_in(inside, entry.key()));
-        paged::write(coll, stored, &mut |mut piece| {
+        paged::write(entry, stored, &mut |mut piece| {
             if let Some(name) = name.take() {
                 self.out.extend(piece.split_off_first());
                 put_string(&mut self.out, name);

@@ -15,7 +15,7 @@ use std::ops::Range;
 
 pub(crate) const BLOCK_BYTES: usize = if cfg!(test) { 8 } else { 1 << 10 };
 
-/// The loaded blocks of a string, all of which move when one is added.
+/// The separate runs of loaded blocks in a string, all of which move when a block is added.
 /// At the bound: the whole string is loaded.
 const BLOCKS_MAX: usize = if cfg!(test) { 16 } else { 4_096 };
 
@@ -48,7 +48,7 @@ fn set_number(bytes: &mut [u8], number: usize) {
     bytes[..4].copy_from_slice(&u32::try_from(number).unwrap_or(u32::MAX).to_le_bytes());
 }
 
-fn numbers(bytes: &Range<usize>) -> Range<usize> {
+pub(crate) fn numbers(bytes: &Range<usize>) -> Range<usize> {
     if bytes.is_empty() { 0..0 } else { bytes.start / BLOCK_BYTES..bytes.end.div_ceil(BLOCK_BYTES) }
 }
 
@@ -103,12 +103,43 @@ impl Entry {
             stored.patch(offset, &slot[DATA..][..BLOCK_BYTES.min(blocks.len() - offset)]);
         }
         stored.patch(blocks.len(), b"");
+        self.replace_value(stored);
+    }
+
+    /// The reverse of [`Self::complete`], given the head of the stored string and the blocks that differ from it.
+    pub(crate) fn keep_blocks(
+        &mut self,
+        mut stored: Self,
+        changed: impl IntoIterator<Item = usize>,
+    ) {
+        let value = self.value().expect("the string is whole");
+        stored.edit_blocks(|blocks| {
+            for number in changed {
+                let rest = &value[number * BLOCK_BYTES..];
+                blocks.slot(number, &rest[..rest.len().min(BLOCK_BYTES)])[DIRTY] = 1;
+            }
+            blocks.patch(value.len(), b"");
+        });
+        self.replace_value(stored);
+    }
+
+    /// Drops the unchanged blocks. The table must contain every earlier flush.
+    pub(crate) fn unload_clean_blocks(&mut self) {
+        self.edit_blocks(|it| {
+            let dirty =
+                Vec::from_iter(it.view().slots().iter().filter(|it| it[DIRTY] != 0).copied());
+            it.bytes.truncate(it.start + SLOTS);
+            it.bytes.extend_from_slice(dirty.as_flattened());
+        });
+    }
+
+    fn replace_value(&mut self, mut stored: Self) {
         if stored.expiry() != self.expiry() {
             stored.set_expiry(self.expiry());
         }
         stored.set_version(self.version());
         stored.set_accessed(self.accessed());
-        stored.set_flags(self.flags() & !HEAD);
+        stored.set_flags(self.flags() & !HEAD | stored.flags() & HEAD);
         *self = stored;
     }
 }
@@ -118,13 +149,24 @@ impl<'a> Blocks<'a> {
         number_at(self.0)
     }
 
-    /// Requires the blocks of these byte ranges.
+    /// Requires the blocks of these byte ranges. One that ends beyond the string requires its last block too,
+    /// so that a growth meets any damage there before its flush does.
     pub(crate) fn require(self, ranges: impl IntoIterator<Item = Range<usize>>) -> Result<(), Gap> {
-        let wanted = ranges.into_iter().flat_map(|it| numbers(&it));
-        let missing = Vec::from_iter(wanted.filter(|it| self.find(*it).is_err()).take(BLOCKS_MAX));
+        let wanted = ranges.into_iter().flat_map(|it| {
+            (it.end > self.len())
+                .then(|| (self.len() - 1) / BLOCK_BYTES)
+                .into_iter()
+                .chain(numbers(&it))
+        });
+        let missing = Vec::from_iter(wanted.filter(|it| self.find(*it).is_err()));
+        let loaded_runs = || self.slots().chunk_by(|a, b| number_at(a) + 1 == number_at(b)).count();
+        let runs = || loaded_runs() + missing.chunk_by(|a, b| a + 1 == *b).count();
+        let much = BLOCKS_MAX.max(self.len() / BLOCK_BYTES / 2);
         match missing.len() {
             0 => Ok(()),
-            count if count + self.slots().len() >= BLOCKS_MAX => Err(Gap::Record(Depth::Value)),
+            count if count + self.slots().len() >= much || runs() >= BLOCKS_MAX => {
+                Err(Gap::Record(Depth::Value))
+            }
             _ => Err(Gap::Blocks(missing)),
         }
     }
@@ -198,13 +240,6 @@ impl BlocksMut<'_> {
             (number_at(slot) * BLOCK_BYTES, slot[DATA..].to_vec())
         });
         (had_expiry != 0, changed.collect())
-    }
-
-    /// Drops the unchanged blocks. The table must contain every earlier flush.
-    pub(crate) fn unload_clean(&mut self) {
-        let dirty = Vec::from_iter(self.view().slots().iter().filter(|it| it[DIRTY] != 0).copied());
-        self.bytes.truncate(self.start + SLOTS);
-        self.bytes.extend_from_slice(dirty.as_flattened());
     }
 
     /// Returns a block's slot. A new one begins with `data`.

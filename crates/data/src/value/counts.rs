@@ -6,7 +6,8 @@ use super::sorted::Sub;
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Included, Unbounded};
 
-/// The pairs of a new page. Long elements count as several.
+/// The size of a new page.
+pub(super) const PAGE_BYTES: usize = 32 << 10;
 pub(super) const PAGE_PAIRS: usize = if cfg!(test) { 2 } else { 256 };
 
 /// Pages by their start. They do not overlap, and need not cover the collection.

@@ -11,6 +11,7 @@
 
 use super::blocks::BlocksMut;
 use super::partial::Rest;
+use crate::value::blocks::Blocks;
 use crate::value::sorted::{Sorted, Sub, Val};
 use quorate_base::Millis;
 use quorate_base::codec::put_varint;
@@ -486,7 +487,7 @@ impl Entry {
 
     /// Shortens a string's value to `len` bytes. Returns whether it was longer.
     pub(crate) fn truncate(&mut self, len: usize) -> bool {
-        if let Some(before) = self.blocks().map(|it| it.len()) {
+        if let Some(before) = self.blocks().map(Blocks::len) {
             self.edit_blocks(|it| it.truncate(len));
             return before > len;
         }

@@ -9,9 +9,9 @@
 //!   the head      an element   a removal     the tail
 //! ```
 
-use super::counts::{Counts, PAGE_PAIRS};
+use super::counts::{Counts, PAGE_BYTES, PAGE_PAIRS};
 use super::entry::{Coll, Entry, Kind};
-use super::gap::{PAIR_BYTES, Sought};
+use super::gap::Sought;
 use super::range::{End, RANGE_BYTES, Range, Ranges};
 use super::sorted::{Sorted, Sub};
 use std::collections::BTreeMap;
@@ -140,15 +140,15 @@ impl Coll {
 
     /// Divides `range` into pages and counts their elements, given those that the table has there.
     pub(crate) fn add_counts(&mut self, range: Range, stored: &Sorted) {
-        let (mut page, mut pairs, mut previous) = (Range { count: 0, ..range }, 0, &b""[..]);
+        let (mut page, mut bytes, mut previous) = (Range { count: 0, ..range }, 0, &b""[..]);
         for (sub, val) in stored.iter() {
-            if pairs >= PAGE_PAIRS {
+            if bytes >= PAGE_BYTES {
                 let edge = &sub[..=sub.iter().zip(previous).take_while(|(a, b)| a == b).count()];
                 self.add_page(Range { to: End::before(edge), ..page.clone() });
-                (page.from, page.count, pairs) = (edge.into(), 0, 0);
+                (page.from, page.count, bytes) = (edge.into(), 0, 0);
             }
             page.count += usize::from(!self.knows(sub));
-            (pairs, previous) = (pairs + 1 + (sub.len() + val.len()) / PAIR_BYTES, sub);
+            (bytes, previous) = (bytes + (sub.len() + val.len()).max(PAGE_BYTES / PAGE_PAIRS), sub);
         }
         self.add_page(page);
     }

@@ -261,12 +261,12 @@ impl Loader<'_> {
     fn ration(&mut self, shards: &BTreeSet<ShardId>) {
         let (now, db, loading) = (self.turn.now.mono, &mut self.shards.db, &mut *self.loading);
         let previous = loading.admitted.take_if(|((shard, place), since)| {
-            now >= *since + TURN_MS || db.get(*shard).is_none_or(|it| !it.is_reading(*place))
+            now >= *since + TURN_MS || db.get(*shard).is_none_or(|it| !it.has_turn(*place))
         });
-        for &shard in shards {
+        let next = previous.map_or(0, |((shard, _), _)| shard + 1);
+        for &shard in shards.range(next..).chain(shards.range(..next)) {
             let admits = |place| {
                 !loading.is_rationed
-                    || previous.is_some_and(|it| it.0 == (shard, place))
                     || loading.admitted.get_or_insert(((shard, place), now)).0 == (shard, place)
             };
             if db.shard(shard).ration_loads(admits) {

@@ -663,7 +663,14 @@ fn a_lasting_excess_of_the_process_unloads_data_and_loses_none() {
     (0..700).for_each(|n| node.check(client, &format!("SET {n} {n:01000}"), "+OK|"));
     node.flush_all();
     let used = |node: &Node| {
-        node.workers[0].state.replicas.shards.db.iter().map(|it| it.held_bytes()).sum::<u64>()
+        node.workers[0]
+            .state
+            .replicas
+            .shards
+            .db
+            .iter()
+            .map(quorate_data::Keyspace::held_bytes)
+            .sum::<u64>()
     };
     for report in 0..30 {
         assert!(report > 1 || used(&node) > 700_000, "it defragments first");

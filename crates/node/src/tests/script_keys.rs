@@ -520,6 +520,9 @@ fn scripts_reply_and_change_what_they_do_on_one_node() {
 #[test]
 fn a_script_uses_a_key_that_is_too_big_to_copy() {
     let (mut cluster, clients) = cluster(1);
+    for worker in cluster.nodes.iter_mut().flat_map(|node| &mut node.workers) {
+        worker.state.cx.settings.load_bytes_max = 200 << 20;
+    }
     let [low, high] = [key_in(&cluster, "k", 0), key_in(&cluster, "k", 1)];
     let large = quorate_data::db::READ_SET_BYTES_MAX;
     cluster.wait(0, clients[0], &format!("SETRANGE {low} {large} x"), 3000);

@@ -59,10 +59,15 @@ fn a_hash_that_cannot_fit_migrates_to_an_eventual_space_and_merges_there() {
 /// Returns the resident MiB of a node, without its code.
 fn heap_mib(node: &Node) -> u64 {
     let field = |text: &str, name| {
-        text.split_once(name).unwrap().1.split_whitespace().next().unwrap().parse::<u64>().unwrap()
+        text.split_once(name)
+            .and_then(|it| it.1.split_whitespace().next()?.parse::<u64>().ok())
+            .expect(name)
     };
     let pid = field(&node.client().line("INFO server").text(), "process_id:");
-    field(&std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap(), "RssAnon:") >> 10
+    field(
+        &std::fs::read_to_string(format!("/proc/{pid}/status")).expect("the node runs"),
+        "RssAnon:",
+    ) >> 10
 }
 
 #[test]

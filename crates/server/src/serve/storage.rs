@@ -14,7 +14,8 @@ use std::sync::mpsc::{Receiver, channel};
 use std::thread::JoinHandle;
 use std::time::Instant;
 
-/// Journal length, which bounds restart time.
+/// Journal length, which bounds the time and memory of a restart. Half of `memory` if that is less, but
+/// at least 32 MiB.
 /// At the bound: the oldest shards are flushed.
 const TAIL_BYTES_MAX: u64 = 256 << 20;
 
@@ -26,6 +27,7 @@ pub(super) struct Storage {
     pub(super) journal_requests: queue::Reader<journal::Request>,
     /// See [`Bounds::behind_bytes_max`].
     pub(super) behind_bytes_max: u64,
+    pub(super) memory_bytes: u64,
     pub(super) store: Arc<Store>,
     pub(super) store_requests: Receiver<store::Request>,
     /// The flushed bytes after which the store is synced.
@@ -37,7 +39,7 @@ impl Storage {
     pub(super) fn start(self, outlets: &Outlets) -> Result<Vec<JoinHandle<()>>, ServeError> {
         let Outlets { inboxes, observed, .. } = outlets;
         let bounds = Bounds {
-            tail_bytes_max: TAIL_BYTES_MAX,
+            tail_bytes_max: (self.memory_bytes / 2).clamp(TAIL_BYTES_MAX / 8, TAIL_BYTES_MAX),
             behind_bytes_max: self.behind_bytes_max,
             segments_prepared: startup::SEGMENTS_PREPARED,
         };

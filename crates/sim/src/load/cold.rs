@@ -2,7 +2,8 @@
 //!
 //! An update increments a group's counter and all its members, and renames its token after the new count.
 //! So a rollback that leaves a trace makes the members differ, a repeated update makes the count too high,
-//! and a listing that misses a change has no token, two, or an old one.
+//! and a listing that misses a change has no token, two, or an old one. The update also extends a long
+//! string and a sorted set, which are loaded in part.
 //!
 //! Some requests would wreck a group, but then exceed a limit of the server, which must abort them whole.
 
@@ -16,6 +17,13 @@ const GROUPS: usize = 12;
 
 const UPDATE: &str = "\
     local count = redis.call('INCR', KEYS[1]) \
+    local log, ranks = KEYS[1] .. ':log', KEYS[1] .. ':ranks' \
+    if count == 1 then redis.call('SETRANGE', log, 999, '0') end \
+    if redis.call('APPEND', log, count % 10) ~= 1000 + count \
+        or redis.call('GETRANGE', log, -2, -2) ~= tostring((count - 1) % 10) then count = 0 end \
+    if count % 3 == 0 then redis.call('PERSIST', log) else redis.call('EXPIRE', log, 99999999) end \
+    redis.call('ZADD', ranks, count, count) \
+    if redis.call('ZRANK', ranks, count) ~= count - 1 then count = 0 end \
     for i = 1, 6 do \
         local member = KEYS[1] .. ':member:' .. i \
         redis.call('HSETNX', member, 'padding', string.rep('x', 600)) \
@@ -28,6 +36,8 @@ const UPDATE: &str = "\
 const WRECK: &str = "\
     redis.call('INCRBY', KEYS[1], 1000000) \
     redis.call('SET', KEYS[1] .. ':token:wrecked', 1) \
+    redis.call('APPEND', KEYS[1] .. ':log', 'wrecked') \
+    redis.call('ZREMRANGEBYSCORE', KEYS[1] .. ':ranks', 2, 3) \
     redis.call('DEL', KEYS[1] .. ':member:1') \
     redis.call('HDEL', KEYS[1] .. ':member:2', 'count') \
     redis.pcall('RENAME', KEYS[1] .. ':member:3', KEYS[1] .. ':member:4') ";

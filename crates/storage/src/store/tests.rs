@@ -96,7 +96,7 @@ fn apply(model: &mut Model, flush: &Flush) {
         match op {
             TableOp::Put(key, value) => puts.push((key.clone(), value.clone())),
             TableOp::Splice(key, splice) => {
-                _ = model.entry(key.clone()).and_modify(|it| splice.apply(it))
+                _ = model.entry(key.clone()).and_modify(|it| splice.apply(it));
             }
             TableOp::Delete(key) => drop(model.remove(key)),
             TableOp::DeleteRange(range) => model.retain(|key, _| !range.contains(key)),

@@ -1,20 +1,25 @@
-//! Like `rdb_write.rs`, for a big collection that is read from its table page by page.
+//! Like `rdb_write.rs`, for a big value that is read from its table page by page.
 
-use super::rdb_write::{put_elements, put_header};
+use super::rdb_write::{put_elements, put_header, put_len};
 use super::stream;
 use crate::keyspace::export::StoredElements;
 use crate::table::TableError;
 use crate::types::hash::{self, Fields};
 use crate::types::stream::portable::PortableStream;
-use crate::value::entry::{Coll, Kind};
+use crate::value::entry::{Entry, Kind};
 use crate::value::range::{End, Range};
 
 /// Passes the value to `sink` in pieces, until that returns false.
 pub(crate) fn write(
-    coll: &Coll,
+    entry: &Entry,
     stored: &StoredElements<'_>,
     sink: &mut dyn FnMut(&[u8]) -> bool,
 ) -> Result<(), TableError> {
+    let Some(coll) = entry.coll() else {
+        let mut header = vec![super::kind::STRING];
+        put_len(&mut header, entry.string_len().unwrap_or(0) as u64);
+        return if sink(&header) { stored.each_part(entry, sink) } else { Ok(()) };
+    };
     let (mut range, mut out) = (Range::first(coll.kind.ranked_prefix().0, usize::MAX), Vec::new());
     let (fields, earliest) = (Fields::new(coll, 0), hash::earliest(coll));
     let (mut nodes, mut first_id) = (0, None);

@@ -205,7 +205,7 @@ fn the_elements_of_several_batches_take_one_read() {
 fn a_collection_that_cannot_fit_is_refused_and_stays_usable() {
     let [mut a, _] = stored();
     a.harness.settings.load_bytes_max = 10_000;
-    for line in ["HGETALL h", "ZRANK z m5", "LREM l 0 x", "RENAME s t"] {
+    for line in ["HGETALL h", "ZRANGE z 0 -1", "LRANGE l 0 -1", "RENAME s t"] {
         assert!(run(&mut a, line).0.contains("OOM this command needs more"), "{line}");
     }
     assert_eq!(run(&mut a, "RPUSH l x").0, ":1001|");

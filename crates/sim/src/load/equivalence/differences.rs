@@ -52,7 +52,7 @@ pub(super) const DIFFERENCES: &[Difference] = &[
     },
     Difference {
         text: "A command that needs whole values of several shards together fails if these hold more \
-               than 512 MiB, or in one shard more than both 32 MiB and a sixteenth of its node's process limit.",
+               than 128 MiB, or in one shard more than both 32 MiB and a sixteenth of its node's process limit.",
         kind: Kind::NotDrawn,
     },
     Difference {

@@ -46,7 +46,8 @@ fn commands_with_short_replies_load_few_elements() {
     let lines = "ZRANGEBYSCORE z -inf 5 LIMIT 0 1; ZRANGEBYSCORE z 9 +inf LIMIT 900 2; ZCOUNT z 3 1900; ZRANK z m1500; \
                  ZREVRANK z m9; ZREMRANGEBYSCORE z 700 703; ZRANDMEMBER z 3; ZINTER 2 z t; GEOADD z 1 1 m; SPOP s 3; \
                  SINTER s t; SDIFF t s; HRANDFIELD h 2; SORT names GET *->f8 ALPHA; LREM l 1 3; LREM l 0 1500; \
-                 LREM l -1 absent; LPOS l 1200; LINSERT l AFTER 999 x; LINDEX l 900; XINFO GROUPS x; XPENDING x g; \
+                 LREM l -1 absent; LPOS l 1200; LPOS l 9 MAXLEN 1900; \
+                 LINSERT l AFTER 999 x; LINDEX l 900; XINFO GROUPS x; XPENDING x g; \
                  XINFO CONSUMERS x g; XINFO STREAM x FULL COUNT 2; STRLEN h; LTRIM l 1000 1009; \
                  ZREMRANGEBYSCORE z 4 1995; RENAME t s; SETBIT k 99999 0; EXPIRE k 99; APPEND k x; GETRANGE k -9 -1";
     for line in examples::commands(lines) {
@@ -111,6 +112,40 @@ fn after_one_scan_a_rank_takes_a_few_reads_despite_writes() {
 }
 
 #[test]
+fn a_string_that_is_written_without_a_pause_is_unloaded_in_part() {
+    let (mut cold, mut warm) = pair();
+    for line in ["GET k", "APPEND k x", "EXPIRE k 99", "SETRANGE k 30000 y", "SETBIT k 9 1"] {
+        assert_eq!(cold.run(line), warm.run(line));
+    }
+    cold.harness.db.shard(0).unload();
+    assert!(cold.harness.db.shard(0).held_bytes() < 200);
+    cold.empty_memory();
+    assert_eq!(cold.run("GET k"), warm.run("GET k"));
+}
+
+#[test]
+fn a_replica_reads_the_end_of_a_string_before_it_grows() {
+    let (mut cold, mut warm) = pair();
+    [&mut cold.harness, &mut warm].into_iter().for_each(|it| it.check("STRLEN k", ":20000|"));
+    cold.harness.tables[0].damage();
+    warm.run("SETRANGE k 30000 x");
+    assert!(cold.harness.db.shard(0).replay(warm.index - 1, &warm.batches[0]).is_err());
+}
+
+#[test]
+fn short_requests_do_not_undo_the_reads_of_a_transaction() {
+    let mut cold = stored(true);
+    let lines = ["GETRANGE k 0 99", "GETRANGE k 500 599", "GETRANGE k 900 999"];
+    let is_served = (0..5).any(|_| {
+        let wait = lines.map(|line| cold.request(&words(line)));
+        cold.request(&words("STRLEN k"));
+        fetch(cold.harness.db.shard(0), 100);
+        wait == [Wait::No; 3]
+    });
+    assert!(is_served);
+}
+
+#[test]
 fn spop_draws_from_the_whole_set() {
     let mut cold = stored(true);
     let drawn = String::from_iter((0..200).map(|_| cold.run("SPOP s")));
@@ -131,7 +166,8 @@ fn an_export_in_pages_restores_to_the_same_values() {
     let ((cold, mut warm), mut restored) = (pair(), harness());
     let (mut writer, mut file) = (RdbWriter::new(&[]), Vec::new());
     let mut drain = |writer: &mut RdbWriter| {
-        assert!(writer.len() < 21_000);
+        // The pending list is written in one piece.
+        assert!(writer.len() < 15_000);
         file.extend(writer.take());
         true
     };
