@@ -125,8 +125,8 @@ fn outgrown_values_serve_every_kind_of_command_across_a_crash() {
     let second = [
         ("APPEND bits x", 2_000_002),
         ("BITCOUNT bits", 9),
+        ("ZREMRANGEBYRANK z 6 -1", 4_990),
         ("RENAMENX z other:z", 1),
-        ("ZREMRANGEBYRANK other:z 6 -1", 4_990),
     ];
     for lines in [first, second] {
         for node in &mut nodes {

@@ -17,6 +17,7 @@ use crate::support::node::Launch;
 use crate::support::nodes::{NODES, ask};
 use crate::support::{Client, Node, TIMEOUT, Value, alone, eventually};
 use quorate_rig::{Process, Signal, Start as _};
+use rustix::process::{Pid, kill_process};
 use std::io::{BufRead as _, BufReader};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -71,7 +72,13 @@ const PUBLISH_INTERVAL: Duration = Duration::from_millis(50);
 fn clients_leave_a_killed_node() {
     let _turn = alone();
     let mut matrix = Matrix::start(&[]);
+    // A dying process accepts connections for a moment after it has closed others. go-redis 5 follows a
+    // null pointer if it subscribes just then.
+    let client = matrix.programs.iter().find(|it| it.name == "go-redis/sentinel").unwrap();
+    let pid = Pid::from_child(&client.child);
+    kill_process(pid, Signal::STOP).unwrap();
     matrix.nodes[matrix.master].kill();
+    kill_process(pid, Signal::CONT).unwrap();
     matrix.wait_for_clients("after the kill", |_| true);
     matrix.check_writes();
 }

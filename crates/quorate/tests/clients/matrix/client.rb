@@ -29,6 +29,6 @@ client = connect(name, nodes)
 
   client.set("#{name}:#{number}", number)
   puts "ok #{number}"
-rescue Redis::BaseError => e
+rescue Redis::BaseError, SystemCallError => e
   puts "error #{e.inspect}"
 end
