@@ -84,6 +84,8 @@ pub struct Gauges {
     pub log_entries: u64,
     /// Entries that a restart would have to replay.
     pub log_entries_unflushed: u64,
+    /// Those of them that may have changed keys.
+    pub changes_unflushed: u64,
 }
 
 impl Stats {
@@ -123,6 +125,7 @@ impl Stats {
         now.bytes_in_flight += other.bytes_in_flight;
         now.log_entries += other.log_entries;
         now.log_entries_unflushed += other.log_entries_unflushed;
+        now.changes_unflushed += other.changes_unflushed;
     }
 }
 

@@ -14,6 +14,7 @@ pub struct Admin {
     pub(crate) relays: Relays,
     pub(crate) early_questions: EarlyQuestions,
     pub(crate) shared_settings: crate::shared_settings::SharedSettings,
+    pub(crate) unblocked: crate::commands::slowlog::Unblocked,
     /// The node that sentinels last named under each name.
     pub(crate) masters: std::collections::BTreeMap<String, quorate_base::ids::NodeId>,
     /// Until when the loss of that node is not announced.

@@ -24,14 +24,18 @@ pub(crate) fn collect(worker: &mut WorkerState, conn: &mut Conn, then: Question)
     }
     inquiries::reply(worker, conn, &[CALLS], Total::Calls(Box::new(then)));
     conn.wait_for_last();
+    worker.cx.metrics.calls.skip_current();
 }
 
 pub(crate) fn on_collected(worker: &mut WorkerState, conn: &mut Conn, then: &Question) {
     ask(worker, conn, then);
-    // Redis counts the reset after it, but this call was counted before it had to wait.
-    if matches!(then, Question::ResetStats) {
-        worker.cx.metrics.calls.add("config", "resetstat", [1, 0, 0]);
-    }
+    // As in Redis, the call counts after its reply.
+    let (name, sub) = match then {
+        Question::ResetStats => ("config", "resetstat"),
+        Question::Latency(_) => ("latency", "histogram"),
+        _ => ("info", ""),
+    };
+    worker.cx.metrics.calls.add(name, sub, [1, 0, 0]);
 }
 
 /// Returns a line for each command that this worker has executed for `node`.

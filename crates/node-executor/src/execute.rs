@@ -334,6 +334,9 @@ pub fn note_server_call(
     args: &[&[u8]],
     reply: &[u8],
 ) {
+    if cx.metrics.calls.take_skip() {
+        return;
+    }
     let error = reply.strip_prefix(b"-");
     error.inspect(|error| cx.metrics.count_error(error));
     let sub = args.get(1).and_then(|name| spec.sub_named(name));

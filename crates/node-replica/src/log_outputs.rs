@@ -277,7 +277,9 @@ fn persist(worker: &mut Stack<impl HasReplicas>, shard: ShardId, out: &mut Outpu
     if out.persist.is_empty() {
         return false;
     }
+    let checkpoint = worker.replicas.shards.db.get(shard).map_or(0, |it| it.durable().applied);
     let local = &mut worker.replicas.shards[shard];
+    local.note_appended(checkpoint, &out.persist);
     // Sync even in a relaxed space: a replica that lost acknowledged entries in a crash would
     // vote incorrectly.
     worker.replicas.journal.write(&mut out.persist);

@@ -269,13 +269,17 @@ pub fn caller_of(worker: &Stack<impl HasRouter>, request: &PendingRequest) -> Op
     }
     if let Some(node) = request.on_behalf_of.or(request.reply_to.peer()) {
         let client = request.sequence.map_or(NO_CONN, |it| it.client);
-        return (node != worker.cx.links.node).then_some(Caller::Node(node, client));
+        let ticket =
+            request.on_behalf_of.is_none().then(|| (request.shard, request.reply_to.ticket()));
+        return (node != worker.cx.links.node).then_some(Caller::Node(node, client, ticket));
     }
-    let ticket = request.reply_to.ticket();
-    crate::forwarding::caller(
-        worker.cx.id,
-        worker.router.shards[request.shard].gateway.origin(ticket)?,
-    )
+    local_caller(worker, request.shard, request.reply_to.ticket())
+}
+
+/// Returns the client of an unanswered request of this worker's gateway.
+pub fn local_caller(worker: &Stack<impl HasRouter>, shard: ShardId, ticket: u64) -> Option<Caller> {
+    worker.replicas.shards.get(shard)?;
+    crate::forwarding::caller(worker.cx.id, worker.router.shards[shard].gateway.origin(ticket)?)
 }
 
 pub fn answer_gateway(

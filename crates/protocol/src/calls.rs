@@ -86,6 +86,7 @@ pub enum Caller {
     Owner(Owner),
     /// A client of the given worker.
     Client(WorkerId, ConnId),
-    /// A client of another node; `NO_CONN` if the request does not name it.
-    Node(quorate_base::ids::NodeId, ConnId),
+    /// A client of another node; `NO_CONN` if the request does not name it. Its shard and ticket then
+    /// lead to the client.
+    Node(quorate_base::ids::NodeId, ConnId, Option<(quorate_base::ShardId, u64)>),
 }

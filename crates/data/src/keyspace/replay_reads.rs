@@ -120,6 +120,18 @@ fn collect<'a>(effects: &'a [u8], is_prepared: bool, uses: &mut Uses<'a>) -> Opt
     Some(())
 }
 
+/// Whether a log entry only records sessions and the outcomes of requests that changed nothing.
+pub fn is_bookkeeping(payload: &[u8]) -> bool {
+    let Some(([FORMAT, ..], effects)) = payload.split_first_chunk::<9>() else {
+        return payload.is_empty();
+    };
+    let reader = &mut Reader::new(effects);
+    std::iter::from_fn(|| {
+        reader.u8().map(|code| matches!(code, SESSION | DONE) && skip(code, reader).is_some())
+    })
+    .all(|it| it)
+}
+
 fn skip(code: u8, reader: &mut Reader<'_>) -> Option<()> {
     match code {
         CLEAR => {}

@@ -356,6 +356,9 @@ pub fn stats_now(worker: &WorkerState, asker: Option<&Conn>) -> Stats {
         let flushed = worker.replicas.shards.db.get(local.id).map_or(0, |k| k.durable().applied);
         now.log_entries += last;
         now.log_entries_unflushed += last.saturating_sub(flushed);
+        if worker.replicas.shards.db.map().meta() != Some(local.id) {
+            now.changes_unflushed += local.changes_after(flushed);
+        }
     }
     // The size of Lua's heap varies with its addresses, so a simulated node leaves it out.
     let heap_bytes =

@@ -24,6 +24,7 @@ use quorate_data::settings::Settings;
 use quorate_node_context::context::Context;
 use quorate_node_context::topology::Topology;
 use quorate_node_executor::script::limits;
+use quorate_node_replica::maintenance::eviction::on_limits_changed;
 use quorate_node_session::clients::settings::{CHOICES, ClientSettings, PipelineOrder};
 use quorate_node_session::clients::{CLIENTS_MAX, settings};
 use quorate_node_session::conn::{Conn, SUBSCRIBER_BYTES_MAX};
@@ -231,7 +232,7 @@ pub(crate) fn apply_settings(worker: &mut WorkerState, values: &[(String, String
         let limit = &mut Arc::make_mut(&mut worker.cx.config).spaces[default].size;
         limit.bytes = size.bytes.unwrap_or(limit.bytes);
         limit.eviction = size.eviction.unwrap_or(limit.eviction);
-        worker.replicas.maintenance.reschedule_all();
+        on_limits_changed(worker);
     }
 }
 

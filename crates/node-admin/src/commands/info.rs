@@ -205,7 +205,7 @@ fn persistence(worker: &WorkerState, facts: &Facts<'_>, out: &mut String) {
     let now_s = worker.cx.turn.now.wall / 1000;
     line(out, "loading", 0);
     line(out, "async_loading", 0);
-    line(out, "rdb_changes_since_last_save", stats.now.log_entries_unflushed);
+    line(out, "rdb_changes_since_last_save", stats.now.changes_unflushed);
     line(out, "rdb_bgsave_in_progress", u8::from(save.begun_s.is_some()));
     line(out, "rdb_last_save_time", last_save_s(&worker.cx));
     line(out, "rdb_last_bgsave_status", if save.has_failed { "err" } else { "ok" });

@@ -34,7 +34,7 @@ pub(crate) fn show_script_call(
     command: Command,
     args: &[&[u8]],
 ) {
-    if let Some(Caller::Node(node, _)) =
+    if let Some(Caller::Node(node, ..)) =
         worker.cx.metrics.calls.caller.filter(|it| is_reported(&worker.cx, *it))
     {
         if worker.cx.links.process(node).is_some_and(|it| it.has_monitors) {

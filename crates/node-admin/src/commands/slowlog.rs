@@ -6,16 +6,21 @@
 use crate::commands::ask::ask;
 use crate::commands::{ServerSpec, command, container, run_sub, wrong_subcommand};
 use crate::layers::WorkerState;
+use quorate_base::ShardId;
 use quorate_base::ids::NodeId;
 use quorate_data::command::{Spec, flag};
 use quorate_data::parse::integer;
+use quorate_node_context::context::Context;
+use quorate_node_router::admission::local_caller;
 use quorate_node_session::conn::Conn;
+use quorate_node_session::conn::Parked;
 use quorate_protocol::calls::{Caller, SlowCommand};
 use quorate_protocol::ids::{ConnId, Owner};
 use quorate_protocol::message::{Message, Question};
 use quorate_protocol::peer::inquiry::{InquiryMessage, SLOW};
 use quorate_protocol::request::Args;
 use quorate_protocol::request::Origin;
+use std::collections::BTreeMap;
 
 /// The maximum `slowlog-max-len`.
 /// At the bound: `CONFIG SET` rejects larger values; the oldest entries are dropped.
@@ -26,6 +31,11 @@ const SHOWN: usize = 10;
 
 /// The address shown for an unknown client.
 const ELSEWHERE: &str = "?:0";
+
+/// Slow blocking commands that wait for their commit. They enter the log after the command that has unblocked
+/// them, which may be a transaction with `SLOWLOG RESET`.
+#[derive(Default)]
+pub(crate) struct Unblocked(BTreeMap<ConnId, (Parked, SlowCommand)>);
 
 const ADMIN: u32 = flag::LOADING | flag::STALE | flag::ADMIN;
 
@@ -69,8 +79,10 @@ pub fn log_slow(worker: &mut WorkerState, mut slow: SlowCommand, caller: Option<
             Some(Origin::Remote { worker: worker_id, conn, .. }) => Some((worker_id, conn)),
             _ => None,
         },
-        Some(Caller::Node(node, conn)) => {
-            let numbers = [conn.0, slow.us].map(|it| it.to_string().into_bytes());
+        Some(Caller::Node(node, conn, ticket)) => {
+            let (shard, ticket) = ticket.unwrap_or((ShardId::MAX, 0));
+            let numbers =
+                [conn.0, shard.into(), ticket, slow.us].map(|it| it.to_string().into_bytes());
             let words =
                 [SLOW].into_iter().chain(numbers.iter().chain(&slow.args).map(Vec::as_slice));
             return crate::inquiries::ask(&mut worker.cx, node, 0, &Vec::from_iter(words));
@@ -87,10 +99,17 @@ pub fn log_slow(worker: &mut WorkerState, mut slow: SlowCommand, caller: Option<
 
 /// Handles a leader's report of a slow command. Workers pass it on until one has the client.
 pub(crate) fn on_report(worker: &mut WorkerState, from: NodeId, words: &[&[u8]]) {
-    let [_, conn, us, args @ ..] = words else { return };
-    let [conn, us] = [conn, us].map(|it| integer(it).unwrap_or(0) as u64);
+    let [_, conn, shard, ticket, us, args @ ..] = words else { return };
+    let [conn, shard, ticket, us] =
+        [conn, shard, ticket, us].map(|it| integer(it).unwrap_or(0) as u64);
     let (conn, next) = (ConnId(conn), worker.cx.id + 1);
-    if worker.sessions.clients.conn(conn).is_none() && next < worker.cx.config.workers {
+    let caller = worker
+        .sessions
+        .clients
+        .conn(conn)
+        .map(|_| Caller::Client(worker.cx.id, conn))
+        .or_else(|| local_caller(worker, shard as ShardId, ticket));
+    if caller.is_none() && next < worker.cx.config.workers {
         let message = InquiryMessage::Ask { ticket: 0, worker: 0, words: Args::new(words) };
         return worker.cx.turn.send(next, Message::Inquiry(from, Box::new(message)));
     }
@@ -98,7 +117,7 @@ pub(crate) fn on_report(worker: &mut WorkerState, from: NodeId, words: &[&[u8]])
     if (1..=us / 1_000).contains(&worker.cx.settings.latency_monitor_threshold) {
         worker.cx.metrics.spikes.note(false, at, us / 1_000);
     }
-    keep_slow(worker, Some(conn), SlowCommand { at, us, args, ..SlowCommand::default() });
+    log_slow(worker, SlowCommand { us, args, ..SlowCommand::default() }, caller);
 }
 
 /// Logs a slow command of a local client, or of another node's.
@@ -106,8 +125,28 @@ pub fn keep_slow(worker: &mut WorkerState, conn: Option<ConnId>, mut slow: SlowC
     slow.peer = ELSEWHERE.into();
     if let Some(client) = conn.and_then(|conn| worker.sessions.clients.connected.get(&conn)) {
         (slow.peer, slow.name) = (client.conn.peer.clone(), client.conn.name.clone());
+        if let Some(parked @ Parked::Reply(_)) = client.conn.parked {
+            let earlier = worker.admin.unblocked.0.insert(client.conn.id, (parked, slow));
+            return earlier.into_iter().for_each(|(_, slow)| push(&mut worker.cx, slow));
+        }
     }
-    let cx = &mut worker.cx;
+    push(&mut worker.cx, slow);
+}
+
+/// Logs the unblocked commands whose replies have arrived.
+#[inline]
+pub fn log_unblocked(worker: &mut WorkerState) {
+    if worker.admin.unblocked.0.is_empty() {
+        return;
+    }
+    let clients = &worker.sessions.clients;
+    let ended = worker.admin.unblocked.0.extract_if(.., |id, (parked, _)| {
+        clients.conn(*id).is_none_or(|it| it.parked != Some(*parked))
+    });
+    ended.for_each(|(_, (_, slow))| push(&mut worker.cx, slow));
+}
+
+fn push(cx: &mut Context, slow: SlowCommand) {
     cx.metrics.slow_log.push(slow, (cx.id, cx.config.workers), cx.settings.slowlog_max_len);
 }
 

@@ -85,6 +85,7 @@ pub struct Calls {
     pub caller: Option<Caller>,
     /// The calls and failures of other nodes' clients that those have not collected, by node and row.
     forwarded: BTreeMap<(NodeId, usize), [u64; 2]>,
+    skips_current: bool,
 }
 
 /// The heaviest command of the current step, in reused buffers.
@@ -108,7 +109,7 @@ impl Calls {
         let row = self.find(called.name, called.sub);
         let own = &mut self.counts.commands[row];
         let [calls, failed] = match called.caller {
-            Some(Caller::Node(node, _)) => {
+            Some(Caller::Node(node, ..)) => {
                 self.forwarded.entry((node, row)).or_default().each_mut()
             }
             _ => [&mut own.calls, &mut own.failed],
@@ -125,6 +126,15 @@ impl Calls {
             self.heaviest.row = row;
             self.heaviest.keep(weight, called);
         }
+    }
+
+    /// Leaves the running server command to [`Self::add`], because it ends later.
+    pub fn skip_current(&mut self) {
+        self.skips_current = true;
+    }
+
+    pub fn take_skip(&mut self) -> bool {
+        std::mem::take(&mut self.skips_current)
     }
 
     /// Counts a rejected command.

@@ -29,6 +29,7 @@ use quorate_node_executor::handlers::migrator;
 use quorate_node_executor::migration::driver::tick_migrations;
 use quorate_node_replica::eventual::handler::{follow_replica_sets, tick_eventual};
 use quorate_node_replica::hosting::lifecycle::{check_reachability, hosting, tick_hosting};
+use quorate_node_replica::maintenance::eviction::on_limits_changed;
 use quorate_node_replica::meter::origins;
 use quorate_node_router::fanout::restart_gathers;
 use quorate_node_router::forwarding::on_client_request;
@@ -309,7 +310,7 @@ fn follow_places<H: ControlHost>(worker: &mut Stack<H>, map: &ClusterMap) {
     (config.map, config.spaces) = (map.places(), map.space_settings());
     worker.replicas.shards.db.set_map(config.map.clone());
     worker.cx.config = Arc::new(config);
-    worker.replicas.maintenance.reschedule_all();
+    on_limits_changed(worker);
     let first_new = worker.replicas.shards.id_count();
     hosting(worker).fill_absent(first_new);
     follow_replica_sets(worker);

@@ -181,6 +181,21 @@ struct Led {
     incoming: u64,
 }
 
+/// Applies changed size limits. An LFU policy counts from the next command on.
+pub fn on_limits_changed(worker: &mut Stack<impl HasReplicas>) {
+    let shards = &mut worker.replicas.shards;
+    for shard in shards.ids() {
+        let space =
+            worker.cx.config.map.space_of_shard(shard).filter(|_| shards.db.get(shard).is_some());
+        if let Some(space) =
+            space.and_then(|it| worker.cx.config.spaces.get(usize::from(counted_with(shards, it))))
+        {
+            shards.db.shard(shard).count_uses(space.size.eviction.counts_uses());
+        }
+    }
+    worker.replicas.maintenance.reschedule_all();
+}
+
 /// Recomputes the goal of each shard.
 pub(crate) fn set_goals(worker: &mut Stack<impl HasReplicas>) {
     worker.replicas.maintenance.sizes.news = false;

@@ -10,8 +10,9 @@ use quorate_cluster::SpaceKind;
 use quorate_cluster::config::Durability;
 use quorate_data::Keyspace;
 use quorate_data::keyspace::effects::ReplayError;
+use quorate_data::keyspace::replay_reads::is_bookkeeping;
 use quorate_data::table::Flush;
-use quorate_log::{Committed, Entry, Log, Outputs};
+use quorate_log::{Body, Committed, Entry, Log, Outputs, Record};
 use std::collections::HashMap;
 
 /// One shard's log and waiting lists. It moves between workers together with its [`Keyspace`].
@@ -40,6 +41,8 @@ pub struct Shard {
 
     /// How many commands executed here since the node started.
     pub commands: u64,
+    /// A checkpoint, and how many entries that change no key were appended while the table had it.
+    bookkeeping: (Index, u64),
 }
 
 impl std::fmt::Debug for Shard {
@@ -68,7 +71,25 @@ impl Shard {
             archived: Archived::default(),
 
             commands: 0,
+            bookkeeping: (0, 0),
         }
+    }
+
+    /// Counts new entries for [`Self::changes_after`].
+    pub(crate) fn note_appended(&mut self, checkpoint: Index, records: &[Record]) {
+        let new = records
+            .iter()
+            .filter(|it| matches!(&it.body, Body::Entry(entry) if is_bookkeeping(&entry.payload)));
+        self.bookkeeping = (checkpoint, self.bookkeeping_after(checkpoint) + new.count() as u64);
+    }
+
+    fn bookkeeping_after(&self, checkpoint: Index) -> u64 {
+        if self.bookkeeping.0 == checkpoint { self.bookkeeping.1 } else { 0 }
+    }
+
+    /// Returns how many entries after the table's checkpoint may have changed keys.
+    pub fn changes_after(&self, checkpoint: Index) -> u64 {
+        self.log.last_index().saturating_sub(checkpoint + self.bookkeeping_after(checkpoint))
     }
 
     /// Replays into `keyspace` what the log hands out when it starts.

@@ -80,6 +80,7 @@ fn monitor_slowlog_and_statistics_describe_the_node_s_own_clients() {
     }
     let stats = run(&mut cluster, other, "GET n; CONFIG RESETSTAT; INFO commandstats");
     assert!(!stats.contains("cmdstat_get") && stats.contains("resetstat:calls=1,"), "{stats}");
+    assert!(!stats.contains("cmdstat_info"), "{stats}");
 }
 
 #[test]
@@ -170,4 +171,39 @@ fn errors_and_prefixes_are_counted_for_the_connected_clients() {
     assert!(!run(&mut cluster, leader, "INFO errorstats").contains("WRONGTYPE"));
     let lines = "CLIENT TRACKING on BCAST PREFIX a; CLIENT TRACKING off; INFO stats";
     assert!(run(&mut cluster, other, lines).contains("tracking_total_prefixes:0"));
+}
+
+#[test]
+fn an_unblocked_command_enters_the_slow_log_after_the_transaction_that_unblocked_it() {
+    let (mut cluster, leader, other) = cluster();
+    for at in [leader, other] {
+        run(&mut cluster, at, "CONFIG SET slowlog-log-slower-than 0; BLPOP list 0");
+        run(&mut cluster, at, "MULTI; LPUSH list v; SLOWLOG RESET; EXEC");
+        let newest = run(&mut cluster, at, "SLOWLOG GET 1");
+        assert!(newest.contains("BLPOP") && !newest.contains("?:0"), "{newest}");
+    }
+}
+
+#[test]
+fn a_write_that_changes_nothing_is_no_unsaved_change() {
+    let (mut cluster, _, other) = cluster();
+    let client = cluster.nodes[other].client();
+    cluster.advance(1_000);
+    let counts = ["SADD s a", "SADD s a", "SADD s b"].map(|line| {
+        cluster.run(other, client, line);
+        let info = cluster.run(other, client, "INFO persistence");
+        info.split('|')
+            .find_map(|it| it.strip_prefix("rdb_changes_since_last_save:"))
+            .unwrap()
+            .parse::<u64>()
+            .unwrap()
+    });
+    assert_eq!(counts.map(|it| it - counts[0]), [0, 0, 1]);
+}
+
+#[test]
+fn an_eviction_policy_applies_to_the_next_command() {
+    let mut cluster = cluster_of(3, 2);
+    let lines = "CONFIG SET maxmemory-policy allkeys-lfu; SET k v; OBJECT FREQ k";
+    assert_eq!(run(&mut cluster, 1, lines), "+OK|+OK|:5|");
 }

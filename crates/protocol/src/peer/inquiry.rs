@@ -32,7 +32,7 @@ pub const WANT: &[u8] = b"want";
 pub const SHARE: &[u8] = b"share";
 /// Followed by a line for `MONITOR` about a script of one of the receiver's own clients.
 pub const MONITORED: &[u8] = b"monitored";
-/// Followed by one of the receiver's clients, a duration and the command that it has sent.
+/// Followed by one of the receiver's clients, its request's shard and ticket, a duration and the command.
 pub const SLOW: &[u8] = b"slow";
 /// Asks the receiver to stop being the Sentinel master.
 pub const STEP_DOWN: &[u8] = b"step-down";
