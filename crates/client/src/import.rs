@@ -73,6 +73,7 @@ fn run(args: &ImportArgs, report: &mut Report) -> Result<(), String> {
     // Connect first, so that a wrong address fails before a long file is read.
     let mut writer =
         Writer::open(&args.at, args.is_address_named, (args.replace, args.keep), report)?;
+    writer.split_large_values(args.split);
     let rules = writer.rules()?;
     let mut source = Source::open(&args.file)?;
     if source.bytes().is_some() {

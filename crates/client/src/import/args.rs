@@ -36,6 +36,9 @@ pub struct ImportArgs {
     /// Keep existing keys without reporting them
     #[arg(long, conflicts_with = "replace")]
     pub(super) keep: bool,
+    /// Write values over 1 MiB in parts, which spares the node's memory but is not atomic
+    #[arg(long, requires = "replace")]
+    pub(super) split: bool,
     /// Import only these databases
     #[arg(long, value_name = "N,...", value_delimiter = ',')]
     pub(super) db: Vec<u64>,

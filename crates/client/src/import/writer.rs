@@ -8,7 +8,7 @@ use crate::connection::Session;
 use crate::rdb::put_restore;
 use crate::residency::Rules;
 use quorate_base::Millis;
-use quorate_resp::{ErrorCode, ErrorKind, ErrorReply, write_request};
+use quorate_resp::{ErrorCode, ErrorKind, write_request};
 use serde_json::Value;
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -45,8 +45,10 @@ pub struct Writer<'a> {
     next: Batch,
     /// Batches awaiting replies, oldest first.
     sent: VecDeque<Batch>,
-    /// Keys to write in parts once the pipeline is empty, each with its request and error.
-    oversized: Vec<(Vec<u8>, Vec<u8>, ErrorReply)>,
+    /// Keys to write in parts once the pipeline is empty, each with its commands.
+    oversized: Vec<(Vec<u8>, parts::Commands)>,
+    /// Large values are written in parts without a try in one piece.
+    splits: bool,
     /// When the current run of retries began.
     repeating: Option<Instant>,
     /// The node's function libraries before the import.
@@ -98,9 +100,15 @@ impl<'a> Writer<'a> {
             next: Batch::default(),
             sent: VecDeque::new(),
             oversized: Vec::new(),
+            splits: false,
             repeating: None,
             libraries: None,
         })
+    }
+
+    /// Makes it write large values in parts, so that the node need not hold them whole.
+    pub fn split_large_values(&mut self, splits: bool) {
+        self.splits = splits;
     }
 
     /// Asks for the node's residency rules. Nothing may have been written yet.
@@ -121,8 +129,8 @@ impl<'a> Writer<'a> {
                 self.settle(&batch)?;
             }
         }
-        for (key, request, error) in std::mem::take(&mut self.oversized) {
-            match parts::restore(&mut self.session, (&request, error), self.replace)? {
+        for (key, commands) in std::mem::take(&mut self.oversized) {
+            match parts::restore(&mut self.session, &key, &commands, self.replace)? {
                 None => self.report.taken += 1,
                 Some(error) if is_there(&error) && self.keep => {}
                 Some(error) => self.report.leave(reason(&error), &key, self.database),
@@ -182,6 +190,14 @@ impl<'a> Writer<'a> {
     /// Records the request just appended to the batch, and sends the batch if it is full.
     fn push(&mut self, key: Option<Vec<u8>>, is_repeated: bool) -> Result<(), WriteError> {
         let end = self.next.bytes.len();
+        let start = self.next.requests.last().map_or(0, |it| it.end);
+        if let Some(key) = key.as_ref().filter(|_| self.splits && end - start > parts::LARGE_BYTES)
+            && let Some(commands) = parts::split(&self.next.bytes[start..])
+        {
+            self.next.bytes.truncate(start);
+            self.oversized.push((key.clone(), commands));
+            return self.finish();
+        }
         self.next.requests.push(Request { end, key, is_repeated });
         if end < BATCH_BYTES && self.next.requests.len() < BATCH_REQUESTS {
             return Ok(());
@@ -231,8 +247,10 @@ impl<'a> Writer<'a> {
                 self.next.requests.push(Request { end, key, is_repeated });
             } else if is_fatal(&error) {
                 return Err(WriteError::Rejected(error));
-            } else if let Some(key) = request.key.as_ref().filter(|_| parts::may_help(&error)) {
-                self.oversized.push((key.clone(), bytes.to_vec(), error));
+            } else if let Some(key) = request.key.as_ref().filter(|_| parts::may_help(&error))
+                && let Some(commands) = parts::split(bytes)
+            {
+                self.oversized.push((key.clone(), commands));
             } else if is_there(&error) && request.is_repeated {
                 self.took(request);
             } else if !(is_there(&error) && self.keep) {

@@ -72,6 +72,9 @@ pub(crate) struct RestoreArgs {
     /// Overwrite existing keys
     #[arg(long, requires = "into")]
     pub(crate) replace: bool,
+    /// Write values over 1 MiB in parts, which spares the node's memory but is not atomic
+    #[arg(long, requires = "replace")]
+    pub(crate) split: bool,
     #[command(flatten)]
     pub(crate) destination: Destination,
     #[command(flatten)]

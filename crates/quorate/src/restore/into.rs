@@ -51,6 +51,7 @@ pub(super) fn copy_keys(
     let mut report = Report::default();
     // Connect first, so that a wrong address fails before a long restore.
     let mut writer = Writer::open(&at, true, (args.replace, false), &mut report)?;
+    writer.split_large_values(args.split);
     let (trial, mut client) = Trial::start(point)?;
     let target_rules = writer.rules()?;
     let Value::Bulk(numbers) = client.ask(&ASK_NUMBERS)? else {

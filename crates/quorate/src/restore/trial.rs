@@ -21,8 +21,8 @@ use std::sync::Mutex;
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
-/// A small memory limit, since the machine is shared. Data beyond it is served from disk.
-const MEMORY: &str = "512mb";
+/// A small memory limit, since the machine, or the container of a node, is shared. Data beyond it is served from disk.
+const MEMORY: &str = "16mb";
 
 /// Wait for the temporary node to start or reply.
 /// At the bound: the restore fails.

@@ -305,3 +305,22 @@ fn the_check_reports_what_the_import_does() {
     let (_, text) = import(&node, &path, &["--check", "--into", "0"]);
     assert!(text.contains("--into merges: 1\n    old\n"), "{text}");
 }
+
+#[test]
+fn large_values_are_imported_in_parts_on_request() {
+    let ((data, source), (_data, target)) = (node(), node());
+    let (mut from, mut to) = (source.client(), target.client());
+    let mut prng = quorate_base::Prng::new(1);
+    for field in 0..20 {
+        let value = String::from_iter((0..80_000).map(|_| char::from(32 + prng.below(90) as u8)));
+        from.call(&["HSET", "large", &field.to_string(), &value]);
+    }
+    ["EXPIRE large 1000", "SET small v", "SAVE"].iter().for_each(|line| drop(from.line(line)));
+    to.line("HSET large old v");
+    let (code, text) = import(&target, &data.path().join("dump.rdb"), &["--replace", "--split"]);
+    assert!(code == 0 && text.contains("imported: 2 keys"), "{text}");
+    for line in ["HGETALL large", "PEXPIRETIME large", "GET small"] {
+        assert!(from.line(line) == to.line(line), "{line}");
+    }
+    assert!(to.line("INFO commandstats").text().contains("cmdstat_restore:calls=1,"));
+}
