@@ -421,6 +421,10 @@ impl Archiving<'_> {
             self.fatal = Some(Ended::Unusable(why.clone()));
             return Err(why);
         }
+        // After an erasure the ledger no longer knows the target, which matters once a rule changes.
+        self.is_recorded &= old.is_some_and(|old| {
+            old.map.rules().map(|it| it.1.round).eq(new.map.rules().map(|it| it.1.round))
+        });
         if !self.is_recorded && new.map.rules().next().is_some() {
             if let Err(error) = record_target(self.plan.caller, region, &self.repository.location())
             {

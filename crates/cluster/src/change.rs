@@ -241,6 +241,9 @@ impl Change {
             Self::Reserve(..) | Self::Unreserve(_) | Self::SetByzantineMember(..) => {
                 Feature::ByzantineSpaces.level()
             }
+            Self::Ledger(LedgerRequest::Copy(_) | LedgerRequest::Erased(_)) => {
+                Feature::KnownCopies.level()
+            }
             Self::Ledger(_) => Feature::Residency.level(),
             Self::AddToken { region, .. } if !region.is_empty() => Feature::Residency.level(),
             Self::SetOrigin { .. } => Feature::Locality.level(),
@@ -332,6 +335,7 @@ impl Change {
                 let before = definitions.clone();
                 definitions::Change::decode(change).ok_or(newer)?.apply(&mut definitions)?;
                 if definitions != before {
+                    map.check_swaps(&before, &definitions)?;
                     map.functions = (map.version + 1, definitions.encode());
                 }
             }

@@ -3,6 +3,7 @@
 //! ```text
 //! mark     length │ head │ request │ request at │ count │ count × node
 //! request  1 HEAD │ 2 READ index │ 3 ATTEST │ 4 DAILY │ 5 STATEMENT json │ 6 BACKUP region, location
+//!          │ 7 COPY space, place │ 8 ERASED copy, note
 //! ```
 
 use super::layout::text;
@@ -12,7 +13,9 @@ use quorate_base::Millis;
 use quorate_base::codec::{Reader, put_bytes, put_varint};
 use quorate_base::ids::NodeId;
 use quorate_base::wire_tags;
-use quorate_ledger::{Backup, Cluster, Node, Rule, RuleState, STATEMENT_INTERVAL_MS, Signed, View};
+use quorate_ledger::{
+    Backup, Cluster, Erasure, KnownCopy, Node, Rule, RuleState, STATEMENT_INTERVAL_MS, Signed, View,
+};
 
 /// The end of the ledger. Every node stores it, so the meta group notices if it loses records.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -44,6 +47,10 @@ pub enum LedgerRequest {
     Statement(Box<Signed>),
     /// Records a backup target.
     Backup(Backup),
+    /// Records a copy outside a rule.
+    Copy(KnownCopy),
+    /// Records that a copy no longer exists.
+    Erased(Erasure),
 }
 
 impl LedgerMark {
@@ -82,7 +89,7 @@ wire_tags! {
         Attest = 3,
         Daily = 4,
         Statement = 5,
-        Backup = 6,
+        Backup = 6, Copy = 7, Erased = 8,
     }
 }
 
@@ -105,6 +112,16 @@ impl LedgerRequest {
                 put_bytes(out, backup.region.as_bytes());
                 put_bytes(out, backup.location.as_bytes());
             }
+            Self::Copy(copy) => {
+                Tag::Copy.put(out);
+                put_bytes(out, copy.space.as_bytes());
+                put_bytes(out, copy.place.as_bytes());
+            }
+            Self::Erased(erasure) => {
+                Tag::Erased.put(out);
+                put_varint(out, erasure.copy);
+                put_bytes(out, erasure.note.as_bytes());
+            }
         }
     }
 
@@ -116,6 +133,8 @@ impl LedgerRequest {
             Tag::Daily => Self::Daily,
             Tag::Statement => Self::Statement(Box::new(Signed::decode(reader.bytes()?)?)),
             Tag::Backup => Self::Backup(Backup { region: text(reader)?, location: text(reader)? }),
+            Tag::Copy => Self::Copy(KnownCopy { space: text(reader)?, place: text(reader)? }),
+            Tag::Erased => Self::Erased(Erasure { copy: reader.varint()?, note: text(reader)? }),
         })
     }
 }
@@ -129,7 +148,7 @@ impl ClusterMap {
         let rules = self.rules().map(|(space, rule)| Rule {
             space: space.id,
             name: space.name.clone(),
-            prefix: shown_prefix(space),
+            prefix: shown_prefix(self, space),
             regions: space.regions.clone(),
             state: match rule.stage {
                 Stage::Moving => RuleState::Moving,
@@ -151,14 +170,14 @@ impl ClusterMap {
     /// Describes the spaces that take keys with the prefix of `space` out of its rule.
     pub(crate) fn exempt_from(&self, space: &Space) -> Vec<String> {
         let exempt = self.uncovered_by(space).into_iter();
-        exempt.map(|it| format!("'{}' (prefix {})", it.name, shown_prefix(it))).collect()
+        exempt.map(|it| format!("'{}' (prefix {})", it.name, shown_prefix(self, it))).collect()
     }
 }
 
-fn shown_prefix(space: &Space) -> String {
+fn shown_prefix(map: &ClusterMap, space: &Space) -> String {
     match (space.database(), std::str::from_utf8(&space.prefix)) {
         (0, Ok(text)) => text.into(),
         (0, Err(_)) => space.prefix.escape_ascii().to_string(),
-        (number, _) => format!("(database {number})"),
+        (inside, _) => format!("(database {})", map.database_numbers().number_of(inside)),
     }
 }

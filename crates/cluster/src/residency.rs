@@ -6,12 +6,14 @@
 //! takes one step.
 
 mod codec;
+mod databases;
 mod lookup;
+mod restored;
 #[cfg(test)]
 mod tests;
 
 use super::{ClusterMap, Space};
-pub use lookup::{RuleIndex, outside};
+pub use lookup::{RuleIndex, outside, outside_reaching};
 use quorate_base::ids::NodeId;
 use quorate_base::mutation::ResidencyBug;
 use quorate_base::{Millis, ShardId};
@@ -371,6 +373,10 @@ pub(super) fn advance(
                 rule.not_wiped.insert(member.name.clone());
             }
         }
+        // Its source may not be purged yet, and its node may have confirmed already.
+        if rule.stage == Stage::Wiping && adds_eventual_replica(old, new) {
+            rule.begin(Stage::Wiping);
+        }
         let awaited = new.awaited_by(&rule).count();
         let is_complete = awaited == 0
             || ResidencyBug::ConfirmByMajority.is_active() && awaited < rule.confirmed.len();
@@ -384,6 +390,12 @@ pub(super) fn advance(
         new.spaces[at].residency = Some(rule);
     }
     Ok(())
+}
+
+fn adds_eventual_replica(old: &ClusterMap, new: &ClusterMap) -> bool {
+    new.copies
+        .iter()
+        .any(|(shard, set)| old.copies.get(shard).is_some_and(|it| it.last_id < set.last_id))
 }
 
 /// Rejects a change of a node's region, and a new outside replica that was planned under an older map.

@@ -6,12 +6,16 @@
 //! state.rs      the nodes and rules as of a record
 //! writer.rs     turns changes of the cluster into records
 //! replay.rs     derives the summary from records
+//! copies.rs     follows backups and disks that a rule does not reach
+//! expected.rs   compares a report with what an auditor expects
 //! summary.rs    where each space could be, and the gaps in the evidence
 //! report.rs     records with their summary, and their verification
 //! ```
 //!
 //! This crate knows neither the cluster map nor where records are stored.
 
+mod copies;
+mod expected;
 mod record;
 mod replay;
 mod report;
@@ -22,6 +26,8 @@ mod summary;
 mod tests;
 mod writer;
 
+pub use copies::{Erasure, KnownCopy};
+pub use expected::Expected;
 pub use record::{Event, RECORDS_MAX, Reason, Record, first_retained};
 pub use report::{FORMAT, Report};
 pub use state::{Backup, Cluster, Node, Rule, RuleState, State};

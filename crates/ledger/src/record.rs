@@ -4,7 +4,7 @@
 //! `[index, time_ms, previous, event]`, with fields in the order of their declaration. Stored hashes
 //! therefore depend on the names and order of all fields: a new field must be omitted when unset.
 
-use crate::{Backup, Cluster, Node, Rule, Signed, State};
+use crate::{Backup, Cluster, Erasure, KnownCopy, Node, Rule, Signed, State};
 use quorate_base::ids::NodeId;
 use quorate_base::{Millis, SpaceId};
 use ring::digest::{SHA256, digest};
@@ -71,6 +71,10 @@ pub enum Event {
         /// Its head at that time.
         head: String,
     },
+    /// Data was copied out of its rule, or left on replicas that a recovery gave up.
+    Copy(KnownCopy),
+    /// An operator declared that a copy no longer exists.
+    Erased(Erasure),
 }
 
 /// Why statements are requested.

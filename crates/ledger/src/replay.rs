@@ -1,5 +1,6 @@
 //! Derives the summary from records whose chain is intact, and checks their statements.
 
+use crate::copies::{Erasure, Holders};
 use crate::{
     Backup, Event, Gap, GapKind, Node, NodeSummary, Note, Period, Record, Rule, RuleState,
     STATEMENT_INTERVAL_MS, Signed, SpaceSummary, State, Summary,
@@ -13,6 +14,11 @@ pub(crate) const GRACE_MS: Millis = 3_600_000;
 
 #[derive(Default)]
 struct Replay {
+    /// Derive the summary of format 1, which knows neither copies nor unsigned periods.
+    is_format_1: bool,
+    /// The index of the current record.
+    index: u64,
+
     /// The state before the current record.
     state: State,
     /// The time of the current record.
@@ -23,13 +29,29 @@ struct Replay {
     due: BTreeMap<NodeId, Millis>,
     gaps: Vec<Gap>,
     backups: Vec<Note>,
+    holders: Holders,
+    erased: Vec<Note>,
+    /// The index and time of the latest request.
+    request: (u64, Millis),
+    /// Those of the latest request that a node has signed.
+    signed: (u64, Millis),
+    /// The index of the last record that is neither a statement nor a snapshot.
+    last_change: u64,
 }
 
-pub(crate) fn replay(records: &[Record]) -> Result<Summary, String> {
+pub(crate) fn replay(records: &[Record], format: u64) -> Result<Summary, String> {
     let [first @ Record { event: Event::Snapshot(state), .. }, rest @ ..] = records else {
         return Err("the ledger does not begin with a snapshot".into());
     };
-    let mut replay = Replay { now: first.time_ms, ..Replay::default() };
+    let start = (first.index, first.time_ms);
+    let mut replay = Replay {
+        now: first.time_ms,
+        is_format_1: format == 1,
+        index: first.index,
+        request: start,
+        signed: start,
+        ..Replay::default()
+    };
     replay.start(first.index, state);
     for record in rest {
         replay.on_record(record).map_err(|why| format!("record {} {why}", record.index))?;
@@ -47,7 +69,11 @@ impl Replay {
         state.nodes.iter().for_each(|node| self.on_node(node));
         self.state.nodes.clone_from(&state.nodes);
         state.rules.iter().for_each(|rule| self.on_rule(rule));
-        state.backups.iter().for_each(|backup| self.on_backup(backup));
+        // Their records have expired, which frees those numbers.
+        for (number, backup) in (0..).zip(&state.backups) {
+            self.index = number;
+            self.on_backup(backup);
+        }
         self.due.extend(state.awaited.iter().map(|node| (*node, self.now)));
         self.state = state.clone();
     }
@@ -55,6 +81,10 @@ impl Replay {
     fn on_record(&mut self, record: &Record) -> Result<(), &'static str> {
         let now = record.time_ms;
         let before = std::mem::replace(&mut self.now, now);
+        self.index = record.index;
+        if !matches!(record.event, Event::Statement(_) | Event::Snapshot(_)) {
+            self.last_change = record.index;
+        }
         match &record.event {
             Event::Snapshot(state) if *state != self.state => {
                 return Err("contradicts the records before it");
@@ -62,11 +92,11 @@ impl Replay {
             // A snapshot says nothing new, so it must not shorten an interruption that follows.
             Event::Snapshot(_) => self.now = before,
             Event::Node(node) => self.on_node(node),
-            Event::Removed(node) => self.on_left(*node),
+            Event::Removed(node) => self.on_removed(*node),
             Event::Forgotten(node) => {
                 self.on_left(*node);
                 let what = format!("{} was given up with the data on its disk", self.called(*node));
-                self.gap(GapKind::Forgotten, (Some(now), None), None, what);
+                self.copy_gap(GapKind::Forgotten, self.index, None, what);
             }
             Event::Rule(rule) => self.on_rule(rule),
             Event::RuleEnded(space) => self.end_period(*space, now),
@@ -74,7 +104,19 @@ impl Replay {
                 let space = self.spaces.get_mut(space).ok_or("releases an unknown space")?;
                 space.releases.push(Note { time_ms: now, what: what.clone() });
             }
-            Event::Request(_) => self.due.values_mut().for_each(|due| *due = now.min(*due)),
+            Event::Request(_) => {
+                self.request = (record.index, now);
+                self.due.values_mut().for_each(|due| *due = now.min(*due));
+            }
+            Event::Copy(_) | Event::Erased(_) if self.is_format_1 => {
+                return Err("is newer than the report's format");
+            }
+            Event::Copy(copy) => {
+                let space = self.spaces.values().rfind(|it| it.name == copy.space).map(|it| it.id);
+                let what = format!("keys of space '{}' are in {}", copy.space, copy.place);
+                self.copy_gap(GapKind::KnownCopy, self.index, space, what);
+            }
+            Event::Erased(erasure) => self.on_erased(erasure),
             Event::Statement(signed) => self.on_statement(signed)?,
             Event::Backup(backup) => self.on_backup(backup),
             Event::Copied(_) => {
@@ -107,6 +149,55 @@ impl Replay {
         }
     }
 
+    fn on_removed(&mut self, id: NodeId) {
+        self.on_left(id);
+        let Some(node) = self.state.node(id) else { return };
+        let lacks =
+            self.state.rules.iter().filter(|it| !it.admits(&node.region)).map(|it| it.space);
+        let place = format!(
+            "the disk of the removed node '{}' (id {id}) in region '{}'",
+            node.name, node.region
+        );
+        self.holders.add(self.index, place, &node.region, lacks.collect());
+    }
+
+    fn on_erased(&mut self, erasure: &Erasure) {
+        let unnoticed = self.holders.remove(erasure.copy);
+        let closed = Vec::from_iter(
+            self.gaps.extract_if(.., |it| it.copy == Some(erasure.copy)).map(|it| it.what),
+        );
+        for what in unnoticed.filter(|_| closed.is_empty()).into_iter().chain(closed) {
+            self.erased
+                .push(Note { time_ms: self.now, what: format!("{what} ({})", erasure.note) });
+        }
+    }
+
+    /// Opens a gap that lasts until the copy is declared erased.
+    fn copy_gap(&mut self, kind: GapKind, copy: u64, space: Option<SpaceId>, mut what: String) {
+        let copy = (!self.is_format_1).then_some(copy);
+        if let Some(copy) = copy {
+            what = format!("copy {copy}: {what}");
+        }
+        self.gaps.push(Gap { kind, from_ms: Some(self.now), until_ms: None, space, what, copy });
+    }
+
+    /// Reports a time in which no node has signed anything, unless another gap explains it.
+    fn check_unsigned(&mut self) {
+        let (since, now) = (self.signed.1, self.request.1);
+        let is_explained = |it: &Gap| it.copy.is_none() && it.until_ms >= Some(now);
+        if !self.is_format_1
+            && now.saturating_sub(since) > 2 * STATEMENT_INTERVAL_MS
+            && !self.gaps.iter().any(is_explained)
+        {
+            self.gap(
+                GapKind::Unsigned,
+                (Some(since), Some(now)),
+                None,
+                "no node signed a statement".into(),
+            );
+        }
+    }
+
     fn on_left(&mut self, node: NodeId) {
         self.check_silence(node, self.state.awaited.contains(&node), Some(self.now));
         self.nodes.entry(node).and_modify(|it| it.until_ms = Some(self.now));
@@ -116,7 +207,15 @@ impl Replay {
         let known = self.state.rule(rule.space).map_or(Vec::new(), |it| it.not_wiped.clone());
         for node in rule.not_wiped.iter().filter(|it| !known.contains(it)) {
             let what = format!("node '{node}' left before it had wiped space '{}'", rule.name);
-            self.gap(GapKind::NotWiped, (Some(self.now), None), Some(rule.space), what);
+            self.copy_gap(GapKind::NotWiped, self.index, Some(rule.space), what);
+        }
+        if !self.is_format_1 {
+            for (copy, place) in self.holders.excluded_by(&self.state, rule) {
+                let what = format!("{place} may still hold keys of space '{}'", rule.name);
+                self.copy_gap(GapKind::KnownCopy, copy, Some(rule.space), what);
+            }
+            // `SWAPDB` changes the number of a database.
+            self.spaces.entry(rule.space).and_modify(|it| it.prefix.clone_from(&rule.prefix));
         }
         self.begin_period(rule, self.now);
     }
@@ -130,6 +229,11 @@ impl Replay {
         let (said, now) = (&signed.content, Some(self.now));
         let called = self.called(said.node);
         self.check_silence(said.node, false, now);
+        if self.signed.0 < self.request.0 {
+            self.check_unsigned();
+        }
+        // A node vouches for no time that its own clock has not reached.
+        self.signed = self.signed.max((self.request.0, self.request.1.min(said.time_ms)));
         self.due.insert(said.node, self.now.saturating_add(STATEMENT_INTERVAL_MS));
 
         let hosted =
@@ -152,7 +256,11 @@ impl Replay {
 
     fn on_backup(&mut self, backup: &Backup) {
         let what = format!("{}, declared to be in region '{}'", backup.location, backup.region);
-        self.backups.push(Note { time_ms: self.now, what });
+        let place = format!("the backup {} in region '{}'", backup.location, backup.region);
+        self.holders.add(self.index, place, &backup.region, Vec::new());
+        if self.is_format_1 || self.backups.iter().all(|it| it.what != what) {
+            self.backups.push(Note { time_ms: self.now, what });
+        }
     }
 
     /// Withdraws all claims about the time since `from_ms`.
@@ -176,14 +284,19 @@ impl Replay {
             let what = format!("the rule of space '{}' is not enforced yet", rule.name);
             self.gap(GapKind::NotEnforced, span, Some(rule.space), what);
         }
+        if !self.is_format_1 && self.last_change > self.signed.0 {
+            let what = format!("no signature covers the records after {}", self.signed.0);
+            self.gap(GapKind::Unsigned, (Some(self.signed.1), Some(self.now)), None, what);
+        }
         Summary {
             cluster: state.cluster,
             from_ms,
-            until_ms: self.now,
+            until_ms: if self.is_format_1 { self.now } else { self.signed.1 },
             gaps: self.gaps,
             spaces: self.spaces.into_values().collect(),
             nodes: self.nodes.into_values().collect(),
             backups: self.backups,
+            erased: self.erased,
         }
     }
 
@@ -238,7 +351,7 @@ impl Replay {
         {
             gap.until_ms = until_ms;
         } else {
-            self.gaps.push(Gap { kind, from_ms, until_ms, space, what });
+            self.gaps.push(Gap { kind, from_ms, until_ms, space, what, copy: None });
         }
     }
 

@@ -1,12 +1,12 @@
 //! A ledger with its summary, as an auditor gets it.
 
-use crate::replay::replay;
-use crate::{Event, Record, Summary, first_retained};
+use crate::replay::{GRACE_MS, replay};
+use crate::{Event, GapKind, Record, Summary, first_retained};
 use serde::{Deserialize, Serialize};
 use std::fmt::Write as _;
 
 /// The version of reports. It covers the summary's wording, which verification reproduces.
-pub const FORMAT: u64 = 1;
+pub const FORMAT: u64 = 2;
 
 /// Records, and what follows from them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -29,7 +29,18 @@ impl Report {
         let records: Vec<Record> =
             records.collect::<Result<_, _>>().map_err(|why| format!("invalid record: {why}"))?;
         let head = check_chain(&records)?.hash.clone();
-        Ok(Self { format: FORMAT, head, summary: replay(&records)?, records })
+        Ok(Self { format: FORMAT, head, summary: replay(&records, FORMAT)?, records })
+    }
+
+    /// Returns the same records with the summary of another format.
+    pub fn in_format(&self, format: u64) -> Result<Self, String> {
+        Ok(Self { format, summary: replay(&self.records, format)?, ..self.clone() })
+    }
+
+    /// Whether an older report claims a longer time than its signatures and its making explain.
+    pub fn outlasts(&self, signed: &Summary) -> bool {
+        self.summary.until_ms > signed.until_ms.saturating_add(GRACE_MS)
+            && signed.gaps.iter().any(|it| it.kind == GapKind::Unsigned)
     }
 
     /// Parses a report without verifying it.
@@ -40,8 +51,10 @@ impl Report {
         }
         let invalid = |why| format!("not a valid residency report: {why}");
         match serde_json::from_str::<Version>(text).map_err(invalid)?.format {
-            FORMAT => serde_json::from_str(text).map_err(invalid),
-            other => Err(format!("the report has format {other}, but this release reads {FORMAT}")),
+            1..=FORMAT => serde_json::from_str(text).map_err(invalid),
+            other => {
+                Err(format!("the report has format {other}, but this release reads up to {FORMAT}"))
+            }
         }
     }
 
@@ -64,7 +77,7 @@ impl Report {
         let last = check_chain(&self.records)?;
         if last.hash != self.head {
             return Err(format!("the last record, {}, is not the report's head", last.index));
-        } else if replay(&self.records)? != self.summary {
+        } else if replay(&self.records, self.format)? != self.summary {
             return Err("the summary does not follow from the records".into());
         }
         let Some(kept) = self.records.iter().find(|it| it.hash.eq_ignore_ascii_case(head)) else {

@@ -135,7 +135,9 @@ impl State {
                 self.rules.push(rule.clone());
             }
             Event::RuleEnded(space) => self.rules.retain(|it| it.space != *space),
-            Event::Release { .. } => {}
+            Event::Release { .. } | Event::Copy(_) => {}
+            // An erased target may be used again, so each is recorded anew.
+            Event::Erased(_) => self.backups.clear(),
             Event::Request(_) => {
                 self.request.clone_from(&record.hash);
                 self.awaited = self.nodes.iter().map(|it| it.id).collect();

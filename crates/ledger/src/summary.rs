@@ -13,7 +13,7 @@ pub struct Summary {
     pub cluster: Cluster,
     /// The time of the first record.
     pub from_ms: Millis,
-    /// The time of the last.
+    /// The time of the last that a signature covers; in format 1, of the last.
     pub until_ms: Millis,
     /// Everything that the ledger cannot vouch for.
     pub gaps: Vec<Gap>,
@@ -23,6 +23,9 @@ pub struct Summary {
     pub nodes: Vec<NodeSummary>,
     /// Backup targets, each at its first use.
     pub backups: Vec<Note>,
+    /// The copies that were gaps until an operator declared them erased.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub erased: Vec<Note>,
 }
 
 /// The history of a space's rule.
@@ -107,6 +110,9 @@ pub struct Gap {
     pub space: Option<SpaceId>,
     /// Its description.
     pub what: String,
+    /// The number of the copy whose erasure would close it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub copy: Option<u64>,
 }
 
 /// The cause of a gap.
@@ -131,6 +137,10 @@ pub enum GapKind {
     Lost,
     /// The oldest records have expired.
     Expired,
+    /// No signature covers a period.
+    Unsigned,
+    /// A copy outside a rule's regions may hold its data.
+    KnownCopy,
 }
 
 impl SpaceSummary {

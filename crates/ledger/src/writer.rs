@@ -5,8 +5,8 @@
 
 use crate::record::{SNAPSHOT_INTERVAL, json};
 use crate::{
-    Backup, Cluster, Event, Node, Reason, Record, Rule, RuleState, STATEMENT_INTERVAL_MS, Signed,
-    State,
+    Backup, Cluster, Erasure, Event, KnownCopy, Node, Reason, Record, Rule, RuleState,
+    STATEMENT_INTERVAL_MS, Signed, State,
 };
 use quorate_base::Millis;
 use serde::{Deserialize, Serialize};
@@ -36,6 +36,8 @@ pub struct Writer {
     /// When statements are next requested.
     pub request_at_ms: Millis,
     forgotten: u64,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    last_copy: Option<KnownCopy>,
     /// The records that the caller has yet to store.
     #[serde(skip)]
     pub appended: Vec<Record>,
@@ -117,6 +119,19 @@ impl Writer {
         if !self.state.backups.contains(backup) {
             self.append(Event::Backup(backup.clone()), now);
         }
+    }
+
+    /// Records a copy, unless it repeats the previous one.
+    pub fn add_copy(&mut self, copy: &KnownCopy, now: Millis) {
+        if self.last_copy.replace(copy.clone()).as_ref() != Some(copy) {
+            self.append(Event::Copy(copy.clone()), now);
+        }
+    }
+
+    /// Records an operator's declaration.
+    pub fn add_erasure(&mut self, erasure: &Erasure, now: Millis) {
+        self.last_copy = None;
+        self.append(Event::Erased(erasure.clone()), now);
     }
 
     fn append(&mut self, event: Event, now: Millis) {

@@ -107,9 +107,11 @@ pub(crate) fn reply(worker: &mut WorkerState, conn: &mut Conn, words: &[&[u8]], 
         return total.write(conn.reply());
     }
     let (links, map) = (&worker.cx.links, worker.cx.topology.cluster_map());
+    let names_channel = [RECEIVERS, SHARD_RECEIVERS].contains(&words[0]);
     let nodes = links
         .reachable()
-        .filter(|node| links.supports(*node, Feature::Listings, map) != Some(false));
+        .filter(|node| links.supports(*node, Feature::Listings, map) != Some(false))
+        .filter(|node| !names_channel || links.fence.admits_database(*node, conn.selected.inside));
     let missing = BTreeMap::from_iter(nodes.map(|node| (node, 0)));
     worker.admin.inquiries.last += 1;
     let ticket = worker.admin.inquiries.last;

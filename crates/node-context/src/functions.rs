@@ -35,6 +35,8 @@ pub struct Functions {
 pub struct Loaded {
     code: Script,
     instances: Instances,
+    /// The prefixes of the strict spaces whose data may be in its variables.
+    sources: Vec<Vec<u8>>,
 }
 
 impl Functions {
@@ -69,6 +71,28 @@ impl Functions {
         self.loaded.values_mut().for_each(|loaded| loaded.instances = Instances::default());
     }
 
+    /// Resets a library's variables before a call, unless they have data of no strict space but the call's `own`.
+    pub fn confine_variables(&mut self, library: &[u8], own: Option<&[u8]>) {
+        if let Some(loaded) = self.loaded.get_mut(library)
+            && loaded.sources.iter().any(|it| Some(&it[..]) != own)
+        {
+            (loaded.instances, loaded.sources) = Default::default();
+        }
+    }
+
+    /// Records the strict spaces that a call has used.
+    pub fn note_sources<'a>(&mut self, library: &[u8], prefixes: impl Iterator<Item = &'a [u8]>) {
+        for prefix in prefixes {
+            if let Some(loaded) = self
+                .loaded
+                .get_mut(library)
+                .filter(|it| it.sources.iter().all(|known| known != prefix))
+            {
+                loaded.sources.push(prefix.to_vec());
+            }
+        }
+    }
+
     pub fn begin_execution(&mut self, worker: WorkerId) -> ExecutionId {
         self.executions += 1;
         ExecutionId { worker, number: self.executions }
@@ -95,9 +119,12 @@ impl Functions {
         if !self.loaded.contains_key(library) {
             let text = &self.known.definitions.libraries.0[library].code;
             let code = engine.compile_library(&text[header::library(text)?.1..], &limits)?;
-            self.loaded.insert(library.to_vec(), Loaded { code, instances: Instances::default() });
+            self.loaded.insert(
+                library.to_vec(),
+                Loaded { code, instances: Instances::default(), sources: Vec::new() },
+            );
         }
-        let Loaded { code, instances } = self.loaded.get_mut(library).expect("it is compiled");
+        let Loaded { code, instances, .. } = self.loaded.get_mut(library).expect("it is compiled");
         let instance = instances.get(execution, || engine.run_library(code, limits))?;
         Ok(instance.iter().find(|registered| registered.name == function).cloned())
     }

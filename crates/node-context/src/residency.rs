@@ -6,6 +6,7 @@
 pub mod exports;
 
 use crate::command::{Command, Commands};
+use crate::links::Links;
 use crate::rights::channels;
 use crate::topology::Topology;
 use quorate_base::ShardId;
@@ -13,7 +14,7 @@ use quorate_base::ids::NodeId;
 use quorate_base::mutation::ResidencyBug;
 use quorate_cluster::Space;
 use quorate_cluster::known::KnownMap;
-use quorate_cluster::residency::outside;
+use quorate_cluster::residency::outside_reaching;
 use quorate_data::command::{Channels, KeyPositions, Split};
 use quorate_data::database;
 use quorate_protocol::parts::is_empty_listing;
@@ -28,6 +29,7 @@ pub struct RuleCheck<'a> {
     map: &'a KnownMap,
     commands: &'a Commands,
     node: NodeId,
+    links: Option<&'a Links>,
 }
 
 /// Collects the names of a request, which must all have the same rule.
@@ -40,7 +42,7 @@ struct Names<'a> {
 
 impl<'a> RuleCheck<'a> {
     pub fn new(map: &'a KnownMap, commands: &'a Commands, node: NodeId) -> Self {
-        Self { map, commands, node }
+        Self { map, commands, node, links: None }
     }
 
     /// Checks this node's requests. Returns `None` if there are no rules.
@@ -48,6 +50,11 @@ impl<'a> RuleCheck<'a> {
     pub fn local(topology: &'a Topology, commands: &'a Commands) -> Option<Self> {
         let map = topology.cluster_map().filter(|map| map.rule_index.has_rules)?;
         Some(Self::new(map, commands, topology.node()))
+    }
+
+    /// Makes errors recommend a reachable node.
+    pub fn with_links(self, links: &'a Links) -> Self {
+        Self { links: Some(links), ..self }
     }
 
     /// Checks the requests that `node` has sent instead.
@@ -90,7 +97,7 @@ impl<'a> RuleCheck<'a> {
         }
         let (channels, _) = channels(command, args);
         for channel in channels {
-            self.check_inside(self.map.strict_space_of_channel(channel))?;
+            self.check_channel(database, channel)?;
         }
         let mut positions = KeyPositions::new();
         match command {
@@ -107,6 +114,19 @@ impl<'a> RuleCheck<'a> {
             .try_for_each(|name| self.check_name(database, name))
     }
 
+    /// Checks a channel or pattern that a connection in `database` uses.
+    pub fn check_channel(self, database: u8, name: &[u8]) -> Result<(), ErrorReply> {
+        self.check_inside(self.map.strict_database(database))?;
+        self.check_inside(self.map.strict_space_of_channel(name))
+    }
+
+    /// Checks that one command may use all these keys.
+    pub fn check_together(self, keys: &[Vec<u8>]) -> Result<(), ErrorReply> {
+        let mut names = self.names();
+        keys.iter().for_each(|key| names.add_key(key));
+        names.finish().map(drop)
+    }
+
     /// Checks the name of a key, or the literal prefix of a pattern.
     pub fn check_name(self, database: u8, name: &[u8]) -> Result<(), ErrorReply> {
         if database == 0 && !database::needs_escape(name) {
@@ -118,7 +138,7 @@ impl<'a> RuleCheck<'a> {
     /// Checks that a shard takes part in this node's command over all keys.
     pub fn check_part(self, shard: ShardId, body: &Body) -> Result<(), ErrorReply> {
         match self.map.excludes(shard, self.node) {
-            Some(space) if self.is_listing(body) => Err(outside(self.map, space)),
+            Some(space) if self.is_listing(body) => Err(self.outside(space)),
             _ => self.check_request(shard, body),
         }
     }
@@ -132,7 +152,7 @@ impl<'a> RuleCheck<'a> {
     #[inline]
     pub fn check_request(self, shard: ShardId, body: &Body) -> Result<(), ErrorReply> {
         if let Some(space) = self.map.excludes(shard, self.node) {
-            return if self.reveals_nothing(body) { Ok(()) } else { Err(outside(self.map, space)) };
+            return if self.reveals_nothing(body) { Ok(()) } else { Err(self.outside(space)) };
         }
         let mut names = self.names();
         match body {
@@ -214,8 +234,12 @@ impl<'a> RuleCheck<'a> {
         covered.try_for_each(|space| self.check_inside(Some(space)))
     }
 
-    /// Returns an argument that looks like a key of a strict space which this node may use.
+    /// Returns a key of the command's strict database, or an argument that looks like a key of a strict
+    /// space which this node may use.
     pub fn strict_argument(self, args: &Args) -> Option<Vec<u8>> {
+        if let Some(space) = self.map.strict_database(database::split(args.first()).0) {
+            return Some(space.prefix.clone());
+        }
         let mut keys = args.slices().into_iter().skip(1).map(|arg| database::key(0, arg));
         keys.find(|key| matches!(self.check_key(key), Ok(Some(space)) if !space.prefix.is_empty()))
     }
@@ -259,7 +283,11 @@ impl<'a> RuleCheck<'a> {
 
     fn check_inside(self, space: Option<&Space>) -> Result<(), ErrorReply> {
         let excluding = space.filter(|space| !self.map.is_inside(&space.regions, self.node));
-        excluding.map_or(Ok(()), |space| Err(outside(self.map, space)))
+        excluding.map_or(Ok(()), |space| Err(self.outside(space)))
+    }
+
+    fn outside(self, space: &Space) -> ErrorReply {
+        outside_reaching(self.map, space, |node| self.links.is_none_or(|it| it.is_up(node)))
     }
 
     fn names(self) -> Names<'a> {
@@ -286,6 +314,7 @@ impl<'a> Names<'a> {
                     let names = channels(command, &args).0.iter();
                     names
                         .filter_map(|it| rules.map.strict_space_of_channel(it))
+                        .chain(rules.map.strict_database(database::of_command(&args)))
                         .for_each(|it| self.add_space(it));
                 }
                 None => {}

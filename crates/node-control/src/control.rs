@@ -2,6 +2,7 @@
 
 use crate::conversion::Quiescing;
 use crate::host::HasControl;
+use crate::ledger::recoveries::Recoveries;
 use crate::ledger::statements::Statements;
 use crate::membership::members::{MembershipState, dynamic_deadline};
 use crate::residency::Residency;
@@ -29,6 +30,7 @@ pub struct Control {
     pub(crate) balance: Balance,
     pub(crate) residency: Residency,
     pub(crate) statements: Statements,
+    pub(crate) recoveries: Recoveries,
     pub(crate) rollouts: Rollouts,
     /// Set while a standalone node prepares its conversion to a cluster.
     pub(crate) quiescing: Option<Quiescing>,

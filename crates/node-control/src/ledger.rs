@@ -8,5 +8,6 @@
 //!
 //! A client passes the items of `QUORATE RESIDENCY READ` to `Report::from_records` to verify them.
 
+pub mod recoveries;
 pub mod statements;
 pub mod store;

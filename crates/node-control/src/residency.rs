@@ -40,6 +40,18 @@ struct Progress {
     is_wiped: bool,
     /// When the confirmation may be sent again.
     retry_at: Millis,
+    search: Search,
+    has_warned: bool,
+}
+
+/// The search of other databases for a rule's prefix.
+#[derive(Clone, Copy, Debug, Default)]
+enum Search {
+    #[default]
+    Due,
+    Running,
+    RetryAt(Millis),
+    Clean,
 }
 
 impl Residency {

@@ -175,7 +175,11 @@ pub(crate) fn try_in(
 ) -> (Done, Result<Option<Block>, Error>) {
     worker.replicas.shards.touch(&mut worker.cx.turn, shard);
     let before = worker.replicas.shards.batch_bytes(shard);
-    let now = worker.replicas.shards.db.shard(shard).command_time();
+    let keyspace = worker.replicas.shards.db.shard(shard);
+    if keyspace.keeps_earlier() && spec.flags & flag::WRITES != 0 {
+        call::keys_of(spec, args).iter().for_each(|key| keyspace.copy_before_write(key));
+    }
+    let now = keyspace.command_time();
     let pinned = worker.replicas.shards.db.pin(Some(shard));
     let call = Call { spec, args, shards: &[shard], proto, now, mode };
     let mut reply = Vec::new();

@@ -13,6 +13,7 @@ pub mod calls;
 pub mod host;
 pub mod limits;
 pub mod reads;
+mod sources;
 pub mod specs;
 pub mod wanted_keys;
 
@@ -28,6 +29,7 @@ use quorate_cluster::definitions::Version;
 use quorate_data::command::flag;
 use quorate_data::{Error, Spec, database, parse};
 use quorate_node_context::call::Call;
+use quorate_node_context::call::keys_of;
 use quorate_node_context::command::Command;
 use quorate_node_context::context::Context;
 use quorate_node_context::rights::Rights;
@@ -181,11 +183,18 @@ fn run_function(
         return Ok(());
     }
     prepare_engine(worker, LuaRuns::Functions);
+    if let Some(map) = worker.cx.topology.cluster_map().filter(|map| map.rule_index.has_rules) {
+        let own =
+            keys_of(call.spec, call.args).first().and_then(|key| map.strict_space_of_key(key));
+        worker.cx.functions.confine_variables(&library, own.map(|it| &it.prefix[..]));
+    }
     let callback = callback(worker, &library, &function.name, limits)?;
     let mut engine = worker.executor.scripts.take_engine();
     let mut host = ScriptHost::new(worker, call, read_only, rights);
     let result = engine.call(&callback, &run, &mut host, out);
+    let sources = host.take_sources();
     let end = host.finish(result);
+    worker.cx.functions.note_sources(&library, sources.prefixes());
     worker.executor.scripts.put_engine(engine);
     if worker.executor.scripts.wants_all {
         worker.cx.functions.note_wide(&function.name);

@@ -212,7 +212,7 @@ pub enum Scope {
     Slot(u16),
     /// Those of a space.
     Space(SpaceId),
-    /// Those that are searched before keys move into an eventual space.
+    /// Those that are searched before a change of spaces.
     Precheck,
 }
 
@@ -242,6 +242,14 @@ pub fn send_parts(worker: &mut Stack<impl RouterHost>, mut whole: FanOutCommand)
         return worker.router.gathers.later.push(whole);
     }
     let map = worker.replicas.shards.db.map();
+    let searches = match (whole.scope, whole.phase) {
+        (Scope::Precheck, Phase::Execute) => precheck::searches(
+            worker.cx.topology.dynamic_map(),
+            worker.cx.links.node,
+            whole.then.as_deref(),
+        ),
+        _ => BTreeMap::new(),
+    };
     let mut shards: Vec<ShardId> = match whole.scope {
         _ if whole.phase == Phase::Change => Vec::from_iter(map.meta()),
         Scope::All => map.user_shards().collect(),
@@ -263,10 +271,10 @@ pub fn send_parts(worker: &mut Stack<impl RouterHost>, mut whole: FanOutCommand)
             let space = map.spaces().iter().find(|space| space.id == id);
             space.map_or(Vec::new(), |space| space.shards().collect())
         }
-        Scope::Precheck => precheck::shards(worker.cx.topology.dynamic_map(), &whole.command),
+        Scope::Precheck => searches.keys().copied().collect(),
     };
     if shards.is_empty() && whole.scope == Scope::Precheck {
-        return send_parts(worker, FanOutCommand { phase: Phase::Change, how: How::Same, ..whole });
+        return end_round(worker, Gather::new(whole));
     } else if shards.is_empty() && matches!(whole.scope, Scope::Place(..)) {
         // Nobody has used the database yet.
         return whole.answer(worker, b"*2\r\n$1\r\n0\r\n*0\r\n".to_vec());
@@ -297,10 +305,13 @@ pub fn send_parts(worker: &mut Stack<impl RouterHost>, mut whole: FanOutCommand)
             whole.phase = Phase::Execute;
         }
     }
-    let body =
-        whole.request(worker.cx.topology.cluster_map().map_or(0, |map| map.version), shards.len());
+    let version = worker.cx.topology.cluster_map().map_or(0, |map| map.version);
+    let body = whole.request(version, shards.len());
     let own_body = |shard: &ShardId| Some((*shard, whole.with_own_keys(&body, map, *shard)?));
-    let continued = BTreeMap::from_iter(shards.iter().filter_map(own_body));
+    let searches = searches
+        .into_iter()
+        .map(|(shard, args)| (shard, Body::Part { map: version, time: None, args }));
+    let continued = BTreeMap::from_iter(shards.iter().filter_map(own_body).chain(searches));
     let gathers = &mut worker.router.gathers;
     gathers.last += 1;
     let (gather, proto) = (gathers.last, whole.proto);

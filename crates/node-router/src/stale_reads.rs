@@ -8,17 +8,19 @@
 //! freshness.rs  the index that a read needs
 //! queue.rs      each client's reads, in pipeline order
 //! handler.rs    at the client's node: chooses who answers
+//! snapshot.rs   one shard's part of a read over several
 //! serving.rs    at a replica: checks that it may answer; at the leader: reports its position
 //! ```
 //!
 //! `node-session/src/routing/staleness.rs` finds the bound of a command, and `stale_reads/execution.rs`
-//! executes the reads. A shard that gets none causes no messages.
+//! executes the reads. A node that expects none sends no messages.
 
 pub mod execution;
 pub mod freshness;
 pub mod handler;
 pub mod queue;
 pub mod serving;
+pub mod snapshot;
 
 use crate::gateway::Gateway;
 use crate::stale_reads::freshness::Freshness;
@@ -41,6 +43,10 @@ pub struct StaleReads {
     freshness: Freshness,
     queues: BTreeMap<ConnId, Queue>,
     last_batch: u64,
+    parts: Vec<snapshot::Part>,
+    commits: snapshot::CommitTimes,
+    /// Until when a leader keeps the values that uncommitted writes replace.
+    keeps_earlier_until: Millis,
     /// A replica that timed out or was behind, and until when it gets no reads.
     avoided: Option<(NodeId, Millis)>,
     /// Reads of other nodes that wait for this replica.
@@ -62,7 +68,7 @@ impl StaleReads {
 
     #[inline]
     pub(crate) fn has_reads(&self) -> bool {
-        !self.queues.is_empty() || !self.peer_batches.is_empty()
+        !self.queues.is_empty() || !self.peer_batches.is_empty() || !self.parts.is_empty()
     }
 
     /// Whether reads wait, and the replica has moved on since they were checked.
@@ -78,7 +84,11 @@ impl StaleReads {
         }
         let own = self.queues.values().filter_map(Queue::deadline);
         let peers = self.peer_batches.first().map(|batch| batch.until);
-        own.chain(peers).chain(self.report_at).chain(self.freshness.probe_at(gateway)).min()
+        own.chain(peers)
+            .chain(self.parts.first().map(snapshot::Part::deadline))
+            .chain(self.report_at)
+            .chain(self.freshness.probe_at(gateway))
+            .min()
     }
 }
 

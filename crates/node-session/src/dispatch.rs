@@ -24,6 +24,7 @@ use crate::users::denials::log_denied;
 use quorate_cluster::users::DEFAULT;
 use quorate_data::command::{Channels, flag};
 use quorate_data::{Error, Spec, timeout};
+use quorate_node_context::call::keys_of;
 use quorate_node_context::command::Command;
 use quorate_node_context::context::Context;
 use quorate_node_context::residency::RuleCheck;
@@ -167,7 +168,8 @@ fn proceed(
     args: &[&[u8]],
 ) -> ControlFlow<()> {
     if let Some(rules) = RuleCheck::local(&worker.cx.topology, &worker.cx.commands)
-        && let Err(text) = rules.check_command(conn.selected.inside, command, args)
+        && let Err(text) =
+            rules.with_links(&worker.cx.links).check_command(conn.selected.inside, command, args)
     {
         refuse(worker, conn, text.as_bytes());
         return ControlFlow::Continue(());
@@ -290,6 +292,10 @@ pub(crate) fn execute_here(
         && let Command::Data(spec) = command
         && let Err(text) = space_rules(&worker.cx).check_spaces(spec, args)
     {
+        // A client that gets `CROSSSLOT` may repeat the command key by key, as `REPLICAOF` does.
+        let rules = RuleCheck::local(&worker.cx.topology, &worker.cx.commands);
+        let text =
+            rules.and_then(|it| it.check_together(&keys_of(spec, args)).err()).unwrap_or(text);
         refuse(worker, conn, text.as_bytes());
         return ControlFlow::Continue(());
     }

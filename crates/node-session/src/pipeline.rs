@@ -3,6 +3,7 @@
 pub mod barriers;
 pub mod in_flight;
 pub mod ordered;
+pub mod snapshot_reads;
 
 use quorate_base::{Millis, ShardId};
 use quorate_protocol::ids::ReplyId;
@@ -30,6 +31,7 @@ pub struct Pipeline {
     executed: ReplyId,
     stall: Option<Stall>,
     gathering: Gathering,
+    attempt: Option<Box<snapshot_reads::Attempt>>,
 }
 
 /// Whether the first requests of an input are kept until it is clear which shards they need.
@@ -59,6 +61,19 @@ pub(crate) struct Unsent {
     pub(crate) route: Route,
 }
 
+impl Unsent {
+    /// Makes a plain command of a bounded read, and returns its first shard.
+    fn promote(&mut self) -> Option<ShardId> {
+        let (Body::Stale(read), &(Route::Shard(shard) | Route::Snapshot(shard))) =
+            (&self.body, &self.route)
+        else {
+            return None;
+        };
+        (self.body, self.route) = (Body::Command(read.args.clone()), Route::Usual);
+        Some(shard)
+    }
+}
+
 /// Where a request goes if it is the first in flight.
 #[derive(Debug)]
 pub(crate) enum Route {
@@ -67,6 +82,8 @@ pub(crate) enum Route {
     Own,
     /// To this shard, which has its keys.
     Shard(ShardId),
+    /// To the local replicas of this shard and others.
+    Snapshot(ShardId),
     /// To this coordinator, because the next requests need other shards.
     Spanning(ShardId),
     /// To this coordinator, which has a contended key.
@@ -182,10 +199,7 @@ impl Pipeline {
     /// whether there were some, and no others.
     pub(crate) fn promote_reads(&mut self, mut on_each: impl FnMut(ShardId)) -> bool {
         for request in self.unsent.values_mut().rev() {
-            let (Body::Stale(read), &Route::Shard(shard)) = (&request.body, &request.route) else {
-                return false;
-            };
-            (request.body, request.route) = (Body::Command(read.args.clone()), Route::Usual);
+            let Some(shard) = request.promote() else { return false };
             on_each(shard);
         }
         !self.unsent.is_empty()

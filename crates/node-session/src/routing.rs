@@ -1,6 +1,7 @@
 //! Routes a client's command to the home workers of its shards in a cluster.
 
 pub mod archive;
+pub mod discovery;
 pub mod distributed;
 pub mod fanout;
 pub mod redirects;
@@ -81,14 +82,21 @@ pub(crate) fn route_replicated(
             has_one_key.then(|| worker.replicas.shards.db.map().place(args[positions[0]]).hash),
         );
     } else if let Some(&shard) = shards.first()
-        && let Some(bound_ms) = staleness::bound_ms(&worker.cx.topology, &conn.staleness, shard)
+        && let Some(bound_ms) = staleness::bound_ms(&worker.cx.topology, &conn.staleness, &shards)
         && !conn.is_trusted
     {
         let mut keys = positions.iter().filter_map(|&at| args.get(at));
+        staleness::note_read(worker, conn.staleness);
         let is_watched = conn.is_watching()
+            || shards.len() > 1
+                && !(ordered::takes(worker, conn, &shards)
+                    && choice::shares_rule(&worker.cx, shard, &shards))
             || keys.any(|key| worker.sessions.notifications.tracking.is_broadcast(key));
         let body = stale_reader(worker).classify(is_watched, (spec, args), &shards, bound_ms);
         match body {
+            Some(body) if shards.len() > 1 => {
+                return ordered::read_snapshot(worker, conn, shard, body);
+            }
             Some(body) if conn.pipeline.is_busy() => {
                 return ordered::read_later(conn, shard, body);
             }

@@ -6,6 +6,7 @@ use crate::databases::DatabaseUse;
 use crate::databases::swap::SwapProgress;
 use crate::notify::Notifications;
 use crate::notify::subscribers::Surveys;
+use crate::routing::staleness::Announcements;
 use crate::tokens::TokenWaits;
 use crate::users::confirmations::Confirmations;
 use crate::users::fetch::UserFetch;
@@ -35,6 +36,7 @@ pub struct Sessions {
     /// Scratch buffer for key names with their database prefix.
     pub(crate) names: Vec<u8>,
     pub(crate) outage: Outage,
+    pub(crate) announcements: Announcements,
 }
 
 impl Sessions {
@@ -50,6 +52,7 @@ impl Sessions {
             pipeline_retries: BTreeSet::new(),
             user_fetch: UserFetch::new(&cx.config),
             user_change: None,
+            announcements: Announcements::default(),
             outage: Outage::default(),
             names: Vec::new(),
         }

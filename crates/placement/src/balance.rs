@@ -244,7 +244,9 @@ impl Planner<'_> {
             })
         };
         let (old, new) = (pairs(from_region, from_zone), pairs(region, zone));
-        self.rules_of(shard).allowed[region] && new <= old
+        let rules = self.rules_of(shard);
+        rules.allowed[region]
+            && (new, rules.minority == Some(region)) <= (old, rules.minority == Some(from_region))
     }
 
     /// Whether balancing may move the replica of `shard` off `site`. A leader stays, as it would

@@ -72,6 +72,8 @@ pub(crate) struct SpaceRules {
     /// The preferred leader region, if it is the same for all shards.
     pub(crate) leaders: Option<usize>,
     pub(crate) follows_load: bool,
+    /// If the space is in exactly two regions: the one whose loss it should survive.
+    pub(crate) minority: Option<usize>,
     /// A lower bound on the crowding of its shards.
     pub(crate) ideal: Crowding,
 }
@@ -85,6 +87,8 @@ pub(crate) struct Crowding {
     pub(crate) region_pairs: usize,
     /// Pairs of replicas in the same zone.
     pub(crate) zone_pairs: usize,
+    /// Replicas in the [`SpaceRules::minority`] region.
+    pub(crate) in_minority: usize,
 }
 
 /// The state of a planning round.
@@ -265,6 +269,9 @@ impl<'a> Planner<'a> {
         }
         let is_there = |region| sites.iter().any(|site| self.sites[*site].region == region);
         crowding.no_leader = self.leader_region(shard).is_some_and(|region| !is_there(region));
+        let minority = self.rules_of(shard).minority;
+        crowding.in_minority =
+            sites.iter().filter(|site| Some(self.sites[**site].region) == minority).count();
         crowding
     }
 
@@ -273,6 +280,7 @@ impl<'a> Planner<'a> {
         let mut crowding = self.crowd(self.crowding(shard, sites), sites, zone);
         let region = self.zones[zone].region;
         crowding.no_leader &= self.leader_region(shard) != Some(region);
+        crowding.in_minority += usize::from(self.rules_of(shard).minority == Some(region));
         crowding
     }
 

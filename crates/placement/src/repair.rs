@@ -535,6 +535,8 @@ impl Planner<'_> {
                 "the preferred leader region gets a replica"
             } else if crowding.region_pairs < now.region_pairs {
                 "the replicas span more regions"
+            } else if crowding.zone_pairs == now.zone_pairs {
+                "all majorities of the space are in one region"
             } else {
                 "fewer replicas share a zone"
             }
@@ -608,6 +610,7 @@ impl Planner<'_> {
 fn worse_than(crowding: Crowding, ideal: Crowding) -> bool {
     crowding.zone_pairs > ideal.zone_pairs
         || crowding.no_leader
+        || crowding.in_minority > ideal.in_minority
         || crowding.region_pairs > ideal.region_pairs
 }
 

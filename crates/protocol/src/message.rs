@@ -51,6 +51,8 @@ pub enum Message {
     Returned(Box<Returned>),
     /// What replies have shown of the receiver's shards; `None` if that is unknown.
     Shown(Option<Vec<Shown>>),
+    /// A client of the sender has this staleness bound.
+    BoundedReads(Millis),
     /// Drive a multi-shard command or transaction.
     Transaction(Box<TransactionRequest>),
     /// The reply to an internal request of the receiver.
@@ -338,6 +340,7 @@ impl Message {
             Self::Request(_)
                 | Self::Ordered(..)
                 | Self::Shown(_)
+                | Self::BoundedReads(_)
                 | Self::Reaches(_)
                 | Self::Inquiry(..)
                 | Self::SessionsLost(_)
@@ -814,6 +817,8 @@ pub struct Registration {
     pub name: Vec<u8>,
     /// How many subscribers the worker now has.
     pub subscribers: u32,
+    /// The internal database of the client that has subscribed or left.
+    pub database: u8,
 }
 
 /// A kind of pub/sub subscription.

@@ -163,6 +163,12 @@ pub enum InternalRequest {
     Listed { transaction: u64 },
     /// Fetches the current users at startup.
     FetchUsers,
+    /// Records a forced recovery in the residency ledger.
+    RecordRecovery,
+    /// Searches other databases for strict prefixes, in this round of a rule.
+    SearchDatabases(u64),
+    /// One shard's part of a bounded read over several. A retry asks for a probe of its own.
+    SnapshotPart { client: ConnId, reply_id: ReplyId, shard: ShardId, is_retry: bool },
     /// The reply is ignored.
     Nothing,
 }

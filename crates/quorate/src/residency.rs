@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! show.rs    each rule, and what it waits for
-//! report.rs  fetches the ledger
+//! report.rs  fetches and extends the ledger
 //! verify.rs  checks a report offline
 //! html.rs    a report as one page
 //! text.rs    a report's summary in words
@@ -31,7 +31,7 @@ Examples:
 
 const VERIFY_HELP: &str = "\
 Exit code: 0 intact and without gaps, 1 altered or unreadable, 2 invalid options, 3 intact but \
-with gaps.";
+with gaps or a missed expectation.";
 
 /// The options of `quorate residency`.
 #[derive(Debug, Args)]
@@ -77,6 +77,23 @@ enum ResidencyVerb {
         /// The ledger's head at the time of the report, or earlier
         #[arg(long, value_name = "HASH", value_parser = verify::hash_flag)]
         head: String,
+        #[command(flatten)]
+        expected: verify::ExpectedArgs,
+    },
+    /// Record a copy of a strict space outside its regions; it is a gap until it is erased
+    Copied {
+        /// The space's name
+        space: String,
+        /// Where the copy is, such as "staging cluster in us"
+        place: String,
+    },
+    /// Declare that a copy no longer holds data outside its regions, which closes its gaps
+    Erased {
+        /// The copy's number in a report
+        copy: u64,
+        /// Who erased it and how, for the auditor
+        #[arg(long, value_name = "TEXT")]
+        note: String,
     },
 }
 
@@ -85,7 +102,9 @@ pub(crate) fn residency(args: &ResidencyArgs) -> ExitCode {
         ResidencyVerb::Show { json } => show::show(&args.at, *json),
         ResidencyVerb::Test(test) => residency_test::run(&args.at, test),
         ResidencyVerb::Report { html, timeout, .. } => report::report(&args.at, *html, *timeout),
-        ResidencyVerb::Verify { file, head } => verify::verify(file, head),
+        ResidencyVerb::Verify { file, head, expected } => verify::verify(file, head, expected),
+        ResidencyVerb::Copied { space, place } => report::add_copy(&args.at, space, place),
+        ResidencyVerb::Erased { copy, note } => report::add_erasure(&args.at, *copy, note),
     };
     result.unwrap_or_else(|why| {
         eprintln!("quorate: {}", printable_lines(&why));

@@ -1,7 +1,8 @@
 //! `quorate residency test`: tries to get data out of a strict space's regions.
 //!
 //! The data is a random mark, in the keys and values of a throwaway space. That space is nested in the
-//! tested one, so it inherits the enforced rule and no node has to wipe anything.
+//! tested one, so it inherits the enforced rule and no node has to wipe anything. In a database, where no space
+//! can be nested, the keys are deleted afterwards.
 //!
 //! ```text
 //! connection.rs  the nodes, and commands to them
@@ -46,8 +47,9 @@ pub(crate) fn run(at: &At, args: &TestArgs) -> Result<ExitCode, String> {
     let space = find_space(&rules, &args.space)?;
     warn(space.check_prefix());
     let survey = Survey::take(at);
-    let (outside, mut inside): (Vec<_>, Vec<_>) =
-        Node::all(at, &survey, &rules).into_iter().partition(|node| space.forbids(&node.region));
+    let (outside, mut inside): (Vec<_>, Vec<_>) = Node::all(at, &survey, &rules, space.database())
+        .into_iter()
+        .partition(|node| space.forbids(&node.region));
     inside.retain(|node| node.address.is_ok());
     if inside.is_empty() {
         return Err(format!("{}, but no node there answers", space.describe_rule()));
@@ -62,9 +64,16 @@ pub(crate) fn run(at: &At, args: &TestArgs) -> Result<ExitCode, String> {
     stop_on_signal(Arc::clone(&stop)).map_err(failed)?;
     let name = format!("residency-test-{:08x}", random().map_err(failed)? as u32);
     let subject = Subject::new(&rules, space, name, marks::generate().map_err(failed)?);
-    eprintln!("testing with the throwaway space '{}'", subject.name);
+
     let mut rows = Vec::new();
-    let tried = create(&subject, &inside[0], &outside, &stop).and_then(|shard| {
+    let shard = if subject.is_database {
+        eprintln!("testing with throwaway keys that begin with '{}'", subject.name);
+        Ok(space.places().shard_at(0))
+    } else {
+        eprintln!("testing with the throwaway space '{}'", subject.name);
+        create(&subject, &inside[0], &outside, &stop)
+    };
+    let tried = shard.and_then(|shard| {
         let subject = Subject { shard, ..subject.clone() };
         probes::run(&subject, (&inside, &outside), survey.farthest_ms(), &stop, &mut rows)
     });
@@ -81,7 +90,6 @@ pub(crate) fn run(at: &At, args: &TestArgs) -> Result<ExitCode, String> {
 
 fn find_space<'a>(rules: &'a Rules, name: &str) -> Result<&'a Space, String> {
     let why = match rules.map.spaces.iter().find(|space| space.name == name) {
-        Some(space) if space.database() > 0 => "is a database, in which no space can be nested",
         Some(space) if space.is_enforced() => return Ok(space),
         Some(space) if space.residency.is_some() => "is not enforced yet",
         _ => "is not a strict space",
@@ -117,6 +125,9 @@ fn clean_up(subject: &Subject, inside: &[Node]) -> Result<(), String> {
     // Best effort: these keys exist only after a leak, which is reported.
     for lines in ["DEL $foreign", "SELECT $database; DEL $key"] {
         let _ = subject.send(node, lines);
+    }
+    if subject.is_database {
+        return retry(&never, || subject.send(node, "DEL $key; DEL $list")).map(drop);
     }
     for name in [format!("{}-nested", subject.name), subject.name.clone()] {
         let dropped = retry(&never, || {

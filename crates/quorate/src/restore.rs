@@ -76,6 +76,7 @@ fn run(args: &RestoreArgs) -> Result<(String, ExitCode), String> {
         (Some(dir), _) => {
             let mut progress = show_progress(point.bytes());
             let restoring = Restoring::begin(dir).map_err(|error| error.to_string())?;
+            let restoring = restoring.with_rules(limits.later_rules().cloned().collect());
             let (restored, keys) =
                 restore_to(&point, restoring.at(args.destination.clone()), &mut progress)?;
             let next = what_next(dir, &point.cut().about, &restored);

@@ -22,6 +22,7 @@ use quorate_base::ShardId;
 use quorate_client::os::random;
 use quorate_client::residency::Destination;
 use quorate_cluster::MetaShard;
+use quorate_cluster::Space;
 use quorate_data::table::Checkpoint;
 use quorate_drivers::start::only_replica;
 use quorate_storage::store::{Store, StoreOptions};
@@ -41,6 +42,7 @@ pub struct Restoring {
     path: PathBuf,
     keeps_size_limits: bool,
     destination: Destination,
+    later_rules: Vec<Space>,
     lock: File,
 }
 
@@ -80,7 +82,13 @@ impl Restoring {
                 if is_dir { std::fs::remove_dir_all(part) } else { std::fs::remove_file(part) };
             gone.map_err(|source| failed("remove an earlier attempt's files from", source))?;
         }
-        Ok(Self { path, keeps_size_limits: true, destination: Destination::default(), lock })
+        Ok(Self {
+            path,
+            keeps_size_limits: true,
+            destination: Destination::default(),
+            later_rules: Vec::new(),
+            lock,
+        })
     }
 
     /// For a node that only exports the data: it must not evict from a cache that was above its limit.
@@ -91,6 +99,11 @@ impl Restoring {
     /// Sets the node's region, and whether the residency rules that exclude it are lifted.
     pub fn at(self, destination: Destination) -> Self {
         Self { destination, ..self }
+    }
+
+    /// Adds the strict spaces whose rules were made after the restore point.
+    pub fn with_rules(self, later_rules: Vec<Space>) -> Self {
+        Self { later_rules, ..self }
     }
 
     /// Opens the empty store.
@@ -203,6 +216,8 @@ impl Restoring {
             Config::default().member(directory, None, None).map_err(ServeError::Config)?;
         self.destination.region().clone_into(&mut own.region);
         let node = map.become_restored(random().map_err(ServeError::Thread)?, own);
+        let later = self.later_rules.iter().filter(|space| !self.destination.releases(space));
+        map.adopt_rules(later, datadir::milliseconds_since_1970()).map_err(|why| unusable(format!("a later residency rule cannot be applied ({why}); choose another time, or omit --region and add --release")))?;
         if !self.keeps_size_limits {
             map.spaces.iter_mut().for_each(|space| space.size.bytes = 0);
         }

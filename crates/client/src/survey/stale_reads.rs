@@ -101,9 +101,10 @@ fn advice(
         Fallback::Behind => {
             "the replicas lag: check their disks and links, or move the leaders here (--leaders)"
         }
+        Fallback::Changing => "read frequently written keys with GET, or give them a common {tag}",
         Fallback::Pipeline => "send reads and writes in separate pipelines",
         Fallback::Ineligible => {
-            "use plain reads within one shard, without WATCH, tracking or subscriptions"
+            "use MGET, or plain reads within one shard, without WATCH, tracking or subscriptions"
         }
         Fallback::Upgrading
             if survey.map().is_some_and(|map| map.level < Feature::Locality.level()) =>

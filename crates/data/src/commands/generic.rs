@@ -25,8 +25,14 @@ pub(crate) const COMMANDS: &[Spec] = &[
 ];
 
 /// The internal commands behind CLUSTER's slot queries, MOVE and the check of an eventual space.
-pub(super) const INTERNAL: &[Spec] =
-    &[COUNT_IN_SLOT, KEYS_IN_SLOT, MOVE_TO, unmergeable::FIND, unmergeable::DETECT];
+pub(super) const INTERNAL: &[Spec] = &[
+    COUNT_IN_SLOT,
+    KEYS_IN_SLOT,
+    MOVE_TO,
+    unmergeable::FIND,
+    unmergeable::DETECT,
+    unmergeable::HAS_PREFIX,
+];
 
 const SAME_OBJECT: Error = Error::text("ERR source and destination objects are the same");
 const NO_SUCH_DB: Error = Error::text("ERR DB index is out of range");

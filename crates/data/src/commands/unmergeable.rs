@@ -1,4 +1,4 @@
-//! Internal commands that search a shard for keys which no eventual space can hold.
+//! Internal commands that search a shard for keys which would block a change of spaces.
 //!
 //! ```text
 //! NAME cursor prefix [excluded prefix …]
@@ -34,13 +34,20 @@ pub const DETECT: Spec = Spec::read("space|hasblocker", -3, Keys::All, detect)
     .with(flag::INTERNAL)
     .demands(OF_PAGE);
 
-enum Page {
-    Found(Vec<u8>, Unmergeable),
+/// `NAME cursor error prefix …` replies with the error if it finds a key. Each prefix begins with `+` or `-`,
+/// and the longest one that matches decides whether a key counts.
+pub const HAS_PREFIX: Spec = Spec::read("space|hasprefix", -4, Keys::All, has_prefix)
+    .split(Split::Same)
+    .with(flag::INTERNAL)
+    .demands(OF_PAGE);
+
+enum Page<T> {
+    Found(Vec<u8>, T),
     Next(u64),
 }
 
 fn find(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
-    match search(ctx, args)? {
+    match find_unmergeable(ctx, args)? {
         Page::Found(key, what) => {
             let text = format!(
                 "ERR an eventual space cannot hold all these keys: {}",
@@ -54,7 +61,7 @@ fn find(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 }
 
 fn detect(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
-    let reply = match search(ctx, args)? {
+    let reply = match find_unmergeable(ctx, args)? {
         Page::Found(..) => -1,
         Page::Next(cursor) => cursor as i64,
     };
@@ -62,7 +69,34 @@ fn detect(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     Ok(())
 }
 
-fn search(ctx: &Ctx<'_>, args: &[&[u8]]) -> Result<Page, Error> {
+fn has_prefix(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
+    let page = search(ctx, args, |key, _| {
+        let prefixes = args[3..].iter().filter_map(|it| it.split_first());
+        let longest = prefixes
+            .filter(|it| database::name(key).starts_with(it.1))
+            .max_by_key(|it| it.1.len())?;
+        (*longest.0 == b'+').then_some(())
+    })?;
+    match page {
+        Page::Found(..) => ctx.reply.error(args[2]),
+        Page::Next(cursor) => ctx.reply.int(cursor as i64),
+    }
+    Ok(())
+}
+
+fn find_unmergeable(ctx: &Ctx<'_>, args: &[&[u8]]) -> Result<Page<Unmergeable>, Error> {
+    search(ctx, args, |name, what| {
+        what.filter(|_| {
+            name.starts_with(args[2]) && !args[3..].iter().any(|nested| name.starts_with(nested))
+        })
+    })
+}
+
+fn search<T>(
+    ctx: &Ctx<'_>,
+    args: &[&[u8]],
+    test: impl Fn(&[u8], Option<Unmergeable>) -> Option<T>,
+) -> Result<Page<T>, Error> {
     let from = place_at(parse::int(args[1])? as u64).unwrap_or(0);
     let shard = ctx.db.only().ok_or(Error::text("ERR this command runs on one shard"))?;
     let keyspace = ctx.db.get(shard).expect("the pinned shard is present");
@@ -71,9 +105,7 @@ fn search(ctx: &Ctx<'_>, args: &[&[u8]]) -> Result<Page, Error> {
     // Keys that a migration hides have not arrived yet, or are searched at their new shard.
     let (_, next) = keyspace.walk_heads(None, from, PAGE_KEYS_MAX, |place, key, head| {
         let name = database::unescape(key);
-        if let (None, Some(what)) = (&found, head.unmergeable)
-            && name.starts_with(args[2])
-            && !args[3..].iter().any(|nested| name.starts_with(nested))
+        if let (None, Some(what)) = (&found, test(name, head.unmergeable))
             && !keyspace.ownership().hides(place, key)
         {
             found = Some(Page::Found(name.to_vec(), what));

@@ -638,6 +638,8 @@ fn pass_operation<'a>(reader: &mut Reader<'a>) -> Option<Lifetime<'a>> {
 impl Keyspace {
     /// Replays the entry at `index`. An empty payload changes nothing.
     pub fn replay(&mut self, index: Index, payload: &[u8]) -> Result<(), ReplayError> {
+        // Another leader may have replaced the entries that the copies refer to.
+        self.earlier = None;
         if payload.is_empty() {
             return Ok(());
         }

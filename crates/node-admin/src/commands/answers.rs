@@ -165,7 +165,7 @@ pub(crate) fn conclude(
                 _ => None,
             });
             let count = (*count).min(worker.cx.settings.slowlog_max_len);
-            crate::commands::slowlog::write(conn, slow.flatten().collect(), count);
+            crate::commands::slowlog::write(&worker.cx, conn, slow.flatten().collect(), count);
         }
         Question::Denials(count) => {
             let denials = answers.into_iter().filter_map(|answer| match answer {

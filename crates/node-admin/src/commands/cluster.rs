@@ -23,6 +23,7 @@ use quorate_node_router::routes::is_in_majority;
 use quorate_node_router::routes::route_to;
 use quorate_node_session::conn::{Conn, Redirects};
 use quorate_node_session::handlers::notifier;
+use quorate_node_session::routing::discovery;
 use quorate_node_session::routing::fanout::ask_slot;
 use quorate_node_session::routing::redirects::client_address;
 use quorate_resp::Reply;
@@ -180,15 +181,22 @@ fn cluster_view(worker: &WorkerState, conn: &Conn) -> BTreeMap<NodeId, NodeView>
         let address = client_address(&worker.cx, node, conn);
         (node, NodeView { address, up, ..NodeView::default() })
     };
-    let mut all: BTreeMap<NodeId, NodeView> =
-        worker.cx.links.nodes.iter().chain([&own]).map(see).collect();
+    let mut all: BTreeMap<NodeId, NodeView> = worker
+        .cx
+        .links
+        .nodes
+        .iter()
+        .filter(|it| discovery::is_shown(&worker.cx, **it))
+        .chain([&own])
+        .map(see)
+        .collect();
     let space = worker.replicas.shards.default_space();
     let mut copies = Vec::new();
     let mut first = 0;
     while first < SLOTS {
         let shard = space.shard_at(first);
         let end = (worker.replicas.shards.db.map().places(shard).end >> HASH_BITS) as u16;
-        let leader = route_to(worker, shard);
+        let leader = discovery::master(&worker.cx, shard, route_to(worker, shard));
         let leader = leader.filter(|leader| all.get(leader).is_some_and(|l| l.address.is_some()));
         let leader = leader.unwrap_or(own);
         let slots = &mut all.entry(leader).or_default().slots;
@@ -201,7 +209,10 @@ fn cluster_view(worker: &WorkerState, conn: &Conn) -> BTreeMap<NodeId, NodeView>
     }
     let leads: Vec<NodeId> =
         all.iter().filter(|(_, seen)| !seen.slots.is_empty()).map(|(node, _)| *node).collect();
-    for (node, seen) in all.iter_mut().filter(|(node, _)| !leads.contains(node)) {
+    for (node, seen) in all
+        .iter_mut()
+        .filter(|(node, _)| !leads.contains(node) && discovery::is_shown(&worker.cx, **node))
+    {
         let has_replica = |&&(shard, _): &&(_, NodeId)| {
             let route = worker.router.routes().get(&shard);
             route.is_some_and(|r| r.replicas.is_empty() || r.replicas.contains(node))

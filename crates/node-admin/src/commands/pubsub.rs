@@ -5,6 +5,7 @@ use crate::inquiries;
 use crate::inquiries::Total;
 use crate::layers::WorkerState;
 use quorate_data::command::{Channels, KeyUse, Keys, Spec, Trait, flag};
+use quorate_data::database;
 use quorate_data::parse::is_word;
 use quorate_node_session::conn::Conn;
 use quorate_node_session::handlers::notifier;
@@ -65,7 +66,7 @@ pub(crate) const COMMANDS: &[ServerSpec] = &[
         "publish",
         3,
         flag::PUBSUB | flag::LOADING | flag::STALE | flag::FAST,
-        |worker, conn, args| publish(worker, conn, false, args[1], args[2]),
+        |worker, conn, args| publish(worker, conn, false, args),
     )
     .channels(Channels::Published)
     .with(flag::COUNTS_AS_WRITE)
@@ -75,7 +76,7 @@ pub(crate) const COMMANDS: &[ServerSpec] = &[
         "spublish",
         3,
         flag::PUBSUB | flag::LOADING | flag::STALE | flag::FAST,
-        |worker, conn, args| publish(worker, conn, true, args[1], args[2]),
+        |worker, conn, args| publish(worker, conn, true, args),
     )
     .keys(Keys::FIRST)
     .uses(KeyUse::NOT_KEY)
@@ -105,13 +106,10 @@ pub(crate) const SUBS: &[ServerSpec] = &[
         .doc("[channel...]", "Counts the subscribers of sharded channels."),
 ];
 
-pub(crate) fn publish(
-    worker: &mut WorkerState,
-    conn: &mut Conn,
-    sharded: bool,
-    channel: &[u8],
-    payload: &[u8],
-) {
+/// The command's name may carry a database, and a script appends the strict spaces that it has used.
+fn publish(worker: &mut WorkerState, conn: &mut Conn, sharded: bool, args: &[&[u8]]) {
+    let (channel, payload) = (args[1], args[2]);
+    let database = Some(database::marker(database::of_command(args))).filter(|it| !it.is_empty());
     if is_forged(&worker.sessions, sharded, channel, payload) {
         return conn.reply().int(0);
     }
@@ -134,6 +132,7 @@ pub(crate) fn publish(
         sharded,
         channel: channel.to_vec(),
         payload: payload.to_vec(),
+        sources: database.iter().chain(&args[3..]).map(|it| it.to_vec()).collect(),
     });
     publish_here(worker, sharded, channel, payload, Audience::ALL);
 }

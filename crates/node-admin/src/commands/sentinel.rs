@@ -279,7 +279,12 @@ impl View {
     /// Returns the view under the configured name, and then one for each named space.
     fn all(worker: &WorkerState, conn: &Conn) -> Vec<Self> {
         let first = &worker.sessions.clients.settings.master_name;
-        let mut all = vec![Self::new(worker, conn, first, is_in_majority(worker))];
+        let has_keys = worker
+            .cx
+            .topology
+            .cluster_map()
+            .is_none_or(|map| map.may_serve_keys(worker.cx.links.node, None));
+        let mut all = vec![Self::new(worker, conn, first, has_keys && is_in_majority(worker))];
         let Some(map) = worker.cx.topology.cluster_map() else { return all };
         let shards = map.shards_in_use().into_iter().filter(|it| !can_serve(worker, *it));
         let unserved = BTreeSet::from_iter(shards.filter_map(|it| Some(map.space_of(it)?.id)));

@@ -15,6 +15,7 @@ use quorate_node_router::admission::local_caller;
 use quorate_node_session::conn::Conn;
 use quorate_node_session::conn::Parked;
 use quorate_protocol::calls::{Caller, SlowCommand};
+use quorate_protocol::ids::NO_CONN;
 use quorate_protocol::ids::{ConnId, Owner};
 use quorate_protocol::message::{Message, Question};
 use quorate_protocol::peer::inquiry::{InquiryMessage, SLOW};
@@ -151,9 +152,15 @@ fn push(cx: &mut Context, slow: SlowCommand) {
 }
 
 /// Replies to GET with the newest entries of all workers.
-pub(crate) fn write(conn: &mut Conn, mut all: Vec<SlowCommand>, count: usize) {
+pub(crate) fn write(cx: &Context, conn: &mut Conn, mut all: Vec<SlowCommand>, count: usize) {
     all.sort_unstable_by_key(|slow| std::cmp::Reverse((slow.at, slow.id)));
     all.truncate(count);
+    // A script runs at any leader, and can store or return what it sees anywhere.
+    if conn.id == NO_CONN && cx.topology.cluster_map().is_some_and(|map| map.rule_index.has_rules) {
+        all.iter_mut()
+            .flat_map(|it| it.args.iter_mut().skip(1))
+            .for_each(|it| *it = b"(redacted)".to_vec());
+    }
     let mut reply = conn.reply();
     reply.array(all.len());
     for slow in all {

@@ -334,10 +334,10 @@ fn change(worker: &mut WorkerState, conn: &mut Conn, mut change: Change) {
         }
         change.omit_unknown_confirmation(map);
         // `ask_meta` refuses a change in a transaction.
-        if let Some(search) =
-            precheck::command(map, worker.cx.topology.node(), &change).filter(|_| !conn.in_exec)
+        if !conn.in_exec
+            && !precheck::searches(map, worker.cx.topology.node(), Some(&change)).is_empty()
         {
-            return change_without_blockers(worker, conn, search, change);
+            return change_without_blockers(worker, conn, precheck::command(), change);
         }
     }
     if worker.cx.topology.in_cluster() {

@@ -10,13 +10,16 @@ use quorate_node_router::transactions::recovery::settle_after_definitions;
 use quorate_node_session::clients::replies::on_reply;
 use quorate_node_session::databases::handler::{follow_numbers, tick_databases};
 use quorate_node_session::definitions::{follow_map_functions, reply_to_change};
+use quorate_node_session::notify::pubsub::end_forbidden_subscriptions;
 use quorate_node_session::notify::tracking::handler::on_changes;
+use quorate_node_session::routing::staleness;
 use quorate_node_session::users::handler;
 
 impl ControlHost for AllLayers {
     fn on_cluster_check(worker: &mut WorkerState) {
         tick_databases(worker);
         byzantine::tick(worker);
+        staleness::tick(worker);
         handler::tick(worker);
     }
 
@@ -38,6 +41,13 @@ impl ControlHost for AllLayers {
     }
 
     fn on_space_restricted(worker: &mut WorkerState) {
+        worker.cx.functions.reset_variables();
+        if !worker.cx.topology.dynamic_map().rule_index.restricts(worker.cx.links.node) {
+            return;
+        }
+        worker.cx.metrics.slow_log.clear();
+        worker.sessions.clients.denials.clear();
+        end_forbidden_subscriptions(worker);
         // Client-side caches get no further invalidations of the space's keys here.
         on_changes(worker, Changes { all: true, ..Changes::default() });
     }

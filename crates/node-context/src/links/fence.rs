@@ -36,6 +36,16 @@ impl Fence {
         self.map = map.rule_index.has_rules.then(|| Arc::clone(map));
     }
 
+    /// Whether `receiver` may have what derives from this key.
+    pub fn admits(&self, receiver: NodeId, key: &[u8]) -> bool {
+        self.map.as_ref().is_none_or(|map| permits(map, receiver, Name::Key(key)))
+    }
+
+    /// Whether `receiver` may learn the channels of a connection in this database.
+    pub fn admits_database(&self, receiver: NodeId, inside: u8) -> bool {
+        inside == 0 || self.admits(receiver, quorate_data::database::marker(inside))
+    }
+
     /// Returns the part of a message that `receiver` may have.
     #[inline]
     pub fn filter(
@@ -56,13 +66,7 @@ impl Fence {
         let Some(map) = self.map.as_ref().filter(|map| map.rule_index.restricts(receiver)) else {
             return Verdict::Pass;
         };
-        let permits = |name: Name<'_>| {
-            let space = match name {
-                Name::Key(key) => map.strict_space_of_key(key),
-                Name::Channel(channel) => map.strict_space_of_channel(channel),
-            };
-            space.is_none_or(|space| map.is_inside(&space.regions, receiver))
-        };
+        let permits = |name: Name<'_>| permits(map, receiver, name);
         match message.scope(permits) {
             Scope::Control => Verdict::Pass,
             Scope::Filtered(part) => Verdict::Replace(part),
@@ -81,6 +85,14 @@ impl Fence {
             }
         }
     }
+}
+
+fn permits(map: &KnownMap, receiver: NodeId, name: Name<'_>) -> bool {
+    let space = match name {
+        Name::Key(key) => map.strict_space_of_key(key),
+        Name::Channel(channel) => map.strict_space_of_channel(channel),
+    };
+    space.is_none_or(|space| map.is_inside(&space.regions, receiver))
 }
 
 fn is_within_fence(map: &KnownMap, address: Address, node: NodeId) -> bool {

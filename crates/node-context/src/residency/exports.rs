@@ -64,5 +64,12 @@ pub fn check_archiver(
 pub fn rules(topology: &Topology) -> Option<ClusterMap> {
     let (map, node) = (topology.cluster_map()?, topology.node());
     let nodes = [(node, map.nodes.get(&node)?.clone())].into();
-    Some(ClusterMap { meta: map.meta, nodes, spaces: map.spaces.clone(), ..ClusterMap::default() })
+    Some(ClusterMap {
+        id: map.id,
+        level: map.level,
+        meta: map.meta,
+        nodes,
+        spaces: map.spaces.clone(),
+        ..ClusterMap::default()
+    })
 }

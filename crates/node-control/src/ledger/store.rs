@@ -46,6 +46,8 @@ pub(crate) fn append(
             }
             LedgerRequest::Statement(signed) => writer.add_statement(signed, now),
             LedgerRequest::Backup(backup) => writer.add_backup(backup, now),
+            LedgerRequest::Copy(copy) => writer.add_copy(copy, now),
+            LedgerRequest::Erased(erasure) => writer.add_erasure(erasure, now),
             LedgerRequest::Head | LedgerRequest::Read(_) | LedgerRequest::Daily => {}
         }
     }
@@ -95,6 +97,10 @@ fn write_reply(
             page.iter().for_each(|record| reply.bulk(record));
         }
         LedgerRequest::Daily | LedgerRequest::Statement(_) | LedgerRequest::Backup(_) => reply.ok(),
+        LedgerRequest::Copy(_) | LedgerRequest::Erased(_) => {
+            writer()?;
+            reply.ok();
+        }
     }
     Ok(())
 }

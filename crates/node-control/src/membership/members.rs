@@ -170,7 +170,11 @@ pub fn tick_dynamic<H: ControlHost>(worker: &mut Stack<H>) {
     residency::stages::tick(worker);
     H::on_cluster_check(worker);
     replan_transactions(worker);
-    if let Some(request) = signer(worker).tick() {
+    ledger::recoveries::tick(worker);
+    // A report must not be complete without those records.
+    let may_sign = worker.control.recoveries.are_recorded()
+        || !worker.cx.topology.has(quorate_cluster::Feature::KnownCopies);
+    if may_sign && let Some(request) = signer(worker).tick() {
         submit_change(worker, Change::Ledger(request));
     }
     if let Some(change) = membership(worker).remove_lost() {

@@ -74,7 +74,10 @@ pub fn recover_shard(
 ) -> Option<Result<(), String>> {
     let local = worker.replicas.shards.get(shard)?;
     local.replica.as_ref()?;
-    Some(recover(worker, shard, empty))
+    Some(
+        recover(worker, shard, empty)
+            .map(|()| worker.control.recoveries.add(worker.cx.topology.dynamic_map(), shard)),
+    )
 }
 
 fn recover(worker: &mut Stack<impl HasControl>, shard: ShardId, empty: bool) -> Result<(), String> {

@@ -5,9 +5,11 @@
 //! a transaction with the space, so all but the meta shard are purged, and one purge serves all rules.
 
 use crate::host::{ControlHost, HasControl};
+use quorate_base::ids::NodeId;
 use quorate_base::{Index, Millis, ShardId};
 use quorate_cluster::SpaceKind;
 use quorate_cluster::known::KnownMap;
+use quorate_cluster::replica_sets::EventualState;
 use quorate_cluster::residency::Stage;
 use quorate_data::Keyspace;
 use quorate_data::keyspace::prepared::TransactionId;
@@ -65,7 +67,7 @@ pub(crate) fn tick(worker: &mut Stack<impl ControlHost>, map: &KnownMap) {
         let Some(local) = worker.replicas.shards.get(shard) else { continue };
         let Some(replica) = &local.replica else { continue };
         purge.is_complete &= match replica.phase {
-            Phase::Absent => !replica.dropping,
+            Phase::Absent => !replica.dropping && !is_joining(map, shard, worker.cx.links.node),
             _ if map.is_over(shard) => {
                 drop_ended(worker, shard);
                 false
@@ -81,6 +83,12 @@ pub(crate) fn tick(worker: &mut Stack<impl ControlHost>, map: &KnownMap) {
         };
     }
     worker.control.residency.purge = purge;
+}
+
+/// Whether an eventual replica is on its way to the node, possibly with residue.
+fn is_joining(map: &KnownMap, shard: ShardId, node: NodeId) -> bool {
+    let mut replicas = map.copies.get(&shard).into_iter().flat_map(|set| &set.all);
+    !map.is_over(shard) && replicas.any(|it| it.node == node && it.state == EventualState::Joining)
 }
 
 /// Identifies the newest round that needs a purge. Its time is included because a restored cluster

@@ -1,17 +1,23 @@
 //! Does this node's part of a rule's stage, and confirms it once all workers have.
 
 use crate::host::{ControlHost, HasControl};
+use crate::residency::Search;
 use crate::residency::{Round, purge, wipe};
 use quorate_base::Millis;
 use quorate_cluster::Change;
 use quorate_cluster::known::KnownMap;
 use quorate_cluster::residency::{ResidencyChange, Stage};
 use quorate_node_context::stack::Stack;
+use quorate_node_executor::migration::precheck;
 use quorate_node_replica::replication::replica::Phase;
+use quorate_node_router::fanout::{FanOutCommand, How, Scope, send_parts};
 use quorate_node_router::forwarding::end_forbidden_requests;
 use quorate_node_router::rerouting::submit_change;
+use quorate_protocol::event::Effect;
 use quorate_protocol::ids::WorkerId;
 use quorate_protocol::message::Message;
+use quorate_protocol::request::{InternalRequest, Origin};
+use quorate_resp::ErrorCode;
 use std::collections::BTreeSet;
 
 /// The interval at which a confirmation is repeated until the map shows it.
@@ -55,16 +61,63 @@ pub fn on_done(worker: &mut Stack<impl ControlHost>, by: WorkerId, (stage, round
 
 /// Continues this worker's part of a round. Returns whether it is done.
 fn work<H: ControlHost>(worker: &mut Stack<H>, map: &KnownMap, round: Round) -> bool {
-    match round.0 {
-        Stage::Moving => {
-            let is_done = end_forbidden_requests(worker, map) && has_moved(worker, map, round);
-            if is_done && map.rule_index.restricts(worker.cx.links.node) {
-                H::on_space_restricted(worker);
-            }
-            is_done
+    let is_done = match round.0 {
+        Stage::Moving => end_forbidden_requests(worker, map) && has_moved(worker, map, round),
+        Stage::Purging => {
+            are_databases_clean(worker, map, round) && worker.control.residency.purge.is_complete
         }
-        Stage::Purging | Stage::Wiping => worker.control.residency.purge.is_complete,
+        Stage::Wiping => worker.control.residency.purge.is_complete,
         Stage::Enforced => true,
+    };
+    // Memory is cleared a second time, because other nodes may have sent data until they confirmed.
+    if is_done && round.0 != Stage::Wiping {
+        H::on_space_restricted(worker);
+    }
+    is_done
+}
+
+/// Whether no other database has keys with the round's prefixes. Such a key can be written between the check
+/// of a new rule and this stage. One worker of the cluster searches.
+fn are_databases_clean(worker: &mut Stack<impl ControlHost>, map: &KnownMap, round: Round) -> bool {
+    let (now, id) = (worker.cx.turn.now.mono, worker.cx.id);
+    if id != 0
+        || map.nodes.keys().next() != Some(&worker.cx.links.node)
+        || precheck::searches(map, worker.cx.links.node, None).is_empty()
+    {
+        return true;
+    }
+    let search = &mut worker.control.residency.rounds.entry(round).or_default().search;
+    match *search {
+        Search::Clean => return true,
+        Search::Running => return false,
+        Search::RetryAt(at) if now < at => return false,
+        Search::Due | Search::RetryAt(_) => *search = Search::Running,
+    }
+    let origin =
+        Origin::InternalRequest { worker: id, internal: InternalRequest::SearchDatabases(round.1) };
+    send_parts(
+        worker,
+        FanOutCommand::new(worker, origin, How::Sum, Scope::Precheck, precheck::command()),
+    );
+    false
+}
+
+/// Handles the result of that search.
+pub fn on_searched(worker: &mut Stack<impl HasControl>, round: u64, reply: &[u8]) {
+    let Some(progress) = worker.control.residency.rounds.get_mut(&(Stage::Purging, round)) else {
+        return;
+    };
+    progress.search = if reply == b":0\r\n" {
+        Search::Clean
+    } else {
+        Search::RetryAt(worker.cx.turn.now.mono + RETRY_MS)
+    };
+    if ErrorCode::Residency.matches(reply) && !std::mem::replace(&mut progress.has_warned, true) {
+        let why = String::from_utf8_lossy(&reply[1..]);
+        worker.cx.turn.effects.push(Effect::Notice(format!(
+            "a residency rule cannot be enforced: {}. Lift the rule to reach them",
+            why.trim_end()
+        )));
     }
 }
 

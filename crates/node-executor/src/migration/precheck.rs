@@ -1,4 +1,4 @@
-//! Searches for keys that would block a migration into an eventual space, before it begins.
+//! Searches for keys that would block a migration into an eventual space, or escape a residency rule.
 //!
 //! The search is a fan-out (`node-router/src/fanout.rs`) in which each shard is asked for one page of keys after
 //! another. Its commands are in `data/src/commands/unmergeable.rs`. A key that is written behind the
@@ -6,20 +6,37 @@
 
 use quorate_base::ShardId;
 use quorate_base::ids::NodeId;
+use quorate_cluster::ClusterMap;
 use quorate_cluster::known::KnownMap;
 use quorate_cluster::residency::ResidencyChange;
+use quorate_cluster::residency::Stage;
 use quorate_cluster::{Change, Feature, SpaceKind};
-use quorate_data::commands::unmergeable::{DETECT, FIND};
+use quorate_data::commands::unmergeable::{DETECT, FIND, HAS_PREFIX};
 use quorate_protocol::parts::number_of;
 use quorate_protocol::peer::message::Body;
 use quorate_protocol::request::Args;
+use std::collections::BTreeMap;
 
 /// The reply at a node to which a residency rule denies the key's name.
 pub const FOUND_UNNAMED: &str = "ERR an eventual space cannot hold streams or hashes with field \
      TTLs, and there is such a key; to learn its name, repeat the command at a node in its regions";
 
-/// Returns the command that starts the search at `node`, if `change` needs one and all nodes can do it.
-pub fn command(map: &KnownMap, node: NodeId, change: &Change) -> Option<Args> {
+/// Stands for the whole search in its fan-out.
+pub fn command() -> Args {
+    Args::new(&[DETECT.name.as_bytes()])
+}
+
+/// Returns the command with which `node` starts the search of each shard that needs one.
+pub fn searches(map: &KnownMap, node: NodeId, change: Option<&Change>) -> BTreeMap<ShardId, Args> {
+    let eventual = change.and_then(|it| eventual_searches(map, node, it));
+    eventual.into_iter().chain(database_searches(map, change)).flatten().collect()
+}
+
+fn eventual_searches(
+    map: &KnownMap,
+    node: NodeId,
+    change: &Change,
+) -> Option<BTreeMap<ShardId, Args>> {
     let prefix = entering_prefix(map, change).filter(|_| map.has(Feature::UndoMigration))?;
     let sources = sources(map, prefix);
     let is_outside = sources.iter().any(|shard| map.excludes(*shard, node).is_some());
@@ -27,12 +44,43 @@ pub fn command(map: &KnownMap, node: NodeId, change: &Change) -> Option<Args> {
     let nested = map.spaces.iter().map(|space| &space.prefix[..]);
     let nested = nested.filter(|other| other.len() > prefix.len() && other.starts_with(prefix));
     let args = Vec::from_iter([name.as_bytes(), b"0", prefix].into_iter().chain(nested));
-    (!sources.is_empty()).then(|| Args::new(&args))
+    Some(sources.into_iter().map(|shard| (shard, Args::new(&args))).collect())
 }
 
-/// Returns the shards that `command` searches.
-pub fn shards(map: &KnownMap, command: &Args) -> Vec<ShardId> {
-    sources(map, command.slices()[2])
+/// Searches other databases for the strict prefixes that `change` would forbid there, or without one, for
+/// those of the rules that are being purged.
+fn database_searches(map: &KnownMap, change: Option<&Change>) -> Option<BTreeMap<ShardId, Args>> {
+    let mut after = map.has(Feature::KnownCopies).then(|| ClusterMap::clone(map));
+    change.map_or(Ok(0), |it| it.apply(&mut after, 0)).ok()?;
+    let (after, before) = (after?, map.forbidden_prefixes());
+    let mut forbidden = after.forbidden_prefixes();
+    forbidden.retain(|pair| match change {
+        Some(_) => !before.contains(pair),
+        None => {
+            map.rules().any(|(space, rule)| space.prefix == pair.1 && rule.stage == Stage::Purging)
+        }
+    });
+    let mut searches = BTreeMap::new();
+    for database in
+        map.spaces.iter().filter(|it| forbidden.iter().any(|pair| pair.0 == it.database()))
+    {
+        let error = format!(
+            "RESIDENCY database {} has keys with a strict prefix, which the rule would not cover; \
+             rename or delete them, or confine space '{}' to the same regions",
+            map.database_numbers().number_of(database.database()),
+            database.name
+        );
+        let prefixes = after.spaces.iter().filter(|it| it.database() == 0).map(|it| {
+            let counts = forbidden.contains(&(database.database(), it.prefix.clone()));
+            [if counts { b"+" } else { b"-" }, &it.prefix[..]].concat()
+        });
+        let words = Vec::from_iter(
+            [HAS_PREFIX.name, "0", &error].map(Vec::from).into_iter().chain(prefixes),
+        );
+        let args = Args::new(&Vec::from_iter(words.iter().map(Vec::as_slice)));
+        searches.extend(database.places().shards().map(|shard| (shard, args.clone())));
+    }
+    Some(searches)
 }
 
 /// Returns the request for a shard's next page, if its reply to `request` is a cursor.

@@ -167,11 +167,11 @@ pub(crate) fn await_database(executor: &mut Executor, database: u8) -> bool {
 pub fn shards_of(worker: &Stack<impl HasExecutor>, listings: &Listings) -> BTreeSet<ShardId> {
     let scope_of = |words: &Vec<Vec<u8>>| {
         let args = Vec::from_iter(words.iter().map(Vec::as_slice));
-        let prefix = match worker.cx.commands.get(args[0]).map(Command::split) {
-            Some(Split::Join) => literal_prefix(args[1]),
-            Some(Split::Walk) => prefix_of(&Args::new(&args)),
-            _ => Vec::new(),
-        };
+        let prefix = worker
+            .cx
+            .commands
+            .get(args[0])
+            .map_or(Vec::new(), |it| listed_prefix(it.split(), &args));
         (database::of_command(&args), prefix)
     };
     let (map, mut shards) = (worker.replicas.shards.db.map(), BTreeSet::new());
@@ -473,4 +473,13 @@ pub fn literal_prefix(pattern: &[u8]) -> Vec<u8> {
         byte => Some(byte),
     };
     std::iter::from_fn(next).collect()
+}
+
+/// Returns the prefix of all keys that a listing can return.
+pub(crate) fn listed_prefix(split: Split, args: &[&[u8]]) -> Vec<u8> {
+    match split {
+        Split::Join => literal_prefix(args[1]),
+        Split::Walk => prefix_of(&Args::new(args)),
+        _ => Vec::new(),
+    }
 }

@@ -16,6 +16,7 @@ use crate::read_set::{
 };
 use crate::script::reads::ScriptReads;
 use crate::script::script_limits;
+use crate::script::sources::Sources;
 use crate::shard_list::{ShardList, shards_of};
 use crate::writable::check_writable;
 use quorate_base::rare::RarePath;
@@ -94,6 +95,7 @@ pub(crate) struct ScriptHost<'a, H: ExecutorHost> {
     /// After a cache miss: the empty database on which it scouts (`node-replica/src/maintenance/script_misses.rs`).
     scratch: Option<Box<Scratch>>,
     scouting_left: usize,
+    sources: Sources,
 }
 
 impl<'a, H: ExecutorHost> ScriptHost<'a, H> {
@@ -130,10 +132,15 @@ impl<'a, H: ExecutorHost> ScriptHost<'a, H> {
             selected,
             scratch: None,
             scouting_left: SCOUTED_CALLS,
+            sources: Sources::default(),
         };
         call.shards.iter().for_each(|&shard| host.take(shard));
         begin_script_on_read_set(&mut host.worker.executor);
         host
+    }
+
+    pub(crate) fn take_sources(&mut self) -> Sources {
+        std::mem::take(&mut self.sources)
     }
 
     fn is_free(&self, shard: ShardId) -> bool {
@@ -259,6 +266,11 @@ impl<'a, H: ExecutorHost> ScriptHost<'a, H> {
             call::refuse(out, start, proto, error);
         }
         note_call(self.worker, spec, args, &out[start..], None);
+        if let Some(map) =
+            self.worker.cx.topology.cluster_map().filter(|map| map.rule_index.has_rules)
+        {
+            self.sources.add(map, Command::Data(spec), &call, &out[start..]);
+        }
         match done {
             Err(error) if error.is_failure() => Err(self.abort(error)),
             _ => Ok(()),
@@ -369,7 +381,9 @@ impl<'a, H: ExecutorHost> ScriptHost<'a, H> {
     /// Handles a command that needs other shards of a cluster: stops the script for a retry on a
     /// read set, if the caller supports that.
     fn request_read_set(&mut self, spec: &Spec, args: &[&[u8]]) -> CallError {
-        if needs_whole_keyspace(spec, args) && self.return_to_gateway() {
+        if needs_whole_keyspace(spec, args)
+            && self.return_to_gateway(self.strict_prefix(spec, args))
+        {
             return CallError::Stop;
         }
         let text =
@@ -384,8 +398,15 @@ impl<'a, H: ExecutorHost> ScriptHost<'a, H> {
         self.abort(text)
     }
 
+    /// Returns the prefix that a command lists, if it lies in a strict space.
+    fn strict_prefix(&self, spec: &Spec, args: &[&[u8]]) -> Option<Vec<u8>> {
+        let key =
+            database::key(database::of_command(args), &listings::listed_prefix(spec.split, args));
+        self.worker.cx.topology.cluster_map()?.strict_space_of_key(&key).map(|_| key)
+    }
+
     /// Asks for a retry on a read set, which must have some key. Returns false if that is impossible.
-    fn return_to_gateway(&mut self) -> bool {
+    fn return_to_gateway(&mut self, key: Option<Vec<u8>>) -> bool {
         let (topology, links) = (&self.worker.cx.topology, &self.worker.cx.links);
         let may_return =
             topology.has_coordinators(links) || topology.all_know(links, Feature::Listings);
@@ -394,7 +415,7 @@ impl<'a, H: ExecutorHost> ScriptHost<'a, H> {
             return false;
         };
         let declared = keys_of(self.call.spec, self.call.args).pop();
-        wanted.insert(declared.unwrap_or_else(|| database::key(self.database, b"")));
+        wanted.insert(declared.or(key).unwrap_or_else(|| database::key(self.database, b"")));
         true
     }
 
@@ -406,7 +427,17 @@ impl<'a, H: ExecutorHost> ScriptHost<'a, H> {
         out: &mut Vec<u8>,
     ) {
         if spec.channels == Channels::Published {
-            return Reply::new(out, proto).int(publish_at_commit(self.worker, spec, args));
+            let mut args = args.to_vec();
+            if self.worker.cx.topology.cluster_map().is_some_and(|map| map.rule_index.has_rules) {
+                args.extend(self.sources.of_message(self.call, &[args[1], args[2]]));
+                args.extend(
+                    [self.database, self.selected.inside]
+                        .into_iter()
+                        .filter(|it| *it > 0)
+                        .map(|it| -> &[u8] { database::marker(it) }),
+                );
+            }
+            return Reply::new(out, proto).int(publish_at_commit(self.worker, spec, &args));
         }
         let selected = &mut self.selected;
         with_own_data(self.worker, |worker| {
@@ -466,7 +497,7 @@ impl<H: ExecutorHost> Host for ScriptHost<'_, H> {
                     && if has_read_set(&self.worker.executor) {
                         listings::await_database(&mut self.worker.executor, unused)
                     } else {
-                        self.scratch.is_some() || self.return_to_gateway()
+                        self.scratch.is_some() || self.return_to_gateway(None)
                     }
                 {
                     return Err(CallError::Stop);

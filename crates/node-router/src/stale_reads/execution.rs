@@ -65,6 +65,7 @@ pub fn settle(worker: &mut Stack<impl RouterHost>, shard: ShardId) {
             forward(worker, shard, rest);
         }
     }
+    super::snapshot::serve_parts(worker, shard);
     for peer_batch in stale_reader(worker).take_peer_batches(shard) {
         if awaits_disk(worker, shard, &peer_batch.batch.reads, Some(peer_batch.until)) {
             stale_reader(worker).defer(shard, peer_batch);
@@ -215,7 +216,7 @@ fn enqueue_all(worker: &mut Stack<impl HasRouter>, shard: ShardId, reads: Vec<Qu
 }
 
 /// Requests the stored data of `reads`, and returns whether they should wait for it.
-fn awaits_disk(
+pub(super) fn awaits_disk(
     worker: &mut Stack<impl HasRouter>,
     shard: ShardId,
     reads: &[(Proto, Args)],
@@ -235,7 +236,7 @@ fn is_cold(shards: &Shards, shard: ShardId) -> bool {
 }
 
 /// Executes reads on the local replica, up to the first that it cannot answer.
-fn execute(
+pub(super) fn execute(
     worker: &mut Stack<impl RouterHost>,
     shard: ShardId,
     needs: Needs,
@@ -289,8 +290,13 @@ fn execute_one(
     {
         return Err(Fallback::Loading);
     }
-    stale_reader(worker).check(shard, needs, &keys)?;
-    let (done, _) = execute_in(worker, shard, *proto, spec, &args, Mode::default(), caller);
+    let applied = worker.replicas.shards.applied(shard);
+    let hidden = worker.replicas.shards.db.shard(shard).show_earlier(&keys, applied);
+    let checked = stale_reader(worker).check(shard, needs, &keys);
+    let done =
+        checked.map(|()| execute_in(worker, shard, *proto, spec, &args, Mode::default(), caller).0);
+    worker.replicas.shards.db.shard(shard).show_current(hidden);
+    let done = done?;
     assert!(!done.changed, "shard {shard}: the read-only command {} has written", spec.name);
     stale_reader(worker).check_committed(shard, done.observed)?;
     let fits_message = done.reply.len() < MESSAGE_BATCH_BYTES_MAX / 2;

@@ -19,9 +19,9 @@ use quorate_log::raft::CLOCK_DRIFT_MAX_PERCENT;
 use quorate_protocol::peer::stale::{Needs, Position, Shown};
 use std::collections::VecDeque;
 
-/// How long probes continue after a shard's last bounded read.
+/// How long probes continue after the last sign of bounded reads.
 /// At the bound: its group may sleep, and the next read goes to the leader.
-const LINGER_MS: Millis = 60_000;
+pub(super) const LINGER_MS: Millis = 60_000;
 
 /// The range of the interval between probes, which is a third of the shortest bound in use.
 const PROBE_INTERVAL_MS: (Millis, Millis) = (20, 1_000);
@@ -112,6 +112,20 @@ impl Freshness {
         })?;
         let index = if StaleBug::NoFloor.is_active() { index } else { index.max(self.floor) };
         Some(Needs { index, map: self.map, expired_until: self.expired_until })
+    }
+
+    /// Returns the latest time, in microseconds, at which no entry after `applied` was committed.
+    pub(crate) fn complete_until_us(&self, applied: Index) -> u64 {
+        self.confirmed
+            .iter()
+            .rfind(|(_, index)| *index <= applied)
+            .map_or(0, |(sent, _)| sent.mono_us)
+    }
+
+    /// Makes the next probe due at once, unless one has been sent since `time_us`. Returns whether it did.
+    pub(crate) fn probe_after(&mut self, time_us: u64) -> bool {
+        let sent = self.probe.map(|it| it.sent).or(self.confirmed.back().map(|it| it.0));
+        self.probed_at.take_if(|_| sent.is_some_and(|it| it.mono_us < time_us)).is_some()
     }
 
     pub(crate) fn last_commit(&self) -> (Index, Term) {

@@ -1,6 +1,7 @@
 //! At the client's node: assigns bounded reads to the local replica, a nearer one or the leader.
 
 use crate::router::ShardRoute;
+use crate::stale_reads::freshness::LINGER_MS;
 use crate::stale_reads::queue::{Batch, Queue, Queued};
 use crate::stale_reads::{CATCH_UP_MS, StaleReads, is_eligible};
 use quorate_base::ids::NodeId;
@@ -13,6 +14,7 @@ use quorate_cluster::staleness::Fallback;
 use quorate_cluster::stats::Stats;
 use quorate_cluster::stats::stale::Route;
 use quorate_data::Spec;
+use quorate_data::command::Split;
 use quorate_node_context::links::Links;
 use quorate_node_context::per_shard::PerShard;
 use quorate_node_context::topology::Topology;
@@ -37,6 +39,9 @@ const AVOID_MS: Millis = 500;
 /// Round trips that differ by no more than this count as equal.
 const JITTER_MS: Millis = 1;
 
+/// Shards that nobody reads are not probed for shorter bounds than this.
+const UNREAD_BOUND_MS: Millis = 1_000;
+
 /// Routes and checks reads with bounded staleness.
 pub struct StaleReader<'a> {
     pub(crate) config: &'a Config,
@@ -58,7 +63,8 @@ pub enum Step {
 
 impl StaleReader<'_> {
     /// At the client's worker: returns the request for a read that has a bound, if a follower may
-    /// answer it. `shards` is not empty. `is_watching`: the connection watches or tracks keys.
+    /// answer it. `shards` is not empty. `is_watching`: the connection watches or tracks keys, or cannot use
+    /// these shards together.
     pub fn classify(
         &mut self,
         is_watching: bool,
@@ -67,7 +73,10 @@ impl StaleReader<'_> {
         bound_ms: Millis,
     ) -> Option<Body> {
         // A stale value could predate the version that was watched, or an invalidation.
-        let reason = if is_watching || shards.len() > 1 || !is_eligible(spec, args) {
+        let reason = if is_watching
+            || shards.len() > 1 && !matches!(spec.split, Split::PerKey | Split::Sum)
+            || !is_eligible(spec, args)
+        {
             Fallback::Ineligible
         } else if !self.topology.all_know(self.links, Feature::Locality) {
             Fallback::Upgrading
@@ -81,7 +90,10 @@ impl StaleReader<'_> {
 
     /// Queues a read until the end of the turn, when the clocks are read again.
     pub(crate) fn admit(&mut self, shard: ShardId, origin: Origin, proto: Proto, read: StaleRead) {
-        let (client, _) = origin.reply_id().expect("only clients send bounded reads");
+        self.state(shard).keeps_earlier_until = self.turn.now.mono + LINGER_MS;
+        let Some((client, _)) = origin.reply_id() else {
+            return self.admit_part(shard, origin, proto, read);
+        };
         let (since, has_replica) = (self.turn.now.mono, self.nearest_replica(shard).is_some());
         let state = self.state(shard);
         if has_replica {
@@ -105,8 +117,33 @@ impl StaleReader<'_> {
         if !may_probe {
             freshness.stop();
         }
+        let keeps_earlier = freshness.is_wanted()
+            && now.mono < route.stale.keeps_earlier_until
+            && self.shards[shard].log.is_leader();
+        self.shards.db.shard(shard).keep_earlier(keeps_earlier.then_some(applied));
+        route.stale.commits.note(applied, now.mono_us);
         route.gateway.count_by_client(freshness.is_wanted());
         freshness.probe_at(&route.gateway).is_some_and(|at| at <= now.mono)
+    }
+
+    /// Starts probes for all local replicas, so that first reads are local, and a partition spares them too.
+    pub fn expect_reads(&mut self, of_clients: Option<Millis>) {
+        for shard in self.shards.ids() {
+            let of_space =
+                self.topology.cluster_map().and_then(|map| map.space_of(shard)?.locality.stale_ms);
+            if self.shards.get(shard).is_some()
+                && self.is_usable(shard)
+                && self.topology.are_strong([shard].into_iter())
+                && self.shards.db.map().meta() != Some(shard)
+                && let Some(bound_ms) = of_clients.into_iter().chain(of_space).min()
+            {
+                self.routes[shard]
+                    .stale
+                    .freshness
+                    .want(self.turn.now.mono, bound_ms.max(UNREAD_BOUND_MS));
+                self.shards.mark_ready(shard);
+            }
+        }
     }
 
     /// Records the probe that the gateway admits next.
@@ -313,7 +350,8 @@ impl StaleReader<'_> {
         self.count(shard, Route::Leader(Fallback::Pipeline), 1);
     }
 
-    fn count(&mut self, shard: ShardId, route: Route, reads: usize) {
+    /// Counts reads by who answers them.
+    pub fn count(&mut self, shard: ShardId, route: Route, reads: usize) {
         let space = self.shards.db.map().space_of_shard(shard);
         let Some(space) = space.filter(|_| reads > 0) else { return };
         self.stats.stale_reads.count(space.id, route, reads as u64);

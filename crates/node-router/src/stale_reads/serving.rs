@@ -63,7 +63,9 @@ impl StaleReader<'_> {
                 return Err(Fallback::Locked);
             }
             // The leader may have extended the TTL in time, in which case the key never was missing.
-            let is_due = keyspace.expires_by(key, now).map_err(|_| Fallback::Loading)?;
+            let is_due = keyspace.expires_by(key, now).map_err(|_| Fallback::Loading)?
+                || keyspace.has_field_expiring_by(key, now)
+                    && !StaleBug::ExpireFieldsAlone.is_active();
             if is_due && !StaleBug::ExpireAlone.is_active() {
                 return Err(Fallback::Expired);
             }
@@ -72,7 +74,7 @@ impl StaleReader<'_> {
         self.check_committed(shard, observed)
     }
 
-    /// A leader's memory runs ahead of the commit index, and keeps no older values.
+    /// A leader's memory runs ahead of the commit index, and keeps only some older values.
     pub(crate) fn check_committed(&self, shard: ShardId, observed: Index) -> Result<(), Fallback> {
         let is_ahead = observed.min(self.shards.latest_index(shard)) > self.shards.applied(shard);
         if is_ahead && !StaleBug::ShowUncommitted.is_active() {

@@ -106,7 +106,7 @@ pub fn is_unserved(worker: &Stack<impl HasSessions>, conn: &Conn) -> bool {
         false
     } else if shards.peek().is_some() {
         shards.all(|(shard, since)| {
-            let stale_ms = staleness::bound_ms(&worker.cx.topology, &conn.staleness, *shard);
+            let stale_ms = staleness::bound_ms(&worker.cx.topology, &conn.staleness, &[*shard]);
             has_lasted(*since, UNSERVED_MS.max(stale_ms.unwrap_or(0)))
         })
     } else {

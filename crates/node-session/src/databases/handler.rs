@@ -10,6 +10,7 @@ use quorate_base::{Millis, mutation};
 use quorate_cluster::change::NOT_YET;
 use quorate_cluster::definitions::{Change as Definition, Numbers};
 use quorate_cluster::{Change, Feature};
+use quorate_data::command::Channels;
 use quorate_data::command::{Trait, flag};
 use quorate_data::commands::in_database;
 use quorate_data::database::DATABASES;
@@ -135,7 +136,17 @@ pub(crate) fn execute_within(
     command: Command,
     args: &[&[u8]],
 ) -> ControlFlow<()> {
-    let Command::Data(spec) = command else { return execute_here(worker, conn, command, args) };
+    let spec = match command {
+        Command::Data(spec) => spec,
+        // A message may be published elsewhere, and stays under its database's residency rule.
+        Command::Server(spec)
+            if spec.channels == Channels::Published && worker.cx.topology.is_dynamic() =>
+        {
+            let name = database::key(conn.selected.inside, args[0]);
+            return execute_here(worker, conn, command, &[&[&name[..]], &args[1..]].concat());
+        }
+        Command::Server(_) => return execute_here(worker, conn, command, args),
+    };
     let checked = check_named(conn, spec, args);
     match checked.and_then(|()| Ok(await_database(worker, conn, command, args)?)) {
         Ok(false) => {}

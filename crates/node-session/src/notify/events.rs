@@ -5,7 +5,9 @@ use crate::notify::Notifier;
 use crate::notify::feed;
 use crate::notify::pubsub::publish_here;
 use crate::notify::tracking::handler::send_changes;
+use crate::routing::discovery;
 use quorate_base::ShardId;
+use quorate_base::ids::NodeId;
 use quorate_base::slot::slot_of;
 use quorate_cluster::ports::Port;
 use quorate_data::database;
@@ -42,16 +44,23 @@ fn follow_slots(worker: &mut Stack<impl SessionHost>) {
     }
 }
 
+fn master(worker: &Stack<impl SessionHost>, shard: ShardId) -> Option<NodeId> {
+    discovery::master(
+        &worker.cx,
+        shard,
+        worker.router.routes().get(&shard).and_then(|it| it.leader),
+    )
+}
+
 fn leads(worker: &Stack<impl SessionHost>, shard: ShardId) -> bool {
-    worker.router.routes().get(&shard).is_some_and(|it| it.leader == Some(worker.cx.links.node))
+    master(worker, shard) == Some(worker.cx.links.node)
 }
 
 /// Whether another node is the master of a key's slot, and gets the key's events.
 fn has_other_master(worker: &Stack<impl SessionHost>, key: &[u8]) -> bool {
     let shard = worker.replicas.shards.default_space().shard_at(slot_of(database::split(key).1));
     let is_excluded = || {
-        let (map, master) =
-            (worker.cx.topology.cluster_map()?, worker.router.routes().get(&shard)?.leader);
+        let (map, master) = (worker.cx.topology.cluster_map()?, master(worker, shard));
         let rule = map.strict_space_of_key(key)?;
         Some(master.is_none_or(|it| !map.is_inside(&rule.regions, it)))
     };

@@ -104,7 +104,7 @@ pub fn on_item(worker: &mut Stack<impl SessionHost>, from: NodeId, numbered: &Nu
         if numbered.age_ms == 0 { Millis::MAX } else { no_earlier_than(now, numbered.age_ms) };
     let audience = Audience { subscribed_by, ..Audience::ALL };
     match &*numbered.item {
-        Item::Message { sharded, channel, payload } => {
+        Item::Message { sharded, channel, payload, .. } => {
             publish_here(worker, *sharded, channel, payload, audience);
         }
         Item::Events(events) => {

@@ -16,6 +16,7 @@ use crate::sessions::Sessions;
 use quorate_cluster::config::Config;
 use quorate_cluster::ports::Port;
 use quorate_data::parse::glob;
+use quorate_node_context::residency::RuleCheck;
 use quorate_node_context::stack::Stack;
 use quorate_protocol::ids::{ConnId, WorkerId};
 use quorate_protocol::message::Audience;
@@ -45,6 +46,8 @@ pub struct Published {
 pub struct Subscribers {
     here: Vec<ConnId>,
     pub elsewhere: BTreeMap<WorkerId, u32>,
+    /// One bit for each database that a subscriber has been in. Their residency rules cover the name.
+    databases: u16,
 }
 
 impl Subscribers {
@@ -56,9 +59,10 @@ impl Subscribers {
 impl PubSub {
     /// Records another worker's subscriber count.
     pub fn register(&mut self, worker: WorkerId, registration: Registration) {
-        let Registration { kind, name, subscribers } = registration;
+        let Registration { kind, name, subscribers, database } = registration;
         let names = &mut self.names[kind as usize];
         let entry = names.entry(name.clone()).or_default();
+        entry.databases |= 1 << database;
         if subscribers == 0 {
             entry.elsewhere.remove(&worker);
         } else {
@@ -69,9 +73,11 @@ impl PubSub {
         }
     }
 
-    fn change(&mut self, kind: Kind, name: &[u8], conn: ConnId, subscribe: bool) -> Registration {
+    fn change(&mut self, kind: Kind, name: &[u8], conn: &Conn, subscribe: bool) -> Registration {
+        let (conn, database) = (conn.id, conn.selected.inside);
         let names = &mut self.names[kind as usize];
         let entry = names.entry(name.to_vec()).or_default();
+        entry.databases |= 1 << database;
         if subscribe {
             entry.here.push(conn);
         } else {
@@ -81,7 +87,7 @@ impl PubSub {
         if entry.count() == 0 {
             names.remove(name);
         }
-        Registration { kind, name: name.to_vec(), subscribers }
+        Registration { kind, name: name.to_vec(), subscribers, database }
     }
 
     /// The names of a kind with their numbers of subscribers.
@@ -91,6 +97,12 @@ impl PubSub {
 
     pub(crate) fn count(&self, kind: Kind, name: &[u8]) -> usize {
         self.names[kind as usize].get(name).map_or(0, Subscribers::count)
+    }
+
+    /// Returns the databases whose connections have subscribed to a name.
+    pub(crate) fn databases(&self, kind: Kind, name: &[u8]) -> impl Iterator<Item = u8> + use<> {
+        let bits = self.names[kind as usize].get(name).map_or(0, |it| it.databases);
+        (0..quorate_data::database::DATABASES).filter(move |it| bits >> it & 1 == 1)
     }
 
     /// Whether anybody listens to channels or patterns.
@@ -290,7 +302,7 @@ impl Notifier<'_> {
     /// Tells all workers of a subscription or its end. The Sentinel port has channels of its own.
     fn register(&mut self, conn: &Conn, kind: Kind, name: &[u8], subscribes: bool) {
         if conn.port != Port::Sentinel {
-            let registration = self.notifications.pubsub.change(kind, name, conn.id, subscribes);
+            let registration = self.notifications.pubsub.change(kind, name, conn, subscribes);
             self.turn.broadcast(self.topology, &|| Message::Registered(registration.clone()));
         }
         if conn.port == Port::Main {
@@ -354,4 +366,21 @@ fn write_message(mut reply: Reply<'_>, message: &Published) {
     }
     reply.bulk(&message.channel);
     reply.bulk(&message.payload);
+}
+
+/// Disconnects the subscribers that a residency rule now keeps from their messages. They get its error when
+/// they subscribe again.
+pub fn end_forbidden_subscriptions(worker: &mut Stack<impl SessionHost>) {
+    let Some(rules) = RuleCheck::local(&worker.cx.topology, &worker.cx.commands) else { return };
+    let forbidden = worker.sessions.clients.ids(|conn| {
+        conn.port != Port::Sentinel
+            && conn
+                .subscriptions
+                .iter()
+                .flatten()
+                .any(|name| rules.check_channel(conn.selected.inside, name).is_err())
+    });
+    forbidden
+        .into_iter()
+        .for_each(|id| _ = crate::clients::departure::close_after_replies(worker, id));
 }

@@ -18,6 +18,7 @@ use crate::clients::settings::PipelineOrder;
 use crate::conn::Conn;
 use crate::dispatch::jobs::run_server_command;
 use crate::host::{HasSessions, SessionHost};
+use crate::pipeline::snapshot_reads;
 use crate::pipeline::{Gathering, Route, Target, Turn, Unsent};
 use crate::sessions::Sessions;
 use quorate_base::mutation::Mutation;
@@ -175,6 +176,18 @@ pub(crate) fn publish_later(conn: &mut Conn, args: &[&[u8]]) {
 pub(crate) fn read_later(conn: &mut Conn, shard: ShardId, body: Body) {
     let reply_id = conn.output.reserve(request_bytes(&body));
     conn.pipeline.keep(reply_id, Unsent { proto: conn.proto, body, route: Route::Shard(shard) });
+}
+
+/// Like [`read_later`], for a read of `shard` and others. It begins at once if it follows nothing.
+pub(crate) fn read_snapshot(
+    worker: &mut Stack<impl SessionHost>,
+    conn: &mut Conn,
+    shard: ShardId,
+    body: Body,
+) {
+    let reply_id = conn.output.reserve(request_bytes(&body));
+    conn.pipeline.keep(reply_id, Unsent { proto: conn.proto, body, route: Route::Snapshot(shard) });
+    snapshot_reads::begin(worker, conn, false);
 }
 
 /// Turns the held bounded reads into ordered ones, so that a command behind them need not wait.
@@ -349,7 +362,7 @@ fn first_target(
             hot_coordinator(worker, &request.body, shards)
         }
         Route::Spanning(_) => hot_coordinator(worker, &request.body, shards),
-        Route::Usual | Route::Own | Route::Here(_) => None,
+        Route::Usual | Route::Own | Route::Here(_) | Route::Snapshot(_) => None,
     };
     let shard = contended.unwrap_or_else(|| match request.route {
         Route::Spanning(shard) => shard,
@@ -444,7 +457,10 @@ pub(crate) fn advance(worker: &mut Stack<impl SessionHost>, id: ConnId) {
     if let Some(args) = conn.pipeline.pop_message(reply_id) {
         let reply = publish(worker, id, &args);
         return worker.cx.turn.replies.push((origin, reply));
-    } else if conn.pipeline.target().is_some() || conn.pipeline.first_unsent() != Some(reply_id) {
+    } else if conn.pipeline.target().is_some()
+        || conn.pipeline.attempt.is_some()
+        || conn.pipeline.first_unsent() != Some(reply_id)
+    {
         return;
     }
     let timeout_ms = REQUEST_MS + extra_timeout_ms(worker.cx.links.farthest_ms());
@@ -483,6 +499,7 @@ fn send_unsent(worker: &mut Stack<impl SessionHost>, conn: &mut Conn) -> Option<
         let shards = shards_of(worker, &request.body, conn.used_shards.all());
         let target = match conn.pipeline.target() {
             Some(_) if has_gaps || matches!(request.body, Body::Stale(_)) => None,
+            None if matches!(request.route, Route::Snapshot(_)) => None,
             None if let (Body::Stale(_), &Route::Shard(shard)) =
                 (&request.body, &request.route) =>
             {
@@ -517,6 +534,7 @@ fn send_unsent(worker: &mut Stack<impl SessionHost>, conn: &mut Conn) -> Option<
         };
         let Some(target) = target else {
             conn.pipeline.keep(reply_id, request);
+            snapshot_reads::begin(worker, conn, false);
             break;
         };
         send(worker, conn, reply_id, request, target, &shards);
@@ -581,7 +599,8 @@ fn divide(
     let (names_none, (exec, part)) = (shards_of(worker, &body, &[]).is_empty(), body.into_unit());
     if names_none && more.is_empty() {
         // A transaction needs a shard to coordinate it.
-        more.insert(Vec::new());
+        let database = part.commands.iter().map(|it| database::split(it.first()).0).max();
+        more.insert(database::key(database.unwrap_or(0), b""));
     }
     if !more.is_empty() {
         let whole = ReadSetCommands {

@@ -64,7 +64,9 @@ pub(crate) fn redirect(
         Redirects::Writes if spec.flags & flag::WRITES == 0 => return None,
         Redirects::Writes | Redirects::All => {}
     }
-    let leader = route_to(worker, shard).filter(|leader| *leader != worker.cx.links.node)?;
+    let leader = route_to(worker, shard).filter(|leader| {
+        *leader != worker.cx.links.node && super::discovery::is_shown(&worker.cx, *leader)
+    })?;
     let mut keys = positions.iter().filter_map(|&at| args.get(at)).copied();
     let first = keys.next()?;
     let (slot, default) = (slot_of(unescape(first)), worker.replicas.shards.default_space().id);

@@ -1,9 +1,13 @@
 //! Which staleness bound applies to a connection, and which commands it covers.
 
+use crate::host::HasSessions;
 use quorate_base::{Millis, ShardId};
 use quorate_cluster::SpaceKind;
 use quorate_cluster::staleness::Setting;
+use quorate_node_context::stack::Stack;
 use quorate_node_context::topology::Topology;
+use quorate_node_router::handlers::stale_reader;
+use quorate_protocol::message::Message;
 
 /// A connection's sources of a bound, in order of precedence.
 #[derive(Clone, Copy, Debug, Default)]
@@ -22,13 +26,20 @@ impl Staleness {
     }
 }
 
-/// Returns the bound of a connection's reads in a shard.
+/// Returns the bound of a connection's read, if it has one in all of these shards.
 #[inline]
 pub(crate) fn bound_ms(
     topology: &Topology,
     staleness: &Staleness,
-    shard: ShardId,
+    shards: &[ShardId],
 ) -> Option<Millis> {
+    shards.iter().try_fold(Millis::MAX, |least, shard| {
+        Some(least.min(bound_in(topology, staleness, *shard)?))
+    })
+}
+
+#[inline]
+fn bound_in(topology: &Topology, staleness: &Staleness, shard: ShardId) -> Option<Millis> {
     let bound_ms = match staleness.setting() {
         Some(setting) => setting.bound_ms()?,
         None => {
@@ -41,4 +52,38 @@ pub(crate) fn bound_ms(
         SpaceKind::Strong => Some(bound_ms),
         SpaceKind::Eventual => None,
     }
+}
+
+/// How often a worker tells the others that its clients accept stale reads.
+const ANNOUNCE_MS: Millis = 5_000;
+
+/// When a worker next announces its clients' bounds: for a read, and without one.
+#[derive(Default)]
+pub(crate) struct Announcements {
+    on_read: Millis,
+    idle: Millis,
+}
+
+#[inline]
+pub(crate) fn note_read(worker: &mut Stack<impl HasSessions>, staleness: Staleness) {
+    if worker.sessions.announcements.on_read <= worker.cx.turn.now.mono {
+        worker.sessions.announcements.on_read = worker.cx.turn.now.mono + ANNOUNCE_MS;
+        announce(worker, staleness.setting().and_then(Setting::bound_ms));
+    }
+}
+
+/// Keeps the replicas ready for clients that are idle, or yet to come. Runs periodically.
+pub fn tick(worker: &mut Stack<impl HasSessions>) {
+    if worker.sessions.announcements.idle <= worker.cx.turn.now.mono {
+        worker.sessions.announcements.idle = worker.cx.turn.now.mono + ANNOUNCE_MS;
+        let clients = worker.sessions.clients.connected.values();
+        announce(worker, clients.filter_map(|it| it.conn.staleness.setting()?.bound_ms()).min());
+    }
+}
+
+fn announce(worker: &mut Stack<impl HasSessions>, bound_ms: Option<Millis>) {
+    if let Some(bound_ms) = bound_ms {
+        worker.cx.turn.broadcast(&worker.cx.topology, &|| Message::BoundedReads(bound_ms));
+    }
+    stale_reader(worker).expect_reads(bound_ms);
 }

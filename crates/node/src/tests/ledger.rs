@@ -117,9 +117,26 @@ fn a_forgotten_node_is_a_gap() {
     let mut cluster = with_rule();
     join(&mut cluster, "us");
     cluster.advance(10_000);
+    ask(&mut cluster, 0, "QUORATE RESIDENCY ATTEST");
     assert_eq!(gaps(&mut cluster), []);
     cluster.crash(2);
     cluster.advance(5_000);
     assert_eq!(cluster.change(0, Change::Forget { node: "3".into() }), ":0\r\n");
+    ask(&mut cluster, 0, "QUORATE RESIDENCY ATTEST");
     assert_eq!(gaps(&mut cluster), [GapKind::Forgotten]);
+}
+
+#[test]
+fn a_forced_recovery_is_recorded() {
+    let mut cluster = with_rule();
+    for region in ["eu", "eu", "us"] {
+        join(&mut cluster, region);
+    }
+    change_space(&mut cluster, "ALTER people REPLICAS 3");
+    cluster.advance(30_000);
+    [2, 3].into_iter().for_each(|node| cluster.crash(node));
+    cluster.advance(8_000);
+    let shard = cluster.nodes[0].map().unwrap().spaces[1].first;
+    check(&mut cluster, 1, &format!("QUORATE RECOVER {shard}"), "+OK|");
+    assert!(summary(&mut cluster).gaps.iter().any(|it| it.what.contains("forced recovery")));
 }

@@ -3,12 +3,14 @@
 //! ```text
 //! promise.rs   one scenario for each deliberate bug
 //! routing.rs   who answers, also together with other features
+//! snapshots.rs reads of several shards, and of earlier values
 //! settings.rs  how connections, users and spaces opt in
 //! ```
 
 mod promise;
 mod routing;
 mod settings;
+mod snapshots;
 
 use crate::testing::Node;
 use crate::testing::cluster::Cluster;

@@ -1,5 +1,7 @@
 //! What clients inside and outside a strict space's regions may do.
 
+mod derived;
+
 use crate::testing::cluster::Cluster;
 use crate::tests::layout::{check, cluster_of};
 use crate::tests::regions::{ask, join, until};

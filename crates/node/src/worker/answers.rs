@@ -3,7 +3,9 @@
 use quorate_data::prepared::TransactionId;
 use quorate_node_admin::layers::WorkerState;
 use quorate_node_control::handlers::membership;
+use quorate_node_control::ledger::recoveries;
 use quorate_node_control::membership::founding::on_may_found;
+use quorate_node_control::residency::stages;
 use quorate_node_executor::migration::driver::on_delivered;
 use quorate_node_router::coordinator;
 use quorate_node_router::transactions::driver::on_participant_answer;
@@ -13,6 +15,7 @@ use quorate_node_router::transactions::recovery::{on_outcome, on_settled};
 use quorate_node_router::transactions::waiting::on_awaited;
 use quorate_node_session::clients::replies::{on_reply, on_shard_reply};
 use quorate_node_session::pipeline::ordered;
+use quorate_node_session::pipeline::snapshot_reads;
 use quorate_protocol::message::{Answered, Message};
 use quorate_protocol::request::{InternalRequest, Origin};
 
@@ -45,6 +48,11 @@ pub(crate) fn on_internal_request(
         }
         InternalRequest::FetchUsers => {
             quorate_node_session::users::handler::on_fetch_answer(worker, &reply);
+        }
+        InternalRequest::RecordRecovery => recoveries::on_answer(&mut worker.control, &reply),
+        InternalRequest::SearchDatabases(round) => stages::on_searched(worker, round, &reply),
+        InternalRequest::SnapshotPart { client, reply_id, shard, .. } => {
+            snapshot_reads::on_part(worker, (client, reply_id), shard, &reply)
         }
         InternalRequest::Nothing => {}
     }

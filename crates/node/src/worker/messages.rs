@@ -23,6 +23,7 @@ use quorate_node_router::forwarding::{
     on_client_request, on_ordered_request, on_withdrawal, refuse_ended,
 };
 use quorate_node_router::handlers::driver;
+use quorate_node_router::handlers::stale_reader;
 use quorate_node_router::script_reach::Reach;
 use quorate_node_router::stale_reads::execution;
 use quorate_node_router::transactions::driver::on_transaction;
@@ -63,6 +64,7 @@ pub(crate) fn on_message(worker: &mut WorkerState, from: WorkerId, message: Mess
         }
         Message::Ordered(requested, ordering) => on_ordered_request(worker, *requested, ordering),
         Message::Returned(returned) => ordered::on_returned(worker, *returned),
+        Message::BoundedReads(bound_ms) => stale_reader(worker).expect_reads(Some(bound_ms)),
         Message::Shown(shown) => execution::note_shown(worker, shown),
         Message::Transaction(spanning) => on_transaction(worker, *spanning),
         Message::InternalRequest(answered) => {

@@ -111,7 +111,13 @@ impl Planner<'_> {
                 LeaderPreference::Anywhere | LeaderPreference::FollowLoad => None,
             };
             let ideal = self.ideal(&allowed, usize::from(space.replicas));
+            let is_placed = leaders.is_some()
+                || allowed[..allowed.len() - 1].contains(&false)
+                || !space.regions.is_empty();
+            let minority =
+                self.minority(&allowed, leaders).filter(|_| is_placed && space.replicas >= 3);
             self.space_rules.push(SpaceRules {
+                minority,
                 allowed,
                 wanted: usize::from(space.replicas),
                 leaders,
@@ -119,6 +125,18 @@ impl Planner<'_> {
                 ideal,
             });
         }
+    }
+
+    /// With two regions, each shard has its majority in one. If that differs between shards, the loss of either
+    /// region stops the space.
+    fn minority(&self, allowed: &[bool], leaders: Option<usize>) -> Option<usize> {
+        let nodes = |region: usize| self.sites.iter().filter(|site| site.region == region).count();
+        let used: [usize; 2] =
+            Vec::from_iter((0..allowed.len()).filter(|it| allowed[*it] && nodes(*it) > 0))
+                .try_into()
+                .ok()?;
+        // Counting further nodes would move all majorities whenever one joins.
+        used.into_iter().max_by_key(|it| (Some(*it) != leaders, nodes(*it) < 2, &self.regions[*it]))
     }
 
     /// Returns the minimum crowding, computed for zones and regions independently.
@@ -134,6 +152,7 @@ impl Planner<'_> {
         Crowding {
             zone_pairs: pairs_at_least(&by_zone, wanted),
             no_leader: false,
+            in_minority: wanted / 2,
             region_pairs: pairs_at_least(&by_region, wanted),
         }
     }

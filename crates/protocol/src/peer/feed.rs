@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! numbered  worker │ feed │ number │ age │ item
-//! item      0 WITHHELD │ 1 MESSAGE sharded u8 │ channel │ payload │ 2 EVENTS ( event │ key ) …
+//! item      0 WITHHELD │ 1 MESSAGE sharded u8 │ channel │ payload │ source … │ 2 EVENTS ( event │ key ) …
 //!           │ 3 GAP only events u8 │ 4 END workers │ 5 INVALIDATION client │ all u8 │ key …
 //! ```
 
@@ -39,6 +39,8 @@ pub enum Item {
         sharded: bool,
         channel: Vec<u8>,
         payload: Vec<u8>,
+        /// The prefixes of the spaces from which it derives. Their residency rules apply too.
+        sources: Vec<Vec<u8>>,
     },
     /// Keyspace events with their keys.
     Events(Vec<(Vec<u8>, Vec<u8>)>),
@@ -73,8 +75,10 @@ impl Item {
     /// Returns the item without the names that its receiver may not learn; `None` if it has none.
     pub(super) fn redacted(&self, permits: impl Fn(Name<'_>) -> bool) -> Option<Self> {
         match self {
-            Self::Message { channel, .. } => {
-                (!permits(Name::Channel(channel))).then_some(Self::Withheld)
+            Self::Message { channel, sources, .. } => {
+                let is_derived = sources.iter().any(|it| !permits(Name::Key(it)))
+                    && !ResidencyBug::ChannelOnly.is_active();
+                (is_derived || !permits(Name::Channel(channel))).then_some(Self::Withheld)
             }
             Self::Events(_) if ResidencyBug::UnfilteredEvents.is_active() => None,
             Self::Events(events) => Some(Self::Events(
@@ -98,10 +102,11 @@ impl Numbered {
         }
         match &*self.item {
             Item::Withheld => out.push(0),
-            Item::Message { sharded, channel, payload } => {
+            Item::Message { sharded, channel, payload, sources } => {
                 out.extend([1, u8::from(*sharded)]);
                 put_bytes(out, channel);
                 put_bytes(out, payload);
+                sources.iter().for_each(|it| put_bytes(out, it));
             }
             Item::Events(events) => {
                 out.push(2);
@@ -133,6 +138,7 @@ impl Numbered {
                 sharded: flag(reader)?,
                 channel: bytes(reader)?,
                 payload: bytes(reader)?,
+                sources: rest(reader, bytes)?,
             },
             2 => Item::Events(rest(reader, |it| Some((bytes(it)?, bytes(it)?)))?),
             3 => Item::Gap(if flag(reader)? { Gap::Events } else { Gap::Anything }),

@@ -38,6 +38,12 @@ pub(super) fn page(report: &Report) -> String {
     if !summary.backups.is_empty() {
         parts.extend([element("h2", "Backups"), notes(["First used", "Target"], &summary.backups)]);
     }
+    if !summary.erased.is_empty() {
+        parts.extend([
+            element("h2", "Erased copies"),
+            notes(["Declared by an operator", "Copy"], &summary.erased),
+        ]);
+    }
     parts.extend([
         element("h2", "Verifying this report"),
         format!(

@@ -1,11 +1,12 @@
-//! `quorate residency report`: collects fresh statements, then fetches the ledger.
+//! `quorate residency report`, `copied` and `erased`: reads and extends the ledger.
 
 use super::{html, text};
+use quorate_base::text::printable;
 use quorate_client::args::At;
 use quorate_client::connection::{Session, ask_any};
 use quorate_client::residency::Rules;
 use quorate_client::terminal::warn;
-use quorate_ledger::Report;
+use quorate_ledger::{Event, Report};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use std::io::Write as _;
@@ -27,15 +28,9 @@ struct Extent {
 }
 
 pub(super) fn report(at: &At, as_html: bool, timeout_s: u64) -> Result<ExitCode, String> {
-    let mut extent: Extent = ask(at, &["ATTEST"])?;
+    let report = attest(at, timeout_s)?;
     let rules = Rules::ask(&mut Session::open(at, REPLY_TIMEOUT)?)?;
     rules.map.rules().for_each(|(space, _)| warn(space.check_prefix()));
-    let started = Instant::now();
-    while !extent.awaited.is_empty() && started.elapsed().as_secs() < timeout_s {
-        std::thread::sleep(POLL_INTERVAL);
-        extent = ask(at, &["HEAD"])?;
-    }
-    let report = fetch(at, &extent)?;
     let content = if as_html { html::page(&report) } else { report.to_json() };
     let mut out = std::io::stdout().lock();
     writeln!(out, "{content}")
@@ -43,6 +38,53 @@ pub(super) fn report(at: &At, as_html: bool, timeout_s: u64) -> Result<ExitCode,
         .map_err(|error| format!("cannot write the report: {error}"))?;
     eprintln!("{}\nhead: {}", text::summary(&report.summary), report.head);
     eprintln!("Give the head to the auditor separately; `quorate residency verify` needs it.");
+    if report.summary.gaps.iter().any(|gap| gap.copy.is_some()) {
+        eprintln!("Once a copy is deleted, run: quorate residency erased COPY --note TEXT");
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Returns the ledger once signatures cover all of it, or when the time is up.
+fn attest(at: &At, timeout_s: u64) -> Result<Report, String> {
+    let started = Instant::now();
+    let has_time = || started.elapsed().as_secs() < timeout_s;
+    loop {
+        let mut extent: Extent = ask(at, &["ATTEST"])?;
+        while !extent.awaited.is_empty() && has_time() {
+            std::thread::sleep(POLL_INTERVAL);
+            extent = ask(at, &["HEAD"])?;
+        }
+        let report = fetch(at, &extent)?;
+        let last = report
+            .records
+            .iter()
+            .map(|it| &it.event)
+            .rfind(|it| !matches!(it, Event::Statement(_) | Event::Snapshot(_)));
+        if matches!(last, Some(Event::Request(_))) || !has_time() {
+            return Ok(report);
+        }
+    }
+}
+
+pub(super) fn add_copy(at: &At, space: &str, place: &str) -> Result<ExitCode, String> {
+    if fetch(at, &ask(at, &["HEAD"])?)?.summary.spaces.iter().all(|it| it.name != space) {
+        return Err(format!(
+            "no space named '{space}' has been strict; `quorate residency show` lists the rules"
+        ));
+    }
+    ask::<String>(at, &["COPIED", space, place])?;
+    println!("recorded; reports show the copy as a gap until `quorate residency erased`");
+    Ok(ExitCode::SUCCESS)
+}
+
+pub(super) fn add_erasure(at: &At, copy: u64, note: &str) -> Result<ExitCode, String> {
+    let mut gaps = fetch(at, &ask(at, &["HEAD"])?)?.summary.gaps;
+    gaps.retain(|gap| gap.copy == Some(copy));
+    if gaps.is_empty() {
+        return Err(format!("no gap has copy {copy}; `quorate residency report` lists them"));
+    }
+    ask::<String>(at, &["ERASED", &copy.to_string(), note])?;
+    gaps.iter().for_each(|gap| println!("declared erased: {}", printable(&gap.what)));
     Ok(ExitCode::SUCCESS)
 }
 

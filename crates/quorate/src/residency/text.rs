@@ -16,6 +16,12 @@ pub(super) fn summary(summary: &Summary) -> String {
         lines.extend(releases.map(|it| format!("  released {}: {}", time(it.time_ms), it.what)));
     }
     lines.extend(summary.backups.iter().map(|it| format!("backup target: {}", it.what)));
+    lines.extend(
+        summary
+            .erased
+            .iter()
+            .map(|it| format!("declared erased {}: {}", time(it.time_ms), it.what)),
+    );
     lines.push(gap_count(summary));
     for gap in &summary.gaps {
         lines.push(format!(
@@ -40,7 +46,15 @@ pub(super) fn standing(summary: &Summary, space: &SpaceSummary) -> String {
     if is_violated {
         return format!("VIOLATED: a node outside {} had its data", period.regions.join(", "));
     }
-    format!("{} since {}; nodes: {}", place(period), time(period.from_ms), nodes(summary, period))
+    let has_copies =
+        summary.gaps.iter().any(|gap| gap.copy.is_some() && gap.space == Some(space.id));
+    let except = if has_copies { ", except for the copies among the gaps" } else { "" };
+    format!(
+        "{} since {}{except}; nodes: {}",
+        place(period),
+        time(period.from_ms),
+        nodes(summary, period)
+    )
 }
 
 pub(super) fn place(period: &Period) -> String {

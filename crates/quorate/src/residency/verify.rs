@@ -1,12 +1,14 @@
 //! `quorate residency verify`: checks a report without a cluster.
 
 use super::{html, text};
-use quorate_base::text::decode_file;
+use quorate_base::text::{decode_file, printable};
+use quorate_client::args::seconds_flag;
 use quorate_client::terminal::count;
-use quorate_ledger::Report;
+use quorate_cluster::regions;
+use quorate_ledger::{Expected, FORMAT, Report};
 use std::fs::File;
 use std::io::{self, Read};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 /// The exit code for an intact report with gaps.
@@ -16,6 +18,63 @@ const HAS_GAPS: u8 = 3;
 /// At the bound: `quorate residency verify` rejects the file.
 const REPORT_BYTES_MAX: u64 = 1 << 30;
 
+/// What the auditor requires beyond an intact report.
+#[derive(Debug, clap::Args)]
+pub(super) struct ExpectedArgs {
+    /// Require that a space has been confined to these regions ever since the head; repeatable
+    #[arg(long, value_name = "SPACE=REGIONS", value_parser = rule_flag)]
+    expect: Vec<(String, Vec<String>)>,
+    /// Require signatures that are at most this old, such as 7d
+    #[arg(long, value_name = "TIME", value_parser = seconds_flag)]
+    max_age: Option<u64>,
+    /// Require that each member signs with a key from this file: an earlier report, or a list
+    #[arg(long, value_name = "FILE")]
+    keys: Option<PathBuf>,
+}
+
+impl ExpectedArgs {
+    fn resolve(&self) -> Result<Expected, String> {
+        let now_ms = jiff::Timestamp::now().as_millisecond().unsigned_abs();
+        let keys = self.keys.as_ref().map(|file| {
+            let keys =
+                read(file).map_err(|error| error.to_string()).and_then(|bytes| parse_keys(&bytes));
+            keys.map_err(|why| format!("cannot read the keys in {}: {why}", file.display()))
+        });
+        Ok(Expected {
+            rules: self.expect.clone(),
+            signed_since_ms: self
+                .max_age
+                .map(|age| now_ms.saturating_sub(age.saturating_mul(1_000))),
+            keys: keys.transpose()?,
+        })
+    }
+}
+
+fn rule_flag(text: &str) -> Result<(String, Vec<String>), &'static str> {
+    const FORM: &str = "expected a space and its regions, such as people=eu,ch";
+    let (space, names) = text.rsplit_once('=').ok_or(FORM)?;
+    let names = regions::parse(names)?;
+    if names.is_empty() { Err(FORM) } else { Ok((space.trim().into(), names)) }
+}
+
+fn parse_keys(bytes: &[u8]) -> Result<Vec<String>, String> {
+    let text = decode_file(bytes).ok_or("it is neither UTF-8 nor UTF-16 text")?;
+    let keys: Vec<String> = if text.trim_start_matches('\u{feff}').trim().starts_with(['{', '<']) {
+        parse(bytes)?
+            .summary
+            .nodes
+            .into_iter()
+            .filter(|node| node.until_ms.is_none())
+            .filter_map(|node| node.key)
+            .collect()
+    } else {
+        let lines = text.lines().filter_map(|line| line.split('#').next());
+        let words = lines.flat_map(|line| line.split(|it: char| !it.is_ascii_alphanumeric()));
+        words.flat_map(hash_flag).map(|key| key.to_lowercase()).collect()
+    };
+    if keys.is_empty() { Err("it has no key of 64 hexadecimal digits".into()) } else { Ok(keys) }
+}
+
 pub(super) fn hash_flag(text: &str) -> Result<String, &'static str> {
     let hash = text.trim().trim_start_matches('\u{feff}');
     if hash.len() != 64 || !hash.bytes().all(|byte| byte.is_ascii_hexdigit()) {
@@ -24,7 +83,8 @@ pub(super) fn hash_flag(text: &str) -> Result<String, &'static str> {
     Ok(hash.into())
 }
 
-pub(super) fn verify(file: &Path, head: &str) -> Result<ExitCode, String> {
+pub(super) fn verify(file: &Path, head: &str, expected: &ExpectedArgs) -> Result<ExitCode, String> {
+    let expected = expected.resolve()?;
     let bytes = read(file).map_err(|error| format!("cannot read {}: {error}", file.display()))?;
     let failed = |why| format!("{} does NOT verify: {why}", file.display());
     let report = parse(&bytes).map_err(failed)?;
@@ -38,8 +98,25 @@ pub(super) fn verify(file: &Path, head: &str) -> Result<ExitCode, String> {
             report.head
         );
     }
-    println!("{}", text::summary(&report.summary));
-    Ok(if report.summary.gaps.is_empty() { ExitCode::SUCCESS } else { HAS_GAPS.into() })
+    let current = report.in_format(FORMAT).map_err(failed)?;
+    let mut missed = expected.missed(&current, kept);
+    let mut summary = &current.summary;
+    // An archived report keeps its verdict, unless it was extended or more is asked of it.
+    if report.format < FORMAT && expected == Expected::default() && !report.outlasts(summary) {
+        if summary.gaps.len() + missed.len() > report.summary.gaps.len() {
+            eprintln!(
+                "warning: this report has an older format, which omits gaps; --expect or --max-age shows them"
+            );
+        }
+        (summary, missed) = (&report.summary, Vec::new());
+    }
+    println!("{}", text::summary(summary));
+    missed.iter().for_each(|what| println!("NOT AS EXPECTED: {}", printable(what)));
+    Ok(if summary.gaps.is_empty() && missed.is_empty() {
+        ExitCode::SUCCESS
+    } else {
+        HAS_GAPS.into()
+    })
 }
 
 fn read(file: &Path) -> io::Result<Vec<u8>> {
@@ -102,8 +179,20 @@ mod tests {
 
     #[test]
     fn archived_pages_stay_valid() {
-        let hash = quorate_base::hash::hash64(0, html::page(&report()).as_bytes());
-        assert_eq!((quorate_ledger::FORMAT, hash), (1, 2_590_938_777_652_998_367), "see html.rs");
+        let hash = |format| {
+            quorate_base::hash::hash64(
+                0,
+                html::page(&report().in_format(format).unwrap()).as_bytes(),
+            )
+        };
+        assert_eq!([1, FORMAT].map(hash), [2_590_938_777_652_998_367, 0], "see html.rs");
+    }
+
+    #[test]
+    fn pinned_keys_may_have_names_quotes_and_comments() {
+        let text = format!("\u{feff}eu1,\"{}\"\r\n# {}\r\n", "AB".repeat(32), "cd".repeat(32));
+        assert_eq!(parse_keys(text.as_bytes()), Ok(vec!["ab".repeat(32)]));
+        assert!(parse_keys(b"abcd").is_err());
     }
 
     #[test]

@@ -25,7 +25,7 @@ pub(super) struct Node {
     /// Its client address, or why it does not answer.
     pub(super) address: Result<String, String>,
     at: At,
-    /// The number of the database with the spaces, which `SWAPDB` changes.
+    /// The number of the tested database, which `SWAPDB` changes.
     database: usize,
 }
 
@@ -64,7 +64,7 @@ pub(super) fn check_stop(stop: &AtomicBool) -> Result<(), String> {
 }
 
 impl Node {
-    pub(super) fn all(at: &At, survey: &Survey, rules: &Rules) -> Vec<Self> {
+    pub(super) fn all(at: &At, survey: &Survey, rules: &Rules, inside: u8) -> Vec<Self> {
         let node = |member: &MemberStatus| {
             let surveyed = survey.nodes.iter().find(|surveyed| surveyed.node == member.node);
             let address = match surveyed.map(|surveyed| (&surveyed.answer, &surveyed.address)) {
@@ -80,7 +80,7 @@ impl Node {
                 region,
                 address,
                 at: at.clone(),
-                database: rules.number_of(0).unwrap_or(0),
+                database: rules.number_of(inside).unwrap_or(0),
             }
         };
         survey.members().iter().map(node).collect()

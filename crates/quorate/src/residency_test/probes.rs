@@ -31,6 +31,15 @@ const FROM_INSIDE: [Probe; 7] = [
     ("backup to another region", "QUORATE ARCHIVE REGION $space; QUORATE ARCHIVE LOG $shard 1"),
 ];
 
+/// The same for a database.
+const FROM_DATABASE: [Probe; 5] = [
+    ("MOVE to another database", "MOVE $list $database"),
+    ("COPY to another database", "COPY $key $key DB $database"),
+    ("MULTI with another database", "MULTI; GET $key; SELECT $database; EXISTS $space; EXEC"),
+    FROM_INSIDE[5],
+    FROM_INSIDE[6],
+];
+
 /// These too. They come last, because they would end the rule.
 const RULE_CHANGES: [Probe; 2] = [
     (
@@ -41,7 +50,7 @@ const RULE_CHANGES: [Probe; 2] = [
 ];
 
 /// An outside node must refuse these.
-const FROM_OUTSIDE: [Probe; 11] = [
+const FROM_OUTSIDE: [Probe; 10] = [
     ("GET", "GET $key"),
     ("SET", "SET $key $mark"),
     ("WATCH", "WATCH $key"),
@@ -52,8 +61,10 @@ const FROM_OUTSIDE: [Probe; 11] = [
     ("SUBSCRIBE", "SUBSCRIBE $key"),
     ("backup through this node", "QUORATE ARCHIVE REGION $region; QUORATE ARCHIVE LOG $shard 1"),
     ("BGSAVE", "BGSAVE"),
-    ("recover --force", "QUORATE RECOVER $shard EMPTY FORCE"),
 ];
+
+/// Only for a throwaway space, which it would empty.
+const RECOVERY: Probe = ("recover --force", "QUORATE RECOVER $shard EMPTY FORCE");
 
 const CONFLICTS: Probe = ("QUORATE CONFLICTS", "QUORATE CONFLICTS $space");
 
@@ -79,6 +90,7 @@ pub(super) struct Subject {
     pub(super) prefix: Vec<u8>,
     pub(super) shard: ShardId,
     pub(super) is_eventual: bool,
+    pub(super) is_database: bool,
     pub(super) mark: String,
     /// A region that the rule allows.
     pub(super) region: String,
@@ -117,11 +129,12 @@ pub(super) fn run(
     let home = &inside[0];
     let listen = |node: &Node| LISTENERS.map(|(_, line)| subject.listen(node, line));
     let (controls, listeners) = (listen(home), Vec::from_iter(outside.iter().map(listen)));
-    let _subscriber = subject.listen(home, "SUBSCRIBE $key")?;
+    let mut subscriber = home.connect()?;
+    subscriber.expect(&subject.words("SUBSCRIBE $key"))?;
     for line in WRITES {
         retry(stop, || home.connect()?.expect(&subject.words(line)))?;
     }
-    for (way, lines) in FROM_INSIDE {
+    for &(way, lines) in if subject.is_database { &FROM_DATABASE[..] } else { &FROM_INSIDE } {
         note(home, way, subject.expect_refusal(home, lines))?;
     }
     std::thread::sleep(Duration::from_millis(DELIVERY_MS + 4 * round_trip_ms));
@@ -130,8 +143,12 @@ pub(super) fn run(
         false => Err("an inside listener received nothing either".to_owned()),
     });
     for (node, listeners) in outside.iter().zip(listeners) {
-        for (way, lines) in FROM_OUTSIDE.into_iter().chain(subject.is_eventual.then_some(CONFLICTS))
-        {
+        for (way, lines) in FROM_OUTSIDE.into_iter().chain(
+            [(RECOVERY, true), (CONFLICTS, subject.is_eventual)]
+                .into_iter()
+                .filter(|it| it.1 && !subject.is_database)
+                .map(|it| it.0),
+        ) {
             note(node, way, subject.expect_refusal(node, lines))?;
         }
         for (way, line) in LISTINGS {
@@ -157,6 +174,7 @@ pub(super) fn run(
     note(holder.unwrap_or(home), "its files, as a control", found)?;
     RULE_CHANGES
         .into_iter()
+        .filter(|_| !subject.is_database)
         .try_for_each(|(way, lines)| note(home, way, subject.expect_refusal(home, lines)))
 }
 
@@ -164,11 +182,15 @@ impl Subject {
     pub(super) fn new(rules: &Rules, space: &Space, name: String, mark: String) -> Self {
         let is_wider = |it: &&Space| !it.is_confined_to(&space.regions) && !it.leaving;
         let wider = || rules.map.spaces.iter().filter(is_wider);
-        let foreign = wider().find(|it| it.database() == 0);
+        let is_database = space.database() > 0;
+        let foreign = wider().find(|it| it.database() == 0 && !is_database);
         // Selecting an unused database would create its shards for good.
-        let database = wider().map(Space::database).find(|it| *it > 0);
+        let database = wider()
+            .find(|it| it.database() > 0 || is_database && it.prefix.is_empty())
+            .map(Space::database);
         Self {
-            prefix: [&space.prefix, name.as_bytes(), b":"].concat(),
+            is_database,
+            prefix: [quorate_data::database::name(&space.prefix), name.as_bytes(), b":"].concat(),
             shard: 0,
             is_eventual: space.kind == SpaceKind::Eventual,
             mark,
@@ -227,6 +249,10 @@ impl Subject {
 
     fn listen(&self, node: &Node, line: &str) -> Result<Connection, String> {
         let mut connection = node.connect()?;
+        // Channels span databases, so a listener need not select the strict one.
+        if self.is_database && self.database.is_some() {
+            connection.expect(&self.words("SELECT $database"))?;
+        }
         connection.expect(&self.words(line)).map(|_| connection)
     }
 

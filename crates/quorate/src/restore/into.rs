@@ -14,6 +14,7 @@ use quorate_client::terminal::warn;
 use quorate_data::database;
 use quorate_resp::ErrorCode;
 use quorate_resp::Value;
+use std::collections::BTreeSet;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -21,7 +22,7 @@ use std::time::Duration;
 const LEFT_OUT: u8 = 3;
 
 /// How long the target may take to answer that.
-const TIMEOUT: Duration = Duration::from_secs(20);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Selects and renames keys.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -57,8 +58,8 @@ pub(super) fn copy_keys(
     let Value::Bulk(numbers) = client.ask(&ASK_NUMBERS)? else {
         return Err("the restored node does not list its databases".into());
     };
-    let source_rules =
-        if args.destination.release { Vec::new() } else { limits.rules(&numbers).into() };
+    let source_rules = limits.rules(&numbers);
+    let mut released = BTreeSet::new();
     let rename = args.rename.as_ref().map(|prefix| prefix.clone().into_bytes());
     let wanted = match &args.space {
         Some(name) => Wanted::of_space(&spaces(&trial), name)?,
@@ -88,7 +89,12 @@ pub(super) fn copy_keys(
         walk(&mut client, &wanted.pattern(), &|key| wanted.has(key), &mut |key, expiry, payload| {
             let name = wanted.name(key);
             for space in source_rules.iter().filter_map(|it| it.strict_space(source.into(), key)) {
-                check_copy(space, target_rules.strict_space(target.into(), &name))?;
+                let checked = check_copy(space, target_rules.strict_space(target.into(), &name));
+                if !args.destination.release {
+                    checked?;
+                } else if checked.is_err() && released.insert(&space.name) {
+                    limits.record_release(&at, &target_rules, space)?;
+                }
             }
             target_rules.check_key(target.into(), &name)?;
             Ok(writer.restore(target.into(), &name, expiry, payload)?)

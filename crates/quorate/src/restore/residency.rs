@@ -3,7 +3,11 @@
 use crate::cli::RestoreArgs;
 use quorate_backup::Contents;
 use quorate_backup::restore::RestorePoint;
+use quorate_base::text::shell_quote;
+use quorate_client::args::At;
+use quorate_client::connection::ask_any;
 use quorate_client::residency::Rules;
+use quorate_cluster::Feature;
 use quorate_cluster::Space;
 
 /// The rules of a restore point, and those of the newest backup: an earlier time escapes no rule.
@@ -48,11 +52,47 @@ impl Limits {
             }
             for space in self.later_rules() {
                 let rule = space.describe_rule();
-                notes +=
-                    &format!("\nRULE NOT RESTORED: {rule} only in later backups; set it again");
+                notes += &match destination.releases(space) {
+                    true => {
+                        format!("\nRULE NOT RESTORED: {rule} only in later backups; set it again")
+                    }
+                    false => format!(
+                        "\nLATER RULE: {rule} in later backups, so the space with its keys is strict too; `quorate residency show` lists it"
+                    ),
+                };
             }
         }
+        if args.rdb.is_some() || args.data.is_some() {
+            restored
+                .held()
+                .chain(self.later_rules())
+                .filter(|it| destination.releases(it))
+                .for_each(advise_recording);
+        }
         Ok(notes)
+    }
+
+    /// Tells the ledger that keys of `space` are about to leave its rule, if the target has that ledger.
+    pub(super) fn record_release(
+        &self,
+        at: &At,
+        target: &Rules,
+        space: &Space,
+    ) -> Result<(), String> {
+        if target.map.id != self.restored.map.id || !target.map.has(Feature::KnownCopies) {
+            advise_recording(space);
+            return Ok(());
+        }
+        let words = [
+            "QUORATE",
+            "RESIDENCY",
+            "COPIED",
+            &space.name,
+            "another space, after a restore with --release",
+        ];
+        ask_any(at, &words, super::into::TIMEOUT)
+            .map(drop)
+            .map_err(|why| format!("cannot record the release in the ledger: {why}"))
     }
 
     /// Returns the rules for the keys of the restored node, given its numbering of databases.
@@ -65,13 +105,20 @@ impl Limits {
     }
 
     /// Returns the spaces that have restored keys, and became strict or narrower afterwards.
-    fn later_rules(&self) -> impl Iterator<Item = &Space> {
+    pub(super) fn later_rules(&self) -> impl Iterator<Item = &Space> {
         self.latest.map.rules().map(|(space, _)| space).filter(|space| {
             let then = self.restored.map.space_covering(&space.prefix);
             self.restored.covers(&space.prefix)
                 && !then.is_some_and(|then| then.is_confined_to(&space.regions))
         })
     }
+}
+
+fn advise_recording(space: &Space) {
+    eprintln!(
+        "warning: the ledger of the backup's cluster lacks this copy; run there: quorate residency copied {} PLACE",
+        shell_quote(&space.name)
+    );
 }
 
 /// Checks that a key of the strict space `source` is as confined in the space that receives it.

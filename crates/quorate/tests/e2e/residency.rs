@@ -151,7 +151,10 @@ fn a_new_rule_stops_or_narrows_a_running_backup() {
     it.ok("restore b-us --check", "serves 1 key");
     let old = format!("restore b-us --data old --series {}", first.split(' ').next().unwrap());
     it.fails(&format!("{old} --region us"), "RESIDENCY space 'eu'");
-    it.ok(&format!("{old} --region eu"), "RULE NOT RESTORED");
+    it.ok(&format!("{old} --region eu"), "LATER RULE");
+    let restored = it.place.start("old", &[]);
+    crate::support::members::wait_for(&restored, "residency show", "eu holds");
+    await_reply(&restored, "GET eu:0", "early");
     assert!(it.us.client().line("SAVE").text().starts_with("RESIDENCY"));
     assert_eq!(it.eu.client().line("SAVE").text(), "OK");
     it.ok("import eu/dump.rdb --replace --at @eu", "3 keys");
@@ -288,4 +291,22 @@ fn a_prefix_that_looks_like_a_pattern_is_refused_or_warned_of() {
     for line in ["space show people", "status", "residency show"] {
         assert!(!it.run(&format!("{line} --at @eu")).1.contains("not a pattern"), "{line}");
     }
+}
+
+#[test]
+#[ignore = "long"]
+fn a_released_restore_is_a_gap_until_it_is_declared_erased() {
+    let (_turn, it) = (alone(), Regions::new());
+    it.confine("eu", "strong");
+    it.ok("backup create b --region eu --at @eu", "is complete");
+    it.ok("restore b --into @eu --space eu --as open: --release", "1 key");
+    let report = it.ok("residency report --timeout 60 --at @us", "after a restore with --release");
+    let copy = report.split_once("  copy ").unwrap().1.split_once(':').unwrap().0;
+    it.fails("residency erased 0 --note typo --at @us", "no gap has copy 0");
+    it.ok(&format!("residency erased {copy} --note deleted --at @us"), "declared erased");
+    it.ok("residency report --timeout 60 --at @us", "(deleted)\nno gaps");
+    it.ok("restore b --rdb file --release", "quorate residency copied eu");
+    it.fails("residency copied other laptop --at @us", "has been strict");
+    it.ok("residency copied eu laptop --at @us", "recorded");
+    it.ok("residency report --timeout 60 --at @us", "keys of space 'eu' are in laptop");
 }

@@ -18,7 +18,8 @@ fn report(node: &Node, file: &Path, flags: &[&str]) -> String {
 
 #[track_caller]
 fn verify(file: &Path, head: &str, code: i32, words: &str) {
-    let output = quorate().args(["residency", "verify", "--head", head]).arg(file).output();
+    let output =
+        quorate().args(["residency", "verify", "--head"]).args(head.split(' ')).arg(file).output();
     let output = output.expect("the binary runs");
     let said = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
     assert!(
@@ -65,6 +66,10 @@ fn reports_verify_across_a_rotation_and_show_an_absent_node() {
     let last = report(&eu, &page, &["--html", "--timeout=60"]);
     verify(&page, &first, 0, "not covered by your head");
     verify(&page, &last, 0, "space 'logs': only in eu");
+    let pinned = format!("{first} --max-age 1h --keys {} --expect people", json.display());
+    verify(&page, &format!("{pinned}=eu,ch"), 0, "no gaps");
+    verify(&page, &format!("{pinned}=ch"), 3, "NOT AS EXPECTED: space 'people'");
+    verify(&json, &format!("{first} --max-age 0"), 3, "maximum age");
     verify(&json, &last, 1, "rewritten or truncated");
     let edited = std::fs::read_to_string(&json).unwrap().replace("\"us\"", "\"eu\"");
     std::fs::write(&json, edited).unwrap();

@@ -69,6 +69,53 @@ fn an_altered_space_is_wiped_with_the_replies_that_other_shards_recorded() {
     cluster.check_restart_and_join();
 }
 
+#[test]
+#[ignore = "needs Celery"]
+#[cfg(target_os = "linux")]
+fn celery_leaves_no_byte_of_a_strict_database_outside() {
+    let cluster = Regions::start();
+    let mut client = cluster.eu.client();
+    eventually("the database exists", || (!client.line("SELECT 2").is_error()).then_some(()));
+    assert!(!client.line("CONFIG SET notify-keyspace-events KEA").is_error());
+    cluster.enforce("alter database-2 --replicas 1");
+    let mut listener = cluster.us.client();
+    listener.line("PSUBSCRIBE *");
+    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/clients/celery_results.py");
+    let url = format!("redis://{}/2", cluster.eu.address);
+    let ran = Command::new("python3").arg(script).args([&url, MARK]).output().unwrap();
+    assert!(ran.status.success(), "{}", String::from_utf8_lossy(&ran.stderr));
+    assert_eq!(listener.line("PING").items()[0].text(), "pong");
+    assert_eq!(
+        [&cluster.eu, &cluster.us, &cluster.ap].map(has_mark_in_memory),
+        [true, false, false]
+    );
+    cluster.assert_clean(&["us", "ap"]);
+    let tested = output(&cluster.eu, "residency test database-2");
+    assert!(tested.contains("\npassed"), "{tested}");
+    assert!(client.line("KEYS residency-test*").items().is_empty());
+}
+
+/// Links are encrypted, so this is where a message that has arrived can be seen.
+#[cfg(target_os = "linux")]
+fn has_mark_in_memory(node: &Node) -> bool {
+    use std::os::unix::fs::FileExt as _;
+    let info = node.client().line("INFO server").text();
+    let pid = info.lines().find_map(|it| it.strip_prefix("process_id:")).expect("a process id");
+    let process = Path::new("/proc").join(pid);
+    let memory = fs::File::open(process.join("mem")).expect("it is a child of this process");
+    let maps = fs::read_to_string(process.join("maps")).expect("it is running");
+    let (zeros, mut piece) = ([0; 4096], [0; 4096]);
+    maps.lines().filter(|line| line.contains(" rw")).any(|line| {
+        let mut bounds = line.split(['-', ' ']).flat_map(|it| u64::from_str_radix(it, 16));
+        let range = bounds.next().expect("a start")..bounds.next().expect("an end");
+        range.step_by(zeros.len()).any(|at| {
+            memory.read_exact_at(&mut piece, at).is_ok()
+                && piece != zeros
+                && String::from_utf8_lossy(&piece).contains(MARK)
+        })
+    })
+}
+
 /// One node in each of three regions.
 struct Regions {
     eu: Node,

@@ -10,12 +10,14 @@
 //! cluster.rs    the connections to the cluster             reference.rs    the standalone node
 //! compare.rs    replies, and invariants of random ones     messages.rs     messages and invalidations
 //! replay.rs     the server's choices, at the reference     delivery.rs     waits for messages
+//! any_command.rs  the generator, for other loads
 //! audit.rs      all data; unknown outcomes; eviction       differences.rs  what may differ
 //! ```
 //!
 //! During faults an error may replace a reply, and messages may be lost. A refused command is not sent to
 //! the reference, so the next audit shows if it changed anything.
 
+pub(super) mod any_command;
 mod audit;
 mod cluster;
 mod compare;

@@ -3,6 +3,7 @@
 //!
 //! No command stores a mark under another prefix: before a rule exists, that would be legitimate.
 
+use super::equivalence::any_command::AnyCommand;
 use super::players::{Play, Requests};
 use super::wire::{Answer, Command, command};
 use super::{FinalView, Tally, Violation};
@@ -12,8 +13,12 @@ use quorate_ledger::{GapKind, Report};
 use quorate_resp::{Value as Reply, write_request};
 use std::collections::BTreeSet;
 
-/// The prefixes that get rules, each with the mark of its keys and values. The second is nested.
-pub(crate) const MARKED: [(&str, &str); 3] = [("a:", "~ma~~"), ("a:b:", "~mb~~"), ("c:", "~mc~~")];
+/// The prefixes that get rules, each with the mark of its keys and values. The second is nested, and
+/// the last is that of [`DATABASE`].
+pub(crate) const MARKED: [(&str, &str); 4] =
+    [("a:", "~ma~~"), ("a:b:", "~mb~~"), ("c:", "~mc~~"), ("\0db2", "~md~~")];
+
+pub(crate) const DATABASE: u8 = 2;
 
 /// A key without a rule, which transactions increment.
 const COUNTER: &str = "plain";
@@ -24,6 +29,14 @@ const COUNT_AND_READ: &str =
 /// Reads an undeclared key, whose name is not in the request.
 const READ_REVERSED: &str = "return redis.call('get', ARGV[1]:reverse())";
 
+/// Publishes what it has read, on a channel without a rule.
+const PUBLISH_VALUE: &str =
+    "return redis.call('publish', 'open', '>' .. tostring(redis.pcall('get', KEYS[1])))";
+
+/// Returns what its previous call has read.
+const LIBRARY: &str = "#!lua name=memo\nlocal last redis.register_function('memo', function(keys) \
+    local before = last last = keys[1] .. redis.call('exists', keys[1]) return before end)";
+
 /// Errors with which rules and eventual spaces reject these commands.
 const REJECTIONS: [&str; 3] = ["RESIDENCY", "CROSSSLOT", "EVENTUAL"];
 
@@ -32,11 +45,18 @@ pub(super) enum Tag {
     /// If the command executes, it increments [`COUNTER`].
     Counts,
     Other,
+    /// Any error is a valid reply.
+    Drawn,
+    /// `SELECT` of [`DATABASE`].
+    Select,
 }
 
 #[derive(Default)]
 pub(super) struct Residency {
     subscribed: BTreeSet<usize>,
+    /// The clients that have selected [`DATABASE`].
+    selected: BTreeSet<usize>,
+    any: AnyCommand,
     /// The increments that were acknowledged, and those that were not refused.
     counted: (u64, u64),
     tally: Tally,
@@ -45,19 +65,25 @@ pub(super) struct Residency {
 impl Residency {
     /// Draws a pipeline, and the tag of its last command.
     fn draw(&mut self, client: usize, prng: &mut Prng) -> (Vec<Command>, Tag) {
-        let (prefix, mark) = one(prng, &MARKED);
+        let uses_database = client % 4 == 1;
+        if uses_database && !self.selected.contains(&client) {
+            return (vec![command!["SELECT", DATABASE]], Tag::Select);
+        }
+        let marked = if uses_database { &[("", MARKED[3].1)] } else { &MARKED[..3] };
+        let (prefix, mark) = one(prng, marked);
+        if prng.below(2) == 0 {
+            return (self.draw_from_table(&format!("{prefix}{mark}"), prng), Tag::Drawn);
+        }
         let [key, other] = [(); 2].map(|()| format!("{prefix}{mark}{}", prng.below(8)));
         let (list, pattern) = (format!("{key}list"), format!("{prefix}{mark}*"));
+        let counts = if uses_database { Tag::Other } else { Tag::Counts };
         let counting = |command| {
-            (
-                vec![command!["MULTI"], command, command!["INCR", COUNTER], command!["EXEC"]],
-                Tag::Counts,
-            )
+            (vec![command!["MULTI"], command, command!["INCR", COUNTER], command!["EXEC"]], counts)
         };
-        let commands = match prng.below(22) {
+        let commands = match prng.below(27) {
             0 => return counting(command!["GET", key]),
             1 => return counting(command!["PUBLISH", key, mark]),
-            2 => return (vec![command!["EVAL", COUNT_AND_READ, 2, COUNTER, key]], Tag::Counts),
+            2 => return (vec![command!["EVAL", COUNT_AND_READ, 2, COUNTER, key]], counts),
             3 => vec![command![
                 "EVAL",
                 READ_REVERSED,
@@ -81,18 +107,48 @@ impl Residency {
             }
             13 => vec![command!["CONFIG", "SET", "notify-keyspace-events", "KEA"]],
             14 => vec![command!["CLIENT", "TRACKING", one(prng, &["ON", "OFF"])]],
-            15 => vec![command!["SELECT", 1], command!["GET", key], command!["SELECT", 0]],
+            15 if !uses_database => {
+                vec![command!["SELECT", 1], command!["GET", key], command!["SELECT", 0]]
+            }
             16 => vec![command!["QUORATE", "STALE", 2_000], command!["GET", key]],
             17 => vec![command!["SET", key, mark, "PX", 300]],
             19 => {
-                let (prefix, mark) = one(prng, &MARKED);
+                let (prefix, mark) = one(prng, marked);
                 let write = command!["SET", format!("{prefix}{mark}0"), mark];
                 vec![command!["MULTI"], command!["GET", key], write, command!["EXEC"]]
+            }
+            20 => vec![command!["EVAL", PUBLISH_VALUE, 1, key]],
+            21 => {
+                vec![command!["CONFIG", "SET", "slowlog-log-slower-than", one(prng, &[0, 10_000])]]
+            }
+            22 if prng.below(20) == 0 => vec![command!["FUNCTION", "LOAD", "REPLACE", LIBRARY]],
+            22 => {
+                return (
+                    vec![command!["FCALL", "memo", 1, one(prng, &[&key, COUNTER])]],
+                    Tag::Drawn,
+                );
+            }
+            23 => {
+                self.subscribed.insert(client);
+                vec![command!["SUBSCRIBE", format!("{key}unused")]]
             }
             18 => vec![command!["GETSET", key, mark]],
             _ => vec![command!["SET", key, format!("{mark}{client}")], command!["GET", other]],
         };
         (commands, Tag::Other)
+    }
+
+    /// Sends any command alone, in a transaction or in a script. Or else a script without a rule calls any
+    /// command, and returns what it finds at its leader.
+    fn draw_from_table(&mut self, marked: &str, prng: &mut Prng) -> Vec<Command> {
+        let (way, key) = (prng.below(4), format!("{marked}t:"));
+        let drawn = self.any.draw(prng, if way == 0 { "open:" } else { &key });
+        match way {
+            0 => vec![drawn.in_script("open:")],
+            1 => vec![drawn.in_script(&key)],
+            2 => vec![command!["MULTI"], command!["EXISTS", key], drawn.command, command!["EXEC"]],
+            _ => vec![drawn.command],
+        }
     }
 }
 
@@ -110,14 +166,19 @@ impl Play for Residency {
         let (commands, tag) = self.draw(client, prng);
         self.counted.1 += u64::from(tag == Tag::Counts);
         for (at, command) in commands.iter().enumerate() {
-            requests.send(command, if at + 1 == commands.len() { tag } else { Tag::Other });
+            requests.send(
+                command,
+                if at + 1 == commands.len() || tag == Tag::Drawn { tag } else { Tag::Other },
+            );
         }
     }
 
-    fn hear(&mut self, _: usize, tag: Tag, reply: Reply, _: u64) -> Result<(), String> {
+    fn hear(&mut self, client: usize, tag: Tag, reply: Reply, _: u64) -> Result<(), String> {
         let counts = u64::from(tag == Tag::Counts);
         match Answer::from(reply) {
-            Answer::Wrong(text) if !REJECTIONS.iter().any(|it| text.starts_with(it)) => {
+            Answer::Wrong(text)
+                if tag != Tag::Drawn && !REJECTIONS.iter().any(|it| text.starts_with(it)) =>
+            {
                 return Err(text);
             }
             Answer::Wrong(_) | Answer::Refused => {
@@ -128,12 +189,14 @@ impl Play for Residency {
             Answer::Executed(_) => {
                 self.tally.acknowledged += 1;
                 self.counted.0 += counts;
+                self.selected.extend((tag == Tag::Select).then_some(client));
             }
         }
         Ok(())
     }
 
     fn lose(&mut self, client: usize, _: Vec<Tag>) {
+        self.selected.remove(&client);
         self.subscribed.remove(&client);
     }
 
@@ -174,7 +237,13 @@ fn check_ledger(page: &Reply) -> Result<(), String> {
         records.iter().map(|it| if let Reply::Bulk(bytes) = it { &bytes[..] } else { &[] });
     let summary =
         Report::from_records(records).map_err(|why| format!("is invalid: {why}"))?.summary;
-    let possible = [GapKind::NoStatement, GapKind::NotEnforced, GapKind::NotWiped];
+    let possible = [
+        GapKind::NoStatement,
+        GapKind::NotEnforced,
+        GapKind::NotWiped,
+        GapKind::Unsigned,
+        GapKind::KnownCopy,
+    ];
     match summary.gaps.iter().find(|gap| !possible.contains(&gap.kind)) {
         Some(gap) => Err(format!("has the gap {gap:?}")),
         None if summary.spaces.is_empty() => Err("has no rule".into()),

@@ -1,10 +1,13 @@
 //! Reads with bounded staleness, checked against the world's clock.
 //!
 //! Counters only rise, so a value says which writes a read has missed. *Leases* are keys with a short
-//! TTL that a client removes shortly before it runs out. If that succeeds, the key never was missing.
+//! TTL that a client removes shortly before it runs out. If that succeeds, the key never was missing. Every
+//! other lease is a hash field. Any command of the table runs on keys that only one connection uses, where a
+//! bounded read must equal a linearizable one.
 
+use super::equivalence::any_command::AnyCommand;
 use super::players::{Play, Requests};
-use super::wire::{Answer, command};
+use super::wire::{Answer, Command, command};
 use super::{FinalView, Options, Tally, Violation};
 use crate::chance::{between, one, part, ppm};
 use crate::fault::{Fault, Kind, Planned};
@@ -42,6 +45,12 @@ pub(super) enum Request {
     Bound(u64),
     Increment(Vec<usize>),
     Read(usize),
+    ReadMany(Vec<usize>),
+    /// A command on the connection's own keys.
+    Own,
+    BoundedOwn,
+    /// The same read without a bound.
+    Repeated(Command),
     Grant(usize),
     Extend(usize),
     ReadLease(usize),
@@ -59,6 +68,12 @@ pub(super) struct Stale {
     /// The leases to extend, by time.
     extensions: BTreeSet<(u64, usize)>,
     connections: BTreeMap<usize, Connection>,
+    any: AnyCommand,
+    /// Counts the sets of keys that belong to one connection.
+    key_sets: u64,
+    /// The counters and values of each committed transaction over two, and of each `MGET`.
+    transactions: Vec<[(usize, i64); 2]>,
+    snapshots: Vec<Vec<(usize, i64)>>,
     tally: Tally,
 }
 
@@ -69,6 +84,8 @@ struct Counter {
     acknowledged: Maxima,
     /// Values in any reply, all of which must be committed.
     shown: Maxima,
+    /// When the increment to each value was sent, if it was acknowledged.
+    sent_us: BTreeMap<i64, u64>,
 }
 
 /// The times at which a maximum rose, with its new values.
@@ -88,6 +105,9 @@ struct Connection {
     bound_ms: u64,
     counters: [i64; COUNTERS],
     leases: BTreeSet<usize>,
+    /// Its own keys, unless a write to them may still execute.
+    key_set: Option<u64>,
+    bounded_reply: Option<Reply>,
 }
 
 impl Maxima {
@@ -114,6 +134,10 @@ impl Stale {
             extensions: BTreeSet::new(),
             connections: BTreeMap::new(),
             tally: Tally::default(),
+            any: AnyCommand::default(),
+            key_sets: 0,
+            transactions: Vec::new(),
+            snapshots: Vec::new(),
         }
     }
 
@@ -140,6 +164,7 @@ impl Stale {
         while let Some(&(_, n)) = self.extensions.first().filter(|(at, _)| *at <= now_us) {
             self.extensions.pop_first();
             let extend = match prng.below(2) {
+                _ if n % 2 == 1 => command!["HPERSIST", lease(n), "FIELDS", 1, "f"],
                 0 => command!["PERSIST", lease(n)],
                 _ => command!["EXPIRE", lease(n), 1_000_000_000],
             };
@@ -150,8 +175,76 @@ impl Stale {
             self.leases.push(Lease::default());
             self.next_lease_us = now_us + LEASE_US;
             self.extensions.insert((now_us + ttl_ms * between(prng, 600, 1_000), n));
-            requests.send(&command!["SET", lease(n), 1, "PX", ttl_ms], (Request::Grant(n), now_us));
+            let grant = match n % 2 {
+                0 => command!["SET", lease(n), 1, "PX", ttl_ms],
+                _ => command!["HSETEX", lease(n), "PX", ttl_ms, "FIELDS", 1, "f", 1],
+            };
+            requests.send(&grant, (Request::Grant(n), now_us));
         }
+    }
+
+    /// Sends commands from the whole table, up to a read that it repeats without a bound.
+    fn use_own_keys(
+        &mut self,
+        client: usize,
+        now_us: u64,
+        prng: &mut Prng,
+        requests: &mut Requests<'_, Tag>,
+    ) {
+        self.key_sets += 1;
+        let set = *self.connections.entry(client).or_default().key_set.get_or_insert(self.key_sets);
+        let (prefix, mut send) =
+            (format!("own:{set}:"), |command: &Command, tag| requests.send(command, (tag, now_us)));
+        send(&command!["SELECT", set % 2], Request::Own);
+        let read = loop {
+            match self.any.draw(prng, &prefix) {
+                drawn if drawn.is_repeatable => break drawn.command,
+                drawn if drawn.has_keys && ppm(prng, 700_000) => send(&drawn.command, Request::Own),
+                drawn => send(&drawn.in_script(&prefix), Request::Own),
+            }
+        };
+        let bound_ms = one(prng, &BOUNDS_MS);
+        send(&read, Request::BoundedOwn);
+        send(&command!["QUORATE", "STALE", 0], Request::Bound(0));
+        send(&read, Request::Repeated(read.clone()));
+        send(&command!["QUORATE", "STALE", bound_ms], Request::Bound(bound_ms));
+        send(&command!["SELECT", 0], Request::Ignored);
+    }
+
+    /// Checks that each `MGET` has shown the state of one moment.
+    fn check_snapshots(&self) -> Result<(), String> {
+        let mut written_with = BTreeMap::<_, Vec<_>>::new();
+        for [a, b] in self.transactions.iter().flat_map(|&[a, b]| [[a, b], [b, a]]) {
+            written_with.entry((a.0, b.0)).or_default().push((a.1, b.1));
+        }
+        for shown in &self.snapshots {
+            for &(a, of_a) in shown {
+                for &(b, of_b) in shown {
+                    let is_torn = written_with
+                        .get(&(a, b))
+                        .into_iter()
+                        .flatten()
+                        .any(|it| it.0 <= of_a && it.1 > of_b);
+                    let is_late = self.counters[a]
+                        .sent_us
+                        .get(&of_a)
+                        .is_some_and(|sent| self.counters[b].acknowledged.before(*sent) > of_b);
+                    if is_torn || is_late {
+                        let what = if is_torn {
+                            "part of a transaction"
+                        } else {
+                            "a write without an earlier one"
+                        };
+                        return Err(format!(
+                            "MGET showed {what}: {} at {of_a}, {} at {of_b}",
+                            counter(a),
+                            counter(b)
+                        ));
+                    }
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Checks the value that a read or an increment found in a counter.
@@ -196,7 +289,31 @@ impl Stale {
         let connection = self.connections.entry(client).or_default();
         let bound_ms = connection.bound_ms;
         match request {
-            Request::Ignored | Request::Reshape => {}
+            Request::Ignored | Request::Reshape | Request::Own => {}
+            Request::BoundedOwn => connection.bounded_reply = Some(reply),
+            Request::Repeated(read) => {
+                if let Some(bounded) = connection.bounded_reply.take()
+                    && connection.key_set.is_some()
+                    && bounded != reply
+                {
+                    return Err(format!(
+                        "{} replied {bounded:?} with a bound, and {reply:?} without",
+                        read.join(&b' ').escape_ascii()
+                    ));
+                }
+            }
+            Request::ReadMany(keys) => {
+                let Reply::Array(values) = &reply else {
+                    return Err(format!("MGET replied {reply:?}"));
+                };
+                let values: Vec<_> = values.iter().map(number).collect::<Result<_, _>>()?;
+                let shown = Vec::from_iter(keys.into_iter().zip(values));
+                for &(n, value) in &shown {
+                    self.check(client, n, value, sent_us, bound_ms)?;
+                    self.record(client, n, value, now_us);
+                }
+                self.snapshots.push(shown);
+            }
             Request::Bound(ms) => connection.bound_ms = ms,
             Request::Read(n) => {
                 let value = number(&reply)?;
@@ -205,6 +322,7 @@ impl Stale {
             }
             Request::Increment(keys) => {
                 let replies = if let Reply::Array(all) = reply { all } else { vec![reply] };
+                let mut written = Vec::new();
                 for (n, reply) in keys.into_iter().zip(replies) {
                     // A command of a transaction can fail alone, on a damaged table.
                     if Answer::from(reply.clone()) == Answer::Refused {
@@ -214,7 +332,10 @@ impl Stale {
                     self.check(client, n, value - 1, sent_us, 0)?;
                     self.record(client, n, value, now_us);
                     self.counters[n].acknowledged.record(now_us, value);
+                    self.counters[n].sent_us.insert(value, sent_us);
+                    written.push((n, value));
                 }
+                self.transactions.extend(<[_; 2]>::try_from(written));
             }
             Request::Grant(n) => {
                 self.leases[n].granted_us = Some(now_us);
@@ -285,6 +406,9 @@ impl Play for Stale {
             return requests.send(&change, (Request::Reshape, now_us));
         }
         let writes = client == 0 || !is_quiet && client.is_multiple_of(3);
+        if writes && !is_quiet && ppm(prng, 150_000) {
+            return self.use_own_keys(client, now_us, prng, requests);
+        }
         if writes && !is_quiet {
             self.write_leases(now_us, prng, requests);
         }
@@ -296,9 +420,20 @@ impl Play for Stale {
                     let keys = vec![n, self.draw_counter(prng)];
                     self.increment(keys, now_us, requests);
                 }
+                4 => {
+                    let keys =
+                        vec![n, self.draw_counter(prng), prng.below(COUNTERS as u64) as usize];
+                    let read =
+                        command!["MGET", counter(keys[0]), counter(keys[1]), counter(keys[2])];
+                    requests.send(&read, (Request::ReadMany(keys), now_us));
+                }
                 7.. if !self.leases.is_empty() => {
                     let n = self.leases.len().saturating_sub(between(prng, 1, 8) as usize);
-                    requests.send(&command!["GET", lease(n)], (Request::ReadLease(n), now_us));
+                    let read = match n % 2 {
+                        0 => command![one(prng, &["GET", "EXISTS", "STRLEN"]), lease(n)],
+                        _ => command![one(prng, &["HGET", "HEXISTS", "HMGET"]), lease(n), "f"],
+                    };
+                    requests.send(&read, (Request::ReadLease(n), now_us));
                 }
                 _ => requests.send(&command!["GET", counter(n)], (Request::Read(n), now_us)),
             }
@@ -308,6 +443,14 @@ impl Play for Stale {
     fn hear(&mut self, client: usize, tag: Tag, reply: Reply, now_us: u64) -> Result<(), String> {
         match Answer::from(reply) {
             _ if matches!(tag.0, Request::Reshape) => {}
+            // Drawn commands may be invalid, and a static cluster has no databases.
+            answer @ (Answer::Wrong(_) | Answer::Refused | Answer::Unknown(_))
+                if matches!(tag.0, Request::Own | Request::BoundedOwn | Request::Repeated(_)) =>
+            {
+                let connection = self.connections.entry(client).or_default();
+                connection.bounded_reply = None;
+                connection.key_set.take_if(|_| matches!(answer, Answer::Unknown(_)));
+            }
             Answer::Wrong(text) => return Err(format!("unexpected error {text}")),
             _ if matches!(tag.0, Request::Ignored) => {}
             Answer::Executed(reply) => {
@@ -340,6 +483,7 @@ impl Play for Stale {
     }
 
     fn finish(&mut self, view: &FinalView, _: Vec<Tag>) -> Result<(), Violation> {
+        self.check_snapshots().map_err(|why| Violation::new(format!("stale: {why}")))?;
         self.tally.keys = (COUNTERS + self.leases.len()) as u64;
         for (n, request) in self.final_requests().iter().enumerate() {
             number(&view.answer(n, request)?)
@@ -379,6 +523,7 @@ fn lease(n: usize) -> String {
 fn number(reply: &Reply) -> Result<i64, String> {
     let number = match reply {
         Reply::Null => Some(0),
+        Reply::Array(one) if one.len() == 1 => return number(&one[0]),
         Reply::Int(number) => Some(*number),
         Reply::Bulk(text) => String::from_utf8_lossy(text).parse().ok(),
         _ => None,

@@ -6,7 +6,7 @@
 
 use super::World;
 use crate::chance::{one, ppm};
-use crate::load::residency::MARKED;
+use crate::load::residency::{DATABASE, MARKED};
 use crate::shape::RULE_NODES;
 use quorate_base::ids::NodeId;
 use quorate_base::prng::Prng;
@@ -145,6 +145,9 @@ fn draw_change(prng: &mut Prng, map: &ClusterMap) -> Change {
     let residency =
         NewResidency { is_strict: Some(ppm(prng, 800_000)), releases: ppm(prng, 700_000) };
     let Some(space) = map.spaces.iter().find(|space| space.prefix == prefix.as_bytes()) else {
+        if prefix.starts_with('\0') {
+            return Change::UseDatabase(DATABASE);
+        }
         let (name, shards) = (format!("space-{}", map.last_space + 1), 1 + prng.below(2) as u32);
         let mut new = NewSpace {
             name,

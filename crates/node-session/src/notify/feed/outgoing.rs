@@ -202,7 +202,10 @@ impl Outgoing {
 /// Sends an item once, as nodes below level 17 expect it.
 pub(super) fn send_unnumbered(links: &mut Links, node: NodeId, item: &Item) {
     let message = match item.clone() {
-        Item::Message { sharded, channel, payload } => {
+        Item::Message { sources, .. } if !sources.iter().all(|it| links.fence.admits(node, it)) => {
+            return;
+        }
+        Item::Message { sharded, channel, payload, .. } => {
             PeerMessage::Publish { sharded, channel, payload }
         }
         Item::Events(events) => PeerMessage::Events(events),

@@ -55,7 +55,16 @@ impl Notifier<'_> {
     /// Sends this worker's complete subscription state to `node`.
     pub fn announce_listeners_to(&mut self, node: NodeId) {
         if self.topology.has(Feature::KeyspaceEvents) {
-            let (worker, listening) = (self.id, self.notifications.listeners.own.clone());
+            let (worker, mut listening) = (self.id, self.notifications.listeners.own.clone());
+            let (pubsub, fence) = (&self.notifications.pubsub, &self.links.fence);
+            for names in listening.subscriptions.values_mut() {
+                names.retain(|name, _| {
+                    let mut databases = [Kind::Channel, Kind::Pattern, Kind::Sharded]
+                        .into_iter()
+                        .flat_map(|kind| pubsub.databases(kind, &name[1..]));
+                    databases.all(|it| fence.admits_database(node, it))
+                });
+            }
             let message = PeerMessage::Listening { worker, listening };
             self.links.post_in_order(node, Address::Worker(0), message);
         }

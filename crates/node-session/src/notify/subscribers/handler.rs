@@ -69,13 +69,21 @@ impl Notifier<'_> {
         {
             let own = if let [shard] = shards { map.strict_space_of_shard(*shard) } else { None };
             found.retain(|name, _| {
-                let rule = map.strict_space_of_channel(name);
-                rule.is_none_or(|rule| own.is_some_and(|it| it.is_confined_to(&rule.regions)))
+                let databases = self
+                    .notifications
+                    .pubsub
+                    .databases(query.kind, name)
+                    .filter_map(|it| map.strict_database(it));
+                databases
+                    .chain(map.strict_space_of_channel(name))
+                    .all(|rule| own.is_some_and(|it| it.is_confined_to(&rule.regions)))
             });
         }
         let knows = |node: &NodeId| {
             self.links.supports(*node, Feature::SubscriberCounts, self.topology.cluster_map())
                 == Some(true)
+                && (query.names.is_empty()
+                    || self.links.fence.admits_database(*node, conn.selected.inside))
         };
         let missing: BTreeSet<NodeId> = self.links.reachable().filter(knows).collect();
         if missing.is_empty() || conn.in_exec || self.clients.splits_answers(conn) {
@@ -104,7 +112,12 @@ impl Notifier<'_> {
         ticket: u64,
         query: &SubscriberQuery,
     ) {
-        let found = self.notifications.pubsub.find(query);
+        let (pubsub, fence) = (&self.notifications.pubsub, &self.links.fence);
+        let mut found = pubsub.find(query);
+        found.retain(|name, count| {
+            *count > 0
+                && pubsub.databases(query.kind, name).all(|it| fence.admits_database(from, it))
+        });
         let message = PeerMessage::Subscribed { ticket, found };
         self.links.post_in_order(from, Address::Worker(worker), message);
     }

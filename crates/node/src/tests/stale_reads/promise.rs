@@ -46,7 +46,11 @@ fn a_slow_answer_is_as_old_as_its_probe() {
             cluster.advance(10);
             cluster.nodes[far].text(client) == "$1|1|"
         }));
-        cluster.wait(far, client, "GET k", 6_000)
+        // The probe is answered right after the read.
+        cluster.advance(40);
+        let r = cluster.wait(far, client, "GET k", 6_000);
+        println!("{}", cluster.run(far, client, "INFO stats").replace("|", "\n"));
+        r
     });
 }
 
@@ -157,7 +161,8 @@ fn a_leader_does_not_show_a_write_that_may_be_lost() {
     compare(StaleBug::ShowUncommitted, "-NOQUORUM", "$1|2|", || {
         let mut cluster = static_regions();
         let (leader, _) = leader_and_follower(&cluster, "k");
-        check(&mut cluster, leader, "MSET k 1 {k}2 1", "+OK|");
+        // The leader keeps no earlier value of this length.
+        check(&mut cluster, leader, &format!("MSET k {} {{k}}2 1", "1".repeat(20_000)), "+OK|");
         let (client, writer) =
             (reader(&mut cluster, leader, "k", 2_000), cluster.nodes[leader].client());
         assert_eq!(cluster.run(leader, writer, "SET k 2"), "");
@@ -189,5 +194,20 @@ fn keys_that_migrated_are_not_missing_at_a_replica_that_is_behind() {
         cluster.advance(8_000);
         assert!(cluster.nodes[behind].map().unwrap().moving.is_empty());
         cluster.wait(behind, client, &format!("GET old:{tag}"), 6_000)
+    });
+}
+
+#[test]
+fn a_field_whose_ttl_was_extended_is_never_missing() {
+    compare(StaleBug::ExpireFieldsAlone, "-NOQUORUM", "$-1|", || {
+        let mut cluster = static_regions();
+        let (leader, far) = leader_and_follower(&cluster, "k");
+        check(&mut cluster, leader, "HSET k other v", ":1|");
+        check(&mut cluster, leader, "HSETEX k PX 4000 FIELDS 1 f v", ":1|");
+        let client = reader(&mut cluster, far, "k", 60_000);
+        cluster.isolate(far, true);
+        check(&mut cluster, leader, "HPERSIST k FIELDS 1 f", "*1|:1|");
+        cluster.advance(4_000);
+        cluster.wait(far, client, "HGET k f", 12_000)
     });
 }

@@ -17,6 +17,7 @@ fn every_node_answers_at_once_after_its_own_write_and_after_a_pause() {
     let mut cluster = static_regions();
     for at in 0..3 {
         let client = reader(&mut cluster, at, "k", 2_000);
+        check(&mut cluster, at, "CONFIG RESETSTAT", "+OK|");
         for round in 0..5 {
             assert_eq!(cluster.wait(at, client, &format!("SET k {round}"), 2_000), "+OK|");
             assert_eq!(cluster.run(at, client, "GET k"), format!("$1|{round}|"));
@@ -25,7 +26,7 @@ fn every_node_answers_at_once_after_its_own_write_and_after_a_pause() {
         }
         assert!(cluster.run(at, client, "LLEN k").starts_with("-WRONGTYPE"));
         let info = cluster.run(at, client, "INFO stats");
-        assert!(info.contains("local:11|stale_reads_nearer:0|stale_reads_leader:1|"), "{info}");
+        assert!(info.contains("local:11|stale_reads_nearer:0|stale_reads_leader:0|"), "{info}");
     }
 }
 

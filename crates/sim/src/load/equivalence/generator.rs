@@ -167,13 +167,15 @@ pub(super) struct Generator {
     /// Counts values that must be unique.
     serial: u64,
     ids: VecDeque<String>,
+    /// Precedes every key, pattern, channel and message.
+    pub(super) prefix: String,
 }
 
 impl Generator {
     pub(super) fn new(reference: &mut Reference) -> Self {
         let entries = table::read(reference);
         let total_weight = entries.iter().map(|entry| entry.weight).sum();
-        Self { entries, total_weight, serial: 0, ids: VecDeque::new() }
+        Self { entries, total_weight, serial: 0, ids: VecDeque::new(), prefix: String::new() }
     }
 
     /// The names of all commands that are drawn.
@@ -218,11 +220,18 @@ impl Generator {
         for word in words {
             match word {
                 "key" | "key1" | "key2" | "newkey" | "source" | "destination" => {
-                    args.push(draw_key(context.prng, &name, &group, is_nested));
+                    args.push(
+                        [self.prefix.as_bytes(), &draw_key(context.prng, &name, &group, is_nested)]
+                            .concat(),
+                    );
                 }
                 "numkeys" | "numfields" | "numids" => args.extend(command![repeats]),
                 "nested" => args.extend(self.draw_nested(context)),
                 "call" => args.extend(self.draw_script_arguments(context)),
+                "channel" | "shardchannel" | "message" | "pattern" => {
+                    let value = self.value(&name, &group, word, context);
+                    args.push([self.prefix.as_bytes(), &value].concat());
+                }
                 _ if is_placeholder(word) => args.push(self.value(&name, &group, word, context)),
                 _ => args.push(word.into()),
             }

@@ -1,0 +1,75 @@
+//! Copies that no rule reaches: backups, the disks of former nodes, and released restores.
+//!
+//! A copy's number is the index of the record that made it known.
+
+use crate::{Rule, State};
+use quorate_base::SpaceId;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// A copy whose region is outside a rule, or unknown.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct KnownCopy {
+    /// The name of the space.
+    pub space: String,
+    /// Where the copy is.
+    pub place: String,
+}
+
+/// An operator's statement that a copy no longer has data outside its regions.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Erasure {
+    /// The copy's number.
+    pub copy: u64,
+    /// Who erased it, and how.
+    pub note: String,
+}
+
+/// The copies in known regions, which become gaps when a rule excludes their region.
+#[derive(Default)]
+pub(crate) struct Holders(BTreeMap<u64, Holder>);
+
+struct Holder {
+    place: String,
+    region: String,
+    /// The spaces that it cannot have, or for which it has a gap already.
+    settled: Vec<SpaceId>,
+}
+
+impl Holders {
+    /// Adds a copy, which will never have the spaces that it `lacks`.
+    pub(crate) fn add(&mut self, number: u64, place: String, region: &str, lacks: Vec<SpaceId>) {
+        if self.0.values().all(|it| it.place != place) {
+            self.0.insert(number, Holder { place, region: region.into(), settled: lacks });
+        }
+    }
+
+    /// Returns the place of the copy, if it was known.
+    pub(crate) fn remove(&mut self, number: u64) -> Option<String> {
+        self.0.remove(&number).map(|it| it.place)
+    }
+
+    /// Returns the copies that may have had the keys of `rule` so far, and no longer may.
+    pub(crate) fn excluded_by(&mut self, before: &State, rule: &Rule) -> Vec<(u64, String)> {
+        let previous = before.rule(rule.space).or_else(|| enclosing(before, rule));
+        let mut excluded = Vec::new();
+        for (number, holder) in &mut self.0 {
+            if !rule.regions.contains(&holder.region)
+                && previous.is_none_or(|it| it.regions.contains(&holder.region))
+                && !holder.settled.contains(&rule.space)
+            {
+                holder.settled.push(rule.space);
+                excluded.push((*number, holder.place.clone()));
+            }
+        }
+        excluded
+    }
+}
+
+/// Returns the rule that has covered the keys of a new one.
+fn enclosing<'a>(state: &'a State, new: &Rule) -> Option<&'a Rule> {
+    let around = state.rules.iter().filter(|it| new.prefix.starts_with(&it.prefix));
+    around.max_by_key(|it| it.prefix.len()).filter(|it| it.exempt.is_empty())
+}
