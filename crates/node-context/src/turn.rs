@@ -42,6 +42,8 @@ pub struct Turn {
     pub touched: Vec<ShardId>,
     /// Bytes of effects not yet proposed.
     pub changed_bytes: usize,
+    /// The memory that writes have made dirty since it was last added up.
+    pub dirtied_bytes: usize,
     pub effects: Vec<Effect>,
     /// Replies to requests of this node, delivered before the turn ends.
     pub replies: Vec<(Origin, Vec<u8>)>,
@@ -76,6 +78,7 @@ impl Turn {
             prng: Prng::new(seed),
             touched: Vec::new(),
             changed_bytes: 0,
+            dirtied_bytes: 0,
             effects: Vec::new(),
             replies: Vec::new(),
             returned: Vec::new(),

@@ -139,7 +139,7 @@ impl Archived {
     }
 
     /// Returns the index after which the log must be retained.
-    fn needed_after(&self) -> Option<Index> {
+    pub(crate) fn needed_after(&self) -> Option<Index> {
         self.archivers.iter().map(|one| one.after).min()
     }
 

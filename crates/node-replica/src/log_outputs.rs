@@ -239,6 +239,7 @@ fn carry_out(worker: &mut Stack<impl ReplicaHost>, shard: ShardId, out: &mut Out
     }
     let commit = worker.replicas.shards.commits[shard as usize];
     let durable = worker.replicas.shards.db.get(shard).map_or(0, |k| k.durable().applied);
+    let shards = worker.replicas.shards.id_count();
     let has_changes = worker.replicas.shards.has_changes(shard);
     let local = &mut worker.replicas.shards[shard];
     let replica = local.replica.as_mut().expect("shards of a cluster have replicas");
@@ -265,6 +266,11 @@ fn carry_out(worker: &mut Stack<impl ReplicaHost>, shard: ShardId, out: &mut Out
         // The backlog holds the writes that follow a snapshot.
         SpaceKind::Eventual => true,
     };
+    // Unlike a follower, an archiver cannot catch up from the journal.
+    let config = &worker.cx.config;
+    let is_rationed = may_compact && local.archived.needed_after().is_none();
+    let share = if is_rationed { config.limits.follower_bytes / shards } else { usize::MAX };
+    local.log.retain(config.retained_bytes.min(share));
     if may_compact {
         local.log.compact(durable.min(reported_index));
     } else {
@@ -384,6 +390,11 @@ pub fn on_persisted<H: ReplicaHost>(worker: &mut Stack<H>, ticket: u64) {
 /// time is out of date.
 #[inline]
 pub fn bound_turn(worker: &mut Stack<impl ReplicaHost>) {
+    if worker.cx.turn.dirtied_bytes > worker.cx.config.limits.unflushed_bytes / 8
+        && maintainer(worker).check_unflushed()
+    {
+        worker.replicas.maintenance.hurry();
+    }
     if worker.cx.turn.catch_up()
         || worker.cx.turn.changed_bytes >= worker.cx.config.limits.turn_bytes
     {

@@ -1,5 +1,6 @@
 //! A worker's background tasks: expiry, flushing, loading and enforcing the memory budget.
 
+pub mod backpressure;
 pub mod budget;
 pub mod eviction;
 pub mod loading;
@@ -34,6 +35,7 @@ use quorate_node_context::topology::Topology;
 use quorate_node_context::turn::Turn;
 use quorate_protocol::event::{Effect, PatchRead};
 use quorate_protocol::ids::{WorkerId, home};
+use quorate_protocol::message::Message;
 use quorate_protocol::redis_sync::CutTable;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -82,6 +84,7 @@ const RECLAIM_MS: Millis = 2_000;
 /// A worker's maintenance state.
 #[derive(Debug, Default)]
 pub struct Maintenance {
+    pub backpressure: backpressure::Backpressure,
     pub sizes: eviction::SpaceSizes,
     pub(crate) ahead: read_ahead::Ahead,
     /// When it runs next.
@@ -159,6 +162,7 @@ pub fn maintenance_deadline(worker: &Stack<impl HasReplicas>) -> Option<Millis> 
     }
     let expires = |k: &Keyspace| k.has_expiries() && worker.replicas.shards.is_primary(k.shard());
     let wanted = worker.replicas.maintenance.budget.is_exceeded
+        || worker.replicas.maintenance.backpressure.holds_writes()
         || worker.replicas.maintenance.has_repairs
         || worker.replicas.maintenance.reclaim_at.is_some()
         || worker.replicas.maintenance.sizes.has_news()
@@ -374,6 +378,8 @@ pub fn on_flushed(worker: &mut Stack<impl ReplicaHost>, shard: ShardId, mark: Ch
     // The shard cannot unload once its next flush has begun.
     maintainer(worker).unloader().unload_flushed(shard);
     maintainer(worker).flush_more();
+    worker.replicas.maintenance.backpressure.on_flushed();
+    maintainer(worker).limit_unflushed();
 }
 
 /// Handles flushes that completed while their shards were lent.
@@ -456,6 +462,34 @@ impl Maintainer<'_> {
             self.want_flush(shard);
         }
         self.maintenance.loading.is_rationed = self.maintenance.budget.is_stuck();
+        self.limit_unflushed();
+    }
+
+    /// Holds or releases the writes of all workers' clients. Returns whether a flush is due.
+    #[cold]
+    pub(crate) fn check_unflushed(&mut self) -> bool {
+        self.turn.dirtied_bytes = 0;
+        let unflushed: usize = self.shards.db.iter().map(Keyspace::unflushed_bytes).sum();
+        let (limit, backpressure) =
+            (self.config.limits.unflushed_bytes, &mut self.maintenance.backpressure);
+        let is_behind =
+            backpressure.update(self.turn.now.mono, unflushed > limit && !self.stopping);
+        if backpressure.set_behind(self.id, is_behind) {
+            self.topology
+                .other_workers()
+                .for_each(|it| self.turn.send(it, Message::FlushesBehind(is_behind)));
+        }
+        unflushed > limit / 2
+    }
+
+    fn limit_unflushed(&mut self) {
+        if self.check_unflushed() && self.may_flush() {
+            let dirty =
+                self.shards.db.iter().filter(|it| !it.is_flushing() && it.dirty_bytes() > 0);
+            if let Some(shard) = dirty.max_by_key(|it| it.dirty_bytes()).map(Keyspace::shard) {
+                self.want_flush(shard);
+            }
+        }
     }
 
     // --- flushing ----------------------------------------------------------------------------

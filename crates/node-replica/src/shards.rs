@@ -209,8 +209,9 @@ impl Shards {
     /// Returns a command's trace, given the batch length `before` it, and adds its bytes to the
     /// turn.
     #[inline]
-    pub fn trace(&self, turn: &mut Turn, shard: ShardId, before: usize) -> Trace {
-        let keyspace = self.db.get(shard).expect("it was just used");
+    pub fn trace(&mut self, turn: &mut Turn, shard: ShardId, before: usize) -> Trace {
+        let keyspace = self.db.shard(shard);
+        turn.dirtied_bytes += keyspace.take_dirtied_bytes();
         let added = keyspace.batch().len() - before;
         turn.changed_bytes += added;
         Trace { changed: added > 0, observed: keyspace.observed() }

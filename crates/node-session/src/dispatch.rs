@@ -193,7 +193,7 @@ fn proceed(
         }
         if admission == Admission::Hold
             || is_paused_for(worker, conn, command, args)
-            || is_throttled_for(&worker.cx, conn, command)
+            || is_throttled_for(worker, conn, command)
             || waits_for_readers(&mut worker.sessions, command)
         {
             worker.sessions.clients.hold(conn, args);
@@ -366,6 +366,7 @@ pub(crate) fn refuse(worker: &mut Stack<impl HasSessions>, conn: &mut Conn, text
 fn skips_checks(worker: &Stack<impl HasSessions>, conn: &Conn) -> bool {
     !worker.cx.disk.is_full
         && !worker.cx.disk.throttled
+        && !worker.replicas.maintenance.backpressure.holds_writes()
         && !worker.cx.stopping
         && !lacks_free_space(&worker.cx, worker.cx.config.query_buffer_bytes_max)
         && worker.sessions.clients.pause.is_none()
@@ -418,11 +419,11 @@ fn is_forbidden_in_multi(cx: &Context, command: Command, args: &[&[u8]]) -> bool
         || cx.topology.in_cluster() && flags & flag::NO_MULTI_IN_CLUSTER != 0
 }
 
-/// True if this command waits until the tables have caught up with the journal.
-fn is_throttled_for(cx: &Context, conn: &Conn, command: Command) -> bool {
+/// True if this command waits until the tables have caught up with the journal, or with memory.
+fn is_throttled_for(worker: &Stack<impl HasSessions>, conn: &Conn, command: Command) -> bool {
     let mut queued = conn.multi.iter().flat_map(|multi| &multi.queued);
-    cx.disk.throttled
-        && !cx.disk.is_full
+    (worker.cx.disk.throttled || worker.replicas.maintenance.backpressure.holds_writes())
+        && !worker.cx.disk.is_full
         && (conn.multi.is_none() && command.may_write()
             || command.is(flag::EXECUTES_QUEUED) && queued.any(|(c, _)| c.may_write()))
 }

@@ -1271,3 +1271,17 @@ fn a_new_node_gets_its_share_without_a_move_being_undone() {
     let copies = moves.iter().filter(|it| matches!(it.action, Action::AddReplica { .. }));
     assert_eq!(copies.count(), 3, "{moves:#?}");
 }
+
+#[test]
+fn with_two_regions_all_majorities_are_where_the_leaders_are() {
+    let mut world = World::new(&[("eu", "a", 1), ("eu", "b", 1), ("us", "a", 1), ("us", "b", 1)]);
+    let space = world.space(3);
+    world.shards(space, 12);
+    for (region, nodes) in [("us", [3, 4]), ("eu", [1, 2])] {
+        world.state.spaces[0].leader = LeaderPreference::Region(region.into());
+        world.settle(100);
+        for shard in &world.state.shards {
+            assert_eq!(shard.replicas.iter().filter(|it| nodes.contains(&it.node)).count(), 2);
+        }
+    }
+}

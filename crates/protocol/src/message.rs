@@ -179,6 +179,8 @@ pub enum Message {
     ClientMemory(usize),
     /// The bytes of memory that the sender's data uses; see `node-replica/src/maintenance/budget.rs`.
     DataMemory(u64),
+    /// Whether writes must wait for the sender's flushes.
+    FlushesBehind(bool),
     /// What its clients have left unread, while the process is too large.
     UnreadReplies(u64),
     /// `MEMORY PURGE`.

@@ -127,7 +127,7 @@ fn restore_to(
 ) -> Result<(Restored, u64), String> {
     let about = &point.cut().about;
     let store = restoring.store().map_err(|error| error.to_string())?;
-    let mut tables = Tables::new(&store, point.cut());
+    let mut tables = Tables::new(&store, point.cut()).within(Restoring::memory_limit());
     for records in point.records() {
         let (records, bytes) = records?;
         records.into_iter().try_for_each(|record| tables.add(record))?;

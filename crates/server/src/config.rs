@@ -7,7 +7,7 @@ pub(crate) mod described;
 mod given;
 pub(crate) mod listening;
 mod member;
-mod memory;
+pub(crate) mod memory;
 mod password;
 mod redis_conf;
 

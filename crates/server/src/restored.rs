@@ -57,6 +57,11 @@ pub struct Restored {
 }
 
 impl Restoring {
+    /// Returns the bytes of memory that the machine or container allows.
+    pub fn memory_limit() -> u64 {
+        crate::config::memory::Memory::read(None).limits(1).process_bytes
+    }
+
     /// Locks a new, empty or partly restored directory.
     pub fn begin(path: &Path) -> Result<Self, Error> {
         let failed = |doing, source| ServeError::DataDir { doing, path: path.to_owned(), source };

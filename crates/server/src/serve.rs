@@ -645,10 +645,7 @@ pub(crate) fn node_config(
         long_bytes: LONG_BYTES,
         retained_bytes: RETAINED_BYTES_MAX,
         load_pairs: LOAD_PAIRS,
-        limits: quorate_cluster::config::Limits {
-            process_bytes: memory.process_bytes_max(),
-            ..Default::default()
-        },
+        limits: memory.limits(config.worker_count().into()),
         backlog_bytes: config.backlog,
         signing_key: crate::ledger_key::load(&dir.path).map_err(ServeError::Thread)?,
         about: about(config, dir)?,

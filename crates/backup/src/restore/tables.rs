@@ -11,13 +11,9 @@ use quorate_data::table::{Checkpoint, Flush, TableOp};
 use quorate_storage::store::Store;
 use std::collections::BTreeMap;
 
-/// Memory of all shards during replay.
+/// Memory of all shards during replay. Table writes that are not yet on disk may take half as much.
 /// At the bound: they are flushed to their tables.
 const REPLAYED_BYTES_MAX: usize = 128 << 20;
-
-/// Table writes that are not yet on disk.
-/// At the bound: they are persisted.
-const UNPERSISTED_BYTES_MAX: usize = 64 << 20;
 
 /// Tables that are being restored.
 pub struct Tables<'a> {
@@ -27,6 +23,7 @@ pub struct Tables<'a> {
     /// When the cut was.
     time: Millis,
     shards: BTreeMap<ShardId, Shard>,
+    replayed_bytes_max: usize,
     replayed_bytes: usize,
     unpersisted_bytes: usize,
 }
@@ -57,8 +54,18 @@ impl<'a> Tables<'a> {
             seed: cut.about.seed,
             time: cut.time,
             shards: cut.ends.iter().map(shard).collect(),
+            replayed_bytes_max: REPLAYED_BYTES_MAX,
             replayed_bytes: 0,
             unpersisted_bytes: 0,
+        }
+    }
+
+    /// Uses little of a memory limit, which a serving node may share.
+    #[must_use]
+    pub fn within(self, process_bytes: u64) -> Self {
+        Self {
+            replayed_bytes_max: (process_bytes / 32).min(REPLAYED_BYTES_MAX as u64) as usize,
+            ..self
         }
     }
 
@@ -127,7 +134,7 @@ impl<'a> Tables<'a> {
             let bytes = keyspace.memory_bytes();
             self.replayed_bytes = self.replayed_bytes - own.bytes + bytes;
             own.bytes = bytes;
-            if self.replayed_bytes > REPLAYED_BYTES_MAX {
+            if self.replayed_bytes > self.replayed_bytes_max {
                 self.flush()?;
             }
         }
@@ -175,7 +182,7 @@ impl<'a> Tables<'a> {
     fn write(&mut self, flush: Flush, bytes: usize) -> Result<(), String> {
         self.store.write(flush).map_err(|error| error.to_string())?;
         self.unpersisted_bytes += bytes;
-        if self.unpersisted_bytes > UNPERSISTED_BYTES_MAX { self.persist() } else { Ok(()) }
+        if self.unpersisted_bytes > self.replayed_bytes_max / 2 { self.persist() } else { Ok(()) }
     }
 
     fn persist(&mut self) -> Result<(), String> {

@@ -3,10 +3,13 @@
 use super::error::WriteError;
 use crate::connection::Session;
 use quorate_data::rdb::split_payload;
-use quorate_resp::{ErrorKind, ErrorReply, Value, write_request};
+use quorate_resp::{ErrorCode, ErrorKind, ErrorReply, Value, write_request};
 
 /// The length from which `--split` applies.
-pub(super) const LARGE_BYTES: usize = 1 << 20;
+const LARGE_BYTES: usize = 1 << 20;
+
+/// LZF shrinks nothing by more than this factor.
+const COMPRESSION: usize = 90;
 
 const PIPELINED: usize = 1_000;
 const PIPELINED_BYTES: usize = 1 << 20;
@@ -30,6 +33,67 @@ pub(super) fn split(request: &[u8]) -> Option<Commands> {
     Some(commands)
 }
 
+/// Replaces `key` with the result of [`split_large`]. Returns false if it must be restored in one piece.
+pub(super) fn try_replace(
+    session: &mut Session,
+    key: &[u8],
+    commands: &Commands,
+) -> Result<bool, WriteError> {
+    let (length, expected) = length(commands);
+    // The space may lack the type.
+    if ask(session, length, key)?.is_err_and(|error| error.code() != ErrorCode::WrongType) {
+        return Ok(false);
+    }
+    match restore(session, key, commands, true) {
+        // A cache may evict the key between two parts.
+        Ok(_) if ask(session, length, key)?.is_ok_and(|it| it == expected) => return Ok(true),
+        Err(WriteError::Reply(_)) => return Ok(false),
+        Err(WriteError::Incomplete { cause, .. }) if matches!(*cause, WriteError::Reply(_)) => {}
+        result => drop(result?),
+    }
+    match ask(session, "DEL", key)? {
+        Err(why) if !why.code().is_transient() => Err(WriteError::Incomplete {
+            key: key.to_vec(),
+            cause: Box::new(WriteError::Reply(why)),
+        }),
+        _ => Ok(false),
+    }
+}
+
+/// Like [`split`], if the decompressed value is large.
+pub(super) fn split_large(request: &[u8]) -> Option<Commands> {
+    if request.len() < LARGE_BYTES / COMPRESSION {
+        return None;
+    }
+    split(request)
+        .filter(|all| all.iter().flat_map(|it| &it[2..]).map(Vec::len).sum::<usize>() > LARGE_BYTES)
+}
+
+/// Returns the command that measures the value, and its reply once all parts are written.
+fn length(commands: &Commands) -> (&'static str, usize) {
+    let name = &commands[0][0];
+    let parts = commands.iter().filter(|it| it[0] == *name);
+    match &name[..] {
+        b"APPEND" => ("STRLEN", parts.map(|it| it[2].len()).sum()),
+        b"RPUSH" => ("LLEN", parts.count()),
+        b"SADD" => ("SCARD", parts.count()),
+        b"HSET" => ("HLEN", parts.count()),
+        b"ZADD" => ("ZCARD", parts.count()),
+        _ => ("XLEN", parts.count()),
+    }
+}
+
+fn ask(
+    session: &mut Session,
+    name: &str,
+    key: &[u8],
+) -> Result<Result<serde_json::Value, ErrorReply>, WriteError> {
+    let mut bytes = Vec::new();
+    write_request(&mut bytes, &[name.as_bytes(), key]);
+    session.send(&bytes)?;
+    Ok(session.receive()?)
+}
+
 /// Executes the result of [`split`]. Returns the reason if it leaves the key alone.
 pub(super) fn restore(
     session: &mut Session,
@@ -38,9 +102,9 @@ pub(super) fn restore(
     replace: bool,
 ) -> Result<Option<ErrorReply>, WriteError> {
     let mut bytes = Vec::new();
-    write_request(&mut bytes, &[if replace { &b"DEL"[..] } else { b"EXISTS" }, key]);
-    session.send(&std::mem::take(&mut bytes))?;
-    if session.receive()?.map_err(WriteError::Reply)? == 1 && !replace {
+    if ask(session, if replace { "DEL" } else { "EXISTS" }, key)?.map_err(WriteError::Reply)? == 1
+        && !replace
+    {
         return Ok(Some("BUSYKEY".into()));
     }
     let incomplete = |cause| WriteError::Incomplete { key: key.to_vec(), cause: Box::new(cause) };
@@ -50,11 +114,13 @@ pub(super) fn restore(
         unanswered += 1;
         if unanswered == PIPELINED || bytes.len() >= PIPELINED_BYTES || nth + 1 == commands.len() {
             session.send(&std::mem::take(&mut bytes)).map_err(|why| incomplete(why.into()))?;
+            let mut failure = None;
             for _ in 0..std::mem::take(&mut unanswered) {
-                session
-                    .receive()
-                    .map_err(|why| incomplete(why.into()))?
-                    .map_err(|why| incomplete(WriteError::Reply(why)))?;
+                failure =
+                    failure.or(session.receive().map_err(|why| incomplete(why.into()))?.err());
+            }
+            if let Some(why) = failure {
+                return Err(incomplete(WriteError::Reply(why)));
             }
         }
     }

@@ -189,15 +189,19 @@ impl<'a> Writer<'a> {
 
     /// Records the request just appended to the batch, and sends the batch if it is full.
     fn push(&mut self, key: Option<Vec<u8>>, is_repeated: bool) -> Result<(), WriteError> {
-        let end = self.next.bytes.len();
         let start = self.next.requests.last().map_or(0, |it| it.end);
-        if let Some(key) = key.as_ref().filter(|_| self.splits && end - start > parts::LARGE_BYTES)
-            && let Some(commands) = parts::split(&self.next.bytes[start..])
+        if let Some(key) = key.as_ref().filter(|_| self.splits)
+            && let Some(commands) = parts::split_large(&self.next.bytes[start..])
         {
-            self.next.bytes.truncate(start);
-            self.oversized.push((key.clone(), commands));
-            return self.finish();
+            let request = self.next.bytes.split_off(start);
+            self.finish()?;
+            if parts::try_replace(&mut self.session, key, &commands)? {
+                self.report.taken += 1;
+                return Ok(());
+            }
+            self.next.bytes = request;
         }
+        let end = self.next.bytes.len();
         self.next.requests.push(Request { end, key, is_repeated });
         if end < BATCH_BYTES && self.next.requests.len() < BATCH_REQUESTS {
             return Ok(());

@@ -47,6 +47,10 @@ const SCRIPT_INSTRUCTIONS_MAX: u64 = 50_000_000;
 pub struct Limits {
     /// The memory that the process may use at most.
     pub process_bytes: u64,
+    /// A worker's unflushed data at which writes wait.
+    pub unflushed_bytes: usize,
+    /// The flushed entries that all logs together keep in memory for lagging followers.
+    pub follower_bytes: usize,
     pub journal_bytes: usize,
     pub turn_bytes: usize,
     pub transaction_bytes: usize,
@@ -63,6 +67,8 @@ impl Limits {
     /// The limits of the node's own tests.
     pub const SMALL: Self = Self {
         process_bytes: u64::MAX,
+        unflushed_bytes: usize::MAX,
+        follower_bytes: usize::MAX,
         journal_bytes: 4 << 20,
         turn_bytes: 1 << 20,
         transaction_bytes: 8 << 20,
@@ -80,6 +86,8 @@ impl Default for Limits {
     fn default() -> Self {
         Self {
             process_bytes: u64::MAX,
+            unflushed_bytes: usize::MAX,
+            follower_bytes: usize::MAX,
             journal_bytes: JOURNAL_BYTES_MAX,
             turn_bytes: TURN_BYTES_MAX,
             transaction_bytes: TRANSACTION_BYTES_MAX,

@@ -32,7 +32,7 @@ const TOO_LARGE: Error = Error::failure(
      machine allows; use a command for fewer elements",
 );
 
-/// A string up to this length is loaded whole for a script that declares it.
+/// A string up to this length is loaded whole for a script that declares it, if all its keys would fit.
 const SMALL_STRING_BYTES: usize = 256 << 10;
 
 /// How a command will run. A script that can be repeated after a miss needs no big collections in
@@ -98,6 +98,8 @@ impl<'a> Use<'a> {
         }
         let (coll, len) = (entry.and_then(Entry::coll), entry.and_then(Entry::string_len));
         let is_big = coll.is_some_and(Coll::is_big);
+        let small_bytes = (self.settings.preload_bytes_max / self.keys.len() as u64)
+            .min(SMALL_STRING_BYTES as u64) as usize;
         let probe = |coll, check: Check| check(&self.probe(db, coll)).err();
         match (demand, coll) {
             (Demand::Record(depth), _) => to_depth(depth),
@@ -110,7 +112,8 @@ impl<'a> Use<'a> {
                 None
             }
             (Demand::Whole | Demand::Optional, _) => to_depth(Depth::Elements),
-            _ if entry.is_none() => to_depth(Depth::Head),
+            _ if entry.is_none() && small_bytes < SMALL_STRING_BYTES => to_depth(Depth::Head),
+            _ if entry.is_none() => to_depth(Depth::Inline),
             (Demand::Bytes(ranges), _) => self.gap_to_bytes(entry?, ranges),
             (Demand::Part(kind, check) | Demand::Drawn(kind, check), _) => {
                 probe(coll.filter(|it| it.kind == kind)?, check)
@@ -121,7 +124,7 @@ impl<'a> Use<'a> {
                 probe(coll.filter(|it| it.kind == Kind::List)?, |it| it.ends(2, 2))
             }
             (Demand::Small | Demand::Sampled | Demand::Tried, _) => {
-                to_depth(Depth::Elements).filter(|_| !is_big && len <= Some(SMALL_STRING_BYTES))
+                to_depth(Depth::Elements).filter(|_| !is_big && len <= Some(small_bytes))
             }
             (Demand::Referring(_) | Demand::Listing(_) | Demand::ByArguments(_), _) => {
                 unreachable!("`of_call` resolves these")
@@ -289,10 +292,11 @@ pub fn request(
     (longest.0, longest.1.map(|at| db.route(args[at])))
 }
 
-/// Queues a read of a key's type, version and expiry, and of a short string's value.
-pub fn request_head(db: &mut Db, key: &[u8]) -> Wait {
+/// Queues a read of a key's type, version and expiry, and optionally of a short string's value.
+pub fn request_head(db: &mut Db, key: &[u8], with_value: bool) -> Wait {
     let Some((place, keyspace)) = db.cold(key) else { return Wait::No };
-    keyspace.gap(place, key, Depth::Head).map_or(Wait::No, |gap| keyspace.request(place, key, gap))
+    let depth = if with_value { Depth::Inline } else { Depth::Head };
+    keyspace.gap(place, key, depth).map_or(Wait::No, |gap| keyspace.request(place, key, gap))
 }
 
 fn request_referred(db: &mut Db, key: &[u8], field: Option<&[u8]>) -> Wait {

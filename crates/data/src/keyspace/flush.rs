@@ -320,6 +320,18 @@ impl Keyspace {
         self.dirty_bytes + self.eventual().map_or(0, Eventual::unstored_bytes)
     }
 
+    /// About how many bytes the running flush and the next one write.
+    pub fn unflushed_bytes(&self) -> usize {
+        self.dirty_bytes() + if self.is_flushing() { self.flushing_bytes } else { 0 }
+    }
+
+    /// Returns how many bytes have become dirty since the last call.
+    #[inline]
+    pub fn take_dirtied_bytes(&mut self) -> usize {
+        self.dirty_bytes
+            .saturating_sub(std::mem::replace(&mut self.reported_dirty_bytes, self.dirty_bytes))
+    }
+
     /// Flushes no summaries, so that the table does not depend on the release or on what was loaded.
     #[must_use]
     pub fn without_summaries(self) -> Self {
@@ -386,6 +398,7 @@ impl Keyspace {
         }
         self.cycle.swap();
         self.patches.clear();
+        (self.flushing_bytes, self.reported_dirty_bytes) = (self.dirty_bytes(), 0);
         (self.dirty_bytes, self.deleted_bytes) = (0, 0);
         self.flushing = Some(Vec::new());
         let mark = Checkpoint { applied, term, keys: self.keys };

@@ -133,7 +133,7 @@ impl Keyspace {
             None if self.resident || self.fetching.is_absent(place, key) => None,
             None => self.table.may_contain(&record_key(place, key)).then_some(Gap::Record(depth)),
             Some(entry) if entry.is_whole() => None,
-            Some(Entry::Flat(_)) => (depth > Depth::Head).then_some(Gap::Record(depth)),
+            Some(Entry::Flat(_)) => (depth > Depth::Inline).then_some(Gap::Record(depth)),
             Some(Entry::Coll(coll)) => (depth == Depth::Elements).then(|| coll.gap_to_whole()),
         }
     }

@@ -5,6 +5,7 @@ use super::flush::{decode_expiry, decode_stored, header_bytes};
 use super::flush::{decode_record, element_key, record_key};
 use super::loading::{STEP_PAIRS, take_from};
 use super::summary::{self, SMALL_ELEMENTS};
+use crate::table::HEAD_BYTES;
 use crate::table::{Table, TableError};
 use crate::value::blocks::BLOCK_BYTES;
 use crate::value::entry::{Coll, Entry, Kind};
@@ -285,7 +286,7 @@ fn record(
 ) -> Result<Found, TableError> {
     let name = record_key(place, key);
     let stored = match depth {
-        Depth::Head => table.get_head(&name)?.map(|(head, len)| (len, head)),
+        Depth::Head | Depth::Inline => table.get_head(&name)?.map(|(head, len)| (len, head)),
         Depth::Value | Depth::Elements => table.get(&name)?.map(|record| (record.len(), record)),
     };
     let Some((len, bytes)) = stored else { return Ok(Found::Absent) };
@@ -294,6 +295,11 @@ fn record(
     let Some(mut entry) = entry else { return Ok(Found::Corrupt) };
     if is_cut && entry.kind() != Kind::String {
         return record(table, place, key, Depth::Value, limit);
+    }
+    if let Some(value) =
+        entry.value().filter(|it| depth == Depth::Head && it.len() > BLOCK_BYTES.max(HEAD_BYTES))
+    {
+        entry = entry.head(value.len());
     }
     let mut elements = None;
     if let Entry::Coll(coll) = &mut entry {

@@ -34,8 +34,10 @@ pub(crate) enum Gap {
 /// How much is read with a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Depth {
-    /// No long string.
+    /// No string that is longer than a block.
     Head,
+    /// No string that takes a further read.
+    Inline,
     /// No elements.
     Value,
     /// The first elements too.

@@ -165,8 +165,11 @@ impl Loader<'_> {
         watched: &[&[u8]],
     ) -> Wait {
         let db = &mut self.shards.db;
-        let mut wait =
-            watched.iter().map(|key| demand::request_head(db, key)).max().unwrap_or_default();
+        let mut wait = watched
+            .iter()
+            .map(|key| demand::request_head(db, key, false))
+            .max()
+            .unwrap_or_default();
         self.loading.last_awaited = None;
         for (spec, args) in calls {
             let (own, place) = demand::request(db, spec, args.as_ref(), self.settings, execution);
@@ -219,7 +222,7 @@ impl Loader<'_> {
 
     /// Requests a key that a later command of a pipeline names.
     pub fn prefetch(&mut self, key: &[u8]) {
-        if demand::request_head(&mut self.shards.db, key) != Wait::No {
+        if demand::request_head(&mut self.shards.db, key, true) != Wait::No {
             self.loading.expect(self.shards.db.route(key).shard);
         }
     }

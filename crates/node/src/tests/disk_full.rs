@@ -330,3 +330,27 @@ fn a_pause_outlasts_a_throttle() {
     node.advance(1_000);
     assert_eq!(node.text(client), "+OK|");
 }
+
+#[test]
+fn a_pipeline_waits_for_flushes_unless_they_stall() {
+    for stalls in [false, true] {
+        let mut config = (*Node::new(1).config).clone();
+        config.limits.unflushed_bytes = 50_000;
+        let mut node = Node::with_config(config);
+        let (writer, reader) = (node.client(), node.client());
+        node.manual_sync = true;
+        let writes = Vec::from_iter((0..40).map(|key| format!("SETBIT {key} 80000 1")));
+        node.check(writer, &writes.join("\r\n"), "");
+        let memory = |node: &Node| node.workers[0].state.replicas.shards.memory_bytes();
+        assert!(memory(&node) < 100_000);
+        node.check(reader, "PING", "+PONG|");
+        if stalls {
+            node.advance(2_500);
+            assert!(memory(&node) > 400_000);
+        }
+        node.manual_sync = false;
+        node.sync();
+        (0..20).for_each(|_| node.advance(10));
+        assert_eq!(node.text(writer), ":0|".repeat(40));
+    }
+}

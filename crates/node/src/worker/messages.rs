@@ -111,6 +111,9 @@ pub(crate) fn on_message(worker: &mut WorkerState, from: WorkerId, message: Mess
             worker.replicas.maintenance.budget.on_report(from, bytes);
             worker.replicas.maintenance.hurry();
         }
+        Message::FlushesBehind(is) => {
+            _ = worker.replicas.maintenance.backpressure.set_behind(from, is)
+        }
         Message::UnreadReplies(bytes) => worker.replicas.maintenance.budget.on_unread(from, bytes),
         Message::Defragment => worker.replicas.maintenance.defragment(worker.cx.turn.now.mono),
         Message::Fetched(shard) => loading::on_fetched_elsewhere(worker, shard),

@@ -185,7 +185,11 @@ mod tests {
                 html::page(&report().in_format(format).unwrap()).as_bytes(),
             )
         };
-        assert_eq!([1, FORMAT].map(hash), [2_590_938_777_652_998_367, 0], "see html.rs");
+        assert_eq!(
+            [1, FORMAT].map(hash),
+            [2_590_938_777_652_998_367, 15_371_633_481_780_018_007],
+            "see html.rs"
+        );
     }
 
     #[test]

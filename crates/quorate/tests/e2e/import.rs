@@ -315,12 +315,19 @@ fn large_values_are_imported_in_parts_on_request() {
         let value = String::from_iter((0..80_000).map(|_| char::from(32 + prng.below(90) as u8)));
         from.call(&["HSET", "large", &field.to_string(), &value]);
     }
-    ["EXPIRE large 1000", "SET small v", "SAVE"].iter().for_each(|line| drop(from.line(line)));
+    ["SETBIT sparse 30000000 1", "EXPIRE large 1000", "SET small v", "SAVE"]
+        .iter()
+        .for_each(|line| drop(from.line(line)));
     to.line("HSET large old v");
     let (code, text) = import(&target, &data.path().join("dump.rdb"), &["--replace", "--split"]);
-    assert!(code == 0 && text.contains("imported: 2 keys"), "{text}");
-    for line in ["HGETALL large", "PEXPIRETIME large", "GET small"] {
+    assert!(code == 0 && text.contains("imported: 3 keys"), "{text}");
+    for line in ["BITPOS sparse 1", "HGETALL large", "PEXPIRETIME large", "GET small"] {
         assert!(from.line(line) == to.line(line), "{line}");
     }
     assert!(to.line("INFO commandstats").text().contains("cmdstat_restore:calls=1,"));
+
+    // A refused part leaves no half value.
+    to.line("ACL SETUSER default -pexpireat");
+    assert_eq!(import(&target, &data.path().join("dump.rdb"), &["--replace", "--split"]).0, 0);
+    assert!(from.line("PEXPIRETIME large") == to.line("PEXPIRETIME large"));
 }

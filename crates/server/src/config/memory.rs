@@ -10,6 +10,7 @@
 //!                                   └ root group └ mount point
 //! ```
 
+use quorate_cluster::config::Limits;
 use std::fmt;
 use std::path::{Component, Path, PathBuf};
 use std::process::Command;
@@ -35,7 +36,7 @@ pub(crate) struct Memory {
 }
 
 impl Memory {
-    pub(super) fn read(set: Option<u64>) -> Self {
+    pub(crate) fn read(set: Option<u64>) -> Self {
         Self { allowed: Allowed::read(), set }
     }
 
@@ -47,8 +48,15 @@ impl Memory {
         self.set.unwrap_or((all / 2).min(rest).max(all / 4).max(BYTES_MIN))
     }
 
-    pub(crate) fn process_bytes_max(&self) -> u64 {
-        self.allowed.bytes
+    /// Returns the limits that depend on memory.
+    pub(crate) fn limits(&self, workers: usize) -> Limits {
+        let data_bytes = usize::try_from(self.data_bytes()).unwrap_or(usize::MAX);
+        Limits {
+            process_bytes: self.allowed.bytes,
+            unflushed_bytes: (data_bytes / 4 + (8 << 20)) / workers,
+            follower_bytes: data_bytes / 8,
+            ..Limits::default()
+        }
     }
 
     /// Returns the heap size above which the workers make room.

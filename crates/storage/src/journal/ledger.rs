@@ -185,7 +185,8 @@ impl Ledger {
     pub(crate) fn learn(&mut self, durable: &dyn Fn(ShardId) -> Index) -> usize {
         let older = self.segments.len().saturating_sub(1);
         let shards = &mut self.shards;
-        let pinned = self.segments.iter_mut().take(older).position(|segment| {
+        // Behind a pinned segment too: recovery keeps the entries above `trimmed` in memory.
+        for segment in self.segments.iter_mut().take(older) {
             segment.pins.retain(|&shard, pin| {
                 let durable = durable(shard);
                 if let Some(known) = shards.get_mut(&shard) {
@@ -193,9 +194,8 @@ impl Ledger {
                 }
                 *pin > durable
             });
-            !segment.pins.is_empty()
-        });
-        pinned.unwrap_or(older)
+        }
+        self.segments.iter().take(older).take_while(|segment| segment.pins.is_empty()).count()
     }
 
     /// Returns the shards that may pin a segment below `number`.
@@ -251,6 +251,17 @@ mod tests {
         (6..=9).for_each(|index| ledger.note(&entry(7, index)));
         assert_eq!(ledger.pins().count(), 0);
         assert_eq!((ledger.learn(&|_| 5), ledger.last(7)), (1, 9));
+    }
+
+    #[test]
+    fn an_idle_shard_does_not_hide_the_checkpoint_of_a_busy_one() {
+        let mut ledger = Ledger::default();
+        for (segment, shard) in [(1, 7), (2, 8), (3, 8)] {
+            ledger.begin(segment, 1);
+            ledger.note(&Item::Entry { shard, term: 1, index: segment, payload: b"e" });
+        }
+        assert_eq!(ledger.learn(&|shard| if shard == 8 { 2 } else { 0 }), 0);
+        assert_eq!(Vec::from_iter(ledger.required()), [(8, 2)]);
     }
 
     #[test]

@@ -31,26 +31,27 @@ fn a_partitioned_node_answers_until_the_bound() {
 
 #[test]
 fn a_slow_answer_is_as_old_as_its_probe() {
-    compare(StaleBug::AgeFromAnswer, "$1|2|", "$1|1|", || {
+    compare(StaleBug::AgeFromAnswer, "fresh", "stale", || {
         let mut cluster = static_regions();
         let (leader, far) = leader_and_follower(&cluster, "k");
-        check(&mut cluster, leader, "SET k 1", "+OK|");
+        check(&mut cluster, leader, "SET k 0", "+OK|");
         cluster.delay(leader, far, 700);
         cluster.advance(2_000);
-        let (client, writer) = (cluster.nodes[far].client(), cluster.nodes[leader].client());
-        cluster.run(far, client, "QUORATE STALE 100\r\nGET k");
-        cluster.advance(380);
-        assert_eq!(cluster.wait(leader, writer, "SET k 2", 260), "+OK|");
-        cluster.advance(100);
-        assert!((0..100).any(|_| {
-            cluster.advance(10);
-            cluster.nodes[far].text(client) == "$1|1|"
-        }));
-        // The probe is answered right after the read.
-        cluster.advance(40);
-        let r = cluster.wait(far, client, "GET k", 6_000);
-        println!("{}", cluster.run(far, client, "INFO stats").replace("|", "\n"));
-        r
+        reader(&mut cluster, far, "k", 100);
+        let writer = cluster.nodes[leader].client();
+        for value in 1..6 {
+            assert_eq!(cluster.wait(leader, writer, &format!("SET k {value}"), 2_000), "+OK|");
+            cluster.advance(100);
+            for _ in 0..6 {
+                cluster.advance(50);
+                let client = cluster.nodes[far].client();
+                let at_once = cluster.run(far, client, "QUORATE STALE 100\r\nGET k");
+                if !format!("+OK|$1|{value}|").starts_with(&at_once) {
+                    return "stale".into();
+                }
+            }
+        }
+        "fresh".into()
     });
 }
 
