@@ -21,7 +21,7 @@ impl Sources {
             match value {
                 Value::Array(items) => listed.extend(items),
                 Value::Bulk(name) => {
-                    keys.push(database::key(database::of_command(call.args), &name))
+                    keys.push(database::key(database::of_command(call.args), &name));
                 }
                 _ => {}
             }

@@ -52,7 +52,7 @@ pub(crate) fn on_internal_request(
         InternalRequest::RecordRecovery => recoveries::on_answer(&mut worker.control, &reply),
         InternalRequest::SearchDatabases(round) => stages::on_searched(worker, round, &reply),
         InternalRequest::SnapshotPart { client, reply_id, shard, .. } => {
-            snapshot_reads::on_part(worker, (client, reply_id), shard, &reply)
+            snapshot_reads::on_part(worker, (client, reply_id), shard, &reply);
         }
         InternalRequest::Nothing => {}
     }

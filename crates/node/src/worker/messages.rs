@@ -112,7 +112,7 @@ pub(crate) fn on_message(worker: &mut WorkerState, from: WorkerId, message: Mess
             worker.replicas.maintenance.hurry();
         }
         Message::FlushesBehind(is) => {
-            _ = worker.replicas.maintenance.backpressure.set_behind(from, is)
+            _ = worker.replicas.maintenance.backpressure.set_behind(from, is);
         }
         Message::UnreadReplies(bytes) => worker.replicas.maintenance.budget.on_unread(from, bytes),
         Message::Defragment => worker.replicas.maintenance.defragment(worker.cx.turn.now.mono),
