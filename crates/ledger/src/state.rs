@@ -136,7 +136,7 @@ impl State {
             }
             Event::RuleEnded(space) => self.rules.retain(|it| it.space != *space),
             Event::Release { .. } | Event::Copy(_) => {}
-            // An erased target may be used again, so each is recorded anew.
+            // An erased target may be used again, so its next use is recorded.
             Event::Erased(_) => self.backups.clear(),
             Event::Request(_) => {
                 self.request.clone_from(&record.hash);
