@@ -10,9 +10,9 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-/// Table bytes queued for upload.
+/// Table bytes queued for upload: the next object, since one thread uploads them.
 /// At the bound: no more are requested.
-const TABLE_BYTES_MAX: usize = 64 << 20;
+const TABLE_BYTES_MAX: usize = 8 << 20;
 
 /// Log bytes queued for upload.
 /// At the bound: no more are requested, and shards whose logs are trimmed meanwhile are copied

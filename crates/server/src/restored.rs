@@ -113,8 +113,9 @@ impl Restoring {
 
     /// Opens the empty store.
     pub fn store(&self) -> Result<Store, Error> {
-        let store = Store::open(self.path.join("store"), StoreOptions::default())
-            .map_err(ServeError::Store)?;
+        let mut options = StoreOptions::default();
+        options.cache_bytes = options.cache_bytes.min(Self::memory_limit() / 32);
+        let store = Store::open(self.path.join("store"), options).map_err(ServeError::Store)?;
         // A restored identity has the current format.
         store.allow_chunks();
         Ok(store)

@@ -190,7 +190,9 @@ impl Keyspace {
         self.note_patch(place, key, offset..offset + data.len(), version);
         let mut added = 0;
         self.change(place, key, |entry| {
-            added = entry.blocks().map_or(0, |it| it.flushed_bytes(offset..offset + data.len()));
+            let grown = (offset + data.len()).saturating_sub(entry.string_len().unwrap_or(0));
+            added =
+                entry.blocks().map_or(grown, |it| it.flushed_bytes(offset..offset + data.len()));
             entry.patch(offset, data);
             entry.set_flags(entry.flags() | RAW);
             entry.set_version(version);

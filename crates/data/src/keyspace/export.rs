@@ -9,6 +9,7 @@ use super::lookup::{Elements, Lookup};
 use crate::keyspace::flush::{ELEMENT, RECORD, decode_record, split_key};
 use crate::table::each_part;
 use crate::table::{Table, TableError};
+use crate::types::stream;
 use crate::value::entry::Kind;
 use crate::value::entry::{Coll, Entry};
 use crate::value::gap::Gap;
@@ -138,13 +139,11 @@ pub fn each_key(
     }
 }
 
-/// Counts an element, and keeps it if the collection is small or it belongs to a stream's groups.
+/// Counts an element, and keeps it if the collection is small or it is a stream's group or consumer.
 fn add(coll: &mut Coll, sub: &[u8], value: Option<&[u8]>) {
     coll.rest.iter_mut().for_each(|rest| *rest.len.get_or_insert(0) += 1);
     let Some(value) = value else { return };
-    if coll.elements.bytes() < LOADED_BYTES
-        || coll.kind == Kind::Stream && sub < coll.kind.ranked_prefix().0
-    {
+    if coll.elements.bytes() < LOADED_BYTES || coll.kind == Kind::Stream && stream::is_reader(sub) {
         coll.elements.insert_new(sub, value, 0);
     }
 }

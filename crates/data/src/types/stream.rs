@@ -411,6 +411,11 @@ pub(crate) fn reply_entry(reply: &mut Reply<'_>, id: Id, value: &[u8]) {
 /// Decoding cannot fail, because elements are validated when they are loaded.
 const STORED: &str = "stream elements were validated on load";
 
+/// Whether an element is a group or a consumer.
+pub(crate) fn is_reader(sub: &[u8]) -> bool {
+    matches!(sub.first(), Some(&(GROUP | CONSUMER)))
+}
+
 /// Whether a stream can have this element.
 pub(crate) fn is_element(sub: &[u8], value: &[u8]) -> bool {
     let mut reader = Reader::new(value);

@@ -5,7 +5,8 @@ use super::stream;
 use crate::keyspace::export::StoredElements;
 use crate::table::TableError;
 use crate::types::hash::{self, Fields};
-use crate::types::stream::portable::PortableStream;
+use crate::types::stream::View;
+use crate::types::stream::portable::{PendingList, PortableStream};
 use crate::value::entry::{Entry, Kind};
 use crate::value::range::{End, Range};
 
@@ -47,7 +48,21 @@ pub(crate) fn write(
         Ok(sink(&std::mem::take(&mut out)))
     })?;
     if coll.kind == Kind::Stream {
-        stream::write_trailer(&mut out, &PortableStream::of(coll), written, first_id);
+        let (head, view) = (PortableStream::of(coll), View::new(coll));
+        stream::write_trailer(&mut out, &head, written, first_id);
+        for (portable, (_, group)) in head.groups.iter().zip(view.groups()) {
+            let (list, mut count) = (PendingList::of(view, group), 0);
+            stored.each_page(coll, list.range(), &mut |page| {
+                count += page.len();
+                Ok(true)
+            })?;
+            let mut writer = stream::GroupWriter::begin(&mut out, portable, count);
+            stored.each_page(coll, list.range(), &mut |page| {
+                list.within(page).for_each(|pending| writer.add(&mut out, &pending));
+                Ok(sink(&std::mem::take(&mut out)))
+            })?;
+            writer.finish(&mut out);
+        }
         sink(&out);
     }
     Ok(())

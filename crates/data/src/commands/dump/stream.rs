@@ -62,6 +62,7 @@ pub(super) fn write(out: &mut Vec<u8>, stream: &PortableStream<'_>) {
     put_len(out, nodes.len() as u64);
     write_nodes(out, &nodes);
     write_trailer(out, stream, stream.entries.len(), stream.entries.first().map(|it| it.0));
+    stream.groups.iter().for_each(|group| write_group(out, group));
 }
 
 pub(super) fn write_nodes(out: &mut Vec<u8>, nodes: &[&[Entry<'_>]]) {
@@ -71,7 +72,7 @@ pub(super) fn write_nodes(out: &mut Vec<u8>, nodes: &[&[Entry<'_>]]) {
     }
 }
 
-/// Appends what follows the nodes, which hold `len` entries.
+/// Appends what follows the nodes, which hold `len` entries, up to the first group.
 pub(super) fn write_trailer(
     out: &mut Vec<u8>,
     stream: &PortableStream<'_>,
@@ -84,7 +85,6 @@ pub(super) fn write_trailer(
     put_id(out, stream.max_deleted);
     put_len(out, stream.added.unwrap_or(len as u64));
     put_len(out, stream.groups.len() as u64);
-    stream.groups.iter().for_each(|group| write_group(out, group));
 }
 
 type Entry<'a> = (u128, Cow<'a, [u8]>);
@@ -135,23 +135,41 @@ fn write_node(entries: &[Entry<'_>]) -> Vec<u8> {
 }
 
 fn write_group(out: &mut Vec<u8>, group: &PortableGroup<'_>) {
-    put_string(out, &group.name);
-    put_id(out, group.last);
-    put_len(out, group.entries_read.unwrap_or(u64::MAX));
-    put_len(out, group.pending.len() as u64);
-    let mut owned = vec![Vec::new(); group.consumers.len()];
-    for pending in &group.pending {
+    let mut writer = GroupWriter::begin(out, group, group.pending.len());
+    group.pending.iter().for_each(|pending| writer.add(out, pending));
+    writer.finish(out);
+}
+
+/// Writes a group whose pending entries arrive one by one.
+pub(super) struct GroupWriter<'a> {
+    consumers: &'a [PortableConsumer<'a>],
+    owned: Vec<Vec<u128>>,
+}
+
+impl<'a> GroupWriter<'a> {
+    pub(super) fn begin(out: &mut Vec<u8>, group: &'a PortableGroup<'_>, pending: usize) -> Self {
+        put_string(out, &group.name);
+        put_id(out, group.last);
+        put_len(out, group.entries_read.unwrap_or(u64::MAX));
+        put_len(out, pending as u64);
+        Self { consumers: &group.consumers, owned: vec![Vec::new(); group.consumers.len()] }
+    }
+
+    pub(super) fn add(&mut self, out: &mut Vec<u8>, pending: &PortablePending) {
         out.extend_from_slice(&pending.id.to_be_bytes());
         out.extend_from_slice(&pending.delivered.to_le_bytes());
         put_len(out, pending.deliveries);
-        owned[pending.owner].push(pending.id);
+        self.owned[pending.owner].push(pending.id);
     }
-    put_len(out, group.consumers.len() as u64);
-    for (consumer, owned) in group.consumers.iter().zip(owned) {
-        put_string(out, &consumer.name);
-        out.extend_from_slice(&consumer.seen.to_le_bytes());
-        put_len(out, owned.len() as u64);
-        owned.iter().for_each(|id| out.extend_from_slice(&id.to_be_bytes()));
+
+    pub(super) fn finish(self, out: &mut Vec<u8>) {
+        put_len(out, self.consumers.len() as u64);
+        for (consumer, owned) in self.consumers.iter().zip(self.owned) {
+            put_string(out, &consumer.name);
+            out.extend_from_slice(&consumer.seen.to_le_bytes());
+            put_len(out, owned.len() as u64);
+            owned.iter().for_each(|id| out.extend_from_slice(&id.to_be_bytes()));
+        }
     }
 }
 

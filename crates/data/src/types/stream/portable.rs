@@ -10,6 +10,7 @@ use super::{
 use crate::types::stream::id::Id;
 use crate::value::Value;
 use crate::value::entry::{Coll, Kind};
+use crate::value::range::Range;
 use crate::value::sorted::{Sub, Val};
 use quorate_base::codec::{Reader, put_bytes, put_varint};
 use std::borrow::Cow;
@@ -145,26 +146,47 @@ impl<'a> PortableStream<'a> {
     }
 }
 
+/// Finds a group's pending entries in a stream, or in a page of it.
+pub(crate) struct PendingList {
+    group: Group,
+    /// The position of each consumer, by its number.
+    owners: BTreeMap<u32, usize>,
+}
+
+impl PendingList {
+    pub(crate) fn of(view: View<'_>, group: Group) -> Self {
+        Self { group, owners: view.consumers(&group).map(|(_, it)| it.number).zip(0..).collect() }
+    }
+
+    pub(crate) fn range(&self) -> Range {
+        super::list(PENDING, self.group.number)
+    }
+
+    pub(crate) fn within(&self, page: &Coll) -> impl Iterator<Item = PortablePending> {
+        View::new(page).pending(&self.group, Id::MIN, Id::MAX).map(|(id, pending)| {
+            PortablePending {
+                id: number(id),
+                owner: self.owners[&pending.owner],
+                delivered: pending.delivered,
+                deliveries: pending.deliveries,
+            }
+        })
+    }
+}
+
 impl<'a> PortableGroup<'a> {
     fn of(view: View<'a>, name: &'a [u8], group: &Group) -> Self {
-        let mut places = BTreeMap::new();
         let mut consumers = Vec::new();
         for (name, consumer) in view.consumers(group) {
-            places.insert(consumer.number, consumers.len());
             let Consumer { seen, active, .. } = consumer;
             consumers.push(PortableConsumer { name: Cow::Borrowed(name), seen, active });
         }
-        let portable = |(id, pending): (Id, Pending)| PortablePending {
-            id: number(id),
-            owner: places[&pending.owner],
-            delivered: pending.delivered,
-            deliveries: pending.deliveries,
-        };
+
         Self {
             name: Cow::Borrowed(name),
             last: number(group.last),
             entries_read: group.entries_read,
-            pending: view.pending(group, Id::MIN, Id::MAX).map(portable).collect(),
+            pending: PendingList::of(view, *group).within(view.coll()).collect(),
             consumers,
         }
     }
