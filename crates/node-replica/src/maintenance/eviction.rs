@@ -49,6 +49,9 @@ const FREED_PART: u64 = 64;
 /// keys are colder, but slower to find.
 const UNLOADED_PART: u64 = 20;
 
+/// The shards' rounding to whole keys may leave a space above its limit by the limit divided by this.
+const ROUNDED_PART: u64 = 20;
+
 /// How long the goal of an eventual shard in a full space is not lowered again. After a partition all shards
 /// have a large excess at once, and each would evict that of the others too until it hears their new sizes.
 const HOLD_GOAL_MS: Millis = 500;
@@ -64,6 +67,8 @@ pub struct SpaceSizes {
     goals: BTreeMap<ShardId, (Eviction, u64)>,
     /// Goals that are not lowered, and until when: see [`HOLD_GOAL_MS`].
     held: BTreeMap<ShardId, (u64, Millis)>,
+    /// The largest shard of each space that exceeds [`ROUNDED_PART`]. It does not round its goal up.
+    unrounded: BTreeSet<ShardId>,
     /// Shards in which the last attempt found nothing to evict.
     stuck: BTreeSet<ShardId>,
     /// The goals' inputs have changed.
@@ -130,7 +135,7 @@ impl SpaceSizes {
         migrations: &[Migration],
         space_of: impl Fn(ShardId) -> Option<SpaceId>,
         is_reachable: impl Fn(NodeId) -> bool,
-    ) -> BTreeMap<SpaceId, u64> {
+    ) -> Totals {
         let mut by_space: Sizes = Vec::new();
         let mut by_shard: BTreeMap<ShardId, u64> = BTreeMap::new();
         for (_, report) in self.others.iter().filter(|((node, _), _)| is_reachable(*node)) {
@@ -152,9 +157,14 @@ impl SpaceSizes {
                 by_shard.entry(*to).and_modify(|bytes| *bytes = bytes.saturating_sub(source_bytes));
             }
         }
-        let shards =
-            by_shard.into_iter().filter_map(|(shard, bytes)| Some((space_of(shard)?, bytes)));
-        sum_by_space(shards.chain(by_space))
+        let mut largest = BTreeMap::new();
+        for (shard, bytes) in by_shard {
+            let Some(space) = space_of(shard) else { continue };
+            by_space.push((space, bytes));
+            let top = largest.entry(space).or_default();
+            *top = (bytes, shard).max(*top);
+        }
+        Totals { bytes: sum_by_space(by_space.into_iter()), largest }
     }
 
     /// Whether the last report is still close enough. `led` has the shards of `own`.
@@ -169,6 +179,24 @@ impl SpaceSizes {
         sum_by_space(changes)
             .into_iter()
             .all(|(space, change)| change <= limit(space) / REPORTED_PART)
+    }
+}
+
+/// The size of each space, and the size and id of its largest shard.
+struct Totals {
+    bytes: BTreeMap<SpaceId, u64>,
+    largest: BTreeMap<SpaceId, (u64, ShardId)>,
+}
+
+impl Totals {
+    fn unrounded(&self, limit: impl Fn(SpaceId) -> u64) -> BTreeSet<ShardId> {
+        let is_over =
+            |space| self.bytes[&space].saturating_sub(limit(space)) > limit(space) / ROUNDED_PART;
+        self.largest
+            .iter()
+            .filter(|(space, _)| is_over(**space))
+            .map(|(_, (_, shard))| *shard)
+            .collect()
     }
 }
 
@@ -248,11 +276,12 @@ pub(crate) fn set_goals(worker: &mut Stack<impl HasReplicas>) {
     let totals =
         worker.replicas.maintenance.sizes.totals(&own, map.moving(), space_of, is_reachable);
     worker.replicas.maintenance.sizes.goals.clear();
+    worker.replicas.maintenance.sizes.unrounded = totals.unrounded(|space| limit(space).bytes);
     for &Led { shard, space, bytes, incoming } in &led {
         if !eventual_view(worker).is_evictor(shard) {
             continue;
         }
-        let (limit, all) = (limit(space), totals[&space]);
+        let (limit, all) = (limit(space), totals.bytes[&space]);
         let spaces = worker.cx.config.map.spaces().iter().chain(worker.cx.config.map.databases());
         let shards = spaces.filter(|other| counted_with(&worker.replicas.shards, other) == space);
         let shards: u32 = shards.map(SpaceShards::count).sum();
@@ -332,7 +361,8 @@ pub(crate) fn evict<H: ReplicaHost>(worker: &mut Stack<H>, is_paused: bool) {
         let slack = if keyspace.resident() { 0 } else { goal / UNLOADED_PART };
         let Some(bytes) = keyspace.data_bytes() else { continue };
         // Round to whole keys, which matters in small shards.
-        let half_a_key = bytes / keyspace.keys().max(1) / 2;
+        let rounds = !worker.replicas.maintenance.sizes.unrounded.contains(&shard);
+        let half_a_key = if rounds { bytes / keyspace.keys().max(1) / 2 } else { 0 };
         if bytes <= goal.saturating_add(slack + half_a_key)
             || !worker.replicas.shards.is_at_home(shard)
             || worker.replicas.shards.is_held(shard)
@@ -410,7 +440,7 @@ mod tests {
 
     /// The size of the only space, at a worker whose shard 1 has 100 bytes.
     fn total(sizes: &SpaceSizes, migrations: &[Migration]) -> u64 {
-        sizes.totals(&measured(7, &[(1, 100)]), migrations, |_| Some(0), |_| true)[&0]
+        sizes.totals(&measured(7, &[(1, 100)]), migrations, |_| Some(0), |_| true).bytes[&0]
     }
 
     #[test]

@@ -32,6 +32,25 @@ fn info(node: &mut Node, client: ConnId, field: &str) -> String {
 }
 
 #[test]
+fn a_cache_with_fewer_keys_than_shards_keeps_its_limit() {
+    for workers in [1, 2] {
+        let mut node = Node::new(workers);
+        let client = node.client();
+        node.check(
+            client,
+            &format!("CONFIG SET maxmemory {BYTES} maxmemory-policy allkeys-lru"),
+            "+OK|",
+        );
+        for n in 0..20 {
+            node.check(client, &format!("SET {n} {}", "x".repeat(BYTES * 2 / 7)), "+OK|");
+            node.advance(1_000);
+            let keys = number(&node.run(client, "DBSIZE"));
+            assert!((2.min(n + 1)..=3).contains(&keys), "{keys} keys after {n}");
+        }
+    }
+}
+
+#[test]
 fn a_full_default_space_evicts_what_was_not_used() {
     for workers in [1, 2] {
         let mut node = Node::new(workers);
