@@ -4,6 +4,7 @@
 //! for an archiver only briefly. Other threads upload (`uploads.rs`).
 
 use crate::maintenance::{DeepChecks, Maintained, maintain};
+use crate::nodes::record_copy;
 use crate::nodes::{Caller, Found, REPLY_TIMEOUT, record_target, report_to_nodes, send_marker};
 use crate::other_replicas::Collector;
 use crate::rate_limit::Pace;
@@ -17,6 +18,8 @@ use quorate_base::{Millis, ShardId};
 use quorate_client::connection::Session;
 use quorate_client::os::random;
 use quorate_client::terminal::{age, bytes, count};
+use quorate_cluster::ClusterMap;
+use quorate_cluster::Feature;
 use quorate_resp::ErrorCode;
 use quorate_resp::{Value, write_request};
 use std::collections::{BTreeMap, VecDeque};
@@ -193,6 +196,7 @@ struct Archiving<'a> {
     contents: Option<Contents>,
     /// The residency ledger has the backup's location.
     is_recorded: bool,
+    is_announced: bool,
     /// When a stop was requested. One more cut follows.
     stopped: Option<Millis>,
 }
@@ -234,6 +238,7 @@ pub(crate) fn write_series(
         damaged: Default::default(),
         fatal: None,
         is_recorded: false,
+        is_announced: false,
         stopped: None,
     };
     archiving.contents.iter().for_each(|contents| plan.warn_of(contents));
@@ -402,9 +407,29 @@ impl Archiving<'_> {
         Ok(answer)
     }
 
+    /// Tells a cluster without rules of the target, so that a later rule counts it as a copy. The backup does not
+    /// depend on this: its user may lack the right, and older releases the command.
+    fn announce(&mut self, about: &About) {
+        if let Caller::Command(_, region) = self.plan.caller
+            && let Some(map) = ClusterMap::decode(&about.map)
+            && map.has(Feature::KnownCopies)
+            && map.rules().next().is_none()
+        {
+            self.is_announced = true;
+            _ = record_target(
+                self.plan.caller,
+                region.unwrap_or("(unknown)"),
+                &self.repository.location(),
+            );
+        }
+    }
+
     /// Leaves the shards that may not be in the backup's region out of the cluster's description.
     fn restrict(&mut self, answer: Vec<u8>) -> Result<Option<Vec<u8>>, String> {
         let Some(mut about) = About::decode(&answer) else { return Ok(Some(answer)) };
+        if !self.is_announced {
+            self.announce(&about);
+        }
         let Some(region) = self.plan.caller.region() else {
             self.set_contents(Contents::of(&about));
             return Ok(Some(answer));
@@ -418,13 +443,18 @@ impl Archiving<'_> {
             // The old series can be deleted only if nothing depends on it.
             let (rule, series) = (space.describe_rule(), self.writer.series());
             let why = format!("{rule} now, but {series} may hold its keys until it is deleted");
+            if !self.is_recorded && !self.is_announced {
+                // The next series records the target or fails, but as one that never had the space.
+                _ = record_copy(
+                    self.plan.caller,
+                    &space.name,
+                    &format!("{series} of the backup {}", self.repository.location()),
+                );
+            }
             self.fatal = Some(Ended::Unusable(why.clone()));
             return Err(why);
         }
-        // After an erasure the ledger no longer knows the target, which matters once a rule changes.
-        self.is_recorded &= old.is_some_and(|old| {
-            old.map.rules().map(|it| it.1.round).eq(new.map.rules().map(|it| it.1.round))
-        });
+
         if !self.is_recorded && new.map.rules().next().is_some() {
             if let Err(error) = record_target(self.plan.caller, region, &self.repository.location())
             {

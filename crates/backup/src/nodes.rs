@@ -119,6 +119,11 @@ pub(crate) fn record_target(
     }
 }
 
+/// Records in the residency ledger that `place` may hold keys of a space.
+pub(crate) fn record_copy(caller: Caller<'_>, space: &str, place: &str) -> Result<Value, String> {
+    call(&mut caller.session()?, &["QUORATE", "RESIDENCY", "COPIED", space, place])
+}
+
 /// Tells a node where the backup is, for the rest of the connection.
 pub(crate) fn declare_region(session: &mut Session, region: Option<&str>) -> Result<(), String> {
     // Older releases reply with an error, and have no strict spaces.

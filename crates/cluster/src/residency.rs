@@ -126,6 +126,15 @@ impl Space {
     pub fn may_share(&self) -> bool {
         self.is_enforced() && self.residency.as_ref().is_some_and(|rule| !rule.is_isolated)
     }
+
+    /// Whether two strict spaces may hold each other's data.
+    pub fn shares_rule(&self, other: &Self) -> bool {
+        self.id == other.id
+            || self.is_confined_to(&other.regions)
+                && other.is_confined_to(&self.regions)
+                && self.may_share()
+                && other.may_share()
+    }
 }
 
 impl ResidencyChange {

@@ -152,17 +152,21 @@ impl Replay {
     fn on_removed(&mut self, id: NodeId) {
         self.on_left(id);
         let Some(node) = self.state.node(id) else { return };
-        let lacks =
-            self.state.rules.iter().filter(|it| !it.admits(&node.region)).map(|it| it.space);
+        let lacks = self
+            .state
+            .rules
+            .iter()
+            .filter(|it| !it.admits(&node.region) && it.exempt.is_empty())
+            .map(|it| it.space);
         let place = format!(
             "the disk of the removed node '{}' (id {id}) in region '{}'",
             node.name, node.region
         );
-        self.holders.add(self.index, place, &node.region, lacks.collect());
+        self.holders.add_disk(self.index, place, &node.region, lacks.collect());
     }
 
     fn on_erased(&mut self, erasure: &Erasure) {
-        let unnoticed = self.holders.remove(erasure.copy);
+        let unnoticed = self.holders.erase(erasure.copy);
         let closed = Vec::from_iter(
             self.gaps.extract_if(.., |it| it.copy == Some(erasure.copy)).map(|it| it.what),
         );
@@ -257,7 +261,7 @@ impl Replay {
     fn on_backup(&mut self, backup: &Backup) {
         let what = format!("{}, declared to be in region '{}'", backup.location, backup.region);
         let place = format!("the backup {} in region '{}'", backup.location, backup.region);
-        self.holders.add(self.index, place, &backup.region, Vec::new());
+        self.holders.add_target(self.index, place, &backup.region);
         if self.is_format_1 || self.backups.iter().all(|it| it.what != what) {
             self.backups.push(Note { time_ms: self.now, what });
         }

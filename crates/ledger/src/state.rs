@@ -135,9 +135,7 @@ impl State {
                 self.rules.push(rule.clone());
             }
             Event::RuleEnded(space) => self.rules.retain(|it| it.space != *space),
-            Event::Release { .. } | Event::Copy(_) => {}
-            // An erased target may be used again, so its next use is recorded.
-            Event::Erased(_) => self.backups.clear(),
+            Event::Release { .. } | Event::Copy(_) | Event::Erased(_) => {}
             Event::Request(_) => {
                 self.request.clone_from(&record.hash);
                 self.awaited = self.nodes.iter().map(|it| it.id).collect();

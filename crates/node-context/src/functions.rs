@@ -71,10 +71,10 @@ impl Functions {
         self.loaded.values_mut().for_each(|loaded| loaded.instances = Instances::default());
     }
 
-    /// Resets a library's variables before a call, unless they have data of no strict space but the call's `own`.
-    pub fn confine_variables(&mut self, library: &[u8], own: Option<&[u8]>) {
+    /// Resets a library's variables before a call, unless the call's rule covers all their sources.
+    pub fn confine_variables(&mut self, library: &[u8], is_covered: impl Fn(&[u8]) -> bool) {
         if let Some(loaded) = self.loaded.get_mut(library)
-            && loaded.sources.iter().any(|it| Some(&it[..]) != own)
+            && !loaded.sources.iter().all(|it| is_covered(it))
         {
             (loaded.instances, loaded.sources) = Default::default();
         }

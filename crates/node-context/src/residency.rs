@@ -332,12 +332,7 @@ impl<'a> Names<'a> {
 
     fn add_space(&mut self, space: &'a Space) {
         let first = *self.strict.get_or_insert(space);
-        let is_same = first.id == space.id
-            || first.is_confined_to(&space.regions)
-                && space.is_confined_to(&first.regions)
-                && first.may_share()
-                && space.may_share();
-        self.has_other_rule |= !is_same;
+        self.has_other_rule |= !first.shares_rule(space);
     }
 
     /// Returns a strict space whose rule all names share, if there is one.

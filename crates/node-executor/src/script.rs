@@ -29,7 +29,6 @@ use quorate_cluster::definitions::Version;
 use quorate_data::command::flag;
 use quorate_data::{Error, Spec, database, parse};
 use quorate_node_context::call::Call;
-use quorate_node_context::call::keys_of;
 use quorate_node_context::command::Command;
 use quorate_node_context::context::Context;
 use quorate_node_context::rights::Rights;
@@ -158,6 +157,19 @@ fn run_script_here(
     end
 }
 
+/// Returns the source of a script, or of a function's library.
+fn source_of(worker: &Stack<impl HasExecutor>, call: &Call<'_>) -> Option<Vec<u8>> {
+    let name = own_args(call.spec, call.args)[1];
+    Some(if call.spec.is(flag::FUNCTION) {
+        let (library, _) = find_function(&worker.cx, name)?;
+        worker.cx.functions.known.definitions.libraries.0[&library].code[..].into()
+    } else if call.spec.is(flag::BY_SHA) {
+        worker.executor.scripts.body(name)?.to_vec()
+    } else {
+        name.to_vec()
+    })
+}
+
 /// Executes an FCALL and appends its reply to `out`.
 fn run_function(
     worker: &mut Stack<impl ExecutorHost>,
@@ -184,9 +196,8 @@ fn run_function(
     }
     prepare_engine(worker, LuaRuns::Functions);
     if let Some(map) = worker.cx.topology.cluster_map().filter(|map| map.rule_index.has_rules) {
-        let own =
-            keys_of(call.spec, call.args).first().and_then(|key| map.strict_space_of_key(key));
-        worker.cx.functions.confine_variables(&library, own.map(|it| &it.prefix[..]));
+        let own = sources::Sources::of_call(&worker.cx.topology, call);
+        worker.cx.functions.confine_variables(&library, |prefix| own.cover(map, prefix));
     }
     let callback = callback(worker, &library, &function.name, limits)?;
     let mut engine = worker.executor.scripts.take_engine();

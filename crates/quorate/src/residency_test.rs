@@ -46,6 +46,7 @@ pub(crate) fn run(at: &At, args: &TestArgs) -> Result<ExitCode, String> {
     let rules = connection::rules(at)?;
     let space = find_space(&rules, &args.space)?;
     warn(space.check_prefix());
+    warn(rules.map.check_number(space));
     let survey = Survey::take(at);
     let (outside, mut inside): (Vec<_>, Vec<_>) = Node::all(at, &survey, &rules, space.database())
         .into_iter()
@@ -78,7 +79,8 @@ pub(crate) fn run(at: &At, args: &TestArgs) -> Result<ExitCode, String> {
         probes::run(&subject, (&inside, &outside), survey.farthest_ms(), &stop, &mut rows)
     });
     print_table(&rows);
-    let problems = [verdict(&rows), tried, clean_up(&subject, &inside)];
+    let stranded = crate::residency::stranded_keys(at).map_or(Ok(()), Err);
+    let problems = [verdict(&rows), stranded, tried, clean_up(&subject, &inside)];
     let problems = Vec::from_iter(problems.into_iter().filter_map(Result::err));
     if !problems.is_empty() {
         return Err(problems.join("; "));

@@ -5,8 +5,10 @@ use quorate_cluster::Change;
 use quorate_cluster::ledger::LedgerRequest;
 use quorate_data::parse::{integer, is_word};
 use quorate_ledger::{Backup, Erasure, KnownCopy};
+use quorate_node_executor::migration::precheck;
 use quorate_node_session::conn::Conn;
 use quorate_node_session::routing::ask_meta;
+use quorate_node_session::routing::fanout::change_without_blockers;
 use quorate_resp::{ErrorReply, error_reply};
 
 /// Bytes of a region, place or note in the residency ledger.
@@ -14,9 +16,17 @@ use quorate_resp::{ErrorReply, error_reply};
 const BACKUP_TEXT_BYTES_MAX: usize = 4_096;
 
 pub(crate) const USAGE: &str = "ERR QUORATE RESIDENCY has these actions: HEAD, ATTEST, READ index, BACKUP region location, \
-     COPIED space place and ERASED copy note";
+     COPIED space place, ERASED copy note and SEARCH";
 
 pub(crate) fn residency(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
+    if args.len() == 3 && is_word(args[2], "search") && worker.cx.topology.cluster_map().is_some() {
+        return change_without_blockers(
+            worker,
+            conn,
+            precheck::command(),
+            Change::Ledger(LedgerRequest::Head),
+        );
+    }
     match parse(args[2], &args[3..]) {
         Ok(request) => ask_meta(worker, conn, Change::Ledger(request), false),
         Err(text) => conn.error(&text),
@@ -25,7 +35,7 @@ pub(crate) fn residency(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]
 
 fn parse(verb: &[u8], args: &[&[u8]]) -> Result<LedgerRequest, ErrorReply> {
     Ok(match args {
-        [] if is_word(verb, "head") => LedgerRequest::Head,
+        [] if is_word(verb, "head") || is_word(verb, "search") => LedgerRequest::Head,
         [] if is_word(verb, "attest") => LedgerRequest::Attest,
         [index] if is_word(verb, "read") => LedgerRequest::Read(record_number(index)?),
         [region, location] if is_word(verb, "backup") => LedgerRequest::Backup(Backup {

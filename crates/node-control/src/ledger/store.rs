@@ -3,17 +3,22 @@
 //! ```text
 //! \0quorate:ledger     the `Writer`
 //! \0quorate:ledger:N   record N
+//! \0quorate:targets    a `Writer` that only lists the backup targets from before the first rule
 //! ```
 
 use quorate_base::Millis;
+use quorate_cluster::Feature;
 use quorate_cluster::ledger::{LedgerMark, LedgerRequest};
 use quorate_cluster::{Change, ClusterMap};
 use quorate_data::{Db, Error, Expiry};
+use quorate_ledger::KnownCopy;
 use quorate_ledger::{RECORDS_MAX, Reason, Writer, first_retained};
 use quorate_protocol::replies;
 use quorate_resp::{ErrorReply, Proto, Reply, error_reply};
 
 pub const WRITER_KEY: &[u8] = b"\0quorate:ledger";
+
+const TARGETS_KEY: &[u8] = b"\0quorate:targets";
 
 /// Bytes of records in one reply to `QUORATE RESIDENCY READ`.
 /// At the bound: the page ends with the current record.
@@ -30,12 +35,23 @@ pub(crate) fn append(
     now: Millis,
 ) -> Result<bool, Error> {
     if map.ledger.is_none() && map.rules().next().is_none() {
+        if let Change::Ledger(LedgerRequest::Backup(backup)) = change {
+            let mut earlier = load(db, TARGETS_KEY)?.unwrap_or_default();
+            earlier.add_backup(backup, now);
+            db.set_string(TARGETS_KEY, &earlier.encode(), Expiry::Never, false)?;
+        }
         return Ok(false);
     }
     let view = map.ledger_view();
-    let mut writer = load(db)?.unwrap_or_else(|| Writer::new(view.cluster.clone(), now));
+    let mut writer =
+        load(db, WRITER_KEY)?.unwrap_or_else(|| Writer::new(view.cluster.clone(), now));
     if let Some(mark) = &map.ledger {
         writer.expect_head(mark.length, &mark.head, now);
+    } else {
+        let earlier = load(db, TARGETS_KEY)?.unwrap_or_default().state.backups;
+        earlier.iter().for_each(|backup| writer.add_backup(backup, now));
+        writer.observe(&view, now);
+        former_nodes(map).iter().for_each(|copy| writer.add_copy(copy, now));
     }
     writer.observe(&view, now);
     if let Change::Ledger(request) = change {
@@ -65,6 +81,16 @@ pub(crate) fn append(
     Ok(true)
 }
 
+/// Describes the nodes that left before the first rule, whose regions nobody has recorded.
+fn former_nodes(map: &ClusterMap) -> Option<KnownCopy> {
+    let left = (map.last_node as usize).saturating_sub(map.nodes.len());
+    let (space, _) = map.rules().next().filter(|_| left > 0 && map.has(Feature::KnownCopies))?;
+    let place = format!(
+        "the files of the nodes ({left}) that left unknown regions before the ledger began"
+    );
+    Some(KnownCopy { space: space.name.clone(), place })
+}
+
 /// Returns the reply to a request that [`append`] has seen.
 pub(crate) fn reply(db: &mut Db, request: &LedgerRequest) -> Vec<u8> {
     let mut out = Vec::new();
@@ -79,7 +105,7 @@ fn write_reply(
     request: &LedgerRequest,
     reply: &mut Reply<'_>,
 ) -> Result<(), ErrorReply> {
-    let mut writer = || load(db)?.ok_or(ErrorReply::from(NO_LEDGER));
+    let mut writer = || load(db, WRITER_KEY)?.ok_or(ErrorReply::from(NO_LEDGER));
     match request {
         LedgerRequest::Head | LedgerRequest::Attest => {
             let writer = writer()?;
@@ -120,8 +146,8 @@ fn page(db: &mut Db, from: u64, length: u64) -> Result<Vec<Vec<u8>>, ErrorReply>
     Ok(page)
 }
 
-fn load(db: &mut Db) -> Result<Option<Writer>, Error> {
-    match db.string(WRITER_KEY) {
+fn load(db: &mut Db, key: &[u8]) -> Result<Option<Writer>, Error> {
+    match db.string(key) {
         // Release 8da1496 let `SORT … STORE` write reserved keys.
         Err(Error::WrongType) => Ok(None),
         stored => Ok(stored?.and_then(Writer::decode)),

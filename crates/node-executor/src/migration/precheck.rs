@@ -48,13 +48,17 @@ fn eventual_searches(
 }
 
 /// Searches other databases for the strict prefixes that `change` would forbid there, or without one, for
-/// those of the rules that are being purged.
+/// those of the rules that are being purged. A request to the ledger has all of them searched.
 fn database_searches(map: &KnownMap, change: Option<&Change>) -> Option<BTreeMap<ShardId, Args>> {
     let mut after = map.has(Feature::KnownCopies).then(|| ClusterMap::clone(map));
+    // A release may first be postponed, but what counts is its result.
+    let spaces = after.iter_mut().flat_map(|it| &mut it.spaces);
+    spaces.filter_map(|it| it.residency.as_mut()).for_each(|rule| rule.is_isolated = true);
     change.map_or(Ok(0), |it| it.apply(&mut after, 0)).ok()?;
     let (after, before) = (after?, map.forbidden_prefixes());
     let mut forbidden = after.forbidden_prefixes();
     forbidden.retain(|pair| match change {
+        Some(Change::Ledger(_)) => true,
         Some(_) => !before.contains(pair),
         None => {
             map.rules().any(|(space, rule)| space.prefix == pair.1 && rule.stage == Stage::Purging)

@@ -113,6 +113,7 @@ impl<'a, H: ExecutorHost> ScriptHost<'a, H> {
         if owns_unit {
             worker.executor.unit.begin();
         }
+        let sources = Sources::of_call(&worker.cx.topology, call);
         let mut host = Self {
             call,
             worker,
@@ -132,7 +133,7 @@ impl<'a, H: ExecutorHost> ScriptHost<'a, H> {
             selected,
             scratch: None,
             scouting_left: SCOUTED_CALLS,
-            sources: Sources::default(),
+            sources,
         };
         call.shards.iter().for_each(|&shard| host.take(shard));
         begin_script_on_read_set(&mut host.worker.executor);
@@ -429,7 +430,8 @@ impl<'a, H: ExecutorHost> ScriptHost<'a, H> {
         if spec.channels == Channels::Published {
             let mut args = args.to_vec();
             if self.worker.cx.topology.cluster_map().is_some_and(|map| map.rule_index.has_rules) {
-                args.extend(self.sources.of_message(self.call, &[args[1], args[2]]));
+                let code = super::source_of(self.worker, self.call).unwrap_or_default();
+                args.extend(self.sources.of_message((self.call, &code), &[args[1], args[2]]));
                 args.extend(
                     [self.database, self.selected.inside]
                         .into_iter()

@@ -4,6 +4,7 @@ use quorate_cluster::known::KnownMap;
 use quorate_data::database;
 use quorate_node_context::call::{Call, keys_of};
 use quorate_node_context::command::Command;
+use quorate_node_context::topology::Topology;
 use quorate_resp::Value;
 use std::collections::BTreeSet;
 
@@ -12,6 +13,27 @@ use std::collections::BTreeSet;
 pub(crate) struct Sources(BTreeSet<Vec<u8>>);
 
 impl Sources {
+    /// Returns those that a script has from its start: of its declared keys, or else of its database and shard.
+    pub(crate) fn of_call(topology: &Topology, call: &Call<'_>) -> Self {
+        let Some(map) = topology.cluster_map().filter(|map| map.rule_index.has_rules) else {
+            return Self::default();
+        };
+        let keys = keys_of(call.spec, call.args);
+        let of_keys = keys.iter().map(|key| map.strict_space_of_key(key));
+        let of_shards =
+            call.shards.iter().filter(|_| keys.is_empty()).map(|it| map.strict_space_of_shard(*it));
+        let spaces =
+            of_keys.chain(of_shards).chain([map.strict_database(database::of_command(call.args))]);
+        Self(spaces.flatten().map(|space| space.prefix.clone()).collect())
+    }
+
+    /// Whether data of the space with `prefix` is under the rule of one of these.
+    pub(crate) fn cover(&self, map: &KnownMap, prefix: &[u8]) -> bool {
+        let mut own = self.prefixes().filter_map(|it| map.strict_space_of_key(it));
+        map.strict_space_of_key(prefix)
+            .is_some_and(|other| other.prefix == prefix && own.any(|it| it.shares_rule(other)))
+    }
+
     /// Adds the keys that a command has named or listed.
     pub(super) fn add(&mut self, map: &KnownMap, command: Command, call: &Call<'_>, reply: &[u8]) {
         let mut keys = keys_of(call.spec, call.args);
@@ -38,17 +60,57 @@ impl Sources {
     /// Returns the prefixes that cover a message. There are none if the script merely passes on its caller's words.
     pub(super) fn of_message(
         &self,
-        script: &Call<'_>,
+        (script, code): (&Call<'_>, &[u8]),
         message: &[&[u8]],
     ) -> impl Iterator<Item = &[u8]> + use<'_> {
-        let is_derived = !self.0.is_empty() && !message.iter().all(|word| is_given(script, word));
+        let is_derived = !self.0.is_empty()
+            && !message.iter().all(|word| is_argument(script, word) || is_literal(code, word));
         self.prefixes().filter(move |_| is_derived)
     }
 }
 
-/// Whether a word is an argument other than a key, or a literal in the source of an `EVAL`.
-fn is_given(script: &Call<'_>, word: &[u8]) -> bool {
-    let has =
-        |arg: &&[u8]| *arg == word || arg.split(|byte| b"'\"".contains(byte)).any(|it| it == word);
-    script.args.iter().any(has) && keys_of(script.spec, script.args).iter().all(|key| key != word)
+/// Whether a word is an argument other than a key.
+fn is_argument(script: &Call<'_>, word: &[u8]) -> bool {
+    script.args.contains(&word) && keys_of(script.spec, script.args).iter().all(|key| key != word)
+}
+
+/// Whether Lua source has a word as a string, or as a number that ends a call.
+fn is_literal(code: &[u8], word: &[u8]) -> bool {
+    let has = |parts: [&[u8]; 3]| {
+        let text = parts.concat();
+        code.windows(text.len()).any(|it| it == text)
+    };
+    let has_quoted = |quote: &[u8]| {
+        let mut escaped = Vec::new();
+        for byte in word {
+            if quote.contains(byte) || b"\\\n\r\t".contains(byte) {
+                escaped.extend(byte.escape_ascii());
+            } else {
+                escaped.push(*byte);
+            }
+        }
+        has([quote, &escaped, quote])
+    };
+    word.len() < code.len()
+        && (has_quoted(b"'")
+            || has_quoted(b"\"")
+            || has([b"[[", word, b"]]"])
+            || word.iter().all(u8::is_ascii_digit)
+                && (has([b",", word, b")"]) || has([b", ", word, b")"])))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_whole_literals_count() {
+        let code = br#"f('{"a":"b"}', "it's", 'x\n', [[go]], KEYS[1], 42)"#;
+        for word in [r#"{"a":"b"}"#, "it's", "x\n", "go", "42"] {
+            assert!(is_literal(code, word.as_bytes()), "{word}");
+        }
+        for word in ["1", "4", "it", "KEYS"] {
+            assert!(!is_literal(code, word.as_bytes()), "{word}");
+        }
+    }
 }

@@ -29,7 +29,7 @@ const COMMIT_TIMES_MAX: usize = 256;
 
 /// The first bytes of a part's answer. No RESP reply begins with them.
 const SERVED: u8 = 0;
-const REFUSED: u8 = 1;
+const FELL_BACK: u8 = 1;
 
 /// When the local replica had applied each index, in microseconds; oldest first.
 #[derive(Debug, Default)]
@@ -109,7 +109,7 @@ impl ServedPart {
                     is_leader_near: near == 1,
                 })
             }
-            [REFUSED, reason] => Err(Fallback::ALL[usize::from(reason)]),
+            [FELL_BACK, reason] => Err(Fallback::ALL[usize::from(reason)]),
             // The gateway's error, which the leaders' path will repeat if it lasts.
             _ => Err(Fallback::Ineligible),
         }
@@ -148,7 +148,9 @@ pub(super) fn serve_parts(worker: &mut Stack<impl RouterHost>, shard: ShardId) {
         match serve(worker, shard, &part) {
             Ok(None) => worker.router.shards[shard].stale.parts.push(part),
             Ok(Some(served)) => worker.cx.turn.replies.push((part.origin, served.encode())),
-            Err(reason) => worker.cx.turn.replies.push((part.origin, vec![REFUSED, reason as u8])),
+            Err(reason) => {
+                worker.cx.turn.replies.push((part.origin, vec![FELL_BACK, reason as u8]));
+            }
         }
     }
 }

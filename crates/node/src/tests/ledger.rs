@@ -89,7 +89,20 @@ fn releases_and_backup_targets_are_recorded() {
         "its keys may also be in ch",
         "its keys are no longer under this rule",
     ];
-    assert_eq!((&releases[..], summary.backups.len()), (&expected[..], 40));
+    assert_eq!((&releases[..], summary.backups.len()), (&expected[..], 41));
+}
+
+#[test]
+fn a_backup_from_before_the_first_rule_is_a_gap() {
+    let mut cluster = cluster_of(1, 2);
+    join(&mut cluster, "eu");
+    cluster.advance(3_000);
+    check(&mut cluster, 0, "QUORATE RESIDENCY BACKUP us /early", "+OK|");
+    change_space(&mut cluster, "CREATE people PREFIX user: REGIONS eu STRICT yes");
+    assert_eq!(gaps(&mut cluster), [GapKind::KnownCopy]);
+    check(&mut cluster, 0, "QUORATE RESIDENCY ERASED 1 deleted", "+OK|");
+    ask(&mut cluster, 0, "QUORATE RESIDENCY ATTEST");
+    assert_eq!(gaps(&mut cluster), []);
 }
 
 #[test]

@@ -7,6 +7,7 @@ use quorate_client::connection::{Session, ask_any};
 use quorate_client::residency::Rules;
 use quorate_client::terminal::warn;
 use quorate_ledger::{Event, Report};
+use quorate_resp::ErrorCode;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use std::io::Write as _;
@@ -18,6 +19,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How long a node may take to reply: the meta group may have to elect a leader first.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// A search reads the names of all keys in other databases.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(3_600);
+
 /// The reply to `QUORATE RESIDENCY HEAD`.
 #[derive(Deserialize)]
 struct Extent {
@@ -28,9 +32,16 @@ struct Extent {
 }
 
 pub(super) fn report(at: &At, as_html: bool, timeout_s: u64) -> Result<ExitCode, String> {
-    let report = attest(at, timeout_s)?;
     let rules = Rules::ask(&mut Session::open(at, REPLY_TIMEOUT)?)?;
     rules.map.rules().for_each(|(space, _)| warn(space.check_prefix()));
+    if let Some(found) = stranded_keys(at) {
+        let forbidden = rules.map.forbidden_prefixes();
+        let spaces =
+            rules.map.rules().filter(|(it, _)| forbidden.iter().any(|pair| pair.1 == it.prefix));
+        let names = Vec::from_iter(spaces.map(|(it, _)| it.name.as_str())).join("' or '");
+        ask::<String>(at, &["COPIED", &names, &format!("another database: {found}")])?;
+    }
+    let report = attest(at, timeout_s)?;
     let content = if as_html { html::page(&report) } else { report.to_json() };
     let mut out = std::io::stdout().lock();
     writeln!(out, "{content}")
@@ -42,6 +53,19 @@ pub(super) fn report(at: &At, as_html: bool, timeout_s: u64) -> Result<ExitCode,
         eprintln!("Once a copy is deleted, run: quorate residency erased COPY --note TEXT");
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Describes the keys with a strict prefix that another database has, if any. Release 0.2.0 could enforce a
+/// rule despite them.
+pub(crate) fn stranded_keys(at: &At) -> Option<String> {
+    let error = ask_any(at, &["QUORATE", "RESIDENCY", "SEARCH"], SEARCH_TIMEOUT).err()?;
+    match error.reply().map(ErrorCode::of) {
+        Some(ErrorCode::Residency) => return Some(error.to_string()),
+        // An older release, or no ledger.
+        Some(ErrorCode::Err) => {}
+        _ => warn(Err(format!("other databases were not searched for strict keys: {error}"))),
+    }
+    None
 }
 
 /// Returns the ledger once signatures cover all of it, or when the time is up.

@@ -13,6 +13,9 @@ use std::process::ExitCode;
 const NO_RULES: &str = "No space is strict. In a cluster, create one with: quorate space create NAME \
                         --prefix PREFIX --regions REGION --strict";
 
+/// After this time in one stage, a rule may be waiting for keys in another database.
+const STUCK_MS: u64 = 20_000;
+
 pub(super) fn show(at: &At, json: bool) -> Result<ExitCode, String> {
     let survey = Survey::take(at);
     if survey.answers().next().is_none() {
@@ -21,6 +24,11 @@ pub(super) fn show(at: &At, json: bool) -> Result<ExitCode, String> {
         return Err(Vec::from_iter(reasons).join("\n"));
     }
     let residency = survey.residency();
+    if residency.rules.iter().any(|it| it.state == "wiping" && it.for_ms > STUCK_MS)
+        && let Some(found) = super::stranded_keys(at)
+    {
+        eprintln!("warning: {}. Lift the rule to reach them", printable(&found));
+    }
     if json {
         println!("{:#}", json!(residency));
     } else {

@@ -12,6 +12,12 @@ pub(super) fn summary(summary: &Summary) -> String {
     let mut lines = vec![format!("cluster '{}', from {from} to {until}", summary.cluster.name)];
     for space in &summary.spaces {
         lines.push(format!("space '{}': {}", space.name, standing(summary, space)));
+        if let Some(number) = space.name.strip_prefix("database-")
+            && space.prefix.starts_with("(database ")
+            && space.prefix != format!("(database {number})")
+        {
+            lines.push(format!("  SWAPDB has changed its number {}", space.prefix));
+        }
         let releases = space.releases.iter();
         lines.extend(releases.map(|it| format!("  released {}: {}", time(it.time_ms), it.what)));
     }

@@ -58,20 +58,35 @@ fn rule_flag(text: &str) -> Result<(String, Vec<String>), &'static str> {
 }
 
 fn parse_keys(bytes: &[u8]) -> Result<Vec<String>, String> {
-    let text = decode_file(bytes).ok_or("it is neither UTF-8 nor UTF-16 text")?;
-    let keys: Vec<String> = if text.trim_start_matches('\u{feff}').trim().starts_with(['{', '<']) {
-        parse(bytes)?
-            .summary
-            .nodes
-            .into_iter()
-            .filter(|node| node.until_ms.is_none())
-            .filter_map(|node| node.key)
-            .collect()
+    // Only names and comments can be in another encoding.
+    let text = decode_file(bytes)
+        .map_or_else(|| String::from_utf8_lossy(bytes).into_owned(), |it| it[..].to_owned());
+    let mut keys = Vec::new();
+    if text.contains("\"records\"") || text.contains("\"hash\"") || text.contains("</") {
+        let report = parse(bytes)?;
+        report.verify(&report.head)?;
+        keys.extend(
+            report
+                .summary
+                .nodes
+                .into_iter()
+                .filter(|node| node.until_ms.is_none())
+                .filter_map(|node| node.key),
+        );
     } else {
-        let lines = text.lines().filter_map(|line| line.split('#').next());
-        let words = lines.flat_map(|line| line.split(|it: char| !it.is_ascii_alphanumeric()));
-        words.flat_map(hash_flag).map(|key| key.to_lowercase()).collect()
-    };
+        for (number, line) in (1..).zip(text.lines()) {
+            let words = line
+                .split('#')
+                .take(1)
+                .flat_map(|it| it.split(|it: char| !it.is_ascii_alphanumeric()));
+            for word in words.filter(|word| word.len() > 48) {
+                let key = hash_flag(word.trim_start_matches("0x")).map_err(|_| {
+                    format!("the key in line {number} does not have 64 hexadecimal digits")
+                })?;
+                keys.push(key.to_lowercase());
+            }
+        }
+    }
     if keys.is_empty() { Err("it has no key of 64 hexadecimal digits".into()) } else { Ok(keys) }
 }
 

@@ -38,6 +38,7 @@ const NOT_RUN: [(&str, &str, &str); 21] = [
     ("docs/recovery.md", "Check and salvage a directory", "check.rs runs them"),
     ("docs/lab.md", "The lab", "lab.rs runs them"),
     ("docs/residency-ledger.md", "Residency reports", "residency_ledger.rs runs them"),
+    ("docs/residency-ledger.md", "Known copies", "residency.rs runs them"),
     ("docs/residency-ledger.md", "Format", "needs a report; quorate-ledger's tests pin the hashes"),
     ("docs/simulation.md", "The simulator", "takes minutes; the tests of quorate-sim do the same"),
     ("docs/simulation.md", "Tests with real processes", "these are tests themselves"),

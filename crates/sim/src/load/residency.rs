@@ -33,6 +33,9 @@ const READ_REVERSED: &str = "return redis.call('get', ARGV[1]:reverse())";
 const PUBLISH_VALUE: &str =
     "return redis.call('publish', 'open', '>' .. tostring(redis.pcall('get', KEYS[1])))";
 
+/// Publishes a key that it has not used.
+const PUBLISH_KEY: &str = "return redis.call('publish', 'open', KEYS[1])";
+
 /// Returns what its previous call has read.
 const LIBRARY: &str = "#!lua name=memo\nlocal last redis.register_function('memo', function(keys) \
     local before = last last = keys[1] .. redis.call('exists', keys[1]) return before end)";
@@ -117,7 +120,7 @@ impl Residency {
                 let write = command!["SET", format!("{prefix}{mark}0"), mark];
                 vec![command!["MULTI"], command!["GET", key], write, command!["EXEC"]]
             }
-            20 => vec![command!["EVAL", PUBLISH_VALUE, 1, key]],
+            20 => vec![command!["EVAL", one(prng, &[PUBLISH_VALUE, PUBLISH_KEY]), 1, key]],
             21 => {
                 vec![command!["CONFIG", "SET", "slowlog-log-slower-than", one(prng, &[0, 10_000])]]
             }
@@ -142,6 +145,10 @@ impl Residency {
     /// command, and returns what it finds at its leader.
     fn draw_from_table(&mut self, marked: &str, prng: &mut Prng) -> Vec<Command> {
         let (way, key) = (prng.below(4), format!("{marked}t:"));
+        // A stream or a field TTL blocks a move into an eventual space until a user removes it.
+        if prng.below(40) == 0 {
+            return AnyCommand::delete_all(&key);
+        }
         let drawn = self.any.draw(prng, if way == 0 { "open:" } else { &key });
         match way {
             0 => vec![drawn.in_script("open:")],

@@ -47,3 +47,16 @@ fn a_replica_that_was_dropped_on_purpose_is_not_reported_as_lost() {
     };
     assert_eq!(run_seed(0, &options).failure.map(|it| it.what), None);
 }
+
+#[test]
+#[ignore = "long"]
+fn a_count_of_subscribers_names_no_strict_channel() {
+    let options = Options {
+        load: Some("residency"),
+        grows: true,
+        faults_us: 8 * SECOND,
+        shrink_max: 0,
+        ..Options::default()
+    };
+    assert_eq!(run_seed(4, &options).failure.map(|it| it.what), None);
+}

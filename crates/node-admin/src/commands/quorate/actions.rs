@@ -59,8 +59,11 @@ pub(crate) const RECOVER: &[ServerSpec] =
 pub(crate) const RESIDENCY: &[ServerSpec] = &[
     admin("attest", residency, "Asks the nodes for statements."),
     admin("backup", residency, "Records a backup target in the ledger."),
+    admin("copied", residency, "Records a copy of a space outside the cluster."),
+    admin("erased", residency, "Declares a known copy erased."),
     admin("head", residency, "Returns the head of the ledger."),
     admin("read", residency, "Reads records of the ledger."),
+    admin("search", residency, "Searches other databases for strict prefixes."),
 ];
 
 pub(crate) const SPACE: &[ServerSpec] = &[

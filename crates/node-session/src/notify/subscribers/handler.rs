@@ -116,7 +116,7 @@ impl Notifier<'_> {
         let mut found = pubsub.find(query);
         found.retain(|name, count| {
             *count > 0
-                && pubsub.databases(query.kind, name).all(|it| fence.admits_database(from, it))
+                && pubsub.databases(query.kind, name).any(|it| fence.admits_database(from, it))
         });
         let message = PeerMessage::Subscribed { ticket, found };
         self.links.post_in_order(from, Address::Worker(worker), message);

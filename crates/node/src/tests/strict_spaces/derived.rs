@@ -45,6 +45,9 @@ fn the_channels_of_a_strict_database_stay_inside() {
     start(&mut cluster, INSIDE, "SELECT 2; SUBSCRIBE secret");
     check(&mut cluster, INSIDE, "PUBSUB CHANNELS s*", "*1|$6|secret|");
     check(&mut cluster, OUTSIDE, "PUBSUB CHANNELS s*", "*0|");
+    check(&mut cluster, OUTSIDE, "PUBSUB NUMSUB secret", "*2|$6|secret|:0|");
+    start(&mut cluster, INSIDE, "SUBSCRIBE secret");
+    check(&mut cluster, OUTSIDE, "PUBSUB CHANNELS s*", "*1|$6|secret|");
     for lines in
         ["SELECT 2; PUBLISH news v", "SELECT 2; SUBSCRIBE news", "SUBSCRIBE __keyspace@2__:k"]
     {
@@ -94,8 +97,10 @@ fn a_rule_waits_for_a_key_that_was_written_behind_its_check() {
     assert_eq!(cluster.run(INSIDE, writer, "SET user:1 v"), "+OK|");
     cluster.advance(30_000);
     assert!(ask(&mut cluster, INSIDE, "QUORATE SPACE SHOW people").contains("wiping"));
+    assert_rejected(&mut cluster, OUTSIDE, "QUORATE RESIDENCY SEARCH");
     cluster.run(INSIDE, writer, "FLUSHDB");
     await_rule(&mut cluster);
+    assert!(ask(&mut cluster, OUTSIDE, "QUORATE RESIDENCY SEARCH").starts_with("*4|"));
 }
 
 #[test]
@@ -119,6 +124,16 @@ fn what_a_script_has_read_stays_inside() {
         "$1|a|"
     );
     check(&mut cluster, INSIDE, "FCALL f 0", "$-1|");
+}
+
+#[test]
+fn a_declared_key_confines_a_function_before_its_first_command() {
+    let mut cluster = with_rule("");
+    let load = "FUNCTION LOAD \"#!lua name=l\\nlocal last redis.register_function('f', function(keys) \
+        redis.call('publish', 'news', last or 'first') last = keys[1] end)\"";
+    start(&mut cluster, INSIDE, load);
+    assert_eq!(hearers(&mut cluster, "FCALL f 1 user:1"), [true, true]);
+    assert_eq!(hearers(&mut cluster, "FCALL f 1 user:1"), [true, false]);
 }
 
 #[test]

@@ -6,6 +6,7 @@ use quorate_backup::call;
 use quorate_base::text::prefix_pattern;
 use quorate_client::connection::Session;
 use quorate_client::residency::Rules;
+use quorate_client::terminal::warn;
 use quorate_cluster::regions;
 use quorate_resp::ErrorCode;
 use quorate_resp::Value as Reply;
@@ -28,6 +29,12 @@ pub(super) fn check_databases(args: &SpaceArgs) -> Result<(), String> {
     };
     let mut session = Session::open(&args.at, TIMEOUT)?;
     let rules = Rules::ask(&mut session)?;
+    rules
+        .map
+        .spaces
+        .iter()
+        .filter(|it| it.name == *name)
+        .for_each(|it| warn(rules.map.check_number(it)));
     let unruled = || rules.map.spaces.iter().filter(|space| space.residency.is_none());
     let altered = unruled().find(|space| space.name == *name && space.database() == 0);
     let Some(prefix) = prefix.or(altered.map(|it| &it.prefix[..])).filter(|it| !it.is_empty())
@@ -87,6 +94,9 @@ pub(super) fn wait(
                 match shown.as_str() {
                     "" => return Err(format!("the rule of space '{name}' was lifted meanwhile")),
                     "enforced" => {
+                        eprintln!(
+                            "note: restart cluster-aware clients that use the space; their old slot maps lead to outside nodes"
+                        );
                         return Ok(format!(
                             "enforced: its data is only in {}",
                             field(&space, "regions")

@@ -36,6 +36,13 @@ impl Default for AnyCommand {
 }
 
 impl AnyCommand {
+    /// Returns commands that delete all keys of drawn commands.
+    pub(in crate::load) fn delete_all(prefix: &str) -> Vec<Command> {
+        super::generator::all_keys()
+            .map(|key| vec![b"DEL".to_vec(), [prefix.as_bytes(), key].concat()])
+            .collect()
+    }
+
     /// Draws one of the commands that scripts may call. Its keys and channels begin with `prefix`.
     pub(in crate::load) fn draw(&mut self, prng: &mut Prng, prefix: &str) -> Drawn {
         prefix.clone_into(&mut self.generator.prefix);

@@ -322,3 +322,8 @@ fn draw_key(prng: &mut Prng, name: &str, group: &str, is_nested: bool) -> Vec<u8
     let keys = own.unwrap_or_else(|| one(prng, KEYS).1);
     one(prng, &keys).into()
 }
+
+/// Returns every key that commands are given.
+pub(super) fn all_keys() -> impl Iterator<Item = &'static [u8]> {
+    KEYS.iter().flat_map(|(_, keys)| keys.map(str::as_bytes)).chain(ODD_KEYS)
+}
