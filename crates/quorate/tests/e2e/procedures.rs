@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 use std::fs;
 
 /// Commands that are not run: the page, the heading above them, and the reason.
-const NOT_RUN: [(&str, &str, &str); 21] = [
+const NOT_RUN: [(&str, &str, &str); 22] = [
     ("README.md", "Demo", "runs until it is stopped; demo.rs does the same"),
     ("docs/demo.md", "The demo", "the same"),
     ("docs/demo.md", "Scripting", "the same"),
