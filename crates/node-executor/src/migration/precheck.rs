@@ -59,7 +59,10 @@ fn database_searches(map: &KnownMap, change: Option<&Change>) -> Option<BTreeMap
     let mut forbidden = after.forbidden_prefixes();
     forbidden.retain(|pair| match change {
         Some(Change::Ledger(_)) => true,
-        Some(_) => !before.contains(pair),
+        // The keys of a new nested space may have been forbidden there already.
+        Some(_) => map
+            .space_covering(&pair.1)
+            .is_none_or(|it| !before.contains(&(pair.0, it.prefix.clone()))),
         None => {
             map.rules().any(|(space, rule)| space.prefix == pair.1 && rule.stage == Stage::Purging)
         }

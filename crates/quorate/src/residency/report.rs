@@ -34,7 +34,7 @@ struct Extent {
 pub(super) fn report(at: &At, as_html: bool, timeout_s: u64) -> Result<ExitCode, String> {
     let rules = Rules::ask(&mut Session::open(at, REPLY_TIMEOUT)?)?;
     rules.map.rules().for_each(|(space, _)| warn(space.check_prefix()));
-    if let Some(found) = stranded_keys(at) {
+    if let Ok(Some(found)) = stranded_keys(at).inspect_err(|why| warn(Err(why))) {
         let forbidden = rules.map.forbidden_prefixes();
         let spaces =
             rules.map.rules().filter(|(it, _)| forbidden.iter().any(|pair| pair.1 == it.prefix));
@@ -57,15 +57,16 @@ pub(super) fn report(at: &At, as_html: bool, timeout_s: u64) -> Result<ExitCode,
 
 /// Describes the keys with a strict prefix that another database has, if any. Release 0.2.0 could enforce a
 /// rule despite them.
-pub(crate) fn stranded_keys(at: &At) -> Option<String> {
-    let error = ask_any(at, &["QUORATE", "RESIDENCY", "SEARCH"], SEARCH_TIMEOUT).err()?;
+pub(crate) fn stranded_keys(at: &At) -> Result<Option<String>, String> {
+    let Err(error) = ask_any(at, &["QUORATE", "RESIDENCY", "SEARCH"], SEARCH_TIMEOUT) else {
+        return Ok(None);
+    };
     match error.reply().map(ErrorCode::of) {
-        Some(ErrorCode::Residency) => return Some(error.to_string()),
+        Some(ErrorCode::Residency) => Ok(Some(error.to_string())),
         // An older release, or no ledger.
-        Some(ErrorCode::Err) => {}
-        _ => warn(Err(format!("other databases were not searched for strict keys: {error}"))),
+        Some(ErrorCode::Err) => Ok(None),
+        _ => Err(format!("other databases were not searched for strict keys: {error}")),
     }
-    None
 }
 
 /// Returns the ledger once signatures cover all of it, or when the time is up.

@@ -25,7 +25,7 @@ pub(super) fn show(at: &At, json: bool) -> Result<ExitCode, String> {
     }
     let residency = survey.residency();
     if residency.rules.iter().any(|it| it.state == "wiping" && it.for_ms > STUCK_MS)
-        && let Some(found) = super::stranded_keys(at)
+        && let Ok(Some(found)) = super::stranded_keys(at)
     {
         eprintln!("warning: {}. Lift the rule to reach them", printable(&found));
     }

@@ -91,7 +91,7 @@ fn celery_leaves_no_byte_of_a_strict_database_outside() {
     );
     cluster.assert_clean(&["us", "ap"]);
     let tested = output(&cluster.eu, "residency test database-2");
-    assert!(tested.contains("\npassed"), "{tested}");
+    assert!(tested.contains(" passed: "), "{tested}");
     assert!(client.line("KEYS residency-test*").items().is_empty());
 }
 
