@@ -17,9 +17,9 @@ use crate::engine::{Engine, Output};
 use crate::mempool::Mempool;
 use crate::outbox::{Held, Notice, Outbox};
 use crate::state_machine::StateMachine;
-use crate::timers::Timers;
+use crate::timers::{Timers, round_timeout_ms};
 use crate::vote_state::VoteState;
-use crate::wire::{Block, Certificate, Certified, Message, Phase, Round, Vote, VoteData};
+use crate::wire::{Batch, Block, Certificate, Certified, Message, Phase, Round, Vote, VoteData};
 use quorate_base::{Index, Millis, Time};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -134,6 +134,13 @@ impl Agreement {
         self.vote_state.proves_loss(index + 1, false)
     }
 
+    /// Returns the batches of the undecided blocks, those of the latest round first.
+    pub(crate) fn batches(&self) -> impl Iterator<Item = &Arc<Batch>> {
+        let mut blocks = Vec::from_iter(self.blocks.values());
+        blocks.sort_by_key(|(round, _)| *round);
+        blocks.into_iter().rev().flat_map(|(_, block)| &block.batches)
+    }
+
     /// Returns the proposer of the current round.
     pub(crate) fn proposer(&self) -> Option<MemberId> {
         self.engine.as_ref().map(|engine| engine.proposer(engine.round()))
@@ -231,7 +238,10 @@ impl Agreement {
                 let block = self.block(&digest)?;
                 engine.on_proposal((self.me, round, digest), polka.as_ref(), true);
                 let ticket = if bug::active(Bug::ProposeBeforeSync) { 0 } else { turn.out.sync() };
-                turn.out.hold(ticket, Held::Proposal(Message::Propose(round, block, polka)));
+                turn.out.hold(
+                    ticket,
+                    Held::Proposal(Message::proposal(turn.machine.charter(), round, block, polka)),
+                );
             }
             Output::Vote(data, lock) if is_voter => self.vote(data, lock, turn.out),
             Output::Wait(phase) => self.timers.wait(turn.now.mono, Some(phase)),
@@ -344,7 +354,7 @@ impl Agreement {
         }
         let is_genuine = polka.is_some() || block.author == from && has_valid_batches(&block, turn);
         let is_valid = match &polka {
-            None => is_genuine && fits_state(&block, self.vouched_hash, turn),
+            None => is_genuine && fits_state((&block, round), self.vouched_hash, turn),
             // A quorum found the block valid earlier, though its time may be long past now.
             Some(polka)
                 if polka.data.round < round
@@ -421,11 +431,14 @@ fn feed_round_votes(engine: &mut Engine, votes: &[Vote], charter: &Charter) -> b
 
 /// Whether a block agrees with the local state and clock. If not, either side may be wrong.
 fn fits_state(
-    block: &Block,
+    (block, round): (&Block, Round),
     vouched_hash: Option<Digest>,
     &Turn { now, machine, .. }: &Turn<'_>,
 ) -> bool {
-    let [least, most] = [now.wall.saturating_sub(CLOCK_SKEW_MS_MAX), now.wall + CLOCK_SKEW_MS_MAX];
+    let charter = machine.charter();
+    let transit_ms = if charter.has_rules_2() { round_timeout_ms(charter, round) } else { 0 };
+    let [least, most] =
+        [now.wall.saturating_sub(CLOCK_SKEW_MS_MAX + transit_ms), now.wall + CLOCK_SKEW_MS_MAX];
     let is_timely = (least.max(machine.time())..=most.max(machine.time())).contains(&block.time);
     (machine.has_state_hash_of(block) || vouched_hash == Some(block.state_hash))
         && (is_timely || bug::active(Bug::TimeUnchecked))

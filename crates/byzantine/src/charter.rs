@@ -17,7 +17,7 @@ pub type MemberId = u32;
 
 /// Replicas and gateways of a byzantine space.
 /// At the bound: the charter is refused.
-const MEMBERS_MAX: usize = 64;
+pub(crate) const MEMBERS_MAX: usize = 64;
 
 /// Replicas of a byzantine space. Their votes must fit one journal state record.
 /// At the bound: the charter is refused.
@@ -118,6 +118,11 @@ impl Charter {
         self.members.iter().filter(|(_, member)| member.is_replica()).map(|(id, _)| *id)
     }
 
+    /// Whether the space uses the messages and signatures that release 0.2.0 lacks.
+    pub fn has_rules_2(&self) -> bool {
+        self.rules >= 2
+    }
+
     /// Returns the member with this key.
     pub fn member_with(&self, key: &PublicKey) -> Option<MemberId> {
         self.members.iter().find(|(_, member)| member.key == *key).map(|(id, _)| *id)
@@ -141,8 +146,8 @@ impl Charter {
     /// Checks that a space can run with this charter.
     pub fn check(&self) -> Result<(), String> {
         let replicas = self.replicas().count();
-        if self.rules != RULES {
-            return Err(format!("this release supports rules = {RULES}, not {}", self.rules));
+        if !(1..=RULES).contains(&self.rules) {
+            return Err(format!("this release supports rules = 1 to {RULES}, not {}", self.rules));
         } else if self.version == 0 {
             return Err("versions begin at 1".into());
         } else if !(4..=REPLICAS_MAX).contains(&replicas) {
@@ -205,6 +210,9 @@ impl Charter {
             return Err(format!(
                 "version {version} is in effect, so a changed charter must have version = {expected}"
             ));
+        }
+        if next.rules < self.rules {
+            return Err(format!("the space has rules = {}, and cannot go back", self.rules));
         }
         let needed = self.approvals_for(next);
         let kept = self.replicas().filter(|id| next.members.contains_key(id)).count();

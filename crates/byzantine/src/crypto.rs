@@ -18,6 +18,7 @@ pub(crate) enum Domain {
     Answer,
     State,
     MacKey,
+    Succession,
 }
 
 pub(crate) struct Hasher(Context);

@@ -6,10 +6,10 @@
 
 use crate::bug::{self, Bug};
 use crate::charter::{Charter, MemberId};
-use crate::crypto::{SecretKey, Signature};
+use crate::crypto::{Digest, SecretKey};
 use crate::outbox::{Effect, Notice, Outbox};
 use crate::receipt;
-use crate::wire::{Answer, BATCH_BYTES_MAX, Batch, Message, strings};
+use crate::wire::{Answer, BATCH_BYTES_MAX, Batch, BatchId, Message, Seal, strings};
 use quorate_base::Millis;
 use quorate_resp::{Proto, Reply};
 use std::collections::{BTreeMap, VecDeque};
@@ -68,7 +68,7 @@ struct Flight {
     batch: Arc<Batch>,
     requests: Vec<Pending>,
     sends_at: Millis,
-    answers: BTreeMap<MemberId, (Vec<u8>, Option<Signature>)>,
+    answers: BTreeMap<MemberId, (Vec<u8>, Option<Seal>)>,
 }
 
 impl Gateway {
@@ -119,8 +119,14 @@ impl Gateway {
         }
     }
 
+    pub(crate) fn on_want(&mut self, from: MemberId, id: BatchId) {
+        if self.flight.as_ref().is_some_and(|it| it.batch.id() == id) {
+            self.on_link_up(from);
+        }
+    }
+
     pub(crate) fn on_answer(&mut self, from: MemberId, message: &[u8]) {
-        let (Some(&key), Some(Message::Answer(bytes, signature))) =
+        let (Some(&key), Some(Message::Answer(bytes, seal))) =
             (self.charter.replica_key(from), Message::decode(message, |_| None))
         else {
             return;
@@ -130,20 +136,30 @@ impl Gateway {
             return;
         };
         let charter = &self.charter;
-        let is_signed = |it| charter.verifies(&key, &Answer::digest(charter, &bytes), &it);
+        let is_signed = |(it, fingerprint): Seal| {
+            charter.verifies(&key, &Answer::digest(charter, &bytes, fingerprint), &it)
+        };
         if answer.number < flight.batch.number
-            || flight.batch.wants_receipt && !signature.is_some_and(is_signed)
+            || flight.batch.wants_receipt && !seal.is_some_and(is_signed)
         {
             return;
         }
         flight.answers.retain(|id, _| *id != from && charter.replica_key(*id).is_some());
-        let equal = 1 + flight.answers.values().filter(|(other, _)| *other == bytes).count();
+        // Around a change of the charter, replicas sign for different versions.
+
+        let seal = seal.filter(|_| flight.batch.wants_receipt);
+        let fingerprint = fingerprint_of(seal);
+        let equal = 1 + flight
+            .answers
+            .values()
+            .filter(|it| it.0 == bytes && fingerprint_of(it.1) == fingerprint)
+            .count();
         let is_agreed = equal >= charter.weak_quorum() || bug::active(Bug::OneAnswerSuffices);
-        flight.answers.insert(from, (bytes, signature));
+        flight.answers.insert(from, (bytes, seal));
         if let Some(flight) = self.flight.take_if(|_| is_agreed) {
             self.agreed.clone_from(&flight.answers[&from].0);
             flight.answers.iter().for_each(|(id, (other, _))| self.check_answer(*id, other));
-            self.on_agreed(flight);
+            self.on_agreed(flight, fingerprint);
         }
     }
 
@@ -155,7 +171,11 @@ impl Gateway {
         }
     }
 
-    fn on_agreed(&mut self, Flight { batch, requests, answers, .. }: Flight) {
+    fn on_agreed(
+        &mut self,
+        Flight { batch, requests, answers, .. }: Flight,
+        fingerprint: Option<Digest>,
+    ) {
         let answer = Answer::decode(&self.agreed).expect("it was decoded on arrival");
         self.number = answer.number.saturating_add(1);
         let mut requests = requests.into_iter();
@@ -169,10 +189,12 @@ impl Gateway {
                 }
                 let mut reply = reply.to_vec();
                 if request.wants_receipt {
-                    let equal = answers.iter().filter(|(_, (other, _))| *other == self.agreed);
+                    let equal = answers.iter().filter(|(_, it)| {
+                        it.0 == self.agreed && fingerprint_of(it.1) == fingerprint
+                    });
                     let signatures =
-                        Vec::from_iter(equal.filter_map(|(id, it)| Some((*id, it.1?))));
-                    let receipt = receipt::encode(&batch, &self.agreed, &signatures);
+                        Vec::from_iter(equal.filter_map(|(id, it)| Some((*id, it.1?.0))));
+                    let receipt = receipt::encode(&batch, &self.agreed, fingerprint, &signatures);
                     reply.splice(..0, *b"*2\r\n");
                     Reply::new(&mut reply, Proto::Resp2).bulk(receipt.as_bytes());
                 }
@@ -202,8 +224,23 @@ impl Gateway {
             fail(&mut self.out, request.ticket, NOT_EXECUTED);
         }
         if let Some(flight) = self.flight.as_mut().filter(|flight| now >= flight.sends_at) {
-            flight.sends_at = now + self.charter.timeout_ms / 2;
-            self.out.broadcast(&self.charter, None, &Message::Batch(Arc::clone(&flight.batch)));
+            let Flight { batch, answers, sends_at, .. } = flight;
+            if *sends_at > 0 && self.charter.has_rules_2() {
+                let reminder = if batch.is_large(&self.charter) {
+                    Message::Have(batch.id(), batch.wants_receipt)
+                } else {
+                    Message::Batch(Arc::clone(batch))
+                };
+                // Asking again would repeat a long answer, which helps only if the answers disagree.
+                let is_split = answers.len() >= self.charter.weak_quorum();
+                self.charter
+                    .replicas()
+                    .filter(|id| is_split || !answers.contains_key(id))
+                    .for_each(|id| self.out.send(id, &reminder));
+            } else {
+                self.out.broadcast(&self.charter, None, &Message::Batch(Arc::clone(batch)));
+            }
+            *sends_at = now + self.charter.timeout_ms / 2;
             if self.sealed_at + timeout_ms <= now {
                 flight
                     .requests
@@ -236,6 +273,10 @@ impl Gateway {
             Batch::sign(signer, id, wants_receipt, requests.iter().map(|it| &it.request[..]));
         Flight { batch: Arc::new(batch), requests, sends_at: 0, answers: BTreeMap::new() }
     }
+}
+
+fn fingerprint_of(seal: Option<Seal>) -> Option<Digest> {
+    seal?.1
 }
 
 fn fail(out: &mut Outbox, ticket: Option<u64>, error: &str) {

@@ -3,6 +3,7 @@
 
 use crate::charter::{Access, Charter, MemberId};
 use crate::crypto::{SecretKey, Signature};
+use crate::history::succession;
 use crate::outbox::Effect;
 use crate::replica::Event;
 use crate::request::Request;
@@ -183,7 +184,8 @@ impl Liar {
 
     fn on_send(&mut self, now: Millis, to: MemberId, bytes: &[u8]) {
         let message = self.decode(bytes).expect("the real replica's messages are valid");
-        let is_late = self.does(Lie::Delay) && matches!(message, Message::Propose(..));
+        let is_late =
+            self.does(Lie::Delay) && matches!(message, Message::Propose(..) | Message::Outline(_));
         let at = if is_late { now + self.charter.timeout_ms / 3 } else { 0 };
         for mut bytes in self.replace(to, message).iter().map(Message::encode) {
             while self.sometimes(Lie::Corrupt, 3) {
@@ -210,6 +212,10 @@ impl Liar {
             }
             Message::Heartbeat(_) => vec![message],
             _ if self.does(Lie::Mute) => Vec::new(),
+            Message::Outline(mut outline) if self.does(Lie::Equivocate) => {
+                outline.named[0].1[0] ^= to as u8 % 2;
+                vec![Message::Outline(outline)]
+            }
             Message::Propose(round, block, lock) => {
                 self.proposed = (block.index, round);
                 self.remember(&block);
@@ -292,7 +298,13 @@ impl Liar {
             let mut own = Charter { version: self.charter.version + 1, ..self.charter.clone() };
             let right = (Access::Write, own.prefix.clone());
             own.members.entry(self.id).and_modify(|member| member.rights.push(right));
-            let request = Request::Approve(own).encode(Proto::Resp2);
+            let forged =
+                Vec::from_iter(self.charter.replicas().map(|id| {
+                    (id, self.charter.sign(&self.key, &succession(&self.charter, &own)))
+                }));
+            let request =
+                if own.has_rules_2() { Request::Enact(own, forged) } else { Request::Approve(own) }
+                    .encode(Proto::Resp2);
             messages.push(Message::Batch(self.batch((self.id, next, nonce), &request)));
         }
         if self.sometimes(Lie::RogueGateway, 4) {

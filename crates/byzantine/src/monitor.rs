@@ -1,8 +1,9 @@
 //! One member's view of the replicas, from their heartbeats and from the faults that it has seen
-//! itself. Nothing here affects consensus.
+//! itself. Consensus does not depend on it.
 
 use crate::agreement::CLOCK_SKEW_MS_MAX;
 use crate::charter::{Charter, MemberId};
+use crate::crypto::{Digest, Signature};
 use crate::wire::Heartbeat;
 use quorate_base::{Index, Millis, Time};
 use std::collections::BTreeMap;
@@ -24,6 +25,8 @@ pub struct Report {
     pub keys: u64,
     /// The size that the charter limits.
     pub bytes: u64,
+    /// The time of the last block.
+    pub time: Millis,
     /// The leader that f+1 replicas name.
     pub leader: Option<MemberId>,
     /// The charter's replicas.
@@ -121,16 +124,62 @@ struct Peer {
     faults: u64,
     last_fault: &'static str,
     wrong_until: Millis,
+    /// The highest index at which any of its processes has voted.
+    voted: Index,
+    /// Its previous process, and its clock when the next one appeared.
+    replaced: (u64, Millis),
+}
+
+impl Peer {
+    fn follow_process(&mut self, new: &Heartbeat) -> Option<&'static str> {
+        let (old, voted) = (self.heartbeat, self.voted);
+        self.voted = voted.max(new.voted[1]);
+        if new.process == 0 || new.process == old.process {
+            None
+        } else if new.process == self.replaced.0 {
+            // A late heartbeat of a process that has ended is older than its successor's first.
+            (new.wall > self.replaced.1.saturating_add(CLOCK_SKEW_MS_MAX))
+                .then_some("runs twice with one key")
+        } else if old.process == self.replaced.0 && old.process != 0 {
+            None
+        } else {
+            self.replaced = (old.process, new.wall);
+            (new.voted[0] < voted && new.wall > old.wall)
+                .then_some("has forgotten votes: it runs from an old copy")
+        }
+    }
 }
 
 impl Monitor {
-    pub(crate) fn on_heartbeat(&mut self, now: Time, from: MemberId, heartbeat: Heartbeat) {
+    /// Returns the unverified signatures of a change of the charter.
+    pub(crate) fn approvals(
+        &self,
+        charter: &Charter,
+        succession: Digest,
+    ) -> Vec<(MemberId, Signature)> {
+        charter
+            .replicas()
+            .filter_map(|id| {
+                Some((id, self.peer(id).heartbeat.approval.filter(|it| it.0 == succession)?.1))
+            })
+            .collect()
+    }
+
+    /// Returns a fault that shows in the replica's sequence of processes.
+    pub(crate) fn on_heartbeat(
+        &mut self,
+        now: Time,
+        from: MemberId,
+        heartbeat: Heartbeat,
+    ) -> Option<&'static str> {
         let peer = self.peers.entry(from).or_default();
+        let fault = peer.follow_process(&heartbeat);
         let is_repairing = peer.heard_at.is_some() && heartbeat.repairs > peer.heartbeat.repairs;
         (peer.heartbeat, peer.heard_at) = (heartbeat, Some(now));
         if is_repairing {
             self.on_fault(now.mono, from, "found its data corrupt");
         }
+        fault
     }
 
     pub(crate) fn on_link_down(&mut self, peer: MemberId) {
@@ -154,7 +203,7 @@ impl Monitor {
     pub(crate) fn report(&self, now: Millis, charter: &Charter) -> Report {
         let fingerprint = charter.fingerprint();
         let replicas = charter.replicas().map(|id| {
-            let Peer { heartbeat, heard_at, faults, last_fault, wrong_until } = self.peer(id);
+            let Peer { heartbeat, heard_at, faults, last_fault, wrong_until, .. } = self.peer(id);
             let offset = |at: Time| (heartbeat.wall as i64).wrapping_sub(at.wall as i64);
             let clock_offset_ms = heard_at.map_or(0, offset);
             let state = if heard_at.is_none_or(|at| now >= at.mono + LATE_MS) {
@@ -190,6 +239,7 @@ impl Monitor {
             charter_version: self.charter_version(charter),
             index: self.vouched(charter, |it| it.executed),
             keys: self.vouched(charter, |it| it.keys),
+            time: self.vouched(charter, |it| it.time),
             bytes: self.vouched(charter, |it| it.bytes),
             leader: charter.replicas().find(leads),
             replicas: replicas.collect(),

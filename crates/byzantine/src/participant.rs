@@ -2,10 +2,12 @@
 //!
 //! A turn is any number of inputs followed by [`Participant::end_turn`].
 
+use crate::bulk::Bulk;
 use crate::charter::{Charter, Member, MemberId};
 use crate::crypto::SecretKey;
 use crate::export::Export;
 use crate::gateway::Gateway;
+use crate::history::succession;
 use crate::liar::{Liar, Lie};
 use crate::monitor::{Monitor, Report};
 use crate::outbox::{Effect, Notice};
@@ -13,7 +15,7 @@ use crate::replica::{Event, Replica};
 use crate::request::Request;
 use crate::restored::Restored;
 use crate::state_machine::StateMachine;
-use crate::wire::{ANSWER, HEARTBEAT, Message};
+use crate::wire::{ACK, ANSWER, CHUNK, HEARTBEAT, Message, WANT};
 use quorate_base::{Millis, Time};
 use quorate_resp::Proto;
 use std::collections::BTreeMap;
@@ -37,6 +39,9 @@ pub struct Participant {
     gateway: Gateway,
     replica: Option<Replica>,
     monitor: Monitor,
+    bulk: Bulk,
+    /// Those of this turn that come from neither the replica nor the gateway.
+    notices: Vec<Effect>,
     /// When to check whether the accepted charter needs an approval; `None` while one is pending.
     approves_at: Option<Millis>,
     /// When a damaged replica submits padding; `None` while that is pending.
@@ -59,8 +64,9 @@ impl Participant {
         const NO_MEMBER: &str = "the charter does not list this node's key";
         let (key, shared) = (|| SecretKey::new(&key_seed), Arc::new(accepted.clone()));
         let me = accepted.member_with(&key().public()).ok_or(NO_MEMBER)?;
-        let start =
-            || Replica::start(now, accepted, key(), restored).ok_or("the votes are corrupt");
+        let start = || {
+            Replica::start(now, accepted, (key(), nonce), restored).ok_or("the votes are corrupt")
+        };
         Ok(Self {
             me,
             key_seed,
@@ -68,6 +74,8 @@ impl Participant {
             replica: shared.members[&me].is_replica().then(start).transpose()?,
             accepted: shared,
             monitor: Monitor::default(),
+            bulk: Bulk::new(nonce),
+            notices: Vec::new(),
             approves_at: Some(0),
             pads_at: Some(0),
             liar: None,
@@ -82,11 +90,26 @@ impl Participant {
             }
             Event::Message(from, bytes @ [HEARTBEAT, ..]) => {
                 if let Some(Message::Heartbeat(heartbeat)) = Message::decode(bytes, |_| None) {
-                    self.monitor.on_heartbeat(now, from, heartbeat);
+                    let fault = self.monitor.on_heartbeat(now, from, heartbeat);
+                    self.notices.extend(fault.map(|what| Effect::Notice(Notice::Lied(from, what))));
+                }
+            }
+            Event::Message(from, [ACK, ack @ ..]) => return self.bulk.on_ack(now.mono, from, ack),
+            Event::Message(from, [CHUNK, chunk @ ..]) => {
+                if let Some(message) = self.bulk.on_chunk(from, chunk).filter(|it| it[0] != CHUNK) {
+                    self.step(now, Event::Message(from, &message));
+                }
+            }
+            Event::Message(from, bytes @ [WANT, ..]) => {
+                if let Some(Message::Want(id)) = Message::decode(bytes, |_| None) {
+                    self.gateway.on_want(from, id);
                 }
             }
             Event::LinkUp(peer) => self.gateway.on_link_up(peer),
-            Event::LinkDown(peer) => self.monitor.on_link_down(peer),
+            Event::LinkDown(peer) => {
+                self.monitor.on_link_down(peer);
+                self.bulk.on_link_down(peer);
+            }
             _ => {}
         }
         if let Some(replica) = &mut self.replica
@@ -109,7 +132,7 @@ impl Participant {
         self.hasten_checkpoint(now.mono);
         let mut has_input = true;
         while std::mem::take(&mut has_input) {
-            let mut own = Vec::new();
+            let mut own = std::mem::take(&mut self.notices);
             if let Some(replica) = &mut self.replica {
                 replica.end_turn(now, &mut own);
                 self.liar.iter_mut().for_each(|liar| liar.rewrite(now.mono, &mut own));
@@ -122,6 +145,9 @@ impl Participant {
                         self.step(now, Event::Message(to, &bytes));
                         has_input = true;
                     }
+                    Effect::Send { to, bytes } if Bulk::carries(&self.charter(), &bytes) => {
+                        self.bulk.send(now.mono, to, bytes);
+                    }
                     Effect::Reply { ticket: APPROVAL_TICKET, .. } => {
                         self.approves_at = Some(now.mono + self.accepted.timeout_ms);
                     }
@@ -133,6 +159,7 @@ impl Participant {
                 }
             }
         }
+        self.bulk.end_turn(now.mono, &self.charter(), effects);
     }
 
     /// Submits this replica's approval of the accepted charter until a block has recorded it.
@@ -145,9 +172,21 @@ impl Participant {
             current.replica_key(self.me).is_some()
                 && current.check_successor(&self.accepted).is_ok()
         });
-        if may_approve && !self.approvals().contains(&self.me) {
-            let request = Request::Approve((*self.accepted).clone()).encode(Proto::Resp2);
-            self.gateway.submit(now, APPROVAL_TICKET, request, false);
+        let (current, next) = (self.charter(), &*self.accepted);
+        let signed = (may_approve && next.has_rules_2()).then(|| succession(&current, next));
+        self.replica.iter_mut().for_each(|replica| replica.approve(signed));
+        let request = match signed {
+            Some(digest) => {
+                let mut all = self.monitor.approvals(&current, digest);
+                all.retain(|it| current.verifies_all(&digest, &[*it]));
+                (all.len() >= current.approvals_for(next))
+                    .then(|| Request::Enact(next.clone(), all))
+            }
+            None => (may_approve && !self.approvals().contains(&self.me))
+                .then(|| Request::Approve(next.clone())),
+        };
+        if let Some(request) = request {
+            self.gateway.submit(now, APPROVAL_TICKET, request.encode(Proto::Resp2), false);
             self.approves_at = None;
         }
     }
@@ -235,8 +274,27 @@ impl Participant {
 
     /// Returns the replicas that have approved the accepted charter, while that is pending.
     pub fn approvals(&self) -> Vec<MemberId> {
+        if self.accepted.has_rules_2() {
+            let current = self.charter();
+            return self
+                .monitor
+                .approvals(&current, succession(&current, &self.accepted))
+                .iter()
+                .map(|it| it.0)
+                .collect();
+        }
         let all = self.machine().into_iter().flat_map(StateMachine::approvals);
         all.filter(|(_, it)| **it == self.accepted.fingerprint()).map(|(id, _)| *id).collect()
+    }
+
+    /// Returns the signed chain of charters, if this is a replica with a state.
+    pub fn history(&self) -> Option<String> {
+        self.machine().map(StateMachine::history)
+    }
+
+    /// Takes new [evidence](crate::evidence) against a replica.
+    pub fn take_evidence(&mut self) -> Option<(MemberId, String)> {
+        self.replica.as_mut()?.take_evidence()
     }
 
     /// Returns this member's view of the space.

@@ -6,10 +6,12 @@
 //! 1 watch     words: the keys
 //! 2 exec      words: each watched key, and its token │ words of each command …
 //! 3 approve   a charter
+//! 4 enact     a charter │ (member │ signature) …
 //! words     count varint │ count × bytes
 //! ```
 
-use crate::Charter;
+use crate::wire::{put_signatures, signatures};
+use crate::{Charter, MemberId};
 use quorate_base::codec::{Reader, put_bytes, put_varint};
 use quorate_resp::Proto;
 
@@ -31,6 +33,8 @@ pub enum Request<'a> {
     },
     /// The operator of a replica has accepted this charter.
     Approve(Charter),
+    /// From `rules = 2`: the next charter, with the signatures of the replicas that have accepted it.
+    Enact(Charter, Vec<(MemberId, [u8; 64])>),
 }
 
 impl<'a> Request<'a> {
@@ -47,6 +51,11 @@ impl<'a> Request<'a> {
                 out[0] = 2;
                 put_words(&mut out, watched);
                 commands.iter().for_each(|args| put_words(&mut out, args));
+            }
+            Self::Enact(charter, signatures) => {
+                out[0] = 4;
+                put_bytes(&mut out, &charter.encode());
+                put_signatures(&mut out, signatures);
             }
             Self::Approve(charter) => {
                 out[0] = 3;
@@ -70,7 +79,8 @@ impl<'a> Request<'a> {
                 }
                 Self::Exec { watched, commands }
             }
-            3 => Self::Approve(Charter::decode(reader.rest())?),
+            3 => Self::Approve(Charter::decode(reader.rest()).filter(|it| !it.has_rules_2())?),
+            4 => Self::Enact(Charter::decode(reader.bytes()?)?, signatures(reader)?),
             _ => return None,
         };
         Some((request, if proto == 1 { Proto::Resp3 } else { Proto::Resp2 }))

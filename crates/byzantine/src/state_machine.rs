@@ -6,6 +6,7 @@
 //!
 //! ```text
 //! table key     value (besides the records of `quorate_data::keyspace::flush`)
+//! 0x9f version  a charter and the signatures of its successor (`history.rs`)
 //! 0xa0 member   the answer to its last batch
 //! 0xa1          time │ leader │ state hash 32 │ charter │ (member │ approved fingerprint) …
 //! ```
@@ -17,6 +18,7 @@ pub(crate) mod rules;
 use crate::bug::{self, Bug};
 use crate::charter::{Charter, MemberId};
 use crate::crypto::{Digest, Domain, Hasher};
+use crate::history::History;
 use crate::request::Request;
 use crate::wire::{Answer, Batch, Block, Heartbeat, array, member};
 use executor::{Executor, Usage};
@@ -31,7 +33,7 @@ use std::sync::Arc;
 
 /// The version of the execution rules: commands, limits, replies, effects and table records. All
 /// replicas must compute these identically, so any change needs a new version that a charter selects.
-pub const RULES: u64 = 1;
+pub const RULES: u64 = 2;
 
 pub(crate) const ANSWER_PREFIX: u8 = 0xa0;
 
@@ -116,6 +118,7 @@ pub(crate) struct StateMachine {
     /// The number of each gateway's last batch, and the answer.
     answers: BTreeMap<MemberId, (u64, Vec<u8>)>,
     approvals: BTreeMap<MemberId, Digest>,
+    history: History,
     checkpoint: Index,
     bytes_since: usize,
 }
@@ -149,6 +152,7 @@ impl StateMachine {
             state_hash,
             answers,
             approvals,
+            history: History::read(&*table)?,
             ..Self::new(charter, table, index)
         };
         machine.executor.load()?;
@@ -172,6 +176,7 @@ impl StateMachine {
             scans: ScanTracker::default(),
             answers: BTreeMap::new(),
             approvals: BTreeMap::new(),
+            history: History::default(),
             checkpoint: index,
             bytes_since: 0,
         }
@@ -292,12 +297,27 @@ impl StateMachine {
         let charter = Arc::clone(&self.charter);
         let Some(gateway) = charter.members.get(&batch.member) else { return replies };
         self.scans.begin_batch();
+        // Verifying is costly, so a replica has one attempt per batch.
+        let mut may_enact = gateway.is_replica();
         let mut requests = batch.requests().peekable();
         while let Some(request) = requests.next() {
             reply.clear();
             let usage = match Request::decode(request) {
+                // Without a quorum's signatures it is malformed, as for release 0.2.0, so that no member can
+                // make the releases diverge.
+                Some((Request::Enact(next, signatures), _))
+                    if approved.is_none()
+                        && std::mem::take(&mut may_enact)
+                        && self.history.extend(&charter, &next, &signatures) =>
+                {
+                    *approved = Some(next);
+                    reply.extend_from_slice(b":0\r\n");
+                    Usage::default()
+                }
                 Some((Request::Approve(next), _)) => {
-                    *approved = self.approve(batch.member, next, &mut reply).or(approved.take());
+                    let next = self.approve(batch.member, next, &mut reply);
+                    *approved =
+                        approved.take_if(|it| it.has_rules_2()).or(next).or(approved.take());
                     Usage { reply_bytes: reply.len(), ..Usage::default() }
                 }
                 request => self.executor.run((&charter, gateway), request, prng, &mut reply),
@@ -341,6 +361,7 @@ impl StateMachine {
     pub(crate) fn checkpoint(&mut self, extent: Extent) -> Flush {
         (self.checkpoint, self.bytes_since) = (self.index, 0);
         let mut flush = self.executor.checkpoint(self.index, extent);
+        flush.ops.extend(self.history.records());
         for (member, (_, answer)) in &self.answers {
             let mut key = vec![ANSWER_PREFIX];
             put_varint(&mut key, u64::from(*member));
@@ -377,6 +398,7 @@ impl StateMachine {
     pub(crate) fn heartbeat(&self) -> Heartbeat {
         Heartbeat {
             executed: self.index,
+            time: self.time,
             charter_version: self.charter.version,
             fingerprint: self.fingerprint,
             leader: self.leader(),
@@ -384,6 +406,10 @@ impl StateMachine {
             bytes: self.executor.bytes(),
             ..Heartbeat::default()
         }
+    }
+
+    pub(crate) fn history(&self) -> String {
+        self.history.text(&self.charter)
     }
 
     pub(crate) fn entries(&self) -> impl Iterator<Item = &Entry> {

@@ -4,12 +4,14 @@
 //! scenarios.rs  restarts, catching up, corrupt memory, charters, receipts
 //! divergence.rs SCAN beside release c345f54, audits, interrupted snapshots, offline exports
 //! execution.rs  limits, and the corpus that pins the execution rules
+//! rules_2.rs    narrow links, the chain of charters, and reported faults
 //! twins.rs      every command behaves the same after a restart
 //! ```
 
 mod damage;
 mod divergence;
 mod execution;
+mod rules_2;
 mod scenarios;
 mod seeds;
 mod twins;

@@ -88,9 +88,7 @@ impl Timers {
         engine: &Engine,
     ) -> Option<Option<Phase>> {
         let round = engine.round();
-        // The first f proposers may all be faulty, so their rounds say nothing about the network.
-        let doublings = round.saturating_sub(charter.weak_quorum() as Round - 1);
-        let timeout_ms = charter.timeout_ms << doublings.min(DOUBLINGS_MAX);
+        let timeout_ms = round_timeout_ms(charter, round);
         // Once every replica has had its turn, rounds that cannot succeed must not spin.
         let may_hurry = round < charter.replicas().count() as Round;
         let length = |phase: Option<Phase>| match phase {
@@ -116,4 +114,11 @@ impl Timers {
         let heard = self.peers.get(&peer).map_or(Some(self.started), |(_, heard)| *heard);
         peer == self.me || heard.is_some_and(|at| now < at + charter.timeout_ms)
     }
+}
+
+pub(crate) fn round_timeout_ms(charter: &Charter, round: Round) -> Millis {
+    // The first f proposers may all be faulty, so their rounds say nothing about the network.
+    let steps = round.saturating_sub(charter.weak_quorum() as Round - 1);
+    let further = if charter.has_rules_2() { steps.saturating_sub(DOUBLINGS_MAX) } else { 0 };
+    charter.timeout_ms * ((1 << steps.min(DOUBLINGS_MAX)) + u64::from(further))
 }

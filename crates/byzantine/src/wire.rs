@@ -3,6 +3,7 @@
 //! ```text
 //! batch        member │ number │ nonce u64 │ wants a receipt u8 │ requests … │ signature
 //! block        index │ author │ time │ state hash 32 │ batches …
+//! outline      round │ certificate │ block without its large batches │ (member │ number │ digest 32) …
 //! vote data    phase u8 │ round │ index │ digest of the block, or zeros, 32
 //! vote         vote data │ signature
 //! round votes  (member │ vote) …
@@ -13,7 +14,7 @@
 //! Numbers are varints; `…` are byte strings with their lengths, up to the end.
 
 use crate::bug::{self, Bug};
-use crate::charter::{Charter, MemberId};
+use crate::charter::{Charter, MEMBERS_MAX, MemberId};
 use crate::crypto::{Digest, Domain, Hasher, SecretKey, Signature, digest};
 use quorate_base::codec::{Reader, put_bytes, put_varint};
 use quorate_base::{Index, Millis};
@@ -40,12 +41,18 @@ pub const MESSAGE_BYTES_MAX: usize = 8 << 20;
 /// The first bytes of the messages that gateways receive.
 pub(crate) const ANSWER: u8 = 4;
 pub(crate) const HEARTBEAT: u8 = 5;
+pub(crate) const CHUNK: u8 = 12;
+pub(crate) const ACK: u8 = 13;
+pub(crate) const WANT: u8 = 14;
+
+/// A batch's gateway and number.
+pub(crate) type BatchId = (MemberId, u64);
 
 /// Names a message of the normal path, for diagrams.
 pub fn message_name(bytes: &[u8]) -> Option<&'static str> {
     Some(match bytes {
         [1, ..] => "batch",
-        [2, ..] => "proposal",
+        [2 | 16, ..] => "proposal",
         [3, 0, ..] => "prevote",
         [3, 1, ..] => "precommit",
         [ANSWER, ..] => "answer",
@@ -59,6 +66,15 @@ pub(crate) fn array<const N: usize>(reader: &mut Reader<'_>) -> Option<[u8; N]> 
 
 pub(crate) fn member(reader: &mut Reader<'_>) -> Option<MemberId> {
     MemberId::try_from(reader.varint()?).ok()
+}
+
+fn batch_id(reader: &mut Reader<'_>) -> Option<BatchId> {
+    member(reader).zip(reader.varint())
+}
+
+fn put_batch_id(out: &mut Vec<u8>, (member, number): BatchId) {
+    put_varint(out, member.into());
+    put_varint(out, number);
 }
 
 fn round(reader: &mut Reader<'_>) -> Option<Round> {
@@ -114,6 +130,20 @@ impl Batch {
         Some(Self { member, number, wants_receipt, bytes: bytes.to_vec(), digest, requests_from })
     }
 
+    pub(crate) fn id(&self) -> BatchId {
+        (self.member, self.number)
+    }
+
+    /// Whether it is sent once, and otherwise only named.
+    pub(crate) fn is_large(&self, charter: &Charter) -> bool {
+        charter.has_rules_2() && self.bytes.len() > charter.profile.choose(16 << 10, 128)
+    }
+
+    /// A gateway can sign one batch in several ways, each of which makes another block.
+    pub(crate) fn signed_digest(&self) -> Digest {
+        digest(Domain::Batch, &[&self.digest, self.parts().1])
+    }
+
     fn parts(&self) -> (&[u8], &Signature) {
         self.bytes.split_last_chunk().expect("a batch ends with a signature")
     }
@@ -162,6 +192,10 @@ impl Block {
             hasher.add(batch.parts().1);
         }
         Self { index, author, time, state_hash, batches, digest: hasher.finish() }
+    }
+
+    pub(crate) fn has_room_for(&self, batch: &Batch) -> bool {
+        self.bytes() + batch.bytes.len() <= BLOCK_BYTES_MAX
     }
 
     pub(crate) fn bytes(&self) -> usize {
@@ -310,6 +344,19 @@ pub(crate) struct Certified {
     pub(crate) block: Arc<Block>,
 }
 
+/// A proposal that only names its large batches.
+#[derive(Clone, Debug)]
+pub(crate) struct Outline {
+    pub(crate) round: Round,
+    pub(crate) lock: Option<Certificate>,
+    /// The block without them.
+    pub(crate) block: Arc<Block>,
+    pub(crate) named: Vec<(BatchId, Digest)>,
+}
+
+/// A replica's signature of an answer and, from `rules = 2`, of this fingerprint of its charter.
+pub(crate) type Seal = (Signature, Option<Digest>);
+
 /// The result of a batch. Requests beyond the last reply were not executed.
 pub(crate) struct Answer<'a> {
     pub(crate) number: u64,
@@ -347,8 +394,11 @@ impl<'a> Answer<'a> {
     }
 
     /// Returns the digest of an encoded answer, which replicas sign for a receipt.
-    pub(crate) fn digest(charter: &Charter, bytes: &[u8]) -> Digest {
-        digest(Domain::Answer, &[&charter.space, bytes])
+    pub(crate) fn digest(charter: &Charter, bytes: &[u8], fingerprint: Option<Digest>) -> Digest {
+        match fingerprint {
+            Some(it) => digest(Domain::Answer, &[&charter.space, bytes, &it]),
+            None => digest(Domain::Answer, &[&charter.space, bytes]),
+        }
     }
 }
 
@@ -369,6 +419,14 @@ pub(crate) struct Heartbeat {
     pub(crate) repairs: u64,
     pub(crate) leader: MemberId,
     pub(crate) fingerprint: Digest,
+    /// The time of its last block. Release 0.2.0 omits and ignores this field and the following ones.
+    pub(crate) time: Millis,
+    /// A random id of its process.
+    pub(crate) process: u64,
+    /// The index of its last durable vote when that started, and now.
+    pub(crate) voted: [Index; 2],
+    /// Its signature of a [`succession`](crate::history::succession).
+    pub(crate) approval: Option<(Digest, Signature)>,
 }
 
 impl Heartbeat {
@@ -379,6 +437,12 @@ impl Heartbeat {
         }
         put_varint(out, self.leader.into());
         out.extend_from_slice(&self.fingerprint);
+        for number in [self.time, self.process, self.voted[0], self.voted[1]] {
+            put_varint(out, number);
+        }
+        out.extend(
+            self.approval.iter().flat_map(|(digest, signature)| digest.iter().chain(signature)),
+        );
     }
 
     fn decode(reader: &mut Reader<'_>) -> Option<Self> {
@@ -392,6 +456,10 @@ impl Heartbeat {
             repairs: reader.varint()?,
             leader: member(reader)?,
             fingerprint: array(reader)?,
+            time: reader.varint().unwrap_or(0),
+            process: reader.varint().unwrap_or(0),
+            voted: [(); 2].map(|()| reader.varint().unwrap_or(0)),
+            approval: array(reader).zip(array(reader)),
         })
     }
 }
@@ -404,7 +472,7 @@ pub(crate) enum Message {
     Propose(Round, Arc<Block>, Option<Certificate>),
     Vote(VoteData, Signature),
     /// Signed if the batch wants a receipt.
-    Answer(Vec<u8>, Option<Signature>),
+    Answer(Vec<u8>, Option<Seal>),
     Heartbeat(Heartbeat),
     /// The prevotes of a quorum in a round that ends undecided.
     Locked(Certified),
@@ -416,9 +484,36 @@ pub(crate) enum Message {
     /// Requests a piece of the table at a checkpoint (by default the latest), starting at a key.
     FetchPiece(Option<Index>, Vec<u8>),
     Piece(Vec<u8>),
+    /// Asks for a large batch.
+    Want(BatchId),
+    /// The sender has this large batch, which may want a receipt.
+    Have(BatchId, bool),
+    Outline(Outline),
 }
 
 impl Message {
+    /// Returns the shortest form of a proposal.
+    pub(crate) fn proposal(
+        charter: &Charter,
+        round: Round,
+        block: Arc<Block>,
+        lock: Option<Certificate>,
+    ) -> Self {
+        let (large, small): (Vec<_>, _) =
+            block.batches.iter().cloned().partition(|it| it.is_large(charter));
+        if large.is_empty() {
+            return Self::Propose(round, block, lock);
+        }
+        let block =
+            Arc::new(Block::new((block.index, block.author), block.time, block.state_hash, small));
+        Self::Outline(Outline {
+            round,
+            lock,
+            block,
+            named: large.iter().map(|it| (it.id(), it.signed_digest())).collect(),
+        })
+    }
+
     pub(crate) fn encode(&self) -> Vec<u8> {
         let put_certified = |out: &mut Vec<u8>, certified: &Certified| {
             put_bytes(out, &certified.certificate.encode());
@@ -441,9 +536,9 @@ impl Message {
                 out.extend_from_slice(signature);
                 3
             }
-            Self::Answer(answer, signature) => {
+            Self::Answer(answer, seal) => {
                 put_bytes(&mut out, answer);
-                out.extend(signature.iter().flatten());
+                out.extend(seal.iter().flat_map(|it| it.0.iter().chain(it.1.iter().flatten())));
                 ANSWER
             }
             Self::Heartbeat(heartbeat) => {
@@ -475,6 +570,25 @@ impl Message {
                 votes.iter().for_each(|vote| vote.put(&mut out));
                 11
             }
+            Self::Want(id) => {
+                put_batch_id(&mut out, *id);
+                WANT
+            }
+            Self::Have(id, wants_receipt) => {
+                put_batch_id(&mut out, *id);
+                out.push(u8::from(*wants_receipt));
+                15
+            }
+            Self::Outline(Outline { round, lock, block, named }) => {
+                put_varint(&mut out, u64::from(*round));
+                put_bytes(&mut out, &lock.as_ref().map(Certificate::encode).unwrap_or_default());
+                put_bytes(&mut out, &block.encode());
+                for (id, digest) in named {
+                    put_batch_id(&mut out, *id);
+                    out.extend_from_slice(digest);
+                }
+                16
+            }
         };
         out
     }
@@ -496,7 +610,10 @@ impl Message {
                 Self::Propose(round, Block::decode(reader.rest(), &batch)?, lock)
             }
             3 => Self::Vote(VoteData::decode(&mut reader)?, array(&mut reader)?),
-            ANSWER => Self::Answer(reader.bytes()?.to_vec(), array(&mut reader)),
+            ANSWER => Self::Answer(
+                reader.bytes()?.to_vec(),
+                array(&mut reader).map(|it| (it, array(&mut reader))),
+            ),
             HEARTBEAT => Self::Heartbeat(Heartbeat::decode(&mut reader)?),
             6 => Self::Locked(certified(&mut reader)?),
             7 => Self::Fetch(reader.varint()?),
@@ -510,6 +627,19 @@ impl Message {
             9 => Self::FetchPiece(reader.varint()?.checked_sub(1), reader.rest().to_vec()),
             10 => Self::Piece(reader.rest().to_vec()),
             11 => Self::RoundVotes(Vote::decode_all(reader)?),
+            WANT => Self::Want(batch_id(&mut reader)?),
+            15 => Self::Have(batch_id(&mut reader)?, reader.u8()? == 1),
+            16 => {
+                let (round, lock) = (round(&mut reader)?, Certificate::decode(reader.bytes()?));
+                let block = Block::decode(reader.bytes()?, &batch)?;
+                let named = std::iter::from_fn(|| batch_id(&mut reader).zip(array(&mut reader)));
+                Self::Outline(Outline {
+                    round,
+                    lock,
+                    block,
+                    named: named.take(MEMBERS_MAX).collect(),
+                })
+            }
             _ => return None,
         })
     }

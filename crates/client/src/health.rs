@@ -200,7 +200,14 @@ pub fn problems(survey: &Survey) -> Vec<Problem> {
 
 /// Returns probable mistakes. They may be intended, so they do not affect the cluster's health.
 pub fn warnings(survey: &Survey) -> Vec<Problem> {
-    run(&[("prefix", prefixes::find), ("address", reachability::addresses)], survey)
+    run(
+        &[
+            ("prefix", prefixes::find),
+            ("address", reachability::addresses),
+            ("byzantine_rules", byzantine::find_old_rules),
+        ],
+        survey,
+    )
 }
 
 fn run(checks: &[Check], survey: &Survey) -> Vec<Problem> {

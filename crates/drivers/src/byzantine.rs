@@ -88,6 +88,8 @@ pub fn status(participant: &Participant, now: Time) -> ByzantineStatus {
         bytes_max: charter.bytes_max,
         replicas,
         rights,
+        rules: charter.rules,
+        time_ahead_ms: report.time.saturating_sub(now.wall),
     }
 }
 

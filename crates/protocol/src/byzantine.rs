@@ -61,6 +61,8 @@ pub enum Verb {
     Forget,
     /// Return the charter.
     Charter,
+    /// Return the signed chain of charters.
+    History,
     /// Write the data to an RDB file in the space's directory.
     Export,
 }

@@ -35,6 +35,8 @@ pub(crate) struct ByzantinePlan {
     pub(crate) faulty: BTreeMap<usize, Vec<Lie>>,
     /// A gateway also creates, deletes and scans many keys.
     pub(crate) deletes_in_bulk: bool,
+    /// The bandwidth that all links of a member share.
+    pub(crate) uplink_bytes_ms: Option<u64>,
     /// A charter that replaces a faulty replica, and from when operators accept it.
     pub(crate) next: Option<(Micros, Charter)>,
 }
@@ -54,7 +56,10 @@ impl ByzantinePlan {
         let members = listed.map(|node| {
             (node, format!("node {}", node + 1), node < replicas, node >= first_gateway)
         });
-        let charter = charter(("ledger", prefix), timeout_ms, members);
+        let charter = Charter {
+            rules: one(&mut part(seed, 171), &[1, RULES, RULES]),
+            ..charter(("ledger", prefix), timeout_ms, members)
+        };
         let mut faulty = BTreeMap::new();
         while faulty.len() < charter.weak_quorum() - 1 {
             let lies =
@@ -62,12 +67,22 @@ impl ByzantinePlan {
             faulty.insert(prng.below(replicas.min(first_gateway) as u64) as usize, lies);
         }
         let next = faulty.keys().next().filter(|_| has_spare).map(|old| {
-            let mut next = Charter { version: 2, ..charter.clone() };
+            let mut next = Charter { version: 2, rules: RULES, ..charter.clone() };
             next.members.remove(&(*old as MemberId));
             next.members.extend([member(prefix, (replicas, "spare".into(), true, false))]);
             (between(prng, 0, options.faults_us), next)
         });
-        Self { load, charter, first_gateway, faulty, deletes_in_bulk: prng.below(4) == 0, next }
+        let uplink_bytes_ms = one(&mut part(seed, 172), &[None, Some(250), Some(2_500)])
+            .filter(|_| charter.has_rules_2());
+        Self {
+            load,
+            charter,
+            uplink_bytes_ms,
+            first_gateway,
+            faulty,
+            deletes_in_bulk: prng.below(4) == 0,
+            next,
+        }
     }
 
     /// Keeps honest clocks within the fault model.

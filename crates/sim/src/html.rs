@@ -184,6 +184,7 @@ mod tests {
             damaged,
             doubled: false,
             resent: false,
+            is_lie: false,
             gists: Vec::new(),
         };
         let kind = [

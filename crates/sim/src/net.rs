@@ -95,6 +95,11 @@ pub(crate) struct Net {
     noise: Vec<Noise>,
     jitter: u64,
     link_bytes_us: u64,
+    /// The bandwidth of each byzantine member, and until when that is in use.
+    uplink_bytes_ms: Option<u64>,
+    uplinks_free_us: BTreeMap<usize, Micros>,
+    /// The word that each lying node puts into its messages.
+    lies: BTreeMap<usize, &'static str>,
     regions: Vec<usize>,
     wan: Option<Wan>,
     cuts_drop: bool,
@@ -125,6 +130,9 @@ impl Net {
             wan: shape.wan,
             cuts_drop: prng.below(2) == 0,
             last_session: 0,
+            uplink_bytes_ms: shape.byzantine.as_ref().and_then(|it| it.uplink_bytes_ms),
+            uplinks_free_us: BTreeMap::new(),
+            lies: BTreeMap::new(),
             carriers: BTreeMap::new(),
             prng,
             sent: 0,
@@ -149,6 +157,22 @@ impl Net {
         self.wan.filter(|_| self.regions[from] != self.regions[to])
     }
 
+    pub(crate) fn set_lie(&mut self, node: usize, word: Option<&'static str>) {
+        self.lies.remove(&node);
+        self.lies.extend(word.map(|word| (node, word)));
+    }
+
+    fn is_lie(&self, packet: &Packet) -> bool {
+        let bytes: &[u8] = match &packet.payload {
+            Payload::Frame(it) => it,
+            Payload::Byzantine(it) => it,
+            _ => &[],
+        };
+        self.lies
+            .get(&packet.from)
+            .is_some_and(|word| bytes.windows(word.len()).any(|it| it == word.as_bytes()))
+    }
+
     /// Sends a packet, and appends the resulting deliveries to `arrivals`.
     pub(crate) fn send(
         &mut self,
@@ -169,8 +193,19 @@ impl Net {
             }
             Payload::Dial | Payload::Accept | Payload::Reset => (0, Vec::new()),
         };
+        let is_lie = self.is_lie(&packet);
         let told = |arrives, [damaged, doubled, resent]: [bool; 3]| {
-            move || NoteKind::Packet { from, to, arrives, bytes, damaged, doubled, resent, gists }
+            move || NoteKind::Packet {
+                from,
+                to,
+                arrives,
+                bytes,
+                damaged,
+                doubled,
+                resent,
+                is_lie,
+                gists,
+            }
         };
         let (carrier, latency) =
             (self.carriers.get(&packet.session), |a, b| self.latency_us[a * self.nodes + b]);
@@ -181,6 +216,11 @@ impl Net {
         let lane = &mut self.lanes[from * self.nodes + to];
         lane.free_us = lane.free_us.max(now) + carried_us;
         let mut at = lane.free_us + base + jitter + lane.extra_us;
+        if let (Payload::Byzantine(_), Some(bytes_ms)) = (&packet.payload, self.uplink_bytes_ms) {
+            let free_us = self.uplinks_free_us.entry(from).or_default();
+            *free_us = now.max(*free_us) + bytes as u64 * 1_000 / bytes_ms;
+            at += *free_us - now;
+        }
         let is_frame = bytes > 0;
         if is_frame && ppm(&mut self.prng, noise.lose)
             || lane.cuts > 0 && self.cuts_drop && carrier.is_none()

@@ -68,6 +68,8 @@ pub enum NoteKind {
         doubled: bool,
         /// Whether a fault delayed it by a retransmission.
         resent: bool,
+        /// Its sender has falsified it.
+        is_lie: bool,
         /// Summaries of its messages.
         gists: Vec<MessageSummary>,
     },

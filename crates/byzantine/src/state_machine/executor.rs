@@ -180,7 +180,7 @@ impl Executor {
                     Error::owned(format!("EXECABORT Transaction discarded because of: {why}"))
                 })
             }
-            Some(Request::Approve(_)) | None => Err(MALFORMED),
+            Some(Request::Approve(_) | Request::Enact(..)) | None => Err(MALFORMED),
         };
         let reply_bytes = run.out.len();
         if let Err(error) = result {

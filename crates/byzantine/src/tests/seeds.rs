@@ -6,11 +6,12 @@ use super::{BUG, charter, knob};
 use crate::Lie;
 use crate::Notice;
 use crate::bug::Bug;
+use crate::{Charter, RULES};
 use std::panic::catch_unwind;
 
-fn run(seed: u64) -> World {
+fn run(seed: u64, rules: u64) -> World {
     let replicas = [4, 4, 4, 4, 4, 4, 5, 7][seed as usize % 8];
-    let mut world = World::new(seed, &charter(replicas, 2));
+    let mut world = World::new(seed, &Charter { rules, ..charter(replicas, 2) });
     world.hop = [(1, 3), (2, 20), (10, 40)][world.below(3) as usize];
     world.sync = [(1, 2), (5, 60)][world.below(2) as usize];
     world.deletes_in_bulk = seed % 5 == 4;
@@ -85,7 +86,7 @@ fn start_all(world: &mut World) {
 }
 
 fn failure(seed: u64) -> Option<String> {
-    let panic = catch_unwind(|| run(seed)).err()?;
+    let panic = catch_unwind(|| (1..=RULES).for_each(|rules| drop(run(seed, rules)))).err()?;
     let text = panic.downcast_ref::<String>().map(String::as_str);
     Some(text.or(panic.downcast_ref::<&str>().copied()).unwrap().to_owned())
 }
@@ -95,9 +96,10 @@ fn failure(seed: u64) -> Option<String> {
 fn liars_and_faults_change_nothing() {
     let (first, mut failed) = (knob("SEED", 0), Vec::new());
     let (mut blocks, mut rounds, mut transfers, mut replies) = (0, 0, 0, 0);
-    for seed in first..first + knob("SEEDS", 100) {
-        let Ok(world) = catch_unwind(|| run(seed)) else {
-            failed.push(seed);
+    for (seed, rules) in (first..first + knob("SEEDS", 100)).flat_map(|seed| [(seed, 1), (seed, 2)])
+    {
+        let Ok(world) = catch_unwind(|| run(seed, rules)) else {
+            failed.push((seed, rules));
             continue;
         };
         let is_transfer = |(_, notice): &&(usize, Notice)| matches!(notice, Notice::Transferred(_));

@@ -8,6 +8,25 @@ use quorate_cluster::status::ByzantineStatus;
 
 const ACCEPT: &str = "run `quorate space accept` with the charter";
 
+/// The lead of the block time that no permitted clock skew explains.
+const AHEAD_MS: u64 = 15_000;
+
+/// Advises the spaces that still have the first rules.
+pub(super) fn find_old_rules(survey: &Survey, found: &mut Vec<Problem>) {
+    for ByzantineStatus { name, .. } in
+        survey.byzantine().iter().map(|it| &it.status).filter(|it| it.rules == 1)
+    {
+        let what =
+            format!("byzantine space {name} has rules = 1: large writes can stop it on slow links");
+        found.push(Problem::new(
+            super::Health::Healthy,
+            &[],
+            what,
+            "once all members are upgraded, accept a charter with rules = 2",
+        ));
+    }
+}
+
 pub(super) fn find(survey: &Survey, found: &mut Vec<Problem>) {
     found.extend(survey.byzantine().iter().flat_map(byzantine_problems));
 }
@@ -60,6 +79,16 @@ pub fn byzantine_problems(space: &ByzantineSpace) -> Vec<Problem> {
         let what = format!("replica {} of byzantine space {name} {problem}", replica.status.name);
         found.push(Problem::new(Degraded, &[], what, advice));
     }
+    if let Some(ahead_ms @ AHEAD_MS..) =
+        space.views.iter().filter(|it| it.version > 0).map(|it| it.time_ahead_ms).min()
+    {
+        let what = format!(
+            "the time of byzantine space {name} is {} ahead, and its TTLs stand still until then",
+            crate::terminal::age(ahead_ms)
+        );
+        let advice = "correct the members' clocks. Then wait, or restart its time: \"Resume a stopped space\" in docs/byzantine.md";
+        found.push(Problem::new(Degraded, &[], what, advice));
+    }
     let pending =
         space.views.iter().filter(|view| view.accepted_version > space.status.effective_version);
     if let Some(view) =
@@ -100,7 +129,7 @@ fn replica_advice(space: &ByzantineSpace, state: &str) -> &'static str {
     match state {
         "wrong" if space.has_too_many_liars() => "check its machine, and those of its accusers",
         "wrong" => {
-            "the others outvote it, and it repairs corrupt data by itself. If this recurs, \
+            "the others outvote it, and it repairs corrupt data by itself. If this recurs, or concerns its votes or key, \
                         check its machine or replace it in the charter"
         }
         "down" if space.status.effective_version == 0 => {

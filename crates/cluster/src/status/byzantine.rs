@@ -46,6 +46,10 @@ pub struct ByzantineStatus {
     pub replicas: Vec<ByzantineReplica>,
     /// The members' rights.
     pub rights: Vec<ByzantineRight>,
+    /// The charter's `rules`; 0 from release 0.2.0.
+    pub rules: u64,
+    /// How far the time of the last block is ahead of this node's clock.
+    pub time_ahead_ms: u64,
 }
 
 /// A replica of a byzantine space.

@@ -18,15 +18,16 @@ use quorate_resp::Reply;
 use std::sync::Arc;
 
 pub(crate) const USAGE: &str = "ERR QUORATE BYZANTINE has OMIT, and these subcommands for `quorate space`: \
-                     RESERVE name prefix, and KEY, MEMBER, ACCEPT, FORGET, CHARTER or EXPORT name";
+                     RESERVE name prefix, and KEY, MEMBER, ACCEPT, FORGET, CHARTER, HISTORY or EXPORT name";
 
-const VERBS: [(&str, Verb); 6] = [
+const VERBS: [(&str, Verb); 7] = [
     ("key", Verb::Key),
     ("member", Verb::Member),
     ("accept", Verb::Accept),
     ("forget", Verb::Forget),
     ("charter", Verb::Charter),
     ("export", Verb::Export),
+    ("history", Verb::History),
 ];
 
 /// The interval between attempts to reserve a hosted space.

@@ -3,12 +3,14 @@
 //! ```text
 //! create.rs  `create` and `key`, which draft a charter
 //! local.rs   `accept`, `forget` and `export`, which need the node's files
+//! review.rs  what `accept` shows of a charter
 //! show.rs    `show`, and the section of `quorate status`
 //! verify.rs  `verify`
 //! ```
 
 mod create;
 mod local;
+mod review;
 mod show;
 mod verify;
 
@@ -36,13 +38,24 @@ pub(super) fn run(at: &At, verb: &ByzantineVerb) -> Result<String, String> {
         ByzantineVerb::Key { name, member, address, gateway } => {
             create::key(at, name, (member.clone(), address.clone()), !gateway)
         }
-        ByzantineVerb::Accept { file } => {
+        ByzantineVerb::Accept { file, dry_run } => {
             let charter = charter_file::read(file)?;
             local::check_rights(&charter)?;
+            let current =
+                ask(at, &["CHARTER", &charter.name]).and_then(|text| charter_file::parse(&text));
+            let review = review::describe(current.as_ref().map_err(String::as_str), &charter);
+            if *dry_run {
+                return Ok(review);
+            }
+            eprintln!("{review}");
             for_each_node(at, |at| local::accept(at, &charter))
         }
-        ByzantineVerb::Charter { name } => ask(at, &["CHARTER", name]),
-        ByzantineVerb::Verify { charter, receipt } => verify::verify(charter, receipt.as_deref()),
+        ByzantineVerb::Charter { name, history } => {
+            ask(at, &[if *history { "HISTORY" } else { "CHARTER" }, name])
+        }
+        ByzantineVerb::Verify { charter, receipt, history } => {
+            verify::verify(charter, receipt.as_deref(), history.as_deref())
+        }
         ByzantineVerb::Export { file, .. } if file.as_os_str() == "-" => {
             Err("an export cannot go to standard output; name a file".into())
         }

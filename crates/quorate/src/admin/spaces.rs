@@ -63,6 +63,9 @@ pub(crate) fn space(args: &SpaceArgs) -> ExitCode {
                 None => byzantine::create(&args.at, (name, prefix), options, members),
             }
         }
+        SpaceVerb::Create { members, .. } if members.rules.is_some() => {
+            Err("--rules needs --consistency byzantine".into())
+        }
         SpaceVerb::Create { members, .. }
             if !members.gateways.is_empty() || !members.members.is_empty() =>
         {

@@ -23,6 +23,9 @@ pub(crate) struct MemberOptions {
     /// Byzantine: take the members from files of `quorate space key`, and contact no node
     #[arg(long, value_name = "FILE", num_args = 1.., value_delimiter = ',', conflicts_with_all = ["replicas", "regions"])]
     pub(crate) members: Vec<PathBuf>,
+    /// Byzantine: the charter's rules; release 0.2.0 has only 1 [default: the newest that all members have]
+    #[arg(long, value_name = "N")]
+    pub(crate) rules: Option<u64>,
 }
 
 #[derive(Debug, Subcommand)]
@@ -45,19 +48,28 @@ pub(crate) enum ByzantineVerb {
     Accept {
         /// The charter
         file: PathBuf,
+        /// Only print its rights and what it changes
+        #[arg(long)]
+        dry_run: bool,
     },
     /// Print the charter that a member of a byzantine space uses
     Charter {
         /// Space name
         name: String,
+        /// Print the signed chain of all versions instead, for `quorate space verify`
+        #[arg(long)]
+        history: bool,
     },
-    /// Check a receipt from QUORATE RECEIPT against a charter, without any node
+    /// Check a receipt from QUORATE RECEIPT, a history or evidence against a charter, without any node
     #[command(override_usage = "quorate space verify [OPTIONS] <CHARTER> [RECEIPT]")]
     Verify {
         /// The charter
         charter: PathBuf,
         /// The receipt, or a file whose last line is one [default: standard input]
         receipt: Option<PathBuf>,
+        /// Also trust the other charters of this chain, from `quorate space charter --history`
+        #[arg(long, value_name = "FILE")]
+        history: Option<PathBuf>,
     },
     /// Write a snapshot of the byzantine replica on this machine to an RDB file
     Export {

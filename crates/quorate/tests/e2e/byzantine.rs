@@ -173,6 +173,10 @@ fn a_new_charter_replaces_a_replica_and_grants_rights_under_load() {
     it.write("v2.toml", &next.replace("l:log", "l:log*"));
     it.fails("space accept v2.toml --at @0", "not patterns");
     it.write("v2.toml", &next);
+    let review = it.ok("space accept v2.toml --dry-run --at @0");
+    for line in [r#"+ "m6" may append "l:log""#, r#"- "m3" is a replica"#, "  rules 2"] {
+        assert!(review.contains(line), "{review}");
+    }
     it.ok("space accept v2.toml --at @5,@0,@1");
     eventually("two approvals", || {
         (it.status(0)["approvals"].as_array()?.len() == 2).then_some(())
@@ -192,6 +196,11 @@ fn a_new_charter_replaces_a_replica_and_grants_rights_under_load() {
 
     let mut auditor = it.nodes[6].client();
     check(&mut auditor, "RPUSH l:log entry", "1");
+    it.write("receipt", &auditor.line("QUORATE RECEIPT LLEN l:log").items()[1].text());
+    it.write("history", &it.ok("space charter ledger --history --at @5"));
+    it.fails("space verify v1.toml receipt", "another charter");
+    assert!(it.ok("space verify v1.toml receipt --history history").contains("version 2"));
+    assert!(it.ok("space verify v2.toml history").contains("version 1"));
     check(&mut auditor, "LINDEX l:log 0", "entry");
     assert_eq!(auditor.line("KEYS l:log*").items().len(), 1);
     check(&mut auditor, "SCAN 0 MATCH l:log* MATCH l:*", "NOPERM");

@@ -55,6 +55,9 @@ impl Admin {
                 Verb::Accept => self.accept(&name),
                 Verb::Forget => self.forget(&name),
                 Verb::Charter => self.call(&name, |it| charter_file::format(&it.charter())),
+                Verb::History => self
+                    .call(&name, |it| it.history())
+                    .and_then(|it| it.ok_or("only a replica with data has the history".into())),
                 Verb::Export => self.export(&name),
             };
             match result {

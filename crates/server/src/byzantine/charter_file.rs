@@ -216,7 +216,7 @@ pub fn format_member(member: &Member) -> String {
 }
 
 /// Escapes all but printable ASCII, so that the operators who review a charter see every character.
-fn quoted(text: &[u8]) -> String {
+pub fn quoted(text: &[u8]) -> String {
     let escape = |char: char| match char {
         '"' | '\\' => format!("\\{char}"),
         ' '..='~' => char.into(),

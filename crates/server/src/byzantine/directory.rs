@@ -10,6 +10,7 @@
 //!   root/         how far the journal reaches
 //!   store/        the table
 //!   store.damaged/  an unreadable table, until another has replaced it
+//!   evidence-ID.txt  conflicting votes of the replica whose key begins with ID
 //!   accept.toml   written by `quorate space accept`
 //!   forget        written by `quorate space forget`
 //!   export.rdb    fetched by `quorate space export`
@@ -20,7 +21,7 @@
 
 use crate::datadir::write_file;
 use quorate_base::hex::hex;
-use quorate_byzantine::SecretKey;
+use quorate_byzantine::{MemberId, RULES, SecretKey};
 use quorate_client::os::random;
 use quorate_drivers::byzantine::SpaceJournal;
 use quorate_storage::durable;
@@ -54,6 +55,9 @@ pub struct LocalMember {
     pub port: u16,
     /// The space's directory.
     pub directory: PathBuf,
+    /// The newest `rules` of its release; 0 from release 0.2.0.
+    #[serde(default)]
+    pub rules: u64,
 }
 
 impl LocalMember {
@@ -62,7 +66,7 @@ impl LocalMember {
         let stored: Self = serde_json::from_slice(&std::fs::read(directory.join(MEMBER))?)
             .map_err(|why| io::Error::other(format!("{MEMBER} is corrupt: {why}")))?;
         // The data directory may have been moved.
-        Ok(Self { directory: directory.into(), ..stored })
+        Ok(Self { rules: RULES, directory: directory.into(), ..stored })
     }
 
     /// Creates the directory with a new key, replacing the remains of an interrupted attempt.
@@ -74,7 +78,7 @@ impl LocalMember {
         let disk = FileDisk::open(&directory.join(JOURNAL), true)?;
         SpaceJournal::create(disk, random()?, &seed).map_err(io::Error::other)?;
         let key = hex(&SecretKey::new(&seed).public().0);
-        let member = Self { key, port, directory: directory.into() };
+        let member = Self { key, port, directory: directory.into(), rules: RULES };
         write_file(&directory.join(MEMBER), &serde_json::to_vec(&member)?)?;
         Ok(member)
     }
@@ -83,6 +87,11 @@ impl LocalMember {
     pub fn has_charter(&self) -> bool {
         [CHARTER, CHARTER_COPY].iter().any(|name| self.directory.join(name).exists())
     }
+}
+
+/// Returns the file with the evidence against a replica.
+pub(super) fn evidence(directory: &Path, against: MemberId) -> PathBuf {
+    directory.join(format!("evidence-{against:08x}.txt"))
 }
 
 /// Returns the directories of all spaces.

@@ -1,11 +1,13 @@
 //! The main thread of a byzantine space: feeds a `Participant` and performs its effects. A failure
 //! or panic here stops the space, but not the node.
 
+use super::directory;
 use super::directory::LocalMember;
 use super::disk::{Disk, DiskError};
 use super::links::Links;
 use super::{Spaces, THREAD_PREFIX, charter_file};
 use crate::clock::Clock;
+use crate::datadir::write_file;
 use crate::inbox;
 use crate::membership::Client;
 use crate::read_errors::PAUSE;
@@ -60,6 +62,7 @@ struct Thread {
 }
 
 struct Running {
+    directory: PathBuf,
     participant: Participant,
     links: Links,
     disk: Disk,
@@ -121,8 +124,15 @@ impl Thread {
         let (clock, nonce) = (Clock::start(), random().map_err(|error| error.to_string())?);
         let mut participant = Participant::start(clock.now(), charter, key, nonce, restored)?;
         participant.set_lies(&self.spaces.lies, nonce);
-        let mut running =
-            Running { participant, links, disk, announced: None, reports_at: 0, impaired: None };
+        let mut running = Running {
+            directory: directory.into(),
+            participant,
+            links,
+            disk,
+            announced: None,
+            reports_at: 0,
+            impaired: None,
+        };
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build_local(Default::default());
@@ -245,7 +255,8 @@ impl Thread {
         running.reports_at = now.mono + STATUS_MS;
         running.impaired.take_if(|(_, until)| *until <= now.mono);
         let error = running.impaired.as_ref().map(|(why, _)| why.clone());
-        let status = ByzantineStatus { error, ..status(&running.participant, now) };
+        let mut status = ByzantineStatus { error, ..status(&running.participant, now) };
+        running.report_evidence(&mut status);
         self.spaces.observed.byzantine().insert(self.name.clone(), status);
     }
 
@@ -260,6 +271,34 @@ impl Thread {
         while let Some(input) = self.inputs.blocking_recv() {
             if let Input::Request(client, ..) = input {
                 self.spaces.fail(client, &format!("BYZANTINE {why}"));
+            }
+        }
+    }
+}
+
+impl Running {
+    /// Stores new evidence. A replica counts as wrong for as long as its file exists.
+    fn report_evidence(&mut self, status: &mut ByzantineStatus) {
+        while let Some((id, text)) = self.participant.take_evidence() {
+            if let Err(error) = write_file(
+                &directory::evidence(&self.directory, id),
+                format!("{text}\n").as_bytes(),
+            ) {
+                tracing::error!(
+                    space = status.name,
+                    evidence = text,
+                    "cannot store evidence: {error}"
+                );
+            }
+        }
+        for (id, member) in &self.participant.charter().members {
+            let path = directory::evidence(&self.directory, *id);
+            if let Some(replica) =
+                status.replicas.iter_mut().find(|it| it.name == member.name && it.state != "down")
+                && path.exists()
+            {
+                replica.state = "wrong".into();
+                replica.last_fault = format!("signed conflicting votes ({})", path.display());
             }
         }
     }

@@ -534,9 +534,20 @@ impl Bench {
         for Note { at, what } in self.cluster.take_story().unwrap_or_default().notes {
             let at = at - self.began;
             match what {
-                NoteKind::Packet { from, to, arrives, bytes, damaged, doubled, resent, gists } => {
+                NoteKind::Packet {
+                    from,
+                    to,
+                    arrives,
+                    bytes,
+                    damaged,
+                    doubled,
+                    resent,
+                    is_lie,
+                    gists,
+                } => {
                     let flaws = [
                         (arrives.is_none(), Flaw::Dropped),
+                        (is_lie, Flaw::Lie),
                         (damaged, Flaw::Corrupted),
                         (doubled, Flaw::Duplicated),
                         (resent, Flaw::Delayed),

@@ -12,8 +12,10 @@ pub(super) const EXPERIMENT: Experiment = Experiment {
     name: "byzantine",
     title: "The Byzantine Generals: a node that lies",
     watch: "Generals must agree on an order, although a traitor among them passes on a false one. \
-         Lamport, Shostak and Pease showed in 1982 that f traitors take 3f+1 generals. Raft assumes \
-         that there are none. Here a traitor replaces `attack` with `defend` in everything that it \
+         Lamport, Shostak and Pease showed in 1982 that f traitors take 3f+1 generals if orders \
+        are unsigned. Signatures expose a forgery, but where messages can be late \
+        the bound stays. Raft assumes \
+         that nobody lies. Here a traitor replaces `attack` with `defend` in everything that it \
          sends. Watch what Bob reads in a strong space, in a byzantine space, and with a second traitor.",
     topics: &["byzantine-generals", "bft", "traitor"],
     options: &["--latency"],
@@ -115,8 +117,9 @@ fn run(
         "The followers store what the leader sent"
     };
     bench.narrate(format!(
-        "Lying now, including the leader: {}. {}. {how}.",
-        names(&traitor_names),
+        "The leader, {}, begins to lie{}. {}. {how}.",
+        traitor_names[0],
+        traitor_names.get(1).map_or(String::new(), |it| format!(", and so does {it}")),
         write.story()
     ));
     let read = bench.ask(bob, "GET army:order")?;
@@ -124,8 +127,15 @@ fn run(
     let wrong =
         status(&bench).into_iter().flat_map(|it| it.replicas).filter(|it| it.state == "wrong");
     let accused = Vec::from_iter(wrong.map(|replica| replica.name));
+    let why = match (is_byzantine, traitors.len()) {
+        (false, _) => "His node believes the leader",
+        (true, 1) => "The false answer arrives first, but no other replica confirms it",
+        (true, _) => {
+            "The stored order is still true, but both traitors give the same false answer first. The gateway takes two equal answers, since it expects one traitor at most, and then blames the loyal replicas"
+        }
+    };
     bench.narrate(format!(
-        "{}. His node's status names {} as wrong.",
+        "{}. {why}. His node's status names {} as wrong.",
         read.story(),
         names(&accused)
     ));
@@ -139,8 +149,13 @@ fn run(
         later.story()
     ));
     let scene = format!(
-        "Alice and Bob use node {}, which they trust. The other four are the generals.",
-        gateway + 1
+        "Alice and Bob use node {}, which they trust. {}",
+        gateway + 1,
+        if is_byzantine {
+            "It only signs and counts; the other four are the generals."
+        } else {
+            "All five nodes vote."
+        }
     );
     Ok((
         bench.finish(title, scene)?,

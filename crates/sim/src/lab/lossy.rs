@@ -147,6 +147,7 @@ fn disturb(settings: &Settings, flaw: Flaw) -> Result<Outcome, Error> {
 fn fault(flaw: Flaw, ppm: u64) -> (&'static str, &'static str, Noise) {
     let none = Noise::default();
     match flaw {
+        Flaw::Lie => unreachable!("no node lies in this experiment"),
         Flaw::Delayed => (
             "Delayed: TCP retransmits lost packets",
             "of needing a retransmission, which the simulator models as a fixed delay",

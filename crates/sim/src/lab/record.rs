@@ -77,6 +77,7 @@ pub(super) enum Flaw {
     Dropped,
     Duplicated,
     Corrupted,
+    Lie,
 }
 
 impl Flaw {
@@ -86,6 +87,7 @@ impl Flaw {
             Self::Dropped => "dropped",
             Self::Duplicated => "duplicated",
             Self::Corrupted => "corrupted",
+            Self::Lie => "a lie",
         }
     }
 }

@@ -37,5 +37,6 @@ impl ManualCluster {
     /// Makes a node replace a word with an equally long one in all that it sends, in any space.
     pub fn rewrite(&mut self, node: usize, words: Option<[&'static str; 2]>) {
         self.world.machines[node].rewrites = words;
+        self.world.net.set_lie(node, words.map(|[_, lie]| lie));
     }
 }

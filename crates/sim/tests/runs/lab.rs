@@ -354,5 +354,7 @@ fn a_lie_corrupts_a_strong_space_and_a_byzantine_one_only_with_a_second_liar() {
     for report in reports("byzantine", &plain()) {
         assert_eq!(row(&report, "Bob reads"), ["defend", "attack", "defend"]);
         assert_eq!(row(&report, "after the lies end"), ["defend", "attack", "attack"]);
+        when(&report, "both traitors give the same false answer");
+        assert!(format!("{report:?}").contains("answer, a lie"));
     }
 }

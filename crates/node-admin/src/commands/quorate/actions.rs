@@ -28,6 +28,7 @@ pub(crate) const BYZANTINE: &[ServerSpec] = &[
     admin("charter", byzantine::command, "Returns a space's charter."),
     admin("export", byzantine::command, "Exports a space."),
     admin("forget", byzantine::command, "Gives up this node's membership of a space."),
+    admin("history", byzantine::command, "Returns the signed chain of charters."),
     admin("key", byzantine::command, "Creates this node's key for a space."),
     admin("member", byzantine::command, "Describes this node's membership of a space."),
     command("omit", -3, LATER, byzantine::command)

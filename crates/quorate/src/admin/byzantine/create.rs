@@ -11,6 +11,7 @@ use quorate_client::args::At;
 use quorate_client::os::random;
 use quorate_client::route::{Route, node_at};
 use quorate_client::survey::{Survey, SurveyedNode};
+use quorate_client::terminal::warn;
 use quorate_cluster::regions;
 use quorate_cluster::reserved::check_name;
 use quorate_placement::spread;
@@ -25,6 +26,9 @@ const DEFAULT_BYTES_MAX: u64 = 256 << 20;
 
 /// The default timeout covers this many of the cluster's longest round trips.
 const TIMEOUT_ROUND_TRIPS: u64 = 8;
+
+/// Ends the entry of a member whose release has `rules = 2`. Release 0.2.0 would reject a further field.
+const SUPPORT: &str = "# supports rules 2";
 
 /// A running node that could become a member.
 struct Candidate {
@@ -51,6 +55,9 @@ pub(in crate::admin) fn create(
     given: &MemberOptions,
 ) -> Result<String, String> {
     check_name(name)?;
+    if given.rules.is_some_and(|it| !(1..=RULES).contains(&it)) {
+        return Err(format!("--rules must be from 1 to {RULES}"));
+    }
     let mut charter = Charter {
         space: [0; 32],
         name: name.into(),
@@ -70,6 +77,8 @@ pub(in crate::admin) fn create(
     } else {
         add_files(&mut charter, given)?;
     }
+    charter.rules = given.rules.unwrap_or(charter.rules);
+    warn(super::review::check_writers(&charter));
     let names = |is_wanted: fn(&&Member) -> bool| {
         let mut names = Vec::from_iter(
             charter.members.values().filter(is_wanted).map(|it| printable(&it.name)),
@@ -100,7 +109,8 @@ pub(super) fn key(
     (name, address): (Option<String>, Option<String>),
     is_replica: bool,
 ) -> Result<String, String> {
-    let mut member = candidates(&only(at, &at.nodes[0]))?[0].member(at, space, is_replica, &[])?;
+    let (mut member, rules) =
+        candidates(&only(at, &at.nodes[0]))?[0].member(at, space, is_replica, &[])?;
     member.name = name.unwrap_or(member.name);
     if let (None, Some(default)) = (&address, &member.address) {
         eprintln!(
@@ -108,14 +118,27 @@ pub(super) fn key(
         );
     }
     member.address = address.or(member.address);
-    Ok(format_member(&member))
+    Ok(format_member(&member) + &if rules > 1 { format!("{SUPPORT}\n") } else { String::new() })
 }
 
 fn add_files(charter: &mut Charter, given: &MemberOptions) -> Result<(), String> {
     let mut members = Vec::new();
     for file in &given.members {
-        let parsed = parse_members(&read_text(file)?);
-        members.extend(parsed.map_err(|why| format!("{}: {why}", file.display()))?);
+        let text = read_text(file)?;
+        let parsed = parse_members(&text).map_err(|why| format!("{}: {why}", file.display()))?;
+        if text.matches(SUPPORT).count() < parsed.len() {
+            charter.rules = 1;
+        }
+        if given.members.len() > 1 && parsed.iter().filter(|it| it.is_replica()).count() > 1 {
+            warn(Err(format!(
+                "{} lists several replicas; a third of them can break the space",
+                file.display()
+            )));
+        }
+        if parsed.iter().any(|it| !it.rights.is_empty()) {
+            warn(Err(format!("{} grants rights of its own", file.display())));
+        }
+        members.extend(parsed);
     }
     let named = select(&given.gateways, &Vec::from_iter(members.iter().map(|it| [&*it.name; 2])))?;
     for (member, is_named) in members.iter_mut().zip(named) {
@@ -157,7 +180,9 @@ fn add_nodes(
     for (nth, node) in
         nodes.iter().enumerate().filter(|(nth, _)| is_gateway[*nth] || replicas.contains(nth))
     {
-        let mut member = node.member(at, &charter.name, replicas.contains(&nth), &members)?;
+        let (mut member, rules) =
+            node.member(at, &charter.name, replicas.contains(&nth), &members)?;
+        charter.rules = charter.rules.min(rules);
         member.rights.extend(is_gateway[nth].then(|| (Access::Write, charter.prefix.clone())));
         members.push(member);
         charter.timeout_ms = charter.timeout_ms.max(TIMEOUT_ROUND_TRIPS * node.round_trip_ms);
@@ -246,14 +271,14 @@ impl Candidate {
         })
     }
 
-    /// Asks the node for its key, and picks an address that none of `others` has.
+    /// Asks the node for its key and its newest rules, and picks an address that none of `others` has.
     fn member(
         &self,
         at: &At,
         space: &str,
         is_replica: bool,
         others: &[Member],
-    ) -> Result<Member, String> {
+    ) -> Result<(Member, u64), String> {
         let route = Route::find(&only(at, &self.entry), self.node, &self.client_address);
         let reply = route.and_then(|it| it.ask(at, &["BYZANTINE", "KEY", space], REPLY_TIMEOUT));
         let local = text_of(reply).and_then(|reply| parse_member(&reply));
@@ -262,6 +287,9 @@ impl Candidate {
         let address =
             addresses.find(|new| others.iter().all(|it| it.address.as_ref() != Some(new)));
         let (name, address) = (self.name.clone(), address.filter(|_| is_replica));
-        Ok(Member { name, key: parse_key(&local.key)?, address, rights: Vec::new() })
+        Ok((
+            Member { name, key: parse_key(&local.key)?, address, rights: Vec::new() },
+            local.rules.max(1),
+        ))
     }
 }

@@ -1,7 +1,8 @@
-//! `quorate space verify`: checks a receipt offline, and prints what it proves.
+//! `quorate space verify`: checks a receipt, a history or evidence offline, and prints what it proves.
 
 use quorate_base::hex::hex;
-use quorate_byzantine::{MemberId, Request, receipt};
+use quorate_byzantine::proof::Kind;
+use quorate_byzantine::{Charter, MemberId, Request, evidence, history, receipt};
 use quorate_resp::Value;
 use quorate_server::byzantine::charter_file;
 use std::io::IsTerminal as _;
@@ -10,7 +11,11 @@ use std::path::Path;
 /// Every receipt has more digits than this, and no file name does.
 const RECEIPT_DIGITS_MIN: usize = 256;
 
-pub(super) fn verify(charter: &Path, source: Option<&Path>) -> Result<String, String> {
+pub(super) fn verify(
+    charter: &Path,
+    source: Option<&Path>,
+    history: Option<&Path>,
+) -> Result<String, String> {
     let charter = charter_file::read(charter)?;
     let text = match source.map(Path::to_string_lossy) {
         Some(text) if text.len() >= RECEIPT_DIGITS_MIN && !text.contains('/') => text.into_owned(),
@@ -26,11 +31,33 @@ pub(super) fn verify(charter: &Path, source: Option<&Path>) -> Result<String, St
         last if last.len() >= RECEIPT_DIGITS_MIN => last.to_owned(),
         _ => text.split_whitespace().collect(),
     };
-    let proof = receipt::verify(&charter, &digits)
+    let chain = match history {
+        Some(file) => verify_history(
+            &charter,
+            &String::from_iter(charter_file::read_text(file)?.split_whitespace()),
+        )?,
+        None => Vec::new(),
+    };
+    match Kind::of(&digits) {
+        Some(Kind::History) => {
+            let lines = verify_history(&charter, &digits)?.into_iter().map(|it| {
+                format!("\nversion {}, fingerprint {}", it.version, hex(&it.fingerprint()))
+            });
+            return Ok(format!(
+                "The history is valid. A quorum of each version signed the next:{}",
+                String::from_iter(lines)
+            ));
+        }
+        Some(Kind::Evidence) => return verify_evidence(&charter, &digits),
+        _ => {}
+    }
+    let bound = receipt::fingerprint(&digits);
+    let charter = chain.iter().find(|it| Some(it.fingerprint()) == bound).unwrap_or(&charter);
+    let proof = receipt::verify(charter, &digits)
         .map_err(|why| format!("the receipt is NOT valid: {why}"))?;
     let is_in_reply = |word: &&str| String::from_utf8_lossy(&proof.reply).contains(*word);
     if words
-        .filter(|word| word.len() >= RECEIPT_DIGITS_MIN && word.starts_with("01"))
+        .filter(|word| word.len() >= RECEIPT_DIGITS_MIN && Kind::of(word).is_some())
         .any(|it| !is_in_reply(&it))
     {
         return Err("the input has several receipts; verify them one at a time".into());
@@ -38,10 +65,23 @@ pub(super) fn verify(charter: &Path, source: Option<&Path>) -> Result<String, St
     let Some((Request::Command(args), _)) = Request::decode(&proof.request) else {
         return Err("the receipt is signed, but is not for a single command".into());
     };
+    let mut unsigned = String::new();
+    if !proof.binds_charter {
+        unsigned += &format!(
+            "\nNot signed: the names and the charter line, which come from your file. The receipt has only keys, the space's id and version {}.",
+            proof.version
+        );
+    }
+    if chain.last().is_some_and(|last| last.version > charter.version) {
+        unsigned += "\nNot signed: that the receipt is older than the next charter. Retired keys can still sign for their version.";
+    }
+    if text.split_whitespace().map(str::len).sum::<usize>() > digits.len() {
+        eprintln!("note: the text beside the receipt is not signed, and was ignored");
+    }
     let name = |id: &MemberId| charter.members[id].name.as_str();
     Ok(format!(
         "The receipt is valid. It proves:\ncommand    {}\nreply      {}\ntime       {}\n\
-         block      {} of space '{}'\ngateway    {}\nsigned by  {}\ncharter    version {}, fingerprint {}",
+         block      {} of space '{}'\ngateway    {}\nsigned by  {}\ncharter    version {}, fingerprint {}{unsigned}",
         Vec::from_iter(args.iter().map(|arg| format!("\"{}\"", arg.escape_ascii()))).join(" "),
         Value::parse(&proof.reply)
             .map_or_else(|_| proof.reply.escape_ascii().to_string(), |it| format!("{it:?}")),
@@ -52,5 +92,22 @@ pub(super) fn verify(charter: &Path, source: Option<&Path>) -> Result<String, St
         Vec::from_iter(proof.signers.iter().map(name)).join(", "),
         charter.version,
         hex(&charter.fingerprint())
+    ))
+}
+
+fn verify_history(trusted: &Charter, text: &str) -> Result<Vec<Charter>, String> {
+    history::verify(trusted, text).map_err(|why| format!("the history is NOT valid: {why}"))
+}
+
+fn verify_evidence(charter: &Charter, text: &str) -> Result<String, String> {
+    let proof = evidence::verify(charter, text)
+        .map_err(|why| format!("the evidence is NOT valid: {why}"))?;
+    let member = &charter.members[&proof.replica];
+    Ok(format!(
+        "The evidence is valid. It proves that key {} signed conflicting votes for block {} in round {}.\nNot signed: your file gives that key to {}.",
+        hex(&member.key.0),
+        proof.index,
+        proof.round,
+        charter_file::quoted(member.name.as_bytes())
     ))
 }

@@ -1,0 +1,66 @@
+//! Describes a charter as the program has parsed it, which its file may disguise.
+
+use quorate_base::hex::hex;
+use quorate_byzantine::{Access, Charter};
+use quorate_server::byzantine::charter_file::quoted;
+
+/// Lists the terms of `next`, and marks those that differ from the node's `current` charter.
+pub(super) fn describe(current: Result<&Charter, &str>, next: &Charter) -> String {
+    let (old, new) = (current.map(terms).unwrap_or_default(), terms(next));
+    let basis = match current {
+        Ok(it) => format!("+ and - mark the changes from version {}", it.version),
+        Err(why) => format!("all terms count as new ({why})"),
+    };
+    let mut lines = vec![
+        format!(
+            "version {} of '{}', fingerprint {}",
+            next.version,
+            next.name,
+            hex(&next.fingerprint())
+        ),
+        basis,
+    ];
+    lines.extend(old.iter().filter(|it| !new.contains(it)).map(|it| format!("- {it}")));
+    lines.extend(new.iter().map(|it| format!("{} {it}", if old.contains(it) { ' ' } else { '+' })));
+    lines.join("\n")
+}
+
+/// Returns a warning if some member may overwrite every key.
+pub(super) fn check_writers(charter: &Charter) -> Result<(), String> {
+    let writers = charter.members.values().filter(|it| it.may(Access::Write, &charter.prefix));
+    let names = Vec::from_iter(writers.map(|it| quoted(it.name.as_bytes())));
+    if names.is_empty() {
+        return Ok(());
+    }
+    Err(format!(
+        "{} may overwrite or delete all keys, without the others. Between organisations, grant `append`, or `write` on a prefix for each",
+        names.join(" or ")
+    ))
+}
+
+fn terms(charter: &Charter) -> Vec<String> {
+    let mut terms = vec![
+        format!("id {}", hex(&charter.space)),
+        format!("prefix {}", quoted(&charter.prefix)),
+        format!("rules {}", charter.rules),
+        format!("timeout {}ms", charter.timeout_ms),
+        format!("max-size {}", charter.bytes_max),
+    ];
+    let mut members = Vec::from_iter(charter.members.values());
+    members.sort_by_key(|member| &member.name);
+    for member in members {
+        let (name, key) = (quoted(member.name.as_bytes()), hex(&member.key.0));
+        let role = member
+            .address
+            .as_ref()
+            .map_or("gateway".into(), |it| format!("replica at {}", quoted(it.as_bytes())));
+        terms.push(format!("{name} is a {role}, key {key}"));
+        terms.extend(
+            member
+                .rights
+                .iter()
+                .map(|(access, prefix)| format!("{name} may {} {}", access.name(), quoted(prefix))),
+        );
+    }
+    terms
+}
