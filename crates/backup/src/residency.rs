@@ -52,7 +52,7 @@ impl Contents {
         };
         let byzantine = self.byzantine.iter().map(|name| {
             format!("\nNOT IN THIS BACKUP: space '{name}' is byzantine; use `quorate space export`. A restored \
-                 node treats its prefix as an ordinary one until it joins the space")
+                 node must join the space again, or drop it")
         });
         self.left_out().map(line).chain(byzantine).collect()
     }

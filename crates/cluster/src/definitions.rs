@@ -62,6 +62,9 @@ const SOURCE: &[u8] = b"source";
 /// The setting that counts the numbered users. With a user's name appended, it holds that user's number.
 const USER_NUMBER: &[u8] = b"user-number ";
 
+/// With a byzantine space's name appended, the setting that holds its prefix if there is no cluster map.
+const RETAINED: &[u8] = b"byzantine ";
+
 /// The source of a cluster's writes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Authority {
@@ -213,6 +216,17 @@ impl Definitions {
         Ok(())
     }
 
+    /// Returns the names and prefixes of the byzantine spaces that were accepted, and not dropped.
+    pub fn retained(&self) -> impl Iterator<Item = (String, Vec<u8>)> {
+        let all = self.settings.iter().filter(|(_, prefix)| !prefix.is_empty());
+        all.filter_map(|(name, prefix)| {
+            Some((
+                String::from_utf8_lossy(name.strip_prefix(RETAINED)?).into_owned(),
+                prefix.clone(),
+            ))
+        })
+    }
+
     pub fn swaps(&self) -> Swaps {
         self.settings.get(SWAPS).and_then(|set| Swaps::decode(set)).unwrap_or_default()
     }
@@ -277,6 +291,11 @@ impl Definitions {
 }
 
 impl Change {
+    /// Adds to [`Definitions::retained`], or removes the space if `prefix` is empty.
+    pub fn retain(name: &str, prefix: &[u8]) -> Self {
+        Self::Setting([RETAINED, name.as_bytes()].concat(), prefix.into())
+    }
+
     pub fn encode(&self) -> Vec<u8> {
         match self {
             Self::Libraries(change) => change.encode(),

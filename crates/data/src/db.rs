@@ -59,6 +59,8 @@ pub struct Db {
     pub(crate) cursors: Cursors,
     /// When executing on a read set: the keys that values referred to, and the size of their names.
     referred: Option<(BTreeSet<Vec<u8>>, usize)>,
+    /// The prefixes of byzantine spaces, whose keys no shard has.
+    byzantine: Vec<Vec<u8>>,
     /// Expired keys stay visible until they are deleted explicitly.
     keeps_expired: bool,
     /// Caches the last routed key and its place, because execution looks it up again.
@@ -86,6 +88,7 @@ impl Db {
             only: None,
             cursors: Cursors::default(),
             referred: None,
+            byzantine: Vec::new(),
             keeps_expired: false,
             routed,
             wanted_events: Wanted::default(),
@@ -108,6 +111,11 @@ impl Db {
         self.shards.resize_with(shards, || None);
         self.routed = (SmallVec::new(), map.place(b""));
         self.map = map;
+    }
+
+    /// Sets the prefixes at which a key that a value refers to is an error.
+    pub fn set_byzantine(&mut self, prefixes: Vec<Vec<u8>>) {
+        self.byzantine = prefixes;
     }
 
     /// Adds a shard, which must not be present.
@@ -318,6 +326,8 @@ impl Db {
     ) -> Result<Option<&Entry>, Error> {
         if self.map.is_reserved(key) && !mutation::active(Mutation::SortReadsReserved) {
             return Ok(None);
+        } else if self.byzantine.iter().any(|prefix| key.starts_with(prefix)) {
+            return Err(Error::text("CROSSSLOT The pattern refers to a key of a byzantine space"));
         }
         if let Some((referred, bytes)) = &mut self.referred {
             if referred.insert(key.to_vec()) {

@@ -62,6 +62,7 @@ pub fn follow_functions<H: SessionHost>(worker: &mut Stack<H>, known: &Known) {
     worker.cx.functions.replace_definitions(known.definitions.clone());
     worker.cx.functions.known.version = known.version;
     worker.cx.functions.wide.clear();
+    crate::byzantine::spaces::follow_reservations(worker);
     handler::confirm_known(worker);
 }
 

@@ -130,7 +130,8 @@ fn conflicting_votes_become_evidence() {
 fn an_old_copy_and_a_second_process_are_reported_but_a_restart_is_not() {
     let mut world = idle(1);
     // Otherwise the copy would also contradict votes that the others still remember.
-(0..20).for_each(|_| drop(world.call(WRITER, command("INCR l:n"), false))); world.crash(0, 0);
+    (0..20).for_each(|_| drop(world.call(WRITER, command("INCR l:n"), false)));
+    world.crash(0, 0);
     world.start(0);
     world.run(6_000);
     assert_eq!(last_fault(&mut world), "");

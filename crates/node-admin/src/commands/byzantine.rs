@@ -3,6 +3,7 @@
 use crate::layers::WorkerState;
 use quorate_base::Millis;
 use quorate_cluster::change::NOT_YET;
+use quorate_cluster::definitions;
 use quorate_cluster::reserved::{check_apart, check_name};
 use quorate_cluster::{Change, Feature};
 use quorate_data::parse::is_word;
@@ -10,6 +11,7 @@ use quorate_node_router::rerouting::submit_change;
 use quorate_node_session::byzantine::search::search;
 use quorate_node_session::byzantine::spaces::Goal;
 use quorate_node_session::conn::Conn;
+use quorate_node_session::definitions::submit_definitions;
 use quorate_node_session::routing::ask_meta;
 use quorate_node_session::sessions::Sessions;
 use quorate_protocol::byzantine::{Space, Task, Verb};
@@ -18,7 +20,7 @@ use quorate_resp::Reply;
 use std::sync::Arc;
 
 pub(crate) const USAGE: &str = "ERR QUORATE BYZANTINE has OMIT, and these subcommands for `quorate space`: \
-                     RESERVE name prefix, and KEY, MEMBER, ACCEPT, FORGET, CHARTER, HISTORY or EXPORT name";
+                     RESERVE name prefix, and KEY, MEMBER, ACCEPT, RETAIN, FORGET, CHARTER, HISTORY or EXPORT name";
 
 const VERBS: [(&str, Verb); 7] = [
     ("key", Verb::Key),
@@ -42,6 +44,7 @@ pub(crate) fn command(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]])
             conn.reply().ok();
         }
         ([verb, _, prefix], _) if is_word(verb, "reserve") => reserve(worker, conn, name, prefix),
+        ([verb, _], _) if is_word(verb, "retain") => retain(worker, conn, &name),
         ([_, _], Some((_, verb))) => {
             if let Err(why) = check_name(&name) {
                 return conn.error(&format!("ERR {why}"));
@@ -78,6 +81,19 @@ fn reserve(worker: &mut WorkerState, conn: &mut Conn, name: String, prefix: &[u8
     }
 }
 
+/// Stores the prefix of a hosted space with the node's data, so that it outlasts the space's files.
+fn retain(worker: &mut WorkerState, conn: &mut Conn, name: &str) {
+    let space = spaces(&worker.sessions).iter().find(|it| it.is_hosted && it.name == name).cloned();
+    let is_stored = worker.cx.topology.is_dynamic()
+        || worker.cx.functions.known.definitions.retained().any(|it| it.0 == name);
+    match space.filter(|_| !is_stored) {
+        Some(space) => {
+            submit_definitions(worker, conn, &definitions::Change::retain(name, &space.prefix))
+        }
+        None => conn.reply().ok(),
+    }
+}
+
 /// Records this node's membership in the map, which protects it from removal. Also reserves hosted
 /// spaces that the map lacks, as after a standalone member has founded a cluster.
 pub(crate) fn tick(worker: &mut WorkerState) {
@@ -95,6 +111,9 @@ pub(crate) fn tick(worker: &mut WorkerState) {
         Change::SetByzantineMember(node, is_member)
     } else if let Some(space) = spaces.all.iter().find(|it| !map.reserved.contains_key(&it.name)) {
         Change::Reserve(space.name.clone(), space.prefix.clone())
+    } else if let Some((name, _)) = worker.cx.functions.known.definitions.retained().next() {
+        // The map has taken the reservation over.
+        Change::Functions(definitions::Change::retain(&name, b"").encode())
     } else {
         return;
     };
@@ -109,12 +128,15 @@ pub(crate) fn space_command(worker: &mut WorkerState, conn: &mut Conn, args: &[&
     let name = &space.name;
     match &args[2].to_ascii_lowercase()[..] {
         b"show" => describe(&mut conn.reply(), &space),
+        b"drop" if !space.is_hosted && args.len() == 4 && !worker.cx.topology.is_dynamic() => {
+            submit_definitions(worker, conn, &definitions::Change::retain(name, b""));
+        }
         b"drop" if !space.is_hosted && args.len() == 4 => {
             ask_meta(worker, conn, Change::Unreserve(name.clone()), false);
         }
         b"drop" => conn.error(&format!(
             "ERR space '{name}' is byzantine: run `quorate space forget {name}` on each member's \
-             machine, and in a cluster then drop it without options"
+             machine, and then drop it without options"
         )),
         b"alter" => conn.error(&format!(
             "ERR space '{name}' is byzantine: edit its charter (`quorate space charter {name}`), \

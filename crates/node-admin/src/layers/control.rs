@@ -24,7 +24,7 @@ impl ControlHost for AllLayers {
     }
 
     fn on_map_received(worker: &mut WorkerState, map: &ClusterMap) {
-        worker.sessions.clients.byzantine.follow(map);
+        quorate_node_session::byzantine::spaces::follow_map(worker, map);
         follow_map_functions(worker, &map.functions);
     }
 

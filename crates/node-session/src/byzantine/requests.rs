@@ -71,7 +71,7 @@ pub(crate) fn check(space: &Space, conn: &Conn, command: Command) -> Result<(), 
     if !space.is_hosted {
         Err(error_reply!(
             "BYZANTINE This node has not accepted the charter of space '{name}'; connect to one of \
-             its gateways (`quorate space show {name}`)"
+             its gateways (`quorate space show {name}`), or free the prefix with `quorate space drop {name}`"
         ))
     } else if command.is(flag::SCRIPT) {
         Err(no_scripts(space))

@@ -1,11 +1,14 @@
 //! The byzantine spaces that a worker knows, and each client's state in them.
 
+use crate::host::HasSessions;
 use quorate_base::Millis;
 use quorate_cluster::{ClusterMap, definitions};
 use quorate_data::command::{Channels, KeyPositions};
 use quorate_data::commands::in_database;
+use quorate_data::database;
 use quorate_data::parse::is_word;
 use quorate_node_context::command::Command;
+use quorate_node_context::stack::Stack;
 use quorate_protocol::byzantine::Space;
 use quorate_protocol::ids::ReplyId;
 use quorate_protocol::request::Args;
@@ -13,11 +16,13 @@ use quorate_resp::{ErrorReply, error_reply};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// The hosted spaces, followed by those that the cluster map only reserves. The map can therefore add
+/// The hosted spaces, followed by those that are only reserved. The cluster map can therefore add
 /// refusals, but cannot take a space away.
 #[derive(Debug, Default)]
 pub struct Spaces {
     pub all: Vec<Arc<Space>>,
+    /// The reservations in the cluster map.
+    in_map: BTreeMap<String, Vec<u8>>,
     /// When each command that omits these spaces may be logged again.
     pub(crate) logs_at: BTreeMap<&'static str, Millis>,
     /// When to check next that the map reserves the hosted spaces.
@@ -76,20 +81,6 @@ impl Spaces {
 
     pub(crate) fn names(&self) -> Vec<String> {
         self.all.iter().map(|space| space.name.clone()).collect()
-    }
-
-    pub fn set_hosted(&mut self, hosted: Vec<Space>, map: Option<&ClusterMap>) {
-        self.all = hosted.into_iter().map(Arc::new).collect();
-        map.inspect(|map| self.follow(map));
-    }
-
-    pub fn follow(&mut self, map: &ClusterMap) {
-        self.all.retain(|space| space.is_hosted);
-        for (name, prefix) in map.reserved.clone() {
-            if self.all.iter().all(|space| space.prefix != prefix) {
-                self.all.push(Arc::new(Space { name, prefix, ..Space::default() }));
-            }
-        }
     }
 
     pub(crate) fn of_key(&self, key: &[u8]) -> Option<&Arc<Space>> {
@@ -155,6 +146,33 @@ impl Spaces {
     pub(crate) fn scannable<'a>(&'a self, start: &[u8]) -> impl Iterator<Item = &'a Arc<Space>> {
         self.all.iter().filter(move |space| space.may_scan && space.prefix.starts_with(start))
     }
+}
+
+pub fn set_hosted(worker: &mut Stack<impl HasSessions>, hosted: Vec<Space>) {
+    worker.sessions.clients.byzantine.all = hosted.into_iter().map(Arc::new).collect();
+    follow_reservations(worker);
+}
+
+pub fn follow_map(worker: &mut Stack<impl HasSessions>, map: &ClusterMap) {
+    worker.sessions.clients.byzantine.in_map.clone_from(&map.reserved);
+    follow_reservations(worker);
+}
+
+pub(crate) fn follow_reservations(worker: &mut Stack<impl HasSessions>) {
+    let (Spaces { all, in_map, .. }, definitions) =
+        (&mut worker.sessions.clients.byzantine, &worker.cx.functions.known.definitions);
+    all.retain(|space| space.is_hosted);
+    for (name, prefix) in in_map.clone().into_iter().chain(definitions.retained()) {
+        if all.iter().all(|space| space.prefix != prefix) {
+            all.push(Arc::new(Space { name, prefix, ..Space::default() }));
+        }
+    }
+    let first = definitions.numbers().inside(0);
+    worker
+        .replicas
+        .shards
+        .db
+        .set_byzantine(all.iter().map(|it| database::key(first, &it.prefix)).collect());
 }
 
 pub(crate) fn crosses(space: &Space) -> ErrorReply {

@@ -44,6 +44,19 @@ fn replies_keep_the_order_of_the_pipeline() {
 }
 
 #[test]
+fn a_forgotten_prefix_is_refused_until_it_is_dropped() {
+    let mut it = Gateway::new();
+    it.local("RPUSH ids l:a", ":1|");
+    it.local("QUORATE BYZANTINE RETAIN ledger", "+OK|");
+    it.0.turn(0, vec![Event::ByzantineSpaces(Vec::new())]);
+    it.local("INCR l:a", "quorate space drop ledger");
+    it.local("SORT ids BY nosort GET *", "-CROSSSLOT");
+    it.local("QUORATE SPACE DROP ledger", "+OK|");
+    it.local("INCR l:a", ":1|");
+    it.local("SORT ids BY nosort GET *", "*1|$1|1|");
+}
+
+#[test]
 fn nothing_crosses_the_boundary() {
     let mut it = Gateway::new();
     for line in ["MSET l:a 1 b 2", "RENAME a l:a", "SORT a BY l:*", "SORT a STORE l:a"] {

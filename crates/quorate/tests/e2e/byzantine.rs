@@ -135,6 +135,23 @@ fn a_value_larger_than_a_command_is_imported_in_parts() {
 }
 
 #[test]
+fn a_prefix_outlasts_forget_lost_files_and_a_restore() {
+    let mut it = Ledger::start("l:", &[]);
+    it.ok("backup create repository --at @0");
+    it.ok("restore repository --data restored");
+    it.nodes[0] = it.place.start("restored", &[]);
+    it.ok("space forget ledger --yes --at @1");
+    it.nodes[2].kill();
+    std::fs::remove_dir_all(it.place.data("m2/byzantine")).expect("it exists");
+    it.nodes[2].start_again();
+    for at in 0..3 {
+        check(&mut it.nodes[at].client(), "INCR l:a", "BYZANTINE");
+        it.ok(&format!("space drop ledger --at @{at}"));
+        check(&mut it.nodes[at].client(), "INCR l:a", "1");
+    }
+}
+
+#[test]
 fn receipts_and_exports_outlive_the_nodes() {
     let mut it = Ledger::start("l:", &[]);
     let reply = it.client().line("QUORATE RECEIPT INCRBY l:balance 100");

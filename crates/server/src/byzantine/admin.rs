@@ -6,10 +6,12 @@ use super::{Spaces, accepted, charter_file, export, links};
 use crate::clock::Clock;
 use crate::membership::Client;
 use crate::rdb_file;
+use crate::redis_sync::trusted::Trusted;
 use quorate_base::hex::hex;
 use quorate_byzantine::{Charter, Participant};
 use quorate_cluster::reserved::BYZANTINE_SPACES_MAX;
 use quorate_protocol::byzantine::Verb;
+
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
 use std::net::TcpListener;
@@ -47,6 +49,8 @@ impl Admin {
     }
 
     pub(super) fn run(mut self, tasks: &Receiver<(Client, Verb, String)>) {
+        // Release 0.2.0 has retained no prefix.
+        self.threads.keys().for_each(|name| self.try_retain(name));
         for (client, verb, name) in tasks {
             let json = |member| serde_json::to_string(&member).map_err(|error| error.to_string());
             let result = match verb {
@@ -129,6 +133,7 @@ impl Admin {
         let fingerprint = hex(&charter.fingerprint());
         tracing::info!(space = name, version = charter.version, fingerprint, "accepted a charter");
         self.call(name, |it| it.accept(charter))?;
+        self.try_retain(name);
         // The first call returns before the status shows its result.
         self.call(name, |_| fingerprint)
     }
@@ -136,12 +141,30 @@ impl Admin {
     fn forget(&mut self, name: &str) -> Result<String, String> {
         let directory = self.root.join(name);
         take_permit(&directory.join(FORGET), "forget")?;
+        self.retain(name)?;
         self.stop(name);
         directory::remove(&directory).map_err(|error| self.failed(&error))?;
         self.spaces.announce(name, None);
         self.spaces.observed.byzantine().remove(name);
         tracing::info!(space = name, "deleted this node's key and data of a byzantine space");
         Ok("OK".into())
+    }
+
+    /// Makes the prefix outlast the space's files.
+    fn retain(&self, name: &str) -> Result<(), String> {
+        let reply =
+            Trusted::connect(&self.spaces.inboxes)?.ask(&["QUORATE", "BYZANTINE", "RETAIN", name]);
+        reply.map(drop).map_err(|why| format!("cannot keep the prefix reserved: {why}"))
+    }
+
+    /// The next start tries again.
+    fn try_retain(&self, name: &str) {
+        // A `LyingNode` has no workers.
+        if self.spaces.lies.is_empty()
+            && let Err(why) = self.retain(name)
+        {
+            tracing::warn!(space = name, "{why}");
+        }
     }
 
     /// Returns a summary of the file.

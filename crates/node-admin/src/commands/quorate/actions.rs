@@ -35,6 +35,7 @@ pub(crate) const BYZANTINE: &[ServerSpec] = &[
         .categories(&["connection"])
         .doc("", "Makes this connection's FLUSHALL, FLUSHDB, KEYS and SCAN skip byzantine spaces."),
     admin("reserve", byzantine::command, "Reserves a prefix that has no keys."),
+    admin("retain", byzantine::command, "Keeps a prefix reserved until its space is dropped."),
 ];
 
 pub(crate) const CLUSTER: &[ServerSpec] = &[

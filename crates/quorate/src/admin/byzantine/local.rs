@@ -90,6 +90,9 @@ pub(super) fn forget(at: &At, name: &str, is_confirmed: bool) -> Result<String, 
         ));
     }
     with_permit(&local.directory.join(FORGET), "", || ask(at, &["FORGET", name]))?;
+    if local.has_charter() {
+        eprintln!("note: the prefix stays reserved until `quorate space drop {name}`");
+    }
     Ok(format!("{} deleted its key and data of '{name}'", at.nodes[0]))
 }
 

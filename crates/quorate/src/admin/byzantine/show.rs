@@ -11,7 +11,9 @@ use quorate_cluster::status::ByzantineStatus;
 pub(in crate::admin) fn show(at: &At, name: &str) -> String {
     let Some(space) = Survey::take(at).byzantine().into_iter().find(|it| it.status.name == name)
     else {
-        return format!("space '{name}' is byzantine; `quorate status` says why it has no status");
+        return format!(
+            "space '{name}' is byzantine; `quorate status` says why it has no status. If it was forgotten, `quorate space drop {name}` frees its prefix"
+        );
     };
     let status = &space.status;
     let mut text = format!(
