@@ -20,6 +20,7 @@ use quorate_client::os::random;
 use quorate_client::terminal::{age, bytes, count};
 use quorate_cluster::ClusterMap;
 use quorate_cluster::Feature;
+use quorate_cluster::ledger::UNKNOWN_REGION;
 use quorate_resp::ErrorCode;
 use quorate_resp::{Value, write_request};
 use std::collections::{BTreeMap, VecDeque};
@@ -416,11 +417,12 @@ impl Archiving<'_> {
             && map.rules().next().is_none()
         {
             self.is_announced = true;
-            _ = record_target(
+            self.is_recorded = record_target(
                 self.plan.caller,
-                region.unwrap_or("(unknown)"),
+                region.unwrap_or(UNKNOWN_REGION),
                 &self.repository.location(),
-            );
+            )
+            .is_ok();
         }
     }
 
@@ -443,7 +445,7 @@ impl Archiving<'_> {
             // The old series can be deleted only if nothing depends on it.
             let (rule, series) = (space.describe_rule(), self.writer.series());
             let why = format!("{rule} now, but {series} may hold its keys until it is deleted");
-            if !self.is_recorded && !self.is_announced {
+            if !self.is_recorded {
                 // The next series records the target or fails, but as one that never had the space.
                 _ = record_copy(
                     self.plan.caller,

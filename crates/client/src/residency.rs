@@ -82,6 +82,20 @@ impl Rules {
         self.databases.iter().position(|it| char::from(*it).to_digit(16) == Some(database.into()))
     }
 
+    /// Returns a warning if `SWAPDB` has given a database another number than its space's name suggests.
+    pub fn check_number(&self, space: &Space) -> Result<(), String> {
+        match self.number_of(space.database()) {
+            Some(number) if number != usize::from(space.database()) && !space.prefix.is_empty() => {
+                Err(format!(
+                    "after SWAPDB, space '{}' is in database {number}, NOT {}; see `quorate space list`",
+                    space.name,
+                    space.database()
+                ))
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// Fails if the key must not be sent to the node.
     pub fn check_key(&self, number: u64, name: &[u8]) -> Result<(), String> {
         if let Some(space) = self.strict_space(number, name).filter(|it| it.forbids(&self.region)) {

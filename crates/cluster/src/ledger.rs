@@ -17,6 +17,8 @@ use quorate_ledger::{
     Backup, Cluster, Erasure, KnownCopy, Node, Rule, RuleState, STATEMENT_INTERVAL_MS, Signed, View,
 };
 
+pub use quorate_ledger::UNKNOWN_REGION;
+
 /// The end of the ledger. Every node stores it, so the meta group notices if it loses records.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LedgerMark {

@@ -7,6 +7,9 @@ use quorate_base::SpaceId;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
+/// The region of a backup that has declared none.
+pub const UNKNOWN_REGION: &str = "(unknown)";
+
 /// A copy whose region is outside a rule, or unknown.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -62,6 +65,11 @@ impl Holders {
                 Holder { place, region: region.into(), is_reusable: true, settled: Vec::new() },
             );
         }
+    }
+
+    /// Removes the copy at `place`, and returns its number.
+    pub(crate) fn take(&mut self, place: &str) -> Option<u64> {
+        self.0.extract_if(.., |_, it| it.place == place).next().map(|it| it.0)
     }
 
     /// Returns the place of the copy, if it was known.

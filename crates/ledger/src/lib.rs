@@ -26,7 +26,7 @@ mod summary;
 mod tests;
 mod writer;
 
-pub use copies::{Erasure, KnownCopy};
+pub use copies::{Erasure, KnownCopy, UNKNOWN_REGION};
 pub use expected::Expected;
 pub use record::{Event, RECORDS_MAX, Reason, Record, first_retained};
 pub use report::{FORMAT, Report};

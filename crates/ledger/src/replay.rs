@@ -1,5 +1,6 @@
 //! Derives the summary from records whose chain is intact, and checks their statements.
 
+use crate::UNKNOWN_REGION;
 use crate::copies::{Erasure, Holders};
 use crate::{
     Backup, Event, Gap, GapKind, Node, NodeSummary, Note, Period, Record, Rule, RuleState,
@@ -260,8 +261,18 @@ impl Replay {
 
     fn on_backup(&mut self, backup: &Backup) {
         let what = format!("{}, declared to be in region '{}'", backup.location, backup.region);
-        let place = format!("the backup {} in region '{}'", backup.location, backup.region);
-        self.holders.add_target(self.index, place, &backup.region);
+        let place = |region: &str| format!("the backup {} in region '{region}'", backup.location);
+        if backup.region != UNKNOWN_REGION
+            && let Some(copy) = self.holders.take(&place(UNKNOWN_REGION))
+        {
+            let is_inside = |gap: &Gap| {
+                gap.space
+                    .and_then(|it| self.state.rule(it))
+                    .is_some_and(|it| it.regions.contains(&backup.region))
+            };
+            self.gaps.retain(|gap| gap.copy != Some(copy) || !is_inside(gap));
+        }
+        self.holders.add_target(self.index, place(&backup.region), &backup.region);
         if self.is_format_1 || self.backups.iter().all(|it| it.what != what) {
             self.backups.push(Note { time_ms: self.now, what });
         }

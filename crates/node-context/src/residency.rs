@@ -165,7 +165,7 @@ impl<'a> RuleCheck<'a> {
             | Body::Transact { part: Part { watched, commands }, .. } => {
                 names.add_all(watched, commands);
             }
-            _ => self.commands.for_each_key(body, |key| names.add_key(key)),
+            _ => names = self.names_of(body),
         }
         let Some(space) = names.finish()? else { return Ok(()) };
         let holder = self.map.strict_space_of_shard(shard);
@@ -199,21 +199,26 @@ impl<'a> RuleCheck<'a> {
 
     /// Returns a test for the shards under the rule of a request's keys: of one strict key, or else none.
     pub fn under_rule_of(self, body: &Body) -> impl Fn(&ShardId) -> bool + use<'a> {
-        let mut strict = None;
-        self.commands
-            .for_each_key(body, |key| strict = strict.or(self.map.strict_space_of_key(key)));
-        let id = strict.map(|space| space.id);
+        let id = self.names_of(body).strict.map(|space| space.id);
         move |shard| self.map.strict_space_of_shard(*shard).map(|space| space.id) == id
     }
 
     /// Whether a strict shard may coordinate a request of this node that uses its keys without naming them.
     pub fn may_take_over(self, shard: ShardId, body: &Body) -> bool {
-        let (mut names, mut watched) = (self.names(), Vec::new());
-        body.for_each_watched(|key| watched.push((key.to_vec(), false, 0)));
-        names.add_all(&watched, body.commands());
+        let names = self.names_of(body);
         self.map.strict_space_of_shard(shard).is_some()
             && self.may_read(shard)
             && self.may_record(shard, names)
+    }
+
+    /// Includes the keys of a command that may also use others, such as `SORT … BY`.
+    fn names_of(self, body: &Body) -> Names<'a> {
+        let mut names = self.names();
+        if !matches!(body, Body::Part { .. }) {
+            names.add_all(&[], body.commands());
+        }
+        body.for_each_watched(|key| names.add_key(key));
+        names
     }
 
     fn names_in(self, division: &Division) -> Names<'a> {

@@ -46,7 +46,7 @@ pub(crate) fn run(at: &At, args: &TestArgs) -> Result<ExitCode, String> {
     let rules = connection::rules(at)?;
     let space = find_space(&rules, &args.space)?;
     warn(space.check_prefix());
-    warn(rules.map.check_number(space));
+    warn(rules.check_number(space));
     let survey = Survey::take(at);
     let (outside, mut inside): (Vec<_>, Vec<_>) = Node::all(at, &survey, &rules, space.database())
         .into_iter()

@@ -84,7 +84,7 @@ pub(crate) struct Clients {
     /// Clients follow `MOVED` redirects.
     follow: bool,
     pub(crate) moved: u64,
-    /// Clients of an eventual space roam; otherwise they would all stay with the first node.
+    /// Clients of an eventual or strict space roam; otherwise they would all stay with the first node.
     moves_ppm: u64,
     /// Clients connect to this node and the following ones.
     first_node: usize,
@@ -125,7 +125,7 @@ impl Clients {
             think_us: shape.knobs.think_us,
             follow: shape.follows,
             moved: 0,
-            moves_ppm: if shape.eventual.is_some() { MOVES_PPM } else { 0 },
+            moves_ppm: if shape.eventual.is_some() || shape.has_rules { MOVES_PPM } else { 0 },
             first_node: shape.byzantine.as_ref().map_or(0, |plan| plan.first_gateway),
             stopping: false,
             is_ending: false,

@@ -12,19 +12,6 @@ impl ClusterMap {
         Definitions::decode(&self.functions.1).unwrap_or_default().numbers()
     }
 
-    /// Returns a warning if `SWAPDB` has given a database another number than its space's name suggests.
-    pub fn check_number(&self, space: &Space) -> Result<(), String> {
-        let number = self.database_numbers().number_of(space.database());
-        if number == space.database() || space.prefix.is_empty() {
-            return Ok(());
-        }
-        Err(format!(
-            "after SWAPDB, space '{}' is in database {number}, NOT {}; see `quorate space list`",
-            space.name,
-            space.database()
-        ))
-    }
-
     /// Rejects a swap that would put the clients of a database under another rule.
     pub(crate) fn check_swaps(
         &self,

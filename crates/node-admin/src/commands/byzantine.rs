@@ -88,7 +88,7 @@ fn retain(worker: &mut WorkerState, conn: &mut Conn, name: &str) {
         || worker.cx.functions.known.definitions.retained().any(|it| it.0 == name);
     match space.filter(|_| !is_stored) {
         Some(space) => {
-            submit_definitions(worker, conn, &definitions::Change::retain(name, &space.prefix))
+            submit_definitions(worker, conn, &definitions::Change::retain(name, &space.prefix));
         }
         None => conn.reply().ok(),
     }

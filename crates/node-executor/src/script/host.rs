@@ -16,7 +16,7 @@ use crate::read_set::{
 };
 use crate::script::reads::ScriptReads;
 use crate::script::script_limits;
-use crate::script::sources::Sources;
+use crate::script::sources::{Sources, literals};
 use crate::shard_list::{ShardList, shards_of};
 use crate::writable::check_writable;
 use quorate_base::rare::RarePath;
@@ -37,6 +37,8 @@ use quorate_node_replica::handlers::loader;
 use quorate_protocol::event::Effect;
 use quorate_resp::{ErrorReply, Proto, Reply};
 use quorate_script::{CallError, Code, Host, Run, RunError, Scout};
+use std::cell::OnceCell;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// The error for an undeclared key in a shard that the script does not hold.
@@ -96,6 +98,7 @@ pub(crate) struct ScriptHost<'a, H: ExecutorHost> {
     scratch: Option<Box<Scratch>>,
     scouting_left: usize,
     sources: Sources,
+    literals: OnceCell<BTreeSet<Vec<u8>>>,
 }
 
 impl<'a, H: ExecutorHost> ScriptHost<'a, H> {
@@ -134,6 +137,7 @@ impl<'a, H: ExecutorHost> ScriptHost<'a, H> {
             scratch: None,
             scouting_left: SCOUTED_CALLS,
             sources,
+            literals: OnceCell::new(),
         };
         call.shards.iter().for_each(|&shard| host.take(shard));
         begin_script_on_read_set(&mut host.worker.executor);
@@ -430,8 +434,10 @@ impl<'a, H: ExecutorHost> ScriptHost<'a, H> {
         if spec.channels == Channels::Published {
             let mut args = args.to_vec();
             if self.worker.cx.topology.cluster_map().is_some_and(|map| map.rule_index.has_rules) {
-                let code = super::source_of(self.worker, self.call).unwrap_or_default();
-                args.extend(self.sources.of_message((self.call, &code), &[args[1], args[2]]));
+                let read =
+                    || literals(&super::source_of(self.worker, self.call).unwrap_or_default());
+                let is_literal = |word: &[u8]| self.literals.get_or_init(read).contains(word);
+                args.extend(self.sources.of_message(self.call, &is_literal, &[args[1], args[2]]));
                 args.extend(
                     [self.database, self.selected.inside]
                         .into_iter()

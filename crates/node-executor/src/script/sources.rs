@@ -13,17 +13,15 @@ use std::collections::BTreeSet;
 pub(crate) struct Sources(BTreeSet<Vec<u8>>);
 
 impl Sources {
-    /// Returns those that a script has from its start: of its declared keys, or else of its database and shard.
+    /// Returns those that a script has from its start: of its declared keys and its database.
     pub(crate) fn of_call(topology: &Topology, call: &Call<'_>) -> Self {
         let Some(map) = topology.cluster_map().filter(|map| map.rule_index.has_rules) else {
             return Self::default();
         };
         let keys = keys_of(call.spec, call.args);
         let of_keys = keys.iter().map(|key| map.strict_space_of_key(key));
-        let of_shards =
-            call.shards.iter().filter(|_| keys.is_empty()).map(|it| map.strict_space_of_shard(*it));
-        let spaces =
-            of_keys.chain(of_shards).chain([map.strict_database(database::of_command(call.args))]);
+
+        let spaces = of_keys.chain([map.strict_database(database::of_command(call.args))]);
         Self(spaces.flatten().map(|space| space.prefix.clone()).collect())
     }
 
@@ -60,11 +58,12 @@ impl Sources {
     /// Returns the prefixes that cover a message. There are none if the script merely passes on its caller's words.
     pub(super) fn of_message(
         &self,
-        (script, code): (&Call<'_>, &[u8]),
+        script: &Call<'_>,
+        is_literal: &dyn Fn(&[u8]) -> bool,
         message: &[&[u8]],
     ) -> impl Iterator<Item = &[u8]> + use<'_> {
         let is_derived = !self.0.is_empty()
-            && !message.iter().all(|word| is_argument(script, word) || is_literal(code, word));
+            && !message.iter().all(|word| is_argument(script, word) || is_literal(word));
         self.prefixes().filter(move |_| is_derived)
     }
 }
@@ -74,29 +73,45 @@ fn is_argument(script: &Call<'_>, word: &[u8]) -> bool {
     script.args.contains(&word) && keys_of(script.spec, script.args).iter().all(|key| key != word)
 }
 
-/// Whether Lua source has a word as a string, or as a number that ends a call.
-fn is_literal(code: &[u8], word: &[u8]) -> bool {
-    let has = |parts: [&[u8]; 3]| {
-        let text = parts.concat();
-        code.windows(text.len()).any(|it| it == text)
-    };
-    let has_quoted = |quote: &[u8]| {
-        let mut escaped = Vec::new();
-        for byte in word {
-            if quote.contains(byte) || b"\\\n\r\t".contains(byte) {
-                escaped.extend(byte.escape_ascii());
-            } else {
-                escaped.push(*byte);
+/// Returns the strings of Lua source, and the numbers that end a call. A missed one only stays inside.
+pub(super) fn literals(mut code: &[u8]) -> BTreeSet<Vec<u8>> {
+    let mut all = BTreeSet::new();
+    while let Some(&first) = code.split_off_first() {
+        let until = |end: &[u8]| {
+            code.split_at(code.windows(end.len()).position(|it| it == end).unwrap_or(code.len()))
+        };
+        match (first, code) {
+            (b'-', [b'-', b'[', b'[', ..]) => code = until(b"]]").1,
+            (b'-', [b'-', ..]) => code = until(b"\n").1,
+            (b'[', [b'[', ..]) => {
+                let (text, rest) = until(b"]]");
+                all.insert(text[1..].to_vec());
+                code = rest;
             }
+            (b',', _) => {
+                let rest = code.trim_ascii_start();
+                let (digits, rest) =
+                    rest.split_at(rest.iter().take_while(|it| it.is_ascii_digit()).count());
+                all.extend(rest.starts_with(b")").then(|| digits.to_vec()));
+            }
+            (b'"' | b'\'', _) => _ = all.insert(unquote(&mut code, first)),
+            _ => {}
         }
-        has([quote, &escaped, quote])
-    };
-    word.len() < code.len()
-        && (has_quoted(b"'")
-            || has_quoted(b"\"")
-            || has([b"[[", word, b"]]"])
-            || word.iter().all(u8::is_ascii_digit)
-                && (has([b",", word, b")"]) || has([b", ", word, b")"])))
+    }
+    all
+}
+
+fn unquote(code: &mut &[u8], quote: u8) -> Vec<u8> {
+    let mut text = Vec::new();
+    while let Some(&byte) = code.split_off_first().filter(|it| **it != quote) {
+        text.push(match (byte == b'\\').then(|| code.split_off_first()).flatten() {
+            Some(b'n') => b'\n',
+            Some(b'r') => b'\r',
+            Some(b't') => b'\t',
+            escaped => *escaped.unwrap_or(&byte),
+        });
+    }
+    text
 }
 
 #[cfg(test)]
@@ -107,10 +122,10 @@ mod tests {
     fn only_whole_literals_count() {
         let code = br#"f('{"a":"b"}', "it's", 'x\n', [[go]], KEYS[1], 42)"#;
         for word in [r#"{"a":"b"}"#, "it's", "x\n", "go", "42"] {
-            assert!(is_literal(code, word.as_bytes()), "{word}");
+            assert!(literals(code).contains(word.as_bytes()), "{word}");
         }
         for word in ["1", "4", "it", "KEYS"] {
-            assert!(!is_literal(code, word.as_bytes()), "{word}");
+            assert!(!literals(code).contains(word.as_bytes()), "{word}");
         }
     }
 }

@@ -50,7 +50,7 @@ fn a_replica_that_was_dropped_on_purpose_is_not_reported_as_lost() {
 
 #[test]
 #[ignore = "long"]
-fn a_count_of_subscribers_names_no_strict_channel() {
+fn subscriber_counts_sort_patterns_and_blocked_moves() {
     let options = Options {
         load: Some("residency"),
         grows: true,
@@ -58,5 +58,7 @@ fn a_count_of_subscribers_names_no_strict_channel() {
         shrink_max: 0,
         ..Options::default()
     };
-    assert_eq!(run_seed(4, &options).failure.map(|it| it.what), None);
+    for seed in [4, 7_018, 7_042, 7_045] {
+        assert_eq!(run_seed(seed, &options).failure.map(|it| it.what), None, "seed {seed}");
+    }
 }

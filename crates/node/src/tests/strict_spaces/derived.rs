@@ -137,6 +137,15 @@ fn a_declared_key_confines_a_function_before_its_first_command() {
 }
 
 #[test]
+fn a_sort_with_patterns_needs_no_outside_node() {
+    let mut cluster = with_rule("");
+    check(&mut cluster, INSIDE, "RPUSH user:ids 1", ":1|");
+    cluster.crash(OUTSIDE);
+    cluster.advance(1_000);
+    check(&mut cluster, INSIDE, "SORT user:ids GET user:*", "*1|$1|a|");
+}
+
+#[test]
 fn a_script_without_keys_lists_a_strict_prefix() {
     let mut cluster = with_rule("");
     for list in

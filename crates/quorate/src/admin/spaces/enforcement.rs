@@ -34,7 +34,7 @@ pub(super) fn check_databases(args: &SpaceArgs) -> Result<(), String> {
         .spaces
         .iter()
         .filter(|it| it.name == *name)
-        .for_each(|it| warn(rules.map.check_number(it)));
+        .for_each(|it| warn(rules.check_number(it)));
     let unruled = || rules.map.spaces.iter().filter(|space| space.residency.is_none());
     let altered = unruled().find(|space| space.name == *name && space.database() == 0);
     let Some(prefix) = prefix.or(altered.map(|it| &it.prefix[..])).filter(|it| !it.is_empty())
