@@ -445,20 +445,14 @@ impl Archiving<'_> {
             // The old series can be deleted only if nothing depends on it.
             let (rule, series) = (space.describe_rule(), self.writer.series());
             let why = format!("{rule} now, but {series} may hold its keys until it is deleted");
-            if !self.is_recorded {
-                // The next series records the target or fails, but as one that never had the space.
-                _ = record_copy(
-                    self.plan.caller,
-                    &space.name,
-                    &format!("{series} of the backup {}", self.repository.location()),
-                );
-            }
+
             self.fatal = Some(Ended::Unusable(why.clone()));
             return Err(why);
         }
 
         if !self.is_recorded && new.map.rules().next().is_some() {
             if let Err(error) = record_target(self.plan.caller, region, &self.repository.location())
+                .and_then(|()| self.record_older_series(about.seed, &new))
             {
                 let why = format!("cannot record the backup in the residency ledger: {error}");
                 if !matches!(ErrorCode::of(&error), ErrorCode::NoPerm | ErrorCode::Err) {
@@ -471,6 +465,22 @@ impl Archiving<'_> {
         }
         self.set_contents(new);
         Ok(Some(about.encode()))
+    }
+
+    /// Tells the ledger of each series of this data that has a space which is now left out.
+    fn record_older_series(&self, seed: u64, new: &Contents) -> Result<(), String> {
+        if new.left_out().next().is_none() || !new.map.has(Feature::KnownCopies) {
+            return Ok(());
+        }
+        let all = self.repository.series().map_err(|error| error.to_string())?;
+        let cuts = all.iter().flat_map(|series| self.repository.last_cut(series));
+        let older = Vec::from_iter(
+            cuts.filter(|cut| cut.about.seed == seed).map(|cut| Contents::of(&cut.about)),
+        );
+        let place = format!("an older series of the backup {}", self.repository.location());
+        new.left_out()
+            .filter(|space| older.iter().any(|it| it.covers(&space.prefix)))
+            .try_for_each(|space| record_copy(self.plan.caller, &space.name, &place))
     }
 
     fn set_contents(&mut self, new: Contents) {

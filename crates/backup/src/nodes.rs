@@ -113,15 +113,19 @@ pub(crate) fn record_target(
     region: &str,
     location: &str,
 ) -> Result<(), String> {
-    match call(&mut caller.session()?, &["QUORATE", "RESIDENCY", "BACKUP", region, location])? {
-        Value::Error(error) => Err(error),
-        _ => Ok(()),
-    }
+    record(caller, ["BACKUP", region, location])
 }
 
 /// Records in the residency ledger that `place` may hold keys of a space.
-pub(crate) fn record_copy(caller: Caller<'_>, space: &str, place: &str) -> Result<Value, String> {
-    call(&mut caller.session()?, &["QUORATE", "RESIDENCY", "COPIED", space, place])
+pub(crate) fn record_copy(caller: Caller<'_>, space: &str, place: &str) -> Result<(), String> {
+    record(caller, ["COPIED", space, place])
+}
+
+fn record(caller: Caller<'_>, [verb, what, place]: [&str; 3]) -> Result<(), String> {
+    match call(&mut caller.session()?, &["QUORATE", "RESIDENCY", verb, what, place])? {
+        Value::Error(error) => Err(error),
+        _ => Ok(()),
+    }
 }
 
 /// Tells a node where the backup is, for the rest of the connection.

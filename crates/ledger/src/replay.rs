@@ -115,7 +115,10 @@ impl Replay {
             Event::Copy(copy) => {
                 let space = self.spaces.values().rfind(|it| it.name == copy.space).map(|it| it.id);
                 let what = format!("keys of space '{}' are in {}", copy.space, copy.place);
-                self.copy_gap(GapKind::KnownCopy, self.index, space, what);
+                // Each run of a backup reports its older series again.
+                if self.gaps.iter().all(|gap| !gap.what.ends_with(&what)) {
+                    self.copy_gap(GapKind::KnownCopy, self.index, space, what);
+                }
             }
             Event::Erased(erasure) => self.on_erased(erasure),
             Event::Statement(signed) => self.on_statement(signed)?,

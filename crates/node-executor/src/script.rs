@@ -196,8 +196,12 @@ fn run_function(
     }
     prepare_engine(worker, LuaRuns::Functions);
     if let Some(map) = worker.cx.topology.cluster_map().filter(|map| map.rule_index.has_rules) {
+        // Only a declared key keeps the call from writing under another rule.
         let own = sources::Sources::of_call(&worker.cx.topology, call);
-        worker.cx.functions.confine_variables(&library, |prefix| own.cover(map, prefix));
+        worker
+            .cx
+            .functions
+            .confine_variables(&library, |prefix| !keys.is_empty() && own.cover(map, prefix));
     }
     let callback = callback(worker, &library, &function.name, limits)?;
     let mut engine = worker.executor.scripts.take_engine();

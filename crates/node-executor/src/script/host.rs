@@ -38,7 +38,7 @@ use quorate_protocol::event::Effect;
 use quorate_resp::{ErrorReply, Proto, Reply};
 use quorate_script::{CallError, Code, Host, Run, RunError, Scout};
 use std::cell::OnceCell;
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// The error for an undeclared key in a shard that the script does not hold.
@@ -98,7 +98,7 @@ pub(crate) struct ScriptHost<'a, H: ExecutorHost> {
     scratch: Option<Box<Scratch>>,
     scouting_left: usize,
     sources: Sources,
-    literals: OnceCell<BTreeSet<Vec<u8>>>,
+    literals: OnceCell<BTreeMap<Vec<u8>, bool>>,
 }
 
 impl<'a, H: ExecutorHost> ScriptHost<'a, H> {
@@ -436,8 +436,8 @@ impl<'a, H: ExecutorHost> ScriptHost<'a, H> {
             if self.worker.cx.topology.cluster_map().is_some_and(|map| map.rule_index.has_rules) {
                 let read =
                     || literals(&super::source_of(self.worker, self.call).unwrap_or_default());
-                let is_literal = |word: &[u8]| self.literals.get_or_init(read).contains(word);
-                args.extend(self.sources.of_message(self.call, &is_literal, &[args[1], args[2]]));
+                let literal = |word: &[u8]| self.literals.get_or_init(read).get(word).copied();
+                args.extend(self.sources.of_message(self.call, &literal, &[args[1], args[2]]));
                 args.extend(
                     [self.database, self.selected.inside]
                         .into_iter()

@@ -6,7 +6,7 @@ use quorate_node_context::call::{Call, keys_of};
 use quorate_node_context::command::Command;
 use quorate_node_context::topology::Topology;
 use quorate_resp::Value;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Their prefixes.
 #[derive(Default)]
@@ -59,11 +59,15 @@ impl Sources {
     pub(super) fn of_message(
         &self,
         script: &Call<'_>,
-        is_literal: &dyn Fn(&[u8]) -> bool,
+        literal: &dyn Fn(&[u8]) -> Option<bool>,
         message: &[&[u8]],
     ) -> impl Iterator<Item = &[u8]> + use<'_> {
         let is_derived = !self.0.is_empty()
-            && !message.iter().all(|word| is_argument(script, word) || is_literal(word));
+            && !(0..).zip(message).all(|(at, word)| {
+                // A value that was read may well equal a literal that it is compared with.
+                is_argument(script, word)
+                    || literal(word).is_some_and(|is_published| is_published || at == 0)
+            });
         self.prefixes().filter(move |_| is_derived)
     }
 }
@@ -73,29 +77,36 @@ fn is_argument(script: &Call<'_>, word: &[u8]) -> bool {
     script.args.contains(&word) && keys_of(script.spec, script.args).iter().all(|key| key != word)
 }
 
-/// Returns the strings of Lua source, and the numbers that end a call. A missed one only stays inside.
-pub(super) fn literals(mut code: &[u8]) -> BTreeSet<Vec<u8>> {
-    let mut all = BTreeSet::new();
+/// Returns the strings of Lua source, and the numbers that end a call, each with whether it is in a
+/// call of `PUBLISH`. A missed one only stays inside.
+pub(super) fn literals(mut code: &[u8]) -> BTreeMap<Vec<u8>, bool> {
+    let (mut all, mut is_published) = (BTreeMap::new(), false);
     while let Some(&first) = code.split_off_first() {
         let until = |end: &[u8]| {
             code.split_at(code.windows(end.len()).position(|it| it == end).unwrap_or(code.len()))
         };
+        let mut found = None;
         match (first, code) {
             (b'-', [b'-', b'[', b'[', ..]) => code = until(b"]]").1,
             (b'-', [b'-', ..]) => code = until(b"\n").1,
             (b'[', [b'[', ..]) => {
                 let (text, rest) = until(b"]]");
-                all.insert(text[1..].to_vec());
+                found = Some(text[1..].to_vec());
                 code = rest;
             }
             (b',', _) => {
                 let rest = code.trim_ascii_start();
                 let (digits, rest) =
                     rest.split_at(rest.iter().take_while(|it| it.is_ascii_digit()).count());
-                all.extend(rest.starts_with(b")").then(|| digits.to_vec()));
+                found = rest.starts_with(b")").then(|| digits.to_vec());
             }
-            (b'"' | b'\'', _) => _ = all.insert(unquote(&mut code, first)),
+            (b'"' | b'\'', _) => found = Some(unquote(&mut code, first)),
+            (b'(' | b')', _) => is_published = false,
             _ => {}
+        }
+        if let Some(text) = found {
+            is_published |= text.to_ascii_lowercase().ends_with(b"publish");
+            *all.entry(text).or_default() |= is_published;
         }
     }
     all
@@ -120,12 +131,13 @@ mod tests {
 
     #[test]
     fn only_whole_literals_count() {
-        let code = br#"f('{"a":"b"}', "it's", 'x\n', [[go]], KEYS[1], 42)"#;
+        let code = br#"x = 'ill' f('publish', '{"a":"b"}', "it's", 'x\n', [[go]], KEYS[1], 42)"#;
         for word in [r#"{"a":"b"}"#, "it's", "x\n", "go", "42"] {
-            assert!(literals(code).contains(word.as_bytes()), "{word}");
+            assert!(literals(code)[word.as_bytes()], "{word}");
         }
+        assert!(!literals(code)[&b"ill"[..]]);
         for word in ["1", "4", "it", "KEYS"] {
-            assert!(!literals(code).contains(word.as_bytes()), "{word}");
+            assert!(!literals(code).contains_key(word.as_bytes()), "{word}");
         }
     }
 }

@@ -38,8 +38,13 @@ pub(super) fn report(at: &At, as_html: bool, timeout_s: u64) -> Result<ExitCode,
         let forbidden = rules.map.forbidden_prefixes();
         let spaces =
             rules.map.rules().filter(|(it, _)| forbidden.iter().any(|pair| pair.1 == it.prefix));
-        let names = Vec::from_iter(spaces.map(|(it, _)| it.name.as_str())).join("' or '");
-        ask::<String>(at, &["COPIED", &names, &format!("another database: {found}")])?;
+        // The search does not say which prefix it has found.
+        for (space, _) in spaces {
+            ask::<String>(
+                at,
+                &["COPIED", &space.name, &format!("another database, possibly: {found}")],
+            )?;
+        }
     }
     let report = attest(at, timeout_s)?;
     let content = if as_html { html::page(&report) } else { report.to_json() };

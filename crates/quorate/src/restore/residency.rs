@@ -14,13 +14,23 @@ use quorate_cluster::Space;
 pub(super) struct Limits {
     restored: Contents,
     latest: Contents,
+    /// The restored spaces that have since merged into a strict one, with its rule.
+    merged: Vec<Space>,
 }
 
 impl Limits {
     pub(super) fn of(point: &RestorePoint) -> Result<Self, String> {
         let about = &point.cut().about;
         let latest = about.meta.map(|_| point.latest_contents()).transpose()?;
-        Ok(Self { restored: Contents::of(about), latest: latest.unwrap_or_default() })
+        let (restored, latest) = (Contents::of(about), latest.unwrap_or_default());
+        let merged = Vec::from_iter(restored.map.spaces.iter().filter_map(|old| {
+            let new = latest
+                .map
+                .space_covering(&old.prefix)
+                .filter(|it| it.residency.is_some() && it.prefix != old.prefix)?;
+            Some(Space { name: old.name.clone(), prefix: old.prefix.clone(), ..new.clone() })
+        }));
+        Ok(Self { restored, latest, merged })
     }
 
     /// Fails if the restore is not allowed. Otherwise returns lines to append to its summary.
@@ -83,13 +93,9 @@ impl Limits {
             advise_recording(space);
             return Ok(());
         }
-        let words = [
-            "QUORATE",
-            "RESIDENCY",
-            "COPIED",
-            &space.name,
-            "another space, after a restore with --release",
-        ];
+        let place =
+            format!("another space, after a restore with --release at {}", jiff::Timestamp::now());
+        let words = ["QUORATE", "RESIDENCY", "COPIED", &space.name, &place];
         ask_any(at, &words, super::into::TIMEOUT)
             .map(drop)
             .map_err(|why| format!("cannot record the release in the ledger: {why}"))
@@ -106,7 +112,7 @@ impl Limits {
 
     /// Returns the spaces that have restored keys, and became strict or narrower afterwards.
     pub(super) fn later_rules(&self) -> impl Iterator<Item = &Space> {
-        self.latest.map.rules().map(|(space, _)| space).filter(|space| {
+        self.merged.iter().chain(self.latest.map.rules().map(|(space, _)| space)).filter(|space| {
             let then = self.restored.map.space_covering(&space.prefix);
             self.restored.covers(&space.prefix)
                 && !then.is_some_and(|then| then.is_confined_to(&space.regions))

@@ -310,3 +310,19 @@ fn a_released_restore_is_a_gap_until_it_is_declared_erased() {
     it.ok("residency copied eu laptop --at @us", "recorded");
     it.ok("residency report --timeout 60 --at @us", "keys of space 'eu' are in laptop");
 }
+
+#[test]
+#[ignore = "long"]
+fn a_later_rule_covers_a_merged_space_and_a_swapped_database_is_named() {
+    let (_turn, it) = (alone(), Regions::new());
+    it.ok("space create vip --prefix eu:vip: --shards 1 --at @eu", "vip");
+    it.ok("backup create b --region eu --at @eu", "is complete");
+    let time = jiff::Timestamp::now().as_millisecond();
+    it.ok("space drop vip --keep --at @eu", "vip");
+    eventually("the drop", || (!it.run("space list --at @eu").1.contains("vip")).then_some(()));
+    it.confine("eu", "strong");
+    it.ok("backup create b --region eu --at @eu", "is complete");
+    it.ok(&format!("restore b --to {time} --data r --region eu"), "LATER RULE: space 'vip'");
+    ["SELECT 1", "SELECT 2", "SWAPDB 1 2"].iter().for_each(|line| await_reply(&it.eu, line, "OK"));
+    it.ok("space alter database-2 --regions eu --strict --no-wait --at @eu", "is in database 1");
+}

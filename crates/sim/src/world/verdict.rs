@@ -200,7 +200,7 @@ fn check(survey: &Survey, own: &NodeStatus, outages: &BTreeSet<Outage>) -> Resul
     if problems(survey).is_empty() && known().any(|a| known().any(|b| !talk(a, b))) {
         return Err("it is healthy".into());
     } else if !works(own.node) && !own.disk.full && readiness::serving(own).is_empty() {
-        return Err("its probe passes".into());
+        return Err(format!("its probe passes, with a write of {} ms", own.disk.stalled_ms));
     }
     // Whether some voter reaches enough others after any `failures` of them, tried exhaustively.
     let survives = |group: &Group, failures: usize| {
