@@ -1,10 +1,15 @@
 //! Residency rules for the tools that carry data themselves: restore, import and drill.
 
-use crate::connection::{Session, StatusError};
+use crate::args::At;
+use crate::connection::{Session, StatusError, ask_any};
 use clap::Args;
 use quorate_cluster::{ClusterMap, Space, regions};
 use quorate_data::database;
-use quorate_resp::{Value, write_request};
+use quorate_resp::{ErrorCode, Value, write_request};
+use std::time::Duration;
+
+/// A search reads the names of all keys in other databases.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(3_600);
 
 /// Where a tool puts data.
 #[derive(Clone, Debug, Default, Args)]
@@ -102,5 +107,19 @@ impl Rules {
             return Err(format!("RESIDENCY {}; connect to a node there", space.describe_rule()));
         }
         Ok(())
+    }
+}
+
+/// Describes the keys with a strict prefix that another database has, if any. Release 0.2.0 could enforce a
+/// rule despite them.
+pub fn stranded_keys(at: &At) -> Result<Option<String>, String> {
+    let Err(error) = ask_any(at, &["QUORATE", "RESIDENCY", "SEARCH"], SEARCH_TIMEOUT) else {
+        return Ok(None);
+    };
+    match error.reply().map(ErrorCode::of) {
+        Some(ErrorCode::Residency) => Ok(Some(error.to_string())),
+        // An older release, or no ledger.
+        Some(ErrorCode::Err) => Ok(None),
+        _ => Err(format!("other databases were not searched for strict keys: {error}")),
     }
 }

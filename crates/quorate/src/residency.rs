@@ -18,7 +18,6 @@ use crate::residency_test;
 use clap::{Args, Subcommand};
 use quorate_base::text::printable_lines;
 use quorate_client::args::{At, seconds_flag};
-pub(crate) use report::stranded_keys;
 pub(crate) use show::status_lines;
 use std::path::PathBuf;
 use std::process::ExitCode;

@@ -18,7 +18,7 @@ use probes::{Outcome, Row, Subject};
 use quorate_base::text::printable;
 use quorate_client::args::At;
 use quorate_client::os::{random, stop_on_signal};
-use quorate_client::residency::Rules;
+use quorate_client::residency::{Rules, stranded_keys};
 use quorate_client::survey::Survey;
 use quorate_client::terminal::{cell, count, table, warn};
 use quorate_cluster::Space;
@@ -79,7 +79,7 @@ pub(crate) fn run(at: &At, args: &TestArgs) -> Result<ExitCode, String> {
         probes::run(&subject, (&inside, &outside), survey.farthest_ms(), &stop, &mut rows)
     });
     print_table(&rows);
-    let stranded = crate::residency::stranded_keys(at).and_then(|found| found.map_or(Ok(()), Err));
+    let stranded = stranded_keys(at).and_then(|found| found.map_or(Ok(()), Err));
     let problems = [verdict(&rows), stranded, tried, clean_up(&subject, &inside)];
     let problems = Vec::from_iter(problems.into_iter().filter_map(Result::err));
     if !problems.is_empty() {

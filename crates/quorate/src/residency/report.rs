@@ -4,10 +4,9 @@ use super::{html, text};
 use quorate_base::text::printable;
 use quorate_client::args::At;
 use quorate_client::connection::{Session, ask_any};
-use quorate_client::residency::Rules;
+use quorate_client::residency::{Rules, stranded_keys};
 use quorate_client::terminal::warn;
 use quorate_ledger::{Event, Report};
-use quorate_resp::ErrorCode;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use std::io::Write as _;
@@ -18,9 +17,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// How long a node may take to reply: the meta group may have to elect a leader first.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
-
-/// A search reads the names of all keys in other databases.
-const SEARCH_TIMEOUT: Duration = Duration::from_secs(3_600);
 
 /// The reply to `QUORATE RESIDENCY HEAD`.
 #[derive(Deserialize)]
@@ -58,20 +54,6 @@ pub(super) fn report(at: &At, as_html: bool, timeout_s: u64) -> Result<ExitCode,
         eprintln!("Once a copy is deleted, run: quorate residency erased COPY --note TEXT");
     }
     Ok(ExitCode::SUCCESS)
-}
-
-/// Describes the keys with a strict prefix that another database has, if any. Release 0.2.0 could enforce a
-/// rule despite them.
-pub(crate) fn stranded_keys(at: &At) -> Result<Option<String>, String> {
-    let Err(error) = ask_any(at, &["QUORATE", "RESIDENCY", "SEARCH"], SEARCH_TIMEOUT) else {
-        return Ok(None);
-    };
-    match error.reply().map(ErrorCode::of) {
-        Some(ErrorCode::Residency) => Ok(Some(error.to_string())),
-        // An older release, or no ledger.
-        Some(ErrorCode::Err) => Ok(None),
-        _ => Err(format!("other databases were not searched for strict keys: {error}")),
-    }
 }
 
 /// Returns the ledger once signatures cover all of it, or when the time is up.

@@ -4,6 +4,7 @@ use super::text::time;
 use quorate_base::text::printable;
 use quorate_client::args::At;
 use quorate_client::health::{problems, rule_problem};
+use quorate_client::residency::stranded_keys;
 use quorate_client::survey::Survey;
 use quorate_client::survey::residency::Residency;
 use quorate_client::terminal::{Line, Style, count};
@@ -25,7 +26,7 @@ pub(super) fn show(at: &At, json: bool) -> Result<ExitCode, String> {
     }
     let residency = survey.residency();
     if residency.rules.iter().any(|it| it.state == "wiping" && it.for_ms > STUCK_MS)
-        && let Ok(Some(found)) = super::stranded_keys(at)
+        && let Ok(Some(found)) = stranded_keys(at)
     {
         eprintln!("warning: {}. Lift the rule to reach them", printable(&found));
     }

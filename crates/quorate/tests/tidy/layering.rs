@@ -69,7 +69,7 @@ const POLICIES: &[Policy] = &[
     Policy {
         name: "byzantine",
         inner: &["base", "resp", "data"],
-        outer: &["malachite-driver", "malachite-types", "ring", "siphasher"],
+        outer: &["malachite-driver", "malachite-types", "ring", "siphasher", "thiserror"],
         rules: Rules::Pure,
     },
     Policy {

@@ -50,7 +50,7 @@ fn a_replica_that_was_dropped_on_purpose_is_not_reported_as_lost() {
 
 #[test]
 #[ignore = "long"]
-fn subscriber_counts_sort_patterns_and_blocked_moves() {
+fn counts_sorts_watches_blocked_moves_and_a_large_hung_write() {
     let options = Options {
         load: Some("residency"),
         grows: true,
@@ -58,7 +58,7 @@ fn subscriber_counts_sort_patterns_and_blocked_moves() {
         shrink_max: 0,
         ..Options::default()
     };
-    for seed in [4, 7_018, 7_042, 7_045] {
+    for seed in [4, 7_018, 7_042, 7_045, 8_016, 8_177] {
         assert_eq!(run_seed(seed, &options).failure.map(|it| it.what), None, "seed {seed}");
     }
 }
