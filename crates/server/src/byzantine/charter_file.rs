@@ -267,7 +267,7 @@ mod tests {
             ("09", "01", "list each node once"),
             ("'1s'", "500", "with a unit"),
             ("'l'", "'../l'", "name has up to"),
-            ("rules = 1", "rules = 2", "supports rules = 1"),
+            ("rules = 1", "rules = 3", "supports rules = 1"),
         ] {
             let error = parse(&text().replace(old, new)).unwrap_err();
             assert!(error.contains(expected), "{error}");
