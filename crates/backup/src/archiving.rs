@@ -197,6 +197,7 @@ struct Archiving<'a> {
     contents: Option<Contents>,
     /// The residency ledger has the backup's location.
     is_recorded: bool,
+    /// [`Self::announce`] has made its one attempt.
     is_announced: bool,
     /// When a stop was requested. One more cut follows.
     stopped: Option<Millis>,

@@ -146,7 +146,6 @@ impl Gateway {
         }
         flight.answers.retain(|id, _| *id != from && charter.replica_key(*id).is_some());
         // Around a change of the charter, replicas sign for different versions.
-
         let seal = seal.filter(|_| flight.batch.wants_receipt);
         let fingerprint = fingerprint_of(seal);
         let equal = 1 + flight

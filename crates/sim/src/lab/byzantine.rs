@@ -131,7 +131,9 @@ fn run(
         (false, _) => "His node believes the leader",
         (true, 1) => "The false answer arrives first, but no other replica confirms it",
         (true, _) => {
-            "The stored order is still true, but both traitors give the same false answer first. The gateway takes two equal answers, since it expects one traitor at most, and then blames the loyal replicas"
+            "The stored order is still true, but both traitors give the same false answer first. The \
+             gateway takes two equal answers, since it expects one traitor at most, and \
+             then blames the loyal replicas"
         }
     };
     bench.narrate(format!(
