@@ -53,7 +53,11 @@ pub fn status(worker: &WorkerState, now: Time) -> WorkerStatus {
         following: following_status(&worker.cx),
         map: worker.cx.topology.cluster_map().map(|map| Arc::clone(map.shared())),
         quorum: is_in_majority(worker),
-        disk_stalled_ms: worker.replicas.journal().stalled_ms(now.mono),
+        disk_stalled_ms: worker
+            .replicas
+            .journal()
+            .late_at(0)
+            .map_or(0, |at| now.mono.saturating_sub(at)),
         disk_full: worker.cx.disk.is_full,
         throttled: worker.cx.disk.throttled,
         stopping: worker.cx.stopping,

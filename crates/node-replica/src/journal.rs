@@ -19,9 +19,6 @@ use std::collections::VecDeque;
 /// A disk that writes less than this is slow.
 const WRITTEN_BYTES_PER_MS_MIN: u64 = 10_000;
 
-/// However large a frame is, the verdict must show a hung disk within 5 s.
-const STALL_ALLOWANCE_MS: Millis = 1_500;
-
 /// A message from a shard's log to a peer replica.
 pub(crate) type LogMessage = (NodeId, ShardId, Vec<u8>);
 
@@ -136,12 +133,6 @@ impl Journal {
     pub fn late_at(&self, sync_ms: Millis) -> Option<Millis> {
         let write_ms = |frame: &InFlight| frame.bytes as Millis / WRITTEN_BYTES_PER_MS_MIN;
         self.in_flight.front().map(|frame| frame.since + sync_ms + write_ms(frame))
-    }
-
-    /// Returns for how long the oldest frame has been overdue.
-    pub fn stalled_ms(&self, now: Millis) -> Millis {
-        let latest = self.in_flight.front().map(|frame| frame.since + STALL_ALLOWANCE_MS);
-        self.late_at(0).min(latest).map_or(0, |at| now.saturating_sub(at))
     }
 
     /// Returns the frames and bytes in flight.

@@ -36,6 +36,8 @@ pub(super) struct Monitor {
     outages: BTreeMap<Outage, Micros>,
     /// By node and incarnation.
     progress: BTreeMap<(usize, u32), Progress>,
+    /// The incarnation of each machine at the last sample.
+    lives: BTreeMap<usize, u32>,
     next_at: Micros,
 }
 
@@ -44,6 +46,12 @@ impl World {
     pub(super) fn watch_verdict(&mut self) {
         if self.is_manual() {
             return;
+        }
+        // A restart ends the wait for a write, also if it falls between two samples.
+        for (node, machine) in self.machines.iter().enumerate().take(self.shape.nodes) {
+            if self.monitor.lives.insert(node, machine.life) != Some(machine.life) {
+                self.monitor.outages.remove(&Outage::Disk(machine.id()));
+            }
         }
         let since = |it| (it, self.monitor.outages.get(&it).copied().unwrap_or(self.now));
         self.monitor.outages = self.outages().into_iter().map(since).collect();

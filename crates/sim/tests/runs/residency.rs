@@ -50,7 +50,7 @@ fn a_replica_that_was_dropped_on_purpose_is_not_reported_as_lost() {
 
 #[test]
 #[ignore = "long"]
-fn counts_sorts_watches_blocked_moves_and_a_large_hung_write() {
+fn counts_sorts_watches_blocked_moves_and_a_restart_on_a_hung_disk() {
     let options = Options {
         load: Some("residency"),
         grows: true,
