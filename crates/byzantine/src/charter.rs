@@ -5,6 +5,7 @@
 
 use crate::bug::{self, Bug};
 use crate::crypto::{Digest, Domain, PublicKey, SecretKey, Signature, digest, simulated_signature};
+use crate::origin::Origin;
 use crate::state_machine::RULES;
 use crate::wire::{array, member};
 use quorate_base::Millis;
@@ -27,6 +28,9 @@ const REPLICAS_MAX: usize = 16;
 /// At the bound: the charter is refused.
 const CHARTER_BYTES_MAX: usize = 512 << 10;
 
+/// Marks the profile of an encoded charter if an origin follows.
+const HAS_ORIGIN: u8 = 0x80;
+
 /// One version of a space's charter.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Charter {
@@ -48,6 +52,8 @@ pub struct Charter {
     pub bytes_max: u64,
     /// Replicas and gateways.
     pub members: BTreeMap<MemberId, Member>,
+    /// The space that it resumes.
+    pub origin: Option<Origin>,
 }
 
 /// Selects the cryptography and the sizes of buffers.
@@ -143,9 +149,8 @@ impl Charter {
         digest(Domain::Charter, &[&self.encode()])
     }
 
-    /// Checks that a space can run with this charter.
-    pub fn check(&self) -> Result<(), String> {
-        let replicas = self.replicas().count();
+    /// Checks everything but the members, of which `replicas` vote.
+    pub fn check_terms(&self, replicas: usize) -> Result<(), String> {
         if !(1..=RULES).contains(&self.rules) {
             return Err(format!("this release supports rules = 1 to {RULES}, not {}", self.rules));
         } else if self.version == 0 {
@@ -160,7 +165,18 @@ impl Charter {
             return Err("max-size must be at least 1mb".into());
         } else if self.prefix.first().is_none_or(|first| *first == 0) {
             return Err("the prefix must not be empty or begin with a zero byte".into());
+        } else if self.origin.is_some_and(|it| it.space == self.space || !self.has_rules_2()) {
+            return Err(
+                "a resumed space needs a new id and rules = 2, so all members must be upgraded"
+                    .into(),
+            );
         }
+        Ok(())
+    }
+
+    /// Checks that a space can run with this charter.
+    pub fn check(&self) -> Result<(), String> {
+        self.check_terms(self.replicas().count())?;
         let (mut names, mut keys, mut addresses) =
             <(BTreeSet<_>, BTreeSet<_>, BTreeSet<_>)>::default();
         for Member { name, key, address, rights } in self.members.values() {
@@ -189,6 +205,9 @@ impl Charter {
         {
             return Err("the id, name and prefix of a space cannot change. If this node accepted the wrong \
                         draft, run `quorate space forget`, and add it again with a new key".into());
+        }
+        if other.origin != self.origin {
+            return Err("what a space resumes cannot change".into());
         }
         let identity = |member: &Member| (member.key, member.is_replica());
         for (id, new) in &other.members {
@@ -272,7 +291,8 @@ impl Charter {
         for number in [self.rules, self.version, self.timeout_ms, self.bytes_max] {
             put_varint(&mut out, number);
         }
-        out.push(self.profile as u8);
+        out.push(self.profile as u8 | self.origin.map_or(0, |_| HAS_ORIGIN));
+        out.extend(self.origin.iter().flat_map(|it| [it.space, it.sha256]).flatten());
         put_bytes(&mut out, self.name.as_bytes());
         put_bytes(&mut out, &self.prefix);
         for (id, member) in &self.members {
@@ -293,13 +313,20 @@ impl Charter {
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
         let text = |reader: &mut Reader<'_>| String::from_utf8(reader.bytes()?.to_vec()).ok();
         let mut reader = Reader::new(bytes);
+        let (space, rules, version) = (array(&mut reader)?, reader.varint()?, reader.varint()?);
+        let (timeout_ms, bytes_max, profile) = (reader.varint()?, reader.varint()?, reader.u8()?);
         let mut charter = Self {
-            space: array(&mut reader)?,
-            rules: reader.varint()?,
-            version: reader.varint()?,
-            timeout_ms: reader.varint()?,
-            bytes_max: reader.varint()?,
-            profile: *[Profile::Production, Profile::Simulation].get(usize::from(reader.u8()?))?,
+            space,
+            rules,
+            version,
+            timeout_ms,
+            bytes_max,
+            profile: *[Profile::Production, Profile::Simulation]
+                .get(usize::from(profile & !HAS_ORIGIN))?,
+            origin: match profile & HAS_ORIGIN {
+                0 => None,
+                _ => Some(Origin { space: array(&mut reader)?, sha256: array(&mut reader)? }),
+            },
             name: text(&mut reader)?,
             prefix: reader.bytes()?.to_vec(),
             members: BTreeMap::new(),

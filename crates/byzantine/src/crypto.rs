@@ -19,6 +19,9 @@ pub(crate) enum Domain {
     State,
     MacKey,
     Succession,
+    Pair,
+    Bucket,
+    Checkpoint,
 }
 
 pub(crate) struct Hasher(Context);

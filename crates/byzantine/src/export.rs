@@ -1,18 +1,27 @@
 //! Rebuilds a replica's data from its table and blocks, without a quorum or a running replica.
 
+pub mod proof;
+
+use crate::charter::Charter;
 use crate::restored::{Restored, StoredLog};
 use crate::state_machine::{Extent, StateMachine, Verdict};
-use crate::wire::Block;
+use crate::wire::{Certified, Phase};
 use quorate_base::{Index, Millis};
+use quorate_data::rdb::RdbWriter;
 use quorate_data::table::{Table, TableError};
 use quorate_data::value::entry::Entry;
-use std::sync::Arc;
+use ring::digest::{Context, SHA256};
+
+/// The header of Quorate's RDB files. A proof covers the file's bytes, so these never change.
+const RDB_HEADER: [(&str, &str); 2] = [("redis-ver", "7.2.5"), ("redis-bits", "64")];
+
+const CHUNK_BYTES: usize = 1 << 20;
 
 /// A running replica's state at one block, which another thread can read.
 pub struct Export {
     table: Box<dyn Table>,
     /// The blocks after the table's checkpoint.
-    blocks: Vec<Arc<Block>>,
+    blocks: Vec<Certified>,
     /// The last of them, if the replica has lost later ones.
     lost_after: Option<Index>,
 }
@@ -21,7 +30,9 @@ pub struct Export {
 pub struct ExportedState {
     machine: StateMachine,
     diverged: Option<Index>,
-    is_decided: bool,
+    /// The checkpoint, and the later blocks that prove the state.
+    table: Box<dyn Table>,
+    blocks: Vec<Certified>,
 }
 
 /// Why there is no data to export.
@@ -57,7 +68,7 @@ pub enum ExportError {
 impl Export {
     pub(crate) fn new(
         table: Box<dyn Table>,
-        blocks: Vec<Arc<Block>>,
+        blocks: Vec<Certified>,
         lost_after: Option<Index>,
     ) -> Self {
         Self { table, blocks, lost_after }
@@ -68,7 +79,7 @@ impl Export {
         if let Some(last) = self.lost_after {
             return Err(ExportError::Incomplete { last });
         }
-        ExportedState::replay(open(self.table)?, &self.blocks, None)
+        ExportedState::replay(open(&*self.table)?, self.table, self.blocks, None)
     }
 }
 
@@ -76,36 +87,41 @@ impl ExportedState {
     /// Rebuilds the state of a stopped replica after block `until`. Without one, it is the latest
     /// state, provided that the files are complete and contradict no certified hash.
     pub fn recover(restored: &Restored, until: Option<Index>) -> Result<Self, ExportError> {
-        let machine = open((restored.table)())?;
+        let table = (restored.table)();
+        let machine = open(&*table)?;
         let checkpoint = machine.next() - 1;
         let log = restored.log(&machine.charter().space, checkpoint);
         let log = log.ok_or(ExportError::CorruptVotes)?;
         let next = log.last_consecutive(checkpoint) + 1;
         let StoredLog { vote_state, decided, locked } = log;
-        let mut blocks = Vec::from_iter(decided.into_iter().map(|decided| decided.block));
-        let has_gap = blocks.last().is_some_and(|block| block.index > next);
+        let mut blocks = Vec::from(decided);
+        let has_gap = blocks.last().is_some_and(|it| it.block.index > next);
         if until.is_none() && (has_gap || vote_state.proves_loss(next, locked.is_some())) {
             return Err(ExportError::Incomplete { last: next - 1 });
         }
-        blocks.retain(|block| block.index < next);
+        blocks.retain(|it| it.block.index < next);
         // A block is acknowledged before its certificate is synced.
-        blocks.extend(locked.filter(|block| block.index == next));
-        let state = Self::replay(machine, &blocks, until)?;
-        Ok(Self { is_decided: state.index() < next, ..state })
+        let lock = locked.filter(|block| block.index == next).zip(vote_state.lock().cloned());
+        blocks.extend(lock.map(|(block, certificate)| Certified { certificate, block }));
+        Self::replay(machine, table, blocks, until)
     }
 
     fn replay(
         mut machine: StateMachine,
-        blocks: &[Arc<Block>],
+        table: Box<dyn Table>,
+        mut blocks: Vec<Certified>,
         until: Option<Index>,
     ) -> Result<Self, ExportError> {
         let first = machine.next() - 1;
-        let last = blocks.last().map_or(first, |block| block.index);
+        let last = blocks.last().map_or(first, |it| it.block.index);
         if until.is_some_and(|until| !(first..=last).contains(&until)) {
             return Err(ExportError::OutOfRange { first, last });
         }
         let mut diverged = None;
-        for block in blocks {
+        for Certified { block, .. } in &blocks {
+            if machine.is_checkpoint_due() {
+                machine.checkpoint(Extent::Changes);
+            }
             if block.index != machine.next() {
                 return Err(ExportError::Incomplete { last: machine.next() - 1 });
             } else if machine.reconcile(block) == Verdict::Diverged {
@@ -113,14 +129,14 @@ impl ExportedState {
             }
             if until.is_some_and(|until| block.index > until) {
                 break;
-            } else if machine.is_checkpoint_due() {
-                machine.checkpoint(Extent::Changes);
             }
             machine.execute(block);
         }
+        // The first block signs the checkpoint.
+        blocks.retain(|it| it.block.index < machine.next() || it.block.index == first + 1);
         match (diverged, until) {
             (Some(index), None) => Err(ExportError::Diverged { index, last }),
-            _ => Ok(Self { machine, diverged, is_decided: true }),
+            _ => Ok(Self { machine, diverged, table, blocks }),
         }
     }
 
@@ -141,17 +157,48 @@ impl ExportedState {
 
     /// Returns false if the replica had only locked the last block.
     pub fn is_decided(&self) -> bool {
-        self.is_decided
+        self.blocks.iter().all(|it| {
+            it.block.index > self.index() || it.certificate.data.phase == Phase::Precommit
+        })
+    }
+
+    /// Returns the charter in effect after the last block.
+    pub fn charter(&self) -> &Charter {
+        self.machine.charter()
+    }
+
+    /// Writes the keys that are live at `now` as an RDB file. Returns their number, and the file's SHA-256.
+    pub fn write_rdb<E>(
+        &self,
+        now: Millis,
+        mut sink: impl FnMut(&[u8]) -> Result<(), E>,
+    ) -> Result<(usize, [u8; 32]), E> {
+        let (mut sha256, entries) = (Context::new(&SHA256), self.entries(now));
+        let mut write = |bytes: Vec<u8>| {
+            sha256.update(&bytes);
+            sink(&bytes)
+        };
+        let mut rdb =
+            RdbWriter::new(&[RDB_HEADER[0], RDB_HEADER[1], ("ctime", &(now / 1000).to_string())]);
+        rdb.database(0, 0);
+        for entry in &entries {
+            rdb.key(0, entry);
+            if rdb.len() >= CHUNK_BYTES {
+                write(rdb.take())?;
+            }
+        }
+        write(rdb.finish())?;
+        Ok((entries.len(), sha256.finish().as_ref().try_into().expect("SHA-256 has 32 bytes")))
     }
 
     /// Returns the keys that are live at `now`, by name.
-    pub fn entries(&self, now: Millis) -> Vec<&Entry> {
+    pub(crate) fn entries(&self, now: Millis) -> Vec<&Entry> {
         let mut entries = Vec::from_iter(self.machine.entries().filter(|it| it.is_live(now)));
         entries.sort_unstable_by_key(|entry| entry.key());
         entries
     }
 }
 
-fn open(table: Box<dyn Table>) -> Result<StateMachine, ExportError> {
-    StateMachine::open(table).map_err(ExportError::Table)?.ok_or(ExportError::NoTable)
+fn open(table: &dyn Table) -> Result<StateMachine, ExportError> {
+    StateMachine::open(table.snapshot()).map_err(ExportError::Table)?.ok_or(ExportError::NoTable)
 }

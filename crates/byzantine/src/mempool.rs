@@ -5,10 +5,12 @@
 //! honest leader drop a batch that the other replicas wait for.
 //!
 //! A large batch is due once a quorum has it, so its transfer neither delays a block nor runs a timer.
+//! After a costly batch its gateway pauses, so that the others keep most of the time.
 
 use crate::charter::{Charter, MemberId};
 use crate::crypto::Digest;
 use crate::outbox::Outbox;
+use crate::state_machine::BATCH_COST_MAX;
 use crate::state_machine::StateMachine;
 use crate::wire::{BLOCK_BYTES_MAX, Batch, BatchId, Message};
 use quorate_base::Millis;
@@ -19,12 +21,26 @@ use std::sync::Arc;
 /// At the bound: it is proposed anyway, since the others may hold a rival.
 const SPREAD_TIMEOUTS: u64 = 20;
 
+/// A gateway pauses for this many times the nominal duration of a costly batch.
+const PAUSE_FACTOR: u64 = 3;
+const COST_PER_MS: u64 = 1_000_000;
+
+/// Charter timeouts for which a gateway pauses after a costly batch.
+/// At the bound: the pause ends, before its clients would get errors.
+const PAUSE_TIMEOUTS_MAX: u64 = 4;
+
+/// A gateway pauses only for others that have had a batch executed within this time.
+const ACTIVE_MS: Millis = 10_000;
+
 #[derive(Default)]
 pub(crate) struct Mempool {
     /// Batches with verified signatures.
     waiting: BTreeMap<BatchId, Waiting>,
     /// The members that claim to have each large batch.
     holders: BTreeMap<BatchId, BTreeSet<MemberId>>,
+    executed_at: BTreeMap<MemberId, Millis>,
+    /// The length of each pause, and its start: the first turn after the execution.
+    pauses: BTreeMap<MemberId, (Millis, Option<Millis>)>,
 }
 
 struct Waiting {
@@ -104,6 +120,29 @@ impl Mempool {
         }
     }
 
+    /// Pauses the gateways whose batches in the last block were costly.
+    pub(crate) fn on_executed(&mut self, now: Millis, machine: &StateMachine) {
+        self.executed_at.retain(|_, at| now < *at + ACTIVE_MS);
+        self.executed_at.extend(machine.costs().iter().map(|(gateway, _)| (*gateway, now)));
+        for &(gateway, cost) in machine.costs() {
+            if cost > 2 * BATCH_COST_MAX && self.executed_at.len() > 1 {
+                let longest = PAUSE_TIMEOUTS_MAX * machine.charter().timeout_ms;
+                self.pauses.insert(gateway, (longest.min(PAUSE_FACTOR * cost / COST_PER_MS), None));
+            }
+        }
+    }
+
+    pub(crate) fn end_pauses(&mut self, now: Millis) {
+        for (gateway, _) in
+            self.pauses.extract_if(.., |_, (ms, start)| now >= *start.get_or_insert(now) + *ms)
+        {
+            // The pause does not count against the leader.
+            self.waiting
+                .range_mut((gateway, 0)..=(gateway, u64::MAX))
+                .for_each(|(_, it)| it.since = now);
+        }
+    }
+
     pub(crate) fn drop_executed(&mut self, machine: &StateMachine) {
         let is_pending = |(member, number): &BatchId| {
             machine.charter().members.contains_key(member) && *number > machine.last_number(*member)
@@ -113,7 +152,11 @@ impl Mempool {
     }
 
     fn due(&self, machine: &StateMachine) -> impl Iterator<Item = &Waiting> {
-        self.waiting.values().filter(|waiting| waiting.is_spread && machine.is_next(&waiting.batch))
+        self.waiting.values().filter(|waiting| {
+            waiting.is_spread
+                && machine.is_next(&waiting.batch)
+                && !self.pauses.contains_key(&waiting.batch.member)
+        })
     }
 
     /// Returns the arrival time of the oldest executable batch.

@@ -165,6 +165,12 @@ impl Monitor {
             .collect()
     }
 
+    /// Whether a replica claims to approve some successor of `charter`.
+    pub(crate) fn has_approved(&self, charter: &Charter, id: MemberId) -> bool {
+        let heartbeat = self.peer(id).heartbeat;
+        heartbeat.approval.is_some() && heartbeat.charter_version == charter.version
+    }
+
     /// Returns a fault that shows in the replica's sequence of processes.
     pub(crate) fn on_heartbeat(
         &mut self,

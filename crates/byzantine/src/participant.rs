@@ -287,6 +287,19 @@ impl Participant {
         all.filter(|(_, it)| **it == self.accepted.fingerprint()).map(|(id, _)| *id).collect()
     }
 
+    /// Returns the other replicas that have approved a draft which this member has not accepted.
+    pub fn other_approvals(&self) -> Vec<MemberId> {
+        let (current, same) = (self.charter(), self.approvals());
+        let has_approved = |id: &MemberId| {
+            self.monitor.has_approved(&current, *id)
+                || self.machine().is_some_and(|it| it.approvals().contains_key(id))
+        };
+        current
+            .replicas()
+            .filter(|id| *id != self.me && has_approved(id) && !same.contains(id))
+            .collect()
+    }
+
     /// Returns the signed chain of charters, if this is a replica with a state.
     pub fn history(&self) -> Option<String> {
         self.machine().map(StateMachine::history)

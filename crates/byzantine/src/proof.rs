@@ -27,6 +27,9 @@ pub enum ProofError {
     /// A history lacks the charter.
     #[error("it does not contain this charter")]
     Unrelated,
+    /// An export is not the state that its proof leads to.
+    #[error("the file differs from the data that its proof signs")]
+    OtherData,
 }
 
 impl Kind {

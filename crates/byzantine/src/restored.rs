@@ -23,6 +23,8 @@ pub struct Restored {
     pub macs: Vec<u8>,
     /// The journal's last [`Record::Redo`](crate::Record::Redo); empty if there is none.
     pub redo: Vec<u8>,
+    /// The export that the charter resumes; empty if there is none.
+    pub origin: Vec<u8>,
 }
 
 /// The decoded journal.

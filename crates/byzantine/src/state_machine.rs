@@ -1,11 +1,12 @@
 //! Executes decided blocks deterministically.
 //!
 //! All data is in memory. The table changes only at checkpoints, which every replica takes at the
-//! same index, so honest replicas have equal tables. A checkpoint forgets whatever a restart would
-//! forget.
+//! same index, so honest replicas have equal tables. A checkpoint stores or forgets whatever a
+//! restart would lose.
 //!
 //! ```text
 //! table key     value (besides the records of `quorate_data::keyspace::flush`)
+//! 0x9e          the versions of the latest deletions │ (cursor │ element) …
 //! 0x9f version  a charter and the signatures of its successor (`history.rs`)
 //! 0xa0 member   the answer to its last batch
 //! 0xa1          time │ leader │ state hash 32 │ charter │ (member │ approved fingerprint) …
@@ -19,7 +20,9 @@ use crate::bug::{self, Bug};
 use crate::charter::{Charter, MemberId};
 use crate::crypto::{Digest, Domain, Hasher};
 use crate::history::History;
+use crate::origin::{self, OriginError};
 use crate::request::Request;
+use crate::table_digest::TableDigest;
 use crate::wire::{Answer, Batch, Block, Heartbeat, array, member};
 use executor::{Executor, Usage};
 use legacy_scan::ScanTracker;
@@ -35,6 +38,7 @@ use std::sync::Arc;
 /// replicas must compute these identically, so any change needs a new version that a charter selects.
 pub const RULES: u64 = 2;
 
+const EXECUTOR_KEY: &[u8] = &[0x9e];
 pub(crate) const ANSWER_PREFIX: u8 = 0xa0;
 
 /// The last key of a table, whose presence shows that the table is complete.
@@ -48,7 +52,11 @@ const CHECKPOINT_BYTES: usize = 4 << 20;
 /// At the bound: the gateway sends the remaining requests in its next batch.
 const REPLIES_BYTES_MAX: usize = 1 << 20;
 
-/// Data that the requests of one such batch may process.
+/// The cost of one such batch.
+/// At the bound: the gateway sends the remaining requests in its next batch.
+pub(crate) const BATCH_COST_MAX: u64 = 1 << 25;
+
+/// Data that the requests of one such batch may process under `rules = 1`.
 /// At the bound: the gateway sends the remaining requests in its next batch.
 const BATCH_WORK_BYTES_MAX: u64 = 16 << 20;
 
@@ -100,7 +108,7 @@ pub(crate) enum Verdict {
 #[derive(Clone, Copy)]
 pub(crate) enum Extent {
     Changes,
-    /// Replaces a damaged table.
+    /// Replaces a table that is damaged or has no digest.
     Everything,
 }
 
@@ -119,18 +127,34 @@ pub(crate) struct StateMachine {
     answers: BTreeMap<MemberId, (u64, Vec<u8>)>,
     approvals: BTreeMap<MemberId, Digest>,
     history: History,
+    /// Covers the last checkpoint. `None` before the first one under `rules = 2`.
+    table_digest: Option<TableDigest>,
+    /// Its root, which replaces the state hash until the next block.
+    root: Option<Digest>,
+    /// The cost of each batch in the last block.
+    costs: Vec<(MemberId, u64)>,
     checkpoint: Index,
     bytes_since: usize,
 }
 
 impl StateMachine {
-    /// Creates an empty space, and returns the flush of its first checkpoint.
-    pub(crate) fn genesis(charter: &Charter, table: Box<dyn Table>) -> (Self, Flush) {
+    /// Creates a space, and returns the flush of its first checkpoint. `export` is the file that the charter resumes, if any.
+    pub(crate) fn genesis(
+        charter: &Charter,
+        table: Box<dyn Table>,
+        export: &[u8],
+    ) -> Result<(Self, Flush), OriginError> {
         let mut machine = Self::new(charter.clone(), table, 0);
         machine.state_hash = charter.fingerprint();
         machine.executor.keyspace().distrust_table();
+        origin::load(charter, export, |key, value, expiry| {
+            machine.executor.preload(key, value, expiry)
+        })?;
+        if charter.has_rules_2() {
+            machine.executor.adopt_rules_2(&[], 0);
+        }
         let flush = machine.checkpoint(Extent::Changes);
-        (machine, flush)
+        Ok((machine, flush))
     }
 
     /// Loads a checkpoint. Returns `None` if the table is incomplete.
@@ -146,6 +170,9 @@ impl StateMachine {
         let Head { time, leader, state_hash, charter, approvals } = Head::decode(&head)
             .ok_or_else(|| TableError::malformed("the table's head record is corrupt"))?;
         let index = table.mark().applied;
+        let saved = table.get(EXECUTOR_KEY)?;
+        let mut table_digest =
+            charter.has_rules_2().then(|| TableDigest::read(&*table)).transpose()?;
         let mut machine = Self {
             time,
             leader,
@@ -153,9 +180,14 @@ impl StateMachine {
             answers,
             approvals,
             history: History::read(&*table)?,
+            root: table_digest.as_mut().map(|it| it.root(index)),
+            table_digest,
             ..Self::new(charter, table, index)
         };
         machine.executor.load()?;
+        if machine.charter.has_rules_2() {
+            machine.executor.adopt_rules_2(&saved.unwrap_or_default(), index);
+        }
         Ok(Some(machine))
     }
 
@@ -177,6 +209,9 @@ impl StateMachine {
             answers: BTreeMap::new(),
             approvals: BTreeMap::new(),
             history: History::default(),
+            table_digest: None,
+            root: None,
+            costs: Vec::new(),
             checkpoint: index,
             bytes_since: 0,
         }
@@ -201,16 +236,22 @@ impl StateMachine {
     }
 
     pub(crate) fn state_hash(&self) -> Digest {
-        self.state_hash
+        self.root.unwrap_or(self.state_hash)
+    }
+
+    pub(crate) fn costs(&self) -> &[(MemberId, u64)] {
+        &self.costs
     }
 
     pub(crate) fn has_state_hash_of(&self, block: &Block) -> bool {
-        block.state_hash == self.state_hash || bug::active(Bug::StateHashUnchecked)
+        block.state_hash == self.state_hash() || bug::active(Bug::StateHashUnchecked)
     }
 
     /// Whether a correct replica with the same data may have another state hash.
     pub(crate) fn may_adopt_hash(&self) -> bool {
-        self.scans.may_differ_only_in_replies() && !bug::active(Bug::StaleTombstones)
+        !self.charter.has_rules_2()
+            && self.scans.may_differ_only_in_replies()
+            && !bug::active(Bug::StaleTombstones)
     }
 
     /// Checks the state against the next block, which must be decided.
@@ -243,7 +284,7 @@ impl StateMachine {
         wall: Millis,
         batches: Vec<Arc<Batch>>,
     ) -> Block {
-        Block::new((self.next(), author), wall.max(self.time), self.state_hash, batches)
+        Block::new((self.next(), author), wall.max(self.time), self.state_hash(), batches)
     }
 
     /// Executes the next block.
@@ -253,7 +294,7 @@ impl StateMachine {
         let is_over = self.index > 0 && term(block.time) != term(self.time);
         self.leader = block.author.wrapping_add(MemberId::from(is_over));
         (self.index, self.time) = (block.index, block.time);
-        self.scans = ScanTracker::default();
+        (self.scans, self.root, self.costs) = Default::default();
         let mut state_hash = Hasher::new(Domain::State);
         state_hash.add(&block.digest);
         let mut prng =
@@ -281,6 +322,9 @@ impl StateMachine {
         self.bytes_since += block.bytes();
         self.state_hash = state_hash.finish();
         if let Some(next) = approved {
+            if next.has_rules_2() && !self.charter.has_rules_2() {
+                self.executor.adopt_rules_2(&[], self.index);
+            }
             (self.fingerprint, self.charter) = (next.fingerprint(), Arc::new(next));
             self.approvals.clear();
         }
@@ -293,9 +337,10 @@ impl StateMachine {
         prng: &mut Prng,
         approved: &mut Option<Charter>,
     ) -> Vec<u8> {
-        let (mut replies, mut reply, mut work_bytes) = (Vec::new(), Vec::new(), 0);
+        let (mut replies, mut reply, mut work) = (Vec::new(), Vec::new(), 0);
         let charter = Arc::clone(&self.charter);
         let Some(gateway) = charter.members.get(&batch.member) else { return replies };
+        let work_max = if charter.has_rules_2() { BATCH_COST_MAX } else { BATCH_WORK_BYTES_MAX };
         self.scans.begin_batch();
         // Verifying is costly, so a replica has one attempt per batch.
         let mut may_enact = gateway.is_replica();
@@ -322,13 +367,14 @@ impl StateMachine {
                 }
                 request => self.executor.run((&charter, gateway), request, prng, &mut reply),
             };
-            work_bytes += usage.work_bytes;
+            work += usage.work;
             self.scans.on_request(&usage, replies.len(), requests.peek().is_none());
             put_bytes(&mut replies, &reply);
-            if replies.len() >= REPLIES_BYTES_MAX || work_bytes >= BATCH_WORK_BYTES_MAX {
+            if replies.len() >= REPLIES_BYTES_MAX || work >= work_max {
                 break;
             }
         }
+        self.costs.extend(charter.has_rules_2().then_some((batch.member, work)));
         replies
     }
 
@@ -356,11 +402,20 @@ impl StateMachine {
     pub(crate) fn is_checkpoint_due(&self) -> bool {
         self.index - self.checkpoint >= self.charter.profile.choose(CHECKPOINT_BLOCKS, 16)
             || self.bytes_since >= CHECKPOINT_BYTES
+            || self.lacks_digest()
+    }
+
+    fn lacks_digest(&self) -> bool {
+        self.charter.has_rules_2() && self.table_digest.is_none()
     }
 
     pub(crate) fn checkpoint(&mut self, extent: Extent) -> Flush {
         (self.checkpoint, self.bytes_since) = (self.index, 0);
+        let extent = if self.lacks_digest() { Extent::Everything } else { extent };
         let mut flush = self.executor.checkpoint(self.index, extent);
+        if self.charter.has_rules_2() {
+            flush.ops.push(TableOp::Put(EXECUTOR_KEY.to_vec(), self.executor.save()));
+        }
         flush.ops.extend(self.history.records());
         for (member, (_, answer)) in &self.answers {
             let mut key = vec![ANSWER_PREFIX];
@@ -368,6 +423,12 @@ impl StateMachine {
             flush.ops.push(TableOp::Put(key, answer.clone()));
         }
         flush.ops.push(self.head());
+        if self.charter.has_rules_2() {
+            let digest = self.table_digest.get_or_insert_default();
+            digest.apply(&flush);
+            self.root = Some(digest.root(self.index));
+        }
+
         flush
     }
 

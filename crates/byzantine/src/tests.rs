@@ -4,13 +4,17 @@
 //! scenarios.rs  restarts, catching up, corrupt memory, charters, receipts
 //! divergence.rs SCAN beside release c345f54, audits, interrupted snapshots, offline exports
 //! execution.rs  limits, and the corpus that pins the execution rules
+//! cost.rs       counted work, and the pause after a costly batch
+//! resume.rs     proofs of exports, and spaces that begin with one
 //! rules_2.rs    narrow links, the chain of charters, and reported faults
 //! twins.rs      every command behaves the same after a restart
 //! ```
 
+mod cost;
 mod damage;
 mod divergence;
 mod execution;
+mod resume;
 mod rules_2;
 mod scenarios;
 mod seeds;
@@ -50,6 +54,7 @@ fn charter(replicas: u32, writers: u32) -> Charter {
         .chain([gateway(APPENDER, Access::Append)]);
     Charter {
         space: [7; 32],
+        origin: None,
         name: "ledger".into(),
         version: 1,
         rules: 1,

@@ -204,7 +204,7 @@ pub fn warnings(survey: &Survey) -> Vec<Problem> {
         &[
             ("prefix", prefixes::find),
             ("address", reachability::addresses),
-            ("byzantine_rules", byzantine::find_old_rules),
+            ("byzantine_rules", byzantine::find_advice),
         ],
         survey,
     )

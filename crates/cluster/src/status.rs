@@ -120,6 +120,8 @@ pub struct PeerAbout {
     pub level: u32,
     /// Empty below level 17.
     pub process: ProcessAbout,
+    /// The byzantine spaces whose keys it may all list.
+    pub listed_spaces: Vec<String>,
 }
 
 /// What the clients of other nodes depend on in a running process.
@@ -137,6 +139,8 @@ pub struct ProcessAbout {
     pub ports: crate::ports::Ports,
     /// One of its clients has sent `MONITOR`.
     pub has_monitors: bool,
+    /// Adds up its rights in byzantine spaces. Sentinels prefer the highest.
+    pub byzantine_access: u64,
 }
 
 /// Measurements that only the runtime can take.

@@ -11,6 +11,7 @@ mod notify;
 pub mod prefetch;
 pub mod scan;
 
+use crate::cost;
 use crate::db::cursors::Cursors;
 use crate::error::Error;
 use crate::eventual::Amount;
@@ -294,12 +295,14 @@ impl Db {
     /// The live entry of `key`, whatever its type; counts as a use of it.
     #[inline]
     pub fn entry(&mut self, key: &[u8]) -> Result<Option<&Entry>, Error> {
+        cost::spend(cost::LOOKUP + key.len())?;
         let (place, keyspace) = self.at(key);
         Ok(keyspace.fetch(place, key)?)
     }
 
     /// Like [`Db::entry`], but does not count as an access (Redis' NOTOUCH: OBJECT, TYPE, EXISTS).
     pub fn entry_untouched(&mut self, key: &[u8]) -> Result<Option<&Entry>, Error> {
+        cost::spend(cost::LOOKUP + key.len())?;
         let (place, keyspace) = self.at(key);
         keyspace.load_used(place, key)?;
         if keyspace.peek(place, key).is_none() {
@@ -384,7 +387,10 @@ impl Db {
     pub fn string(&mut self, key: &[u8]) -> Result<Option<&[u8]>, Error> {
         match self.entry(key)? {
             None => Ok(None),
-            Some(entry) => entry.value().map(Some).ok_or(Error::WrongType),
+            Some(entry) => {
+                let value = entry.value().ok_or(Error::WrongType)?;
+                cost::spend(cost::of_bytes(value.len())).map(|()| Some(value))
+            }
         }
     }
 
@@ -402,7 +408,8 @@ impl Db {
         select: impl FnOnce(usize) -> std::ops::Range<usize>,
     ) -> Result<Option<Cow<'_, [u8]>>, Error> {
         let Some(entry) = self.entry(key)? else { return Ok(None) };
-        Ok(entry.substring(select(entry.string_len().ok_or(Error::WrongType)?)))
+        let part = entry.substring(select(entry.string_len().ok_or(Error::WrongType)?));
+        cost::spend(cost::of_bytes(part.as_deref().map_or(0, <[u8]>::len))).map(|()| part)
     }
 
     /// The collection of type `kind` at `key`, or `WRONGTYPE`.
@@ -419,6 +426,7 @@ impl Db {
     /// The unexpired fields of the hash at `key`, or `WRONGTYPE`.
     #[inline]
     pub(crate) fn hash(&mut self, key: &[u8]) -> Result<Option<Fields<'_>>, Error> {
+        cost::spend(cost::LOOKUP + key.len())?;
         let (place, keyspace) = self.at(key);
         let now = keyspace.expired_until();
         let Some(entry) = keyspace.fetch(place, key)? else { return Ok(None) };
@@ -471,6 +479,7 @@ impl Db {
     /// Opens the collection `key` for changes, or `WRONGTYPE`; see [`CollMut`].
     #[inline]
     pub fn open(&mut self, key: &[u8], kind: Kind) -> Result<CollMut<'_>, Error> {
+        cost::spend(cost::LOOKUP + key.len())?;
         let (place, keyspace) = self.at(key);
         match keyspace.fetch(place, key)? {
             Some(entry) if entry.coll().is_none_or(|coll| coll.kind() != kind) => {

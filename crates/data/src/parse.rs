@@ -1,5 +1,6 @@
 //! Parsing of arguments with Redis' rules and errors.
 
+use crate::cost;
 use crate::error::Error;
 
 /// A 64-bit integer as Redis accepts it (`string2ll`): decimal, no spaces, no leading zeros, no
@@ -40,6 +41,7 @@ pub fn int(text: &[u8]) -> Result<i64, Error> {
 
 /// A finite or infinite number as Redis accepts it (`strtod` on the whole text, no spaces, no NaN).
 pub fn number(text: &[u8]) -> Option<f64> {
+    cost::charge(2 * text.len());
     let text = std::str::from_utf8(text).ok()?;
     let first = *text.as_bytes().first()?;
     if first.is_ascii_whitespace() {
@@ -115,10 +117,22 @@ pub fn timeout_seconds(text: &[u8]) -> Result<u64, Error> {
 
 /// Glob matching as Redis does it (`stringmatchlen`): `*`, `?`, `[a-z]`, `[^x]`, `\` escapes.
 pub fn glob(pattern: &[u8], text: &[u8]) -> bool {
+    let is_counted = cost::is_counted();
     // Where to resume when a `*` has to take one more byte.
     let (mut p, mut t) = (0, 0);
     let mut resume: Option<(usize, usize)> = None;
     loop {
+        // A class or a run of stars may reach to the end of the pattern.
+        let width = || {
+            if matches!(pattern[p..], [b'[', ..] | [b'*', b'*', ..]) {
+                pattern.len() - p
+            } else {
+                0
+            }
+        };
+        if is_counted && !cost::charge(4 + width()) {
+            return false;
+        }
         if p < pattern.len() && pattern[p] == b'*' {
             while pattern.get(p) == Some(&b'*') {
                 p += 1;

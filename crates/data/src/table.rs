@@ -5,11 +5,13 @@
 //! tree in `storage` and by a simulated disk in `sim`.
 
 mod digest;
+mod pairs;
 mod patch;
 mod ranges;
 mod splice;
 
 pub use digest::Digest;
+pub use pairs::PairTable;
 pub use patch::Patch;
 pub use ranges::{KeyRange, KeyRanges};
 pub use splice::Splice;

@@ -44,6 +44,12 @@ pub fn hosted(charter: &Charter, me: Option<MemberId>) -> node::Space {
         prefix: charter.prefix.clone(),
         is_hosted: true,
         may_scan: member.is_some_and(|member| member.may(Access::Read, &charter.prefix)),
+        access: member
+            .iter()
+            .flat_map(|it| &it.rights)
+            .map(|it| it.0 as u64 + 1)
+            .max()
+            .unwrap_or(0),
         replicas: charter.replicas().count(),
         bytes_max: charter.bytes_max,
     }
@@ -90,6 +96,7 @@ pub fn status(participant: &Participant, now: Time) -> ByzantineStatus {
         rights,
         rules: charter.rules,
         time_ahead_ms: report.time.saturating_sub(now.wall),
+        other_approvals: participant.other_approvals().into_iter().map(name).collect(),
     }
 }
 

@@ -2,6 +2,7 @@
 
 use crate::conn::Conn;
 use crate::sessions::Sessions;
+use quorate_base::ids::NodeId;
 use quorate_cluster::definitions::{Authority, SharedSettings};
 use quorate_node_context::command::ServerEntry;
 use quorate_node_context::stack::{Layers, Stack};
@@ -25,8 +26,8 @@ pub trait SessionHost: HasSessions + ControlHost {
     /// Interrupts a client's blocked command with an error, at whichever worker it waits.
     fn unblock(worker: &mut Stack<Self>, conn: ConnId);
 
-    /// Returns the ranges of slots that a client's slot map assigns to this node.
-    fn own_slots(worker: &Stack<Self>, conn: &Conn) -> Vec<(u16, u16)>;
+    /// Returns the ranges of slots that a client's slot map assigns to a node.
+    fn slots_of(worker: &Stack<Self>, conn: &Conn, node: NodeId) -> Vec<(u16, u16)>;
 
     /// Whether a `CONFIG SET` names a setting that is stored with the data or in the cluster map.
     fn is_persistent_setting(worker: &Stack<Self>, args: &[&[u8]]) -> bool;

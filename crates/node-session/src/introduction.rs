@@ -33,11 +33,13 @@ pub fn rank(cx: &Context) -> u64 {
 
 pub fn describe(worker: &Stack<impl HasSessions>) -> PeerAbout {
     let (cx, about) = (&worker.cx, &worker.cx.config.about);
+    let spaces = &worker.sessions.clients.byzantine;
     PeerAbout {
         client_address: about.client_address.clone(),
         version: about.version.clone(),
         disk_free_bytes: cx.disk.free_bytes,
         level: LEVEL,
+        listed_spaces: spaces.scannable(b"").map(|it| it.name.clone()).collect(),
         process: ProcessAbout {
             started_us: cx.metrics.started.wall_us,
             uptime_ms: cx.turn.now.mono - cx.metrics.started.mono,
@@ -45,6 +47,7 @@ pub fn describe(worker: &Stack<impl HasSessions>) -> PeerAbout {
             rank: rank(cx),
             ports: about.ports,
             has_monitors: !worker.sessions.clients.monitors.is_empty(),
+            byzantine_access: spaces.access(),
         },
     }
 }

@@ -17,7 +17,7 @@ use quorate_protocol::message::Question;
 impl SessionHost for Recorder<Replicas, Executor, Router, Control, Sessions> {
     record_calls! {
         questions {
-            own_slots(&Conn) -> Vec<(u16, u16)> = Vec::new();
+            slots_of(&Conn, quorate_base::ids::NodeId) -> Vec<(u16, u16)> = Vec::new();
             is_persistent_setting(&[&[u8]]) -> bool = false;
         }
         events {

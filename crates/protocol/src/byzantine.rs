@@ -15,6 +15,8 @@ pub struct Space {
     pub is_hosted: bool,
     /// Whether this node may read all its keys.
     pub may_scan: bool,
+    /// This node's highest right on any of its keys: 0 for none, 3 for writing.
+    pub access: u64,
     /// The number of replicas.
     pub replicas: usize,
     /// The size limit.

@@ -108,6 +108,7 @@ pub(crate) fn charter(
 ) -> Charter {
     Charter {
         space: [1; 32],
+        origin: None,
         name: name.into(),
         version: 1,
         rules: RULES,

@@ -9,14 +9,17 @@ use crate::bug::{self, Bug};
 use crate::charter::{Access, Charter, Member};
 use crate::request::Request;
 use crate::wire::BATCH_BYTES_MAX;
-use quorate_base::{Index, Prng};
+use quorate_base::codec::Reader;
+use quorate_base::{Index, Millis, Prng};
 use quorate_data::command::{KeyPositions, flag};
 use quorate_data::commands::in_database;
+use quorate_data::cost::Meter;
 use quorate_data::keyspace::version_index;
 use quorate_data::parse::is_word;
 use quorate_data::place::{SpaceMap, SpaceShards};
 use quorate_data::settings::Settings;
 use quorate_data::table::{Flush, KeyRange, KeyRanges, TableError, TableOp};
+use quorate_data::value::Value;
 use quorate_data::{Ctx, Db, Error, Expiry, Keyspace};
 use quorate_resp::{Proto, Reply};
 
@@ -24,7 +27,15 @@ use quorate_resp::{Proto, Reply};
 /// At the bound: an error reply, and the request is rolled back.
 const REPLY_BYTES_MAX: usize = 5 << 20;
 
-/// Data that one command or transaction may process in a byzantine space.
+/// The cost of one command or transaction in a byzantine space, in units of about a nanosecond.
+/// At the bound: an error reply, and the request is rolled back.
+const COST_MAX: u64 = 1 << 29;
+
+/// The cost of a command besides what it counts itself, and that of a byte which it produces.
+const COMMAND_COST: u64 = 500;
+const OUTPUT_BYTE_COST: u64 = 2;
+
+/// Data that one command or transaction may process under `rules = 1`.
 /// At the bound: an error reply, and the request is rolled back.
 const WORK_BYTES_MAX: u64 = 256 << 20;
 
@@ -42,6 +53,9 @@ const TOO_LONG: Error = Error::text(
 const TOO_COSTLY: Error = Error::text(
     "BYZANTINE The request would process more than 256 MiB, so nothing was changed; split it",
 );
+const OVER_BUDGET: Error = Error::text(
+    "BYZANTINE The request needs more than about half a second of work, so nothing was changed; split it",
+);
 const FULL: Error = Error::text("OOM The byzantine space would exceed its charter's max-size");
 
 pub(super) struct Executor {
@@ -56,8 +70,8 @@ pub(super) struct Executor {
 /// What executing a request took.
 #[derive(Default)]
 pub(super) struct Usage {
-    /// The data that it processed.
-    pub(super) work_bytes: u64,
+    /// Its cost, or under `rules = 1` the bytes that it processed.
+    pub(super) work: u64,
     /// The length of its reply, or of the one that a rollback discarded if that was longer.
     pub(super) reply_bytes: usize,
     /// The `SCAN` commands that it executed.
@@ -75,7 +89,7 @@ struct Run<'a> {
     in_transaction: bool,
     /// The charter's limit, or the size at the start if a new charter has set the limit below that.
     bytes_max: u64,
-    work_bytes: u64,
+    meter: &'a Meter,
     scans: usize,
 }
 
@@ -92,7 +106,7 @@ impl Executor {
             has_first_rules: true,
             ..Settings::default()
         };
-        Self { db, commands: rules::allowed(), settings, checkpoint, bytes: 0 }
+        Self { db, commands: rules::allowed(1), settings, checkpoint, bytes: 0 }
     }
 
     /// Loads the whole table, which is never read again.
@@ -100,6 +114,41 @@ impl Executor {
         self.keyspace().load_some(usize::MAX)?;
         self.bytes = self.data().count_content_bytes();
         Ok(())
+    }
+
+    /// Switches to `rules = 2` after block `index`. `saved` is from [`Self::save`], or empty.
+    pub(super) fn adopt_rules_2(&mut self, saved: &[u8], index: Index) {
+        (self.settings.has_first_rules, self.commands) = (false, rules::allowed(2));
+        let mut saved = Reader::new(saved);
+        self.keyspace().order_keys();
+        self.keyspace().restore_deletions(&mut saved, index);
+        self.db.restore_cursors(saved);
+    }
+
+    /// Returns the state behind `WATCH` and `HSCAN`, which the table holds from `rules = 2`.
+    pub(super) fn save(&self) -> Vec<u8> {
+        let mut saved = Vec::new();
+        self.data().save_deletions(&mut saved);
+        self.db.save_cursors(&mut saved);
+        saved
+    }
+
+    /// Adds a key before the first block. Returns false if it is a duplicate, or if no request could have made it.
+    pub(super) fn preload(&mut self, key: &[u8], value: Value, expiry: Option<Millis>) -> bool {
+        let fits = match &value {
+            Value::String(bytes, _) => bytes.len() <= STRING_BYTES_MAX,
+            // An element has the bytes of one request, and a few of its own.
+            Value::Coll { elements, .. } => elements
+                .iter()
+                .all(|(name, value)| name.len() + value.len() <= BATCH_BYTES_MAX + KEY_BYTES_MAX),
+        };
+        let is_added = fits
+            && key.len() <= KEY_BYTES_MAX
+            && self.data().content_bytes_of(key) == 0
+            && self.db.put_value(key, value, expiry).is_ok();
+        self.keyspace().take_batch();
+        self.bytes += self.data().content_bytes_of(key);
+        is_added
     }
 
     pub(super) fn keyspace(&mut self) -> &mut Keyspace {
@@ -116,7 +165,7 @@ impl Executor {
 
     pub(super) fn checkpoint(&mut self, index: Index, extent: Extent) -> Flush {
         self.checkpoint = index;
-        if !bug::active(Bug::KeepCursors) {
+        if self.settings.has_first_rules && !bug::active(Bug::KeepCursors) {
             // The cache of HSCAN cursors is not in the table.
             let keyspace = self.db.remove(0).expect("the space has one shard");
             self.db = Db::new(self.db.map().clone());
@@ -161,6 +210,7 @@ impl Executor {
     ) -> Usage {
         let proto = request.as_ref().map_or(Proto::Resp2, |(_, proto)| *proto);
         let bytes_max = charter.bytes_max.max(self.bytes);
+        let meter = Meter::new(if charter.has_rules_2() { COST_MAX } else { WORK_BYTES_MAX });
         let mut run = Run {
             charter,
             gateway,
@@ -169,7 +219,7 @@ impl Executor {
             out,
             in_transaction: false,
             bytes_max,
-            work_bytes: 0,
+            meter: &meter,
             scans: 0,
         };
         let result = match request.map(|(request, _)| request) {
@@ -188,7 +238,7 @@ impl Executor {
             run.reply().error(error.to_string().as_bytes());
         }
         Usage {
-            work_bytes: run.work_bytes.min(WORK_BYTES_MAX),
+            work: meter.used(),
             reply_bytes: reply_bytes.max(run.out.len()),
             scans: run.scans,
             is_transaction: run.in_transaction,
@@ -207,9 +257,14 @@ impl Executor {
     /// Returns a text that changes whenever `key` does.
     fn token(&mut self, run: &Run<'_>, key: &[u8]) -> Result<String, Error> {
         run.check_access(Access::Read, key)?;
-        let (is_live, version) = self.keyspace().watch_token(key)?;
-        // The table does not record when keys were deleted.
-        let is_forgotten = !is_live && version_index(version) <= self.checkpoint;
+        let has_rules_2 = run.charter.has_rules_2();
+        let (is_live, version) = if has_rules_2 {
+            self.data().content_token(key)
+        } else {
+            self.keyspace().watch_token(key)?
+        };
+        // Under `rules = 1`, the table does not record when keys were deleted.
+        let is_forgotten = !has_rules_2 && !is_live && version_index(version) <= self.checkpoint;
         if is_forgotten && !bug::active(Bug::RawWatchTokens) {
             return Ok(format!("<{}", self.checkpoint));
         }
@@ -236,7 +291,11 @@ impl Executor {
     /// Executes all commands, or none if one is refused or exceeds a limit.
     fn execute_all(&mut self, run: &mut Run<'_>, commands: &[Vec<&[u8]>]) -> Result<(), Error> {
         let mut touched = Vec::new();
-        self.keyspace().prepare_undo();
+        if run.charter.has_rules_2() {
+            self.keyspace().begin_savepoint();
+        } else {
+            self.keyspace().prepare_undo();
+        }
         let result = commands.iter().try_for_each(|args| {
             if reply_without_data(&mut run.reply(), args) {
                 return run.check_reply();
@@ -248,12 +307,17 @@ impl Executor {
         if result.is_ok() {
             self.keyspace().keep();
         } else {
-            // Expired keys are not brought back, so the size may differ from that at the start.
+            // A logged rollback brings no expired keys back, so the size may differ from that at the start.
             touched.sort_unstable();
             let before = self.bytes_of(&touched);
-            self.keyspace().undo()?;
+            if run.charter.has_rules_2() {
+                self.keyspace().roll_back();
+                touched.iter().for_each(|key| self.keyspace().reorder_key(key));
+            } else {
+                self.keyspace().undo()?;
+                run.meter.add(self.data().batch().len() as u64);
+            }
             self.bytes = (self.bytes + self.bytes_of(&touched)).saturating_sub(before);
-            run.work_bytes = run.work_bytes.saturating_add(self.data().batch().len() as u64);
         }
         result
     }
@@ -303,9 +367,12 @@ impl Executor {
         keys.sort_unstable();
         let size = |same: &[&[u8]]| (self.data().content_bytes_of(same[0]), same.len() as u64);
         let sizes = Vec::from_iter(keys.chunk_by(PartialEq::eq).map(size));
-        let names_bytes = self.bytes.min(self.data().keys() * KEY_BYTES_MAX as u64);
-        run.charge(command.work_bytes(args, &sizes, names_bytes))?;
-        run.scans += usize::from(command.spec.name == "scan");
+        let is_counted = run.charter.has_rules_2();
+        if !is_counted {
+            let names_bytes = self.bytes.min(self.data().keys() * KEY_BYTES_MAX as u64);
+            run.charge(command.work_bytes(args, &sizes, names_bytes))?;
+            run.scans += usize::from(command.spec.name == "scan");
+        }
         let (start, logged) = (run.out.len(), self.data().batch().len());
         // PFCOUNT caches its result in the value, which a reader must not change.
         self.settings.records_counts =
@@ -320,14 +387,25 @@ impl Executor {
             retried: false,
             blocked: None,
         };
-        let result = (command.spec.run)(&mut ctx, args);
+        let mut call = || (command.spec.run)(&mut ctx, args);
+        let result = if is_counted { run.meter.count(call) } else { call() };
         if let Some(error) = result.err().or(ctx.blocked.map(|_| CANNOT_BLOCK)) {
             ctx.reply.truncate(start);
             ctx.reply.error(error.to_string().as_bytes());
         }
         let (before, after) = (sizes.iter().map(|(bytes, _)| bytes).sum(), self.bytes_of(keys));
         self.bytes = (self.bytes + after).saturating_sub(before);
-        run.charge((self.data().batch().len() - logged) as u64 + after.saturating_sub(before))?;
+        let written = (self.data().batch().len() - logged) as u64 + after.saturating_sub(before);
+        if is_counted {
+            if written > 0 {
+                keys.iter().for_each(|key| self.keyspace().reorder_key(key));
+            }
+            run.charge(
+                COMMAND_COST + OUTPUT_BYTE_COST * (written + (run.out.len() - start) as u64),
+            )?;
+        } else {
+            run.charge(written)?;
+        }
         run.check_reply()?;
         if self.bytes > run.bytes_max { Err(FULL) } else { Ok(()) }
     }
@@ -362,17 +440,19 @@ impl Run<'_> {
         )))
     }
 
-    fn charge(&mut self, bytes: u64) -> Result<(), Error> {
-        self.work_bytes = self.work_bytes.saturating_add(bytes);
-        if self.work_bytes > WORK_BYTES_MAX { Err(TOO_COSTLY) } else { Ok(()) }
+    fn charge(&self, work: u64) -> Result<(), Error> {
+        if self.meter.add(work) {
+            return Ok(());
+        }
+        Err(if self.charter.has_rules_2() { OVER_BUDGET } else { TOO_COSTLY })
     }
 
-    fn check_reply(&mut self) -> Result<(), Error> {
+    fn check_reply(&self) -> Result<(), Error> {
         if self.out.len() <= REPLY_BYTES_MAX {
             return Ok(());
         }
         // The command may have gone through far more data than it has written.
-        self.work_bytes = WORK_BYTES_MAX;
+        self.meter.add(u64::MAX);
         Err(TOO_LONG)
     }
 }

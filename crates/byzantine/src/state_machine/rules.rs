@@ -1,4 +1,5 @@
-//! The commands of a byzantine space, the rights that they need, and their cost.
+//! The commands of a byzantine space, the rights that they need, and their cost under `rules = 1`.
+//! Later rules count it: see `quorate_data::cost`.
 //!
 //! The lists are part of [`RULES`](super::RULES). They are spelled out, so that a release with a new
 //! command does not disagree with replicas that lack it.
@@ -27,6 +28,9 @@ const LINEAR: &str = "append bitcount bitfield bitfield_ro bitop bitpos copy dum
     linsert lpos lrem pfadd pfcount pfmerge rename renamenx scan sdiff sdiffstore setbit setrange \
     sinter sintercard sinterstore sort sort_ro sscan sunion sunionstore xautoclaim xgroup xinfo \
     xpending zdiff zdiffstore zinter zintercard zinterstore zscan zunion zunionstore";
+
+/// The commands that `rules = 2` adds.
+const SINCE_RULES_2: &str = "delex digest msetex xackdel xdelex";
 
 /// The other data commands that the rules know, with the reason for refusing them. A newer command
 /// is not listed, so that it is refused like an unknown one.
@@ -73,10 +77,12 @@ pub(crate) struct Allowed {
 }
 
 /// Returns the allowed commands, sorted by name.
-pub(crate) fn allowed() -> Vec<Allowed> {
+pub(crate) fn allowed(rules: u64) -> Vec<Allowed> {
     let all = quorate_data::commands::all().filter_map(|spec| {
         let is_linear = lists(LINEAR, spec.name.as_bytes());
-        (is_linear || lists(BOUNDED, spec.name.as_bytes())).then_some(Allowed { spec, is_linear })
+        let is_added = rules >= 2 && lists(SINCE_RULES_2, spec.name.as_bytes());
+        (is_linear || is_added || lists(BOUNDED, spec.name.as_bytes()))
+            .then_some(Allowed { spec, is_linear })
     });
     let mut all = Vec::from_iter(all);
     all.sort_unstable_by_key(|command| command.spec.name);

@@ -2,7 +2,7 @@ use super::{WRITER, charter, key_of, words};
 use crate::crypto::{Domain, Hasher};
 use crate::state_machine::{Extent, StateMachine, rules};
 use crate::wire::{Answer, Batch, strings};
-use crate::{Charter, Request};
+use crate::{Charter, Export, Request};
 use quorate_base::hex::hex;
 use quorate_data::testing::MemoryTable;
 use quorate_resp::Proto;
@@ -10,16 +10,18 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 /// A state machine that executes one request per block.
-struct Space {
-    machine: StateMachine,
+pub(super) struct Space {
+    pub(super) machine: StateMachine,
     table: MemoryTable,
     proto: Proto,
 }
 
 impl Space {
-    fn new(bytes_max: u64) -> Self {
-        let (charter, table) = (Charter { bytes_max, ..charter(4, 1) }, MemoryTable::default());
-        let (machine, flush) = StateMachine::genesis(&charter, Box::new(table.clone()));
+    pub(super) fn new(rules: u64, bytes_max: u64) -> Self {
+        let (charter, table) =
+            (Charter { rules, bytes_max, ..charter(4, 1) }, MemoryTable::default());
+        let (machine, flush) =
+            StateMachine::genesis(&charter, Box::new(table.clone()), &[]).unwrap();
         table.apply(&flush);
         Self { machine, table, proto: Proto::Resp2 }
     }
@@ -38,7 +40,7 @@ impl Space {
     }
 
     /// Executes a command, or a transaction of commands that semicolons separate.
-    fn call(&mut self, line: &str) -> String {
+    pub(super) fn call(&mut self, line: &str) -> String {
         let request = match (line.strip_prefix("watch "), line.contains(';')) {
             (Some(keys), _) => Request::Watch(words(keys)),
             (_, true) => Request::Exec {
@@ -51,12 +53,12 @@ impl Space {
     }
 
     #[track_caller]
-    fn check(&mut self, line: &str, expected: &str) {
+    pub(super) fn check(&mut self, line: &str, expected: &str) {
         let reply = self.call(line);
         assert!(reply.contains(expected), "{line:.60}: {reply:.200}");
     }
 
-    fn restart(&mut self) {
+    pub(super) fn restart(&mut self) {
         self.table.apply(&self.machine.checkpoint(Extent::Changes));
         let before = self.machine.heartbeat();
         self.machine = StateMachine::open(Box::new(self.table.clone())).unwrap().unwrap();
@@ -66,10 +68,10 @@ impl Space {
 
 /// The digest of the replies and tables that `corpus` produces. Removes the commands that succeed
 /// from `unused`.
-fn digest_of(corpus: &str, unused: &mut BTreeSet<&str>) -> String {
+fn digest_of(rules: u64, corpus: &str, unused: &mut BTreeSet<&str>) -> String {
     let mut digest = Hasher::new(Domain::State);
     for proto in [Proto::Resp2, Proto::Resp3] {
-        let mut space = Space { proto, ..Space::new(1 << 20) };
+        let mut space = Space { proto, ..Space::new(rules, 1 << 20) };
         for line in corpus.lines() {
             if line == "restart" {
                 space.restart();
@@ -90,8 +92,14 @@ fn digest_of(corpus: &str, unused: &mut BTreeSet<&str>) -> String {
             } else if !space.call(line).starts_with('-') {
                 unused.remove(line.split(' ').next().unwrap());
             }
+            space.machine.costs().iter().for_each(|(_, cost)| digest.add(&cost.to_le_bytes()));
         }
         digest.add(&space.machine.state_hash());
+        if rules > 1 {
+            space.restart();
+            let state = Export::new(Box::new(space.table), Vec::new(), None).rebuild().unwrap();
+            digest.add(&state.write_rdb(state.time(), |_| Ok::<_, ()>(())).unwrap().1);
+        }
     }
     hex(&digest.finish())
 }
@@ -100,14 +108,30 @@ fn digest_of(corpus: &str, unused: &mut BTreeSet<&str>) -> String {
 /// Never update the digest: keep the old behaviour for these rules, and raise `RULES` for the new.
 #[test]
 fn the_corpus_has_the_digest_of_rules_1() {
-    let mut unused = BTreeSet::from_iter(rules::allowed().iter().map(|it| it.spec.name));
+    let mut unused = BTreeSet::from_iter(rules::allowed(1).iter().map(|it| it.spec.name));
     assert_eq!(
-        digest_of(include_str!("corpus.txt"), &mut unused),
+        digest_of(1, include_str!("corpus.txt"), &mut unused),
         "20361bc7a492926c90eb42639fa04bd9593a8e411a843897f542f51fa7374fcc"
     );
     assert_eq!(
-        digest_of(include_str!("corpus-7.4.txt"), &mut unused),
+        digest_of(1, include_str!("corpus-7.4.txt"), &mut unused),
         "ed59b5fec077d33e16e0f2c9557030e1f766b2af37a32a1c9156dc64ee74ac0a"
+    );
+    assert_eq!(unused, BTreeSet::new(), "these commands never succeed in the corpus");
+}
+
+/// This also pins the cost of each request, the digests of checkpoints, and the bytes of an export.
+#[test]
+fn the_corpus_has_the_digest_of_rules_2() {
+    let mut unused = BTreeSet::from_iter(rules::allowed(2).iter().map(|it| it.spec.name));
+    let corpus = [
+        include_str!("corpus.txt"),
+        include_str!("corpus-7.4.txt"),
+        include_str!("corpus-rules-2.txt"),
+    ];
+    assert_eq!(
+        digest_of(2, &corpus.concat(), &mut unused),
+        "e55d5c650c17fe2f6686b93359fe1269fe1ee65b1b6d8d8509c0b7409c2e2ded"
     );
     assert_eq!(unused, BTreeSet::new(), "these commands never succeed in the corpus");
 }
@@ -119,9 +143,9 @@ fn rules_1_has_the_commands_and_options_of_its_first_release() {
     const LATER: [(&str, &str); 3] = [("set", "IFNE"), ("set", "IFDEQ"), ("set", "IFDNE")];
     for (name, option) in LATER {
         let line = format!("{name} l:k v {option} 0123456789abcdef");
-        Space::new(1 << 20).check(&line, "-ERR syntax error|");
+        Space::new(1, 1 << 20).check(&line, "-ERR syntax error|");
     }
-    let (allowed, mut digest) = (rules::allowed(), Hasher::new(Domain::State));
+    let (allowed, mut digest) = (rules::allowed(1), Hasher::new(Domain::State));
     for spec in allowed.iter().flat_map(|it| std::iter::once(it.spec).chain(it.spec.subs)) {
         let words = spec.syntax.split(|it: char| !it.is_ascii_alphabetic());
         let words = words.filter(|it| !LATER.contains(&(spec.name, it)));
@@ -140,10 +164,10 @@ fn a_command_that_the_rules_do_not_list_is_refused_like_an_unknown_one() {
     let refused = Vec::from_iter(rules::REFUSED.iter().flat_map(|(names, _)| names.split(' ')));
     assert_eq!(refused.len(), 26, "the reason for a refusal is a reply, which the rules fix");
     let mut unlisted = BTreeSet::from_iter(quorate_data::commands::all().map(|spec| spec.name));
-    for name in rules::allowed().iter().map(|it| it.spec.name).chain(refused) {
+    for name in rules::allowed(1).iter().map(|it| it.spec.name).chain(refused) {
         assert!(unlisted.remove(name), "{name} is listed twice, or is not a data command");
     }
-    let mut space = Space::new(1 << 20);
+    let mut space = Space::new(1, 1 << 20);
     for name in unlisted.into_iter().chain(["unknown"]) {
         space.check(&format!("{name} l:k"), "it is not a data command of the charter's rules");
     }
@@ -151,7 +175,7 @@ fn a_command_that_the_rules_do_not_list_is_refused_like_an_unknown_one() {
 
 #[test]
 fn the_size_limit_rolls_back_whole_transactions_and_allows_deletions() {
-    let mut space = Space::new(1 << 20);
+    let mut space = Space::new(1, 1 << 20);
     space.check("set l:balance 100;set l:brief v px 1;setrange l:fill 1000000 x", "*3|");
     space.check(
         "decrby l:balance 30;setrange l:log 100000 x",
@@ -166,7 +190,7 @@ fn the_size_limit_rolls_back_whole_transactions_and_allows_deletions() {
 #[test]
 #[ignore = "long"]
 fn no_request_takes_unbounded_memory() {
-    let (mut space, big) = (Space::new(64 << 20), "x".repeat(900_000));
+    let (mut space, big) = (Space::new(1, 64 << 20), "x".repeat(900_000));
     space.check("setrange l:s 4194303 x", ":4194304|");
     space.check("get l:s", "$4194304|");
     space.check("append l:s x", "-ERR string exceeds");

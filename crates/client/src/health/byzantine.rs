@@ -11,13 +11,33 @@ const ACCEPT: &str = "run `quorate space accept` with the charter";
 /// The lead of the block time that no permitted clock skew explains.
 const AHEAD_MS: u64 = 15_000;
 
-/// Advises the spaces that still have the first rules.
-pub(super) fn find_old_rules(survey: &Survey, found: &mut Vec<Problem>) {
+/// Advises the spaces that still have the first rules, or a draft that no surveyed member has accepted.
+pub(super) fn find_advice(survey: &Survey, found: &mut Vec<Problem>) {
+    for ByzantineSpace { status, views, .. } in survey.byzantine() {
+        if !status.other_approvals.is_empty()
+            && views.iter().all(|it| it.accepted_version <= status.version)
+        {
+            let what = format!(
+                "version {} of the charter of {} is pending: {} approved it",
+                status.version + 1,
+                status.name,
+                status.other_approvals.join(", ")
+            );
+            found.push(Problem::new(
+                super::Health::Healthy,
+                &[],
+                what,
+                "ask for the file, and review it with `quorate space accept --dry-run`",
+            ));
+        }
+    }
+
     for ByzantineStatus { name, .. } in
         survey.byzantine().iter().map(|it| &it.status).filter(|it| it.rules == 1)
     {
-        let what =
-            format!("byzantine space {name} has rules = 1: large writes can stop it on slow links");
+        let what = format!(
+            "byzantine space {name} has rules = 1: costly requests, or large writes on slow links, can stop it"
+        );
         found.push(Problem::new(
             super::Health::Healthy,
             &[],
@@ -106,6 +126,10 @@ pub fn byzantine_problems(space: &ByzantineSpace) -> Vec<Problem> {
                 view.approvals.join(", ")
             );
         }
+        if !view.other_approvals.is_empty() {
+            what += &format!("; {} approved a rival draft", view.other_approvals.join(", "));
+        }
+
         found.push(Problem::new(
             Degraded,
             &[],

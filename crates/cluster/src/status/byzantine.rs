@@ -50,6 +50,8 @@ pub struct ByzantineStatus {
     pub rules: u64,
     /// How far the time of the last block is ahead of this node's clock.
     pub time_ahead_ms: u64,
+    /// The replicas that have approved a draft which this node has not accepted.
+    pub other_approvals: Vec<String>,
 }
 
 /// A replica of a byzantine space.

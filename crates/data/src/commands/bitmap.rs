@@ -4,6 +4,7 @@ use crate::command::demand::Demand;
 use crate::command::{Ctx, KeyUse, Keys, Spec};
 use crate::commands::demand::parts;
 use crate::commands::string::{clamped_range, inclusive_range};
+use crate::cost;
 use crate::error::Error;
 use crate::keyspace::Expiry;
 use crate::keyspace::events::Classes;
@@ -260,6 +261,7 @@ fn bitop(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 
 /// Combines `other` into `result`, padding the shorter with zeros.
 fn combine(result: &mut Vec<u8>, other: &[u8], operation: Operation) {
+    cost::charge(cost::of_bytes(result.len()));
     if result.len() < other.len() {
         result.resize(other.len(), 0);
     }

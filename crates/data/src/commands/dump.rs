@@ -13,6 +13,7 @@
 
 use crate::command::demand::Demand;
 use crate::command::{Ctx, KeyUse, Keys, Spec, has_option};
+use crate::cost;
 use crate::error::Error;
 use crate::keyspace::access_stats::Usage;
 use crate::keyspace::events::Classes;
@@ -38,7 +39,7 @@ pub(crate) const COMMANDS: &[Spec] = &[DUMP, RESTORE, RESTORE_ASKING];
 /// The checksum at the end of a payload.
 pub(crate) static CRC: Crc<u64, Table<16>> = Crc::<u64, Table<16>>::new(&CRC_64_REDIS);
 
-pub(crate) use rdb_read::Source;
+pub(crate) use rdb_read::{Source, read};
 pub(crate) use rdb_write::{put_len, put_string, write};
 
 /// The type bytes of RDB files; [`name_of`] knows others.
@@ -126,6 +127,7 @@ fn dump(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
         ctx.reply.null();
         return Ok(());
     };
+    cost::spend(entry.coll().map_or(0, |it| it.elements().content_bytes()) * cost::STEP)?;
     let mut payload = Vec::new();
     rdb_write::write(&mut payload, entry);
     let version = if payload[0] == kind::HASH_TIMES { FIELD_TTL_VERSION } else { VERSION };
@@ -228,8 +230,7 @@ fn restore(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     }
     let ttl = u64::try_from(parse::int(args[2])?).map_err(|_| TTL)?;
     let (body, version) = unseal(args[3]).ok_or(CHECKSUM)?;
-    let value =
-        rdb_read::read(body, version, ctx.settings).ok_or_else(|| refusal(body, version))?;
+    let value = read(body, version, ctx.settings).ok_or_else(|| refusal(body, version))?;
     if matches!(&value, Value::Coll { kind, aux, .. } if has_ttls(*kind, aux))
         && let Some(why) =
             ctx.db.is_merged(key).then_some(UNMERGEABLE).or(ctx.settings.field_ttl_refusal)
@@ -257,7 +258,7 @@ fn restore(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 /// Fails as `RESTORE` of this value would with the default settings.
 pub(crate) fn check(body: &[u8], version: u16) -> Result<(), Error> {
     let settings = Settings::default();
-    let value = rdb_read::read(body, version, &settings);
+    let value = read(body, version, &settings);
     settings.check_logged(value.ok_or_else(|| refusal(body, version))?.logged_bytes())
 }
 

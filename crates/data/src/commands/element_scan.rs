@@ -14,6 +14,7 @@
 //! but skips none. Cursors are deterministic, so a call can be retried.
 
 use crate::command::Ctx;
+use crate::cost;
 use crate::db::cursors::Cursors;
 use crate::error::Error;
 use crate::parse;
@@ -123,6 +124,7 @@ pub(crate) fn collection(ctx: &mut Ctx<'_>, args: &[&[u8]], walk: &Walk) -> Resu
         let Some(name) = hash.field(&sub[walk.prefix.len()..]).filter(|name| matches(name)) else {
             continue;
         };
+        cost::spend(cost::LOOKUP + sub.len() + val.len())?;
         if options.omits_values {
             replies.bulk(&name);
             found += 1;

@@ -1,5 +1,6 @@
 //! Random elements of a collection, by rank.
 
+use crate::cost;
 use crate::error::Error;
 use crate::parse;
 use crate::value::entry::Coll;
@@ -13,6 +14,9 @@ const PICKS_MAX: u64 = 1 << 24;
 /// `wanted` different ranks below `len`, ascending; all of them if `wanted` is larger. Each set of
 /// ranks is as likely (Floyd's algorithm; Bentley and Floyd, CACM 30(9), 1987).
 pub(crate) fn distinct(prng: &mut Prng, len: usize, wanted: usize) -> Vec<usize> {
+    if !cost::charge(wanted.min(len) * 2 * cost::LOOKUP) {
+        return Vec::new();
+    }
     if wanted >= len {
         return (0..len).collect();
     }
@@ -36,6 +40,7 @@ pub(crate) fn ranks(prng: &mut Prng, len: usize, count: i64) -> Result<Vec<usize
     if wanted > PICKS_MAX {
         return Err(Error::text("ERR value is out of range"));
     }
+    cost::spend(wanted as usize * cost::LOOKUP)?;
     Ok((0..wanted).map(|_| prng.below(len as u64) as usize).collect())
 }
 

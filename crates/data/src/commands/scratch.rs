@@ -7,7 +7,7 @@ use crate::db::Db;
 use crate::keyspace::Keyspace;
 use crate::place::{SpaceMap, SpaceShards};
 use crate::settings::Settings;
-use crate::table::{Checkpoint, Table, TableError, Visit};
+use crate::table::NoTable;
 use quorate_base::Prng;
 use quorate_resp::{Proto, Reply, Value};
 
@@ -20,7 +20,7 @@ pub struct Scratch {
 impl Default for Scratch {
     fn default() -> Self {
         let mut db = Db::new(SpaceMap::new(vec![SpaceShards::equal(0, "", 0, 1)], 0));
-        db.insert(Box::new(Keyspace::new(0, 0, Box::new(EmptyTable))));
+        db.insert(Box::new(Keyspace::new(0, 0, Box::new(NoTable))));
         db.pin(Some(0));
         Self { db, index: 0 }
     }
@@ -63,25 +63,5 @@ impl Scratch {
             out.truncate(start);
             Reply::new(out, proto).error(error.to_string().as_bytes());
         }
-    }
-}
-
-struct EmptyTable;
-
-impl Table for EmptyTable {
-    fn get(&self, _: &[u8]) -> Result<Option<Vec<u8>>, TableError> {
-        Ok(None)
-    }
-
-    fn scan(&self, _: &[u8], _: Option<&[u8]>, _: &mut Visit<'_>) -> Result<(), TableError> {
-        Ok(())
-    }
-
-    fn mark(&self) -> Checkpoint {
-        Checkpoint::default()
-    }
-
-    fn snapshot(&self) -> Box<dyn Table> {
-        Box::new(Self)
     }
 }

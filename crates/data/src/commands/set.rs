@@ -9,6 +9,7 @@ use crate::command::demand::Demand;
 use crate::command::{Ctx, KeyUse, Keys, Spec};
 use crate::commands::demand::parts;
 use crate::commands::element_scan::{self, Walk};
+use crate::cost;
 use crate::db::Db;
 use crate::db::effect_size::element_bytes;
 use crate::error::Error;
@@ -199,6 +200,7 @@ fn smembers(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     if set.encoding() == INTSET && !ctx.settings.has_first_rules {
         // Applications rely on the order in which Redis stores a small set of integers.
         let mut sorted = Vec::from_iter(members);
+        cost::spend(sorted.len() * cost::LOOKUP)?;
         sorted.sort_by_cached_key(|member| crate::parse::integer(member));
         sorted.into_iter().for_each(|member| ctx.reply.bulk(member));
     } else {
@@ -474,7 +476,9 @@ fn sets<'a>(db: &'a mut Db, keys: &[&[u8]]) -> Result<Vec<Option<&'a Coll>>, Err
 
 /// The result of `operation` in order; at most the first `limit` of an intersection.
 fn compute<'a>(sets: &[Option<&'a Coll>], operation: Operation, limit: usize) -> Vec<&'a [u8]> {
-    let names = |set: &'a Coll| set.elements().iter().map(|(member, _)| member);
+    let names = |set: &'a Coll| {
+        set.elements().iter().map(|(member, _)| member).take_while(|_| cost::charge(cost::LOOKUP))
+    };
     match operation {
         Operation::Union => {
             let mut members: Vec<&[u8]> = sets.iter().flatten().flat_map(|s| names(s)).collect();

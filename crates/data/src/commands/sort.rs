@@ -4,6 +4,7 @@ use super::list;
 use crate::command::demand::Demand;
 use crate::command::demand::Reference;
 use crate::command::{Ctx, KeyPositions, KeyUse, Keys, Spec};
+use crate::cost;
 use crate::db::Db;
 use crate::error::Error;
 use crate::parse;
@@ -259,6 +260,7 @@ fn elements(db: &mut Db, key: &[u8]) -> Result<(Vec<Sub>, Kind), Error> {
     };
     let coll = entry.coll().ok_or(Error::WrongType)?;
     let all = coll.elements();
+    cost::spend(all.len() * 3 * cost::LOOKUP + all.content_bytes())?;
     let elements = match coll.kind() {
         Kind::List => all.iter().map(|(_, element)| Sub::from_slice(element)).collect(),
         Kind::Set => all.iter().map(|(member, _)| Sub::from_slice(member)).collect(),

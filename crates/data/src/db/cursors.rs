@@ -1,6 +1,8 @@
 //! The elements that recent HSCAN, SSCAN and ZSCAN cursors point at; see `commands/element_scan.rs`.
 
+use super::Db;
 use crate::value::sorted::Sub;
+use quorate_base::codec::{Reader, put_bytes, put_varint};
 use std::collections::{BTreeMap, VecDeque};
 
 /// Cached cursors of collection scans.
@@ -10,7 +12,7 @@ const CURSORS_MAX: usize = 4096;
 /// At the bound: an evicted cursor costs a pass over the collection.
 const CURSOR_BYTES_MAX: usize = 1 << 20;
 
-/// A cache of recent cursor positions. Eviction affects only speed.
+/// A cache of recent cursor positions. Byzantine spaces replicate it, so its bounds are part of their rules.
 #[derive(Debug, Default)]
 pub(crate) struct Cursors {
     places: BTreeMap<u64, Sub>,
@@ -38,6 +40,23 @@ impl Cursors {
     }
 }
 
+impl Db {
+    /// Appends the cached cursors.
+    pub fn save_cursors(&self, out: &mut Vec<u8>) {
+        for cursor in &self.cursors.by_age {
+            put_varint(out, *cursor);
+            put_bytes(out, &self.cursors.places[cursor]);
+        }
+    }
+
+    /// Replaces the cached cursors with saved ones.
+    pub fn restore_cursors(&mut self, mut saved: Reader<'_>) {
+        self.cursors = Cursors::default();
+        while let Some((cursor, sub)) = saved.varint().zip(saved.bytes()) {
+            self.cursors.remember(cursor, sub.into());
+        }
+    }
+}
 #[cfg(test)]
 mod tests {
     use super::*;

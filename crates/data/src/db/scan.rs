@@ -13,6 +13,7 @@
 //! clients that use 64-bit floats, as JavaScript does: the digits they send round to the original
 //! cursor. Any other number, including a legacy cursor (`db/legacy_cursor.rs`), restarts the scan.
 
+use crate::cost;
 use crate::db::Db;
 use crate::error::Error;
 use crate::keyspace::Keyspace;
@@ -25,6 +26,7 @@ use crate::place::database::name_in;
 use crate::place::{GROUP_BITS, group, group_start};
 use crate::place::{PLACES, place_hash};
 use crate::table::TableError;
+use crate::value::entry::Entry;
 use crate::value::entry::Kind;
 use quorate_base::slot::slot_of;
 use quorate_base::{Prng, ShardId};
@@ -113,6 +115,9 @@ impl Keyspace {
         mut visit: impl FnMut(u64, &[u8], Head),
     ) -> Result<(usize, Option<u64>), TableError> {
         let from = group(from) << GROUP_BITS;
+        if let Some(entries) = self.ordered_from(from) {
+            return Ok(self.walk_ordered(entries, limit, visit));
+        }
         let (stored, stored_next) =
             if self.resident { (Vec::new(), None) } else { self.table_keys(from, limit, search)? };
         let (mut held, mut held_next) = (Vec::new(), Some(from));
@@ -156,6 +161,27 @@ impl Keyspace {
             }
         }
         Ok((looked, known))
+    }
+
+    fn walk_ordered<'a>(
+        &self,
+        entries: impl Iterator<Item = (u64, &'a Entry)>,
+        limit: usize,
+        mut visit: impl FnMut(u64, &[u8], Head),
+    ) -> (usize, Option<u64>) {
+        let (mut looked, mut last) = (0, 0);
+        for (place, entry) in
+            entries.take_while(|it| cost::charge(cost::LOOKUP + 2 * it.1.key().len()))
+        {
+            if looked >= limit && group(last) < group(place) {
+                return (looked, Some(place));
+            }
+            (looked, last) = (looked + 1, place);
+            if self.shows_live(entry) {
+                visit(place, entry.key(), Head::of(entry));
+            }
+        }
+        (looked, None)
     }
 
     /// The ranges in which the next draw looks for live keys: from a random place on, wrapping around.

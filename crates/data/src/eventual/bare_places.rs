@@ -13,13 +13,13 @@
 use super::batch::{Batch, Change, Operation};
 use super::dot::{ReplicaId, VersionVector};
 use super::places::between;
-use super::repair::PairTable;
 use super::stored_collection::read_record;
 use super::supply::Supply;
 use super::{Eventual, IS_EVENTUAL};
 use crate::keyspace::Keyspace;
 use crate::keyspace::flush::EVENTUAL_KEY;
 use crate::place::place_hash;
+use crate::table::PairTable;
 use crate::table::{KeyRanges, Pair};
 use crate::value::entry::{Entry, Kind};
 use quorate_base::Index;

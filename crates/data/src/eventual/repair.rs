@@ -30,16 +30,13 @@ use crate::keyspace::flush::{
 };
 use crate::keyspace::{Keyspace, version};
 use crate::place::place_hash;
-use crate::table::{
-    Checkpoint, KeyRange, KeyRanges, Pair, Patch, Table, TableError, TableOp, Visit,
-};
+use crate::table::PairTable;
+use crate::table::{Checkpoint, KeyRange, KeyRanges, Patch, TableError, TableOp};
 use crate::value::entry::{Entry, Kind};
 use crate::value::gap::Depth;
 use crate::value::sorted::Sub;
 use quorate_base::{Index, Term};
-use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Bound::{Included, Unbounded};
-use std::sync::Arc;
+use std::collections::BTreeSet;
 
 /// Returns the part of `ranges` that holds the backlog, the histories, the conflicts and the timestamps.
 pub fn state_in(ranges: &KeyRanges) -> KeyRanges {
@@ -319,41 +316,5 @@ impl Eventual {
     /// Returns the keys that a flush replaces when it writes all histories and conflicts again.
     pub(super) fn rewritten_keys() -> KeyRange {
         KeyRange { from: HISTORY_PREFIX.to_vec(), ..section(CONFLICTS_KEY) }
-    }
-}
-
-/// The table of a scratch keyspace.
-#[derive(Clone)]
-pub(super) struct PairTable(Arc<BTreeMap<Vec<u8>, Vec<u8>>>);
-
-impl PairTable {
-    pub(super) fn new(pairs: &[Pair]) -> Self {
-        Self(Arc::new(pairs.iter().cloned().collect()))
-    }
-}
-
-impl Table for PairTable {
-    fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>, TableError> {
-        Ok(self.0.get(key).cloned())
-    }
-
-    fn scan(
-        &self,
-        from: &[u8],
-        to: Option<&[u8]>,
-        visit: &mut Visit<'_>,
-    ) -> Result<(), TableError> {
-        let mut pairs = self.0.range::<[u8], _>((Included(from), Unbounded));
-        pairs.all(|(key, value)| to.is_none_or(|to| &key[..] < to) && visit(key, Some(value)));
-        Ok(())
-    }
-
-    fn mark(&self) -> Checkpoint {
-        let records = self.0.keys().filter(|key| matches!(split_key(key), Some((_, RECORD, _))));
-        Checkpoint { keys: records.count() as u64, ..Checkpoint::default() }
-    }
-
-    fn snapshot(&self) -> Box<dyn Table> {
-        Box::new(self.clone())
     }
 }

@@ -10,6 +10,7 @@ use super::{
     CHANGE_BYTES_MAX, DELETION_CELLS, EXPIRE_BYTES_MAX, Expiry, Keyspace, MUCH_DELETED_BYTES,
     generation, stored_generation,
 };
+use crate::cost;
 use crate::table::TableError;
 use crate::types::string::EMBEDDED_BYTES_MAX;
 use crate::value::entry::{Coll, Entry, Kind, RAW, STORED, TOMB};
@@ -47,6 +48,7 @@ impl Keyspace {
             let dirty = self.cycle.dirty();
             let (flags, before) = (entry.flags(), entry.bytes());
             if let Some(undo) = &mut self.undo {
+                cost::charge(cost::of_bytes(entry.value().map_or(0, <[u8]>::len)));
                 undo.push(Note::Whole(entry.clone()));
             }
             let accessed = self.uses.used(now, entry.accessed());

@@ -136,6 +136,12 @@ impl Index {
         Some(entry)
     }
 
+    /// Like [`Index::at_place_mut`], for reading.
+    pub(crate) fn at_place(&self, place: u64) -> impl Iterator<Item = &Entry> {
+        let candidates = self.segments[self.segment_of(place)].iter_hash(bucket_hash(place));
+        candidates.filter(move |e| place_hash(self.seed, e.key()) == place)
+    }
+
     /// Every entry whose place hash is exactly `place` (more than one only by collision).
     pub fn at_place_mut(&mut self, place: u64) -> impl Iterator<Item = &mut Entry> {
         let segment = self.segment_of(place);

@@ -6,6 +6,9 @@
 
 use super::shape::{self, Malformed, Walk, opcode};
 use crate::commands::dump::{self, CRC, Source, kind};
+use crate::settings::Settings;
+use crate::types::hash::has_ttls;
+use crate::value::Value;
 use crc::{Digest, Table};
 use quorate_base::Millis;
 use quorate_base::codec::Reader;
@@ -68,6 +71,13 @@ impl StoredValue<'_> {
     /// Returns the encoded length.
     pub fn bytes(&self) -> u64 {
         self.len
+    }
+
+    /// Decodes the value. Returns `None` if it is malformed or has field TTLs.
+    pub fn decode_plain(&self) -> Option<Value> {
+        let value =
+            dump::read(&[&[self.kind], self.bytes].concat(), self.version, &Settings::default())?;
+        (!matches!(&value, Value::Coll { kind, aux, .. } if has_ttls(*kind, aux))).then_some(value)
     }
 
     /// Returns false if the value was skipped as too long.

@@ -11,6 +11,7 @@
 
 use super::blocks::BlocksMut;
 use super::partial::Rest;
+use crate::cost;
 use crate::value::blocks::Blocks;
 use crate::value::sorted::{Sorted, Sub, Val};
 use quorate_base::Millis;
@@ -244,6 +245,7 @@ impl Entry {
         accessed: u32,
     ) -> Self {
         let value_len: usize = value.iter().map(|part| part.len()).sum();
+        cost::charge(cost::of_bytes(value_len));
         let key_len = varint_len(key.len()) + key.len();
         let len = EXPIRY + if expiry.is_some() { 8 } else { 0 } + key_len + value_len;
         let mut bytes = Vec::with_capacity(len);

@@ -5,6 +5,7 @@
 //! Results round to nearest, ties to even. Numbers below 2^-16382 keep their full mantissa here
 //! (x86 has fewer bits there): they are zero when printed and lost in any sum that is not.
 
+use crate::cost;
 use std::fmt;
 
 /// Exponents of the mantissa's lowest bit: of the largest number, and of the least that is not 0.
@@ -263,6 +264,7 @@ impl Natural {
     }
 
     fn multiply_add(&mut self, factor: u32, summand: u32) {
+        cost::charge(2 * self.0.len());
         let mut carry = u64::from(summand);
         for digit in &mut self.0 {
             carry += u64::from(*digit) * u64::from(factor);
@@ -284,6 +286,7 @@ impl Natural {
 
     /// Divides by `divisor`, returns the remainder.
     fn divide_small(&mut self, divisor: u32) -> u32 {
+        cost::charge(8 * self.0.len());
         let mut rest = 0u64;
         for digit in self.0.iter_mut().rev() {
             rest = rest << 32 | u64::from(*digit);

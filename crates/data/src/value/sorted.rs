@@ -12,6 +12,7 @@ mod tree;
 
 pub use tree::warm;
 
+use crate::cost;
 use small::Small;
 use smallvec::SmallVec;
 use std::ops::Bound;
@@ -23,6 +24,9 @@ pub type Sub = SmallVec<[u8; 32]>;
 
 /// An element's value; up to 16 bytes are stored in place.
 pub type Val = SmallVec<[u8; 16]>;
+
+/// A rank is a sum over the groups of the tree, which costs one unit for this many elements.
+const RANKS_PER_UNIT: usize = 2048;
 
 /// A sorted map with ranks.
 #[derive(Clone, Debug)]
@@ -98,6 +102,7 @@ impl Sorted {
     /// The value of `sub`.
     #[inline]
     pub fn get(&self, sub: &[u8]) -> Option<&[u8]> {
+        charge_lookup(sub.len());
         match &self.0 {
             Repr::Small(small) => small.iter().find(|it| it.0 == sub).map(|it| it.1),
             Repr::Tree(tree) => tree.get(sub),
@@ -125,6 +130,7 @@ impl Sorted {
     /// Sets the value of `sub` and returns the previous one. A nonzero `mark` makes it dirty.
     #[inline]
     pub fn put(&mut self, sub: &[u8], val: &[u8], mark: u8) -> Option<Val> {
+        charge_lookup(sub.len() + val.len());
         match &mut self.0 {
             Repr::Tree(tree) => tree.put(sub, val, mark),
             Repr::Small(small) if small.has_room(sub, val) => small.put(sub, val, mark),
@@ -143,6 +149,7 @@ impl Sorted {
     /// Adds `sub` with `val` unless it is there; true if it was not.
     #[inline]
     pub fn insert_new(&mut self, sub: &[u8], val: &[u8], mark: u8) -> bool {
+        charge_lookup(sub.len() + val.len());
         match &mut self.0 {
             Repr::Small(small) => small.find(sub).is_err() && self.put(sub, val, mark).is_none(),
             Repr::Tree(tree) => tree.insert_new(sub, val, mark),
@@ -152,6 +159,7 @@ impl Sorted {
     /// Removes `sub`; returns its value.
     #[inline]
     pub fn remove(&mut self, sub: &[u8]) -> Option<Val> {
+        charge_lookup(sub.len());
         let old = match &mut self.0 {
             Repr::Small(small) => small.remove(sub),
             Repr::Tree(tree) => tree.remove(sub),
@@ -165,6 +173,8 @@ impl Sorted {
     /// The number of elements smaller than `sub`, which need not exist.
     #[inline]
     pub fn rank(&self, sub: &[u8]) -> usize {
+        charge_lookup(sub.len());
+        cost::charge(self.len() / RANKS_PER_UNIT);
         match &self.0 {
             Repr::Small(small) => small.find(sub).unwrap_or_else(|item| item),
             Repr::Tree(tree) => tree.rank(sub),
@@ -223,6 +233,7 @@ impl Sorted {
 
     /// The elements with ranks from `from` up to, not including, `to`; reversible.
     pub fn iter_ranks(&self, from: usize, to: usize) -> Iter<'_> {
+        cost::charge(cost::LOOKUP + self.len() / RANKS_PER_UNIT);
         let to = to.min(self.len());
         let from = from.min(to);
         let locate = |rank| self.tree().map_or(At::item(rank), |tree| tree.locate(rank));
@@ -231,19 +242,22 @@ impl Sorted {
 
     /// Like [`Sorted::range`], in logarithmic time, but the iterator does not know its length.
     pub fn span(&self, from: Bound<&[u8]>, to: Bound<&[u8]>) -> Span<'_> {
-        let Some(tree) = self.tree() else {
-            let Iter { map, front, back, .. } = self.range(from, to);
-            return Span { map, front, back };
+        cost::charge(cost::LOOKUP);
+        let seek = |sub, skip| match &self.0 {
+            Repr::Small(small) => {
+                At::item(small.find(sub).map_or_else(|item| item, |item| item + skip))
+            }
+            Repr::Tree(tree) => tree.at_or_after(sub, skip),
         };
         let front = match from {
             Bound::Unbounded => START,
-            Bound::Included(sub) => tree.at_or_after(sub, 0),
-            Bound::Excluded(sub) => tree.at_or_after(sub, 1),
+            Bound::Included(sub) => seek(sub, 0),
+            Bound::Excluded(sub) => seek(sub, 1),
         };
         let back = match to {
-            Bound::Unbounded => tree.end(),
-            Bound::Included(sub) => tree.at_or_after(sub, 1),
-            Bound::Excluded(sub) => tree.at_or_after(sub, 0),
+            Bound::Unbounded => self.tree().map_or(At::item(self.len()), Tree::end),
+            Bound::Included(sub) => seek(sub, 1),
+            Bound::Excluded(sub) => seek(sub, 0),
         };
         Span { map: self, front, back: back.max(front) }
     }
@@ -278,6 +292,7 @@ impl Sorted {
     /// Marks every element as changed, as if all had just been put.
     #[inline]
     pub fn change_all(&mut self, mark: u8) {
+        cost::charge(self.len());
         match &mut self.0 {
             Repr::Small(small) => small.change_all(mark),
             Repr::Tree(tree) => tree.change_all(mark),
@@ -307,26 +322,37 @@ impl Sorted {
     /// The element at `at`, which moves to the next one.
     #[inline]
     fn step(&self, at: &mut At) -> (&[u8], &[u8]) {
-        match &self.0 {
+        charge_step(match &self.0 {
             Repr::Small(small) => {
                 at.item += 1;
                 small.get(at.item - 1)
             }
             Repr::Tree(tree) => tree.step(at),
-        }
+        })
     }
 
     /// The element before `at`, which moves there.
     #[inline]
     fn step_back(&self, at: &mut At) -> (&[u8], &[u8]) {
-        match &self.0 {
+        charge_step(match &self.0 {
             Repr::Small(small) => {
                 at.item -= 1;
                 small.get(at.item)
             }
             Repr::Tree(tree) => tree.step_back(at),
-        }
+        })
     }
+}
+
+#[inline]
+fn charge_lookup(bytes: usize) {
+    cost::charge(cost::LOOKUP + cost::of_bytes(bytes));
+}
+
+#[inline]
+fn charge_step<'a>(element: (&'a [u8], &'a [u8])) -> (&'a [u8], &'a [u8]) {
+    cost::charge(cost::STEP + cost::of_bytes(element.0.len() + element.1.len()));
+    element
 }
 
 /// The smallest byte string greater than all that start with `prefix`; `None` if there is none.

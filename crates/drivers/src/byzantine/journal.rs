@@ -280,6 +280,7 @@ fn restored(mut recovered: Recovered, table: Box<dyn Fn() -> Box<dyn Table> + Se
     Restored {
         table,
         macs,
+        origin: Vec::new(),
         redo: redo.pop().map(|it| Arc::unwrap_or_clone(it.payload)).unwrap_or_default(),
         entries: entries.collect(),
         state: Some(state).filter(|state| !state.is_empty()),

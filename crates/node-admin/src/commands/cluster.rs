@@ -515,6 +515,6 @@ fn help(_: &mut WorkerState, conn: &mut Conn, _: &[&[u8]]) {
 }
 
 /// Returns the ranges of slots that the slot map assigns to this node.
-pub(crate) fn own_slots(worker: &WorkerState, conn: &Conn) -> Vec<(u16, u16)> {
-    cluster_view(worker, conn).remove(&worker.cx.links.node).map_or(Vec::new(), |own| own.slots)
+pub(crate) fn slots_of(worker: &WorkerState, conn: &Conn, node: NodeId) -> Vec<(u16, u16)> {
+    cluster_view(worker, conn).remove(&node).map_or(Vec::new(), |it| it.slots)
 }

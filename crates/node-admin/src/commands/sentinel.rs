@@ -27,6 +27,7 @@ use quorate_protocol::ids::NO_CONN;
 use quorate_protocol::message::{Message, Question};
 use quorate_protocol::peer::inquiry::STEP_DOWN;
 use quorate_resp::Reply;
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 pub(crate) const COMMANDS: &[ServerSpec] = &[SENTINEL];
@@ -142,7 +143,10 @@ fn fail_over(worker: &mut WorkerState, conn: &mut Conn, view: &View, args: &[&[u
     let command = worker.cx.commands.get(args[0]).expect("it is executing");
     if is_open && access.is_none_or(|it| check_access(&it, command, args).is_err()) {
         conn.error("NOPERM This port has no password: log in at the main port to start a failover");
-    } else if view.nodes.len() < 2 || !has_ranks(worker) {
+    } else if view.nodes.get(1).is_none_or(|next| {
+        byzantine_access(worker, next.id) < byzantine_access(worker, view.nodes[0].id)
+    }) || !has_ranks(worker)
+    {
         conn.error("NOGOODSLAVE No suitable replica to promote");
     } else if view.nodes[0].id == worker.cx.links.node {
         crate::commands::ask::ask(worker, conn, &Question::StepDown);
@@ -255,6 +259,15 @@ pub fn announce(worker: &mut WorkerState) {
     }
 }
 
+/// Only gateways serve a byzantine space, so they come first.
+fn byzantine_access(worker: &WorkerState, node: NodeId) -> u64 {
+    match worker.cx.links.process(node) {
+        _ if !has_ranks(worker) => 0,
+        _ if node == worker.cx.links.node => worker.sessions.clients.byzantine.access(),
+        process => process.map_or(0, |it| it.byzantine_access),
+    }
+}
+
 /// Older releases name the lowest id, and all sentinels should agree.
 fn has_ranks(worker: &WorkerState) -> bool {
     !worker.cx.topology.has_older(&worker.cx.links, Feature::ClientReports)
@@ -314,7 +327,7 @@ impl View {
         };
         let mut near = Vec::from_iter(cx.links.reachable().chain([cx.links.node]));
         near.retain(|id| cx.topology.distance(*id) != Distance::OtherRegion);
-        near.sort_unstable_by_key(|id| (rank(*id), *id));
+        near.sort_unstable_by_key(|id| (Reverse(byzantine_access(worker, *id)), rank(*id), *id));
         let lists_replicas = conn.port == Port::Main;
         let nodes = near.into_iter().filter_map(|id| {
             let (host, port) = data_address(worker, id, conn, conn.port)?;

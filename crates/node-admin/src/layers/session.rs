@@ -4,6 +4,7 @@ use crate::commands::answers::answer;
 use crate::commands::{ask, cluster, config, table};
 use crate::layers::{AllLayers, WorkerState};
 use crate::redis_sync::follow_authority;
+use quorate_base::ids::NodeId;
 use quorate_cluster::definitions::{Authority, SharedSettings};
 use quorate_node_context::command::ServerEntry;
 use quorate_node_session::conn::Conn;
@@ -26,8 +27,8 @@ impl SessionHost for AllLayers {
         answer(worker, &question, None);
     }
 
-    fn own_slots(worker: &WorkerState, conn: &Conn) -> Vec<(u16, u16)> {
-        cluster::own_slots(worker, conn)
+    fn slots_of(worker: &WorkerState, conn: &Conn, node: NodeId) -> Vec<(u16, u16)> {
+        cluster::slots_of(worker, conn, node)
     }
 
     fn is_persistent_setting(worker: &WorkerState, args: &[&[u8]]) -> bool {

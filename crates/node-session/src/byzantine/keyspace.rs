@@ -7,7 +7,7 @@
 use crate::byzantine::requests::{check, execute, park, submit};
 use crate::byzantine::spaces::Awaited;
 use crate::conn::Conn;
-use crate::host::HasSessions;
+use crate::host::{HasSessions, SessionHost};
 use quorate_base::Millis;
 use quorate_data::command::Split;
 use quorate_data::commands::element_scan::KeyWalk;
@@ -16,7 +16,7 @@ use quorate_data::parse::integer;
 use quorate_node_context::command::Command;
 use quorate_node_context::stack::Stack;
 use quorate_node_executor::read_set::listings::literal_prefix;
-use quorate_protocol::byzantine::Request;
+use quorate_protocol::byzantine::{Request, Space};
 use quorate_protocol::event::Effect;
 use quorate_protocol::request::Args;
 use quorate_resp::{ErrorReply, Proto, Reply, Value, error_reply};
@@ -32,7 +32,7 @@ const OMIT: &str =
 
 /// Returns whether it has taken over the command.
 pub(crate) fn divert(
-    worker: &mut Stack<impl HasSessions>,
+    worker: &mut Stack<impl SessionHost>,
     conn: &mut Conn,
     command: Command,
     args: &[&[u8]],
@@ -79,16 +79,20 @@ pub(crate) fn pattern_start(command: Command, args: &[&[u8]]) -> Vec<u8> {
 }
 
 fn list(
-    worker: &mut Stack<impl HasSessions>,
+    worker: &mut Stack<impl SessionHost>,
     conn: &mut Conn,
     command: Command,
     args: &[&[u8]],
 ) -> Result<bool, ErrorReply> {
     let (start, spaces) = (pattern_start(command, args), &worker.sessions.clients.byzantine);
     if let Some(space) = spaces.of_key(&start).cloned() {
-        return execute(&space, worker, conn, command, args);
+        return Ok(
+            is_own_share(worker, conn, &space) && execute(&space, worker, conn, command, args)?
+        );
     }
-    let included = Vec::from_iter(spaces.scannable(&start).cloned());
+    let included = Vec::from_iter(
+        spaces.scannable(&start).filter(|it| is_own_share(worker, conn, it)).cloned(),
+    );
     if spaces.all.iter().any(|space| !space.may_scan && space.prefix.starts_with(&start)) {
         log_omission(worker, command);
     }
@@ -113,6 +117,22 @@ fn list(
     let reply_id = submit(&included[rank], worker, conn, Request::Command(args));
     park(conn, reply_id, Awaited::Scan { tag: tag(rank), next: cursor_at(0) - tag(rank + 1) });
     Ok(true)
+}
+
+/// For a client that adds up all primaries, only the first gateway among them lists a space.
+fn is_own_share<H: SessionHost>(worker: &Stack<H>, conn: &Conn, space: &Space) -> bool {
+    if conn.multi.is_some() || !worker.sessions.clients.splits_answers(conn) {
+        return true;
+    }
+    let links = &worker.cx.links;
+    let others = links
+        .reachable()
+        .filter(|node| links.about(*node).is_some_and(|it| it.listed_spaces.contains(&space.name)));
+    let gateways = others.chain(space.may_scan.then_some(links.node));
+    gateways
+        .filter(|node| !H::slots_of(worker, conn, *node).is_empty())
+        .min()
+        .is_none_or(|first| first == links.node)
 }
 
 /// Replaces the cursor in a page of SCAN.

@@ -24,7 +24,7 @@ use std::sync::Arc;
 
 /// Takes over an authorized command if it concerns a byzantine space. Returns whether it did.
 pub(crate) fn divert(
-    worker: &mut Stack<impl HasSessions>,
+    worker: &mut Stack<impl SessionHost>,
     conn: &mut Conn,
     command: Command,
     args: &[&[u8]],

@@ -79,6 +79,11 @@ impl Spaces {
         self.all.is_empty()
     }
 
+    /// Adds up this node's rights.
+    pub fn access(&self) -> u64 {
+        self.all.iter().map(|space| space.access).sum()
+    }
+
     pub(crate) fn names(&self) -> Vec<String> {
         self.all.iter().map(|space| space.name.clone()).collect()
     }
@@ -151,6 +156,7 @@ impl Spaces {
 pub fn set_hosted(worker: &mut Stack<impl HasSessions>, hosted: Vec<Space>) {
     worker.sessions.clients.byzantine.all = hosted.into_iter().map(Arc::new).collect();
     follow_reservations(worker);
+    crate::introduction::send_to_all(worker);
 }
 
 pub fn follow_map(worker: &mut Stack<impl HasSessions>, map: &ClusterMap) {

@@ -182,3 +182,36 @@ fn a_cluster_does_not_reserve_a_prefix_that_has_keys() {
     assert_eq!(cluster.wait(0, other, "SELECT 1", 1_000), "+OK|");
     assert_eq!(cluster.wait(0, other, "GET h[r]*2", 1_000), "$4|kept|");
 }
+
+#[test]
+fn sentinels_name_a_gateway_and_one_primary_lists_the_space() {
+    let mut cluster = Cluster::new(3, 1, 6);
+    cluster.advance(10_000);
+    let clients = [0, 1, 2].map(|at| cluster.nodes[at].client());
+    let ask = "SENTINEL get-master-addr-by-name mymaster";
+    let before = cluster.run(0, clients[0], ask);
+    for (at, access) in [0, 1, 3].into_iter().enumerate() {
+        let (name, prefix) = ("ledger".into(), b"l:".to_vec());
+        let space = Space {
+            name,
+            prefix,
+            is_hosted: true,
+            may_scan: access > 0,
+            access,
+            ..Space::default()
+        };
+        cluster.nodes[at].turn(0, vec![Event::ByzantineSpaces(vec![space])]);
+    }
+    cluster.advance(100);
+    let named = [0, 1, 2].map(|at| cluster.run(at, clients[at], ask));
+    assert!(named.iter().all(|it| *it == named[2] && *it != before), "{before} {named:?}");
+    assert!(cluster.run(0, clients[0], "SENTINEL FAILOVER mymaster").starts_with("-NOGOODSLAVE"));
+    for line in ["SCAN 0", "KEYS l:*"] {
+        let diverted = [0, 1, 2].map(|at| {
+            let client = cluster.nodes[at].client();
+            cluster.run(at, client, &format!("QUORATE SCOPE NODE\r\n{line}"));
+            cluster.nodes[at].byzantine.pop().is_some()
+        });
+        assert_eq!(diverted, [false, true, false], "{line}");
+    }
+}

@@ -379,6 +379,10 @@ impl PeerMessage {
                     put_varint(out, 5);
                     put_bytes(out, &encode_process(&about.process));
                 }
+                for name in &about.listed_spaces {
+                    put_varint(out, 6);
+                    put_bytes(out, name.as_bytes());
+                }
             }
             Self::Ping { stamp } => {
                 Tag::Ping.put(out);
@@ -841,6 +845,7 @@ fn about(reader: &mut Reader<'_>) -> Option<PeerAbout> {
             3 => about.disk_free_bytes = Some(u64::from_le_bytes(value.try_into().ok()?)),
             4 => about.level = u32::from_le_bytes(value.try_into().ok()?),
             5 => about.process = process(&mut Reader::new(value))?,
+            6 => about.listed_spaces.push(text()?),
             _ => {}
         }
     }
@@ -855,10 +860,12 @@ fn encode_process(process: &ProcessAbout) -> Vec<u8> {
         rank,
         ports,
         has_monitors,
+        byzantine_access,
     } = *process;
     let (mut out, numbers) = (Vec::new(), [started_us, uptime_ms, older, newer, rank]);
     numbers.into_iter().chain(ports.0.map(u64::from)).for_each(|it| put_varint(&mut out, it));
     out.push(has_monitors.into());
+    put_varint(&mut out, byzantine_access);
     out
 }
 
@@ -871,6 +878,7 @@ fn process(reader: &mut Reader<'_>) -> Option<ProcessAbout> {
         rank: reader.varint()?,
         ports: Ports([port(reader)?, port(reader)?, port(reader)?]),
         has_monitors: flag(reader)?,
+        byzantine_access: reader.varint()?,
     })
 }
 

@@ -72,6 +72,7 @@ fn requests() -> Vec<PeerMessage> {
 
 fn others() -> Vec<PeerMessage> {
     let about = PeerAbout {
+        listed_spaces: Vec::new(),
         client_address: "a:1".into(),
         version: "0.2.0".into(),
         disk_free_bytes: Some(300),

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! create.rs  `create` and `key`, which draft a charter
+//! export.rs  verifies an export, and drafts what resumes it
 //! local.rs   `accept`, `forget` and `export`, which need the node's files
 //! review.rs  what `accept` shows of a charter
 //! show.rs    `show`, and the section of `quorate status`
@@ -9,6 +10,7 @@
 //! ```
 
 mod create;
+mod export;
 mod local;
 mod review;
 mod show;
@@ -23,7 +25,7 @@ use quorate_client::connection::{RequestError, Session, ask_any};
 use quorate_client::legacy;
 use quorate_client::survey::Survey;
 use quorate_server::byzantine::directory::LocalMember;
-use quorate_server::byzantine::{charter_file, export};
+use quorate_server::byzantine::{charter_file, export::from_files};
 use std::time::Duration;
 
 pub(super) use create::create;
@@ -38,20 +40,27 @@ pub(super) fn run(at: &At, verb: &ByzantineVerb) -> Result<String, String> {
         ByzantineVerb::Key { name, member, address, gateway } => {
             create::key(at, name, (member.clone(), address.clone()), !gateway)
         }
-        ByzantineVerb::Accept { file, dry_run } => {
+        ByzantineVerb::Accept { file, dry_run, export } => {
             let charter = charter_file::read(file)?;
             local::check_rights(&charter)?;
             let current =
                 ask(at, &["CHARTER", &charter.name]).and_then(|text| charter_file::parse(&text));
             let review = review::describe(current.as_ref().map_err(String::as_str), &charter);
+            let export =
+                export.as_deref().map(|path| export::read_origin(&charter, path)).transpose()?;
             if *dry_run {
                 return Ok(review);
             }
             eprintln!("{review}");
-            for_each_node(at, |at| local::accept(at, &charter))
+            for_each_node(at, |at| local::accept(at, &charter, export.as_deref()))
         }
         ByzantineVerb::Charter { name, history } => {
             ask(at, &[if *history { "HISTORY" } else { "CHARTER" }, name])
+        }
+        ByzantineVerb::Verify { charter, receipt: Some(file), history }
+            if export::is_export(file) =>
+        {
+            export::verify(&verify::trusted(charter, history.as_deref())?, file)
         }
         ByzantineVerb::Verify { charter, receipt, history } => {
             verify::verify(charter, receipt.as_deref(), history.as_deref())
@@ -60,9 +69,11 @@ pub(super) fn run(at: &At, verb: &ByzantineVerb) -> Result<String, String> {
             Err("an export cannot go to standard output; name a file".into())
         }
         ByzantineVerb::Export { name, file, data: Some(data), block } => {
-            export::from_files(data, name, *block, file)
+            from_files(data, name, *block, file).inspect(|_| export::note_proof(file))
         }
-        ByzantineVerb::Export { name, file, .. } => local::export(at, name, file),
+        ByzantineVerb::Export { name, file, .. } => {
+            local::export(at, name, file).inspect(|_| export::note_proof(file))
+        }
         ByzantineVerb::Forget { name, yes } => {
             for_each_node(at, |at| local::forget(at, name, *yes))
         }

@@ -63,8 +63,10 @@ pub(crate) fn space(args: &SpaceArgs) -> ExitCode {
                 None => byzantine::create(&args.at, (name, prefix), options, members),
             }
         }
-        SpaceVerb::Create { members, .. } if members.rules.is_some() => {
-            Err("--rules needs --consistency byzantine".into())
+        SpaceVerb::Create { members, .. }
+            if members.rules.is_some() || members.resume.is_some() =>
+        {
+            Err("--rules and --resume need --consistency byzantine".into())
         }
         SpaceVerb::Create { members, .. }
             if !members.gateways.is_empty() || !members.members.is_empty() =>

@@ -26,6 +26,12 @@ pub(crate) struct MemberOptions {
     /// Byzantine: the charter's rules; release 0.2.0 has only 1 [default: the newest that all members have]
     #[arg(long, value_name = "N")]
     pub(crate) rules: Option<u64>,
+    /// Byzantine: begin with this export of a stopped space
+    #[arg(long, value_name = "EXPORT", requires = "old_charter")]
+    pub(crate) resume: Option<PathBuf>,
+    /// Byzantine: the charter of that space, whose limits and rights carry over
+    #[arg(long, value_name = "FILE", requires = "resume")]
+    pub(crate) old_charter: Option<PathBuf>,
 }
 
 #[derive(Debug, Subcommand)]
@@ -51,6 +57,9 @@ pub(crate) enum ByzantineVerb {
         /// Only print its rights and what it changes
         #[arg(long)]
         dry_run: bool,
+        /// The export that the charter resumes, which its first replicas need
+        #[arg(long, value_name = "FILE")]
+        export: Option<PathBuf>,
     },
     /// Print the charter that a member of a byzantine space uses
     Charter {
@@ -60,12 +69,12 @@ pub(crate) enum ByzantineVerb {
         #[arg(long)]
         history: bool,
     },
-    /// Check a receipt from QUORATE RECEIPT, a history or evidence against a charter, without any node
+    /// Check a receipt from QUORATE RECEIPT, an export, a history or evidence against a charter, without any node
     #[command(override_usage = "quorate space verify [OPTIONS] <CHARTER> [RECEIPT]")]
     Verify {
         /// The charter
         charter: PathBuf,
-        /// The receipt, or a file whose last line is one [default: standard input]
+        /// The receipt, a file whose last line is one, or an export [default: standard input]
         receipt: Option<PathBuf>,
         /// Also trust the other charters of this chain, from `quorate space charter --history`
         #[arg(long, value_name = "FILE")]

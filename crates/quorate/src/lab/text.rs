@@ -3,6 +3,16 @@
 use quorate_sim::lab::{COURSE, Experiment, Report, Run, Table};
 use std::ops::RangeInclusive;
 
+/// The words of the product that a report explains if it uses them.
+const TERMS: [(&str, &str); 3] = [
+    (
+        "space",
+        "A space is the keys with one prefix, which share a choice of consistency and placement.",
+    ),
+    ("NOQUORUM", "`NOQUORUM`: the node reached no majority, and the command did not execute."),
+    ("UNKNOWN", "`UNKNOWN`: the node cannot tell whether the command has executed."),
+];
+
 /// The range of line widths. Output to a pipe uses the widest.
 const COLUMNS: RangeInclusive<usize> = 40..=100;
 
@@ -62,6 +72,11 @@ impl Text {
         }
         out += &self.heading("What it cost");
         out += &self.paragraph("  ", &report.cost);
+        let terms = Vec::from_iter(TERMS.iter().filter(|(word, _)| out.contains(word)));
+        if !terms.is_empty() {
+            out += &self.heading("Terms");
+        }
+        out.extend(terms.into_iter().map(|(_, meaning)| self.paragraph("  ", meaning)));
         out += &self.heading("Try next");
         for (command, why) in variations {
             out += &format!("{}    {}\n", self.paragraph("  ", why), self.paint(CODE, command));

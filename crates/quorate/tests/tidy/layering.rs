@@ -56,7 +56,7 @@ const POLICIES: &[Policy] = &[
     Policy {
         name: "data",
         inner: &["base", "resp"],
-        outer: &["crc", "hashbrown", "smallvec"],
+        outer: &["crc", "hashbrown", "scoped-tls-hkt", "smallvec"],
         rules: Rules::Pure,
     },
     Policy {

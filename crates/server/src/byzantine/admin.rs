@@ -5,7 +5,6 @@ use super::thread::{self, Input};
 use super::{Spaces, accepted, charter_file, export, links};
 use crate::clock::Clock;
 use crate::membership::Client;
-use crate::rdb_file;
 use crate::redis_sync::trusted::Trusted;
 use quorate_base::hex::hex;
 use quorate_byzantine::{Charter, Participant};
@@ -72,7 +71,18 @@ impl Admin {
     }
 
     fn member(&self, name: &str) -> Result<LocalMember, String> {
-        LocalMember::read(&self.root.join(name)).map_err(|error| match error.kind() {
+        let directory = self.root.join(name);
+        // A running member rebuilds the file.
+        let read = LocalMember::read(&directory).or_else(|error| {
+            let me =
+                self.call(name, |it| it.accepted().members[&it.id()].clone()).map_err(|_| error)?;
+            LocalMember::write(
+                &directory,
+                me.key,
+                me.address.and_then(|it| links::port_of(&it)).unwrap_or(FIRST_PORT),
+            )
+        });
+        read.map_err(|error| match error.kind() {
             ErrorKind::NotFound => format!(
                 "this node has no key for a byzantine space '{name}', so it is not a member; check \
                  --at, or create a key with `quorate space key {name}`"
@@ -175,10 +185,9 @@ impl Admin {
              hold, stop it and use --data",
         )?;
         let state = export.rebuild().map_err(export::explain)?;
-        let (now, path) = (Clock::start().now().wall, self.root.join(name).join(EXPORT));
-        let written =
-            rdb_file::create(&path).and_then(|file| export::write_rdb(&state, now, &file));
-        Ok(written.map_err(|error| self.failed(&error))?.0)
+        let now =
+            if state.charter().has_rules_2() { state.time() } else { Clock::start().now().wall };
+        Ok(export::write(&state, now, &self.root.join(name).join(EXPORT))?.0)
     }
 
     fn start(&mut self, charter: Charter) -> Result<(), String> {

@@ -4,6 +4,7 @@
 use quorate_base::hex::{hex, unhex};
 use quorate_base::text::decode_file;
 use quorate_base::units::{duration_ms, size};
+use quorate_byzantine::origin::Origin;
 use quorate_byzantine::{Access, Charter, Member, MemberId, Profile, PublicKey};
 use quorate_client::address::Address;
 use quorate_cluster::reserved::check_name;
@@ -27,10 +28,18 @@ struct CharterTable {
     timeout: toml::Value,
     #[serde(alias = "max_size")]
     max_size: toml::Value,
+    resumes: Option<OriginTable>,
     #[serde(default)]
     replica: Vec<MemberTable>,
     #[serde(default)]
     gateway: Vec<MemberTable>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct OriginTable {
+    id: String,
+    sha256: String,
 }
 
 #[derive(Default, Deserialize)]
@@ -91,7 +100,13 @@ pub fn parse(text: &str) -> Result<Charter, String> {
         value.as_integer().map_or(value.as_str().unwrap_or_default().into(), |it| it.to_string())
     };
     let bytes_max = size(&scalar(&file.max_size)).filter(|bytes| i64::try_from(*bytes).is_ok());
+    let origin = file
+        .resumes
+        .map(|it| Some(Origin { space: bytes32(&it.id)?, sha256: bytes32(&it.sha256)? }));
     let charter = Charter {
+        origin: origin
+            .map(|it| it.ok_or("resumes.id and resumes.sha256 must have 64 hexadecimal digits"))
+            .transpose()?,
         space: bytes32(&file.id).ok_or("the id must have 64 hexadecimal digits")?,
         name: file.name,
         version: file.version.into(),
@@ -185,13 +200,16 @@ pub fn format(charter: &Charter) -> String {
     } else {
         bytes_max.to_string()
     };
+    let origin = charter.origin.map_or(String::new(), |it| {
+        format!("resumes.id = \"{}\"\nresumes.sha256 = \"{}\"\n", hex(&it.space), hex(&it.sha256))
+    });
     let mut members = Vec::from_iter(charter.members.values());
     members.sort_by_key(|member| (!member.is_replica(), &member.name));
     format!(
         "# The charter of a byzantine space. To change it later, raise the version by 1.\n\
          # Rights are lists of key prefixes: read = [...], append = [...], write = [...].\n\
          name = {}\nid = \"{}\"\nversion = {version}\nrules = {rules}\nprefix = {}\n\
-         timeout = \"{timeout_ms}ms\"\nmax-size = \"{size}\"\n\n{}",
+         timeout = \"{timeout_ms}ms\"\nmax-size = \"{size}\"\n{origin}\n{}",
         quoted(charter.name.as_bytes()),
         hex(&charter.space),
         quoted(&charter.prefix),

@@ -13,7 +13,8 @@
 //!   evidence-ID.txt  conflicting votes of the replica whose key begins with ID
 //!   accept.toml   written by `quorate space accept`
 //!   forget        written by `quorate space forget`
-//!   export.rdb    fetched by `quorate space export`
+//!   export.rdb    fetched by `quorate space export`, with export.rdb.proof
+//!   origin.rdb    the export that the charter resumes, until the first checkpoint after it
 //! ```
 //!
 //! Accepting and forgetting take effect only through those files. Neither a client nor another node
@@ -21,7 +22,7 @@
 
 use crate::datadir::write_file;
 use quorate_base::hex::hex;
-use quorate_byzantine::{MemberId, RULES, SecretKey};
+use quorate_byzantine::{MemberId, PublicKey, RULES, SecretKey};
 use quorate_client::os::random;
 use quorate_drivers::byzantine::SpaceJournal;
 use quorate_storage::durable;
@@ -43,6 +44,8 @@ const MEMBER: &str = "member.json";
 pub const ACCEPT: &str = "accept.toml";
 /// Permits the node to delete the directory.
 pub const FORGET: &str = "forget";
+/// The export that the charter resumes.
+pub const ORIGIN: &str = "origin.rdb";
 /// The result of an export.
 pub const EXPORT: &str = "export.rdb";
 
@@ -77,8 +80,11 @@ impl LocalMember {
         SystemRandom::new().fill(&mut seed).map_err(|_| io::Error::other("no random numbers"))?;
         let disk = FileDisk::open(&directory.join(JOURNAL), true)?;
         SpaceJournal::create(disk, random()?, &seed).map_err(io::Error::other)?;
-        let key = hex(&SecretKey::new(&seed).public().0);
-        let member = Self { key, port, directory: directory.into(), rules: RULES };
+        Self::write(directory, SecretKey::new(&seed).public(), port)
+    }
+
+    pub(super) fn write(directory: &Path, key: PublicKey, port: u16) -> io::Result<Self> {
+        let member = Self { key: hex(&key.0), port, directory: directory.into(), rules: RULES };
         write_file(&directory.join(MEMBER), &serde_json::to_vec(&member)?)?;
         Ok(member)
     }

@@ -3,7 +3,7 @@
 
 use super::THREAD_PREFIX;
 use super::check::{Mismatch, check_owner};
-use super::directory::{self, DAMAGED_STORE, JOURNAL, STORE};
+use super::directory::{self, DAMAGED_STORE, JOURNAL, ORIGIN, STORE};
 use super::thread::{Input, Sender as Inputs};
 use crate::error::ServeError;
 use crate::serve::spawn;
@@ -88,8 +88,10 @@ impl Disk {
         let checkpoint = store.table(0).mark().applied;
         repair(&directory.join(JOURNAL), checkpoint)?;
         let disk = journal_disk(&directory.join(JOURNAL))?;
-        let (file, key, restored) =
+        let (file, key, mut restored) =
             SpaceJournal::open(disk, SEGMENT_BYTES, Box::new(move || read.table(0)))?;
+        // Without this file, the replica fetches the data from the others.
+        restored.origin = std::fs::read(directory.join(ORIGIN)).unwrap_or_default();
         let ((journal, tasks), (flushes, due), (wake, woken)) =
             (channel(), channel(), sync_channel(1));
         let (trims, recheck, (scrubbing, stopped)) = (journal.clone(), wake.clone(), channel());
@@ -255,9 +257,10 @@ fn write_table(
         let _ = inputs.send(Input::Event(Event::Flushed(checkpoint)));
         let _ = journal.send(JournalTask::Trim(checkpoint.applied));
         let _ = compaction.try_send(());
-        if checkpoint.applied > 0 && damaged.exists() {
+        if checkpoint.applied > 0 {
             // After a failure, the next checkpoint tries again.
             let _ = std::fs::remove_dir_all(damaged);
+            let _ = std::fs::remove_file(damaged.with_file_name(ORIGIN));
         }
     }
     Ok(())

@@ -5,19 +5,17 @@ use super::disk::STORE_OPTIONS;
 use crate::rdb_file;
 use quorate_base::hex::hex;
 use quorate_base::{Index, Millis};
+use quorate_byzantine::export::proof::MAGIC;
 use quorate_byzantine::{ExportError, ExportedState, Restored};
 use quorate_client::terminal::count;
 use quorate_drivers::byzantine::{self, SpaceJournal};
 use quorate_storage::journal::FileDisk;
 use quorate_storage::store::Store;
-use ring::digest::{Context, SHA256};
 use std::fs::{self, DirBuilder, File, TryLockError};
-use std::io::{self, ErrorKind, Write as _};
+use std::io::{self, ErrorKind, Read as _, Write as _};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-
-const CHUNK_BYTES: usize = 1 << 20;
 
 /// A directory that is deleted on drop.
 struct Scratch(PathBuf);
@@ -35,7 +33,7 @@ pub fn from_files(
     if !directory.join(STORE).is_dir() {
         return Err(format!("{} has no table of a byzantine space '{name}'", data.display()));
     }
-    rdb_file::check_replaceable(path).map_err(failed)?;
+    check_replaceable(path)?;
     let _lock = lock_shared(data)?;
     // Opening a store changes its files.
     let copy = Scratch::create(path.with_added_extension("quorate-store")).map_err(failed)?;
@@ -57,13 +55,7 @@ pub fn from_files(
         ));
     }
 
-    let unfinished = rdb_file::unfinished(path);
-    let written = rdb_file::create(&unfinished).and_then(|file| {
-        let written = write_rdb(&state, state.time(), &file)?;
-        rdb_file::publish(&file, path).map(|()| written)
-    });
-    let (summary, digest) =
-        written.inspect_err(|_| drop(fs::remove_file(&unfinished))).map_err(failed)?;
+    let (summary, digest) = write(&state, state.time(), path)?;
     let mut lines = vec![format!("{} has {summary}", path.display()), format!("SHA-256 {digest}")];
     if !state.is_decided() {
         lines.push(
@@ -78,28 +70,62 @@ pub fn from_files(
     Ok(lines.join("\n"))
 }
 
+/// Returns the file beside an export that holds its proof.
+pub fn proof_path(export: &Path) -> PathBuf {
+    export.with_added_extension("proof")
+}
+
+/// Fails if an export or its proof would replace a file that Quorate did not write.
+pub fn check_replaceable(path: &Path) -> Result<(), String> {
+    rdb_file::check_replaceable(path)
+        .map_err(|error| format!("cannot write {}: {error}", path.display()))?;
+    let (proof, mut start) = (proof_path(path), [0; MAGIC.len()]);
+    let mut is_proof = || {
+        File::open(&proof).and_then(|mut it| it.read_exact(&mut start)).is_ok() && start == MAGIC
+    };
+    if proof.exists() && !(proof.is_file() && is_proof()) {
+        return Err(format!(
+            "{} exists, and is not the proof of an export; move it away first",
+            proof.display()
+        ));
+    }
+    Ok(())
+}
+
+/// Replaces an export and its proof. The old files stay until both new ones are complete.
+pub fn publish<T>(
+    path: &Path,
+    proof: Option<&[u8]>,
+    fill: impl FnOnce(&File) -> io::Result<T>,
+) -> Result<T, String> {
+    let unfinished = [path, &proof_path(path)].map(rdb_file::unfinished);
+    let result = rdb_file::create(&unfinished[0]).and_then(|file| {
+        let filled = fill(&file)?;
+        if let Some(proof) = proof {
+            let mut file = rdb_file::create(&unfinished[1])?;
+            file.write_all(proof).and_then(|()| file.sync_all())?;
+            fs::rename(&unfinished[1], proof_path(path))?;
+        } else if proof_path(path).exists() {
+            fs::remove_file(proof_path(path))?;
+        }
+        rdb_file::publish(&file, path).map(|()| filled)
+    });
+    // They remain only after a failure.
+    let _ = unfinished.map(fs::remove_file);
+    result.map_err(|error| format!("cannot write {}: {error}", path.display()))
+}
+
 /// Writes the keys that are live at `now`. Returns a summary, and the SHA-256 of the file.
-pub(super) fn write_rdb(
+pub(super) fn write(
     state: &ExportedState,
     now: Millis,
-    mut file: &File,
-) -> io::Result<(String, String)> {
-    let mut digest = Context::new(&SHA256);
-    let mut write = |bytes: Vec<u8>| {
-        digest.update(&bytes);
-        file.write_all(&bytes)
-    };
-    let (mut rdb, entries) = (rdb_file::writer(now / 1000), state.entries(now));
-    rdb.database(0, 0);
-    for entry in &entries {
-        rdb.key(0, entry);
-        if rdb.len() >= CHUNK_BYTES {
-            write(rdb.take())?;
-        }
-    }
-    write(rdb.finish())?;
-    let summary = format!("{} as of block {}", count(entries.len(), "key"), state.index());
-    Ok((summary, hex(digest.finish().as_ref())))
+    path: &Path,
+) -> Result<(String, String), String> {
+    let proof = state.proof().map_err(explain)?;
+    let (keys, digest) = publish(path, proof.as_deref(), |mut file| {
+        state.write_rdb(now, |bytes| file.write_all(bytes))
+    })?;
+    Ok((format!("{} as of block {}", count(keys, "key"), state.index()), hex(&digest)))
 }
 
 pub(super) fn explain(error: ExportError) -> String {
@@ -152,8 +178,8 @@ fn read_journal(path: &Path, store: Arc<Store>, block: Option<Index>) -> Result<
     // A replica records its votes when it first starts.
     match read.and_then(|it| it.state.is_some().then_some(it).ok_or("it has no votes".into())) {
         Err(_) if block == Some(checkpoint) => {
-            let (entries, state, unaudited, macs, redo) = Default::default();
-            Ok(Restored { table: Box::new(table), entries, state, unaudited, macs, redo })
+            let (entries, state, unaudited, macs, redo, origin) = Default::default();
+            Ok(Restored { table: Box::new(table), entries, state, unaudited, macs, redo, origin })
         }
         read => read.map_err(|why| {
             format!("cannot use the replica's journal: {why}; --block {checkpoint} exports the table alone")

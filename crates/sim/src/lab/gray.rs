@@ -15,7 +15,8 @@ pub(super) const EXPERIMENT: Experiment = Experiment {
     name: "gray",
     title: "Gray failure: a node that is alive but too slow to be useful",
     watch: "A node with a failing disk is worse than a dead one: it keeps sending heartbeats, \
-         so no election timeout fires. Quorate's nodes monitor their own disks, and a leader \
+         so no election timeout fires. Some sources call this a Byzantine failure, although the \
+         node never lies. Quorate's nodes monitor their own disks, and a leader \
          whose sync takes half a second transfers its leadership. Watch the latency of Alice's \
          writes, and which node detects the problem.",
     topics: &["gray-failure", "grey", "slow-disk"],

@@ -12,8 +12,10 @@ use quorate_node::peer::MessageKind;
 pub(super) const EXPERIMENT: Experiment = Experiment {
     name: "lost-reply",
     title: "Lost replies: the Two Generals and exactly-once writes",
-    watch: "A sender that gets no reply cannot know whether its request or only the reply was \
-         lost, and any further message may be lost too. This is the Two Generals' problem. \
+    watch: "Two generals must attack together, but any messenger between them may be captured, so \
+         neither is ever sure that the other agrees. A sender that gets no reply cannot know whether its request or only the reply was \
+         lost, and any further message may be lost too. Consensus does not solve this: it lets \
+         a majority record the outcome, so that a retry can learn it. \
          Giving up may lose a write, and retrying may apply it twice. Alice increments a counter \
          four times, and each time a message is lost. Watch which reply she gets, and how often \
          each write is applied.",

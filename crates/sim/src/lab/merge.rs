@@ -22,7 +22,7 @@ pub(super) const EXPERIMENT: Experiment = Experiment {
          uses conflict-free replicated data types (CRDTs), which merge the changes themselves. \
          Alice and Bob edit the same keys, and a small model of a naive store gets the same \
          commands. Watch whose changes survive.",
-    topics: &["crdt", "conflict", "last-writer-wins"],
+    topics: &["clocks", "crdt", "conflict", "last-writer-wins"],
     options: &["--nodes", "--cut", "--for", "--latency"],
     variations: &[
         ("--seed 2", "The seed decides who writes last. Which results depend on that?"),

@@ -6,11 +6,14 @@
 //! 111hhhhh │ nnnnnnnn │ llllllll    the same with n + 9 bytes
 //! ```
 
+use crate::cost;
 use quorate_base::codec::Reader;
 
 /// Decompresses to exactly `len` bytes, or returns `None`. Allocates as the output grows, to at
 /// most 88 times the input.
 pub(super) fn decompress(compressed: &[u8], len: usize) -> Option<Vec<u8>> {
+    // Every other byte of the result may become an element.
+    cost::spend(len * cost::LOOKUP / 2).ok()?;
     let mut input = Reader::new(compressed);
     let mut out = Vec::with_capacity(len.min(compressed.len() * 4));
     while !input.is_empty() {

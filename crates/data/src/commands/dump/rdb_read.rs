@@ -28,7 +28,7 @@ enum Content {
 }
 
 /// Decodes a value; `None` if it is malformed or has trailing bytes.
-pub(super) fn read(bytes: &[u8], version: u16, settings: &Settings) -> Option<Value> {
+pub(crate) fn read(bytes: &[u8], version: u16, settings: &Settings) -> Option<Value> {
     let mut source =
         Source { reader: Reader::new(bytes), expansion_bytes: settings.expanded_bytes_max };
     let kind = source.reader.u8()?;

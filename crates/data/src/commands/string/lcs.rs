@@ -1,6 +1,7 @@
 //! LCS: the longest common subsequence of two strings, by the textbook table of prefix lengths.
 
 use crate::command::{Ctx, Keys, Spec};
+use crate::cost;
 use crate::error::Error;
 use crate::parse::{int, is_word};
 
@@ -35,6 +36,7 @@ fn lcs(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
             "ERR Insufficient memory, failed allocating transient memory for LCS",
         ));
     }
+    cost::spend((a.len() + 1) * (b.len() + 1) * 8)?;
     if options.len_only {
         ctx.reply.int(length(&a, &b) as i64);
         return Ok(());

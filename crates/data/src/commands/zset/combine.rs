@@ -4,6 +4,7 @@ use super::pairs_reply;
 use super::range::store;
 use crate::command::demand::Demand;
 use crate::command::{Ctx, KeyUse, Keys, Spec};
+use crate::cost;
 use crate::db::Db;
 use crate::error::Error;
 use crate::parse::{self, is_word};
@@ -101,7 +102,9 @@ impl<'a> Input<'a> {
         };
         let set = set.into_iter().flat_map(|coll| coll.elements().iter());
         let zset = zset.into_iter().flat_map(Members::by_name);
-        set.map(|(member, _)| (member, 1.0)).chain(zset)
+        set.map(|(member, _)| (member, 1.0))
+            .chain(zset)
+            .take_while(|it| cost::charge(2 * cost::LOOKUP + it.0.len()))
     }
 }
 
@@ -269,6 +272,7 @@ fn inter<'a>(sources: &[Source<'a>], aggregate: Aggregate, limit: usize) -> Vec<
 
 fn diff<'a>(sources: &[Source<'a>]) -> Vec<(&'a [u8], f64)> {
     let (first, others) = sources.split_first().expect("a command has at least one key");
+    let others = Vec::from_iter(others.iter().filter(|it| it.input.len() > 0));
     let elsewhere = |member| others.iter().any(|other| other.input.score(member).is_some());
     first.input.iter().filter(|(member, _)| !elsewhere(member)).collect()
 }

@@ -13,6 +13,7 @@
 //! sketches" (2017), section 4 (the improved raw estimator), which Redis uses. Where runs are
 //! split and joined, the same choices are made as in Redis, so that the bytes agree.
 
+use crate::cost;
 use crate::error::Error;
 use smallvec::SmallVec;
 use std::ops::Range;
@@ -137,6 +138,7 @@ pub(crate) fn dense_patch(value: &[u8], register: usize, count: u8) -> Option<(u
 
 /// Converts the sparse form to the dense one.
 pub(crate) fn make_dense(value: &mut Vec<u8>) -> Result<(), Error> {
+    cost::spend(REGISTERS)?;
     if is_dense(value) {
         return Ok(());
     }
@@ -258,6 +260,7 @@ pub(crate) fn raise(
         }
         (previous, at, first) = (at, at + run.bytes, first + run.len);
     };
+    cost::spend(2 * at + cost::of_bytes(value.len()))?;
     if run.value >= count {
         return Ok(false);
     }
@@ -306,6 +309,7 @@ impl Default for Registers {
 impl Registers {
     /// Raises every register to that of `value`.
     pub(crate) fn merge(&mut self, value: &[u8]) -> Result<(), Error> {
+        cost::spend(2 * REGISTERS)?;
         if !is_dense(value) {
             return for_each_run(value, |range, count| {
                 self.0[range].iter_mut().for_each(|own| *own = count.max(*own));
@@ -328,6 +332,7 @@ impl Registers {
 
     /// The estimated number of distinct elements.
     pub(crate) fn count(&self) -> u64 {
+        cost::charge(2 * REGISTERS);
         /// 1 / (2 ln 2)
         const ALPHA: f64 = 0.721_347_520_444_481_7;
         let mut histogram = [0u32; 64];

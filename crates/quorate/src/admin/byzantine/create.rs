@@ -30,6 +30,9 @@ const TIMEOUT_ROUND_TRIPS: u64 = 8;
 /// Ends the entry of a member whose release has `rules = 2`. Release 0.2.0 would reject a further field.
 const SUPPORT: &str = "# supports rules 2";
 
+/// The rights in a resumed space's charter, by member name. They replace the default ones.
+type Rights = BTreeMap<String, Vec<(Access, Vec<u8>)>>;
+
 /// A running node that could become a member.
 struct Candidate {
     name: String,
@@ -62,7 +65,8 @@ pub(in crate::admin) fn create(
         space: [0; 32],
         name: name.into(),
         version: 1,
-        rules: RULES,
+        rules: given.rules.unwrap_or(RULES),
+        origin: None,
         profile: Profile::Production,
         prefix: prefix.into(),
         timeout_ms: DEFAULT_TIMEOUT_MS,
@@ -72,10 +76,17 @@ pub(in crate::admin) fn create(
     for chunk in charter.space.as_chunks_mut().0 {
         *chunk = random().map_err(|error| error.to_string())?.to_le_bytes();
     }
+    let mut inherited = Rights::new();
+    if let Some((export, old)) = given.resume.as_ref().zip(given.old_charter.as_ref()) {
+        let old = super::export::resume(&mut charter, charter_file::read(old)?, export)?;
+        (charter.timeout_ms, charter.bytes_max) =
+            (old.timeout_ms, options.max_size.unwrap_or(old.bytes_max));
+        inherited.extend(old.members.into_values().map(|it| (it.name, it.rights)));
+    }
     if given.members.is_empty() {
-        add_nodes(&mut charter, at, options, &given.gateways)?;
+        add_nodes(&mut charter, at, options, (&given.gateways, &inherited))?;
     } else {
-        add_files(&mut charter, given)?;
+        add_files(&mut charter, given, &inherited)?;
     }
     charter.rules = given.rules.unwrap_or(charter.rules);
     warn(super::review::check_writers(&charter));
@@ -88,10 +99,11 @@ pub(in crate::admin) fn create(
     };
     eprintln!(
         "replicas     {}\ngateways     {}\nfingerprint  {}\n\
-         Review the charter, then run on each member's machine: quorate space accept FILE",
+         Review the charter, then run on each member's machine: quorate space accept FILE{}",
         names(|it| it.is_replica()),
         names(|it| !it.rights.is_empty()),
-        hex(&charter.fingerprint())
+        hex(&charter.fingerprint()),
+        charter.origin.map_or("", |_| " --export EXPORT")
     );
     let both = names(|it| it.is_replica() && !it.rights.is_empty());
     if !both.is_empty() {
@@ -121,7 +133,11 @@ pub(super) fn key(
     Ok(format_member(&member) + &if rules > 1 { format!("{SUPPORT}\n") } else { String::new() })
 }
 
-fn add_files(charter: &mut Charter, given: &MemberOptions) -> Result<(), String> {
+fn add_files(
+    charter: &mut Charter,
+    given: &MemberOptions,
+    inherited: &Rights,
+) -> Result<(), String> {
     let mut members = Vec::new();
     for file in &given.members {
         let text = read_text(file)?;
@@ -142,7 +158,12 @@ fn add_files(charter: &mut Charter, given: &MemberOptions) -> Result<(), String>
     }
     let named = select(&given.gateways, &Vec::from_iter(members.iter().map(|it| [&*it.name; 2])))?;
     for (member, is_named) in members.iter_mut().zip(named) {
-        if is_named || given.gateways.is_empty() && !member.is_replica() && member.rights.is_empty()
+        member.rights.extend(inherited.get(&member.name).cloned().unwrap_or_default());
+        if is_named
+            || given.gateways.is_empty()
+                && inherited.is_empty()
+                && !member.is_replica()
+                && member.rights.is_empty()
         {
             member.rights.push((Access::Write, charter.prefix.clone()));
         }
@@ -163,7 +184,7 @@ fn add_nodes(
     charter: &mut Charter,
     at: &At,
     options: &SpaceOptions,
-    gateways: &[String],
+    (gateways, inherited): (&[String], &Rights),
 ) -> Result<(), String> {
     let nodes = candidates(at)?;
     if let Some(node) = nodes.iter().find(|node| node.spaces.contains(&charter.name)) {
@@ -172,10 +193,17 @@ fn add_nodes(
             charter.name, node.client_address
         ));
     }
-    let mut is_gateway =
+    let mut writes =
         select(gateways, &Vec::from_iter(nodes.iter().map(|it| [&*it.name, &it.client_address])))?;
-    is_gateway[0] |= gateways.is_empty();
+    let rights_of = |node: &Candidate| inherited.get(&node.name).cloned().unwrap_or_default();
+    writes[0] |= gateways.is_empty() && nodes.iter().all(|node| rights_of(node).is_empty());
+    let is_gateway = Vec::from_iter(
+        nodes.iter().zip(&writes).map(|(node, writes)| *writes || !rights_of(node).is_empty()),
+    );
     let replicas = choose_replicas(&nodes, &is_gateway, options)?;
+    // Mistakes show before any key exists, since only its node's operator can delete that.
+    charter.check_terms(replicas.len())?;
+    at.nodes.iter().try_for_each(|address| reserve(&only(at, address), charter))?;
     let mut members = Vec::new();
     for (nth, node) in
         nodes.iter().enumerate().filter(|(nth, _)| is_gateway[*nth] || replicas.contains(nth))
@@ -183,13 +211,13 @@ fn add_nodes(
         let (mut member, rules) =
             node.member(at, &charter.name, replicas.contains(&nth), &members)?;
         charter.rules = charter.rules.min(rules);
-        member.rights.extend(is_gateway[nth].then(|| (Access::Write, charter.prefix.clone())));
+        member.rights = rights_of(node);
+        member.rights.extend(writes[nth].then(|| (Access::Write, charter.prefix.clone())));
         members.push(member);
         charter.timeout_ms = charter.timeout_ms.max(TIMEOUT_ROUND_TRIPS * node.round_trip_ms);
     }
     charter.members = by_id(members)?;
-    charter.check()?;
-    at.nodes.iter().try_for_each(|address| reserve(&only(at, address), charter))
+    charter.check()
 }
 
 /// Returns whether `wanted` names each member, by either of its names. An address that several

@@ -6,17 +6,19 @@ use quorate_base::prefix;
 use quorate_byzantine::Charter;
 use quorate_client::args::At;
 use quorate_client::connection::ask_any;
+use quorate_client::route::node_at;
 use quorate_client::survey::Survey;
 use quorate_client::terminal::warn;
 use quorate_server::byzantine::charter_file;
-use quorate_server::byzantine::directory::{ACCEPT, EXPORT, FORGET, LocalMember};
+use quorate_server::byzantine::directory::{ACCEPT, EXPORT, FORGET, LocalMember, ORIGIN};
+use quorate_server::byzantine::export::{check_replaceable, proof_path, publish};
 use quorate_server::rdb_file;
 use std::fs::{self, File};
 use std::io::{self, Write as _};
-use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, fchown};
 use std::path::Path;
 
-pub(super) fn accept(at: &At, charter: &Charter) -> Result<String, String> {
+pub(super) fn accept(at: &At, charter: &Charter, export: Option<&[u8]>) -> Result<String, String> {
     let (Charter { name, version, .. }, local) = (charter, find(at, &charter.name)?);
     let Some(me) = charter.member_with(&charter_file::parse_key(&local.key)?) else {
         return Err(format!(
@@ -26,6 +28,11 @@ pub(super) fn accept(at: &At, charter: &Charter) -> Result<String, String> {
         ));
     };
     if !local.has_charter() {
+        if charter.origin.is_some() && *version == 1 && charter.members[&me].is_replica() {
+            let export =
+                export.ok_or("the charter resumes a space; name its export with --export")?;
+            hand_over(&local.directory.join(ORIGIN), export)?;
+        }
         reserve(at, charter)?;
         let survey = Survey::take(at);
         if survey.is_cluster() && survey.map().is_none() {
@@ -97,19 +104,34 @@ pub(super) fn forget(at: &At, name: &str, is_confirmed: bool) -> Result<String, 
 }
 
 pub(super) fn export(at: &At, name: &str, path: &Path) -> Result<String, String> {
-    let failed = |error: io::Error| format!("cannot write {}: {error}", path.display());
-    rdb_file::check_replaceable(path).map_err(failed)?;
-    let (source, unfinished) = (find(at, name)?.directory.join(EXPORT), rdb_file::unfinished(path));
-    let mut file = rdb_file::create(&unfinished).map_err(failed)?;
+    check_replaceable(path)?;
+    let source = find(at, name)?.directory.join(EXPORT);
     let result = ask(at, &["EXPORT", name]).and_then(|summary| {
-        io::copy(&mut File::open(&source).map_err(failed)?, &mut file).map_err(failed)?;
-        rdb_file::publish(&file, path).map_err(failed)?;
+        let proof = proof_path(&source).exists().then(|| fs::read(proof_path(&source))).transpose();
+        let proof = proof.map_err(|error| format!("cannot read the proof: {error}"))?;
+        publish(path, proof.as_deref(), |mut file| io::copy(&mut File::open(&source)?, &mut file))?;
         warn(check_reports_loss(at));
+        warn(check_current(at, name));
         Ok(format!("{} has {summary}", path.display()))
     });
     // Either may be absent.
-    let _ = [source, unfinished].map(fs::remove_file);
+    let _ = [proof_path(&source), source].map(fs::remove_file);
     result
+}
+
+fn check_current(at: &At, name: &str) -> Result<(), &'static str> {
+    let (survey, own) = (Survey::take(at), node_at(at, &at.nodes[0]).ok());
+    let facts = survey.nodes.iter().find(|it| Some(it.node) == own).and_then(|it| it.facts());
+    let is_current = facts.iter().flat_map(|it| &it.byzantine).any(|view| {
+        view.name == name
+            && view.available
+            && view.replicas.iter().any(|it| it.name == view.member && it.state == "ok")
+    });
+    if is_current {
+        Ok(())
+    } else {
+        Err("this replica lags or reaches no quorum, so the others may have later blocks")
+    }
 }
 
 fn check_reports_loss(at: &At) -> Result<(), &'static str> {
@@ -143,14 +165,20 @@ fn with_permit(
     text: &str,
     operation: impl FnOnce() -> Result<String, String>,
 ) -> Result<String, String> {
-    let written = rdb_file::create(path).and_then(|mut file| {
-        // The node must be able to read a file that root has created.
-        file.set_permissions(fs::Permissions::from_mode(0o644))?;
-        file.write_all(text.as_bytes())
-    });
-    let result = written.map_err(|error| format!("cannot write {}: {error}", path.display()));
-    let result = result.and_then(|()| operation());
+    let result = hand_over(path, text.as_bytes()).and_then(|()| operation());
     // Normally the node has consumed it.
     let _ = fs::remove_file(path);
     result
+}
+
+/// Writes a file for the node, which must be able to read it even if root has created it.
+fn hand_over(path: &Path, bytes: &[u8]) -> Result<(), String> {
+    let written = rdb_file::create(path).and_then(|mut file| {
+        let owner = fs::metadata(path.with_file_name(""))?.uid();
+        if fchown(&file, Some(owner), None).is_err() {
+            file.set_permissions(fs::Permissions::from_mode(0o644))?;
+        }
+        file.write_all(bytes).and_then(|()| file.sync_all())
+    });
+    written.map_err(|error| format!("cannot write {}: {error}", path.display()))
 }

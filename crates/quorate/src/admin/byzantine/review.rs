@@ -46,6 +46,9 @@ fn terms(charter: &Charter) -> Vec<String> {
         format!("timeout {}ms", charter.timeout_ms),
         format!("max-size {}", charter.bytes_max),
     ];
+    terms.extend(charter.origin.map(|it| {
+        format!("resumes id {} from the export with SHA-256 {}", hex(&it.space), hex(&it.sha256))
+    }));
     let mut members = Vec::from_iter(charter.members.values());
     members.sort_by_key(|member| &member.name);
     for member in members {

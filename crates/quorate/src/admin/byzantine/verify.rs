@@ -16,7 +16,8 @@ pub(super) fn verify(
     source: Option<&Path>,
     history: Option<&Path>,
 ) -> Result<String, String> {
-    let charter = charter_file::read(charter)?;
+    let chain = trusted(charter, history)?;
+    let charter = &chain[0];
     let text = match source.map(Path::to_string_lossy) {
         Some(text) if text.len() >= RECEIPT_DIGITS_MIN && !text.contains('/') => text.into_owned(),
         None if std::io::stdin().is_terminal() => {
@@ -31,16 +32,10 @@ pub(super) fn verify(
         last if last.len() >= RECEIPT_DIGITS_MIN => last.to_owned(),
         _ => text.split_whitespace().collect(),
     };
-    let chain = match history {
-        Some(file) => verify_history(
-            &charter,
-            &String::from_iter(charter_file::read_text(file)?.split_whitespace()),
-        )?,
-        None => Vec::new(),
-    };
+
     match Kind::of(&digits) {
         Some(Kind::History) => {
-            let lines = verify_history(&charter, &digits)?.into_iter().map(|it| {
+            let lines = verify_history(charter, &digits)?.into_iter().map(|it| {
                 format!("\nversion {}, fingerprint {}", it.version, hex(&it.fingerprint()))
             });
             return Ok(format!(
@@ -48,11 +43,11 @@ pub(super) fn verify(
                 String::from_iter(lines)
             ));
         }
-        Some(Kind::Evidence) => return verify_evidence(&charter, &digits),
+        Some(Kind::Evidence) => return verify_evidence(charter, &digits),
         _ => {}
     }
     let bound = receipt::fingerprint(&digits);
-    let charter = chain.iter().find(|it| Some(it.fingerprint()) == bound).unwrap_or(&charter);
+    let charter = chain.iter().find(|it| Some(it.fingerprint()) == bound).unwrap_or(charter);
     let proof = receipt::verify(charter, &digits)
         .map_err(|why| format!("the receipt is NOT valid: {why}"))?;
     let is_in_reply = |word: &&str| String::from_utf8_lossy(&proof.reply).contains(*word);
@@ -93,6 +88,18 @@ pub(super) fn verify(
         charter.version,
         hex(&charter.fingerprint())
     ))
+}
+
+/// Returns the charter, followed by all those of its history.
+pub(super) fn trusted(charter: &Path, history: Option<&Path>) -> Result<Vec<Charter>, String> {
+    let mut all = vec![charter_file::read(charter)?];
+    if let Some(file) = history {
+        all.extend(verify_history(
+            &all[0],
+            &String::from_iter(charter_file::read_text(file)?.split_whitespace()),
+        )?);
+    }
+    Ok(all)
 }
 
 fn verify_history(trusted: &Charter, text: &str) -> Result<Vec<Charter>, String> {

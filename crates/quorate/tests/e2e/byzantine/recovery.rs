@@ -225,6 +225,44 @@ fn operators_resume_from_exports_of_stopped_replicas() {
 }
 
 #[test]
+fn a_quorum_resumes_a_space_from_a_verified_export() {
+    let mut it = Ledger::start("l:", &[]);
+    check(&mut it.client(), "SET l:balance 100", "OK");
+    eventually("the block", || {
+        it.ok("space export ledger a.rdb --at @0").contains("1 key").then_some(())
+    });
+    assert!(it.ok("space verify v1.toml a.rdb").starts_with("The export is valid"));
+    let mut file = fs::read(it.place.data("a.rdb")).unwrap();
+    file.push(0);
+    fs::write(it.place.data("b.rdb"), file).unwrap();
+    it.fails("space verify v1.toml b.rdb", "unverified");
+    fs::copy(it.place.data("a.rdb.proof"), it.place.data("b.rdb.proof")).unwrap();
+    it.fails("space verify v1.toml b.rdb", "NOT valid");
+
+    fs::remove_file(it.place.data("m1/byzantine/ledger/member.json")).unwrap();
+    it.ok("space forget ledger --yes --at @1,@2,@3,@4");
+    eventually("a warning", || {
+        it.run("space export ledger a.rdb --at @0")
+            .2
+            .contains("may have later blocks")
+            .then_some(())
+    });
+    it.ok("space forget ledger --yes --at @0");
+    let keys = (0..=GATEWAY).map(|at| it.key(at, (at < GATEWAY).then(free_address)));
+    it.write("members.toml", &String::from_iter(keys));
+    let create = "space create ledger --prefix l: --consistency byzantine --members members.toml --old-charter v1.toml --resume";
+    it.fails(&format!("{create} b.rdb"), "NOT valid");
+    it.write("new.toml", &it.ok(&format!("{create} a.rdb")));
+    it.fails("space accept new.toml --at @0", "--export");
+    it.fails("space accept new.toml --export b.rdb --at @0", "SHA-256 is not");
+    it.ok("space accept new.toml --export a.rdb --at @0,@1,@2,@4");
+    it.nodes[0].kill();
+    it.nodes[0].start_again();
+    eventually("the data", || (it.client().line("GET l:balance").text() == "100").then_some(()));
+    check(&mut it.client(), "INCR l:balance", "101");
+}
+
+#[test]
 #[ignore = "long"]
 fn a_corrupt_table_is_kept_until_it_is_replaced() {
     let mut it = Ledger::start("l:", &[]);

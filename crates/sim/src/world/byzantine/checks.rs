@@ -7,9 +7,13 @@ use crate::queue::{MILLISECOND, Micros, SECOND};
 use crate::table::SimTable;
 use crate::trace::NoteKind;
 use crate::world::World;
+use quorate_byzantine::export::proof;
+use quorate_byzantine::origin::{self, Origin};
+use quorate_byzantine::{Charter, RULES};
 use quorate_byzantine::{MemberId, Notice, Request};
 use quorate_data::table::{Table as _, read_pairs};
 use quorate_resp::Proto;
+use std::io::Write as _;
 
 /// How long honest replicas may take to catch up after the last fault.
 const CATCH_UP_US_MAX: Micros = 60 * SECOND;
@@ -62,7 +66,8 @@ impl World {
         }
     }
 
-    /// Sometimes creates or deletes many keys, and scans, so that replies depend on tombstones.
+    /// Sometimes creates or deletes many keys, and scans, so that replies depend on tombstones. Some
+    /// requests exceed their budget.
     pub(super) fn delete_in_bulk(&mut self, node: usize) {
         let plan = self.shape.byzantine.as_ref();
         let plan = plan.filter(|it| it.deletes_in_bulk && it.first_gateway == node && !self.healed);
@@ -74,6 +79,10 @@ impl World {
         let line = match machine.prng.below(12) {
             0 => format!("MSET{}", keys(" v")),
             1 => format!("DEL{}", keys("")),
+            2 if plan.charter.has_rules_2() && machine.prng.below(8) == 0 => {
+                format!("SRANDMEMBER {prefix}~set -16000000")
+            }
+            3 if plan.charter.has_rules_2() => format!("SADD {prefix}~set a"),
             _ => "SCAN 0".into(),
         };
         let request = Request::Command(line.split(' ').map(str::as_bytes).collect());
@@ -110,6 +119,31 @@ impl World {
         }
     }
 
+    /// An export must verify if it has a proof, and a new space must be able to begin with it.
+    fn check_export(&mut self, node: usize, charter: &Charter) {
+        let Some(export) = self.byzantine.process(node).and_then(|it| it.participant.export())
+        else {
+            return;
+        };
+        let (state, mut file) = (export.rebuild().expect("the replica is current"), Vec::new());
+        let (_, sha256) =
+            state.write_rdb(state.time(), |bytes| file.write_all(bytes)).expect("it is in memory");
+        if let Some(bytes) = state.proof().expect("its table is intact") {
+            *self.happened.entry("byzantine exports verified").or_default() += 1;
+            if let Err(why) = proof::verify(charter, &file, &bytes) {
+                self.violate(format!("byzantine: an honest export is not valid: {why}"));
+            }
+        }
+        let resumed = Charter {
+            rules: RULES,
+            origin: Some(Origin { space: charter.space, sha256 }),
+            ..charter.clone()
+        };
+        if let Err(why) = origin::check(&resumed, &file) {
+            self.violate(format!("byzantine: an honest export cannot be resumed: {why}"));
+        }
+    }
+
     /// Waits until all replicas but the liars have the last charter and every block so far, and
     /// have repaired their tables. Compares the tables of the honest ones.
     pub(in crate::world) fn check_byzantine_agreement(&mut self) {
@@ -136,7 +170,10 @@ impl World {
                 if !pairs.is_sorted_by(PartialEq::eq) {
                     self.violate("byzantine: honest replicas have different tables".into());
                 }
-                return;
+                return honest
+                    .first()
+                    .into_iter()
+                    .for_each(|node| self.check_export(**node, charter));
             } else if self.now >= end {
                 let behind = replicas.iter().find(|node| !is_current(node));
                 let status = behind.and_then(|node| self.byzantine_status(*node));
