@@ -138,8 +138,8 @@ features! {
     ClientReports = 17,
     /// `MSETEX`, `DELEX`, `DIGEST`, `XACKDEL` and `XDELEX`.
     Redis8Commands = 17,
-/// The ledger records copies and their erasure, and databases can be searched for strict prefixes.
-KnownCopies = 17,
+    /// The ledger records copies and their erasure, and databases can be searched for strict prefixes.
+    KnownCopies = 17,
     /// The limits of scripts are settings.
     ScriptLimits = 17,
     /// Leaders keep the order of connections, and coordinate transactions.

@@ -165,10 +165,10 @@ impl Monitor {
             .collect()
     }
 
-    /// Whether a replica claims to approve some successor of `charter`.
-    pub(crate) fn has_approved(&self, charter: &Charter, id: MemberId) -> bool {
+    /// Returns the succession of `charter` that a replica has signed.
+    pub(crate) fn approved(&self, charter: &Charter, id: MemberId) -> Option<Digest> {
         let heartbeat = self.peer(id).heartbeat;
-        heartbeat.approval.is_some() && heartbeat.charter_version == charter.version
+        heartbeat.approval.filter(|_| heartbeat.charter_version == charter.version).map(|it| it.0)
     }
 
     /// Returns a fault that shows in the replica's sequence of processes.

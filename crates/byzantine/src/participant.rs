@@ -287,17 +287,17 @@ impl Participant {
         all.filter(|(_, it)| **it == self.accepted.fingerprint()).map(|(id, _)| *id).collect()
     }
 
-    /// Returns the other replicas that have approved a draft which this member has not accepted.
-    pub fn other_approvals(&self) -> Vec<MemberId> {
+    /// Returns the other replicas that have approved each draft which this member has not accepted.
+    pub fn other_approvals(&self) -> Vec<Vec<MemberId>> {
         let (current, same) = (self.charter(), self.approvals());
-        let has_approved = |id: &MemberId| {
-            self.monitor.has_approved(&current, *id)
-                || self.machine().is_some_and(|it| it.approvals().contains_key(id))
-        };
-        current
-            .replicas()
-            .filter(|id| *id != self.me && has_approved(id) && !same.contains(id))
-            .collect()
+        let mut drafts = BTreeMap::<_, Vec<_>>::new();
+        for id in current.replicas().filter(|id| *id != self.me && !same.contains(id)) {
+            let executed = || self.machine()?.approvals().get(&id).copied();
+            if let Some(draft) = self.monitor.approved(&current, id).or_else(executed) {
+                drafts.entry(draft).or_default().push(id);
+            }
+        }
+        drafts.into_values().collect()
     }
 
     /// Returns the signed chain of charters, if this is a replica with a state.

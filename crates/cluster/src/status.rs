@@ -92,6 +92,8 @@ pub struct WorkerStatus {
     pub blocked_messages: u64,
     /// The last change of the users; only one worker tracks it.
     pub user_change: Option<UserChangeStatus>,
+    /// The names and prefixes of the byzantine spaces that are only reserved.
+    pub reserved: Vec<(String, Vec<u8>)>,
 }
 
 /// A peer as the workers see it.
@@ -276,7 +278,7 @@ impl NodeStatus {
             }),
             byzantine: byzantine::with_reserved(
                 runtime.as_ref().map_or(Vec::new(), |runtime| runtime.byzantine.clone()),
-                all.map.as_deref(),
+                &all.reserved,
             ),
             user_change: all.user_change,
             write_losses: all.write_losses,
@@ -477,6 +479,7 @@ impl WorkerStatus {
         self.without_quorum.extend(other.without_quorum);
         self.without_leader.extend(other.without_leader);
         self.placement = self.placement.take().or(other.placement);
+        self.reserved.extend(other.reserved);
         self.user_change = self.user_change.take().or(other.user_change);
         self.following = self.following.take().or(other.following);
         self.pause = match (self.pause.take(), other.pause) {

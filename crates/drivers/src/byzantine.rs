@@ -73,6 +73,7 @@ pub fn status(participant: &Participant, now: Time) -> ByzantineStatus {
     let mut rights = Vec::from_iter(charter.members.values().flat_map(rights));
     rights.sort_by(|a, b| a.gateway.cmp(&b.gateway));
     let reachable = report.replicas.iter().filter(|it| it.state != ReplicaState::Down).count();
+    let drafts = participant.other_approvals();
     let is_stalled = participant.waited_ms(now) > STALL_TIMEOUTS * charter.timeout_ms;
     ByzantineStatus {
         name: charter.name.clone(),
@@ -96,7 +97,8 @@ pub fn status(participant: &Participant, now: Time) -> ByzantineStatus {
         rights,
         rules: charter.rules,
         time_ahead_ms: report.time.saturating_sub(now.wall),
-        other_approvals: participant.other_approvals().into_iter().map(name).collect(),
+        other_approvals: drafts.concat().into_iter().map(name).collect(),
+        other_drafts: drafts.len(),
     }
 }
 

@@ -65,6 +65,16 @@ pub fn status(worker: &WorkerState, now: Time) -> WorkerStatus {
         reached: reached(worker),
         write_losses: worker.cx.turn.write_losses(),
         blocked_messages: worker.cx.links.fence.blocked,
+        reserved: Vec::from_iter(
+            worker
+                .sessions
+                .clients
+                .byzantine
+                .all
+                .iter()
+                .filter(|it| !it.is_hosted)
+                .map(|it| (it.name.clone(), it.prefix.clone())),
+        ),
         user_change: worker.sessions.user_change.as_ref().map(|change| {
             change.status(now.mono, worker.cx.links.farthest_ms(), &worker.cx.links.nodes)
         }),

@@ -80,3 +80,18 @@ fn a_costly_gateway_yields_to_the_others() {
     assert!(world.replies[&next].starts_with(b"-BYZANTINE"));
     assert_eq!(world.rounds(), rounds, "the pause is no fault of the leader");
 }
+
+#[test]
+fn refused_removals_leave_nothing_for_the_checkpoint() {
+    let [refused, untouched] = [3, 0].map(|attempts| {
+        let mut space = Space::new(2, 1 << 20);
+        space.check("sadd l:s a b c", ":3|");
+        space.restart();
+        space.check("srem l:s a", ":1|");
+        for n in 0..attempts {
+            space.check(&format!("sadd l:s new{n};srandmember l:s -16000000"), REFUSED);
+        }
+        space.machine.checkpoint(crate::state_machine::Extent::Changes).ops.len()
+    });
+    assert_eq!(refused, untouched);
+}

@@ -131,7 +131,7 @@ fn the_corpus_has_the_digest_of_rules_2() {
     ];
     assert_eq!(
         digest_of(2, &corpus.concat(), &mut unused),
-        "e55d5c650c17fe2f6686b93359fe1269fe1ee65b1b6d8d8509c0b7409c2e2ded"
+        "ea0ca32b141a5872a582f19b0f2a79cf8c542e8cf8b6f19df00c579d07735750"
     );
     assert_eq!(unused, BTreeSet::new(), "these commands never succeed in the corpus");
 }

@@ -61,7 +61,7 @@ fn charters_form_a_chain_that_survives_a_restart_and_binds_receipts() {
             (world.process(0).approvals(), world.process(0).charter().version),
             (vec![0, 1], next.version - 1)
         );
-        assert_eq!(world.process(2).other_approvals(), [0, 1]);
+        assert_eq!(world.process(2).other_approvals(), [[0, 1]]);
         world.accept(2, next);
         world.run(1_500);
     }

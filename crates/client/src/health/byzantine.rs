@@ -18,10 +18,11 @@ pub(super) fn find_advice(survey: &Survey, found: &mut Vec<Problem>) {
             && views.iter().all(|it| it.accepted_version <= status.version)
         {
             let what = format!(
-                "version {} of the charter of {} is pending: {} approved it",
+                "version {} of the charter of {} is pending: {} approved {}",
                 status.version + 1,
                 status.name,
-                status.other_approvals.join(", ")
+                status.other_approvals.join(", "),
+                if status.other_drafts > 1 { "rival drafts" } else { "it" }
             );
             found.push(Problem::new(
                 super::Health::Healthy,

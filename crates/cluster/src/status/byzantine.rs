@@ -1,6 +1,5 @@
 //! The part of a status report on byzantine spaces.
 
-use crate::ClusterMap;
 use quorate_base::Index;
 use serde::{Deserialize, Serialize};
 
@@ -52,6 +51,8 @@ pub struct ByzantineStatus {
     pub time_ahead_ms: u64,
     /// The replicas that have approved a draft which this node has not accepted.
     pub other_approvals: Vec<String>,
+    /// The number of such drafts.
+    pub other_drafts: usize,
 }
 
 /// A replica of a byzantine space.
@@ -101,12 +102,12 @@ impl ByzantineReplica {
     ];
 }
 
-/// Appends the spaces that the map reserves and that this node does not host.
+/// Appends the spaces that are reserved and that this node does not host.
 pub(super) fn with_reserved(
     mut spaces: Vec<ByzantineStatus>,
-    map: Option<&ClusterMap>,
+    reserved: &[(String, Vec<u8>)],
 ) -> Vec<ByzantineStatus> {
-    for (name, prefix) in map.iter().flat_map(|map| &map.reserved) {
+    for (name, prefix) in reserved {
         if spaces.iter().all(|space| space.name != *name) {
             let (name, prefix) = (name.clone(), String::from_utf8_lossy(prefix).into_owned());
             spaces.push(ByzantineStatus { name, prefix, ..ByzantineStatus::default() });

@@ -310,7 +310,7 @@ impl<'a> CollMut<'a> {
     }
 
     #[inline]
-    fn coll(&mut self) -> &mut Coll {
+    pub(super) fn coll(&mut self) -> &mut Coll {
         self.coll.as_deref_mut().expect(OPEN)
     }
 
@@ -335,6 +335,7 @@ impl<'a> CollMut<'a> {
                 aux: coll.aux().to_vec(),
                 expiry: (coll.expiry != 0).then_some(coll.expiry),
                 version: coll.version,
+                removed: coll.removed().len(),
             })),
         });
         self.keyspace.recorder.inherits((coll.expiry != 0).then_some(coll.expiry));

@@ -110,7 +110,11 @@ impl Keyspace {
         elements: impl Iterator<Item = (Sub, Option<Val>)>,
     ) {
         let place = self.place(&opened.key);
-        opened.revert(CollMut::open(self, place, &opened.key, opened.kind), elements);
+        let mut coll = CollMut::open(self, place, &opened.key, opened.kind);
+        opened.revert(&mut coll, elements);
+        // A rollback causes no flush, so these would accumulate.
+        coll.coll().truncate_removed(opened.removed);
+        drop(coll);
         self.set_version(place, &opened.key, opened.version);
     }
 

@@ -63,6 +63,8 @@ pub(crate) struct Opened {
     pub(crate) aux: Vec<u8>,
     pub(crate) expiry: Option<Millis>,
     pub(crate) version: u64,
+    /// The number of elements removed since the last flush.
+    pub(crate) removed: usize,
 }
 
 /// What a patch changes of a string.
@@ -121,7 +123,7 @@ impl Opened {
     /// Restores the attributes, and the elements in the given order.
     pub(super) fn revert(
         &self,
-        mut coll: CollMut<'_>,
+        coll: &mut CollMut<'_>,
         elements: impl Iterator<Item = (Sub, Option<Val>)>,
     ) {
         coll.touch();
@@ -181,8 +183,11 @@ impl Keyspace {
             match note {
                 Note::Element { sub, val } => elements.push((sub, val)),
                 Note::Opened(opened) => {
-                    let coll = self.open(self.place(&opened.key), &opened.key, opened.kind)?;
-                    opened.revert(coll, elements.drain(..));
+                    let place = self.place(&opened.key);
+                    opened.revert(
+                        &mut self.open(place, &opened.key, opened.kind)?,
+                        elements.drain(..),
+                    );
                     self.undo_expiry(&opened.key, opened.expiry)?;
                 }
                 Note::Absent(key) => {

@@ -183,6 +183,14 @@ impl Coll {
         self.extra.get_or_insert_default().removed.push(Sub::from_slice(sub));
     }
 
+    pub(crate) fn truncate_removed(&mut self, len: usize) {
+        if len == 0 {
+            self.take_removed();
+        } else if let Some(extra) = &mut self.extra {
+            extra.removed.truncate(len);
+        }
+    }
+
     pub(crate) fn take_removed(&mut self) -> Vec<Sub> {
         let removed = self.extra.as_mut().map(|extra| std::mem::take(&mut extra.removed));
         self.extra.take_if(|extra| extra.aux.is_empty());

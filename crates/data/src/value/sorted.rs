@@ -131,6 +131,11 @@ impl Sorted {
     #[inline]
     pub fn put(&mut self, sub: &[u8], val: &[u8], mark: u8) -> Option<Val> {
         charge_lookup(sub.len() + val.len());
+        self.put_uncharged(sub, val, mark)
+    }
+
+    #[inline]
+    fn put_uncharged(&mut self, sub: &[u8], val: &[u8], mark: u8) -> Option<Val> {
         match &mut self.0 {
             Repr::Tree(tree) => tree.put(sub, val, mark),
             Repr::Small(small) if small.has_room(sub, val) => small.put(sub, val, mark),
@@ -151,7 +156,9 @@ impl Sorted {
     pub fn insert_new(&mut self, sub: &[u8], val: &[u8], mark: u8) -> bool {
         charge_lookup(sub.len() + val.len());
         match &mut self.0 {
-            Repr::Small(small) => small.find(sub).is_err() && self.put(sub, val, mark).is_none(),
+            Repr::Small(small) => {
+                small.find(sub).is_err() && self.put_uncharged(sub, val, mark).is_none()
+            }
             Repr::Tree(tree) => tree.insert_new(sub, val, mark),
         }
     }

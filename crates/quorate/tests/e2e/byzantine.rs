@@ -146,6 +146,7 @@ fn a_prefix_outlasts_forget_lost_files_and_a_restore() {
     it.nodes[2].start_again();
     for at in 0..3 {
         check(&mut it.nodes[at].client(), "INCR l:a", "BYZANTINE");
+        assert!(it.run(&format!("status --at @{at}")).1.contains("ledger is reserved"));
         it.ok(&format!("space drop ledger --at @{at}"));
         check(&mut it.nodes[at].client(), "INCR l:a", "1");
     }
