@@ -145,6 +145,12 @@ groups:
         annotations:
           summary: "The last backup is more than 36 hours old"
           action: "Does quorate backup still run? quorate status shows up to when there is a backup."
+      - alert: QuorateSpaceBackupOld
+        expr: time() - max by (space) (quorate_space_backup_until_seconds) > 36 * 3600
+        for: 1h
+        annotations:
+          summary: "A strict space has had no backup for 36 hours"
+          action: "Run quorate backup in one of its regions, with --region."
       - alert: QuorateBackupMissing
         expr: absent_over_time(quorate_backup_until_seconds[14d])
         for: 36h

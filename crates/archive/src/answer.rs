@@ -38,6 +38,12 @@ pub struct About {
     pub map: Vec<u8>,
     /// The names of the byzantine spaces, which backups leave out.
     pub byzantine: Vec<String>,
+    /// Why a cut may lack acknowledged writes, in words for the user.
+    pub shortfalls: Vec<String>,
+    /// In a stored cut with shortfalls: the time of its series' last cut without any, or 0.
+    pub last_complete: Millis,
+    /// When the last full sync from Redis began, or 0. It shows a sync that begins and ends during a cut.
+    pub sync_began: Millis,
 }
 
 /// A space of a standalone node.
@@ -74,7 +80,7 @@ pub enum LogAnswer {
         /// Consecutive committed entries after the requested index. More may remain.
         entries: Vec<Entry>,
     },
-    /// The requested entries are no longer in memory: the table must be copied again.
+    /// The requested entries are not even in the journal: the table must be copied again.
     Gone,
     /// Retry soon.
     Later,
@@ -158,6 +164,12 @@ impl About {
             put(10, &self.map);
         }
         self.byzantine.iter().for_each(|name| put(11, name.as_bytes()));
+        self.shortfalls.iter().for_each(|text| put(12, text.as_bytes()));
+        for (field, time) in [(13, self.last_complete), (14, self.sync_began)] {
+            if time > 0 {
+                put(field, &time.to_le_bytes());
+            }
+        }
         out
     }
 
@@ -191,6 +203,9 @@ impl About {
                 }
                 10 => about.map = value.to_vec(),
                 11 => about.byzantine.push(text(value)?),
+                12 => about.shortfalls.push(text(value)?),
+                13 => about.last_complete = inner.u64()?,
+                14 => about.sync_began = inner.u64()?,
                 _ => {}
             }
         }

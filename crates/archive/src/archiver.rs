@@ -465,13 +465,13 @@ impl Archiver {
     fn on_log(&mut self, now: Millis, id: ShardId, answer: LogAnswer, records: &mut Vec<Record>) {
         let Some(shard) = self.shards.get_mut(&id) else { return };
         shard.log_asked = false;
-        let (new_term, moments, entries) = match answer {
+        let (new_term, commit, moments, entries) = match answer {
             LogAnswer::Here { term, commit, size, moments, entries } => {
                 shard.size = size.or(shard.size);
                 if shard.since.is_none() {
                     (shard.since, shard.after) = (Some(commit), commit);
                 }
-                (term, moments, entries)
+                (term, commit, moments, entries)
             }
             LogAnswer::Later => return shard.log_at = now + RETRY_MS,
             LogAnswer::Other => {
@@ -494,6 +494,9 @@ impl Archiver {
         shard.log_at = now + PAUSES_MS[pause];
         if let Some(last) = entries.last() {
             (shard.after, shard.after_term) = (last.index, last.term);
+            if last.index < commit {
+                shard.log_at = now;
+            }
             shard.log_bytes += bytes as u64;
             self.progress.bytes += bytes as u64;
             records.push(Record::Log { shard: id, entries });

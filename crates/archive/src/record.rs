@@ -87,6 +87,13 @@ pub struct Cut {
     pub ends: BTreeMap<ShardId, Index>,
 }
 
+impl Cut {
+    /// Returns the time of the last cut up to this one that has no shortfalls, or 0.
+    pub fn complete_until(&self) -> Millis {
+        if self.about.shortfalls.is_empty() { self.time } else { self.about.last_complete }
+    }
+}
+
 impl Record {
     /// Returns the cut, if this record is one.
     pub fn cut(&self) -> Option<&Cut> {
@@ -225,6 +232,9 @@ mod tests {
             eventual: true,
         };
         let about = About {
+            shortfalls: vec!["why".into()],
+            last_complete: 5,
+            sync_began: 6,
             byzantine: vec!["ledger".into()],
             cluster: 1 << 60,
             name: "shop".into(),

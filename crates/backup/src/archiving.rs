@@ -5,6 +5,7 @@
 
 use crate::maintenance::{DeepChecks, Maintained, maintain};
 use crate::nodes::record_copy;
+use crate::nodes::report_spaces;
 use crate::nodes::{Caller, Found, REPLY_TIMEOUT, record_target, report_to_nodes, send_marker};
 use crate::other_replicas::Collector;
 use crate::rate_limit::Pace;
@@ -12,6 +13,7 @@ use crate::replicas::Replicas;
 use crate::repository::{Depth, Key, Repository, RepositoryError, Series, Writer};
 use crate::residency::{self, Contents};
 use crate::uploads::{UploadEvent, Uploader};
+use quorate_archive::Cut;
 use quorate_archive::{About, Archiver, Ask, Progress, Record, STORE_FAILED};
 use quorate_base::text::printable;
 use quorate_base::{Millis, ShardId};
@@ -58,6 +60,12 @@ const MARKER_EVERY: Duration = Duration::from_secs(2);
 /// storage error.
 const SAY_GAPS: Duration = Duration::from_secs(10);
 const SAY_LOST: Duration = Duration::from_secs(60);
+
+/// `follow` reports cuts that are this far apart.
+const SAY_ABSENCE_MS: Millis = 60_000;
+
+/// How often `follow` reports the age of strict spaces. Each report changes the cluster map.
+const REPORT_SPACES_MS: Millis = 60_000;
 
 /// How long to try for a final cut after a stop request.
 const STOP_MS: Millis = 20_000;
@@ -144,8 +152,8 @@ pub(crate) struct Done {
     pub(crate) cut: Millis,
     /// `None` if another archiver has made it.
     pub(crate) progress: Option<Progress>,
-    /// Nodes with eventual replicas that could not be asked for their writes.
-    pub(crate) unreached: Vec<String>,
+    /// Why it may lack writes.
+    pub(crate) shortfalls: Vec<String>,
     pub(crate) contents: Contents,
 }
 
@@ -201,6 +209,9 @@ struct Archiving<'a> {
     is_announced: bool,
     /// When a stop was requested. One more cut follows.
     stopped: Option<Millis>,
+    previous_cut: Option<Millis>,
+    /// The last cut whose strict spaces were reported.
+    reported_cut: Millis,
 }
 
 /// Adds to a series: one cut, or all changes until it is stopped.
@@ -242,6 +253,8 @@ pub(crate) fn write_series(
         is_recorded: false,
         is_announced: false,
         stopped: None,
+        previous_cut: writer.last_cut(),
+        reported_cut: 0,
     };
     archiving.contents.iter().for_each(|contents| plan.warn_of(contents));
     let cut = archiving.run();
@@ -250,13 +263,12 @@ pub(crate) fn write_series(
         // These may be the last changes of data that no longer exists anywhere else.
         archiving.uploader.finish();
     }
-    let (progress, unreached) =
-        (Some(archiving.archiver.progress()), archiving.collector.unreached());
+    let progress = Some(archiving.archiver.progress());
     Ok(Done {
         series: writer.series(),
         cut: cut?,
         progress,
-        unreached,
+        shortfalls: writer.newest_cut().map(|cut| cut.about.shortfalls).unwrap_or_default(),
         contents: archiving.contents.unwrap_or_default(),
     })
 }
@@ -495,19 +507,28 @@ impl Archiving<'_> {
         self.writer.update(|state| state.marker = self.markers[0]);
         records.iter_mut().for_each(|record| self.replicas.add_generations(record));
         records.iter().for_each(|record| self.collector.note(record));
-        if let Some(cut) = records.iter().find_map(Record::cut) {
-            self.trouble = None;
-            if let Caller::Command(at, region) = self.plan.caller {
-                let say = |text: &str| self.plan.say(text);
-                self.uploader.keep(self.collector.collect(
-                    (at, region),
-                    cut,
-                    !self.plan.follows,
-                    say,
+        if let Some(Record::Cut(cut)) = records.last_mut() {
+            self.complete(cut);
+        }
+        self.uploader.keep(records);
+    }
+
+    /// Stores the writes that only other replicas have, and notes in the cut which ones it lacks.
+    fn complete(&mut self, cut: &mut Cut) {
+        self.trouble = None;
+        let (plan, is_last) = (self.plan, !self.plan.follows || self.stopped.is_some());
+        if plan.follows {
+            let previous = self.previous_cut.replace(cut.time).unwrap_or(cut.time);
+            if let away_ms @ SAY_ABSENCE_MS.. = cut.time.saturating_sub(previous) {
+                plan.say(&format!(
+                    "caught up; the last {} have no restore points of their own",
+                    age(away_ms)
                 ));
             }
         }
-        self.uploader.keep(records);
+        self.uploader
+            .keep(self.collector.collect(plan.caller, cut, is_last, |text| plan.say(text)));
+        cut.about.shortfalls.extend(self.collector.shortfalls());
     }
 
     /// Returns when the next piece of a table may be requested.
@@ -555,7 +576,16 @@ impl Archiving<'_> {
         for kept in self.uploader.news() {
             match kept {
                 UploadEvent::Cut(_) if matches!(self.plan.caller, Caller::Node(_)) => {}
-                UploadEvent::Cut(cut) => self.archiver.on_cut_stored(cut),
+                UploadEvent::Cut(cut) => {
+                    self.archiver.on_cut_stored(cut.complete_until());
+                    if self.plan.follows
+                        && self.session.is_some()
+                        && cut.time >= self.reported_cut + REPORT_SPACES_MS
+                    {
+                        self.reported_cut = cut.time;
+                        report_spaces(self.plan.caller, &cut);
+                    }
+                }
                 UploadEvent::TableBegun(shard) => self.collector.begin_again(shard),
                 UploadEvent::TableLost(shard, why) => {
                     self.archiver.copy_again(shard, now() + COPY_AGAIN_MS);
@@ -619,12 +649,15 @@ impl Archiving<'_> {
         self.uploader.finish();
         let series = self.writer.listing()?;
         self.repository.check(&series, Depth::Reused(&self.inherited))?;
-        if let Ok(mut session) = Session::open(at, REPLY_TIMEOUT) {
-            report_to_nodes(&mut session, cut, 0);
+        if let Some(newest) = self.writer.newest_cut()
+            && let Ok(mut session) = Session::open(at, REPLY_TIMEOUT)
+        {
+            report_to_nodes(&mut session, newest.complete_until(), 0);
+            report_spaces(self.plan.caller, &newest);
         }
         let maintained = maintain(self.repository, &series, Depth::Names, self.plan.keep_ms)
-            .map_err(|error| format!("the backup is complete, but --keep failed: {error}"))?;
-        maintained.deleted.iter().for_each(|text| self.plan.say(text));
+            .map_err(|error| format!("the backup is stored, but --keep failed: {error}"))?;
+        maintained.notes.iter().for_each(|text| self.plan.say(text));
         Ok(cut)
     }
 
@@ -707,8 +740,8 @@ impl Archiving<'_> {
         maintained: Result<Maintained, RepositoryError>,
     ) -> Result<(), Ended> {
         match maintained {
-            Ok(Maintained { deleted, stale }) => {
-                deleted.iter().for_each(|text| self.plan.say(text));
+            Ok(Maintained { notes, stale }) => {
+                notes.iter().for_each(|text| self.plan.say(text));
                 stale.into_iter().for_each(|shard| self.archiver.renew(shard, !self.plan.follows));
             }
             Err(error) if error.is_damage() => return Err(error.into()),

@@ -2,6 +2,7 @@
 
 use clap::Args;
 use quorate_base::Millis;
+use quorate_base::text::printable;
 use quorate_client::args::{duration_flag, rate_flag};
 use quorate_cluster::regions;
 use std::path::PathBuf;
@@ -15,6 +16,10 @@ pub struct Place {
     /// File with the encryption key [default: the key in QUORATE_BACKUP_KEY]
     #[arg(long, value_name = "FILE")]
     pub(crate) key_file: Option<PathBuf>,
+
+    /// Succeed although the backup may lack writes, such as those of an unreachable eventual replica
+    #[arg(long)]
+    pub(crate) allow_incomplete: bool,
 }
 
 /// The rate limit, retention and region of a backup.
@@ -31,4 +36,17 @@ pub struct How {
     /// that may not be there
     #[arg(long, value_name = "NAME", value_parser = regions::parse_one)]
     pub region: Option<String>,
+}
+
+impl Place {
+    /// Fails if a backup has shortfalls, or only warns if they are allowed.
+    pub fn admit(&self, what: &str, shortfalls: &[String]) -> Result<(), String> {
+        let text = format!("{what} may lack writes: {}", shortfalls.join("; "));
+        match shortfalls {
+            [] => {}
+            _ if self.allow_incomplete => eprintln!("quorate: {}", printable(&text)),
+            _ => return Err(format!("{text}. --allow-incomplete accepts that")),
+        }
+        Ok(())
+    }
 }

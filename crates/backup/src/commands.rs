@@ -14,6 +14,7 @@ use quorate_client::host::Host;
 use quorate_client::os::stop_on_signal;
 use quorate_client::residency::Destination;
 use quorate_client::terminal::{age, bytes, count};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
@@ -59,12 +60,11 @@ fn plan<'a>(at: &'a At, place: &'a Place, how: &'a How, follows: bool) -> Result
 /// Takes one backup, incremental unless `is_full`, and returns a summary for the user.
 pub fn create(at: &At, place: &Place, how: &How, is_full: bool) -> Result<String, String> {
     let begun = now();
-    let done =
-        archive(&Plan { is_full, ..plan(at, place, how, false)? }).and_then(require_all_nodes)?;
+    let done = archive(&Plan { is_full, ..plan(at, place, how, false)? })?;
     let ended = now();
     let region =
         how.region.as_ref().map(|it| format!(" --region {}", shell_quote(it))).unwrap_or_default();
-    let how = match done.progress {
+    let how = match &done.progress {
         Some(progress) => format!(
             "{} copied from {} in {}",
             bytes(progress.bytes),
@@ -74,9 +74,8 @@ pub fn create(at: &At, place: &Place, how: &How, is_full: bool) -> Result<String
         None => "archived by the running archiver".into(),
     };
     Ok(format!(
-        "{} is complete as of {} ago: {how}\nrestore it with: quorate restore {} --data DIR{region}{}",
-        done.series,
-        age(ended.saturating_sub(done.cut)),
+        "{}: {how}\nrestore it with: quorate restore {} --data DIR{region}{}",
+        summary(place, &done)?,
         shell_quote(&place.url),
         done.contents.warnings(),
     ))
@@ -87,25 +86,14 @@ pub fn follow(at: &At, place: &Place, how: &How) -> Result<String, String> {
     let plan = plan(at, place, how, true)?;
     eprintln!("quorate: archiving changes to {} every ten seconds until stopped", place.url);
     stop_on_signal(Arc::clone(&plan.stop)).map_err(|error| error.to_string())?;
-    let done = archive(&plan).and_then(require_all_nodes)?;
-    Ok(format!(
-        "{} is complete as of {} ago{}",
-        done.series,
-        age(now().saturating_sub(done.cut)),
-        done.contents.warnings()
-    ))
+    let done = archive(&plan)?;
+    Ok(format!("{}{}", summary(place, &done)?, done.contents.warnings()))
 }
 
-fn require_all_nodes(done: Done) -> Result<Done, String> {
-    if done.unreached.is_empty() {
-        return Ok(done);
-    }
-    Err(format!(
-        "{} can be restored, but may lack writes to eventual spaces, because these nodes did not answer, or could not supply them: {}. \
-         Repeat the backup when they are back or forgotten",
-        done.series,
-        done.unreached.join(", ")
-    ))
+fn summary(place: &Place, done: &Done) -> Result<String, String> {
+    place.admit(&format!("{} is stored, but", done.series), &done.shortfalls)?;
+    let state = if done.shortfalls.is_empty() { "complete" } else { "stored" };
+    Ok(format!("{} is {state} as of {} ago", done.series, age(now().saturating_sub(done.cut))))
 }
 
 /// Reads a whole repository and reports what is restorable. Fails if it finds any problem.
@@ -119,14 +107,15 @@ pub fn verify(
     let key = Key::find(place.key_file.as_deref()).map_err(|error| error.to_string())?;
     let repository =
         Repository::open(&place.url, key.as_ref()).map_err(|error| error.to_string())?;
-    let (mut said, mut is_sound, mut clusters) = (String::new(), true, Vec::new());
+    let (mut said, mut is_sound, mut clusters) = (String::new(), true, BTreeMap::new());
     for series in repository.series().map_err(|error| error.to_string())? {
         let contents = Contents::latest(&repository, &series).unwrap_or_default();
         destination.check(contents.held())?;
         let verified = repository.verify(&series).map_err(|error| error.to_string())?;
         said += &format!("{}{}\n{}", series.name(), contents.warnings(), verified.report(now()));
         is_sound &= verified.problems.is_empty();
-        clusters.push(series.cluster());
+        let newest: &mut (Millis, Vec<String>) = clusters.entry(series.cluster()).or_default();
+        *newest = std::mem::take(newest).max(verified.newest);
     }
     if clusters.is_empty() {
         return Err(format!("{} has no backups yet", place.url));
@@ -143,10 +132,17 @@ pub fn verify(
     if !is_sound {
         return Err(format!("verification of {} failed:\n{said}", place.url));
     }
+    for (_, shortfalls) in clusters.values() {
+        place.admit("the latest restore point", shortfalls).map_err(|why| {
+            format!("verification of {} failed:\n{}\n{why}", place.url, said.trim_end())
+        })?;
+    }
     // Best effort: verifying does not need a running node.
     if let Ok(mut session) = Session::open(at, REPLY_TIMEOUT)
         && declare_region(&mut session, repository.region().ok().flatten().as_deref()).is_ok()
-        && about(&mut session).is_ok_and(|about| clusters.contains(&about.cluster))
+        && about(&mut session).is_ok_and(|about| {
+            clusters.get(&about.cluster).is_some_and(|(_, shortfalls)| shortfalls.is_empty())
+        })
     {
         report_to_nodes(&mut session, 0, now());
     }

@@ -10,8 +10,8 @@ use std::sync::{Arc, Mutex};
 /// What a round of maintenance did.
 #[derive(Default)]
 pub(crate) struct Maintained {
-    /// What was deleted, for the user.
-    pub(crate) deleted: Option<String>,
+    /// What was deleted or kept, for the user.
+    pub(crate) notes: Vec<String>,
     /// Shards whose old copies keep the log from being deleted.
     pub(crate) stale: Vec<ShardId>,
 }
@@ -49,6 +49,9 @@ pub(crate) fn maintain(
     repository.check(series, depth)?;
     let Some(keep_ms) = keep_ms else { return Ok(Maintained::default()) };
     let since = now().saturating_sub(keep_ms);
+    // The last complete cut may have the only copy of a replica's writes.
+    let held = repository.incomplete_since(series.cluster())?.filter(|complete| *complete < since);
+    let since = held.unwrap_or(since);
     let stale = repository.stale_shards(series, since)?;
     let retired = repository.retire(series.cluster(), since, now())?;
     let deleted = (retired.objects > 0).then(|| {
@@ -60,5 +63,7 @@ pub(crate) fn maintain(
             names => format!("{text}, including the series {}", names.join(", ")),
         }
     });
-    Ok(Maintained { deleted, stale })
+    let kept = held
+        .map(|_| "keeping more than --keep, since all later restore points are incomplete".into());
+    Ok(Maintained { notes: deleted.into_iter().chain(kept).collect(), stale })
 }

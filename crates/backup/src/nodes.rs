@@ -1,6 +1,8 @@
 //! Connections to the nodes, and the check that they still have the history that a series archived.
 
+use crate::Contents;
 use crate::archiving::now;
+use quorate_archive::Cut;
 use quorate_archive::{About, Ask, History};
 use quorate_base::Millis;
 use quorate_client::args::At;
@@ -162,6 +164,19 @@ pub(crate) fn report_to_nodes(session: &mut Session, backed_up: Millis, verified
     let times = [now(), backed_up, verified].map(|time| time.to_string());
     // Best effort: the next run reports again.
     let _ = call(session, &["QUORATE", "ARCHIVE", "MOMENT", &times[0], &times[1], &times[2]]);
+}
+
+/// Tells the cluster which strict spaces a stored cut holds, if it is complete. Errors are ignored, since
+/// the next run reports again.
+pub(crate) fn report_spaces(caller: Caller<'_>, cut: &Cut) {
+    let ids = Vec::from_iter(Contents::of(&cut.about).held().map(|space| space.id.to_string()));
+    if !ids.is_empty()
+        && cut.about.shortfalls.is_empty()
+        && let Ok(mut session) = caller.session()
+    {
+        let start = ["QUORATE", "ARCHIVE", "STORED", &cut.time.to_string()].map(String::from);
+        let _ = call(&mut session, &[&start[..], &ids].concat());
+    }
 }
 
 /// Requests the cluster's id, spaces and shards.

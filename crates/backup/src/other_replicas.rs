@@ -2,12 +2,14 @@
 //! nodes are contacted directly where possible, as they may be partitioned.
 
 use crate::nodes::declare_region;
+use crate::nodes::{Caller, call};
 use quorate_archive::{About, Cut, Record, UnsharedAnswer};
 use quorate_base::ShardId;
 use quorate_base::ids::NodeId;
 use quorate_client::args::At;
 use quorate_client::connection::Session;
 use quorate_client::route::Route;
+use quorate_cluster::Feature;
 use quorate_cluster::replica_sets::{EventualState, Listed, ReplicaSet};
 use quorate_cluster::{ClusterMap, Member};
 use quorate_data::eventual::VersionVector;
@@ -46,6 +48,8 @@ struct Node {
     session: Option<(Session, Route)>,
     /// When the last request failed; cleared on success.
     failed: Option<Instant>,
+    /// The last request ended at its bound.
+    has_more: bool,
 }
 
 /// How much one node is asked for, and how long its replicas may take to serve.
@@ -76,19 +80,25 @@ impl Collector {
         self.kept.remove(&shard);
     }
 
-    /// The nodes that did not answer for the last cut.
-    pub(crate) fn unreached(&self) -> Vec<String> {
-        self.nodes
-            .iter()
-            .filter(|(_, node)| node.failed.is_some())
-            .map(|(name, _)| name.clone())
-            .collect()
+    /// Describes the writes that the last cut may lack.
+    pub(crate) fn shortfalls(&self) -> Vec<String> {
+        let describe = |(name, node): (&String, &Node)| {
+            let why = match node.failed {
+                Some(_) => {
+                    "did not supply its writes to eventual spaces, and must return or be forgotten"
+                }
+                None if node.has_more => "had more unreplicated writes than one cut takes",
+                None => return None,
+            };
+            Some(format!("node {name} {why}"))
+        };
+        self.nodes.iter().filter_map(describe).collect()
     }
 
     /// Returns the records to store before `cut`. Reports unresponsive nodes through `say`.
     pub(crate) fn collect(
         &mut self,
-        (at, region): (&At, Option<&str>),
+        caller: Caller<'_>,
         cut: &Cut,
         is_last: bool,
         say: impl Fn(&str),
@@ -98,17 +108,20 @@ impl Collector {
             self.kept.clear();
             bounds = Bounds { bytes: usize::MAX, wait: REOPENING_MAX };
         }
-        self.ask_all((at, region), &cut.about, bounds, say)
+        self.ask_all(caller, &cut.about, bounds, say)
     }
 
     fn ask_all(
         &mut self,
-        (at, region): (&At, Option<&str>),
+        caller: Caller<'_>,
         about: &About,
         bounds: Bounds,
         say: impl Fn(&str),
     ) -> Vec<Record> {
         let Some(map) = archived_map(about) else { return Vec::new() };
+        if matches!(caller, Caller::Node(_)) && !map.has(Feature::Relay) {
+            return Vec::new();
+        }
         let mut nodes = std::mem::take(&mut self.nodes);
         let answers: Vec<_> = std::thread::scope(|scope| {
             let mut threads = Vec::new();
@@ -123,7 +136,7 @@ impl Collector {
                     let ask = move || {
                         let mut records = Vec::new();
                         (
-                            node.ask((at, region), (*id, member), shards, bounds, &mut records),
+                            node.ask(caller, (*id, member), shards, bounds, &mut records),
                             records,
                             node,
                         )
@@ -166,11 +179,12 @@ fn unreached_warning(node: &str, error: &str) -> String {
     )
 }
 
-/// Returns the nodes that a [`Collector`] could not reach now.
-pub(crate) fn unreachable_nodes(caller: (&At, Option<&str>), about: &About) -> Vec<String> {
+/// Describes the nodes that a [`Collector`] could not reach now.
+pub(crate) fn current_shortfalls(caller: Caller<'_>, about: &About) -> Vec<String> {
     let mut collector = Collector::default();
     collector.ask_all(caller, about, Bounds { bytes: 1, wait: REOPENING_MAX }, |_| {});
-    collector.unreached()
+    collector.nodes.retain(|_, node| node.failed.is_some());
+    collector.shortfalls()
 }
 
 /// Returns the cluster map with the replica sets of only the archived shards.
@@ -185,20 +199,26 @@ impl Node {
     /// stop the others.
     fn ask(
         &mut self,
-        (at, region): (&At, Option<&str>),
+        caller: Caller<'_>,
         (id, member): (NodeId, &Member),
         mut shards: Vec<(ShardId, Listed, VersionVector)>,
         bounds: Bounds,
         records: &mut Vec<Record>,
     ) -> Result<(), String> {
-        if self.session.is_none() && self.failed.is_some_and(|failed| failed.elapsed() < REST) {
+        if bounds.wait.is_zero()
+            && self.session.is_none()
+            && self.failed.is_some_and(|failed| failed.elapsed() < REST)
+        {
             return Ok(());
         }
         let (mut session, route) = match self.session.take() {
             Some(session) => session,
             None => {
-                let (mut session, route) = connect(at, id, &member.client_address)?;
-                declare_region(&mut session, region)?;
+                let (mut session, route) = match caller {
+                    Caller::Command(at, _) => connect(at, id, &member.client_address)?,
+                    Caller::Node(_) => relay(caller.session()?, id)?,
+                };
+                declare_region(&mut session, caller.region())?;
                 (session, route)
             }
         };
@@ -256,7 +276,7 @@ impl Node {
                 std::thread::sleep(REOPENING_PAUSE);
             }
         }
-        self.session = Some((session, route));
+        (self.session, self.has_more) = (Some((session, route)), !shards.is_empty());
         result.map(|()| self.failed = None)
     }
 }
@@ -271,4 +291,13 @@ fn connect(at: &At, node: NodeId, address: &str) -> Result<(Session, Route), Str
         return open(Route::through(at, node).unwrap_or(direct));
     }
     open(direct).or_else(|why| Route::through(at, node).map_or(Err(why), open))
+}
+
+/// Reaches a node through a session with another one.
+fn relay(mut session: Session, node: NodeId) -> Result<(Session, Route), String> {
+    let route = Route::relayed(node);
+    match call(&mut session, &route.prefix())? {
+        Value::Error(why) => Err(why),
+        _ => Ok((session, route)),
+    }
 }

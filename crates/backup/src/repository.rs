@@ -47,6 +47,7 @@ mod plan;
 mod retention;
 mod sealed;
 mod series;
+mod shortfalls;
 mod state;
 mod storage;
 #[cfg(test)]

@@ -2,8 +2,7 @@
 
 use crate::archiving::{Done, Ended, Plan, now, write_series};
 use crate::maintenance::maintain;
-use crate::nodes::Caller;
-use crate::other_replicas::unreachable_nodes;
+use crate::other_replicas::current_shortfalls;
 use crate::repository::{Depth, Repository, RepositoryError, Writer};
 use crate::residency::Contents;
 use crate::running_archiver;
@@ -58,18 +57,20 @@ fn attempt(
         && let Some(series) = running_archiver::next_cut(repository, cluster)?
     {
         let maintained = maintain(repository, &series, Depth::Reused(&series), plan.keep_ms)?;
-        maintained.deleted.iter().for_each(|text| plan.say(text));
+        maintained.notes.iter().for_each(|text| plan.say(text));
         let cut = series.restorable().map_or(0, |(_, last)| last);
         let about = repository.last_cut(&series)?.about;
-        let unreached = match plan.caller {
-            Caller::Command(at, region) => unreachable_nodes((at, region), &about),
-            Caller::Node(_) => Vec::new(),
+        // An archiver of an older release records none.
+        let shortfalls = if about.shortfalls.is_empty() {
+            current_shortfalls(plan.caller, &about)
+        } else {
+            about.shortfalls.clone()
         };
         return Ok(Done {
             series: series.name(),
             cut,
             progress: None,
-            unreached,
+            shortfalls,
             contents: Contents::of(&about),
         });
     }

@@ -2,8 +2,9 @@
 
 use crate::archiving::now;
 use crate::repository::{RepositoryError, TableCopy, Writer};
+use quorate_archive::Cut;
 use quorate_archive::Record;
-use quorate_base::{Millis, ShardId};
+use quorate_base::ShardId;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
@@ -34,8 +35,8 @@ const TRY_AGAIN: Duration = Duration::from_secs(5);
 
 /// An event from the upload threads.
 pub(crate) enum UploadEvent {
-    /// The cut at this time is stored and restorable.
-    Cut(Millis),
+    /// This cut is stored and restorable.
+    Cut(Box<Cut>),
     /// A copy of a shard has begun.
     TableBegun(ShardId),
     /// A table copy failed and must be restarted.
@@ -251,8 +252,8 @@ fn write_log(writer: &Writer, log: &Log, news: &Sender<UploadEvent>, is_patient:
         }
         written = Instant::now();
         log.state().bytes -= records.iter().map(bytes_of).sum::<usize>();
-        if let Some(cut) = writer.last_cut() {
-            let _ = news.send(UploadEvent::Cut(cut));
+        if let Some(cut) = writer.newest_cut() {
+            let _ = news.send(UploadEvent::Cut(Box::new(cut)));
         }
     }
 }

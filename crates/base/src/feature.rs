@@ -128,6 +128,8 @@ features! {
     CheckedSwap = 17,
     /// A node passes administrative commands on to another.
     Relay = 17,
+    /// The definitions record the state of a Redis source, and the backups of strict spaces.
+    TransferRecords = 17,
     /// A replaced member whose directory returns takes its place back.
     NodeReturn = 17,
     /// Published messages and keyspace events are numbered, and resent after a broken link.

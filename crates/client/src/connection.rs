@@ -215,7 +215,7 @@ impl Session {
             .and_then(|()| socket.set_nodelay(true))
             .map_err(failed)?;
         let options = socket.try_clone().map_err(failed)?;
-        let stream: Box<dyn Stream> = match tls(at, address).map_err(refused)? {
+        let stream: Box<dyn Stream> = match tls(&at.secured, address).map_err(refused)? {
             Some(connection) => Box::new(StreamOwned::new(connection, socket)),
             None => Box::new(socket),
         };
@@ -327,8 +327,8 @@ fn connect(address: &str) -> Result<TcpStream, String> {
 }
 
 /// Creates the TLS state for `address`, if TLS is enabled.
-fn tls(at: &At, address: &str) -> Result<Option<ClientConnection>, String> {
-    let Secured { tls, cacert, cert, key } = &at.secured;
+pub fn tls(secured: &Secured, address: &str) -> Result<Option<ClientConnection>, String> {
+    let Secured { tls, cacert, cert, key } = secured;
     if !tls && cacert.is_none() && cert.is_none() {
         return Ok(None);
     }

@@ -3,7 +3,7 @@
 use std::net::TcpStream;
 
 /// A node in which an archiver runs.
-pub trait Host {
+pub trait Host: Sync {
     /// Opens a connection to the node that needs no password.
     fn connect(&self) -> Result<TcpStream, String>;
 

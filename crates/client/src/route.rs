@@ -28,6 +28,11 @@ impl Route {
         Self { address: address.into(), is_direct: true, relayed_to: None }
     }
 
+    /// Leads to `node` over a connection that the caller has.
+    pub fn relayed(node: NodeId) -> Self {
+        Self { relayed_to: Some(node.to_string()), ..Self::default() }
+    }
+
     /// Finds a way to `node`. Its own `address` comes last, since another cluster may answer there.
     pub fn find(at: &At, node: NodeId, address: &str) -> Result<Self, RequestError> {
         Self::through(at, node).or_else(|relay| match check_address(at, node, address) {

@@ -19,10 +19,12 @@
 
 use crate::Feature;
 use crate::libraries::{self, Libraries};
+use crate::source_record::SourceRecord;
 use crate::swaps::Swaps;
 use crate::users::{self, Users};
 use quorate_base::codec::{Reader, put_bytes, put_varint};
 use quorate_base::ids::NodeId;
+use quorate_base::{Millis, SpaceId};
 use quorate_data::database::DATABASES;
 use quorate_resp::{ErrorReply, Proto, Reply};
 use std::collections::BTreeMap;
@@ -58,6 +60,12 @@ const SWAPS: &[u8] = b"swaps";
 
 /// The setting that holds the encoded [`Authority`].
 const SOURCE: &[u8] = b"source";
+
+/// The setting that holds the [`SourceRecord`].
+const SOURCE_RECORD: &[u8] = b"source-record";
+
+/// With a strict space's id appended, the setting that holds the time of its last complete backup.
+const BACKED_UP: &[u8] = b"backed-up ";
 
 /// The setting that counts the numbered users. With a user's name appended, it holds that user's number.
 const USER_NUMBER: &[u8] = b"user-number ";
@@ -227,6 +235,17 @@ impl Definitions {
         })
     }
 
+    /// Returns what is known of the replication from Redis that no cutover has ended.
+    pub fn source_record(&self) -> Option<SourceRecord> {
+        SourceRecord::decode(self.settings.get(SOURCE_RECORD)?)
+    }
+
+    /// Returns the time of a strict space's last complete backup, or 0.
+    pub fn backed_up(&self, space: SpaceId) -> Millis {
+        let set = self.settings.get(&[BACKED_UP, &space.to_be_bytes()].concat());
+        set.and_then(|it| Reader::new(it).u64()).unwrap_or(0)
+    }
+
     pub fn swaps(&self) -> Swaps {
         self.settings.get(SWAPS).and_then(|set| Swaps::decode(set)).unwrap_or_default()
     }
@@ -291,6 +310,16 @@ impl Definitions {
 }
 
 impl Change {
+    /// Sets or removes [`Definitions::source_record`].
+    pub fn source_record(record: Option<&SourceRecord>) -> Self {
+        Self::Setting(SOURCE_RECORD.into(), record.map(SourceRecord::encode).unwrap_or_default())
+    }
+
+    /// Sets [`Definitions::backed_up`].
+    pub fn backed_up(space: SpaceId, time: Millis) -> Self {
+        Self::Setting([BACKED_UP, &space.to_be_bytes()].concat(), time.to_le_bytes().into())
+    }
+
     /// Adds to [`Definitions::retained`], or removes the space if `prefix` is empty.
     pub fn retain(name: &str, prefix: &[u8]) -> Self {
         Self::Setting([RETAINED, name.as_bytes()].concat(), prefix.into())
@@ -396,6 +425,13 @@ impl Change {
                 *definitions = next;
                 Ok(())
             }
+            Self::Setting(name, value)
+                if name == SOURCE_RECORD
+                    && SourceRecord::decode(&value)
+                        .is_some_and(|it| it.authority != definitions.authority().number) =>
+            {
+                Err(crate::source_record::SUPERSEDED.into())
+            }
             Self::Setting(name, value) => {
                 let settings = Arc::make_mut(&mut definitions.settings);
                 if value.is_empty() {
@@ -441,6 +477,9 @@ impl Change {
                 put_varint(&mut value, definitions.authority().number + 1);
                 value.extend(server.as_ref().map_or_else(Vec::new, Server::encode));
                 Arc::make_mut(&mut definitions.settings).insert(SOURCE.to_vec(), value);
+                if server.is_none() {
+                    Arc::make_mut(&mut definitions.settings).remove(SOURCE_RECORD);
+                }
                 Ok(())
             }
         }

@@ -42,6 +42,7 @@ pub mod reserved;
 pub mod residency;
 mod restored;
 mod shard_count;
+pub mod source_record;
 pub mod staleness;
 pub mod stats;
 pub mod status;

@@ -14,6 +14,7 @@ mod report;
 mod residency;
 mod stale;
 mod traffic;
+mod transfers;
 mod waits;
 
 use crate::config::Config;
@@ -34,6 +35,7 @@ pub use residency::{ResidencyStatus, RuleStatus};
 pub use stale::{FallbackStatus, StaleReadsStatus};
 use std::sync::Arc;
 pub use traffic::Traffic;
+pub use transfers::{SpaceBackup, TransferStatus};
 pub use waits::{Wait, Work};
 
 /// One worker's part of the status.
@@ -72,6 +74,8 @@ pub struct WorkerStatus {
     pub pause: Option<PauseStatus>,
     /// The server that is followed.
     pub following: Option<FollowingStatus>,
+    /// The same at every worker.
+    pub transfers: TransferStatus,
     /// See [`NodeStatus::quorum`].
     pub quorum: bool,
     /// See [`DiskStatus::stalled_ms`].
@@ -236,6 +240,7 @@ impl NodeStatus {
             backup: all.backup,
             pause: all.pause,
             following: all.following,
+            transfers: all.transfers,
             reads: config.reads.name().into(),
             cluster: all.map.as_deref().map(|map| ClusterStatus {
                 voters: all.map_voters.len(),

@@ -15,6 +15,7 @@
 //!
 //! The values themselves are read and written in `commands/dump/`.
 
+mod field_ttls;
 mod read;
 mod shape;
 mod split;
@@ -22,7 +23,7 @@ mod write;
 
 pub use read::{Item, RdbError, RdbReader, StoredValue};
 pub use split::split_payload;
-pub use write::RdbWriter;
+pub use write::{FIELD_TTL_MAGIC, RdbWriter};
 
 #[cfg(test)]
 mod tests;

@@ -58,6 +58,8 @@ pub struct LocalLog {
     after_gap: Vec<Entry>,
     /// The state record must be written again.
     state_changed: bool,
+    /// The journal may have another history up to this index.
+    origin: Index,
     /// The entries in memory follow this index.
     base: Index,
     entries: VecDeque<Arc<Vec<u8>>>,
@@ -109,6 +111,7 @@ impl LocalLog {
             can_resume,
             after_gap: Vec::new(),
             state_changed: stored != Some((name, lost)) || can_resume != could_resume,
+            origin: applied,
             base: applied,
             entries: VecDeque::new(),
             bytes: 0,
@@ -263,6 +266,17 @@ impl Log for LocalLog {
         Committed::Here(self.entries_after(after).take_while(fits).collect())
     }
 
+    fn committed_among(&self, after: Index, _: Term, read: &[Entry]) -> Committed {
+        let is_ours =
+            |(index, entry): &(Index, &Entry)| (entry.index, entry.term) == (*index, self.term());
+        let count = (after + 1..=self.commit).zip(read).take_while(is_ours).count();
+        if after < self.origin || count == 0 && !read.is_empty() {
+            Committed::Gone
+        } else {
+            Committed::Here(read[..count].to_vec())
+        }
+    }
+
     fn write_again(&mut self, index: Index) {
         self.written = self.written.min(index);
     }
@@ -277,7 +291,7 @@ impl Log for LocalLog {
     }
 
     fn install(&mut self, applied: Index, _: Term) {
-        (self.lost, self.state_changed) = (false, true);
+        (self.lost, self.state_changed, self.origin) = (false, true, applied);
         (self.base, self.written, self.commit, self.delivered) =
             (applied, applied, applied, applied);
     }

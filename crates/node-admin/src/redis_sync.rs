@@ -72,10 +72,11 @@ pub fn on_source(worker: &mut WorkerState, node: NodeId, facts: &SourceFacts) {
     if let Some(Server { host, port, .. }) = server.filter(|server| server.node == node) {
         let (host, port) = (host.clone(), *port);
         let mut facts = SourceFacts { host, port, ..facts.clone() };
-        // Missing data stays missing when that node is unreachable or has restarted.
+        // The last report stays true when that node is unreachable or has restarted.
         let is_blank = facts.id.is_empty() && !facts.is_up && facts.missing().is_none();
         if let Some(last) = worker.cx.redis_sync.source.take().filter(|_| is_blank) {
-            (facts.left_out, facts.incomplete) = (last.left_out, last.incomplete);
+            facts = SourceFacts { is_up: false, is_syncing: false, ..*last };
+            facts.primaries.iter_mut().for_each(|it| it.is_up = false);
         }
         worker.cx.redis_sync.source = Some(Box::new(facts));
     }

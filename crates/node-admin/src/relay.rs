@@ -15,6 +15,7 @@ use quorate_cluster::change::NOT_YET;
 use quorate_cluster::residency::outside;
 use quorate_data::parse::is_word;
 use quorate_node_context::context::Context;
+use quorate_node_context::rights::Access;
 use quorate_node_context::rights::{check_access, refusal};
 use quorate_node_replica::archive::number;
 use quorate_node_session::clients::input::on_received;
@@ -133,10 +134,13 @@ fn shard_of(words: &[&[u8]]) -> Option<ShardId> {
 }
 
 fn send(worker: &mut WorkerState, conn: &mut Conn, node: NodeId, words: &[&[u8]]) {
+    let own = worker.cx.topology.cluster_map().and_then(|map| map.nodes.get(&worker.cx.links.node));
+    let region = own.filter(|_| conn.is_trusted).map(|it| it.region.as_str());
     let command = Box::new(RelayedCommand {
+        is_trusted: conn.is_trusted,
         proto: conn.proto,
         user: conn.logged_in.then(|| conn.user.clone()),
-        region: conn.backup_region.as_deref().unwrap_or_default().into(),
+        region: region.or(conn.backup_region.as_deref()).unwrap_or_default().into(),
         words: Args::new(words),
     });
     let (relays, reply_id) = (&mut worker.admin.relays, conn.output.reserve(0));
@@ -173,6 +177,8 @@ pub(crate) fn on_relay(worker: &mut WorkerState, caller: Inquirer, command: Rela
     if let Some(user) = command.user {
         (conn.user, conn.logged_in) = (user, true);
         authenticator(&mut worker.cx).renew_access(conn);
+    } else if command.is_trusted {
+        conn.access = Access::Free;
     }
     let mut request = Vec::new();
     write_request(&mut request, &[&[&b"QUORATE"[..]], &words[..]].concat());

@@ -5,11 +5,14 @@ use crate::layers::WorkerState;
 use crate::redis_sync::following_status;
 use quorate_base::ShardId;
 use quorate_base::ids::NodeId;
+use quorate_cluster::Feature;
 use quorate_cluster::SpaceKind;
 use quorate_cluster::status::{
     BackupStatus, Lag, PauseStatus, ReplicaState, Role, ShardStatus, WorkerStatus,
 };
+use quorate_cluster::status::{SpaceBackup, TransferStatus};
 use quorate_log::Follower;
+use quorate_node_context::context::Context;
 use quorate_node_control::membership::recovery::lacks_leader;
 use quorate_node_control::scheduler::placement_status;
 use quorate_node_executor::migration::driver::blocked_move;
@@ -51,6 +54,7 @@ pub fn status(worker: &WorkerState, now: Time) -> WorkerStatus {
         },
         pause: pause_status(&worker.sessions, now),
         following: following_status(&worker.cx),
+        transfers: transfers(&worker.cx),
         map: worker.cx.topology.cluster_map().map(|map| Arc::clone(map.shared())),
         quorum: is_in_majority(worker),
         disk_stalled_ms: worker
@@ -78,6 +82,20 @@ pub fn status(worker: &WorkerState, now: Time) -> WorkerStatus {
         user_change: worker.sessions.user_change.as_ref().map(|change| {
             change.status(now.mono, worker.cx.links.farthest_ms(), &worker.cx.links.nodes)
         }),
+    }
+}
+
+fn transfers(cx: &Context) -> TransferStatus {
+    let definitions = &cx.functions.known.definitions;
+    let map = cx.topology.cluster_map().filter(|map| map.has(Feature::TransferRecords));
+    let backups = map.iter().flat_map(|map| map.rules()).map(|(space, _)| SpaceBackup {
+        space: space.name.clone(),
+        until_ms: definitions.backed_up(space.id),
+    });
+    TransferStatus {
+        missing: definitions.source_record().unwrap_or_default().missing,
+        redis_replicas: cx.redis_sync.save().replicas,
+        backups: backups.collect(),
     }
 }
 

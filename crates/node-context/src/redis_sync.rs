@@ -7,7 +7,8 @@
 //! In a cluster, one node holds the connection and routes the commands like any client's. Following
 //! is a cluster setting ([`Authority`]), so all nodes reject client writes and keep expired keys
 //! until the source deletes them. Requests carry their gateway's version of that setting, which
-//! fences off stale writers. If the connected node stops, the cluster stays read-only until the
+//! fences off stale writers, and a lease stops a node that is cut off.
+//! If the connected node stops, the cluster stays read-only until the
 //! next REPLICAOF, which the log and the status report.
 //!
 //! An RDB file is a consistent *cut*. New flushes are held back; once none is running, a job that

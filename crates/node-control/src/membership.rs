@@ -12,6 +12,7 @@ pub mod founding;
 pub mod map_repair;
 pub mod members;
 pub mod recovery;
+mod stalled_seals;
 
 use crate::membership::members::MembershipState;
 use quorate_base::ids::NodeId;

@@ -8,6 +8,7 @@
 //! describes the rest of the protocol.
 
 pub mod answers;
+pub(crate) mod from_journal;
 
 use quorate_base::{Index, Millis, Term};
 use quorate_data::table::Table;
@@ -38,8 +39,8 @@ const MOMENTS_MAX: usize = 8;
 /// truncated.
 const ARCHIVERS_MAX: usize = 4;
 
-/// How long the log is retained for an idle archiver.
-/// At the bound: it copies the shard again if the log was truncated.
+/// How long the log stays in memory for an idle archiver.
+/// At the bound: it reads from the journal.
 const SILENT_MS: Millis = 60_000;
 
 /// How long an archiver waits for other replicas to repair lasting damage.
@@ -62,6 +63,8 @@ pub struct Archived {
     archivers: Vec<Archiver>,
     /// An archiver is waiting for the table to be flushed up to this index.
     table_since: Index,
+    /// Earlier entries may have keys of a strict space.
+    purged_before: Index,
 }
 
 struct Archiver {
@@ -73,6 +76,7 @@ struct Archiver {
     table: Option<Box<dyn Table>>,
     /// The worker's command count at the start of the copy or at its last piece.
     commands: u64,
+    journal: from_journal::Cursor,
 }
 
 impl std::fmt::Debug for Archiver {
@@ -126,6 +130,7 @@ impl Archived {
                 requested_at: now,
                 table: None,
                 commands: 0,
+                journal: from_journal::Cursor::default(),
             });
             self.archivers.len() - 1
         });
@@ -143,8 +148,14 @@ impl Archived {
         self.archivers.iter().map(|one| one.after).min()
     }
 
-    /// Ends the copies of tables from before `index`. Their archivers start them again.
+    /// Passes on the entries that the journal has after this index.
+    pub fn on_journal_read(&mut self, after: Index, entries: &[quorate_log::Entry]) {
+        self.archivers.iter_mut().for_each(|one| one.journal.on_read(after, entries));
+    }
+
+    /// Withholds the tables and journal entries from before `index`. Their archivers copy the shard again.
     pub fn drop_copies_before(&mut self, index: Index) {
+        self.purged_before = self.purged_before.max(index);
         for archiver in &mut self.archivers {
             archiver.table.take_if(|table| table.mark().applied < index);
         }

@@ -176,11 +176,15 @@ pub fn maintenance_deadline(worker: &Stack<impl HasReplicas>) -> Option<Millis> 
                 .iter()
                 .any(|k| expires(k) || !k.resident() || k.needs_recount());
     let next = worker.replicas.maintenance.next;
-    wanted.then_some(next).or(comparison::deadline(worker).map(|at| at.max(next)))
+    let due = wanted.then_some(next).or(comparison::deadline(worker).map(|at| at.max(next)));
+    due.into_iter().chain(worker.replicas.hold.deadline()).min()
 }
 
 /// Runs the maintenance tasks that are due. No key is removed while clients are paused.
 pub fn tick_maintenance<H: ReplicaHost>(worker: &mut Stack<H>, is_paused: bool) {
+    if let Some(request) = worker.replicas.hold.tick(worker.cx.turn.now.mono) {
+        worker.cx.turn.effects.push(quorate_protocol::event::Effect::CatchUp(request));
+    }
     if flush_view(worker).is_impatient() {
         maintainer(worker).flush_more();
     }

@@ -1,5 +1,6 @@
 //! The state of the replica layer, and its recovery at startup.
 
+use crate::archive::from_journal::Hold;
 use crate::journal::Journal;
 use crate::maintenance::Maintenance;
 use crate::replication::catch_up::Transfers;
@@ -30,6 +31,7 @@ pub struct Replicas {
     /// The newest backup marker that this worker has received; see `archive.rs`.
     pub(crate) marker: Marker,
     pub backup_history: History,
+    pub(crate) hold: Hold,
     /// When each replica in a cluster needs its next tick.
     pub(crate) deadlines: BTreeSet<(Millis, ShardId)>,
     pub(crate) catch_ups: Transfers,
@@ -89,6 +91,7 @@ impl Replicas {
             maintenance: Maintenance::default(),
             marker: Marker::default(),
             backup_history: History::default(),
+            hold: Hold::default(),
             deadlines: BTreeSet::new(),
             ended: BTreeMap::new(),
             has_started_intact: false,

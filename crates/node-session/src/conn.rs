@@ -147,6 +147,8 @@ pub struct Conn {
     pub staleness: Staleness,
     /// An internal connection of the runtime.
     pub is_trusted: bool,
+    /// On a link to a Redis source: the authority under which it may write, and until when.
+    pub source_lease: Option<(u64, quorate_base::Millis)>,
     /// Where an archiver has said that its backup is.
     pub backup_region: Option<Box<str>>,
     /// The client has sent `MONITOR`.
@@ -366,6 +368,7 @@ impl Conn {
             one_slot: false,
             staleness: Staleness::default(),
             is_trusted: false,
+            source_lease: None,
             backup_region: None,
             is_monitor: false,
             no_evict: false,

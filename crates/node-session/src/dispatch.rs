@@ -406,6 +406,13 @@ fn check(
     if worker.cx.redis_sync.source().is_some() && !conn.is_trusted && writes(conn, command) {
         return Err(READ_ONLY.into());
     }
+    if let Some((authority, until)) = conn.source_lease
+        && writes(conn, command)
+        && (authority != worker.cx.redis_sync.authority().number
+            || worker.cx.turn.now.mono >= until)
+    {
+        return Err("TRYAGAIN the lease for the source's writes has ended".into());
+    }
     if command.is(flag::WRITE) && !worker.cx.topology.in_cluster() {
         check_writable(worker, command, args.iter().map(|arg| arg.len()).sum())?;
     }

@@ -2,6 +2,7 @@
 //! files.
 
 use quorate_base::ShardId;
+use quorate_cluster::source_record::{SourceRecord, address_of};
 use quorate_data::table::Table;
 
 /// A Redis sync task that the runtime executes for a client.
@@ -13,8 +14,6 @@ pub enum SyncTask {
     Unfollow {
         /// Accept missing data.
         force: bool,
-        /// What is missing according to the last report of the node that follows.
-        missing: Option<String>,
     },
     /// `SAVE` and `BGSAVE`: write an RDB file.
     Save {
@@ -59,16 +58,7 @@ pub struct SourceFacts {
     pub primaries: Vec<PrimaryFacts>,
 }
 
-/// The replication link to one primary of a Redis Cluster.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct PrimaryFacts {
-    /// `host:port`.
-    pub address: String,
-    /// It is connected, and its full sync is complete.
-    pub is_up: bool,
-    /// The replication offset that has been applied.
-    pub offset: u64,
-}
+pub use quorate_cluster::source_record::PrimaryFacts;
 
 impl SourceFacts {
     /// The data that is known to be missing here, for an error message.
@@ -82,6 +72,17 @@ impl SourceFacts {
         } else {
             None
         }
+    }
+
+    /// Returns `record` with the positions in this report.
+    pub fn update(&self, record: SourceRecord) -> SourceRecord {
+        let only = PrimaryFacts {
+            address: address_of(&self.host, self.port),
+            is_up: self.is_up,
+            offset: self.offset,
+        };
+        let links = if self.primaries.is_empty() { vec![only] } else { self.primaries.clone() };
+        SourceRecord { heard_s: self.heard_s, id: self.id.clone(), links, ..record }
     }
 
     /// Whether it has fields that nodes below level 14 cannot decode.
@@ -110,6 +111,8 @@ pub struct SaveFacts {
     pub took_s: Option<u64>,
     /// The last attempt failed.
     pub has_failed: bool,
+    /// The connected clients that were sent a file for `PSYNC`.
+    pub replicas: usize,
 }
 
 /// A shard's table as of a consistent cut.

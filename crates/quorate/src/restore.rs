@@ -61,6 +61,10 @@ fn run(args: &RestoreArgs) -> Result<(String, ExitCode), String> {
     }
     let time = time.map(|time| source.resolve(time, now)).transpose()?;
     let point = source.at(time)?;
+    args.place.admit(
+        &format!("the restore point of {}", time::show(point.cut().time)),
+        point.shortfalls(),
+    )?;
     let early_ms = time.map_or(0, |time| time.saturating_sub(point.cut().time));
     if early_ms > EARLY_MS {
         eprintln!("quorate: the closest backup is {} before the requested time", age(early_ms));
@@ -69,7 +73,7 @@ fn run(args: &RestoreArgs) -> Result<(String, ExitCode), String> {
     let notes = limits.check(args)?;
     let what = describe(&point, now) + &notes;
     if let Some(path) = &args.rdb {
-        let text = format!("{}: {what}", rdb::write(&point, path)?);
+        let text = format!("{}: {what}", rdb::write(&point, path, args.drop_field_ttls)?);
         return Ok((text, ExitCode::SUCCESS));
     }
     match (&args.data, &args.into) {

@@ -1,20 +1,77 @@
 //! RDB files on disk: Quorate replaces only those that it wrote, and only their owner can read them.
 
 use quorate_client::host::Host;
+use quorate_data::rdb::FIELD_TTL_MAGIC;
 use quorate_data::rdb::{Item, RdbReader, RdbWriter};
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read as _};
+use std::os::unix::fs::FileExt as _;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 /// Receives a file's bytes in chunks.
 pub type Sink<'a> = dyn FnMut(&[u8]) -> Result<(), String> + 'a;
 
-/// Writes all keys of the host's cluster to a sink in RDB format, and returns their number. It creates
+/// Writes all keys of the host's cluster to a sink in RDB format. It creates
 /// a scratch directory at the given path and removes it afterwards.
 ///
 /// The export restores a backup into a temporary node, so it is implemented above this crate.
-pub type ExportCluster = fn(&dyn Host, &Path, &mut Sink<'_>) -> Result<u64, String>;
+pub type ExportCluster = fn(&dyn Host, &Path, Options, &mut Sink<'_>) -> Result<Exported, String>;
+
+/// What an export may lack.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Options {
+    /// The TTLs of hash fields, so that the file has version 10.
+    pub drops_field_ttls: bool,
+    /// Writes that are out of reach.
+    pub allows_incomplete: bool,
+}
+
+impl Options {
+    /// Fails if a node's export has shortfalls, or only warns if they are allowed.
+    pub fn admit(self, shortfalls: &[String]) -> Result<(), String> {
+        let text = format!("the RDB file may lack writes: {}", shortfalls.join("; "));
+        match shortfalls {
+            [] => {}
+            _ if self.allows_incomplete => tracing::warn!("{text}"),
+            _ => return Err(format!("{text}. CONFIG SET rdb-allow-incomplete yes accepts that")),
+        }
+        Ok(())
+    }
+}
+
+/// What an export has written.
+#[derive(Clone, Copy, Debug)]
+pub struct Exported {
+    /// The number of keys.
+    pub keys: u64,
+    has_field_ttls: bool,
+    dropped_field_ttls: u64,
+}
+
+impl Exported {
+    /// Ends a file. It is valid after [`Exported::state_version`].
+    pub fn finish(writer: RdbWriter, keys: u64, sink: &mut Sink<'_>) -> Result<Self, String> {
+        let exported = Self {
+            keys,
+            has_field_ttls: writer.has_field_ttls(),
+            dropped_field_ttls: writer.dropped_field_ttls(),
+        };
+        sink(&writer.finish()).map(|()| exported)
+    }
+
+    /// Gives the file the version that its content needs.
+    pub fn state_version(&self, file: &File) -> io::Result<()> {
+        if self.has_field_ttls { file.write_all_at(FIELD_TTL_MAGIC, 0) } else { Ok(()) }
+    }
+
+    /// Says what became of field TTLs, if there were any. `option` drops them.
+    pub fn warning(&self, option: &str) -> Option<String> {
+        match self.dropped_field_ttls {
+0 => self.has_field_ttls.then(|| format!("the RDB file has TTLs of hash fields, so it has version 12 and needs Redis 7.4; for Valkey and older servers, use {option}")),
+count => Some(format!("the RDB file omits the TTL of {}, which will not expire", quorate_client::terminal::count(count as usize, "hash field"))), }
+    }
+}
 
 /// The name of the file that `SAVE` writes, as in Redis.
 pub(crate) const DUMP_NAME: &str = "dump.rdb";
@@ -28,8 +85,12 @@ const CTIME: &str = "ctime";
 const HEADER_BYTES: usize = 4 << 10;
 
 /// Starts an RDB file with this creation time, in Unix seconds.
-pub fn writer(time_s: u64) -> RdbWriter {
-    RdbWriter::new(&[HEADER[0], HEADER[1], (CTIME, &time_s.to_string())])
+pub fn writer(time_s: u64, options: Options) -> RdbWriter {
+    let mut writer = RdbWriter::new(&[HEADER[0], HEADER[1], (CTIME, &time_s.to_string())]);
+    if options.drops_field_ttls {
+        writer.drop_field_ttls(crate::redis_sync::now_ms());
+    }
+    writer
 }
 
 /// Fails if writing to `path` would destroy something that Quorate did not write.
@@ -94,7 +155,7 @@ mod tests {
         let released = [("redis-ver", "7.2.5"), ("redis-bits", "64"), ("ctime", "1798142430")];
         let of_redis = [&released[..], &[("used-mem", "1000000"), ("aof-base", "0")]].concat();
         for (bytes, is_replaceable) in [
-            (writer(7).finish(), true),
+            (writer(7, Options::default()).finish(), true),
             (RdbWriter::new(&released).finish(), true),
             (Vec::new(), true),
             (RdbWriter::new(&of_redis).finish(), false),

@@ -24,7 +24,9 @@ use crate::observed::Observed;
 use crate::rdb_file::ExportCluster;
 use crate::serve::spawn;
 use follow::Follower;
+use follow::{Inheritance, cutover};
 use quorate_base::text::printable;
+use quorate_cluster::source_record::LEASE_MS;
 use quorate_node::{CutTable, SaveFacts, Source, SourceFacts, SyncTask};
 use quorate_resp::Value;
 pub(crate) use send::Receiver;
@@ -32,6 +34,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::mpsc::{self, RecvTimeoutError, Sender};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use target::Target;
 use trusted::Trusted;
 
 /// Clients awaiting or receiving an RDB file.
@@ -40,6 +43,9 @@ const RECEIVERS_MAX: usize = 16;
 
 /// Heartbeat interval for clients that await a file.
 const SIGN: Duration = Duration::from_secs(5);
+
+/// How long a node retries a write, which an eventual replica may accept without knowing of a cutover.
+const IN_FLIGHT: Duration = Duration::from_secs(5);
 
 /// A request to the Redis sync thread.
 pub(crate) enum Request {
@@ -58,7 +64,7 @@ pub(crate) enum Request {
     /// A file is complete, or cannot be written.
     Written(Result<save::Written, String>),
     /// A receiver has disconnected.
-    Sent,
+    Sent { is_replica: bool },
     /// End a wipe by deleting the node's copies of data, once no file is being written.
     Wipe,
 }
@@ -137,8 +143,8 @@ impl RedisSyncThread {
                 let reply = self.follow(source);
                 self.reply(client, reply);
             }
-            Request::SyncTask { client, task: SyncTask::Unfollow { force, missing } } => {
-                let reply = self.stop_following(force, missing);
+            Request::SyncTask { client, task: SyncTask::Unfollow { force } } => {
+                let reply = self.stop_following(force);
                 self.reply(client, reply);
             }
             Request::SyncTask { client, task: SyncTask::Save { waits } } => {
@@ -164,7 +170,11 @@ impl RedisSyncThread {
                 }
             }
             Request::Written(written) => self.on_written(written),
-            Request::Sent => self.state.sending -= 1,
+            Request::Sent { is_replica } => {
+                self.state.sending -= 1;
+                self.state.save.replicas -= usize::from(is_replica);
+                self.report_save();
+            }
             Request::Wipe => self.state.must_wipe = true,
         }
     }
@@ -172,7 +182,7 @@ impl RedisSyncThread {
     fn reply(&self, client: Client, reply: Result<&str, String>) {
         let reply = match reply {
             Ok(text) => format!("+{text}\r\n"),
-            Err(why) => format!("-ERR {why}\r\n"),
+            Err(why) => format!("-ERR {}\r\n", why.replace(['\r', '\n'], " ")),
         };
         let Client { worker, conn, reply_id } = client;
         let reply = reply.into_bytes();
@@ -293,11 +303,19 @@ impl RedisSyncThread {
     fn send(&mut self, receiver: Receiver, written: &save::Written) {
         let (file, bytes) = (Arc::clone(&written.file), written.bytes);
         let sender = self.sender.clone();
+        let is_replica = receiver.names;
         let spawned = spawn("send".into(), move || {
             receiver.serve(&file, bytes);
-            let _ = sender.send(Request::Sent);
+            let _ = sender.send(Request::Sent { is_replica });
         });
         self.state.sending += usize::from(spawned.is_ok());
+        if is_replica && spawned.is_ok() {
+            tracing::warn!(
+                "a Redis replica gets a snapshot, but no later writes, although its link will be up"
+            );
+            self.state.save.replicas += 1;
+            self.report_save();
+        }
     }
 
     fn report_save(&self) {
@@ -312,10 +330,19 @@ impl RedisSyncThread {
             return Ok("OK Already connected to specified master");
         }
         let mut node = Trusted::connect(&self.inboxes)?;
-        check_empty(&mut node, &source)?;
+        let continues = !source.replaces
+            && self.state.follower.as_ref().is_some_and(|it| it.may_continue_at(&source));
+        if !continues {
+            check_empty(&mut node, &source)?;
+        }
+        let known = target::source(&mut node)?;
         let was_writable =
             target::items(&node.ask(&["ROLE"])?).first() == Some(&Value::bulk("master"));
-        let missing = self.state.follower.take().and_then(|follower| follower.missing());
+        let inheritance = self
+            .state
+            .follower
+            .take()
+            .map_or(Inheritance::of(known.record), |it| it.hand_over(continues));
         let facts =
             SourceFacts { host: source.host.clone(), port: source.port, ..Default::default() };
         let report_source =
@@ -330,7 +357,10 @@ impl RedisSyncThread {
                     node.ask(&["REPLICAOF", "NO", "ONE"])?;
                     return Err(why);
                 }
-                Follower::start(source, &self.inboxes, (self.id.clone(), self.port), missing)
+                if known.is_elsewhere {
+                    outwait_lease(&mut node);
+                }
+                Follower::start(source, &self.inboxes, (self.id.clone(), self.port), inheritance)
             });
         let follower =
             follower.inspect_err(|_| self.inboxes.send_all(|| Input::Following(None)))?;
@@ -338,16 +368,16 @@ impl RedisSyncThread {
         Ok("OK")
     }
 
-    /// `reported` counts only if another node holds the links.
-    fn stop_following(
-        &mut self,
-        force: bool,
-        reported: Option<String>,
-    ) -> Result<&'static str, String> {
+    fn stop_following(&mut self, force: bool) -> Result<&'static str, String> {
+        let mut node = Trusted::connect(&self.inboxes)?;
+        let known = target::source(&mut node)?;
         let missing = match &self.state.follower {
             Some(follower) if force => follower.missing(),
             Some(follower) => follower.finish().err(),
-            None => reported,
+            None if force => Some(known.record.missing).filter(|it| !it.is_empty()),
+            None => {
+                cutover::catch_up(&self.inboxes, || Ok(target::source(&mut node)?.record)).err()
+            }
         };
         match missing.as_deref().map(printable) {
             Some(why) if force => tracing::warn!("following was ended by force: {why}"),
@@ -359,9 +389,28 @@ impl RedisSyncThread {
             None => {}
         }
         self.state.follower = None;
-        Trusted::connect(&self.inboxes)?.ask(&["REPLICAOF", "NO", "ONE"])?;
+        let is_elsewhere = target::source(&mut node)?.is_elsewhere;
+        if let Err(why) = node.ask(&["REPLICAOF", "NO", "ONE"]) {
+            if Target::query(&mut node)?.in_cluster {
+                return Err(why);
+            }
+            // Only writes can free a full disk.
+            tracing::warn!("cannot record the cutover; repeat it later: {why}");
+        }
         self.inboxes.send_all(|| Input::Following(None));
+        if is_elsewhere {
+            outwait_lease(&mut node);
+        }
         Ok("OK")
+    }
+}
+
+/// Waits until the node that held the links can no longer write, even if it is cut off.
+fn outwait_lease(node: &mut Trusted) {
+    // The tenth is for clocks that differ in rate.
+    std::thread::sleep(Duration::from_millis(LEASE_MS + LEASE_MS / 10));
+    if Target::query(node).map_or(true, |it| it.has_eventual()) {
+        std::thread::sleep(IN_FLIGHT);
     }
 }
 
@@ -379,5 +428,9 @@ fn check_empty(node: &mut Trusted, source: &Source) -> Result<(), String> {
 
 /// The wall clock in seconds.
 fn now_s() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |now| now.as_secs())
+    now_ms() / 1_000
+}
+
+pub(crate) fn now_ms() -> u64 {
+    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |now| now.as_millis() as u64)
 }

@@ -19,8 +19,8 @@ pub(crate) enum Depth<'a> {
 impl Repository {
     /// Checks that the newest cut is restorable. A series without a cut passes.
     pub(crate) fn check(&self, series: &Series, depth: Depth<'_>) -> Result<()> {
-        if let Some(number) = series.missing_log() {
-            return Err(RepositoryError::LogMissing(series.name(), number));
+        if let Some(hole) = self.holes(series)?.first() {
+            return Err(RepositoryError::LogMissing(series.name(), hole.log));
         } else if series.restorable().is_none() {
             return Ok(());
         }

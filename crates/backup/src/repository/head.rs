@@ -7,8 +7,8 @@
 //! The id is an input to key derivation. Encrypted repositories have `key_check`, which detects a
 //! wrong key without revealing the right one.
 //!
-//! Format 2 adds generations (`repository/generation.rs`); format 1 is format 2 with generation 0 only. A
-//! repository is raised before its first object that needs it, so older releases read it until then.
+//! Format 2 adds generations (`repository/generation.rs`) and field TTLs. A repository is raised before
+//! its first cut that may have either, so older releases read it until then.
 
 use super::RepositoryError;
 use super::key::Key;

@@ -82,18 +82,6 @@ impl Series {
         ranges
     }
 
-    /// The number of the first log object that is lost.
-    pub(crate) fn missing_log(&self) -> Option<u64> {
-        let mut next = self.kept().1;
-        for log in self.logs() {
-            if log.number > next {
-                return Some(next);
-            }
-            next = next.max(log.number + 1);
-        }
-        None
-    }
-
     /// Returns the time before which cuts have expired.
     pub(super) fn since(&self) -> Millis {
         self.kept().0
@@ -228,8 +216,8 @@ mod tests {
     fn a_listing_shows_short_gaps_and_lost_objects() {
         let mut names = vec!["log-0000000000-5-9", "log-0000000002-8000-9000"];
         assert_eq!(series(&names).ranges(), [(5, 9), (8_000, 9_000)]);
-        assert_eq!(series(&names).missing_log(), Some(1));
+        assert_eq!(series(&names).holes(0).0.pop().map(|it| it.log), Some(1));
         names.push("since-8000-2");
-        assert_eq!(series(&names).missing_log(), None);
+        assert_eq!(series(&names).holes(0).0.pop().map(|it| it.log), None);
     }
 }

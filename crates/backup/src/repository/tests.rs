@@ -41,7 +41,11 @@ impl Cluster {
     }
 
     pub(super) fn cut(&self) -> Record {
-        let about = About { shards: self.ends.keys().copied().collect(), ..About::default() };
+        let about = About {
+            shards: self.ends.keys().copied().collect(),
+            release: "0.1.0".into(),
+            ..About::default()
+        };
         Record::Cut(Cut { time: self.now, about, ends: self.ends.clone() })
     }
 

@@ -15,6 +15,10 @@ pub(crate) struct Verified {
     pub(crate) restorable: Vec<(Millis, Millis)>,
     /// Messages about corrupt or missing objects, even if no cut needs them.
     pub(crate) problems: Vec<String>,
+    /// The time ranges of consecutive cuts with the same shortfalls.
+    pub(crate) incomplete: Vec<(Millis, Millis, Vec<String>)>,
+    /// The time and shortfalls of the last cut.
+    pub(crate) newest: (Millis, Vec<String>),
     /// The number of objects read.
     pub(crate) objects: u64,
     /// Their size.
@@ -33,13 +37,12 @@ impl Repository {
                 }
             }
         }
-        self.verify_log(series, coverage, &mut verified)?;
-        // An archiver may have written more since `series` was listed.
-        if let Some(last) = self.state(series)?.last_log
-            && self.0.series(series.name)?.logs().all(|log| log.number < last)
-        {
-            verified.problems.push(RepositoryError::LogMissing(series.name(), last).to_string());
+        for hole in self.holes(series)? {
+            verified
+                .problems
+                .push(RepositoryError::LogMissing(series.name(), hole.log).to_string());
         }
+        self.verify_log(series, coverage, &mut verified)?;
         if verified.restorable.is_empty() {
             verified.problems.push("nothing can be restored".into());
         }
@@ -92,13 +95,8 @@ impl Repository {
         mut coverage: Coverage,
         verified: &mut Verified,
     ) -> Result<()> {
-        let ((since, mut next), mut last_gap) = (series.kept(), None);
+        let (since, mut last_gap) = (series.since(), None);
         for log in series.logs() {
-            if log.number > next {
-                let error = RepositoryError::LogMissing(series.name(), next);
-                verified.problems.push(error.to_string());
-            }
-            next = log.number + 1;
             let path = series.name.path(&log.object.name);
             let records = self.verify_object(&path, log.object.bytes, verified)?;
             for record in records.into_iter().flatten() {
@@ -107,6 +105,7 @@ impl Repository {
                 if *time < since {
                     continue;
                 }
+                verified.note_shortfalls(cut);
                 let gap = coverage.check(cut).err();
                 match (gap, verified.restorable.last_mut()) {
                     (None, Some((_, last))) if last_gap.is_none() && follows(*last, *time) => {
@@ -147,6 +146,15 @@ impl Repository {
 }
 
 impl Verified {
+    fn note_shortfalls(&mut self, Cut { time, about, .. }: &Cut) {
+        match self.incomplete.last_mut() {
+            _ if about.shortfalls.is_empty() => {}
+            Some((_, last, _)) if self.newest.1 == about.shortfalls => *last = *time,
+            _ => self.incomplete.push((*time, *time, about.shortfalls.clone())),
+        }
+        self.newest = (*time, about.shortfalls.clone());
+    }
+
     /// Formats the restorable ranges and the problems.
     pub(crate) fn report(&self, now: Millis) -> String {
         let mut lines = vec![format!(
@@ -165,6 +173,14 @@ impl Verified {
             lines.push(format!(
                 "the latest restore point is {} old",
                 terminal::age(now.saturating_sub(*last))
+            ));
+        }
+        for (first, last, why) in &self.incomplete {
+            lines.push(format!(
+                "INCOMPLETE from {} to {}: {}",
+                time_text(*first),
+                time_text(*last),
+                why.join("; ")
             ));
         }
         lines.extend(self.problems.iter().map(|problem| format!("PROBLEM: {problem}")));
@@ -219,8 +235,8 @@ mod tests {
             (3, "flip", vec![(101, 103)], "log-0000000003-104000-104000: the object is damaged"),
             (3, "cut", vec![(101, 103)], "log-0000000003-104000-104000: the object is truncated"),
             (3, "delete", vec![(101, 103)], "is missing log object 3"),
-            (6, "delete", vec![], "shard 0 has no table copy before the cut"),
-            (7, "flip", vec![], "table-00007-0000-000000-50-0-end: the object is damaged"),
+            (7, "delete", vec![], "shard 0 has no table copy before the cut"),
+            (8, "flip", vec![], "table-00007-0000-000000-50-0-end: the object is damaged"),
         ] {
             let dir = tempfile::tempdir().unwrap();
             let (repository, paths) = series(&dir);

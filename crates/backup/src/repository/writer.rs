@@ -5,9 +5,11 @@ use super::names::{Name, SeriesName};
 use super::sealed::random;
 use super::series::{Series, copy_for, follows};
 use super::{ArchiverState, RepositoryError, Result, Store, head};
+use quorate_archive::Cut;
 use quorate_archive::{Checkpoint, Record};
 use quorate_base::hex::hex;
 use quorate_base::{Index, Millis, ShardId, Term};
+use std::borrow::Cow;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -47,6 +49,9 @@ struct State {
     next_log: u64,
     /// The time of the last cut that can be restored.
     last_cut: Option<Millis>,
+    newest_cut: Option<Cut>,
+    /// This writer has raised the format of the repository.
+    is_raised: bool,
     /// The terms of the entries in the last log object of the previous archiver.
     last_terms: BTreeMap<(ShardId, Index), Term>,
     shards: BTreeMap<ShardId, Shard>,
@@ -123,6 +128,11 @@ impl Writer {
         self.0.state().last_cut
     }
 
+    /// The last cut that can be restored.
+    pub(crate) fn newest_cut(&self) -> Option<Cut> {
+        self.0.state().newest_cut.clone()
+    }
+
     /// Begins to copy a shard's table. The copy counts once it is finished.
     pub(crate) fn copy(&self, shard: ShardId, mark: Checkpoint) -> TableCopy {
         let (copy, log) = self.0.state().begin_copy(shard, mark.applied);
@@ -155,9 +165,13 @@ impl Writer {
 
 impl Inner {
     fn put_log(&self, records: &[Record]) -> Result<()> {
-        let (number, mut coverage) = {
+        let (number, mut coverage, mut complete) = {
             let state = self.state();
-            (state.next_log, state.coverage.clone())
+            (
+                state.next_log,
+                state.coverage.clone(),
+                state.newest_cut.as_ref().map_or(0, Cut::complete_until),
+            )
         };
         let (mut kept, mut cuts) = (Vec::new(), None);
         for record in records {
@@ -168,12 +182,32 @@ impl Inner {
                 }
                 let (first, last) = cuts.unwrap_or((cut.time, cut.time));
                 cuts = Some((cut.time.min(first), cut.time.max(last)));
+                self.raise_format_for(cut)?;
+                if !cut.about.shortfalls.is_empty() {
+                    let mut cut = cut.clone();
+                    cut.about.last_complete = complete;
+                    kept.push(Cow::Owned(Record::Cut(cut)));
+                    continue;
+                }
+                complete = cut.time;
             }
-            kept.push(record);
+            kept.push(Cow::Borrowed(record));
         }
+        let kept = Vec::from_iter(kept.iter().map(AsRef::as_ref));
         if !kept.is_empty() {
             self.put(&Name::Log { number, cuts }, &kept)?;
             self.state().end_log(&kept, cuts);
+            // The next heartbeat tries again.
+            let _ = self.save_state_if(|_, _| true);
+        }
+        Ok(())
+    }
+
+    /// Release 0.1.0 would restore field TTLs as fields. It rejects the map of a cluster that has any.
+    fn raise_format_for(&self, Cut { about, .. }: &Cut) -> Result<()> {
+        if about.meta.is_none() && about.release != "0.1.0" && !self.state().is_raised {
+            head::raise(&self.store.storage)?;
+            self.state().is_raised = true;
         }
         Ok(())
     }
@@ -230,7 +264,7 @@ impl State {
             let known = Shard { next_copy: last.number + 1, needs: last.log, ..Shard::default() };
             shards.insert(*shard, known);
         }
-        let mut last_terms = BTreeMap::new();
+        let (mut last_terms, mut newest_cut) = (BTreeMap::new(), None);
         let since = series.since();
         let last = series.logs().rfind(|log| log.cuts.is_some_and(|(_, last)| last >= since));
         if let Some(last) = last {
@@ -243,7 +277,7 @@ impl State {
                     }
                     Record::Table { .. } | Record::Unshared { .. } => continue,
                 };
-                for (shard, end) in cut.ends {
+                for (&shard, &end) in &newest_cut.insert(cut).ends {
                     let copy = copies.get(&shard);
                     let copy = copy.and_then(|copies| copy_for(copies, last.number, end));
                     // Only restorable cuts are stored, so the log from the copy on exists.
@@ -263,6 +297,8 @@ impl State {
             // If the last log objects are lost, their numbers stay unused so that the loss shows.
             next_log: shards.values().map(|shard| shard.needs).fold(next_log, u64::max),
             last_cut: series.restorable().map(|(_, last)| last),
+            newest_cut,
+            is_raised: false,
             last_terms,
             shards,
         })
@@ -295,6 +331,8 @@ impl State {
                 shard.older = shard.older.max(last);
             }
         }
+        self.newest_cut =
+            records.iter().rev().find_map(|it| it.cut()).cloned().or(self.newest_cut.take());
         self.archiver.last_log = Some(self.next_log);
         self.next_log += 1;
         self.last_cut = self.last_cut.max(cuts.map(|(_, last)| last));

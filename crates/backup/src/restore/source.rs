@@ -32,6 +32,7 @@ pub struct Source {
 pub struct RestorePoint {
     repository: Repository,
     plan: Plan,
+    shortfalls: Vec<String>,
 }
 
 impl Source {
@@ -85,7 +86,10 @@ impl Source {
     /// Returns a message for each series that has lost log objects.
     pub fn problems(&self) -> Vec<String> {
         let problem = |series: &Series| {
-            let lost = RepositoryError::LogMissing(series.name(), series.missing_log()?);
+            let lost = match self.repository.holes(series) {
+                Ok(holes) => RepositoryError::LogMissing(series.name(), holes.first()?.log),
+                Err(error) => error,
+            };
             Some(format!("PROBLEM: {lost}; `quorate backup verify` shows what can be restored"))
         };
         self.series.iter().filter_map(problem).collect()
@@ -115,7 +119,7 @@ impl Source {
             range.map(|(_, last)| last.min(time))
         };
         let fitting = series.iter().filter_map(|series| Some((until(series)?, series)));
-        let Some((_, series)) = fitting.max_by_key(|(until, _)| *until) else {
+        let Some((_, chosen)) = fitting.max_by_key(|(until, _)| *until) else {
             let first = usable().map(|((since, _), _)| since).min();
             return Err(match first {
                 Some(since) => {
@@ -124,7 +128,8 @@ impl Source {
                 None => format!("{url} has nothing that can be restored yet"),
             });
         };
-        RestorePoint::of(&repository, series, time).map_err(|error| {
+        let point = RestorePoint::of(&repository, chosen, time);
+        point.and_then(|it| it.noting_holes(&series, time)).map_err(|error| {
             if error.is_damage() && usable().count() > 1 {
                 format!("{error}; choose another series with --series: --list shows them")
             } else {
@@ -155,7 +160,36 @@ impl RestorePoint {
         series: &Series,
         time: Option<Millis>,
     ) -> Result<Self, RepositoryError> {
-        Ok(Self { repository: repository.clone(), plan: repository.plan(series, time)? })
+        let plan = repository.plan(series, time)?;
+        let (mut shortfalls, complete) =
+            (plan.cut.about.shortfalls.clone(), plan.cut.about.last_complete);
+        shortfalls.extend((complete > 0).then(|| {
+            format!("the last complete one before it is --to {complete} ({})", time::show(complete))
+        }));
+        Ok(Self { repository: repository.clone(), plan, shortfalls })
+    }
+
+    /// Adds the lost log objects that may have held a cut closer to `time`.
+    fn noting_holes(
+        mut self,
+        all: &[Series],
+        time: Option<Millis>,
+    ) -> Result<Self, RepositoryError> {
+        let cut = &self.plan.cut;
+        for series in all.iter().filter(|it| it.cluster() == cut.about.cluster) {
+            let holes = self.repository.holes(series)?.into_iter();
+            let closer =
+                holes.filter(|it| cut.time < it.before && time.is_none_or(|time| it.after < time));
+            self.shortfalls.extend(
+                closer.map(|it| RepositoryError::LogMissing(series.name(), it.log).to_string()),
+            );
+        }
+        Ok(self)
+    }
+
+    /// Returns why the restore may lack writes from before the requested time.
+    pub fn shortfalls(&self) -> &[String] {
+        &self.shortfalls
     }
 
     /// Returns the consistent cut that is restored.

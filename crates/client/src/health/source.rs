@@ -1,10 +1,33 @@
-//! Replication from a Redis server that is broken, unfinished or incomplete.
+//! Replication from a Redis server that is broken, unfinished or incomplete, and replication to one.
 
 use super::{Health, Problem};
 use crate::survey::Survey;
 use quorate_cluster::status::{FollowingStatus, NodeStatus};
 
+pub(super) fn find_replicas(survey: &Survey, found: &mut Vec<Problem>) {
+    for facts in survey.answers().filter(|facts| facts.transfers.redis_replicas > 0) {
+        let what = format!(
+            "a Redis replica of {} has a snapshot, but gets no later writes",
+            facts.client_address
+        );
+        found.push(Problem::new(
+            Health::Healthy,
+            &[facts.node],
+            what,
+            "run REPLICAOF NO ONE on it, and do not rely on it for a failover",
+        ));
+    }
+}
+
 pub(super) fn find(survey: &Survey, found: &mut Vec<Problem>) {
+    if let Some(facts) =
+        survey.answers().find(|it| it.following.is_none() && !it.transfers.missing.is_empty())
+    {
+        let what =
+            format!("a restart has ended replication from Redis, and {}", facts.transfers.missing);
+        let advice = "start over with REPLICAOF host port REPLACE, or accept the loss with REPLICAOF NO ONE FORCE";
+        found.push(Problem::new(Health::Degraded, &[facts.node], what, advice));
+    }
     let mut reported = survey.answers().filter_map(|facts| facts.following.as_ref());
     let Some(FollowingStatus { host, port, node, .. }) = reported.next() else { return };
     let own = survey.answers().find(|facts| facts.node == *node);

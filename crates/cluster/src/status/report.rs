@@ -93,6 +93,8 @@ pub struct NodeStatus {
     pub waits: Vec<Wait>,
     /// The number of addresses in its `--members`.
     pub listed_members: usize,
+    /// Migrations from and to Redis, and backups of strict spaces.
+    pub transfers: super::TransferStatus,
 }
 
 /// A pass of the scrub, which verifies all table files.

@@ -12,14 +12,18 @@
 //! the first one that had seen it.
 
 use super::batch::{Batch, Format, Operation};
+use super::conflicts::Conflict;
 use super::dot::{ReplicaId, VersionVector};
 use super::rebase::rebase;
 use super::{Eventual, IS_EVENTUAL};
 use crate::keyspace::Keyspace;
-use crate::keyspace::effects::{ADOPTED, ReplayError};
+use crate::keyspace::effects::{
+    ReplayError, {ADOPTED, CONFLICT},
+};
 use crate::place::place_hash;
 use crate::table::TableError;
 use crate::value::entry::Entry;
+use crate::value::entry::Kind;
 use quorate_base::{Index, Millis};
 use std::sync::Arc;
 
@@ -92,6 +96,9 @@ impl Keyspace {
         for (operation, bytes) in operations {
             if self.still_counts(&operation, old.now).map_err(ReplayError::Table)? {
                 new.extend_from_slice(bytes);
+            } else if let Some(conflict) = as_conflict(&operation, &old) {
+                // Format 2 cannot tell the other replicas.
+                self.eventual.as_mut().expect(IS_EVENTUAL).conflicts.note(conflict);
             }
         }
         self.merge_batch(index, &new)?;
@@ -109,6 +116,11 @@ impl Keyspace {
     ) -> Result<(), ReplayError> {
         let head = new.clone();
         for (operation, _) in writes {
+            if let Some(conflict) = as_conflict(operation, old) {
+                new.push(CONFLICT);
+                conflict.encode(new);
+                eventual.conflicts.note(conflict);
+            }
             if !self.still_counts(operation, old.now).map_err(ReplayError::Table)? {
                 continue;
             }
@@ -146,5 +158,16 @@ impl Keyspace {
             Operation::Adopted(_) => true,
             _ => operation.changes_keys(),
         })
+    }
+}
+
+/// Returns the record of an operation that is not repeated.
+fn as_conflict(operation: &Operation<'_>, old: &Batch<'_>) -> Option<Conflict> {
+    match operation {
+        Operation::Clear => {
+            Some(Conflict::unmerged(b"", Kind::String, b"", ("FLUSHDB".into(), old.origin)))
+        }
+        Operation::Conflict(conflict) => Some(Conflict::clone(conflict)),
+        _ => None,
     }
 }

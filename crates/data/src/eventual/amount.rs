@@ -94,6 +94,32 @@ impl Amount {
         }
     }
 
+    /// Whether [`Amount::add_to`] gives the true sum.
+    pub(super) fn adds_to(&self, value: &[u8]) -> bool {
+        match self {
+            Self::Integer(by) => match parse::integer(value) {
+                Some(value) => value.checked_add(*by).is_some(),
+                None => decimal_sum(value, by.to_string().as_bytes()).is_some(),
+            },
+            Self::Decimal(by) => decimal_sum(value, by).is_some(),
+            Self::Score(by) => !(score_of(value) + by).is_nan(),
+            Self::Registers(_) => value.starts_with(b"HYLL"),
+            Self::AtLeast(_) | Self::AtMost(_) => true,
+        }
+    }
+
+    /// Returns the command that adds it, without a key.
+    pub(super) fn command(&self) -> String {
+        match self {
+            Self::Integer(by) => format!("INCRBY {by}"),
+            Self::Decimal(by) => format!("INCRBYFLOAT {}", String::from_utf8_lossy(by)),
+            Self::Score(by) => format!("ZINCRBY {by}"),
+            Self::Registers(_) => "PFADD".into(),
+            Self::AtLeast(bound) => format!("ZADD GT {bound}"),
+            Self::AtMost(bound) => format!("ZADD LT {bound}"),
+        }
+    }
+
     /// Adds the amount to `value`. Integers wrap, which keeps addition order-independent. Returns
     /// `value` unchanged if it or the sum is not a number.
     pub(super) fn add_to(&self, value: &[u8]) -> Val {
@@ -124,7 +150,10 @@ fn read_bound(reader: &mut Reader<'_>) -> Option<f64> {
     Some(f64::from_bits(reader.u64()?)).filter(|bound| !bound.is_nan())
 }
 
+fn decimal_sum(value: &[u8], by: &[u8]) -> Option<LongDouble> {
+    LongDouble::parse(value)?.add(LongDouble::parse(by)?)
+}
+
 fn add_decimals(value: &[u8], by: &[u8]) -> Option<Val> {
-    let sum = LongDouble::parse(value)?.add(LongDouble::parse(by)?)?;
-    Some(Val::from_slice(sum.to_string().as_bytes()))
+    Some(Val::from_slice(decimal_sum(value, by)?.to_string().as_bytes()))
 }

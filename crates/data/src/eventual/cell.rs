@@ -294,6 +294,20 @@ impl Cell {
         (loser.value != winner.value).then_some((&loser.value[..], dots))
     }
 
+    /// Returns the increments that overflow, or meet a value that is not a number.
+    pub(super) fn unmerged(&self) -> Vec<(String, Dot)> {
+        let Self::Held(held) = self else { return Vec::new() };
+        let (mut sum, mut found) =
+            (held.writes.last().map(|write| write.value.clone()), Vec::new());
+        for increment in &held.increments {
+            if sum.as_ref().is_some_and(|sum| !increment.by.adds_to(sum)) {
+                found.push((increment.by.command(), increment.dot));
+            }
+            sum = Some(increment.add_to(sum));
+        }
+        found
+    }
+
     /// Returns the winning write plus all increments, or `None` if only the keyspace has the value.
     pub(super) fn value(&self) -> Option<Val> {
         let Self::Held(held) = self else { return None };

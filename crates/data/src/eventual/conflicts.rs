@@ -1,5 +1,5 @@
-//! Values that lost a last-writer-wins conflict. Each replica records the conflicts that it
-//! observes while merging.
+//! Values that lost a last-writer-wins conflict, and operations that could not be merged. Each replica
+//! records those that it observes while merging.
 //!
 //! ```text
 //! record     count of all │ conflict …
@@ -37,7 +37,7 @@ pub struct Conflict {
     pub value: Vec<u8>,
     /// The losing write; time 0 if it is no longer known.
     pub loser: Dot,
-    /// The winning write.
+    /// The winning write; time 0 if there is none, and `value` describes an operation.
     pub winner: Dot,
 }
 
@@ -72,6 +72,23 @@ impl Conflict {
         Self { key: truncate(key), kind, field, value, loser, winner }
     }
 
+    /// Describes an operation that has not had its effect.
+    pub(super) fn unmerged(
+        key: &[u8],
+        kind: Kind,
+        sub: &[u8],
+        (operation, dot): (String, Dot),
+    ) -> Self {
+        let mut value = operation.into_bytes();
+        value.truncate(CONFLICT_BYTES_MAX);
+        Self { value, ..Self::new(key, kind, (sub, b""), [dot, Dot::STABLE]) }
+    }
+
+    /// Whether an operation could not be merged, rather than lost to another.
+    pub fn is_unmerged(&self) -> bool {
+        self.winner == Dot::STABLE
+    }
+
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
         put_bytes(out, &self.key);
         out.push(self.kind as u8);
@@ -94,7 +111,9 @@ impl Conflict {
 
     /// Whether this repeats `earlier`, with one side having written again.
     fn repeats(&self, earlier: &Self) -> bool {
-        let is_same_write = self.loser == earlier.loser || self.winner == earlier.winner;
+        let is_same_write = self.loser == earlier.loser
+            || self.winner == earlier.winner
+                && (!self.is_unmerged() || self.value == earlier.value);
         is_same_write
             && self.loser.replica == earlier.loser.replica
             && (&self.key, &self.field) == (&earlier.key, &earlier.field)

@@ -2,6 +2,7 @@
 
 use super::Eventual;
 use super::batch::{Batch, Change, Changes, Format, Operation, Sum};
+use super::cell::Cell;
 use super::conflicts::{Conflict, Conflicts};
 use super::demand::Demand;
 use super::dot::{Dot, VersionVector};
@@ -180,9 +181,13 @@ impl Merging<'_> {
         let shown = || self.keyspace.value_of(self.place, self.key, Kind::String, b"");
         let other = self.history.change(Kind::String, b"", |cell| {
             let shows = cell.put(self.batch, value, sum, shown);
-            if let Some((lost, dots)) = cell.loser(self.batch.dot).filter(|_| sum.is_none()) {
-                self.conflicts.note(Conflict::new(self.key, Kind::String, (b"", lost), dots));
-            }
+            note_losses(
+                self.conflicts,
+                (self.key, Kind::String, b""),
+                cell,
+                (self.batch.dot, sum),
+                shown,
+            );
             cell.seen(shows, shown)
         });
         let (value, raw) = other.as_deref().map_or((value, raw), |other| (other, false));
@@ -208,10 +213,13 @@ impl Merging<'_> {
                 Change::Put { val, sum, .. } => {
                     let other = self.history.change(kind, sub, |cell| {
                         let shows = cell.put(self.batch, val, sum.as_ref(), shown);
-                        let loser = cell.loser(self.batch.dot).filter(|_| sum.is_none());
-                        if let Some((lost, dots)) = loser {
-                            self.conflicts.note(Conflict::new(self.key, kind, (sub, lost), dots));
-                        }
+                        note_losses(
+                            self.conflicts,
+                            (self.key, kind, sub),
+                            cell,
+                            (self.batch.dot, sum.as_ref()),
+                            shown,
+                        );
                         cell.seen(shows, shown)
                     });
                     (other, Some(*val))
@@ -343,4 +351,27 @@ impl Merging<'_> {
     fn entry(&self) -> Option<&Entry> {
         self.keyspace.peek(self.place, self.key)
     }
+}
+
+/// Records what is lost by an assignment or increment that `cell` has just taken. `shown` returns the
+/// previous value.
+fn note_losses(
+    conflicts: &mut Conflicts,
+    (key, kind, sub): (&[u8], Kind, &[u8]),
+    cell: &Cell,
+    (dot, sum): (Dot, Option<&Sum<'_>>),
+    shown: impl FnOnce() -> Option<Val>,
+) {
+    if let Some(Sum { by, .. }) = sum {
+        if shown().is_some_and(|before| !by.adds_to(&before)) {
+            conflicts.note(Conflict::unmerged(key, kind, sub, (by.command(), dot)));
+        }
+        return;
+    }
+    if let Some((lost, dots)) = cell.loser(dot) {
+        conflicts.note(Conflict::new(key, kind, (sub, lost), dots));
+    }
+    cell.unmerged()
+        .into_iter()
+        .for_each(|it| conflicts.note(Conflict::unmerged(key, kind, sub, it)));
 }

@@ -117,6 +117,13 @@ impl Rebase<'_> {
         let is_removal =
             matches!(operation, Operation::Delete { .. } | Operation::Open { emptied: true, .. });
         let survives = self.entry.is_some() && (has_unseen || !is_removal);
+        let kind = self.entry.map(Entry::kind);
+        if has_unseen
+            && has_passed(operation.inherited_expiry())
+            && self.expiry.is_some_and(|it| !has_passed(it))
+        {
+            self.list_increments(operation);
+        }
         match *operation {
             Operation::Delete { because_expired: true, .. }
                 if !has_unseen || has_passed(merged_expiry) =>
@@ -140,6 +147,9 @@ impl Rebase<'_> {
                 }
             }
             _ => {}
+        }
+        if let Some(kind) = kind.filter(|_| is_removal && (!survives || self.entry.is_none())) {
+            self.list_ttl(kind);
         }
         let is_explicit = matches!(operation, Operation::Expire { .. });
         if survives
@@ -306,10 +316,43 @@ impl Rebase<'_> {
         rival < own
     }
 
+    /// Lists the increments of a value that has expired, and whose successor they may reach.
+    fn list_increments(&mut self, operation: &Operation<'_>) {
+        let (key, dot) = (self.key, self.old.origin);
+        let mut list = |kind, sub: &[u8], sum: &Sum<'_>| {
+            self.list(&Conflict::unmerged(key, kind, sub, (sum.by.command(), dot)));
+        };
+        match operation {
+            Operation::Set { sum: Some(sum), .. } => list(Kind::String, b"", sum),
+            Operation::Open { kind, changes, .. } => {
+                for change in changes.merged(*kind) {
+                    if let Change::Put { sub, sum: Some(sum), .. } = change {
+                        list(*kind, sub, &sum);
+                    }
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// Lists the unseen TTL of a removed key, which an ordinary merge would give to its successor.
+    fn list_ttl(&mut self, kind: Kind) {
+        let lifetime = &self.unseen.lifetime;
+        let at = lifetime.until().flatten().filter(|at| *at > self.keyspace.now());
+        let dot = lifetime.dots().find(|dot| lifetime.is_set_by(*dot));
+        if let Some((at, dot)) = at.zip(dot) {
+            self.list(&Conflict::unmerged(self.key, kind, b"", (format!("PEXPIREAT {at}"), dot)));
+        }
+    }
+
     fn list_conflict(&mut self, sub: &[u8], (kind, lost): (Kind, &[u8]), dots: [Dot; 2]) {
+        self.list(&Conflict::new(self.key, kind, (sub, lost), dots));
+    }
+
+    fn list(&mut self, conflict: &Conflict) {
         if self.conflicts.len() < self.bytes_left {
             self.conflicts.push(CONFLICT);
-            Conflict::new(self.key, kind, (sub, lost), dots).encode(&mut self.conflicts);
+            conflict.encode(&mut self.conflicts);
         }
     }
 }

@@ -1,16 +1,23 @@
-//! Writes an RDB file of version 10, which Redis 7.0 and every later server read.
+//! Writes an RDB file of version 10, which Redis 7.0 and every later server read, or of version 12
+//! if it has field TTLs.
 
+use super::field_ttls::Stripper;
 use super::shape::opcode;
+use crate::commands::dump::kind;
 use crate::commands::dump::paged;
 use crate::commands::dump::{CRC, put_len, put_string, write};
 use crate::keyspace::export::StoredElements;
 use crate::place::database;
 use crate::table::TableError;
+use crate::types::hash;
 use crate::value::entry::Entry;
 use crc::{Digest, Table};
 use quorate_base::Millis;
 
 const MAGIC: &[u8] = b"REDIS0010";
+
+/// Must replace the first bytes of a file that [has field TTLs](RdbWriter::has_field_ttls).
+pub const FIELD_TTL_MAGIC: &[u8] = b"REDIS0012";
 
 /// The length of a `DUMP` payload's footer.
 const DUMP_END: usize = 10;
@@ -18,7 +25,14 @@ const DUMP_END: usize = 10;
 /// Encodes an RDB file into a buffer, which the caller drains periodically.
 pub struct RdbWriter {
     out: Vec<u8>,
-    sum: Digest<'static, u64, Table<16>>,
+    /// The checksums for both versions, since only the last key decides.
+    sums: [Digest<'static, u64, Table<16>>; 2],
+    /// The bytes at the start of `out` that the checksums already cover.
+    summed: usize,
+    has_field_ttls: bool,
+    /// See [`RdbWriter::drop_field_ttls`].
+    drops_at: Option<Millis>,
+    dropped: u64,
     /// Scratch space for a value, whose type byte must precede the key name.
     value: Vec<u8>,
 }
@@ -32,7 +46,35 @@ impl RdbWriter {
             put_string(&mut out, name.as_bytes());
             put_string(&mut out, value.as_bytes());
         }
-        Self { out, sum: CRC.digest(), value: Vec::new() }
+        let sums = [MAGIC, FIELD_TTL_MAGIC].map(|magic| {
+            let mut sum = CRC.digest();
+            sum.update(magic);
+            sum
+        });
+        Self {
+            out,
+            sums,
+            summed: MAGIC.len(),
+            has_field_ttls: false,
+            drops_at: None,
+            dropped: 0,
+            value: Vec::new(),
+        }
+    }
+
+    /// Omits the TTLs of hash fields, and the fields that have expired by `now`.
+    pub fn drop_field_ttls(&mut self, now: Millis) {
+        self.drops_at = Some(now);
+    }
+
+    /// Returns the number of fields that were written without their TTL.
+    pub fn dropped_field_ttls(&self) -> u64 {
+        self.dropped
+    }
+
+    /// Whether the file needs [`FIELD_TTL_MAGIC`].
+    pub fn has_field_ttls(&self) -> bool {
+        self.has_field_ttls
     }
 
     /// Adds a library of functions, before any key.
@@ -52,12 +94,11 @@ impl RdbWriter {
 
     /// Adds a key of the database with the internal number `inside`.
     pub fn key(&mut self, inside: u8, entry: &Entry) {
-        self.expiry(entry.expiry());
-        self.value.clear();
-        write(&mut self.value, entry);
-        self.out.push(self.value[0]);
-        put_string(&mut self.out, database::name_in(inside, entry.key()));
-        self.out.extend_from_slice(&self.value[1..]);
+        let mut value = std::mem::take(&mut self.value);
+        value.clear();
+        write(&mut value, entry);
+        self.whole(database::name_in(inside, entry.key()), entry.expiry(), &value);
+        self.value = value;
     }
 
     /// Like [`Self::key`], for a key of a table. Calls `drain` after each piece, until that returns false.
@@ -72,12 +113,26 @@ impl RdbWriter {
             drain(self);
             return Ok(());
         }
-        self.expiry(entry.expiry());
-        let mut name = Some(database::name_in(inside, entry.key()));
+        let name = database::name_in(inside, entry.key());
+        if let Some(now) = self.drops_at.filter(|_| entry.coll().and_then(hash::earliest).is_some())
+        {
+            // The number of fields comes first, so they are read twice.
+            let (mut counter, mut stripper) = (Stripper::new(now), Stripper::new(now));
+            paged::write(entry, stored, &mut |piece| {
+                counter.feed(piece, &mut Vec::new());
+                true
+            })?;
+            self.begin_stripped(name, entry.expiry(), &counter);
+            return paged::write(entry, stored, &mut |piece| {
+                stripper.feed(piece, &mut self.out);
+                drain(self)
+            });
+        }
+        let mut name = Some(name);
         paged::write(entry, stored, &mut |mut piece| {
             if let Some(name) = name.take() {
-                self.out.extend(piece.split_off_first());
-                put_string(&mut self.out, name);
+                self.begin(name, entry.expiry(), piece[0]);
+                piece = &piece[1..];
             }
             self.out.extend_from_slice(piece);
             drain(self)
@@ -88,19 +143,39 @@ impl RdbWriter {
     pub fn dumped(&mut self, name: &[u8], expiry: Option<Millis>, payload: &[u8]) -> bool {
         // Strip the payload's version and checksum; the file has its own.
         let value = payload.len().checked_sub(DUMP_END).and_then(|end| payload.get(..end));
-        let Some((kind, value)) = value.and_then(<[u8]>::split_first) else { return false };
-        self.expiry(expiry);
-        self.out.push(*kind);
-        put_string(&mut self.out, name);
-        self.out.extend_from_slice(value);
+        let Some(value @ [_, ..]) = value else { return false };
+        self.whole(name, expiry, value);
         true
     }
 
-    fn expiry(&mut self, at: Option<Millis>) {
-        if let Some(at) = at {
+    fn whole(&mut self, name: &[u8], expiry: Option<Millis>, value: &[u8]) {
+        if let Some(now) = self.drops_at.filter(|_| value[0] == kind::HASH_TIMES) {
+            let (mut stripper, mut fields) = (Stripper::new(now), Vec::new());
+            stripper.feed(value, &mut fields);
+            self.begin_stripped(name, expiry, &stripper);
+            self.out.extend(fields);
+        } else {
+            self.begin(name, expiry, value[0]);
+            self.out.extend_from_slice(&value[1..]);
+        }
+    }
+
+    fn begin_stripped(&mut self, name: &[u8], expiry: Option<Millis>, counted: &Stripper) {
+        if let (fields @ 1.., dropped) = counted.counts() {
+            self.begin(name, expiry, kind::HASH);
+            put_len(&mut self.out, fields);
+            self.dropped += dropped;
+        }
+    }
+
+    fn begin(&mut self, name: &[u8], expiry: Option<Millis>, tag: u8) {
+        if let Some(at) = expiry {
             self.out.push(opcode::EXPIRY_MS);
             self.out.extend_from_slice(&at.to_le_bytes());
         }
+        self.has_field_ttls |= tag == kind::HASH_TIMES;
+        self.out.push(tag);
+        put_string(&mut self.out, name);
     }
 
     /// Returns the number of buffered bytes.
@@ -115,7 +190,8 @@ impl RdbWriter {
 
     /// Takes what was written so far.
     pub fn take(&mut self) -> Vec<u8> {
-        self.sum.update(&self.out);
+        let new = &self.out[std::mem::take(&mut self.summed)..];
+        self.sums.iter_mut().for_each(|sum| sum.update(new));
         std::mem::take(&mut self.out)
     }
 
@@ -123,7 +199,9 @@ impl RdbWriter {
     pub fn finish(mut self) -> Vec<u8> {
         self.out.push(opcode::END);
         let mut last = self.take();
-        last.extend_from_slice(&self.sum.finalize().to_le_bytes());
+        let [plain, with_ttls] = self.sums;
+        let sum = if self.has_field_ttls { with_ttls } else { plain };
+        last.extend_from_slice(&sum.finalize().to_le_bytes());
         last
     }
 }

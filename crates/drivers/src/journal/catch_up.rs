@@ -22,6 +22,10 @@ impl<W> JournalDriver<W> {
                     journal.retain(shard, after);
                     self.may_free_retained = true;
                 }
+                CatchUpRequest::Hold { since, now } => {
+                    journal.hold(since..now);
+                    self.may_free_retained = true;
+                }
                 CatchUpRequest::Read(read) => {
                     notices.push(Notice::Located(read, journal.locate(read.shard, read.after)));
                 }

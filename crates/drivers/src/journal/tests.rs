@@ -271,8 +271,12 @@ fn a_wipe_removes_segments_and_spares_once_the_disk_and_the_tables_allow() {
 impl Server {
     /// Appends and flushes a segment for each of `count` entries that a follower lacks.
     fn with_laggard(count: u64) -> Self {
+        Self::retaining(CatchUpRequest::Retain { shard: 0, after: Some(0) }, count)
+    }
+
+    fn retaining(request: CatchUpRequest, count: u64) -> Self {
         let mut server = Self::new();
-        server.ask(Request::CatchUp(CatchUpRequest::Retain { shard: 0, after: Some(0) }));
+        server.ask(Request::CatchUp(request));
         for applied in 1..=count {
             server.append(applied, 40 << 10, true);
             server.run(server.now + SECOND);
@@ -284,7 +288,7 @@ impl Server {
 
     fn serves_laggard(&mut self) -> bool {
         self.run(self.now + SECOND);
-        let read = JournalRead { worker: 0, shard: 0, peer: 2, after: 0 };
+        let read = JournalRead { worker: 0, shard: 0, peer: Some(2), after: 0 };
         self.ask(Request::CatchUp(CatchUpRequest::Read(read)));
         self.run(self.now);
         let Some(Notice::Located(_, extent)) = self.notices.pop() else { panic!("no answer") };
@@ -313,5 +317,14 @@ fn retained_segments_go_when_they_are_unneeded_or_space_is_short() {
         server.journal.disk_mut().capacity_bytes = capacity_bytes;
         server.ask(request);
         assert!(!server.serves_laggard());
+    }
+}
+
+#[test]
+fn segments_are_held_for_a_period() {
+    for (since, now, serves) in [(5, 9, true), (6, 9, false), (5, 5, false)] {
+        let mut server = Server::retaining(CatchUpRequest::Hold { since: 0, now: 5 }, 8);
+        server.ask(Request::CatchUp(CatchUpRequest::Hold { since, now }));
+        assert_eq!(server.serves_laggard(), serves);
     }
 }

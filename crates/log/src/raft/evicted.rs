@@ -21,38 +21,38 @@ const EVICTED_TERMS_MAX: usize = 64;
 
 /// The terms of the evicted entries, each with its first known index. Never empty.
 #[derive(Debug)]
-pub(super) struct EvictedTerms(VecDeque<(Index, Term)>);
+pub(super) struct EvictedTerms {
+    starts: VecDeque<(Index, Term)>,
+    withheld: Index,
+}
 
 impl EvictedTerms {
     pub(super) fn new(index: Index, term: Term) -> Self {
-        Self(VecDeque::from([(index, term)]))
+        Self { starts: VecDeque::from([(index, term)]), withheld: 0 }
     }
 
     #[inline]
     pub(super) fn push(&mut self, index: Index, term: Term) {
-        if self.0.back().is_some_and(|(_, last)| *last == term) {
+        if self.starts.back().is_some_and(|(_, last)| *last == term) {
             return;
         }
-        if self.0.len() == EVICTED_TERMS_MAX {
-            self.0.pop_front();
+        if self.starts.len() == EVICTED_TERMS_MAX {
+            self.starts.pop_front();
         }
-        self.0.push_back((index, term));
+        self.starts.push_back((index, term));
     }
 
-    /// Forgets the positions before `index`, which must be evicted.
-    pub(super) fn forget_before(&mut self, index: Index) {
-        while self.0.get(1).is_some_and(|(start, _)| *start <= index) {
-            self.0.pop_front();
-        }
-        self.0[0].0 = self.first().max(index);
+    /// Keeps the entries up to `index`, which must be evicted, from followers.
+    pub(super) fn withhold(&mut self, index: Index) {
+        self.withheld = self.withheld.max(index);
     }
 
     fn first(&self) -> Index {
-        self.0[0].0
+        self.starts[0].0.max(self.withheld)
     }
 
     fn term(&self, index: Index) -> Option<Term> {
-        self.0.iter().rfind(|(start, _)| *start <= index).map(|(_, term)| *term)
+        self.starts.iter().rfind(|(start, _)| *start <= index).map(|(_, term)| *term)
     }
 }
 
@@ -75,10 +75,7 @@ impl RaftLog {
     /// See [`Log::send_evicted`].
     pub(super) fn append_evicted(&mut self, peer: NodeId, entries: &[Entry]) -> bool {
         let Some(after) = self.evicted_position(peer) else { return false };
-        let is_ours = |(index, entry): &(Index, &Entry)| {
-            entry.index == *index && self.known_term(*index) == Some(entry.term)
-        };
-        let count = (after + 1..).zip(entries).take_while(is_ours).count();
+        let count = self.count_own(after, entries);
         let Some(log_term) = self.known_term(after).filter(|_| count > 0) else { return false };
         let mut message = Message::default();
         message.set_msg_type(MessageType::MsgAppend);
@@ -96,7 +93,7 @@ impl RaftLog {
     /// Lowers a rejection's hint past the evicted entries of later terms than the follower's. The
     /// engine does this only in memory, and would probe the rest one entry at a time.
     pub(super) fn skip_evicted_conflicts(&self, reply: &mut Message) {
-        let mut terms = self.raft.store().evicted().0.iter();
+        let mut terms = self.raft.store().evicted().starts.iter();
         if reply.reject
             && reply.log_term > 0
             && let Some((start, _)) = terms.find(|(_, term)| *term > reply.log_term)
@@ -112,7 +109,15 @@ impl RaftLog {
         }
     }
 
-    fn known_term(&self, index: Index) -> Option<Term> {
+    /// Counts the first `entries` that follow `after` in this log.
+    pub(super) fn count_own(&self, after: Index, entries: &[Entry]) -> usize {
+        let is_ours = |(index, entry): &(Index, &Entry)| {
+            entry.index == *index && self.known_term(*index) == Some(entry.term)
+        };
+        (after + 1..).zip(entries).take_while(is_ours).count()
+    }
+
+    pub(super) fn known_term(&self, index: Index) -> Option<Term> {
         let store = self.raft.store();
         if index < store.first() { store.evicted().term(index) } else { self.term_at(index) }
     }

@@ -13,7 +13,6 @@
 //! If the leader fails before the last piece is committed, the next term's opening entry follows an
 //! incomplete payload. All its pieces are then delivered as empty entries.
 
-use super::store::Store;
 use super::{INFLIGHT_MESSAGES_MAX, RaftLog};
 use crate::Log;
 use quorate_base::Index;
@@ -114,19 +113,24 @@ pub(super) fn continues(payload: &[u8]) -> bool {
     matches!(piece(payload), Some((1.., _, _)))
 }
 
-/// Returns the whole payload if `index` is the first piece of a complete one, and nothing
-/// otherwise.
-pub(super) fn joined(store: &Store, index: Index) -> Vec<u8> {
-    let at = |index| store.get(index).and_then(|slot| piece(&slot.payload));
-    let Some((0, left, _)) = at(index) else { return Vec::new() };
-    let mut payload = Vec::new();
-    for number in 0..=left {
-        match at(index + number) {
-            Some((found, _, bytes)) if found == number => payload.extend_from_slice(bytes),
-            _ => return Vec::new(),
+/// Whether this is a piece other than the last.
+pub(super) fn is_continued(payload: &[u8]) -> bool {
+    matches!(piece(payload), Some((_, 1.., _)))
+}
+
+/// Returns the whole payload if `payloads` begin with all of its pieces, and nothing otherwise.
+pub(super) fn joined<'a>(payloads: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
+    let mut whole = Vec::new();
+    for (expected, (number, left, bytes)) in (0..).zip(payloads.map_while(piece)) {
+        if number != expected {
+            break;
+        }
+        whole.extend_from_slice(bytes);
+        if left == 0 {
+            return whole;
         }
     }
-    payload
+    Vec::new()
 }
 
 impl RaftLog {

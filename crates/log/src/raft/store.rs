@@ -128,9 +128,9 @@ impl Store {
         &self.evicted
     }
 
-    /// Ensures that the evicted entries up to `upto` are never sent.
+    /// Ensures that the evicted entries up to `upto` are never sent to a follower.
     pub(super) fn forget_evicted(&mut self, upto: Index) {
-        self.evicted.forget_before(upto.min(self.first - 1));
+        self.evicted.withhold(upto.min(self.first - 1));
     }
 
     pub(super) fn get(&self, index: Index) -> Option<&Slot> {

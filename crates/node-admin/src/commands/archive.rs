@@ -4,12 +4,14 @@ use crate::layers::WorkerState;
 use quorate_base::{Millis, ShardId};
 use quorate_cluster::Feature;
 use quorate_cluster::change::NOT_YET;
+use quorate_cluster::definitions::Change;
 use quorate_data::parse::is_word;
 use quorate_node_context::context::Context;
 use quorate_node_context::residency::exports;
 use quorate_node_replica::archive::answers::begin_marker;
 use quorate_node_replica::archive::number;
 use quorate_node_session::conn::Conn;
+use quorate_node_session::definitions::submit_definitions;
 use quorate_node_session::routing::archive::{about_without_map, ask_for_archive};
 use quorate_protocol::marker::Marker;
 use quorate_resp::ErrorReply;
@@ -19,7 +21,7 @@ const AHEAD_MS: Millis = 60_000;
 
 pub(crate) const USAGE: &str = "ERR QUORATE ARCHIVE has these actions: ABOUT, MOMENT time \
     [backed-up verified], LOG shard archiver [after term], TABLE shard archiver since [from], \
-    UNSHARED shard context, REGION name, RULES, HISTORY and DATABASES";
+    UNSHARED shard context, REGION name, RULES, HISTORY, DATABASES and STORED time space-id...";
 
 /// `QUORATE ARCHIVE verb …`.
 pub(crate) fn archive(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
@@ -87,6 +89,9 @@ pub(crate) fn archive(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]])
             let marker = begin_marker(worker, Marker { time, backed_up: of(1), verified: of(2) });
             conn.reply().int(marker as i64);
         }
+        (2.., count) if is_word(verb, "stored") && count == rest.len() => {
+            stored(worker, conn, numbers[0], &numbers[1..]);
+        }
         (2, 2) | (4, 4) if is_word(verb, "log") => ask(b"log"),
         (3, 3) | (4, 3..) if is_word(verb, "table") => ask(b"table"),
         (2, 1..) if is_word(verb, "unshared") && knows_copies => ask(b"unshared"),
@@ -97,4 +102,17 @@ pub(crate) fn archive(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]])
 fn check_rules(cx: &Context, conn: &Conn, shard: Option<ShardId>) -> Result<(), ErrorReply> {
     let archiver = (conn.is_trusted, conn.backup_region.as_deref());
     exports::check_archiver(&cx.topology, archiver, shard)
+}
+
+/// Records a complete backup of these strict spaces.
+fn stored(worker: &mut WorkerState, conn: &mut Conn, time: Millis, ids: &[u64]) {
+    let Some(map) =
+        worker.cx.topology.cluster_map().filter(|map| map.has(Feature::TransferRecords))
+    else {
+        return conn.error(NOT_YET);
+    };
+    let spaces = map.rules().map(|(space, _)| space.id).filter(|id| ids.contains(&(*id).into()));
+    let changes =
+        spaces.map(|id| Change::backed_up(id, time.min(worker.cx.turn.now.wall))).collect();
+    submit_definitions(worker, conn, &Change::All(changes));
 }

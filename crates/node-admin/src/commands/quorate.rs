@@ -53,7 +53,7 @@ const SUBS: &[ServerSpec] = &[
     ),
     command("conflicts", 3, ADMIN, crate::commands::eventual::conflicts).doc(
         "space",
-        "Lists recent values that lost a last-writer-wins conflict in an eventual space.",
+        "Lists recent writes to an eventual space that lost a conflict or could not be merged.",
     ),
     CROSSSLOT,
     HELP,

@@ -1,9 +1,12 @@
 //! Commands that transfer data sets from and to Redis: REPLICAOF, BGSAVE, SYNC and related ones.
 
+mod runtime;
+
 use crate::commands::membership::log_request;
 use crate::commands::{ServerSpec, command};
 use crate::layers::WorkerState;
 use quorate_cluster::definitions::{Change, Server};
+use quorate_cluster::replica_sets::EventualState;
 use quorate_data::command::flag;
 use quorate_data::parse::{integer, is_word};
 use quorate_node_context::context::Context;
@@ -12,17 +15,20 @@ use quorate_node_session::conn::{Conn, Parked};
 use quorate_node_session::definitions::submit_definitions;
 use quorate_protocol::event::Effect;
 use quorate_protocol::redis_sync::{Source, SyncTask};
-use std::collections::BTreeSet;
 
 const ADMIN: u32 = flag::ADMIN | flag::NOSCRIPT;
 const REPLICATION: u32 = ADMIN | flag::STALE | flag::NO_ASYNC_LOADING | flag::NO_MULTI;
 const QUICK: u32 = flag::LOADING | flag::STALE | flag::FAST;
 
 pub(crate) const COMMANDS: &[ServerSpec] = &[
-    command("replicaof", -3, REPLICATION, replicaof)
-        .doc("(host port [REPLACE]|NO ONE [FORCE])", "Starts or stops following a Redis server."),
-    command("slaveof", -3, REPLICATION, replicaof)
-        .doc("(host port [REPLACE]|NO ONE [FORCE])", "Starts or stops following a Redis server."),
+    command("replicaof", -3, REPLICATION, replicaof).doc(
+        "(host port [REPLACE [FORCE]]|NO ONE [FORCE])",
+        "Starts or stops following a Redis server.",
+    ),
+    command("slaveof", -3, REPLICATION, replicaof).doc(
+        "(host port [REPLACE [FORCE]]|NO ONE [FORCE])",
+        "Starts or stops following a Redis server.",
+    ),
     ROLE,
     LASTSAVE,
     command("save", 1, ADMIN | flag::NO_ASYNC_LOADING | flag::NO_MULTI, |worker, conn, _| {
@@ -50,16 +56,16 @@ fn replicaof(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
         [] => (false, false),
         [word] if is_word(word, "replace") => (true, false),
         [word] if ends && is_word(word, "force") => (false, true),
+        [one, two] if !ends && is_word(one, "replace") && is_word(two, "force") => (true, true),
         _ => return conn.error(SYNTAX),
     };
     if ends {
         return match worker.cx.redis_sync.source() {
             _ if conn.is_trusted => set_authority(worker, conn, None),
-            None => conn.reply().ok(),
-            Some(source) => {
-                let missing = source.missing();
-                ask_runtime(&mut worker.cx, conn, SyncTask::Unfollow { force, missing });
+            None if worker.cx.functions.known.definitions.source_record().is_none() => {
+                conn.reply().ok();
             }
+            _ => ask_runtime(&mut worker.cx, conn, SyncTask::Unfollow { force }),
         };
     }
     let port = integer(args[2]).and_then(|port| u16::try_from(port).ok()).filter(|port| *port > 0);
@@ -76,9 +82,22 @@ fn replicaof(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
     if worker.cx.topology.in_cluster() && !worker.cx.topology.is_dynamic() {
         return conn.error(FIXED);
     }
+    if let Some(name) = absent_replica(&worker.cx).filter(|_| replaces && !force) {
+        return conn.error(&format!("ERR Node {name} may have unreplicated writes to eventual spaces, which would survive. Wait for it, forget it, or accept that with REPLACE FORCE"));
+    }
     log_request(&mut worker.cx, conn, args);
     let source = Source { host: host.to_owned(), port, replaces };
     ask_runtime(&mut worker.cx, conn, SyncTask::Follow(source));
+}
+
+/// Names a node with an eventual replica whose writes a flush would not see.
+fn absent_replica(cx: &Context) -> Option<&str> {
+    let map = cx.topology.cluster_map()?;
+    let mut all = map.copies.values().flat_map(|it| &it.all);
+    let absent = all.find(|it| {
+        it.state == EventualState::Retired || it.node != cx.links.node && !cx.links.is_up(it.node)
+    })?;
+    Some(&map.nodes.get(&absent.node)?.name)
 }
 
 const ROLE: ServerSpec = command("role", 1, QUICK | flag::NOSCRIPT, role)
@@ -143,23 +162,13 @@ fn replicate(cx: &mut Context, conn: &mut Conn, names: bool) {
 /// Accepts and ignores a replica's capabilities: it always gets the full data set.
 fn replconf(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
     match args {
-        [_, word] if conn.is_trusted && is_word(word, "databases") => databases(worker, conn),
+        _ if conn.is_trusted => runtime::replconf(worker, conn, &args[1..]),
         [_, word, ..] if is_word(word, "rdb-filter-only") => {
             conn.error("ERR Filtered RDB files are not supported");
         }
         _ if args.len().is_multiple_of(2) => conn.error(SYNTAX),
         _ => conn.reply().ok(),
     }
-}
-
-/// Lists the databases that have shards, for the runtime: probing with `SELECT` would create the others.
-fn databases(worker: &WorkerState, conn: &mut Conn) {
-    let map = worker.replicas.shards.db.map();
-    let number = |shard| worker.cx.databases.database_inside(map.database_of(shard)).number;
-    let numbers: BTreeSet<u8> = map.user_shards().map(number).collect();
-    let mut reply = conn.reply();
-    reply.array(numbers.len());
-    numbers.into_iter().for_each(|number| reply.int(number.into()));
 }
 
 /// Parks the client until the runtime replies.
@@ -169,10 +178,12 @@ fn ask_runtime(cx: &mut Context, conn: &mut Conn, task: SyncTask) {
     cx.turn.effects.push(Effect::RedisSync { conn: conn.id, reply_id, task });
 }
 
-/// Records which server the runtime follows. Only a cluster needs to store this.
+/// Records which server the runtime follows. A standalone node stores only its progress.
 fn set_authority(worker: &mut WorkerState, conn: &mut Conn, server: Option<Server>) {
     if worker.cx.topology.in_cluster() {
         submit_definitions(worker, conn, &Change::Follow(server));
+    } else if server.is_none() && worker.cx.functions.known.definitions.source_record().is_some() {
+        submit_definitions(worker, conn, &Change::source_record(None));
     } else {
         conn.reply().ok();
     }

@@ -6,6 +6,7 @@ use crate::membership::Membership;
 use crate::membership::ended_shards::end_if_over;
 use crate::membership::founding::{tick_database, tick_founding};
 use crate::membership::map_repair::MapRepair;
+use crate::membership::stalled_seals::StalledSeals;
 use crate::scheduler::slow_node::transfer_leaderships;
 use crate::scheduler::{Moving, moving_deadline, plan_moves, tick_ordered};
 use crate::{ledger, residency};
@@ -34,6 +35,7 @@ use quorate_node_replica::meter::origins;
 use quorate_node_router::fanout::restart_gathers;
 use quorate_node_router::forwarding::on_client_request;
 use quorate_node_router::rerouting::{retry_early, retry_unroutable, submit_change};
+use quorate_node_router::routes::is_in_majority;
 use quorate_node_router::transactions::driver::replan_transactions;
 use quorate_protocol::event::Effect;
 use quorate_protocol::message::Message;
@@ -80,6 +82,7 @@ pub struct MembershipState {
     pub moving: Moving,
     /// See [`STOP_TRANSFERS_MS`].
     transfers_until: Option<Millis>,
+    seals: StalledSeals,
 }
 
 impl MembershipState {
@@ -97,6 +100,7 @@ impl MembershipState {
 
             moving: Moving::default(),
             transfers_until: None,
+            seals: StalledSeals::default(),
         }
     }
 
@@ -142,6 +146,13 @@ pub fn tick_dynamic<H: ControlHost>(worker: &mut Stack<H>) {
         return;
     }
     dynamic.next = now + LOOK_MS;
+    if let Some(map) = worker.cx.topology.cluster_map() {
+        for change in dynamic.seals.tick(&worker.replicas.shards.db, map, &worker.cx.links, now) {
+            if is_in_majority(worker) {
+                submit_change(worker, change);
+            }
+        }
+    }
     for shard in worker.replicas.shards.ids() {
         if worker.replicas.shards.get(shard).is_some() {
             tick_hosting(worker, shard);

@@ -5,6 +5,7 @@ use crate::jobs::Work;
 use crate::jobs::acquire::start;
 use quorate_archive::{About, STORE_FAILED};
 use quorate_base::{Index, ShardId};
+use quorate_cluster::definitions::Definitions;
 use quorate_node_context::call::Done;
 use quorate_node_context::stack::Stack;
 use quorate_node_replica::archive::answers::{
@@ -132,7 +133,18 @@ pub(crate) fn about_cluster<H: ExecutorHost>(
             shards: map.shards_in_use().into_iter().collect(),
             map: map.encode(),
             byzantine: map.reserved.keys().cloned().collect(),
+            ..about_source(&Definitions::decode(&map.functions.1).unwrap_or_default())
         })
     });
     (about.map(|about| about.encode()), observed)
+}
+
+/// Returns the part of a description that concerns replication from Redis.
+pub fn about_source(definitions: &Definitions) -> About {
+    let record = definitions.source_record().unwrap_or_default();
+    About {
+        shortfalls: Vec::from_iter(record.unfinished_sync()),
+        sync_began: record.sync_began,
+        ..About::default()
+    }
 }

@@ -111,7 +111,7 @@ pub(crate) fn reply_conflicts(
     let mut reply = Reply::new(&mut out, proto);
     reply.array(conflicts.len());
     for conflict in conflicts {
-        reply.map(8);
+        reply.map(9);
         let kind = conflict.kind.name().as_bytes();
         let (key, field, value) = (database::name(&conflict.key), &conflict.field, &conflict.value);
         for (name, text) in [("key", key), ("type", kind), ("field", field), ("lost", value)] {
@@ -124,6 +124,8 @@ pub(crate) fn reply_conflicts(
             reply.bulk(format!("{side}-at").as_bytes());
             reply.int(dot.ms() as i64);
         }
+        reply.bulk(b"cause");
+        reply.bulk(if conflict.is_unmerged() { b"unmerged" } else { b"concurrent" });
     }
     hold_behind_all(worker, last_request, out);
 }

@@ -1,5 +1,6 @@
 //! Propagates backup markers and serves archivers' requests.
 
+use crate::archive::from_journal::Step;
 use crate::archive::{BUSY_TABLE_BYTES_MAX, LOG_BYTES_MAX, PEER_REPAIR_MS, TABLE_BYTES_MAX};
 use crate::handlers::{eventual_view, maintainer};
 use crate::host::{HasReplicas, ReplicaHost};
@@ -19,6 +20,8 @@ use quorate_data::eventual::VersionVector;
 use quorate_data::table::{TableError, read_pairs};
 use quorate_log::Committed;
 use quorate_node_context::stack::Stack;
+use quorate_protocol::catch_up::{CatchUpRequest, JournalRead};
+use quorate_protocol::event::Effect;
 use quorate_protocol::marker::Marker;
 use quorate_protocol::message::Message;
 use quorate_protocol::peer::Address;
@@ -57,6 +60,9 @@ fn record_marker(worker: &mut Stack<impl ReplicaHost>, marker: Marker, passes_on
     worker.replicas.backup_history.add(marker.time);
     note_marker(worker);
     let this = worker.cx.id;
+    if this == 0 {
+        worker.replicas.hold.on_marker(worker.cx.turn.now.mono);
+    }
     for worker_id in (0..worker.cx.config.workers).filter(|&other| other != this) {
         worker.cx.turn.send(worker_id, Message::Marker(worker.replicas.marker));
     }
@@ -106,7 +112,23 @@ pub fn log_answer(
         return LogAnswer::Other;
     }
     let (after, after_term) = after.unwrap_or((commit, 0));
-    let entries = match local.log.committed_after(after, after_term, LOG_BYTES_MAX) {
+    let mut committed = local.log.committed_after(after, after_term, LOG_BYTES_MAX);
+    if committed == Committed::Gone && after >= local.archived.purged_before {
+        match local.archived.archiver(archiver, now).journal.step(
+            &*local.log,
+            (after, after_term),
+            now,
+        ) {
+            Step::Done(found) => committed = found,
+            Step::Read(after) => {
+                let read = JournalRead { worker: worker.cx.id, shard, peer: None, after };
+                worker.cx.turn.effects.push(Effect::CatchUp(CatchUpRequest::Read(read)));
+                return LogAnswer::Later;
+            }
+            Step::Wait => return LogAnswer::Later,
+        }
+    }
+    let entries = match committed {
         Committed::Here(entries) => entries,
         Committed::Gone => return LogAnswer::Gone,
         Committed::Other => return LogAnswer::Other,

@@ -97,7 +97,7 @@ impl CatchUp<'_> {
         let running = transfers.iter().filter(|((_, to), it)| *to == peer && !it.is_stalled(now));
         if running.count() < TRANSFERS_MAX {
             transfers.insert((shard, peer), Transfer::Reading);
-            let read = JournalRead { worker: self.id, shard, peer, after };
+            let read = JournalRead { worker: self.id, shard, peer: Some(peer), after };
             self.turn.effects.push(Effect::CatchUp(CatchUpRequest::Read(read)));
         }
         false
@@ -105,8 +105,8 @@ impl CatchUp<'_> {
 
     /// Sends the entries that were read, if the follower still needs them. Returns whether it needs
     /// a snapshot instead.
-    pub fn on_read(&mut self, read: JournalRead, entries: &[Entry]) -> bool {
-        let JournalRead { shard, peer, after, .. } = read;
+    pub fn on_read(&mut self, peer: NodeId, read: JournalRead, entries: &[Entry]) -> bool {
+        let JournalRead { shard, after, .. } = read;
         self.transfers.0.remove(&(shard, peer));
         let Some(to) = self.position(shard, peer).filter(|to| to.after == after) else {
             return false;

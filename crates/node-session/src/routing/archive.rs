@@ -7,6 +7,7 @@ use quorate_archive::{About, SpaceAbout};
 use quorate_base::ShardId;
 use quorate_cluster::SpaceKind;
 use quorate_node_context::stack::Stack;
+use quorate_node_executor::jobs::archive::about_source;
 use quorate_node_executor::jobs::archive::start_archive;
 use quorate_node_replica::archive::ARCHIVE;
 use quorate_protocol::ids::home;
@@ -69,5 +70,6 @@ pub fn about_without_map(worker: &Stack<impl HasSessions>) -> About {
         shards: (0..map.shards()).collect(),
         map: Vec::new(),
         byzantine: worker.sessions.clients.byzantine.names(),
+        ..about_source(&worker.cx.functions.known.definitions)
     }
 }

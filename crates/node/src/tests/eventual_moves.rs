@@ -127,3 +127,30 @@ fn writes_to_a_value_that_is_sent_whole_do_not_stall_a_migration() {
         assert!(has_ended, "level {level}");
     }
 }
+
+#[test]
+fn a_partition_at_any_step_of_a_seal_leaves_the_range_to_the_majority() {
+    for (away, hops) in (0..3).flat_map(|away| (0..8).map(move |hops| (away, hops))) {
+        println!("node {away} is cut off after {hops} hops");
+        let (mut cluster, other) = (three(), (away + 1) % 3);
+        at_once(&mut cluster, away, "INCR e:n", ":1|");
+        cluster.change(0, Change::Split { shard: SHARD, at: 1, founder: 2 });
+        assert!((0..3_000).any(|_| {
+            cluster.advance_one_hop();
+            cluster
+                .nodes
+                .iter()
+                .flat_map(|it| &it.workers)
+                .flat_map(crate::Worker::replicas)
+                .any(|it| it.shard == SHARD && it.migrating)
+        }));
+        (0..hops).for_each(|_| cluster.advance_one_hop());
+        cluster.isolate(away, true);
+        cluster.advance(3_000);
+        let client = cluster.nodes[other].client();
+        assert_eq!(cluster.wait(other, client, "INCR e:n", 6_000), ":2|");
+        cluster.isolate(away, false);
+        settle(&mut cluster);
+        everywhere(&mut cluster, "GET e:n", "$1|2|");
+    }
+}

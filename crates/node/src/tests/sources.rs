@@ -97,7 +97,7 @@ fn a_cluster_whose_follower_is_gone_says_so() {
     check(&mut cluster, 1, "ROLE", "*5|$5|slave|$3|old|:6379|$9|connected|:700|");
     cluster.crash(0);
     cluster.advance(8_000);
-    check(&mut cluster, 1, "ROLE", "*5|$5|slave|$3|old|:6379|$7|connect|:0|");
+    check(&mut cluster, 1, "ROLE", "*5|$5|slave|$3|old|:6379|$7|connect|:700|");
     check(&mut cluster, 1, "SET a 2", REFUSED);
     // Another node starts over, which voids anything the first one still has in flight.
     let other = (1, trusted_client(&mut cluster, 1));
@@ -107,4 +107,25 @@ fn a_cluster_whose_follower_is_gone_says_so() {
     cluster.advance(5_000);
     check(&mut cluster, 0, "SET a 3", REFUSED);
     check(&mut cluster, 0, "GET a", "$1|2|");
+}
+
+#[test]
+fn a_link_writes_only_under_its_lease() {
+    const ENDED: &str = "-TRYAGAIN the lease for the source's writes has ended|";
+    let mut cluster = cluster_of(3, 1);
+    let [source, other] = [0, 1].map(|at| (at, trusted_client(&mut cluster, at)));
+    expect(&mut cluster, source, "REPLICAOF old 6379", "+OK|");
+    let renew = |cluster: &mut Cluster| {
+        let line = format!("REPLCONF LEASE 1 {}", cluster.nodes[0].now.mono);
+        cluster.wait(0, source.1, &line, 100)
+    };
+    renew(&mut cluster);
+    expect(&mut cluster, source, "INCR n", ":1|");
+    cluster.advance(quorate_cluster::source_record::LEASE_MS);
+    expect(&mut cluster, source, "INCR n", ENDED);
+    assert_eq!(renew(&mut cluster), "+OK|");
+    expect(&mut cluster, other, "REPLICAOF NO ONE", "+OK|");
+    cluster.advance(500);
+    expect(&mut cluster, source, "INCR n", ENDED);
+    assert!(renew(&mut cluster).starts_with("-READONLY"));
 }

@@ -72,6 +72,8 @@ pub struct RelayedCommand {
     pub proto: Proto,
     /// `None` unless the client has logged in.
     pub user: Option<Vec<u8>>,
+    /// The caller is the runtime, which writes an RDB file and has no user.
+    pub is_trusted: bool,
     /// The region that an archiver has declared, or empty.
     pub region: String,
     /// The words after `QUORATE`.
@@ -90,9 +92,13 @@ impl InquiryMessage {
                 put_bytes(out, text);
             }
             Self::Relay { ticket, worker, command } => {
-                let RelayedCommand { proto, user, region, words } = &**command;
+                let RelayedCommand { proto, user, is_trusted, region, words } = &**command;
                 [2, *ticket, (*worker).into()].into_iter().for_each(|it| put_varint(out, it));
-                out.push(u8::from(*proto == Proto::Resp3) | u8::from(user.is_some()) << 1);
+                out.push(
+                    u8::from(*proto == Proto::Resp3)
+                        | u8::from(user.is_some()) << 1
+                        | u8::from(*is_trusted) << 2,
+                );
                 put_bytes(out, user.as_deref().unwrap_or_default());
                 put_bytes(out, region.as_bytes());
                 put_args(out, words);
@@ -121,6 +127,7 @@ impl InquiryMessage {
                 let command = Box::new(RelayedCommand {
                     proto: if flags & 1 == 0 { Proto::Resp2 } else { Proto::Resp3 },
                     user: (flags & 2 != 0).then_some(reader.bytes()?.to_vec()),
+                    is_trusted: flags & 4 != 0,
                     region: String::from_utf8(reader.bytes()?.to_vec()).ok()?,
                     words: args(reader, 1)?,
                 });

@@ -24,6 +24,9 @@ const FORMAT: u64 = 1;
 /// The age above which a backup is highlighted.
 const BACKUP_OLD_MS: u64 = 36 * 3_600 * 1_000;
 
+/// Archivers report strict spaces once a minute.
+const SPACE_BACKUP_LAG_MS: u64 = 120_000;
+
 /// The interval between the surveys of `--wait`.
 const WAIT_PAUSE: Duration = Duration::from_millis(500);
 
@@ -378,8 +381,21 @@ fn backup(survey: &Survey) -> Option<Line> {
         0 => "not verified since the nodes started (quorate backup verify)".into(),
         at => format!("verified {} ago", age(now.saturating_sub(at))),
     };
-    let style = if old > BACKUP_OLD_MS { Style::Warn } else { Style::Plain };
-    Some(Line::new(style, format!("everything up to {} ago; {verified}", age(old))))
+    let (mut text, mut oldest) = (format!("everything up to {} ago", age(old)), old);
+    let strict = survey.answers().map(|facts| &facts.transfers.backups).find(|it| !it.is_empty());
+    for backup in strict
+        .into_iter()
+        .flatten()
+        .filter(|it| it.until_ms + SPACE_BACKUP_LAG_MS < newest.until_ms)
+    {
+        let old = now.saturating_sub(backup.until_ms);
+        let when =
+            if backup.until_ms == 0 { "none reported".into() } else { format!("{} ago", age(old)) };
+        text += &format!(", except space {} ({when})", backup.space);
+        oldest = oldest.max(old);
+    }
+    let style = if oldest > BACKUP_OLD_MS { Style::Warn } else { Style::Plain };
+    Some(Line::new(style, format!("{text}; {verified}")))
 }
 
 /// Summarises the nodes' last completed scrubs.

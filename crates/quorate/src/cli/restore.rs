@@ -48,6 +48,10 @@ pub(crate) struct RestoreArgs {
     /// Write all keys to an RDB file, for Redis 7 and later
     #[arg(long, value_name = "FILE")]
     pub(crate) rdb: Option<PathBuf>,
+    /// Omit the TTLs of hash fields, which Valkey and Redis before 7.4 cannot read
+    #[arg(long, requires = "rdb")]
+    pub(crate) drop_field_ttls: bool,
+
     /// List the restorable times
     #[arg(long)]
     pub(crate) list: bool,

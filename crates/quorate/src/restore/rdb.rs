@@ -9,6 +9,7 @@ use quorate_data::commands::read_libraries;
 use quorate_resp::Value;
 use quorate_server::rdb_file;
 use quorate_server::rdb_file::Sink;
+use quorate_server::rdb_file::{Exported, Options};
 use std::io::Write as _;
 use std::path::Path;
 
@@ -16,16 +17,28 @@ use std::path::Path;
 const PIECE_BYTES: usize = 1 << 20;
 
 /// Exports through a temporary node, and returns a summary.
-pub(super) fn write(point: &RestorePoint, path: &Path) -> Result<String, String> {
+pub(super) fn write(
+    point: &RestorePoint,
+    path: &Path,
+    drops_field_ttls: bool,
+) -> Result<String, String> {
+    let options = Options { drops_field_ttls, ..Options::default() };
     let failed = |error| format!("cannot write {}: {error}", path.display());
     rdb_file::check_replaceable(path).map_err(failed)?;
     // Replace an existing file only with a complete one.
     let unfinished = rdb_file::unfinished(path);
     let mut file = rdb_file::create(&unfinished).map_err(failed)?;
     let written = Trial::start(point).and_then(|trial| {
-        let keys = export(point, trial, &mut |piece| file.write_all(piece).map_err(failed))?;
-        rdb_file::publish(&file, path).map_err(failed)?;
-        Ok(keys)
+        let exported =
+            export(point, trial, options, &mut |piece| file.write_all(piece).map_err(failed))?;
+        exported
+            .state_version(&file)
+            .and_then(|()| rdb_file::publish(&file, path))
+            .map_err(failed)?;
+        if let Some(text) = exported.warning("--drop-field-ttls") {
+            eprintln!("quorate: {text}");
+        }
+        Ok(exported.keys)
     });
     let keys = written.inspect_err(|_| drop(std::fs::remove_file(&unfinished)))?;
     Ok(format!("{} has {}", path.display(), count(keys as usize, "key")))
@@ -36,22 +49,30 @@ pub(super) fn write(point: &RestorePoint, path: &Path) -> Result<String, String>
 pub(crate) fn export_cluster(
     host: &dyn Host,
     dir: &Path,
+    options: Options,
     sink: &mut Sink<'_>,
-) -> Result<u64, String> {
+) -> Result<Exported, String> {
     let scratch = Scratch::create(dir.to_owned())?;
     let backup = dir.join("backup");
     let url = backup.to_str().ok_or("the name of the data directory is not UTF-8")?;
     quorate_backup::create_for(host, url)?;
     let point = Source::with_key(url, None, None)?.at(None)?;
-    export(&point, Trial::start_in(scratch, &point, &mut |_| host.check_free_space())?, sink)
+    options.admit(point.shortfalls())?;
+    export(
+        &point,
+        Trial::start_in(scratch, &point, &mut |_| host.check_free_space())?,
+        options,
+        sink,
+    )
 }
 
 fn export(
     point: &RestorePoint,
     (trial, mut client): (Trial, Client),
+    options: Options,
     sink: &mut Sink<'_>,
-) -> Result<u64, String> {
-    let mut writer = rdb_file::writer(point.cut().time / 1_000);
+) -> Result<Exported, String> {
+    let mut writer = rdb_file::writer(point.cut().time / 1_000, options);
     if let Value::Bulk(payload) = client.ask(&["FUNCTION", "DUMP"])? {
         let libraries = read_libraries(&payload).map_err(|error| error.to_string())?;
         libraries.iter().for_each(|code| writer.library(code));
@@ -74,6 +95,5 @@ fn export(
             sink(&writer.take())
         })?;
     }
-    sink(&writer.finish())?;
-    Ok(keys)
+    Exported::finish(writer, keys, sink)
 }

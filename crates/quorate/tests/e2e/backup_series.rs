@@ -193,15 +193,61 @@ fn a_backup_without_an_eventual_replica_is_stored_and_fails() {
         success(&run(&first, &["space", "show", "likes"])).contains("settled").then_some(())
     });
     wait_until_healthy(&first);
+    create(&place, &first, &[]);
+    let reported = || {
+        crate::support::members::output(&first, "status --json")
+            .split("until_ms")
+            .nth(1)
+            .map(|it| it[..16].to_owned())
+    };
+    let before = reported().expect("the status has it");
     others[1].kill();
-    let output = run(&first, &["backup", "create", &url(&place)]);
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert!(!output.status.success() && said.contains("may lack writes"), "{said}");
-    success(&run(&first, &["backup", "verify", &url(&place)]));
+    for output in [
+        run(&first, &["backup", "create", &url(&place), "--full", "--keep", "1ms"]),
+        run(&first, &["backup", "verify", &url(&place)]),
+        restore(&place, &["--check"]),
+    ] {
+        let said = String::from_utf8_lossy(&output.stderr);
+        assert!(!output.status.success() && said.contains("may lack writes: node c"), "{said}");
+    }
+    assert!(
+        create(&place, &first, &["--keep", "1ms", "--allow-incomplete"]).contains("keeping more")
+    );
+    assert_eq!((series(&place).len(), reported()), (2, Some(before)));
+    success(&restore(&place, &["--check", "--allow-incomplete"]));
+    let mut client = first.client();
+    assert!(
+        client
+            .line(&format!("REPLICAOF 127.0.0.1 {} REPLACE", first.address.port()))
+            .text()
+            .contains("Node c")
+    );
+    assert!(client.line("SAVE").text().contains("node c"));
+    client.line("CONFIG SET rdb-allow-incomplete yes");
+    assert_eq!(client.line("SAVE").text(), "OK");
 }
 
 #[test]
-fn verify_notices_the_loss_of_the_newest_log_object() {
+#[ignore = "long"]
+fn an_archiver_continues_from_the_journal() {
+    let place = Place::new();
+    let node = place.start("a", &["--workers", "1", "--memory", "16mb"]);
+    create(&place, &node, &[]);
+    // Memory holds its entries for a minute.
+    std::thread::sleep(std::time::Duration::from_secs(62));
+    let (mut client, value) = (node.client(), "x".repeat(5_000_000));
+    for _ in 0..16 {
+        client.call(&["SET", "long", &value]);
+        client.line("INCR n");
+        client.line("SAVE");
+    }
+    let said = create(&place, &node, &[]);
+    assert!(!said.contains("again"), "{said}");
+    assert_eq!(restored(&place).client().line("GET n").text(), "16");
+}
+
+#[test]
+fn the_loss_of_the_newest_log_object_is_noticed() {
     let place = Place::new();
     let node = place.start("a", ONE_WORKER);
     for _ in 0..2 {
@@ -210,11 +256,16 @@ fn verify_notices_the_loss_of_the_newest_log_object() {
     }
     let verify = || run(&node, &["backup", "verify", &url(&place)]);
     success(&verify());
+    let head = fs::read_to_string(place.data("backup/quorate-backup.json")).expect("our file");
+    assert!(head.contains("\"format\": 2"), "release 0.1.0 would restore field TTLs as fields");
     let newest = entries(&series(&place)[0], "log-").pop().expect("a backup has a log");
     fs::remove_file(newest).expect("our file");
-    let output = verify();
-    let said = format!("{output:?}");
-    assert!(!output.status.success() && said.contains("is missing log object"), "{said}");
+    for output in [verify(), restore(&place, &["--check"]), restore(&place, &["--list"])] {
+        let said = format!("{output:?}");
+        assert!(!output.status.success() && said.contains("is missing log object"), "{said}");
+    }
+    assert!(create(&place, &node, &[]).contains("starting a new series"));
+    assert_eq!(restored(&place).client().line("GET key").text(), "2");
 }
 
 #[test]

@@ -2,6 +2,7 @@
 //! Valkey, replicas and Redis Clusters as sources, and the guards of `REPLICAOF`.
 
 mod contents;
+mod cutover;
 mod load;
 
 use crate::redis_sync::{catch_up, info};

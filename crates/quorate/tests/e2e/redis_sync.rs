@@ -371,6 +371,11 @@ fn a_real_redis_loads_what_is_saved() {
         (info(&mut replica, "master_link_status") == "up").then_some(())
     });
     check(&mut replica, &want);
+    crate::support::members::wait_for(&node, "status", "gets no later writes");
+    let offset = info(&mut replica, "master_repl_offset");
+    eventually("heartbeats keep its link", || {
+        (info(&mut replica, "master_repl_offset") != offset).then_some(())
+    });
 
     // Fetch the file as remote backup scripts do.
     let copy = saved.with_file_name("copy.rdb");
@@ -382,4 +387,27 @@ fn a_real_redis_loads_what_is_saved() {
     assert!(output.status.success(), "{output:?}");
     let [copied, saved] = [copy, saved].map(|path| fs::read(path).expect("it was written"));
     assert_eq!(copied.len(), saved.len());
+}
+
+#[test]
+#[ignore = "needs Redis 8.8.0 and Valkey 9.1.0"]
+fn field_ttls_raise_the_version_of_an_export_or_are_dropped() {
+    let (data, node) = node();
+    let (mut client, path) = (node.client(), data.path().join("dump.rdb"));
+    client.line("HSET h kept 1 timed 2");
+    for (line, magic, server, expiry) in [
+        ("PING", "REDIS0010", "valkey-9.1.0", -1),
+        ("HEXPIREAT h 9000000000 FIELDS 1 timed", "REDIS0012", "redis-8.8.0", 9_000_000_000),
+        ("CONFIG SET rdb-field-ttls drop", "REDIS0010", "valkey-9.1.0", -1),
+    ] {
+        client.line(line);
+        assert_eq!(client.line("SAVE").text(), "OK");
+        assert!(fs::read(&path).expect("it was written").starts_with(magic.as_bytes()));
+        let loaded = Redis::start_version(server, &["--dir", &data.path().display().to_string()]);
+        assert_eq!(
+            loaded.client().line("HEXPIRETIME h FIELDS 1 timed").items()[0].number(),
+            Some(expiry)
+        );
+    }
+    assert!(node.stderr().contains("omits the TTL of 1 hash field"));
 }

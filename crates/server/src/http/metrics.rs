@@ -32,6 +32,7 @@ pub(super) fn text(status: &NodeStatus, survey: Option<&Survey>) -> String {
         u8::from(status.pause.is_some()),
     );
     backup(&status.backup, &mut out);
+    space_backups(status, &mut out);
     data(status, &mut out);
     shards(status, &mut out);
     eventual::all(status, &mut out);
@@ -145,6 +146,18 @@ fn backup(backup: &BackupStatus, out: &mut Metrics) {
     // Omit these without a backup, so that staleness alerts do not fire.
     for (name, help, time) in times.into_iter().filter(|(.., time)| *time > 0) {
         out.gauge(name, &format!("{help}, since the Unix epoch."), time as f64 / 1e3);
+    }
+}
+
+fn space_backups(status: &NodeStatus, out: &mut Metrics) {
+    let name = "space_backup_until_seconds";
+    out.family(
+        name,
+        "gauge",
+        "Time of a strict space's last complete backup, since the Unix epoch.",
+    );
+    for backup in &status.transfers.backups {
+        out.sample(name, &[("space", &backup.space)], backup.until_ms / 1_000);
     }
 }
 

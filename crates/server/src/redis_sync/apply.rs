@@ -7,6 +7,11 @@
 //! is needed.
 
 mod cross_shard;
+mod lease;
+pub(super) mod sort_ties;
+mod transactions;
+
+pub(super) use lease::Lease;
 
 use super::target::{Order, Target, words};
 use super::trusted::Trusted;
@@ -155,7 +160,7 @@ impl Queue {
 }
 
 impl Applier {
-    pub(super) fn new(node: Trusted, target: Target) -> Result<Self, String> {
+    pub(super) fn new(node: Trusted, target: Target, lease: Option<Lease>) -> Result<Self, String> {
         let target = Arc::new(target);
         let queue = Arc::<Queue>::default();
         let socket = node.connection.stream().try_clone().map_err(|error| error.to_string())?;
@@ -163,6 +168,7 @@ impl Applier {
             node,
             queue: Arc::clone(&queue),
             target: Arc::clone(&target),
+            lease,
             selected: None,
             known: BTreeSet::new(),
         };
@@ -178,10 +184,10 @@ impl Applier {
         &self.target
     }
 
-    /// Forgets the progress, as a full sync replaces all that came before.
-    pub(super) fn reset(&mut self) {
+    /// Sets the applied offset and the number of skipped items.
+    pub(super) fn set_progress(&mut self, progress: (u64, u64)) {
         let mut state = self.queue.state();
-        (state.applied, state.left_out) = (0, 0);
+        (state.applied, state.left_out) = progress;
     }
 
     /// Queues a command, blocking while the queue is full.
@@ -238,11 +244,20 @@ enum Outcome {
     NotExecuted(String),
 }
 
+/// The answer of `QUORATE OUTCOME`.
+enum Fate {
+    Executed(Vec<u8>),
+    NotExecuted,
+    Forgotten,
+}
+
 /// The thread that applies commands.
 struct Rounds {
     node: Trusted,
     queue: Arc<Queue>,
     target: Arc<Target>,
+    /// `None` on a standalone node.
+    lease: Option<Lease>,
     /// The database of the connection, if that is certain.
     selected: Option<u64>,
     /// Databases selected before. A cluster may have to create one on first use.
@@ -252,12 +267,13 @@ struct Rounds {
 impl Rounds {
     fn run(mut self) {
         while let Some((commands, orders)) = self.next() {
-            let done = self.execute(&commands, &orders);
+            let reached = commands.iter().rev().find_map(|command| command.reached);
+            let done =
+                self.check_sort(&commands[0]).and_then(|()| self.execute_round(commands, &orders));
             let mut state = self.queue.state();
             state.is_busy = false;
             match done {
                 Ok(()) => {
-                    let reached = commands.iter().rev().find_map(|command| command.reached);
                     state.applied = reached.unwrap_or(state.applied);
                 }
                 Err(why) => state.failed = Some(why),
@@ -304,7 +320,16 @@ impl Rounds {
         Some((commands, orders))
     }
 
-    /// Executes the commands of a round, each once.
+    fn check_sort(&mut self, command: &Command) -> Result<(), String> {
+        if let Some(query) = sort_ties::query(&words(&command.bytes))
+            && self.read(command.database, &query)?.is_some_and(|it| sort_ties::has_ties(&it))
+        {
+            self.queue.leave_out(&command.about, "the order of its elements with equal weights");
+        }
+        Ok(())
+    }
+
+    /// Executes commands as a pipeline, each once.
     fn execute(&mut self, commands: &[Command], orders: &[Order]) -> Result<(), String> {
         let mut left: Vec<usize> =
             (0..commands.len()).filter(|&at| !commands[at].bytes.is_empty()).collect();
@@ -406,26 +431,38 @@ impl Rounds {
             // A `SELECT` inside a transaction applies only if the transaction executes.
             self.selected = Some(*database).filter(|_| !ends_transaction(bytes));
         }
-        let mut socket =
-            self.node.connection.stream().try_clone().map_err(|error| error.to_string())?;
-        let (now, later) = out.split_at(out.len().min(SOCKET_BYTES));
-        socket.write_all(now).map_err(|error| error.to_string())?;
-        let replies = std::thread::scope(|scope| {
-            if !later.is_empty() {
-                // The node may stop reading until its replies are consumed.
-                scope.spawn(move || socket.write_all(later));
-            }
-            let replies = self.replies(&selects);
-            if replies.is_err() {
-                let _ = self.node.connection.stream().shutdown(Shutdown::Both);
-            }
-            replies
-        })?;
+        let replies = self.exchange(&out, |this| this.replies(&selects))?;
         let decide = |(error, &at): (Option<Vec<u8>>, &usize)| match error {
             Some(error) => self.decide(error, commands[at].is_copy),
             None => Ok(Outcome::Executed(None)),
         };
         replies.into_iter().zip(which).map(decide).collect()
+    }
+
+    /// Sends writes under the lease, while `receive` reads their replies.
+    fn exchange<T>(
+        &mut self,
+        out: &[u8],
+        receive: impl FnOnce(&mut Self) -> Result<T, String>,
+    ) -> Result<T, String> {
+        let since = Instant::now();
+        while let Some(Err(why)) = self.lease.as_mut().map(|it| it.renew_if_due(&mut self.node)) {
+            if since.elapsed() >= TIMEOUT || !self.queue.pause() {
+                return Err(why);
+            }
+        }
+        let mut socket =
+            self.node.connection.stream().try_clone().map_err(|error| error.to_string())?;
+        let (now, later) = out.split_at(out.len().min(SOCKET_BYTES));
+        socket.write_all(now).map_err(|error| error.to_string())?;
+        std::thread::scope(|scope| {
+            if !later.is_empty() {
+                // The node may stop reading until its replies are consumed.
+                scope.spawn(move || socket.write_all(later));
+            }
+            receive(self)
+                .inspect_err(|_| drop(self.node.connection.stream().shutdown(Shutdown::Both)))
+        })
     }
 
     /// The error in each reply, if there is one.
@@ -493,19 +530,26 @@ impl Rounds {
             return Ok(Outcome::Executed(Some(error)));
         }
         // Query even idempotent commands: this stops the first attempt from executing late.
-        let id = text.split(' ').nth(1).unwrap_or_default();
-        let outcome = |reply: &[u8]| match reply.strip_prefix(b"*2\r\n$8\r\nEXECUTED\r\n") {
+        match self.fate(&text)? {
             // A nested UNKNOWN means that the reply was too long to retain.
-            Some(reply) => Ok(Some(Outcome::Executed(
-                error_in(reply).filter(|error| ErrorCode::of(error) != ErrorCode::Unknown),
-            ))),
-            None if reply.starts_with(b"-") => Err(error_in(reply).unwrap_or_default()),
-            None if is_copy || reply == b"*1\r\n$12\r\nNOT-EXECUTED\r\n" => {
-                Ok(Some(Outcome::NotExecuted(text.clone())))
+            Fate::Executed(reply) => Ok(Outcome::Executed(
+                error_in(&reply).filter(|error| ErrorCode::of(error) != ErrorCode::Unknown),
+            )),
+            Fate::Forgotten if !is_copy => Err(text),
+            Fate::NotExecuted | Fate::Forgotten => Ok(Outcome::NotExecuted(text)),
+        }
+    }
+
+    fn fate(&mut self, unknown: &str) -> Result<Fate, String> {
+        let id = unknown.split(' ').nth(1).unwrap_or_default();
+        self.ask(&["QUORATE", "OUTCOME", id], |reply| {
+            match reply.strip_prefix(b"*2\r\n$8\r\nEXECUTED\r\n") {
+                Some(reply) => Ok(Fate::Executed(reply.to_vec())),
+                None if reply.starts_with(b"-") => Err(error_in(reply).unwrap_or_default()),
+                None if reply == b"*1\r\n$12\r\nNOT-EXECUTED\r\n" => Ok(Fate::NotExecuted),
+                None => Ok(Fate::Forgotten),
             }
-            None => Ok(None),
-        };
-        self.ask(&["QUORATE", "OUTCOME", id], outcome)?.ok_or(text)
+        })
     }
 }
 

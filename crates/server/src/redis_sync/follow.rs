@@ -5,15 +5,21 @@
 //!
 //! ```text
 //! redis_sync/follow/stream.rs      one link: full sync, command stream, reconnecting
-//! redis_sync/follow/server.rs      its connection
+//! redis_sync/follow/server.rs      its connection, over channel.rs and with login.rs
 //! redis_sync/follow/commands.rs    transactions and databases in the command stream
 //! redis_sync/follow/translate.rs   commands that need rewriting
 //! redis_sync/follow/topology.rs    the primaries of a Redis Cluster
 //! redis_sync/follow/progress.rs    shared state, and reports to the workers and the source
+//! redis_sync/follow/recorder.rs    stores that state
+//! redis_sync/follow/cutover.rs     compares it with the source
 //! ```
 
+mod channel;
 mod commands;
+pub(super) mod cutover;
+mod login;
 mod progress;
+mod recorder;
 mod server;
 mod stream;
 mod topology;
@@ -21,7 +27,9 @@ mod translate;
 
 use crate::inbox::Inboxes;
 use crate::serve::spawn;
+use cutover::Probe;
 use progress::{Link, Shared};
+use quorate_cluster::source_record::{SourceRecord, address_of};
 use quorate_node::Source;
 use std::sync::Arc;
 use std::thread::JoinHandle;
@@ -38,17 +46,30 @@ pub(super) struct Follower {
     reports: Option<JoinHandle<()>>,
 }
 
+/// What a follower finds when it starts.
+pub(super) struct Inheritance {
+    record: SourceRecord,
+    link: Link,
+}
+
+impl Inheritance {
+    pub(super) fn of(record: SourceRecord) -> Self {
+        Self { record, link: Link::default() }
+    }
+}
+
 impl Follower {
-    /// `own` is this node's replication id and port; `missing` is what the previous follower lacked.
+    /// `own` is this node's replication id and port.
     pub(super) fn start(
         source: Source,
         inboxes: &Inboxes,
         own: (String, u16),
-        missing: Option<String>,
+        Inheritance { mut record, link }: Inheritance,
     ) -> Result<Self, String> {
-        let name = server::address_of(&source.host, source.port);
+        record.links.iter_mut().for_each(|it| it.is_up = false);
+        let name = address_of(&source.host, source.port);
         tracing::info!("following {name}; this does not persist across a restart");
-        let shared = Arc::new(Shared::new(source, inboxes.clone(), own, missing));
+        let shared = Arc::new(Shared::new(source, inboxes.clone(), own, record, link));
         let stream = Stream::new(Arc::clone(&shared), 0, name.clone())?;
         let reporter = Arc::clone(&shared);
         let reports = spawn("follow: reports".into(), move || reporter.report());
@@ -73,6 +94,32 @@ impl Follower {
             && !self.shared.state().is_stopped
     }
 
+    /// Whether a server has taken over from the source, which is not a Redis Cluster.
+    pub(super) fn may_continue_at(&self, source: &Source) -> bool {
+        let (facts, address) = (self.shared.facts(), address_of(&source.host, source.port));
+        facts.primaries.is_empty()
+            && !facts.id.is_empty()
+            && self
+                .shared
+                .login()
+                .is_ok_and(|login| Probe::of(&address, &login).continues(&facts.id))
+    }
+
+    /// Stops. If the next follower `continues` the same history, it needs no full sync.
+    pub(super) fn hand_over(self, continues: bool) -> Inheritance {
+        let shared = Arc::clone(&self.shared);
+        drop(self);
+        let record = shared.record();
+        Inheritance {
+            record,
+            link: if continues {
+                std::mem::take(&mut shared.state().links[0])
+            } else {
+                Link::default()
+            },
+        }
+    }
+
     /// The data that is known to be missing here.
     pub(super) fn missing(&self) -> Option<String> {
         self.shared.facts().missing()
@@ -84,7 +131,7 @@ impl Follower {
         if let Err(change) = check_topology(&self.shared) {
             self.shared.fail(&change);
         }
-        self.missing().map_or(Ok(()), Err)?;
+        cutover::catch_up(&self.shared.inboxes, || Ok(self.shared.record()))?;
         self.shared.stop();
         // The commands that were still queued may have failed.
         self.missing().map_or(Ok(()), Err).inspect_err(|why| self.shared.fail(why))
@@ -104,10 +151,10 @@ impl Drop for Follower {
 fn follow_cluster(shared: &Arc<Shared>, topology: Topology) -> Result<(), String> {
     let (count, topology) = (topology.primaries.len(), Arc::new(topology));
     tracing::info!("the source is a Redis Cluster: following its {count} primaries");
-    let missing = shared.facts().missing();
+    let record = shared.record();
     let mut state = shared.state();
     state.links = (0..count).map(|_| Link::default()).collect();
-    (state.topology, state.inherited) = (Some(Arc::clone(&topology)), missing);
+    (state.topology, state.inherited) = (Some(Arc::clone(&topology)), record);
     drop(state);
     for (index, primary) in topology.primaries.iter().enumerate() {
         let stream = Stream::new(Arc::clone(shared), index, primary.address.clone())?;
@@ -119,7 +166,22 @@ fn follow_cluster(shared: &Arc<Shared>, topology: Topology) -> Result<(), String
     Ok(())
 }
 
+/// Moves the links of primaries that have failed over. Fails if slots move.
 fn check_topology(shared: &Shared) -> Result<(), String> {
-    let topology = shared.state().topology.clone();
-    topology.and_then(|it| it.find_change(&shared.login().ok()?)).map_or(Ok(()), Err)
+    let Some(old) = shared.state().topology.clone() else { return Ok(()) };
+    let Ok(login) = shared.login() else { return Ok(()) };
+    let mut new = old.refreshed(&address_of(&shared.source.host, shared.source.port), &login)?;
+    let state = &mut *shared.state();
+    // Another thread may have polled meanwhile.
+    let old = state.topology.clone().unwrap_or(old);
+    new.merge(Some(&old))?;
+    for ((old, new), link) in old.primaries.iter().zip(&new.primaries).zip(&mut state.links) {
+        if old.address != new.address {
+            tracing::info!("{} has taken over from {}", new.address, old.address);
+            link.is_up = false;
+            link.socket.iter().for_each(|it| it.close());
+        }
+    }
+    state.topology = Some(Arc::new(new));
+    Ok(())
 }

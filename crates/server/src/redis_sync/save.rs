@@ -1,9 +1,11 @@
 //! Writes a point-in-time RDB file, which gets its final name only once it is durable.
 
+use super::target::{self, setting};
 use super::trusted::Trusted;
 use crate::inbox::Inboxes;
 use crate::observed::Observed;
 use crate::rdb_file::{self, DUMP_NAME, ExportCluster, Sink};
+use crate::rdb_file::{Exported, Options};
 use quorate_client::host::Host;
 use quorate_data::commands::read_libraries;
 use quorate_data::keyspace::export::each_key;
@@ -83,12 +85,18 @@ impl File {
         if self.keeps {
             rdb_file::check_replaceable(&path).map_err(failed)?;
         }
+        let mut node = Trusted::connect(&saver.inboxes)?;
+        let options = Options {
+            drops_field_ttls: setting(&mut node, "rdb-field-ttls")? == "drop",
+            allows_incomplete: setting(&mut node, "rdb-allow-incomplete")? == "yes",
+        };
+        options.admit(target::source(&mut node)?.record.unfinished_sync().as_slice())?;
         let unfinished = rdb_file::unfinished(&path);
         let written = self.write_to(&unfinished, saver, |sink| match &self.content {
-            Content::Tables(tables) => of_tables(tables, &libraries(&saver.inboxes)?, sink),
+            Content::Tables(tables) => of_tables(tables, &libraries(&mut node)?, options, sink),
             Content::Cluster => {
                 remove_scratch(&self.dir);
-                (saver.export_cluster)(saver, &self.dir.join(SCRATCH_NAME), sink)
+                (saver.export_cluster)(saver, &self.dir.join(SCRATCH_NAME), options, sink)
             }
         });
         let written = written.and_then(|written| {
@@ -103,12 +111,11 @@ impl File {
         written
     }
 
-    /// `fill` returns how many keys it has written.
     fn write_to(
         &self,
         path: &Path,
         host: &dyn Host,
-        fill: impl FnOnce(&mut Sink<'_>) -> Result<u64, String>,
+        fill: impl FnOnce(&mut Sink<'_>) -> Result<Exported, String>,
     ) -> Result<Written, String> {
         let failed = |error| format!("cannot write {}: {error}", path.display());
         let mut file = rdb_file::create(path).map_err(failed)?;
@@ -117,22 +124,27 @@ impl File {
             fs::remove_file(path).map_err(failed)?;
         }
         let mut bytes = 0;
-        let keys = fill(&mut |piece| {
+        let exported = fill(&mut |piece| {
             host.check_free_space()?;
             bytes += piece.len() as u64;
             file.write_all(piece).map_err(failed)
         })?;
-        Ok(Written { file: Arc::new(file), bytes, keys })
+        exported.state_version(&file).map_err(failed)?;
+        if let Some(text) = exported.warning("CONFIG SET rdb-field-ttls drop") {
+            tracing::warn!("{text}");
+        }
+        Ok(Written { file: Arc::new(file), bytes, keys: exported.keys })
     }
 }
 
 fn of_tables(
     tables: &[CutTable],
     libraries: &[Vec<u8>],
+    options: Options,
     sink: &mut Sink<'_>,
-) -> Result<u64, String> {
+) -> Result<Exported, String> {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    let mut writer = rdb_file::writer(now.as_secs());
+    let mut writer = rdb_file::writer(now.as_secs(), options);
     libraries.iter().for_each(|code| writer.library(code));
     let (mut keys, mut last) = (0, None);
     for cut in tables {
@@ -154,13 +166,12 @@ fn of_tables(
         read.and(paged).map_err(|error| error.to_string())?;
         written?;
     }
-    sink(&writer.finish())?;
-    Ok(keys)
+    Exported::finish(writer, keys, sink)
 }
 
 /// Returns the source code of all function libraries.
-fn libraries(inboxes: &Inboxes) -> Result<Vec<Vec<u8>>, String> {
-    match Trusted::connect(inboxes)?.ask(&["FUNCTION", "DUMP"])? {
+fn libraries(node: &mut Trusted) -> Result<Vec<Vec<u8>>, String> {
+    match node.ask(&["FUNCTION", "DUMP"])? {
         Value::Bulk(payload) => read_libraries(&payload).map_err(|error| error.to_string()),
         _ => Err("unexpected reply to FUNCTION DUMP".into()),
     }
@@ -197,7 +208,9 @@ mod tests {
 
     fn write(path: &Path, disk: &Disk) -> Result<Written, String> {
         let file = File { dir: PathBuf::new(), keeps: true, content: Content::Tables(Vec::new()) };
-        file.write_to(path, disk, |sink| of_tables(&cut(), &[b"code".to_vec()], sink))
+        file.write_to(path, disk, |sink| {
+            of_tables(&cut(), &[b"code".to_vec()], Options::default(), sink)
+        })
     }
 
     #[test]

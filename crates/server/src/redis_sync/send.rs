@@ -7,6 +7,7 @@ use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::TcpStream;
 use std::os::unix::fs::FileExt as _;
 use std::time::Duration;
+use std::time::Instant;
 use tokio::sync::oneshot;
 
 /// Bytes per write.
@@ -17,7 +18,7 @@ const PIECE_BYTES: usize = 256 << 10;
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Heartbeat interval after the transfer.
-const PING_PAUSE: Duration = Duration::from_secs(10);
+const PING_PAUSE: Duration = Duration::from_secs(1);
 const PING: &[u8] = b"*1\r\n$4\r\nPING\r\n";
 
 /// A client connection borrowed from its worker.
@@ -65,16 +66,19 @@ impl Receiver {
             goes_on = file.read_exact_at(&mut piece[..len], at).is_ok() && self.say(&piece[..len]);
             at += len as u64;
         }
+        let mut pinged = Instant::now();
         while goes_on {
             goes_on = match self.socket.read(&mut piece) {
                 Ok(len) => len > 0,
-                Err(error)
-                    if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) =>
-                {
-                    self.say(PING)
-                }
-                Err(_) => false,
+                Err(error) => matches!(
+                    error.kind(),
+                    ErrorKind::WouldBlock | ErrorKind::TimedOut | ErrorKind::Interrupted
+                ),
             };
+            // A replica acknowledges every second, so its reads need not time out.
+            if pinged.elapsed() >= PING_PAUSE {
+                (goes_on, pinged) = (goes_on && self.say(PING), Instant::now());
+            }
         }
         drop(self.over);
     }

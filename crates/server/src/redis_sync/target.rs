@@ -1,7 +1,9 @@
 //! What a follower must know about the node or cluster that it writes to.
 
+use super::apply::sort_ties;
 use super::trusted::Trusted;
 use quorate_base::slot::slot_of;
+use quorate_cluster::source_record::SourceRecord;
 use quorate_data::Spec;
 use quorate_data::command::{KeyPositions, Split};
 use quorate_data::commands::all;
@@ -26,6 +28,10 @@ pub(super) enum Order {
     Free,
     /// Those of its slot.
     Slot(u16),
+    /// Those of its slot, in an eventual space.
+    Eventual(u16),
+    /// Those of strong spaces in its database.
+    Wide,
     /// All: it has a round of its own.
     Alone,
 }
@@ -47,6 +53,10 @@ impl Target {
         ))
     }
 
+    pub(super) fn has_eventual(&self) -> bool {
+        !self.eventual_prefixes.is_empty()
+    }
+
     /// Whether the node has the command with this lowercase name.
     pub(super) fn knows(&self, name: &[u8]) -> bool {
         self.specs.contains_key(name) || GLOBAL.contains(&name)
@@ -58,23 +68,36 @@ impl Target {
         let args = words(command);
         let is =
             |name: &str| args.first().is_some_and(|it| it.eq_ignore_ascii_case(name.as_bytes()));
-        !(self.in_cluster || is("swapdb") || is("function") || self.may_be_eventual(&args))
+        !(self.in_cluster
+            || is("swapdb")
+            || is("function")
+            || sort_ties::query(&args).is_some()
+            || self.may_be_eventual(&args))
     }
 
     pub(super) fn order_of(&self, command: &[u8]) -> Order {
-        if command.is_empty() || !self.in_cluster && self.eventual_prefixes.is_empty() {
+        if command.is_empty() {
             return Order::Free;
         }
         let args = words(command);
-        if self.may_be_eventual(&args) && self.may_span_shards(&args) {
-            // If it is refused, its replacement must run before the next command.
+        let is_eventual = self.may_be_eventual(&args);
+        if is_eventual && self.may_span_shards(&args) || sort_ties::query(&args).is_some() {
+            // Its replacement or its check must run before the next command.
             return Order::Alone;
         } else if !self.in_cluster || args[0].to_ascii_lowercase().ends_with(b"publish") {
             return Order::Free;
         }
         let mut slots = self.keys(&args).unwrap_or_default().into_iter().map(slot_of);
         match slots.next() {
-            Some(slot) if slots.all(|other| other == slot) => Order::Slot(slot),
+            _ if self.spec(&args).is_some_and(|spec| spec.names_database) => Order::Alone,
+            Some(slot) if slots.all(|other| other == slot) => {
+                if is_eventual {
+                    Order::Eventual(slot)
+                } else {
+                    Order::Slot(slot)
+                }
+            }
+            Some(_) if !is_eventual => Order::Wide,
             _ => Order::Alone,
         }
     }
@@ -118,6 +141,22 @@ pub(super) fn count_contents(node: &mut Trusted) -> Result<(i64, usize), String>
         keys += count;
     }
     Ok((keys, items(&node.ask(&["FUNCTION", "LIST"])?).len()))
+}
+
+/// What the node knows of its source.
+pub(super) struct KnownSource {
+    pub(super) record: SourceRecord,
+    /// Another node holds the links.
+    pub(super) is_elsewhere: bool,
+}
+
+pub(super) fn source(node: &mut Trusted) -> Result<KnownSource, String> {
+    if let [Value::Int(elsewhere), Value::Bulk(record)] = items(&node.ask(&["REPLCONF", "SOURCE"])?)
+        && let Some(record) = SourceRecord::decode(record)
+    {
+        return Ok(KnownSource { record, is_elsewhere: *elsewhere == 1 });
+    }
+    Err("the node did not describe its source".into())
 }
 
 /// The databases that have shards.

@@ -31,7 +31,7 @@ impl Trusted {
     }
 
     /// Executes a command.
-    pub(crate) fn ask(&mut self, args: &[&str]) -> Result<Value, String> {
+    pub(crate) fn ask(&mut self, args: &[impl AsRef<[u8]>]) -> Result<Value, String> {
         let reply = self.connection.call(args);
         match reply.map_err(|error| format!("An internal connection failed: {error}"))? {
             Value::Error(text) => Err(text),

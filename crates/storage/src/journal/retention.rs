@@ -1,4 +1,4 @@
-//! Retains trimmed segments for lagging followers.
+//! Retains trimmed segments for lagging followers and absent archivers.
 //!
 //! A retained segment precedes the oldest one that frames name as needed. So it does not count
 //! towards the journal's size, and recovery, also that of earlier releases, removes it unread.
@@ -7,8 +7,10 @@
 //! the limit, the follower needs a snapshot and retains nothing.
 
 use super::{Disk, Extent, Journal, JournalError, Prepared};
+use quorate_base::Millis;
 use quorate_base::{Index, ShardId};
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
 
 /// Extents in the journal's index, of 64 bytes each.
 /// At the bound: the oldest retained segments are freed.
@@ -21,6 +23,10 @@ pub(super) struct Retention {
     /// For each shard with a lagging replica, the last index that all replicas have.
     needed_after: BTreeMap<ShardId, Index>,
     bytes_max: u64,
+    /// See [`Journal::hold`].
+    held: Range<Millis>,
+    /// When the held segments were trimmed, by number.
+    trimmed_at: BTreeMap<u64, Millis>,
 }
 
 impl<D: Disk> Journal<D> {
@@ -30,6 +36,13 @@ impl<D: Disk> Journal<D> {
             Some(after) => self.retention.needed_after.insert(shard, after),
             None => self.retention.needed_after.remove(&shard),
         };
+    }
+
+    /// Asks to retain all segments that were trimmed in `period`, which ends now, and those that follow. An
+    /// empty period withdraws the request.
+    pub fn hold(&mut self, period: Range<Millis>) {
+        self.retention.trimmed_at.retain(|_, at| !period.is_empty() && *at >= period.start);
+        self.retention.held = period;
     }
 
     /// Returns the entries of `shard` that follow `after`, if the journal still has the first.
@@ -64,6 +77,9 @@ impl<D: Disk> Journal<D> {
     /// Retains or releases a segment that has just been trimmed.
     pub(super) fn retire(&mut self, segment: Prepared) {
         self.retention.segments.push_back(segment);
+        if !self.retention.held.is_empty() {
+            self.retention.trimmed_at.insert(segment.number, self.retention.held.end);
+        }
         if self.retention.segments.len() == 1 && !self.is_needed(segment.number) {
             self.release_oldest_retained();
         }
@@ -82,13 +98,15 @@ impl<D: Disk> Journal<D> {
 
     fn is_needed(&self, segment: u64) -> bool {
         let needed = self.retention.needed_after.iter();
-        needed
-            .filter_map(|(shard, after)| self.locate(*shard, *after))
-            .any(|it| it.segment == segment)
+        self.retention.trimmed_at.contains_key(&segment)
+            || needed
+                .filter_map(|(shard, after)| self.locate(*shard, *after))
+                .any(|it| it.segment == segment)
     }
 
     fn release_oldest_retained(&mut self) {
         let segment = self.retention.segments.pop_front().expect("the caller has seen one");
+        self.retention.trimmed_at.remove(&segment.number);
         self.extents.forget_upto(segment.number);
         self.released.push_back(segment);
     }

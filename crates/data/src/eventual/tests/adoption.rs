@@ -245,3 +245,37 @@ fn timestamps_are_looked_up_only_after_their_read_ahead() {
         assert_eq!(step(&mut all.primary), expected);
     }
 }
+
+#[test]
+fn what_adoption_cannot_merge_is_a_conflict() {
+    for (lines, lost) in [
+        ("retired: FLUSHALL", "  FLUSHDB"),
+        ("retired: INCRBY k 5;SET k text", "k  INCRBY 5"),
+        ("retired: INCR k;SET k 9223372036854775807", "k  INCRBY 1"),
+        ("retired: INCRBY short 3;GET k;INCR short", "short  INCRBY 3"),
+        ("PEXPIREAT k 9000000000000;retired: DEL k;retired: INCR k", "k  PEXPIREAT 9000000000000"),
+    ] {
+        let mut all = Retirement::after(&["SET k 1", "SET short 1 PX 9"]);
+        lines.split(';').for_each(|line| all.run(line));
+        all.adopt();
+        all.primary.crash();
+        assert_eq!([&mut all.primary, &mut all.other].map(|it| conflicts(it).join(";")), [lost; 2]);
+    }
+}
+
+#[test]
+fn an_increment_that_overflows_or_meets_text_is_a_conflict_on_both_sides() {
+    for (lines, lost) in [
+        (["INCRBY k 5000000000000000000"; 2], "k  INCRBY 5000000000000000000"),
+        (["HINCRBY h f 2", "HSET h f text"], "h f INCRBY 2"),
+        (["PFADD k a", "SET k 1"], "k  PFADD"),
+        (["INCR k", "INCRBYFLOAT k 0.5"], ""),
+    ] {
+        let [mut one, mut two] = [0, 1].map(|me| Replica::new(me, 2));
+        one.execute(&lines[..1], false);
+        two.execute(&lines[1..], false);
+        catch_up(&mut one, &mut two);
+        catch_up(&mut two, &mut one);
+        assert_eq!([&mut one, &mut two].map(|it| conflicts(it).join(";")), [lost; 2]);
+    }
+}

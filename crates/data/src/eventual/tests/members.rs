@@ -89,7 +89,7 @@ fn check_adoption_without_timestamps([mut a, mut b, mut gone]: [Replica; 3]) {
         replica.harness.check("MGET n k", "*2|$1|7|$3|old|");
         replica.harness.check("SCARD s", ":2|");
         replica.harness.check("PFCOUNT h", ":2|");
-        assert_eq!(conflicts(replica), ["k  new"]);
+        assert_eq!(conflicts(replica), ["  FLUSHDB", "k  new"]);
     }
 }
 

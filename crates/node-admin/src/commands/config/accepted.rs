@@ -1,6 +1,6 @@
 //! Redis settings that do not apply here, or whose guarantee always holds. Clients may set them,
 //! and `CONFIG GET` echoes the value. Settings that would promise more than the server does are
-//! omitted, so that setting them fails.
+//! omitted, so that setting them fails. The runtime reads those of `REPLICAOF` and of RDB files from here.
 
 use crate::commands::config::memory;
 use quorate_data::parse::integer;
@@ -17,7 +17,7 @@ const TEXT_BYTES_MAX: usize = 4096;
 /// The values that clients have set, by name.
 pub(crate) type AcceptedValues = BTreeMap<&'static str, String>;
 
-/// A setting without effect.
+/// A setting that workers only store.
 pub(crate) struct Accepted {
     pub(crate) name: &'static str,
     /// The name in older Redis versions.
@@ -101,6 +101,8 @@ pub(crate) const ACCEPTED: &[Accepted] = &[
     number("maxmemory-eviction-tenacity", "10", 0, 100),
     number("maxmemory-samples", "5", 1, INT_MAX),
     switch("no-appendfsync-on-rewrite", "no"),
+    switch("rdb-allow-incomplete", "no"),
+    accepted("rdb-field-ttls", "keep", Kind::Word(&["keep", "drop"])),
     switch("rdb-save-incremental-fsync", "yes"),
     switch("rdbcompression", "yes"),
     accepted("repl-backlog-size", "1048576", Kind::Memory),
@@ -120,6 +122,10 @@ pub(crate) const ACCEPTED: &[Accepted] = &[
     number("shutdown-timeout", "10", 0, INT_MAX),
     switch("stop-writes-on-bgsave-error", "yes"),
     number("tcp-keepalive", "300", 0, INT_MAX),
+    accepted("tls-client-cert-file", "", Kind::Text),
+    accepted("tls-client-key-file", "", Kind::Text),
+    switch("tls-replication", "no"),
+    accepted("tls-replication-ca-file", "", Kind::Text),
 ];
 
 impl Accepted {

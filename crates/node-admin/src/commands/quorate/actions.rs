@@ -19,6 +19,7 @@ pub(crate) const ARCHIVE: &[ServerSpec] = &[
     admin("moment", archive, "Starts a backup marker."),
     admin("region", archive, "Declares the region of the archiver."),
     admin("rules", archive, "Returns the residency rules."),
+    admin("stored", archive, "Records a backup of strict spaces."),
     admin("table", archive, "Reads a shard's table."),
     admin("unshared", archive, "Reads the changes that only some eventual replicas have."),
 ];

@@ -7,7 +7,7 @@ fn pair(in_cluster: bool) -> (Applier, TcpStream) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let ours = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
     let (node, _) = listener.accept().unwrap();
-    (Applier::new(Trusted::with(ours), Target::new(in_cluster, Vec::new())).unwrap(), node)
+    (Applier::new(Trusted::with(ours), Target::new(in_cluster, Vec::new()), None).unwrap(), node)
 }
 
 fn command(line: &str, reached: u64) -> Command {
@@ -92,15 +92,17 @@ fn copies_of_keys_may_be_repeated() {
 }
 
 #[test]
-fn commands_over_several_slots_go_alone() {
+fn a_round_over_several_slots_is_a_transaction_and_is_halved_if_that_fails() {
     let (mut applier, mut node) = pair(true);
-    let lines = ["INCR a", "RENAME a b", "INCR b", "RENAME {b}1 b", "PUBLISH c d", "FLUSHALL"];
+    let lines = ["INCR a", "RENAME a b", "INCR b", "PUBLISH c d", "FLUSHALL"];
+    let transaction = |count| [&["MULTI"], &lines[..count], &["EXEC"]].concat();
     push(&mut applier, &mut node, &lines);
-    expect(&mut node, &lines[..1], ":1|");
-    expect(&mut node, &lines[1..2], "+OK|");
-    expect(&mut node, &lines[2..5], ":2|+OK|:0|");
-    expect(&mut node, &lines[5..], "+OK|");
-    assert_eq!(applier.drain(), Ok(()));
+    expect(&mut node, &transaction(4), "+OK|+QUEUED|+QUEUED|+QUEUED|+QUEUED|-EXECABORT too large|");
+    expect(&mut node, &transaction(2), "+OK|+QUEUED|+QUEUED|-UNKNOWN 1-a-1 maybe|");
+    expect(&mut node, &["QUORATE OUTCOME 1-a-1"], "*2|$8|EXECUTED|*2|-ERR no|+OK|");
+    expect(&mut node, &lines[2..4], ":2|:0|");
+    expect(&mut node, &lines[4..], "+OK|");
+    assert_eq!((applier.drain(), applier.queue().progress()), (Ok(()), (6, 1)));
 }
 
 #[test]

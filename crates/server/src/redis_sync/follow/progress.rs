@@ -1,14 +1,16 @@
 //! The state that a follower's threads share, and its reports to the workers and the source.
 
+use super::channel::Channel;
+use super::commands::Position;
+use super::login::Login;
+use super::recorder::Recorder;
 use super::topology::Topology;
 use crate::inbox::{Inboxes, Input};
 use crate::redis_sync::apply::Queue;
-use crate::redis_sync::target::setting;
-use crate::redis_sync::trusted::Trusted;
+use quorate_base::Millis;
+use quorate_cluster::source_record::SourceRecord;
 use quorate_node::{PrimaryFacts, Source, SourceFacts};
 use quorate_resp::write_request;
-use std::io::Write as _;
-use std::net::{Shutdown, TcpStream};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
@@ -26,6 +28,7 @@ pub(super) struct Shared {
     /// Whether the first full sync from a Redis Cluster has emptied the node. Held while it does.
     pub(super) is_flushed: Mutex<bool>,
     state: Mutex<State>,
+    recorder: Mutex<Recorder>,
     changed: Condvar,
 }
 
@@ -34,8 +37,10 @@ pub(super) struct State {
     /// One for each primary.
     pub(super) links: Vec<Link>,
     pub(super) topology: Option<Arc<Topology>>,
-    /// What was missing before this follower began, until it replaces the data.
-    pub(super) inherited: Option<String>,
+    /// What was here before this follower began, until it replaces the data.
+    pub(super) inherited: SourceRecord,
+    pub(super) sync_began: Millis,
+    pub(super) uses_tls: bool,
     /// The source has accepted a connection. Until then a mistyped address can be cancelled without force.
     pub(super) has_connected: bool,
     /// The error that stopped following.
@@ -49,7 +54,9 @@ pub(super) struct State {
 #[derive(Default)]
 pub(super) struct Link {
     /// Set from connecting until all that was received has been applied.
-    pub(super) socket: Option<TcpStream>,
+    pub(super) socket: Option<Arc<Channel>>,
+    /// Where the last connection has ended; `None` if a full sync is needed.
+    pub(super) position: Option<Position>,
     pub(super) queue: Arc<Queue>,
     pub(super) data: Data,
     pub(super) is_up: bool,
@@ -75,11 +82,26 @@ impl Shared {
         source: Source,
         inboxes: Inboxes,
         own: (String, u16),
-        inherited: Option<String>,
+        inherited: SourceRecord,
+        link: Link,
     ) -> Self {
-        let state =
-            Mutex::new(State { links: vec![Link::default()], inherited, ..State::default() });
-        Self { source, inboxes, own, is_flushed: Mutex::new(false), state, changed: Condvar::new() }
+        let (sync_began, uses_tls) = (inherited.sync_began, inherited.uses_tls);
+        let state = Mutex::new(State {
+            links: vec![link],
+            sync_began,
+            uses_tls,
+            inherited,
+            ..State::default()
+        });
+        Self {
+            source,
+            inboxes,
+            own,
+            is_flushed: Mutex::new(false),
+            state,
+            recorder: Mutex::default(),
+            changed: Condvar::new(),
+        }
     }
 
     pub(super) fn state(&self) -> MutexGuard<'_, State> {
@@ -92,16 +114,30 @@ impl Shared {
         !waited.expect(UNPOISONED).0.is_stopped
     }
 
-    /// The `AUTH` command for the current settings; empty without a password.
-    pub(super) fn login(&self) -> Result<Vec<String>, String> {
-        let mut node = Trusted::connect(&self.inboxes)?;
-        let (user, password) =
-            (setting(&mut node, "masteruser")?, setting(&mut node, "masterauth")?);
-        if password.is_empty() {
-            return Ok(Vec::new());
+    pub(super) fn login(&self) -> Result<Login, String> {
+        Login::query(&self.inboxes, false)
+    }
+
+    /// Returns the current state, in the form in which it is stored.
+    pub(super) fn record(&self) -> SourceRecord {
+        let (facts, state) = (self.facts(), self.state());
+        let missing = facts.missing().unwrap_or_default();
+        if state.are_all(Data::Untouched) {
+            return SourceRecord { missing, ..state.inherited.clone() };
         }
-        let user = Some(user).filter(|user| !user.is_empty());
-        Ok(std::iter::once("AUTH".into()).chain(user).chain([password]).collect())
+        facts.update(SourceRecord {
+            missing,
+            is_partial: !state.are_all(Data::Complete),
+            sync_began: state.sync_began,
+            uses_tls: state.uses_tls,
+            ..SourceRecord::default()
+        })
+    }
+
+    /// Stores the state if that is due.
+    pub(super) fn persist(&self) -> Result<(), String> {
+        let mut recorder = self.recorder.lock().expect(UNPOISONED);
+        recorder.update(&self.inboxes, self.record())
     }
 
     pub(super) fn disconnected(&self, link: usize) {
@@ -184,6 +220,8 @@ impl Shared {
                 .for_each(Link::acknowledge);
             drop(state);
             let facts = self.facts();
+            // The next turn tries again.
+            let _ = self.persist();
             if facts != reported {
                 self.inboxes.send_all(|| Input::Following(Some(Box::new(facts.clone()))));
                 reported = facts;
@@ -197,22 +235,25 @@ impl State {
         self.is_stopped = true;
         for link in &self.links {
             if let Some(socket) = &link.socket {
-                let _ = socket.shutdown(Shutdown::Both);
+                socket.close();
             }
             link.queue.hurry();
         }
     }
 
+    fn are_all(&self, data: Data) -> bool {
+        self.links.iter().all(|link| link.data == data)
+    }
+
     fn incomplete(&self) -> Option<String> {
-        let all = |data| self.links.iter().all(|link| link.data == data);
         if self.error.is_some() {
             self.error.clone()
         } else if let Some(why) = self.links.iter().find_map(|link| link.queue.failure()) {
             Some(format!("a command could not be applied: {why}"))
-        } else if all(Data::Untouched) && !self.has_connected {
-            self.inherited.clone()
+        } else if self.are_all(Data::Untouched) && !self.has_connected {
+            Some(self.inherited.missing.clone())
         } else {
-            (!all(Data::Complete)).then(|| "the full sync has not finished".into())
+            (!self.are_all(Data::Complete)).then(|| "the full sync has not finished".into())
         }
     }
 }
@@ -226,9 +267,9 @@ impl Link {
         } else if self.is_syncing {
             message.push(b'\n');
         }
-        if let Some(socket) = &mut self.socket {
+        if let Some(socket) = &self.socket {
             // The reading thread notices a broken connection.
-            let _ = socket.write_all(&message);
+            let _ = socket.write(&message);
         }
     }
 }

@@ -3,8 +3,10 @@
 use super::commands::{Interpreter, NO_DATABASE, Position, Step, database_number};
 use super::progress::{Data, Link, Shared};
 use super::server::{Server, refusal};
-use super::topology::{CHANGED, Topology};
+use super::topology::Topology;
+use crate::redis_sync::apply::Lease;
 use crate::redis_sync::apply::{Applier, Command};
+use crate::redis_sync::now_ms;
 use crate::redis_sync::now_s;
 use crate::redis_sync::target::{Target, databases, items};
 use crate::redis_sync::trusted::Trusted;
@@ -42,7 +44,8 @@ impl Stream {
     pub(super) fn new(shared: Arc<Shared>, index: usize, address: String) -> Result<Self, String> {
         let node = applier(&shared, index)?;
         let cluster = shared.state().topology.clone();
-        Ok(Self { shared, index, address, cluster, node, position: None })
+        let position = shared.state().links[index].position;
+        Ok(Self { shared, index, address, cluster, node, position })
     }
 
     /// Follows until it is stopped, or until it discovers that the source is a Redis Cluster.
@@ -76,26 +79,29 @@ impl Stream {
 
     fn attempt(&mut self) -> Result<Topology, String> {
         let login = self.shared.login()?;
-        let mut server = Server::connect(&self.address, SILENCE_MAX)?;
+        self.cluster.clone_from(&self.shared.state().topology);
+        if let Some(cluster) = &self.cluster {
+            self.address.clone_from(&cluster.primaries[self.index].address);
+        }
+        let mut server = Server::connect(&self.address, &login, SILENCE_MAX)?;
         let mut state = self.shared.state();
         if state.is_stopped {
             return Err("it was stopped".into());
         }
-        state.has_connected = true;
-        state.links[self.index].socket =
-            Some(server.socket.try_clone().map_err(|it| it.to_string())?);
+        (state.has_connected, state.uses_tls) = (true, server.channel.uses_tls());
+        state.links[self.index].socket = Some(Arc::clone(&server.channel));
         drop(state);
         server.log_in(&login)?;
         match (&self.cluster, Topology::query(&mut server)?) {
             (None, None) => {}
             (None, Some(found)) => return found.confirm(&login).map(|()| found),
             (Some(cluster), view) => {
-                if let Some(change) = cluster.change_to(view.as_ref()) {
+                if let Err(change) = Topology::clone(cluster).merge(view.as_ref()) {
                     return Err(self.fail(&change));
                 } else if !view
                     .is_some_and(|view| cluster.primaries[self.index].is_author_of(&view))
                 {
-                    return Err(self.fail(CHANGED));
+                    return Err("it is no longer the primary of its slots".into());
                 }
             }
         }
@@ -123,6 +129,7 @@ impl Stream {
                 self.node = node;
             }
         }
+        self.link(|link| link.position = self.position);
         self.shared.disconnected(self.index);
     }
 
@@ -248,7 +255,9 @@ impl Stream {
     fn clear(&mut self) -> Result<(), String> {
         let has_written = self.link(|link| link.data != Data::Untouched);
         self.invalidate();
-        self.node.reset();
+        self.node.set_progress((0, 0));
+        self.shared.state().sync_began = now_ms();
+        self.shared.persist()?;
         let shared = Arc::clone(&self.shared);
         let mut is_flushed = shared.is_flushed.lock().expect("no holder of this lock panics");
         if *is_flushed {
@@ -331,7 +340,9 @@ impl Stream {
 fn applier(shared: &Shared, index: usize) -> Result<Applier, String> {
     let mut node = Trusted::connect(&shared.inboxes)?;
     let target = Target::query(&mut node)?;
-    let applier = Applier::new(node, target)?;
+    let lease = target.in_cluster.then(Lease::default);
+    let mut applier = Applier::new(node, target, lease)?;
+    applier.set_progress(shared.state().links[index].queue.progress());
     shared.state().links[index].queue = Arc::clone(applier.queue());
     Ok(applier)
 }

@@ -1,8 +1,10 @@
 //! The primaries of a Redis Cluster and their slots, from `CLUSTER NODES`.
 
-use super::server::{Server, address_of};
+use super::login::Login;
+use super::server::{Server, in_parallel};
 use crate::redis_sync::target::field;
 use quorate_base::slot::slot_of;
+use quorate_cluster::source_record::address_of;
 use quorate_resp::ErrorCode;
 use quorate_resp::Value;
 use std::ops::RangeInclusive;
@@ -29,6 +31,8 @@ pub(super) struct Topology {
 pub(super) struct Primary {
     pub(super) address: String,
     id: String,
+    /// Rises with each failover.
+    epoch: u64,
     slots: Vec<RangeInclusive<u16>>,
     /// The view is that of this primary.
     is_myself: bool,
@@ -70,48 +74,51 @@ impl Topology {
     }
 
     /// Fails unless every primary is reachable and has the same view.
-    pub(super) fn confirm(&self, login: &[String]) -> Result<(), String> {
+    pub(super) fn confirm(&self, login: &Login) -> Result<(), String> {
         let count = self.primaries.len();
         if !(1..=PRIMARIES_MAX).contains(&count) {
             return Err(format!(
                 "the Redis Cluster has {count} primaries with slots: expected 1 to {PRIMARIES_MAX}"
             ));
         }
-        self.poll(login).into_iter().try_for_each(|change| change?.map_or(Ok(()), Err))
+        self.poll(None, login).into_iter().try_for_each(|view| self.clone().merge(view?.as_ref()))
     }
 
-    /// A change that any reachable primary reports.
-    pub(super) fn find_change(&self, login: &[String]) -> Option<String> {
-        self.poll(login).into_iter().flatten().flatten().next()
-    }
-
-    /// How a newer view differs.
-    pub(super) fn change_to(&self, view: Option<&Self>) -> Option<String> {
-        let owners = |it: &Self| {
-            Vec::from_iter(it.primaries.iter().map(|it| (it.id.clone(), it.slots.clone())))
-        };
-        match view {
-            Some(view) if view.is_migrating => Some(MIGRATING.into()),
-            Some(view) if owners(view) == owners(self) => None,
-            _ => Some(CHANGED.into()),
+    /// Returns it with the failovers that `seed` or any reachable primary reports, or fails with another change.
+    pub(super) fn refreshed(&self, seed: &str, login: &Login) -> Result<Self, String> {
+        let mut next = self.clone();
+        for view in self.poll(Some(seed), login).into_iter().flatten() {
+            next.merge(view.as_ref())?;
         }
+        Ok(next)
+    }
+
+    /// Takes over the newer primaries of a view. During a failover a view may lack some.
+    pub(super) fn merge(&mut self, view: Option<&Self>) -> Result<(), String> {
+        let view = view.ok_or(CHANGED)?;
+        if view.is_migrating {
+            return Err(MIGRATING.into());
+        }
+        for theirs in &view.primaries {
+            let ours =
+                self.primaries.iter_mut().find(|it| it.slots == theirs.slots).ok_or(CHANGED)?;
+            if theirs.epoch > ours.epoch {
+                *ours = theirs.clone();
+            }
+        }
+        Ok(())
     }
 
     /// Asks all primaries in parallel, so that unreachable ones cost one timeout together.
-    fn poll(&self, login: &[String]) -> Vec<Result<Option<String>, String>> {
+    fn poll(&self, seed: Option<&str>, login: &Login) -> Vec<Result<Option<Self>, String>> {
         let ask = |address: &str| {
-            let mut server = Server::connect(address, POLL_TIMEOUT)?;
+            let mut server = Server::connect(address, login, POLL_TIMEOUT)?;
             server.log_in(login)?;
-            Ok::<_, String>(self.change_to(Self::query(&mut server)?.as_ref()))
+            Self::query(&mut server)
         };
-        std::thread::scope(|scope| {
-            let threads =
-                Vec::from_iter(self.primaries.iter().map(|Primary { address, .. }| {
-                    scope.spawn(move || {
-                        ask(address).map_err(|why| format!("primary {address}: {why}"))
-                    })
-                }));
-            threads.into_iter().map(|it| it.join().expect("polling does not panic")).collect()
+        let addresses = self.primaries.iter().map(|it| it.address.as_str()).chain(seed);
+        in_parallel(addresses, |address| {
+            ask(address).map_err(|why| format!("primary {address}: {why}"))
         })
     }
 
@@ -120,7 +127,7 @@ impl Topology {
         let mut topology = Self { primaries: Vec::new(), is_migrating: false };
         for line in text.lines() {
             let words: Vec<&str> = line.split_ascii_whitespace().collect();
-            let [id, address, flags, _, _, _, _, _, ref ranges @ ..] = words[..] else {
+            let [id, address, flags, _, _, _, epoch, _, ref ranges @ ..] = words[..] else {
                 return None;
             };
             let mut slots = Vec::new();
@@ -141,7 +148,13 @@ impl Topology {
                 ("", _) if is_myself => queried.to_owned(),
                 (host, port) => address_of(host, port.parse().ok()?),
             };
-            topology.primaries.push(Primary { address, id: id.into(), slots, is_myself });
+            topology.primaries.push(Primary {
+                address,
+                id: id.into(),
+                epoch: epoch.parse().ok()?,
+                slots,
+                is_myself,
+            });
         }
         topology.primaries.sort_by_key(|primary| *primary.slots[0].start());
         Some(topology)
@@ -149,7 +162,7 @@ impl Topology {
 }
 
 pub(super) const MIGRATING: &str = "the Redis Cluster is migrating slots";
-pub(super) const CHANGED: &str = "the slots or primaries of the Redis Cluster have changed";
+pub(super) const CHANGED: &str = "the slots of the Redis Cluster have changed";
 
 #[cfg(test)]
 mod tests {
@@ -160,18 +173,18 @@ mod tests {
         c 127.0.0.1:7002@17002 slave a 0 0 1 connected\n";
 
     #[test]
-    fn only_changes_of_slot_owners_count() {
+    fn only_moving_slots_stop_replication() {
         let first = Topology::parse(NODES, "seed:1").unwrap();
         let addresses: Vec<_> = first.primaries.iter().map(|it| it.address.as_str()).collect();
         assert_eq!(addresses, ["seed:1", "[::1]:7001"]);
         for (old, new, want) in [
             ("c 127", "d 127", None),
-            ("b ::1", "d ::1", Some(CHANGED)),
+            ("b ::1", "d ::1", None),
             (" 99", "", Some(CHANGED)),
             (" 99", " 99 [99->-b]", Some(MIGRATING)),
         ] {
             let view = Topology::parse(&NODES.replace(old, new), "other:1").unwrap();
-            assert_eq!(first.change_to(Some(&view)).as_deref(), want, "{new}");
+            assert_eq!(first.clone().merge(Some(&view)).err().as_deref(), want, "{new}");
         }
         assert!(Topology::parse("a b", "seed:1").is_none());
     }

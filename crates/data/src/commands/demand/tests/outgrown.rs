@@ -175,6 +175,8 @@ fn an_export_in_pages_restores_to_the_same_values() {
         writer.stored_key(0, (entry, stored), &mut drain).is_ok()
     })
     .unwrap();
+    assert!(writer.has_field_ttls());
+    file[..9].copy_from_slice(crate::rdb::FIELD_TTL_MAGIC);
     let mut reader = RdbReader::new(usize::MAX);
     reader.feed(&[file, writer.finish()].concat());
     while let Some(Item::Key { name, value, .. }) = reader.next_item().unwrap() {
@@ -206,5 +208,23 @@ fn the_size_of_a_cache_follows_every_change() {
         let [size, scanned] =
             [&mut cold.harness.db, &mut reopened].map(|it| it.shard(0).data_bytes().unwrap());
         assert!(size.abs_diff(scanned) <= scanned / 50, "seed {seed}: {size}, not {scanned}");
+    }
+}
+
+#[test]
+fn field_ttls_are_dropped_alike_from_pages_and_from_memory() {
+    let (cold, mut warm) = pair();
+    for now in [0, u64::MAX] {
+        let [mut paged, mut whole] = [(); 2].map(|()| RdbWriter::new(&[]));
+        [&mut paged, &mut whole].into_iter().for_each(|it| it.drop_field_ttls(now));
+        each_key(&cold.harness.tables[0], 0, &mut |entry, stored| {
+            entry.coll().and_then(crate::types::hash::earliest).is_none() || {
+                whole.key(0, warm.db.entry(entry.key()).unwrap().unwrap());
+                paged.stored_key(0, (entry, stored), &mut |_| true).is_ok()
+            }
+        })
+        .unwrap();
+        assert_eq!((paged.has_field_ttls(), paged.dropped_field_ttls() > 0), (false, now == 0));
+        assert!(paged.finish() == whole.finish());
     }
 }

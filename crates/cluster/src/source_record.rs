@@ -1,0 +1,107 @@
+//! The durable state of replication from Redis, by which any node can check a cutover.
+//!
+//! ```text
+//! record   format = 1 │ authority │ heard │ sync began │ flags (1 partial, 2 TLS) │ id │ missing │ link …
+//! link     address │ offset │ up
+//! ```
+//!
+//! Numbers are varints, and texts have a varint length.
+
+use quorate_base::Millis;
+use quorate_base::codec::{Reader, put_bytes, put_varint};
+
+const FORMAT: u64 = 1;
+
+/// How long a node may apply a source's writes after it has asked the meta group.
+/// At the bound: it stops until the meta group answers again.
+pub const LEASE_MS: Millis = 3_000;
+
+/// The error for a node that no longer holds the links.
+pub const SUPERSEDED: &str = "READONLY this node no longer follows the source";
+
+/// What a node or cluster has of its source's data.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct SourceRecord {
+    /// The [number](crate::definitions::Authority::number) under which it was written.
+    pub authority: u64,
+    /// When the source last sent data, in Unix seconds; 0 before the first full sync.
+    pub heard_s: u64,
+    /// When the last full sync began to replace the data, or 0.
+    pub sync_began: Millis,
+    /// The data corresponds to no offset of the source.
+    pub is_partial: bool,
+    /// The links use TLS.
+    pub uses_tls: bool,
+    /// The replication id of the first link.
+    pub id: String,
+    /// What is known to be missing; otherwise empty.
+    pub missing: String,
+    /// One for each primary.
+    pub links: Vec<PrimaryFacts>,
+}
+
+/// The replication link to one primary.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct PrimaryFacts {
+    /// `host:port`.
+    pub address: String,
+    /// It is connected, and its full sync is complete.
+    pub is_up: bool,
+    /// The replication offset that has been applied.
+    pub offset: u64,
+}
+
+impl SourceRecord {
+    /// Says why a copy of the data would be incomplete.
+    pub fn unfinished_sync(&self) -> Option<String> {
+        self.is_partial.then(|| "a full sync from Redis was neither finished nor abandoned with REPLICAOF NO ONE FORCE".into())
+    }
+
+    /// Encodes the record.
+    pub fn encode(&self) -> Vec<u8> {
+        let (mut out, flags) =
+            (Vec::new(), u64::from(self.is_partial) | u64::from(self.uses_tls) << 1);
+        [FORMAT, self.authority, self.heard_s, self.sync_began, flags]
+            .into_iter()
+            .for_each(|it| put_varint(&mut out, it));
+        [&self.id, &self.missing].into_iter().for_each(|it| put_bytes(&mut out, it.as_bytes()));
+        for link in &self.links {
+            put_bytes(&mut out, link.address.as_bytes());
+            put_varint(&mut out, link.offset);
+            put_varint(&mut out, link.is_up.into());
+        }
+        out
+    }
+
+    /// Returns `None` if the bytes are malformed.
+    pub fn decode(bytes: &[u8]) -> Option<Self> {
+        let reader = &mut Reader::new(bytes);
+        let text = |reader: &mut Reader<'_>| String::from_utf8(reader.bytes()?.to_vec()).ok();
+        reader.varint().filter(|format| *format == FORMAT)?;
+        let (authority, heard_s, sync_began, flags) =
+            (reader.varint()?, reader.varint()?, reader.varint()?, reader.varint()?);
+        let (id, missing, mut links) = (text(reader)?, text(reader)?, Vec::new());
+        while !reader.is_empty() {
+            links.push(PrimaryFacts {
+                address: text(reader)?,
+                offset: reader.varint()?,
+                is_up: reader.varint()? == 1,
+            });
+        }
+        Some(Self {
+            authority,
+            heard_s,
+            sync_began,
+            is_partial: flags & 1 != 0,
+            uses_tls: flags & 2 != 0,
+            id,
+            missing,
+            links,
+        })
+    }
+}
+
+/// Joins a host and a port.
+pub fn address_of(host: &str, port: u16) -> String {
+    if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
+}

@@ -1,0 +1,69 @@
+//! The options of `REPLCONF` with which the runtime follows a source. Only trusted connections have them.
+
+use crate::layers::WorkerState;
+use quorate_cluster::Feature;
+use quorate_cluster::definitions::Change;
+use quorate_cluster::source_record::{LEASE_MS, SUPERSEDED, SourceRecord};
+use quorate_node_context::context::Context;
+use quorate_node_replica::archive::number;
+use quorate_node_session::conn::Conn;
+use quorate_node_session::definitions::submit_definitions;
+use std::collections::BTreeSet;
+
+const WELL_FORMED: &str = "the runtime has encoded it";
+
+pub(super) fn replconf(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
+    let (cx, authority) = (&worker.cx, worker.cx.redis_sync.authority().number);
+    let holder = cx.redis_sync.authority().server.as_ref().map(|it| it.node);
+    match args {
+        [b"DATABASES"] => databases(worker, conn),
+        [b"SOURCE"] => {
+            let mut reply = conn.reply();
+            reply.array(2);
+            reply.int(holder.is_some_and(|node| node != cx.links.node).into());
+            reply.bulk(&source(cx).encode());
+        }
+        _ if cx.topology.in_cluster() && holder != Some(cx.links.node) => conn.error(SUPERSEDED),
+        [b"RECORD", _]
+            if cx.topology.in_cluster() && !cx.topology.has(Feature::TransferRecords) =>
+        {
+            conn.reply().ok();
+        }
+        [b"RECORD", bytes] => {
+            let record =
+                SourceRecord { authority, ..SourceRecord::decode(bytes).expect(WELL_FORMED) };
+            submit_definitions(worker, conn, &Change::source_record(Some(&record)));
+        }
+        [b"CLOCK"] => conn.reply().int(cx.turn.now.mono as i64),
+        // The meta group had this authority after that reading of the clock.
+        [b"LEASE", confirmed, since] => {
+            let [confirmed, since] = [confirmed, since].map(|it| number(it).expect(WELL_FORMED));
+            if confirmed != authority {
+                return conn.error(SUPERSEDED);
+            }
+            conn.source_lease = Some((authority, since + LEASE_MS));
+            conn.reply().ok();
+        }
+        _ => conn.error(super::SYNTAX),
+    }
+}
+
+/// Returns the stored record, updated by the last report.
+fn source(cx: &Context) -> SourceRecord {
+    let mut record = cx.functions.known.definitions.source_record().unwrap_or_default();
+    record.links.iter_mut().for_each(|link| link.is_up = false);
+    let Some(facts) = cx.redis_sync.source() else { return record };
+    record.missing =
+        facts.missing().or((!facts.is_up).then_some(record.missing)).unwrap_or_default();
+    if facts.heard_s >= record.heard_s { facts.update(record) } else { record }
+}
+
+/// Lists the databases that have shards, for the runtime: probing with `SELECT` would create the others.
+fn databases(worker: &WorkerState, conn: &mut Conn) {
+    let map = worker.replicas.shards.db.map();
+    let number = |shard| worker.cx.databases.database_inside(map.database_of(shard)).number;
+    let numbers: BTreeSet<u8> = map.user_shards().map(number).collect();
+    let mut reply = conn.reply();
+    reply.array(numbers.len());
+    numbers.into_iter().for_each(|number| reply.int(number.into()));
+}

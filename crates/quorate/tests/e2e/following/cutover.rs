@@ -1,0 +1,184 @@
+//! A cutover is checked, whatever has happened to the source or the target.
+
+use super::{FAST, assert_equal, assert_incomplete, assert_union, ok, redis_cluster, replicaof};
+use crate::redis_sync::{catch_up, info};
+use crate::support::certificates::certificates;
+use crate::support::members::{Place, joined, run, wait_until_healthy};
+use crate::support::{Redis, alone, eventually, free_address};
+
+const ONE_WORKER: &[&str] = &["--workers", "1"];
+
+#[test]
+#[ignore = "needs redis-server"]
+fn a_source_that_is_ahead_prevents_it_until_it_is_gone() {
+    let (redis, place) = (Redis::start_args(&FAST), Place::new());
+    let mut node = place.start("a", ONE_WORKER);
+    let (mut source, mut client) = (redis.client(), node.client());
+    ok(&mut client, &replicaof(redis.address));
+    catch_up(&mut source, &mut client);
+    ok(&mut source, "ACL SETUSER default -psync; CLIENT KILL TYPE replica; SET late 1");
+    assert_incomplete(&mut client, "is at offset");
+    node.kill();
+    node.start_again();
+    assert!(node.client().line("REPLICAOF NO ONE").text().contains("is at offset"));
+    drop(redis);
+    ok(&mut node.client(), "REPLICAOF NO ONE");
+    eventually("the log has the offset", || {
+        node.stderr().contains("the last offset is").then_some(())
+    });
+}
+
+#[test]
+#[ignore = "needs redis-server"]
+fn an_unfinished_sync_outlasts_a_restart_and_marks_backups() {
+    let (redis, place) = (Redis::start_args(&FAST), Place::new());
+    let mut node = place.start("a", ONE_WORKER);
+    let (mut source, mut client) = (redis.client(), node.client());
+    (0..600).for_each(|key| ok(&mut source, &format!("SETRANGE {key} 20000 x")));
+    ok(&mut source, "CONFIG SET rdbcompression no rdb-key-save-delay 100000");
+    ok(&mut client, &replicaof(redis.address));
+    eventually("keys arrive", || client.line("DBSIZE").number().filter(|keys| *keys > 0));
+    node.kill();
+    drop(redis);
+    node.start_again();
+    let url = place.data("backup").display().to_string();
+    let mut client = node.client();
+    let lines = [&["status"][..], &["backup", "create", &url], &["backup", "verify", &url]];
+    for line in lines {
+        let output = run(&node, line);
+        assert!(
+            !output.status.success() && format!("{output:?}").contains("full sync"),
+            "{output:?}"
+        );
+    }
+    for line in ["SAVE", "REPLICAOF NO ONE"] {
+        assert!(client.line(line).text().contains("full sync"), "{line}");
+    }
+    ok(&mut client, "REPLICAOF NO ONE FORCE; SAVE");
+    assert!(lines.iter().all(|line| run(&node, line).status.success()));
+}
+
+#[test]
+#[ignore = "needs redis-server and openssl"]
+fn the_source_may_use_tls() {
+    let place = Place::new();
+    certificates(&place.data(""), "ca", &["own"]);
+    let [ca, cert, key] =
+        ["ca.pem", "own.pem", "own.key"].map(|it| place.data(it).display().to_string());
+    let address = free_address();
+    let tls = format!(
+        "--tls-port {} --tls-cert-file {cert} --tls-key-file {key} --tls-ca-cert-file {ca}",
+        address.port()
+    );
+    let redis = Redis::start_args(&Vec::from_iter(tls.split(' ').chain(FAST)));
+    let node = place.start("a", ONE_WORKER);
+    let (mut source, mut client) = (redis.client(), node.client());
+    ok(&mut source, "CONFIG SET rdbcompression no; SETRANGE long 1000000 x");
+    ok(&mut client, &format!("CONFIG SET tls-replication yes; {}", replicaof(address)));
+    eventually("the CA is unknown", || {
+        node.stderr().contains("tls-replication-ca-file").then_some(())
+    });
+    ok(
+        &mut client,
+        &format!(
+            "CONFIG SET tls-replication-ca-file {ca} tls-client-cert-file {cert} tls-client-key-file {key}"
+        ),
+    );
+    assert_equal(&mut source, &mut client);
+    ok(&mut source, "SET last 1");
+    ok(&mut client, "REPLICAOF NO ONE");
+    assert_eq!(client.line("GET last").text(), "1");
+}
+
+#[test]
+#[ignore = "needs redis-server"]
+fn a_promoted_replica_is_followed_without_a_full_sync() {
+    let ([old, new], place) = ([(); 2].map(|()| Redis::start_args(&FAST)), Place::new());
+    let node = place.start("a", ONE_WORKER);
+    let (mut source, mut promoted, mut client) = (old.client(), new.client(), node.client());
+    ok(&mut source, "CONFIG SET repl-ping-replica-period 3600");
+    for it in [&mut promoted, &mut client] {
+        ok(it, &replicaof(old.address));
+        catch_up(&mut source, it);
+    }
+    ok(&mut source, "SELECT 3; INCR n");
+    [&mut promoted, &mut client].into_iter().for_each(|it| catch_up(&mut source, it));
+    drop(old);
+    ok(&mut promoted, "REPLICAOF NO ONE; SELECT 3; INCR n; SELECT 0");
+    ok(&mut client, &replicaof(new.address));
+    assert_equal(&mut promoted, &mut client);
+    assert_eq!(info(&mut promoted, "sync_full"), "0");
+
+    ok(
+        &mut promoted,
+        "SADD s a b; MSET wa 1 wb 2; SORT s BY w* ALPHA STORE t; SET wb 1; SORT s BY w* ALPHA STORE t",
+    );
+    assert_incomplete(&mut client, "1 keys or commands");
+}
+
+#[test]
+#[ignore = "needs redis-server"]
+fn a_failover_in_a_redis_cluster_is_followed() {
+    let (servers, bus) = (redis_cluster(), free_address().port().to_string());
+    let replica = Redis::start_args(
+        &[&FAST[..], &["--cluster-enabled", "yes", "--cluster-port", &bus]].concat(),
+    );
+    let (mut sources, mut promoted) = (servers.each_ref().map(Redis::client), replica.client());
+    for source in &mut sources {
+        ok(
+            source,
+            &format!(
+                "CONFIG SET repl-ping-replica-period 3600; CLUSTER MEET 127.0.0.1 {} {bus}",
+                replica.address.port()
+            ),
+        );
+        source.call(&[
+            "FUNCTION",
+            "LOAD",
+            "#!lua name=lib\nredis.register_function('f', function() end)",
+        ]);
+    }
+    let id = sources[1].line("CLUSTER MYID").text();
+    eventually("it is a replica", || {
+        (!promoted.line(&format!("CLUSTER REPLICATE {id}")).is_error()).then_some(())
+    });
+    catch_up(&mut sources[1], &mut promoted);
+    let place = Place::new();
+    let node = place.start("a", ONE_WORKER);
+    let mut client = node.client();
+    ok(&mut client, &replicaof(servers[1].address));
+    ok(&mut sources[1], "INCR a");
+    assert_union(&mut sources, &mut client);
+    catch_up(&mut sources[1], &mut promoted);
+    let [_survivor, failed] = servers;
+    drop(failed);
+    ok(&mut promoted, "CLUSTER FAILOVER TAKEOVER");
+    eventually("it serves", || promoted.line("INCR a").number());
+    sources[1] = promoted;
+    assert_union(&mut sources, &mut client);
+    assert_eq!(info(&mut sources[1], "sync_full"), "0");
+    ok(&mut client, "REPLICAOF NO ONE");
+}
+
+#[test]
+#[ignore = "needs redis-server"]
+fn a_job_queue_arrives_in_a_cluster_and_any_node_waits_for_its_end() {
+    let (_turn, redis, place) = (alone(), Redis::start_args(&FAST), Place::new());
+    let nodes = joined(&place, &["--workers", "1", "--shards", "8"]);
+    wait_until_healthy(&nodes[0]);
+    let (mut source, mut other) = (redis.client(), nodes[2].client());
+    ok(&mut nodes[1].client(), &replicaof(redis.address));
+    catch_up(&mut source, &mut other);
+    for job in 0..1_000 {
+        ok(
+            &mut source,
+            &format!(
+                "HSET job:{job} n 1; LPUSH waiting {job}; RPOPLPUSH waiting active; RPOPLPUSH active done"
+            ),
+        );
+    }
+    eventually("the cutover", || (!other.line("REPLICAOF NO ONE").is_error()).then_some(()));
+    for line in ["LRANGE done 0 -1", "DBSIZE"] {
+        assert_eq!(other.line(line), source.line(line));
+    }
+}

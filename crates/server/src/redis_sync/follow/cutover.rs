@@ -1,0 +1,119 @@
+//! Compares the data here with the source's, before a cutover or after a failover.
+
+use super::login::Login;
+use super::server::{Server, in_parallel, refusal};
+use crate::inbox::Inboxes;
+use crate::redis_sync::now_s;
+use quorate_cluster::source_record::{PrimaryFacts, SourceRecord};
+use quorate_resp::Value;
+use std::time::{Duration, Instant};
+
+/// How long a source may take to state its offset.
+/// At the bound: it counts as unreachable.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How long a cutover waits for the writes that the source has at its start.
+/// At the bound: it fails.
+const CATCH_UP_MAX: Duration = Duration::from_secs(10);
+
+const POLL_PAUSE: Duration = Duration::from_millis(20);
+
+/// A source's answer to `INFO replication`.
+pub(super) enum Probe {
+    Info(String),
+    /// It runs, but does not say.
+    Refused(String),
+    Unreachable,
+}
+
+impl Probe {
+    pub(super) fn of(address: &str, login: &Login) -> Self {
+        let Ok(mut server) = Server::connect(address, login, PROBE_TIMEOUT) else {
+            return Self::Unreachable;
+        };
+        match server.log_in(login).and_then(|()| server.call(&["INFO", "replication"])) {
+            Ok(Value::Bulk(text)) => Self::Info(String::from_utf8_lossy(&text).into_owned()),
+            Ok(Value::Error(why)) => Self::Refused(refusal(&why)),
+            Ok(_) => Self::Refused("its reply to INFO is malformed".into()),
+            Err(why) if server.has_answered => Self::Refused(why),
+            Err(_) => Self::Unreachable,
+        }
+    }
+
+    /// Whether the server continues the history with this replication id.
+    pub(super) fn continues(&self, id: &str) -> bool {
+        ["master_replid", "master_replid2"].iter().any(|name| self.field(name) == Some(id))
+    }
+
+    fn field(&self, name: &str) -> Option<&str> {
+        let Self::Info(text) = self else { return None };
+        text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))
+    }
+
+    fn offset(&self) -> Option<u64> {
+        self.field("master_repl_offset")?.parse().ok()
+    }
+
+    /// Says what a link lacks, or may lack. `id` is its replication id, if that is known.
+    fn lack(
+        &self,
+        PrimaryFacts { address, is_up, offset }: &PrimaryFacts,
+        id: Option<&str>,
+    ) -> Option<String> {
+        // Without a backlog, writes do not advance the offset.
+        let is_comparable = self.field("repl_backlog_active") != Some("0")
+            && id.is_none_or(|id| self.continues(id));
+        let why = match (self, self.offset()) {
+            (Self::Unreachable, _) => return None,
+            (_, theirs) if *is_up && theirs.is_none_or(|it| it <= *offset) => return None,
+            (_, Some(theirs)) if is_comparable && theirs == *offset => return None,
+            (_, Some(theirs)) if is_comparable => {
+                format!("is at offset {theirs}, but only {offset} is known to be applied")
+            }
+            (Self::Refused(why), _) => format!("answers, but not with its offset ({why})"),
+            _ => "has another replication history now".into(),
+        };
+        Some(format!("{address} {why}{}", if *is_up { "" } else { ", and the link is down" }))
+    }
+}
+
+/// Waits until `current` has what the source has now. Otherwise returns what is missing.
+pub(in crate::redis_sync) fn catch_up(
+    inboxes: &Inboxes,
+    mut current: impl FnMut() -> Result<SourceRecord, String>,
+) -> Result<(), String> {
+    let mut complete =
+        || current().and_then(|it| if it.missing.is_empty() { Ok(it) } else { Err(it.missing) });
+    let (first, begun) = (complete()?, Instant::now());
+    if first.heard_s == 0 {
+        return Ok(());
+    }
+    let login = Login::query(inboxes, first.uses_tls)?;
+    // A bad certificate file must not pass for an unreachable source.
+    quorate_client::connection::tls(&login.tls, "localhost:0")?;
+    let probes =
+        in_parallel(first.links.iter().map(|it| it.address.as_str()), |it| Probe::of(it, &login));
+    loop {
+        let record = complete()?;
+        let id = (record.links.len() == 1).then_some(record.id.as_str());
+        let pairs = || probes.iter().zip(&record.links);
+        let Some((why, link)) =
+            pairs().find_map(|(probe, link)| Some((probe.lack(link, id)?, link)))
+        else {
+            for (_, PrimaryFacts { address, offset, .. }) in
+                pairs().filter(|it| it.0.offset().is_none())
+            {
+                let age_s = now_s().saturating_sub(record.heard_s);
+                tracing::warn!(
+                    "the cutover is unchecked, since {address} is unreachable or does not state its offset: the last offset is {offset}, from {age_s} s ago"
+                );
+            }
+            return Ok(());
+        };
+        // A link may be reconnecting.
+        if begun.elapsed() >= if link.is_up { CATCH_UP_MAX } else { PROBE_TIMEOUT } {
+            return Err(why);
+        }
+        std::thread::sleep(POLL_PAUSE);
+    }
+}
