@@ -3,6 +3,7 @@
 //!
 //! No command stores a mark under another prefix: before a rule exists, that would be legitimate.
 
+use super::Exit;
 use super::equivalence::any_command::AnyCommand;
 use super::players::{Play, Requests};
 use super::wire::{Answer, Command, command};
@@ -40,6 +41,9 @@ const PUBLISH_KEY: &str = "return redis.call('publish', 'open', KEYS[1])";
 const LIBRARY: &str = "#!lua name=memo\nlocal last redis.register_function('memo', function(keys) \
     local before = last last = keys[1] .. redis.call('exists', keys[1]) return before end)";
 
+/// From this time on, rejected clients try other nodes. Only one inside can delete a key that blocks a migration.
+const MOVE_US: u64 = 30_000_000;
+
 /// Errors with which rules and eventual spaces reject these commands.
 const REJECTIONS: [&str; 3] = ["RESIDENCY", "CROSSSLOT", "EVENTUAL"];
 
@@ -59,6 +63,8 @@ pub(super) struct Residency {
     subscribed: BTreeSet<usize>,
     /// The clients that have selected [`DATABASE`].
     selected: BTreeSet<usize>,
+    /// The clients that leave after their next request.
+    leaving: BTreeSet<usize>,
     any: AnyCommand,
     /// The increments that were acknowledged, and those that were not refused.
     counted: (u64, u64),
@@ -180,7 +186,7 @@ impl Play for Residency {
         }
     }
 
-    fn hear(&mut self, client: usize, tag: Tag, reply: Reply, _: u64) -> Result<(), String> {
+    fn hear(&mut self, client: usize, tag: Tag, reply: Reply, now_us: u64) -> Result<(), String> {
         let counts = u64::from(tag == Tag::Counts);
         match Answer::from(reply) {
             Answer::Wrong(text)
@@ -190,6 +196,7 @@ impl Play for Residency {
             }
             Answer::Wrong(_) | Answer::Refused => {
                 self.tally.refused += 1;
+                self.leaving.extend((now_us >= MOVE_US).then_some(client));
                 self.counted.1 -= counts;
             }
             Answer::Unknown(_) => self.tally.unknown += 1,
@@ -202,7 +209,12 @@ impl Play for Residency {
         Ok(())
     }
 
+    fn exit(&self, client: usize) -> Option<Exit> {
+        self.leaving.contains(&client).then_some(Exit { after_us: 0, is_reset: true })
+    }
+
     fn lose(&mut self, client: usize, _: Vec<Tag>) {
+        self.leaving.remove(&client);
         self.selected.remove(&client);
         self.subscribed.remove(&client);
     }

@@ -1167,3 +1167,10 @@ fn a_snapshot_that_is_older_than_a_damaged_table_lowers_the_commit_index() {
 fn holes_between_two_terms_in_all_journals_do_not_stop_a_shard() {
     assert_sound(&run_seed(8_830_004_032, &rot_on_three_nodes(&[Kind::Crash, Kind::Targeted])));
 }
+
+#[test]
+#[ignore = "long"]
+fn a_key_that_blocks_a_strict_migration_is_deleted_from_inside() {
+    let (load, faults_us) = (Some("residency"), 8 * SECOND);
+    assert_sound(&run_seed(9_062, &Options { grows: true, load, faults_us, ..Options::default() }));
+}
