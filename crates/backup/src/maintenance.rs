@@ -64,6 +64,6 @@ pub(crate) fn maintain(
         }
     });
     let kept = held
-        .map(|_| "keeping more than --keep, since all later restore points are incomplete".into());
+        .map(|_| "keeping more than --keep while the latest restore point is incomplete".into());
     Ok(Maintained { notes: deleted.into_iter().chain(kept).collect(), stale })
 }

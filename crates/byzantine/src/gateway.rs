@@ -27,6 +27,10 @@ const QUEUE_BYTES_MAX: usize = 64 << 20;
 /// At the bound: `UNKNOWN` if it was sent, otherwise `NOQUORUM`.
 const REQUEST_TIMEOUTS: u64 = 10;
 
+/// Charter timeouts by which long messages in transit may postpone that deadline.
+/// At the bound: it applies.
+const TRANSIT_TIMEOUTS: u64 = 100;
+
 const TOO_LONG: &str =
     "BYZANTINE Commands and transactions are limited to 1 MiB in a byzantine space";
 const BUSY: &str = "TRYAGAIN Too many requests are waiting for the byzantine space";
@@ -51,6 +55,8 @@ pub(crate) struct Gateway {
     flight: Option<Flight>,
     /// When the latest batch was first sent.
     sealed_at: Millis,
+    /// When a long message last made progress.
+    chunk_at: Millis,
     /// The latest agreed answer, against which late ones are checked.
     agreed: Vec<u8>,
     out: Outbox,
@@ -85,6 +91,7 @@ impl Gateway {
             queue_bytes: 0,
             flight: None,
             sealed_at: 0,
+            chunk_at: 0,
             agreed: Vec::new(),
             out: Outbox::default(),
         })
@@ -109,6 +116,10 @@ impl Gateway {
         }
         self.queue_bytes += request.len();
         self.queue.push_back(Pending { ticket: Some(ticket), request, wants_receipt, since: now });
+    }
+
+    pub(crate) fn on_chunk(&mut self, now: Millis) {
+        self.chunk_at = now;
     }
 
     pub(crate) fn on_link_up(&mut self, peer: MemberId) {
@@ -217,7 +228,10 @@ impl Gateway {
         }
         // A long queue that makes progress is no reason to fail.
         let timeout_ms = REQUEST_TIMEOUTS * self.charter.timeout_ms;
-        let is_late = |it: &mut Pending| it.since.max(self.sealed_at) + timeout_ms <= now;
+        let since = self
+            .chunk_at
+            .clamp(self.sealed_at, self.sealed_at + TRANSIT_TIMEOUTS * self.charter.timeout_ms);
+        let is_late = |it: &mut Pending| it.since.max(since) + timeout_ms <= now;
         while let Some(request) = self.queue.pop_front_if(is_late) {
             self.queue_bytes -= request.request.len();
             fail(&mut self.out, request.ticket, NOT_EXECUTED);
@@ -240,7 +254,7 @@ impl Gateway {
                 self.out.broadcast(&self.charter, None, &Message::Batch(Arc::clone(batch)));
             }
             *sends_at = now + self.charter.timeout_ms / 2;
-            if self.sealed_at + timeout_ms <= now {
+            if since + timeout_ms <= now {
                 flight
                     .requests
                     .iter_mut()

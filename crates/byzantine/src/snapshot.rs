@@ -24,6 +24,10 @@ use std::collections::BTreeMap;
 /// At the bound: senders release it, and the receiver starts again.
 const STALL_TIMEOUTS: u64 = 10;
 
+/// Charter timeouts for which arriving chunks count as the progress of one piece. A liar can send those.
+/// At the bound: the receiver starts again.
+const PIECE_TIMEOUTS: u64 = 240;
+
 /// The snapshot that each peer is fetching, and its deadline.
 #[derive(Default)]
 pub(crate) struct SnapshotSender(BTreeMap<MemberId, (Box<dyn Table>, Millis)>);
@@ -75,12 +79,22 @@ pub(crate) struct SnapshotReceiver {
     has_timed_out: bool,
     asks_at: Millis,
     gives_up_at: Millis,
+    began_at: Millis,
 }
 
 impl SnapshotReceiver {
     pub(crate) fn on_piece(&mut self, from: MemberId, piece: Piece) {
         if piece.from == self.from {
             self.pieces.insert(from, piece);
+        }
+    }
+
+    fn on_chunk(&mut self, now: Millis, charter: &Charter, from: MemberId) {
+        if charter.replica_key(from).is_some()
+            && !self.pieces.contains_key(&from)
+            && now < self.began_at + PIECE_TIMEOUTS * charter.timeout_ms
+        {
+            self.gives_up_at = now + STALL_TIMEOUTS * charter.timeout_ms;
         }
     }
 
@@ -96,6 +110,7 @@ impl SnapshotReceiver {
             if !is_first && self.checkpoint.is_some() {
                 *self = Self::default();
             }
+            self.began_at = now;
             self.gives_up_at = now + STALL_TIMEOUTS * charter.timeout_ms;
         }
         if now >= self.asks_at {
@@ -187,6 +202,10 @@ pub(crate) struct Download {
 }
 
 impl Download {
+    pub(crate) fn on_chunk(&mut self, now: Millis, charter: &Charter, from: MemberId) {
+        self.receiver.on_chunk(now, charter, from);
+    }
+
     pub(crate) fn on_piece(&mut self, from: MemberId, piece: Piece) {
         match &mut self.fallback {
             Some(fallback) => fallback.on_piece(from, piece),

@@ -48,6 +48,9 @@ pub(crate) const HEAD_KEY: &[u8] = &[0xa1];
 const CHECKPOINT_BLOCKS: Index = 1024;
 const CHECKPOINT_BYTES: usize = 4 << 20;
 
+/// This much cost counts as one of those bytes, so that a replay takes about two seconds at most.
+const COST_PER_BYTE: u64 = 512;
+
 /// Replies to one batch of a byzantine gateway.
 /// At the bound: the gateway sends the remaining requests in its next batch.
 const REPLIES_BYTES_MAX: usize = 1 << 20;
@@ -319,7 +322,8 @@ impl StateMachine {
         self.executor.expire(EXPIRED_MAX + requests);
         self.add_effects(&mut state_hash);
         state_hash.add(&self.executor.bytes().to_le_bytes());
-        self.bytes_since += block.bytes();
+        let cost: u64 = self.costs.iter().map(|it| it.1).sum();
+        self.bytes_since += block.bytes() + (cost / COST_PER_BYTE) as usize;
         self.state_hash = state_hash.finish();
         if let Some(next) = approved {
             if next.has_rules_2() && !self.charter.has_rules_2() {

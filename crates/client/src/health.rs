@@ -205,7 +205,7 @@ pub fn warnings(survey: &Survey) -> Vec<Problem> {
             ("prefix", prefixes::find),
             ("address", reachability::addresses),
             ("byzantine_rules", byzantine::find_advice),
-            ("redis_replica", source::find_replicas),
+            ("redis_replication", source::find_advice),
         ],
         survey,
     )

@@ -1,7 +1,7 @@
 //! The durable state of replication from Redis, by which any node can check a cutover.
 //!
 //! ```text
-//! record   format = 1 │ authority │ heard │ sync began │ flags (1 partial, 2 TLS) │ id │ missing │ link …
+//! record   format = 1 │ authority │ heard │ sync began │ flags (1 partial, 2 TLS, 4 behind) │ id │ missing │ link …
 //! link     address │ offset │ up
 //! ```
 //!
@@ -30,6 +30,8 @@ pub struct SourceRecord {
     pub sync_began: Millis,
     /// The data corresponds to no offset of the source.
     pub is_partial: bool,
+    /// Commands have arrived that are not applied yet.
+    pub is_behind: bool,
     /// The links use TLS.
     pub uses_tls: bool,
     /// The replication id of the first link.
@@ -59,8 +61,12 @@ impl SourceRecord {
 
     /// Encodes the record.
     pub fn encode(&self) -> Vec<u8> {
-        let (mut out, flags) =
-            (Vec::new(), u64::from(self.is_partial) | u64::from(self.uses_tls) << 1);
+        let (mut out, flags) = (
+            Vec::new(),
+            u64::from(self.is_partial)
+                | u64::from(self.uses_tls) << 1
+                | u64::from(self.is_behind) << 2,
+        );
         [FORMAT, self.authority, self.heard_s, self.sync_began, flags]
             .into_iter()
             .for_each(|it| put_varint(&mut out, it));
@@ -94,6 +100,7 @@ impl SourceRecord {
             sync_began,
             is_partial: flags & 1 != 0,
             uses_tls: flags & 2 != 0,
+            is_behind: flags & 4 != 0,
             id,
             missing,
             links,

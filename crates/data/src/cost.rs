@@ -17,6 +17,9 @@ pub(crate) const LOOKUP: usize = 100;
 /// Moving to the next element.
 pub(crate) const STEP: usize = 20;
 
+/// A byte that is held until the request ends. This price bounds memory, not time.
+pub(crate) const HELD_BYTE: usize = 2;
+
 /// This many bytes are copied or compared for one unit.
 const BYTES_PER_UNIT: usize = 8;
 
@@ -73,6 +76,12 @@ pub(crate) fn charge(units: usize) -> bool {
         METER.with(|meter| meter.add(units as u64))
     }
     !is_counted() || add(units)
+}
+
+/// Whether a loop over charged operations may go on.
+#[inline]
+pub(crate) fn has_budget() -> bool {
+    charge(0)
 }
 
 /// Like [`charge`], for work that must not start without a budget.

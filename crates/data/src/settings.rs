@@ -50,6 +50,8 @@ pub struct Settings {
     pub records_counts: bool,
     /// Whether options and replies stay those of the first byzantine rules; not a Redis setting
     pub has_first_rules: bool,
+    /// A decoded stream's counters are clamped instead of refused.
+    pub clamps_streams: bool,
     /// The most bytes that the compressed parts of a `RESTORE` payload may expand to.
     pub expanded_bytes_max: usize,
     /// The error for giving a hash field a TTL, if other replicas could not handle that.
@@ -82,6 +84,7 @@ impl Default for Settings {
             command_bytes_max: quorate_base::limits::COMMAND_BYTES_MAX,
             records_counts: true,
             has_first_rules: false,
+            clamps_streams: false,
             expanded_bytes_max: usize::MAX,
             field_ttl_refusal: None,
         }

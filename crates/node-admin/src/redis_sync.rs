@@ -48,6 +48,7 @@ pub fn send_source(cx: &mut Context, node: NodeId) {
     let is_here = server.is_some_and(|server| server.node == cx.links.node);
     if let (0, true, Some(facts)) = (cx.id, is_here, &cx.redis_sync.source) {
         let mut facts = facts.clone();
+        facts.is_behind &= cx.topology.has(Feature::TransferRecords);
         if !cx.topology.has(Feature::RedisSourceDetails) {
             // The closest that the older message has: it also makes REPLICAOF NO ONE refuse.
             facts.is_syncing |= !std::mem::take(&mut facts.incomplete).is_empty();

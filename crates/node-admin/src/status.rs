@@ -93,6 +93,7 @@ fn transfers(cx: &Context) -> TransferStatus {
         until_ms: definitions.backed_up(space.id),
     });
     TransferStatus {
+        awaits_cutover: definitions.source_record().is_some_and(|it| it.heard_s > 0),
         missing: definitions.source_record().unwrap_or_default().missing,
         redis_replicas: cx.redis_sync.save().replicas,
         backups: backups.collect(),

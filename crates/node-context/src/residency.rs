@@ -14,6 +14,7 @@ use quorate_base::ids::NodeId;
 use quorate_base::mutation::ResidencyBug;
 use quorate_cluster::Space;
 use quorate_cluster::known::KnownMap;
+use quorate_cluster::residency::Stage;
 use quorate_cluster::residency::outside_reaching;
 use quorate_data::command::{Channels, KeyPositions, Split};
 use quorate_data::database;
@@ -143,6 +144,17 @@ impl<'a> RuleCheck<'a> {
         }
     }
 
+    /// Whether it deletes a key that waits to migrate from another rule's regions to this node's. No node is
+    /// inside both rules, so nothing else could remove one that blocks the migration.
+    fn deletes_arriving_key(self, body: &Body) -> bool {
+        let Body::Command(args) = body else { return false };
+        let [name, key] = args.slices()[..] else { return false };
+        let is_moving =
+            |space: &Space| space.residency.as_ref().is_some_and(|it| it.stage == Stage::Moving);
+        self.commands.get(name).is_some_and(|it| matches!(it.name(), "del" | "unlink"))
+            && self.check_key(key).is_ok_and(|it| it.is_some_and(is_moving))
+    }
+
     fn is_listing(self, body: &Body) -> bool {
         let Body::Part { args, .. } = body else { return false };
         self.commands.get(args.first()).is_some_and(Command::lists_keys)
@@ -152,7 +164,11 @@ impl<'a> RuleCheck<'a> {
     #[inline]
     pub fn check_request(self, shard: ShardId, body: &Body) -> Result<(), ErrorReply> {
         if let Some(space) = self.map.excludes(shard, self.node) {
-            return if self.reveals_nothing(body) { Ok(()) } else { Err(self.outside(space)) };
+            return if self.reveals_nothing(body) || self.deletes_arriving_key(body) {
+                Ok(())
+            } else {
+                Err(self.outside(space))
+            };
         }
         let mut names = self.names();
         match body {

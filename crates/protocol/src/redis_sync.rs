@@ -44,6 +44,8 @@ pub struct SourceFacts {
     pub is_up: bool,
     /// A full sync is in progress.
     pub is_syncing: bool,
+    /// Commands have arrived that are not applied yet.
+    pub is_behind: bool,
     /// Its replication id.
     pub id: String,
     /// The replication offset that has been applied.
@@ -82,12 +84,18 @@ impl SourceFacts {
             offset: self.offset,
         };
         let links = if self.primaries.is_empty() { vec![only] } else { self.primaries.clone() };
-        SourceRecord { heard_s: self.heard_s, id: self.id.clone(), links, ..record }
+        SourceRecord {
+            is_behind: self.is_behind,
+            heard_s: self.heard_s,
+            id: self.id.clone(),
+            links,
+            ..record
+        }
     }
 
     /// Whether it has fields that nodes below level 14 cannot decode.
     pub(crate) fn has_details(&self) -> bool {
-        !self.incomplete.is_empty() || !self.primaries.is_empty()
+        !self.incomplete.is_empty() || !self.primaries.is_empty() || self.is_behind
     }
 
     /// Returns Redis' name for the link state.

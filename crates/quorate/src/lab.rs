@@ -117,7 +117,7 @@ fn run(experiment: &Experiment, args: &LabArgs, text: &Text) -> Result<bool, Str
     let variations = experiment.variations.iter().map(|(options, why)| (with(options), *why));
     let mut variations: Vec<_> = variations.filter(|(other, _)| *other != command).collect();
     let next = experiments().skip_while(|it| it.name != experiment.name).nth(1);
-    let lesson = next.map(|it| (it.name, format!("The next lesson. {}.", it.title)));
+    let lesson = next.map(|it| (it.name, format!("The next lesson: {}", it.title)));
     variations
         .extend(lesson.iter().map(|(name, why)| (format!("quorate lab {name}"), why.as_str())));
     print!("{}", text.report(experiment, &report, &variations));

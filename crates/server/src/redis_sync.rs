@@ -410,6 +410,9 @@ fn outwait_lease(node: &mut Trusted) {
     // The tenth is for clocks that differ in rate.
     std::thread::sleep(Duration::from_millis(LEASE_MS + LEASE_MS / 10));
     if Target::query(node).map_or(true, |it| it.has_eventual()) {
+        tracing::warn!(
+            "if the node that followed is cut off, the writes that it had already applied to eventual spaces merge when it returns"
+        );
         std::thread::sleep(IN_FLIGHT);
     }
 }

@@ -19,6 +19,8 @@ pub(crate) struct ArchiverState {
     pub(crate) replicas: BTreeMap<ShardId, Replica>,
     /// The newest log object when this was written. A listing alone cannot show a lost tail.
     pub(crate) last_log: Option<u64>,
+    /// The newest cut has shortfalls. A listing reads no cuts, which may hold data of strict spaces.
+    pub(crate) is_incomplete: bool,
 }
 
 /// The replica of an eventual shard whose log is archived.

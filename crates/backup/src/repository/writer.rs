@@ -333,6 +333,8 @@ impl State {
         }
         self.newest_cut =
             records.iter().rev().find_map(|it| it.cut()).cloned().or(self.newest_cut.take());
+        self.archiver.is_incomplete =
+            self.newest_cut.as_ref().is_some_and(|cut| !cut.about.shortfalls.is_empty());
         self.archiver.last_log = Some(self.next_log);
         self.next_log += 1;
         self.last_cut = self.last_cut.max(cuts.map(|(_, last)| last));

@@ -74,7 +74,9 @@ impl Source {
                     ranges.join(&format!("\n{:1$}", "", name.len() + 2)) + &format!("  ({age} ago)")
                 },
             );
-            let _ = writeln!(text, "{name}  {what}  {bytes}");
+            let is_incomplete = self.repository.state(series).is_ok_and(|it| it.is_incomplete);
+            let note = if is_incomplete { "  INCOMPLETE at its end" } else { "" };
+            let _ = writeln!(text, "{name}  {what}  {bytes}{note}");
         }
         if text.is_empty() {
             format!("{} has no backups yet", self.url)
@@ -161,8 +163,14 @@ impl RestorePoint {
         time: Option<Millis>,
     ) -> Result<Self, RepositoryError> {
         let plan = repository.plan(series, time)?;
-        let (mut shortfalls, complete) =
+        let (mut shortfalls, mut complete) =
             (plan.cut.about.shortfalls.clone(), plan.cut.about.last_complete);
+        if plan.cut.complete_until() == 0 {
+            complete = repository
+                .incomplete_since(series.cluster())?
+                .filter(|it| *it < plan.cut.time)
+                .unwrap_or(0);
+        }
         shortfalls.extend((complete > 0).then(|| {
             format!("the last complete one before it is --to {complete} ({})", time::show(complete))
         }));

@@ -137,10 +137,11 @@ impl Executor {
     pub(super) fn preload(&mut self, key: &[u8], value: Value, expiry: Option<Millis>) -> bool {
         let fits = match &value {
             Value::String(bytes, _) => bytes.len() <= STRING_BYTES_MAX,
-            // An element has the bytes of one request, and a few of its own.
-            Value::Coll { elements, .. } => elements
-                .iter()
-                .all(|(name, value)| name.len() + value.len() <= BATCH_BYTES_MAX + KEY_BYTES_MAX),
+            // A name has the bytes of one request, and a few of its own.
+            Value::Coll { elements, .. } => elements.iter().all(|(name, value)| {
+                name.len() <= BATCH_BYTES_MAX + KEY_BYTES_MAX
+                    && name.len() + value.len() <= STRING_BYTES_MAX
+            }),
         };
         let is_added = fits
             && key.len() <= KEY_BYTES_MAX

@@ -41,6 +41,7 @@ fn costly_requests_stop_at_the_budget() {
         repeated("sadd l:m", "#", 0..30_000),
         repeated("pfadd l:p", "#", 0..1_500),
         format!("sadd l:long {}", "y".repeat(900_000)),
+        format!("pfadd l:q a;xadd l:x * f {}", "y".repeat(900_000)),
         "setrange l:s 4194303 x".into(),
     ] {
         space.check(&line, ":");
@@ -52,6 +53,11 @@ fn costly_requests_stop_at_the_budget() {
         many("ping", ";incrbyfloat l:f 1e-4900"),
         many("ping", ";expire l:s 9;persist l:s"),
         many("ping", ";setrange l:t 4000000 x;del l:t"),
+        many("ping", ";copy l:s l:t replace"),
+        format!("ping{}", ";rename l:s l:t;rename l:t l:s".repeat(50)),
+        many("sintercard 20000", " l:long"),
+        many("zintercard 20000", " l:long"),
+        many(&many("xread streams", " l:x"), " 0"),
         many("sunion", " l:m"),
         many("zintercard 20000", " l:z"),
         many("pfcount", " l:p"),
@@ -94,4 +100,22 @@ fn refused_removals_leave_nothing_for_the_checkpoint() {
         space.machine.checkpoint(crate::state_machine::Extent::Changes).ops.len()
     });
     assert_eq!(refused, untouched);
+}
+
+#[test]
+fn costly_reads_bring_a_checkpoint() {
+    let mut space = Space::new(2, 1 << 20);
+    space.check("sadd l:s a", ":1|");
+    (0..4).for_each(|_| space.check("srandmember l:s -16000000", REFUSED));
+    assert!(space.machine.is_checkpoint_due());
+}
+
+#[test]
+fn a_removal_costs_what_it_removes() {
+    let mut space = Space::new(2, 1 << 20);
+    for line in ["hdel l:h f", "hset l:h f short"] {
+        space.check(&format!("hset l:h g v f {}", "x".repeat(100_000)), ":");
+        space.check(line, ":");
+        assert!(space.machine.costs()[0].1 > 100_000, "{line}");
+    }
 }

@@ -131,7 +131,7 @@ fn the_corpus_has_the_digest_of_rules_2() {
     ];
     assert_eq!(
         digest_of(2, &corpus.concat(), &mut unused),
-        "ea0ca32b141a5872a582f19b0f2a79cf8c542e8cf8b6f19df00c579d07735750"
+        "64ded8934683d761c22689f030586e66aeef1161d9ef94daaccf0c81c670a89f"
     );
     assert_eq!(unused, BTreeSet::new(), "these commands never succeed in the corpus");
 }

@@ -91,3 +91,19 @@ fn a_space_begins_with_the_export_that_its_charter_names() {
     let (file, proof) = export(&mut world, 3);
     assert_eq!(verify(&new, &file, &proof.unwrap()).unwrap().index(), world.executed(0));
 }
+
+#[test]
+fn extreme_values_do_not_prevent_a_resume() {
+    let (old, max) = (Charter { rules: 2, bytes_max: 8 << 20, ..charter(4, 1) }, i64::MAX);
+    let mut world = filled(&old);
+    let lines = format!(
+        "XADD l:x 1-1 a b;XGROUP CREATE l:x g 0;XCLAIM l:x g c 0 1-1 FORCE RETRYCOUNT {max};XCLAIM l:x g d 0 1-1;XSETID l:x 9-9 ENTRIESADDED {max};XADD l:x * a b;HINCRBYFLOAT l:h {} 1e4900",
+        "f".repeat(1_048_000)
+    );
+    lines
+        .split(';')
+        .for_each(|line| assert!(!world.call(WRITER, command(line), false).starts_with('-')));
+    let (file, _) = export(&mut world, 0);
+    let origin = Some(Origin { space: old.space, sha256: sha256(&file) });
+    assert_eq!(origin::check(&Charter { space: [8; 32], origin, ..old }, &file), Ok(()));
+}

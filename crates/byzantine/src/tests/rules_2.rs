@@ -143,3 +143,17 @@ fn an_old_copy_and_a_second_process_are_reported_but_a_restart_is_not() {
     world.run(6_000);
     assert!(last_fault(&mut world).contains("twice"));
 }
+
+#[test]
+fn an_answer_and_a_snapshot_may_take_longer_than_their_timeouts() {
+    let mut world = idle(2);
+    world.crash(3, 0);
+    world.call(WRITER, command(&format!("SET l:k {}", "x".repeat(400_000))), false);
+    (0..40).for_each(|_| drop(world.call(WRITER, command("INCR l:n"), false)));
+    world.uplink_bytes_ms = Some(50);
+    let ticket = world.submit(world.at(WRITER), command("GET l:k"), false);
+    world.run(20_000);
+    assert!(world.replies[&ticket].starts_with(b"$400000"));
+    world.start(3);
+    assert!(world.run_until(90_000, |it| it.executed(3) > 40));
+}

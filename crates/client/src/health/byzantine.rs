@@ -33,8 +33,11 @@ pub(super) fn find_advice(survey: &Survey, found: &mut Vec<Problem>) {
         }
     }
 
-    for ByzantineStatus { name, .. } in
-        survey.byzantine().iter().map(|it| &it.status).filter(|it| it.rules == 1)
+    for ByzantineStatus { name, .. } in survey
+        .byzantine()
+        .iter()
+        .map(|it| &it.status)
+        .filter(|it| it.rules == 1 && it.version >= it.effective_version)
     {
         let what = format!(
             "byzantine space {name} has rules = 1: costly requests, or large writes on slow links, can stop it"

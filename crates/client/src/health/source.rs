@@ -4,7 +4,18 @@ use super::{Health, Problem};
 use crate::survey::Survey;
 use quorate_cluster::status::{FollowingStatus, NodeStatus};
 
-pub(super) fn find_replicas(survey: &Survey, found: &mut Vec<Problem>) {
+pub(super) fn find_advice(survey: &Survey, found: &mut Vec<Problem>) {
+    if let Some(facts) =
+        survey.answers().find(|it| it.following.is_none() && it.transfers.awaits_cutover)
+    {
+        let what = "replication from Redis has ended without a cutover".to_owned();
+        found.push(Problem::new(
+            Health::Healthy,
+            &[facts.node],
+            what,
+            "REPLICAOF NO ONE checks that nothing is missing",
+        ));
+    }
     for facts in survey.answers().filter(|facts| facts.transfers.redis_replicas > 0) {
         let what = format!(
             "a Redis replica of {} has a snapshot, but gets no later writes",

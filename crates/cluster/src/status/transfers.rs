@@ -7,6 +7,8 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct TransferStatus {
+    /// Data has come from Redis, and no cutover has followed.
+    pub awaits_cutover: bool,
     /// What replication from Redis has left missing, until a cutover accepts that; otherwise empty.
     pub missing: String,
     /// The Redis replicas that have a snapshot of this node, and wait for writes in vain.

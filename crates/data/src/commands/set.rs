@@ -492,7 +492,9 @@ fn compute<'a>(sets: &[Option<&'a Coll>], operation: Operation, limit: usize) ->
         Operation::Diff => {
             let Some((Some(first), others)) = sets.split_first() else { return Vec::new() };
             let others: Vec<&Coll> = others.iter().flatten().copied().collect();
-            names(first).filter(|m| others.iter().all(|set| set.get(m).is_none())).collect()
+            names(first)
+                .filter(|m| others.iter().all(|set| cost::has_budget() && set.get(m).is_none()))
+                .collect()
         }
         Operation::Inter => {
             let all: Option<Vec<&Coll>> = sets.iter().copied().collect();
@@ -500,7 +502,7 @@ fn compute<'a>(sets: &[Option<&'a Coll>], operation: Operation, limit: usize) ->
             all.sort_by_key(|set| set.len());
             let Some((smallest, others)) = all.split_first() else { return Vec::new() };
             names(smallest)
-                .filter(|m| others.iter().all(|set| set.get(m).is_some()))
+                .filter(|m| others.iter().all(|set| cost::has_budget() && set.get(m).is_some()))
                 .take(limit)
                 .collect()
         }

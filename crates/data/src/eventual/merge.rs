@@ -227,6 +227,7 @@ impl Merging<'_> {
                 Change::Remove { .. } => {
                     let (is_gone, other) = self.history.change(kind, sub, |cell| {
                         cell.forget(|dot| self.batch.saw(dot));
+                        note_unmerged(self.conflicts, (self.key, kind, sub), cell);
                         (cell.is_plain(), cell.value())
                     });
                     if !is_gone && other.is_none() {
@@ -282,6 +283,9 @@ impl Merging<'_> {
     /// wins.
     fn show(&mut self) -> Result<(), TableError> {
         self.note_hidden_type();
+        for (kind, sub, cell) in self.history.values() {
+            note_unmerged(self.conflicts, (self.key, kind, sub), cell);
+        }
         let (keyspace, place, key) = (&mut *self.keyspace, self.place, self.key);
         let newest = self.history.values().max_by_key(|(_, _, cell)| cell.dots().max());
         let Some((kind, _, cell)) = newest else {
@@ -371,6 +375,10 @@ fn note_losses(
     if let Some((lost, dots)) = cell.loser(dot) {
         conflicts.note(Conflict::new(key, kind, (sub, lost), dots));
     }
+    note_unmerged(conflicts, (key, kind, sub), cell);
+}
+
+fn note_unmerged(conflicts: &mut Conflicts, (key, kind, sub): (&[u8], Kind, &[u8]), cell: &Cell) {
     cell.unmerged()
         .into_iter()
         .for_each(|it| conflicts.note(Conflict::unmerged(key, kind, sub, it)));

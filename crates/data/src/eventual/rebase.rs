@@ -320,7 +320,12 @@ impl Rebase<'_> {
     fn list_increments(&mut self, operation: &Operation<'_>) {
         let (key, dot) = (self.key, self.old.origin);
         let mut list = |kind, sub: &[u8], sum: &Sum<'_>| {
-            self.list(&Conflict::unmerged(key, kind, sub, (sum.by.command(), dot)));
+            self.list(&Conflict::unmerged(
+                key,
+                kind,
+                sub,
+                (sum.by.command() + " (applied after expiry)", dot),
+            ));
         };
         match operation {
             Operation::Set { sum: Some(sum), .. } => list(Kind::String, b"", sum),

@@ -402,6 +402,7 @@ impl Keyspace {
                 removed: coll.removed().to_vec(),
             }))),
             string @ Entry::Flat(_) => {
+                cost::charge(cost::HELD_BYTE * string.value().map_or(0, <[u8]>::len));
                 undo.push(Note::Whole(string.clone()));
                 undo.push(Note::Absent(to.into()));
             }

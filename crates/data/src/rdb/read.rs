@@ -75,8 +75,8 @@ impl StoredValue<'_> {
 
     /// Decodes the value. Returns `None` if it is malformed or has field TTLs.
     pub fn decode_plain(&self) -> Option<Value> {
-        let value =
-            dump::read(&[&[self.kind], self.bytes].concat(), self.version, &Settings::default())?;
+        let settings = Settings { clamps_streams: true, ..Settings::default() };
+        let value = dump::read(&[&[self.kind], self.bytes].concat(), self.version, &settings)?;
         (!matches!(&value, Value::Coll { kind, aux, .. } if has_ttls(*kind, aux))).then_some(value)
     }
 

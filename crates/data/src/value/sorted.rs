@@ -131,7 +131,7 @@ impl Sorted {
     #[inline]
     pub fn put(&mut self, sub: &[u8], val: &[u8], mark: u8) -> Option<Val> {
         charge_lookup(sub.len() + val.len());
-        self.put_uncharged(sub, val, mark)
+        self.put_uncharged(sub, val, mark).inspect(|old| charge_removal(old.len()))
     }
 
     #[inline]
@@ -174,7 +174,7 @@ impl Sorted {
         if self.is_empty() {
             *self = Self::default();
         }
-        old
+        old.inspect(|old| charge_removal(sub.len() + old.len()))
     }
 
     /// The number of elements smaller than `sub`, which need not exist.
@@ -354,6 +354,12 @@ impl Sorted {
 #[inline]
 fn charge_lookup(bytes: usize) {
     cost::charge(cost::LOOKUP + cost::of_bytes(bytes));
+}
+
+/// The undo log holds what is removed, and a rollback inserts it again.
+#[inline]
+fn charge_removal(bytes: usize) {
+    cost::charge(cost::HELD_BYTE * bytes);
 }
 
 #[inline]

@@ -16,8 +16,8 @@ use raft::eraftpb::{Message, MessageType};
 use std::collections::VecDeque;
 
 /// Terms whose evicted entries a log can verify.
-/// At the bound: a follower that needs an older one gets a snapshot.
-const EVICTED_TERMS_MAX: usize = 64;
+/// At the bound: a follower or archiver that needs an older one gets a snapshot.
+const EVICTED_TERMS_MAX: usize = 1_024;
 
 /// The terms of the evicted entries, each with its first known index. Never empty.
 #[derive(Debug)]

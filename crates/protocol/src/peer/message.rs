@@ -584,6 +584,7 @@ impl PeerMessage {
                         out.push(u8::from(primary.is_up));
                         put_varint(out, primary.offset);
                     }
+                    out.extend(facts.is_behind.then_some(1));
                 }
             }
         }
@@ -923,5 +924,6 @@ fn source_facts(reader: &mut Reader<'_>) -> Option<SourceFacts> {
         let (address, is_up, offset) = (text(reader)?, flag(reader)?, reader.varint()?);
         facts.primaries.push(PrimaryFacts { address, is_up, offset });
     }
+    facts.is_behind = !reader.is_empty() && flag(reader).filter(|it| *it)?;
     facts.has_details().then_some(facts)
 }

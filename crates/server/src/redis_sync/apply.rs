@@ -126,6 +126,11 @@ impl Queue {
         (state.applied, state.left_out)
     }
 
+    pub(super) fn is_behind(&self) -> bool {
+        let state = self.state();
+        state.is_busy || !state.waiting.is_empty()
+    }
+
     /// Returns the error that stopped the applier, if any.
     pub(super) fn failure(&self) -> Option<String> {
         self.state().failed.clone()
@@ -322,7 +327,7 @@ impl Rounds {
 
     fn check_sort(&mut self, command: &Command) -> Result<(), String> {
         if let Some(query) = sort_ties::query(&words(&command.bytes))
-            && self.read(command.database, &query)?.is_some_and(|it| sort_ties::has_ties(&it))
+            && self.read(command.database, &query.words)?.is_some_and(|it| query.has_ties(&it))
         {
             self.queue.leave_out(&command.about, "the order of its elements with equal weights");
         }

@@ -102,7 +102,7 @@ impl Follower {
             && self
                 .shared
                 .login()
-                .is_ok_and(|login| Probe::of(&address, &login).continues(&facts.id))
+                .is_ok_and(|login| Probe::of(&address, &login).contains(&facts.id, facts.offset))
     }
 
     /// Stops. If the next follower `continues` the same history, it needs no full sync.

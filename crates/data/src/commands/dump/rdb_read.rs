@@ -126,6 +126,7 @@ fn into_value(content: Content, settings: &Settings) -> Option<Value> {
             let unique = sort_unique(&mut pairs, |(member, _)| member);
             (numbers && unique).then(|| zset::value(settings, &pairs))
         }
+        Content::Stream(stream) if settings.clamps_streams => stream.clamped().into_value(),
         Content::Stream(stream) => stream.into_value(),
     }
 }

@@ -4,6 +4,7 @@ use super::add::{XDEL, parse_ids};
 use super::demand;
 use crate::command::demand::Demand;
 use crate::command::{Ctx, KeyUse, Keys, Spec};
+use crate::cost;
 use crate::error::Error;
 use crate::keyspace::events::Classes;
 use crate::parse;
@@ -72,7 +73,7 @@ fn delete(
     ctx.reply.array(ids.len());
     // As in Redis, only the deletions trigger WATCH.
     let (mut stream, mut deleted) = (Editor::open_silently(ctx.db, key)?, BTreeSet::new());
-    for id in ids {
+    for id in ids.into_iter().take_while(|_| cost::has_budget()) {
         if own.as_ref().is_some_and(|own| !acknowledge(&mut stream, own, id)) {
             ctx.reply.int(MISSING);
             continue;

@@ -4,6 +4,7 @@ use super::demand;
 use super::group::CONSUMER_CREATED;
 use crate::command::demand::Demand;
 use crate::command::{Ctx, KeyPositions, KeyUse, Keys, OnTimeout, Spec, Wait, Wanted};
+use crate::cost;
 use crate::error::Error;
 use crate::keyspace::events::Classes;
 use crate::parse;
@@ -294,16 +295,20 @@ struct Served {
     proto: Proto,
     body: Vec<u8>,
     streams: usize,
+    /// The part of `body` whose cost is counted.
+    charged: usize,
 }
 
 impl Served {
     fn new(proto: Proto) -> Self {
-        Self { proto, body: Vec::new(), streams: 0 }
+        Self { proto, body: Vec::new(), streams: 0, charged: 0 }
     }
 
     /// Begins one stream; its entries follow.
     fn start(&mut self, key: &[u8]) -> Reply<'_> {
         self.streams += 1;
+        cost::charge(cost::HELD_BYTE * (self.body.len() - self.charged));
+        self.charged = self.body.len();
         let mut reply = Reply::new(&mut self.body, self.proto);
         if self.proto == Proto::Resp2 {
             reply.array(2);

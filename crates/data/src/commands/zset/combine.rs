@@ -87,6 +87,7 @@ impl<'a> Input<'a> {
     /// The score of `member`; 1 in a plain set.
     fn score(self, member: &[u8]) -> Option<f64> {
         match self {
+            _ if !cost::has_budget() => None,
             Self::Absent => None,
             Self::Set(coll) => coll.get(member).map(|_| 1.0),
             Self::Zset(members) => members.score(member),

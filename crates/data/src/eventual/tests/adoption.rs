@@ -252,7 +252,7 @@ fn what_adoption_cannot_merge_is_a_conflict() {
         ("retired: FLUSHALL", "  FLUSHDB"),
         ("retired: INCRBY k 5;SET k text", "k  INCRBY 5"),
         ("retired: INCR k;SET k 9223372036854775807", "k  INCRBY 1"),
-        ("retired: INCRBY short 3;GET k;INCR short", "short  INCRBY 3"),
+        ("retired: INCRBY short 3;GET k;INCR short", "short  INCRBY 3 (applied after expiry)"),
         ("PEXPIREAT k 9000000000000;retired: DEL k;retired: INCR k", "k  PEXPIREAT 9000000000000"),
     ] {
         let mut all = Retirement::after(&["SET k 1", "SET short 1 PX 9"]);

@@ -108,6 +108,20 @@ impl<'a> PortableStream<'a> {
         }
     }
 
+    /// Brings its counters into the range that [`Self::into_value`] accepts, which commands can leave.
+    pub(crate) fn clamped(mut self) -> Self {
+        let clamp = |number: u64| number.min(NUMBER_MAX);
+        self.added = self.added.map(|it| clamp(it).max(self.entries.len() as u64));
+        self.last = self.entries.last().map_or(0, |it| it.0).max(self.max_deleted).max(self.last);
+        for group in &mut self.groups {
+            group.entries_read = group.entries_read.map(clamp);
+            for it in &mut group.pending {
+                (it.delivered, it.deliveries) = (clamp(it.delivered), clamp(it.deliveries));
+            }
+        }
+        self
+    }
+
     /// Converts to a value, or returns `None` if the stream is inconsistent.
     pub(crate) fn into_value(self) -> Option<Value> {
         let first = self.entries.first().map_or(0, |&(id, _)| id);

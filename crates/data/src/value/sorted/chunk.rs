@@ -22,6 +22,9 @@ pub(super) const ITEMS_MAX: usize = 128;
 /// The most bytes of a chunk with several elements, which bounds the cost of copying it.
 const BYTES_MAX: usize = 16 << 10;
 
+/// The longest common prefix that a search skips. Finding it must not cost the length of long names.
+const SHARED_BYTES: usize = 256;
+
 /// Set in a slot's place when the element has changed; how it is marked is the same in all of a chunk.
 const CHANGED: u32 = 1 << 31;
 
@@ -180,10 +183,12 @@ impl Chunk {
             return self.neighbour(sub);
         }
         if item == 0 {
-            let left = self.neighbour(&self.low);
-            let mut right = std::mem::replace(self, left);
-            right.low = Sub::from_slice(right.name(0));
-            return right;
+            // The shortest separator, so that a long neighbour is not copied.
+            let first = self.name(0);
+            let common = first.iter().zip(sub).take_while(|(a, b)| a == b).count();
+            let low = Sub::from_slice(&first[..self.shared.max(common + 1)]);
+            let left = Self { low: std::mem::replace(&mut self.low, low), ..self.neighbour(&[]) };
+            return std::mem::replace(self, left);
         }
         let mut right = Self::new(self.name(item));
         right.changed = self.changed;
@@ -341,9 +346,9 @@ pub(super) fn head(name: &[u8], shared: usize) -> u32 {
     }
 }
 
-/// How many bytes two names have in common at their beginning.
+/// How many bytes two names have in common at their beginning, up to [`SHARED_BYTES`].
 pub(super) fn shared_len(a: &[u8], b: &[u8]) -> usize {
-    a.iter().zip(b).take_while(|(a, b)| a == b).count()
+    a.iter().zip(b).take(SHARED_BYTES).take_while(|(a, b)| a == b).count()
 }
 
 /// The lengths of an element's name and value, and the bytes from its name on.

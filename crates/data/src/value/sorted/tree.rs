@@ -14,6 +14,13 @@ use std::hint::black_box;
 /// The most chunks of one group.
 const CHUNKS_MAX: usize = 128;
 
+/// A tree is rebuilt once it takes this many times the memory that its content needs, plus [`SLACK_BYTES`].
+const SPARSE_FACTOR: usize = 8;
+const SLACK_BYTES: usize = 2 << 10;
+
+/// About what an element takes besides its name and value.
+const ELEMENT_BYTES: usize = 16;
+
 #[derive(Clone, Debug)]
 struct Group {
     /// Separator: greater than all names of the previous group, and at most the first name of this
@@ -45,6 +52,8 @@ pub(super) struct Tree {
     /// The memory that the chunks take.
     bytes: usize,
     content_bytes: usize,
+    /// The memory that the groups' separators take outside them.
+    low_bytes: usize,
 }
 
 impl Clone for Tree {
@@ -58,6 +67,7 @@ impl Clone for Tree {
             len: self.len,
             bytes,
             content_bytes: self.content_bytes,
+            low_bytes: self.low_bytes,
         }
     }
 }
@@ -142,6 +152,9 @@ impl Group {
             Some(lows) if self.chunks.len() > 2 => _ = lows.heads.remove(at.saturating_sub(1)),
             lows => *lows = None,
         }
+        if self.chunks.capacity() > SPARSE_FACTOR * self.chunks.len() {
+            self.chunks.shrink_to_fit();
+        }
         self.chunks.remove(at)
     }
 
@@ -166,7 +179,7 @@ impl Tree {
 
     /// About how many bytes of memory the elements take.
     pub(super) fn bytes(&self) -> usize {
-        size_of::<Self>() + self.bytes + self.groups.len() * size_of::<Group>()
+        size_of::<Self>() + self.bytes + self.low_bytes + self.groups.len() * size_of::<Group>()
     }
 
     /// The total length of names and values, which does not depend on how the map was built.
@@ -211,6 +224,7 @@ impl Tree {
         }
         let old = self.take(at);
         self.insert(at, sub, val, mark);
+        self.rebuild_if_sparse();
         Some(old)
     }
 
@@ -233,7 +247,30 @@ impl Tree {
                 self.index();
             }
         }
+        self.rebuild_if_sparse();
         Some(old)
+    }
+
+    /// Frees the separators and the capacity that removed elements have left.
+    #[inline]
+    fn rebuild_if_sparse(&mut self) {
+        let is_sparse = self.bytes()
+            > SPARSE_FACTOR * (self.content_bytes + ELEMENT_BYTES * self.len) + SLACK_BYTES;
+        // Elements with different marks cannot share a chunk.
+        if is_sparse && self.groups.iter().fold(0, |marks, it| marks | it.changed).count_ones() <= 1
+        {
+            self.rebuild();
+        }
+    }
+
+    #[cold]
+    fn rebuild(&mut self) {
+        for chunk in std::mem::take(self).groups.into_iter().flat_map(|group| group.chunks) {
+            for item in 0..chunk.len() {
+                let (sub, val) = chunk.get(item);
+                self.insert_new(sub, val, if chunk.has_changed(item) { chunk.changed } else { 0 });
+            }
+        }
     }
 
     /// The number of elements smaller than `sub`, which need not exist.
@@ -420,6 +457,8 @@ impl Tree {
 
     /// Rebuilds `lows` after groups were added or removed.
     fn index(&mut self) {
+        self.low_bytes =
+            self.groups.iter().filter(|it| it.low.spilled()).map(|it| it.low.len()).sum();
         self.lows = Lows::new(self.groups.len(), |at| &self.groups[at].low);
     }
 
@@ -497,6 +536,19 @@ pub fn warm(wanted: &[(&Sorted, Sub)]) {
     black_box(found.iter().fold(0, |sum, byte| sum ^ **byte));
 }
 
+#[test]
+fn removed_names_leave_no_memory_behind() {
+    for len in [16_000, 900_000] {
+        let mut tree = Tree::default();
+        for first in 0..50 {
+            tree.put(&[vec![first], vec![0; len]].concat(), b"", 1);
+            tree.put(&[first, 1], b"", first % 2);
+        }
+        (0..50).for_each(|first| drop(tree.remove(&[vec![first], vec![0; len]].concat())));
+        assert_eq!((tree.len(), tree.marked(1).count()), (50, 25));
+        assert!(tree.bytes() < 10_000, "{}", tree.bytes());
+    }
+}
 #[cfg(test)]
 mod tests {
     use super::*;

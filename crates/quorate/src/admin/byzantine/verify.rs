@@ -43,11 +43,20 @@ pub(super) fn verify(
                 String::from_iter(lines)
             ));
         }
-        Some(Kind::Evidence) => return verify_evidence(charter, &digits),
+        Some(Kind::Evidence) => {
+            return chain
+                .iter()
+                .find_map(|it| verify_evidence(it, &digits).ok())
+                .map_or_else(|| verify_evidence(charter, &digits), Ok);
+        }
         _ => {}
     }
     let bound = receipt::fingerprint(&digits);
-    let charter = chain.iter().find(|it| Some(it.fingerprint()) == bound).unwrap_or(charter);
+    let fits = |it: &&Charter| match bound {
+        Some(bound) => it.fingerprint() == bound,
+        None => receipt::verify(it, &digits).is_ok_and(|proof| proof.version == it.version),
+    };
+    let charter = chain.iter().find(fits).unwrap_or(charter);
     let proof = receipt::verify(charter, &digits)
         .map_err(|why| format!("the receipt is NOT valid: {why}"))?;
     let is_in_reply = |word: &&str| String::from_utf8_lossy(&proof.reply).contains(*word);

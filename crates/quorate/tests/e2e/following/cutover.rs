@@ -113,6 +113,11 @@ fn a_promoted_replica_is_followed_without_a_full_sync() {
         &mut promoted,
         "SADD s a b; MSET wa 1 wb 2; SORT s BY w* ALPHA STORE t; SET wb 1; SORT s BY w* ALPHA STORE t",
     );
+    ok(
+        &mut promoted,
+        "SORT s BY w* ALPHA GET w* STORE t; SADD s c; SORT s BY w* ALPHA LIMIT 0 1 STORE t",
+    );
+    catch_up(&mut promoted, &mut client);
     assert_incomplete(&mut client, "1 keys or commands");
 }
 
@@ -177,8 +182,29 @@ fn a_job_queue_arrives_in_a_cluster_and_any_node_waits_for_its_end() {
             ),
         );
     }
+    ok(&mut source, "ACL SETUSER default -info");
     eventually("the cutover", || (!other.line("REPLICAOF NO ONE").is_error()).then_some(()));
     for line in ["LRANGE done 0 -1", "DBSIZE"] {
         assert_eq!(other.line(line), source.line(line));
     }
+}
+
+#[test]
+#[ignore = "needs redis-server"]
+fn a_replica_that_lags_does_not_pass_for_its_primary() {
+    let ([primary, replica], place) = ([(); 2].map(|()| Redis::start_args(&FAST)), Place::new());
+    let nodes = ["a", "b"].map(|name| place.start(name, ONE_WORKER));
+    let (mut source, mut middle, [mut direct, mut chained]) =
+        (primary.client(), replica.client(), nodes.each_ref().map(crate::support::Node::client));
+    for (client, of) in [(&mut middle, &primary), (&mut direct, &primary), (&mut chained, &replica)]
+    {
+        ok(client, &replicaof(of.address));
+        catch_up(&mut source, client);
+    }
+    ok(&mut middle, "CONFIG SET masterauth wrong; CLIENT KILL TYPE master");
+    ok(&mut source, "SET only 1");
+    catch_up(&mut source, &mut direct);
+    assert_incomplete(&mut chained, "is at offset");
+    ok(&mut middle, "REPLICAOF NO ONE");
+    assert!(direct.line(&replicaof(replica.address)).text().contains("To delete them"));
 }

@@ -4,13 +4,19 @@ use super::login::Login;
 use super::server::{Server, in_parallel, refusal};
 use crate::inbox::Inboxes;
 use crate::redis_sync::now_s;
-use quorate_cluster::source_record::{PrimaryFacts, SourceRecord};
+use quorate_cluster::source_record::{PrimaryFacts, SourceRecord, address_of};
 use quorate_resp::Value;
 use std::time::{Duration, Instant};
 
 /// How long a source may take to state its offset.
 /// At the bound: it counts as unreachable.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How long a cutover waits for a link that may be reconnecting.
+const RECONNECT_WAIT: Duration = Duration::from_secs(2);
+
+/// Without the offset of its source, a link must have been idle for this long.
+const IDLE_WAIT: Duration = Duration::from_millis(500);
 
 /// How long a cutover waits for the writes that the source has at its start.
 /// At the bound: it fails.
@@ -40,8 +46,35 @@ impl Probe {
         }
     }
 
+    /// If the server is a replica, asks its primary, which may be ahead.
+    fn of_primary(address: &str, login: &Login) -> Self {
+        let own = Self::of(address, login);
+        let Some((host, Ok(port))) =
+            own.field("master_host").zip(own.field("master_port").map(str::parse))
+        else {
+            return own;
+        };
+        let primary = Self::of(&address_of(host, port), login);
+        if own.field("master_replid").is_some_and(|id| primary.continues(id)) {
+            primary
+        } else {
+            own
+        }
+    }
+
+    /// Whether the server has all that was applied up to an offset of this history.
+    pub(super) fn contains(&self, id: &str, offset: u64) -> bool {
+        let forked_at = || self.field("second_repl_offset")?.parse::<u64>().ok()?.checked_sub(1);
+        let end = if self.field("master_replid") == Some(id) { self.offset() } else { forked_at() };
+        self.continues(id) && end >= Some(offset)
+    }
+
+    fn is_conclusive(&self) -> bool {
+        self.offset().is_some() && self.field("master_link_status") != Some("down")
+    }
+
     /// Whether the server continues the history with this replication id.
-    pub(super) fn continues(&self, id: &str) -> bool {
+    fn continues(&self, id: &str) -> bool {
         ["master_replid", "master_replid2"].iter().any(|name| self.field(name) == Some(id))
     }
 
@@ -59,11 +92,15 @@ impl Probe {
         &self,
         PrimaryFacts { address, is_up, offset }: &PrimaryFacts,
         id: Option<&str>,
+        is_idle: bool,
     ) -> Option<String> {
         // Without a backlog, writes do not advance the offset.
         let is_comparable = self.field("repl_backlog_active") != Some("0")
             && id.is_none_or(|id| self.continues(id));
         let why = match (self, self.offset()) {
+            (_, None) if *is_up && !is_idle => {
+                "does not state its offset, and its writes are still being applied".into()
+            }
             (Self::Unreachable, _) => return None,
             (_, theirs) if *is_up && theirs.is_none_or(|it| it <= *offset) => return None,
             (_, Some(theirs)) if is_comparable && theirs == *offset => return None,
@@ -84,34 +121,41 @@ pub(in crate::redis_sync) fn catch_up(
 ) -> Result<(), String> {
     let mut complete =
         || current().and_then(|it| if it.missing.is_empty() { Ok(it) } else { Err(it.missing) });
-    let (first, begun) = (complete()?, Instant::now());
+    let first = complete()?;
     if first.heard_s == 0 {
         return Ok(());
     }
     let login = Login::query(inboxes, first.uses_tls)?;
     // A bad certificate file must not pass for an unreachable source.
     quorate_client::connection::tls(&login.tls, "localhost:0")?;
-    let probes =
-        in_parallel(first.links.iter().map(|it| it.address.as_str()), |it| Probe::of(it, &login));
+    let probes = in_parallel(first.links.iter().map(|it| it.address.as_str()), |it| {
+        Probe::of_primary(it, &login)
+    });
+    let begun = Instant::now();
+    let mut active = (first.links, begun);
     loop {
         let record = complete()?;
+        if record.is_behind || record.links != active.0 {
+            active = (record.links.clone(), Instant::now());
+        }
+        let is_idle = active.1.elapsed() >= IDLE_WAIT;
         let id = (record.links.len() == 1).then_some(record.id.as_str());
         let pairs = || probes.iter().zip(&record.links);
         let Some((why, link)) =
-            pairs().find_map(|(probe, link)| Some((probe.lack(link, id)?, link)))
+            pairs().find_map(|(probe, link)| Some((probe.lack(link, id, is_idle)?, link)))
         else {
             for (_, PrimaryFacts { address, offset, .. }) in
-                pairs().filter(|it| it.0.offset().is_none())
+                pairs().filter(|it| !it.0.is_conclusive())
             {
                 let age_s = now_s().saturating_sub(record.heard_s);
                 tracing::warn!(
-                    "the cutover is unchecked, since {address} is unreachable or does not state its offset: the last offset is {offset}, from {age_s} s ago"
+                    "the cutover is unchecked, since {address} or its primary is unreachable, or does not state its offset: the last offset is {offset}, from {age_s} s ago"
                 );
             }
             return Ok(());
         };
         // A link may be reconnecting.
-        if begun.elapsed() >= if link.is_up { CATCH_UP_MAX } else { PROBE_TIMEOUT } {
+        if begun.elapsed() >= if link.is_up { CATCH_UP_MAX } else { RECONNECT_WAIT } {
             return Err(why);
         }
         std::thread::sleep(POLL_PAUSE);

@@ -182,6 +182,7 @@ impl Shared {
             port: self.source.port,
             is_up: !state.is_stopped && state.links.iter().all(|link| link.is_up),
             is_syncing: state.links.iter().any(|link| link.is_syncing),
+            is_behind: state.links.iter().any(|link| link.queue.is_behind()),
             id: state.links[0].id.clone(),
             heard_s: state.links.iter().map(|link| link.heard_s).min().unwrap_or(0),
             incomplete: state.incomplete().unwrap_or_default(),

@@ -55,7 +55,11 @@ impl Topology {
     pub(super) fn query(server: &mut Server) -> Result<Option<Self>, String> {
         match server.call(&["CLUSTER", "NODES"])? {
             Value::Bulk(text) => {
-                let topology = Self::parse(&String::from_utf8_lossy(&text), &server.address);
+                let topology = Self::parse(
+                    &String::from_utf8_lossy(&text),
+                    &server.address,
+                    server.channel.uses_tls(),
+                );
                 topology.map(Some).ok_or_else(|| "its reply to CLUSTER NODES is malformed".into())
             }
             Value::Error(why) if why.contains("cluster support disabled") => Ok(None),
@@ -122,8 +126,8 @@ impl Topology {
         })
     }
 
-    /// Lines are `id ip:port@bus flags primary ping pong epoch link slot…`.
-    fn parse(text: &str, queried: &str) -> Option<Self> {
+    /// Lines are `id ip:port@bus,hostname flags primary ping pong epoch link slot…`.
+    fn parse(text: &str, queried: &str, uses_tls: bool) -> Option<Self> {
         let mut topology = Self { primaries: Vec::new(), is_migrating: false };
         for line in text.lines() {
             let words: Vec<&str> = line.split_ascii_whitespace().collect();
@@ -143,10 +147,12 @@ impl Topology {
                 continue;
             }
             let is_myself = flags.split(',').any(|flag| flag == "myself");
+            // Certificates name hosts.
+            let name = address.split(',').nth(1).filter(|name| uses_tls && !name.is_empty());
             let address = match address.split(['@', ',']).next()?.rsplit_once(':')? {
                 // A node that has met no other does not know its own address.
                 ("", _) if is_myself => queried.to_owned(),
-                (host, port) => address_of(host, port.parse().ok()?),
+                (host, port) => address_of(name.unwrap_or(host), port.parse().ok()?),
             };
             topology.primaries.push(Primary {
                 address,
@@ -174,7 +180,7 @@ mod tests {
 
     #[test]
     fn only_moving_slots_stop_replication() {
-        let first = Topology::parse(NODES, "seed:1").unwrap();
+        let first = Topology::parse(NODES, "seed:1", false).unwrap();
         let addresses: Vec<_> = first.primaries.iter().map(|it| it.address.as_str()).collect();
         assert_eq!(addresses, ["seed:1", "[::1]:7001"]);
         for (old, new, want) in [
@@ -183,9 +189,13 @@ mod tests {
             (" 99", "", Some(CHANGED)),
             (" 99", " 99 [99->-b]", Some(MIGRATING)),
         ] {
-            let view = Topology::parse(&NODES.replace(old, new), "other:1").unwrap();
+            let view = Topology::parse(&NODES.replace(old, new), "other:1", false).unwrap();
             assert_eq!(first.clone().merge(Some(&view)).err().as_deref(), want, "{new}");
         }
-        assert!(Topology::parse("a b", "seed:1").is_none());
+        assert!(Topology::parse("a b", "seed:1", false).is_none());
+        assert_eq!(
+            Topology::parse(NODES, "seed:1", true).unwrap().primaries[1].address,
+            "name:7001"
+        );
     }
 }
