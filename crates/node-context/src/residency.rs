@@ -183,7 +183,22 @@ impl<'a> RuleCheck<'a> {
             }
             _ => names = self.names_of(body),
         }
-        let Some(space) = names.finish()? else { return Ok(()) };
+        self.check_holder(shard, names.finish()?)
+    }
+
+    /// Checks that a shard may receive a pattern with this literal prefix.
+    pub fn check_pattern(
+        self,
+        shard: ShardId,
+        database: u8,
+        prefix: &[u8],
+    ) -> Result<(), ErrorReply> {
+        self.check_holder(shard, self.map.strict_space_of_key(&database::key(database, prefix)))
+    }
+
+    /// While a strict space is dropped, its names already route to the enclosing space.
+    fn check_holder(self, shard: ShardId, space: Option<&Space>) -> Result<(), ErrorReply> {
+        let Some(space) = space else { return Ok(()) };
         let holder = self.map.strict_space_of_shard(shard);
         if space.discards && !holder.is_some_and(|it| it.is_confined_to(&space.regions)) {
             return Err(error_reply!(

@@ -165,12 +165,17 @@ impl FanOutCommand {
             rules.check_name(database, &prefix)?;
         }
         let (body, first) = (self.request(0, shards.len()), shards[0]);
-        shards.retain(|shard| rules.check_part(*shard, &body).is_ok());
+        let check = |shard| {
+            rules
+                .check_part(shard, &body)
+                .and_then(|()| rules.check_pattern(shard, database, &prefix))
+        };
+        shards.retain(|shard| check(*shard).is_ok());
         if self.how == How::Any && shards.iter().any(|shard| own.may_read(*shard)) {
             // Any key will do, so a coordinator draws among those that it may see.
             shards.retain(|shard| own.may_read(*shard));
         }
-        if shards.is_empty() { rules.check_part(first, &body) } else { Ok(()) }
+        if shards.is_empty() { check(first) } else { Ok(()) }
     }
 
     /// The reply when a shard has failed. That shard's error may say that nothing was executed.
