@@ -75,6 +75,11 @@ impl Bulk {
         charter.has_rules_2() && message.len() > chunk_bytes(charter)
     }
 
+    /// Whether a message of this kind is under way. A retry then need not build it again.
+    pub(crate) fn is_sending(&self, to: MemberId, kind: u8) -> bool {
+        self.outgoing.get(&to).is_some_and(|link| link.queue.iter().any(|it| it.1[0] == kind))
+    }
+
     /// Queues a message, unless it is under way or has just arrived.
     pub(crate) fn send(&mut self, now: Millis, to: MemberId, message: Arc<Vec<u8>>) {
         let link = self.outgoing.entry(to).or_default();

@@ -118,7 +118,7 @@ impl Participant {
         if let Some(replica) = &mut self.replica
             && self.liar.as_mut().is_none_or(|liar| liar.admits(event))
         {
-            replica.step(now, event);
+            replica.step(now, event, &self.bulk);
         }
     }
 

@@ -28,11 +28,20 @@ const STALL_TIMEOUTS: u64 = 10;
 /// At the bound: the receiver starts again.
 const PIECE_TIMEOUTS: u64 = 240;
 
-/// The snapshot that each peer is fetching, and its deadline.
+/// The snapshots that each peer may be fetching, and their deadline.
 #[derive(Default)]
-pub(crate) struct SnapshotSender(BTreeMap<MemberId, (Box<dyn Table>, Millis)>);
+pub(crate) struct SnapshotSender(BTreeMap<MemberId, (Pinned, Millis)>);
+
+/// The last two checkpoints on offer: other senders may still be delivering the older one's first piece.
+type Pinned = BTreeMap<Index, Box<dyn Table>>;
 
 impl SnapshotSender {
+    pub(crate) fn renew(&mut self, now: Millis, charter: &Charter, peer: MemberId) -> &mut Pinned {
+        let (pinned, until) = self.0.entry(peer).or_default();
+        *until = now + STALL_TIMEOUTS * charter.timeout_ms;
+        pinned
+    }
+
     /// Sends as much of a piece as is readable. Fails if `table` is damaged.
     pub(crate) fn on_fetch(
         &mut self,
@@ -48,14 +57,18 @@ impl SnapshotSender {
         }
         // A repair may have replaced the table since the first piece.
         let is_current = checkpoint.is_none_or(|it| it == table.mark().applied);
-        if is_current {
-            self.0.insert(to, (table.snapshot(), 0));
+        let wanted = checkpoint.unwrap_or(table.mark().applied);
+        if !is_current && !self.0.get(&to).is_some_and(|it| it.0.contains_key(&wanted)) {
+            return Ok(());
         }
-        let pinned = self.0.get_mut(&to);
-        let pinned = pinned.filter(|(it, _)| is_current || Some(it.mark().applied) == checkpoint);
-        let Some((table, until)) = pinned else { return Ok(()) };
-        *until = now + STALL_TIMEOUTS * charter.timeout_ms;
-        let (piece, read) = Piece::read(&**table, from, charter);
+        let pinned = self.renew(now, charter, to);
+        if is_current {
+            pinned.insert(wanted, table.snapshot());
+        }
+        let previous =
+            pinned.range(..wanted).next_back().map(|it| *it.0).filter(|_| checkpoint.is_none());
+        pinned.retain(|it, _| *it == wanted || Some(*it) == previous);
+        let (piece, read) = Piece::read(&*pinned[&wanted], from, charter);
         piece.iter().for_each(|piece| out.send(to, &Message::Piece(piece.encode())));
         if is_current { read } else { Ok(()) }
     }
@@ -63,7 +76,7 @@ impl SnapshotSender {
     /// Releases idle snapshots, and returns the oldest checkpoint among the others.
     pub(crate) fn oldest(&mut self, now: Millis) -> Option<Index> {
         self.0.retain(|_, (_, until)| now < *until);
-        self.0.values().map(|(table, _)| table.mark().applied).min()
+        self.0.values().flat_map(|(pinned, _)| pinned.keys().copied()).min()
     }
 }
 

@@ -41,6 +41,7 @@ pub const MESSAGE_BYTES_MAX: usize = 8 << 20;
 /// The first bytes of the messages that gateways receive.
 pub(crate) const ANSWER: u8 = 4;
 pub(crate) const HEARTBEAT: u8 = 5;
+pub(crate) const PIECE: u8 = 10;
 pub(crate) const CHUNK: u8 = 12;
 pub(crate) const ACK: u8 = 13;
 pub(crate) const WANT: u8 = 14;
@@ -564,7 +565,7 @@ impl Message {
             }
             Self::Piece(piece) => {
                 out.extend_from_slice(piece);
-                10
+                PIECE
             }
             Self::RoundVotes(votes) => {
                 votes.iter().for_each(|vote| vote.put(&mut out));
@@ -625,7 +626,7 @@ impl Message {
                 Self::Blocks(blocks)
             }
             9 => Self::FetchPiece(reader.varint()?.checked_sub(1), reader.rest().to_vec()),
-            10 => Self::Piece(reader.rest().to_vec()),
+            PIECE => Self::Piece(reader.rest().to_vec()),
             11 => Self::RoundVotes(Vote::decode_all(reader)?),
             WANT => Self::Want(batch_id(&mut reader)?),
             15 => Self::Have(batch_id(&mut reader)?, reader.u8()? == 1),
