@@ -156,7 +156,13 @@ impl RedisSyncThread {
                 self.on_written(Err(why));
             }
             Request::CutByBackup => self.write(save::Content::Cluster),
-            Request::Unfollow => self.state.follower = None,
+            Request::Unfollow => {
+                // A later REPLICAOF may have overtaken this notice. Only the holder may read the clock.
+                let node = Trusted::connect(&self.inboxes);
+                if node.and_then(|mut it| it.ask(&["REPLCONF", "CLOCK"])).is_err() {
+                    self.state.follower = None;
+                }
+            }
             Request::Replicate(receiver) => {
                 let of_file =
                     self.state.writing.as_ref().map_or(0, |writing| match &writing.purpose {

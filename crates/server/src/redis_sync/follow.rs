@@ -33,7 +33,7 @@ use quorate_cluster::source_record::{SourceRecord, address_of};
 use quorate_node::Source;
 use std::sync::Arc;
 use std::thread::JoinHandle;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use stream::Stream;
 use topology::Topology;
 
@@ -96,8 +96,17 @@ impl Follower {
 
     /// Whether a server has taken over from the source, which is not a Redis Cluster.
     pub(super) fn may_continue_at(&self, source: &Source) -> bool {
-        let (facts, address) = (self.shared.facts(), address_of(&source.host, source.port));
+        let (begun, address) = (Instant::now(), address_of(&source.host, source.port));
+        let mut facts = self.shared.facts();
+        // Queued commands may be ones that the server lacks.
+        while facts.is_behind
+            && begun.elapsed() < cutover::CATCH_UP_MAX
+            && self.shared.pause(cutover::POLL_PAUSE)
+        {
+            facts = self.shared.facts();
+        }
         facts.primaries.is_empty()
+            && !facts.is_behind
             && !facts.id.is_empty()
             && self
                 .shared

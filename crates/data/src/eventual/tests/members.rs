@@ -70,11 +70,18 @@ fn compaction_waits_for_batches_of_a_former_replica() {
 
 #[test]
 fn writes_of_a_former_replica_are_adopted_once() {
-    check_adoption_without_timestamps([0, 1, 2].map(|me| Replica::before_upgrade(me, 3)));
-    check_adoption_without_timestamps([0, 1, 2].map(|me| Replica::new(me, 3)));
+    // The older format cannot relay a flush that was not applied.
+    check_adoption_without_timestamps(
+        [0, 1, 2].map(|me| Replica::before_upgrade(me, 3)),
+        &["k  new"],
+    );
+    check_adoption_without_timestamps(
+        [0, 1, 2].map(|me| Replica::new(me, 3)),
+        &["  FLUSHDB", "k  new"],
+    );
 }
 
-fn check_adoption_without_timestamps([mut a, mut b, mut gone]: [Replica; 3]) {
+fn check_adoption_without_timestamps([mut a, mut b, mut gone]: [Replica; 3], relayed: &[&str]) {
     let lines = ["INCRBY n 2", "SET k old", "FLUSHALL", "SADD s x", "PFADD h x"];
     let late = lines.map(|line| write(&mut gone, line));
     follow(&mut a, 2, &[0, 1]);
@@ -89,8 +96,9 @@ fn check_adoption_without_timestamps([mut a, mut b, mut gone]: [Replica; 3]) {
         replica.harness.check("MGET n k", "*2|$1|7|$3|old|");
         replica.harness.check("SCARD s", ":2|");
         replica.harness.check("PFCOUNT h", ":2|");
-        assert_eq!(conflicts(replica), ["  FLUSHDB", "k  new"]);
     }
+    assert_eq!(conflicts(&mut a), ["  FLUSHDB", "k  new"]);
+    assert_eq!(conflicts(&mut b), relayed);
 }
 
 #[test]

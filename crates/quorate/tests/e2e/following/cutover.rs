@@ -119,6 +119,9 @@ fn a_promoted_replica_is_followed_without_a_full_sync() {
     );
     catch_up(&mut promoted, &mut client);
     assert_incomplete(&mut client, "1 keys or commands");
+    ok(&mut promoted, "SORT s BY w* ALPHA DESC LIMIT 0 1 STORE t");
+    catch_up(&mut promoted, &mut client);
+    assert_incomplete(&mut client, "2 keys or commands");
 }
 
 #[test]
@@ -205,6 +208,8 @@ fn a_replica_that_lags_does_not_pass_for_its_primary() {
     ok(&mut source, "SET only 1");
     catch_up(&mut source, &mut direct);
     assert_incomplete(&mut chained, "is at offset");
+    ok(&mut source, "ACL SETUSER default -info");
+    assert_incomplete(&mut chained, "has no link to its primary");
     ok(&mut middle, "REPLICAOF NO ONE");
     assert!(direct.line(&replicaof(replica.address)).text().contains("To delete them"));
 }

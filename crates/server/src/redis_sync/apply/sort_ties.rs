@@ -17,9 +17,11 @@ pub(in crate::redis_sync) fn query<'a>(args: &[&'a [u8]]) -> Option<Query<'a>> {
     let [name, key, options @ ..] = args else { return None };
     let mut options = is_word(name, "sort").then(|| options.iter().copied())?;
     let (mut by, mut is_alpha, mut gets, mut stored_rows) = (None, false, Vec::new(), 0..i64::MAX);
+    let mut order = &b"ASC"[..];
     while let Some(word) = options.next() {
         match &word.to_ascii_lowercase()[..] {
             b"alpha" => is_alpha = true,
+            b"asc" | b"desc" => order = word,
             b"by" => by = options.next(),
             b"get" => gets.extend(options.next()),
             b"store" => _ = options.next(),
@@ -34,7 +36,7 @@ pub(in crate::redis_sync) fn query<'a>(args: &[&'a [u8]]) -> Option<Query<'a>> {
     if gets.is_empty() {
         gets.push(b"#");
     }
-    let mut words = vec![b"SORT_RO", *key, b"BY", by, b"ALPHA", b"GET", by];
+    let mut words = vec![b"SORT_RO", *key, b"BY", by, b"ALPHA", order, b"GET", by];
     words.extend(gets.iter().flat_map(|it| [b"GET", *it]));
     Some(Query { words, columns: 1 + gets.len(), stored_rows })
 }

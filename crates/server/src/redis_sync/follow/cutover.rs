@@ -20,15 +20,17 @@ const IDLE_WAIT: Duration = Duration::from_millis(500);
 
 /// How long a cutover waits for the writes that the source has at its start.
 /// At the bound: it fails.
-const CATCH_UP_MAX: Duration = Duration::from_secs(10);
+pub(super) const CATCH_UP_MAX: Duration = Duration::from_secs(10);
 
-const POLL_PAUSE: Duration = Duration::from_millis(20);
+pub(super) const POLL_PAUSE: Duration = Duration::from_millis(20);
 
 /// A source's answer to `INFO replication`.
 pub(super) enum Probe {
     Info(String),
     /// It runs, but does not say.
     Refused(String),
+    /// It is a replica without a link to its primary, which runs but does not say.
+    CutOff(String),
     Unreachable,
 }
 
@@ -55,10 +57,12 @@ impl Probe {
             return own;
         };
         let primary = Self::of(&address_of(host, port), login);
-        if own.field("master_replid").is_some_and(|id| primary.continues(id)) {
-            primary
-        } else {
-            own
+        match primary {
+            _ if own.field("master_replid").is_some_and(|id| primary.continues(id)) => primary,
+            Self::Refused(why) if own.field("master_link_status") == Some("down") => {
+                Self::CutOff(why)
+            }
+            _ => own,
         }
     }
 
@@ -70,7 +74,7 @@ impl Probe {
     }
 
     fn is_conclusive(&self) -> bool {
-        self.offset().is_some() && self.field("master_link_status") != Some("down")
+        self.offset().is_some() && self.field("master_host").is_none()
     }
 
     /// Whether the server continues the history with this replication id.
@@ -83,8 +87,9 @@ impl Probe {
         text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))
     }
 
+    /// Includes what a replica has received but not yet applied.
     fn offset(&self) -> Option<u64> {
-        self.field("master_repl_offset")?.parse().ok()
+        self.field("slave_read_repl_offset").or(self.field("master_repl_offset"))?.parse().ok()
     }
 
     /// Says what a link lacks, or may lack. `id` is its replication id, if that is known.
@@ -92,14 +97,17 @@ impl Probe {
         &self,
         PrimaryFacts { address, is_up, offset }: &PrimaryFacts,
         id: Option<&str>,
-        is_idle: bool,
+        is_behind: bool,
     ) -> Option<String> {
         // Without a backlog, writes do not advance the offset.
         let is_comparable = self.field("repl_backlog_active") != Some("0")
             && id.is_none_or(|id| self.continues(id));
         let why = match (self, self.offset()) {
-            (_, None) if *is_up && !is_idle => {
-                "does not state its offset, and its writes are still being applied".into()
+            (Self::CutOff(why), _) => {
+                format!("has no link to its primary, which does not state its offset ({why})")
+            }
+            (_, None) if is_behind => {
+                "does not state its offset, and its writes were still being applied".into()
             }
             (Self::Unreachable, _) => return None,
             (_, theirs) if *is_up && theirs.is_none_or(|it| it <= *offset) => return None,
@@ -123,6 +131,11 @@ pub(in crate::redis_sync) fn catch_up(
         || current().and_then(|it| if it.missing.is_empty() { Ok(it) } else { Err(it.missing) });
     let first = complete()?;
     if first.heard_s == 0 {
+        for PrimaryFacts { address, .. } in &first.links {
+            tracing::warn!(
+                "the cutover is unchecked: no data is known to have arrived from {address}"
+            );
+        }
         return Ok(());
     }
     let login = Login::query(inboxes, first.uses_tls)?;
@@ -141,21 +154,23 @@ pub(in crate::redis_sync) fn catch_up(
         let is_idle = active.1.elapsed() >= IDLE_WAIT;
         let id = (record.links.len() == 1).then_some(record.id.as_str());
         let pairs = || probes.iter().zip(&record.links);
-        let Some((why, link)) =
-            pairs().find_map(|(probe, link)| Some((probe.lack(link, id, is_idle)?, link)))
-        else {
+        let Some((why, link)) = pairs().find_map(|(probe, link)| {
+            Some((probe.lack(link, id, record.is_behind || link.is_up && !is_idle)?, link))
+        }) else {
             for (_, PrimaryFacts { address, offset, .. }) in
                 pairs().filter(|it| !it.0.is_conclusive())
             {
                 let age_s = now_s().saturating_sub(record.heard_s);
                 tracing::warn!(
-                    "the cutover is unchecked, since {address} or its primary is unreachable, or does not state its offset: the last offset is {offset}, from {age_s} s ago"
+                    "the cutover is unchecked, since {address} or its primary is unreachable, or does not state its offset: the last offset is at least {offset}, from {age_s} s ago"
                 );
             }
             return Ok(());
         };
         // A link may be reconnecting.
-        if begun.elapsed() >= if link.is_up { CATCH_UP_MAX } else { RECONNECT_WAIT } {
+        if begun.elapsed()
+            >= if link.is_up || record.is_behind { CATCH_UP_MAX } else { RECONNECT_WAIT }
+        {
             return Err(why);
         }
         std::thread::sleep(POLL_PAUSE);
