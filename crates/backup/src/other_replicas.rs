@@ -120,6 +120,11 @@ impl Collector {
     ) -> Vec<Record> {
         let Some(map) = archived_map(about) else { return Vec::new() };
         if matches!(caller, Caller::Node(_)) && !map.has(Feature::Relay) {
+            if map.copies.values().any(|it| it.all.len() > 1) {
+                tracing::warn!(
+                    "until the upgrade ends, the export has only the eventual writes that reached one replica of each shard",
+                );
+            }
             return Vec::new();
         }
         let mut nodes = std::mem::take(&mut self.nodes);

@@ -6,7 +6,9 @@ use crate::jobs::acquire::start;
 use quorate_archive::{About, STORE_FAILED};
 use quorate_base::{Index, ShardId};
 use quorate_cluster::definitions::Definitions;
+use quorate_cluster::source_record::SourceRecord;
 use quorate_node_context::call::Done;
+use quorate_node_context::context::Context;
 use quorate_node_context::stack::Stack;
 use quorate_node_replica::archive::answers::{
     fail_archiver, is_beyond_repair, log_answer, table_answer, unshared_answer,
@@ -133,15 +135,23 @@ pub(crate) fn about_cluster<H: ExecutorHost>(
             shards: map.shards_in_use().into_iter().collect(),
             map: map.encode(),
             byzantine: map.reserved.keys().cloned().collect(),
-            ..about_source(&Definitions::decode(&map.functions.1).unwrap_or_default())
+            ..about_source(&worker.cx, &Definitions::decode(&map.functions.1).unwrap_or_default())
         })
     });
     (about.map(|about| about.encode()), observed)
 }
 
+/// Returns the stored record. A cluster that cannot store one yet relies on the holder's last report.
+pub fn source_record(cx: &Context, definitions: &Definitions) -> SourceRecord {
+    definitions.source_record().unwrap_or_else(|| SourceRecord {
+        is_partial: cx.redis_sync.source().is_some_and(|it| it.is_syncing),
+        ..SourceRecord::default()
+    })
+}
+
 /// Returns the part of a description that concerns replication from Redis.
-pub fn about_source(definitions: &Definitions) -> About {
-    let record = definitions.source_record().unwrap_or_default();
+pub fn about_source(cx: &Context, definitions: &Definitions) -> About {
+    let record = source_record(cx, definitions);
     About {
         shortfalls: Vec::from_iter(record.unfinished_sync()),
         sync_began: record.sync_began,

@@ -70,6 +70,6 @@ pub fn about_without_map(worker: &Stack<impl HasSessions>) -> About {
         shards: (0..map.shards()).collect(),
         map: Vec::new(),
         byzantine: worker.sessions.clients.byzantine.names(),
-        ..about_source(&worker.cx.functions.known.definitions)
+        ..about_source(&worker.cx, &worker.cx.functions.known.definitions)
     }
 }

@@ -5,6 +5,7 @@ use quorate_cluster::Feature;
 use quorate_cluster::definitions::Change;
 use quorate_cluster::source_record::{LEASE_MS, SUPERSEDED, SourceRecord};
 use quorate_node_context::context::Context;
+use quorate_node_executor::jobs::archive::source_record;
 use quorate_node_replica::archive::number;
 use quorate_node_session::conn::Conn;
 use quorate_node_session::definitions::submit_definitions;
@@ -50,7 +51,7 @@ pub(super) fn replconf(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]
 
 /// Returns the stored record, updated by the last report.
 fn source(cx: &Context) -> SourceRecord {
-    let mut record = cx.functions.known.definitions.source_record().unwrap_or_default();
+    let mut record = source_record(cx, &cx.functions.known.definitions);
     record.links.iter_mut().for_each(|link| link.is_up = false);
     let Some(facts) = cx.redis_sync.source() else { return record };
     record.missing =
