@@ -130,7 +130,8 @@ impl Matrix {
         let (network, place) = (Network::new(), Place::new());
         let nodes = start_nodes(&network, &place);
         let master = eventually("the sentinels agree", || agreed_master(&nodes));
-        eventually("the master leads slots", || leads_slots(&nodes[master]).then_some(()));
+        // redisc forgets its seeds, and asks only the primaries of its last slot map for a new one.
+        eventually("all nodes lead slots", || nodes.iter().all(leads_slots).then_some(()));
         // The node that fails is also the first that clients ask.
         let mut seeds: Vec<&Node> = nodes.iter().collect();
         seeds.rotate_left(master);

@@ -235,8 +235,12 @@ fn redis_cluster() -> [Redis; 2] {
         )
     });
     let meet = format!("CLUSTER MEET 127.0.0.1 {} {}", servers[0].address.port(), buses[0]);
-    ok(&mut servers[0].client(), "CLUSTER ADDSLOTSRANGE 0 8191");
-    ok(&mut servers[1].client(), &format!("CLUSTER ADDSLOTSRANGE 8192 16383; {meet}"));
+    // Redis resolves equal epochs in the background, which can undo a takeover.
+    ok(&mut servers[0].client(), "CLUSTER SET-CONFIG-EPOCH 1; CLUSTER ADDSLOTSRANGE 0 8191");
+    ok(
+        &mut servers[1].client(),
+        &format!("CLUSTER SET-CONFIG-EPOCH 2; CLUSTER ADDSLOTSRANGE 8192 16383; {meet}"),
+    );
     for mut client in servers.iter().map(Redis::client) {
         eventually("the cluster is up", || {
             client.line("CLUSTER INFO").text().contains("cluster_state:ok").then_some(())

@@ -146,6 +146,9 @@ fn a_failover_in_a_redis_cluster_is_followed() {
             "#!lua name=lib\nredis.register_function('f', function() end)",
         ]);
     }
+    eventually("it knows both primaries", || {
+        promoted.line("CLUSTER INFO").text().contains("cluster_state:ok").then_some(())
+    });
     let id = sources[1].line("CLUSTER MYID").text();
     eventually("it is a replica", || {
         (!promoted.line(&format!("CLUSTER REPLICATE {id}")).is_error()).then_some(())
