@@ -376,6 +376,7 @@ fn skips_checks(worker: &Stack<impl HasSessions>, conn: &Conn) -> bool {
         && !worker.sessions.clients.unread.stops_all()
         && !conn.unsettled
         && !conn.one_slot
+        && conn.source_lease.is_none()
         && conn.multi.is_none()
         && conn.subscription_count() == 0
 }
