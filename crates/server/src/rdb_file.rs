@@ -23,7 +23,7 @@ pub type ExportCluster = fn(&dyn Host, &Path, Options, &mut Sink<'_>) -> Result<
 pub struct Options {
     /// The TTLs of hash fields, so that the file has version 10.
     pub drops_field_ttls: bool,
-    /// Writes that are out of reach.
+    /// Writes that are unreachable.
     pub allows_incomplete: bool,
 }
 

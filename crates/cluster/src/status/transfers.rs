@@ -11,7 +11,7 @@ pub struct TransferStatus {
     pub awaits_cutover: bool,
     /// What replication from Redis has left missing, until a cutover accepts that; otherwise empty.
     pub missing: String,
-    /// The Redis replicas that have a snapshot of this node, and wait for writes in vain.
+    /// The Redis replicas that have a snapshot of this node, and receive no later writes.
     pub redis_replicas: usize,
     /// One for each strict space.
     pub backups: Vec<SpaceBackup>,
