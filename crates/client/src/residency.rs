@@ -92,7 +92,7 @@ impl Rules {
         match self.number_of(space.database()) {
             Some(number) if number != usize::from(space.database()) && !space.prefix.is_empty() => {
                 Err(format!(
-                    "after SWAPDB, space '{}' is in database {number}, NOT {}; see `quorate space list`",
+                    "after SWAPDB, space '{}' is in database {number}, NOT {}; `database:N` selects a space by its number",
                     space.name,
                     space.database()
                 ))

@@ -7,6 +7,7 @@ use crate::clients::unread::UNREAD_BYTES_MAX;
 use crate::notify::tracking::ClientTracking;
 use crate::pipeline::Pipeline;
 use crate::pipeline::in_flight::InFlight;
+use crate::routing::discovery::Correction;
 use crate::routing::staleness::Staleness;
 use crate::transaction::local_commands::LocalCommands;
 use crate::transaction::questions::Questions;
@@ -142,6 +143,7 @@ pub struct Conn {
     pub(crate) timed: Timed,
     pub reply_mode: ReplyMode,
     pub redirects: Redirects,
+    pub(crate) correction: Correction,
     /// Reply `CROSSSLOT` wherever Redis Cluster would.
     pub one_slot: bool,
     pub staleness: Staleness,
@@ -365,6 +367,7 @@ impl Conn {
             timed: Timed::default(),
             reply_mode: ReplyMode::On,
             redirects: Redirects::Never,
+            correction: Correction::AfterError,
             one_slot: false,
             staleness: Staleness::default(),
             is_trusted: false,

@@ -16,6 +16,7 @@ use crate::host::{HasSessions, SessionHost};
 use crate::notify::tracking::handler::note_reads;
 use crate::pipeline::barriers::waits_for_answers;
 use crate::pipeline::{barriers, ordered};
+use crate::routing::discovery::lead_back;
 use crate::routing::distributed::follows_in_line;
 use crate::routing::redirects::is_in_slot;
 use crate::routing::route_replicated;
@@ -171,6 +172,7 @@ fn proceed(
         && let Err(text) =
             rules.with_links(&worker.cx.links).check_command(conn.selected.inside, command, args)
     {
+        let text = lead_back(worker, conn, command, args).unwrap_or(text);
         refuse(worker, conn, text.as_bytes());
         return ControlFlow::Continue(());
     }

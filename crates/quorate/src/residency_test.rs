@@ -46,7 +46,9 @@ pub(crate) fn run(at: &At, args: &TestArgs) -> Result<ExitCode, String> {
     let rules = connection::rules(at)?;
     let space = find_space(&rules, &args.space)?;
     warn(space.check_prefix());
-    warn(rules.check_number(space));
+    if space.name == args.space {
+        warn(rules.check_number(space));
+    }
     let survey = Survey::take(at);
     let (outside, mut inside): (Vec<_>, Vec<_>) = Node::all(at, &survey, &rules, space.database())
         .into_iter()
@@ -91,7 +93,7 @@ pub(crate) fn run(at: &At, args: &TestArgs) -> Result<ExitCode, String> {
 }
 
 fn find_space<'a>(rules: &'a Rules, name: &str) -> Result<&'a Space, String> {
-    let why = match rules.map.spaces.iter().find(|space| space.name == name) {
+    let why = match rules.map.select_space(name) {
         Some(space) if space.is_enforced() => return Ok(space),
         Some(space) if space.residency.is_some() => "is not enforced yet",
         _ => "is not a strict space",

@@ -12,6 +12,16 @@ impl ClusterMap {
         Definitions::decode(&self.functions.1).unwrap_or_default().numbers()
     }
 
+    /// Finds a space by its name, or as `database:N` by the number that clients select.
+    pub fn select_space(&self, name: &str) -> Option<&Space> {
+        self.spaces.iter().find(|it| it.name == name).or_else(|| {
+            let number =
+                name.strip_prefix("database:")?.parse().ok().filter(|it| *it < DATABASES)?;
+            let marker = database::marker(self.database_numbers().inside(number));
+            self.spaces.iter().find(|it| it.prefix == marker)
+        })
+    }
+
     /// Rejects a swap that would put the clients of a database under another rule.
     pub(crate) fn check_swaps(
         &self,

@@ -50,6 +50,13 @@ impl RuleIndex {
         !self.has_rules || self.sides.get(&one) == self.sides.get(&other)
     }
 
+    /// Whether `one` may serve every key of database 0 that `other` may, and some more.
+    pub fn serves_more(&self, one: NodeId, other: NodeId) -> bool {
+        let sides = self.sides.get(&one).zip(self.sides.get(&other));
+        !self.are_alike(one, other)
+            && sides.is_some_and(|(a, b)| a.iter().zip(b).all(|(a, b)| a >= b))
+    }
+
     /// Whether some rule excludes `node`.
     #[inline]
     pub fn restricts(&self, node: NodeId) -> bool {

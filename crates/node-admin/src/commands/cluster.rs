@@ -138,9 +138,8 @@ fn set_redirects(cx: &mut Context, conn: &mut Conn, redirects: Redirects) {
 
 /// Enables redirects for a client that reads the slot map. Returns false if it should ask another node.
 fn admit_map_reader(worker: &mut WorkerState, conn: &mut Conn) -> bool {
-    if conn.port == Port::Main {
-        notifier(worker).note_map_reader(&conn.peer);
-    } else if !is_in_majority(worker) {
+    notifier(worker).note_map_reader(&conn.peer);
+    if conn.port != Port::Main && !is_in_majority(worker) {
         conn.error("CLUSTERDOWN This node cannot reach a majority; ask another one");
         return false;
     }
@@ -176,6 +175,7 @@ pub(crate) fn name(node: NodeId) -> String {
 /// Builds the Redis Cluster view of all nodes.
 fn cluster_view(worker: &WorkerState, conn: &Conn) -> BTreeMap<NodeId, NodeView> {
     let own = worker.cx.links.node;
+    let viewpoint = discovery::viewpoint(worker, conn);
     let see = |&node: &NodeId| {
         let up = node == own || worker.cx.links.is_up(node);
         let address = client_address(&worker.cx, node, conn);
@@ -186,7 +186,7 @@ fn cluster_view(worker: &WorkerState, conn: &Conn) -> BTreeMap<NodeId, NodeView>
         .links
         .nodes
         .iter()
-        .filter(|it| discovery::is_shown(&worker.cx, **it))
+        .filter(|it| discovery::is_shown(&worker.cx, viewpoint, **it))
         .chain([&own])
         .map(see)
         .collect();
@@ -196,7 +196,7 @@ fn cluster_view(worker: &WorkerState, conn: &Conn) -> BTreeMap<NodeId, NodeView>
     while first < SLOTS {
         let shard = space.shard_at(first);
         let end = (worker.replicas.shards.db.map().places(shard).end >> HASH_BITS) as u16;
-        let leader = discovery::master(&worker.cx, shard, route_to(worker, shard));
+        let leader = discovery::master(&worker.cx, viewpoint, shard, route_to(worker, shard));
         let leader = leader.filter(|leader| all.get(leader).is_some_and(|l| l.address.is_some()));
         let leader = leader.unwrap_or(own);
         let slots = &mut all.entry(leader).or_default().slots;
@@ -209,10 +209,9 @@ fn cluster_view(worker: &WorkerState, conn: &Conn) -> BTreeMap<NodeId, NodeView>
     }
     let leads: Vec<NodeId> =
         all.iter().filter(|(_, seen)| !seen.slots.is_empty()).map(|(node, _)| *node).collect();
-    for (node, seen) in all
-        .iter_mut()
-        .filter(|(node, _)| !leads.contains(node) && discovery::is_shown(&worker.cx, **node))
-    {
+    for (node, seen) in all.iter_mut().filter(|(node, _)| {
+        !leads.contains(node) && discovery::is_shown(&worker.cx, viewpoint, **node)
+    }) {
         let has_replica = |&&(shard, _): &&(_, NodeId)| {
             let route = worker.router.routes().get(&shard);
             route.is_some_and(|r| r.replicas.is_empty() || r.replicas.contains(node))

@@ -192,6 +192,15 @@ fn is_yes(option: &str, value: &[u8]) -> Result<bool, ErrorReply> {
     }
 }
 
+/// Returns the name of the space that an operator means.
+fn resolve(cx: &Context, name: &[u8]) -> String {
+    let name = name_of(name);
+    cx.topology
+        .cluster_map()
+        .and_then(|map| map.select_space(&name))
+        .map_or(name, |it| it.name.clone())
+}
+
 fn name_of(name: &[u8]) -> String {
     String::from_utf8_lossy(name).into_owned()
 }
@@ -238,7 +247,7 @@ fn alter(worker: &mut WorkerState, conn: &mut Conn, name: &[u8], options: Option
     log_empty_regions(&mut worker.cx, &options);
     let Options { replicas, durability, elections, regions, size, consistency, locality, .. } =
         options;
-    let name = name_of(name);
+    let name = resolve(&worker.cx, name);
     let altered = AlteredSpace {
         name,
         replicas,
@@ -368,8 +377,9 @@ fn list(worker: &mut WorkerState, conn: &mut Conn) {
 }
 
 fn show(cx: &mut Context, conn: &mut Conn, name: &[u8]) {
+    let name = resolve(cx, name);
     let spaces = shown(cx);
-    let named = |id: SpaceId| cx.config.spaces[usize::from(id)].name.as_bytes() == name;
+    let named = |id: SpaceId| cx.config.spaces[usize::from(id)].name == name;
     match spaces.map(|space| space.id).find(|id| named(*id)) {
         Some(id) => describe(cx, conn, id, true),
         None => conn.error("ERR no such space; `quorate space list` shows all"),

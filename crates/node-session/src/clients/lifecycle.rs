@@ -7,6 +7,7 @@ use crate::conn::Redirects;
 use crate::conn::{Client, Conn, Parked};
 use crate::handlers::{authenticator, notifier};
 use crate::host::{HasSessions, SessionHost};
+use crate::routing::discovery::{Correction, inside_seed};
 use crate::transaction::unwatch_all;
 use quorate_node_context::stack::Stack;
 use quorate_node_executor::jobs::blocked::cancel;
@@ -27,6 +28,9 @@ pub fn on_connected(
     let mut conn = Conn::new(conn, peer, local, worker.cx.turn.now.mono);
     conn.port = worker.cx.config.about.ports.of(&conn.local);
     conn.redirects = Redirects::of(conn.port);
+    if conn.redirects == Redirects::Never && inside_seed(worker, &conn).is_some() {
+        conn.correction = Correction::Never;
+    }
     if outage::lacks_links(worker) {
         outage::watch(worker);
     }

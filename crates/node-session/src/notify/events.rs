@@ -47,6 +47,7 @@ fn follow_slots(worker: &mut Stack<impl SessionHost>) {
 fn master(worker: &Stack<impl SessionHost>, shard: ShardId) -> Option<NodeId> {
     discovery::master(
         &worker.cx,
+        worker.cx.links.node,
         shard,
         worker.router.routes().get(&shard).and_then(|it| it.leader),
     )

@@ -13,6 +13,7 @@
 
 pub mod handler;
 
+use crate::routing::discovery::Seeds;
 use quorate_base::ids::NodeId;
 use quorate_protocol::ids::WorkerId;
 use quorate_protocol::message::Listening;
@@ -30,6 +31,7 @@ const ADDRESSES_MAX: usize = 1_000;
 pub struct Listeners {
     /// The setting that turns the rule on.
     pub by_address: bool,
+    pub(crate) seeds: Seeds,
     own: Listening,
     others: BTreeMap<(NodeId, WorkerId), Listening>,
 }
@@ -78,6 +80,7 @@ mod tests {
     #[test]
     fn only_cluster_aware_subscribers_at_every_node_are_deduplicated() {
         let mut all = Listeners {
+            seeds: Seeds::default(),
             by_address: true,
             own: listening(&[("client", 1), ("plain", 1), ("one", 1), ("more", 2)], &[]),
             others: BTreeMap::from([

@@ -65,7 +65,12 @@ pub(crate) fn redirect(
         Redirects::Writes | Redirects::All => {}
     }
     let leader = route_to(worker, shard).filter(|leader| {
-        *leader != worker.cx.links.node && super::discovery::is_shown(&worker.cx, *leader)
+        *leader != worker.cx.links.node
+            && super::discovery::is_shown(
+                &worker.cx,
+                super::discovery::viewpoint(worker, conn),
+                *leader,
+            )
     })?;
     let mut keys = positions.iter().filter_map(|&at| args.get(at)).copied();
     let first = keys.next()?;

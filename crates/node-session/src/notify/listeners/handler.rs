@@ -33,6 +33,7 @@ impl Notifier<'_> {
 
     /// Records that a client has fetched the slot map.
     pub fn note_map_reader(&mut self, peer: &str) {
+        self.notifications.listeners.seeds.note(address_of(peer), None);
         let readers = &mut self.notifications.listeners.own.readers;
         if readers.len() < ADDRESSES_MAX && readers.insert(address_of(peer).to_vec()) {
             self.announce_listeners();
@@ -79,7 +80,17 @@ impl Notifier<'_> {
                 listening: listening.clone(),
             });
         }
-        self.notifications.listeners.others.insert((from, worker), listening);
+        let listeners = &mut self.notifications.listeners;
+        let shows_this = self
+            .topology
+            .cluster_map()
+            .is_some_and(|map| map.rule_index.are_alike(from, self.links.node));
+        // The first announcement on a link lists earlier readers, which may have started anywhere.
+        let is_news = listeners.others.contains_key(&(from, worker));
+        for address in &listening.readers {
+            listeners.seeds.note(address, (is_news && shows_this).then_some(from));
+        }
+        listeners.others.insert((from, worker), listening);
     }
 
     /// Drops the subscription state of a disconnected node.
@@ -104,7 +115,7 @@ impl Notifier<'_> {
 }
 
 /// The address of a peer without its port.
-fn address_of(peer: &str) -> &[u8] {
+pub(crate) fn address_of(peer: &str) -> &[u8] {
     peer.rsplit_once(':').map_or(peer, |(address, _)| address).as_bytes()
 }
 

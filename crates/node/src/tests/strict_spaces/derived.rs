@@ -199,3 +199,32 @@ fn discovery_names_only_nodes_that_may_serve_the_same_keys() {
     cluster.advance(1_000);
     assert_ne!(ask(&mut cluster, OUTSIDE, "GET user:1"), named);
 }
+
+#[test]
+fn a_database_is_confined_by_its_current_number() {
+    let mut cluster = two_regions();
+    start(&mut cluster, INSIDE, "SELECT 1; SET k one; SELECT 2; SET k two; SWAPDB 1 2");
+    start(&mut cluster, INSIDE, &CONFINE.replace("database-2", "database:2"));
+    await_rule(&mut cluster);
+    assert_rejected(&mut cluster, OUTSIDE, "SELECT 2; GET k");
+    assert_eq!(start(&mut cluster, OUTSIDE, "SELECT 1; GET k").1, "$3|two|");
+}
+
+#[test]
+fn only_a_cluster_client_that_started_inside_is_led_back() {
+    for seed in [INSIDE, OUTSIDE] {
+        let mut cluster = two_regions();
+        for at in [seed, INSIDE, OUTSIDE] {
+            ask(&mut cluster, at, "CLUSTER SLOTS");
+            cluster.advance(100);
+        }
+        let client = cluster.nodes[OUTSIDE].client();
+        ask(&mut cluster, INSIDE, CREATE);
+        await_rule(&mut cluster);
+        let mut run = |line| cluster.run(OUTSIDE, client, line);
+        assert!(run("GET user:1").starts_with("-RESIDENCY "));
+        assert_eq!(run("GET user:1").starts_with("-MOVED "), seed == INSIDE);
+        assert_eq!(run("CLUSTER SLOTS").contains(&format!("{:040x}", 1)), seed == OUTSIDE);
+        assert_rejected(&mut cluster, OUTSIDE, "GET user:1; GET user:1");
+    }
+}

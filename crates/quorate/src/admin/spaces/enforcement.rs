@@ -95,7 +95,7 @@ pub(super) fn wait(
                     "" => return Err(format!("the rule of space '{name}' was lifted meanwhile")),
                     "enforced" => {
                         eprintln!(
-                            "note: restart cluster-aware clients that use the space; their old slot maps lead to outside nodes"
+                            "note: running cluster-aware clients send commands to outside nodes until they reload their slot maps"
                         );
                         return Ok(format!(
                             "enforced: its data is only in {}",
