@@ -2,6 +2,7 @@
 
 use super::error::WriteError;
 use crate::connection::Session;
+use quorate_data::parse::integer;
 use quorate_data::rdb::split_payload;
 use quorate_resp::{ErrorCode, ErrorKind, ErrorReply, Value, write_request};
 
@@ -79,7 +80,14 @@ fn length(commands: &Commands) -> (&'static str, usize) {
         b"SADD" => ("SCARD", parts.count()),
         b"HSET" => ("HLEN", parts.count()),
         b"ZADD" => ("ZCARD", parts.count()),
-        _ => ("XLEN", parts.count()),
+        _ => {
+            let trim = commands.iter().rfind(|it| it[0] == b"XTRIM");
+            (
+                "XLEN",
+                trim.and_then(|it| integer(&it[3])).expect("a stream is trimmed to its length")
+                    as usize,
+            )
+        }
     }
 }
 

@@ -1,5 +1,6 @@
 //! The summary of imported and skipped keys, and the progress text.
 
+use super::parts::Commands;
 use crate::terminal::{age, bytes, count, short};
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -24,6 +25,8 @@ pub struct Report {
     /// Keys whose members lost their TTLs.
     lasting: u64,
     last_lasting: Vec<u8>,
+    /// Consumers of streams that were written in parts.
+    consumers: usize,
     left: BTreeMap<String, Left>,
     list: Option<BufWriter<File>>,
     /// Appended to a truncated list of names.
@@ -47,6 +50,13 @@ impl Report {
         });
         let hint = " (--list FILE lists all)";
         Ok(Self { list: list.transpose()?, hint, ..Self::default() })
+    }
+
+    /// Records a key that was written in parts.
+    pub(super) fn take_parts(&mut self, commands: &Commands) {
+        self.taken += 1;
+        self.consumers +=
+            commands.iter().filter(|it| it[0] == b"XGROUP" && it[1] == b"CREATECONSUMER").count();
     }
 
     /// Records a skipped key.
@@ -111,6 +121,12 @@ impl Report {
             text += &format!(
                 "imported without member TTLs (KeyDB's EXPIREMEMBER): {}\n",
                 count(self.lasting as usize, "key")
+            );
+        }
+        if self.consumers > 0 {
+            text += &format!(
+                "idle time restarted, in streams over 1 MiB: {}\n",
+                count(self.consumers, "consumer")
             );
         }
         if !self.left.is_empty() {

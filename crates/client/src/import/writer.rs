@@ -131,7 +131,7 @@ impl<'a> Writer<'a> {
         }
         for (key, commands) in std::mem::take(&mut self.oversized) {
             match parts::restore(&mut self.session, &key, &commands, self.replace)? {
-                None => self.report.taken += 1,
+                None => self.report.take_parts(&commands),
                 Some(error) if is_there(&error) && self.keep => {}
                 Some(error) => self.report.leave(reason(&error), &key, self.database),
             }
@@ -196,7 +196,7 @@ impl<'a> Writer<'a> {
             let request = self.next.bytes.split_off(start);
             self.finish()?;
             if parts::try_replace(&mut self.session, key, &commands)? {
-                self.report.taken += 1;
+                self.report.take_parts(&commands);
                 return Ok(());
             }
             self.next.bytes = request;

@@ -3,6 +3,7 @@
 use crate::commands::dump::kind;
 use crate::commands::scratch::Scratch;
 use quorate_resp::Value;
+use std::collections::BTreeMap;
 
 /// The length of the parts of a string.
 const PART_BYTES: usize = 256 << 10;
@@ -12,8 +13,7 @@ type Words = Vec<Vec<u8>>;
 /// Returns commands that build the value of a `DUMP` payload in an absent `key`, one element each.
 /// Returns `None` if the payload is invalid.
 ///
-/// As in Redis' append-only file, a stream loses its consumers' idle times, and the pending entries
-/// that were deleted.
+/// The consumers of a stream count as just seen, since no command sets that time.
 pub fn split_payload(key: &[u8], payload: &[u8]) -> Option<Vec<Words>> {
     let mut scratch = Scratch::default();
     scratch.execute(&[b"RESTORE", b"k", b"0", payload]);
@@ -37,22 +37,39 @@ pub fn split_payload(key: &[u8], payload: &[u8]) -> Option<Vec<Words>> {
 }
 
 fn stream(key: &[u8], info: &Value) -> Vec<Words> {
-    let mut all = Vec::from_iter(
-        items(field(info, "entries"))
-            .iter()
-            .map(items)
-            .map(|entry| command("XADD", key, "", entry[..1].iter().chain(items(&entry[1])))),
-    );
+    let order = |id: &Value| {
+        let id = text(id);
+        Vec::from_iter(id.split(|byte| *byte == b'-').map(|number| (number.len(), number.to_vec())))
+    };
+    let mut adds = BTreeMap::new();
+    for entry in items(field(info, "entries")).iter().map(items) {
+        adds.insert(
+            order(&entry[0]),
+            command("XADD", key, "", entry[..1].iter().chain(items(&entry[1]))),
+        );
+    }
+    let (length, first) = (Value::Int(adds.len() as i64), adds.keys().next().cloned());
+    // Only an entry that exists can be claimed, so each deleted one that is pending gets a placeholder.
+    let mut removals = Vec::new();
+    for pending in
+        items(field(info, "groups")).iter().flat_map(|group| items(field(group, "pending")))
+    {
+        let id = &items(pending)[0];
+        adds.entry(order(id)).or_insert_with_key(|at| {
+            // The others are trimmed, which leaves `max-deleted-entry-id` alone.
+            if first.as_ref().is_some_and(|first| first < at) {
+                removals.push(command("XDEL", key, "", [id]));
+            }
+            command("XADD", key, "? f v", [id])
+        });
+    }
+    let mut all = Vec::from_iter(adds.into_values());
     if all.is_empty() {
-        all.push(command("XADD", key, "MAXLEN 0 0-1 f v", []));
+        all.push(command("XADD", key, "0-1 f v", []));
     }
     let ids = ["last-generated-id", "entries-added", "max-deleted-entry-id"];
-    all.push(command(
-        "XSETID",
-        key,
-        "? ENTRIESADDED ? MAXDELETEDID ?",
-        ids.map(|it| field(info, it)),
-    ));
+    let set_ids =
+        command("XSETID", key, "? ENTRIESADDED ? MAXDELETEDID ?", ids.map(|it| field(info, it)));
     for group in items(field(info, "groups")) {
         let state = ["name", "last-delivered-id", "entries-read"].map(|it| field(group, it));
         all.push(command("XGROUP CREATE", key, "? ? ENTRIESREAD ?", state));
@@ -65,6 +82,8 @@ fn stream(key: &[u8], info: &Value) -> Vec<Words> {
             }
         }
     }
+    all.extend(removals);
+    all.extend([command("XTRIM", key, "MAXLEN", [&length]), set_ids]);
     all
 }
 
@@ -116,6 +135,9 @@ mod tests {
             "HSET k f 1 g 2",
             "ZADD k 0.1 a -inf b",
             "XADD k 5 f v;XDEL k 5",
+            "XADD k 5 f v;XGROUP CREATE k g 0;XREADGROUP GROUP g c STREAMS k >;XTRIM k MAXLEN 0",
+            "XADD k 8 f v;XADD k 9 g w;XADD k 10 f v;XGROUP CREATE k g 0;\
+             XREADGROUP GROUP g c STREAMS k >;XTRIM k MINID 9;XDEL k 10",
             "XADD k 1 f v;XADD k 2 g w h x;XADD k 3 f v;XGROUP CREATE k idle 2;\
              XGROUP CREATE k g 0;XREADGROUP GROUP g c COUNT 2 STREAMS k >;XDEL k 3",
         ] {
