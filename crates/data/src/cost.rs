@@ -20,6 +20,10 @@ pub(crate) const STEP: usize = 20;
 /// A byte that is held until the request ends. This price bounds memory, not time.
 pub(crate) const HELD_BYTE: usize = 2;
 
+/// A byte and a record that the next checkpoint must hash and write again, although no effect contains them.
+pub const REWRITTEN_BYTE: usize = 4;
+pub(crate) const REWRITTEN_RECORD: usize = 500;
+
 /// This many bytes are copied or compared for one unit.
 const BYTES_PER_UNIT: usize = 8;
 

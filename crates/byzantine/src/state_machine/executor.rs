@@ -13,7 +13,7 @@ use quorate_base::codec::Reader;
 use quorate_base::{Index, Millis, Prng};
 use quorate_data::command::{KeyPositions, flag};
 use quorate_data::commands::in_database;
-use quorate_data::cost::Meter;
+use quorate_data::cost::{Meter, REWRITTEN_BYTE};
 use quorate_data::keyspace::version_index;
 use quorate_data::parse::is_word;
 use quorate_data::place::{SpaceMap, SpaceShards};
@@ -374,6 +374,7 @@ impl Executor {
             run.charge(command.work_bytes(args, &sizes, names_bytes))?;
             run.scans += usize::from(command.spec.name == "scan");
         }
+        let unflushed = self.unflushed_bytes(keys);
         let (start, logged) = (run.out.len(), self.data().batch().len());
         // PFCOUNT caches its result in the value, which a reader must not change.
         self.settings.records_counts =
@@ -402,6 +403,9 @@ impl Executor {
                 keys.iter().for_each(|key| self.keyspace().reorder_key(key));
             }
             run.charge(
+                (REWRITTEN_BYTE * self.unflushed_bytes(keys).saturating_sub(unflushed)) as u64,
+            )?;
+            run.charge(
                 COMMAND_COST + OUTPUT_BYTE_COST * (written + (run.out.len() - start) as u64),
             )?;
         } else {
@@ -409,6 +413,13 @@ impl Executor {
         }
         run.check_reply()?;
         if self.bytes > run.bytes_max { Err(FULL) } else { Ok(()) }
+    }
+
+    /// Adds up the strings among sorted keys that the next checkpoint writes, whole even if one byte has changed.
+    fn unflushed_bytes(&self, keys: &[&[u8]]) -> usize {
+        keys.chunk_by(PartialEq::eq)
+            .map(|same| self.data().changed_string_bytes(same[0], self.checkpoint))
+            .sum()
     }
 
     /// Adds up the sizes of sorted keys, counting each once.

@@ -119,3 +119,16 @@ fn a_removal_costs_what_it_removes() {
         assert!(space.machine.costs()[0].1 > 100_000, "{line}");
     }
 }
+
+#[test]
+fn a_request_pays_for_what_the_checkpoint_rewrites() {
+    let mut space = Space::new(2, 1 << 20);
+    space.check(&format!("setrange l:s 100000 x;hset l:h f {}", "x".repeat(100_000)), "*2|");
+    space.restart();
+    for (line, rewrites) in
+        [("setbit l:s 7 1", true), ("setbit l:s 6 1", false), ("renamenx l:h l:i", true)]
+    {
+        space.check(line, ":");
+        assert_eq!(space.machine.costs()[0].1 > 400_000, rewrites, "{line}");
+    }
+}

@@ -131,7 +131,7 @@ fn the_corpus_has_the_digest_of_rules_2() {
     ];
     assert_eq!(
         digest_of(2, &corpus.concat(), &mut unused),
-        "64ded8934683d761c22689f030586e66aeef1161d9ef94daaccf0c81c670a89f"
+        "1019de2b4ebddb0ab0939c58f7efed5b4fcc384aac8c5424e6e10c22ed477d9a"
     );
     assert_eq!(unused, BTreeSet::new(), "these commands never succeed in the corpus");
 }

@@ -1,7 +1,7 @@
 //! Sizes, listings and watch tokens of a resident shard that depend only on its content. The usual
 //! ones also depend on spare capacity and tombstones, so replicas that must agree cannot use them.
 
-use crate::keyspace::{DELETION_CELLS, Keyspace, version};
+use crate::keyspace::{DELETION_CELLS, Keyspace, version, version_index};
 use crate::place::place_hash;
 use crate::value::entry::Entry;
 use quorate_base::Index;
@@ -28,6 +28,15 @@ impl Keyspace {
     pub fn content_bytes_of(&self, key: &[u8]) -> u64 {
         let entry = self.index.get(place_hash(self.index.seed(), key), key);
         entry.filter(|entry| !entry.is_tomb()).map_or(0, content_bytes)
+    }
+
+    /// Returns the length of a string that has changed since block `index`; 0 for any other key.
+    pub fn changed_string_bytes(&self, key: &[u8], index: Index) -> usize {
+        let entry = self
+            .index
+            .get(self.place(key), key)
+            .filter(|it| !it.is_tomb() && version_index(it.version()) > index);
+        entry.and_then(Entry::value).map_or(0, <[u8]>::len)
     }
 
     /// Makes listings independent of tombstones. The caller must then report each key that it creates

@@ -299,7 +299,11 @@ impl Sorted {
     /// Marks every element as changed, as if all had just been put.
     #[inline]
     pub fn change_all(&mut self, mark: u8) {
-        cost::charge(self.len());
+        if cost::is_counted() {
+            cost::charge(
+                cost::REWRITTEN_RECORD * self.len() + cost::REWRITTEN_BYTE * self.content_bytes(),
+            );
+        }
         match &mut self.0 {
             Repr::Small(small) => small.change_all(mark),
             Repr::Tree(tree) => tree.change_all(mark),
