@@ -118,8 +118,10 @@ features! {
     UndoMigration = 17,
     /// ACL rules may name actions, such as `quorate|space|list`, and the subcommands of `SENTINEL`.
     ActionRules = 17,
-    /// Leaders report what their shards cost.
+    /// Leaders report what their shards cost, and a split can choose the new shard's worker.
     ShardCosts = 17,
+    /// Links that nothing depends on send fewer keepalives.
+    QuietLinks = 17,
     /// A space's minimum of shards can be altered.
     ShardsMin = 17,
     /// A keyspace event may carry the number that its database had at the write.

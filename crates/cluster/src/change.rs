@@ -116,6 +116,13 @@ pub enum Change {
         /// The node that founds the new shard.
         founder: NodeId,
     },
+    /// Skips shard ids, so that the next new shard has this home.
+    AlignShardId {
+        /// The home.
+        worker: u16,
+        /// The workers of a node.
+        workers: u16,
+    },
     /// Merges two adjacent shards.
     Merge {
         /// The surviving shard.
@@ -237,6 +244,7 @@ impl Change {
     pub fn level(&self) -> u32 {
         match self {
             Self::Ca(_) => Feature::CaRotation.level(),
+            Self::AlignShardId { .. } => Feature::ShardCosts.level(),
             Self::Undo(_) => Feature::UndoMigration.level(),
             Self::Reserve(..) | Self::Unreserve(_) | Self::SetByzantineMember(..) => {
                 Feature::ByzantineSpaces.level()
@@ -362,6 +370,11 @@ impl Change {
             Self::Residency(change) => return change.apply(map),
             Self::Undo(change) => change.apply(map)?,
             Self::Split { shard, at, founder } => return map.split(*shard, *at, *founder),
+            &Self::AlignShardId { worker, workers } => {
+                let mut ids = (map.next_shard()..).take(workers.into());
+                let id = ids.find(|id| id % u32::from(workers) == u32::from(worker));
+                map.last_shard = id.ok_or("ERR no such worker")? - 1;
+            }
             Self::Merge { left, right } => return map.merge(*left, *right),
             Self::MigrationComplete(id) => {
                 map.complete_migration(*id);

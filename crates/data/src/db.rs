@@ -27,6 +27,7 @@ use crate::value::Value;
 use crate::value::entry::{Coll, EXPIRES, Entry, Kind};
 use crate::value::gap::Gap;
 use quorate_base::mutation::{self, Mutation};
+use quorate_base::shard_table::ShardTable;
 use quorate_base::{Millis, ShardId};
 use smallvec::SmallVec;
 use std::borrow::Cow;
@@ -52,7 +53,7 @@ pub const READ_SET_TOO_LARGE: &str = "ERR The keys of this command lie in severa
 /// Shards by id, and the map from keys to them.
 pub struct Db {
     map: SpaceMap,
-    shards: Vec<Option<Box<Keyspace>>>,
+    shards: ShardTable<Box<Keyspace>>,
     /// The pinned shard, which is the only one that commands see. The caller has already checked
     /// that it owns their keys, so it overrides the map.
     only: Option<ShardId>,
@@ -81,7 +82,7 @@ pub struct Db {
 impl Db {
     /// Creates a `Db` with no shards.
     pub fn new(map: SpaceMap) -> Self {
-        let shards = (0..map.shards()).map(|_| None).collect();
+        let shards = ShardTable::default();
         let routed = (SmallVec::new(), map.place(b""));
         Self {
             map,
@@ -108,8 +109,6 @@ impl Db {
 
     /// Replaces the map. The new one may have more shards.
     pub fn set_map(&mut self, map: SpaceMap) {
-        let shards = (map.shards() as usize).max(self.shards.len());
-        self.shards.resize_with(shards, || None);
         self.routed = (SmallVec::new(), map.place(b""));
         self.map = map;
     }
@@ -125,9 +124,8 @@ impl Db {
         keyspace.keep_expired(self.keeps_expired);
         keyspace.interest().follow_changes(self.follows_changes);
         keyspace.interest().change_for(self.author);
-        let at = keyspace.shard() as usize;
-        assert!(self.shards[at].is_none(), "shard {at} is already present");
-        self.shards[at] = Some(keyspace);
+        let shard = keyspace.shard();
+        assert!(self.shards.insert(shard, keyspace).is_none(), "shard {shard} is already present");
         self.insertions += 1;
     }
 
@@ -165,25 +163,24 @@ impl Db {
     /// Replaces a shard's keyspace and returns the old one.
     pub(crate) fn swap_shard(&mut self, mut keyspace: Box<Keyspace>) -> Box<Keyspace> {
         keyspace.keep_expired(self.keeps_expired);
-        let at = keyspace.shard() as usize;
-        self.shards[at].replace(keyspace).expect("the shard is here")
+        self.shards.insert(keyspace.shard(), keyspace).expect("the shard is here")
     }
 
     /// Takes a shard out.
     pub fn remove(&mut self, shard: ShardId) -> Option<Box<Keyspace>> {
-        self.shards[shard as usize].take()
+        self.shards.remove(shard)
     }
 
     /// A shard, if it is here.
     #[inline]
     pub fn get(&self, shard: ShardId) -> Option<&Keyspace> {
-        self.shards[shard as usize].as_deref()
+        self.shards.get(shard).map(Box::as_ref)
     }
 
     /// Returns a shard. Panics if it is not present.
     #[inline]
     pub fn shard(&mut self, shard: ShardId) -> &mut Keyspace {
-        match self.shards[shard as usize].as_deref_mut() {
+        match self.shards.get_mut(shard) {
             Some(keyspace) => keyspace,
             None => panic!("shard {shard} is not present"),
         }
@@ -235,12 +232,12 @@ impl Db {
 
     /// The shards that are here, in order of their ids.
     pub fn iter_mut(&mut self) -> impl Iterator<Item = &mut Keyspace> {
-        self.shards.iter_mut().flatten().map(|k| &mut **k)
+        self.shards.values_mut().map(|k| &mut **k)
     }
 
     /// The shards that are here, in order of their ids.
     pub fn iter(&self) -> impl Iterator<Item = &Keyspace> {
-        self.shards.iter().flatten().map(|k| &**k)
+        self.shards.values().map(|k| &**k)
     }
 
     /// Where `key` lives, for a command that is about to execute on it.
@@ -269,7 +266,7 @@ impl Db {
     #[inline]
     pub(crate) fn cold(&mut self, key: &[u8]) -> Option<(u64, &mut Keyspace)> {
         let Place { shard, hash } = self.route(key);
-        let keyspace = self.shards[self.only.unwrap_or(shard) as usize].as_deref_mut()?;
+        let keyspace = self.shards.get_mut(self.only.unwrap_or(shard))?;
         (!keyspace.resident).then_some((hash, keyspace))
     }
 
@@ -339,7 +336,7 @@ impl Db {
             if *bytes > READ_SET_BYTES_MAX {
                 return Err(Error::failure(READ_SET_TOO_LARGE));
             }
-            if self.shards[self.map.place(key).shard as usize].is_none() {
+            if self.get(self.map.place(key).shard).is_none() {
                 return Ok(None);
             }
         }
@@ -618,11 +615,9 @@ impl Db {
 
     /// Drops every key of a database, or of all.
     pub fn clear(&mut self, database: Option<u8>) {
-        for shard in 0..self.shards.len() as ShardId {
-            if self.sees(database, shard)
-                && let Some(keyspace) = &mut self.shards[shard as usize]
-            {
-                keyspace.clear();
+        for shard in Vec::from_iter(self.iter().map(Keyspace::shard)) {
+            if self.sees(database, shard) {
+                self.shard(shard).clear();
             }
         }
     }

@@ -9,6 +9,7 @@ use crate::place::database::DATABASES;
 use quorate_base::codec::{Reader, put_bytes, put_varint};
 use quorate_base::hash::hash64;
 use quorate_base::limits::SLOTS;
+use quorate_base::shard_table::ShardTable;
 use quorate_base::slot::slot_of;
 use quorate_base::{ShardId, SpaceId};
 use smallvec::SmallVec;
@@ -84,7 +85,7 @@ pub struct SpaceMap {
     shards: u32,
     /// Per shard: its space's position in `spaces` followed by `databases`, and its position in
     /// that space.
-    owners: Vec<Option<(u32, u32)>>,
+    owners: ShardTable<(u32, u32)>,
     seed: u64,
 }
 
@@ -177,10 +178,10 @@ impl SpaceMap {
         let databases_from = of_databases.min().unwrap_or(ShardId::MAX);
         let all = spaces.iter().chain(&databases).flat_map(SpaceShards::shards);
         let shards = all.max().map_or(0, |last| last + 1);
-        let mut owners = vec![None; shards as usize];
+        let mut owners = ShardTable::default();
         for (space, at) in spaces.iter().chain(&databases).zip(0..) {
             for (shard, nth) in space.shards().zip(0..) {
-                owners[shard as usize] = Some((at, nth));
+                owners.insert(shard, (at, nth));
             }
         }
         Self {
@@ -370,7 +371,7 @@ impl SpaceMap {
     }
 
     fn owner(&self, shard: ShardId) -> Option<(&SpaceShards, u32)> {
-        let (space, nth) = (*self.owners.get(shard as usize)?)?;
+        let (space, nth) = *self.owners.get(shard)?;
         let at = space as usize;
         let space = self.spaces.get(at).or_else(|| self.databases.get(at - self.spaces.len()));
         Some((space.expect("the owners are those of this map"), nth))

@@ -17,6 +17,7 @@ use quorate_node_session::clients::lifecycle::put_back;
 use quorate_node_session::clients::monitors;
 use quorate_node_session::clients::replies::on_reply;
 use quorate_node_session::conn::Conn;
+use quorate_node_session::notify::feed;
 use quorate_protocol::ids::{ConnId, ReplyId, WorkerId};
 use quorate_protocol::message::TrackingOptions;
 use quorate_protocol::message::{Answer, ClientFilter, Message, Question};
@@ -111,7 +112,11 @@ pub(crate) fn reply(worker: &mut WorkerState, conn: &mut Conn, words: &[&[u8]], 
     let nodes = links
         .reachable()
         .filter(|node| links.supports(*node, Feature::Listings, map) != Some(false))
-        .filter(|node| !names_channel || links.fence.admits_database(*node, conn.selected.inside));
+        .filter(|node| {
+            !names_channel
+                || links.fence.admits_database(*node, conn.selected.inside)
+                    && feed::may_want(worker, *node, words[1])
+        });
     let missing = BTreeMap::from_iter(nodes.map(|node| (node, 0)));
     worker.admin.inquiries.last += 1;
     let ticket = worker.admin.inquiries.last;
@@ -247,7 +252,13 @@ fn answer_for_node(worker: &mut WorkerState, from: NodeId, words: &[&[u8]]) -> u
 
 pub(crate) fn ask(cx: &mut Context, node: NodeId, ticket: u64, words: &[&[u8]]) {
     let message = InquiryMessage::Ask { ticket, worker: cx.id, words: Args::new(words) };
-    cx.links.post_in_order(node, Address::Worker(0), PeerMessage::Inquiry(message));
+    // A count goes with its message, so that the publisher's next one cannot overtake it through another node.
+    let to = if matches!(words[0], RECEIVERS | SHARD_RECEIVERS) {
+        Address::of_feeds(cx.links.node)
+    } else {
+        Address::Worker(0)
+    };
+    cx.links.post_in_order(node, to, PeerMessage::Inquiry(message));
 }
 
 fn finish(worker: &mut WorkerState, ticket: u64) {

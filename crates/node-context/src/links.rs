@@ -8,6 +8,7 @@
 
 pub mod fence;
 pub mod pieces;
+mod quiet;
 
 use crate::links::fence::{Fence, Verdict};
 use crate::links::pieces::LongMessages;
@@ -27,6 +28,7 @@ use quorate_protocol::peer;
 use quorate_protocol::peer::eventual::EventualMessage;
 use quorate_protocol::peer::message::PeerMessage;
 use quorate_protocol::peer::{Address, BUSY_MS};
+use quorate_protocol::peer_session::keepalive_request;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -42,6 +44,7 @@ pub struct Links {
     pub nodes: Vec<NodeId>,
     /// This worker, to which pieces are acknowledged.
     worker: WorkerId,
+    workers: WorkerId,
     /// Messages longer than this are sent in pieces.
     long_bytes: usize,
     links: BTreeMap<NodeId, Link>,
@@ -66,6 +69,7 @@ struct Link {
     /// The messages to send at the end of the turn.
     message_batch: Vec<u8>,
     long: LongMessages,
+    watch: quiet::Watch,
     /// When it came up or went down, by the wall clock; 0 if it never did.
     since: Millis,
     /// The peer's description of itself.
@@ -83,7 +87,12 @@ struct Link {
 impl Links {
     /// Creates a link, initially down, to each node in `config`. A standalone node has none.
     pub fn new(worker: WorkerId, config: &Config) -> Self {
-        let mut links = Self { worker, long_bytes: config.long_bytes, ..Self::default() };
+        let mut links = Self {
+            worker,
+            workers: config.workers,
+            long_bytes: config.long_bytes,
+            ..Self::default()
+        };
         if let Some(cluster) = &config.cluster {
             links.node = cluster.node;
             links.link(cluster.nodes.clone());
@@ -148,6 +157,8 @@ impl Links {
             // It may come back as an older release.
             about.level = 0;
         }
+        // This node may be the one that is cut off.
+        self.watch_all();
         true
     }
 
@@ -278,6 +289,9 @@ impl Links {
     /// Puts a message into this turn's message batch for `to`.
     pub fn post(&mut self, to: NodeId, address: Address, message: &PeerMessage) {
         let Some(link) = self.links.get_mut(&to).filter(|link| link.session != 0) else { return };
+        if message.is_awaited() {
+            link.watch.renew();
+        }
         match self.fence.check(to, address, message) {
             Verdict::Pass => peer::put_message(&mut link.message_batch, address, message),
             Verdict::Replace(part) => peer::put_message(&mut link.message_batch, address, &part),
@@ -291,6 +305,9 @@ impl Links {
         if let Some(link) = self.links.get_mut(&to).filter(|link| link.session != 0)
             && let Some(message) = self.fence.filter(receiver, address, message)
         {
+            if message.is_awaited() {
+                link.watch.renew();
+            }
             link.post_in_order(self.worker, self.long_bytes, address, message);
         }
     }
@@ -298,6 +315,12 @@ impl Links {
     /// Emits this turn's message batches.
     pub fn flush(&mut self, turn: &mut Turn) {
         for (&to, link) in &mut self.links {
+            if let Some(interval_ms) = link.watch.take_change() {
+                turn.effects.push(Effect::Peer {
+                    to,
+                    bytes: keepalive_request(self.worker, self.workers, interval_ms),
+                });
+            }
             if !link.message_batch.is_empty() {
                 let bytes = std::mem::take(&mut link.message_batch);
                 turn.effects.push(Effect::Peer { to, bytes });
@@ -343,6 +366,7 @@ impl Link {
         (self.session, self.since) = (session, now);
         self.message_batch.clear();
         self.long = LongMessages::default();
+        self.watch = quiet::Watch::default();
     }
 
     fn knows_pieces(&self) -> bool {

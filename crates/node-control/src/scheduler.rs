@@ -16,6 +16,7 @@
 //! dropped, so no step runs twice or out of order. None of this state is durable: a new leader of
 //! the meta group collects reports and plans again.
 
+mod costs;
 pub mod eventual;
 pub mod input;
 pub mod leader_balance;
@@ -25,6 +26,7 @@ pub mod slow_node;
 
 pub(crate) use input::{Reports, state};
 
+use self::costs::CostHistory;
 use crate::control::Control;
 use crate::handlers::scheduler;
 use crate::host::{ControlHost, HasControl};
@@ -57,9 +59,11 @@ use quorate_node_replica::meter::catch_up::near;
 use quorate_node_replica::meter::split_point;
 use quorate_node_replica::shards::Shards;
 use quorate_node_router::rerouting::submit_change;
+use quorate_placement::Limits;
 use quorate_placement::{Action, Cause, Division, Explanation, Stuck, Urgency, explain, plan};
 use quorate_protocol::event::Effect;
 use quorate_protocol::ids::WorkerId;
+use quorate_protocol::ids::home;
 use quorate_protocol::message::Message;
 use quorate_protocol::peer::Address;
 use quorate_protocol::peer::message::PeerMessage;
@@ -115,6 +119,7 @@ pub struct Moving {
     /// The time of an early plan, after a relevant report.
     soon: Option<Millis>,
     calm: SizeHistory,
+    costs: CostHistory,
     /// Why the last plan failed.
     failure: Option<String>,
     /// Replicas that the last plan had nowhere to move to. `planned_by` is that plan's map version.
@@ -167,6 +172,10 @@ impl Moving {
         self.calm.forget_all_but(|shard| map.is_in_use(shard));
     }
 
+    fn limits(&self, map: &ClusterMap, window: Millis) -> Limits {
+        Limits { copies_for_load: self.costs.has_lasting_imbalance(window), ..limits(map) }
+    }
+
     /// Returns true, once, when an early plan is due.
     pub(crate) fn has_news(&mut self, now: Millis) -> bool {
         let is_due = self.soon.take_if(|at| *at <= now).is_some();
@@ -207,6 +216,9 @@ impl Moving {
                 self.resigned.entry(from).or_default().begin(now);
             }
             // Keep the old values for what a new leader has not measured yet.
+            if let (0, Some(new), Some(old)) = (report.load, &mut report.work, known.work) {
+                new.cost = old.cost;
+            }
             report.cut = report.cut.or(known.cut.filter(|_| report.load == 0));
             for (new, old) in [(&mut report.bytes, known.bytes), (&mut report.load, known.load)] {
                 *new = if *new == 0 { old } else { *new };
@@ -396,6 +408,7 @@ pub(crate) fn plan_moves(worker: &mut Stack<impl ControlHost>, meta: ShardId) {
     let reports = &moving.reports;
     let has = |shard| reports.get(&shard).map(|report| (report.bytes, report.load));
     moving.calm.judge_splits(&map, has, now, window);
+    moving.costs.update(reports, |shard| moving.calm.is_known(shard, now, window), (now, window));
     let reports = Reports {
         moving,
         disks_free: &disks_free,
@@ -403,9 +416,10 @@ pub(crate) fn plan_moves(worker: &mut Stack<impl ControlHost>, meta: ShardId) {
         workers: worker.cx.config.workers,
     };
     let state = state(&map, &reports, now);
-    let moves = match plan(&state, &limits(&map)) {
+    let moves = match plan(&state, &moving.limits(&map, window)) {
         Ok(plan) => {
             moving.failure = None;
+            moving.costs.note_imbalance(plan.has_uneven_load, now);
             (moving.stuck, moving.planned_by) = (plan.stuck, Some(map.version));
             plan.moves
         }
@@ -419,6 +433,9 @@ pub(crate) fn plan_moves(worker: &mut Stack<impl ControlHost>, meta: ShardId) {
             moving.rebalanced.entry(m.shard).or_default().begin(now);
         }
     }
+    let workers = worker.cx.config.workers;
+    let mut homes =
+        moving.costs.idlest_workers(workers, home(map.next_shard(), workers)).into_iter();
     let changes = moving.plan_eventual(&map, &state, &limits(&map));
     if let Some(order) = moving.resize_eventual(&map, &limits(&map), (now, window)) {
         send_order(worker, order, now);
@@ -427,6 +444,13 @@ pub(crate) fn plan_moves(worker: &mut Stack<impl ControlHost>, meta: ShardId) {
     for m in moves {
         if matches!(m.action, Action::Split { .. } | Action::Merge { .. }) {
             worker.cx.turn.effects.push(Effect::Notice(m.to_string()));
+        }
+        if matches!(m.action, Action::Split { .. })
+            && workers > 1
+            && map.has(Feature::ShardCosts)
+            && let Some(home) = homes.next()
+        {
+            submit_change(worker, Change::AlignShardId { worker: home, workers });
         }
         send_order(worker, Order { shard: m.shard, epoch: m.epoch, action: m.action }, now);
     }
@@ -466,7 +490,7 @@ fn send_order(worker: &mut Stack<impl ControlHost>, order: Order, now: Millis) {
     if leader != worker.cx.links.node {
         return worker.cx.links.post(leader, Address::Shard(shard), &PeerMessage::Order(order));
     }
-    let worker_id = quorate_protocol::ids::home(shard, worker.cx.config.workers);
+    let worker_id = home(shard, worker.cx.config.workers);
     if worker_id == worker.cx.id {
         on_order(worker, order);
     } else {
@@ -574,7 +598,7 @@ pub fn explain_shard(
         workers: worker.cx.config.workers,
     };
     let state = state(worker.cx.topology.dynamic_map(), &reports, worker.cx.turn.now.mono);
-    explain(&state, &limits(worker.cx.topology.dynamic_map()), shard)
+    explain(&state, &dynamic.moving.limits(worker.cx.topology.dynamic_map(), window), shard)
         .map_err(|invalid| invalid.to_string())
 }
 

@@ -215,8 +215,7 @@ fn carry_out(worker: &mut Stack<impl ReplicaHost>, shard: ShardId, out: &mut Out
             worker.replicas.journal.send_after((to, shard, bytes));
         }
     }
-    worker.replicas.shards.commits[shard as usize] =
-        worker.replicas.shards.commits[shard as usize].max(out.commit);
+    worker.replicas.shards.commits[shard] = worker.replicas.shards.commits[shard].max(out.commit);
     replicator(worker).note_durable(shard);
     if out.lost_leadership {
         lose_leadership(worker, shard);
@@ -237,9 +236,9 @@ fn carry_out(worker: &mut Stack<impl ReplicaHost>, shard: ShardId, out: &mut Out
             begin_sending(worker, shard, peer);
         }
     }
-    let commit = worker.replicas.shards.commits[shard as usize];
+    let commit = worker.replicas.shards.commits[shard];
     let durable = worker.replicas.shards.db.get(shard).map_or(0, |k| k.durable().applied);
-    let shards = worker.replicas.shards.id_count();
+    let shards = worker.replicas.shards.ids().len();
     let has_changes = worker.replicas.shards.has_changes(shard);
     let local = &mut worker.replicas.shards[shard];
     let replica = local.replica.as_mut().expect("shards of a cluster have replicas");
@@ -303,7 +302,7 @@ fn persist(worker: &mut Stack<impl HasReplicas>, shard: ShardId, out: &mut Outpu
 fn lose_leadership<H: ReplicaHost>(worker: &mut Stack<H>, shard: ShardId) {
     worker.cx.turn.mark(RarePath::LeadershipLost);
     worker.cx.turn.report_shard_event(shard, ShardEventKind::LeadershipLost, None);
-    let commit = worker.replicas.shards.commits[shard as usize];
+    let commit = worker.replicas.shards.commits[shard];
     let ahead = proposer(worker).drop_changes(shard);
     H::on_leadership_lost(worker, shard);
     let is_building_flush = worker.replicas.shards.db.shard(shard).is_building_flush();

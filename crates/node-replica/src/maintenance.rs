@@ -100,9 +100,9 @@ pub struct Maintenance {
     /// The journal ticket at the last check; if unchanged, no write has added memory.
     looked: u64,
     /// Round-robin cursors over the shards, for warming, expiry and sweeping.
-    warming: usize,
-    expiring: usize,
-    sweeping: usize,
+    warming: ShardId,
+    expiring: ShardId,
+    sweeping: ShardId,
     /// When a shard's log tail was last rewritten to the journal.
     written_again: Option<Millis>,
     /// Shards whose flush is being built.
@@ -254,9 +254,8 @@ fn expire<H: ReplicaHost>(worker: &mut Stack<H>, is_paused: bool) {
     if !may_expire(worker, is_paused) {
         return;
     }
-    let (count, first, mut limit) =
-        (worker.replicas.shards.id_count(), worker.replicas.maintenance.expiring, EXPIRE_KEYS_MAX);
-    for shard in (0..count).map(|step| ((first + step) % count) as ShardId) {
+    let mut limit = EXPIRE_KEYS_MAX;
+    for shard in worker.replicas.shards.ids_from(worker.replicas.maintenance.expiring) {
         bound_turn(worker);
         let now = worker.cx.turn.now.wall;
         let due = worker
@@ -287,7 +286,7 @@ fn expire<H: ReplicaHost>(worker: &mut Stack<H>, is_paused: bool) {
         limit = limit.saturating_sub(removed);
         if limit == 0 {
             (worker.replicas.maintenance.hurry, worker.replicas.maintenance.expiring) =
-                (true, shard as usize + 1);
+                (true, shard + 1);
             return;
         }
     }
@@ -298,7 +297,7 @@ fn sweep<H: ReplicaHost>(worker: &mut Stack<H>, interval_over: bool, is_paused: 
     if !may_expire(worker, is_paused) {
         return;
     }
-    let (count, first) = (worker.replicas.shards.id_count(), worker.replicas.maintenance.sweeping);
+
     let mut reading = worker
         .replicas
         .shards
@@ -307,7 +306,7 @@ fn sweep<H: ReplicaHost>(worker: &mut Stack<H>, interval_over: bool, is_paused: 
         .filter(|it| it.sweep_phase() == SweepPhase::Reading)
         .count();
     let (mut may_probe, mut may_finish) = (interval_over, true);
-    for shard in (0..count).map(|step| ((first + step) % count) as ShardId) {
+    for shard in worker.replicas.shards.ids_from(worker.replicas.maintenance.sweeping) {
         let Some(phase) = worker
             .replicas
             .shards
@@ -350,7 +349,7 @@ fn sweep<H: ReplicaHost>(worker: &mut Stack<H>, interval_over: bool, is_paused: 
             worker.replicas.maintenance.loading.expect(shard);
             reading += 1;
             if phase == SweepPhase::Paused {
-                (may_probe, worker.replicas.maintenance.sweeping) = (false, shard as usize + 1);
+                (may_probe, worker.replicas.maintenance.sweeping) = (false, shard + 1);
             }
         }
     }
@@ -541,7 +540,7 @@ impl Maintainer<'_> {
         }
         let (is_impatient, may_flush) = (self.flush_view().is_impatient(), self.may_flush());
         let Some(local) = self.shards.logs.get_mut(shard) else { return };
-        if is_impatient && local.applied_index() > self.shards.commits[shard as usize] {
+        if is_impatient && local.applied_index() > self.shards.commits[shard] {
             return;
         }
         let keyspace = self.shards.db.shard(shard);
@@ -600,7 +599,7 @@ impl Maintainer<'_> {
     /// rolled back.
     pub(crate) fn release_flush(&mut self, shard: ShardId) {
         let local = &mut self.shards.logs[shard];
-        let commit = self.shards.commits[shard as usize];
+        let commit = self.shards.commits[shard];
         if let Some(flush) = local.flush.take_if(|f| f.mark.applied <= commit) {
             self.turn.effects.push(Effect::Flush(flush));
         }
@@ -679,7 +678,7 @@ impl Maintainer<'_> {
         if self.turn.now.mono < self.maintenance.budget.no_warming_until {
             return;
         }
-        let count = self.shards.id_count();
+
         let headroom =
             (self.maintenance.budget.share(self.turn.now.mono, self.config.memory_bytes_max) / 10
                 * 9)
@@ -692,23 +691,21 @@ impl Maintainer<'_> {
         } else {
             headroom / budget::SLACK_PARTS
         };
-        for step in 0..count {
-            let shard = (self.maintenance.warming + step) % count;
-            if !self.shards.is_at_home(shard as ShardId)
-                || !self.shards.is_serving(shard as ShardId)
+        for shard in self.shards.ids_from(self.maintenance.warming) {
+            if !self.shards.is_at_home(shard)
+                || !self.shards.is_serving(shard)
                 // Each failed read would cost a leader its leadership.
-                || self.shards[shard as ShardId].damage.is_known()
+                || self.shards[shard].damage.is_known()
             {
                 continue;
             }
-            let keyspace = self.shards.db.shard(shard as ShardId);
+            let keyspace = self.shards.db.shard(shard);
             let has_space = !keyspace.resident() && keyspace.missing_bytes() <= headroom;
             let Some(from) = keyspace.loads_from().filter(|_| has_space) else { continue };
             self.maintenance.warming = shard;
-            if self.read_until(shard as ShardId, Reader::Load, &from).is_some() {
+            if self.read_until(shard, Reader::Load, &from).is_some() {
                 // A read error is reported to the next command that needs the data.
-                let loaded =
-                    self.shards.db.shard(shard as ShardId).load_some(self.config.load_pairs);
+                let loaded = self.shards.db.shard(shard).load_some(self.config.load_pairs);
                 self.maintenance.hurry |= loaded.is_ok();
             }
             return;
@@ -745,7 +742,7 @@ impl FlushView<'_> {
             (Some(local), Some(keyspace)) => {
                 if let Some(replica) = local.replica.as_ref().filter(|_| self.stopping) {
                     let waits_for_others = !self.shards.is_serving(shard)
-                        || local.applied_index() > self.shards.commits[shard as usize];
+                        || local.applied_index() > self.shards.commits[shard];
                     return keyspace.durable().applied >= replica.stop_at
                         || self.is_impatient() && waits_for_others;
                 }
@@ -767,8 +764,7 @@ impl FlushView<'_> {
 
     /// Whether memory has keys that the table of `shard` has lost, and a flush can save them.
     fn is_rewriting(&self, shard: ShardId) -> bool {
-        let is_committed =
-            || self.shards[shard].applied_index() <= self.shards.commits[shard as usize];
+        let is_committed = || self.shards[shard].applied_index() <= self.shards.commits[shard];
         self.shards.can_rewrite(shard) && (!self.is_impatient() || is_committed())
     }
 }

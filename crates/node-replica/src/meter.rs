@@ -16,6 +16,7 @@ use quorate_base::{Millis, ShardId};
 use quorate_cluster::config::{Config, WorkerClock};
 use quorate_data::{Spec, database};
 use quorate_node_context::call::keys_of;
+use quorate_placement::WORKER_COST;
 use quorate_placement::Work;
 use quorate_protocol::peer::message::{Body, Place};
 use quorate_protocol::request::{PendingRequest, Sender};
@@ -176,7 +177,13 @@ impl Meter {
         // A split outlasts its cause by minutes, so one busy window is not enough.
         let before = std::mem::replace(&mut self.worker_percent, percent(used_us));
         let worker_percent = before.min(self.worker_percent);
-        self.work = Work { worker_percent, shard_percent: percent(shard_us), division };
+        let cost = shard_us * (WORKER_COST / 100) / percent_us.max(1);
+        let saturated_windows = self.work.saturated_windows.saturating_add(1);
+        self.work =
+            Work { worker_percent, saturated_windows, cost: cost.min(WORKER_COST), division };
+        if !self.work.is_saturated() {
+            self.work.saturated_windows = 0;
+        }
         self.cut = cut;
     }
 
@@ -269,7 +276,7 @@ mod tests {
             meter.served = own;
             meter.update(to, WINDOW, Some(WorkerClock { used_us: || 0, core_percent }));
         }
-        (meter.work().worker_percent, meter.work().shard_percent)
+        (meter.work().worker_percent, (meter.work().cost / 10_000) as u8)
     }
 
     #[test]

@@ -107,7 +107,7 @@ impl Replicas {
     pub fn start(&mut self, cx: &mut Context, write: FirstWrite) {
         let FirstWrite { shard, mut records, seq } = write;
         let local = &mut self.shards.logs[shard];
-        self.shards.commits[shard as usize] = local.log.commit();
+        self.shards.commits[shard] = local.log.commit();
         if !records.is_empty() {
             local.persists += 1;
             self.journal.write(&mut records);
@@ -150,7 +150,7 @@ impl Replicas {
         self.shards.ready.clear();
         for local in self.shards.logs.iter_mut() {
             let commit = local.log.commit();
-            self.shards.commits[local.id as usize] = commit;
+            self.shards.commits[local.id] = commit;
             let replica = if local.damage.is_unserved() {
                 Replica::without_table(
                     self.shards.db.get(local.id).map_or(0, |k| k.durable().applied),

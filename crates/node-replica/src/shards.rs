@@ -22,30 +22,35 @@ use crate::replication::replica::{Phase, Replica};
 use crate::shards::lending::Lending;
 use crate::shards::shard::Shard;
 use quorate_base::ids::NodeId;
+use quorate_base::shard_table::ShardTable;
 use quorate_base::{Index, ShardId};
 use quorate_cluster::SpaceKind;
 use quorate_cluster::replica_sets::EventualState;
 use quorate_data::keyspace::LookUps;
 use quorate_data::place::{SpaceMap, SpaceShards};
 use quorate_data::{Db, Keyspace, clock};
+use quorate_node_context::per_shard::PerShard;
 use quorate_node_context::turn::Turn;
 use quorate_protocol::ids::{Owner, WorkerId, home};
-use std::collections::VecDeque;
-use std::ops::Range;
+use std::collections::{BTreeSet, VecDeque};
+use std::sync::Arc;
 
 /// This worker's home shards, minus those lent out, plus those borrowed.
 pub struct Shards {
     /// This worker, and the number of workers.
     worker: WorkerId,
     workers: WorkerId,
+    /// See [`Shards::ids`] and [`Shards::id_count`].
+    ids: Arc<[ShardId]>,
+    id_count: usize,
     /// Logs and wait lists.
     pub logs: Logs,
     /// Their data.
     pub db: Db,
     /// The last known commit index of each, here or not.
-    pub(crate) commits: Vec<Index>,
+    pub(crate) commits: PerShard<Index>,
     /// For each, the outputs of this worker that wait for an index, ascending.
-    pub(crate) waiting: Vec<VecDeque<(Index, Owner)>>,
+    pub(crate) waiting: PerShard<VecDeque<(Index, Owner)>>,
     lending: Lending,
     /// Replicas whose logs must be drained before the turn ends.
     pub(crate) ready: Vec<ShardId>,
@@ -63,45 +68,49 @@ pub struct Trace {
 
 /// The local [`Shard`]s, indexed by id.
 #[derive(Debug, Default)]
-pub struct Logs(Vec<Option<Box<Shard>>>);
+pub struct Logs(ShardTable<Box<Shard>>);
 
 impl Shards {
     /// Creates an empty set, sized for `map`.
     pub(crate) fn new(worker: WorkerId, workers: WorkerId, map: SpaceMap) -> Self {
-        let count = map.shards() as usize;
+        let (ids, id_count) = ((0..map.shards()).collect(), map.shards() as usize);
         let (logs, db) = (Logs::default(), Db::new(map));
-        let mut shards = Self {
+        Self {
             worker,
             workers,
+            ids,
+            id_count,
             logs,
             db,
-            commits: Vec::new(),
-            waiting: Vec::new(),
+            commits: PerShard::default(),
+            waiting: PerShard::default(),
             lending: Lending::default(),
             ready: Vec::new(),
             usage: Usage::default(),
-        };
-        shards.grow(count);
-        shards
+        }
     }
 
-    /// Returns all shard ids, including those of other workers.
-    pub fn ids(&self) -> Range<ShardId> {
-        0..self.logs.0.len() as ShardId
+    /// Returns the shards that are in use or still here, including those of other workers.
+    pub fn ids(&self) -> impl ExactSizeIterator<Item = ShardId> + use<> {
+        self.ids_from(0)
     }
 
-    /// Returns the number of shard ids.
+    /// Like [`Shards::ids`], but starts at `first` and wraps around.
+    pub fn ids_from(&self, first: ShardId) -> impl ExactSizeIterator<Item = ShardId> + use<> {
+        let (ids, start) = (Arc::clone(&self.ids), self.ids.partition_point(|it| *it < first));
+        (start..start + ids.len()).map(move |at| ids[at.checked_sub(ids.len()).unwrap_or(at)])
+    }
+
+    /// Returns how many ids the cluster is known to have given out.
     pub fn id_count(&self) -> usize {
-        self.logs.0.len()
+        self.id_count
     }
 
-    /// Grows the tables to at least `count` ids.
-    pub(crate) fn grow(&mut self, count: usize) {
-        let count = self.id_count().max(count);
-        self.logs.0.resize_with(count, || None);
-        self.commits.resize(count, 0);
-        self.waiting.resize_with(count, VecDeque::new);
-        self.lending.grow(count);
+    /// Follows a change of the map.
+    pub(crate) fn set_ids(&mut self, mut in_use: BTreeSet<ShardId>) {
+        in_use.extend(self.iter().map(|it| it.id));
+        self.ids = in_use.into_iter().collect();
+        self.id_count = self.id_count.max(self.db.map().shards() as usize);
     }
 
     pub fn get(&self, shard: ShardId) -> Option<&Shard> {
@@ -128,13 +137,12 @@ impl Shards {
 
     /// Inserts a shard's log. Its data is inserted separately.
     pub(crate) fn put(&mut self, shard: Box<Shard>) {
-        let at = shard.id as usize;
-        self.logs.0[at] = Some(shard);
+        self.logs.0.insert(shard.id, shard);
     }
 
     /// Takes the log of a shard out, and leaves its data.
     pub(crate) fn take(&mut self, shard: ShardId) -> Option<Box<Shard>> {
-        self.logs.0[shard as usize].take()
+        self.logs.0.remove(shard)
     }
 
     // --- roles -------------------------------------------------------------------------------
@@ -239,7 +247,7 @@ impl Shards {
     #[inline]
     pub fn applied(&self, shard: ShardId) -> Index {
         let memory = self.logs[shard].replica.as_ref().map_or(0, |replica| replica.applied_index);
-        memory.min(self.commits[shard as usize])
+        memory.min(self.commits[shard])
     }
 
     /// Returns the last known commit index of any shard. Only this layer advances it:
@@ -251,13 +259,13 @@ impl Shards {
     /// ```
     #[inline]
     pub fn commit_index(&self, shard: ShardId) -> Index {
-        self.commits[shard as usize]
+        self.commits[shard]
     }
 
     /// Notes that `owner` holds output until a standalone shard has committed `index`.
     #[inline]
     pub fn await_commit(&mut self, shard: ShardId, index: Index, owner: Owner) {
-        let waiting = &mut self.waiting[shard as usize];
+        let waiting = &mut self.waiting[shard];
         if waiting.back() != Some(&(index, owner)) {
             waiting.push_back((index, owner));
         }
@@ -267,7 +275,7 @@ impl Shards {
     #[inline]
     pub fn take_released(&mut self, shard: ShardId) -> Option<Owner> {
         let commit = self.commit_index(shard);
-        self.waiting[shard as usize].pop_front_if(|it| it.0 <= commit).map(|(_, owner)| owner)
+        self.waiting[shard].pop_front_if(|it| it.0 <= commit).map(|(_, owner)| owner)
     }
 
     /// Whether a log must be drained before the turn ends.
@@ -376,19 +384,19 @@ impl Shards {
 
 impl Logs {
     pub(crate) fn get(&self, shard: ShardId) -> Option<&Shard> {
-        self.0.get(shard as usize)?.as_deref()
+        self.0.get(shard).map(Box::as_ref)
     }
 
     pub fn get_mut(&mut self, shard: ShardId) -> Option<&mut Shard> {
-        self.0.get_mut(shard as usize)?.as_deref_mut()
+        self.0.get_mut(shard).map(Box::as_mut)
     }
 
     fn iter(&self) -> impl Iterator<Item = &Shard> {
-        self.0.iter().flatten().map(|shard| &**shard)
+        self.0.values().map(|shard| &**shard)
     }
 
     pub fn iter_mut(&mut self) -> impl Iterator<Item = &mut Shard> {
-        self.0.iter_mut().flatten().map(|shard| &mut **shard)
+        self.0.values_mut().map(|shard| &mut **shard)
     }
 }
 
@@ -414,7 +422,7 @@ impl std::ops::Index<ShardId> for Logs {
 
     #[inline]
     fn index(&self, shard: ShardId) -> &Shard {
-        match &self.0[shard as usize] {
+        match self.0.get(shard) {
             Some(here) => here,
             None => panic!("shard {shard} is not here"),
         }
@@ -424,7 +432,7 @@ impl std::ops::Index<ShardId> for Logs {
 impl std::ops::IndexMut<ShardId> for Logs {
     #[inline]
     fn index_mut(&mut self, shard: ShardId) -> &mut Shard {
-        match &mut self.0[shard as usize] {
+        match self.0.get_mut(shard) {
             Some(here) => here,
             None => panic!("shard {shard} is not here"),
         }

@@ -38,7 +38,7 @@ fn start_gateway() -> Worker {
         admin: Calls::default(),
         cx,
     };
-    hosting(&mut worker).fill_absent(0);
+    hosting(&mut worker).fill_absent();
     for node in [2, 3] {
         worker.cx.links.on_up(node, 0);
     }

@@ -38,3 +38,4 @@ pub mod tokens;
 pub mod transaction;
 pub mod users;
 pub mod wait;
+pub mod watched_links;

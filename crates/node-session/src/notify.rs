@@ -3,6 +3,7 @@
 
 pub mod events;
 pub mod feed;
+pub mod interest;
 pub mod listeners;
 pub mod pubsub;
 pub mod sentinel_events;
@@ -28,6 +29,7 @@ pub struct Notifications {
     pub pubsub: pubsub::PubSub,
     pub tracking: tracking::Tracking,
     pub listeners: listeners::Listeners,
+    pub(crate) interest: interest::Interest,
     pub(crate) outgoing: feed::outgoing::Outgoing,
     pub(crate) incoming: feed::incoming::Incoming,
     /// Which shards of the default space this node led when the cluster port last had subscribers.

@@ -71,6 +71,7 @@ impl Sessions {
             self.outage.deadline(),
             self.notifications.outgoing.deadline(),
             self.notifications.incoming.deadline(),
+            self.notifications.interest.deadline(),
         ]
         .into_iter()
         .flatten()

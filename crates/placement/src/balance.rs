@@ -20,6 +20,7 @@
 
 use crate::moves::{Action, Urgency};
 use crate::planner::{HOLDS, LEADS, Planner, leader_weights_of, weights_of};
+use crate::relief::percent;
 use crate::text::bytes;
 use std::collections::BinaryHeap;
 
@@ -27,8 +28,9 @@ use std::collections::BinaryHeap;
 const CANDIDATES_MAX: usize = 4;
 /// Movable shards of a node that are examined before the best one so far is chosen.
 const SHARDS_MAX: usize = 64;
-/// The measure of leaders that counts their requests.
+/// The measure of leaders that counts their cost, and that of replicas.
 const LOAD: usize = 1;
+const HELD_LOAD: usize = 2;
 /// Smaller changes of `P` may be rounding errors.
 pub(crate) const IMPROVEMENT_MIN: f64 = 1e-9;
 
@@ -43,7 +45,7 @@ impl Planner<'_> {
         // A node sheds no more replicas at a time than it may receive. Otherwise one node could
         // shed too many before the others start, and would have to be refilled.
         let mut open = vec![self.limits.copies_per_node_max; self.sites.len()];
-        for measure in 0..HOLDS {
+        for measure in (0..HOLDS).filter(|it| *it != HELD_LOAD || self.limits.copies_for_load) {
             self.balance_replicas(measure, &held, &mut open);
         }
     }
@@ -60,8 +62,11 @@ impl Planner<'_> {
             }
             while let Some((shard, to)) = self.best_transfer(measure, band, from, led.of(from)) {
                 let shares = [self.sites[from].leads[measure], self.sites[to].leads[measure]];
-                let what = ["leaders", "requests/s to leaders"][measure];
-                let reason = self.balance_reason(from, to, shares.map(whole), what, band);
+                let (shares, what) = match measure {
+                    LOAD => (shares.map(percent), "of a worker for its leaders"),
+                    _ => (shares.map(whole), "leaders"),
+                };
+                let reason = self.balance_reason(from, to, shares, what, band);
                 let action = Action::Transfer { from: self.id(from), to: self.id(to) };
                 self.issue(shard, Urgency::Balance, action, reason);
             }
@@ -87,7 +92,8 @@ impl Planner<'_> {
             let is_home = |site: usize| region == Some(self.sites[site].region);
             for to in self.fit_to_lead(shard, from) {
                 let gap = self.led(from, measure) - self.led(to, measure);
-                let is_worse = is_home(from) && !is_home(to);
+                let is_worse = is_home(from) && !is_home(to)
+                    || self.workers.would_overload(self.shard(shard), from, to);
                 if gap <= band || is_worse || self.admit_transfers_of(to).is_err() {
                     continue;
                 }
@@ -149,7 +155,7 @@ impl Planner<'_> {
                 let (shares, what) = match measure {
                     0 => (shares.map(whole), "replicas"),
                     1 => (shares.map(|bytes_held| bytes(bytes_held as u64)), "of data"),
-                    _ => (shares.map(whole), "requests/s to shards it holds"),
+                    _ => (shares.map(percent), "of a worker for the shards it holds"),
                 };
                 let reason = self.balance_reason(from, to, shares, what, band);
                 let instead_of = Some(self.id(from));
@@ -264,6 +270,16 @@ impl Planner<'_> {
     }
 
     // --- both --------------------------------------------------------------------------------------
+
+    /// See [`crate::Plan::has_uneven_load`].
+    pub(crate) fn has_uneven_load(&self) -> bool {
+        let is_uneven = |share: &dyn Fn(usize) -> f64| {
+            let shares = || (0..self.sites.len()).filter(|it| self.sites[*it].takes).map(share);
+            shares().fold(0.0, f64::max) - shares().fold(f64::INFINITY, f64::min)
+                > self.limits.load_band
+        };
+        is_uneven(&|site| self.led(site, LOAD)) && is_uneven(&|site| self.held(site, HELD_LOAD))
+    }
 
     /// Whether the shard or its leader may be moved merely as an optimisation.
     pub(crate) fn is_movable(&self, shard: usize) -> bool {

@@ -35,8 +35,10 @@ pub struct Limits {
     /// Lower bound on the mean bytes per unit of weight, so that tiny differences in a nearly empty
     /// cluster cause no moves.
     pub bytes_floor: u64,
-    /// Lower bound on the mean requests per second, for the same reason.
-    pub load_floor: u64,
+    /// Lower bound on the mean cost per node, for the same reason.
+    pub cost_floor: u64,
+    /// Whether replicas move to even out load. The caller allows it once [`crate::Plan::has_uneven_load`] has lasted.
+    pub copies_for_load: bool,
     /// A shard with more bytes is split.
     pub split_bytes: u64,
     /// The requests per second that decide on a split for load; see [`Limits::is_overloaded`].
@@ -62,7 +64,8 @@ impl Default for Limits {
             balance_band: 0.1,
             load_band: 0.25,
             bytes_floor: 64 << 20,
-            load_floor: 500,
+            cost_floor: crate::WORKER_COST / 5,
+            copies_for_load: true,
             split_bytes: 512 << 20,
             split_load: SPLIT_LOAD,
             merge_bytes: 64 << 20,

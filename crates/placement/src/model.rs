@@ -152,6 +152,7 @@ impl World {
             bytes: 0,
             load: 0,
             work: None,
+            usage: None,
             has_spare_worker: true,
             origin: None,
             cut: None,

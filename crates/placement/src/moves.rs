@@ -17,6 +17,8 @@ pub struct Plan {
     pub hindered: usize,
     /// Replicas that have to leave their node and cannot, ascending by node and space.
     pub stuck: Vec<Stuck>,
+    /// Whether the loads of leaders and of replicas both differ by more than the band.
+    pub has_uneven_load: bool,
 }
 
 /// Replicas of a space that must leave a node but have nowhere to go. An operator has to intervene.

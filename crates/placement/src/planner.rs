@@ -15,6 +15,7 @@ use crate::limits::Limits;
 use crate::moves::{Action, Move, Plan, Stuck, Urgency};
 use crate::obstacle::Obstacle;
 use crate::readers::ReaderCount;
+use crate::relief::WorkerCosts;
 use crate::state::{Invalid, Name, Replica, Shard, Space, State};
 use quorate_base::ids::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
@@ -112,6 +113,7 @@ pub(crate) struct Planner<'a> {
     /// Mean totals per unit of weight, raised to the floors in [`Limits`].
     pub(crate) hold_means: [f64; HOLDS],
     pub(crate) lead_means: [f64; LEADS],
+    pub(crate) workers: WorkerCosts,
     /// `hold_means` without the floors, for messages.
     exact_means: [f64; HOLDS],
     /// Shards that get no further move in this round.
@@ -157,6 +159,7 @@ impl<'a> Planner<'a> {
             in_order: Vec::new(),
             hold_means: [0.0; HOLDS],
             lead_means: [0.0; LEADS],
+            workers: WorkerCosts::default(),
             exact_means: [0.0; HOLDS],
             busy: vec![false; state.shards.len()],
             frozen: state.shards.iter().map(|shard| shard.migrating).collect(),
@@ -181,6 +184,7 @@ impl<'a> Planner<'a> {
 
     pub(crate) fn finish(mut self) -> Plan {
         self.plan.moving = self.moving_shards;
+        self.plan.has_uneven_load = self.has_uneven_load();
         self.plan.stuck = self.stuck;
         self.plan.moves.sort_by_key(|planned| planned.urgency);
         self.plan
@@ -318,6 +322,7 @@ impl<'a> Planner<'a> {
                 for (node, times) in [(from, -1.0), (to, 1.0)] {
                     let site = self.site_of(node);
                     add(&mut self.sites[site].leads, &leader_weights_of(shard), times);
+                    self.workers.add(site, shard, times);
                     self.sites[site].transfers += 1;
                 }
             }
@@ -368,12 +373,12 @@ impl<'a> Planner<'a> {
 
 /// Returns a replica's contribution to each measure.
 pub(crate) fn weights_of(shard: &Shard) -> [f64; HOLDS] {
-    [1.0, shard.bytes as f64, shard.load as f64]
+    [1.0, shard.bytes as f64, shard.cost() as f64]
 }
 
 /// Returns a leader's contribution to each measure.
 pub(crate) fn leader_weights_of(shard: &Shard) -> [f64; LEADS] {
-    [1.0, shard.load as f64]
+    [1.0, shard.cost() as f64]
 }
 
 pub(crate) fn add<const N: usize>(sums: &mut [f64; N], weights: &[f64; N], times: f64) {

@@ -4,6 +4,7 @@
 //! and the nodes' reports. Lists are sorted by id; [`State::check`] has the other invariants.
 
 use crate::work::Work;
+use crate::work::{Usage, nominal_cost};
 use quorate_base::ids::NodeId;
 use quorate_base::limits::SLOTS;
 use quorate_base::{Millis, ShardId, SpaceId};
@@ -127,6 +128,8 @@ pub struct Shard {
     pub load: u64,
     /// What its requests cost. Without it, only [`Shard::load`] tells whether to split.
     pub work: Option<Work>,
+    /// What balancing counts. Without it, the cost is estimated from [`Shard::load`].
+    pub usage: Option<Usage>,
     /// Some worker that could lead a part of it has time to spare.
     pub has_spare_worker: bool,
     /// The region that most requests come from.
@@ -199,6 +202,11 @@ impl Replica {
 }
 
 impl Shard {
+    /// The part of [`crate::WORKER_COST`] that it takes.
+    pub fn cost(&self) -> u64 {
+        self.usage.map_or_else(|| nominal_cost(self.load), |it| it.cost)
+    }
+
     /// How many slots it has.
     pub fn slots(&self) -> u32 {
         u32::from(self.last) - u32::from(self.first) + 1

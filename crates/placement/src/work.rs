@@ -7,22 +7,33 @@ use crate::limits::{Limits, SPLIT_LOAD};
 use std::cmp::Ordering;
 use std::fmt;
 
+/// The cost of a load that takes all of one worker's time.
+pub const WORKER_COST: u64 = 1_000_000;
+
+/// A worker with a higher cost has no time for more shards.
+pub const BUSY_COST: u64 = WORKER_COST / 10 * 7;
+
 /// A worker that uses this much of its processor time is saturated.
 const SATURATED_PERCENT: u8 = 80;
 
-/// A shard that takes less of a saturated worker's time can be balanced without a split.
-const HEAVY_PERCENT: u8 = 33;
+/// After this many measurements, balancing has had its chance to relieve a saturated worker.
+const LASTING_WINDOWS: u8 = 6;
+
+/// A shard that takes less of a saturated worker's time is left to balancing at first.
+const HEAVY_COST: u64 = WORKER_COST / 100 * 33;
 
 /// A shard that takes more of a worker's time is not merged.
-const LIGHT_PERCENT: u8 = 10;
+const LIGHT_COST: u64 = WORKER_COST / 10;
 
 /// A leader's measurement of one shard.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Work {
     /// How much of its processor time the leader's worker uses.
     pub worker_percent: u8,
-    /// How much of it the worker uses for this shard.
-    pub shard_percent: u8,
+    /// For how many consecutive measurements the worker has been saturated.
+    pub saturated_windows: u8,
+    /// The part of [`WORKER_COST`] that it uses for this shard.
+    pub cost: u64,
     /// What a split would do to the requests.
     pub division: Division,
 }
@@ -41,6 +52,20 @@ pub enum Division {
     Concentrated,
 }
 
+/// What a shard has cost its leaders over the last minutes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Usage {
+    /// The worker that runs the shard, on whichever node.
+    pub worker: u16,
+    /// The mean of [`Work::cost`].
+    pub cost: u64,
+}
+
+/// Estimates the cost of `load` requests per second, for a shard that is not timed.
+pub fn nominal_cost(load: u64) -> u64 {
+    load.saturating_mul(WORKER_COST / SPLIT_LOAD)
+}
+
 impl Work {
     /// Whether the worker has no time to spare.
     pub fn is_saturated(self) -> bool {
@@ -49,18 +74,20 @@ impl Work {
 
     /// Whether the shard is a main cause of its worker's saturation.
     pub fn is_heavy(self) -> bool {
-        self.is_saturated() && self.shard_percent >= HEAVY_PERCENT
+        self.is_saturated()
+            && (self.cost >= HEAVY_COST
+                || self.saturated_windows >= LASTING_WINDOWS && !self.is_light())
     }
 
     /// Whether the shard costs little enough to be merged.
     pub fn is_light(self) -> bool {
-        self.shard_percent <= LIGHT_PERCENT
+        self.cost <= LIGHT_COST
     }
 }
 
 impl fmt::Display for Work {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { worker_percent, shard_percent, .. } = self;
+        let (worker_percent, shard_percent) = (self.worker_percent, self.cost * 100 / WORKER_COST);
         write!(f, "its worker is {worker_percent} % busy, {shard_percent} % with this shard")
     }
 }

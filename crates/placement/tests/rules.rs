@@ -1,5 +1,6 @@
 //! Tests each placement rule in isolation, on small clusters.
 
+use quorate_placement::Usage;
 use quorate_placement::model::World;
 use quorate_placement::{
     Action, Cause, Division, LeaderPreference, Limits, Move, Next, Obstacle, Refusal, Role,
@@ -824,7 +825,12 @@ fn measured(worker_percent: u8, shard_percent: u8, division: Division) -> World 
     world.shard(space, ALL, &[1, 2, 3]);
     let shard = world.shard_mut(0);
     (shard.load, shard.cut) = (50_000, Some(700));
-    shard.work = Some(Work { worker_percent, shard_percent, division });
+    shard.work = Some(Work {
+        worker_percent,
+        cost: u64::from(shard_percent) * 10_000,
+        division,
+        ..Work::default()
+    });
     world
 }
 
@@ -1284,4 +1290,44 @@ fn with_two_regions_all_majorities_are_where_the_leaders_are() {
             assert_eq!(shard.replicas.iter().filter(|it| nodes.contains(&it.node)).count(), 2);
         }
     }
+}
+
+#[test]
+fn a_worker_that_stays_saturated_splits_smaller_shards_too() {
+    let mut world = measured(95, 20, Division::Even);
+    none(&world);
+    world.shard_mut(0).work.as_mut().unwrap().saturated_windows = 6;
+    assert_eq!(only(&world).action, Action::Split { at: 700 });
+}
+
+#[test]
+fn equally_loaded_nodes_trade_leaders_until_no_worker_is_saturated() {
+    let mut world = three_zones(1);
+    let space = world.space(3);
+    world.shards(space, 6);
+    world.settle(100);
+    for shard in &mut world.state.shards {
+        shard.usage = Some(Usage { worker: shard.leader.unwrap() as u16, cost: 480_000 });
+    }
+    world.settle(100);
+    let busy = world.state.shards.iter().map(|it| (it.leader, it.usage.unwrap().worker));
+    assert_eq!(std::collections::BTreeSet::from_iter(busy).len(), 6);
+}
+
+#[test]
+fn replicas_follow_cost_only_once_the_caller_allows_it() {
+    let mut world = World::new(&[("eu", "a", 4)]);
+    let space = world.space(1);
+    world.shards(space, 16);
+    world.settle(100);
+    for shard in &mut world.state.shards {
+        shard.usage =
+            Some(Usage { worker: 0, cost: if shard.leader == Some(1) { 200_000 } else { 0 } });
+    }
+    world.limits.copies_for_load = false;
+    let waiting = plan(&world.state, &world.limits).unwrap();
+    assert!(waiting.has_uneven_load && waiting.moves.is_empty());
+    world.limits.copies_for_load = true;
+    world.settle(100);
+    assert!(!plan(&world.state, &world.limits).unwrap().has_uneven_load);
 }

@@ -164,6 +164,8 @@ pub enum Message {
     },
     /// The sender's subscriptions changed.
     Registered(Registration),
+    /// This node has sent a message that no client here subscribes to.
+    Unwanted(NodeId),
     /// A message for the receiver's subscribers.
     Publish {
         /// Whether the channel is a sharded one.

@@ -30,12 +30,14 @@ pub mod repair;
 pub mod scope;
 pub mod stale;
 mod tag;
+pub mod topics;
 
 pub use gist::{MessageKind, MessageSummary, gists};
 pub use tag::Tag;
 
 use crate::ids::{WorkerId, home};
 use quorate_base::codec::{Reader, put_bytes, put_varint};
+use quorate_base::ids::NodeId;
 use quorate_base::{Millis, ShardId};
 
 /// The initial capacity of a message batch, enough for a few short messages.
@@ -44,6 +46,8 @@ const MESSAGE_BATCH_BYTES_USUAL: usize = 512;
 const LOG: u8 = Tag::Log as u8;
 /// The whole of a `PeerMessage::Busy`.
 const BUSY_MESSAGE: [u8; 1] = [Tag::Busy as u8];
+const ABOUT: u8 = Tag::About as u8;
+const TOPICS: u8 = Tag::Topics as u8;
 const MARKER: u8 = Tag::Marker as u8;
 const RUNNING_SCRIPT: u8 = Tag::RunningScript as u8;
 
@@ -54,6 +58,25 @@ pub enum Address {
     Shard(ShardId),
     /// This worker.
     Worker(WorkerId),
+}
+
+/// Worker numbers from this one on wrap around, for a sender that does not know how many there are.
+const WRAPPING: WorkerId = 1 << 15;
+
+impl Address {
+    /// Returns the receiver of a node's feeds. There is one, so that the node's messages stay in order.
+    pub fn of_feeds(sender: NodeId) -> Self {
+        Self::Worker(WRAPPING | sender as WorkerId)
+    }
+
+    /// Returns the receiver in a node with this many workers, if it exists.
+    pub fn worker(self, workers: WorkerId) -> Option<WorkerId> {
+        match self {
+            Self::Shard(shard) => Some(home(shard, workers)),
+            Self::Worker(worker @ WRAPPING..) => Some((worker - WRAPPING) % workers),
+            Self::Worker(worker) => (worker < workers).then_some(worker),
+        }
+    }
 }
 
 /// Appends a message to a message batch.
@@ -148,19 +171,14 @@ pub fn split(message_batch: &[u8], workers: WorkerId) -> Option<Vec<(WorkerId, V
         let before = reader.rest();
         let (address, body) = next(&mut reader)?;
         let message = &before[..before.len() - reader.rest().len()];
-        if matches!(body, [MARKER | RUNNING_SCRIPT, ..]) {
+        if matches!(body, [MARKER | RUNNING_SCRIPT | TOPICS | ABOUT, ..]) {
             // Every worker must see these, and a marker before any later message.
             for worker in 0..workers {
                 add(&mut parts, worker, message, share);
             }
             continue;
         }
-        let worker = match address {
-            Address::Shard(shard) => home(shard, workers),
-            Address::Worker(worker) if worker < workers => worker,
-            Address::Worker(_) => return None,
-        };
-        add(&mut parts, worker, message, share);
+        add(&mut parts, address.worker(workers)?, message, share);
     }
     Some(parts)
 }

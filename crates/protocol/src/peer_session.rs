@@ -28,15 +28,19 @@
 //!
 //! The caller passes in the time, in monotonic milliseconds. An idle side sends an empty frame
 //! every [`KEEPALIVE_MS`]; receiving nothing for [`SILENCE_MS`] and three round trips ends the
-//! session. That is enough for TCP to retransmit a lost packet twice.
+//! session. That is enough for TCP to retransmit a lost packet twice. Both times grow by the same amount while no
+//! worker depends on the link (`keepalive.rs`).
 
 mod flow;
+mod keepalive;
 #[cfg(test)]
 mod tests;
 
 pub use crate::peer::MESSAGE_BATCH_BYTES_MAX;
 use flow::Flow;
 pub use flow::QUEUED_BYTES_MAX;
+pub use keepalive::keepalive_request;
+use keepalive::{End, Keepalive};
 use quorate_base::Millis;
 use quorate_base::hash::hash64;
 use quorate_base::ids::NodeId;
@@ -214,6 +218,7 @@ pub struct Link {
     /// How long the handshake took, which is about one round trip.
     handshake_ms: Millis,
     flow: Flow,
+    keepalive: Keepalive,
 
     // Sending.
     sent: u64,
@@ -260,6 +265,7 @@ impl Link {
             started_at: now,
             handshake_ms: 0,
             flow: Flow::default(),
+            keepalive: Keepalive::new(),
             sent: 0,
             keepalive_at: None,
             received: 0,
@@ -331,7 +337,7 @@ impl Link {
             "a message batch of {} bytes",
             message_batch.len()
         );
-        if self.flow.admit(message_batch) {
+        if self.take_keepalive(now, End::Own, message_batch) || self.flow.admit(message_batch) {
             self.send(now, message_batch, out);
         } else {
             let urgent = self.flow.enqueue(message_batch);
@@ -380,7 +386,29 @@ impl Link {
             return self.started_at + HANDSHAKE_MS;
         }
         let round_trip_ms = self.flow.round_trip_ms().unwrap_or(self.handshake_ms);
-        (self.heard_at + SILENCE_MS + 3 * round_trip_ms).max(self.patient_until)
+        let quiet_ms = self.keepalive.interval_ms() - KEEPALIVE_MS;
+        (self.heard_at + quiet_ms + SILENCE_MS + 3 * round_trip_ms).max(self.patient_until)
+    }
+
+    /// Returns how often the link's round trips are measured.
+    pub fn probe_interval_ms(&self) -> Millis {
+        self.flow.probe_interval_ms()
+    }
+
+    /// Applies a message batch that asks for a keepalive interval. Returns false for any other.
+    fn take_keepalive(&mut self, now: Millis, end: End, message_batch: &[u8]) -> bool {
+        let before = self.keepalive.interval_ms();
+        if !self.keepalive.take(end, message_batch) {
+            return false;
+        }
+        let after = self.keepalive.interval_ms();
+        if after < before {
+            // The peer's earlier silence was agreed, and it needs a round trip to learn of the change.
+            (self.heard_at, self.keepalive_at) =
+                (now.min(self.heard_at + before - after), Some(now));
+        }
+        self.flow.set_keepalive(now, after);
+        true
     }
 
     /// Returns the peer's id, once its hello has arrived.
@@ -461,7 +489,7 @@ impl Link {
             self.handshake_ms = now.saturating_sub(self.started_at).min(ROUND_TRIP_MS_MAX);
             out.push(LinkEvent::Up(peer.node));
         }
-        if !body.is_empty() {
+        if !body.is_empty() && !self.take_keepalive(now, End::Peer, &body) {
             out.extend(self.flow.receive(now, body)?);
         }
         Ok(())
@@ -519,7 +547,7 @@ impl Link {
     fn send(&mut self, now: Millis, body: &[u8], out: &mut Vec<u8>) {
         let peer = self.peer.expect("only the hello is sent before the peer's hello");
         self.put_frame(peer.out_key, body, out);
-        self.keepalive_at = Some(now + KEEPALIVE_MS);
+        self.keepalive_at = Some(now + self.keepalive.interval_ms());
     }
 
     fn put_frame(&mut self, key: u64, body: &[u8], out: &mut Vec<u8>) {

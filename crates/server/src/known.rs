@@ -20,6 +20,7 @@
 use crate::datadir::milliseconds_since_1970;
 use crate::error::ServeError;
 use crate::identity_files::{self, PEERS, STARTS};
+use parking_lot::{Mutex, MutexGuard};
 use quorate_base::ids::NodeId;
 use quorate_client::os::random;
 use quorate_protocol::peer_session::Incarnation;
@@ -28,7 +29,6 @@ use quorate_protocol::process_identity::{
 };
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use std::cell::{Ref, RefCell};
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -36,12 +36,12 @@ use std::path::{Path, PathBuf};
 /// The peers' incarnations and processes.
 pub(crate) struct Known {
     dir: PathBuf,
-    nodes: RefCell<BTreeMap<NodeId, Incarnation>>,
-    starts: RefCell<Starts>,
+    nodes: Mutex<BTreeMap<NodeId, Incarnation>>,
+    starts: Mutex<Starts>,
     /// The directory was rolled back, and this start could not make up for it.
     is_stuck: bool,
     /// That rollback, until the directory has worked in a majority.
-    rollback: RefCell<Option<Rollback>>,
+    rollback: Mutex<Option<Rollback>>,
 }
 
 /// The contents of `starts.json`.
@@ -126,7 +126,7 @@ impl Known {
             let last = own.pop().expect("a directory has a first start");
             starts = with_peers(Starts::begin(last, own, starts.met().clone()));
         }
-        let (nodes, starts) = (RefCell::new(nodes.collect()), RefCell::new(starts));
+        let (nodes, starts) = (Mutex::new(nodes.collect()), Mutex::new(starts));
         Ok(Self {
             dir: dir.to_owned(),
             nodes,
@@ -140,8 +140,8 @@ impl Known {
         &self.dir
     }
 
-    pub(crate) fn starts(&self) -> Ref<'_, Starts> {
-        self.starts.borrow()
+    pub(crate) fn starts(&self) -> MutexGuard<'_, Starts> {
+        self.starts.lock()
     }
 
     /// Whether this start could not make up for a rollback, because the node has a shard's only replica.
@@ -155,12 +155,12 @@ impl Known {
         greeting: &mut Greeting,
         message_batch: &[u8],
     ) -> Result<Greeted, TurnedAway> {
-        let mut starts = self.starts.borrow_mut();
+        let mut starts = self.starts.lock();
         let before = starts.forked().count();
         let greeted = greeting.take(&mut starts, message_batch);
         if starts.forked().count() > before
             && let Err(error) =
-                StartsFile::of(&starts, self.rollback.borrow().clone()).write(&self.dir)
+                StartsFile::of(&starts, self.rollback.lock().clone()).write(&self.dir)
         {
             tracing::warn!(%error, "cannot record that a node was rolled back");
         }
@@ -169,8 +169,8 @@ impl Known {
 
     /// Records that this process has worked in a majority.
     pub(crate) fn settle(&self, peers: Vec<NodeId>) -> std::io::Result<()> {
-        let mut starts = self.starts.borrow_mut();
-        if starts.settle(peers.into_iter()) | self.rollback.take().is_some() {
+        let mut starts = self.starts.lock();
+        if starts.settle(peers.into_iter()) | self.rollback.lock().take().is_some() {
             StartsFile::of(&starts, None).write(&self.dir)
         } else {
             Ok(())
@@ -179,20 +179,21 @@ impl Known {
 
     /// Durably records a rollback for the next start, which must follow at once.
     pub(crate) fn begin_rollback(&self, peers: Vec<NodeId>) -> std::io::Result<()> {
-        let starts = self.starts.borrow();
+        let starts = self.starts.lock();
         let rollback = starts.rollback(milliseconds_since_1970(), peers);
         StartsFile::of(&starts, Some(rollback)).write(&self.dir)
     }
 
     /// Durably records a peer's process before its link comes up.
     pub(crate) fn meet(&self, node: NodeId, process: Process) -> std::io::Result<()> {
-        let mut starts = self.starts.borrow().clone();
+        let mut current = self.starts.lock();
+        let mut starts = current.clone();
         if starts.meet(node, process) {
-            match StartsFile::of(&starts, self.rollback.borrow().clone()).write(&self.dir) {
+            match StartsFile::of(&starts, self.rollback.lock().clone()).write(&self.dir) {
                 // A full disk is tolerable: the stored start is an earlier one of the same
                 // directory.
                 Err(error) if !is_full(&error) => return Err(error),
-                _ => *self.starts.borrow_mut() = starts,
+                _ => *current = starts,
             }
         }
         Ok(())
@@ -200,31 +201,31 @@ impl Known {
 
     /// Records that a link is up. `process` is `None` if the peer does not report one.
     pub(crate) fn on_up(&self, node: NodeId, process: Option<Process>) {
-        self.starts.borrow_mut().on_up(node, process);
+        self.starts.lock().on_up(node, process);
     }
 
     pub(crate) fn on_down(&self, node: NodeId) {
-        self.starts.borrow_mut().on_down(node);
+        self.starts.lock().on_down(node);
     }
 
     /// Handles a batch that lists a peer's links. Returns false for any other batch.
     pub(crate) fn take_company(&self, from: NodeId, message_batch: &[u8]) -> bool {
-        self.starts.borrow_mut().take_company(from, message_batch)
+        self.starts.lock().take_company(from, message_batch)
     }
 
     /// Whether `node` may connect with this incarnation.
     pub(crate) fn accepts(&self, node: NodeId, incarnation: Incarnation) -> bool {
-        let nodes = self.nodes.borrow();
+        let nodes = self.nodes.lock();
         nodes.get(&node).is_none_or(|known| incarnation.may_follow(*known))
     }
 
     /// Durably records an accepted incarnation.
     pub(crate) fn note(&self, node: NodeId, incarnation: Incarnation) -> std::io::Result<()> {
-        let before = self.nodes.borrow().get(&node).copied();
+        let before = self.nodes.lock().get(&node).copied();
         if before == Some(incarnation) {
             return Ok(());
         }
-        let mut nodes = self.nodes.borrow().clone();
+        let mut nodes = self.nodes.lock().clone();
         nodes.insert(node, incarnation);
         let entry = |(&node, of): (&NodeId, &Incarnation)| Entry {
             node,
@@ -234,7 +235,7 @@ impl Known {
         let entries: Vec<Entry> = nodes.iter().map(entry).collect();
         let text = serde_json::to_vec_pretty(&entries).expect("plain values become JSON");
         identity_files::write(&self.dir, PEERS, &text)?;
-        *self.nodes.borrow_mut() = nodes;
+        *self.nodes.lock() = nodes;
         if before.is_some() {
             tracing::warn!("node {node} lost its data and was replaced");
         }

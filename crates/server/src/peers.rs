@@ -1,4 +1,5 @@
-//! Links to peers. They run on the worker's thread if there is only one, or else on their own.
+//! Links to peers. They run on the worker's thread if there is only one, or else on threads of
+//! their own (`threads.rs`).
 //!
 //! Each pair of nodes has one connection, dialled by the lower id. A connection is one session of a
 //! link (`session.rs`); when it breaks, the dialler starts another. Workers get exactly one up and
@@ -14,6 +15,7 @@
 mod line;
 mod rollback;
 mod session;
+mod threads;
 pub(crate) mod tunnel;
 
 pub(crate) use line::flush_here;
@@ -28,6 +30,7 @@ use crate::tls::Tls;
 use crate::watch::MessageBatches;
 use crate::wire::Wire;
 use crate::{call, membership};
+use parking_lot::{Mutex, MutexGuard, RwLock};
 use quorate_base::ids::NodeId;
 use quorate_base::{Millis, Prng};
 use quorate_client::dial::{self, Name};
@@ -36,14 +39,14 @@ use quorate_protocol::peer_session::QUEUED_BYTES_MAX;
 use quorate_protocol::peer_session::{Hello, Incarnation, LINK_VERSION, MESSAGE_BATCH_BYTES_MAX};
 use quorate_protocol::process_identity::{Process, TurnedAway};
 use session::{Broken, Session};
-use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::io::ErrorKind;
 use std::net::{SocketAddr, TcpListener};
-use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::sync::mpsc::Sender;
-use std::sync::{Arc, Mutex, MutexGuard, RwLock};
 use std::time::Duration;
+use threads::Threads;
 use tokio::net::TcpStream;
 use tokio::sync::{Notify, watch};
 
@@ -126,20 +129,20 @@ impl Outboxes {
     }
 
     pub(crate) fn send_to_all(&self, message_batch: &[u8]) {
-        let all = self.0.read().expect("no holder of this lock panics");
+        let all = self.0.read();
         let nodes = Vec::from_iter(all.keys().copied());
         drop(all);
         nodes.into_iter().for_each(|node| self.send_now(node, message_batch.to_vec()));
     }
 
     fn known(&self, node: NodeId) -> Option<Arc<Outbox>> {
-        self.0.read().expect("no holder of this lock panics").get(&node).cloned()
+        self.0.read().get(&node).cloned()
     }
 
     /// Returns a peer's outbox, creating it on first use.
     fn of(&self, node: NodeId) -> Arc<Outbox> {
         let make = || {
-            let mut all = self.0.write().expect("no holder of this lock panics");
+            let mut all = self.0.write();
             Arc::clone(all.entry(node).or_default())
         };
         self.known(node).unwrap_or_else(make)
@@ -148,7 +151,7 @@ impl Outboxes {
 
 impl Outbox {
     fn outgoing(&self) -> MutexGuard<'_, Outgoing> {
-        self.outgoing.lock().expect("no holder of this lock panics")
+        self.outgoing.lock()
     }
 }
 
@@ -195,22 +198,22 @@ impl Links {
         Ok(Self { own, listener, roster, around, seed })
     }
 
-    /// Runs the links on a new thread until the process exits.
+    /// Runs the links on new threads until the process exits.
     pub(crate) fn start(self) -> Result<(), ServeError> {
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build()
-            .map_err(ServeError::Thread)?;
-        crate::serve::spawn("peers".into(), move || {
-            let local = tokio::task::LocalSet::new();
-            runtime.block_on(local.run_until(self.run()));
-        })?;
+        let threads = Threads::start(self.around.inboxes.len())?;
+        threads.clone().spawn_uncounted(|| self.run_on(threads));
         Ok(())
     }
 
     /// Runs the links forever, as local tasks of this thread.
     pub(crate) async fn run(self) {
-        let shared = Rc::new(Shared {
+        self.run_on(Threads::current()).await;
+    }
+
+    async fn run_on(self, threads: Threads) {
+        let shared = Arc::new(Shared {
+            threads,
+            handshake: Mutex::new(()),
             own: self.own,
             roster: self.roster,
             clock: self.around.clock,
@@ -218,27 +221,30 @@ impl Links {
             outboxes: self.around.outboxes,
             observed: self.around.observed,
             status_queries: self.around.status_queries,
-            prng: RefCell::new(Prng::new(self.seed)),
-            last_session: Cell::new(0),
-            up: RefCell::default(),
-            dialled: RefCell::default(),
-            sources: RefCell::default(),
-            strangers: Cell::new(0),
-            complaints: RefCell::default(),
+            prng: Mutex::new(Prng::new(self.seed)),
+            last_session: AtomicU64::new(0),
+            up: RwLock::default(),
+            dialled: Mutex::default(),
+            sources: Mutex::default(),
+            strangers: Arc::default(),
+            complaints: Mutex::default(),
             echo: rollback::Echo::default(),
             rejected: Notify::new(),
             tunnel_policy: self.around.tunnel_policy,
-            carried: Cell::new(0),
+            carried: Arc::default(),
         });
-        tokio::task::spawn_local(rollback::settle(Rc::clone(&shared)));
-        tokio::task::spawn_local(rollback::watch(Rc::clone(&shared)));
-        tokio::task::spawn_local(Rc::clone(&shared).follow_roster());
+        tokio::task::spawn_local(rollback::settle(Arc::clone(&shared)));
+        tokio::task::spawn_local(rollback::watch(Arc::clone(&shared)));
+        tokio::task::spawn_local(Arc::clone(&shared).follow_roster());
         shared.accept(self.listener).await;
     }
 }
 
 /// State shared by the link tasks.
 struct Shared {
+    threads: Threads,
+    /// Makes each step of a handshake atomic. Locks are taken in the order `handshake`, `up`, any other.
+    handshake: Mutex<()>,
     own: Own,
     roster: Roster,
     clock: Clock,
@@ -246,23 +252,23 @@ struct Shared {
     outboxes: Arc<Outboxes>,
     observed: Arc<Observed>,
     status_queries: MessageBatches,
-    prng: RefCell<Prng>,
-    last_session: Cell<u64>,
-    /// The sessions that the workers know of.
-    up: RefCell<HashMap<NodeId, u64>>,
+    prng: Mutex<Prng>,
+    last_session: AtomicU64,
+    /// The sessions that the workers know of. Held while they are told of a session or given its input.
+    up: RwLock<HashMap<NodeId, u64>>,
     /// Nodes that a task dials.
-    dialled: RefCell<BTreeSet<NodeId>>,
+    dialled: Mutex<BTreeSet<NodeId>>,
     /// Where unlinked nodes have called from ([`call::answer`]).
-    sources: RefCell<BTreeMap<NodeId, SocketAddr>>,
-    strangers: Cell<usize>,
+    sources: Mutex<BTreeMap<NodeId, SocketAddr>>,
+    strangers: Arc<AtomicUsize>,
     /// The last error per address, to avoid repeated log lines.
-    complaints: RefCell<HashMap<String, Complaint>>,
+    complaints: Mutex<HashMap<String, Complaint>>,
     echo: rollback::Echo,
     /// A peer has rejected this process.
     rejected: Notify,
     tunnel_policy: watch::Sender<tunnel::Policy>,
     /// The tunnels that this node carries.
-    carried: Cell<usize>,
+    carried: Arc<AtomicUsize>,
 }
 
 struct Complaint {
@@ -273,14 +279,15 @@ struct Complaint {
 
 impl Shared {
     /// Starts a dial task for each higher node id that enters the roster.
-    async fn follow_roster(self: Rc<Self>) {
+    async fn follow_roster(self: Arc<Self>) {
         let mut roster = self.roster.clone();
         loop {
             let places = Arc::clone(&roster.borrow_and_update());
             self.observed.name_nodes(self.own.node, &places);
             for &peer in places.keys().filter(|peer| **peer > self.own.node) {
-                if self.dialled.borrow_mut().insert(peer) {
-                    tokio::task::spawn_local(Rc::clone(&self).dial(peer));
+                if self.dialled.lock().insert(peer) {
+                    let shared = Arc::clone(&self);
+                    self.threads.spawn(move || shared.dial(peer));
                 }
             }
             // A static cluster's roster has no sender.
@@ -290,18 +297,19 @@ impl Shared {
         }
     }
 
-    async fn accept(self: Rc<Self>, listener: TcpListener) {
+    async fn accept(self: Arc<Self>, listener: TcpListener) {
         let listener = listener
             .set_nonblocking(true)
             .and_then(|()| tokio::net::TcpListener::from_std(listener));
         let listener = listener.expect("a listening socket can be polled");
         loop {
-            match listener.accept().await {
+            match listener.accept().await.and_then(|(stream, at)| Ok((stream.into_std()?, at))) {
                 // The dialler tries again.
-                Ok(_) if self.strangers.get() >= STRANGERS_MAX => {}
+                Ok(_) if self.strangers.load(Relaxed) >= STRANGERS_MAX => {}
                 Ok((stream, address)) => {
                     let name = format!("a node at {}", address.ip());
-                    tokio::task::spawn_local(Rc::clone(&self).serve(stream, name));
+                    let (shared, stranger) = (Arc::clone(&self), Counted::new(&self.strangers));
+                    self.threads.spawn(|| shared.serve(stream, name, stranger));
                 }
                 Err(error) => {
                     tracing::warn!(%error, "cannot accept a peer connection");
@@ -317,14 +325,14 @@ impl Shared {
     }
 
     /// Maintains a link to a node with a higher id while it is in the roster.
-    async fn dial(self: Rc<Self>, peer: NodeId) {
+    async fn dial(self: Arc<Self>, peer: NodeId) {
         let mut backoff = BACKOFF_MIN;
         let mut names: Vec<Name> = Vec::new();
         let mut rivals = Rivals::default();
         let (mut tunnel, mut reachable_since) = (None::<tokio::task::JoinHandle<()>>, None);
         for attempt in 0.. {
             let Some(mut places) = self.roster.borrow().get(&peer).cloned() else { break };
-            places.extend(self.sources.borrow().get(&peer).map(ToString::to_string));
+            places.extend(self.sources.lock().get(&peer).map(ToString::to_string));
             names.retain(|name| places.iter().any(|place| place == name.text()));
             for place in &places {
                 if names.iter().all(|name| name.text() != place) {
@@ -349,17 +357,17 @@ impl Shared {
             if reachable_since.is_some_and(|it| self.clock.now().mono >= it + TUNNEL_AFTER_MS)
                 && tunnel.as_ref().is_none_or(tokio::task::JoinHandle::is_finished)
             {
-                tunnel = Some(tokio::task::spawn_local(Rc::clone(&self).tunnel(peer, carriers)));
+                tunnel = Some(tokio::task::spawn_local(Arc::clone(&self).tunnel(peer, carriers)));
             }
-            if let Some(broken) = broken.filter(|_| !self.up.borrow().contains_key(&peer)) {
+            if let Some(broken) = broken.filter(|_| !self.up.read().contains_key(&peer)) {
                 self.observed.not_linked(peer, &broken.to_string());
             }
             let half = backoff.as_millis() as u64 / 2;
-            let chance = self.prng.borrow_mut().below(half + 1);
+            let chance = self.prng.lock().below(half + 1);
             tokio::time::sleep(Duration::from_millis(half + chance)).await;
             backoff = (backoff * 2).min(BACKOFF_MAX);
         }
-        self.dialled.borrow_mut().remove(&peer);
+        self.dialled.lock().remove(&peer);
     }
 
     /// Dials and runs one session. Returns the error if the link never came up.
@@ -397,8 +405,11 @@ impl Shared {
     }
 
     /// Serves an accepted connection: a link from a lower node id, or a call.
-    async fn serve(self: Rc<Self>, stream: TcpStream, name: String) {
-        let stranger = Counted::new(&self.strangers);
+    async fn serve(self: Arc<Self>, stream: std::net::TcpStream, name: String, stranger: Counted) {
+        let stream = match TcpStream::from_std(stream) {
+            Ok(stream) => stream,
+            Err(error) => return self.complain(&name, &error.into()),
+        };
         let mut through = None;
         let accepting = async {
             let (stream, carrier) = self.read_preface(self.echo.intercept(stream).await?).await?;
@@ -417,7 +428,7 @@ impl Shared {
         };
         if let Some(calls) = self.own.calls.as_ref().filter(|_| wire.is_call()) {
             let source = call::answer(wire, calls).await;
-            return self.sources.borrow_mut().extend(source);
+            return self.sources.lock().extend(source);
         }
         let mut session = Session::new(&self, wire, Err(stranger), through);
         let broken = session.run().await;
@@ -426,7 +437,7 @@ impl Shared {
             return;
         }
         let Some(peer) = peer else { return self.complain(&name, &broken) };
-        if !self.up.borrow().contains_key(&peer) {
+        if !self.up.read().contains_key(&peer) {
             self.observed.not_linked(peer, &broken.to_string());
         }
         self.complain(&format!("{name} that claims to be node {peer}"), &broken);
@@ -436,7 +447,7 @@ impl Shared {
     /// process was rejected.
     fn complain(&self, name: &str, broken: &Broken) {
         let (text, now) = (broken.to_string(), self.clock.now().mono);
-        let mut complaints = self.complaints.borrow_mut();
+        let mut complaints = self.complaints.lock();
         if complaints.len() > STRANGERS_MAX {
             complaints.clear();
         }
@@ -463,7 +474,7 @@ impl Shared {
             cluster: self.own.cluster_id,
             node: self.own.node,
             version: LINK_VERSION,
-            nonce: self.prng.borrow_mut().next_u64(),
+            nonce: self.prng.lock().next_u64(),
         }
     }
 
@@ -475,67 +486,68 @@ impl Shared {
         through: Option<NodeId>,
         outbox: &Outbox,
     ) -> u64 {
-        let earlier = self.up.borrow().get(&node).copied();
+        let earlier = self.up.read().get(&node).copied();
         if let Some(earlier) = earlier {
             self.on_down(node, earlier, outbox);
         }
-        let session = self.last_session.get() + 1;
-        self.last_session.set(session);
-        self.up.borrow_mut().insert(node, session);
-        self.sources.borrow_mut().remove(&node);
+        let session = self.last_session.fetch_add(1, Relaxed) + 1;
+        let mut up = self.up.write();
+        up.insert(node, session);
+        self.sources.lock().remove(&node);
         self.own.known.on_up(node, process);
         self.observed.linked(node, through);
         *outbox.outgoing() = Outgoing { session: Some(session), ..Outgoing::default() };
         for worker in 0..self.inboxes.len() {
             self.inboxes.send(worker, Input::PeerUp { node, session });
         }
-        self.broadcast_links();
+        self.broadcast_links(&up);
         session
     }
 
     /// Unregisters a session and notifies the workers, unless it was already replaced.
     fn on_down(&self, node: NodeId, session: u64, outbox: &Outbox) {
-        if !self.is_up(node, session) {
+        let mut up = self.up.write();
+        if up.get(&node) != Some(&session) {
             return;
         }
-        self.up.borrow_mut().remove(&node);
+        up.remove(&node);
         *outbox.outgoing() = Outgoing::default();
         for worker in 0..self.inboxes.len() {
             self.inboxes.send(worker, Input::PeerDown(node));
         }
         self.own.known.on_down(node);
-        self.broadcast_links();
+        self.broadcast_links(&up);
         // Wake a replaced session so that it exits.
         outbox.wake.notify_one();
     }
 
     /// Sends the peers this node's current list of links.
-    fn broadcast_links(&self) {
+    fn broadcast_links(&self, up: &HashMap<NodeId, u64>) {
         for (node, message_batch) in self.own.known.starts().company() {
-            if let Some(&session) = self.up.borrow().get(&node) {
+            if let Some(&session) = up.get(&node) {
                 self.outboxes.send(node, session, message_batch);
             }
         }
     }
 
     fn is_up(&self, node: NodeId, session: u64) -> bool {
-        self.up.borrow().get(&node) == Some(&session)
+        self.up.read().get(&node) == Some(&session)
     }
 }
 
 /// Counts a connection until it is dropped.
-struct Counted<'a>(&'a Cell<usize>);
+struct Counted(Arc<AtomicUsize>);
 
-impl<'a> Counted<'a> {
-    fn new(count: &'a Cell<usize>) -> Self {
-        count.set(count.get() + 1);
-        Self(count)
+impl Counted {
+    fn new(count: &Arc<AtomicUsize>) -> Self {
+        count.fetch_add(1, Relaxed);
+        Self(Arc::clone(count))
     }
 }
 
-impl Drop for Counted<'_> {
+impl Drop for Counted {
     fn drop(&mut self) {
-        self.0.set(self.0.get() - 1);
+        self.0.fetch_sub(1, Relaxed);
     }
 }
 

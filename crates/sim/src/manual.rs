@@ -219,6 +219,11 @@ impl ManualCluster {
         Some(story)
     }
 
+    /// Returns how many packets the nodes have sent each other.
+    pub fn packets(&self) -> u64 {
+        self.world.net.sent
+    }
+
     /// Returns the hash of all events so far.
     pub fn trace_hash(&self) -> u64 {
         self.world.trace.hash()

@@ -61,6 +61,7 @@ wire_tags! {
         OfLiteralPrefix = 70,
         Undo = 71,
         OfShardsMin = 72,
+        AlignShardId = 73,
     }
 }
 
@@ -108,6 +109,9 @@ impl Change {
             Self::SizeDefault(size) => size.encode(out),
             Self::Split { shard, at, founder } => {
                 put_numbers(out, [u64::from(*shard), u64::from(*at), *founder]);
+            }
+            Self::AlignShardId { worker, workers } => {
+                put_numbers(out, [*worker, *workers].map(u64::from));
             }
             Self::Merge { left, right } => put_numbers(out, [u64::from(*left), u64::from(*right)]),
             Self::MayFound(shard, node)
@@ -192,6 +196,7 @@ impl Change {
             Self::DropSpace(..) => Tag::DropSpace,
             Self::DiscardSpace(..) => Tag::DiscardSpace,
             Self::Split { .. } => Tag::Split,
+            Self::AlignShardId { .. } => Tag::AlignShardId,
             Self::Merge { .. } => Tag::Merge,
             Self::MigrationComplete(..) => Tag::MigrationComplete,
             Self::MayFound(..) => Tag::MayFound,
@@ -297,6 +302,10 @@ impl Change {
                 shard: id(reader)?,
                 at: reader.varint()?.try_into().ok()?,
                 founder: reader.varint()?,
+            },
+            Tag::AlignShardId => Self::AlignShardId {
+                worker: reader.varint()?.try_into().ok()?,
+                workers: reader.varint()?.try_into().ok()?,
             },
             Tag::Merge => Self::Merge { left: id(reader)?, right: id(reader)? },
             Tag::MigrationComplete => Self::MigrationComplete(reader.varint()?),

@@ -98,6 +98,7 @@ struct Peer {
 fn sentinel(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
     let (views, own, port) = (View::all(worker, conn), worker.cx.links.node, conn.port);
     let Some(master) = views[0].nodes.first() else { return conn.error(NO_ADDRESS) };
+    worker.cx.links.watch(master.id);
     let sub = String::from_utf8_lossy(args[1]).to_lowercase().replace("primary", "master");
     let view = views.iter().find(|it| args.get(2) == Some(&it.name.as_bytes()));
     let mut reply = conn.reply();

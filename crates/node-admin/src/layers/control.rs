@@ -1,6 +1,6 @@
 //! Passes the control layer's events to the layers above it.
 
-use crate::commands::byzantine;
+use crate::commands::{byzantine, sentinel};
 use crate::layers::{AllLayers, WorkerState};
 use quorate_cluster::ClusterMap;
 use quorate_data::watchers::Changes;
@@ -14,6 +14,7 @@ use quorate_node_session::notify::pubsub::end_forbidden_subscriptions;
 use quorate_node_session::notify::tracking::handler::on_changes;
 use quorate_node_session::routing::staleness;
 use quorate_node_session::users::handler;
+use quorate_node_session::watched_links;
 
 impl ControlHost for AllLayers {
     fn on_cluster_check(worker: &mut WorkerState) {
@@ -21,6 +22,9 @@ impl ControlHost for AllLayers {
         byzantine::tick(worker);
         staleness::tick(worker);
         handler::tick(worker);
+        // A quorum can come or go without news from any peer.
+        sentinel::announce(worker);
+        watched_links::review(worker, worker.admin.masters.values().next().copied());
     }
 
     fn on_map_received(worker: &mut WorkerState, map: &ClusterMap) {

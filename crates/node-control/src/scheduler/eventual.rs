@@ -64,7 +64,7 @@ impl Moving {
                 !map.is_moving(shard) && !self.steps.contains_key(&shard) && map.stays(shard);
             (is_well && is_calm && self.calm.is_known(shard, now, window)).then_some(report)
         };
-        let has_room = (map.next_shard() as usize) < limits.shards_max;
+        let has_room = self.reports.len() < limits.shards_max;
         map.copies.keys().find_map(|&shard| {
             let (report, (first, last)) = (at_rest(shard)?, map.slots(shard)?);
             let order = |action| Some(Order { shard, epoch: report.epoch, action });
@@ -81,7 +81,7 @@ impl Moving {
             let places = space.places();
             let with = places.ranges().find(|(slot, _)| *slot == last + 1)?.1;
             let are_small = report.bytes + at_rest(with)?.bytes <= limits.merge_bytes
-                && [shard, with].iter().all(|it| self.calm.may_merge(map, *it, now, window));
+                && [shard, with].iter().all(|it| self.calm.may_merge(*it, now, window));
             order(Action::Merge { with }).filter(|_| are_small && places.count() > space.shards)
         })
     }

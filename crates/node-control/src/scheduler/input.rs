@@ -7,8 +7,9 @@ use quorate_cluster::SpaceKind;
 use quorate_cluster::known::KnownMap;
 use quorate_cluster::locality::Leaders;
 use quorate_log::Members;
-use quorate_placement::{Health, LeaderPreference, Node, Reader, Role, Space, State, Work};
-use quorate_protocol::ids::{WorkerId, home};
+use quorate_placement::BUSY_COST;
+use quorate_placement::{Health, LeaderPreference, Node, Reader, Role, Space, State};
+use quorate_protocol::ids::WorkerId;
 use quorate_protocol::peer::placement::Report;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,7 +30,7 @@ pub(crate) struct Reports<'a> {
 
 /// Returns the cluster as the planner sees it at `now`.
 pub(crate) fn state(map: &KnownMap, reports: &Reports<'_>, now: Millis) -> State {
-    let &Reports { moving, disks_free, load_window, workers } = reports;
+    let &Reports { moving, disks_free, workers, .. } = reports;
     let mut used: BTreeMap<NodeId, u64> = BTreeMap::new();
     for report in moving.reports.values() {
         for node in all(&report.members) {
@@ -66,21 +67,18 @@ pub(crate) fn state(map: &KnownMap, reports: &Reports<'_>, now: Millis) -> State
     });
     let spare = spaces_with_spare_workers(map, moving, workers);
     let shards = moving.reports.values();
-    let shards = shards.filter_map(|report| shard(moving, map, report, &spare, now, load_window));
+    let shards = shards.filter_map(|report| shard(reports, map, report, &spare, now));
     State { now, nodes: nodes.collect(), spaces: spaces.collect(), shards: shards.collect() }
 }
 
-/// Returns the spaces whose shards may be led by some worker that is not saturated.
+/// Returns the spaces whose shards may be led by some worker that is not busy.
 fn spaces_with_spare_workers(
     map: &KnownMap,
     moving: &Moving,
     workers: WorkerId,
 ) -> BTreeSet<SpaceId> {
-    let mut saturated: BTreeMap<NodeId, BTreeSet<WorkerId>> = BTreeMap::new();
-    for report in moving.reports.values().filter(|it| it.work.is_some_and(Work::is_saturated)) {
-        saturated.entry(report.leader).or_default().insert(home(report.shard, workers));
-    }
-    let has_time = |node| saturated.get(&node).map_or(0, BTreeSet::len) < usize::from(workers);
+    let costs = moving.costs.by_worker(&moving.reports, workers);
+    let has_time = |node| (0..workers).any(|it| costs.get(&(node, it)) < Some(&BUSY_COST));
     let has_spare = |space: &&quorate_cluster::Space| {
         let mut nodes = map.founders_for(space, |node| !moving.gone.contains_key(node)).into_iter();
         // Leaders are not balanced while replicas are missing.
@@ -93,12 +91,11 @@ fn spaces_with_spare_workers(
 }
 
 fn shard(
-    moving: &Moving,
+    &Reports { moving, load_window, workers, .. }: &Reports<'_>,
     map: &KnownMap,
     report: &Report,
     spare: &BTreeSet<SpaceId>,
     now: Millis,
-    load_window: Millis,
 ) -> Option<quorate_placement::Shard> {
     let shard = report.shard;
     let space = map.space_of(shard)?;
@@ -143,12 +140,13 @@ fn shard(
         bytes: report.bytes,
         load: report.load,
         work: report.work,
+        usage: Some(moving.costs.usage(shard, workers)),
         has_spare_worker: spare.contains(&space.id),
         origin: space.origins.get(&shard).map(|region| region.as_str().into()),
         cut: report.cut,
         unsettled: map.is_moving(shard) || !moving.calm.is_known(shard, now, load_window),
         lumped: moving.calm.is_lumped(map, shard, (report.bytes, report.load)),
-        may_merge: moving.calm.may_merge(map, shard, now, load_window),
+        may_merge: moving.calm.may_merge(shard, now, load_window),
         under_way: moving.steps.get(&shard).map(|(order, _)| order.action),
         migrating: map.is_migration_source(shard),
         awaited: space.preparing,
@@ -161,6 +159,7 @@ mod tests {
     use super::*;
     use crate::scheduler::sizing::limits;
     use quorate_cluster::{ClusterMap, Member};
+    use quorate_placement::Work;
     use quorate_placement::{Action, plan};
     use std::sync::Arc;
 

@@ -149,9 +149,7 @@ impl Scheduler<'_> {
         if self.slowness.is_slow() || self.disk.is_full || self.disk.throttled {
             return self.balance_after(WARY_MS);
         }
-        let last = self.balance.last;
-        let later = self.shards.ids().filter(|shard| *shard > last);
-        let in_turn = later.chain(self.shards.ids().filter(|shard| *shard <= last));
+        let in_turn = self.shards.ids_from(self.balance.last.wrapping_add(1));
         let count = self.shards.iter().count().div_ceil(SHARDS_PER_CLAIM);
         let wanted: Vec<_> = in_turn.filter(|shard| self.is_missing(*shard)).take(count).collect();
         for shard in wanted {

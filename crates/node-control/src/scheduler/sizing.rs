@@ -17,7 +17,7 @@
 
 use quorate_base::{Millis, ShardId};
 use quorate_cluster::known::KnownMap;
-use quorate_cluster::{ClusterMap, SHARD_BYTES_MAX, SHARD_LOAD_MAX, Space};
+use quorate_cluster::{ClusterMap, SHARD_BYTES_MAX, SHARD_LOAD_MAX};
 use quorate_placement::Limits;
 use std::collections::BTreeMap;
 
@@ -27,14 +27,9 @@ const CALM_WINDOWS: u64 = 30;
 /// The merge threshold is the split threshold divided by this.
 const MERGE_SHARE: u64 = 8;
 
-/// The wait before a merge grows by [`CALM_WINDOWS`] each time this many shards have ended.
-const ENDED_PER_CALM: u32 = 256;
-
-/// Shards over a cluster's lifetime. Ids are never reused, and each worker scans an entry per id in
-/// every turn: 32,768 cost 2 MB and a few microseconds. With [`ENDED_PER_CALM`], constant splitting
-/// and merging of a shard exhausts them in twenty years.
-/// At the bound: shards are no longer split.
-const SHARDS_EVER_MAX: u32 = 1 << 15;
+/// Shards that a cluster has at one time.
+/// At the bound: none is split until others have merged.
+const SHARDS_MAX: usize = 1 << 15;
 
 /// The size history of each shard, on the meta group's leader.
 #[derive(Debug, Default)]
@@ -136,15 +131,8 @@ impl SizeHistory {
     }
 
     /// Whether a shard has been small for long enough.
-    pub(crate) fn may_merge(
-        &self,
-        map: &ClusterMap,
-        shard: ShardId,
-        now: Millis,
-        window: Millis,
-    ) -> bool {
-        let windows = CALM_WINDOWS * u64::from(1 + ended_shards(map) / ENDED_PER_CALM);
-        self.small.get(&shard).is_some_and(|since| now >= since + windows * window)
+    pub(crate) fn may_merge(&self, shard: ShardId, now: Millis, window: Millis) -> bool {
+        self.small.get(&shard).is_some_and(|since| now >= since + CALM_WINDOWS * window)
     }
 
     /// Drops the state of ended shards.
@@ -159,16 +147,6 @@ impl SizeHistory {
     pub(crate) fn is_known(&self, shard: ShardId, now: Millis, window: Millis) -> bool {
         self.moved.get(&shard).is_some_and(|since| now >= since + 2 * window)
     }
-}
-
-/// Counts the shards that have ended.
-fn ended_shards(map: &ClusterMap) -> u32 {
-    let shards = |space: &Space| match space.ranges.len() {
-        0 => space.shards,
-        cut => cut as u32,
-    };
-    let here: u32 = map.spaces.iter().map(shards).sum();
-    map.next_shard().saturating_sub(here + 1)
 }
 
 /// Returns the planner's limits. A disabled limit causes no splits, and uses its default for
@@ -188,7 +166,7 @@ pub(crate) fn limits(map: &ClusterMap) -> Limits {
         split_load,
         merge_bytes,
         merge_load,
-        shards_max: SHARDS_EVER_MAX.saturating_sub(ended_shards(map)) as usize,
+        shards_max: SHARDS_MAX,
         ..Limits::default()
     }
 }
@@ -211,7 +189,7 @@ mod tests {
         let map = ClusterMap { shard_bytes_max: 8_000, shard_load_max: 800, ..a_map() };
         let map = KnownMap::new(Arc::new(map));
         let mut calm = SizeHistory::default();
-        let may = |calm: &SizeHistory, now| calm.may_merge(&map, 3, now, 10);
+        let may = |calm: &SizeHistory, now| calm.may_merge(3, now, 10);
         calm.note(&map, 3, (1_000, 0), 0);
         calm.note(&map, 3, (0, 100), 0);
         assert!(!may(&calm, 10_000), "its size is unknown");
@@ -221,8 +199,6 @@ mod tests {
         calm.note(&map, 3, (1_000, 101), 400);
         calm.note(&map, 3, (1_000, 100), 410);
         assert!(!may(&calm, 709) && may(&calm, 710));
-        let old = ClusterMap { last_shard: 2 * ENDED_PER_CALM + 1, ..map.clone() };
-        assert!(!calm.may_merge(&old, 3, 1_309, 10) && calm.may_merge(&old, 3, 1_310, 10));
     }
 
     #[test]
@@ -278,11 +254,9 @@ mod tests {
         let map = KnownMap::new(Arc::new(a_map()));
         let mut calm = SizeHistory::default();
         calm.note(&map, 3, (1, 1), 0);
-        assert!(!calm.may_merge(&map, 3, 1_000_000, 1));
+        assert!(!calm.may_merge(3, 1_000_000, 1));
         assert_eq!((limits(&map).split_bytes, limits(&map).split_load), (u64::MAX, u64::MAX));
-        assert!(limits(&map).shards_max > 30_000);
-        let old = ClusterMap { last_shard: SHARDS_EVER_MAX + 1, ..a_map() };
-        assert_eq!(limits(&old).shards_max, 0);
+
         let by_load = ClusterMap { shard_load_max: 800, ..a_map() };
         assert_eq!(limits(&by_load).merge_bytes, SHARD_BYTES_MAX / 8);
     }

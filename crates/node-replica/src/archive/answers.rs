@@ -101,7 +101,7 @@ pub fn log_answer(
     archiver: u64,
     after: Option<(Index, Term)>,
 ) -> LogAnswer {
-    let (now, commit) = (worker.cx.turn.now.mono, worker.replicas.shards.commits[shard as usize]);
+    let (now, commit) = (worker.cx.turn.now.mono, worker.replicas.shards.commits[shard]);
     let local = &mut worker.replicas.shards[shard];
     // Each eventual replica has its own log, which an index alone does not identify.
     let is_of_any = match log_kind(&*local.log) {
@@ -167,7 +167,7 @@ pub fn table_answer(
     if from.is_empty() {
         if worker.replicas.shards.db.shard(shard).durable().applied < since {
             // No number of flushes would reach a later index.
-            let since = since.min(worker.replicas.shards.commits[shard as usize]);
+            let since = since.min(worker.replicas.shards.commits[shard]);
             worker.replicas.shards[shard].archived.table_since = since;
             maintainer(worker).flush_if_due(shard);
             return Ok(TableAnswer::Later);
@@ -203,8 +203,7 @@ pub fn unshared_answer(
     context: &[u8],
 ) -> Result<Vec<u8>, String> {
     let has = VersionVector::decode(&mut Bytes::new(context)).ok_or("malformed version vector")?;
-    let (log, commit) =
-        (&worker.replicas.shards[shard].log, worker.replicas.shards.commits[shard as usize]);
+    let (log, commit) = (&worker.replicas.shards[shard].log, worker.replicas.shards.commits[shard]);
     let copy = log.copy().ok_or("the shard does not belong to an eventual space")?.id;
     if eventual_view(worker).has_unshared_gap(shard) {
         return Err(format!(

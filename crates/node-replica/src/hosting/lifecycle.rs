@@ -33,6 +33,9 @@ use quorate_protocol::peer::Address;
 use quorate_protocol::peer::message::PeerMessage;
 use quorate_protocol::shard_event::ShardEventKind;
 
+/// The newest ids get a placeholder even if their shards have ended, since peers may still have replicas.
+const RECENT_IDS: ShardId = 256;
+
 /// Whether a majority of a strong shard's replicas is reachable, or any replica of an eventual
 /// one.
 pub fn reaches_quorum(worker: &Stack<impl HasReplicas>, shard: ShardId) -> bool {
@@ -220,7 +223,7 @@ pub fn on_table_opened<H: ReplicaHost>(
     let mut outputs = Outputs::default();
     local.log.take(&mut outputs);
     local.log.applied(outputs.commit);
-    worker.replicas.shards.commits[shard as usize] = outputs.commit;
+    worker.replicas.shards.commits[shard] = outputs.commit;
     let replica = worker.replicas.shards.replica(shard);
     (replica.applied_index, replica.reported_index) = (outputs.commit, outputs.commit);
     replica.phase = if founds { Phase::Founding } else { Phase::Serving };
@@ -299,7 +302,7 @@ pub(crate) fn resume_leaving<H: ReplicaHost>(worker: &mut Stack<H>, shard: Shard
         worker.replicas.shards.db.map().seed(),
         table,
     )));
-    worker.replicas.shards.commits[shard as usize] = 0;
+    worker.replicas.shards.commits[shard] = 0;
     worker.replicas.journal.write(&mut vec![Record { shard, body: Body::State(Vec::new()) }]);
     worker.replicas.journal.notify(shard, 0);
     set_deadline(worker, shard);
@@ -340,15 +343,12 @@ impl Hosting<'_> {
     /// Creates placeholders for shards without a local replica. Ids below `known` may have been
     /// forgotten, and get one only if they are in use.
     pub fn fill_absent(&mut self, known: usize) {
-        let count = self.shards.db.map().shards();
-        let map = self.topology.shared_map();
-        let is_in_use = |shard| map.as_ref().is_none_or(|map| map.is_in_use(shard));
-        self.shards.grow(count as usize);
-        for shard in 0..count {
-            if self.shards.get(shard).is_none()
-                && home(shard, self.config.workers) == self.id
-                && (shard as usize >= known || is_in_use(shard))
-            {
+        let Some(map) = self.topology.cluster_map() else { return };
+        let (mut ids, count) = (map.shards_in_use(), self.shards.db.map().shards());
+        ids.extend(count.saturating_sub(RECENT_IDS).max(known as ShardId)..count);
+        self.shards.set_ids(ids);
+        for shard in self.shards.ids() {
+            if self.shards.get(shard).is_none() && home(shard, self.config.workers) == self.id {
                 self.put_absent(shard, Replica::absent());
             }
         }
@@ -367,6 +367,7 @@ impl Hosting<'_> {
             && !self.shards.ready.contains(&shard);
         if is_idle {
             drop(self.shards.take(shard));
+            self.shards.commits.reset(shard);
             drop(self.shards.db.remove(shard));
         }
         is_idle
@@ -377,7 +378,7 @@ impl Hosting<'_> {
         local.replica = Some(Box::new(replica));
         let table = Box::new(NoTable);
         self.shards.db.insert(Box::new(Keyspace::new(shard, self.shards.db.map().seed(), table)));
-        self.shards.commits[shard as usize] = 0;
+        self.shards.commits[shard] = 0;
         self.shards.put(Box::new(local));
     }
 

@@ -165,13 +165,12 @@ impl Unloader<'_> {
 
     /// Returns the freed bytes.
     fn unload(&mut self, excess: usize) -> usize {
-        let (now, count, next) =
-            (self.turn.now.wall, self.shards.id_count() as ShardId, self.budget.next);
+        let now = self.turn.now.wall;
         let may_unload = |it: &ShardId| {
             self.shards.db.get(*it).is_some_and(Keyspace::may_unload) && self.shards.is_serving(*it)
         };
         let shards = Vec::from_iter(
-            (0..count).map(|step| (next + step) % count).filter(may_unload).take(STEP_SHARDS_MAX),
+            self.shards.ids_from(self.budget.next).filter(may_unload).take(STEP_SHARDS_MAX),
         );
         let samples = shards
             .iter()

@@ -94,7 +94,7 @@ impl Proposer<'_> {
         let keyspace = self.shards.db.shard(shard);
         keyspace.take_events();
         keyspace.interest().take_changes();
-        self.events.forget(shard, self.shards.commits[shard as usize]);
+        self.events.forget(shard, self.shards.commits[shard]);
     }
 
     /// Invalidates all client caches once a new leader's first entry commits: its predecessor may

@@ -23,7 +23,7 @@ impl Shards {
     fn check_serving(&self, local: &Shard, replica: &Replica, keyspace: &Keyspace) {
         let (shard, flushed, applied) =
             (local.id, keyspace.durable().applied, replica.applied_index);
-        let (commit, last) = (self.commits[shard as usize], local.log.last_index());
+        let (commit, last) = (self.commits[shard], local.log.last_index());
         assert!(!keyspace.must_reopen(), "shard {shard} serves changes that it has abandoned");
         assert!(
             flushed <= applied.min(commit) && applied.max(commit) <= last,

@@ -8,6 +8,7 @@
 use crate::shards::Shards;
 use crate::shards::shard::Shard;
 use quorate_base::ShardId;
+use quorate_node_context::per_shard::PerShard;
 use quorate_protocol::ids::{JobId, WorkerId, home};
 use quorate_protocol::message::LentShard;
 use std::collections::{BTreeMap, VecDeque};
@@ -34,24 +35,18 @@ pub struct Release {
 #[derive(Debug, Default)]
 pub(crate) struct Lending {
     /// The claim queue of each home shard.
-    claims: Vec<VecDeque<Claim>>,
+    claims: PerShard<VecDeque<Claim>>,
     /// Foreign shards to be returned as soon as they are quiet.
     returning: Vec<ShardId>,
     /// Releases deferred until their shard returns.
     releases: Vec<Release>,
 }
 
-impl Lending {
-    pub(crate) fn grow(&mut self, count: usize) {
-        self.claims.resize_with(count, VecDeque::new);
-    }
-}
-
 impl Shards {
     /// True if commands may use this shard at once: it is at home, here, and unclaimed.
     #[inline]
     pub fn is_free(&self, shard: ShardId) -> bool {
-        self.is_at_home(shard) && self.lending.claims[shard as usize].is_empty()
+        self.is_at_home(shard) && self.lending.claims[shard].is_empty()
     }
 
     /// Whether a shard is at home and here. Background work may use it even if it is claimed, since a job
@@ -74,13 +69,13 @@ impl Shards {
     /// Queues a claim on home shards.
     pub fn claim(&mut self, shards: &[ShardId], claim: &Claim) {
         for &shard in shards {
-            self.lending.claims[shard as usize].push_back(claim.clone());
+            self.lending.claims[shard].push_back(claim.clone());
         }
     }
 
     /// Returns the claim that holds a home shard or gets it next.
     pub fn first_claim(&self, shard: ShardId) -> Option<&Claim> {
-        self.lending.claims[shard as usize].front()
+        self.lending.claims[shard].front()
     }
 
     /// Whether `job` holds all of these home shards.
@@ -109,7 +104,7 @@ impl Shards {
     /// Ends a job's claims.
     pub fn release(&mut self, shards: &[ShardId], job: JobId) {
         for &shard in shards {
-            self.lending.claims[shard as usize].pop_front_if(|claim| *claim == Claim::Local(job));
+            self.lending.claims[shard].pop_front_if(|claim| *claim == Claim::Local(job));
         }
     }
 
@@ -138,7 +133,7 @@ impl Shards {
         for lent in shards {
             let shard = lent.keyspace.shard();
             self.take_in(lent);
-            self.lending.claims[shard as usize].pop_front();
+            self.lending.claims[shard].pop_front();
         }
         std::mem::take(&mut self.lending.releases)
     }
@@ -156,7 +151,7 @@ impl Shards {
     /// Whether no claim, return or release is pending.
     pub fn is_nothing_lent(&self) -> bool {
         let Lending { claims, returning, releases } = &self.lending;
-        returning.is_empty() && releases.is_empty() && claims.iter().all(VecDeque::is_empty)
+        returning.is_empty() && releases.is_empty() && claims.values().all(VecDeque::is_empty)
     }
 
     fn take_out(&mut self, shard: ShardId) -> LentShard {
@@ -173,7 +168,7 @@ impl Shards {
         let LentShard { shard, keyspace } = lent;
         let mut shard = shard.downcast::<Shard>().expect("workers lend only shards");
         shard.turn = 0;
-        let commit = &mut self.commits[shard.id as usize];
+        let commit = &mut self.commits[shard.id];
         *commit = shard.log.commit().max(*commit);
         self.db.insert(keyspace);
         self.put(shard);

@@ -27,7 +27,7 @@ impl Shards {
             return;
         }
         let committed = match self.kind(shard) {
-            SpaceKind::Strong => self.commits[shard as usize],
+            SpaceKind::Strong => self.commits[shard],
             SpaceKind::Eventual => return,
         };
         let keyspace = self.db.shard(shard);

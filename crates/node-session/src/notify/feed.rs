@@ -1,7 +1,7 @@
 //! Carries messages and keyspace events to other nodes. A subscriber gets all of them, or is disconnected.
 //!
 //! Each worker numbers what it publishes, and keeps it until every peer has acknowledged it
-//! (`outgoing.rs`). Worker 0 of each peer drops duplicates, and notices when a feed breaks off
+//! (`outgoing.rs`). One worker of each peer drops duplicates, and notices when a feed breaks off
 //! (`incoming.rs`).
 //!
 //! | a gap arises when | it is noticed by |
@@ -10,11 +10,13 @@
 //! | a leader steps down with uncommitted events | the same |
 //! | a process ends without [`Item::End`] | its peers, when it stays away, restarts or is removed |
 
+mod filter;
 pub(crate) mod incoming;
 pub(crate) mod outgoing;
 
 use crate::clients::departure;
 use crate::conn::Conn;
+use crate::handlers::notifier;
 use crate::host::{HasSessions, SessionHost};
 use crate::notify::events::show_events;
 use crate::notify::pubsub::publish_here;
@@ -31,6 +33,7 @@ use quorate_protocol::message::{Audience, Message};
 use quorate_protocol::peer::Address;
 use quorate_protocol::peer::feed::{Gap, Item, Numbered};
 use quorate_protocol::peer::message::PeerMessage;
+use quorate_protocol::peer::topics::{self, Topics};
 
 /// What a client may publish while a peer is far behind, so that heavy publishers do not starve it.
 /// At the bound: its `PUBLISH` waits.
@@ -46,7 +49,7 @@ pub(crate) fn exceeds_allowance(conn: &Conn, args: &[&[u8]]) -> bool {
     conn.congested_bytes + args.iter().map(|it| it.len()).sum::<usize>() > ALLOWANCE_BYTES
 }
 
-/// Sends an item to all other nodes.
+/// Sends an item to the other nodes that may want it.
 pub fn publish(worker: &mut Stack<impl HasSessions>, item: impl FnOnce() -> Item) {
     let cx = &mut worker.cx;
     if !cx.topology.in_cluster() {
@@ -95,6 +98,20 @@ pub fn on_received(worker: &mut Stack<impl HasSessions>, from: NodeId, number: u
     worker.sessions.notifications.outgoing.on_received(worker.cx.turn.now.mono, from, number);
 }
 
+/// Applies and confirms the topics of a peer's worker.
+pub fn on_topics(worker: &mut Stack<impl HasSessions>, from: NodeId, topics: &Topics) {
+    let cx = &mut worker.cx;
+    worker.sessions.notifications.outgoing.on_topics(cx, from, topics);
+    let known =
+        PeerMessage::KnowsTopics { ticket: topics.ticket, by: cx.id, of: cx.config.workers };
+    cx.links.post(from, Address::Worker(topics.worker), &known);
+}
+
+/// Whether `node` may have subscribers for a message.
+pub fn may_want(worker: &Stack<impl HasSessions>, node: NodeId, channel: &[u8]) -> bool {
+    worker.sessions.notifications.outgoing.may_want(node, topics::of_message(channel))
+}
+
 pub fn on_item(worker: &mut Stack<impl SessionHost>, from: NodeId, numbered: &Numbered) {
     let now = worker.cx.turn.latest.mono;
     if !worker.sessions.notifications.incoming.accept(now, from, numbered) {
@@ -105,9 +122,14 @@ pub fn on_item(worker: &mut Stack<impl SessionHost>, from: NodeId, numbered: &Nu
     let audience = Audience { subscribed_by, ..Audience::ALL };
     match &*numbered.item {
         Item::Message { sharded, channel, payload, .. } => {
+            if worker.sessions.notifications.pubsub.concerned(*sharded, channel).next().is_none() {
+                return notifier(worker).on_unwanted(from);
+            }
             publish_here(worker, *sharded, channel, payload, audience);
         }
         Item::Events(events) => {
+            // All events have one topic, so the filter can tell whether they are wanted.
+            notifier(worker).on_unwanted(from);
             show_events(worker, events, Audience { is_foreign: true, ..audience });
         }
         Item::Gap(gap) => on_remote_gap(worker, from, *gap, numbered.age_ms),
@@ -122,9 +144,12 @@ pub fn on_item(worker: &mut Stack<impl SessionHost>, from: NodeId, numbered: &Nu
     }
 }
 
-/// Handles a peer's description of itself, at worker 0.
+/// Handles a peer's description of itself.
 pub fn on_process(worker: &mut Stack<impl SessionHost>, node: NodeId, process: &ProcessAbout) {
     let cx = &worker.cx;
+    if Address::of_feeds(node).worker(cx.config.workers) != Some(cx.id) {
+        return;
+    }
     let is_numbered = cx.links.supports(node, Feature::NumberedMessages, None) == Some(true)
         && cx.topology.has(Feature::NumberedMessages);
     if worker.sessions.notifications.incoming.on_process(node, process) && is_numbered {

@@ -30,6 +30,8 @@ pub struct PubSub {
     names: [BTreeMap<Vec<u8>, Subscribers>; 3],
     /// Messages for a client that is executing a command, delivered after its reply.
     held: Vec<(ConnId, Published)>,
+    /// This worker's subscriptions on the Sentinel port, which `names` omits.
+    sentinel_subscriptions: usize,
 }
 
 /// A message on its way to a subscriber.
@@ -88,6 +90,21 @@ impl PubSub {
             names.remove(name);
         }
         Registration { kind, name: name.to_vec(), subscribers, database }
+    }
+
+    /// The names that this worker's clients subscribe to.
+    pub(super) fn own(&self) -> impl Iterator<Item = (Kind, &[u8])> {
+        [Kind::Channel, Kind::Pattern, Kind::Sharded].into_iter().flat_map(|kind| {
+            self.names[kind as usize]
+                .iter()
+                .filter(|(_, it)| !it.here.is_empty())
+                .map(move |(name, _)| (kind, name.as_slice()))
+        })
+    }
+
+    pub(crate) fn has_sentinel_subscribers(&self) -> bool {
+        self.sentinel_subscriptions > 0
+            || self.count(Kind::Channel, sentinel_events::SWITCH_MASTER) > 0
     }
 
     /// The names of a kind with their numbers of subscribers.
@@ -261,6 +278,9 @@ impl Notifier<'_> {
         if let Err(text) = self.clients.memory.admit(conn.charges(), bytes) {
             return conn.error(text);
         }
+        if conn.port != Port::Sentinel {
+            self.announce_subscriptions(conn, kind, names);
+        }
         for &name in names {
             if conn.subscriptions[kind as usize].insert(name.to_vec()) {
                 conn.memory.subscriptions += cost(self.config, name);
@@ -301,7 +321,13 @@ impl Notifier<'_> {
 
     /// Tells all workers of a subscription or its end. The Sentinel port has channels of its own.
     fn register(&mut self, conn: &Conn, kind: Kind, name: &[u8], subscribes: bool) {
-        if conn.port != Port::Sentinel {
+        if conn.port == Port::Sentinel {
+            let count = &mut self.notifications.pubsub.sentinel_subscriptions;
+            *count = if subscribes { *count + 1 } else { *count - 1 };
+        } else {
+            if !subscribes {
+                self.notifications.interest.on_unsubscribed(self.turn.now.mono);
+            }
             let registration = self.notifications.pubsub.change(kind, name, conn, subscribes);
             self.turn.broadcast(self.topology, &|| Message::Registered(registration.clone()));
         }

@@ -108,6 +108,10 @@ struct PendingConfirmation {
 }
 
 impl Tracking {
+    pub(crate) fn has_trackers(&self) -> bool {
+        !self.trackers.is_empty()
+    }
+
     /// Counts this worker's tracking clients.
     pub fn clients(&self) -> usize {
         self.trackers.len()

@@ -138,3 +138,23 @@ fn the_minimum_waits_for_its_feature_level() {
     let reply = cluster.wait(0, client, "QUORATE SPACE ALTER default SHARDS 1", 6_000);
     assert!(reply.contains("before all nodes are upgraded"), "{reply}");
 }
+
+#[test]
+fn shards_split_and_restart_with_ids_far_above_their_number() {
+    let mut cluster = crate::tests::layout::cluster_of(3, 2);
+    for key in 0..40 {
+        check(&mut cluster, 0, &format!("SET k{key} v"), "+OK|");
+    }
+    for worker in [40_000, 10_000] {
+        cluster.change(0, Change::AlignShardId { worker, workers: 60_000 });
+    }
+    cluster.change(0, Change::Split { shard: 0, at: 1_000, founder: 1 });
+    cluster.advance(20_000);
+    (0..3).for_each(|at| cluster.crash(at));
+    (0..3).for_each(|at| cluster.restart(at));
+    cluster.advance(3_000);
+    assert_eq!(cluster.holders(70_000), [1, 2, 3]);
+    for key in 0..40 {
+        check(&mut cluster, 1, &format!("APPEND k{key} w"), ":2|");
+    }
+}

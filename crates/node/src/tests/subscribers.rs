@@ -155,3 +155,61 @@ fn a_batch_for_a_broken_link_does_not_cross_the_next_one() {
     effects.retain(|it| matches!(it, Effect::Peer { .. }));
     assert!(matches!(effects[..], [Effect::Peer { to, .. }] if to == other));
 }
+
+/// Returns which nodes a message that is published at `at` reaches.
+pub(super) fn reached(cluster: &mut Cluster, at: usize, channel: &str) -> Vec<usize> {
+    let client = cluster.nodes[at].client();
+    cluster.received_bytes.clear();
+    cluster.run(at, client, &format!("PUBLISH {channel} {}", "x".repeat(5_000)));
+    cluster.received_bytes.iter().filter(|it| *it.1 > 5_000).map(|it| *it.0 as usize - 1).collect()
+}
+
+#[test]
+fn messages_go_only_to_nodes_with_subscribers() {
+    let mut cluster = Cluster::new(3, 2, 1);
+    assert_eq!(reached(&mut cluster, 1, "news"), [0, 2]);
+    assert!(reached(&mut cluster, 1, "news").is_empty());
+    let client = subscribe(&mut cluster, 0, "news");
+    let by_pattern = cluster.nodes[2].client();
+    cluster.run(2, by_pattern, "PSUBSCRIBE jobs:*");
+    assert_eq!(
+        ["news", "jobs:1", "other"].map(|it| reached(&mut cluster, 1, it)),
+        [vec![0], vec![2], vec![]]
+    );
+    cluster.run(0, client, "UNSUBSCRIBE");
+    cluster.run(2, by_pattern, "PSUBSCRIBE *s");
+    cluster.advance(35_000);
+    assert_eq!(reached(&mut cluster, 1, "news"), [2]);
+    // What was skipped has been acknowledged, so a new link finds no gap.
+    cluster.cut(1, 2, true);
+    cluster.cut(1, 2, false);
+    assert!(!cluster.nodes[2].is_closed(by_pattern));
+}
+
+#[test]
+fn a_subscription_is_confirmed_once_its_messages_are_sure_to_arrive() {
+    for lines in ["SUBSCRIBE news", "SUBSCRIBE other\r\nSUBSCRIBE news"] {
+        for breaks in [false, true] {
+            let mut cluster = Cluster::new(3, 2, 1);
+            publish(&mut cluster, 1, "unwanted");
+            cluster.delay(0, 1, 100);
+            let clients = [0, 0, 1].map(|it| cluster.nodes[0].client_at(it));
+            for client in clients {
+                assert!(!cluster.run(0, client, lines).contains("news"), "{lines}");
+            }
+            // The publisher has not noticed yet, and still filters.
+            for worker in (0..2).filter(|_| breaks) {
+                cluster.nodes[0].turn(worker, vec![Event::PeerDown { node: 2 }]);
+            }
+            cluster.advance(if breaks { 10 } else { 120 });
+            for text in clients.map(|it| cluster.nodes[0].text(it)) {
+                assert!(text.contains("news"), "{lines} {breaks}: {text}");
+            }
+            publish(&mut cluster, 1, "first");
+            cluster.cut(0, 1, breaks);
+            cluster.cut(0, 1, false);
+            cluster.advance(300);
+            assert_eq!(clients.map(|it| payloads(&mut cluster, 0, it)), ["first"; 3]);
+        }
+    }
+}

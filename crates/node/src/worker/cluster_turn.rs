@@ -21,9 +21,9 @@ use quorate_node_router::transactions::waiting::time_out_transactions;
 use quorate_node_session::clients::outage;
 use quorate_node_session::databases::swap::tick_swaps;
 use quorate_node_session::notify::events::publish_events;
-use quorate_node_session::notify::feed;
 use quorate_node_session::notify::subscribers::handler::end_surveys;
 use quorate_node_session::notify::tracking::handler::tick_tracking;
+use quorate_node_session::notify::{feed, interest};
 use quorate_node_session::pipeline::ordered;
 use quorate_node_session::tokens::handler::tick_tokens;
 use quorate_node_session::wait::handler::tick_waits;
@@ -40,6 +40,7 @@ pub(crate) fn tick_replicas(worker: &mut WorkerState) {
     time_out_transactions(worker);
     ordered::tick(worker);
     end_surveys(worker);
+    interest::tick(worker);
     quorate_node_admin::inquiries::tick(worker);
     handler::release_replies(worker);
     tick_waits(worker);

@@ -153,6 +153,7 @@ pub(crate) fn on_message(worker: &mut WorkerState, from: WorkerId, message: Mess
         Message::Invalidated { to, of, what } => {
             send_redirected_invalidation(worker, to, of, &what);
         }
+        Message::Unwanted(node) => notifier(worker).start_filtering(node),
         Message::Gap(gap, subscribed_by) => feed::on_gap(worker, gap, subscribed_by),
         Message::Redirected(to, what) => on_redirected(worker, to, &what),
         Message::RedirectGone(conn) => notifier(worker).on_redirect_gone(conn),

@@ -34,6 +34,7 @@ use quorate_node_session::handlers::notifier;
 use quorate_node_session::introduction;
 use quorate_node_session::notify::events::show_events;
 use quorate_node_session::notify::feed;
+use quorate_node_session::notify::interest;
 use quorate_node_session::notify::pubsub::publish_here;
 use quorate_node_session::notify::subscribers::handler::{on_subscribed, survey_without};
 use quorate_node_session::notify::tracking::handler::{
@@ -42,7 +43,7 @@ use quorate_node_session::notify::tracking::handler::{
 use quorate_protocol::event::Effect;
 use quorate_protocol::ids::{Time, WorkerId, home};
 use quorate_protocol::message::Audience;
-use quorate_protocol::message::{Asker, Message, SizeReport};
+use quorate_protocol::message::{Asker, SizeReport};
 use quorate_protocol::peer;
 use quorate_protocol::peer::message::PeerMessage;
 use quorate_protocol::peer::{Address, BUSY_MS};
@@ -112,6 +113,7 @@ pub(crate) fn on_peer_down(worker: &mut WorkerState, node: NodeId) {
     survey_without(worker, node);
     inquiries::on_peer_down(worker, node);
     feed::on_peer_down(worker, node);
+    interest::on_peer_down(worker, node);
     outage::watch(worker);
     sentinel::on_peer_down(worker, node);
     if was_in_majority && !is_in_majority(worker) {
@@ -156,6 +158,10 @@ fn on_worker_message(worker: &mut WorkerState, from: NodeId, message: PeerMessag
             show_events(worker, &events, Audience { is_foreign: true, ..Audience::ALL });
         }
         PeerMessage::Feed(numbered) => feed::on_item(worker, from, &numbered),
+        PeerMessage::Topics(topics) => feed::on_topics(worker, from, &topics),
+        PeerMessage::KnowsTopics { ticket, by, of } => {
+            interest::on_confirmed(worker, from, ticket, (by, of));
+        }
         PeerMessage::FeedReceived(number) => feed::on_received(worker, from, number),
         PeerMessage::Listening { worker: worker_id, listening } => {
             notifier(worker).on_listening(from, worker_id, listening);
@@ -299,6 +305,9 @@ fn on_shard_message(worker: &mut WorkerState, from: NodeId, shard: ShardId, mess
         | PeerMessage::Events(_)
         | PeerMessage::Feed(_)
         | PeerMessage::FeedReceived(_)
+        | PeerMessage::Topics(_)
+        | PeerMessage::KnowsTopics { .. }
+        | PeerMessage::Keepalive { .. }
         | PeerMessage::Track { .. }
         | PeerMessage::Tracked { .. }
         | PeerMessage::Changed { .. }
@@ -366,18 +375,14 @@ pub(crate) fn note_long_scripts(worker: &mut WorkerState, now: Time) {
     }
 }
 
-/// Shares a peer's details with all workers, since any of them may redirect to it.
+/// Records a peer's details. All workers get them, since any of them may redirect to it.
 pub(crate) fn on_about(worker: &mut WorkerState, from: NodeId, about: PeerAbout) {
-    worker
-        .cx
-        .turn
-        .broadcast(&worker.cx.topology, &|| Message::About { node: from, about: about.clone() });
     let before = worker.cx.topology.static_level(&worker.cx.links);
     let process = about.process;
     note_about(worker, from, about);
     feed::on_process(worker, from, &process);
     let level = worker.cx.topology.static_level(&worker.cx.links);
-    if level > before && !worker.cx.topology.is_dynamic() {
+    if worker.cx.id == 0 && level > before && !worker.cx.topology.is_dynamic() {
         worker.cx.turn.effects.push(Effect::StaticLevel(level));
     }
 }

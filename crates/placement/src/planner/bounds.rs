@@ -15,8 +15,12 @@ impl Planner<'_> {
         let weights: f64 =
             self.sites.iter().filter(|site| site.takes).map(|site| site.weight).sum();
         let mean = |sum: f64, floor: f64| (sum / weights.max(1.0)).max(floor);
-        let floors =
-            [1e-6, self.limits.bytes_floor.max(1) as f64, self.limits.load_floor.max(1) as f64];
+        let nodes = self.sites.iter().filter(|site| site.takes).count().max(1) as f64;
+        let floors = [
+            1e-6,
+            self.limits.bytes_floor.max(1) as f64,
+            self.limits.cost_floor.max(1) as f64 * nodes / weights.max(1.0),
+        ];
         for (measure, floor) in floors.into_iter().enumerate() {
             let sum = self.sites.iter().map(|site| site.holds[measure]).sum();
             self.hold_means[measure] = mean(sum, floor);
@@ -75,6 +79,7 @@ impl Planner<'_> {
         }
         if let Some(site) = leads_at {
             add(&mut self.sites[site].leads, &leads, 1.0);
+            self.workers.add(site, shard, 1.0);
         }
         self.busy[at] |= shard.under_way.is_some();
         self.moving_shards += usize::from(self.is_moving(at));

@@ -8,6 +8,7 @@
 
 use super::message::flag;
 use super::scope::Name;
+use super::topics::{self, Topic};
 use crate::ids::{ConnId, WorkerId};
 use crate::message::Forget;
 use quorate_base::Millis;
@@ -33,7 +34,7 @@ pub struct Numbered {
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum Item {
-    /// A message that a residency rule keeps from the receiver.
+    /// Stands for items that the receiver has no subscribers for, or that a residency rule keeps from it.
     Withheld,
     Message {
         sharded: bool,
@@ -59,6 +60,15 @@ pub enum Gap {
 }
 
 impl Item {
+    /// Returns its topics; `None` if every node needs it.
+    pub fn topics(&self) -> Option<[Topic; 3]> {
+        match self {
+            Self::Message { channel, .. } => Some(topics::of_message(channel)),
+            Self::Events(_) => Some(topics::of_message(topics::EVENTS)),
+            Self::Withheld | Self::Gap(_) | Self::End(_) | Self::Invalidation(..) => None,
+        }
+    }
+
     /// Returns the approximate memory that it takes, which is never 0.
     pub fn bytes(&self) -> usize {
         OVERHEAD_BYTES

@@ -69,6 +69,7 @@ pub(super) mod tests;
 
 pub use request::{Body, Hold, Place, Request, Sequence, args, put_args};
 
+use super::topics::Topics;
 use crate::ids::{ConnId, WorkerId};
 use crate::marker::Marker;
 use crate::message::{
@@ -263,6 +264,20 @@ pub enum PeerMessage {
     Feed(Numbered),
     /// The sender has the receiving worker's feed up to this number.
     FeedReceived(u64),
+    /// What a worker's clients subscribe to; for all workers.
+    Topics(Topics),
+    /// Worker `by`, one of `of`, has the topics up to this ticket.
+    KnowsTopics {
+        ticket: u64,
+        by: WorkerId,
+        of: WorkerId,
+    },
+    /// The longest keepalive interval that a worker accepts. It is a batch of its own, and ends at the link.
+    Keepalive {
+        worker: WorkerId,
+        workers: WorkerId,
+        interval_ms: u64,
+    },
 }
 
 /// Why a request was not executed.
@@ -299,6 +314,24 @@ pub struct Chunk {
 }
 
 impl PeerMessage {
+    /// Whether a client may be waiting for the receiver, whose failure must then be noticed quickly.
+    pub fn is_awaited(&self) -> bool {
+        match self {
+            Self::Feed(numbered) => !matches!(*numbered.item, super::feed::Item::Withheld),
+            _ => matches!(
+                self,
+                Self::Request(_)
+                    | Self::Inquiry(_)
+                    | Self::Subscribers { .. }
+                    | Self::Topics(_)
+                    | Self::Track { .. }
+                    | Self::AwaitVersion { .. }
+                    | Self::Eventual(_)
+                    | Self::Stale(_)
+            ),
+        }
+    }
+
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
         self.encode_into(&mut out);
@@ -464,6 +497,20 @@ impl PeerMessage {
             Self::Feed(numbered) => {
                 Tag::Feed.put(out);
                 numbered.encode(out);
+            }
+            Self::Topics(topics) => {
+                Tag::Topics.put(out);
+                topics.encode(out);
+            }
+            &Self::KnowsTopics { ticket, by, of } => {
+                Tag::KnowsTopics.put(out);
+                [ticket, by.into(), of.into()].into_iter().for_each(|it| put_varint(out, it));
+            }
+            &Self::Keepalive { worker, workers, interval_ms } => {
+                Tag::Keepalive.put(out);
+                [worker.into(), workers.into(), interval_ms]
+                    .into_iter()
+                    .for_each(|it| put_varint(out, it));
             }
             Self::FeedReceived(number) => {
                 Tag::FeedReceived.put(out);
@@ -708,6 +755,17 @@ impl PeerMessage {
                 Self::Taken { shard: shard.transpose().ok()? }
             }
             Tag::Feed => Self::Feed(Numbered::decode(&mut reader)?),
+            Tag::Topics => Self::Topics(Topics::decode(&mut reader)?),
+            Tag::KnowsTopics => Self::KnowsTopics {
+                ticket: reader.varint()?,
+                by: reader.varint()?.try_into().ok()?,
+                of: reader.varint()?.try_into().ok()?,
+            },
+            Tag::Keepalive => Self::Keepalive {
+                worker: reader.varint()?.try_into().ok()?,
+                workers: reader.varint()?.try_into().ok()?,
+                interval_ms: reader.varint()?,
+            },
             Tag::FeedReceived => Self::FeedReceived(reader.varint()?),
             Tag::GoesOn => Self::GoesOn,
             Tag::Eventual => Self::Eventual(EventualMessage::decode(&mut reader)?),

@@ -4,7 +4,7 @@
 //! members  voters │ learners │ outgoing: each count │ count × node
 //! report   shard │ leader │ term │ epoch │ members │ near: count │ count × node │ bytes │ load │
 //!          split point, or nothing; with work: split point or 0 │ work
-//! work     worker's percent u8 │ shard's percent u8 │ division u8
+//! work     worker's percent u8 │ saturated windows u8 │ division u8 │ cost
 //! order    shard │ epoch │ action
 //! action   1 ADD node │ instead of, or 0   2 PROMOTE node   3 REPLACE old │ new
 //!          4 TRANSFER from │ to            5 REMOVE node
@@ -15,7 +15,7 @@ use quorate_base::codec::{Reader, put_varint};
 use quorate_base::ids::NodeId;
 use quorate_base::{ShardId, Term};
 use quorate_log::Members;
-use quorate_placement::{Action, Division, Work};
+use quorate_placement::{Action, Division, WORKER_COST, Work};
 
 /// The divisions by their number on the wire.
 const DIVISIONS: [Division; 4] =
@@ -56,9 +56,10 @@ pub(super) fn put_report(out: &mut Vec<u8>, report: &Report) {
     if let Some(cut) = report.cut.or(report.work.map(|_| 0)) {
         put_varint(out, u64::from(cut));
     }
-    if let Some(Work { worker_percent, shard_percent, division }) = report.work {
+    if let Some(Work { worker_percent, saturated_windows, cost, division }) = report.work {
         let division = DIVISIONS.iter().position(|it| *it == division).expect("all are listed");
-        out.extend([worker_percent, shard_percent, division as u8]);
+        out.extend([worker_percent, saturated_windows, division as u8]);
+        put_varint(out, cost);
     }
 }
 
@@ -81,11 +82,12 @@ pub(super) fn report(reader: &mut Reader<'_>) -> Option<Report> {
 }
 
 fn work(reader: &mut Reader<'_>) -> Option<Work> {
-    let (worker_percent, shard_percent) = (reader.u8()?, reader.u8()?);
+    let (worker_percent, saturated_windows) = (reader.u8()?, reader.u8()?);
     Some(Work {
         worker_percent,
-        shard_percent,
+        saturated_windows,
         division: *DIVISIONS.get(usize::from(reader.u8()?))?,
+        cost: reader.varint()?.min(WORKER_COST),
     })
 }
 

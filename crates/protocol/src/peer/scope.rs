@@ -3,6 +3,7 @@
 //! The compiler keeps this honest. The matches here name every variant, and a message without user data
 //! passes all its fields to [`control`], which accepts no bytes or text.
 
+use super::topics::{Topic, Topics};
 use crate::marker::Marker;
 use crate::message::{ShardSizes, Sizes, SubscriberQuery, SwapReady, UnnamedReads};
 use crate::peer::eventual::EventualMessage;
@@ -59,7 +60,7 @@ macro_rules! metadata {
 
 metadata!(bool, u16, u32, u64, usize, Option<u32>, Vec<u64>, Version, VersionVector, Members);
 metadata!(Cancel, Refusal, Marker, Order, Box<Report>, Sizes, ShardSizes, SwapReady);
-metadata!(PeerAbout, Box<SourceFacts>);
+metadata!(PeerAbout, Vec<Topic>, Box<SourceFacts>);
 
 fn control(_fields: &[&dyn Metadata]) -> Scope<'static> {
     Scope::Control
@@ -131,6 +132,14 @@ impl PeerMessage {
                 numbered.item.redacted(&permits).map_or(Scope::Control, |item| {
                     Scope::filtered(Self::Feed(Numbered { item: item.into(), ..*numbered }))
                 })
+            }
+            // The sender derives no topic from a name under a rule.
+            Self::Topics(Topics { worker, workers, ticket, is_complete, topics }) => {
+                control(&[worker, workers, ticket, is_complete, topics])
+            }
+            Self::KnowsTopics { ticket, by, of } => control(&[ticket, by, of]),
+            Self::Keepalive { worker, workers, interval_ms } => {
+                control(&[worker, workers, interval_ms])
             }
             Self::FeedReceived(number) => control(&[number]),
             Self::Want | Self::GoesOn | Self::Busy => control(&[]),

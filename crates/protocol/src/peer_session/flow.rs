@@ -29,6 +29,9 @@ pub const QUEUED_BYTES_MAX: usize = 64 << 20;
 /// The probe interval of an idle or near link.
 const PROBE_MS: Millis = 1_000;
 
+/// A quiet link is probed once in this many keepalive intervals.
+const KEEPALIVES_PER_PROBE: u64 = 10;
+
 /// The round trip is the minimum over this many probe intervals, so that load does not count as distance.
 const INTERVALS: usize = 8;
 
@@ -49,6 +52,7 @@ const FRAGMENT: u8 = Tag::Fragment as u8;
 pub(super) struct Flow {
     /// When the next periodic probe is due; `None` until [`Flow::start`].
     probe_at: Option<Millis>,
+    keepalive_ms: Millis,
     probes: VecDeque<Probe>,
     acks_due: usize,
     /// The start and the shortest round trip of each recent interval.
@@ -89,6 +93,15 @@ impl Flow {
 
     pub(super) fn round_trip_ms(&self) -> Option<Millis> {
         self.round_trip_ms
+    }
+
+    pub(super) fn probe_interval_ms(&self) -> Millis {
+        PROBE_MS.max(KEEPALIVES_PER_PROBE * self.keepalive_ms)
+    }
+
+    pub(super) fn set_keepalive(&mut self, now: Millis, interval_ms: Millis) {
+        self.keepalive_ms = interval_ms;
+        self.probe_at = self.probe_at.min(Some(now + self.probe_interval_ms()));
     }
 
     pub(super) fn has_overflowed(&self) -> bool {
@@ -136,7 +149,7 @@ impl Flow {
         if is_time || self.sent >= self.probed + STEP_BYTES {
             let Self { sent, acked, window, .. } = *self;
             self.probes.push_back(Probe { at: now, sent, in_flight: sent - acked, window });
-            (self.probe_at, self.probed) = (Some(now + PROBE_MS), sent);
+            (self.probe_at, self.probed) = (Some(now + self.probe_interval_ms()), sent);
             return Some(control(&[PROBE]));
         }
         let first = self.queue.front().filter(|_| self.fits(0))?;

@@ -281,3 +281,27 @@ fn each_end_learns_what_the_other_remembers() {
     assert!(first.may_follow(first) && second.may_follow(first) && third.may_follow(second));
     assert!(!wiped.may_follow(first) && !first.may_follow(second) && !second.may_follow(third));
 }
+
+#[test]
+fn a_link_is_quiet_only_while_all_workers_of_both_ends_agree() {
+    let [mut a, mut b] = linked([1, 2]);
+    let ask = |from: &mut Link, to: &mut Link, worker| {
+        assert_eq!(from.times_out_at(), NOW + SILENCE_MS);
+        assert_eq!(
+            take(to, &from.seal(NOW, &keepalive_request(worker, 2, 5_000))),
+            (vec![], Ok(()))
+        );
+    };
+    for worker in [0, 1] {
+        ask(&mut a, &mut b, worker);
+        ask(&mut b, &mut a, worker);
+    }
+    assert_eq!(b.next_deadline(), NOW + 5_000);
+    let later = NOW + 2_000;
+    ticked(&mut b, later);
+    let request = a.seal(later, &keepalive_request(1, 2, KEEPALIVE_MS));
+    assert_eq!(a.times_out_at(), later + SILENCE_MS);
+    b.received(later, &request, &mut Vec::new()).unwrap();
+    assert!(!ticked(&mut b, later).is_empty());
+    assert_eq!(b.next_deadline(), later + KEEPALIVE_MS);
+}

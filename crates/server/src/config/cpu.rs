@@ -23,12 +23,20 @@ fn core_percent(root: &Path, workers: u16) -> u64 {
     let (top, groups) = (root.join("sys/fs/cgroup"), text(&root.join("proc/self/cgroup")));
     let group = groups.lines().find_map(|line| line.strip_prefix("0::/")).unwrap_or_default();
     let version_2 = Path::new(group).ancestors().map(|it| text(&top.join(it).join("cpu.max")));
-    let version_1 = ["quota", "period"].map(|it| text(&top.join(format!("cpu/cpu.cfs_{it}_us"))));
+    let group = groups
+        .lines()
+        .filter_map(|line| line.split_once(":/"))
+        .find(|(names, _)| names.split([':', ',']).any(|it| it == "cpu"));
+    let version_1 = Path::new(group.unwrap_or_default().1).ancestors().map(|group| {
+        ["quota", "period"]
+            .map(|it| text(&top.join("cpu").join(group).join(format!("cpu.cfs_{it}_us"))))
+            .join(" ")
+    });
     let percent = |limit: String| {
         let mut numbers = limit.split_whitespace().map(|word| word.parse::<u64>().ok());
         numbers.next()??.saturating_mul(WORKERS_PERCENT).checked_div(numbers.next()??)
     };
-    let limit = version_2.chain([version_1.join(" ")]).filter_map(percent).min();
+    let limit = version_2.chain(version_1).filter_map(percent).min();
     limit.map_or(100, |percent| (percent / u64::from(workers)).clamp(1, 100))
 }
 
@@ -45,10 +53,13 @@ mod tests {
             ([("a/b/cpu.max", "400000 100000\n"), ("a/cpu.max", "40000 100000\n")], 2, 15),
             (v1("-1\n"), 1, 100),
             (v1("40000\n"), 1, 30),
+            ([("cpu/c/cpu.cfs_quota_us", "20"), ("cpu/c/cpu.cfs_period_us", "100")], 1, 15),
         ] {
             let root = tempfile::tempdir().unwrap();
             let files = files.map(|(name, text)| (format!("sys/fs/cgroup/{name}"), text));
-            for (name, text) in files.into_iter().chain([("proc/self/cgroup".into(), "0::/a/b\n")])
+            for (name, text) in files
+                .into_iter()
+                .chain([("proc/self/cgroup".into(), "1:cpu,cpuacct:/c\n0::/a/b\n")])
             {
                 let path = root.path().join(name);
                 std::fs::create_dir_all(path.parent().unwrap()).unwrap();

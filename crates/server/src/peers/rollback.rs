@@ -12,11 +12,11 @@ use crate::call::{self, Answer, Call};
 use crate::membership::Request;
 use crate::restart::restart;
 use crate::serve::Fatal;
+use parking_lot::Mutex;
 use quorate_base::ids::NodeId;
 use quorate_client::dial::{self, Name};
-use std::cell::Cell;
 use std::io;
-use std::rc::Rc;
+use std::sync::Arc;
 use std::sync::mpsc::channel;
 use std::time::Duration;
 use tokio::io::AsyncWriteExt as _;
@@ -36,14 +36,14 @@ const STORING: (Duration, u32) = (Duration::from_millis(20), 250);
 /// Recognises a connection from this process to itself.
 #[derive(Default)]
 pub(super) struct Echo {
-    awaited: Cell<Option<[u8; 8]>>,
+    awaited: Mutex<Option<[u8; 8]>>,
     arrived: Notify,
 }
 
 impl Echo {
     /// Returns an accepted connection, unless it brings the awaited token.
     pub(super) async fn intercept(&self, stream: TcpStream) -> Option<TcpStream> {
-        let (Some(token), mut first) = (self.awaited.get(), [0; 8]) else { return Some(stream) };
+        let (Some(token), mut first) = (*self.awaited.lock(), [0; 8]) else { return Some(stream) };
         if stream.peek(&mut first).await.is_err() || first != token {
             return Some(stream);
         }
@@ -54,7 +54,7 @@ impl Echo {
     /// Succeeds if `address` leads to this process.
     async fn check(&self, address: String, token: [u8; 8]) -> io::Result<()> {
         let (mut name, arrived) = (Name::new(address), self.arrived.notified());
-        self.awaited.set(Some(token));
+        *self.awaited.lock() = Some(token);
         let mut stream = dial::connect(name.addresses().await?, CONNECT_TIMEOUT).await?;
         stream.write_all(&token).await?;
         Ok(tokio::time::timeout(HANDSHAKE_TIMEOUT, arrived).await?)
@@ -67,11 +67,12 @@ fn peers(shared: &Shared) -> Vec<NodeId> {
 }
 
 /// Records when this process has worked in a majority.
-pub(super) async fn settle(shared: Rc<Shared>) {
+pub(super) async fn settle(shared: Arc<Shared>) {
     let mut seconds = 0;
     while seconds < SETTLING_SECONDS {
         tokio::time::sleep(Duration::from_secs(1)).await;
-        let has_majority = 2 * (shared.up.borrow().len() + 1) > shared.roster.borrow().len();
+        let linked = shared.up.read().len();
+        let has_majority = 2 * (linked + 1) > shared.roster.borrow().len();
         seconds = if has_majority { seconds + 1 } else { 0 };
     }
     if let Err(error) = shared.own.known.settle(peers(&shared)) {
@@ -114,18 +115,22 @@ async fn update_map(shared: &Shared, peers: &[NodeId]) -> Option<u64> {
 }
 
 /// Runs until the process ends, or replaces it.
-pub(super) async fn watch(shared: Rc<Shared>) {
+pub(super) async fn watch(shared: Arc<Shared>) {
     let (me, known) = (shared.own.node, &shared.own.known);
-    let is_due = || known.starts().seems_rolled_back(shared.roster.borrow().len());
+    let is_due = || {
+        let nodes = shared.roster.borrow().len();
+        known.starts().seems_rolled_back(nodes)
+    };
     let refusing_map = if known.is_stuck() { Some(update_map(&shared, &[]).await) } else { None };
     loop {
         shared.rejected.notified().await;
         let address = shared.roster.borrow().get(&me).and_then(|it| it.first().cloned());
         let Some(address) = address.filter(|_| is_due()) else { continue };
-        let token = shared.prng.borrow_mut().next_u64().to_le_bytes();
+        let token = shared.prng.lock().next_u64().to_le_bytes();
         let witnesses = Vec::from_iter(known.starts().witnesses());
         if shared.echo.check(address, token).await.is_ok()
             && Some(update_map(&shared, &witnesses).await) != refusing_map
+            && let _handshake = shared.handshake.lock()
             && is_due()
         {
             match known.begin_rollback(peers(&shared)) {

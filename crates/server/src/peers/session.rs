@@ -26,8 +26,8 @@ const READ_BYTES: usize = 256 << 10;
 /// Reads of one socket before yielding.
 const READS_MAX: usize = 8;
 
-/// How often the round trip to the other node is measured.
-const PING_MS: Millis = 1_000;
+/// How often the peer's membership and certificate are checked; half as often on a quiet link.
+const VERIFY_MS: Millis = 1_000;
 
 /// A wake-up later than this means that this node was stalled.
 const LATE_MS: Millis = 50;
@@ -94,13 +94,14 @@ pub(super) struct Session<'a> {
     /// Never borrowed across an await.
     line: Rc<RefCell<Line>>,
     /// Set while an accepted connection's peer is unidentified.
-    stranger: Option<Counted<'a>>,
+    stranger: Option<Counted>,
     /// The exchange of process identities in progress, and its deadline.
     greeting: Option<(Greeting, Millis)>,
     up: Option<Up>,
     events: Vec<LinkEvent>,
-    /// When the round trip is measured next.
-    ping_at: Millis,
+    verify_at: Millis,
+    /// When the round trip between workers was last measured.
+    pinged_at: Option<Millis>,
     /// The next scheduled wake-up.
     rests_until: Millis,
     /// The node that carries the session, if it is not direct.
@@ -123,7 +124,7 @@ impl<'a> Session<'a> {
     pub(super) fn new(
         shared: &'a Shared,
         wire: Wire,
-        expected: Result<NodeId, Counted<'a>>,
+        expected: Result<NodeId, Counted>,
         through: Option<NodeId>,
     ) -> Self {
         let now = shared.clock.now().mono;
@@ -139,7 +140,8 @@ impl<'a> Session<'a> {
             greeting: None,
             up: None,
             events: Vec::new(),
-            ping_at: 0,
+            verify_at: 0,
+            pinged_at: None,
             rests_until: now,
             through,
         }
@@ -165,6 +167,7 @@ impl<'a> Session<'a> {
     pub(super) fn end(self, broken: &Broken) -> bool {
         let Some(Up { node, session, outbox, .. }) = self.up else { return false };
         tracing::warn!("the link with node {node} broke: {broken}");
+        let _handshake = self.shared.handshake.lock();
         if self.shared.is_up(node, session) {
             self.shared.observed.not_linked(node, &broken.to_string());
         }
@@ -191,7 +194,7 @@ impl<'a> Session<'a> {
         self.ping_and_verify(now)?;
         self.line().write()?;
         let unsent = self.line().has_unsent();
-        let deadline = self.line().link.next_deadline();
+        let deadline = self.line().link.next_deadline().min(now + 2 * VERIFY_MS);
         self.rests_until = deadline.max(now);
         // Nearly every turn postpones the deadline, and waking early is cheaper than resetting the
         // timer.
@@ -222,13 +225,15 @@ impl<'a> Session<'a> {
     /// Periodically measures the round trip between workers, and checks that the peer is still a
     /// trusted member.
     fn ping_and_verify(&mut self, now: Millis) -> Result<(), Broken> {
-        let Some(up) = self.up.as_mut().filter(|_| now >= self.ping_at) else { return Ok(()) };
+        let Some(up) = self.up.as_mut().filter(|_| now >= self.verify_at) else { return Ok(()) };
         if let Some(witness) = self.shared.own.known.starts().objections().next() {
             return Err(TurnedAway::Us(witness).into());
         }
-        self.ping_at = now + PING_MS;
-        let message_batch = ping(self.shared.clock.now().mono_us);
-        self.line.borrow_mut().send(now, &message_batch);
+        self.verify_at = now + VERIFY_MS;
+        if self.pinged_at.is_none_or(|at| now >= at + self.line.borrow().link.probe_interval_ms()) {
+            self.pinged_at = Some(now);
+            self.line.borrow_mut().send(now, &ping(self.shared.clock.now().mono_us));
+        }
         if let Some(trust) = &mut up.trust {
             if let Some(proof) = trust.next_proof() {
                 self.line.borrow_mut().send(now, &proof.encode());
@@ -331,6 +336,7 @@ impl<'a> Session<'a> {
     }
 
     fn on_greeting(&mut self, message_batch: &[u8]) -> Result<(), Broken> {
+        let _handshake = self.shared.handshake.lock();
         let (greeting, _) = self.greeting.as_mut().expect("a link greets before it is up");
         let greeted = self.shared.own.known.greet(greeting, message_batch);
         match greeted {
@@ -376,7 +382,7 @@ impl<'a> Session<'a> {
         let session = self.shared.on_up(node, process, self.through, &outbox);
         Line::attach(&self.line, Arc::clone(&outbox), session);
         self.up = Some(Up { node, session, outbox, listed_at: self.now(), trust });
-        self.shared.complaints.borrow_mut().clear();
+        self.shared.complaints.lock().clear();
         let address = self.line().wire.peer();
         match self.through {
             None => tracing::info!("linked with node {node} at {address}"),
@@ -388,7 +394,8 @@ impl<'a> Session<'a> {
     fn on_message_batch(&mut self, message_batch: &[u8]) -> Result<(), Broken> {
         let up = self.up.as_mut().expect("a message batch comes over a link that is up");
         let (node, session) = (up.node, up.session);
-        if !self.shared.is_up(node, session) {
+        let sessions = self.shared.up.read();
+        if sessions.get(&node) != Some(&session) {
             return Err(Broken::Replaced);
         }
         if self.shared.own.known.take_company(node, message_batch) {

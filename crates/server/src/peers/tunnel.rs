@@ -16,7 +16,8 @@ use super::{CONNECT_TIMEOUT, Counted, HANDSHAKE_TIMEOUT, Name, Shared, Wire, dia
 use quorate_base::codec::Reader;
 use quorate_base::ids::NodeId;
 use quorate_cluster::ClusterMap;
-use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -57,7 +58,7 @@ impl Shared {
     }
 
     pub(super) fn is_direct(&self, node: NodeId) -> bool {
-        self.up.borrow().contains_key(&node) && self.observed.link(node).through.is_none()
+        self.up.read().contains_key(&node) && self.observed.link(node).through.is_none()
     }
 
     /// Returns the nodes that could carry a link to `peer`, the nearest first.
@@ -69,7 +70,7 @@ impl Shared {
     }
 
     /// Runs one session with `peer`, through the first of `carriers` that works.
-    pub(super) async fn tunnel(self: Rc<Self>, peer: NodeId, carriers: Vec<NodeId>) {
+    pub(super) async fn tunnel(self: Arc<Self>, peer: NodeId, carriers: Vec<NodeId>) {
         for carrier in carriers {
             if self.is_direct(peer) || !self.carriers(peer).contains(&carrier) {
                 continue;
@@ -91,7 +92,7 @@ impl Shared {
     /// Reads the preface of an accepted connection, if it has one. Returns the connection and its carrier,
     /// unless it is for another node.
     pub(super) async fn read_preface(
-        self: &Rc<Self>,
+        self: &Arc<Self>,
         mut stream: TcpStream,
     ) -> Option<(TcpStream, Option<NodeId>)> {
         let mut preface = [0; PREFACE_BYTES];
@@ -105,14 +106,17 @@ impl Shared {
         if preface[1] == THROUGH {
             return Some((stream, Some(node)));
         }
-        tokio::task::spawn_local(Rc::clone(self).carry(stream, [node, peer]));
+        tokio::task::spawn_local(Arc::clone(self).carry(stream, [node, peer]));
         None
     }
 
-    async fn carry(self: Rc<Self>, mut dialler: TcpStream, ends: [NodeId; 2]) {
+    async fn carry(self: Arc<Self>, mut dialler: TcpStream, ends: [NodeId; 2]) {
         let may_carry =
             || ends.iter().all(|it| self.is_direct(*it)) && self.admits_tunnel(ends, self.own.node);
-        if !may_carry() || self.carried.get() >= CARRIED_MAX || dialler.set_nodelay(true).is_err() {
+        if !may_carry()
+            || self.carried.load(Relaxed) >= CARRIED_MAX
+            || dialler.set_nodelay(true).is_err()
+        {
             return;
         }
         let _counted = Counted::new(&self.carried);

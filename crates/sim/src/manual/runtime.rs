@@ -93,7 +93,10 @@ impl ManualCluster {
         for node in self.active().collect::<Vec<_>>() {
             let stamp = self.world.machines[node].clock.read(self.now()).mono_us;
             for peer in 0..self.nodes() {
-                if let Some(end) = self.world.net.end_of(node, peer).filter(|end| end.up) {
+                if let Some(end) = self.world.net.end_of(node, peer).filter(|end| end.up)
+                    && (self.now() / PING_US)
+                        .is_multiple_of(end.link.probe_interval_ms() * MILLISECOND / PING_US)
+                {
                     self.world.send_message_batch(node, peer, end.session, &ping(stamp));
                 }
             }

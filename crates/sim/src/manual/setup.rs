@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 
 /// The nodes of a manual cluster, whose links grow with their square.
 /// At the bound: it does not start.
-const NODES_MAX: usize = 32;
+const NODES_MAX: usize = 128;
 
 /// The nodes, latencies and default space of a manual cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -9,4 +9,5 @@ mod manual;
 mod modes;
 mod plans;
 mod residency;
+mod scale;
 mod sweeps;

@@ -29,6 +29,8 @@ pub(crate) enum Action {
     Get,
     /// Read a key that the client's node leads (`true`) or does not lead (`false`).
     GetLed(bool),
+    /// Read this many consecutive keys, which must be there, with one `MGET`.
+    GetMany(u64),
     /// Store two keys atomically, which share a shard only by chance.
     Both(Verb),
 }
@@ -216,6 +218,15 @@ impl Client {
                     if found.is_none_or(|found| found.len() != VALUE_BYTES) {
                         return Err(format!("{key} is lost"));
                     }
+                }
+                Action::GetMany(count) => {
+                    let all = Vec::from_iter(
+                        (index..index + count).map(|it| super::client::key(it % keys)),
+                    );
+                    session
+                        .get_all(&all)
+                        .await
+                        .map_err(|e| format!("reading from {key}: {}", e.text()))?;
                 }
                 Action::Both(verb) => {
                     let [a, b] = [format!("{key}a"), format!("{key}b")];

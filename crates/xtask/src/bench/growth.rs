@@ -8,6 +8,7 @@
 //! A step ends when no replica has been added or removed for [`REST`]; its duration runs to the
 //! last such change. The clients and the write gaps are those of `failover`.
 
+use super::quota::Quota;
 use super::servers::relay_to;
 use quorate_rig::Process;
 use std::fs;
@@ -124,6 +125,8 @@ pub(super) struct Nodes<'a> {
     /// The one-way delay between nodes, which `relays` add.
     delay: Option<Duration>,
     pub(super) relays: Vec<Relay>,
+    /// The share of a core that each node gets.
+    core_percent: Option<u64>,
 }
 
 /// The shards that the default space starts with.
@@ -138,6 +141,7 @@ pub(super) enum Shards {
 struct Node {
     port: u16,
     child: Process,
+    _quota: Option<Quota>,
 }
 
 impl<'a> Nodes<'a> {
@@ -153,8 +157,34 @@ impl<'a> Nodes<'a> {
         shards: Shards,
         delay: Option<Duration>,
     ) -> Outcome<Self> {
-        let mut nodes =
-            Self { program, directory, nodes: Vec::new(), shards, delay, relays: Vec::new() };
+        let mut nodes = Self {
+            program,
+            directory,
+            nodes: Vec::new(),
+            shards,
+            delay,
+            relays: Vec::new(),
+            core_percent: None,
+        };
+        nodes.add(&[])?;
+        Ok(nodes)
+    }
+
+    /// Starts the first node of a cluster with default settings and CPU quotas.
+    pub(super) fn start_limited(
+        program: &'a Program,
+        directory: PathBuf,
+        core_percent: u64,
+    ) -> Outcome<Self> {
+        let mut nodes = Self {
+            program,
+            directory,
+            nodes: Vec::new(),
+            shards: Shards::Default,
+            delay: None,
+            relays: Vec::new(),
+            core_percent: Some(core_percent),
+        };
         nodes.add(&[])?;
         Ok(nodes)
     }
@@ -236,7 +266,7 @@ impl<'a> Nodes<'a> {
         Ok(None)
     }
 
-    fn join(&mut self) -> Outcome<()> {
+    pub(super) fn join(&mut self) -> Outcome<()> {
         let [address, token] = self.token()?;
         self.add(&["--join", &address, "--token", &token])
     }
@@ -273,12 +303,15 @@ impl<'a> Nodes<'a> {
         if let Some(workers) = self.program.workers {
             words.extend(["--workers".into(), workers.to_string()]);
         }
+        let quota = self.core_percent.map(|percent| Quota::new(port, percent)).transpose()?;
+        words.splice(..0, quota.iter().flat_map(|it| it.shell_arguments(&self.program.path)));
+        let path = if quota.is_some() { "/bin/sh".as_ref() } else { self.program.path.as_path() };
         let child = match self.shards {
-            Shards::Default => launch(&self.program.path, None, &words, &home)?,
-            Shards::Ranges => launch_sharded(&self.program.path, &words, &home)?,
+            Shards::Default => launch(path, None, &words, &home)?,
+            Shards::Ranges => launch_sharded(path, &words, &home)?,
         };
         let at = self.nodes.len();
-        self.nodes.push(Node { port, child });
+        self.nodes.push(Node { port, child, _quota: quota });
         let begun = Instant::now();
         while Client::connect(port).and_then(|mut c| c.ask(&["PING"])).is_err() {
             if let Ok(Some(status)) = self.nodes[at].child.try_wait() {
@@ -293,7 +326,7 @@ impl<'a> Nodes<'a> {
     }
 
     /// Returns the shards that a node has replicas of, and whether each is serving.
-    fn held(&self, at: usize) -> Outcome<Vec<(String, bool)>> {
+    pub(super) fn held(&self, at: usize) -> Outcome<Vec<(String, bool)>> {
         let Value::Array(lines) = self.ask(at, &["QUORATE", "SHARDS"])? else {
             return Err("QUORATE SHARDS did not return an array".into());
         };

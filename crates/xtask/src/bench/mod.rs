@@ -30,6 +30,7 @@ pub(crate) mod load;
 mod machine;
 pub(crate) mod nodes;
 mod placement;
+mod quota;
 mod regions;
 mod report;
 mod scale;
@@ -37,6 +38,7 @@ pub(crate) mod servers;
 pub(crate) mod session;
 mod shared;
 mod stats;
+mod threads;
 mod ycsb;
 
 use std::fs;
@@ -165,8 +167,10 @@ enum Family {
     Idle,
     /// One node grows to four under load: duration and write gaps
     Growth,
-    /// Total CPU per request on one, three, five and seven nodes
+    /// Throughput of 3 to 12 nodes with equal CPU quotas. Needs root.
     Scale,
+    /// CPU per request of each kind of thread.
+    Threads,
     /// Three distant regions: latency, bounded reads, packet loss and failover
     Regions,
     /// Three distant replicas of an eventual space: throughput, lag and catch-up time
@@ -183,7 +187,7 @@ enum Family {
 
 impl Family {
     /// Every family but `All`, in report order.
-    const EACH: [Family; 21] = [
+    const EACH: [Family; 22] = [
         Family::Durable,
         Family::Relaxed,
         Family::Commands,
@@ -200,6 +204,7 @@ impl Family {
         Family::Idle,
         Family::Growth,
         Family::Scale,
+        Family::Threads,
         Family::Regions,
         Family::Eventual,
         Family::Byzantine,
@@ -207,7 +212,7 @@ impl Family {
         Family::Placement,
     ];
     /// Their names in the report's markers.
-    const IDS: [&str; 21] = [
+    const IDS: [&str; 22] = [
         "durable",
         "relaxed",
         "commands",
@@ -224,6 +229,7 @@ impl Family {
         "idle",
         "growth",
         "scale",
+        "threads",
         "regions",
         "eventual",
         "byzantine",
@@ -254,6 +260,7 @@ impl Family {
                 | Family::Growth
                 | Family::Byzantine
                 | Family::Scale
+                | Family::Threads
                 | Family::Backup
                 | Family::Placement
         )
@@ -340,6 +347,7 @@ fn measure(family: Family, plan: &Plan<'_>, generator: Option<&Generator>) -> Ou
         Family::Failover => failover::failover(plan),
         Family::Idle => idle::idle(plan),
         Family::Growth => growth::growth(plan),
+        Family::Threads => threads::threads(plan),
         Family::Scale => scale::scale(plan),
         Family::Regions => regions::regions(plan),
         Family::Eventual => eventual::eventual(plan),

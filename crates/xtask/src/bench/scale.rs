@@ -1,73 +1,74 @@
-//! The `scale` family: the cost of a request as the cluster grows.
+//! The `scale` family: the throughput of a growing cluster whose nodes have equal CPU quotas.
 //!
-//! All nodes share this machine's cores, so more nodes cannot raise throughput here. The family
-//! measures the CPU per request summed over all nodes, and computes from it the throughput with one
-//! core per node.
+//! The control is as many nodes in separate clusters of three, which shows what the machine allows.
 
-use std::time::Duration;
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
 
 use super::drive::{Action, Driver};
 use super::families::Plan;
 use super::growth::Nodes;
-use super::machine::CpuTime;
 use super::report::{Cell, Competitor, Metric, Section, grouped};
 use super::session::Protocol;
 use super::stats::Better;
 use crate::Outcome;
 
-/// Sizes of clusters.
-const SIZES: [usize; 4] = [1, 3, 5, 7];
-/// Keys that are preloaded.
-const KEYS: u64 = 50_000;
-/// Clients of each node.
-const CLIENTS: usize = 32;
-/// How long a run lasts.
-const RUN: Duration = Duration::from_millis(3000);
+const SIZES: [usize; 4] = [3, 6, 9, 12];
+const CONTROLS: usize = 4;
+const KEYS: u64 = 20_000;
 
-/// Measures clusters of several sizes, one after the other.
+/// Each node's clients, and its share of a core.
+const CLIENTS: usize = 96;
+const CORE_PERCENT: u64 = 10;
+
+const LOADS: [Action; 3] = [Action::Put, Action::Get, Action::GetMany(10)];
+const RUN: Duration = Duration::from_secs(2);
+
+/// Placement has settled when no replica has been added or removed for this long.
+const QUIET: Duration = Duration::from_secs(75);
+const SETTLING_MAX: Duration = Duration::from_secs(900);
+
+/// Measures the control, and then grows one of its clusters.
 pub(crate) fn scale(plan: &Plan<'_>) -> Outcome<Section> {
     let program = &plan.programs.subject;
-    let keys = plan.scaled(KEYS);
-    let mut cells = Vec::new();
-    for size in SIZES {
-        plan.progress("scale", &format!("a cluster of {size}"));
-        let mut nodes = Nodes::start(program, plan.run_directory.join(format!("scale-{size}")))?;
-        nodes.grow_to(size)?;
-        let mut driver = Driver::connect(Protocol::Resp, &nodes.ports(), CLIENTS * size)?;
-        driver.fill(keys)?;
-        for (verb, action) in [("SET", Action::Put), ("GET", Action::Get)] {
-            let mut rounds = Vec::new();
-            for round in 0..=plan.runs {
-                let before = cpu_of(&nodes)?;
-                let driven = driver.run(action, keys, RUN / plan.divide.min(8) as u32)?;
-                let cpu_us = (cpu_of(&nodes)? - before) * 1e6 / driven.requests.max(1) as f64;
-                if round > 0 {
-                    let rate = driven.requests as f64 / driven.seconds;
-                    rounds.push(Some(vec![cpu_us, rate, size as f64 * 1e6 / cpu_us]));
-                }
-            }
-            cells.push(Cell {
-                work: format!("{verb}, {size} node{}", if size == 1 { "" } else { "s" }),
-                values: vec![rounds],
-                threads_us: Vec::new(),
-                goals: Vec::new(),
-            });
-        }
+    let mut clusters = Vec::new();
+    for number in 0..CONTROLS {
+        let mut nodes = Nodes::start_limited(
+            program,
+            plan.run_directory.join(format!("scale-{number}")),
+            CORE_PERCENT,
+        )?;
+        super::client::load(nodes.ports()[0], KEYS)?;
+        nodes.grow_to(SIZES[0])?;
+        clusters.push(nodes);
     }
-    let metric = |name, better, decimals| Metric { name, better, decimals, compared: false };
+    let (seconds, mut cells) = (settle(plan, &clusters)?, Vec::new());
+    let control =
+        measure(plan, &clusters, seconds, format!("{CONTROLS} clusters of {}", SIZES[0]))?;
+    clusters.truncate(1);
+    for size in SIZES {
+        (clusters[0].ports().len()..size).try_for_each(|_| clusters[0].join())?;
+        let seconds = if size == SIZES[0] { seconds } else { settle(plan, &clusters)? };
+        cells.push(measure(plan, &clusters, seconds, format!("{size} nodes"))?);
+    }
+    cells.push(control);
+    let metric = |name, better| Metric { name, better, decimals: 0, compared: false };
     Ok(Section {
         id: "scale",
         title: "More nodes",
         method: format!(
-            "SET and GET of 64-byte values on {} random keys, 16 shards, {CLIENTS} clients per \
-             node. All nodes share one machine. The last column is **computed** from the CPU per \
-             request, assuming one core per node.",
-            grouped(keys as f64, 0)
+            "A cluster with default settings grows under `SET`s of 64 bytes on {} keys. Each node has {CORE_PERCENT} % of a \
+             core and {CLIENTS} clients that ignore which node leads. Placement has settled at the last change of \
+             replicas before {} s without one.",
+            grouped(KEYS as f64, 0),
+            QUIET.as_secs()
         ),
         metrics: vec![
-            metric("CPU µs/request, all nodes", Better::Lower, 1),
-            metric("ops/s on this machine", Better::Higher, 0),
-            metric("ops/s with a core a node (computed)", Better::Higher, 0),
+            metric("SET/s", Better::Higher),
+            metric("GET/s", Better::Higher),
+            metric("MGET of 10/s", Better::Higher),
+            metric("shards", Better::Lower),
+            metric("settled after s", Better::Lower),
         ],
         systems: vec![Competitor {
             name: program.name.clone(),
@@ -80,6 +81,69 @@ pub(crate) fn scale(plan: &Plan<'_>) -> Outcome<Section> {
     })
 }
 
-fn cpu_of(nodes: &Nodes<'_>) -> Outcome<f64> {
-    nodes.pids().map(|pid| CpuTime::of(pid).map(|cpu| cpu.total)).sum()
+fn connect(clusters: &[Nodes<'_>]) -> Outcome<Driver> {
+    let ports = Vec::from_iter(clusters.iter().flat_map(Nodes::ports));
+    Driver::connect(Protocol::Resp, &ports, CLIENTS * ports.len())
+}
+
+/// Returns every replica as its cluster, shard and node.
+fn replicas(clusters: &[Nodes<'_>]) -> Outcome<BTreeSet<(usize, String, usize)>> {
+    let mut all = BTreeSet::new();
+    for (cluster, nodes) in clusters.iter().enumerate() {
+        for node in 0..nodes.ports().len() {
+            all.extend(nodes.held(node)?.into_iter().map(|(shard, _)| (cluster, shard, node)));
+        }
+    }
+    Ok(all)
+}
+
+/// Writes until placement has settled, and returns how many seconds that took.
+fn settle(plan: &Plan<'_>, clusters: &[Nodes<'_>]) -> Outcome<f64> {
+    let (mut driver, begun) = (connect(clusters)?, Instant::now());
+    let (mut known, mut changed) = (BTreeSet::new(), begun);
+    while changed.elapsed() < QUIET / plan.divide as u32 {
+        if begun.elapsed() > SETTLING_MAX {
+            return Err(format!("placement does not settle in {SETTLING_MAX:?}"));
+        }
+        // A pause for asking would make the workers look less busy.
+        let (driven, now) = std::thread::scope(|scope| {
+            let asking = scope.spawn(|| replicas(clusters));
+            (driver.run(Action::Put, KEYS, 3 * RUN), asking.join().expect("asking does not panic"))
+        });
+        let (driven, now) = (driven?, now?);
+        if now != known {
+            plan.progress(
+                "scale",
+                &format!(
+                    "{} replicas and {:.0} SET/s after {:.0?}",
+                    now.len(),
+                    driven.requests as f64 / driven.seconds,
+                    begun.elapsed()
+                ),
+            );
+            (known, changed) = (now, Instant::now());
+        }
+    }
+    Ok((changed - begun).as_secs_f64())
+}
+
+fn measure(
+    plan: &Plan<'_>,
+    clusters: &[Nodes<'_>],
+    settled_seconds: f64,
+    work: String,
+) -> Outcome<Cell> {
+    let (mut driver, mut rounds) = (connect(clusters)?, Vec::new());
+    let shards = BTreeSet::from_iter(replicas(clusters)?.into_iter().map(|it| (it.0, it.1))).len();
+    for _ in 0..plan.runs {
+        let mut figures = Vec::new();
+        for action in LOADS {
+            let driven = driver.run(action, KEYS, RUN)?;
+            figures.push(driven.requests as f64 / driven.seconds);
+        }
+        figures.extend([shards as f64, settled_seconds]);
+        plan.progress("scale", &format!("{work}: {figures:.0?}"));
+        rounds.push(Some(figures));
+    }
+    Ok(Cell { work, values: vec![rounds], threads_us: Vec::new(), goals: Vec::new() })
 }

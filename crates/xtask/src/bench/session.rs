@@ -119,6 +119,19 @@ impl Session {
         session.ask(&[b"QUORATE", b"STALE", bound_ms.to_string().as_bytes()]).await.map(|_| ())
     }
 
+    /// Reads values that must all exist.
+    pub(crate) async fn get_all(&mut self, keys: &[String]) -> Result<(), Failure> {
+        let Session::Resp(session) = self else {
+            unreachable!("only unshared RESP sessions are asked")
+        };
+        let command =
+            Vec::from_iter([&b"MGET"[..]].into_iter().chain(keys.iter().map(String::as_bytes)));
+        match session.ask(&command).await? {
+            Value::Array(values) if !values.contains(&Value::Null) => Ok(()),
+            other => Err(unexpected(&other)),
+        }
+    }
+
     /// Reads a value, linearizably by default.
     pub(crate) async fn get(&mut self, key: &[u8]) -> Result<Option<Vec<u8>>, Failure> {
         let command: [&[u8]; 2] = [b"GET", key];

@@ -42,7 +42,7 @@ impl EventualView<'_> {
             let merged = self.shards.db.get(shard).and_then(Keyspace::eventual);
             merged.is_none_or(|merged| merged.is_stable(index))
         };
-        index <= self.shards.commits[shard as usize]
+        index <= self.shards.commits[shard]
             && (is_stable() || active(Mutation::Eventual(EventualBug::SealAlone)))
     }
 

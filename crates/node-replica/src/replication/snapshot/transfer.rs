@@ -285,9 +285,9 @@ pub(crate) fn end_install(worker: &mut Stack<impl ReplicaHost>, shard: ShardId, 
     local.damage = Damage::default();
     local.log.install(mark.applied, mark.term);
     // The snapshot may be older than the table that it replaces, and the log then ends with it.
-    let commit = worker.replicas.shards.commits[shard as usize]
-        .min(worker.replicas.shards[shard].log.last_index());
-    worker.replicas.shards.commits[shard as usize] = commit;
+    let commit =
+        worker.replicas.shards.commits[shard].min(worker.replicas.shards[shard].log.last_index());
+    worker.replicas.shards.commits[shard] = commit;
     let local = &mut worker.replicas.shards[shard];
     let replica = local.replica.as_mut().expect("shards of a cluster have replicas");
     (replica.applied_index, replica.reported_index) = (mark.applied, mark.applied);

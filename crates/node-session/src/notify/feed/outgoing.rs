@@ -1,5 +1,6 @@
 //! The sending end of a worker's feed.
 
+use super::filter::Filter;
 use quorate_base::Millis;
 use quorate_base::ids::NodeId;
 use quorate_base::mutation::{self, Mutation};
@@ -9,6 +10,7 @@ use quorate_node_context::links::Links;
 use quorate_protocol::peer::Address;
 use quorate_protocol::peer::feed::{Gap, Item, Numbered};
 use quorate_protocol::peer::message::PeerMessage;
+use quorate_protocol::peer::topics::{Topic, Topics};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
@@ -32,6 +34,10 @@ const LAG_BYTES_MAX: u64 = 32 << 20;
 /// At the bound: they continue.
 const STALL_MS: Millis = 3_000;
 
+/// A peer is told of the items that its filter has skipped after this time or these bytes.
+const SKIPPED_MS: Millis = 2_000;
+const SKIPPED_BYTES: u64 = WINDOW_BYTES / 4;
+
 /// An item's number, and when it was published.
 #[derive(Clone, Copy, Default)]
 struct Place {
@@ -42,6 +48,8 @@ struct Place {
 /// How far a peer has the feed.
 struct Cursor {
     sent: u64,
+    /// The last item that the peer was told of. Those up to `sent` were skipped.
+    told: u64,
     received: u64,
     /// The last item that is older than the link.
     before_link: u64,
@@ -58,6 +66,9 @@ pub(crate) struct Outgoing {
     /// The last number when the turn began.
     flushed: u64,
     cursors: BTreeMap<NodeId, Cursor>,
+    filters: BTreeMap<NodeId, Filter>,
+    /// When the peers are told of skipped items.
+    tell_at: Option<Millis>,
     /// A reachable peer may have more to be sent, or acknowledged items may be dropped.
     has_work: bool,
     has_ended: bool,
@@ -94,8 +105,8 @@ impl Outgoing {
     }
 
     pub(crate) fn deadline(&self) -> Option<Millis> {
-        self.congested_until
-            .or(self.kept.front().map(|it| (it.0.at + KEPT_MS).next_multiple_of(1_000)))
+        let expiry = self.kept.front().map(|it| (it.0.at + KEPT_MS).next_multiple_of(1_000));
+        self.congested_until.or(expiry).into_iter().chain(self.tell_at).min()
     }
 
     /// Sends the unacknowledged items again, on a new link.
@@ -103,9 +114,21 @@ impl Outgoing {
         if let Some(cursor) = self.cursors.get_mut(&node)
             && !mutation::active(Mutation::ForgetPublished)
         {
-            (cursor.sent, cursor.before_link) = (cursor.received, self.last);
+            (cursor.sent, cursor.told, cursor.before_link) =
+                (cursor.received, cursor.received, self.last);
         }
+        self.filters.remove(&node);
         self.has_work = true;
+    }
+
+    pub(super) fn on_topics(&mut self, cx: &mut Context, node: NodeId, topics: &Topics) {
+        // Otherwise a new link could bring a new subscriber what was skipped before it came.
+        self.cursors.entry(node).and_modify(|it| it.tell_skipped(cx, node));
+        self.filters.entry(node).or_default().apply(topics);
+    }
+
+    pub(super) fn may_want(&self, node: NodeId, topics: [Topic; 3]) -> bool {
+        self.filters.get(&node).is_none_or(|it| it.passes(topics))
     }
 
     pub(super) fn on_received(&mut self, now: Millis, node: NodeId, number: u64) {
@@ -132,6 +155,10 @@ impl Outgoing {
                 self.send_to(cx, node);
             }
         }
+        if self.tell_at.take_if(|at| *at <= cx.turn.now.mono).is_some() {
+            self.cursors.iter_mut().for_each(|(node, it)| it.tell_skipped(cx, *node));
+            self.filters.retain(|node, _| cx.links.is_up(*node));
+        }
         let slow = self.cursors.values().filter(|it| {
             self.last - it.received > LAG_BYTES_MAX && it.received >= self.dropped.number
         });
@@ -153,6 +180,7 @@ impl Outgoing {
     fn send_to(&mut self, cx: &mut Context, node: NodeId) {
         let cursor = self.cursors.entry(node).or_insert(Cursor {
             sent: 0,
+            told: 0,
             received: 0,
             before_link: self.flushed,
             progress_at: cx.turn.now.mono,
@@ -174,6 +202,18 @@ impl Outgoing {
                 return;
             }
             cursor.sent = number;
+            if self
+                .filters
+                .get(&node)
+                .is_some_and(|filter| item.topics().is_some_and(|it| !filter.passes(it)))
+            {
+                self.tell_at.get_or_insert(cx.turn.now.mono + SKIPPED_MS);
+                if number - cursor.told >= SKIPPED_BYTES {
+                    cursor.tell_skipped(cx, node);
+                }
+                continue;
+            }
+            cursor.told = number;
             let is_new = number > self.flushed;
             if is_numbered {
                 let age_ms = if is_new || number > cursor.before_link {
@@ -181,14 +221,7 @@ impl Outgoing {
                 } else {
                     cx.turn.latest.mono.saturating_sub(at)
                 };
-                let numbered = Numbered {
-                    worker: cx.id,
-                    feed: cx.metrics.started.wall_us,
-                    number,
-                    age_ms,
-                    item,
-                };
-                cx.links.post_in_order(node, Address::Worker(0), PeerMessage::Feed(numbered));
+                post(cx, node, number, age_ms, item);
             } else {
                 cursor.received = number;
                 if is_new {
@@ -197,6 +230,20 @@ impl Outgoing {
             }
         }
     }
+}
+
+impl Cursor {
+    fn tell_skipped(&mut self, cx: &mut Context, node: NodeId) {
+        if std::mem::replace(&mut self.told, self.sent) < self.sent {
+            post(cx, node, self.sent, 0, Arc::new(Item::Withheld));
+        }
+    }
+}
+
+fn post(cx: &mut Context, node: NodeId, number: u64, age_ms: Millis, item: Arc<Item>) {
+    let numbered =
+        Numbered { worker: cx.id, feed: cx.metrics.started.wall_us, number, age_ms, item };
+    cx.links.post_in_order(node, Address::of_feeds(cx.links.node), PeerMessage::Feed(numbered));
 }
 
 /// Sends an item once, as nodes below level 17 expect it.

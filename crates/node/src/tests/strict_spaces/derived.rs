@@ -228,3 +228,13 @@ fn only_a_cluster_client_that_started_inside_is_led_back() {
         assert_rejected(&mut cluster, OUTSIDE, "GET user:1; GET user:1");
     }
 }
+
+#[test]
+fn what_a_node_outside_forwards_does_not_reveal_a_strict_channel() {
+    use crate::tests::subscribers::reached;
+    let mut cluster = with_strict_database();
+    reached(&mut cluster, OUTSIDE, "other");
+    assert!(reached(&mut cluster, OUTSIDE, "other").is_empty());
+    start(&mut cluster, INSIDE, "SELECT 2; SUBSCRIBE secret");
+    assert_eq!(["secret", "other"].map(|it| reached(&mut cluster, OUTSIDE, it)), [[INSIDE]; 2]);
+}

@@ -119,6 +119,15 @@ pub(in crate::peer) fn samples() -> Vec<PeerMessage> {
             },
         },
         PeerMessage::Track { ticket: 300, worker: 3 },
+        PeerMessage::Keepalive { worker: 1, workers: 2, interval_ms: 300 },
+        PeerMessage::KnowsTopics { ticket: 300, by: 1, of: 2 },
+        PeerMessage::Topics(crate::peer::topics::Topics {
+            worker: 1,
+            workers: 2,
+            ticket: 300,
+            is_complete: true,
+            topics: vec![0, 300],
+        }),
         PeerMessage::Tracked { ticket: 300, by: 3, of: 300 },
         PeerMessage::Changed { all: true, keys: vec![b"k".to_vec()] },
         PeerMessage::AwaitVersion { worker: 3, version: (1, 300) },
@@ -154,7 +163,8 @@ pub(in crate::peer) fn samples() -> Vec<PeerMessage> {
             members: Members { voters: vec![2], ..Members::default() },
             work: Some(Work {
                 worker_percent: 90,
-                shard_percent: 40,
+                saturated_windows: 3,
+                cost: 400_000,
                 division: Division::Spanning,
             }),
             ..Report::default()

@@ -1,0 +1,89 @@
+//! A map by shard id. Ids are never reused, so its cost must not depend on the highest one.
+
+use crate::ShardId;
+use std::collections::BTreeMap;
+
+/// Lower ids, which are all that most clusters have, index an array.
+const DENSE_IDS: ShardId = 1_024;
+
+/// A value for some shards, in the order of their ids.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ShardTable<T> {
+    dense: Vec<Option<T>>,
+    sparse: BTreeMap<ShardId, T>,
+}
+
+impl<T> Default for ShardTable<T> {
+    fn default() -> Self {
+        Self { dense: Vec::new(), sparse: BTreeMap::new() }
+    }
+}
+
+impl<T> ShardTable<T> {
+    /// Returns a shard's value.
+    #[inline]
+    pub fn get(&self, shard: ShardId) -> Option<&T> {
+        match self.dense.get(shard as usize) {
+            Some(value) => value.as_ref(),
+            None => cold(|| self.sparse.get(&shard)),
+        }
+    }
+
+    /// Returns a shard's value for changing it.
+    #[inline]
+    pub fn get_mut(&mut self, shard: ShardId) -> Option<&mut T> {
+        match self.dense.get_mut(shard as usize) {
+            Some(value) => value.as_mut(),
+            None => cold(|| self.sparse.get_mut(&shard)),
+        }
+    }
+
+    /// Sets a shard's value, and returns the previous one.
+    pub fn insert(&mut self, shard: ShardId, value: T) -> Option<T> {
+        if shard >= DENSE_IDS {
+            return self.sparse.insert(shard, value);
+        }
+        self.dense.resize_with(self.dense.len().max(shard as usize + 1), || None);
+        self.dense[shard as usize].replace(value)
+    }
+
+    /// Takes a shard's value.
+    pub fn remove(&mut self, shard: ShardId) -> Option<T> {
+        self.dense.get_mut(shard as usize).map_or_else(|| self.sparse.remove(&shard), Option::take)
+    }
+
+    /// Returns all values.
+    #[inline]
+    pub fn values(&self) -> impl Iterator<Item = &T> {
+        self.dense.iter().flatten().chain(self.sparse.values())
+    }
+
+    /// Returns all values for changing them.
+    #[inline]
+    pub fn values_mut(&mut self) -> impl Iterator<Item = &mut T> {
+        self.dense.iter_mut().flatten().chain(self.sparse.values_mut())
+    }
+}
+
+/// Keeps a tree search out of the many places that inline a lookup.
+#[cold]
+#[inline(never)]
+fn cold<T>(search: impl FnOnce() -> T) -> T {
+    search()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn low_and_high_ids_behave_alike() {
+        let (mut table, ids) = (ShardTable::default(), [3, DENSE_IDS - 1, DENSE_IDS, ShardId::MAX]);
+        assert!(ids.iter().rev().all(|id| table.insert(*id, *id).is_none()));
+        assert!(table.values().eq(&ids));
+        for id in ids {
+            assert_eq!(table.get(id), Some(&id));
+            assert_eq!((table.remove(id), table.get_mut(id)), (Some(id), None));
+        }
+    }
+}

@@ -1,0 +1,231 @@
+//! Tells publishing nodes what this worker's clients subscribe to.
+//!
+//! A link starts out carrying every message. After one that nobody wants, each worker announces its topics,
+//! and the peer filters its feeds. From then on a subscription with a new topic is confirmed only once all
+//! workers of that peer know it. Nodes that publish nothing therefore delay no subscriber.
+//!
+//! A peer may go on filtering after its link has broken here. It keeps what it skips until that is
+//! acknowledged, and sends it on the next link (`feed/outgoing.rs`).
+
+use super::Notifier;
+use crate::clients::lifecycle::on_disconnected;
+use crate::clients::replies::on_reply;
+use crate::conn::Conn;
+use crate::handlers::notifier;
+use crate::host::SessionHost;
+use quorate_base::Millis;
+use quorate_base::ids::NodeId;
+use quorate_node_context::stack::Stack;
+use quorate_node_executor::read_set::listings::literal_prefix;
+use quorate_protocol::event::Effect;
+use quorate_protocol::ids::{ConnId, ReplyId, WorkerId};
+use quorate_protocol::message::{Kind, Message};
+use quorate_protocol::peer::Address;
+use quorate_protocol::peer::message::PeerMessage;
+use quorate_protocol::peer::topics::{self, Topic, Topics};
+use std::collections::{BTreeMap, VecDeque};
+
+/// How long a topic may outlast its subscribers, who often return.
+const LINGER_MS: Millis = 5_000;
+
+/// The pause before an announcement is repeated, or asked for again.
+const REPEAT_MS: Millis = 1_000;
+
+/// How long a subscription waits for a linked node to learn of it.
+/// At the bound: the client is disconnected.
+const CONFIRM_MS: Millis = 30_000;
+
+#[derive(Default)]
+pub(crate) struct Interest {
+    /// The announced topics, each with the ticket that added it. Outdated while no peer filters.
+    topics: BTreeMap<Topic, u64>,
+    ticket: u64,
+    /// The peers that filter, and the last ticket that each of their workers has confirmed.
+    peers: BTreeMap<NodeId, Vec<u64>>,
+    /// Ascending by ticket.
+    waiting: VecDeque<Waiting>,
+    /// When the topics are next derived from the subscriptions, and when that last happened.
+    refresh_at: Option<Millis>,
+    repeated_at: Millis,
+    /// When the workers were last asked to announce their topics to each node.
+    prompted_at: BTreeMap<NodeId, Millis>,
+}
+
+struct Waiting {
+    ticket: u64,
+    conn: ConnId,
+    /// An empty reply ahead of the confirmation.
+    reply_id: ReplyId,
+    since: Millis,
+}
+
+impl Interest {
+    pub(crate) fn deadline(&self) -> Option<Millis> {
+        let repeat_at = self.waiting.front().map(|it| self.repeated_at.max(it.since) + REPEAT_MS);
+        self.refresh_at.into_iter().chain(repeat_at).min()
+    }
+
+    pub(super) fn on_unsubscribed(&mut self, now: Millis) {
+        if !self.peers.is_empty() {
+            self.refresh_at.get_or_insert(now + LINGER_MS);
+        }
+    }
+
+    fn confirmed(&self) -> u64 {
+        self.peers.values().flatten().copied().fold(self.ticket, u64::min)
+    }
+}
+
+impl Notifier<'_> {
+    /// Announces a client's new subscriptions, and holds back its next reply until they are known.
+    pub(super) fn announce_subscriptions(&mut self, conn: &mut Conn, kind: Kind, names: &[&[u8]]) {
+        if self.notifications.interest.peers.is_empty() {
+            return;
+        }
+        let mut new =
+            Vec::from_iter(names.iter().map(|name| self.topic(kind, name, [conn.selected.inside])));
+        let interest = &mut self.notifications.interest;
+        let confirmed = interest.confirmed();
+        new.retain(|topic| interest.topics.get(topic).is_none_or(|ticket| *ticket > confirmed));
+        if new.is_empty() {
+            return;
+        }
+        new.sort_unstable();
+        new.dedup();
+        interest.ticket += 1;
+        let ticket = interest.ticket;
+        new.iter().for_each(|topic| _ = interest.topics.entry(*topic).or_insert(ticket));
+        // A cluster queues no subscription in a transaction.
+        if !conn.in_exec {
+            interest.waiting.push_back(Waiting {
+                ticket,
+                conn: conn.id,
+                reply_id: conn.output.reserve(0),
+                since: self.turn.now.mono,
+            });
+        }
+        self.announce(None, Some(new));
+    }
+
+    /// Has all workers announce their topics to a node whose message nobody wanted.
+    pub(super) fn on_unwanted(&mut self, from: NodeId) {
+        let (prompted_at, now) = (&mut self.notifications.interest.prompted_at, self.turn.now.mono);
+        if prompted_at.get(&from).is_none_or(|at| now >= at + REPEAT_MS) {
+            prompted_at.insert(from, now);
+            self.turn.broadcast(self.topology, &|| Message::Unwanted(from));
+            self.start_filtering(from);
+        }
+    }
+
+    pub fn start_filtering(&mut self, node: NodeId) {
+        if self.links.is_up(node) && !self.notifications.interest.peers.contains_key(&node) {
+            let has_changed = self.collect_topics();
+            let interest = &mut self.notifications.interest;
+            interest.peers.insert(node, vec![interest.ticket]);
+            self.announce(Some(node).filter(|_| !has_changed), None);
+        }
+    }
+
+    /// Derives the topics from the current subscriptions and rules. Returns whether they have changed.
+    fn collect_topics(&mut self) -> bool {
+        let pubsub = &self.notifications.pubsub;
+        let topics = Vec::from_iter(
+            pubsub.own().map(|(kind, name)| self.topic(kind, name, pubsub.databases(kind, name))),
+        );
+        let interest = &mut self.notifications.interest;
+        let old = std::mem::take(&mut interest.topics);
+        interest.ticket += 1;
+        interest.topics =
+            topics.into_iter().map(|it| (it, *old.get(&it).unwrap_or(&interest.ticket))).collect();
+        interest.topics != old
+    }
+
+    /// Not even the hash of a name under a residency rule is announced.
+    fn topic(&self, kind: Kind, name: &[u8], databases: impl IntoIterator<Item = u8>) -> Topic {
+        let is_strict = self.topology.cluster_map().is_some_and(|map| {
+            map.strict_space_of_channel(name).is_some()
+                || databases.into_iter().any(|it| map.strict_database(it).is_some())
+        });
+        match kind {
+            _ if is_strict => topics::EVERYTHING,
+            Kind::Pattern => topics::of_prefix(&literal_prefix(name)),
+            Kind::Channel | Kind::Sharded => topics::of_channel(name),
+        }
+    }
+
+    /// Sends the `added` topics or else all, to one filtering peer or else all.
+    fn announce(&mut self, only: Option<NodeId>, added: Option<Vec<Topic>>) {
+        let interest = &self.notifications.interest;
+        let message = PeerMessage::Topics(Topics {
+            worker: self.id,
+            workers: self.config.workers,
+            ticket: interest.ticket,
+            is_complete: added.is_none(),
+            topics: added.unwrap_or_else(|| interest.topics.keys().copied().collect()),
+        });
+        for &node in interest.peers.keys().filter(|node| only.is_none_or(|it| it == **node)) {
+            self.links.post(node, Address::Worker(0), &message);
+        }
+    }
+}
+
+/// Handles the confirmation of worker `by`, one of `of` workers at node `from`.
+pub fn on_confirmed(
+    worker: &mut Stack<impl SessionHost>,
+    from: NodeId,
+    ticket: u64,
+    (by, of): (WorkerId, WorkerId),
+) {
+    if let Some(tickets) =
+        worker.sessions.notifications.interest.peers.get_mut(&from).filter(|_| by < of)
+    {
+        tickets.resize(of.into(), tickets[0]);
+        tickets[usize::from(by)] = ticket;
+        release(worker);
+    }
+}
+
+pub fn on_peer_down(worker: &mut Stack<impl SessionHost>, node: NodeId) {
+    let interest = &mut worker.sessions.notifications.interest;
+    interest.peers.remove(&node);
+    interest.prompted_at.remove(&node);
+    release(worker);
+}
+
+pub fn tick(worker: &mut Stack<impl SessionHost>) {
+    let (interest, now) = (&mut worker.sessions.notifications.interest, worker.cx.turn.now.mono);
+    if interest.deadline().is_none_or(|at| now < at) {
+        return;
+    }
+    (interest.refresh_at, interest.repeated_at) = (None, now);
+    let is_awaited = !interest.waiting.is_empty();
+    while let Some(late) = worker
+        .sessions
+        .notifications
+        .interest
+        .waiting
+        .pop_front_if(|it| now >= it.since + CONFIRM_MS)
+    {
+        if worker.sessions.clients.conn(late.conn).is_some() {
+            let text = "a subscriber was disconnected because another node did not confirm its subscription";
+            worker
+                .cx
+                .turn
+                .effects
+                .extend([Effect::Warning(text.into()), Effect::Close { conn: late.conn }]);
+            on_disconnected(worker, late.conn);
+        }
+    }
+    if notifier(worker).collect_topics() || is_awaited {
+        notifier(worker).announce(None, None);
+    }
+}
+
+fn release(worker: &mut Stack<impl SessionHost>) {
+    let confirmed = worker.sessions.notifications.interest.confirmed();
+    while let Some(known) =
+        worker.sessions.notifications.interest.waiting.pop_front_if(|it| it.ticket <= confirmed)
+    {
+        on_reply(worker, known.conn, known.reply_id, Vec::new());
+    }
+}
