@@ -268,7 +268,7 @@ impl Disk for FileDisk {
     fn create(&mut self, number: u64, bytes: u64) -> io::Result<()> {
         self.close(number);
         let unfinished = self.directory.join(UNFINISHED);
-        let made = write_zeros(&unfinished, bytes)
+        let made = write_zeros(&unfinished, bytes, self.direct)
             .and_then(|()| fs::rename(&unfinished, self.path(number)));
         if let Err(error) = made {
             // Free the space, and report the original error.
@@ -360,18 +360,28 @@ impl Disk for FileDisk {
 
 /// Creates a file of zeros. Unless it is very large, the zeros are written, not just allocated:
 /// later writes then change no metadata, so a sync is one device write.
-fn write_zeros(path: &Path, bytes: u64) -> io::Result<()> {
+fn write_zeros(path: &Path, bytes: u64, direct: bool) -> io::Result<()> {
     let file = OpenOptions::new().write(true).create(true).truncate(true).open(path)?;
     let reserved = reserve(&file, bytes)?;
     if reserved && bytes > ZEROED_BYTES_MAX {
         return file.sync_all();
     }
-    let zeros = vec![0; ZEROS_BYTES];
-    let mut offset = 0;
-    while offset < bytes {
-        let len = (bytes - offset).min(ZEROS_BYTES as u64);
-        file.write_all_at(&zeros[..len as usize], offset)?;
-        offset += len;
+    // Filling the page cache would take as much processor time as all appends to the segment.
+    let is_direct = direct && bytes.is_multiple_of(BLOCK_BYTES as u64);
+    let mut file = if is_direct { open_direct(&mut OpenOptions::new(), path)? } else { file };
+    let zeros = vec![0; ZEROS_BYTES + BLOCK_BYTES];
+    let zeros = &zeros[zeros.as_ptr().align_offset(BLOCK_BYTES)..];
+    let mut left = bytes as usize;
+    while left > 0 {
+        // Each direct write is a sync, so one takes all parts.
+        let parts = (0..left)
+            .step_by(ZEROS_BYTES)
+            .map(|at| io::IoSlice::new(&zeros[..ZEROS_BYTES.min(left - at)]));
+        match io::Write::write_vectored(&mut file, &Vec::from_iter(parts)) {
+            Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            written => left -= written?,
+        }
     }
     file.sync_all()
 }
