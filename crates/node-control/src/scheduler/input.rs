@@ -65,7 +65,7 @@ pub(crate) fn state(map: &KnownMap, reports: &Reports<'_>, now: Millis) -> State
         },
         shards_min: space.shards,
     });
-    let spare = spaces_with_spare_workers(map, moving, workers);
+    let spare = spaces_with_spare_workers(map, moving, workers, now);
     let shards = moving.reports.values();
     let shards = shards.filter_map(|report| shard(reports, map, report, &spare, now));
     State { now, nodes: nodes.collect(), spaces: spaces.collect(), shards: shards.collect() }
@@ -76,9 +76,13 @@ fn spaces_with_spare_workers(
     map: &KnownMap,
     moving: &Moving,
     workers: WorkerId,
+    now: Millis,
 ) -> BTreeSet<SpaceId> {
     let costs = moving.costs.by_worker(&moving.reports, workers);
-    let has_time = |node| (0..workers).any(|it| costs.get(&(node, it)) < Some(&BUSY_COST));
+    // A node that has shed its leaders looks idle, but takes none.
+    let may_lead = |node| moving.resigned.get(&node).is_none_or(|it| it.is_over(now));
+    let has_time =
+        |node| may_lead(node) && (0..workers).any(|it| costs.get(&(node, it)) < Some(&BUSY_COST));
     let has_spare = |space: &&quorate_cluster::Space| {
         let mut nodes = map.founders_for(space, |node| !moving.gone.contains_key(node)).into_iter();
         // Leaders are not balanced while replicas are missing.
@@ -211,9 +215,15 @@ mod tests {
             let work = Some(Work { worker_percent, ..Work::default() });
             moving.on_report(Report { shard, leader, work, ..Report::default() }, true, 0);
         }
-        assert_eq!(spaces_with_spare_workers(&map, &moving, 1).len(), 1);
+        assert_eq!(spaces_with_spare_workers(&map, &moving, 1, 0).len(), 1);
+        let backoff_ms = moving.resigned.entry(2).or_default().begin(0).unwrap();
+        assert_eq!(
+            [0, backoff_ms].map(|now| spaces_with_spare_workers(&map, &moving, 1, now).len()),
+            [0, 1]
+        );
+        moving.resigned.clear();
         moving.gone.insert(2, 0);
-        assert_eq!(spaces_with_spare_workers(&map, &moving, 1).len(), 0);
-        assert_eq!(spaces_with_spare_workers(&map, &moving, 2).len(), 1);
+        assert_eq!(spaces_with_spare_workers(&map, &moving, 1, 0).len(), 0);
+        assert_eq!(spaces_with_spare_workers(&map, &moving, 2, 0).len(), 1);
     }
 }
