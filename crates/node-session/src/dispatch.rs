@@ -73,6 +73,7 @@ pub(crate) fn on_request(
     // A parked command's reply is dropped when the client resumes.
     if matches!(conn.parked, None | Some(Parked::Closing)) {
         silence(conn);
+        notifier(worker).deliver_held_messages(conn);
     }
     flow
 }
@@ -333,7 +334,7 @@ pub(crate) fn execute_here(
         }
         Command::Server(spec) => run_server_command(worker, conn, spec, args),
     }
-    if conn.parked.is_none() {
+    if conn.parked.is_none() && !conn.output.is_muted() {
         notifier(worker).deliver_held_messages(conn);
     }
     // Run the jobs that this command unblocked before the next request. Their clients resume

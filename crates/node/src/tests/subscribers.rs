@@ -213,3 +213,14 @@ fn a_subscription_is_confirmed_once_its_messages_are_sure_to_arrive() {
         }
     }
 }
+
+#[test]
+fn a_client_without_replies_still_gets_its_own_messages() {
+    let mut cluster = Cluster::new(3, 2, 1);
+    let client = cluster.nodes[0].client();
+    cluster.run(0, client, "HELLO 3\r\nSUBSCRIBE news");
+    assert_eq!(
+        cluster.run(0, client, "CLIENT REPLY OFF\r\nPUBLISH news v\r\nCLIENT REPLY ON"),
+        ">3|$7|message|$4|news|$1|v|+OK|"
+    );
+}
