@@ -38,7 +38,7 @@ fn start_gateway() -> Worker {
         admin: Calls::default(),
         cx,
     };
-    hosting(&mut worker).fill_absent();
+    hosting(&mut worker).fill_absent(0);
     for node in [2, 3] {
         worker.cx.links.on_up(node, 0);
     }

@@ -346,6 +346,7 @@ const POLICIES: &[Policy] = &[
             "mimalloc",
             "rcgen",
             "ring",
+            "parking_lot",
             "rustc-hash",
             "rustix",
             "rustls",

@@ -95,7 +95,7 @@ fn grow_lose_a_zone_and_repair(nodes: usize) -> u64 {
     counters.increment(&mut cluster, &all);
     assert_eq!(
         cluster.ask(0, &["QUORATE", "CLUSTER", "SET", "REPAIR-AFTER", "10"]),
-        Some(Value::ok())
+        Some(Value::Int(0))
     );
     let packets = idle_packets(&mut cluster);
 
@@ -111,7 +111,7 @@ fn grow_lose_a_zone_and_repair(nodes: usize) -> u64 {
 }
 
 #[test]
-#[ignore = "long: simulates 100 nodes"]
+#[ignore = "long"]
 fn a_hundred_nodes_survive_a_zone_and_idle_like_twelve() {
     let [few, many] = [12, 100].map(grow_lose_a_zone_and_repair);
     println!("idle packets per node and second: {few} among 12, {many} among 100");

@@ -38,17 +38,19 @@ pub(crate) fn scale(plan: &Plan<'_>) -> Outcome<Section> {
             plan.run_directory.join(format!("scale-{number}")),
             CORE_PERCENT,
         )?;
-        super::client::load(nodes.ports()[0], KEYS)?;
         nodes.grow_to(SIZES[0])?;
+        super::client::load(nodes.ports()[0], KEYS)?;
         clusters.push(nodes);
     }
-    let (seconds, mut cells) = (settle(plan, &clusters)?, Vec::new());
+    let (mut cells, mut failures) = (Vec::new(), Vec::new());
+    let seconds = settle(plan, &clusters, &mut failures)?;
     let control =
         measure(plan, &clusters, seconds, format!("{CONTROLS} clusters of {}", SIZES[0]))?;
     clusters.truncate(1);
     for size in SIZES {
-        (clusters[0].ports().len()..size).try_for_each(|_| clusters[0].join())?;
-        let seconds = if size == SIZES[0] { seconds } else { settle(plan, &clusters)? };
+        (clusters[0].ports().len()..size).try_for_each(|_| add_node(&mut clusters[0]))?;
+        let seconds =
+            if size == SIZES[0] { seconds } else { settle(plan, &clusters, &mut failures)? };
         cells.push(measure(plan, &clusters, seconds, format!("{size} nodes"))?);
     }
     cells.push(control);
@@ -77,8 +79,26 @@ pub(crate) fn scale(plan: &Plan<'_>) -> Outcome<Section> {
         }],
         pairs: Vec::new(),
         cells,
-        notes: Vec::new(),
+        notes: Vec::from_iter(failures.first().map(|first| {
+            format!(
+                "Errors interrupted the load {} times while placement settled. The first: {first}",
+                failures.len()
+            )
+        })),
     })
+}
+
+/// Joins a node, and waits until it has its links.
+fn add_node(nodes: &mut Nodes<'_>) -> Outcome<()> {
+    let (at, begun) = (nodes.ports().len(), Instant::now());
+    nodes.join()?;
+    while let Err(error) = nodes.ask(at, &["DBSIZE"]) {
+        if begun.elapsed() > QUIET {
+            return Err(error);
+        }
+        std::thread::sleep(Duration::from_millis(100));
+    }
+    Ok(())
 }
 
 fn connect(clusters: &[Nodes<'_>]) -> Outcome<Driver> {
@@ -98,7 +118,7 @@ fn replicas(clusters: &[Nodes<'_>]) -> Outcome<BTreeSet<(usize, String, usize)>>
 }
 
 /// Writes until placement has settled, and returns how many seconds that took.
-fn settle(plan: &Plan<'_>, clusters: &[Nodes<'_>]) -> Outcome<f64> {
+fn settle(plan: &Plan<'_>, clusters: &[Nodes<'_>], failures: &mut Vec<String>) -> Outcome<f64> {
     let (mut driver, begun) = (connect(clusters)?, Instant::now());
     let (mut known, mut changed) = (BTreeSet::new(), begun);
     while changed.elapsed() < QUIET / plan.divide as u32 {
@@ -110,7 +130,16 @@ fn settle(plan: &Plan<'_>, clusters: &[Nodes<'_>]) -> Outcome<f64> {
             let asking = scope.spawn(|| replicas(clusters));
             (driver.run(Action::Put, KEYS, 3 * RUN), asking.join().expect("asking does not panic"))
         });
-        let (driven, now) = (driven?, now?);
+        let (driven, now) = match driven {
+            Ok(driven) => (driven, now?),
+            Err(error) => {
+                plan.progress("scale", &error);
+                failures.push(error);
+                std::thread::sleep(RUN);
+                (driver, changed) = (connect(clusters)?, Instant::now());
+                continue;
+            }
+        };
         if now != known {
             plan.progress(
                 "scale",
@@ -141,7 +170,8 @@ fn measure(
             let driven = driver.run(action, KEYS, RUN)?;
             figures.push(driven.requests as f64 / driven.seconds);
         }
-        figures.extend([shards as f64, settled_seconds]);
+        // Each cluster also has its meta group.
+        figures.extend([(shards - clusters.len()) as f64, settled_seconds]);
         plan.progress("scale", &format!("{work}: {figures:.0?}"));
         rounds.push(Some(figures));
     }

@@ -15,15 +15,28 @@ use crate::Outcome;
 
 const NODES: usize = 3;
 const WORKERS: usize = 4;
-const KEYS: u64 = 50_000;
+const KEYS: u64 = 512;
+const TAGS: u64 = 128;
 
 /// A thread near saturation works in large batches, and so does this load.
 const PIPELINE: u64 = 512;
 const RUN: Duration = Duration::from_secs(2);
 
-/// Commands, and the size of their values.
-const LOADS: [(&str, Option<usize>); 4] =
-    [("SET", Some(64)), ("GET", None), ("SET", Some(1024)), ("PUBLISH", Some(64))];
+#[derive(Clone, Copy)]
+struct Load {
+    verb: &'static str,
+    value_bytes: Option<usize>,
+    /// Whether a pipeline's keys have a common `{tag}`. Otherwise it is a cross-shard transaction.
+    is_tagged: bool,
+}
+
+const LOADS: [(&str, Load); 5] = [
+    ("SET 64 B", Load { verb: "SET", value_bytes: Some(64), is_tagged: true }),
+    ("GET", Load { verb: "GET", value_bytes: None, is_tagged: true }),
+    ("SET 1 KiB", Load { verb: "SET", value_bytes: Some(1024), is_tagged: true }),
+    ("SET 64 B, across shards", Load { verb: "SET", value_bytes: Some(64), is_tagged: false }),
+    ("PUBLISH 64 B", Load { verb: "PUBLISH", value_bytes: Some(64), is_tagged: false }),
+];
 
 /// By default a node has this many cores for each worker.
 const CORES_PER_WORKER: f64 = 2.0;
@@ -34,23 +47,26 @@ pub(crate) fn threads(plan: &Plan<'_>) -> Outcome<Section> {
     let mut nodes = Nodes::start(&program, plan.run_directory.join("threads"))?;
     nodes.grow_to(NODES)?;
     let mut cells = Vec::new();
-    for (verb, bytes) in LOADS {
-        let work = bytes.map_or(verb.into(), |bytes| format!("{verb} {bytes} B"));
-        plan.progress("threads", &work);
-        if verb == "PUBLISH" {
+    for (work, load) in LOADS {
+        plan.progress("threads", work);
+        if load.verb == "PUBLISH" {
             subscribe(&nodes).map_err(|e| format!("cannot subscribe: {e}"))?;
         }
-        let rounds = (0..plan.runs)
-            .map(|_| measure(&nodes, verb, bytes).map(Some))
-            .collect::<Outcome<_>>()?;
-        cells.push(Cell { work, values: vec![rounds], threads_us: Vec::new(), goals: Vec::new() });
+        let rounds =
+            (0..plan.runs).map(|_| measure(&nodes, load).map(Some)).collect::<Outcome<_>>()?;
+        cells.push(Cell {
+            work: work.into(),
+            values: vec![rounds],
+            threads_us: Vec::new(),
+            goals: Vec::new(),
+        });
     }
     let metric = |name, decimals| Metric { name, better: Better::Lower, decimals, compared: false };
     Ok(Section {
         id: "threads",
         title: "More cores",
         method: format!(
-            "{NODES} nodes with {WORKERS} workers each. Each worker has a client with pipelines of {PIPELINE}, and a subscriber. \
+            "{NODES} nodes with {WORKERS} workers each. Each worker has a client with pipelines of {PIPELINE} for one shard each, and a subscriber. \
              CPU is summed over the nodes. The last column is **computed**: the cores per node, at {CORES_PER_WORKER} per worker, \
              from which the journal or a link would be busier than a worker."
         ),
@@ -86,20 +102,20 @@ fn subscribe(nodes: &Nodes<'_>) -> io::Result<()> {
     Ok(())
 }
 
-fn measure(nodes: &Nodes<'_>, verb: &str, bytes: Option<usize>) -> Outcome<Vec<f64>> {
+fn measure(nodes: &Nodes<'_>, load: Load) -> Outcome<Vec<f64>> {
     let cpu = || nodes.pids().map(CpuTime::of).collect::<Outcome<Vec<_>>>();
     let before = cpu()?;
     let requests = std::thread::scope(|scope| {
         let clients = connect(nodes)?.into_iter().zip(0..);
         let running = Vec::from_iter(
-            clients.map(|(client, seed)| scope.spawn(move || drive(client, seed, verb, bytes))),
+            clients.map(|(client, seed)| scope.spawn(move || drive(client, seed, load))),
         );
         running
             .into_iter()
             .map(|it| it.join().expect("a client does not panic"))
             .sum::<io::Result<u64>>()
     })
-    .map_err(|e| format!("{verb} failed: {e}"))?;
+    .map_err(|e| format!("{} failed: {e}", load.verb))?;
     let used =
         Vec::from_iter(cpu()?.iter().zip(&before).map(|(after, before)| after.since(before)));
     let per_request = |prefix: &str, combine: fn(f64, f64) -> f64| {
@@ -119,14 +135,21 @@ fn measure(nodes: &Nodes<'_>, verb: &str, bytes: Option<usize>) -> Outcome<Vec<f
 }
 
 /// Sends pipelines for one run, and returns the number of requests.
-fn drive(mut client: Client, seed: u64, verb: &str, bytes: Option<usize>) -> io::Result<u64> {
+fn drive(mut client: Client, seed: u64, load: Load) -> io::Result<u64> {
+    let Load { verb, value_bytes: bytes, is_tagged } = load;
     let (value, keys) =
         (bytes.map(|it| "v".repeat(it)), if verb == "PUBLISH" { WORKERS as u64 } else { KEYS });
     let (begun, mut requests) = (Instant::now(), 0);
     while begun.elapsed() < RUN {
         let mut pipeline = Vec::new();
+        let tag = mix(seed << 32 | requests) % TAGS;
+        let prefix = match (verb, is_tagged) {
+            ("PUBLISH", _) => String::new(),
+            (_, true) => format!("{{{tag}}}"),
+            _ => tag.to_string(),
+        };
         for number in requests..requests + PIPELINE {
-            let key = key(mix(seed << 32 | number) % keys);
+            let key = prefix.clone() + &key(mix(seed << 32 | number) % keys);
             write_request(
                 &mut pipeline,
                 &Vec::from_iter([verb, &key].into_iter().chain(value.as_deref())),
