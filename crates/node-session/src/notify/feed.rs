@@ -123,13 +123,13 @@ pub fn on_item(worker: &mut Stack<impl SessionHost>, from: NodeId, numbered: &Nu
     match &*numbered.item {
         Item::Message { sharded, channel, payload, .. } => {
             if worker.sessions.notifications.pubsub.concerned(*sharded, channel).next().is_none() {
-                return notifier(worker).on_unwanted(from);
+                return notifier(worker).on_unwanted(from, numbered.item.bytes());
             }
             publish_here(worker, *sharded, channel, payload, audience);
         }
         Item::Events(events) => {
             // All events have one topic, so the filter can tell whether they are wanted.
-            notifier(worker).on_unwanted(from);
+            notifier(worker).on_unwanted(from, numbered.item.bytes());
             show_events(worker, events, Audience { is_foreign: true, ..audience });
         }
         Item::Gap(gap) => on_remote_gap(worker, from, *gap, numbered.age_ms),

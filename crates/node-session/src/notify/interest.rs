@@ -1,8 +1,9 @@
 //! Tells publishing nodes what this worker's clients subscribe to.
 //!
-//! A link starts out carrying every message. After one that nobody wants, each worker announces its topics,
-//! and the peer filters its feeds. From then on a subscription with a new topic is confirmed only once all
-//! workers of that peer know it. Nodes that publish nothing therefore delay no subscriber.
+//! A link starts out carrying every message. If it carries many that nobody wants, each worker announces its
+//! topics, and the peer filters its feeds. A subscription with a new topic lifts the filter for a while, and is
+//! confirmed once all workers of that peer know. Applications that subscribe for each request thus pay no
+//! round trips, and are safe although many libraries do not await the confirmation.
 //!
 //! A peer may go on filtering after its link has broken here. It keeps what it skips until that is
 //! acknowledged, and sends it on the next link (`feed/outgoing.rs`).
@@ -25,7 +26,10 @@ use quorate_protocol::peer::message::PeerMessage;
 use quorate_protocol::peer::topics::{self, Topic, Topics};
 use std::collections::{BTreeMap, VecDeque};
 
-/// How long a topic may outlast its subscribers, who often return.
+/// Unwanted bytes per [`REPEAT_MS`] from which a peer is asked to filter. A long message always suffices.
+const UNWANTED_BYTES: usize = 32 << 10;
+
+/// How long a new topic lifts the filters, and how long a topic may outlast its subscribers.
 const LINGER_MS: Millis = 5_000;
 
 /// The pause before an announcement is repeated, or asked for again.
@@ -47,8 +51,10 @@ pub(crate) struct Interest {
     /// When the topics are next derived from the subscriptions, and when that last happened.
     refresh_at: Option<Millis>,
     repeated_at: Millis,
-    /// When the workers were last asked to announce their topics to each node.
-    prompted_at: BTreeMap<NodeId, Millis>,
+    /// Until when this worker wants every message.
+    unfiltered_until: Millis,
+    /// For each node, the start of the current period and the unwanted bytes in it.
+    unwanted: BTreeMap<NodeId, (Millis, usize)>,
 }
 
 struct Waiting {
@@ -65,7 +71,7 @@ impl Interest {
         self.refresh_at.into_iter().chain(repeat_at).min()
     }
 
-    pub(super) fn on_unsubscribed(&mut self, now: Millis) {
+    pub(super) fn refresh_later(&mut self, now: Millis) {
         if !self.peers.is_empty() {
             self.refresh_at.get_or_insert(now + LINGER_MS);
         }
@@ -79,22 +85,24 @@ impl Interest {
 impl Notifier<'_> {
     /// Announces a client's new subscriptions, and holds back its next reply until they are known.
     pub(super) fn announce_subscriptions(&mut self, conn: &mut Conn, kind: Kind, names: &[&[u8]]) {
-        if self.notifications.interest.peers.is_empty() {
+        let (interest, now) = (&self.notifications.interest, self.turn.now.mono);
+        let (is_filtered, confirmed) = (!interest.peers.is_empty(), interest.confirmed());
+        let is_known = |topic| interest.topics.get(&topic).is_some_and(|it| *it <= confirmed);
+        if is_filtered
+            && names.iter().all(|name| is_known(self.topic(kind, name, [conn.selected.inside])))
+        {
             return;
         }
-        let mut new =
-            Vec::from_iter(names.iter().map(|name| self.topic(kind, name, [conn.selected.inside])));
+        let must_wait = is_filtered && !is_known(topics::EVERYTHING);
         let interest = &mut self.notifications.interest;
-        let confirmed = interest.confirmed();
-        new.retain(|topic| interest.topics.get(topic).is_none_or(|ticket| *ticket > confirmed));
-        if new.is_empty() {
+        interest.unfiltered_until = now + LINGER_MS;
+        interest.refresh_later(now);
+        if !must_wait {
             return;
         }
-        new.sort_unstable();
-        new.dedup();
         interest.ticket += 1;
         let ticket = interest.ticket;
-        new.iter().for_each(|topic| _ = interest.topics.entry(*topic).or_insert(ticket));
+        interest.topics.entry(topics::EVERYTHING).or_insert(ticket);
         // A cluster queues no subscription in a transaction.
         if !conn.in_exec {
             interest.waiting.push_back(Waiting {
@@ -104,14 +112,17 @@ impl Notifier<'_> {
                 since: self.turn.now.mono,
             });
         }
-        self.announce(None, Some(new));
+        self.announce(None, Some(vec![topics::EVERYTHING]));
     }
 
-    /// Has all workers announce their topics to a node whose message nobody wanted.
-    pub(super) fn on_unwanted(&mut self, from: NodeId) {
-        let (prompted_at, now) = (&mut self.notifications.interest.prompted_at, self.turn.now.mono);
-        if prompted_at.get(&from).is_none_or(|at| now >= at + REPEAT_MS) {
-            prompted_at.insert(from, now);
+    /// Has all workers announce their topics to a node that sends much that nobody wants.
+    pub(super) fn on_unwanted(&mut self, from: NodeId, bytes: usize) {
+        let (since, total) = self.notifications.interest.unwanted.entry(from).or_default();
+        if self.turn.now.mono >= *since + REPEAT_MS {
+            (*since, *total) = (self.turn.now.mono, 0);
+        }
+        let before = std::mem::replace(total, *total + bytes);
+        if (before..*total).contains(&UNWANTED_BYTES.min(self.config.long_bytes)) {
             self.turn.broadcast(self.topology, &|| Message::Unwanted(from));
             self.start_filtering(from);
         }
@@ -129,10 +140,14 @@ impl Notifier<'_> {
     /// Derives the topics from the current subscriptions and rules. Returns whether they have changed.
     fn collect_topics(&mut self) -> bool {
         let pubsub = &self.notifications.pubsub;
-        let topics = Vec::from_iter(
+        let mut topics = Vec::from_iter(
             pubsub.own().map(|(kind, name)| self.topic(kind, name, pubsub.databases(kind, name))),
         );
         let interest = &mut self.notifications.interest;
+        if self.turn.now.mono < interest.unfiltered_until {
+            topics.push(topics::EVERYTHING);
+            interest.refresh_at = Some(self.turn.now.mono + LINGER_MS);
+        }
         let old = std::mem::take(&mut interest.topics);
         interest.ticket += 1;
         interest.topics =
@@ -188,7 +203,7 @@ pub fn on_confirmed(
 pub fn on_peer_down(worker: &mut Stack<impl SessionHost>, node: NodeId) {
     let interest = &mut worker.sessions.notifications.interest;
     interest.peers.remove(&node);
-    interest.prompted_at.remove(&node);
+    interest.unwanted.remove(&node);
     release(worker);
 }
 

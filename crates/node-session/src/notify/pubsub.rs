@@ -326,7 +326,7 @@ impl Notifier<'_> {
             *count = if subscribes { *count + 1 } else { *count - 1 };
         } else {
             if !subscribes {
-                self.notifications.interest.on_unsubscribed(self.turn.now.mono);
+                self.notifications.interest.refresh_later(self.turn.now.mono);
             }
             let registration = self.notifications.pubsub.change(kind, name, conn, subscribes);
             self.turn.broadcast(self.topology, &|| Message::Registered(registration.clone()));

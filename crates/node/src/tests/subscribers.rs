@@ -160,8 +160,8 @@ fn a_batch_for_a_broken_link_does_not_cross_the_next_one() {
 pub(super) fn reached(cluster: &mut Cluster, at: usize, channel: &str) -> Vec<usize> {
     let client = cluster.nodes[at].client();
     cluster.received_bytes.clear();
-    cluster.run(at, client, &format!("PUBLISH {channel} {}", "x".repeat(5_000)));
-    cluster.received_bytes.iter().filter(|it| *it.1 > 5_000).map(|it| *it.0 as usize - 1).collect()
+    cluster.run(at, client, &format!("PUBLISH {channel} {}", "x".repeat(40_000)));
+    cluster.received_bytes.iter().filter(|it| *it.1 > 40_000).map(|it| *it.0 as usize - 1).collect()
 }
 
 #[test]
@@ -172,6 +172,8 @@ fn messages_go_only_to_nodes_with_subscribers() {
     let client = subscribe(&mut cluster, 0, "news");
     let by_pattern = cluster.nodes[2].client();
     cluster.run(2, by_pattern, "PSUBSCRIBE jobs:*");
+    assert_eq!(reached(&mut cluster, 1, "other"), [0, 2]);
+    cluster.advance(10_000);
     assert_eq!(
         ["news", "jobs:1", "other"].map(|it| reached(&mut cluster, 1, it)),
         [vec![0], vec![2], vec![]]
@@ -191,7 +193,7 @@ fn a_subscription_is_confirmed_once_its_messages_are_sure_to_arrive() {
     for lines in ["SUBSCRIBE news", "SUBSCRIBE other\r\nSUBSCRIBE news"] {
         for breaks in [false, true] {
             let mut cluster = Cluster::new(3, 2, 1);
-            publish(&mut cluster, 1, "unwanted");
+            reached(&mut cluster, 1, "news");
             cluster.delay(0, 1, 100);
             let clients = [0, 0, 1].map(|it| cluster.nodes[0].client_at(it));
             for client in clients {
@@ -223,4 +225,20 @@ fn a_client_without_replies_still_gets_its_own_messages() {
         cluster.run(0, client, "CLIENT REPLY OFF\r\nPUBLISH news v\r\nCLIENT REPLY ON"),
         ">3|$7|message|$4|news|$1|v|+OK|"
     );
+}
+
+#[test]
+fn a_subscription_need_not_be_awaited_in_light_traffic_or_soon_after_another() {
+    for is_heavy in [false, true] {
+        let mut cluster = Cluster::new(3, 2, 1);
+        publish(&mut cluster, 1, "unwanted");
+        if is_heavy {
+            reached(&mut cluster, 1, "news");
+            subscribe(&mut cluster, 0, "earlier");
+        }
+        cluster.delay(0, 1, 100);
+        let client = subscribe(&mut cluster, 0, "news");
+        publish(&mut cluster, 1, "reply");
+        assert_eq!(payloads(&mut cluster, 0, client), "reply");
+    }
 }

@@ -236,5 +236,6 @@ fn what_a_node_outside_forwards_does_not_reveal_a_strict_channel() {
     reached(&mut cluster, OUTSIDE, "other");
     assert!(reached(&mut cluster, OUTSIDE, "other").is_empty());
     start(&mut cluster, INSIDE, "SELECT 2; SUBSCRIBE secret");
+    cluster.advance(11_000);
     assert_eq!(["secret", "other"].map(|it| reached(&mut cluster, OUTSIDE, it)), [[INSIDE]; 2]);
 }
