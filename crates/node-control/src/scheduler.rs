@@ -59,8 +59,8 @@ use quorate_node_replica::meter::catch_up::near;
 use quorate_node_replica::meter::split_point;
 use quorate_node_replica::shards::Shards;
 use quorate_node_router::rerouting::submit_change;
-use quorate_placement::Limits;
 use quorate_placement::{Action, Cause, Division, Explanation, Stuck, Urgency, explain, plan};
+use quorate_placement::{Limits, Work};
 use quorate_protocol::event::Effect;
 use quorate_protocol::ids::WorkerId;
 use quorate_protocol::ids::home;
@@ -409,12 +409,7 @@ pub(crate) fn plan_moves(worker: &mut Stack<impl ControlHost>, meta: ShardId) {
     let has = |shard| reports.get(&shard).map(|report| (report.bytes, report.load));
     moving.calm.judge_splits(&map, has, now, window);
     moving.costs.update(reports, |shard| moving.calm.is_known(shard, now, window), (now, window));
-    let reports = Reports {
-        moving,
-        disks_free: &disks_free,
-        load_window: window,
-        workers: worker.cx.config.workers,
-    };
+    let reports = Reports { moving, disks_free: &disks_free, load_window: window };
     let state = state(&map, &reports, now);
     let moves = match plan(&state, &moving.limits(&map, window)) {
         Ok(plan) => {
@@ -433,7 +428,8 @@ pub(crate) fn plan_moves(worker: &mut Stack<impl ControlHost>, meta: ShardId) {
             moving.rebalanced.entry(m.shard).or_default().begin(now);
         }
     }
-    let workers = worker.cx.config.workers;
+    let workers =
+        state.shards.iter().filter_map(|it| it.usage).map(|it| it.workers).fold(1, u16::max);
     let mut homes =
         moving.costs.idlest_workers(workers, home(map.next_shard(), workers)).into_iter();
     let changes = moving.plan_eventual(&map, &state, &limits(&map));
@@ -591,12 +587,7 @@ pub fn explain_shard(
     let Some(dynamic) = &worker.control.dynamic else { return Ok(None) };
     let window = worker.cx.config.load_window_ms;
     let disks_free = worker.cx.links.disks_free(worker.cx.disk.free_bytes);
-    let reports = Reports {
-        moving: &dynamic.moving,
-        disks_free: &disks_free,
-        load_window: window,
-        workers: worker.cx.config.workers,
-    };
+    let reports = Reports { moving: &dynamic.moving, disks_free: &disks_free, load_window: window };
     let state = state(worker.cx.topology.dynamic_map(), &reports, worker.cx.turn.now.mono);
     explain(&state, &dynamic.moving.limits(worker.cx.topology.dynamic_map(), window), shard)
         .map_err(|invalid| invalid.to_string())
@@ -705,7 +696,8 @@ impl Scheduler<'_> {
         let load = replica.meter.load();
         let reports_work =
             replica_set.is_none() && self.topology.dynamic_map().has(Feature::ShardCosts);
-        let work = reports_work.then(|| replica.meter.work());
+        let work =
+            reports_work.then(|| Work { workers: self.config.workers, ..replica.meter.work() });
         near.push(self.links.node);
         // Exclude migrated keys that are not deleted yet.
         let bytes = self.shards.db.get(shard).and_then(|keyspace| {

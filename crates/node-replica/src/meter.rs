@@ -179,8 +179,13 @@ impl Meter {
         let worker_percent = before.min(self.worker_percent);
         let cost = shard_us * (WORKER_COST / 100) / percent_us.max(1);
         let saturated_windows = self.work.saturated_windows.saturating_add(1);
-        self.work =
-            Work { worker_percent, saturated_windows, cost: cost.min(WORKER_COST), division };
+        self.work = Work {
+            worker_percent,
+            saturated_windows,
+            cost: cost.min(WORKER_COST),
+            division,
+            ..self.work
+        };
         if !self.work.is_saturated() {
             self.work.saturated_windows = 0;
         }

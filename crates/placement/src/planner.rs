@@ -159,7 +159,7 @@ impl<'a> Planner<'a> {
             in_order: Vec::new(),
             hold_means: [0.0; HOLDS],
             lead_means: [0.0; LEADS],
-            workers: WorkerCosts::default(),
+            workers: WorkerCosts::new(state),
             exact_means: [0.0; HOLDS],
             busy: vec![false; state.shards.len()],
             frozen: state.shards.iter().map(|shard| shard.migrating).collect(),

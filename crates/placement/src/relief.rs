@@ -1,27 +1,44 @@
 //! Moves leaders away from busy workers.
 //!
-//! A shard has the same worker on every node, so nodes with equal totals can still have one saturated worker
+//! A shard's id decides its worker, so nodes with equal totals can still have one saturated worker
 //! and several idle ones. The *excess* is the sum of the squares by which workers exceed [`BUSY_COST`]. Each
 //! move here lowers it, and balancing raises it with no transfer, so they do not undo each other.
 
 use crate::planner::Planner;
-use crate::{Action, BUSY_COST, Shard, Urgency, WORKER_COST};
+use crate::{Action, BUSY_COST, Shard, State, Urgency, WORKER_COST};
 use std::collections::BTreeMap;
 
 /// The projected cost of the shards that each worker of each site leads.
-#[derive(Default)]
-pub(crate) struct WorkerCosts(BTreeMap<(usize, u16), f64>);
+pub(crate) struct WorkerCosts {
+    costs: BTreeMap<(usize, u32), f64>,
+    /// Each site's workers. One that leads nothing has not reported them, and counts with one.
+    workers: Vec<u16>,
+}
 
 impl WorkerCosts {
+    pub(crate) fn new(state: &State) -> Self {
+        let known = BTreeMap::from_iter(
+            state.shards.iter().filter_map(|it| Some((it.leader?, it.usage?.workers))),
+        );
+        Self {
+            costs: BTreeMap::new(),
+            workers: state.nodes.iter().map(|it| known.get(&it.id).copied().unwrap_or(1)).collect(),
+        }
+    }
+
+    fn worker(&self, site: usize, shard: &Shard) -> (usize, u32) {
+        (site, shard.id % u32::from(self.workers[site]))
+    }
+
     pub(crate) fn add(&mut self, site: usize, shard: &Shard, times: f64) {
         if let Some(usage) = shard.usage {
-            *self.0.entry((site, usage.worker)).or_default() += usage.cost as f64 * times;
+            *self.costs.entry(self.worker(site, shard)).or_default() += usage.cost as f64 * times;
         }
     }
 
     /// Returns the cost of the worker that runs `shard` at `site`.
     fn at(&self, site: usize, shard: &Shard) -> f64 {
-        shard.usage.and_then(|it| self.0.get(&(site, it.worker))).copied().unwrap_or(0.0)
+        self.costs.get(&self.worker(site, shard)).copied().unwrap_or(0.0)
     }
 
     /// Whether a transfer would raise the excess.

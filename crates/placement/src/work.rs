@@ -28,6 +28,8 @@ const LIGHT_COST: u64 = WORKER_COST / 10;
 /// A leader's measurement of one shard.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Work {
+    /// The workers of the leader's node.
+    pub workers: u16,
     /// How much of its processor time the leader's worker uses.
     pub worker_percent: u8,
     /// For how many consecutive measurements the worker has been saturated.
@@ -55,8 +57,8 @@ pub enum Division {
 /// What a shard has cost its leaders over the last minutes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Usage {
-    /// The worker that runs the shard, on whichever node.
-    pub worker: u16,
+    /// The workers of the leader's node, at least 1.
+    pub workers: u16,
     /// The mean of [`Work::cost`].
     pub cost: u64,
 }

@@ -1307,10 +1307,11 @@ fn equally_loaded_nodes_trade_leaders_until_no_worker_is_saturated() {
     world.shards(space, 6);
     world.settle(100);
     for shard in &mut world.state.shards {
-        shard.usage = Some(Usage { worker: shard.leader.unwrap() as u16, cost: 480_000 });
+        shard.leader = Some(u64::from(shard.id % 3 + 1));
+        shard.usage = Some(Usage { workers: 3, cost: 480_000 });
     }
     world.settle(100);
-    let busy = world.state.shards.iter().map(|it| (it.leader, it.usage.unwrap().worker));
+    let busy = world.state.shards.iter().map(|it| (it.leader, it.id % 3));
     assert_eq!(std::collections::BTreeSet::from_iter(busy).len(), 6);
 }
 
@@ -1322,7 +1323,7 @@ fn replicas_follow_cost_only_once_the_caller_allows_it() {
     world.settle(100);
     for shard in &mut world.state.shards {
         shard.usage =
-            Some(Usage { worker: 0, cost: if shard.leader == Some(1) { 200_000 } else { 0 } });
+            Some(Usage { workers: 1, cost: if shard.leader == Some(1) { 200_000 } else { 0 } });
     }
     world.limits.copies_for_load = false;
     let waiting = plan(&world.state, &world.limits).unwrap();

@@ -340,10 +340,12 @@ pub fn stats_now(worker: &WorkerState, asker: Option<&Conn>) -> Stats {
             now.key_bytes[space.id as usize] += keyspace.data_bytes().unwrap_or(0);
         }
         now.memory_bytes += keyspace.memory_bytes() as u64;
-        if worker.replicas.shards.db.map().database_of(keyspace.shard()) > 0
+        let has_ended =
+            worker.cx.topology.cluster_map().is_some_and(|map| !map.is_in_use(keyspace.shard()));
+        if (has_ended || worker.replicas.shards.db.map().database_of(keyspace.shard()) > 0)
             && keyspace.keys_held() == 0
         {
-            // Skip the shards of unused databases.
+            // Skip placeholders and the shards of unused databases.
             continue;
         }
         now.shards += 1;

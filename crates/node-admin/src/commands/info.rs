@@ -368,7 +368,9 @@ fn quorate(worker: &WorkerState, facts: &Facts<'_>, out: &mut String) {
     let now = &stats.now;
     line(out, "workers", worker.cx.config.workers);
     let map = worker.replicas.shards.db.map();
-    let shards = if worker.cx.topology.in_cluster() {
+    let shards = if worker.cx.topology.is_dynamic() {
+        now.shards as u32
+    } else if worker.cx.topology.in_cluster() {
         map.shards()
     } else {
         map.shards_of(0).count() as u32

@@ -44,26 +44,30 @@ impl CostHistory {
         (self.means, self.updated_at) = (reports.iter().map(mean).collect(), now);
     }
 
-    pub(crate) fn usage(&self, shard: ShardId, workers: WorkerId) -> Usage {
-        Usage { worker: home(shard, workers), cost: self.means.get(&shard).copied().unwrap_or(0) }
+    pub(crate) fn usage(&self, report: &Report) -> Usage {
+        Usage {
+            workers: report.work.map_or(0, |it| it.workers).max(1),
+            cost: self.means.get(&report.shard).copied().unwrap_or(0),
+        }
     }
 
-    /// Returns the cost of each worker that leads a shard.
+    /// Returns the cost of each worker of the nodes that lead a shard.
     pub(crate) fn by_worker(
         &self,
         reports: &BTreeMap<ShardId, Report>,
-        workers: WorkerId,
-    ) -> BTreeMap<(NodeId, WorkerId), u64> {
-        let mut all = BTreeMap::<_, (u64, u64)>::new();
+    ) -> BTreeMap<NodeId, Vec<u64>> {
+        let mut all = BTreeMap::<_, Vec<(u64, u64)>>::new();
         for report in reports.values() {
-            let usage = self.usage(report.shard, workers);
-            let (led, percent) = all.entry((report.leader, usage.worker)).or_default();
+            let (usage, workers) = (self.usage(report), all.entry(report.leader).or_default());
+            workers.resize(usage.workers.into(), (0, 0));
+            let (led, percent) = &mut workers[usize::from(home(report.shard, usage.workers))];
             *led += usage.cost;
             *percent = report.work.map_or(0, |it| u64::from(it.worker_percent)).max(*percent);
         }
         // A new leader has not measured its worker yet.
+        let cost = |(led, percent): (u64, u64)| led.max(percent * WORKER_COST / 100);
         all.into_iter()
-            .map(|(worker, (led, percent))| (worker, led.max(percent * WORKER_COST / 100)))
+            .map(|(node, workers)| (node, workers.into_iter().map(cost).collect()))
             .collect()
     }
 
@@ -111,7 +115,7 @@ mod tests {
             history.note_imbalance(second != 100, second);
             assert_eq!(history.has_lasting_imbalance(10), second > 220);
         }
-        assert!(history.usage(2, 1).cost.abs_diff(history.usage(3, 1).cost) < WORKER_COST / 10);
+        assert!(history.means[&2].abs_diff(history.means[&3]) < WORKER_COST / 10);
         assert_eq!(history.idlest_workers(3, 0), [1, 2, 0]);
     }
 }

@@ -9,7 +9,6 @@ use quorate_cluster::locality::Leaders;
 use quorate_log::Members;
 use quorate_placement::BUSY_COST;
 use quorate_placement::{Health, LeaderPreference, Node, Reader, Role, Space, State};
-use quorate_protocol::ids::WorkerId;
 use quorate_protocol::peer::placement::Report;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,13 +23,11 @@ pub(crate) struct Reports<'a> {
     pub(crate) disks_free: &'a BTreeMap<NodeId, u64>,
     /// The period over which leaders measure load.
     pub(crate) load_window: Millis,
-    /// The workers of this node. The others are assumed to have as many.
-    pub(crate) workers: WorkerId,
 }
 
 /// Returns the cluster as the planner sees it at `now`.
 pub(crate) fn state(map: &KnownMap, reports: &Reports<'_>, now: Millis) -> State {
-    let &Reports { moving, disks_free, workers, .. } = reports;
+    let &Reports { moving, disks_free, .. } = reports;
     let mut used: BTreeMap<NodeId, u64> = BTreeMap::new();
     for report in moving.reports.values() {
         for node in all(&report.members) {
@@ -65,24 +62,20 @@ pub(crate) fn state(map: &KnownMap, reports: &Reports<'_>, now: Millis) -> State
         },
         shards_min: space.shards,
     });
-    let spare = spaces_with_spare_workers(map, moving, workers, now);
+    let spare = spaces_with_spare_workers(map, moving, now);
     let shards = moving.reports.values();
     let shards = shards.filter_map(|report| shard(reports, map, report, &spare, now));
     State { now, nodes: nodes.collect(), spaces: spaces.collect(), shards: shards.collect() }
 }
 
 /// Returns the spaces whose shards may be led by some worker that is not busy.
-fn spaces_with_spare_workers(
-    map: &KnownMap,
-    moving: &Moving,
-    workers: WorkerId,
-    now: Millis,
-) -> BTreeSet<SpaceId> {
-    let costs = moving.costs.by_worker(&moving.reports, workers);
+fn spaces_with_spare_workers(map: &KnownMap, moving: &Moving, now: Millis) -> BTreeSet<SpaceId> {
+    let costs = moving.costs.by_worker(&moving.reports);
     // A node that has shed its leaders looks idle, but takes none.
     let may_lead = |node| moving.resigned.get(&node).is_none_or(|it| it.is_over(now));
-    let has_time =
-        |node| may_lead(node) && (0..workers).any(|it| costs.get(&(node, it)) < Some(&BUSY_COST));
+    let has_time = |node| {
+        may_lead(node) && costs.get(&node).is_none_or(|all| all.iter().any(|it| *it < BUSY_COST))
+    };
     let has_spare = |space: &&quorate_cluster::Space| {
         let mut nodes = map.founders_for(space, |node| !moving.gone.contains_key(node)).into_iter();
         // Leaders are not balanced while replicas are missing.
@@ -95,7 +88,7 @@ fn spaces_with_spare_workers(
 }
 
 fn shard(
-    &Reports { moving, load_window, workers, .. }: &Reports<'_>,
+    &Reports { moving, load_window, .. }: &Reports<'_>,
     map: &KnownMap,
     report: &Report,
     spare: &BTreeSet<SpaceId>,
@@ -144,7 +137,7 @@ fn shard(
         bytes: report.bytes,
         load: report.load,
         work: report.work,
-        usage: Some(moving.costs.usage(shard, workers)),
+        usage: Some(moving.costs.usage(report)),
         has_spare_worker: spare.contains(&space.id),
         origin: space.origins.get(&shard).map(|region| region.as_str().into()),
         cut: report.cut,
@@ -192,12 +185,8 @@ mod tests {
             };
             let mut moving = Moving::default();
             moving.on_report(report, true, 0);
-            let reports = Reports {
-                moving: &moving,
-                disks_free: &BTreeMap::new(),
-                load_window: 1_000,
-                workers: 1,
-            };
+            let reports =
+                Reports { moving: &moving, disks_free: &BTreeMap::new(), load_window: 1_000 };
             let plan = plan(&state(&map, &reports, 0), &limits(&map)).unwrap();
             Vec::from_iter(plan.moves.iter().map(|step| step.action))
         };
@@ -215,15 +204,16 @@ mod tests {
             let work = Some(Work { worker_percent, ..Work::default() });
             moving.on_report(Report { shard, leader, work, ..Report::default() }, true, 0);
         }
-        assert_eq!(spaces_with_spare_workers(&map, &moving, 1, 0).len(), 1);
+        assert_eq!(spaces_with_spare_workers(&map, &moving, 0).len(), 1);
         let backoff_ms = moving.resigned.entry(2).or_default().begin(0).unwrap();
         assert_eq!(
-            [0, backoff_ms].map(|now| spaces_with_spare_workers(&map, &moving, 1, now).len()),
+            [0, backoff_ms].map(|now| spaces_with_spare_workers(&map, &moving, now).len()),
             [0, 1]
         );
         moving.resigned.clear();
         moving.gone.insert(2, 0);
-        assert_eq!(spaces_with_spare_workers(&map, &moving, 1, 0).len(), 0);
-        assert_eq!(spaces_with_spare_workers(&map, &moving, 2, 0).len(), 1);
+        assert_eq!(spaces_with_spare_workers(&map, &moving, 0).len(), 0);
+        moving.reports.values_mut().for_each(|it| it.work.as_mut().unwrap().workers = 2);
+        assert_eq!(spaces_with_spare_workers(&map, &moving, 0).len(), 1);
     }
 }

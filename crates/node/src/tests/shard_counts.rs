@@ -154,6 +154,10 @@ fn shards_split_and_restart_with_ids_far_above_their_number() {
     (0..3).for_each(|at| cluster.restart(at));
     cluster.advance(3_000);
     assert_eq!(cluster.holders(70_000), [1, 2, 3]);
+    let count = cluster.nodes[0].map().unwrap().shards_in_use().len();
+    let client = cluster.nodes[0].client();
+    let info = cluster.run(0, client, "INFO quorate");
+    assert!(info.contains(&format!("|shards:{count}|shards_in_memory:{count}|")), "{info}");
     for key in 0..40 {
         check(&mut cluster, 1, &format!("APPEND k{key} w"), ":2|");
     }

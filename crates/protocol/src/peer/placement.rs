@@ -4,7 +4,7 @@
 //! members  voters │ learners │ outgoing: each count │ count × node
 //! report   shard │ leader │ term │ epoch │ members │ near: count │ count × node │ bytes │ load │
 //!          split point, or nothing; with work: split point or 0 │ work
-//! work     worker's percent u8 │ saturated windows u8 │ division u8 │ cost
+//! work     worker's percent u8 │ saturated windows u8 │ division u8 │ cost │ workers
 //! order    shard │ epoch │ action
 //! action   1 ADD node │ instead of, or 0   2 PROMOTE node   3 REPLACE old │ new
 //!          4 TRANSFER from │ to            5 REMOVE node
@@ -56,10 +56,11 @@ pub(super) fn put_report(out: &mut Vec<u8>, report: &Report) {
     if let Some(cut) = report.cut.or(report.work.map(|_| 0)) {
         put_varint(out, u64::from(cut));
     }
-    if let Some(Work { worker_percent, saturated_windows, cost, division }) = report.work {
+    if let Some(Work { worker_percent, saturated_windows, cost, workers, division }) = report.work {
         let division = DIVISIONS.iter().position(|it| *it == division).expect("all are listed");
         out.extend([worker_percent, saturated_windows, division as u8]);
         put_varint(out, cost);
+        put_varint(out, workers.into());
     }
 }
 
@@ -88,6 +89,7 @@ fn work(reader: &mut Reader<'_>) -> Option<Work> {
         saturated_windows,
         division: *DIVISIONS.get(usize::from(reader.u8()?))?,
         cost: reader.varint()?.min(WORKER_COST),
+        workers: reader.varint()?.try_into().ok()?,
     })
 }
 

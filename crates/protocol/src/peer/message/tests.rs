@@ -164,6 +164,7 @@ pub(in crate::peer) fn samples() -> Vec<PeerMessage> {
             work: Some(Work {
                 worker_percent: 90,
                 saturated_windows: 3,
+                workers: 4,
                 cost: 400_000,
                 division: Division::Spanning,
             }),
