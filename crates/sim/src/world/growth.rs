@@ -187,7 +187,7 @@ impl World {
     fn calm_down(&self) -> Option<Change> {
         let map = self.newest_map()?;
         match (map.shard_bytes_max, map.shard_load_max) {
-            (0, 0) => self.undrain_if_needed().or_else(|| self.widen_voters_if_needed()),
+            (0, 0) => self.undrain_if_needed().or_else(|| self.adapt_locality_if_needed()),
             (0, _) => Some(Change::SetShardLoad(0)),
             _ => Some(Change::SetShardBytes(0)),
         }

@@ -1180,3 +1180,13 @@ fn a_pattern_stays_inside_while_its_strict_space_is_dropped() {
     let (load, faults_us) = (Some("residency"), 8 * SECOND);
     assert_sound(&run_seed(9_247, &Options { grows: true, load, faults_us, ..Options::default() }));
 }
+
+#[test]
+#[ignore = "long"]
+fn a_cluster_is_healthy_once_a_reader_region_without_nodes_is_dropped() {
+    let (load, faults_us) = (Some("stale"), 8 * SECOND);
+    assert_sound(&run_seed(
+        12_179,
+        &Options { grows: true, load, faults_us, ..Options::default() },
+    ));
+}

@@ -48,9 +48,19 @@ impl World {
         Some(alter(space, NewLocality { leaders, voters, readers, ..NewLocality::default() }))
     }
 
-    /// Lifts a restriction of voters to regions that have lost too many nodes.
-    pub(super) fn widen_voters_if_needed(&self) -> Option<Change> {
+    /// Lifts a restriction of voters to regions that have lost too many nodes, and in the end drops the reader
+    /// regions that have lost all, as `status` advises.
+    pub(super) fn adapt_locality_if_needed(&self) -> Option<Change> {
         let map = self.newest_map()?;
+        if self.healed
+            && let Some(space) =
+                map.spaces.iter().find(|it| usable_readers(map, it) != it.locality.readers)
+        {
+            return Some(alter(
+                space,
+                NewLocality { readers: Some(usable_readers(map, space)), ..NewLocality::default() },
+            ));
+        }
         let space = map.spaces.iter().find(|space| lacks_nodes(map, space))?;
         Some(alter(space, NewLocality { voters: Some(Vec::new()), ..NewLocality::default() }))
     }
@@ -71,6 +81,8 @@ impl World {
         let (voters, eligible) = (&view.voters, holding_in(map, space.voter_regions()));
         if lacks_nodes(map, space) {
             return Some("its voters' regions have too few nodes");
+        } else if usable_readers(map, space) != space.locality.readers {
+            return Some("a reader region has no node");
         } else if eligible.len() < HOLDING_MIN {
             // What is left after a recovery cannot hold a whole shard.
             return None;
@@ -98,7 +110,6 @@ impl World {
         if home.is_some_and(|region| !regions_of(map, view.leader.as_slice()).contains(region)) {
             return Some("its leader is misplaced");
         }
-        // A reader region without nodes is a problem that stays, but nothing waits for it.
         (!explained.contains("next: nothing") || explained.contains("waiting"))
             .then_some("it has not come to rest")
     }
@@ -121,6 +132,12 @@ pub(super) fn holding_in(map: &ClusterMap, regions: &[String]) -> Vec<NodeId> {
 
 pub(super) fn regions_of<'a>(map: &'a ClusterMap, nodes: &[NodeId]) -> BTreeSet<&'a str> {
     nodes.iter().filter_map(|node| Some(map.nodes.get(node)?.region.as_str())).collect()
+}
+
+/// Returns the reader regions of a space that have nodes.
+fn usable_readers(map: &ClusterMap, space: &Space) -> Vec<String> {
+    let regions = regions_of(map, &holding_in(map, &[]));
+    space.locality.readers.iter().filter(|it| regions.contains(it.as_str())).cloned().collect()
 }
 
 fn lacks_nodes(map: &ClusterMap, space: &Space) -> bool {
