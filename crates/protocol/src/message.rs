@@ -633,8 +633,10 @@ pub enum Forget {
 /// Which of a channel's subscribers get a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Audience {
-    /// Those who have subscribed after this time are disconnected instead.
+    /// Those who have subscribed after this time are disconnected instead, unless it `was_skipped`.
     pub subscribed_by: Millis,
+    /// Its sender had filtered it out before learning of a subscription.
+    pub was_skipped: bool,
     /// It is another node's keyspace event, which may be deduplicated.
     pub is_foreign: bool,
     /// It is a keyspace event that cluster clients get from another node.
@@ -643,8 +645,12 @@ pub struct Audience {
 
 impl Audience {
     /// Every subscriber.
-    pub const ALL: Self =
-        Self { subscribed_by: Millis::MAX, is_foreign: false, skips_cluster_port: false };
+    pub const ALL: Self = Self {
+        subscribed_by: Millis::MAX,
+        was_skipped: false,
+        is_foreign: false,
+        skips_cluster_port: false,
+    };
 }
 
 /// The filter of CLIENT LIST and CLIENT KILL. A client must match every field that is set.

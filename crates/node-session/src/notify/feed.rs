@@ -31,7 +31,7 @@ use quorate_node_context::stack::Stack;
 use quorate_protocol::event::Effect;
 use quorate_protocol::message::{Audience, Message};
 use quorate_protocol::peer::Address;
-use quorate_protocol::peer::feed::{Gap, Item, Numbered};
+use quorate_protocol::peer::feed::{Gap, Item, Numbered, SKIPPED};
 use quorate_protocol::peer::message::PeerMessage;
 use quorate_protocol::peer::topics::{self, Topics};
 
@@ -114,12 +114,17 @@ pub fn may_want(worker: &Stack<impl HasSessions>, node: NodeId, channel: &[u8]) 
 
 pub fn on_item(worker: &mut Stack<impl SessionHost>, from: NodeId, numbered: &Numbered) {
     let now = worker.cx.turn.latest.mono;
-    if !worker.sessions.notifications.incoming.accept(now, from, numbered) {
+    let was_skipped = numbered.number == SKIPPED;
+    if !was_skipped && !worker.sessions.notifications.incoming.accept(now, from, numbered) {
         return;
     }
-    let subscribed_by =
-        if numbered.age_ms == 0 { Millis::MAX } else { no_earlier_than(now, numbered.age_ms) };
-    let audience = Audience { subscribed_by, ..Audience::ALL };
+    let subscribed_by = match numbered.age_ms {
+        0 => Millis::MAX,
+        // When it would have arrived, rounded up.
+        age_ms if was_skipped => (now + 1).saturating_sub(age_ms),
+        age_ms => no_earlier_than(now, age_ms),
+    };
+    let audience = Audience { subscribed_by, was_skipped, ..Audience::ALL };
     match &*numbered.item {
         Item::Message { sharded, channel, payload, .. } => {
             if worker.sessions.notifications.pubsub.concerned(*sharded, channel).next().is_none() {

@@ -3,7 +3,8 @@
 //! A link starts out carrying every message. If it carries many that nobody wants, each worker announces its
 //! topics, and the peer filters its feeds. A subscription with a new topic lifts the filter for a while, and is
 //! confirmed once all workers of that peer know. Applications that subscribe for each request thus pay no
-//! round trips, and are safe although many libraries do not await the confirmation.
+//! round trips. Many libraries do not await the confirmation, so the peer also sends what it has skipped
+//! meanwhile.
 //!
 //! A peer may go on filtering after its link has broken here. It keeps what it skips until that is
 //! acknowledged, and sends it on the next link (`feed/outgoing.rs`).

@@ -13,6 +13,7 @@ use crate::host::SessionHost;
 use crate::notify::{Notifier, sentinel_events};
 use crate::ports::SENTINEL_SUBSCRIPTIONS_MAX;
 use crate::sessions::Sessions;
+use quorate_base::Millis;
 use quorate_cluster::config::Config;
 use quorate_cluster::ports::Port;
 use quorate_data::parse::glob;
@@ -46,7 +47,8 @@ pub struct Published {
 
 #[derive(Debug, Default)]
 pub struct Subscribers {
-    here: Vec<ConnId>,
+    /// This worker's clients, and when they subscribed.
+    here: Vec<(ConnId, Millis)>,
     pub elsewhere: BTreeMap<WorkerId, u32>,
     /// One bit for each database that a subscriber has been in. Their residency rules cover the name.
     databases: u16,
@@ -75,15 +77,21 @@ impl PubSub {
         }
     }
 
-    fn change(&mut self, kind: Kind, name: &[u8], conn: &Conn, subscribe: bool) -> Registration {
+    fn change(
+        &mut self,
+        kind: Kind,
+        name: &[u8],
+        conn: &Conn,
+        subscribed_at: Option<Millis>,
+    ) -> Registration {
         let (conn, database) = (conn.id, conn.selected.inside);
         let names = &mut self.names[kind as usize];
         let entry = names.entry(name.to_vec()).or_default();
         entry.databases |= 1 << database;
-        if subscribe {
-            entry.here.push(conn);
+        if let Some(at) = subscribed_at {
+            entry.here.push((conn, at));
         } else {
-            entry.here.retain(|&c| c != conn);
+            entry.here.retain(|it| it.0 != conn);
         }
         let subscribers = entry.here.len() as u32;
         if entry.count() == 0 {
@@ -207,7 +215,11 @@ pub fn deliver(
     let mut receivers = Vec::new();
     for (pattern, subscribers) in worker.sessions.notifications.pubsub.concerned(sharded, channel) {
         let pattern = pattern.map(<[u8]>::to_vec);
-        receivers.extend(subscribers.here.iter().map(|&conn| (conn, pattern.clone())));
+        let due = subscribers
+            .here
+            .iter()
+            .filter(|it| !audience.was_skipped || it.1 <= audience.subscribed_by);
+        receivers.extend(due.map(|&(conn, _)| (conn, pattern.clone())));
     }
     if audience.is_foreign {
         let notifier = notifier(worker);
@@ -328,7 +340,12 @@ impl Notifier<'_> {
             if !subscribes {
                 self.notifications.interest.refresh_later(self.turn.now.mono);
             }
-            let registration = self.notifications.pubsub.change(kind, name, conn, subscribes);
+            let registration = self.notifications.pubsub.change(
+                kind,
+                name,
+                conn,
+                subscribes.then_some(self.turn.now.mono),
+            );
             self.turn.broadcast(self.topology, &|| Message::Registered(registration.clone()));
         }
         if conn.port == Port::Main {

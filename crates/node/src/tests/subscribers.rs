@@ -228,17 +228,28 @@ fn a_client_without_replies_still_gets_its_own_messages() {
 }
 
 #[test]
-fn a_subscription_need_not_be_awaited_in_light_traffic_or_soon_after_another() {
-    for is_heavy in [false, true] {
+fn a_subscription_need_not_be_awaited() {
+    for is_filtered in [false, true] {
         let mut cluster = Cluster::new(3, 2, 1);
-        publish(&mut cluster, 1, "unwanted");
-        if is_heavy {
+        let old = subscribe(&mut cluster, 0, "other");
+        cluster.advance(11_000);
+        if is_filtered {
             reached(&mut cluster, 1, "news");
-            subscribe(&mut cluster, 0, "earlier");
+            assert!(reached(&mut cluster, 1, "news").is_empty());
         }
+        publish(&mut cluster, 1, "early");
+        cluster.advance(20);
         cluster.delay(0, 1, 100);
-        let client = subscribe(&mut cluster, 0, "news");
-        publish(&mut cluster, 1, "reply");
-        assert_eq!(payloads(&mut cluster, 0, client), "reply");
+        let clients = [old, cluster.nodes[0].client_at(0)];
+        let mut texts = clients.map(|it| cluster.run(0, it, "SUBSCRIBE news"));
+        for text in ["first", "second"] {
+            publish(&mut cluster, 1, text);
+            cluster.advance(300);
+        }
+        for (text, client) in texts.iter_mut().zip(clients) {
+            text.push_str(&cluster.nodes[0].text(client));
+            let payloads = Vec::from_iter(text.split('|').skip(12).step_by(7));
+            assert_eq!(payloads, ["first", "second"], "{is_filtered}: {text}");
+        }
     }
 }

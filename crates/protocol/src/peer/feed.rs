@@ -19,15 +19,18 @@ use std::sync::Arc;
 /// The memory of an item, or of one of its events, besides the user's bytes.
 const OVERHEAD_BYTES: usize = 128;
 
+/// The number of an item that is sent late, because a filter had skipped it.
+pub const SKIPPED: u64 = 0;
+
 /// An item and its place in a feed.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Numbered {
     pub worker: WorkerId,
     /// Differs between the processes of a node.
     pub feed: u64,
-    /// The total size of the feed's items up to this one.
+    /// The total size of the feed's items up to this one, or [`SKIPPED`].
     pub number: u64,
-    /// Its age if it is older than the link, otherwise 0.
+    /// Its age if it was skipped or is older than the link, otherwise 0.
     pub age_ms: Millis,
     pub item: Arc<Item>,
 }

@@ -8,7 +8,7 @@ use quorate_cluster::Feature;
 use quorate_node_context::context::Context;
 use quorate_node_context::links::Links;
 use quorate_protocol::peer::Address;
-use quorate_protocol::peer::feed::{Gap, Item, Numbered};
+use quorate_protocol::peer::feed::{Gap, Item, Numbered, SKIPPED};
 use quorate_protocol::peer::message::PeerMessage;
 use quorate_protocol::peer::topics::{Topic, Topics};
 use std::collections::{BTreeMap, VecDeque};
@@ -34,7 +34,8 @@ const LAG_BYTES_MAX: u64 = 32 << 20;
 /// At the bound: they continue.
 const STALL_MS: Millis = 3_000;
 
-/// A peer is told of the items that its filter has skipped after this time or these bytes.
+/// A peer is told of the items that its filter has skipped after this time or these bytes. For as long,
+/// they are kept for subscriptions that the peer has yet to announce.
 const SKIPPED_MS: Millis = 2_000;
 const SKIPPED_BYTES: u64 = WINDOW_BYTES / 4;
 
@@ -50,6 +51,8 @@ struct Cursor {
     sent: u64,
     /// The last item that the peer was told of. Those up to `sent` were skipped.
     told: u64,
+    /// The latest skipped items.
+    skipped: VecDeque<(Place, Arc<Item>)>,
     received: u64,
     /// The last item that is older than the link.
     before_link: u64,
@@ -94,6 +97,12 @@ impl Outgoing {
         let flushed = std::mem::replace(&mut self.flushed, self.last);
         let new = self.kept.iter_mut().rev().take_while(|it| it.0.number > flushed);
         new.for_each(|it| it.0.at = cx.turn.latest.mono);
+        if flushed < self.last {
+            for cursor in self.cursors.values_mut() {
+                let new = cursor.skipped.iter_mut().rev().take_while(|it| it.0.number > flushed);
+                new.for_each(|it| it.0.at = cx.turn.latest.mono);
+            }
+        }
         if self.has_work || self.deadline().is_some_and(|at| at <= cx.turn.now.mono) {
             self.send(cx);
         }
@@ -116,15 +125,26 @@ impl Outgoing {
         {
             (cursor.sent, cursor.told, cursor.before_link) =
                 (cursor.received, cursor.received, self.last);
+            cursor.skipped.clear();
         }
         self.filters.remove(&node);
         self.has_work = true;
     }
 
+    /// Applies a peer's topics, and sends the skipped items that it turns out to want.
     pub(super) fn on_topics(&mut self, cx: &mut Context, node: NodeId, topics: &Topics) {
+        let filter = self.filters.entry(node).or_default();
+        filter.apply(topics);
+        let Some(cursor) = self.cursors.get_mut(&node) else { return };
         // Otherwise a new link could bring a new subscriber what was skipped before it came.
-        self.cursors.entry(node).and_modify(|it| it.tell_skipped(cx, node));
-        self.filters.entry(node).or_default().apply(topics);
+        cursor.tell_skipped(cx, node);
+        cursor.skipped.retain(|(place, item)| {
+            let is_wanted = item.topics().is_some_and(|it| filter.passes(it));
+            if is_wanted {
+                post(cx, node, SKIPPED, cx.turn.latest.mono.saturating_sub(place.at), item.clone());
+            }
+            !is_wanted
+        });
     }
 
     pub(super) fn may_want(&self, node: NodeId, topics: [Topic; 3]) -> bool {
@@ -156,7 +176,14 @@ impl Outgoing {
             }
         }
         if self.tell_at.take_if(|at| *at <= cx.turn.now.mono).is_some() {
-            self.cursors.iter_mut().for_each(|(node, it)| it.tell_skipped(cx, *node));
+            for (node, cursor) in &mut self.cursors {
+                cursor.tell_skipped(cx, *node);
+                cursor.forget_skipped(cx.turn.now.mono);
+                cursor.skipped.shrink_to(2 * cursor.skipped.len());
+                if !cursor.skipped.is_empty() {
+                    self.tell_at = Some(cx.turn.now.mono + SKIPPED_MS);
+                }
+            }
             self.filters.retain(|node, _| cx.links.is_up(*node));
         }
         let slow = self.cursors.values().filter(|it| {
@@ -181,6 +208,7 @@ impl Outgoing {
         let cursor = self.cursors.entry(node).or_insert(Cursor {
             sent: 0,
             told: 0,
+            skipped: VecDeque::new(),
             received: 0,
             before_link: self.flushed,
             progress_at: cx.turn.now.mono,
@@ -208,6 +236,8 @@ impl Outgoing {
                 .is_some_and(|filter| item.topics().is_some_and(|it| !filter.passes(it)))
             {
                 self.tell_at.get_or_insert(cx.turn.now.mono + SKIPPED_MS);
+                cursor.skipped.push_back((Place { number, at }, item));
+                cursor.forget_skipped(cx.turn.now.mono);
                 if number - cursor.told >= SKIPPED_BYTES {
                     cursor.tell_skipped(cx, node);
                 }
@@ -233,6 +263,13 @@ impl Outgoing {
 }
 
 impl Cursor {
+    fn forget_skipped(&mut self, now: Millis) {
+        let is_over = |(it, _): &mut (Place, _)| {
+            self.sent - it.number > SKIPPED_BYTES || it.at + SKIPPED_MS <= now
+        };
+        while self.skipped.pop_front_if(is_over).is_some() {}
+    }
+
     fn tell_skipped(&mut self, cx: &mut Context, node: NodeId) {
         if std::mem::replace(&mut self.told, self.sent) < self.sent {
             post(cx, node, self.sent, 0, Arc::new(Item::Withheld));
