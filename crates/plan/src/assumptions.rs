@@ -41,6 +41,14 @@ const DEFINITIONS: &[Definition] = &[
     ("machine.cluster_read_cpu", "43us", units::milliseconds, |it| &mut it.cluster_cpu.read_ms),
     ("machine.cluster_write_cpu", "31us", units::milliseconds, |it| &mut it.cluster_cpu.write_ms),
     ("machine.byzantine_cpu", "60us", units::milliseconds, |it| &mut it.byzantine_cpu_ms),
+    ("machine.read_cpu_per_mb", "1ms", units::milliseconds, |it| &mut it.cpu_per_mb.read_ms),
+    ("machine.write_cpu_per_mb", "8ms", units::milliseconds, |it| &mut it.cpu_per_mb.write_ms),
+    ("machine.peer_cpu_per_mb", "2ms", units::milliseconds, |it| &mut it.peer_cpu_ms_per_mb),
+    ("machine.write_amplification", "4", ratio, |it| &mut it.write_amplification),
+    ("machine.disk_per_second", "1gb", capacity, |it| &mut it.disk_gb_per_s),
+    ("machine.disk_reads_per_second", "80k", whole, |it| &mut it.disk_reads_per_s),
+    ("machine.disk_read", "0.5ms", units::milliseconds, |it| &mut it.disk_read_ms),
+    ("machine.memory_per_key", "2", units::bytes, |it| &mut it.memory_bytes_per_key),
     ("round_trips.same_zone", "0.2ms", units::milliseconds, |it| &mut it.same_zone_ms),
     ("round_trips.other_zone", "1.5ms", units::milliseconds, |it| &mut it.other_zone_ms),
 ];
@@ -72,6 +80,16 @@ pub struct Assumptions {
     /// A write costs this at each replica.
     pub(crate) cluster_cpu: Latency,
     pub(crate) byzantine_cpu_ms: f64,
+    pub(crate) cpu_per_mb: Latency,
+    /// What a cluster adds to that.
+    pub(crate) peer_cpu_ms_per_mb: f64,
+    /// Bytes written to disk per byte of keys and values.
+    pub(crate) write_amplification: f64,
+    pub(crate) disk_gb_per_s: f64,
+    pub(crate) disk_reads_per_s: f64,
+    pub(crate) disk_read_ms: f64,
+    /// Bloom filters and checksums, which stay in memory.
+    pub(crate) memory_bytes_per_key: f64,
     /// The round trip within a zone.
     pub same_zone_ms: f64,
     /// The round trip between zones of a region.
@@ -93,6 +111,8 @@ pub(crate) struct Outages {
 pub(crate) struct Assumed {
     pub(crate) name: String,
     pub(crate) value: String,
+    /// A round trip that is computed from distances.
+    pub(crate) estimated: bool,
 }
 
 impl Assumptions {
@@ -165,14 +185,20 @@ impl Assumptions {
     /// Lists every figure, and the round trips between these regions.
     pub(crate) fn list<'a>(&self, regions: impl Iterator<Item = &'a String>) -> Vec<Assumed> {
         let texts = DEFINITIONS.iter().zip(&self.texts);
-        let mut all = Vec::from_iter(
-            texts.map(|(it, text)| Assumed { name: it.0.into(), value: text.clone() }),
-        );
+        let mut all = Vec::from_iter(texts.map(|(it, text)| Assumed {
+            name: it.0.into(),
+            value: text.clone(),
+            estimated: false,
+        }));
         let regions = distinct(regions);
         for (at, a) in regions.iter().enumerate() {
             all.extend(regions[at + 1..].iter().filter_map(|b| {
                 let value = format!("{}ms", self.geography.round_trip_ms(a, b)?);
-                Some(Assumed { name: format!("round_trips.{a}.{b}"), value })
+                Some(Assumed {
+                    name: format!("round_trips.{a}.{b}"),
+                    value,
+                    estimated: self.geography.known_ms(a, b).is_none(),
+                })
             }));
         }
         all

@@ -2,14 +2,23 @@
 
 use crate::assumptions::Assumptions;
 use crate::cluster::{Consistency, Counts};
+use crate::failures::Domain;
 use crate::layouts::Layout;
 use crate::needs::Needs;
 use crate::units::GB;
-use crate::words::YEAR_S;
+use crate::words::{HOUR_S, YEAR_S};
 use serde::Serialize;
 
 /// The bytes of a request besides its value: the key, framing and packet headers.
 const OVERHEAD_BYTES: f64 = 100.0;
+
+/// What a stored pair has besides its value.
+const KEY_BYTES: f64 = 50.0;
+
+const CORES_MIN: f64 = 2.0;
+
+/// How long the advised `backup follow` keeps every write.
+const BACKUP_KEPT_S: f64 = 7.0 * 24.0 * HOUR_S;
 
 /// A byzantine space lives in memory, and may take this share of it.
 const BYZANTINE_MEMORY_SHARE: f64 = 0.25;
@@ -26,6 +35,21 @@ pub(crate) struct Machines {
     pub(crate) headroom: f64,
     /// What limits that.
     pub(crate) bottleneck: &'static str,
+    pub(crate) peak: Usage,
+}
+
+/// What one machine does at the peak.
+#[derive(Clone, Debug, Default, Serialize)]
+pub(crate) struct Usage {
+    pub(crate) busy_cores: f64,
+    pub(crate) disk_write_gb_per_s: f64,
+    pub(crate) disk_reads_per_s: f64,
+    pub(crate) network_gb_per_s: f64,
+}
+
+/// Returns the share of evenly spread reads that miss the memory of a machine with these cores.
+pub(crate) fn cold_share(data_gb: f64, cores: f64, assumptions: &Assumptions) -> f64 {
+    (1.0 - cores.max(CORES_MIN) * assumptions.memory_gb_per_core / 2.0 / data_gb).max(0.0)
 }
 
 /// Dollars per month.
@@ -52,26 +76,31 @@ impl Machines {
 }
 
 impl Load<'_> {
-    /// Sizes each region's machines for the peak, while one node is down.
+    /// Sizes each region's machines for the peak, while a node, or what must be survived, is down.
     pub(crate) fn machines(&self) -> Vec<Machines> {
         self.nodes.iter().map(|(region, nodes)| self.machines_in(region, *nodes)).collect()
     }
 
     fn machines_in(&self, region: &str, nodes: usize) -> Machines {
         let it = self.assumptions;
-        let cpu = if self.nodes.values().sum::<usize>() == 1 {
-            it.standalone_cpu
-        } else {
-            it.cluster_cpu
+        let (cpu, peer_ms_per_mb) = match self.nodes.values().sum::<usize>() {
+            1 => (it.standalone_cpu, 0.0),
+            _ => (it.cluster_cpu, it.peer_cpu_ms_per_mb),
         };
         let (mut busy, mut data_gb, mut memory_gb, mut serial) = (0.0, 0.0, 0.0, 0.0_f64);
-        let mut network_gb = 0.0;
+        let (mut network_gb, mut written_gb, mut all_reads, mut read_gb) = (0.0, 0.0, 0.0, 0.0);
         for (needs, layout) in &self.spaces {
             let request_gb = (needs.value_bytes + OVERHEAD_BYTES) / GB;
+            let (pair_gb, value_mb) =
+                ((needs.value_bytes + KEY_BYTES) / GB, needs.value_bytes * 1_024.0 / GB);
+            let [read_ms, write_ms] = [it.cpu_per_mb.read_ms, it.cpu_per_mb.write_ms]
+                .map(|ms| (ms + peer_ms_per_mb) * value_mb);
             let Some(replicas) = layout.replicas.get(region) else { continue };
             if layout.settings.consistency == Consistency::Byzantine {
                 // It has no shards: one thread of every replica executes every request.
                 let own = (needs.reads + needs.writes) * it.byzantine_cpu_ms / 1e3;
+                busy += (needs.reads * read_ms + needs.writes * write_ms) / 1e3;
+                written_gb += needs.writes * request_gb;
                 serial = serial.max(own);
                 busy += own;
                 network_gb += (needs.reads + needs.writes) * request_gb;
@@ -85,22 +114,54 @@ impl Load<'_> {
                 (Some(_), None) => nodes,
                 _ => nodes * needs.users.len().min(layout.replicas.len()),
             };
-            let reads = needs.reads / (serving - 1).max(1) as f64;
-            busy += (needs.writes * share * cpu.write_ms + reads * cpu.read_ms) / 1e3;
+            let down = match needs.survive {
+                Some(Domain::Region) if serving > nodes => nodes,
+                Some(Domain::Zone | Domain::Region) => nodes.div_ceil(it.zones as usize),
+                _ => 1,
+            };
+            let (reads, writes) =
+                (needs.reads / (serving - down).max(1) as f64, needs.writes * share);
+            busy += (writes * (cpu.write_ms + write_ms) + reads * (cpu.read_ms + read_ms)) / 1e3;
+            written_gb += writes * request_gb;
+            (all_reads, read_gb) = (all_reads + reads, read_gb + reads * pair_gb);
+            // This must fit in the half of the memory that is not for data.
+            memory_gb += 2.0 * needs.data_gb * share / pair_gb * it.memory_bytes_per_key / GB;
             data_gb += needs.data_gb * share;
-            network_gb += (needs.writes * share + reads) * request_gb;
+            network_gb += (writes + reads) * request_gb;
         }
         // Half of the cores run workers, and compaction needs as much free space as there is data.
         let (wanted_cores, disk_gb) =
             (f64::max(2.0 * busy, memory_gb / it.memory_gb_per_core), 2.0 * data_gb);
-        let cores =
-            wanted_cores.max(2.0).log2().ceil().exp2().min(it.cores_max.max(wanted_cores.ceil()));
+        let disk_write_gb_per_s = written_gb * it.write_amplification;
+        let disk_limits = |cores| {
+            let cold = cold_share(data_gb, cores, it);
+            [
+                it.disk_reads_per_s / (cold * all_reads),
+                it.disk_gb_per_s / (disk_write_gb_per_s + cold * read_gb),
+            ]
+        };
+        // More cores bring more memory, which relieves the disk.
+        let mut cores = CORES_MIN;
+        while cores < wanted_cores
+            || cores < it.cores_max && disk_limits(cores).iter().any(|it| *it < 1.0)
+        {
+            cores *= 2.0;
+        }
+        let cores = cores.min(it.cores_max.max(wanted_cores.ceil()));
+        // Growing data gets colder: at a factor f, f - cached of today's reads go to disk.
+        let cached = it.cores_max * it.memory_gb_per_core / 2.0 / data_gb.max(1e-9);
+        let bandwidth = f64::min(
+            it.disk_gb_per_s / disk_write_gb_per_s,
+            (it.disk_gb_per_s + cached * read_gb) / (disk_write_gb_per_s + read_gb),
+        );
         let limits = [
             (it.cores_max / (2.0 * busy), "CPU"),
             (it.cores_max * it.memory_gb_per_core / memory_gb, "memory"),
             (it.disk_gb_max / disk_gb, "disk"),
             (it.network_gb_per_s / network_gb, "network"),
             (1.0 / serial, "speed of a core"),
+            (it.disk_reads_per_s / all_reads + cached, "disk reads"),
+            (bandwidth, "disk bandwidth"),
         ];
         let (headroom, bottleneck) =
             limits.into_iter().fold(limits[0], |a, b| if b.0 < a.0 { b } else { a });
@@ -112,6 +173,12 @@ impl Load<'_> {
             disk_gb: ((disk_gb / 10.0).ceil() * 10.0).max(20.0),
             headroom,
             bottleneck,
+            peak: Usage {
+                busy_cores: busy,
+                disk_write_gb_per_s,
+                disk_reads_per_s: all_reads * cold_share(data_gb, cores, it),
+                network_gb_per_s: network_gb,
+            },
         }
     }
 
@@ -121,11 +188,17 @@ impl Load<'_> {
             |of: fn(&Machines) -> f64| all.iter().map(|it| it.nodes as f64 * of(it)).sum::<f64>();
         let (machines, disks) =
             (sum(|it| it.cores) * it.core_price, sum(|it| it.disk_gb) * it.disk_price);
-        let traffic =
-            self.spaces.iter().map(|(needs, layout)| self.traffic_gb(needs, layout)).sum::<f64>()
-                * it.traffic_price;
-        let backup =
-            self.spaces.iter().map(|(needs, _)| 2.0 * needs.data_gb).sum::<f64>() * it.backup_price;
+        let (mut traffic_gb, mut backup_gb) = (0.0, 0.0);
+        for (needs, layout) in &self.spaces {
+            let log_gb_per_s = match layout.settings.consistency {
+                Consistency::Byzantine => 0.0,
+                _ => needs.writes / it.peak_to_mean * (needs.value_bytes + KEY_BYTES) / GB,
+            };
+            // The bucket is in another region.
+            traffic_gb += self.traffic_gb(needs, layout) + log_gb_per_s * YEAR_S / 12.0;
+            backup_gb += 2.0 * needs.data_gb + log_gb_per_s * BACKUP_KEPT_S;
+        }
+        let (traffic, backup) = (traffic_gb * it.traffic_price, backup_gb * it.backup_price);
         Cost { machines, disks, traffic, backup, total: machines + disks + traffic + backup }
     }
 

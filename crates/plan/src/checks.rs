@@ -2,7 +2,7 @@
 
 use crate::assumptions::Assumptions;
 use crate::availability::Downtime;
-use crate::capacity::Load;
+use crate::capacity::{Load, cold_share};
 use crate::cluster::{Cluster, Consistency, Space};
 use crate::failures::Domain;
 use crate::latency::{Latency, ROUND_TRIP_MS_MAX, Timing};
@@ -22,6 +22,14 @@ pub(crate) struct Check {
     pub(crate) wanted: String,
     pub(crate) got: String,
     pub(crate) met: bool,
+}
+
+/// A stated need that the planner cannot decide.
+#[derive(Clone, Debug, Serialize)]
+pub(crate) struct NotJudged {
+    pub(crate) need: &'static str,
+    pub(crate) wanted: String,
+    pub(crate) why: &'static str,
 }
 
 /// A space of a cluster, with its needs.
@@ -105,11 +113,8 @@ impl Subject<'_> {
             needs.write_within_ms.map(|ms| at_most("writes", ms, slowest.write_ms, milliseconds)),
             (!needs.only_in.is_empty()).then(|| self.residency()),
             needs.distrust.then(|| self.distrust()),
-            needs
-                .stale_ms
-                .zip(space.settings.stale_ms)
-                .filter(|(wanted, got)| got > wanted)
-                .map(|(wanted, got)| at_most("staleness", wanted as f64, got as f64, milliseconds)),
+            needs.stale_ms.or(needs.must_be_fresh.then_some(0)).map(|ms| self.staleness(ms)),
+            needs.merge.then(|| self.merging()),
         ];
         checks
             .into_iter()
@@ -137,9 +142,17 @@ impl Subject<'_> {
         self.needs.users.iter().map(|region| self.timing(&[]).from(region)).collect()
     }
 
+    /// Reads include the wait for the disk on the smallest machine.
     pub(crate) fn slowest(&self) -> Latency {
+        let disk_ms = match self.space.settings.consistency {
+            Consistency::Byzantine => 0.0,
+            _ => {
+                cold_share(self.needs.data_gb, 0.0, self.assumptions)
+                    * self.assumptions.disk_read_ms
+            }
+        };
         self.latencies().iter().fold(Latency::default(), |a, b| Latency {
-            read_ms: a.read_ms.max(b.read_ms),
+            read_ms: a.read_ms.max(b.read_ms + disk_ms),
             write_ms: a.write_ms.max(b.write_ms),
         })
     }
@@ -158,6 +171,26 @@ impl Subject<'_> {
         let got =
             if outside.is_empty() { "stays inside".into() } else { format!("reaches {outside}") };
         Check { need: "residency", space: None, wanted, got, met: outside.is_empty() }
+    }
+
+    fn staleness(&self, wanted_ms: u64) -> Check {
+        let got = match self.space.settings.consistency {
+            Consistency::Eventual => f64::INFINITY,
+            _ => self.space.settings.stale_ms.unwrap_or(0) as f64,
+        };
+        at_most("staleness", wanted_ms as f64, got, |ms| {
+            if ms.is_finite() { milliseconds(ms) } else { "unbounded".into() }
+        })
+    }
+
+    fn merging(&self) -> Check {
+        let got = if self.space.settings.consistency == Consistency::Eventual {
+            "merges"
+        } else {
+            "never merges"
+        }
+        .into();
+        Check { need: "merging", space: None, wanted: "writes may merge".into(), got, met: true }
     }
 
     fn distrust(&self) -> Check {

@@ -48,7 +48,7 @@ pub(crate) fn steps(cluster: &Cluster) -> Vec<Step> {
         let comment = format!("on each machine that {name}.toml lists");
         steps.push(step(comment, vec![format!("quorate space accept {name}.toml")]));
     }
-    let comment = "with a bucket in another allowed region than the nodes, if there is one";
+    let comment = "use a bucket in a different region, if the data may go there";
     steps.push(step(comment.into(), backups(cluster, others)));
     steps.retain(|step| !step.commands.is_empty());
     steps

@@ -54,6 +54,7 @@ impl Trial {
         let found = [
             self.first("merge", ["true"]),
             self.first("stale", needs.read_within_ms.map(|_| "2s")),
+            self.first("stale", needs.merge.then_some("any")),
             self.first("only_in", ["any"]),
             self.first("distrust", ["false"]),
             self.first("survive", smaller.map(Domain::name).chain(["nothing"])),

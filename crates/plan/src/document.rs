@@ -1,5 +1,6 @@
 //! A report as sections of text and tables, which the terminal and the page lay out.
 
+use crate::capacity::Usage;
 use crate::cluster::{Cluster, Space};
 use crate::concessions::{Concession, Conflict};
 use crate::latency::Latency;
@@ -85,6 +86,15 @@ impl Report {
                 row.push(plain(if is_all { "all".into() } else { list(spaces, "and") }));
             }
         }
+        for it in &self.not_judged {
+            let row = [
+                rated(Level::Warning, it.need),
+                plain(&it.wanted),
+                plain(format!("not judged: {}", it.why)),
+                plain("-"),
+            ];
+            rows.push(row[..titles.len()].into());
+        }
         Vec::from_iter((!rows.is_empty()).then(|| table(titles, rows)))
     }
 
@@ -132,14 +142,29 @@ impl Report {
         let cost = format!(
             "${total} a month: machines {machines}, disks {disks}, traffic {traffic}, backup {backup}."
         );
-        vec![table(titles, rows), Block::Text(cost)]
+        let most =
+            |of: fn(&Usage) -> f64| self.machines.iter().map(|it| of(&it.peak)).fold(0.0, f64::max);
+        let peak = format!(
+            "At the peak, a machine has up to {} busy cores, {}/s of disk writes, {} disk reads/s \
+             and {}/s of traffic. These are estimates: test your own load.",
+            number(most(|it| it.busy_cores)),
+            size(most(|it| it.disk_write_gb_per_s)),
+            number(most(|it| it.disk_reads_per_s)),
+            size(most(|it| it.network_gb_per_s))
+        );
+        vec![table(titles, rows), Block::Text(cost), Block::Text(peak)]
     }
 
     fn spaces(&self, cluster: &Cluster) -> Vec<Block> {
         let regions = distinct(self.needs.iter().flat_map(|it| &it.users).map(String::as_str));
         let row = |(space, it): (&Space, &Prediction)| {
-            let replicas =
-                format!("{} {}", space.settings.replicas, space.settings.consistency.name());
+            let voters = space
+                .groups
+                .iter()
+                .map(|it| it.voters.len())
+                .min()
+                .unwrap_or(space.settings.replicas);
+            let replicas = format!("{voters} {}", space.settings.consistency.name());
             let downtime = match space.stops_without(&[]) {
                 true => "down now".into(),
                 false => time_range(it.downtime_s, it.downtime_range_s),
@@ -224,6 +249,15 @@ impl Report {
             );
             format!("[{}]{values}", table[0].0.0)
         }));
+        let estimated = self.assumed.iter().filter(|it| it.estimated);
+        let estimated =
+            Vec::from_iter(estimated.map(|it| it.name.trim_start_matches("round_trips.")));
+        if !estimated.is_empty() {
+            texts.push(format!(
+                "These round trips are estimated, and may be off by a factor of two: {}.",
+                estimated.join(", ")
+            ));
+        }
         texts.push(
             "Replace any in the file, or as in --assume prices.core=20. Downtime ranges from a third \
              to three times these failure rates. See docs/planning.md.".into(),
@@ -284,7 +318,7 @@ fn effect(effect: &Effect) -> Cell {
 }
 
 /// Says what the nodes of a region do for a space.
-fn role(cluster: &Cluster, space: &Space, region: &str) -> &'static str {
+pub(crate) fn role(cluster: &Cluster, space: &Space, region: &str) -> &'static str {
     let is_there = |node: &usize| cluster.nodes[*node].region == region;
     if space.groups.iter().filter_map(|it| it.leader.as_ref()).any(is_there) {
         "leader"

@@ -1,44 +1,13 @@
-//! Regions, and the round trips between them.
+//! Regions under the user's names, and the round trips between them.
+
+mod sites;
 
 use crate::units::Parsed;
-use crate::words::{distinct, suggest};
+use crate::words::{distinct, similar};
+use sites::{NAMES, Provider, SITES, Site};
 use std::collections::BTreeMap;
 
-/// Each city, the cloud regions in or near it, and its round trips in milliseconds to the cities
-/// above it. They are one public cloud's medians for June 2026, averaged over both directions.
-const CITIES: [(&str, &str, &[u16]); 13] = [
-    ("frankfurt", "eu-central-1 europe-west3 germanywestcentral", &[]),
-    ("paris", "eu-west-3 europe-west9 francecentral", &[12]),
-    ("amsterdam", "europe-west4 westeurope", &[14, 16]),
-    ("london", "eu-west-2 europe-west2 uksouth", &[17, 10, 14]),
-    ("dublin", "eu-west-1 northeurope", &[27, 20, 19, 13]),
-    ("virginia", "us-east-1 us-east4 eastus", &[95, 90, 86, 80, 74]),
-    ("chicago", "northcentralus", &[111, 106, 102, 98, 92, 22]),
-    ("seattle", "us-west-2 us-west1 westus2", &[158, 151, 147, 146, 140, 78, 49]),
-    (
-        "sao-paulo",
-        "sa-east-1 southamerica-east1 brazilsouth",
-        &[198, 190, 189, 182, 174, 120, 140, 180],
-    ),
-    ("mumbai", "ap-south-1 asia-south1 westindia", &[142, 137, 140, 137, 148, 204, 220, 218, 306]),
-    (
-        "singapore",
-        "ap-southeast-1 asia-southeast1 southeastasia",
-        &[168, 162, 172, 168, 176, 236, 206, 166, 338, 60],
-    ),
-    (
-        "tokyo",
-        "ap-northeast-1 asia-northeast1 japaneast",
-        &[235, 228, 235, 228, 228, 172, 144, 102, 264, 126, 73],
-    ),
-    (
-        "sydney",
-        "ap-southeast-2 australia-southeast1 australiaeast",
-        &[266, 258, 268, 262, 265, 201, 188, 166, 298, 152, 96, 104],
-    ),
-];
-
-/// The built-in round trips, and those that were given or measured.
+/// The regions that the user or the cluster has named, with the round trips that were given or measured.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Geography {
     given: BTreeMap<String, BTreeMap<String, f64>>,
@@ -49,54 +18,180 @@ impl Geography {
         self.given.entry(region.into()).or_default();
     }
 
+    /// Adopts the built-in names in these lists. A cloud region comes first, so that its city means it.
+    pub(crate) fn adopt<'a>(&mut self, lists: impl Iterator<Item = &'a str>) {
+        let mut names = Vec::from_iter(lists.flat_map(|it| self.split(it)).filter_map(built_in));
+        names.sort_by_key(|name| provider(name).is_none());
+        for name in names {
+            if let Some(region) = self.find(name) {
+                self.add_region(&region);
+            }
+        }
+    }
+
     pub(crate) fn set(&mut self, a: &str, b: &str, ms: f64) {
         for (from, to) in [(a, b), (b, a)] {
             self.given.entry(from.into()).or_default().insert(to.into(), ms);
         }
     }
 
-    /// Returns the round trip between two different regions.
+    /// Returns the round trip between two different regions. A region of unknown location is reached through
+    /// a neighbour.
     pub(crate) fn round_trip_ms(&self, a: &str, b: &str) -> Option<f64> {
-        self.given.get(a).and_then(|from| from.get(b).copied()).or_else(|| {
-            let (a, b) = (city(a)?, city(b)?);
-            CITIES[a.max(b)].2.get(a.min(b)).map(|ms| f64::from(*ms))
+        let direct = |a: &str, b: &str| match a == b {
+            true => Some(0.0),
+            false => self.known_ms(a, b).or_else(|| Some(site(a)?.estimated_ms(site(b)?))),
+        };
+        direct(a, b).or_else(|| {
+            let routes = self.neighbours(a).flat_map(|from| {
+                self.neighbours(b).filter_map(move |to| Some(from.1 + direct(from.0, to.0)? + to.1))
+            });
+            routes.reduce(f64::min)
         })
     }
 
+    /// Returns a round trip that is not an estimate.
+    pub(crate) fn known_ms(&self, a: &str, b: &str) -> Option<f64> {
+        self.given
+            .get(a)
+            .and_then(|from| from.get(b).copied())
+            .or_else(|| site(a)?.measured_ms(site(b)?))
+    }
+
+    fn neighbours<'a>(&'a self, region: &'a str) -> impl Iterator<Item = (&'a str, f64)> {
+        self.given
+            .get(region)
+            .into_iter()
+            .flatten()
+            .map(|(name, ms)| (name.as_str(), *ms))
+            .chain([(region, 0.0)])
+    }
+
+    /// Returns a region from which no distance is known.
+    pub(crate) fn isolated(&self) -> Option<&str> {
+        self.given
+            .iter()
+            .find(|(name, trips)| site(name).is_none() && trips.is_empty())
+            .map(|it| it.0.as_str())
+    }
+
+    /// Returns the regions that a plan may use.
     pub(crate) fn regions(&self) -> Vec<&str> {
-        distinct(self.given.keys().map(String::as_str).chain(CITIES.map(|city| city.0)))
+        let avoids_estimates = self.providers().is_empty()
+            && self.given.keys().filter_map(|it| site(it)).all(Site::is_measured);
+        let has_others = self.isolated().is_none();
+        let others = self.others(|site| has_others && (site.is_measured() || !avoids_estimates));
+        self.given.keys().map(String::as_str).chain(others).collect()
+    }
+
+    fn providers(&self) -> Vec<Provider> {
+        distinct(self.given.keys().filter_map(|it| provider(it)))
+    }
+
+    /// Names the unnamed sites of the user's providers, or else of any.
+    fn others(&self, is_wanted: impl Fn(&Site) -> bool) -> Vec<&str> {
+        let (providers, named) =
+            (self.providers(), Vec::from_iter(self.given.keys().filter_map(|it| site(it))));
+        let name = |site: &Site| match providers[..] {
+            [] => site.regions.iter().any(Option::is_some).then(|| site.city()),
+            _ => providers.iter().find_map(|it| site.regions[*it]),
+        };
+        SITES.iter().filter(|it| is_wanted(it) && !named.contains(it)).filter_map(name).collect()
     }
 
     /// Returns the known region that `name` means.
     pub(crate) fn find(&self, name: &str) -> Option<String> {
-        let plain = name.to_lowercase().replace([' ', '_'], "-").replace('ã', "a");
         let given = self.given.keys().filter(|known| known.eq_ignore_ascii_case(name));
-        let given = given.max_by_key(|known| *known == name).cloned();
-        given.or_else(|| Some(CITIES[city(&plain)?].0.into()))
+        given.max_by_key(|known| *known == name).cloned().or_else(|| {
+            let name = built_in(name)?;
+            let is_same = |known: &&String| {
+                site(known) == site(name)
+                    && provider(known).zip(provider(name)).is_none_or(|(a, b)| a == b)
+            };
+            Some(self.given.keys().find(is_same).map_or(name, |it| it).into())
+        })
     }
 
-    /// Parses a list of known regions.
-    pub(crate) fn parse_list(&self, text: &str) -> Parsed<Vec<String>> {
-        let items = text.split([',', ';']).map(str::trim);
-        let names = items.flat_map(|item| match self.find(item) {
-            Some(_) => vec![item],
-            None => item.split_whitespace().collect(),
-        });
-        let regions = names.map(|name| {
-            self.find(name).ok_or_else(|| {
-                format!(
-                    "a known region instead of '{name}'; {} For a new region, give its round trips, \
-                     as in --assume round_trips.{name}.frankfurt=20ms",
-                    suggest(&name.to_lowercase(), &self.regions()).replace("expected one of", "there are")
-                )
-            })
-        });
-        let regions = distinct(regions.collect::<Parsed<Vec<_>>>()?);
-        if regions.is_empty() { Err("at least one region".into()) } else { Ok(regions) }
+    /// Splits a list at commas, and at spaces that are not part of a name.
+    pub(crate) fn split<'a>(&self, text: &'a str) -> Vec<&'a str> {
+        let words = |item: &'a str| match self.find(item).is_none()
+            && item.split_whitespace().all(|it| self.find(it).is_some() || is_area(it))
+        {
+            true => item.split_whitespace().collect(),
+            false => vec![item],
+        };
+        text.split([',', ';']).map(str::trim).flat_map(words).collect()
+    }
+
+    /// Parses a list of known regions. With `has_areas`, a country or `eu` stands for all regions in it.
+    pub(crate) fn parse_list(&self, text: &str, has_areas: bool) -> Parsed<Vec<String>> {
+        let mut regions = Vec::new();
+        for name in self.split(text) {
+            let area = plain(name);
+            if let Some(region) = self.find(name) {
+                regions.push(region);
+            } else if is_area(name) {
+                let named = self
+                    .given
+                    .keys()
+                    .map(String::as_str)
+                    .filter(|it| site(it).is_some_and(|it| it.is_in(&area)));
+                let all = Vec::from_iter(
+                    named.chain(self.others(|it| it.is_in(&area))).map(String::from),
+                );
+                if all.is_empty() {
+                    return Err(format!(
+                        "a country in which your provider has a region, unlike '{name}'"
+                    ));
+                } else if !has_areas {
+                    return Err(format!("a region in '{name}': {}", all.join(", ")));
+                }
+                regions.extend(all);
+            } else if name.contains([':', '%']) {
+                return Err("regions without shares; the load is taken to be equal in each".into());
+            } else {
+                let hint = meant(name).map_or(String::new(), |it| format!(" did you mean '{it}'?"));
+                return Err(format!(
+                    "a known region instead of '{name}';{hint} for a new region, give a round trip, \
+                     as in --assume round_trips.{area}.frankfurt=20ms"
+                ));
+            }
+        }
+        if regions.is_empty() { Err("at least one region".into()) } else { Ok(distinct(regions)) }
     }
 }
 
-fn city(name: &str) -> Option<usize> {
-    let alias = || CITIES.iter().position(|city| city.1.split(' ').any(|alias| alias == name));
-    CITIES.iter().position(|city| city.0 == name).or_else(alias)
+pub(crate) fn country(region: &str) -> Option<&'static str> {
+    site(region).map(|it| it.country)
+}
+
+pub(crate) fn is_area(name: &str) -> bool {
+    SITES.iter().any(|it| it.is_in(&plain(name)))
+}
+
+/// Returns the built-in name of which this one may be a misspelling.
+pub(crate) fn meant(name: &str) -> Option<&'static str> {
+    similar(&plain(name), &Vec::from_iter(NAMES.keys().copied()))
+}
+
+fn site(region: &str) -> Option<&'static Site> {
+    NAMES.get(region).map(|it| it.0)
+}
+
+fn provider(region: &str) -> Option<Provider> {
+    NAMES.get(region)?.1
+}
+
+fn plain(name: &str) -> String {
+    name.to_lowercase()
+        .replace([' ', '_'], "-")
+        .replace('ã', "a")
+        .replace('ü', "u")
+        .replace('é', "e")
+}
+
+/// Azure shows `westeurope` as "West Europe".
+fn built_in(name: &str) -> Option<&'static str> {
+    let spellings = [plain(name), plain(&name.replace(' ', ""))];
+    spellings.iter().find_map(|it| Some(*NAMES.get_key_value(it.as_str())?.0))
 }

@@ -15,6 +15,8 @@ pub fn page(report: &Report) -> String {
             .iter()
             .map(|it| section(it.title, &String::from_iter(it.blocks.iter().map(block)))),
     );
+    let drawn = report.cluster.iter().map(|it| crate::diagram::draw(it, &report.assumptions));
+    sections.splice(0..0, drawn.map(|it| section("Topology", &it)));
     // The assumptions stay last.
     let end = sections.len() - 1;
     sections.splice(end..end, report.predictions.iter().map(causes));

@@ -5,7 +5,7 @@ mod file;
 
 use crate::assumptions::Assumptions;
 use crate::cluster::{Cluster, Node};
-use crate::geography::Geography;
+use crate::geography::{self, Geography};
 use crate::needs::{DEFAULT, Needs, identifier};
 use crate::search::NODES_MAX;
 use crate::units;
@@ -17,6 +17,9 @@ const SPACES_MAX: usize = 64;
 
 /// The space of the top-level needs, if that cannot be the default space.
 pub(crate) const APP_SPACE: (&str, &str) = ("app", "app:");
+
+/// The region of an application whose location is not stated.
+const UNNAMED_REGION: &str = "local";
 
 /// What the user gave. Flags override the top of the file.
 #[derive(Debug, Default)]
@@ -38,6 +41,8 @@ pub struct Input {
     pub(crate) assumptions: Assumptions,
     /// Whether advice should use the syntax of the file.
     pub(crate) has_file: bool,
+    /// The needs that describe the load, as they were written.
+    pub(crate) stated_load: Vec<String>,
 }
 
 #[derive(Default)]
@@ -68,7 +73,18 @@ impl Input {
             input.add_node(section)?;
         }
         let users = distinct(input.nodes.iter().map(|node| node.region.clone()));
+        // One place of unknown location needs no distances.
+        if let [name] = distinct(entries.named(&["users"]).map(|it| it.value.trim()))[..]
+            && identifier(name).is_ok()
+            && geography::meant(name).is_none()
+            && !geography::is_area(name)
+        {
+            input.region(name)?;
+        }
         let mut top = input.needs(Needs { users, ..Needs::default() }, &entries.needs)?;
+        if top.users.is_empty() && entries.named(&["users"]).next().is_none() {
+            top.users = vec![input.region(top.only_in.first().map_or(UNNAMED_REGION, |it| it))?];
+        }
         if top.name == DEFAULT && !top.prefix.is_empty() {
             top.name = APP_SPACE.0.into();
         }
@@ -83,6 +99,11 @@ impl Input {
         for (needs, section) in own.into_iter().zip(&entries.spaces) {
             input.add_space(needs).map_err(|why| format!("{}: {why}", section.place))?;
         }
+        input
+            .spaces
+            .iter()
+            .flat_map(|it| &it.only_in)
+            .for_each(|it| input.assumptions.geography.add_region(it));
         input.check_round_trips().map(|()| input)
     }
 
@@ -119,7 +140,14 @@ impl Input {
             nodes: Vec::new(),
             assumptions,
             has_file: sources.file.is_some(),
+            stated_load: entries
+                .named(&["reads", "writes", "data", "value_size"])
+                .map(|it| format!("{} {}", it.name, it.value))
+                .collect(),
         };
+        let lists = entries.named(&["users", "only_in", "region"]).map(|it| it.value.as_str());
+        let ends = entries.assumptions.iter().flat_map(|it| it.name.split('.').skip(1));
+        input.assumptions.geography.adopt(lists.chain(ends));
         for entry in &entries.assumptions {
             input.assume(entry).map_err(|why| entry.error(why))?;
         }
@@ -223,12 +251,9 @@ impl Input {
                 "space '{name}': every space except default needs a prefix, and default has none"
             ));
         } else if needs.users.is_empty() {
-            return Err(match self.has_file {
-                true => format!(
-                    "space '{name}' needs the regions of its application, as in users = [\"frankfurt\"]"
-                ),
-                false => "say where the application runs, as in --users frankfurt,virginia".into(),
-            });
+            return Err(format!(
+                "space '{name}' needs the regions of its application, as in users = [\"frankfurt\"]"
+            ));
         } else if let Err(wildcard) = quorate_base::prefix::check(prefix.as_bytes())
             && !needs.only_in.is_empty()
         {
@@ -288,6 +313,12 @@ fn identity(needs: &Needs) -> (&str, &str) {
 }
 
 impl Entries {
+    /// Returns the needs and the facts about nodes that have one of these names.
+    fn named(&self, names: &[&str]) -> impl Iterator<Item = &Entry> {
+        let sections = self.spaces.iter().chain(&self.nodes).flat_map(|it| &it.entries);
+        self.needs.iter().chain(sections).filter(|it| names.contains(&&*it.key()))
+    }
+
     fn of(sources: &Sources) -> Result<Self, String> {
         let read = sources.file.as_ref().map(|(name, text)| file::read(name, text));
         let mut all = read.transpose()?.unwrap_or_default();

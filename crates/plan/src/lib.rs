@@ -26,6 +26,7 @@ mod checks;
 mod cluster;
 mod commands;
 mod concessions;
+mod diagram;
 pub mod document;
 mod failures;
 mod geography;

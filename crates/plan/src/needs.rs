@@ -56,6 +56,9 @@ pub(crate) struct Needs {
     pub(crate) stale_ms: Option<u64>,
     pub(crate) merge: bool,
     pub(crate) distrust: bool,
+    /// `stale` is stated as 0.
+    #[serde(skip)]
+    pub(crate) must_be_fresh: bool,
 }
 
 impl Default for Needs {
@@ -77,6 +80,7 @@ impl Default for Needs {
             stale_ms: None,
             merge: false,
             distrust: false,
+            must_be_fresh: false,
         }
     }
 }
@@ -93,6 +97,7 @@ impl Needs {
             data_gb,
             stale_ms,
             merge,
+            must_be_fresh: false,
             ..self.clone()
         }
     }
@@ -124,7 +129,7 @@ impl Needs {
                 return Err("what the keys begin with, without '*'".into());
             }
             "prefix" => self.prefix = text.into(),
-            "users" => self.users = geography.parse_list(text)?,
+            "users" => self.users = geography.parse_list(text, false)?,
             "reads" => self.reads = units::rate(text)?,
             "writes" => self.writes = units::rate(text)?,
             "data" => self.data_gb = units::gigabytes(text)?,
@@ -135,11 +140,12 @@ impl Needs {
             "read_within" => self.read_within_ms = limit(text, units::milliseconds)?,
             "write_within" => self.write_within_ms = limit(text, units::milliseconds)?,
             "only_in" => {
-                self.only_in = limit(text, |it| geography.parse_list(it))?.unwrap_or_default();
+                self.only_in =
+                    limit(text, |it| geography.parse_list(it, true))?.unwrap_or_default();
             }
             "stale" => {
-                let ms = units::milliseconds(text)?.min(STALE_MS_MAX) as u64;
-                self.stale_ms = (ms > 0).then_some(ms);
+                let ms = limit(text, units::milliseconds)?.map(|ms| ms.min(STALE_MS_MAX) as u64);
+                (self.stale_ms, self.must_be_fresh) = (ms.filter(|ms| *ms > 0), ms == Some(0));
             }
             "merge" => self.merge = units::boolean(text)?,
             "distrust" => self.distrust = units::boolean(text)?,
@@ -164,8 +170,10 @@ pub(crate) fn identifier(text: &str) -> Parsed<String> {
 fn survive(text: &str) -> Parsed<Option<Domain>> {
     match text.to_lowercase().trim_start_matches("a ") {
         "nothing" | "none" => Ok(None),
-        "node" => Ok(Some(Domain::Node)),
-        "zone" | "az" => Ok(Some(Domain::Zone)),
+        "node" | "machine" | "server" => Ok(Some(Domain::Node)),
+        "zone" | "az" | "datacenter" | "datacentre" | "data center" | "dc" => {
+            Ok(Some(Domain::Zone))
+        }
         "region" => Ok(Some(Domain::Region)),
         _ => Err("nothing, node, zone or region".into()),
     }

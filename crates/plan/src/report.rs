@@ -3,18 +3,19 @@
 use crate::assumptions::{Assumed, Assumptions, Outages};
 use crate::availability::{Downtime, outages};
 use crate::capacity::{Cost, Machines};
-use crate::checks::{self, Check, Subject, subjects};
+use crate::checks::{self, Check, NotJudged, Subject, subjects};
 use crate::cluster::{Cluster, Consistency, Space};
 use crate::commands::{self, Step};
 use crate::concessions::{Conflict, conflicts};
 use crate::failures::{Domain, Failure};
+use crate::geography::country;
 use crate::input::Input;
 use crate::latency::{Latency, mean};
 use crate::needs::Needs;
 use crate::proof::Proof;
 use crate::review::Review;
 use crate::search::{self, Topology};
-use crate::words::{count, distinct, list, number, time};
+use crate::words::{YEAR_S, count, distinct, list, number, time};
 use serde::Serialize;
 
 /// Failure rates are uncertain by about this factor, in either direction.
@@ -63,6 +64,7 @@ pub struct Report {
     pub assumptions: Assumptions,
     #[serde(skip)]
     pub(crate) has_file: bool,
+    pub(crate) not_judged: Vec<NotJudged>,
 }
 
 /// What a space gets.
@@ -133,7 +135,16 @@ pub fn plan(input: &Input) -> Report {
     let (level, verdict, report) = match search::smallest(input) {
         None => {
             let report = Report { conflicts: conflicts(input), ..Report::new(input, &one.cluster) };
-            (Level::Bad, "No topology meets these needs.".into(), report)
+            let place = input
+                .assumptions
+                .geography
+                .isolated()
+                .map_or(String::new(), |it| format!(" within {it}"));
+            (
+                Level::Bad,
+                format!("No topology{place} meets these needs."),
+                Report { notes: unknown_location(input).into_iter().collect(), ..report },
+            )
         }
         Some(found) if one.meets_needs() => {
             (Level::Good, "One node is enough.".into(), Report::planned(input, found))
@@ -161,8 +172,17 @@ pub fn judge(input: &Input, cluster: Cluster) -> Report {
         verdict = format!("Needs are not met: {}. {verdict}", list(missed, "and"));
         notes.push("Without --at, the planner finds a topology for these needs.".into());
     }
+    let not_judged = Vec::from_iter(input.stated_load.iter().cloned().map(|wanted| NotJudged {
+        need: "load",
+        wanted,
+        why: "machine sizes are unknown",
+    }));
+    if !not_judged.is_empty() {
+        verdict += " The load is not judged.";
+    }
     let (met, checked) = (level != Level::Bad, "this cluster".into());
     Report {
+        not_judged,
         verdict,
         level,
         met,
@@ -292,13 +312,19 @@ fn alternatives(input: &Input, topology: &Topology) -> Vec<String> {
     }
     if let [Machines { region, nodes: 1, headroom, .. }] = &topology.machines[..] {
         let three = Topology::within(input, region, 3);
+        let growth = match *headroom {
+            ..1.5 => "One machine has almost no room to grow.".into(),
+            ..1e3 => format!("Load and data can grow {} times on one machine.", number(*headroom)),
+            _ => "Load and data can grow over 1,000 times on one machine.".into(),
+        };
         notes.push(format!(
-            "Load and data can grow {} times on one machine, and a node becomes a cluster while it \
-             serves, so future scale is no reason for one now. Three nodes would cost ${} a month and \
-             be down {} a year.",
-            if *headroom > 1e3 { "over 1,000".into() } else { number(*headroom) },
+            "{growth} A node can become a cluster while it serves. Three nodes would cost ${} a \
+             month and be down {} a year.",
             number(three.cost.total),
-            time(Downtime::of(&three.cluster, &three.cluster.spaces[0], &input.assumptions).total_s())
+            time(
+                Downtime::of(&three.cluster, &three.cluster.spaces[0], &input.assumptions)
+                    .total_s()
+            )
         ));
     }
     notes
@@ -335,19 +361,43 @@ Consistency::Strong => {}
                 "Clients in {outside} take the data of {name} out of its allowed regions."
             ));
         }
-        if let ([only], Some(Domain::Region)) = (&needs.users[..], needs.survive) {
+        let regions = cluster.footprint(space);
+        let home = Vec::from_iter(needs.users.iter().filter_map(|it| country(it)));
+        let abroad =
+            distinct(regions.keys().filter_map(|it| country(it)).filter(|it| !home.contains(it)));
+        if needs.only_in.is_empty() && !home.is_empty() && !abroad.is_empty() {
+            notes.push(format!(
+                "Space {name} is also stored in {}; --only-in takes countries.",
+                list(abroad, "and")
+            ));
+        }
+        let down_s = Downtime::of(cluster, space, &input.assumptions).total_s();
+        notes.push(format!(
+            "Space {name} is available {:.4} % of the time, and restoring it takes {}.",
+            100.0 * (1.0 - down_s / YEAR_S),
+            time(needs.data_gb / input.assumptions.restore_gb_per_s)
+        ));
+        if let ([only], 2..) = (&needs.users[..], regions.len()) {
             notes.push(format!(
                 "Surviving the loss of {only} helps only if the application can move too."
             ));
         }
     }
-    // Half of the disk and half of the memory are for data; the smallest disk says nothing.
-    if machines.iter().any(|it| it.disk_gb > it.memory_gb.max(20.0)) {
+    notes.extend(unknown_location(input));
+    if machines.iter().any(|it| it.peak.disk_reads_per_s > 0.0) {
         notes.push(
             "The data exceeds memory, so reads of rarely used keys also wait for the disk.".into(),
         );
     }
     distinct(notes)
+}
+
+fn unknown_location(input: &Input) -> Option<String> {
+    let region = input.assumptions.geography.isolated()?;
+    Some(format!(
+        "The location of '{region}' is unknown, so no other region was considered. Name a city or \
+         cloud region in --users, or add --assume round_trips.{region}.frankfurt=20ms."
+    ))
 }
 
 fn is_undecided(cluster: &Cluster, space: &Space) -> bool {

@@ -198,9 +198,9 @@ impl Subject<'_> {
         let missed = self.checks().into_iter().filter(|check| !check.met);
         let all = missed.filter_map(|check| Some(match check.need {
             "residency" if self.space.settings.consistency != Consistency::Byzantine => {
-                advice(format!("Keep the data of {name} inside."), alter(format!("--regions {} --strict", shell_quote(&needs.only_in.join(",")))))
+                advice(format!("Confine space {name} to the allowed regions."), alter(format!("--regions {} --strict", shell_quote(&needs.only_in.join(",")))))
             }
-            "staleness" => advice(format!("Reads of {name} may be too old."), alter(format!("--stale {}ms", needs.stale_ms?))),
+            "staleness" if self.space.settings.consistency == Consistency::Strong => advice(format!("Reads of {name} may be too old."), alter(needs.stale_ms.map_or("--stale off".into(), |ms| format!("--stale {ms}ms")))),
             "loss" if self.space.may_lack_backup => advice(
                 format!("Nodes cannot tell whether a backup holds the strict space {name}. Check that one does."),
                 "quorate backup verify REPOSITORY --region REGION",

@@ -1,6 +1,6 @@
 //! Parses values. An error says what is expected.
 
-use crate::words::YEAR_S;
+use crate::words::{HOUR_S, MINUTE_S, YEAR_S};
 use quorate_base::limits::VALUE_BYTES_MAX;
 use quorate_base::units;
 
@@ -25,14 +25,38 @@ pub(crate) fn number(text: &str) -> Parsed<f64> {
     value.ok_or_else(|| "a number that is not negative, such as 3, 0.5 or 5k".into())
 }
 
+/// Splits `10m/day` or `1h a year` into the amount and the period in seconds.
+fn per(text: &str, default_s: f64) -> (&str, f64) {
+    let (amount, period) =
+        ["/", " per ", " a ", " an "].iter().find_map(|it| text.split_once(it)).unwrap_or_default();
+    let seconds = match period.trim() {
+        "s" | "sec" | "second" => 1.0,
+        "min" | "minute" => MINUTE_S,
+        "h" | "hour" => HOUR_S,
+        "d" | "day" => 24.0 * HOUR_S,
+        "week" => 7.0 * 24.0 * HOUR_S,
+        "month" => YEAR_S / 12.0,
+        "y" | "year" => YEAR_S,
+        _ => return (text, default_s),
+    };
+    (amount.trim(), seconds)
+}
+
 pub(crate) fn rate(text: &str) -> Parsed<f64> {
-    let text = text.trim_end_matches("/sec").trim_end_matches("/s");
+    let text = text.to_lowercase();
+    let (text, period_s) = per(&text, 1.0);
+    let text = ["qps", "rps", "ops", "req"]
+        .iter()
+        .fold(text, |text, unit| text.trim_end_matches(unit))
+        .trim();
     if text.split_once('.').is_some_and(|(whole, rest)| {
         whole != "0" && rest.len() == 3 && rest.ends_with(char::is_numeric)
     }) {
         return Err("a number whose point cannot separate thousands, such as 5000 or 5.5k".into());
     }
-    number(text).map_err(|_| "requests per second, such as 500 or 5k".into())
+    number(text)
+        .map(|count| count / period_s)
+        .map_err(|_| "requests per second, such as 500 or 5k".into())
 }
 
 /// A unit is required, because `20` more likely means gigabytes than bytes.
@@ -66,12 +90,14 @@ pub(crate) fn seconds(text: &str) -> Parsed<f64> {
 
 /// Parses a time per year, or an availability, into seconds per year.
 pub(crate) fn downtime(text: &str) -> Parsed<f64> {
-    let seconds = match text.strip_suffix('%') {
+    let is_nines = text.parse().is_ok_and(|it| (99.0..100.0).contains(&it));
+    let (amount, period_s) = per(text, YEAR_S);
+    let seconds = match text.strip_suffix('%').or(is_nines.then_some(text)) {
         Some(percent) => number(&percent.replace(',', "."))
             .ok()
             .filter(|percent| (50.0..=100.0).contains(percent))
             .map(|percent| (100.0 - percent) / 100.0 * YEAR_S),
-        None => seconds(text.trim_end_matches("/year")).ok(),
+        None => seconds(amount).ok().map(|it| it * (YEAR_S / period_s)),
     };
     seconds.ok_or_else(|| "a time per year, such as 4h, or an availability, such as 99.95%".into())
 }

@@ -95,9 +95,17 @@ pub(crate) fn distinct<T: PartialEq>(items: impl IntoIterator<Item = T>) -> Vec<
 
 /// Suggests the known name that `word` resembles, or else lists them all.
 pub(crate) fn suggest(word: &str, known: &[&str]) -> String {
-    let similarity = |name: &&str| strsim::jaro_winkler(word, name);
-    match known.iter().max_by(|a, b| similarity(a).total_cmp(&similarity(b))) {
-        Some(best) if similarity(best) > 0.85 => format!("did you mean '{best}'?"),
-        _ => format!("expected one of {}.", known.join(", ")),
+    match similar(word, known) {
+        Some(best) => format!("did you mean '{best}'?"),
+        None => format!("expected one of {}.", known.join(", ")),
     }
+}
+
+pub(crate) fn similar<'a>(word: &str, known: &[&'a str]) -> Option<&'a str> {
+    let similarity = |name: &&str| strsim::jaro_winkler(word, name);
+    known
+        .iter()
+        .copied()
+        .max_by(|a, b| similarity(a).total_cmp(&similarity(b)))
+        .filter(|it| similarity(it) > 0.85)
 }

@@ -79,3 +79,25 @@ fn a_prefix_stays_text() {
     let page = crate::page(&plan("users=paris survive=node prefix=<script>$(id)"));
     assert!(page.contains("--prefix '&lt;script&gt;$(id)'") && !page.contains("<script"), "{page}");
 }
+
+#[test]
+fn the_page_draws_the_topology_and_marks_estimates() {
+    let page = crate::page(&plan("users=eu-central-1 survive=region"));
+    assert_eq!(page.matches("<circle").count(), 3);
+    for part in [">12 ms<", ">~11 ms<", "are estimated", "switzerland"] {
+        assert!(page.contains(part), "{part}: {page}");
+    }
+}
+
+#[test]
+fn a_running_cluster_has_a_result_for_every_stated_need() {
+    let cluster = plan("users=eu-central-1 survive=zone stale=1h").cluster.unwrap();
+    let sources = super::sources("only_in=frankfurt stale=0 reads=50m");
+    let input = crate::Input::read_for(&sources, &cluster, crate::Assumptions::standard()).unwrap();
+    let report = crate::judge(&input, cluster);
+    assert_eq!(
+        Vec::from_iter(report.checks.iter().map(|it| (it.need, it.met))),
+        [("residency", true), ("staleness", false)]
+    );
+    assert_eq!(report.not_judged[0].wanted, "reads 50m");
+}

@@ -10,7 +10,10 @@ fn spellings_are_equal() {
         ["downtime = '99.999%'", "downtime = '99,999 %'"],
         ["loss = 0", "loss = 'none'"],
         ["read_within = '1.5ms'", "read-within = '1500 us'"],
-        ["only_in = ['frankfurt', 'sao-paulo']", "only_in = 'eu-central-1, São Paulo'"],
+        ["only_in = ['frankfurt', 'sao-paulo']", "only_in = 'Frankfurt, São Paulo'"],
+        ["reads = '5000 qps'", "reads = '432M/day'"],
+        ["downtime = '5m/month'", "downtime = '1h a year'"],
+        ["downtime = 99.9", "downtime = '99.9%'"],
     ] {
         assert_eq!(read(a), read(b));
     }
@@ -37,7 +40,7 @@ fn errors_name_the_line_the_value_and_what_is_expected() {
             "line 3: a space with distrust cannot lie inside",
         ),
         ("reads = nan", "line 2: invalid reads 'nan': expected requests per second"),
-        ("downtime = 99.9", "line 2: invalid downtime '99.9': expected a time per year"),
+        ("downtime = 30", "line 2: invalid downtime '30': expected a time per year"),
         (
             "survive = 'rack'",
             "line 2: invalid survive 'rack': expected nothing, node, zone or region",
@@ -50,16 +53,13 @@ fn errors_name_the_line_the_value_and_what_is_expected() {
         ("[[space]]\nname = 'a'", "line 2: space 'a': every space except default needs a prefix"),
         ("[prices]\ncore = -1", "line 3: invalid prices.core '-1': expected a number"),
         ("[prices]\nloss = 0", "line 3: 'prices.loss': needs belong above"),
-        (
-            "only_in = 'oslo'\n[round_trips]\noslo.london = '9ms'",
-            "between paris and oslo is unknown",
-        ),
+        ("only_in = 'dc1'\n[round_trips]\ndc1.dc2 = '9ms'", "between paris and dc1 is unknown"),
         ("[[node]]\nzone = 'a'", "line 2: this node needs a region"),
     ] {
         let error = file(&format!("users = 'paris'\n{line}")).unwrap_err();
         assert!(error.contains(expected), "{error}");
     }
-    assert!(Input::read(&sources("reads=5k")).unwrap_err().contains("--users"));
+    assert!(Input::read(&sources("users=frankfrut")).unwrap_err().contains("did you mean"));
 }
 
 #[test]

@@ -69,10 +69,10 @@ pub(crate) struct NeedArgs {
     #[arg(long, value_name = "SIZE")]
     value_size: Option<String>,
     /// Tolerable downtime per year, such as 4h, or an availability, such as 99.95%
-    #[arg(long, value_name = "TIME")]
+    #[arg(long, value_name = "TIME", visible_alias = "availability")]
     downtime: Option<String>,
     /// Tolerable loss of acknowledged writes when a machine is destroyed, such as 0 or 10s
-    #[arg(long, value_name = "TIME")]
+    #[arg(long, value_name = "TIME", visible_alias = "rpo")]
     loss: Option<String>,
     /// What may fail without stopping the service: node, zone or region
     #[arg(long, value_name = "FAILURE")]
@@ -83,7 +83,7 @@ pub(crate) struct NeedArgs {
     /// Tolerable mean write latency in each region of users
     #[arg(long, value_name = "TIME")]
     write_within: Option<String>,
-    /// The only regions where the data may be
+    /// The only regions or countries where the data may be, or eu
     #[arg(long, value_name = "REGION,...")]
     only_in: Vec<String>,
     /// Tolerable age of what reads return, such as 5s
