@@ -9,6 +9,7 @@ use crate::locality::Locality;
 use crate::recorder::{Cursor, EVENTS_MAX, Report, SAMPLES_MAX, Sample, push};
 use crate::scene::Scene;
 use crate::spaces::{self, Space};
+use crate::usage;
 use crate::{Level, named};
 use crate::{byzantine, residency};
 use quorate_base::Millis;
@@ -51,6 +52,7 @@ pub struct View {
     review: quorate_plan::Review,
     residency: Vec<residency::Rule>,
     byzantine: Vec<byzantine::Space>,
+    usage: Vec<usage::Figure>,
 }
 
 /// One point per second, ending at `end_ms`. A point is `None` if no node has a sample for it.
@@ -124,6 +126,7 @@ impl Observer {
             review: scene.survey.model().review(None),
             residency: residency::rules(&scene.survey),
             byzantine: byzantine::spaces(&scene.survey),
+            usage: usage::figures(&scene),
             problems: answers::troubles(&scene),
             links: layout::links(&scene, &columns),
             history: self.history(now_ms),

@@ -30,6 +30,7 @@ const ASSETS: &[Asset] = assets![
     "page.css",
     "main.js",
     "shell.js",
+    "usage.js",
     "login.js",
     "cluster.js",
     "headline.js",

@@ -8,13 +8,14 @@ import { age, count, micros, rate } from './format.js';
 import { headline } from './headline.js';
 import { locality } from './locality.js';
 import { shards } from './shards.js';
+import { usage } from './usage.js';
 
 export const clusterView = {
   title: 'Cluster',
   url: 'api/cluster',
   create() {
     const verdict = headline(['Clients', 'Data', 'Action']);
-    const [left, side] = [[places(), shards(), problems(), ...locality()], [charts(), events()]];
+    const [left, side] = [[usage(), places(), shards(), problems(), ...locality()], [charts(), events()]];
     const elements = (parts) => parts.map(({ element }) => element);
     return {
       elements: [verdict.element, h('div.left', {}, elements(left)), h('div.side', {}, elements(side))],

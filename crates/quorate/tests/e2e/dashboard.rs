@@ -169,3 +169,19 @@ fn idle_connections_are_closed_for_a_health_check() {
     };
     assert!(!is_open(&idle[0]) && is_open(&idle[100]));
 }
+
+#[test]
+fn a_single_node_shows_its_usage() {
+    let site = Site::start(&[]);
+    let mut client = site.node.client();
+    ["MSET a 1 b 2", "SELECT 3", "SET c 3"].into_iter().for_each(|line| drop(client.line(line)));
+    eventually("the figures are shown", || {
+        let page = site.ask("GET /api/cluster", "", "").1;
+        let has = |name, value| page.contains(&format!(r#""name":"{name}","value":"{value}"#));
+        (has("Keys", "3")
+            && has("Clients", "1")
+            && has("Memory", "")
+            && !has("Disk free", "unknown"))
+        .then_some(())
+    });
+}
