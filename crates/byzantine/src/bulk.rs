@@ -190,7 +190,7 @@ fn encode(to: MemberId, kind: u8, numbers: [u64; 5], rest: &[u8]) -> Effect {
     Effect::Send { to, bytes: Arc::new(bytes) }
 }
 
-fn decode(bytes: &[u8]) -> Option<([u64; 5], &[u8])> {
+pub(crate) fn decode(bytes: &[u8]) -> Option<([u64; 5], &[u8])> {
     let (mut reader, mut numbers) = (Reader::new(bytes), [0; 5]);
     for number in &mut numbers {
         *number = reader.varint()?;

@@ -23,6 +23,7 @@ pub mod byzantine;
 pub mod calls;
 pub mod catch_up;
 pub mod event;
+pub mod fuzz;
 pub mod ids;
 pub mod marker;
 pub mod message;

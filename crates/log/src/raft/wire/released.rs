@@ -1,10 +1,19 @@
 //! The bytes of every Raft message of release c345f54, which must never change.
 
 use super::*;
-use quorate_base::testing::assert_released_bytes;
+use quorate_base::testing::{assert_released_bytes, damaged_copies};
 
 #[test]
 fn raft_messages_have_the_bytes_of_release_c345f54() {
+    assert_released_bytes(include_str!("released/c345f54.txt"), samples());
+}
+
+#[test]
+fn damaged_messages_never_panic() {
+    samples().for_each(|sample| damaged_copies(&sample).take(3_000).for_each(|it| fuzz(&it)));
+}
+
+fn samples() -> impl Iterator<Item = Vec<u8>> {
     let mut store = Store::new(4, 1);
     store.push(2, Arc::new(b"five".to_vec()));
     let of_engine = KINDS.map(|(_, kind)| {
@@ -40,5 +49,5 @@ fn raft_messages_have_the_bytes_of_release_c345f54() {
         assert_eq!(decode_own(&bytes), Some(message));
         bytes
     });
-    assert_released_bytes(include_str!("released/c345f54.txt"), of_engine.into_iter().chain(own));
+    of_engine.into_iter().chain(own)
 }

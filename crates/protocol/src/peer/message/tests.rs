@@ -290,3 +290,12 @@ fn the_requests_of_coordinators_round_trip() {
         assert_eq!(PeerMessage::decode(&bytes), Some(message));
     }
 }
+
+#[test]
+fn damaged_messages_never_panic() {
+    for message in samples() {
+        quorate_base::testing::damaged_copies(&message.encode())
+            .take(1_000)
+            .for_each(|it| crate::fuzz::decode(&it));
+    }
+}
