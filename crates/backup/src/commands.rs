@@ -12,8 +12,10 @@ use quorate_client::args::At;
 use quorate_client::connection::Session;
 use quorate_client::host::Host;
 use quorate_client::os::stop_on_signal;
+use quorate_client::output;
 use quorate_client::residency::Destination;
 use quorate_client::terminal::{age, bytes, count};
+use serde_json::json;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -64,6 +66,11 @@ pub fn create(at: &At, place: &Place, how: &How, is_full: bool) -> Result<String
     let ended = now();
     let region =
         how.region.as_ref().map(|it| format!(" --region {}", shell_quote(it))).unwrap_or_default();
+    let key = place
+        .key_file
+        .as_ref()
+        .map(|it| format!(" --key-file {}", shell_quote(&it.to_string_lossy())))
+        .unwrap_or_default();
     let how = match &done.progress {
         Some(progress) => format!(
             "{} copied from {} in {}",
@@ -74,7 +81,7 @@ pub fn create(at: &At, place: &Place, how: &How, is_full: bool) -> Result<String
         None => "archived by the running archiver".into(),
     };
     Ok(format!(
-        "{}: {how}\nrestore it with: quorate restore {} --data DIR{region}{}",
+        "{}: {how}\nrestore it with: quorate restore {} --data DIR{region}{key}{}",
         summary(place, &done)?,
         shell_quote(&place.url),
         done.contents.warnings(),
@@ -91,6 +98,12 @@ pub fn follow(at: &At, place: &Place, how: &How) -> Result<String, String> {
 }
 
 fn summary(place: &Place, done: &Done) -> Result<String, String> {
+    output::fields(json!({
+        "name": done.series,
+        "time_ms": done.cut,
+        "bytes": done.progress.as_ref().map(|it| it.bytes),
+        "shortfalls": done.shortfalls,
+    }));
     place.admit(&format!("{} is stored, but", done.series), &done.shortfalls)?;
     let state = if done.shortfalls.is_empty() { "complete" } else { "stored" };
     Ok(format!("{} is {state} as of {} ago", done.series, age(now().saturating_sub(done.cut))))
@@ -108,15 +121,24 @@ pub fn verify(
     let repository =
         Repository::open(&place.url, key.as_ref()).map_err(|error| error.to_string())?;
     let (mut said, mut is_sound, mut clusters) = (String::new(), true, BTreeMap::new());
+    let mut all = Vec::new();
     for series in repository.series().map_err(|error| error.to_string())? {
         let contents = Contents::latest(&repository, &series).unwrap_or_default();
         destination.check(contents.held())?;
         let verified = repository.verify(&series).map_err(|error| error.to_string())?;
         said += &format!("{}{}\n{}", series.name(), contents.warnings(), verified.report(now()));
+        all.push(json!({
+            "name": series.name(),
+            "bytes": verified.bytes,
+            "restorable_ms": verified.restorable,
+            "incomplete": !verified.newest.1.is_empty(),
+            "problems": verified.problems,
+        }));
         is_sound &= verified.problems.is_empty();
         let newest: &mut (Millis, Vec<String>) = clusters.entry(series.cluster()).or_default();
         *newest = std::mem::take(newest).max(verified.newest);
     }
+    output::fields(json!({ "series": all }));
     if clusters.is_empty() {
         return Err(format!("{} has no backups yet", place.url));
     }

@@ -12,6 +12,9 @@ pub const LOOPBACK: &str = "127.0.0.1";
 /// Where clients connect by default.
 pub const CLIENT_PORT: u16 = 6379;
 
+/// What precedes the path of a Unix socket.
+pub const UNIX: &str = "unix://";
+
 const EXPECTED: &str = "expected HOST:PORT, such as 127.0.0.1:6379";
 
 /// A well-formed, unresolved address.
@@ -36,7 +39,7 @@ impl Address {
             _ => return Err("expected HOST:PORT, or a URL that begins with redis:// or rediss://"),
         };
         if text.contains('@') {
-            return Err("an address cannot carry a login: set QUORATE_PASSWORD and QUORATE_USER");
+            return Err("only the redis:// URL of a client port can carry a login");
         }
         let (text, path) = text.split_once('/').unwrap_or((text, ""));
         if !matches!(path, "" | "0") {

@@ -13,7 +13,7 @@ const DEFAULT_AT: &str = "127.0.0.1:6379";
 /// The nodes that a subcommand connects to, and its TLS options.
 #[derive(Clone, Debug, Args)]
 pub struct At {
-    /// Client addresses of nodes, tried in order. To log in, set QUORATE_PASSWORD and optionally
+    /// Client addresses or redis:// URLs of nodes, tried in order. To log in, set QUORATE_PASSWORD and optionally
     /// QUORATE_USER
     #[arg(
         long = "at",
@@ -21,7 +21,8 @@ pub struct At {
         value_name = "HOST:PORT,...",
         value_delimiter = ',',
         default_value = DEFAULT_AT,
-        env = "QUORATE_AT"
+        env = "QUORATE_AT",
+        hide_env_values = true
     )]
     pub nodes: Vec<String>,
 
@@ -39,14 +40,14 @@ impl At {
         };
         let nodes = shell_quote(&self.nodes.join(","));
         let at = if nodes == DEFAULT_AT { String::new() } else { format!(" --at {nodes}") };
-        let Secured { tls, cacert, cert, key } = &self.secured;
+        let Secured { tls, cacert, cert, key, .. } = &self.secured;
         let tls = if *tls { " --tls" } else { "" };
         let files = [("cacert", cacert), ("cert", cert), ("key", key)];
         at + tls + &files.map(|(flag, path)| file(flag, path)).concat()
     }
 }
 
-/// Client-side TLS options.
+/// Client-side TLS options and credentials.
 #[derive(Clone, Debug, Default, Args)]
 pub struct Secured {
     /// Connect with TLS, trusting the system's certificate authorities
@@ -78,6 +79,10 @@ pub struct Secured {
         help_heading = "TLS"
     )]
     pub key: Option<PathBuf>,
+
+    /// The login of a URL, which overrides the environment.
+    #[arg(skip)]
+    pub login: Option<crate::login::Login>,
 }
 
 /// When a write is acknowledged.

@@ -1,9 +1,10 @@
 //! Blocking RESP3 connections to a node.
 
+use crate::address::UNIX;
 use crate::args::{At, Secured};
 use crate::certificates::{self, TlsError};
 use crate::dial::connect_now;
-use crate::environment;
+use crate::login::Login;
 use crate::server::{self, Server};
 use quorate_connection::Connection;
 use quorate_resp::{self as resp, ErrorCode, ErrorReply, Value as Reply, write_request};
@@ -12,6 +13,8 @@ use rustls::{ClientConfig, ClientConnection, StreamOwned};
 use serde_json::{Map, Number, Value};
 use std::io::{Error, ErrorKind, Read, Write};
 use std::net::TcpStream;
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -212,7 +215,9 @@ impl Session {
         socket
             .set_read_timeout(Some(login_timeout))
             .and_then(|()| socket.set_write_timeout(Some(timeout)))
-            .and_then(|()| socket.set_nodelay(true))
+            .and_then(
+                |()| if address.starts_with(UNIX) { Ok(()) } else { socket.set_nodelay(true) },
+            )
             .map_err(failed)?;
         let options = socket.try_clone().map_err(failed)?;
         let stream: Box<dyn Stream> = match tls(&at.secured, address).map_err(refused)? {
@@ -220,10 +225,20 @@ impl Session {
             None => Box::new(socket),
         };
         let mut session = Self::new(stream, address, login_timeout);
-        let login = login();
-        let mut hello = vec!["HELLO", "3"];
-        hello.extend(login.iter().flat_map(|(user, password)| ["AUTH", user, password]));
-        let reply = to_json(session.call(&hello)?).map_err(|error| describe_rejection(&error))?;
+        let mut hello = |login: Option<Login>| {
+            let words = ["HELLO", "3"].into_iter().chain(login.iter().flat_map(Login::words));
+            session.call(&Vec::from_iter(words)).map(to_json)
+        };
+        let mut reply = hello(
+            at.secured.login.clone().or_else(|| Login::from_variable("QUORATE_PASSWORD", None)),
+        )?;
+        // This password may be meant for another server, so it is sent only on demand.
+        if reply.as_ref().is_err_and(|error| error.code() == ErrorCode::NoAuth)
+            && let Some(login) = Login::from_variable("REDISCLI_AUTH", None)
+        {
+            reply = hello(Some(login))?;
+        }
+        let reply = reply.map_err(|error| describe_rejection(&error))?;
         session.server.on_hello(&reply);
         options.set_read_timeout(Some(timeout)).map_err(failed)?;
         session.timeout = timeout;
@@ -248,6 +263,11 @@ impl Session {
             },
         }
         Ok(&self.server)
+    }
+
+    /// Returns the address that it is connected to.
+    pub fn address(&self) -> &str {
+        self.server.address()
     }
 
     /// Sends requests.
@@ -304,18 +324,12 @@ fn describe_rejection(error: &str) -> StatusError {
     }
 }
 
-/// Reads the user and password from the environment. Flags would expose them in the process list.
-fn login() -> Option<(String, String)> {
-    let password = std::env::var("QUORATE_PASSWORD").ok()?;
-    let password = environment::without_line_end(&password).to_owned();
-    match environment::variable("QUORATE_USER") {
-        // A user with `nopass` logs in with any password, the empty one included.
-        Some(user) => Some((user, password)),
-        None => (!password.is_empty()).then(|| ("default".into(), password)),
-    }
-}
-
 fn connect(address: &str) -> Result<TcpStream, String> {
+    if let Some(path) = address.strip_prefix(UNIX) {
+        // Reads, writes and timeouts are the same calls for both kinds of socket.
+        let socket = UnixStream::connect(path).map_err(|error| error.to_string())?;
+        return Ok(OwnedFd::from(socket).into());
+    }
     if address.rsplit_once(':').is_none_or(|(_, port)| port.parse::<u16>().is_err()) {
         return Err("expected HOST:PORT".into());
     }
@@ -328,7 +342,7 @@ fn connect(address: &str) -> Result<TcpStream, String> {
 
 /// Creates the TLS state for `address`, if TLS is enabled.
 pub fn tls(secured: &Secured, address: &str) -> Result<Option<ClientConnection>, String> {
-    let Secured { tls, cacert, cert, key } = secured;
+    let Secured { tls, cacert, cert, key, .. } = secured;
     if !tls && cacert.is_none() && cert.is_none() {
         return Ok(None);
     }

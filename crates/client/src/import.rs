@@ -20,6 +20,7 @@ mod report;
 mod source;
 mod writer;
 
+use crate::output;
 use crate::progress::ProgressLine;
 use crate::rdb::{MEMBER_EXPIRY_FIELD, MODULE_DATA, STORED_BYTES_MAX};
 use crate::residency::Rules;
@@ -27,7 +28,7 @@ pub use args::ImportArgs;
 use check::{Discard, DryRun};
 use error::ImportError;
 pub use error::WriteError;
-use quorate_base::text::printable_lines;
+
 use quorate_data::parse::glob;
 use quorate_data::rdb::{Item, RdbError, RdbReader};
 pub use report::Report;
@@ -47,21 +48,17 @@ const NO_DATABASE: &str = "the database does not exist, or this user may not SEL
 pub fn import(args: &ImportArgs) -> ExitCode {
     let mut report = match Report::new(args.list.as_deref()) {
         Ok(report) => report,
-        Err(why) => return failed(&why),
+        Err(why) => return output::fail(&why),
     };
     let done = run(args, &mut report);
     let reported = report.finish();
     print!("{}", report.text(args.check));
+    output::fields(report.json());
     match done.and(reported) {
-        Err(why) => failed(&why),
+        Err(why) => output::fail(&why),
         Ok(()) if report.has_left() => ExitCode::from(LEFT_OUT),
         Ok(()) => ExitCode::SUCCESS,
     }
-}
-
-fn failed(why: &str) -> ExitCode {
-    eprintln!("quorate: {}", printable_lines(why));
-    ExitCode::FAILURE
 }
 
 fn run(args: &ImportArgs, report: &mut Report) -> Result<(), String> {

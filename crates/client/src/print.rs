@@ -7,10 +7,7 @@
 /// Prints to standard output, ignoring errors.
 #[macro_export]
 macro_rules! print {
-    ($($text:tt)*) => {{
-        use std::io::Write as _;
-        let _ = write!(std::io::stdout().lock(), $($text)*);
-    }};
+    ($($text:tt)*) => { $crate::output::print(format_args!($($text)*)) };
 }
 
 /// Prints a line to standard output, ignoring errors.

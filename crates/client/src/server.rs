@@ -23,6 +23,10 @@ impl Server {
         self.is_foreign
     }
 
+    pub(crate) fn address(&self) -> &str {
+        &self.address
+    }
+
     pub(crate) fn at(address: &str) -> Self {
         Self { address: address.into(), claimed: None, quorate_version: None, is_foreign: false }
     }

@@ -20,9 +20,9 @@ mod spaces;
 mod status;
 mod top;
 
-use quorate_base::text::printable_lines;
 use quorate_client::args::At;
 use quorate_client::connection::Session;
+use quorate_client::output::end;
 use std::io::IsTerminal as _;
 use std::time::Duration;
 
@@ -42,19 +42,5 @@ pub(crate) fn name_target(at: &At) {
         && !server.is_foreign()
     {
         eprintln!("target: {server}");
-    }
-}
-
-/// Prints a subcommand's result and returns its exit code.
-pub(crate) fn end(result: Result<String, String>) -> std::process::ExitCode {
-    match result {
-        Ok(text) => {
-            println!("{}", printable_lines(&text));
-            std::process::ExitCode::SUCCESS
-        }
-        Err(why) => {
-            eprintln!("quorate: {}", printable_lines(&why));
-            std::process::ExitCode::FAILURE
-        }
     }
 }

@@ -32,13 +32,13 @@ use quorate_server::{DrillArgs, ServeArgs, eviction_flag};
 const HELP: &str = "\
 Try it:
   quorate serve &
-  redis-cli set greeting hello
-  redis-cli get greeting
+  quorate cli set greeting hello
+  quorate cli get greeting
 
 To require a password, use `quorate serve --requirepass-file FILE`. Subcommands that connect to \
 a node read the password from QUORATE_PASSWORD.";
 
-/// A durable key-value database that speaks the Redis protocol.
+/// A distributed key-value database that speaks the Redis protocol.
 ///
 /// `quorate serve` starts a node with nothing to configure: any Redis client can use it, and no
 /// write is acknowledged before it is on disk.
@@ -50,41 +50,66 @@ a node read the password from QUORATE_PASSWORD.";
 pub(crate) struct Cli {
     #[command(subcommand)]
     pub(crate) command: Command,
+    /// The subcommand has no JSON format of its own, and prints the common one.
+    #[arg(skip)]
+    pub(crate) wants_json: bool,
+}
+
+fn json_flag() -> clap::Arg {
+    clap::Arg::new("json")
+        .long("json")
+        .global(true)
+        .action(clap::ArgAction::SetTrue)
+        .help("Print JSON")
 }
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     /// Start a node and serve Redis clients
     Serve(Box<ServeArgs>),
+    /// Run a Redis command, or open a shell
+    Cli(crate::shell::ShellArgs),
+    /// Start three nodes on this machine, with the dashboard
+    Dev(crate::dev::DevArgs),
     /// Try five nodes in three regions, and break them in the browser
     Demo(quorate_demo::DemoArgs),
-    /// Find out whether you need a cluster, and which
+    /// Recommend a topology, or judge a running one
     Plan(PlanArgs),
     /// Show health, leaders, replicas and load
     Status(StatusArgs),
     /// Watch the nodes live
     Top(TopArgs),
     /// Create and configure a cluster, and issue join tokens
+    #[command(arg = json_flag())]
     Cluster(ClusterArgs),
     /// List, drain and remove nodes
+    #[command(arg = json_flag())]
     Node(NodeArgs),
     /// Recover from the permanent loss of nodes
+    #[command(arg = json_flag())]
     Recover(RecoverArgs),
     /// Verify a stopped node's data directory, and salvage what is intact
     Check(quorate_server::CheckArgs),
     /// Turn copied data directories into a separate test cluster
+    #[command(arg = json_flag())]
     Drill(DrillArgs),
     /// Create, alter, list and drop spaces
+    #[command(arg = json_flag())]
     Space(SpaceArgs),
     /// Show where strict spaces keep their data, and prove it to an auditor
+    #[command(arg = json_flag())]
     Residency(crate::residency::ResidencyArgs),
     /// Import an RDB file from Redis, Valkey or KeyDB
+    #[command(arg = json_flag())]
     Import(ImportArgs),
     /// Back up a running node or cluster
+    #[command(arg = json_flag())]
     Backup(BackupArgs),
     /// Restore a backup, or selected keys from it
+    #[command(arg = json_flag())]
     Restore(RestoreArgs),
     /// Test a simulated cluster under injected faults
+    #[command(arg = json_flag())]
     Sim(SimArgs),
     /// Watch the classic problems of distributed systems happen, step by step
     Lab(crate::lab::LabArgs),

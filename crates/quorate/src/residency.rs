@@ -16,7 +16,8 @@ mod verify;
 
 use crate::residency_test;
 use clap::{Args, Subcommand};
-use quorate_base::text::printable_lines;
+use quorate_client::output;
+
 use quorate_client::args::{At, seconds_flag};
 pub(crate) use show::status_lines;
 use std::path::PathBuf;
@@ -51,7 +52,7 @@ enum ResidencyVerb {
         #[arg(long)]
         json: bool,
     },
-    /// Try each way out of a strict space's regions, on a throwaway space
+    /// Test a strict space for leaks, on a throwaway space
     Test(residency_test::TestArgs),
     /// Have every node sign a statement, then print the ledger and its summary
     Report {
@@ -97,6 +98,12 @@ enum ResidencyVerb {
     },
 }
 
+impl ResidencyArgs {
+    pub(crate) fn has_own_json(&self) -> bool {
+        matches!(self.verb, ResidencyVerb::Show { .. } | ResidencyVerb::Report { .. })
+    }
+}
+
 pub(crate) fn residency(args: &ResidencyArgs) -> ExitCode {
     let result = match &args.verb {
         ResidencyVerb::Show { json } => show::show(&args.at, *json),
@@ -106,8 +113,5 @@ pub(crate) fn residency(args: &ResidencyArgs) -> ExitCode {
         ResidencyVerb::Copied { space, place } => report::add_copy(&args.at, space, place),
         ResidencyVerb::Erased { copy, note } => report::add_erasure(&args.at, *copy, note),
     };
-    result.unwrap_or_else(|why| {
-        eprintln!("quorate: {}", printable_lines(&why));
-        ExitCode::FAILURE
-    })
+    result.unwrap_or_else(|why| output::fail(&why))
 }

@@ -18,11 +18,13 @@ use probes::{Outcome, Row, Subject};
 use quorate_base::text::printable;
 use quorate_client::args::At;
 use quorate_client::os::{random, stop_on_signal};
+use quorate_client::output;
 use quorate_client::residency::{Rules, stranded_keys};
 use quorate_client::survey::Survey;
 use quorate_client::terminal::{cell, count, table, warn};
 use quorate_cluster::Space;
 use quorate_server::marks;
+use serde_json::json;
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -150,6 +152,16 @@ fn clean_up(subject: &Subject, inside: &[Node]) -> Result<(), String> {
 }
 
 fn print_table(rows: &[Row]) {
+    let probe = |row: &Row| {
+        let (result, detail) = match &row.outcome {
+            Outcome::Held(how) => ("held", how),
+            Outcome::Leak(how) => ("leak", how),
+            Outcome::NotTried(why) => ("not tried", why),
+        };
+        json!({ "node": row.node, "way": row.way, "result": result, "detail": detail })
+    };
+    output::fields(json!({ "probes": Vec::from_iter(rows.iter().map(probe)) }));
+
     let cells = |row: &Row| {
         let outcome = match &row.outcome {
             Outcome::Held(how) => how.clone(),

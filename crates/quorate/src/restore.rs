@@ -25,9 +25,11 @@ use quorate_backup::Place;
 use quorate_backup::restore::{RestorePoint, Source, Tables, time};
 use quorate_base::Millis;
 use quorate_base::text::{printable, printable_lines, shell_quote};
+use quorate_client::output;
 use quorate_client::progress::ProgressLine;
 use quorate_client::terminal::{age, bytes, count};
 use quorate_server::{Restored, Restoring};
+use serde_json::json;
 use std::fmt::Write as _;
 use std::path::Path;
 use std::process::ExitCode;
@@ -38,15 +40,28 @@ const EARLY_MS: Millis = 5_000;
 
 /// `quorate restore`.
 pub(crate) fn restore(args: &RestoreArgs) -> ExitCode {
-    match run(args) {
+    end(run(args))
+}
+
+/// `quorate backup list`.
+pub(crate) fn list(place: &Place) -> ExitCode {
+    end(Source::open(place, None).map(|source| listing(&source)))
+}
+
+fn listing(source: &Source) -> (String, ExitCode) {
+    let problems = source.problems();
+    output::fields(json!({ "series": source.list_json(), "problems": problems }));
+    let code = if problems.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE };
+    ([vec![source.list(now())], problems].concat().join("\n"), code)
+}
+
+fn end(result: Result<(String, ExitCode), String>) -> ExitCode {
+    match result {
         Ok((text, code)) => {
             println!("{}", printable_lines(&text));
             code
         }
-        Err(why) => {
-            eprintln!("quorate: {}", printable_lines(&why));
-            ExitCode::FAILURE
-        }
+        Err(why) => output::fail(&why),
     }
 }
 
@@ -55,9 +70,7 @@ fn run(args: &RestoreArgs) -> Result<(String, ExitCode), String> {
     let time = args.to.as_deref().map(|text| time::parse(text, now)).transpose()?;
     let source = Source::open(&args.place, args.series.as_deref())?;
     if args.list {
-        let problems = source.problems();
-        let code = if problems.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE };
-        return Ok(([vec![source.list(now)], problems].concat().join("\n"), code));
+        return Ok(listing(&source));
     }
     let time = time.map(|time| source.resolve(time, now)).transpose()?;
     let point = source.at(time)?;
@@ -65,6 +78,7 @@ fn run(args: &RestoreArgs) -> Result<(String, ExitCode), String> {
         &format!("the restore point of {}", time::show(point.cut().time)),
         point.shortfalls(),
     )?;
+    output::fields(json!({ "time_ms": point.cut().time, "shortfalls": point.shortfalls() }));
     let early_ms = time.map_or(0, |time| time.saturating_sub(point.cut().time));
     if early_ms > EARLY_MS {
         eprintln!("quorate: the closest backup is {} before the requested time", age(early_ms));
@@ -83,6 +97,7 @@ fn run(args: &RestoreArgs) -> Result<(String, ExitCode), String> {
             let restoring = restoring.with_rules(limits.later_rules().cloned().collect());
             let (restored, keys) =
                 restore_to(&point, restoring.at(args.destination.clone()), &mut progress)?;
+            output::fields(json!({ "keys": keys }));
             let next = what_next(dir, &point.cut().about, &restored);
             Ok((
                 format!("restored {}: {what}\n\n{next}", count(keys as usize, "key")),
@@ -106,7 +121,9 @@ pub(crate) fn try_last(place: &Place) -> Result<String, String> {
 }
 
 fn try_out(point: &RestorePoint) -> Result<String, String> {
-    let keys = count(trial::try_out(point)? as usize, "key");
+    let keys = trial::try_out(point)?;
+    output::fields(json!({ "keys": keys }));
+    let keys = count(keys as usize, "key");
     Ok(format!("a node restored from the backup serves {keys}: {}", describe(point, now())))
 }
 

@@ -4,10 +4,12 @@ use crate::cli::SimArgs;
 use quorate_base::rare::{RarePath, Reached};
 use quorate_base::text::shell_quote;
 use quorate_client::args::Consensus;
+use quorate_client::output;
 use quorate_client::progress;
 use quorate_cluster::elections::name_of;
 use quorate_sim::{Kind, Options, Outcome, SECOND, Stats, combinations, page, run_seed};
-use std::io::IsTerminal as _;
+use serde_json::json;
+
 use std::process::ExitCode;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -48,7 +50,7 @@ pub(crate) fn sim(args: &SimArgs) -> ExitCode {
     let options = match options(args) {
         Ok(options) => options,
         Err(problem) => {
-            eprintln!("quorate: {problem}");
+            output::fail(&problem);
             return ExitCode::from(2);
         }
     };
@@ -240,6 +242,13 @@ fn report(stats: &Stats, seeds: u64, started: Instant) {
         tally.keys,
         tally.undecided
     );
+    output::fields(json!({
+        "seeds": seeds,
+        "simulated_s": simulated,
+        "requests": requests,
+        "errors": errors,
+        "faults": stats.faults,
+    }));
     println!("\n  faults");
     stats.faults.iter().for_each(|(name, count)| println!("    {count:>8}  {name}"));
     for (rule, (replies, errors)) in &stats.stars {
@@ -301,6 +310,7 @@ fn failed(args: &SimArgs, options: &Options, outcome: &Outcome) -> ExitCode {
     println!("\nThe last events of that run:");
     failure.last_notes(LAST_EVENTS).for_each(|note| println!("  {note}"));
     let command = command(args, options, seed);
+    output::fields(json!({ "seed": seed, "error": failure.what, "command": command }));
     draw(args, outcome, &command);
     println!("Run it again: {command}\nPlease report it, with this command and the release.");
     ExitCode::FAILURE
@@ -329,7 +339,7 @@ fn say(colour: &str, text: &str) {
 
 /// Colours `text` if standard output is a terminal.
 fn coloured(colour: &str, text: &str) -> String {
-    if std::io::stdout().is_terminal() {
+    if crate::tty::has_colours() && !output::is_json() {
         format!("\x1b[{colour}m{text}\x1b[0m")
     } else {
         text.to_owned()

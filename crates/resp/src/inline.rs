@@ -12,6 +12,13 @@
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Unbalanced;
 
+/// Returns the words of a line of `redis-cli` or `redis.conf`; `None` if its quotes are unbalanced.
+pub fn split_words(line: &[u8]) -> Option<Vec<Vec<u8>>> {
+    let (mut text, mut words) = (Vec::new(), Vec::new());
+    split(line, &mut text, &mut words).ok()?;
+    Some(words.into_iter().map(|(from, to)| text[from..to].to_vec()).collect())
+}
+
 /// Appends the unquoted words of `line` to `text` and their spans to `words`. `line` has no NUL.
 pub(crate) fn split(
     line: &[u8],

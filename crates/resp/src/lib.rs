@@ -16,6 +16,7 @@ mod value;
 pub use decode::{Decoder, Limits, ProtocolError, look_ahead};
 pub use error_reply::ErrorReply;
 pub use errors::{ErrorCode, ErrorKind};
+pub use inline::split_words;
 pub use replies::ReplyDecoder;
 pub use reply::{Proto, Reply};
 pub use request::write_request;

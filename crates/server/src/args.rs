@@ -9,6 +9,8 @@ const SERVE_HELP: &str = "\
 Examples:
   # A durable node on 127.0.0.1:6379
   quorate serve
+  # Redis' file and flags (docs/configuration.md)
+  quorate serve redis.conf --port 7000
   # Faster: writes reach the disk within a second
   quorate serve --durability relaxed
   # Remote clients, with a password (docs/users.md)
@@ -153,6 +155,10 @@ pub struct ServeArgs {
     #[arg(long, hide = true)]
     pub(crate) for_parent: bool,
 
+    /// Shut down when the parent process ends
+    #[arg(long, hide = true)]
+    pub(crate) stop_with_parent: bool,
+
     /// Give the default user this password, if it has none or this setting has changed. Other users of the machine can
     /// see flags: prefer --requirepass-file or QUORATE_REQUIREPASS
     #[arg(long, value_name = "PASSWORD", value_parser = clap::builder::NonEmptyStringValueParser::new())]
@@ -244,9 +250,17 @@ pub struct ServeArgs {
     #[arg(long, help_heading = "Cluster")]
     pub(crate) replace: bool,
 
-    /// TOML configuration file
+    /// Configuration file: TOML, or a redis.conf
     #[arg(long, value_name = "FILE", env = "QUORATE_CONFIG")]
     pub config: Option<PathBuf>,
+
+    /// Like --config; both may be given
+    #[arg(value_name = "FILE")]
+    pub(crate) file: Option<PathBuf>,
+
+    /// Redis directives that were given as flags: each name with its values.
+    #[arg(skip)]
+    pub redis_flags: Vec<Vec<String>>,
 
     /// Threads that serve clients [default: half of the cores]
     #[arg(long, value_name = "N", value_parser = config::workers_flag)]

@@ -9,7 +9,8 @@ pub(crate) mod listening;
 mod member;
 pub(crate) mod memory;
 mod password;
-mod redis_conf;
+pub(crate) mod redis_conf;
+mod unused;
 
 use crate::args::{LogFormat, Reads, ServeArgs};
 use clap::ValueEnum;
@@ -113,6 +114,7 @@ pub struct Config {
     pub file: Option<PathBuf>,
     /// Probable mistakes in the settings.
     pub(crate) warnings: Vec<String>,
+    pub(crate) redis: redis_conf::translation::Translation,
 }
 
 /// A space besides the default one.
@@ -283,6 +285,7 @@ impl Default for Config {
             load_window_ms: LOAD_WINDOW_MS,
             file: None,
             warnings: Vec::new(),
+            redis: Default::default(),
         }
     }
 }
@@ -357,11 +360,13 @@ impl Config {
         args: &ServeArgs,
         variables: impl IntoIterator<Item = (String, String)>,
     ) -> Result<Self, String> {
-        Self::from(args, Settings::read(args.config.as_deref(), variables, flags(args))?)
+        let mut files = Vec::from_iter(args.config.iter().chain(&args.file).map(PathBuf::as_path));
+        files.dedup();
+        Self::from(args, Settings::read(&files, &args.redis_flags, variables, flags(args))?)
     }
 
     fn from(args: &ServeArgs, settings: Settings) -> Result<Self, String> {
-        let Settings { values, spaces, warnings } = settings;
+        let Settings { values, spaces, mut warnings, redis } = settings;
         let default = Self::default();
         let here = IpAddr::from(Ipv4Addr::LOCALHOST);
         let path =
@@ -442,17 +447,20 @@ impl Config {
             },
             join: args.join.as_deref().map(join_address).transpose()?,
             token: args.token.as_deref().map(|token| environment::unquoted(token).to_owned()),
-            password: Password::read(&values)?,
+            password: Password::read(&values, &mut warnings)?,
             stateless: args.stateless,
             trust_local: args.trust_local,
             replace: args.replace,
             load_window_ms: args.load_window_ms.unwrap_or(LOAD_WINDOW_MS),
-            file: args.config.clone(),
+            file: args.file.clone().or_else(|| args.config.clone()),
+            redis,
             warnings,
         };
+        let peer_port = config.peer_listen().map(|it| it.port());
         config.description =
-            described::Description::read(&values, || Ok(config.peer_listen()?.port()))?;
+            described::Description::read(&values, || peer_port.clone(), &mut config.warnings)?;
         config.check()?;
+        config.warnings.extend(unused::warnings(&config, &values));
         for Space { name, prefix, .. } in &config.spaces {
             if let Err(wildcard) = quorate_base::prefix::check(prefix.as_bytes()) {
                 config.warnings.push(format!("[[space]] '{name}': {wildcard}"));
@@ -577,7 +585,7 @@ mod tests {
         std::fs::write(&path, file).unwrap();
         let environment = [(variable.to_owned(), text.to_owned())];
         let args = ServeArgs::default();
-        Config::from(&args, Settings::read(Some(&path), environment, flags(&args))?)
+        Config::from(&args, Settings::read(&[&path], &[], environment, flags(&args))?)
     }
 
     #[test]

@@ -296,6 +296,7 @@ impl Identity {
         // The previous node may have written an RDB file.
         if !dir.join(PREVIOUS).exists() {
             redis_files::check_first_start(dir)?;
+            redis_files::check_configured(&config.redis.data_files)?;
         }
         let identity = Self::new(config, ClusterIdentity::of(config)?)
             .map_err(|e| file("generate random numbers for", e))?;

@@ -4,7 +4,7 @@
 use crate::error::ServeError;
 use crate::rdb_file::{self, DUMP_NAME};
 use quorate_base::text::shell_quote;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// The append-only files of Redis 7 and of earlier versions.
 const APPEND_ONLY_NAMES: [&str; 2] = ["appendonlydir", "appendonly.aof"];
@@ -28,6 +28,16 @@ pub(crate) fn check_first_start(dir: &Path) -> Result<(), ServeError> {
         "{} contains Redis data, which Quorate does not load at startup. {steps}, start the \
          node, and run: quorate import PATH/TO/{DUMP_NAME}",
         dir.join(name).display()
+    )))
+}
+
+/// Rejects a first start with directives by which Redis would load one of these files.
+pub(crate) fn check_configured(files: &[PathBuf]) -> Result<(), ServeError> {
+    let Some(file) = files.iter().find(|it| it.exists()) else { return Ok(()) };
+    Err(ServeError::Config(format!(
+        "Redis would load {}, which Quorate does not do at startup. Choose a new directory with \
+         --data, start the node, and run `quorate import` on a fresh dump (docs/migrating.md)",
+        file.display()
     )))
 }
 

@@ -39,7 +39,8 @@ use crate::tls::Tls;
 use crate::watch::Watch;
 use crate::{
     admission, backup_history, byzantine, declared_password, event_loop, http, ignored_settings,
-    journal, membership, peers, queue, redis_files, redis_sync, renewal, store, watch,
+    journal, membership, peers, queue, redis_directives, redis_files, redis_sync, renewal, store,
+    watch,
 };
 use quorate_base::text::printable;
 use quorate_client::args::Durability;
@@ -125,6 +126,10 @@ fn run(args: &ServeArgs, export_cluster: ExportCluster) -> Result<(), ServeError
         tracing::warn!("--trust-local: clients on this machine need no password");
     }
     let parent = args.for_parent.then(end_with_parent).transpose()?;
+    if args.stop_with_parent {
+        use rustix::process::{Signal, getpid, kill_process};
+        after_parent(|| _ = kill_process(getpid(), Signal::TERM))?;
+    }
     let started = Instant::now();
     allow_files();
     crate::allocator::avoid_huge_pages();
@@ -176,19 +181,24 @@ fn run(args: &ServeArgs, export_cluster: ExportCluster) -> Result<(), ServeError
 
 /// Makes this process exit with its parent. Returns the connection to the parent.
 fn end_with_parent() -> Result<std::net::TcpStream, ServeError> {
-    use std::os::{fd::AsFd as _, unix::process::parent_id};
+    use std::os::fd::AsFd as _;
     let socket = std::io::stdin().as_fd().try_clone_to_owned().map_err(ServeError::Thread)?;
     let socket = std::net::TcpStream::from(socket);
     socket.set_nonblocking(true).map_err(ServeError::Thread)?;
+    after_parent(|| std::process::exit(0))?;
+    Ok(socket)
+}
+
+fn after_parent(action: fn()) -> Result<(), ServeError> {
+    use std::os::unix::process::parent_id;
     let parent = parent_id();
     let watch = move || {
         while parent_id() == parent {
             std::thread::sleep(PARENT_PAUSE);
         }
-        std::process::exit(0);
+        action();
     };
-    spawn("parent".into(), watch)?;
-    Ok(socket)
+    spawn("parent".into(), watch).map(drop)
 }
 
 /// A node's membership at startup.
@@ -425,6 +435,8 @@ impl Node {
             declared_password::apply(password, &dir.path, &node.inboxes)?;
             node.is_open = false;
         }
+        redis_directives::apply(config, &dir.path, &node.inboxes, &mut node.is_open)
+            .map_err(ServeError::Config)?;
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()
@@ -732,7 +744,7 @@ fn announce(config: &Config, dir: &DataDir, node: &Node, started: Instant) {
         out,
         "\n  Quorate {version}\n\n{cluster}  listening   {listen}\n{http}  data        \
          {data}\n  durability  {durability}\n  memory      {memory}\n  workers     {workers}\n  keys        {keys}, recovered in {ms} ms\
-         {replayed}\n\n  Try it:     redis-cli -p {port} set greeting hello\n  Stop it:    Ctrl-C\n",
+         {replayed}\n\n  Try it:     redis-cli -p {port} set greeting hello\n  or:         quorate cli -p {port}\n  Stop it:    Ctrl-C\n",
         version = env!("CARGO_PKG_VERSION"),
         cluster = node.cluster,
         listen = config

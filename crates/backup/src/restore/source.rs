@@ -56,6 +56,21 @@ impl Source {
         Ok(Self { repository, url: url.to_owned(), series })
     }
 
+    /// Returns [`Self::list`] as data.
+    pub fn list_json(&self) -> serde_json::Value {
+        self.series
+            .iter()
+            .map(|series| {
+                serde_json::json!({
+                    "name": series.name(),
+                    "bytes": series.bytes(),
+                    "restorable_ms": series.ranges(),
+                    "incomplete": self.repository.state(series).is_ok_and(|it| it.is_incomplete),
+                })
+            })
+            .collect()
+    }
+
     /// Formats the restorable ranges of each series.
     pub fn list(&self, now: Millis) -> String {
         let mut text = String::new();

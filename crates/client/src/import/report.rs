@@ -1,5 +1,7 @@
 //! The summary of imported and skipped keys, and the progress text.
 
+use serde_json::json;
+
 use super::parts::Commands;
 use crate::terminal::{age, bytes, count, short};
 use std::collections::BTreeMap;
@@ -100,6 +102,21 @@ impl Report {
     pub(super) fn finish(&mut self) -> Result<(), String> {
         let done = self.list.as_mut().map_or(Ok(()), std::io::Write::flush);
         done.map_err(|error| format!("cannot write the list of skipped keys: {error}"))
+    }
+
+    /// Returns the summary as data.
+    pub fn json(&self) -> serde_json::Value {
+        let left = self.left.iter().map(
+            |(why, left)| json!({ "reason": why, "count": left.count, "examples": left.names }),
+        );
+        json!({
+            "keys": self.taken,
+            "libraries": self.libraries,
+            "expired": self.expired,
+            "lost_member_ttls": self.lasting,
+            "restarted_idle_times": self.consumers,
+            "left_out": Vec::from_iter(left),
+        })
     }
 
     /// Returns the summary; `only_read` marks a dry run.

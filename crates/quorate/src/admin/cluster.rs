@@ -7,8 +7,9 @@ use quorate_base::text::shell_quote;
 use quorate_client::args::At;
 use quorate_client::connection::{RequestError, ask_any};
 use quorate_client::legacy;
+use quorate_client::output;
 use quorate_resp::ErrorKind;
-use serde_json::Value;
+use serde_json::{Value, json};
 use std::net::{IpAddr, SocketAddr};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -124,6 +125,7 @@ fn token(at: &At, expires: u64, region: Option<&str>) -> Result<String, String> 
     let (Some(address), Some(token)) = (part(0), part(1)) else {
         return Err("invalid answer from the node".into());
     };
+    output::fields(json!({ "address": address, "token": token, "expires_s": expires }));
     if let Some(listen) = remote_listener(at) {
         // Not part of the command, which scripts take apart and extend.
         eprintln!(

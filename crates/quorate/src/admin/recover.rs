@@ -9,11 +9,12 @@ use quorate_base::ids::NodeId;
 use quorate_base::text::{printable, shell_quote};
 use quorate_client::args::At;
 use quorate_client::connection::RequestError;
+use quorate_client::output;
 use quorate_client::route::Route;
 use quorate_client::survey::{Survey, numbers};
 use quorate_client::terminal::count;
 use quorate_cluster::replica_sets::EventualState;
-use serde_json::Value;
+use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{IsTerminal as _, Write as _};
 use std::process::ExitCode;
@@ -157,6 +158,16 @@ fn run(args: &RecoverArgs) -> Result<String, String> {
     }
     let loss = if gone.is_empty() { EventualLoss::default() } else { find_eventual_loss(&survey) };
     let rules = stuck.iter().any(|it| it.meta).then(|| surviving_rules(at, &left)).transpose()?;
+    let shard = |it: &Stuck| {
+        let from = it.from.map(|at| &left[at].name);
+        json!({ "shard": it.shard, "from": from, "incomplete": it.is_incomplete })
+    };
+    output::fields(json!({
+        "lost_nodes": Vec::from_iter(gone.iter().map(|it| &it.0)),
+        "shards": Vec::from_iter(stuck.iter().map(shard)),
+        "left_down": Vec::from_iter(down.iter().map(|it| it.shard)),
+        "emptied_eventual_shards": loss.empty,
+    }));
     print!("{}{}", forecast(&left, &gone, (&stuck, &down), &loss), rules.unwrap_or_default());
     for space in survey.byzantine().iter().filter(|_| !gone.is_empty()) {
         println!("{}", super::byzantine::recovery_warning(&space.status));
@@ -506,7 +517,7 @@ fn forecast(
 }
 
 fn consents() -> bool {
-    if !std::io::stdin().is_terminal() {
+    if !std::io::stdin().is_terminal() || output::is_json() {
         println!("\nTo do this, run it again with --yes.");
         return false;
     }

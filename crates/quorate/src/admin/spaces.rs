@@ -8,9 +8,11 @@ use crate::cli::byzantine::NewConsistency;
 use crate::cli::{SpaceArgs, SpaceOptions, SpaceVerb};
 use quorate_base::prefix::{self, Wildcard};
 use quorate_base::text::{printable, shell_quote};
+use quorate_client::args::Durability;
 use quorate_client::connection::RequestError;
 use quorate_client::connection::ask_any;
 use quorate_client::legacy;
+use quorate_client::output;
 use quorate_client::survey::Survey;
 use quorate_client::terminal::{Cell, cell, table, warn};
 use quorate_cluster::elections::name_of;
@@ -18,7 +20,7 @@ use quorate_cluster::residency::POSTPONED_REPLY;
 use quorate_cluster::status::MemberStatus;
 use quorate_cluster::{locality, regions};
 use quorate_resp::ErrorCode;
-use serde_json::Value;
+use serde_json::{Value, json};
 use std::process::ExitCode;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
@@ -73,11 +75,14 @@ pub(crate) fn space(args: &SpaceArgs) -> ExitCode {
         {
             Err("--gateways and --members need --consistency byzantine".into())
         }
-        SpaceVerb::List => {
-            ask(args, &["LIST"]).map(|spaces| list(&spaces) + promised(args, &spaces))
-        }
+        SpaceVerb::List => ask(args, &["LIST"])
+            .inspect(|spaces| output::fields(json!({ "spaces": spaces })))
+            .map(|spaces| list(&spaces) + promised(args, &spaces)),
         SpaceVerb::Show { name } => {
-            let space = ask(args, &["SHOW", name]).inspect(|it| warn(check_shown_prefix(it)));
+            let space = ask(args, &["SHOW", name]).inspect(|it| {
+                warn(check_shown_prefix(it));
+                output::fields(json!({ "space": it }));
+            });
             space.map(|space| match is_eventual(&space) {
                 _ if is_byzantine(&space) => byzantine::show(&args.at, name),
                 true => show(&space),
@@ -175,12 +180,25 @@ fn conclude(
     options: &SpaceOptions,
     report: String,
 ) -> Result<String, String> {
+    warn_of_unused(args, name, options);
     let report = report + &warnings_for(args, name, options);
     let is_created = matches!(args.verb, SpaceVerb::Create { .. });
     if options.no_wait || !(is_created || options.strict || options.regions.is_some()) {
         return Ok(report);
     }
     enforcement::wait(args, name, options, report)
+}
+
+/// Warns of options that were accepted, but have no effect.
+fn warn_of_unused(args: &SpaceArgs, name: &str, options: &SpaceOptions) {
+    if options.durability == Some(Durability::Relaxed) {
+        eprintln!("warning: --durability relaxed has no effect: a cluster syncs every write");
+    }
+    if options.max_size.is_some_and(|bytes| bytes > 0)
+        && ask(args, &["SHOW", name]).is_ok_and(|space| space["eviction"] == "noeviction")
+    {
+        eprintln!("warning: --max-size has no effect without an --eviction policy");
+    }
 }
 
 /// Returns a note if the cluster overrides a space's relaxed durability.

@@ -7,6 +7,7 @@ use crate::cli::StatusArgs;
 use crate::tty::terminal_width;
 use quorate_client::args::At;
 use quorate_client::health::{Health, Problem, health, problems, warnings};
+use quorate_client::output;
 use quorate_client::survey::{Led, Survey, SurveyedNode};
 use quorate_client::terminal::{
     Cell, Line, Style, age, bytes, cell, count, duration, folded, short,
@@ -258,6 +259,20 @@ pub(crate) fn node_list(at: &At) -> Result<String, String> {
         row.push(cell(surveyed.address.as_deref().unwrap_or("?")));
         row
     };
+    let node = |surveyed: &SurveyedNode| {
+        let (member, facts) = (survey.member(surveyed.node), surveyed.facts());
+        json!({
+            "node": surveyed.node,
+            "name": member.map(|it| &it.name),
+            "region": member.map(|it| &it.region),
+            "zone": member.map(|it| &it.zone),
+            "state": facts.map_or("unreachable".into(), |it| state(it, member).1),
+            "replicas": facts.map(|it| it.shards.len()),
+            "version": facts.map(|it| &it.version),
+            "address": surveyed.address,
+        })
+    };
+    output::fields(json!({ "nodes": Vec::from_iter(survey.nodes.iter().map(node)) }));
     let titles = [">NODE", "NAME", "REGION", "ZONE", "STATE", ">COPIES", "RELEASE", "ADDRESS"];
     let width = terminal_width().unwrap_or(usize::MAX);
     let lines = folded(&titles, survey.nodes.iter().map(row).collect(), width);

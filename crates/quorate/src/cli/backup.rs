@@ -56,6 +56,11 @@ pub(crate) enum BackupVerb {
         #[command(flatten)]
         how: How,
     },
+    /// List the restorable times, like `quorate restore --list`
+    List {
+        #[command(flatten)]
+        place: Place,
+    },
     /// Check a backup's integrity and list the restorable times
     Verify {
         #[command(flatten)]

@@ -9,6 +9,7 @@ use clap::{Arg, CommandFactory as _, FromArgMatches as _};
 use quorate_client::address::{self, Address, CLIENT_PORT, LOOPBACK};
 use quorate_client::args::{At, Secured};
 use quorate_client::environment;
+use quorate_client::login::Login;
 use std::any::TypeId;
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -19,8 +20,22 @@ impl Cli {
         words: impl IntoIterator<Item = impl Into<OsString> + Clone>,
     ) -> Result<Self, clap::Error> {
         let command = help::with_layout(Self::command(), help::width());
+        let mut words = Vec::from_iter(words.into_iter().map(Into::<OsString>::into));
+        let mut redis_flags = Vec::new();
+        match words.get(1).and_then(|word| word.to_str()) {
+            Some("version") => words[1] = "--version".into(),
+            Some("serve") => redis_flags = quorate_server::take_redis_flags(&mut words),
+            _ => {}
+        }
         let matches = with_common_rules(command).try_get_matches_from(words)?;
         let mut cli = Self::from_arg_matches(&matches)?;
+        if let Command::Serve(args) = &mut cli.command {
+            args.redis_flags = redis_flags;
+        }
+        cli.wants_json = !cli.command.has_own_json()
+            && matches
+                .subcommand()
+                .is_some_and(|(_, given)| matches!(given.try_get_one("json"), Ok(Some(true))));
         if let (Command::Import(args), Some((_, given))) = (&mut cli.command, matches.subcommand())
         {
             args.is_address_named = given.value_source("nodes") == Some(ValueSource::CommandLine);
@@ -71,10 +86,20 @@ impl Command {
         }
     }
 
+    fn has_own_json(&self) -> bool {
+        match self {
+            Self::Status(_) | Self::Plan(_) | Self::Check(_) | Self::Cli(_) => true,
+            Self::Cluster(args) => matches!(args.verb, ClusterVerb::Status { .. }),
+            Self::Residency(args) => args.has_own_json(),
+            _ => false,
+        }
+    }
+
     fn normalize_addresses(&mut self) -> Result<(), String> {
         let at = match self {
             Self::Status(args) => &mut args.at,
             Self::Top(args) => &mut args.at,
+            Self::Cli(args) => args.merge_target()?,
             Self::Cluster(args) => &mut args.at,
             Self::Node(args) => &mut args.at,
             Self::Recover(args) => &mut args.at,
@@ -98,6 +123,7 @@ impl Command {
             Self::Serve(_)
             | Self::Plan(_)
             | Self::Demo(_)
+            | Self::Dev(_)
             | Self::Check(_)
             | Self::Drill(_)
             | Self::Sim(_)
@@ -112,12 +138,20 @@ impl Command {
     }
 }
 
-/// `HOST:PORT` of each node in a list. A `rediss://` URL switches TLS on.
+/// `HOST:PORT` of each node in a list. A URL may have a login, and `rediss://` switches TLS on.
 fn node_addresses(text: &str, secured: &mut Secured) -> Result<Vec<String>, &'static str> {
-    let addresses = address::list(text).map(Address::parse).collect::<Result<Vec<_>, _>>()?;
-    if addresses.is_empty() {
-        return Err("expected at least one HOST:PORT");
+    if text.starts_with(address::UNIX) {
+        return Ok(vec![text.into()]);
     }
-    secured.tls |= addresses.iter().any(|address| address.wants_tls);
-    Ok(addresses.iter().map(|address| address.or(LOOPBACK, CLIENT_PORT)).collect())
+    let mut nodes = Vec::new();
+    for item in address::list(text) {
+        let (item, login) = Login::take_from(item)?;
+        if login.is_some_and(|login| *secured.login.get_or_insert(login.clone()) != login) {
+            return Err("the addresses have different logins");
+        }
+        let address = Address::parse(&item)?;
+        secured.tls |= address.wants_tls;
+        nodes.push(address.or(LOOPBACK, CLIENT_PORT));
+    }
+    if nodes.is_empty() { Err("expected at least one HOST:PORT") } else { Ok(nodes) }
 }

@@ -64,6 +64,7 @@ fn row(arg: &Arg) -> String {
         Some(long) => format!("`--{long}`"),
         None => format!("`{value}`"),
     };
+    let syntax = arg.get_short().map_or(syntax.clone(), |short| format!("`-{short}`, {syntax}"));
     let help = arg.get_long_help().or(arg.get_help()).expect("a description").to_string();
     // A default that is applied after parsing appears only in the help text.
     let stated = help.strip_suffix(']').and_then(|help| help.rsplit_once(" [default: "));

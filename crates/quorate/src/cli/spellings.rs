@@ -142,7 +142,6 @@ fn addresses() {
         ("redis://127.0.0.2:7000/0", Some("127.0.0.2:7000")),
         ("[::1]:7000", Some("[::1]:7000")),
         ("127.0.0.1:70000", None),
-        ("redis://:secret@127.0.0.1:7000", None),
     ] {
         for (n, read) in readers.iter().enumerate() {
             assert_eq!(read(text).as_deref(), expected, "{text:?}, reader {n}");
@@ -166,7 +165,8 @@ fn a_url_can_ask_for_tls_and_its_password_is_not_repeated() {
     let Some(Command::Status(args)) = command("status --at {}", "rediss://a") else { panic!() };
     assert!(args.at.secured.tls);
     assert_eq!(args.at.nodes, ["a:6379"]);
-    let error = Cli::read(["quorate", "status", "--at", "redis://:secret@a"]).unwrap_err();
+    assert!(serve("--join {}", "redis://:secret@a:1").is_none());
+    let error = Cli::read(["quorate", "status", "--at", "redis://:secret@a:b"]).unwrap_err();
     assert!(error.exit_code() == 2 && !error.to_string().contains("secret"), "{error}");
 }
 

@@ -3,9 +3,11 @@
 use super::{html, text};
 use quorate_base::text::{decode_file, printable};
 use quorate_client::args::seconds_flag;
+use quorate_client::output;
 use quorate_client::terminal::count;
 use quorate_cluster::regions;
 use quorate_ledger::{Expected, FORMAT, Report};
+use serde_json::json;
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
@@ -125,6 +127,12 @@ pub(super) fn verify(file: &Path, head: &str, expected: &ExpectedArgs) -> Result
         }
         (summary, missed) = (&report.summary, Vec::new());
     }
+    output::fields(json!({
+        "head": report.head,
+        "later_records": later,
+        "summary": summary,
+        "missed": missed,
+    }));
     println!("{}", text::summary(summary));
     missed.iter().for_each(|what| println!("NOT AS EXPECTED: {}", printable(what)));
     Ok(if summary.gaps.is_empty() && missed.is_empty() {

@@ -10,6 +10,7 @@ use quorate_base::text::prefix_pattern;
 use quorate_client::args::At;
 use quorate_client::connection::Session;
 use quorate_client::import::{Report, Writer};
+use quorate_client::output;
 use quorate_client::terminal::warn;
 use quorate_data::database;
 use quorate_resp::ErrorCode;
@@ -109,6 +110,7 @@ pub(super) fn copy_keys(
         };
         format!("{why}. Keys already written remain{advice}")
     })?;
+    output::fields(report.json());
     let code = if report.has_left() { ExitCode::from(LEFT_OUT) } else { ExitCode::SUCCESS };
     Ok((report.text(false).trim_end().to_owned(), code))
 }

@@ -4,12 +4,14 @@ use super::trial::{Client, Scratch, Trial};
 use super::walk::walk;
 use quorate_backup::restore::{RestorePoint, Source};
 use quorate_client::host::Host;
+use quorate_client::output;
 use quorate_client::terminal::count;
 use quorate_data::commands::read_libraries;
 use quorate_resp::Value;
 use quorate_server::rdb_file;
 use quorate_server::rdb_file::Sink;
 use quorate_server::rdb_file::{Exported, Options};
+use serde_json::json;
 use std::io::Write as _;
 use std::path::Path;
 
@@ -41,6 +43,7 @@ pub(super) fn write(
         Ok(exported.keys)
     });
     let keys = written.inspect_err(|_| drop(std::fs::remove_file(&unfinished)))?;
+    output::fields(json!({ "keys": keys }));
     Ok(format!("{} has {}", path.display(), count(keys as usize, "key")))
 }
 

@@ -15,7 +15,8 @@ use std::collections::BTreeSet;
 use std::fs;
 
 /// Commands that are not run: the page, the heading above them, and the reason.
-const NOT_RUN: [(&str, &str, &str); 22] = [
+const NOT_RUN: [(&str, &str, &str); 23] = [
+    ("README.md", "Three nodes on one machine", "tutorial.rs runs it"),
     ("README.md", "Demo", "runs until it is stopped; demo.rs does the same"),
     ("docs/demo.md", "The demo", "the same"),
     ("docs/demo.md", "Scripting", "the same"),
@@ -171,7 +172,7 @@ mod follow {
         let [serve, test, set, get] = lines(start);
         assert_eq!(test, "cargo test --workspace", "the first tier, which `.ci/run` runs");
         // The binary is already built.
-        let serve = &fill(serve, "cargo run --", "quorate");
+        let [serve, set, get] = &[serve, set, get].map(|it| fill(it, "cargo run --", "quorate"));
         let mut machine = Machine::new("");
         machine.run(serve);
         assert_eq!(machine.run(set), "OK");

@@ -394,6 +394,7 @@ const POLICIES: &[Policy] = &[
             "clap_complete",
             "jiff",
             "rustix",
+            "rustyline",
             "serde",
             "serde_json",
             "strsim",

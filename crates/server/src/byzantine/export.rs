@@ -7,10 +7,12 @@ use quorate_base::hex::hex;
 use quorate_base::{Index, Millis};
 use quorate_byzantine::export::proof::MAGIC;
 use quorate_byzantine::{ExportError, ExportedState, Restored};
+use quorate_client::output;
 use quorate_client::terminal::count;
 use quorate_drivers::byzantine::{self, SpaceJournal};
 use quorate_storage::journal::FileDisk;
 use quorate_storage::store::Store;
+use serde_json::json;
 use std::fs::{self, DirBuilder, File, TryLockError};
 use std::io::{self, ErrorKind, Read as _, Write as _};
 use std::os::unix::fs::DirBuilderExt as _;
@@ -56,6 +58,9 @@ pub fn from_files(
     }
 
     let (summary, digest) = write(&state, state.time(), path)?;
+    output::fields(
+        json!({ "block": state.index(), "sha256": digest, "diverged": state.diverged() }),
+    );
     let mut lines = vec![format!("{} has {summary}", path.display()), format!("SHA-256 {digest}")];
     if !state.is_decided() {
         lines.push(

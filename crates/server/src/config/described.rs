@@ -22,13 +22,14 @@ impl Description {
     pub(super) fn read(
         values: &Values,
         peer_port: impl Fn() -> Result<u16, String>,
+        warnings: &mut Vec<String>,
     ) -> Result<Option<Self>, String> {
         let secret = match (values.text("cluster.secret"), values.text("cluster.secret_file")) {
             (Some(_), Some(_)) => {
                 return Err("the cluster secret and its file are both set; give one of them".into());
             }
             (None, Some(file)) => {
-                Some(read_line(&environment::path(file.into())?, "cluster secret")?)
+                Some(read_line(&environment::path(file.into())?, "cluster secret", warnings)?)
             }
             (secret, None) => secret,
         };

@@ -3,7 +3,8 @@
 //! Values stay text until a setting parses them, so that all sources accept the same spellings and
 //! errors can name the source.
 
-use super::redis_conf;
+use super::redis_conf::translation::{Translation, translate};
+use super::redis_conf::{self, Directives};
 use quorate_base::text::{decode_file, toml_hint};
 use quorate_client::environment::{unquoted, without_line_end};
 use std::collections::BTreeMap;
@@ -117,16 +118,32 @@ pub(super) struct Given {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Place {
+pub(super) enum Place {
     Flag(&'static str),
     Variable(&'static str),
     Line { file: String, line: usize },
+    RedisFlag(String),
+    RedisLine(String),
+}
+
+impl Place {
+    fn precedence(&self) -> u8 {
+        match self {
+            Self::RedisLine(_) => 0,
+            Self::Line { .. } => 1,
+            Self::Variable(_) => 2,
+            Self::RedisFlag(_) => 3,
+            Self::Flag(_) => 4,
+        }
+    }
 }
 
 impl fmt::Display for Place {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Flag(name) | Self::Variable(name) => f.write_str(name),
+            Self::RedisFlag(name) => write!(f, "--{name}"),
+            Self::RedisLine(line) => f.write_str(line),
             Self::Line { file, line } => write!(f, "{file}, line {line}"),
         }
     }
@@ -158,6 +175,28 @@ impl Values {
         self.0.get(setting).map(|given| given.text.clone())
     }
 
+    /// Sets a value, or returns the source that takes precedence.
+    pub(super) fn offer(
+        &mut self,
+        setting: &'static str,
+        text: String,
+        place: Place,
+    ) -> Result<(), Place> {
+        if let Some(given) =
+            self.0.get(setting).filter(|it| it.place.precedence() > place.precedence())
+        {
+            return Err(given.place.clone());
+        }
+        self.give(setting, text, place);
+        Ok(())
+    }
+
+    pub(super) fn has_directive(&self, setting: &'static str) -> bool {
+        self.0
+            .get(setting)
+            .is_some_and(|it| matches!(it.place, Place::RedisFlag(_) | Place::RedisLine(_)))
+    }
+
     fn give(&mut self, setting: &'static str, text: String, place: Place) {
         if !text.is_empty() {
             self.0.insert(setting, Given { text, place });
@@ -173,20 +212,32 @@ pub(super) struct Settings {
     pub(super) spaces: Vec<(String, Values)>,
     /// Probable mistakes.
     pub(super) warnings: Vec<String>,
+    pub(super) redis: Translation,
 }
 
 impl Settings {
     /// Merges the file, the environment and the flags, in rising precedence. `flags` are keyed by
     /// setting name.
     pub(super) fn read(
-        file: Option<&Path>,
+        files: &[&Path],
+        redis_flags: &[Vec<String>],
         environment: impl IntoIterator<Item = (String, String)>,
         flags: impl IntoIterator<Item = (&'static str, Option<String>)>,
     ) -> Result<Self, String> {
         let mut settings = Self::default();
-        if let Some(path) = file {
-            settings.read_file(&path.display().to_string(), &text_of(path)?)?;
+        let mut directives = Directives::default();
+        for path in files {
+            let text = text_of(path)?;
+            if path.extension().is_none_or(|it| it != "toml")
+                && DeTable::parse(&text).is_err()
+                && redis_conf::is_redis_conf(&text)
+            {
+                directives.add_file(path, &text);
+            } else {
+                settings.read_file(&path.display().to_string(), &text)?;
+            }
         }
+        directives.add_flags(redis_flags);
         let variables =
             environment.into_iter().map(|(name, text)| (name.to_ascii_uppercase(), text));
         let variables: Vec<_> = variables.collect();
@@ -198,6 +249,7 @@ impl Settings {
                 SETTINGS.iter().find(|(name, ..)| *name == setting).expect("a setting");
             settings.values.give(setting, text.unwrap_or_default(), Place::Flag(flag));
         }
+        settings.redis = translate(&directives, &mut settings.values)?;
         for (variable, text) in &variables {
             settings.warnings.extend(settings.false_protection(variable, text));
         }
@@ -252,9 +304,6 @@ impl Settings {
             line: text.as_bytes()[..at.min(text.len())].iter().filter(|b| **b == b'\n').count() + 1,
         };
         let table = DeTable::parse(text).map_err(|error| {
-            if let Some(translated) = redis_conf::translate(text) {
-                return format!("{file} is a Redis configuration file. {translated}");
-            }
             let at = error.span().map_or(0, |span| span.start);
             let hint = toml_hint(text, at, error.message().contains("quoted"));
             format!("{}: {}{hint}", line(at), error.message())
@@ -316,13 +365,19 @@ impl Settings {
         let setting = names.into_iter().find(|known| *known == name);
         let setting = setting.ok_or_else(|| unknown(&at, name, &names))?;
         let text = text_of_value(&at, setting, value)?;
+        let is_secret = ["requirepass", "sentinel_password", "cluster.secret"].contains(&setting);
+        if is_secret && !value.get_ref().is_str() && text.len() != value.span().len() {
+            self.warnings.push(format!(
+                "{at}: {name} has no quotes, so it is read as a number, without its underscores"
+            ));
+        }
         self.values.give(setting, text, at);
         Ok(())
     }
 }
 
 /// Reads a text file, accepting the byte order marks and UTF-16 that Windows editors write.
-fn text_of(path: &Path) -> Result<String, String> {
+pub(super) fn text_of(path: &Path) -> Result<String, String> {
     let file = path.display();
     if path.is_dir() {
         return Err(format!(
@@ -367,6 +422,11 @@ fn text_of_value(at: &Place, name: &str, value: &Spanned<DeValue<'_>>) -> Result
 }
 
 fn unknown(at: &Place, name: &str, known: &[&'static str]) -> String {
+    if closest(name, known.iter().copied()).is_none() && redis_conf::is_directive(name) {
+        return format!(
+            "{at}: '{name}' is not a setting, but a Redis directive; pass it as --{name}, or in a redis.conf"
+        );
+    }
     let last = name.rsplit('.').next().unwrap_or(name);
     let elsewhere = known.iter().find(|known| known.rsplit('.').next() == Some(last));
     let meant = elsewhere.copied().or_else(|| closest(name, known.iter().copied()));
@@ -406,10 +466,10 @@ mod tests {
         let error = workers(&settings).unwrap_err();
         assert_eq!(error, "q.toml, line 2: invalid workers 'many': expected a number");
         let environment = [("QUORATE_WORKERS".to_owned(), "'7'".to_owned())];
-        let settings = Settings::read(None, environment.clone(), []).unwrap();
+        let settings = Settings::read(&[], &[], environment.clone(), []).unwrap();
         assert_eq!(workers(&settings), Ok(Some(7)));
         let flags = [("workers", Some("x".to_owned()))];
-        let settings = Settings::read(None, environment, flags).unwrap();
+        let settings = Settings::read(&[], &[], environment, flags).unwrap();
         assert_eq!(
             workers(&settings).unwrap_err(),
             "--workers: invalid workers 'x': expected a number"
@@ -441,7 +501,7 @@ mod tests {
         }
         let variables = ["QUORATE_MEMROY", "QUORATE_SERVICE_HOST", "PATH"]
             .map(|name| (name.into(), "1".into()));
-        let settings = Settings::read(None, variables, []).unwrap();
+        let settings = Settings::read(&[], &[], variables, []).unwrap();
         assert_eq!(
             settings.warnings,
             ["QUORATE_MEMROY is not a setting; did you mean QUORATE_MEMORY?"]
@@ -457,11 +517,11 @@ mod tests {
             std::iter::once(0xFEFF).chain(text.encode_utf16()).flat_map(u16::to_le_bytes).collect();
         for bytes in [text.into(), [&b"\xEF\xBB\xBF"[..], text.as_bytes()].concat(), wide] {
             std::fs::write(&path, bytes).unwrap();
-            let settings = Settings::read(Some(&path), [], []).unwrap();
+            let settings = Settings::read(&[&path], &[], [], []).unwrap();
             assert_eq!(settings.values.text("zone").as_deref(), Some("é"));
         }
         std::fs::write(&path, b"zone = \"\xE9\"").unwrap();
-        assert!(Settings::read(Some(&path), [], []).unwrap_err().contains("UTF-8"));
-        assert!(Settings::read(Some(dir.path()), [], []).unwrap_err().contains("is a directory"));
+        assert!(Settings::read(&[&path], &[], [], []).unwrap_err().contains("UTF-8"));
+        assert!(Settings::read(&[dir.path()], &[], [], []).unwrap_err().contains("is a directory"));
     }
 }

@@ -77,8 +77,10 @@ impl Listening {
 
 /// Parses one address or a list.
 pub(super) fn addresses(text: &str) -> Option<Vec<SocketAddr>> {
-    let one = |text| address::to_listen(text, Ipv4Addr::LOCALHOST.into());
-    let all = one(text).map(|it| vec![it]).or_else(|| address::list(text).map(one).collect());
+    let one = |text: &str| address::to_listen(text, Ipv4Addr::LOCALHOST.into());
+    let host = text.trim().parse().ok().map(|ip| SocketAddr::new(ip, address::CLIENT_PORT));
+    let all =
+        one(text).or(host).map(|it| vec![it]).or_else(|| address::list(text).map(one).collect());
     all.filter(|all| !all.is_empty())
 }
 

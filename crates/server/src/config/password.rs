@@ -25,11 +25,16 @@ impl fmt::Debug for Password {
 
 impl Password {
     /// Returns the configured password, if any.
-    pub(super) fn read(values: &Values) -> Result<Option<Self>, String> {
+    pub(super) fn read(
+        values: &Values,
+        warnings: &mut Vec<String>,
+    ) -> Result<Option<Self>, String> {
         match (values.text("requirepass"), values.text("requirepass_file")) {
             (None, None) => Ok(None),
             (Some(password), None) => Ok(Some(Self::new(&password))),
-            (None, Some(file)) => Self::from_file(&environment::path(file.into())?).map(Some),
+            (None, Some(file)) => {
+                Self::from_file(&environment::path(file.into())?, warnings).map(Some)
+            }
             (Some(_), Some(_)) => {
                 Err("requirepass and requirepass_file are both set; give one of them".into())
             }
@@ -41,13 +46,17 @@ impl Password {
         Self { digest: digest.as_ref().iter().map(|byte| format!("{byte:02x}")).collect() }
     }
 
-    fn from_file(path: &Path) -> Result<Self, String> {
-        read_line(path, "password").map(|it| Self::new(&it))
+    fn from_file(path: &Path, warnings: &mut Vec<String>) -> Result<Self, String> {
+        read_line(path, "password", warnings).map(|it| Self::new(&it))
     }
 }
 
 /// Reads a file with one line, which holds the secret `what`.
-pub(super) fn read_line(path: &Path, what: &str) -> Result<String, String> {
+pub(super) fn read_line(
+    path: &Path,
+    what: &str,
+    warnings: &mut Vec<String>,
+) -> Result<String, String> {
     let invalid = |why: &str| format!("cannot read the {what} from {}: {why}", path.display());
     let mut text = String::new();
     std::fs::File::open(path)
@@ -61,6 +70,12 @@ pub(super) fn read_line(path: &Path, what: &str) -> Result<String, String> {
     } else if password.contains(['\r', '\n']) {
         Err(invalid("the file has more than one line"))
     } else {
+        if password.trim() != password {
+            warnings.push(format!(
+                "the {what} in {} begins or ends with white space, which counts as part of it",
+                path.display()
+            ));
+        }
         Ok(password.into())
     }
 }
@@ -73,10 +88,14 @@ mod tests {
     fn a_file_has_one_line_with_the_password() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("password");
-        assert!(Password::from_file(&path).unwrap_err().contains("cannot read the password"));
+        assert!(
+            Password::from_file(&path, &mut Vec::new())
+                .unwrap_err()
+                .contains("cannot read the password")
+        );
         let read = |text: &str| {
             std::fs::write(&path, text).unwrap();
-            Password::from_file(&path)
+            Password::from_file(&path, &mut Vec::new())
         };
         for text in [" 'a b'", " 'a b'\n", "\u{feff} 'a b'\r\n"] {
             assert_eq!(read(text), Ok(Password::new(" 'a b'")), "{text:?}");

@@ -1,98 +1,154 @@
-//! Recognises a `redis.conf` and suggests the equivalent Quorate settings.
+//! Reads Redis directives from a `redis.conf` and from flags.
+//!
+//! `catalog.rs` classifies them, and `translation.rs` turns them into settings and commands.
 
-use quorate_base::units;
-use quorate_data::eviction::Eviction;
-use std::fmt::Write as _;
+mod catalog;
+pub(crate) mod translation;
 
-/// Directives that identify a `redis.conf`.
-const KNOWN: [&str; 12] = [
-    "port",
-    "bind",
-    "dir",
-    "save",
-    "maxmemory",
-    "appendonly",
-    "appendfsync",
-    "requirepass",
-    "protected-mode",
-    "daemonize",
-    "dbfilename",
-    "cluster-enabled",
-];
+use super::given::text_of;
+use crate::args::ServeArgs;
+pub(super) use catalog::is_directive;
+use clap::Args as _;
+use quorate_data::parse::glob;
+use quorate_resp::split_words;
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
 
-/// Returns the equivalent settings; `None` if `text` is not a Redis configuration.
-pub(super) fn translate(text: &str) -> Option<String> {
-    let lines =
-        text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
-    let words: Vec<(String, &str)> = lines
-        .map(|line| line.split_once(char::is_whitespace).unwrap_or((line, "")))
-        .map(|(name, value)| (name.to_ascii_lowercase(), value.trim().trim_matches('"')))
-        .collect();
-    let has_equals = words.iter().any(|(_, value)| value.starts_with('='));
-    if has_equals || !words.iter().any(|(name, _)| KNOWN.contains(&&**name)) {
-        return None;
-    }
-    // The last occurrence wins.
-    let value =
-        |name: &str| words.iter().rev().find(|(known, _)| known == name).map(|(_, value)| *value);
-    let mut out = String::from("The equivalent Quorate settings are:\n");
-    let port = value("port").and_then(|port| port.parse::<u16>().ok()).unwrap_or(6379);
-    let host =
-        value("bind").and_then(|hosts| hosts.split_whitespace().next()).unwrap_or("127.0.0.1");
-    let host = match host.trim_start_matches('-') {
-        "*" => "0.0.0.0".to_owned(),
-        host if host.contains(':') => format!("[{host}]"),
-        host => host.to_owned(),
-    };
-    let _ = write!(out, "\n  listen = \"{host}:{port}\"");
-    if let Some(bytes) = value("maxmemory").and_then(units::size).filter(|bytes| *bytes > 0) {
-        let policy = value("maxmemory-policy").and_then(|name| Eviction::named(name.as_bytes()));
-        let _ = match policy.filter(|policy| *policy != Eviction::Never) {
-            Some(policy) => {
-                write!(out, "\n  max_size = \"{bytes}\"\n  eviction = \"{}\"", policy.name())
-            }
-            None => write!(out, "\n  memory = \"{bytes}\""),
-        };
-    }
-    match value("appendfsync") {
-        Some("always") => out += "\n  durability = \"sync\"",
-        Some(_) => {
-            out += "\n  durability = \"relaxed\"     # on disk within a second, as with everysec";
-        }
-        None => {}
-    }
-    if value("requirepass").is_some() {
-        out += "\n  requirepass_file = \"FILE\"   # with the password as its only line";
-    }
-    if value("requirepass").is_some() || words.iter().any(|(name, _)| name == "user") {
-        out += "\n\nUsers and passwords are kept with the data: docs/users.md.";
-    }
-    if value("tls-port").is_some() || value("tls-cert-file").is_some() {
-        out += "\n\nTLS: docs/tls.md.";
-    }
-    Some(out)
+/// Files that a `redis.conf` may include, directly or not.
+/// At the bound: the node does not start.
+const INCLUDES_MAX: usize = 256;
+
+#[derive(Clone)]
+pub(super) struct Directive {
+    name: String,
+    values: Vec<String>,
+    /// The file and line; `None` for a flag.
+    line: Option<String>,
+    /// Why the line, or the file that it names, is unreadable.
+    error: Option<String>,
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_redis_conf_is_translated() {
-        let text = "# Redis\nbind * -::*\nport 6380\nmaxmemory 4gb\nappendfsync everysec\nrequirepass \"secret\"\n";
-        let told = translate(text).unwrap();
-        for part in
-            ["listen = \"0.0.0.0:6380\"", "memory = \"4294967296\"", "\"relaxed\"", "users.md"]
-        {
-            assert!(told.contains(part), "{told}");
+/// Removes the flags that only Redis has from the command line of `serve`, and returns them.
+pub fn take_redis_flags(words: &mut Vec<OsString>) -> Vec<Vec<String>> {
+    let own = ServeArgs::augment_args(clap::Command::new("serve"));
+    let (mut flags, mut is_taking) = (Vec::<Vec<String>>::new(), false);
+    words.retain(|word| {
+        let word = word.to_string_lossy();
+        if let Some(flag) = word.strip_prefix("--") {
+            let parts = Vec::from_iter(flag.splitn(2, ['=', ' ']).map(str::to_owned));
+            is_taking = is_directive(&parts[0])
+                && own.get_arguments().all(|it| it.get_long() != Some(&parts[0]));
+            flags.extend(is_taking.then_some(parts));
+        } else if let Some(flag) = flags.last_mut().filter(|_| is_taking) {
+            flag.push(word.into());
         }
-        assert!(
-            told.contains("requirepass_file") && !told.contains("secret"),
-            "passwords are not repeated"
-        );
-        let told = translate(&format!("{text}maxmemory-policy allkeys-lru\n")).unwrap();
-        assert!(told.contains("max_size = \"4294967296\"\n  eviction = \"allkeys-lru\""), "{told}");
-        assert_eq!(translate("port = 6380"), None);
-        assert_eq!(translate("what is this"), None);
+        !is_taking
+    });
+    flags
+}
+
+/// Whether the text has a directive, and no TOML assignment.
+pub(super) fn is_redis_conf(text: &str) -> bool {
+    let words =
+        || lines(text).map(|(_, line)| line.split_once(char::is_whitespace).unwrap_or((line, "")));
+    words().any(|(name, _)| !name.contains('=') && is_directive(name))
+        && !words().any(|(name, rest)| name.contains('=') || rest.trim_start().starts_with("= "))
+}
+
+fn lines(text: &str) -> impl Iterator<Item = (usize, &str)> {
+    let end = if text.contains('\n') { '\n' } else { '\r' };
+    (1..)
+        .zip(text.split(end).map(str::trim))
+        .filter(|(_, it)| !it.is_empty() && !it.starts_with('#'))
+}
+
+/// Directives in the order given, with those of included files in place.
+#[derive(Default)]
+pub(super) struct Directives {
+    all: Vec<Directive>,
+    includes: usize,
+}
+
+impl Directives {
+    pub(super) fn add_file(&mut self, path: &Path, text: &str) {
+        for (number, line) in lines(text) {
+            let place = Some(format!("{}, line {number}", path.display()));
+            let words = split_words(line.as_bytes())
+                .and_then(|words| words.into_iter().map(|it| String::from_utf8(it).ok()).collect());
+            match words {
+                Some(words) => self.add(words, place, path),
+                None => self.all.push(Directive {
+                    name: line.split_whitespace().take(1).collect(),
+                    values: Vec::new(),
+                    line: place,
+                    error: Some("it has unbalanced quotes, or bytes that are not text".into()),
+                }),
+            }
+        }
     }
+
+    pub(super) fn add_flags(&mut self, flags: &[Vec<String>]) {
+        flags.iter().for_each(|words| self.add(words.clone(), None, Path::new("")));
+    }
+
+    fn add(&mut self, mut values: Vec<String>, line: Option<String>, file: &Path) {
+        let name = values.remove(0).to_ascii_lowercase();
+        let error = match (&*name, &values[..]) {
+            ("include", [pattern]) => self.include(pattern, file).err(),
+            _ => None,
+        };
+        self.all.push(Directive { name, values, line, error });
+    }
+
+    fn include(&mut self, pattern: &str, from: &Path) -> Result<(), String> {
+        let candidates = [self.resolve(pattern), from.with_file_name(pattern)];
+        let found = candidates.iter().map(|it| matching(it)).find(|it| !it.is_empty());
+        if found.is_none() && !pattern.contains(['*', '?', '[']) {
+            return Err(format!("there is no file {pattern}"));
+        }
+        for path in found.unwrap_or_default() {
+            self.includes += 1;
+            if self.includes > INCLUDES_MAX {
+                return Err(format!("over {INCLUDES_MAX} files are included, perhaps in a cycle"));
+            }
+            self.add_file(&path, &text_of(&path)?);
+        }
+        Ok(())
+    }
+
+    /// Returns the value of a directive's last occurrence.
+    fn value(&self, name: &str) -> Option<&str> {
+        self.all.iter().rfind(|it| it.name == name)?.values.first().map(String::as_str)
+    }
+
+    /// Redis resolves paths in `dir`.
+    fn resolve(&self, path: &str) -> PathBuf {
+        Path::new(self.value("dir").unwrap_or_default()).join(path)
+    }
+}
+
+/// Returns the paths that match a pattern, sorted. One that cannot be searched is returned too, so that
+/// reading it fails.
+fn matching(pattern: &Path) -> Vec<PathBuf> {
+    let mut paths = vec![PathBuf::from(".")];
+    for part in pattern {
+        let wanted = part.as_encoded_bytes();
+        let expand = |parent: PathBuf| match std::fs::read_dir(&parent) {
+            Ok(entries) if wanted.iter().any(|it| b"*?[".contains(it)) => {
+                let names = entries.flatten().map(|it| it.file_name());
+                names
+                    .filter(|it| {
+                        glob(wanted, it.as_encoded_bytes())
+                            && !it.as_encoded_bytes().starts_with(b".")
+                    })
+                    .map(|it| parent.join(it))
+                    .collect()
+            }
+            _ => vec![parent.join(part)],
+        };
+        paths = paths.into_iter().flat_map(expand).collect();
+    }
+    paths.retain(|it| it.try_exists().unwrap_or(true));
+    paths.sort_unstable();
+    paths
 }

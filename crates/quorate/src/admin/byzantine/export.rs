@@ -5,9 +5,11 @@ use quorate_byzantine::export::proof;
 use quorate_byzantine::origin::{self, Origin, sha256};
 use quorate_byzantine::proof::ProofError;
 use quorate_byzantine::{Charter, ExportedState};
+use quorate_client::output;
 use quorate_client::terminal::warn;
 use quorate_server::byzantine::charter_file::quoted;
 use quorate_server::byzantine::export::proof_path;
+use serde_json::json;
 use std::fs::{self, File};
 use std::io::Read as _;
 use std::path::Path;
@@ -51,6 +53,15 @@ pub(super) fn verify(trusted: &[Charter], path: &Path) -> Result<String, String>
     if charter.version > 1 || trusted.iter().any(|it| it.version > 1) {
         text += "\nNot signed: that the signers are still members. Retired keys can still sign for their version.";
     }
+    output::fields(json!({
+        "kind": "export",
+        "block": state.index(),
+        "time_ms": state.time(),
+        "sha256": hex(&sha256(&file)),
+        "charter": super::verify::charter_json(charter),
+        "not_signed": Vec::from_iter(text.split("\nNot signed: ").skip(1)),
+    }));
+
     Ok(text)
 }
 

@@ -3,10 +3,12 @@
 use quorate_base::text::printable;
 use quorate_client::args::At;
 use quorate_client::health::byzantine_problems;
+use quorate_client::output;
 use quorate_client::survey::Survey;
 use quorate_client::survey::byzantine::ByzantineSpace;
 use quorate_client::terminal::{Line, Style, bytes, cell, count, fitted, table};
 use quorate_cluster::status::ByzantineStatus;
+use serde_json::json;
 
 pub(in crate::admin) fn show(at: &At, name: &str) -> String {
     let Some(space) = Survey::take(at).byzantine().into_iter().find(|it| it.status.name == name)
@@ -15,6 +17,7 @@ pub(in crate::admin) fn show(at: &At, name: &str) -> String {
             "space '{name}' is byzantine; `quorate status` says why it has no status. If it was forgotten, `quorate space drop {name}` frees its prefix"
         );
     };
+    output::fields(json!({ "byzantine": space }));
     let status = &space.status;
     let mut text = format!(
         "name        {name}\nprefix      {}\nconsistency byzantine\n",

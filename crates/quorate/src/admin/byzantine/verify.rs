@@ -3,8 +3,10 @@
 use quorate_base::hex::hex;
 use quorate_byzantine::proof::Kind;
 use quorate_byzantine::{Charter, MemberId, Request, evidence, history, receipt};
+use quorate_client::output;
 use quorate_resp::Value;
 use quorate_server::byzantine::charter_file;
+use serde_json::json;
 use std::io::IsTerminal as _;
 use std::path::Path;
 
@@ -35,7 +37,10 @@ pub(super) fn verify(
 
     match Kind::of(&digits) {
         Some(Kind::History) => {
-            let lines = verify_history(charter, &digits)?.into_iter().map(|it| {
+            let history = verify_history(charter, &digits)?;
+            let charters = Vec::from_iter(history.iter().map(charter_json));
+            output::fields(json!({ "kind": "history", "charters": charters }));
+            let lines = history.iter().map(|it| {
                 format!("\nversion {}, fingerprint {}", it.version, hex(&it.fingerprint()))
             });
             return Ok(format!(
@@ -83,6 +88,17 @@ pub(super) fn verify(
         eprintln!("note: the text beside the receipt is not signed, and was ignored");
     }
     let name = |id: &MemberId| charter.members[id].name.as_str();
+    output::fields(json!({
+        "kind": "receipt",
+        "command": Vec::from_iter(args.iter().map(|arg| arg.escape_ascii().to_string())),
+        "reply": proof.reply.escape_ascii().to_string(),
+        "time_ms": proof.time,
+        "block": proof.index,
+        "gateway": name(&proof.gateway),
+        "signers": Vec::from_iter(proof.signers.iter().map(name)),
+        "charter": charter_json(charter),
+        "not_signed": Vec::from_iter(unsigned.split("\nNot signed: ").skip(1)),
+    }));
     Ok(format!(
         "The receipt is valid. It proves:\ncommand    {}\nreply      {}\ntime       {}\n\
          block      {} of space '{}'\ngateway    {}\nsigned by  {}\ncharter    version {}, fingerprint {}{unsigned}",
@@ -119,6 +135,12 @@ fn verify_evidence(charter: &Charter, text: &str) -> Result<String, String> {
     let proof = evidence::verify(charter, text)
         .map_err(|why| format!("the evidence is NOT valid: {why}"))?;
     let member = &charter.members[&proof.replica];
+    output::fields(json!({
+        "kind": "evidence",
+        "key": hex(&member.key.0),
+        "block": proof.index,
+        "round": proof.round,
+    }));
     Ok(format!(
         "The evidence is valid. It proves that key {} signed conflicting votes for block {} in round {}.\nNot signed: your file gives that key to {}.",
         hex(&member.key.0),
@@ -126,4 +148,8 @@ fn verify_evidence(charter: &Charter, text: &str) -> Result<String, String> {
         proof.round,
         charter_file::quoted(member.name.as_bytes())
     ))
+}
+
+pub(super) fn charter_json(charter: &Charter) -> serde_json::Value {
+    json!({ "version": charter.version, "fingerprint": hex(&charter.fingerprint()) })
 }

@@ -162,7 +162,7 @@ impl Machine {
 
     /// Runs a command. On failure, returns its output as the error.
     pub(crate) fn attempt(&mut self, line: &str) -> Result<String, String> {
-        if line.starts_with("quorate serve") {
+        if line.starts_with("quorate serve") || line.starts_with("quorate dev") {
             self.serve(line);
             return Ok(String::new());
         }
@@ -197,6 +197,7 @@ impl Machine {
     fn serve(&mut self, line: &str) {
         let listen = line
             .split_once("--listen ")
+            .or(line.split_once("--port "))
             .and_then(|(_, rest)| rest.split([':', ' ']).find_map(|part| part.parse::<u16>().ok()));
         let port = listen.unwrap_or(CLIENTS);
         let address = self.address(port);

@@ -30,6 +30,7 @@ impl Login {
         if needs_tls || setting(node, "tls-replication")? == "yes" {
             login.tls = Secured {
                 tls: true,
+                login: None,
                 cacert: file(node, "tls-replication-ca-file")?,
                 cert: file(node, "tls-client-cert-file")?,
                 key: file(node, "tls-client-key-file")?,

@@ -1,0 +1,73 @@
+//! Standard output of a subcommand: its text, or with `--json` one object at its end.
+
+use quorate_base::text::printable_lines;
+use serde_json::{Map, Value, json};
+use std::fmt;
+use std::io::Write as _;
+use std::process::ExitCode;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+#[derive(Default)]
+struct Captured {
+    text: String,
+    fields: Map<String, Value>,
+}
+
+/// Like standard output itself, this belongs to the whole process.
+fn captured() -> MutexGuard<'static, Option<Captured>> {
+    static CAPTURED: Mutex<Option<Captured>> = Mutex::new(None);
+    CAPTURED.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Runs a subcommand, and prints its result as JSON.
+pub fn as_json(run: impl FnOnce() -> ExitCode) -> ExitCode {
+    *captured() = Some(Captured::default());
+    let code = run();
+    let Captured { text, mut fields } = captured().take().unwrap_or_default();
+    fields.insert("ok".into(), (code == ExitCode::SUCCESS).into());
+    fields.insert("text".into(), text.trim().into());
+    match writeln!(std::io::stdout(), "{:#}", Value::Object(fields)) {
+        Ok(()) => code,
+        Err(error) => fail(&format!("cannot write the result: {error}")),
+    }
+}
+
+/// Whether the text is held back for the JSON result.
+pub fn is_json() -> bool {
+    captured().is_some()
+}
+
+/// Prints text, ignoring errors.
+pub fn print(text: fmt::Arguments<'_>) {
+    let text = text.to_string();
+    match &mut *captured() {
+        Some(captured) => captured.text += &text,
+        None => drop(std::io::stdout().write_all(text.as_bytes())),
+    }
+}
+
+/// Adds the fields of an object to the JSON result.
+pub fn fields(object: Value) {
+    let Value::Object(object) = object else { panic!("fields come as an object") };
+    if let Some(captured) = &mut *captured() {
+        captured.fields.extend(object);
+    }
+}
+
+/// Reports why the subcommand has failed.
+pub fn fail(why: &str) -> ExitCode {
+    eprintln!("quorate: {}", printable_lines(why));
+    fields(json!({ "error": why }));
+    ExitCode::FAILURE
+}
+
+/// Prints a subcommand's result, and returns its exit code.
+pub fn end(result: Result<String, String>) -> ExitCode {
+    match result {
+        Ok(text) => {
+            println!("{}", printable_lines(&text));
+            ExitCode::SUCCESS
+        }
+        Err(why) => fail(&why),
+    }
+}

@@ -1,0 +1,185 @@
+//! The shell's connection. After a failure, the next command reconnects with the same login and database.
+
+use super::replies::{self, Format};
+use quorate_client::args::At;
+use quorate_client::connection::Session;
+use quorate_client::login::Login;
+use quorate_resp::{Value, write_request};
+use std::io::Write as _;
+use std::time::Duration;
+
+/// Blocking commands and subscriptions wait as long as the user does.
+const FOREVER: Duration = Duration::from_secs(1 << 30);
+
+pub(super) struct Client {
+    at: At,
+    session: Option<Session>,
+    database: u32,
+    format: Format,
+    transaction: Option<Transaction>,
+    /// The connection has broken during `WATCH` or `MULTI`, so the next commands would run unprotected.
+    has_lost_transaction: bool,
+    is_watching: bool,
+    has_seen_error: bool,
+}
+
+/// The queued commands.
+type Transaction = Vec<Vec<Vec<u8>>>;
+
+impl Client {
+    pub(super) fn new(at: At, database: u32, format: Format) -> Self {
+        Self {
+            at,
+            session: None,
+            database,
+            format,
+            transaction: None,
+            has_lost_transaction: false,
+            is_watching: false,
+            has_seen_error: false,
+        }
+    }
+
+    pub(super) fn in_transaction(&self) -> bool {
+        self.transaction.is_some() || self.has_lost_transaction
+    }
+
+    pub(super) fn has_seen_error(&self) -> bool {
+        self.has_seen_error
+    }
+
+    pub(super) fn is_connected(&self) -> bool {
+        self.session.is_some()
+    }
+
+    pub(super) fn prompt(&self) -> String {
+        let node = self.session.as_ref().map_or("not connected", Session::address);
+        let database =
+            if self.database == 0 { String::new() } else { format!("[{}]", self.database) };
+        format!("{node}{database}{}> ", if self.in_transaction() { "(TX)" } else { "" })
+    }
+
+    /// Runs a command of the shell itself, on a connection whose state the user cannot have changed.
+    pub(super) fn ask(&self, words: &[&str]) -> Result<serde_json::Value, String> {
+        Ok(quorate_client::connection::ask_any(&self.at, words, Duration::ZERO)?)
+    }
+
+    pub(super) fn connect(&mut self) -> Result<&mut Session, String> {
+        if self.session.is_none() {
+            let mut session = Session::open(&self.at, FOREVER)?;
+            if self.database != 0 {
+                session.send(format!("SELECT {}\r\n", self.database).as_bytes())?;
+                session
+                    .receive()?
+                    .map_err(|why| format!("cannot select database {}: {why}", self.database))?;
+            }
+            self.session = Some(session);
+        }
+        Ok(self.session.as_mut().expect("it has just connected"))
+    }
+
+    /// Runs a command and prints its replies. An error reply is not a failure.
+    pub(super) fn execute(&mut self, words: &[Vec<u8>]) -> Result<(), String> {
+        if words.is_empty() {
+            return Ok(());
+        }
+        let name = name_of(words);
+        if self.has_lost_transaction {
+            self.has_lost_transaction = !["exec", "discard", "reset"].contains(&&*name);
+            let advice = if self.has_lost_transaction { "; end it with DISCARD" } else { "" };
+            return Err(format!("the transaction was lost with its connection{advice}"));
+        }
+        if self.session.is_none()
+            && let Some(login) = login_of(words)
+        {
+            self.at.secured.login = Some(login);
+        }
+        self.connect()?;
+        let mut session = self.session.take().expect("it has connected");
+        match self.exchange(&mut session, &name, words) {
+            Ok(stays_open) => {
+                self.session = stays_open.then_some(session);
+                Ok(())
+            }
+            Err(why) => {
+                let was_open =
+                    self.transaction.take().is_some() | std::mem::take(&mut self.is_watching);
+                self.has_lost_transaction = was_open && !["exec", "discard"].contains(&&*name);
+                Err(why)
+            }
+        }
+    }
+
+    /// Returns whether the connection stays open.
+    fn exchange(
+        &mut self,
+        session: &mut Session,
+        name: &str,
+        words: &[Vec<u8>],
+    ) -> Result<bool, String> {
+        let address = session.address().to_owned();
+        let lost = |why| format!("lost {address}: {why}; the command may have executed");
+        let mut request = Vec::new();
+        write_request(&mut request, words);
+        session.send(&request).map_err(lost)?;
+        let is_queued = self.transaction.is_some();
+        let mut expected = match name {
+            "subscribe" | "psubscribe" | "ssubscribe" | "monitor" if !is_queued => usize::MAX,
+            "unsubscribe" | "punsubscribe" | "sunsubscribe" if !is_queued => words.len().max(2) - 1,
+            _ => 1,
+        };
+        while expected > 0 {
+            let reply = match session.receive_value() {
+                Err(_) if name == "shutdown" => return Ok(false),
+                reply => reply.map_err(lost)?,
+            };
+            let text = replies::format(self.format.of_command(words), &reply);
+            std::io::stdout()
+                .write_all(&text)
+                .map_err(|error| format!("cannot print the reply: {error}"))?;
+            if matches!(reply, Value::Push(_)) && !name.ends_with("subscribe") {
+                continue;
+            }
+            self.track(words, &reply);
+            expected = if matches!(reply, Value::Error(_)) { 0 } else { expected - 1 };
+        }
+        Ok(true)
+    }
+
+    /// Follows the state of the connection.
+    fn track(&mut self, words: &[Vec<u8>], reply: &Value) {
+        let is_error = matches!(reply, Value::Error(_));
+        self.has_seen_error |= is_error;
+        match (&*name_of(words), &mut self.transaction) {
+            ("exec" | "discard", Some(queued)) => {
+                let queued = std::mem::take(queued);
+                (self.transaction, self.is_watching) = (None, false);
+                if let Value::Array(replies) = reply {
+                    queued.iter().zip(replies).for_each(|(words, reply)| self.track(words, reply));
+                }
+            }
+            _ if is_error => {}
+            ("reset", _) => (self.transaction, self.is_watching, self.database) = (None, false, 0),
+            (_, Some(queued)) => queued.push(words.to_vec()),
+            ("multi", _) => self.transaction = Some(Vec::new()),
+            (name @ ("watch" | "unwatch"), _) => self.is_watching = name == "watch",
+            ("select", _) => self.database = name_of(&words[1..]).parse().unwrap_or(self.database),
+            _ => self.at.secured.login = login_of(words).or(self.at.secured.login.take()),
+        }
+    }
+}
+
+/// Returns the first word in lower case.
+pub(super) fn name_of(words: &[Vec<u8>]) -> String {
+    words.first().map_or(String::new(), |word| String::from_utf8_lossy(word).to_lowercase())
+}
+
+fn login_of(words: &[Vec<u8>]) -> Option<Login> {
+    let text = |word| String::from_utf8_lossy(word).into_owned();
+    match (&*name_of(words), words) {
+        ("auth", [_, password]) => Some(Login::new(None, text(password))),
+        ("auth", [_, user, password]) => Some(Login::new(Some(text(user)), text(password))),
+        ("hello", _) => words[1..].windows(3).find_map(login_of),
+        _ => None,
+    }
+}

@@ -1,0 +1,42 @@
+"""Types at `quorate cli`. Arguments: the binary and a port."""
+
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
+
+import pexpect
+
+binary, port = sys.argv[1:]
+
+
+def start(home):
+    env = {"HOME": home, "TERM": "xterm"}
+    shell = pexpect.spawn(binary, ["cli", "-p", port], env=env, encoding="utf-8", timeout=60)
+    shell.expect_exact("> ")
+    return shell
+
+
+def enter(shell, keys, expected):
+    shell.send(keys + "\r")
+    shell.expect_exact(expected)
+    shell.expect_exact("> ")
+
+
+with tempfile.TemporaryDirectory() as home:
+    shell = start(home)
+    enter(shell, "select 3", "[3]")
+    enter(shell, "incrbyf\tn 2", '"2"')
+    enter(shell, "CONFIG RES\t", "OK")
+    enter(shell, "help get", "GET key")
+    enter(shell, "multi", "(TX)")
+    subprocess.run([binary, "cli", "-p", port, "client", "kill", "type", "normal"], check=True)
+    enter(shell, "incr n", "lost")
+    enter(shell, "incr n", "DISCARD")
+    enter(shell, "discard", "lost")
+    enter(shell, "get n", '"2"')
+    enter(shell, "auth secret", "(error)")
+    shell.sendeof()
+    shell.expect(pexpect.EOF)
+    assert "secret" not in Path(home, ".quorate_history").read_text()
+    enter(start(home), "\x1b[A", "(nil)")

@@ -1,0 +1,35 @@
+//! `--json` of the subcommands that share one format.
+
+use crate::support::members::{Place, run};
+use serde_json::Value;
+
+#[test]
+fn scripts_get_results_and_errors_as_data() {
+    let place = Place::new();
+    let node = place.start("a", &[]);
+    let json = |line: &str| {
+        let line = line.replace("DIR", &place.data("files").to_string_lossy());
+        let output = run(&node, &Vec::from_iter(line.split(' ').chain(["--json"])));
+        let json: Value =
+            serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{line}: {output:?}"));
+        assert!(json["ok"] == output.status.success() || line == "cluster status", "{json}");
+        json
+    };
+    assert!(json("node list")["error"].as_str().unwrap().contains("standalone"));
+    let made = json("backup create DIR");
+    for line in ["backup list DIR", "backup verify DIR"] {
+        assert_eq!(json(line)["series"][0]["restorable_ms"][0][1], made["time_ms"]);
+    }
+    node.client().line("MSET a 1 b 2");
+    node.client().line("SAVE");
+    assert_eq!(
+        json(&format!("import {} --replace", place.data("a").join("dump.rdb").display()))["keys"],
+        2
+    );
+    assert!(json("cluster token")["token"].is_string());
+    assert_eq!(json("node list")["nodes"][0]["node"], 1);
+    assert_eq!(json("space create s --prefix s:")["ok"], true);
+    assert_eq!(json("space show s")["space"]["prefix"], "s:");
+    assert_eq!(json("space list")["spaces"][0]["name"], "default");
+    assert!(json("cluster status")["healthy"].is_boolean());
+}

@@ -1,0 +1,109 @@
+//! `quorate serve` with a `redis.conf` and Redis' flags.
+
+use crate::support::members::Place;
+use crate::support::node::{answers, quorate};
+use crate::support::{Client, TIMEOUT, eventually, free_address};
+use quorate_rig::{Process, Start as _};
+use std::fs::{self, File};
+
+/// Returns the node if it serves, and its log.
+fn serve(place: &Place, file: &str, flags: &str) -> (Option<(Process, Client)>, String) {
+    let (address, log) = (free_address(), place.data("log"));
+    let with_port = |text: &str| text.replace("PORT", &address.port().to_string());
+    fs::write(place.data("redis.conf"), with_port(file)).expect("a writable directory");
+    let output = || File::create(&log).expect("a writable directory");
+    let mut node = quorate()
+        .current_dir(place.data(""))
+        .args(["serve", "redis.conf"])
+        .args(with_port(flags).split_whitespace())
+        .stdout(std::process::Stdio::null())
+        .stderr(output())
+        .start()
+        .expect("the binary runs");
+    let serves = eventually("the node serves or ends", || {
+        let has_ended = node.try_wait().expect("a child of ours").is_some();
+        (has_ended || answers(address)).then_some(!has_ended)
+    });
+    let started = serves.then(|| (node, Client::connect(address, TIMEOUT).expect("it serves")));
+    (started, fs::read_to_string(log).expect("a log"))
+}
+
+#[test]
+fn directives_are_applied_and_listed() {
+    let place = Place::new();
+    fs::write(place.data("more.conf"), "notify-keyspace-events Ex\nmaxmemory 64mb\n").unwrap();
+    let file = "port 1\r\nBIND 127.0.0.1 -::1\ninclude mo*.conf\nrequirepass \"a b\"\ndaemonize yes\nappendfsync no\n";
+    let flags = "--port=PORT --dir d --save 60 1 --maxmemory-policy allkeys-lru";
+    for users in ["user ann on >x ~* +get\nuser default on nopass ~* +@all", ""] {
+        let (node, log) = serve(&place, &format!("{file}{users}"), flags);
+        let (_node, mut client) = node.expect(&log);
+        assert!(client.line("GET a").text().starts_with("NOAUTH"));
+        assert_eq!(client.line("AUTH ann x").is_error(), users.is_empty());
+        assert_eq!(client.call(&["AUTH", "a b"]).text(), "OK");
+        for (name, value) in [
+            ("notify-keyspace-events", "xE"),
+            ("maxmemory", "67108864"),
+            ("maxmemory-policy", "allkeys-lru"),
+            ("appendfsync", "always"),
+        ] {
+            assert_eq!(client.call(&["CONFIG", "GET", name]).items()[1].text(), value);
+        }
+        for words in [["applied", "port"], ["unnecessary", "save"], ["unsupported", "daemonize"]] {
+            assert!(log.lines().any(|line| words.iter().all(|it| line.contains(it))), "{log}");
+        }
+        assert!(place.data("d/node.json").exists() && !log.contains("a b"));
+    }
+}
+
+#[test]
+fn no_restriction_and_no_data_is_silently_ignored() {
+    for (line, expected) in [
+        ("rename-command FLUSHALL \"\"", "line 2: rename-command: unsupported"),
+        ("requirepas secret", "no such directive"),
+        ("requirepass secret # mine", "takes one value"),
+        ("requirepass \"secret", "unbalanced quotes"),
+        ("aclfile users.acl", "there is no file"),
+        ("include redis.conf", "cycle"),
+        ("tls-port 6380", "needs `port 0`"),
+        ("user ann on +nonsense", "cannot apply the user"),
+        ("bind *", "protected-mode"),
+        ("dbfilename redis.conf", "Redis would load"),
+    ] {
+        let (node, log) = serve(&Place::new(), &format!("port PORT\n{line}"), "");
+        assert!(
+            node.is_none() && log.contains(expected) && !log.contains("secret"),
+            "{line}: {log}"
+        );
+    }
+}
+
+#[test]
+fn settings_without_effect_say_so() {
+    let place = Place::new();
+    fs::write(place.data("password"), "word \n").unwrap();
+    let (node, log) = serve(
+        &place,
+        "port 1",
+        "--listen PORT --max-size 1gb --memory 16m --requirepass-file password",
+    );
+    assert_eq!(node.expect(&log).1.call(&["AUTH", "word "]).text(), "OK");
+    for words in
+        ["overridden by --listen", "max_size has no effect", "powers of 1,024", "white space"]
+    {
+        assert!(log.contains(words), "{words}: {log}");
+    }
+}
+
+#[test]
+#[ignore = "needs .ci/install-servers"]
+fn stock_files_start() {
+    let servers = std::env::var("QUORATE_SERVERS").expect("QUORATE_SERVERS is set");
+    for version in ["6.2.5", "8.8.0"] {
+        let (place, file) = (
+            Place::new(),
+            fs::read_to_string(format!("{servers}/redis-{version}/etc/redis.conf")).unwrap(),
+        );
+        let (node, log) = serve(&place, &file, "--port PORT --dir ./");
+        assert_eq!(node.expect(&log).1.line("SET a b").text(), "OK");
+    }
+}

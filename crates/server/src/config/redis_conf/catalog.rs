@@ -1,0 +1,137 @@
+//! What each directive of Redis and Valkey means for Quorate.
+
+use quorate_data::parse::glob;
+
+#[derive(Clone, Copy)]
+pub(super) enum Treatment {
+    /// It becomes a setting or a user.
+    Translated,
+    /// `CONFIG SET` takes it as it is.
+    AtRunTime,
+    Unnecessary(&'static str),
+    Unsupported(&'static str),
+    /// Ignoring it would give clients more access than Redis does.
+    Refused(&'static str),
+}
+
+use Treatment::{AtRunTime, Refused, Translated, Unnecessary, Unsupported};
+
+/// Patterns of names, or of `name=value`. The first match applies.
+const CATALOG: &[(&str, Treatment)] = &[
+    (
+        "daemonize=no supervised=no logfile= pidfile= aclfile= unixsocket= requirepass= \
+         cluster-enabled=no syslog-enabled=no oom-score-adj=no locale-collate= tls-port=0 \
+         min-*-to-write=0 enable-*=no databases=16 acl-pubsub-default=resetchannels \
+         tls-cluster=no protected-mode=no maxmemory=0",
+        Unnecessary("Quorate's default"),
+    ),
+    (
+        "notify-keyspace-events=",
+        Unnecessary("Quorate's default; a stored value stays until CONFIG SET"),
+    ),
+    (
+        "port bind dir unixsocket unixsocketperm timeout requirepass protected-mode user aclfile \
+         include maxmemory maxmemory-policy loglevel io-threads availability-zone appendfsync \
+         appendonly save tls-port tls-cert-file tls-key-file tls-ca-cert-file tls-auth-clients \
+         tls-protocols tls-cluster replica-announce-ip cluster-announce-ip",
+        Translated,
+    ),
+    (
+        "*-max-listpack-* *-max-ziplist-* set-max-intset-entries hll-sparse-max-bytes \
+         stream-node-max-* acllog-max-len latency-monitor-threshold proto-max-bulk-len \
+         slowlog-log-slower-than slowlog-max-len tracking-table-max-keys notify-keyspace-events \
+         masterauth masteruser primaryauth primaryuser tls-replication tls-client-cert-file \
+         tls-client-key-file",
+        AtRunTime,
+    ),
+    (
+        "rename-command",
+        Refused(
+            "deny the command instead, as in `user default on >PASSWORD ~* &* +@all -flushall`",
+        ),
+    ),
+    (
+        "replicaof slaveof",
+        Refused(
+            "a cluster replicates by itself (docs/clusters.md); to migrate, send REPLICAOF to the running node (docs/migrating.md)",
+        ),
+    ),
+    ("sentinel", Refused("each node acts as a Sentinel with --sentinel-port (docs/clients.md)")),
+    ("password", Refused("use --requirepass, or better --requirepass-file")),
+    (
+        "unixsocketgroup",
+        Refused("the socket has the group of the process, or of a setgid directory"),
+    ),
+    (
+        "tls-ciphers tls-ciphersuites",
+        Refused("the cipher suites are fixed: AES-GCM and ChaCha20 with forward secrecy"),
+    ),
+    (
+        "tls-*-pass tls-ca-cert-dir tls-auth-clients-user",
+        Refused("TLS takes unencrypted PEM files, and certificates name no users (docs/tls.md)"),
+    ),
+    (
+        "aof?* auto-aof-* appendfilename appenddirname no-appendfsync-on-rewrite rdb* \
+         dbfilename=dump.rdb stop-writes-on-bgsave-error",
+        Unnecessary(JOURNALED),
+    ),
+    ("dbfilename", Unsupported("SAVE writes dump.rdb")),
+    (
+        "cluster-enabled cluster-announce-* *-announce-* min-*-to-write",
+        Unsupported("see docs/clusters.md for forming a cluster, whose writes wait for a majority"),
+    ),
+    (
+        "cluster-config-* cluster-node-* cluster-replica-* cluster-slave-* cluster-allow-* \
+         cluster-migration-* cluster-require-* cluster-link-* cluster-preferred-* cluster-port \
+         cluster-slot-* repl-* replica-* slave-* min-*-max-lag \
+         dual-channel-* slot-migration-* propagation-*",
+        Unnecessary("Quorate has its own replication"),
+    ),
+    (
+        "daemonize supervised pidfile oom-score-adj *cpulist",
+        Unsupported("the node stays in the foreground, and leaves this to a service manager"),
+    ),
+    (
+        "logfile syslog-* log-format log-timestamp-format",
+        Unsupported("the log goes to standard error"),
+    ),
+    ("databases", Unsupported("there are 16")),
+    (
+        "maxclients maxmemory-clients client-*-limit",
+        Unsupported("these limits are fixed; CONFIG GET shows them"),
+    ),
+    (
+        "lua-time-limit busy-reply-threshold",
+        Unsupported("scripts have other limits (docs/scripting.md)"),
+    ),
+    (
+        "loadmodule enable-* acl-pubsub-default locale-collate bind-source-addr socket-mark-id \
+         commandlog-* slowlog-entry-* stream-idmp-* rdma-* mptcp gopher-enabled import-mode \
+         shutdown-* hash-seed",
+        Unsupported("Quorate has no equivalent"),
+    ),
+    (
+        "active* lazy* lfu-* maxmemory-samples maxmemory-eviction-* hz dynamic-hz tcp-* \
+         always-show-logo *proc-title* crash-* disable-thp jemalloc-* oom-score-adj-values \
+         list-compress-depth latency-tracking* io-threads-* ignore-warnings sanitize-* \
+         lua-replicate-commands max-new-* prefetch-* lookahead array-* vset-* key-memory-* \
+         hide-user-data-from-log extended-redis-compatibility tls-session-* tls-dh-* \
+         tls-prefer-* tls-auto-reload-*",
+        Unnecessary("tuning of Redis' internals"),
+    ),
+];
+
+pub(super) const JOURNALED: &str =
+    "every write is journaled, and only `durability` decides when it is synced";
+
+pub(super) fn treatment(name: &str, value: &str) -> Option<Treatment> {
+    let matches = |pattern: &str| {
+        let (pattern, only) = pattern.split_once('=').unwrap_or((pattern, value));
+        glob(pattern.as_bytes(), name.as_bytes()) && only.eq_ignore_ascii_case(value)
+    };
+    CATALOG.iter().find(|(patterns, _)| patterns.split(' ').any(matches)).map(|it| it.1)
+}
+
+pub(in crate::config) fn is_directive(name: &str) -> bool {
+    treatment(&name.to_ascii_lowercase(), "").is_some()
+}

@@ -1,0 +1,340 @@
+//! Turns Redis directives into settings, and into commands for the started node.
+
+use super::catalog::{JOURNALED, Treatment, treatment};
+use super::{Directive, Directives};
+use crate::config::given::{Place, Values, text_of};
+use crate::config::listening;
+use quorate_base::units;
+use quorate_client::address::{Address, CLIENT_PORT};
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::net::UdpSocket;
+use std::path::{Path, PathBuf};
+
+/// What became of a directive, and why.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Outcome {
+    Applied(String),
+    Unnecessary(String),
+    Unsupported(String),
+}
+
+const APPLIED: Outcome = Outcome::Applied(String::new());
+
+impl Outcome {
+    pub(crate) fn describe(&self, names: &BTreeSet<String>) -> String {
+        let (word, why) = match self {
+            Self::Applied(why) => ("applied", why),
+            Self::Unnecessary(why) => ("unnecessary", why),
+            Self::Unsupported(why) => ("unsupported", why),
+        };
+        let why = if why.is_empty() { String::new() } else { format!(" ({why})") };
+        format!(
+            "Redis directives {word}{why}: {}",
+            Vec::from_iter(names.iter().cloned()).join(", ")
+        )
+    }
+}
+
+/// The part of the directives that settings cannot express.
+#[derive(Default)]
+pub(crate) struct Translation {
+    pub(crate) outcomes: BTreeMap<Outcome, BTreeSet<String>>,
+    /// For `CONFIG SET`.
+    pub(crate) settings: Vec<(String, String)>,
+    /// The rules of each user.
+    pub(crate) users: BTreeMap<String, Vec<String>>,
+    pub(crate) is_protected: bool,
+    /// Where Redis would load its data from.
+    pub(crate) data_files: Vec<PathBuf>,
+}
+
+impl fmt::Debug for Translation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        // The rest has passwords.
+        self.outcomes.fmt(f)
+    }
+}
+
+/// Applies the directives to the settings. Fails if any is invalid or cannot safely be ignored.
+pub(in crate::config) fn translate(
+    directives: &Directives,
+    values: &mut Values,
+) -> Result<Translation, String> {
+    let mut translator = Translator { directives, values, result: Translation::default() };
+    let mut errors = Vec::new();
+    for (at, directive) in directives.all.iter().enumerate() {
+        let name = &directive.name;
+        let accumulates = ["user", "include"].contains(&&**name) || directive.error.is_some();
+        if !accumulates && directives.all[at + 1..].iter().any(|it| it.name == *name) {
+            continue;
+        }
+        match (translator.apply(directive), &directive.line) {
+            (Ok(outcome), _) => {
+                _ = translator.result.outcomes.entry(outcome).or_default().insert(name.clone());
+            }
+            (Err(why), Some(line)) => errors.push(format!("{line}: {name}: {why}")),
+            (Err(why), None) => errors.push(format!("--{name}: {why}")),
+        }
+    }
+    let mut result = translator.result;
+    if !errors.is_empty() {
+        errors.dedup();
+        let others = String::from_iter(
+            result.outcomes.iter().map(|(it, names)| format!("\n  {}", it.describe(names))),
+        );
+        let title = if others.is_empty() { "" } else { "\nThe others:" };
+        return Err(format!(
+            "change or remove these Redis directives:\n  {}{title}{others}",
+            errors.join("\n  ")
+        ));
+    }
+    // Redis is protected by default, whatever it binds.
+    result.is_protected |=
+        directives.value("bind").is_some() && directives.value("protected-mode").is_none();
+    if directives
+        .all
+        .iter()
+        .any(|it| it.line.is_some() || ["dir", "dbfilename"].contains(&&*it.name))
+    {
+        let files = [
+            ("appenddirname", "appendonlydir"),
+            ("appendfilename", "appendonly.aof"),
+            ("dbfilename", "dump.rdb"),
+        ];
+        let names = files.map(|(name, default)| directives.value(name).unwrap_or(default));
+        if values.has_directive("data") || values.text("data").is_none() {
+            result.data_files =
+                names.iter().filter(|it| !it.is_empty()).map(|it| directives.resolve(it)).collect();
+        }
+    }
+    Ok(result)
+}
+
+struct Translator<'a> {
+    directives: &'a Directives,
+    values: &'a mut Values,
+    result: Translation,
+}
+
+impl Translator<'_> {
+    fn apply(&mut self, directive: &Directive) -> Result<Outcome, String> {
+        let Directive { name, values, error, .. } = directive;
+        error.clone().map_or(Ok(()), Err)?;
+        let treatment = treatment(name, &values.join(" ")).ok_or("no such directive is known")?;
+        let takes_many = [
+            "bind",
+            "user",
+            "save",
+            "tls-protocols",
+            "client-output-buffer-limit",
+            "loadmodule",
+            "oom-score-adj-values",
+            "latency-tracking-info-percentiles",
+            "ignore-warnings",
+            "shutdown-on-sigint",
+            "shutdown-on-sigterm",
+        ];
+        match treatment {
+            Treatment::Refused(why) => Err(format!("unsupported; {why}")),
+            _ if values.is_empty() && name != "save" => Err("it needs a value".into()),
+            _ if values.len() > 1 && !takes_many.contains(&&**name) => {
+                Err("it takes one value; a comment needs its own line, and a file goes before the flags".into())
+            }
+            Treatment::Unnecessary(why) => Ok(Outcome::Unnecessary(why.into())),
+            Treatment::Unsupported(why) => Ok(Outcome::Unsupported(why.into())),
+            Treatment::AtRunTime => {
+                self.result.settings.push((name.clone(), values[0].clone()));
+                Ok(APPLIED)
+            }
+            Treatment::Translated => self.translate(directive, &values.join(" ")),
+        }
+    }
+
+    fn translate(&mut self, directive: &Directive, value: &str) -> Result<Outcome, String> {
+        let (all, word) = (self.directives, value.to_ascii_lowercase());
+        let unnecessary = |why: &str| Ok(Outcome::Unnecessary(why.into()));
+        let path = all.resolve(value).display().to_string();
+        let has_tls = all.value("tls-port").is_some_and(|port| port != "0");
+        let checks_clients =
+            all.value("tls-auth-clients").is_none_or(|it| it.eq_ignore_ascii_case("yes"));
+        let (setting, value) = match (&*directive.name, &*word) {
+            ("include", _) => return Ok(APPLIED),
+            ("user", _) => return self.add_user(&directive.values),
+            ("aclfile", _) => return self.add_acl_file(path.as_ref()),
+            ("protected-mode", "yes") => {
+                self.result.is_protected = true;
+                return Ok(APPLIED);
+            }
+            ("appendfsync", "always")
+                if self
+                    .values
+                    .text("durability")
+                    .is_some_and(|it| it.eq_ignore_ascii_case("relaxed")) =>
+            {
+                return Ok(Outcome::Unsupported("durability is set to relaxed".into()));
+            }
+            ("appendfsync", "always" | "everysec" | "no") | ("appendonly", "yes" | "no") => {
+                return unnecessary(JOURNALED);
+            }
+            ("save", _) if value.chars().all(|it| it.is_ascii_digit() || " \"'".contains(it)) => {
+                return unnecessary(JOURNALED);
+            }
+            ("bind", _) => ("listen", self.with_hosts(value)?),
+            ("port", "0") if has_tls => ("tls.only", "true".into()),
+            ("port", "0") => {
+                return Err("unsupported without tls-port; a node always listens on TCP".into());
+            }
+            ("tls-port", _) if all.value("port") != Some("0") => {
+                return Err("it needs `port 0`. For TLS and plain text on one port, use --tls-cert and --tls-key instead".into());
+            }
+            ("tls-port", _)
+                if checks_clients && all.value("tls-ca-cert-file").is_none_or(str::is_empty) =>
+            {
+                return Err("it needs tls-ca-cert-file, or `tls-auth-clients no`".into());
+            }
+            ("port" | "tls-port", _) => ("listen", self.with_port(value)?),
+            ("tls-cluster", "yes") if self.values.text("cluster.peers").is_some() => {
+                return Err("in a static cluster, use --peer-cert instead".into());
+            }
+            ("tls-cluster", "yes") => return unnecessary("peers always use TLS"),
+            (name, _) if name.starts_with("tls-") && !has_tls => {
+                return unnecessary("there is no tls-port");
+            }
+            ("tls-cert-file", _) => ("tls.cert", path),
+            ("tls-key-file", _) => ("tls.key", path),
+            ("tls-ca-cert-file", _) if checks_clients => ("tls.ca", path),
+            ("tls-ca-cert-file", _) => return unnecessary("clients need no certificate"),
+            ("tls-auth-clients", "yes" | "no" | "optional") => return Ok(APPLIED),
+            ("tls-protocols", _) if word.contains("v1.2") && word.contains("v1.3") => {
+                return unnecessary("TLS is 1.2 or 1.3");
+            }
+            ("tls-protocols", _) => {
+                return Err("unsupported; TLS 1.2 and 1.3 are both accepted".into());
+            }
+            ("dir", "." | "./") => {
+                return unnecessary("`data` is relative to the working directory");
+            }
+            ("dir", _) => ("data", value.into()),
+            ("unixsocket", _) => ("unixsocket", path),
+            ("unixsocketperm", "0") => return unnecessary("the default is 700"),
+            ("unixsocketperm", _) => ("unixsocketperm", word),
+            ("timeout", _) => ("timeout", word),
+            ("requirepass", _) if self.values.text("requirepass_file").is_some() => {
+                return unnecessary("overridden by requirepass_file");
+            }
+            ("requirepass", _) => ("requirepass", value.into()),
+            ("loglevel", _) => ("log", word),
+            ("io-threads", _) => ("workers", word),
+            ("availability-zone", _) => ("zone", value.into()),
+            ("replica-announce-ip" | "cluster-announce-ip", _) => ("announce", value.into()),
+            ("maxmemory", _) => (if self.evicts() { "max_size" } else { "memory" }, word),
+            ("maxmemory-policy", _) if self.has_limit() => ("eviction", word),
+            ("maxmemory-policy", _) => return unnecessary("there is no maxmemory"),
+            _ => return Err(format!("'{value}' is not a valid value")),
+        };
+        let note = match setting {
+            "memory" => "as `memory`: data beyond it stays on disk, and writes are not refused",
+            "listen" if value.parse::<u16>().is_ok() => "on loopback, since there is no `bind`",
+            _ => "",
+        };
+        let place = directive
+            .line
+            .clone()
+            .map_or_else(|| Place::RedisFlag(directive.name.clone()), Place::RedisLine);
+        Ok(match self.values.offer(setting, value, place) {
+            Ok(()) => Outcome::Applied(
+                if setting == "listen" && all.value("bind").is_some() { "" } else { note }.into(),
+            ),
+            Err(other) => Outcome::Unnecessary(format!("overridden by {other}")),
+        })
+    }
+
+    fn evicts(&self) -> bool {
+        let policy = self.values.text("eviction");
+        policy
+            .as_deref()
+            .or(self.directives.value("maxmemory-policy"))
+            .is_some_and(|it| !it.eq_ignore_ascii_case("noeviction"))
+    }
+
+    fn has_limit(&self) -> bool {
+        let size = self.values.text("max_size");
+        size.as_deref()
+            .or(self.directives.value("maxmemory"))
+            .is_some_and(|it| units::size(it) != Some(0))
+    }
+
+    /// Returns `listen` with another port.
+    fn with_port(&self, port: &str) -> Result<String, String> {
+        let port: std::num::NonZeroU16 =
+            port.parse().map_err(|_| format!("'{port}' is not a port"))?;
+        let listen = self.values.text("listen").filter(|it| it.parse::<u16>().is_err());
+        let Some(mut addresses) = listen.as_deref().and_then(listening::addresses) else {
+            return Ok(port.to_string());
+        };
+        addresses.iter_mut().for_each(|it| it.set_port(port.get()));
+        Ok(Vec::from_iter(addresses.iter().map(ToString::to_string)).join(","))
+    }
+
+    /// Returns `listen` with other hosts. A `-` marks one that this machine may lack.
+    fn with_hosts(&self, hosts: &str) -> Result<String, String> {
+        let listen = self.values.text("listen").as_deref().and_then(listening::addresses);
+        let port = listen.map_or(CLIENT_PORT, |it| it[0].port());
+        let has_any_ipv4 = hosts
+            .split_whitespace()
+            .any(|it| ["*", "0.0.0.0"].contains(&it.trim_start_matches('-')));
+        let mut addresses = Vec::new();
+        for word in hosts.split_whitespace() {
+            let host = match word.trim_start_matches('-') {
+                "*" => "0.0.0.0",
+                "::*" | "::" if has_any_ipv4 => "::",
+                "::*" | "::" => {
+                    return Err(
+                        "unsupported; all IPv6 addresses include all IPv4 ones, so add *".into()
+                    );
+                }
+                host => host,
+            };
+            let address = Address::parse(host)
+                .ok()
+                .filter(|it| it.port.is_none())
+                .ok_or_else(|| format!("'{host}' is not a host"))?;
+            if !word.starts_with('-') || UdpSocket::bind(address.or(host, 0)).is_ok() {
+                addresses.push(address.or(host, port));
+            }
+        }
+        if addresses.is_empty() {
+            Err("this machine has none of its addresses".into())
+        } else {
+            Ok(addresses.join(","))
+        }
+    }
+
+    fn add_user(&mut self, words: &[String]) -> Result<Outcome, String> {
+        let words = match words {
+            // A flag's value is often quoted as a whole.
+            [all] => all.split_whitespace().map(str::to_owned).collect(),
+            words => words.to_vec(),
+        };
+        let (name, rules) = words.split_first().ok_or("a user needs a name")?;
+        match self.result.users.insert(name.clone(), rules.to_vec()) {
+            Some(_) => Err(format!("the user '{name}' is defined twice")),
+            None => Ok(APPLIED),
+        }
+    }
+
+    fn add_acl_file(&mut self, path: &Path) -> Result<Outcome, String> {
+        if !path.is_file() {
+            return Err(format!("there is no file {}", path.display()));
+        }
+        for (number, line) in super::lines(&text_of(path)?) {
+            // Unlike redis.conf, this file has no quoting.
+            let rules = line.strip_prefix("user ").ok_or_else(|| {
+                format!("line {number} of {} does not begin with 'user'", path.display())
+            })?;
+            self.add_user(&[rules.into()])?;
+        }
+        Ok(Outcome::Applied("at each start; ACL LOAD and ACL SAVE are unsupported".into()))
+    }
+}
