@@ -4,6 +4,7 @@
 //! depends on this crate. It starts the built binary, as a user would.
 
 mod bench;
+mod dist;
 mod hashes;
 mod hunt;
 mod long_tests;
@@ -43,6 +44,8 @@ enum Task {
     /// Build the release binary with profile-guided optimisation and BOLT
     #[command(long_about = release::LONG_ABOUT)]
     Release,
+    /// Build an archive for this platform and its checksum, in target/dist
+    Dist(dist::DistArgs),
     /// Build a Debian package
     #[command(long_about = package::LONG_ABOUT)]
     Package(package::PackageArgs),
@@ -58,6 +61,7 @@ fn main() -> ExitCode {
         Task::Hashes(args) => hashes::run(&args),
         Task::Bench(args) => bench::run(&args),
         Task::Release => release::run(),
+        Task::Dist(args) => dist::run(&args),
         Task::Package(args) => package::run(&args),
         Task::Baseline { port } => bench::baseline::serve(port),
     };
@@ -77,7 +81,9 @@ fn release_binary(build: bool) -> Outcome<PathBuf> {
         eprintln!("building: cargo build --release -p quorate");
         let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
         succeed(
-            Command::new(cargo).args(["build", "--release", "-p", "quorate"]).current_dir(&root),
+            Command::new(cargo)
+                .args(["build", "--release", "--locked", "-p", "quorate"])
+                .current_dir(&root),
         )?;
     }
     let target = std::env::var_os("CARGO_TARGET_DIR").map_or("target".into(), PathBuf::from);

@@ -51,7 +51,7 @@ const FILES: [(&str, &str, u32); 9] = [
 pub(crate) fn run(args: &PackageArgs) -> Outcome<()> {
     let binary = match &args.binary {
         Some(binary) => binary.clone(),
-        None => build()?,
+        None => crate::release_binary(true)?,
     };
     let folder = root().join("target/package");
     let tree = folder.join("tree");
@@ -80,16 +80,6 @@ pub(crate) fn run(args: &PackageArgs) -> Outcome<()> {
     output_of(pack.args(["--root-owner-group", "--build"]).args([&tree, &package]))?;
     println!("{}", package.display());
     Ok(())
-}
-
-fn build() -> Outcome<PathBuf> {
-    let mut build = Command::new(env!("CARGO"));
-    build.current_dir(root()).args(["build", "--release", "--locked", "--bin", "quorate"]);
-    let built = build.status().map_err(|error| format!("cannot start cargo: {error}"))?;
-    if !built.success() {
-        return Err("the binary could not be built".into());
-    }
-    Ok(root().join("target/release/quorate"))
 }
 
 fn read(path: &Path) -> Outcome<Vec<u8>> {

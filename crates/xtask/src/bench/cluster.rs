@@ -67,9 +67,16 @@ pub(crate) fn cluster(plan: &Plan<'_>) -> Outcome<Section> {
             });
         }
     }
+    // etcd confirms each read with a majority, whereas leases rely on bounded clock drift.
+    let sides =
+        [products.len()].into_iter().chain(1..products.len()).map(|it| (it, Action::Get)).collect();
+    let name = work_name("GET", 64) + ", `--reads majority`";
+    works.push(Work { name, sides, clients: 64, shared: false, wanted: Vec::new() });
     let method = method(plan.scaled(KEYS), if plan.divide > 1 { QUICK_RUN } else { RUN });
     let systems = products.iter().copied().map(competitor).collect();
-    fill(plan, section("cluster", "Three nodes", method, systems), &products, &works)
+    let mut clusters = Vec::from_iter(products.iter().map(|it| (*it, None)));
+    clusters.push((products[0], Some("reads = 'majority'")));
+    fill(plan, section("cluster", "Three nodes", method, systems), &clusters, &works)
 }
 
 /// Measures the extra cost of a read at a node that does not lead the key.
@@ -85,7 +92,7 @@ pub(crate) fn forwarding(plan: &Plan<'_>) -> Outcome<Section> {
          (*forwarded*) or by their own (*direct*).";
     let systems = variants(["forwarded", "direct"]);
     let section = section("forwarding", "Forwarded reads", method.into(), systems);
-    fill(plan, section, &[Product::Quorate(&plan.programs.subject)], &[work(64), work(256)])
+    fill(plan, section, &[(Product::Quorate(&plan.programs.subject), None)], &[work(64), work(256)])
 }
 
 fn section(
@@ -107,13 +114,13 @@ fn variants(names: [&str; 2]) -> Vec<Competitor> {
 fn fill(
     plan: &Plan<'_>,
     mut section: Section,
-    products: &[Product<'_>],
+    products: &[(Product<'_>, Option<&str>)],
     works: &[Work],
 ) -> Outcome<Section> {
     let mut clusters = Vec::new();
-    for &product in products {
+    for &(product, settings) in products {
         plan.progress(section.id, &format!("loading {}", product.name()));
-        let cluster = Cluster::start(product, plan.run_directory, None)?;
+        let cluster = Cluster::start(product, plan.run_directory, settings)?;
         let mut filler = Driver::connect(product.protocol(), &cluster.ports(), FILLING_CLIENTS)?;
         filler.fill(plan.scaled(KEYS)).map_err(|e| format!("{}: {e}", product.name()))?;
         clusters.push(cluster);
@@ -136,7 +143,8 @@ fn method(keys: u64, run: Duration) -> String {
          linearizable `Range`), clients spread over {NODES} nodes, {:.1} s per run. Quorate is a \
          static cluster, which has {RANGES} shards. *Shared \
          connections* means one connection per node, with Quorate's clients routing to the \
-         leader. CPU is summed over all nodes.",
+         leader. Except in the last row, Quorate reads under a lease, which assumes bounded clock \
+         drift; etcd always asks a majority. CPU is summed over all nodes.",
         grouped(keys as f64, 0),
         run.as_secs_f64()
     )

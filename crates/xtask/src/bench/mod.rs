@@ -15,6 +15,7 @@ mod applications;
 mod backup;
 pub(crate) mod baseline;
 mod byzantine;
+mod capacity;
 pub(crate) mod client;
 mod cluster;
 pub(crate) mod drive;
@@ -171,6 +172,8 @@ enum Family {
     Scale,
     /// CPU per request of each kind of thread.
     Threads,
+    /// CPU and disk writes by size of value, beside the planner's figures
+    Capacity,
     /// Three distant regions: latency, bounded reads, packet loss and failover
     Regions,
     /// Three distant replicas of an eventual space: throughput, lag and catch-up time
@@ -187,7 +190,7 @@ enum Family {
 
 impl Family {
     /// Every family but `All`, in report order.
-    const EACH: [Family; 22] = [
+    const EACH: [Family; 23] = [
         Family::Durable,
         Family::Relaxed,
         Family::Commands,
@@ -205,6 +208,7 @@ impl Family {
         Family::Growth,
         Family::Scale,
         Family::Threads,
+        Family::Capacity,
         Family::Regions,
         Family::Eventual,
         Family::Byzantine,
@@ -212,7 +216,7 @@ impl Family {
         Family::Placement,
     ];
     /// Their names in the report's markers.
-    const IDS: [&str; 22] = [
+    const IDS: [&str; 23] = [
         "durable",
         "relaxed",
         "commands",
@@ -230,6 +234,7 @@ impl Family {
         "growth",
         "scale",
         "threads",
+        "capacity",
         "regions",
         "eventual",
         "byzantine",
@@ -261,6 +266,7 @@ impl Family {
                 | Family::Byzantine
                 | Family::Scale
                 | Family::Threads
+                | Family::Capacity
                 | Family::Backup
                 | Family::Placement
         )
@@ -347,6 +353,7 @@ fn measure(family: Family, plan: &Plan<'_>, generator: Option<&Generator>) -> Ou
         Family::Failover => failover::failover(plan),
         Family::Idle => idle::idle(plan),
         Family::Growth => growth::growth(plan),
+        Family::Capacity => capacity::capacity(plan),
         Family::Threads => threads::threads(plan),
         Family::Scale => scale::scale(plan),
         Family::Regions => regions::regions(plan),
