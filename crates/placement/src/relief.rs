@@ -36,6 +36,10 @@ impl WorkerCosts {
         }
     }
 
+    pub(crate) fn mean(&self) -> f64 {
+        self.costs.values().sum::<f64>() / self.workers.iter().copied().map(f64::from).sum::<f64>()
+    }
+
     /// Returns the cost of the worker that runs `shard` at `site`.
     fn at(&self, site: usize, shard: &Shard) -> f64 {
         self.costs.get(&self.worker(site, shard)).copied().unwrap_or(0.0)

@@ -13,7 +13,7 @@ use crate::obstacle::Obstacle;
 use crate::planner::Planner;
 use crate::state::{Role, Shard};
 use crate::text::bytes;
-use crate::work::Division;
+use crate::work::{Division, Work};
 use quorate_base::ids::NodeId;
 use quorate_base::limits::SLOTS;
 
@@ -39,11 +39,18 @@ impl Planner<'_> {
         let mut shards = self.state.shards.len();
         let load: u128 = self.state.shards.iter().map(|shard| u128::from(shard.load)).sum();
         let nodes = self.state.nodes.len() as u128;
+        let mean_cost = self.workers.mean();
         for at in 0..self.state.shards.len() {
             let (shard, limits) = (self.shard(at), self.limits);
             let is_big = shard.bytes > limits.split_bytes;
-            let heavy = shard.work.filter(|work| work.is_heavy());
-            let is_hot = limits.is_overloaded(shard.load, shard.work)
+            // Lasting saturation does not split a shard that costs less than the average worker leads.
+            // Balancing can place it, and each further shard shrinks the batches.
+            let is_small = shard.usage.is_some_and(|it| it.cost as f64 <= mean_cost);
+            let work = shard
+                .work
+                .map(|it| if is_small { Work { saturated_windows: 0, ..it } } else { it });
+            let heavy = work.filter(|work| work.is_heavy());
+            let is_hot = limits.is_overloaded(shard.load, work)
                 && (heavy.is_some() || u128::from(shard.load) * PARTS_OF_NODE * nodes > load);
             if !(is_big || is_hot)
                 || self.busy[at]

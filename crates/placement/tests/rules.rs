@@ -1293,11 +1293,20 @@ fn with_two_regions_all_majorities_are_where_the_leaders_are() {
 }
 
 #[test]
-fn a_worker_that_stays_saturated_splits_smaller_shards_too() {
-    let mut world = measured(95, 20, Division::Even);
-    none(&world);
-    world.shard_mut(0).work.as_mut().unwrap().saturated_windows = 6;
-    assert_eq!(only(&world).action, Action::Split { at: 700 });
+fn a_worker_that_stays_saturated_splits_the_small_shards_that_exceed_a_fair_share() {
+    let mut world = three_zones(1);
+    let space = world.space(3);
+    world.shards(space, 3);
+    world.settle(100);
+    for (saturated_windows, others, splits) in [(5, 0, false), (6, 0, true), (6, 250_000, false)] {
+        for (shard, cost) in world.state.shards.iter_mut().zip([200_000, others, others]) {
+            shard.usage = Some(Usage { workers: 1, cost });
+        }
+        let work = measured(95, 20, Division::Even).shard_mut(0).work;
+        world.state.shards[0].work = work.map(|it| Work { saturated_windows, ..it });
+        let moves = plan(&world.state, &world.limits).unwrap().moves;
+        assert_eq!(moves.iter().any(|it| matches!(it.action, Action::Split { .. })), splits);
+    }
 }
 
 #[test]
