@@ -17,6 +17,9 @@ const SOME_KEYS: usize = 256;
 /// The assumed size of a key in a list.
 pub const KEY_BYTES: usize = 16;
 
+/// The assumed size of a write in the log.
+const LOGGED_KEY_BYTES: usize = 128;
+
 /// The bytes of values that take as long as a key.
 pub const VALUE_BYTES: usize = 4 << 10;
 
@@ -37,6 +40,13 @@ pub fn note_progress(config: &Config, done: usize) {
     if done.is_multiple_of(SOME_KEYS) {
         expect(config, done.min(SOME_KEYS));
     }
+}
+
+/// Notes that log entries of this size are being sent or replayed. A replica that catches up gets many
+/// megabytes at once.
+#[inline]
+pub fn note_entries(config: &Config, bytes: usize) {
+    expect(config, (bytes / LOGGED_KEY_BYTES).min(SOME_KEYS));
 }
 
 /// Estimates the keys of a request.

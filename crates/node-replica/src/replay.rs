@@ -65,6 +65,7 @@ pub(crate) fn committed(
         let keyspace = worker.replicas.shards.db.shard(shard);
         // The entry may settle the transaction that has these keys.
         long_work::expect(&worker.cx.config, keyspace.locked_keys());
+        long_work::note_entries(&worker.cx.config, waiting.bytes);
         let replay = if skips { Keyspace::replay_skipping } else { Keyspace::replay };
         if let Err(error) = replay(keyspace, *index, payload) {
             return on_failed_replay(worker, shard, &format!("entry {index}"), &error);
