@@ -21,12 +21,12 @@ pub(super) struct Watch {
     reviews_left: u8,
     /// The interval that the worker wants, and the one that it last asked for.
     wanted_ms: Millis,
-    asked_ms: Millis,
+    requested_ms: Millis,
 }
 
 impl Default for Watch {
     fn default() -> Self {
-        Self { reviews_left: WATCHED_REVIEWS, wanted_ms: KEEPALIVE_MS, asked_ms: KEEPALIVE_MS }
+        Self { reviews_left: WATCHED_REVIEWS, wanted_ms: KEEPALIVE_MS, requested_ms: KEEPALIVE_MS }
     }
 }
 
@@ -39,7 +39,7 @@ impl Watch {
     /// Returns the interval to ask for, if it has changed.
     #[inline]
     pub(super) fn take_change(&mut self) -> Option<Millis> {
-        (std::mem::replace(&mut self.asked_ms, self.wanted_ms) != self.wanted_ms)
+        (std::mem::replace(&mut self.requested_ms, self.wanted_ms) != self.wanted_ms)
             .then_some(self.wanted_ms)
     }
 }

@@ -20,13 +20,13 @@ pub(super) enum End {
 #[derive(Debug)]
 pub(super) struct Keepalive {
     /// By end and worker.
-    asked: [Vec<Millis>; 2],
+    requested: [Vec<Millis>; 2],
     interval_ms: Millis,
 }
 
 impl Keepalive {
     pub(super) fn new() -> Self {
-        Self { asked: [vec![KEEPALIVE_MS], vec![KEEPALIVE_MS]], interval_ms: KEEPALIVE_MS }
+        Self { requested: [vec![KEEPALIVE_MS], vec![KEEPALIVE_MS]], interval_ms: KEEPALIVE_MS }
     }
 
     pub(super) fn interval_ms(&self) -> Millis {
@@ -44,10 +44,11 @@ impl Keepalive {
         else {
             return false;
         };
-        let asked = &mut self.asked[end as usize];
-        asked.resize(usize::from(workers).max(usize::from(worker) + 1), KEEPALIVE_MS);
-        asked[usize::from(worker)] = interval_ms.max(KEEPALIVE_MS);
-        self.interval_ms = self.asked.iter().flatten().copied().fold(INTERVAL_MS_MAX, Millis::min);
+        let requested = &mut self.requested[end as usize];
+        requested.resize(usize::from(workers).max(usize::from(worker) + 1), KEEPALIVE_MS);
+        requested[usize::from(worker)] = interval_ms.max(KEEPALIVE_MS);
+        self.interval_ms =
+            self.requested.iter().flatten().copied().fold(INTERVAL_MS_MAX, Millis::min);
         true
     }
 }

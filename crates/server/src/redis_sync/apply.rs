@@ -250,7 +250,7 @@ enum Outcome {
 }
 
 /// The answer of `QUORATE OUTCOME`.
-enum Fate {
+enum Disposition {
     Executed(Vec<u8>),
     NotExecuted,
     Forgotten,
@@ -535,24 +535,24 @@ impl Rounds {
             return Ok(Outcome::Executed(Some(error)));
         }
         // Query even idempotent commands: this stops the first attempt from executing late.
-        match self.fate(&text)? {
+        match self.disposition(&text)? {
             // A nested UNKNOWN means that the reply was too long to retain.
-            Fate::Executed(reply) => Ok(Outcome::Executed(
+            Disposition::Executed(reply) => Ok(Outcome::Executed(
                 error_in(&reply).filter(|error| ErrorCode::of(error) != ErrorCode::Unknown),
             )),
-            Fate::Forgotten if !is_copy => Err(text),
-            Fate::NotExecuted | Fate::Forgotten => Ok(Outcome::NotExecuted(text)),
+            Disposition::Forgotten if !is_copy => Err(text),
+            Disposition::NotExecuted | Disposition::Forgotten => Ok(Outcome::NotExecuted(text)),
         }
     }
 
-    fn fate(&mut self, unknown: &str) -> Result<Fate, String> {
+    fn disposition(&mut self, unknown: &str) -> Result<Disposition, String> {
         let id = unknown.split(' ').nth(1).unwrap_or_default();
         self.ask(&["QUORATE", "OUTCOME", id], |reply| {
             match reply.strip_prefix(b"*2\r\n$8\r\nEXECUTED\r\n") {
-                Some(reply) => Ok(Fate::Executed(reply.to_vec())),
+                Some(reply) => Ok(Disposition::Executed(reply.to_vec())),
                 None if reply.starts_with(b"-") => Err(error_in(reply).unwrap_or_default()),
-                None if reply == b"*1\r\n$12\r\nNOT-EXECUTED\r\n" => Ok(Fate::NotExecuted),
-                None => Ok(Fate::Forgotten),
+                None if reply == b"*1\r\n$12\r\nNOT-EXECUTED\r\n" => Ok(Disposition::NotExecuted),
+                None => Ok(Disposition::Forgotten),
             }
         })
     }

@@ -50,7 +50,7 @@ struct Place {
 struct Cursor {
     sent: u64,
     /// The last item that the peer was told of. Those up to `sent` were skipped.
-    told: u64,
+    announced: u64,
     /// The latest skipped items.
     skipped: VecDeque<(Place, Arc<Item>)>,
     received: u64,
@@ -123,7 +123,7 @@ impl Outgoing {
         if let Some(cursor) = self.cursors.get_mut(&node)
             && !mutation::active(Mutation::ForgetPublished)
         {
-            (cursor.sent, cursor.told, cursor.before_link) =
+            (cursor.sent, cursor.announced, cursor.before_link) =
                 (cursor.received, cursor.received, self.last);
             cursor.skipped.clear();
         }
@@ -207,7 +207,7 @@ impl Outgoing {
     fn send_to(&mut self, cx: &mut Context, node: NodeId) {
         let cursor = self.cursors.entry(node).or_insert(Cursor {
             sent: 0,
-            told: 0,
+            announced: 0,
             skipped: VecDeque::new(),
             received: 0,
             before_link: self.flushed,
@@ -238,12 +238,12 @@ impl Outgoing {
                 self.tell_at.get_or_insert(cx.turn.now.mono + SKIPPED_MS);
                 cursor.skipped.push_back((Place { number, at }, item));
                 cursor.forget_skipped(cx.turn.now.mono);
-                if number - cursor.told >= SKIPPED_BYTES {
+                if number - cursor.announced >= SKIPPED_BYTES {
                     cursor.tell_skipped(cx, node);
                 }
                 continue;
             }
-            cursor.told = number;
+            cursor.announced = number;
             let is_new = number > self.flushed;
             if is_numbered {
                 let age_ms = if is_new || number > cursor.before_link {
@@ -271,7 +271,7 @@ impl Cursor {
     }
 
     fn tell_skipped(&mut self, cx: &mut Context, node: NodeId) {
-        if std::mem::replace(&mut self.told, self.sent) < self.sent {
+        if std::mem::replace(&mut self.announced, self.sent) < self.sent {
             post(cx, node, self.sent, 0, Arc::new(Item::Withheld));
         }
     }

@@ -3,7 +3,7 @@
 //! A pipeline keeps the order only within a slot. Waiting for each such command would cost it a commit,
 //! and a job queue sends thousands per second.
 
-use super::{Command, Fate, Rounds, error_in, is_fatal, is_retryable};
+use super::{Command, Disposition, Rounds, error_in, is_fatal, is_retryable};
 use crate::redis_sync::target::Order;
 use quorate_resp::{ErrorCode, Token, take_value, write_request};
 use std::collections::BTreeMap;
@@ -58,10 +58,10 @@ impl Rounds {
         })?;
         let is_unknown = |error: &[u8]| ErrorCode::of(error) == ErrorCode::Unknown;
         if let Some(error) = reply.strip_prefix(b"-").filter(|it| is_unknown(it)).map(text) {
-            match self.fate(&error)? {
-                Fate::Executed(found) => reply = found,
-                Fate::NotExecuted => return Ok(false),
-                Fate::Forgotten => return Err(error),
+            match self.disposition(&error)? {
+                Disposition::Executed(found) => reply = found,
+                Disposition::NotExecuted => return Ok(false),
+                Disposition::Forgotten => return Err(error),
             }
         }
         let mut rest = &reply[..];
