@@ -244,7 +244,7 @@ impl fmt::Display for Obstacle {
                 f.write_str("a split would not help: one key or hash slot has most of the load")
             }
             Self::NoSpareWorker => {
-                f.write_str("a split would not help: every worker that may lead it is busy")
+                f.write_str("a split would not help: the workers that may lead it are busy")
             }
             Self::ShardsMax { max } => {
                 write!(f, "the cluster has reached its limit of {max} shards")

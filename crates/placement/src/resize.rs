@@ -13,13 +13,16 @@ use crate::obstacle::Obstacle;
 use crate::planner::Planner;
 use crate::state::{Role, Shard};
 use crate::text::bytes;
-use crate::work::{Division, Work};
+use crate::work::{BUSY_COST, Division};
 use quorate_base::ids::NodeId;
 use quorate_base::limits::SLOTS;
 
 /// A shard is split for its number of requests only if that exceeds the mean per node divided by
 /// this. Smaller shards can be balanced without a split.
 const PARTS_OF_NODE: u128 = 4;
+
+/// A shard that costs this many times what the average worker leads cannot be balanced.
+const OUTSIZED: f64 = 1.15;
 
 /// Two neighbours to be merged.
 #[derive(Clone, Copy, Debug)]
@@ -43,14 +46,8 @@ impl Planner<'_> {
         for at in 0..self.state.shards.len() {
             let (shard, limits) = (self.shard(at), self.limits);
             let is_big = shard.bytes > limits.split_bytes;
-            // Lasting saturation does not split a shard that costs less than the average worker leads.
-            // Balancing can place it, and each further shard shrinks the batches.
-            let is_small = shard.usage.is_some_and(|it| it.cost as f64 <= mean_cost);
-            let work = shard
-                .work
-                .map(|it| if is_small { Work { saturated_windows: 0, ..it } } else { it });
-            let heavy = work.filter(|work| work.is_heavy());
-            let is_hot = limits.is_overloaded(shard.load, work)
+            let heavy = shard.work.filter(|work| work.is_heavy());
+            let is_hot = limits.is_overloaded(shard.load, shard.work)
                 && (heavy.is_some() || u128::from(shard.load) * PARTS_OF_NODE * nodes > load);
             if !(is_big || is_hot)
                 || self.busy[at]
@@ -58,7 +55,7 @@ impl Planner<'_> {
             {
                 continue;
             }
-            let for_load = is_hot.then(|| check_split_for_load(shard));
+            let for_load = is_hot.then(|| check_split_for_load(shard, mean_cost));
             let helps = match for_load {
                 Some(checked) if checked.is_ok() || !is_big => checked,
                 _ if shard.lumped => Err(Obstacle::Lumped),
@@ -324,15 +321,17 @@ impl Planner<'_> {
 }
 
 /// Fails unless a split would relieve an overloaded shard.
-fn check_split_for_load(shard: &Shard) -> Result<(), Obstacle> {
+fn check_split_for_load(shard: &Shard, mean_cost: f64) -> Result<(), Obstacle> {
     let Some(work) = shard.work else {
         return if shard.lumped { Err(Obstacle::Lumped) } else { Ok(()) };
     };
+    // Each further shard shrinks the batches. That outweighs the time of a few spare workers among busy ones.
+    let is_worth = mean_cost < BUSY_COST as f64 || shard.cost() as f64 > OUTSIZED * mean_cost;
     match work.division {
         Division::Unknown => Err(Obstacle::FewSamples),
         Division::Spanning => Err(Obstacle::Spanning),
         Division::Concentrated => Err(Obstacle::Concentrated),
-        Division::Even if !shard.has_spare_worker => Err(Obstacle::NoSpareWorker),
+        Division::Even if !shard.has_spare_worker || !is_worth => Err(Obstacle::NoSpareWorker),
         Division::Even => Ok(()),
     }
 }

@@ -1293,12 +1293,12 @@ fn with_two_regions_all_majorities_are_where_the_leaders_are() {
 }
 
 #[test]
-fn a_worker_that_stays_saturated_splits_the_small_shards_that_exceed_a_fair_share() {
+fn a_worker_that_stays_saturated_splits_small_shards_unless_most_workers_are_busy() {
     let mut world = three_zones(1);
     let space = world.space(3);
     world.shards(space, 3);
     world.settle(100);
-    for (saturated_windows, others, splits) in [(5, 0, false), (6, 0, true), (6, 250_000, false)] {
+    for (saturated_windows, others, splits) in [(5, 0, false), (6, 0, true), (6, 990_000, false)] {
         for (shard, cost) in world.state.shards.iter_mut().zip([200_000, others, others]) {
             shard.usage = Some(Usage { workers: 1, cost });
         }
