@@ -36,15 +36,15 @@ const DEFINITIONS: &[Definition] = &[
     ("machine.network_per_second", "1gb", capacity, |it| &mut it.network_gb_per_s),
     ("machine.sync", "1ms", units::milliseconds, |it| &mut it.sync_ms),
     ("machine.restore_per_second", "55mb", capacity, |it| &mut it.restore_gb_per_s),
-    ("machine.read_cpu", "20us", units::milliseconds, |it| &mut it.standalone_cpu.read_ms),
-    ("machine.write_cpu", "25us", units::milliseconds, |it| &mut it.standalone_cpu.write_ms),
+    ("machine.read_cpu", "15us", units::milliseconds, |it| &mut it.standalone_cpu.read_ms),
+    ("machine.write_cpu", "22us", units::milliseconds, |it| &mut it.standalone_cpu.write_ms),
     ("machine.cluster_read_cpu", "43us", units::milliseconds, |it| &mut it.cluster_cpu.read_ms),
-    ("machine.cluster_write_cpu", "31us", units::milliseconds, |it| &mut it.cluster_cpu.write_ms),
+    ("machine.cluster_write_cpu", "45us", units::milliseconds, |it| &mut it.cluster_cpu.write_ms),
     ("machine.byzantine_cpu", "60us", units::milliseconds, |it| &mut it.byzantine_cpu_ms),
-    ("machine.read_cpu_per_mb", "1ms", units::milliseconds, |it| &mut it.cpu_per_mb.read_ms),
+    ("machine.read_cpu_per_mb", "0.7ms", units::milliseconds, |it| &mut it.cpu_per_mb.read_ms),
     ("machine.write_cpu_per_mb", "8ms", units::milliseconds, |it| &mut it.cpu_per_mb.write_ms),
-    ("machine.peer_cpu_per_mb", "2ms", units::milliseconds, |it| &mut it.peer_cpu_ms_per_mb),
-    ("machine.write_amplification", "4", ratio, |it| &mut it.write_amplification),
+    ("machine.peer_cpu_per_mb", "3.5ms", units::milliseconds, |it| &mut it.peer_cpu_ms_per_mb),
+    ("machine.write_amplification", "3.2", ratio, |it| &mut it.write_amplification),
     ("machine.disk_per_second", "1gb", capacity, |it| &mut it.disk_gb_per_s),
     ("machine.disk_reads_per_second", "80k", whole, |it| &mut it.disk_reads_per_s),
     ("machine.disk_read", "0.5ms", units::milliseconds, |it| &mut it.disk_read_ms),
@@ -81,7 +81,7 @@ pub struct Assumptions {
     pub(crate) cluster_cpu: Latency,
     pub(crate) byzantine_cpu_ms: f64,
     pub(crate) cpu_per_mb: Latency,
-    /// What a cluster adds to that.
+    /// What a cluster adds to that for a read; twice as much for a write, at each replica.
     pub(crate) peer_cpu_ms_per_mb: f64,
     /// Bytes written to disk per byte of keys and values.
     pub(crate) write_amplification: f64,
@@ -112,6 +112,7 @@ pub(crate) struct Assumed {
     pub(crate) name: String,
     pub(crate) value: String,
     /// A round trip that is computed from distances.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) estimated: bool,
 }
 

@@ -93,8 +93,9 @@ impl Load<'_> {
             let request_gb = (needs.value_bytes + OVERHEAD_BYTES) / GB;
             let (pair_gb, value_mb) =
                 ((needs.value_bytes + KEY_BYTES) / GB, needs.value_bytes * 1_024.0 / GB);
-            let [read_ms, write_ms] = [it.cpu_per_mb.read_ms, it.cpu_per_mb.write_ms]
-                .map(|ms| (ms + peer_ms_per_mb) * value_mb);
+            let [read_ms, write_ms] =
+                [it.cpu_per_mb.read_ms, it.cpu_per_mb.write_ms + peer_ms_per_mb]
+                    .map(|ms| (ms + peer_ms_per_mb) * value_mb);
             let Some(replicas) = layout.replicas.get(region) else { continue };
             if layout.settings.consistency == Consistency::Byzantine {
                 // It has no shards: one thread of every replica executes every request.

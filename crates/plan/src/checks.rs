@@ -7,6 +7,7 @@ use crate::cluster::{Cluster, Consistency, Space};
 use crate::failures::Domain;
 use crate::latency::{Latency, ROUND_TRIP_MS_MAX, Timing};
 use crate::needs::Needs;
+use crate::units::GB;
 use crate::words::{self, list, milliseconds, number, size, time};
 use serde::Serialize;
 
@@ -137,22 +138,33 @@ impl Subject<'_> {
         Timing { cluster: self.cluster, space: self.space, assumptions: self.assumptions, down }
     }
 
-    /// Returns the latency in each region of users.
+    /// Returns the latency in each region of users, with the value's transfer and, for reads, the wait for
+    /// the disk of the smallest machine.
     pub(crate) fn latencies(&self) -> Vec<Latency> {
-        self.needs.users.iter().map(|region| self.timing(&[]).from(region)).collect()
-    }
-
-    /// Reads include the wait for the disk on the smallest machine.
-    pub(crate) fn slowest(&self) -> Latency {
-        let disk_ms = match self.space.settings.consistency {
+        let Self { needs, assumptions, space, .. } = self;
+        let transfer_ms =
+            (1e4 * needs.value_bytes / GB / assumptions.network_gb_per_s).round() / 10.0;
+        let disk_ms = match space.settings.consistency {
             Consistency::Byzantine => 0.0,
             _ => {
-                cold_share(self.needs.data_gb, 0.0, self.assumptions)
-                    * self.assumptions.disk_read_ms
+                cold_share(needs.data_gb, 0.0, assumptions)
+                    * (assumptions.disk_read_ms + transfer_ms)
             }
         };
+        // A cluster forwards the value and replicates it, and a write also takes it to the disk.
+        let [reads, writes] = if self.cluster.nodes.len() > 1 { [2.0, 4.0] } else { [1.0, 2.0] };
+        let small = needs.users.iter().map(|region| self.timing(&[]).from(region));
+        small
+            .map(|it| Latency {
+                read_ms: it.read_ms + reads * transfer_ms + disk_ms,
+                write_ms: it.write_ms + writes * transfer_ms,
+            })
+            .collect()
+    }
+
+    pub(crate) fn slowest(&self) -> Latency {
         self.latencies().iter().fold(Latency::default(), |a, b| Latency {
-            read_ms: a.read_ms.max(b.read_ms + disk_ms),
+            read_ms: a.read_ms.max(b.read_ms),
             write_ms: a.write_ms.max(b.write_ms),
         })
     }

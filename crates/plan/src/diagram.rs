@@ -8,7 +8,7 @@ use quorate_base::text::escape_html;
 use std::f64::consts::TAU;
 
 /// With more regions, only the links of the first have room for a label.
-const LABELLED_REGIONS: usize = 5;
+const LABELLED_REGIONS: usize = 4;
 
 pub(crate) fn draw(cluster: &Cluster, assumptions: &Assumptions) -> String {
     let regions = cluster.regions();
@@ -58,7 +58,11 @@ fn card(cluster: &Cluster, region: &str) -> String {
     let zones = distinct(nodes.iter().map(|it| &it.zone)).into_iter().map(|zone| {
         let marks =
             nodes.iter().filter(|it| it.zone == *zone).map(|it| if it.down { "✖" } else { "■" });
-        format!("<span class=\"zone\">{} {}</span>", escape_html(zone), String::from_iter(marks))
+        format!(
+            "<span class=\"zone\">zone {} {}</span>",
+            escape_html(zone),
+            String::from_iter(marks)
+        )
     });
     let roles = cluster
         .spaces

@@ -128,7 +128,10 @@ impl Geography {
         let mut regions = Vec::new();
         for name in self.split(text) {
             let area = plain(name);
-            if let Some(region) = self.find(name) {
+            let is_country = has_areas
+                && is_area(name)
+                && !self.given.keys().any(|it| it.eq_ignore_ascii_case(name));
+            if let Some(region) = self.find(name).filter(|_| !is_country) {
                 regions.push(region);
             } else if is_area(name) {
                 let named = self

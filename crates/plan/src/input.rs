@@ -145,7 +145,13 @@ impl Input {
                 .map(|it| format!("{} {}", it.name, it.value))
                 .collect(),
         };
-        let lists = entries.named(&["users", "only_in", "region"]).map(|it| it.value.as_str());
+        let allowed = Vec::from_iter(
+            entries
+                .named(&["only_in"])
+                .flat_map(|it| input.assumptions.geography.split(&it.value))
+                .filter(|it| !geography::is_area(it)),
+        );
+        let lists = entries.named(&["users", "region"]).map(|it| it.value.as_str()).chain(allowed);
         let ends = entries.assumptions.iter().flat_map(|it| it.name.split('.').skip(1));
         input.assumptions.geography.adopt(lists.chain(ends));
         for entry in &entries.assumptions {

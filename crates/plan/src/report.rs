@@ -15,7 +15,7 @@ use crate::needs::Needs;
 use crate::proof::Proof;
 use crate::review::Review;
 use crate::search::{self, Topology};
-use crate::words::{YEAR_S, count, distinct, list, number, time};
+use crate::words::{YEAR_S, count, distinct, list, milliseconds, number, time};
 use serde::Serialize;
 
 /// Failure rates are uncertain by about this factor, in either direction.
@@ -161,7 +161,10 @@ pub fn plan(input: &Input) -> Report {
 /// Judges a running cluster.
 pub fn judge(input: &Input, cluster: Cluster) -> Report {
     let mut review = cluster.review(goal(input));
-    let checks = checks::all(&cluster, &input.spaces, &input.assumptions);
+    let (unknown, checks): (Vec<_>, Vec<_>) =
+        checks::all(&cluster, &input.spaces, &input.assumptions)
+            .into_iter()
+            .partition(|it| it.got == milliseconds(f64::INFINITY));
     review.advice.extend(distinct(
         subjects(&cluster, &input.spaces, &input.assumptions).flat_map(|it| it.advice()),
     ));
@@ -172,13 +175,23 @@ pub fn judge(input: &Input, cluster: Cluster) -> Report {
         verdict = format!("Needs are not met: {}. {verdict}", list(missed, "and"));
         notes.push("Without --at, the planner finds a topology for these needs.".into());
     }
-    let not_judged = Vec::from_iter(input.stated_load.iter().cloned().map(|wanted| NotJudged {
-        need: "load",
-        wanted,
-        why: "machine sizes are unknown",
-    }));
+    let mut not_judged =
+        Vec::from_iter(input.stated_load.iter().cloned().map(|wanted| NotJudged {
+            need: "load",
+            wanted,
+            why: "machine sizes are unknown",
+        }));
     if !not_judged.is_empty() {
         verdict += " The load is not judged.";
+    }
+    if !unknown.is_empty() {
+        level = Level::Bad;
+        verdict += " The latency is not judged.";
+        not_judged.extend(
+            distinct(unknown.iter().map(|it| (it.need, it.wanted.clone())))
+                .into_iter()
+                .map(|(need, wanted)| NotJudged { need, wanted, why: "no route is known" }),
+        );
     }
     let (met, checked) = (level != Level::Bad, "this cluster".into());
     Report {
@@ -377,7 +390,9 @@ Consistency::Strong => {}
             100.0 * (1.0 - down_s / YEAR_S),
             time(needs.data_gb / input.assumptions.restore_gb_per_s)
         ));
-        if let ([only], 2..) = (&needs.users[..], regions.len()) {
+        if let ([only], 2..) = (&needs.users[..], regions.len())
+            && regions.contains_key(only)
+        {
             notes.push(format!(
                 "Surviving the loss of {only} helps only if the application can move too."
             ));

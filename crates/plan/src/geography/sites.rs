@@ -91,7 +91,8 @@ impl Site {
     pub(super) fn is_in(&self, area: &str) -> bool {
         match area {
             "eu" => EU.split(' ').any(|it| it == self.country),
-            "usa" => self.country == "us",
+            "usa" | "united-states" => self.country == "us",
+            "united-kingdom" => self.country == "uk",
             country => self.country == country,
         }
     }

@@ -59,6 +59,11 @@ fn errors_name_the_line_the_value_and_what_is_expected() {
         let error = file(&format!("users = 'paris'\n{line}")).unwrap_err();
         assert!(error.contains(expected), "{error}");
     }
+    assert!(
+        Input::read(&sources("users=eu-central-1 only_in=netherlands"))
+            .unwrap_err()
+            .contains("your provider")
+    );
     assert!(Input::read(&sources("users=frankfrut")).unwrap_err().contains("did you mean"));
 }
 
