@@ -15,7 +15,7 @@ use std::io::{Error, ErrorKind, Read, Write};
 use std::net::TcpStream;
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 /// Timeouts for connecting, and for each read of a reply.
@@ -196,6 +196,8 @@ pub struct Session {
     connection: Connection<Box<dyn Stream>>,
     timeout: Duration,
     server: Server,
+    /// Another handle of the socket, if this has dialled it.
+    socket: Option<Arc<TcpStream>>,
 }
 
 impl Session {
@@ -241,7 +243,7 @@ impl Session {
         let reply = reply.map_err(|error| describe_rejection(&error))?;
         session.server.on_hello(&reply);
         options.set_read_timeout(Some(timeout)).map_err(failed)?;
-        session.timeout = timeout;
+        (session.timeout, session.socket) = (timeout, Some(options.into()));
         Ok(session)
     }
 
@@ -270,6 +272,11 @@ impl Session {
         self.server.address()
     }
 
+    /// Returns the socket, so that another thread can end a wait by shutting it down.
+    pub fn socket(&self) -> Weak<TcpStream> {
+        self.socket.as_ref().map_or_else(Weak::new, Arc::downgrade)
+    }
+
     /// Sends requests.
     pub fn send(&mut self, requests: &[u8]) -> Result<(), StatusError> {
         self.connection.send(requests).map_err(|error| describe_io_error(&error, self.timeout))
@@ -295,7 +302,7 @@ impl Session {
 
     fn new(stream: Box<dyn Stream>, address: &str, timeout: Duration) -> Self {
         let connection = Connection::bounded(stream, ANSWER_BYTES_MAX);
-        Self { connection, timeout, server: Server::at(address) }
+        Self { connection, timeout, server: Server::at(address), socket: None }
     }
 
     fn call(&mut self, args: &[&str]) -> Result<Reply, StatusError> {

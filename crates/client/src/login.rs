@@ -43,6 +43,11 @@ impl Login {
         (user.is_some() || !password.is_empty()).then(|| Self::new(user, password))
     }
 
+    /// Returns the user's name.
+    pub fn user(&self) -> &str {
+        &self.user
+    }
+
     pub(crate) fn words(&self) -> [&str; 3] {
         ["AUTH", &self.user, &self.password]
     }

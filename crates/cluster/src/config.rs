@@ -132,6 +132,8 @@ impl SizeLimit {
 /// Node details for INFO and HELLO.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct About {
+    /// Other machines are refused while the default user has no password.
+    pub is_protected: bool,
     /// The version of Quorate.
     pub version: String,
     /// The process id.

@@ -30,7 +30,7 @@ const START_TIMEOUT: Duration = Duration::from_secs(60);
 const HELP: &str = "\
 Each node is a real process with its own directory, log and pid file. Kill one to watch a failover:
 
-  kill -9 $(cat quorate-dev/n1.pid)
+  kill -9 $(cat quorate-dev/n2.pid)
 
 Ctrl-C stops all three. The data stays for the next start; delete the directory to start afresh. \
 The nodes ignore QUORATE_ variables.";

@@ -27,7 +27,7 @@ Examples:
 Options go before the command. In the shell, Tab completes commands, and `help COMMAND` explains one. \
 The history is in ~/.quorate_history, without commands that set or send passwords.
 
-Exit code: 0 success, 1 an error reply or no connection, 2 invalid options.";
+Exit code: 0 success, 1 an error reply, an aborted transaction or no connection, 2 invalid options.";
 
 /// The options of `quorate cli`. The short ones are those of `redis-cli`.
 #[derive(Debug, Args)]
@@ -66,9 +66,9 @@ pub(crate) struct ShellArgs {
     /// Print each reply as a line of JSON
     #[arg(long, group = "format")]
     json: bool,
-    /// Every node serves every key, so there are no redirections to follow
-    #[arg(short = 'c', hide = true)]
-    _cluster: bool,
+    /// Options of redis-cli that change nothing here
+    #[arg(short = 'c', long = "no-auth-warning", hide = true, overrides_with = "_unnecessary")]
+    _unnecessary: bool,
     /// Print help
     #[arg(long, action = ArgAction::Help)]
     help: Option<bool>,
@@ -114,11 +114,14 @@ impl ShellArgs {
             target.port = self.port.or(target.port);
             self.at.nodes = vec![target.or(LOOPBACK, CLIENT_PORT)];
         }
+        let has_password =
+            ["QUORATE_PASSWORD", "REDISCLI_AUTH"].iter().any(|it| std::env::var_os(it).is_some());
+        if secured.login.is_none() && (has_password || self.pass.is_some()) {
+            self.user = self.user.take().or_else(|| environment::variable("QUORATE_USER"));
+        }
         if let Some(password) = self.pass.take() {
-            secured.login = Some(Login::new(
-                self.user.take().or_else(|| environment::variable("QUORATE_USER")),
-                password,
-            ));
+            let user = self.user.take().or(secured.login.as_ref().map(|it| it.user().into()));
+            secured.login = Some(Login::new(user, password));
         } else if self.user.is_some() {
             let login = ["QUORATE_PASSWORD", "REDISCLI_AUTH"]
                 .iter()
@@ -179,6 +182,11 @@ fn run_lines(client: &mut Client) -> Result<(), String> {
         let line = line.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&line).trim_ascii();
         if line.contains(&b'\r') {
             return Err(failed("it contains a carriage return; end lines with a line feed"));
+        }
+        if line.starts_with(b"*") {
+            return Err(failed(
+                "this is RESP, not one command per line; load it with redis-cli --pipe",
+            ));
         }
         if !line.is_empty() && !line.starts_with(b"#") {
             let words = split_words(line).ok_or_else(|| failed("unbalanced quotes"))?;

@@ -601,6 +601,13 @@ impl Shared {
     }
 
     fn accept(self: &Rc<Self>, stream: std::net::TcpStream, is_trusted: bool) {
+        if self.worker.borrow().admits_only_local()
+            && stream.peer_addr().is_ok_and(|it| !it.ip().to_canonical().is_loopback())
+        {
+            let reply = b"-DENIED protected mode is on, and the default user has no password\r\n";
+            self.outlets.connected.fetch_sub(1, Ordering::Relaxed);
+            return drop(std::io::Write::write(&mut &stream, reply));
+        }
         let stream = match TcpStream::from_std(stream) {
             Ok(stream) => stream,
             Err(error) => {

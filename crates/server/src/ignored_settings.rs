@@ -4,6 +4,21 @@ use crate::config::Config;
 use quorate_client::args::Durability;
 use quorate_cluster::ClusterMap;
 
+/// Describes the size limit of the cluster's default space, unless it is the configured one.
+pub(crate) fn other_size(config: &Config, map: &ClusterMap) -> Option<String> {
+    let size = map
+        .spaces
+        .iter()
+        .find(|it| it.name == "default")
+        .map(|it| it.size)
+        .filter(|it| *it != config.size)?;
+    Some(format!(
+        "the cluster has maxmemory {} and {}, which CONFIG SET changes",
+        size.bytes,
+        size.eviction.name()
+    ))
+}
+
 /// Returns the warnings for a cluster node. `map` is `None` in a static cluster.
 pub(crate) fn settings(config: &Config, map: Option<&ClusterMap>) -> Vec<String> {
     let mut warnings = Vec::new();
@@ -19,6 +34,9 @@ pub(crate) fn settings(config: &Config, map: Option<&ClusterMap>) -> Vec<String>
         );
     }
     let Some(map) = map else { return warnings };
+    if let Some(why) = other_size(config, map).filter(|_| config.size.bytes > 0) {
+        warnings.push(format!("max_size and eviction are ignored: {why}"));
+    }
     for space in &config.spaces {
         let name = &space.name;
         let known = map.spaces.iter().find(|known| known.name == *name);
@@ -26,6 +44,7 @@ pub(crate) fn settings(config: &Config, map: Option<&ClusterMap>) -> Vec<String>
             None => "has no such space",
             Some(known) if known.prefix != space.prefix.as_bytes() => "gives it another prefix",
             Some(known) if known.kind != space.kind => "gives it another consistency",
+            Some(known) if known.size != space.size => "gives it another size limit",
             Some(_) => continue,
         };
         warnings.push(format!(

@@ -431,12 +431,13 @@ impl Node {
         // Never joined: its changes are durable before they take effect.
         spawn("member".into(), move || thread.run())?;
         // Set the password before serving the dashboard, which has the same users.
+        redis_directives::apply(config, dir, &node.inboxes, &mut node.is_open)
+            .map_err(ServeError::Config)?;
         if let Some(password) = &config.password {
             declared_password::apply(password, &dir.path, &node.inboxes)?;
             node.is_open = false;
         }
-        redis_directives::apply(config, &dir.path, &node.inboxes, &mut node.is_open)
-            .map_err(ServeError::Config)?;
+
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()
@@ -671,6 +672,7 @@ fn about(config: &Config, dir: &DataDir) -> Result<About, ServeError> {
     }
     run_id.truncate(40);
     Ok(About {
+        is_protected: config.redis.is_protected,
         version: env!("CARGO_PKG_VERSION").into(),
         pid: std::process::id(),
         port: config.listen.port(),

@@ -172,11 +172,26 @@ fn without_password(rule: &[u8]) -> Vec<u8> {
     }
 }
 
+/// Commands of Redis that Quorate lacks. Rules that were written for Redis often deny them.
+const ABSENT_COMMANDS: &[&str] = &[
+    "debug",
+    "failover",
+    "latency|graph",
+    "migrate",
+    "module|help",
+    "module|load",
+    "module|loadex",
+    "module|unload",
+    "pfdebug",
+    "pfselftest",
+];
+
 /// Checks that every command and category in the rules exists.
 fn check_rules(cx: &Context, user: &User) -> Result<(), ErrorReply> {
     for rule in user.selectors.iter().flat_map(|selector| &selector.commands) {
         let known = match rule.what.strip_prefix('@') {
             Some(category) => category == "all" || CATEGORIES.contains(&category),
+            None if ABSENT_COMMANDS.contains(&&*rule.what) => true,
             None => {
                 let mut words = rule.what.split('|').map(str::as_bytes);
                 let command = words.next().and_then(|name| cx.commands.get(name));
@@ -216,8 +231,8 @@ pub(crate) fn set_user(worker: &mut WorkerState, conn: &mut Conn, name: &[u8], w
         Ok(rules) => {
             // Omit the rules, which may contain a password.
             log_request(&mut worker.cx, conn, &[b"ACL SETUSER", name]);
-            // The client that sets a password stays authenticated.
-            conn.logged_in = true;
+            // The client that sets a password stays authenticated. The runtime's own is no user's.
+            conn.logged_in |= !conn.is_trusted;
             let change = Change::Set(name.to_vec(), rules);
             let change = match worker.cx.topology.all_have(&worker.cx.links, Feature::Coordinators)
             {

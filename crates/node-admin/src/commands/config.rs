@@ -319,7 +319,7 @@ fn fixed(worker: &WorkerState) -> Vec<(&'static str, String)> {
         ("min-slaves-to-write", text("0")),
         (NOTIFY, event_classes(shared).letters()),
         ("port", config.about.port.to_string()),
-        ("protected-mode", text("no")),
+        ("protected-mode", text(if config.about.is_protected { "yes" } else { "no" })),
         (
             "replicaof",
             worker

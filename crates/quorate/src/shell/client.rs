@@ -6,6 +6,8 @@ use quorate_client::connection::Session;
 use quorate_client::login::Login;
 use quorate_resp::{Value, write_request};
 use std::io::Write as _;
+use std::net::{Shutdown, TcpStream};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 /// Blocking commands and subscriptions wait as long as the user does.
@@ -21,6 +23,8 @@ pub(super) struct Client {
     has_lost_transaction: bool,
     is_watching: bool,
     has_seen_error: bool,
+    /// What Ctrl-C shuts down.
+    socket: Arc<Mutex<Weak<TcpStream>>>,
 }
 
 /// The queued commands.
@@ -37,7 +41,27 @@ impl Client {
             has_lost_transaction: false,
             is_watching: false,
             has_seen_error: false,
+            socket: Arc::default(),
         }
+    }
+
+    /// Makes Ctrl-C end the connection instead of the process, as long as there is one.
+    pub(super) fn catch_interrupts(&self) -> std::io::Result<()> {
+        use tokio::signal::unix::{SignalKind, signal};
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let (mut signals, socket) = (
+            runtime.block_on(async { signal(SignalKind::interrupt()) })?,
+            Arc::clone(&self.socket),
+        );
+        std::thread::spawn(move || {
+            while runtime.block_on(signals.recv()).is_some() {
+                match socket.lock().expect("the lock is not poisoned").upgrade() {
+                    Some(socket) => drop(socket.shutdown(Shutdown::Both)),
+                    None => std::process::exit(130),
+                }
+            }
+        });
+        Ok(())
     }
 
     pub(super) fn in_transaction(&self) -> bool {
@@ -73,6 +97,7 @@ impl Client {
                     .receive()?
                     .map_err(|why| format!("cannot select database {}: {why}", self.database))?;
             }
+            *self.socket.lock().expect("the lock is not poisoned") = session.socket();
             self.session = Some(session);
         }
         Ok(self.session.as_mut().expect("it has just connected"))
@@ -84,6 +109,11 @@ impl Client {
             return Ok(());
         }
         let name = name_of(words);
+        if name == "client" && name_of(&words[1..]) == "reply" {
+            return Err(
+                "CLIENT REPLY is not supported, because this client awaits every reply".into()
+            );
+        }
         if self.has_lost_transaction {
             self.has_lost_transaction = !["exec", "discard", "reset"].contains(&&*name);
             let advice = if self.has_lost_transaction { "; end it with DISCARD" } else { "" };
@@ -153,13 +183,17 @@ impl Client {
         match (&*name_of(words), &mut self.transaction) {
             ("exec" | "discard", Some(queued)) => {
                 let queued = std::mem::take(queued);
+                self.has_seen_error |= *reply == Value::Null;
                 (self.transaction, self.is_watching) = (None, false);
                 if let Value::Array(replies) = reply {
                     queued.iter().zip(replies).for_each(|(words, reply)| self.track(words, reply));
                 }
             }
             _ if is_error => {}
-            ("reset", _) => (self.transaction, self.is_watching, self.database) = (None, false, 0),
+            ("reset", _) => {
+                (self.transaction, self.is_watching, self.database) = (None, false, 0);
+                self.at.secured.login = None;
+            }
             (_, Some(queued)) => queued.push(words.to_vec()),
             ("multi", _) => self.transaction = Some(Vec::new()),
             (name @ ("watch" | "unwatch"), _) => self.is_watching = name == "watch",

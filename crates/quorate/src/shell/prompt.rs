@@ -24,6 +24,7 @@ pub(super) fn run(client: &mut Client) -> Result<(), String> {
     // The shell works without a history file, as in a read-only container.
     let history = std::env::home_dir().map(|home| home.join(".quorate_history"));
     history.iter().for_each(|path| drop(editor.load_history(path)));
+    client.catch_interrupts().map_err(|error| failed(error.into()))?;
     if let Err(why) = client.connect() {
         output::fail(&why);
     }

@@ -1,6 +1,6 @@
 //! `quorate serve` with a `redis.conf` and Redis' flags.
 
-use crate::support::members::Place;
+use crate::support::members::{Place, token};
 use crate::support::node::{answers, quorate};
 use crate::support::{Client, TIMEOUT, eventually, free_address};
 use quorate_rig::{Process, Start as _};
@@ -106,4 +106,59 @@ fn stock_files_start() {
         let (node, log) = serve(&place, &file, "--port PORT --dir ./");
         assert_eq!(node.expect(&log).1.line("SET a b").text(), "OK");
     }
+}
+
+#[test]
+fn the_default_user_follows_its_line() {
+    let place = Place::new();
+    for (lines, accepted, refused) in [
+        ("user default off\nuser zoe on >z alldbs +@all -debug", "zoe z", "a"),
+        ("user default on >a +@all -@dangerous", "a", "zoe z"),
+        ("requirepass b\nproto-max-bulk-len 1gb\nmaxmemory 1mb", "b", "a"),
+    ] {
+        let (node, log) = serve(&place, lines, "--port PORT");
+        let (_node, mut client) = node.expect(&log);
+        assert_eq!(
+            [accepted, refused].map(|it| client.line(&format!("AUTH {it}")).is_error()),
+            [false, true],
+            "{lines}"
+        );
+    }
+}
+
+#[test]
+fn a_member_neither_opens_its_cluster_nor_hides_its_size_limit() {
+    let place = Place::new();
+    let first = place.start("a", &["--max-size", "1gb", "--eviction", "allkeys-lru"]);
+    let token = token(&first, "");
+    let flags = format!(
+        "--port PORT --stateless --peer-listen {} --join {} --token {}",
+        free_address(),
+        token.address,
+        token.token
+    );
+    first.client().line("CONFIG SET requirepass s");
+    let (node, log) = serve(&place, "user default on nopass +@all", &flags);
+    assert!(node.is_none() && log.contains("password of the whole cluster"), "{log}");
+    let (node, log) = serve(&place, "maxmemory-policy noeviction", &flags);
+    assert!(node.is_some() && log.contains("unsupported (the cluster has"), "{log}");
+}
+
+#[test]
+#[ignore = "needs root"]
+fn protected_mode_outlasts_the_password() {
+    use crate::support::network::{Network, within};
+    let network = Network::of(1);
+    let machine = network.places().remove(0);
+    within(machine.namespace.as_ref().unwrap(), || {
+        let place = Place::new();
+        let (node, log) = serve(&place, "bind *\nport PORT\nrequirepass a", "");
+        let (_node, mut local) = node.expect(&log);
+        local.line("AUTH a");
+        let port: u16 = local.line("CONFIG GET port").items()[1].text().parse().unwrap();
+        let remote = || Client::connect((machine.peer.ip(), port).into(), TIMEOUT).unwrap();
+        assert_eq!(remote().line("AUTH a").text(), "OK");
+        local.call(&["CONFIG", "SET", "requirepass", ""]);
+        assert!(remote().read().unwrap().text().starts_with("DENIED"));
+    });
 }

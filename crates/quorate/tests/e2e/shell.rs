@@ -38,6 +38,8 @@ fn replies_are_printed_and_errors_fail() {
         ("", b"multi\nincr a\nexec\n", false, "not an integer"),
         ("", b"multi\nset a 1\n", false, "was not executed"),
         ("", b"ping\nset a \"b\n", false, "line 2: unbalanced"),
+        ("", b"*3\r\n$3\r\nSET\r\n$1\r\na\r\n$8\r\nflushall\r\n", false, "this is RESP"),
+        ("", b"watch a\nset a 2\nmulti\nget a\nexec\n", false, "QUEUED"),
         ("shutdown", b"", true, ""),
     ] {
         let (succeeded, text) = cli(&node, line, input);

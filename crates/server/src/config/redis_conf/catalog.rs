@@ -19,21 +19,21 @@ use Treatment::{AtRunTime, Refused, Translated, Unnecessary, Unsupported};
 /// Patterns of names, or of `name=value`. The first match applies.
 const CATALOG: &[(&str, Treatment)] = &[
     (
-        "daemonize=no supervised=no logfile= pidfile= aclfile= unixsocket= requirepass= \
+        "daemonize=no supervised=no logfile= pidfile= aclfile= unixsocket= \
          cluster-enabled=no syslog-enabled=no oom-score-adj=no locale-collate= tls-port=0 \
          min-*-to-write=0 enable-*=no databases=16 acl-pubsub-default=resetchannels \
          tls-cluster=no protected-mode=no maxmemory=0",
         Unnecessary("Quorate's default"),
     ),
     (
-        "notify-keyspace-events=",
+        "notify-keyspace-events= requirepass=",
         Unnecessary("Quorate's default; a stored value stays until CONFIG SET"),
     ),
     (
         "port bind dir unixsocket unixsocketperm timeout requirepass protected-mode user aclfile \
          include maxmemory maxmemory-policy loglevel io-threads availability-zone appendfsync \
          appendonly save tls-port tls-cert-file tls-key-file tls-ca-cert-file tls-auth-clients \
-         tls-protocols tls-cluster replica-announce-ip cluster-announce-ip",
+         tls-protocols tls-cluster replica-announce-ip cluster-announce-ip acl-pubsub-default",
         Translated,
     ),
     (
@@ -51,7 +51,7 @@ const CATALOG: &[(&str, Treatment)] = &[
         ),
     ),
     (
-        "replicaof slaveof",
+        "replicaof slaveof replica-of",
         Refused(
             "a cluster replicates by itself (docs/clusters.md); to migrate, send REPLICAOF to the running node (docs/migrating.md)",
         ),
@@ -83,7 +83,8 @@ const CATALOG: &[(&str, Treatment)] = &[
     (
         "cluster-config-* cluster-node-* cluster-replica-* cluster-slave-* cluster-allow-* \
          cluster-migration-* cluster-require-* cluster-link-* cluster-preferred-* cluster-port \
-         cluster-slot-* repl-* replica-* slave-* min-*-max-lag \
+         cluster-slot-* cluster-databases cluster-blacklist-* cluster-manual-* \
+         cluster-compatibility-* repl-* replica-* slave-* min-*-max-lag \
          dual-channel-* slot-migration-* propagation-*",
         Unnecessary("Quorate has its own replication"),
     ),
@@ -105,18 +106,18 @@ const CATALOG: &[(&str, Treatment)] = &[
         Unsupported("scripts have other limits (docs/scripting.md)"),
     ),
     (
-        "loadmodule enable-* acl-pubsub-default locale-collate bind-source-addr socket-mark-id \
+        "loadmodule enable-* locale-collate bind-source-addr socket-mark-id \
          commandlog-* slowlog-entry-* stream-idmp-* rdma-* mptcp gopher-enabled import-mode \
          shutdown-* hash-seed",
         Unsupported("Quorate has no equivalent"),
     ),
     (
-        "active* lazy* lfu-* maxmemory-samples maxmemory-eviction-* hz dynamic-hz tcp-* \
+        "active* lazy* lfu-* maxmemory-samples maxmemory-eviction-* hz dynamic-hz tcp-backlog \
          always-show-logo *proc-title* crash-* disable-thp jemalloc-* oom-score-adj-values \
          list-compress-depth latency-tracking* io-threads-* ignore-warnings sanitize-* \
          lua-replicate-commands max-new-* prefetch-* lookahead array-* vset-* key-memory-* \
          hide-user-data-from-log extended-redis-compatibility tls-session-* tls-dh-* \
-         tls-prefer-* tls-auto-reload-*",
+         tls-prefer-* tls-auto-reload-* tcp-keepalive",
         Unnecessary("tuning of Redis' internals"),
     ),
 ];

@@ -3,7 +3,7 @@
 use super::catalog::{JOURNALED, Treatment, treatment};
 use super::{Directive, Directives};
 use crate::config::given::{Place, Values, text_of};
-use crate::config::listening;
+use crate::config::{listening, memory};
 use quorate_base::units;
 use quorate_client::address::{Address, CLIENT_PORT};
 use std::collections::{BTreeMap, BTreeSet};
@@ -45,6 +45,7 @@ pub(crate) struct Translation {
     /// The rules of each user.
     pub(crate) users: BTreeMap<String, Vec<String>>,
     pub(crate) is_protected: bool,
+    pub(crate) has_file: bool,
     /// Where Redis would load its data from.
     pub(crate) data_files: Vec<PathBuf>,
 }
@@ -85,10 +86,11 @@ pub(in crate::config) fn translate(
         );
         let title = if others.is_empty() { "" } else { "\nThe others:" };
         return Err(format!(
-            "change or remove these Redis directives:\n  {}{title}{others}",
+            "change or remove these directives of the Redis configuration:\n  {}{title}{others}",
             errors.join("\n  ")
         ));
     }
+    result.has_file = directives.all.iter().any(|it| it.line.is_some());
     // Redis is protected by default, whatever it binds.
     result.is_protected |=
         directives.value("bind").is_some() && directives.value("protected-mode").is_none();
@@ -109,6 +111,14 @@ pub(in crate::config) fn translate(
         }
     }
     Ok(result)
+}
+
+/// The stock `dir ./` must not fill the working directory. However `dir` is spelt, it finds existing data.
+fn data_directory(dir: &Path) -> PathBuf {
+    let (inner, is_used) = (dir.join("quorate-data"), |it: &Path| {
+        it.join("LOCK").exists() && it.join("journal").exists()
+    });
+    if !is_used(dir) && (dir == Path::new(".") || is_used(&inner)) { inner } else { dir.into() }
 }
 
 struct Translator<'a> {
@@ -136,7 +146,8 @@ impl Translator<'_> {
             "shutdown-on-sigterm",
         ];
         match treatment {
-            Treatment::Refused(why) => Err(format!("unsupported; {why}")),
+            Treatment::Refused(_) if name.starts_with("tls-") && self.directives.value("tls-port").is_none_or(|it| it == "0") && self.values.text("tls.cert").is_none() => Ok(Outcome::Unnecessary("there is no tls-port".into())),
+Treatment::Refused(why) => Err(format!("unsupported; {why}")),
             _ if values.is_empty() && name != "save" => Err("it needs a value".into()),
             _ if values.len() > 1 && !takes_many.contains(&&**name) => {
                 Err("it takes one value; a comment needs its own line, and a file goes before the flags".into())
@@ -160,6 +171,9 @@ impl Translator<'_> {
             all.value("tls-auth-clients").is_none_or(|it| it.eq_ignore_ascii_case("yes"));
         let (setting, value) = match (&*directive.name, &*word) {
             ("include", _) => return Ok(APPLIED),
+            ("acl-pubsub-default", "allchannels") => {
+                return Ok(Outcome::Applied("to the users of directives".into()));
+            }
             ("user", _) => return self.add_user(&directive.values),
             ("aclfile", _) => return self.add_acl_file(path.as_ref()),
             ("protected-mode", "yes") => {
@@ -198,6 +212,13 @@ impl Translator<'_> {
                 return Err("in a static cluster, use --peer-cert instead".into());
             }
             ("tls-cluster", "yes") => return unnecessary("peers always use TLS"),
+            (name, _)
+                if name.starts_with("tls-")
+                    && !has_tls
+                    && self.values.text("tls.cert").is_some() =>
+            {
+                return Err("it needs tls-port, and does not apply to --tls-cert".into());
+            }
             (name, _) if name.starts_with("tls-") && !has_tls => {
                 return unnecessary("there is no tls-port");
             }
@@ -212,10 +233,7 @@ impl Translator<'_> {
             ("tls-protocols", _) => {
                 return Err("unsupported; TLS 1.2 and 1.3 are both accepted".into());
             }
-            ("dir", "." | "./") => {
-                return unnecessary("`data` is relative to the working directory");
-            }
-            ("dir", _) => ("data", value.into()),
+            ("dir", _) => ("data", data_directory(value.as_ref()).display().to_string()),
             ("unixsocket", _) => ("unixsocket", path),
             ("unixsocketperm", "0") => return unnecessary("the default is 700"),
             ("unixsocketperm", _) => ("unixsocketperm", word),
@@ -228,9 +246,20 @@ impl Translator<'_> {
             ("io-threads", _) => ("workers", word),
             ("availability-zone", _) => ("zone", value.into()),
             ("replica-announce-ip" | "cluster-announce-ip", _) => ("announce", value.into()),
+            ("maxmemory", _)
+                if !self.evicts()
+                    && units::size(value).is_some_and(|it| it < memory::BYTES_MIN) =>
+            {
+                ("memory", memory::BYTES_MIN.to_string())
+            }
             ("maxmemory", _) => (if self.evicts() { "max_size" } else { "memory" }, word),
             ("maxmemory-policy", _) if self.has_limit() => ("eviction", word),
-            ("maxmemory-policy", _) => return unnecessary("there is no maxmemory"),
+            ("maxmemory-policy", "noeviction") => return unnecessary("there is no maxmemory"),
+            ("maxmemory-policy", _) => {
+                return Ok(Outcome::Unsupported(
+                    "without maxmemory; CONFIG SET takes both together".into(),
+                ));
+            }
             _ => return Err(format!("'{value}' is not a valid value")),
         };
         let note = match setting {
@@ -318,7 +347,10 @@ impl Translator<'_> {
             words => words.to_vec(),
         };
         let (name, rules) = words.split_first().ok_or("a user needs a name")?;
-        match self.result.users.insert(name.clone(), rules.to_vec()) {
+        // Valkey writes `alldbs`, which every user has here.
+        let channels = self.directives.value("acl-pubsub-default").into_iter();
+        let rules = channels.chain(rules.iter().map(String::as_str)).filter(|it| *it != "alldbs");
+        match self.result.users.insert(name.clone(), rules.map(String::from).collect()) {
             Some(_) => Err(format!("the user '{name}' is defined twice")),
             None => Ok(APPLIED),
         }
@@ -335,6 +367,6 @@ impl Translator<'_> {
             })?;
             self.add_user(&[rules.into()])?;
         }
-        Ok(Outcome::Applied("at each start; ACL LOAD and ACL SAVE are unsupported".into()))
+        Ok(Outcome::Applied("at startup; ACL LOAD and ACL SAVE are unsupported".into()))
     }
 }
