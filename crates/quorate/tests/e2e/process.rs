@@ -147,7 +147,7 @@ fn invalid_arguments_are_named() {
     }
     assert!(run(&["serve", "--durability", "maybe"]).stderr.contains("relaxed"));
     let help = run(&["--help"]);
-    assert!(help.status.success() && help.stdout.contains("redis-cli"), "{help:?}");
+    assert!(help.status.success() && help.stdout.contains("quorate cli"), "{help:?}");
     let help = run(&["serve", "--help"]);
     for word in ["Examples:", "[[space]]", "QUORATE_LISTEN", "--durability relaxed"] {
         assert!(help.stdout.contains(word), "'{word}' is missing: {help:?}");
