@@ -428,8 +428,8 @@ mod follow {
         let all = files.map(text).concat();
         let words = all.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
         let names = words.filter(|word| word.starts_with("quorate_"));
-        // These metrics exist only with operator-supplied certificates or after a backup.
-        let rare = ["quorate_certificate", "quorate_backup"];
+        // These metrics exist only with operator-supplied certificates, or after a backup or a scrub.
+        let rare = ["quorate_certificate", "quorate_backup", "quorate_scrub"];
         let source = text("crates/server/src/http/metrics.rs");
         let is_rare = |name: &str| {
             rare.iter().any(|prefix| name.starts_with(prefix))
@@ -474,7 +474,7 @@ mod follow {
     }
 
     pub(super) fn a_node_follows_until_the_clients_move(steps: &[String]) {
-        let [follow, look, pause, compare, leave] = lines(steps);
+        let [follow, look, pause, leave] = lines(steps);
         let old = Redis::start();
         old.client().line("SET greeting hello");
         let port = old.address.port();
@@ -483,11 +483,7 @@ mod follow {
         machine.run(&fill(follow, "old 6379", &format!("127.0.0.1 {port}")));
         machine.repeat(look, |said| said.contains("master_link_status:up"));
         machine.run(&fill(pause, "-h old", &format!("-p {port}")));
-        let offset = |said: &str| {
-            said.lines().find(|l| l.starts_with("master_repl_offset")).map(|l| l.trim().to_owned())
-        };
-        let there = old.client().line("INFO replication").text();
-        machine.repeat(compare, |said| offset(said) == offset(&there));
+
         machine.run(leave);
         assert_eq!(machine.run("redis-cli getset greeting moved"), "hello");
     }

@@ -117,21 +117,26 @@ impl Inquirer {
         knock(address).is_ok_and(|card| card[TOKEN_BYTES..] == self.card(true)[TOKEN_BYTES..])
     }
 
-    /// Returns the directory id of `node`, if it runs at `address`. A node sends its hello unasked.
+    /// Returns the directory id of `node`, if it runs at `address`.
     pub(super) fn directory_at(&self, address: &str, node: NodeId) -> Option<u64> {
-        let stream = call::connect(address).ok()?;
+        let nobody =
+            Hello { cluster: self.cluster, node: NodeId::MAX, version: LINK_VERSION, nonce: 0 };
+        let (mut link, mut byte) = (Link::new(nobody, Some(node), 0), [0]);
+        let hello = link.start(0);
+        let mut stream = call::connect(address).ok()?;
         stream.set_read_timeout(Some(PROBE_TIMEOUT)).ok()?;
         let mut stream: Box<dyn Read> = match self.tls.as_ref().map(|tls| tls.dial(node)) {
-            None => Box::new(stream),
+            None => {
+                // The node sends its hello once the first byte has shown that this is no tunnel.
+                stream.write_all(&hello[..1]).ok()?;
+                Box::new(stream)
+            }
             Some(Ok(rustls::Connection::Client(tls))) => {
                 Box::new(rustls::StreamOwned::new(tls, stream))
             }
             Some(_) => return None,
         };
-        let nobody =
-            Hello { cluster: self.cluster, node: NodeId::MAX, version: LINK_VERSION, nonce: 0 };
-        let (mut link, mut byte) = (Link::new(nobody, Some(node), 0), [0]);
-        link.start(0);
+
         while link.peer().is_none() {
             stream.read_exact(&mut byte).ok()?;
             link.received(0, &byte, &mut Vec::new()).ok()?;
