@@ -428,8 +428,8 @@ mod follow {
         let all = files.map(text).concat();
         let words = all.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
         let names = words.filter(|word| word.starts_with("quorate_"));
-        // These metrics exist only with operator-supplied certificates, or after a backup or a scrub.
-        let rare = ["quorate_certificate", "quorate_backup", "quorate_scrub"];
+        // These metrics exist only with operator-supplied certificates, or after a backup, scrub or comparison.
+        let rare = ["quorate_certificate", "quorate_backup", "quorate_scrub", "quorate_strong"];
         let source = text("crates/server/src/http/metrics.rs");
         let is_rare = |name: &str| {
             rare.iter().any(|prefix| name.starts_with(prefix))
