@@ -104,9 +104,10 @@ impl Geography {
         let given = self.given.keys().filter(|known| known.eq_ignore_ascii_case(name));
         given.max_by_key(|known| *known == name).cloned().or_else(|| {
             let name = built_in(name)?;
+            // A cloud region is its city. Two names of cities may be two places of the user's own.
             let is_same = |known: &&String| {
                 site(known) == site(name)
-                    && provider(known).zip(provider(name)).is_none_or(|(a, b)| a == b)
+                    && (*known == name || provider(known).is_some() != provider(name).is_some())
             };
             Some(self.given.keys().find(is_same).map_or(name, |it| it).into())
         })

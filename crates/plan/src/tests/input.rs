@@ -78,3 +78,9 @@ fn every_shown_assumption_can_be_replaced_and_is_documented() {
         assert!(name.contains('.') || manual.contains(&format!("`{name}`")), "{name}");
     }
 }
+
+#[test]
+fn own_places_stay_apart_although_their_names_are_built_in() {
+    let report = plan("users=oregon,seattle round_trips.oregon.seattle=9ms");
+    assert_eq!(report.users(0), ["oregon", "seattle"]);
+}
