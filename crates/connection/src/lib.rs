@@ -67,9 +67,12 @@ impl<S: Read + Write> Connection<S> {
     fn await_reply(&mut self) -> io::Result<()> {
         while !self.replies.has_next().map_err(invalid)? {
             self.buffer.resize(READ_BYTES, 0);
-            match self.stream.read(&mut self.buffer)? {
-                0 => return Err(ErrorKind::UnexpectedEof.into()),
-                len => self.replies.feed(&self.buffer[..len]),
+            match self.stream.read(&mut self.buffer) {
+                Ok(0) => return Err(ErrorKind::UnexpectedEof.into()),
+                Ok(len) => self.replies.feed(&self.buffer[..len]),
+                // The kernel does not restart a read that has a timeout, not even after Ctrl-Z.
+                Err(error) if error.kind() == ErrorKind::Interrupted => {}
+                Err(error) => return Err(error),
             }
         }
         Ok(())

@@ -1,5 +1,7 @@
 """Types at `quorate cli`. Arguments: the binary and a port."""
 
+import os
+import signal
 import subprocess
 import sys
 import tempfile
@@ -31,6 +33,11 @@ with tempfile.TemporaryDirectory() as home:
     enter(shell, "help get", "GET key")
     shell.send("subscribe news\r")
     shell.expect_exact("(integer) 1")
+    os.kill(shell.pid, signal.SIGSTOP)
+    os.waitpid(shell.pid, os.WUNTRACED)
+    os.kill(shell.pid, signal.SIGCONT)
+    subprocess.run([binary, "cli", "-p", port, "publish", "news", "resumed"], check=True)
+    shell.expect_exact('"resumed"')
     shell.sendintr()
     shell.expect_exact("not connected[3]> ")
     enter(shell, "multi", "(TX)")
