@@ -35,6 +35,8 @@ pub mod topics;
 pub use gist::{MessageKind, MessageSummary, gists};
 pub use tag::Tag;
 
+use std::borrow::Cow;
+
 use crate::ids::{WorkerId, home};
 use quorate_base::codec::{Reader, put_bytes, put_varint};
 use quorate_base::ids::NodeId;
@@ -163,9 +165,37 @@ pub fn next<'a>(reader: &mut Reader<'a>) -> Option<(Address, &'a [u8])> {
 
 /// Splits a message batch by receiving worker, preserving order and omitting workers without
 /// messages. Returns `None` if the batch is malformed.
-pub fn split(message_batch: &[u8], workers: WorkerId) -> Option<Vec<(WorkerId, Vec<u8>)>> {
-    let mut parts: Vec<(WorkerId, Vec<u8>)> = Vec::new();
-    let share = message_batch.len() / usize::from(workers);
+pub fn split<'a>(
+    message_batch: impl Into<Cow<'a, [u8]>>,
+    workers: WorkerId,
+) -> Option<Vec<(WorkerId, Vec<u8>)>> {
+    let message_batch = message_batch.into();
+    // Measuring first lets each byte be copied at most once.
+    let mut sizes: Vec<(WorkerId, usize)> = Vec::new();
+    route(&message_batch, workers, |worker, message| {
+        match sizes.iter_mut().find(|it| it.0 == worker) {
+            Some((_, size)) => *size += message.len(),
+            None => sizes.push((worker, message.len())),
+        }
+    })?;
+    if let [(worker, _)] = sizes[..] {
+        return Some(vec![(worker, message_batch.into_owned())]);
+    }
+    let mut parts =
+        Vec::from_iter(sizes.into_iter().map(|(worker, size)| (worker, Vec::with_capacity(size))));
+    route(&message_batch, workers, |worker, message| {
+        let (_, part) = parts.iter_mut().find(|it| it.0 == worker).expect("it was measured");
+        part.extend_from_slice(message);
+    })?;
+    Some(parts)
+}
+
+/// Passes each message to `deliver`, once for each of its receivers.
+fn route(
+    message_batch: &[u8],
+    workers: WorkerId,
+    mut deliver: impl FnMut(WorkerId, &[u8]),
+) -> Option<()> {
     let mut reader = Reader::new(message_batch);
     while !reader.is_empty() {
         let before = reader.rest();
@@ -173,23 +203,12 @@ pub fn split(message_batch: &[u8], workers: WorkerId) -> Option<Vec<(WorkerId, V
         let message = &before[..before.len() - reader.rest().len()];
         if matches!(body, [MARKER | RUNNING_SCRIPT | TOPICS | ABOUT, ..]) {
             // Every worker must see these, and a marker before any later message.
-            for worker in 0..workers {
-                add(&mut parts, worker, message, share);
-            }
-            continue;
+            (0..workers).for_each(|worker| deliver(worker, message));
+        } else {
+            deliver(address.worker(workers)?, message);
         }
-        add(&mut parts, address.worker(workers)?, message, share);
     }
-    Some(parts)
-}
-
-/// Appends a message to a worker's part, whose initial capacity is `share` bytes.
-fn add(parts: &mut Vec<(WorkerId, Vec<u8>)>, worker: WorkerId, message: &[u8], share: usize) {
-    let at = parts.iter().position(|(id, _)| *id == worker).unwrap_or_else(|| {
-        parts.push((worker, Vec::with_capacity(share)));
-        parts.len() - 1
-    });
-    parts[at].1.extend_from_slice(message);
+    Some(())
 }
 
 /// How long a node may stay silent after warning that it is busy.

@@ -58,6 +58,8 @@ pub const HANDSHAKE_MS: Millis = 2_500;
 
 const MAGIC: u32 = u32::from_le_bytes(*b"QLNK");
 const HEAD_BYTES: usize = 32;
+/// A frame's buffer grows to this multiple of the received bytes, so that it is rarely copied.
+const GROWTH: usize = 64;
 const HELLO_BYTES: usize = 44;
 /// Leaves space for the longer hellos of later versions.
 const HELLO_BYTES_MAX: usize = 4096;
@@ -436,9 +438,14 @@ impl Link {
         out: &mut Vec<LinkEvent>,
     ) -> Result<(), LinkError> {
         loop {
-            // The buffer grows with the received bytes, never by a header's declared length.
             let wanted = self.head.map_or(HEAD_BYTES, |head| head.body_bytes);
+
             let (some, rest) = bytes.split_at(bytes.len().min(wanted - self.buffer.len()));
+            // A header's declared length alone allocates nothing.
+            let len = self.buffer.len() + some.len();
+            if len > self.buffer.capacity() {
+                self.buffer.reserve_exact(wanted.min(GROWTH * len) - self.buffer.len());
+            }
             self.buffer.extend_from_slice(some);
             bytes = rest;
             if self.buffer.len() < wanted {

@@ -254,30 +254,30 @@ pub(crate) async fn answer(
 ) -> Option<(NodeId, SocketAddr)> {
     // Drop malformed and slow calls silently.
     let call = tokio::time::timeout(CALL_TIMEOUT, read_call(&mut wire)).await.ok()?.ok()?;
-    if call.caller().is_some_and(|node| !wire.may_be(node)) {
+    if call.caller().is_some_and(|node| !wire.remote.may_be(node)) {
         return None;
     }
     let (sender, receiver) = oneshot::channel();
     let (timeout, source) = (call.timeout(), source(&call, &wire));
     calls.send(membership::Request::Call { call, answer: sender }).ok()?;
     let answer = tokio::time::timeout(timeout, receiver).await.ok()?.ok()?;
-    let bytes = framed(&answer.encode());
-    let _ = tokio::time::timeout(CALL_TIMEOUT, wire.write_all(&bytes)).await;
+    wire.writer.load(&mut framed(&answer.encode()));
+    let _ = tokio::time::timeout(CALL_TIMEOUT, wire.writer.flush()).await;
     source.filter(|_| answer == Answer::Noted)
 }
 
 fn source(call: &Call, wire: &Wire) -> Option<(NodeId, SocketAddr)> {
     let Call::Here { node, address, .. } = call else { return None };
-    let mut source: SocketAddr = wire.peer().parse().ok()?;
+    let mut source: SocketAddr = wire.remote.address().parse().ok()?;
     source.set_port(address.rsplit_once(':')?.1.parse().ok()?);
     address.parse::<SocketAddr>().is_err().then_some((*node, source))
 }
 
 async fn read_call(wire: &mut Wire) -> std::io::Result<Call> {
     let mut len = [0; 4];
-    wire.read_all(&mut len).await?;
+    wire.reader.read_all(&mut len).await?;
     let mut body = vec![0; checked_len(len)?];
-    wire.read_all(&mut body).await?;
+    wire.reader.read_all(&mut body).await?;
     Call::decode(&body).ok_or_else(malformed)
 }
 

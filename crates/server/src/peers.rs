@@ -15,6 +15,7 @@
 mod line;
 mod rollback;
 mod session;
+mod socket;
 mod threads;
 pub(crate) mod tunnel;
 
@@ -426,7 +427,7 @@ impl Shared {
             Ok(Some(Err(error))) => return self.complain(&name, &Broken::Socket(error)),
             Err(_) => return self.complain(&name, &Broken::NoAnswer),
         };
-        if let Some(calls) = self.own.calls.as_ref().filter(|_| wire.is_call()) {
+        if let Some(calls) = self.own.calls.as_ref().filter(|_| wire.remote.is_call()) {
             let source = call::answer(wire, calls).await;
             return self.sources.lock().extend(source);
         }

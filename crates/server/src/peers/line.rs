@@ -1,18 +1,20 @@
-//! The socket of a session and its output. A session shares them with its thread, so that a worker that
+//! The framing and the output of a session. A session shares them with its thread, so that a worker that
 //! is inside a long script can still write to its peers.
 
 use super::Outbox;
 use super::session::Broken;
-use crate::wire::Wire;
+use super::socket::Output;
 use quorate_base::Millis;
 use quorate_protocol::peer_session::{Link, LinkError};
 use std::cell::RefCell;
-use std::io::ErrorKind;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
+use std::task::{Context, Poll};
 
 /// Frames are gathered up to this many bytes for one write.
-const GATHER_BYTES: usize = 1 << 20;
+const GATHER_BYTES: usize = 256 << 10;
+/// A larger buffer is freed after use.
+const KEPT_BYTES: usize = 4 << 20;
 
 thread_local! {
     /// The lines of this thread's sessions that have come up.
@@ -20,11 +22,12 @@ thread_local! {
 }
 
 pub(super) struct Line {
-    pub(super) wire: Wire,
+    pub(super) output: Output,
     pub(super) link: Link,
-    /// Frames to write, and how much of them is written.
+    /// Frames to write.
     out: Vec<u8>,
-    written: usize,
+    /// Gathering has stopped at [`GATHER_BYTES`].
+    has_more: bool,
     /// The outbox and the number of the session, once the workers know of it.
     source: Option<(Arc<Outbox>, u64)>,
 }
@@ -35,17 +38,19 @@ pub(crate) fn flush_here(now: Millis) {
         for line in lines.iter().filter_map(Weak::upgrade) {
             let mut line = line.borrow_mut();
             // The outbox has woken the session's task, which meets the same error.
-            if line.link.is_up() && line.gather(now).is_ok() {
-                let _ = line.write();
+            while line.link.is_up() && line.gather(now).is_ok() && line.write().is_ok() {
+                if !line.has_more || !line.out.is_empty() {
+                    break;
+                }
             }
         }
     });
 }
 
 impl Line {
-    pub(super) fn new(wire: Wire, mut link: Link, now: Millis) -> Rc<RefCell<Self>> {
+    pub(super) fn new(output: Output, mut link: Link, now: Millis) -> Rc<RefCell<Self>> {
         let out = link.start(now);
-        Rc::new(RefCell::new(Self { wire, link, out, written: 0, source: None }))
+        Rc::new(RefCell::new(Self { output, link, out, has_more: false, source: None }))
     }
 
     /// Makes the line carry the message batches of this session.
@@ -65,14 +70,18 @@ impl Line {
         self.link.seal_into(now, message_batch, &mut self.out);
     }
 
-    pub(super) fn has_unsent(&self) -> bool {
-        self.written < self.out.len() || self.wire.has_unsent()
+    /// Waits until more can be gathered or written.
+    pub(super) fn poll_progress(&mut self, context: &mut Context<'_>) -> Poll<std::io::Result<()>> {
+        match self.output.poll_progress(context) {
+            Poll::Pending if self.has_more && self.out.is_empty() => Poll::Ready(Ok(())),
+            progress => progress,
+        }
     }
 
     /// Takes waiting message batches for the next write.
     pub(super) fn gather(&mut self, now: Millis) -> Result<(), Broken> {
         let Some((outbox, session)) = &self.source else { return Ok(()) };
-        while self.out.len() - self.written < GATHER_BYTES {
+        while self.out.len() < GATHER_BYTES {
             let mut outgoing = outbox.outgoing();
             if outgoing.session != Some(*session) {
                 return Err(if outgoing.overflowed {
@@ -86,22 +95,14 @@ impl Line {
             drop(outgoing);
             self.link.seal_into(now, &message_batch, &mut self.out);
         }
+        self.has_more = self.out.len() >= GATHER_BYTES;
         Ok(())
     }
 
     /// Writes until the socket would block.
     pub(super) fn write(&mut self) -> Result<(), Broken> {
-        while self.written < self.out.len() {
-            match self.wire.try_write(&self.out[self.written..]) {
-                Ok(bytes) => self.written += bytes,
-                Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(()),
-                Err(error) => return Err(error.into()),
-            }
-        }
-        self.wire.flush()?;
-        self.written = 0;
-        self.out.clear();
-        if self.out.capacity() > 2 * GATHER_BYTES {
+        self.output.write(&mut self.out)?;
+        if self.out.is_empty() && self.out.capacity() > KEPT_BYTES {
             self.out = Vec::new();
         }
         Ok(())

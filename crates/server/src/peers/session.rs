@@ -1,10 +1,11 @@
 //! A session: one connection of a link to a peer.
 
 use super::line::Line;
+use super::socket::{Intake, Output};
 use super::{Counted, Outbox, Shared};
 use crate::inbox::Input;
 use crate::tls::{LinkTrust, Tls};
-use crate::wire::Wire;
+use crate::wire::{Remote, Wire};
 use quorate_base::Millis;
 use quorate_base::ids::NodeId;
 use quorate_node::peer::proof::CertificateProof;
@@ -13,15 +14,13 @@ use quorate_protocol::peer_session::{HANDSHAKE_MS, Incarnation, Link, LinkError,
 use quorate_protocol::process_identity::{Greeted, Greeting, Process, TurnedAway};
 use quorate_protocol::status_query::StatusQuery;
 use std::cell::{RefCell, RefMut};
-use std::io::ErrorKind;
+use std::future::poll_fn;
 use std::pin::{Pin, pin};
 use std::rc::Rc;
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 use tokio::time::{Instant, Sleep};
-
-/// Bytes per socket read.
-const READ_BYTES: usize = 256 << 10;
 
 /// Reads of one socket before yielding.
 const READS_MAX: usize = 8;
@@ -93,6 +92,8 @@ pub(super) struct Session<'a> {
     shared: &'a Shared,
     /// Never borrowed across an await.
     line: Rc<RefCell<Line>>,
+    intake: Intake,
+    remote: Remote,
     /// Set while an accepted connection's peer is unidentified.
     stranger: Option<Counted>,
     /// The exchange of process identities in progress, and its deadline.
@@ -135,7 +136,13 @@ impl<'a> Session<'a> {
         let link = Link::new(shared.hello(), expected, now);
         Self {
             shared,
-            line: Line::new(wire, link.with_incarnation(shared.own.incarnation), now),
+            intake: Intake::new(wire.reader),
+            remote: wire.remote,
+            line: Line::new(
+                Output::new(wire.writer),
+                link.with_incarnation(shared.own.incarnation),
+                now,
+            ),
             stranger,
             greeting: None,
             up: None,
@@ -154,10 +161,9 @@ impl<'a> Session<'a> {
 
     /// Carries message batches until the session breaks.
     pub(super) async fn run(&mut self) -> Broken {
-        let mut buffer = vec![0; READ_BYTES].into_boxed_slice();
         let mut timer = pin!(tokio::time::sleep(Duration::ZERO));
         loop {
-            if let Err(broken) = self.turn(&mut buffer, timer.as_mut()).await {
+            if let Err(broken) = self.turn(timer.as_mut()).await {
                 return broken;
             }
         }
@@ -178,7 +184,7 @@ impl<'a> Session<'a> {
     }
 
     /// Writes pending output, then waits for the next event.
-    async fn turn(&mut self, buffer: &mut [u8], mut timer: Pin<&mut Sleep>) -> Result<(), Broken> {
+    async fn turn(&mut self, mut timer: Pin<&mut Sleep>) -> Result<(), Broken> {
         let now = self.now();
         // Do not count the peer's silence while this node was not reading.
         let deaf = self.shared.inboxes.peers_must_wait();
@@ -193,7 +199,7 @@ impl<'a> Session<'a> {
         self.line().gather(now)?;
         self.ping_and_verify(now)?;
         self.line().write()?;
-        let unsent = self.line().has_unsent();
+
         let deadline = self.line().link.next_deadline().min(now + 2 * VERIFY_MS);
         self.rests_until = deadline.max(now);
         // Nearly every turn postpones the deadline, and waking early is cheaper than resetting the
@@ -204,17 +210,24 @@ impl<'a> Session<'a> {
         }
         let shared = self.shared;
         let outbox = self.up.as_ref().map(|up| &*up.outbox);
-        let readable = self.line().wire.readable();
-        let writable = self.line().wire.writable();
+        // Neither direction may starve the other, so a turn serves both.
+        let socket = poll_fn(|context| {
+            let can_write = self.line.borrow_mut().poll_progress(context)?.is_ready();
+            let can_read = !deaf && self.intake.poll_ready(context)?.is_ready();
+            if can_read || can_write {
+                Poll::Ready(std::io::Result::Ok((can_read, can_write)))
+            } else {
+                Poll::Pending
+            }
+        });
         tokio::select! {
             biased;
-            ready = readable, if !deaf => {
-                ready?;
-                if self.read(buffer)? {
+            ready = socket => {
+                let (can_read, can_write) = ready?;
+                if can_read && self.read()? || can_write {
                     tokio::task::yield_now().await;
                 }
             }
-            ready = writable, if unsent => ready?,
             () = woken(outbox) => {}
             () = shared.inboxes.peer_capacity(), if deaf => {}
             () = timer => {}
@@ -249,19 +262,16 @@ impl<'a> Session<'a> {
     }
 
     /// Reads up to [`READS_MAX`] times. Returns whether more input may be waiting.
-    fn read(&mut self, buffer: &mut [u8]) -> Result<bool, Broken> {
+    fn read(&mut self) -> Result<bool, Broken> {
         for _ in 0..READS_MAX {
-            let read = self.line().wire.try_read(buffer);
-            let bytes = match read {
-                Ok(0) if self.up.is_none() => return Err(Broken::TurnedAway),
-                Ok(0) => return Err(Broken::Closed),
-                Ok(bytes) => bytes,
-                Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(false),
-                Err(error) => return Err(error.into()),
-            };
             let now = self.now();
-            let received =
-                self.line.borrow_mut().link.received(now, &buffer[..bytes], &mut self.events);
+            let bytes = match self.intake.read()? {
+                Some([]) if self.up.is_none() => return Err(Broken::TurnedAway),
+                Some([]) => return Err(Broken::Closed),
+                Some(bytes) => bytes,
+                None => return Ok(false),
+            };
+            let received = self.line.borrow_mut().link.received(now, bytes, &mut self.events);
             // Frames that preceded an error are valid.
             self.deliver()?;
             received?;
@@ -305,7 +315,7 @@ impl<'a> Session<'a> {
                 LinkEvent::MessageBatch(message_batch) if self.up.is_none() => {
                     self.on_greeting(&message_batch)?;
                 }
-                LinkEvent::MessageBatch(message_batch) => self.on_message_batch(&message_batch)?,
+                LinkEvent::MessageBatch(message_batch) => self.on_message_batch(message_batch)?,
                 LinkEvent::RoundTrip(round_trip_ms) => {
                     let node = self.peer().expect("a link that is up has a peer");
                     self.shared.inboxes.send_all(|| Input::PeerDistance { node, round_trip_ms });
@@ -320,7 +330,7 @@ impl<'a> Session<'a> {
     fn greet(&mut self, node: NodeId) -> Result<(), Broken> {
         // An accepted connection must come from a member with a lower id.
         let is_peer = node < self.shared.own.node && self.shared.is_listed(node);
-        if self.stranger.is_some() && !(is_peer && self.line().wire.may_be(node)) {
+        if self.stranger.is_some() && !(is_peer && self.remote.may_be(node)) {
             return Err(LinkError::Node { expected: None, found: node }.into());
         }
         // The first frame may have arrived in the same read as the hello.
@@ -348,7 +358,7 @@ impl<'a> Session<'a> {
             Ok(Greeted::Welcome(process)) => self.on_up(Some(process)),
             Ok(Greeted::Older) => {
                 self.on_up(None)?;
-                self.on_message_batch(message_batch)
+                self.on_message_batch(message_batch.to_vec())
             }
             Err(turned_away) => {
                 // Flush, so that the peer learns of the rejection too.
@@ -365,9 +375,9 @@ impl<'a> Session<'a> {
     fn on_up(&mut self, process: Option<Process>) -> Result<(), Broken> {
         self.check_tunnel()?;
         let node = self.peer().expect("a link that is up has a peer");
-        let trust = match (&self.shared.own.tls, self.line().wire.connection()) {
+        let trust = match (&self.shared.own.tls, self.remote.connection()) {
             (Some(Tls::Issued(issued)), Some(connection)) => {
-                Some(LinkTrust::new(issued, connection, node).ok_or(Broken::Untrusted)?)
+                Some(LinkTrust::new(issued, &connection, node).ok_or(Broken::Untrusted)?)
             }
             _ => None,
         };
@@ -378,12 +388,14 @@ impl<'a> Session<'a> {
         self.greeting = None;
         self.stranger = None;
         self.line().link.start_probing(self.now());
+        self.intake.set_helper(self.shared.threads.helper());
+        self.line().output.set_helper(self.shared.threads.helper());
         let outbox = self.shared.outboxes.of(node);
         let session = self.shared.on_up(node, process, self.through, &outbox);
         Line::attach(&self.line, Arc::clone(&outbox), session);
         self.up = Some(Up { node, session, outbox, listed_at: self.now(), trust });
         self.shared.complaints.lock().clear();
-        let address = self.line().wire.peer();
+        let address = self.remote.address();
         match self.through {
             None => tracing::info!("linked with node {node} at {address}"),
             Some(carrier) => tracing::warn!("linked with node {node} through node {carrier}"),
@@ -391,31 +403,31 @@ impl<'a> Session<'a> {
         Ok(())
     }
 
-    fn on_message_batch(&mut self, message_batch: &[u8]) -> Result<(), Broken> {
+    fn on_message_batch(&mut self, message_batch: Vec<u8>) -> Result<(), Broken> {
         let up = self.up.as_mut().expect("a message batch comes over a link that is up");
         let (node, session) = (up.node, up.session);
         let sessions = self.shared.up.read();
         if sessions.get(&node) != Some(&session) {
             return Err(Broken::Replaced);
         }
-        if self.shared.own.known.take_company(node, message_batch) {
+        if self.shared.own.known.take_company(node, &message_batch) {
             return Ok(());
         }
-        if let Some(proof) = CertificateProof::decode(message_batch) {
+        if let Some(proof) = CertificateProof::decode(&message_batch) {
             let is_valid = up.trust.as_mut().is_some_and(|trust| trust.on_proof(&proof));
             return if is_valid { Ok(()) } else { Err(Broken::Untrusted) };
         }
-        if let Some(message_batch) = StatusQuery::decode(message_batch) {
+        if let Some(message_batch) = StatusQuery::decode(&message_batch) {
             // If the queue is full, the peer asks again.
             let _ = self.shared.status_queries.try_send((node, message_batch));
             return Ok(());
         }
         let inboxes = &self.shared.inboxes;
-        let parts = split(message_batch, inboxes.len()).ok_or(Broken::Malformed)?;
-        if says_busy(message_batch) {
+
+        if says_busy(&message_batch) {
             self.line().link.wait_until(self.now() + BUSY_MS);
         }
-        for (worker, bytes) in parts {
+        for (worker, bytes) in split(message_batch, inboxes.len()).ok_or(Broken::Malformed)? {
             inboxes.send_peer(worker, node, bytes);
         }
         Ok(())

@@ -1,4 +1,6 @@
 //! The threads that carry the links. A connection stays on the thread that had the fewest when it began.
+//!
+//! On a large machine, a link also gets a thread for each direction of its socket (`socket.rs`).
 
 use super::Counted;
 use crate::error::ServeError;
@@ -9,12 +11,25 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::task::{LocalSet, spawn_local};
 
 const WORKERS_PER_THREAD: WorkerId = 2;
+/// This many workers can send more than one thread can carry over a link.
+const DIVIDED_FROM_WORKERS: WorkerId = 4;
+/// Reading, framing and writing.
+const STAGES: WorkerId = 3;
 
 /// Starts a task. The roster and the bound on strangers limit how many wait.
 type Job = Box<dyn FnOnce() + Send>;
 
 #[derive(Clone)]
-pub(super) struct Threads(Vec<Thread>);
+pub(super) struct Threads {
+    all: Vec<Thread>,
+    divides_links: bool,
+}
+
+/// A thread that counts as having one more connection until this is dropped.
+pub(super) struct Assigned {
+    thread: Thread,
+    _counted: Counted,
+}
 
 #[derive(Clone)]
 struct Thread {
@@ -36,14 +51,30 @@ impl Threads {
             })?;
             Ok(Thread { jobs, connections: Arc::default() })
         };
-        (0..workers.div_ceil(WORKERS_PER_THREAD)).map(start).collect::<Result<_, _>>().map(Self)
+        let divides_links = workers >= DIVIDED_FROM_WORKERS;
+        let count = workers.div_ceil(WORKERS_PER_THREAD) * if divides_links { STAGES } else { 1 };
+        Ok(Self { all: (0..count).map(start).collect::<Result<_, ServeError>>()?, divides_links })
     }
 
     /// Uses only the calling thread.
     pub(super) fn current() -> Self {
         let (jobs, queue) = unbounded_channel();
         spawn_local(serve(queue));
-        Self(vec![Thread { jobs, connections: Arc::default() }])
+        Self { all: vec![Thread { jobs, connections: Arc::default() }], divides_links: false }
+    }
+
+    /// Returns a thread for one direction of a link, if links are divided.
+    pub(super) fn helper(&self) -> Option<Assigned> {
+        self.divides_links.then(|| self.assign())
+    }
+
+    fn assign(&self) -> Assigned {
+        let thread = self
+            .all
+            .iter()
+            .min_by_key(|it| it.connections.load(Relaxed))
+            .expect("there is a thread");
+        Assigned { thread: thread.clone(), _counted: Counted::new(&thread.connections) }
     }
 
     /// Runs the task of a connection.
@@ -51,12 +82,10 @@ impl Threads {
         &self,
         task: impl FnOnce() -> F + Send + 'static,
     ) {
-        let thread =
-            self.0.iter().min_by_key(|it| it.connections.load(Relaxed)).expect("there is a thread");
-        let counted = Counted::new(&thread.connections);
-        thread.spawn(|| async {
+        let assigned = self.assign();
+        assigned.thread.clone().spawn(|| async {
             task().await;
-            drop(counted);
+            drop(assigned);
         });
     }
 
@@ -65,7 +94,13 @@ impl Threads {
         &self,
         task: impl FnOnce() -> F + Send + 'static,
     ) {
-        self.0[0].spawn(task);
+        self.all[0].spawn(task);
+    }
+}
+
+impl Assigned {
+    pub(super) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        self.thread.spawn(|| task);
     }
 }
 
@@ -88,7 +123,7 @@ mod tests {
 
     #[test]
     fn open_connections_are_spread_over_the_threads() {
-        let (threads, (names, seen)) = (Threads::start(4).unwrap(), std::sync::mpsc::channel());
+        let (threads, (names, seen)) = (Threads::start(3).unwrap(), std::sync::mpsc::channel());
         for names in vec![names; 4] {
             threads.spawn(move || {
                 names.send(std::thread::current().name().unwrap().to_owned()).unwrap();
