@@ -10,19 +10,21 @@ from pathlib import Path
 import pexpect
 
 binary, port = sys.argv[1:]
+# The editor moves the cursor after a prompt. Replies can contain "> " too.
+PROMPT = "> \r"
 
 
 def start(home):
     env = {"HOME": home, "TERM": "xterm"}
     shell = pexpect.spawn(binary, ["cli", "-p", port], env=env, encoding="utf-8", timeout=60)
-    shell.expect_exact("> ")
+    shell.expect_exact(PROMPT)
     return shell
 
 
 def enter(shell, keys, expected):
     shell.send(keys + "\r")
     shell.expect_exact(expected)
-    shell.expect_exact("> ")
+    shell.expect_exact(PROMPT)
 
 
 with tempfile.TemporaryDirectory() as home:
