@@ -44,7 +44,7 @@ impl Reader {
             if self.has_plaintext {
                 match tls.lock().reader().read(buffer) {
                     Err(error) if error.kind() == ErrorKind::WouldBlock => {
-                        self.has_plaintext = false
+                        self.has_plaintext = false;
                     }
                     read => return read,
                 }
