@@ -12,6 +12,7 @@ pub struct Admin {
     pub(crate) accepted_settings: AcceptedValues,
     pub(crate) inquiries: Inquiries,
     pub(crate) relays: Relays,
+    pub(crate) figures: crate::shared_figures::SharedFigures,
     pub(crate) early_questions: EarlyQuestions,
     pub(crate) shared_settings: crate::shared_settings::SharedSettings,
     pub(crate) unblocked: crate::commands::slowlog::Unblocked,

@@ -19,6 +19,7 @@ pub mod inquiries;
 pub mod layers;
 pub mod redis_sync;
 pub mod relay;
+pub mod shared_figures;
 mod shared_settings;
 pub mod status;
 #[cfg(test)]

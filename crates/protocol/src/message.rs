@@ -214,6 +214,8 @@ pub enum Message {
     UnnamedReads(UnnamedReads),
     /// The bytes of replies that the sender's clients have not read yet.
     Unread(usize),
+    /// The sender's recent figures for `INFO`.
+    Figures(std::sync::Arc<InfoNumbers>),
     /// The sizes of the shards that one worker leads in spaces with a size limit.
     Sizes {
         /// The reporting node; 0 for this one.

@@ -40,7 +40,7 @@ pub(crate) fn answer(
     let asker = asker.map(|conn| &*conn);
     match question {
         Question::Memory { .. } => Answer::Stats(Box::new(stats_now(worker, asker))),
-        Question::Info(_) => answer_info(worker, asker),
+        Question::Info(_) => Answer::Info(Box::new(info_numbers(worker, asker))),
         Question::Monitor { worker: worker_id, conn, on } => {
             set_monitor(worker, *worker_id, *conn, *on);
             Answer::Count(1)
@@ -132,13 +132,13 @@ pub(crate) fn answer(
     }
 }
 
-fn answer_info(worker: &mut WorkerState, asker: Option<&Conn>) -> Answer {
+pub(crate) fn info_numbers(worker: &mut WorkerState, asker: Option<&Conn>) -> InfoNumbers {
     note_memory_peak(worker);
     let mut stats = stats_now(worker, asker);
     stats.now.tracking_items = worker.sessions.notifications.tracking.items() as u64;
     let rates = worker.cx.metrics.recent.rates(worker.cx.turn.now.mono, &stats);
     let calls = worker.cx.metrics.calls.counts.clone();
-    Answer::Info(Box::new(InfoNumbers { stats, rates, calls }))
+    InfoNumbers { stats, rates, calls }
 }
 
 /// Merges the answers of all workers and replies.

@@ -36,7 +36,8 @@ impl EarlyQuestions {
 }
 
 /// Asks all workers, this one first, and lets `conclude` write the reply. A transaction or
-/// script cannot wait for the others, so it gets only this one's answer unless the question is postponed.
+/// script cannot wait for the others, so it gets only this one's answer, unless the question is postponed
+/// or has [recent answers](crate::shared_figures).
 pub(crate) fn ask(worker: &mut WorkerState, conn: &mut Conn, question: &Question) {
     let may_postpone =
         worker.cx.config.workers > 1 && conn.id != NO_CONN && !worker.cx.functions.is_staging();
@@ -46,6 +47,13 @@ pub(crate) fn ask(worker: &mut WorkerState, conn: &mut Conn, question: &Question
         && conn.questions.postpone(question, conn.proto)
     {
         return;
+    }
+    if conn.in_exec
+        && matches!(question, Question::Info(_))
+        && let answers = worker.admin.figures.answers()
+        && !answers.is_empty()
+    {
+        return conclude(worker, conn, question, answers);
     }
     let this = worker.cx.id;
     let waits = !conn.in_exec && is_too_early(worker, question);

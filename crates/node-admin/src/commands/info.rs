@@ -1,7 +1,4 @@
 //! INFO: Redis' sections, as far as they apply, and one of our own.
-//!
-//! Inside a transaction the numbers are those of the client's own worker, because the others
-//! cannot be waited for there.
 
 use crate::commands::REDIS_VERSION;
 use crate::commands::ask::ask;

@@ -196,7 +196,13 @@ fn an_archiver_that_was_away_resumes_or_starts_over() {
         }
     };
     run(&mut backup, &mut node, 2_000, "a");
+    // This node has no journal to read from, so the cut must cover all that the archiver has fetched.
+    run(&mut backup, &mut node, 1_000, "");
     let cut = backup.cuts().last().expect("it had the time").clone();
+    for n in 0..9 {
+        node.run(client, &format!("SET a{n} meanwhile"));
+    }
+    node.advance(2_000);
     // Another process resumes where the first one stopped.
     backup.archiver = Archiver::resume(node.now.wall, 300, &ends(&cut, 0));
     run(&mut backup, &mut node, 2_000, "");

@@ -99,6 +99,18 @@ fn settings_and_a_flush_of_scripts_reach_a_node_that_was_away() {
 }
 
 #[test]
+fn info_in_a_script_covers_all_workers() {
+    let mut node = Node::new(2);
+    let (client, _) = (node.client_at(1), node.client_at(0));
+    node.check(client, "MSET a 1 b 1 c 1 d 1 e 1", "+OK|");
+    node.advance(1_100);
+    for keys in ["0", "5 a b c d e"] {
+        let reply = node.run(client, &format!("EVAL \"return redis.call('INFO')\" {keys}"));
+        assert!(reply.contains("connected_clients:2|") && reply.contains("db0:keys=5,"), "{reply}");
+    }
+}
+
+#[test]
 fn info_in_a_transaction_covers_all_workers() {
     let lines =
         "MULTI\r\nINCR a\r\nINFO clients\r\nINCR b\r\nSLOWLOG LEN\r\nSLOWLOG RESET\r\nEXEC\r\nPING";

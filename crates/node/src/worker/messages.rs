@@ -7,6 +7,7 @@ use quorate_node_admin::commands::slowlog::keep_slow;
 use quorate_node_admin::inquiries;
 use quorate_node_admin::layers::WorkerState;
 use quorate_node_admin::redis_sync::on_source;
+use quorate_node_admin::shared_figures;
 use quorate_node_control::handlers::scheduler;
 use quorate_node_control::membership::members::follow_map;
 use quorate_node_control::residency;
@@ -124,6 +125,7 @@ pub(crate) fn on_message(worker: &mut WorkerState, from: WorkerId, message: Mess
             worker.sessions.on_swap_ready(&worker.cx, worker.cx.links.node, ready);
         }
         Message::UnnamedReads(reads) => on_unnamed_reads(worker, reads),
+        Message::Figures(figures) => shared_figures::on_figures(worker, from, figures),
         Message::Unread(bytes) => worker.sessions.clients.unread.heard(from, bytes),
         Message::Sizes { node, worker: of, report } => {
             worker.replicas.maintenance.sizes.on_report(node, of, report);
