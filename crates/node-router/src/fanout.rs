@@ -1,5 +1,6 @@
 //! Commands over the whole keyspace. Each shard executes its part independently.
 
+pub mod delegation;
 pub mod scan;
 
 use crate::eventual::sessions::note_session_request;
@@ -21,8 +22,11 @@ use quorate_node_executor::migration::precheck;
 use quorate_node_executor::read_set::listings;
 use quorate_node_executor::timeouts::REQUEST_MS;
 use quorate_protocol::parts::{bulks, members_of, number_of};
+use quorate_protocol::peer::Address;
 use quorate_protocol::peer::answer::ShardAnswer;
-use quorate_protocol::peer::message::Body;
+use quorate_protocol::peer::delegation::GatherId;
+use quorate_protocol::peer::message::{Body, PeerMessage};
+use quorate_protocol::plan::ReadSetCommands;
 use quorate_protocol::replies;
 use quorate_protocol::request::{Args, Origin};
 use quorate_resp::{ErrorCode, ErrorReply, Proto, Reply, error_reply};
@@ -60,6 +64,8 @@ pub struct FanOutCommand {
     pub share: Option<Vec<(u16, u16)>>,
     /// The client's node, if it is another.
     pub client_node: Option<NodeId>,
+    /// Set if eventual shards are listed through that node.
+    pub delegate: Option<delegation::Delegate>,
     /// The time of the transaction that holds the shards, if this is its listing.
     pub time: Option<Millis>,
     pub proto: Proto,
@@ -103,6 +109,7 @@ impl FanOutCommand {
             origin,
             share: None,
             client_node: None,
+            delegate: None,
             time: None,
             proto: Proto::Resp2,
             how,
@@ -319,18 +326,28 @@ pub fn send_parts(worker: &mut Stack<impl RouterHost>, mut whole: FanOutCommand)
     let continued = BTreeMap::from_iter(shards.iter().filter_map(own_body).chain(searches));
     let gathers = &mut worker.router.gathers;
     gathers.last += 1;
-    let (gather, proto) = (gathers.last, whole.proto);
+    let gather = gathers.last;
     let (missing, request) = (shards.len(), Some(body.clone()));
     let running = Gather { missing, request, continued: continued.clone(), ..Gather::new(whole) };
     gathers.running.insert(gather, running);
     for shard in shards {
-        let origin = Origin::Gather { worker: worker.cx.id, gather, shard };
+        request_part(worker, gather, shard, continued.get(&shard).unwrap_or(&body).clone());
+    }
+}
+
+fn request_part(worker: &mut Stack<impl RouterHost>, gather: u64, shard: ShardId, body: Body) {
+    let whole = &worker.router.gathers.running[&gather].whole;
+    let (own, proto) = (worker.cx.id, whole.proto);
+    if let Some(node) = delegation::node_for(&worker.cx, whole, shard) {
+        let message = PeerMessage::Delegated(GatherId { worker: own, gather }, Box::new(body));
+        worker.cx.links.post_in_order(node, Address::Shard(shard), message);
+    } else {
         request_from_shard(
             worker,
             shard,
-            origin,
+            Origin::Gather { worker: own, gather, shard },
             proto,
-            continued.get(&shard).unwrap_or(&body).clone(),
+            body,
         );
     }
 }
@@ -345,9 +362,7 @@ pub fn on_part(worker: &mut Stack<impl RouterHost>, number: u64, shard: ShardId,
     let gathers = &mut worker.router.gathers;
     let Some(gather) = gathers.running.get_mut(&number) else { return };
     if let Some(body) = gather.next_request(shard, &reply, worker.cx.turn.now.mono) {
-        let (origin, proto) =
-            (Origin::Gather { worker: worker.cx.id, gather: number, shard }, gather.whole.proto);
-        return request_from_shard(worker, shard, origin, proto, body);
+        return request_part(worker, number, shard, body);
     }
     gather.must_restart |= ShardAnswer::decode(&reply) == ShardAnswer::Restart;
     // Only FLUSHDB and FLUSHALL are answered like this.
@@ -368,6 +383,7 @@ pub fn on_part(worker: &mut Stack<impl RouterHost>, number: u64, shard: ShardId,
 
 /// Restarts the fan-outs that a migration interrupted. Runs periodically.
 pub fn restart_gathers(worker: &mut Stack<impl RouterHost>) {
+    delegation::end_abandoned(worker);
     for whole in std::mem::take(&mut worker.router.gathers.later) {
         if worker.cx.turn.now.mono < whole.until {
             send_parts(worker, whole);
@@ -382,16 +398,21 @@ pub fn restart_gathers(worker: &mut Stack<impl RouterHost>) {
 pub fn fan_out_for(
     worker: &mut Stack<impl RouterHost>,
     origin: Origin,
-    (client_node, time): (Option<NodeId>, Option<Millis>),
+    (read_set, time): (Option<&ReadSetCommands>, Option<Millis>),
     spec: &Spec,
     args: &[&[u8]],
 ) {
+    let client_node = read_set.and_then(|it| it.client_node);
+    let delegate = client_node
+        .filter(|_| read_set.is_some_and(|it| it.delegates_listings))
+        .map(|node| (node, worker.cx.links.session(node)));
     match plan(&worker.cx, spec, args) {
         Ok((how, scope, command)) => {
             send_parts(
                 worker,
                 FanOutCommand {
                     client_node,
+                    delegate,
                     time,
                     ..FanOutCommand::new(worker, origin, how, scope, command)
                 },

@@ -168,12 +168,7 @@ pub fn exec(worker: &mut Stack<impl SessionHost>, conn: &mut Conn, _: &[&[u8]]) 
             some.clear();
             let args = args.slices();
             shards_in_exec(worker, spec, &args, &mut some);
-            listings::omit_eventual(
-                worker,
-                (spec, &args),
-                |it| conn.used_shards.all().contains(&it),
-                &mut some,
-            );
+            listings::omit_eventual(worker, (spec, &args), &mut some);
             shards.extend_from_slice(&some);
         }
     }

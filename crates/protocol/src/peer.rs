@@ -16,6 +16,7 @@
 
 pub mod answer;
 pub mod comparison;
+pub mod delegation;
 pub mod delivery;
 pub mod eventual;
 pub mod feed;

@@ -199,7 +199,9 @@ pub struct ReadSetCommands {
     pub listings: Listings,
     /// The client's node, if it is another. Residency rules decide what that may list.
     pub client_node: Option<NodeId>,
-    /// The keys in those.
+    /// A client has used an eventual shard, so its node lists those.
+    pub delegates_listings: bool,
+    /// The keys in the listings.
     pub listed: BTreeSet<Vec<u8>>,
     /// How many further pages of a `SCAN` are fetched before the next execution.
     pub pages_ahead: usize,

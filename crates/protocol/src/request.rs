@@ -2,6 +2,7 @@
 
 use crate::ids::ReplyId;
 use crate::ids::{ConnId, WorkerId};
+use crate::peer::delegation::GatherId;
 use crate::peer::message::{Cancel, Request, Sequence};
 use quorate_base::ShardId;
 use quorate_base::ids::NodeId;
@@ -147,6 +148,8 @@ pub enum InternalRequest {
     Batch { batch: BatchId, shard: ShardId, clients: BatchClients },
     /// A command over all keys, for such a batch.
     BatchListing(BatchId),
+    /// An eventual shard's part of such a command, for a coordinator at `node`.
+    Delegated { node: NodeId, link: u64, id: GatherId, shard: ShardId },
     /// A transaction that pops an element for a multi-shard command of `client`.
     Taken { transaction: u64, client: Option<ConnId> },
     /// Waits, in this round, for a change of a key on which such a transaction blocks.

@@ -10,7 +10,7 @@
 //! Held shards delete nothing by themselves, and list their keys as of the transaction's time.
 //! It may do so from outside a strict space's regions, since it may use no key of that space anyway.
 //! A client's node, which drives the transaction below level 17 or if it
-//! uses an eventual space, isolates nothing.
+//! uses an eventual key, isolates nothing.
 
 use crate::databases::is_ready;
 use crate::executor::Executor;
@@ -63,26 +63,20 @@ pub fn needs_whole_keyspace(spec: &Spec, args: &[&[u8]]) -> bool {
 }
 
 /// Leaves the eventual shards out of a queued command's `shards` if it only lists them, since they would
-/// keep its transaction from a coordinator. One that `is_used` by the connection stays, because only the
-/// client's node knows which replica has the connection's writes.
+/// keep its transaction from a coordinator.
 pub fn omit_eventual(
     worker: &Stack<impl HasExecutor>,
     (spec, args): (&Spec, &[&[u8]]),
-    is_used: impl Fn(ShardId) -> bool,
     shards: &mut ShardList,
 ) {
     let is_strong = |shard: ShardId| worker.cx.topology.are_strong([shard].into_iter());
-    if !worker.cx.topology.has_eventual
-        || !worker.cx.topology.has_coordinators(&worker.cx.links)
-        || !needs_whole_keyspace(spec, args)
-        || !shards.iter().copied().any(is_strong)
+    if worker.cx.topology.has_eventual
+        && worker.cx.topology.has_coordinators(&worker.cx.links)
+        && needs_whole_keyspace(spec, args)
+        && shards.iter().copied().any(is_strong)
     {
-        return;
+        shards.retain(|shard| is_strong(*shard));
     }
-    let listed =
-        shards_of(worker, &Listings::from([(args.iter().map(|it| it.to_vec()).collect(), None)]));
-    let is_listed = |shard| matches!(spec.keys, Keys::Everywhere) || listed.contains(&shard);
-    shards.retain(|shard| is_strong(*shard) || is_used(*shard) && is_listed(*shard));
 }
 
 /// Executes such a command on the active read set.

@@ -38,7 +38,7 @@ use quorate_node_executor::read_set::fetched::{FetchedKeys, fetched_keys};
 use quorate_node_executor::read_set::scouting::{FIRST_ROUND, Scouting};
 use quorate_node_executor::read_set::stopwatch::Stopwatch;
 use quorate_node_executor::read_set::{
-    ADOPT, Executed, Execution, GUESSES_MAX, INVALID, MissingInputs, keys_of_whole, listings,
+    ADOPT, Executed, Execution, GUESSES_MAX, INVALID, MissingInputs, listings,
 };
 use quorate_node_executor::shard_list::has_key_patterns;
 use quorate_node_replica::shards::Shards;
@@ -625,12 +625,11 @@ fn hold_listed(worker: &mut Stack<impl HasRouter>, batch: &mut Batch) -> Option<
     }
     let uses_eventual =
         |member: &Member| member.request.sequence.is_some_and(|it| it.uses_eventual);
-    if batch.members.iter().any(uses_eventual)
-        && !worker.cx.topology.are_strong(shards.iter().copied())
+    whole.delegates_listings = batch.members.iter().any(uses_eventual)
+        && !worker.cx.topology.are_strong(shards.iter().copied());
+    if whole.delegates_listings
+        && batch.members.iter().any(|it| it.request.reply_to.peer() != whole.client_node)
     {
-        // Another replica may lack the connection's writes. Its node executes a request with further keys.
-        let any_key = keys_of_whole(&worker.cx.commands, whole).pop_first();
-        whole.more.insert(any_key.unwrap_or_default());
         return Some(Step::Abort(Failure::Unsupported));
     }
     shards

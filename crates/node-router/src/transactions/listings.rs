@@ -59,7 +59,7 @@ pub(crate) fn request_listing(
     fanout::fan_out_for(
         worker,
         Origin::InternalRequest { worker: worker.cx.id, internal },
-        (whole.client_node, time),
+        (Some(whole), time),
         spec,
         // The number of a draw is no argument.
         if spec.split == Split::Any { &args[..1] } else { &args },

@@ -224,7 +224,7 @@ pub(crate) fn submit(
         }
     }
     if let [shard] = shards
-        && shards_of(worker, &request.body, &[]).is_empty()
+        && shards_of(worker, &request.body).is_empty()
     {
         // A script without declared keys goes to the shard of one that it has tried to use.
         request.route = Route::Shard(*shard);
@@ -322,14 +322,13 @@ fn send(
 
 // --- choosing a shard ------------------------------------------------------------------------
 
-/// Returns the shards that a request is known to need, ascending. Its connection has `used` these eventual
-/// ones.
-fn shards_of(worker: &mut Stack<impl HasSessions>, body: &Body, used: &[ShardId]) -> ShardList {
+/// Returns the shards that a request is known to need, ascending.
+fn shards_of(worker: &mut Stack<impl HasSessions>, body: &Body) -> ShardList {
     let (mut all, mut some) = (ShardList::new(), ShardList::new());
     for args in body.commands().iter().map(Args::slices) {
         if let Some(Command::Data(spec)) = worker.cx.commands.get(args[0]) {
             quorate_node_executor::shard_list::shards_of(worker, spec, &args, &mut some);
-            omit_eventual(worker, (spec, &args), |it| used.contains(&it), &mut some);
+            omit_eventual(worker, (spec, &args), &mut some);
             all.extend(some.drain(..));
         }
     }
@@ -496,7 +495,7 @@ fn send_unsent(worker: &mut Stack<impl SessionHost>, conn: &mut Conn) -> Option<
     // Unordered requests that a migration has parted may lie in between.
     let has_gaps = conn.output.owed() > conn.pipeline.len();
     while let Some((reply_id, mut request)) = conn.pipeline.pop_unsent() {
-        let shards = shards_of(worker, &request.body, conn.used_shards.all());
+        let shards = shards_of(worker, &request.body);
         let target = match conn.pipeline.target() {
             Some(_) if has_gaps || matches!(request.body, Body::Stale(_)) => None,
             None if matches!(request.route, Route::Snapshot(_)) => None,
@@ -556,7 +555,7 @@ fn execute_unordered(worker: &mut Stack<impl SessionHost>, origin: Origin, reque
     }
     if let Route::Here(more) = &route
         && let Some(key) = more.first().filter(|_| had_changes)
-        && shards_of(worker, &body, &[]).is_empty()
+        && shards_of(worker, &body).is_empty()
     {
         // Without its changes, it would have gone to the shard of its script's first key.
         route = Route::Shard(worker.replicas.shards.db.map().place(key).shard);
@@ -596,7 +595,7 @@ fn divide(
     body: Body,
     mut more: BTreeSet<Vec<u8>>,
 ) -> Result<Division, ErrorReply> {
-    let (names_none, (exec, part)) = (shards_of(worker, &body, &[]).is_empty(), body.into_unit());
+    let (names_none, (exec, part)) = (shards_of(worker, &body).is_empty(), body.into_unit());
     if names_none && more.is_empty() {
         // A transaction needs a shard to coordinate it.
         let database = part.commands.iter().map(|it| database::split(it.first()).0).max();

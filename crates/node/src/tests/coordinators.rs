@@ -617,6 +617,21 @@ fn the_order_of_all_commands_is_not_promised_during_an_upgrade() {
 }
 
 #[test]
+fn a_listing_is_isolated_after_its_connection_has_used_an_eventual_space() {
+    const TAKE_SEAT: &str = "if #redis.call('KEYS', '*seat*') < 2 then redis.call('SET', KEYS[1], 1) return 1 end return 0";
+    let mut cluster = super::eventual::three();
+    [(0, 1), (0, 2), (1, 2)].into_iter().for_each(|(a, b)| cluster.set_round_trip(a, b, 20));
+    let clients = Vec::from_iter((0..9).map(|n| {
+        (n % 3, send(&mut cluster, n % 3, &format!("SET e:{n} 1; EVAL \"{TAKE_SEAT}\" 1 seat:{n}")))
+    }));
+    cluster.advance(5_000);
+    let mut replies =
+        Vec::from_iter(clients.into_iter().map(|(at, client)| cluster.nodes[at].text(client)));
+    replies.sort();
+    assert_eq!(replies.concat(), "+OK|:0|".repeat(7) + "+OK|:1|+OK|:1|");
+}
+
+#[test]
 fn a_listing_sees_its_connection_s_eventual_writes() {
     let mut cluster = super::eventual::three();
     call(&mut cluster, 0, "SET k v");

@@ -8,6 +8,7 @@ use quorate_node_control::membership::founding::on_may_found;
 use quorate_node_control::residency::stages;
 use quorate_node_executor::migration::driver::on_delivered;
 use quorate_node_router::coordinator;
+use quorate_node_router::fanout::delegation;
 use quorate_node_router::transactions::driver::on_participant_answer;
 use quorate_node_router::transactions::listings;
 use quorate_node_router::transactions::multi_pop::on_taken;
@@ -33,6 +34,9 @@ pub(crate) fn on_internal_request(
             coordinator::on_answer(worker, batch, shard, reply);
         }
         InternalRequest::BatchListing(batch) => coordinator::on_listed(worker, batch, reply),
+        InternalRequest::Delegated { node, link, id, shard } => {
+            delegation::answer(&mut worker.cx, (node, link), shard, id, reply);
+        }
         InternalRequest::Taken { transaction, .. } => on_taken(worker, transaction, reply),
         InternalRequest::Awaited { transaction, round, shard } => {
             on_awaited(worker, transaction, round, shard, reply);

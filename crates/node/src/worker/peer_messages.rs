@@ -25,6 +25,7 @@ use quorate_node_replica::repair::on_repair_message;
 use quorate_node_replica::replication::snapshot::note_queue_progress;
 use quorate_node_replica::replication::snapshot::transfer::{on_chunk, on_chunk_received, on_want};
 use quorate_node_router::admission::{on_cancel, on_request_of, stop_requests_of};
+use quorate_node_router::fanout::delegation;
 use quorate_node_router::forwarding::{on_peer_answer, pump_requests, refused};
 use quorate_node_router::long_entries::warn_of_long_work;
 use quorate_node_router::routes::is_in_majority;
@@ -255,6 +256,10 @@ fn on_shard_message(worker: &mut WorkerState, from: NodeId, shard: ShardId, mess
         }
         PeerMessage::Request(request) => on_request_of(worker, from, shard, request),
         PeerMessage::Answer { ticket, reply } => on_peer_answer(worker, shard, ticket, reply),
+        PeerMessage::Delegated(id, body) => delegation::on_request(worker, from, shard, id, *body),
+        PeerMessage::DelegatedReply(id, reply) => {
+            delegation::on_reply(&mut worker.cx, shard, id, reply);
+        }
         PeerMessage::Stale(message) => execution::on_message(worker, from, shard, message),
         PeerMessage::Refused { round, ticket, why } => {
             refused(worker, shard, Some(from), round, ticket, why);

@@ -42,6 +42,7 @@
 //!             see `node-control/src/rollout.rs`
 //! 48 FEED     see `feed.rs`      49 FEED RECEIVED  number
 //! 50 STALE    see `stale.rs`     55 INQUIRY  see `inquiry.rs`
+//! 54 and 59   see `delegation.rs`
 //! 56 RUNNING SCRIPT  worker │ workers: for every worker     57 REPAIR  see `repair.rs`
 //! 60 to 63 are not for workers: see `proof.rs` and `peer_session/flow.rs`
 //!
@@ -76,6 +77,7 @@ use crate::message::{
     Kind, Listening, ShardSizes, Sizes, SubscriberCounts, SubscriberQuery, SwapReady, UnnamedReads,
 };
 use crate::peer::comparison::ComparisonMessage;
+use crate::peer::delegation::GatherId;
 use crate::peer::eventual::EventualMessage;
 use crate::peer::feed::Numbered;
 use crate::peer::inquiry::InquiryMessage;
@@ -272,6 +274,9 @@ pub enum PeerMessage {
         by: WorkerId,
         of: WorkerId,
     },
+    /// See [`delegation`](super::delegation).
+    Delegated(GatherId, Box<Body>),
+    DelegatedReply(GatherId, Vec<u8>),
     /// The longest keepalive interval that a worker accepts. It is a batch of its own, and ends at the link.
     Keepalive {
         worker: WorkerId,
@@ -502,6 +507,16 @@ impl PeerMessage {
                 Tag::Topics.put(out);
                 topics.encode(out);
             }
+            Self::Delegated(id, body) => {
+                Tag::Delegated.put(out);
+                id.put(out);
+                body.encode(out);
+            }
+            Self::DelegatedReply(id, reply) => {
+                Tag::DelegatedReply.put(out);
+                id.put(out);
+                put_bytes(out, reply);
+            }
             &Self::KnowsTopics { ticket, by, of } => {
                 Tag::KnowsTopics.put(out);
                 [ticket, by.into(), of.into()].into_iter().for_each(|it| put_varint(out, it));
@@ -641,7 +656,10 @@ impl PeerMessage {
     pub fn content_bytes(&self) -> usize {
         match self {
             Self::Request(request) => request.body.content_bytes(),
-            Self::Answer { reply: bytes, .. } | Self::Publish { payload: bytes, .. } => bytes.len(),
+            Self::Delegated(_, body) => body.content_bytes(),
+            Self::Answer { reply: bytes, .. }
+            | Self::DelegatedReply(_, bytes)
+            | Self::Publish { payload: bytes, .. } => bytes.len(),
             Self::Chunk(chunk) => chunk.pairs.iter().map(|(key, val)| key.len() + val.len()).sum(),
             Self::Eventual(message) => message.content_bytes(),
             Self::Feed(numbered) => numbered.item.bytes(),
@@ -756,6 +774,13 @@ impl PeerMessage {
             }
             Tag::Feed => Self::Feed(Numbered::decode(&mut reader)?),
             Tag::Topics => Self::Topics(Topics::decode(&mut reader)?),
+            Tag::Delegated => Self::Delegated(
+                GatherId::read(&mut reader)?,
+                Box::new(Body::decode(&mut reader).filter(|it| matches!(it, Body::Part { .. }))?),
+            ),
+            Tag::DelegatedReply => {
+                Self::DelegatedReply(GatherId::read(&mut reader)?, reader.bytes()?.to_vec())
+            }
             Tag::KnowsTopics => Self::KnowsTopics {
                 ticket: reader.varint()?,
                 by: reader.varint()?.try_into().ok()?,

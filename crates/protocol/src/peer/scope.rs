@@ -73,6 +73,7 @@ impl PeerMessage {
         let channel = |name: &[u8]| permits(Name::Channel(name));
         match self {
             Self::Answer { ticket: _, reply }
+            | Self::DelegatedReply(_, reply)
             | Self::Eventual(EventualMessage::Delivered { ticket: _, reply }) => {
                 Scope::Reply(reply)
             }
@@ -82,6 +83,7 @@ impl PeerMessage {
             Self::Log(_)
             | Self::Request(_)
             | Self::Chunk(_)
+            | Self::Delegated(..)
             | Self::Repair(_)
             | Self::Comparison(_)
             | Self::Stale(_)

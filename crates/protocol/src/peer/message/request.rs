@@ -329,7 +329,7 @@ impl Body {
         }
     }
 
-    fn encode(&self, out: &mut Vec<u8>) {
+    pub(super) fn encode(&self, out: &mut Vec<u8>) {
         match self {
             Self::Probe => BodyTag::Probe.put(out),
             Self::Command(args) | Self::Stale(StaleRead { args, .. }) => {

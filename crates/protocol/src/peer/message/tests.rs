@@ -120,6 +120,11 @@ pub(in crate::peer) fn samples() -> Vec<PeerMessage> {
         },
         PeerMessage::Track { ticket: 300, worker: 3 },
         PeerMessage::Keepalive { worker: 1, workers: 2, interval_ms: 300 },
+        PeerMessage::Delegated(
+            GatherId { worker: 1, gather: 300 },
+            Box::new(Body::Part { map: 2, time: Some(3), args: Args::new(&[b"dbsize"]) }),
+        ),
+        PeerMessage::DelegatedReply(GatherId { worker: 1, gather: 300 }, b":1\r\n".into()),
         PeerMessage::KnowsTopics { ticket: 300, by: 1, of: 2 },
         PeerMessage::Topics(crate::peer::topics::Topics {
             worker: 1,
