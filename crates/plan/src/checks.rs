@@ -207,7 +207,7 @@ impl Subject<'_> {
 
     fn distrust(&self) -> Check {
         let met = self.space.settings.consistency == Consistency::Byzantine;
-        let got = if met { "outvotes it" } else { "would be believed" }.into();
+        let got = if met { "outvotes it" } else { "accepts its lies" }.into();
         Check { need: "distrust", space: None, wanted: "a node may lie".into(), got, met }
     }
 }

@@ -175,7 +175,7 @@ impl Cluster {
         }
         if settings.replicas < wanted || settings.replicas > wanted && all.is_empty() {
             let text = format!(
-                "Space {name} has {}; {wanted} can each have their own {noun}.",
+                "Space {name} has {}; use {wanted}, one in each {noun}.",
                 count(settings.replicas, "replica")
             );
             all.push(advice(text, alter(&format!("--replicas {wanted}"))));

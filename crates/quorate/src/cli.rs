@@ -112,6 +112,7 @@ pub(crate) enum Command {
     #[command(arg = json_flag())]
     Sim(SimArgs),
     /// Watch the classic problems of distributed systems happen, step by step
+    #[command(arg = json_flag())]
     Lab(crate::lab::LabArgs),
     /// Print a shell completion script
     Completions(completions::CompletionsArgs),

@@ -4,9 +4,11 @@ mod text;
 
 use clap::Args;
 use quorate_client::args::Consensus;
+use quorate_client::output;
 use quorate_cluster::elections::name_of;
 use quorate_sim::Micros;
 use quorate_sim::lab::{Error, Experiment, Settings, Who, experiments, page};
+use serde_json::json;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use text::Text;
@@ -86,13 +88,16 @@ pub(crate) fn lab(args: &LabArgs) -> ExitCode {
     let text = Text::for_stdout();
     let Some(name) = &args.experiment else {
         print!("{}", text.list());
+        let all = experiments()
+            .map(|it| json!({ "name": it.name, "title": it.title, "options": it.options }));
+        output::fields(json!({ "experiments": Vec::from_iter(all) }));
         return ExitCode::SUCCESS;
     };
     match find(name).and_then(|experiment| run(experiment, args, &text)) {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
         Err(problem) => {
-            eprintln!("quorate: {problem}");
+            output::fail(&problem);
             ExitCode::from(2)
         }
     }
@@ -109,7 +114,7 @@ fn run(experiment: &Experiment, args: &LabArgs, text: &Text) -> Result<bool, Str
         Ok(report) => report,
         Err(Error::Settings(problem)) => return Err(problem),
         Err(Error::Stopped(why)) => {
-            eprintln!("quorate: a failed check stopped the experiment: {why}");
+            output::fail(&format!("a failed check stopped the experiment: {why}"));
             please_report();
             return Ok(false);
         }
@@ -121,6 +126,8 @@ fn run(experiment: &Experiment, args: &LabArgs, text: &Text) -> Result<bool, Str
     variations
         .extend(lesson.iter().map(|(name, why)| (format!("quorate lab {name}"), why.as_str())));
     print!("{}", text.report(experiment, &report, &variations));
+    let checks = report.checks.iter().map(|it| json!({ "text": it.text, "kept": it.kept }));
+    output::fields(json!({ "checks": Vec::from_iter(checks), "table": report.table }));
     if !report.is_sound() {
         please_report();
     }

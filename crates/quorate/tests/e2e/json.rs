@@ -16,6 +16,8 @@ fn scripts_get_results_and_errors_as_data() {
         json
     };
     assert!(json("node list")["error"].as_str().unwrap().contains("standalone"));
+    let lesson = crate::support::node::quorate().args(["lab", "crash", "--json"]).output().unwrap();
+    assert_eq!(serde_json::from_slice::<Value>(&lesson.stdout).unwrap()["checks"][0]["kept"], true);
     let made = json("backup create DIR");
     for line in ["backup list DIR", "backup verify DIR"] {
         assert_eq!(json(line)["series"][0]["restorable_ms"][0][1], made["time_ms"]);
