@@ -68,6 +68,10 @@ const DELIVERY_MS: Millis = 30_000;
 /// The minimum interval between deadline extensions for a long transfer.
 pub(crate) const GOES_ON_MS: Millis = 200;
 
+/// Rounds in which progress extends a request's deadline, since a long transfer starts over in each.
+/// At the bound: the request times out.
+const EXTENDED_ROUNDS_MAX: u8 = 3;
+
 /// Backoff after a rejected round, unless the leader changes.
 const RETRY_MS: Millis = 20;
 
@@ -167,6 +171,9 @@ struct Pending {
     refused_at: Option<Millis>,
     /// `None` while the request is blocked at the leader.
     deadline: Option<Millis>,
+    /// In how many earlier rounds progress has extended the deadline, and whether in this one.
+    extended_rounds: u8,
+    is_extended: bool,
     /// The start of the command's own timeout.
     since: Millis,
 }
@@ -252,6 +259,8 @@ impl Gateway {
             overtaken: false,
             refused_at: None,
             deadline: Some(deadline),
+            extended_rounds: 0,
+            is_extended: false,
             since: now,
         };
         self.requests.insert(ticket, pending);
@@ -289,6 +298,9 @@ impl Gateway {
     /// Starts a new round that resends all unanswered requests, each with a deadline.
     pub fn rewind(&mut self, now: Millis) {
         for request in self.requests.values_mut() {
+            let rounds =
+                request.extended_rounds + u8::from(std::mem::take(&mut request.is_extended));
+            request.extended_rounds = if request.deadline.is_some() { rounds } else { 0 };
             request.deadline.get_or_insert(now + REQUEST_MS);
         }
         self.unsent = 0;
@@ -548,9 +560,18 @@ impl Gateway {
             return;
         }
         self.went_on_at = now;
-        for deadline in self.requests.values_mut().filter_map(|r| r.deadline.as_mut()) {
-            *deadline = (*deadline).max(now + REQUEST_MS);
+        for request in
+            self.requests.values_mut().filter(|it| it.extended_rounds < EXTENDED_ROUNDS_MAX)
+        {
+            request.deadline = request.deadline.map(|at| at.max(now + REQUEST_MS));
+            request.is_extended = self.target.is_some();
         }
+    }
+
+    /// Returns the size of the requests that a new round is about to copy, or 0 within a round.
+    pub(crate) fn bytes_to_resend(&self) -> usize {
+        let resent = self.requests.values().take_while(|it| self.unsent == 0 && it.sent > 0);
+        resent.map(|it| it.body.content_bytes()).sum()
     }
 
     /// Returns when a request times out, unless an earlier one is answered first.

@@ -88,7 +88,9 @@ pub fn check_slowness(worker: &mut Stack<impl ControlHost>) {
         return;
     }
     slowness.next = (now < slowness.until).then_some(now + RETRY_MS);
-    if transfer_leaderships(worker, RarePath::TransferBySlowNode) {
+    if (!has_long_work || worker.cx.disk.is_full)
+        && transfer_leaderships(worker, RarePath::TransferBySlowNode)
+    {
         scheduler(worker).balance_after_slowness();
     }
 }

@@ -216,3 +216,21 @@ fn a_long_request_that_is_always_refused_is_given_up() {
     }
     assert_eq!(replies(&mut turn), [(1, "-NOQUORUM".into())]);
 }
+
+#[test]
+fn a_long_transfer_times_out_only_if_it_keeps_starting_over() {
+    for (leaders, expected) in
+        [([PEER, PEER], vec![]), ([PEER, OTHER], vec![(1, "-UNKNOWN".into())])]
+    {
+        let (mut gateway, mut turn) = (Gateway::default(), Turn::new(1));
+        gateway.admit(&mut turn, write(1));
+        open(&mut gateway, &mut turn, PEER);
+        for leader in leaders.repeat(10) {
+            sent(&mut gateway, &mut turn, leader);
+            turn.now.mono += REQUEST_MS / 2;
+            gateway.goes_on(turn.now.mono);
+            gateway.give_up_late(&mut turn, 0);
+        }
+        assert_eq!(replies(&mut turn), expected);
+    }
+}
