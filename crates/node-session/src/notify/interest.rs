@@ -1,11 +1,10 @@
 //! Tells publishing nodes what this worker's clients subscribe to.
 //!
 //! A link starts out carrying every message. If it carries many that nobody wants, each worker announces its
-//! topics, and the peer filters its feeds. A subscription with a new topic is confirmed once all workers of
-//! that peer know. Many libraries do not await that, so the peer also sends what it has skipped of the topic.
-//!
-//! The confirmation then lifts the filter for a while, so that applications that subscribe for each request
-//! pay no round trips. In this order, the peer need resend other topics only from its confirmation on.
+//! topics, and the peer filters its feeds. A subscription with a new topic lifts the filter for a while, and is
+//! confirmed once all workers of that peer know. Applications that subscribe for each request thus pay no
+//! round trips. Many libraries do not await the confirmation, so the peer also sends what it has skipped
+//! meanwhile.
 //!
 //! A peer may go on filtering after its link has broken here. It keeps what it skips until that is
 //! acknowledged, and sends it on the next link (`feed/outgoing.rs`).
@@ -26,7 +25,7 @@ use quorate_protocol::message::{Kind, Message};
 use quorate_protocol::peer::Address;
 use quorate_protocol::peer::message::PeerMessage;
 use quorate_protocol::peer::topics::{self, Topic, Topics};
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 
 /// Unwanted bytes per [`REPEAT_MS`] from which a peer is asked to filter. A long message always suffices.
 const UNWANTED_BYTES: usize = 32 << 10;
@@ -90,44 +89,31 @@ impl Notifier<'_> {
         let (interest, now) = (&self.notifications.interest, self.turn.now.mono);
         let (is_filtered, confirmed) = (!interest.peers.is_empty(), interest.confirmed());
         let is_known = |topic| interest.topics.get(&topic).is_some_and(|it| *it <= confirmed);
-        let wanted = names
-            .iter()
-            .filter(|_| is_filtered)
-            .map(|name| self.topic(kind, name, [conn.selected.inside]));
-        let new = BTreeSet::from_iter(wanted.filter(|it| !is_known(*it)));
-        if is_filtered && new.is_empty() {
+        if is_filtered
+            && names.iter().all(|name| is_known(self.topic(kind, name, [conn.selected.inside])))
+        {
             return;
         }
-        let must_wait =
-            is_filtered && !is_known(topics::EVERYTHING) && !is_known(topics::UNFILTERED);
+        let must_wait = is_filtered && !is_known(topics::EVERYTHING);
         let interest = &mut self.notifications.interest;
         interest.unfiltered_until = now + LINGER_MS;
         interest.refresh_later(now);
         if !must_wait {
             return;
         }
-        let ticket = self.add_topics(Vec::from_iter(new));
+        interest.ticket += 1;
+        let ticket = interest.ticket;
+        interest.topics.entry(topics::EVERYTHING).or_insert(ticket);
         // A cluster queues no subscription in a transaction.
         if !conn.in_exec {
-            self.notifications.interest.waiting.push_back(Waiting {
+            interest.waiting.push_back(Waiting {
                 ticket,
                 conn: conn.id,
                 reply_id: conn.output.reserve(0),
                 since: self.turn.now.mono,
             });
         }
-    }
-
-    /// Announces further topics, and returns their ticket.
-    fn add_topics(&mut self, topics: Vec<Topic>) -> u64 {
-        let interest = &mut self.notifications.interest;
-        interest.ticket += 1;
-        let ticket = interest.ticket;
-        for &topic in &topics {
-            interest.topics.entry(topic).or_insert(ticket);
-        }
-        self.announce(None, Some(topics));
-        ticket
+        self.announce(None, Some(vec![topics::EVERYTHING]));
     }
 
     /// Has all workers announce their topics to a node that sends much that nobody wants.
@@ -160,7 +146,7 @@ impl Notifier<'_> {
         );
         let interest = &mut self.notifications.interest;
         if self.turn.now.mono < interest.unfiltered_until {
-            topics.push(topics::UNFILTERED);
+            topics.push(topics::EVERYTHING);
             interest.refresh_at = Some(self.turn.now.mono + LINGER_MS);
         }
         let old = std::mem::take(&mut interest.topics);
@@ -256,11 +242,6 @@ fn release(worker: &mut Stack<impl SessionHost>) {
     while let Some(known) =
         worker.sessions.notifications.interest.waiting.pop_front_if(|it| it.ticket <= confirmed)
     {
-        let interest = &mut worker.sessions.notifications.interest;
-        if !interest.topics.contains_key(&topics::UNFILTERED) {
-            interest.refresh_later(worker.cx.turn.now.mono);
-            notifier(worker).add_topics(vec![topics::UNFILTERED]);
-        }
         on_reply(worker, known.conn, known.reply_id, Vec::new());
     }
 }

@@ -253,39 +253,3 @@ fn a_subscription_need_not_be_awaited() {
         }
     }
 }
-
-#[test]
-fn a_subscription_does_not_replay_other_channels() {
-    let mut cluster = Cluster::new(3, 2, 1);
-    reached(&mut cluster, 1, "unwanted");
-    assert!(reached(&mut cluster, 1, "unwanted").is_empty());
-    subscribe(&mut cluster, 0, "news");
-    assert!(cluster.received_bytes.values().all(|bytes| *bytes < 40_000));
-    assert_eq!(reached(&mut cluster, 1, "unwanted"), [0], "the filter is lifted");
-}
-
-#[test]
-fn a_subscription_while_the_filter_is_being_lifted_gets_every_message_in_order() {
-    for (worker, later_ms) in
-        [0, 1].into_iter().flat_map(|it| [10, 60, 110, 160].map(|ms| (it, ms)))
-    {
-        let mut cluster = Cluster::new(3, 2, 1);
-        reached(&mut cluster, 1, "news");
-        cluster.delay(0, 1, 100);
-        subscribe(&mut cluster, 0, "other");
-        cluster.advance(later_ms);
-        let client = cluster.nodes[0].client_at(worker);
-        let mut text = cluster.run(0, client, "SUBSCRIBE news");
-        let sent = Vec::from_iter((0..20).map(|it| it.to_string()));
-        for payload in &sent {
-            publish(&mut cluster, 1, payload);
-            cluster.advance(20);
-        }
-        text += &cluster.nodes[0].text(client);
-        assert_eq!(
-            Vec::from_iter(text.split('|').skip(12).step_by(7)),
-            sent,
-            "{worker}, {later_ms}"
-        );
-    }
-}

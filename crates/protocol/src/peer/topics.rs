@@ -15,9 +15,6 @@ pub type Topic = u16;
 /// A topic of every message.
 pub const EVERYTHING: Topic = SLOTS;
 
-/// Lifts the filter from now on, although no subscription needs every message.
-pub const UNFILTERED: Topic = SLOTS + 1;
-
 /// Begins the channels of keyspace events. A pattern is hashed by a prefix of this length.
 pub const EVENTS: &[u8] = b"__ke";
 

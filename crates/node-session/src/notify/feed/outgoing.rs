@@ -134,13 +134,12 @@ impl Outgoing {
     /// Applies a peer's topics, and sends the skipped items that it turns out to want.
     pub(super) fn on_topics(&mut self, cx: &mut Context, node: NodeId, topics: &Topics) {
         let filter = self.filters.entry(node).or_default();
-        let lifted_after = filter.apply(topics, self.last);
+        filter.apply(topics);
         let Some(cursor) = self.cursors.get_mut(&node) else { return };
         // Otherwise a new link could bring a new subscriber what was skipped before it came.
         cursor.tell_skipped(cx, node);
         cursor.skipped.retain(|(place, item)| {
-            let is_wanted = lifted_after.is_some_and(|it| place.number > it)
-                || item.topics().is_some_and(|it| filter.wants(it));
+            let is_wanted = item.topics().is_some_and(|it| filter.passes(it));
             if is_wanted {
                 post(cx, node, SKIPPED, cx.turn.latest.mono.saturating_sub(place.at), item.clone());
             }
