@@ -33,6 +33,10 @@ use std::sync::Arc;
 /// At the bound: its socket is not read.
 pub const BACKLOG_BYTES_MAX: usize = 1 << 20;
 
+/// The same behind a blocking command, since only reading shows that its client has left.
+/// At the bound: its socket is not read.
+pub(crate) const BLOCKED_BACKLOG_BYTES_MAX: usize = 64 << 20;
+
 /// Bytes of a client's in-flight requests and their expected replies.
 /// At the bound: its next command waits.
 pub(crate) const OWED_BYTES_MAX: usize = 4 << 20;

@@ -32,6 +32,8 @@ pub(crate) fn apply(
             outcomes.entry(Outcome::Unsupported(why)).or_default().insert(name.into());
         }
     };
+    // A refused start must not have removed the stored password.
+    check_protection(config, users::declares_open(config))?;
     let node = &mut Trusted::connect(inboxes)?;
     for (name, value) in &config.redis.settings {
         match set(node, name, value) {
@@ -51,15 +53,7 @@ pub(crate) fn apply(
         users::apply(node, config, dir)?;
         *is_open = users::is_open(node)?;
     }
-    let exposed = config.listening.addresses.iter().find(|it| !it.ip().is_loopback());
-    if let Some(address) =
-        exposed.filter(|_| config.redis.is_protected && *is_open && config.password.is_none())
-    {
-        return Err(format!(
-            "protected-mode is on, but {address} would admit other machines without a password; \
-             set requirepass, bind 127.0.0.1, or set protected-mode to no"
-        ));
-    }
+    check_protection(config, *is_open)?;
     for (outcome, names) in outcomes.iter().filter(|it| !it.1.is_empty()) {
         match outcome {
             Outcome::Unsupported(_) => tracing::warn!("{}", outcome.describe(names)),
@@ -67,6 +61,17 @@ pub(crate) fn apply(
         }
     }
     Ok(())
+}
+
+fn check_protection(config: &Config, is_open: bool) -> Result<(), String> {
+    let exposed = config.listening.addresses.iter().find(|it| !it.ip().is_loopback());
+    match exposed.filter(|_| config.redis.is_protected && is_open && config.password.is_none()) {
+        Some(address) => Err(format!(
+            "protected-mode is on, but {address} would admit other machines without a password; \
+             set requirepass, bind 127.0.0.1, or set protected-mode to no"
+        )),
+        None => Ok(()),
+    }
 }
 
 fn set(node: &mut Trusted, name: &str, value: &str) -> Result<(), String> {

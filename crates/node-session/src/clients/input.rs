@@ -33,26 +33,7 @@ pub fn on_received(worker: &mut Stack<impl SessionHost>, id: ConnId, bytes: &[u8
     } else {
         feed(worker, &mut client, bytes);
     }
-    let conn = &client.conn;
-    let overflows =
-        conn.backlog.len() > worker.cx.config.query_buffer_bytes_max && conn.is_blocking();
-    if overflows {
-        worker
-            .cx
-            .turn
-            .effects
-            .push(overflow_notice(&conn.peer, "its input behind a blocking command"));
-    }
     put_back(worker, client);
-    if overflows {
-        departure::kill(worker, id);
-    }
-}
-
-fn overflow_notice(peer: &str, what: &str) -> Effect {
-    Effect::Notice(format!(
-        "the client {peer} was closed: {what} is longer than client-query-buffer-limit"
-    ))
 }
 
 /// Decodes and executes until the input is used up or the client is parked.
@@ -101,7 +82,11 @@ pub(crate) fn feed(worker: &mut Stack<impl SessionHost>, client: &mut Client, mu
     }
     if decoder.query_bytes() > worker.cx.config.query_buffer_bytes_max {
         conn.parked = Some(Parked::Closing);
-        worker.cx.turn.effects.push(overflow_notice(&conn.peer, "its command"));
+        let text = format!(
+            "the client {} was closed: its command is longer than client-query-buffer-limit",
+            conn.peer
+        );
+        worker.cx.turn.effects.push(Effect::Notice(text));
     }
     if worker.cx.topology.in_cluster() {
         warn_of_long_work(worker, decoder.pending_bytes());

@@ -18,7 +18,7 @@
 
 use crate::clients::CLIENTS_MAX;
 use crate::clients::lifecycle::on_disconnected;
-use crate::conn::{BACKLOG_BYTES_MAX, Conn, Parked};
+use crate::conn::{BACKLOG_BYTES_MAX, BLOCKED_BACKLOG_BYTES_MAX, Conn, Parked};
 use crate::host::{HasSessions, SessionHost};
 use crate::sessions::Sessions;
 use quorate_base::Millis;
@@ -102,9 +102,10 @@ impl Unread {
             UNREAD_BYTES_MAX.min(self.client_max)
         };
         let full = conn.is_full();
-        // Only reading shows that a blocked client has left. `client-query-buffer-limit` bounds its input.
+        let backlog = conn.backlog.len();
         conn.paused = full
-            || conn.backlog.len() > BACKLOG_BYTES_MAX && (conn.is_killed || !conn.is_blocking());
+            || backlog > BACKLOG_BYTES_MAX
+                && (backlog > BLOCKED_BACKLOG_BYTES_MAX || !conn.is_blocking());
         if bytes > conn.unread_max {
             self.full.insert(conn.id);
         } else if !self.full.is_empty() {

@@ -162,3 +162,19 @@ fn protected_mode_outlasts_the_password() {
         assert!(remote().read().unwrap().text().starts_with("DENIED"));
     });
 }
+
+#[test]
+fn users_survive_a_refused_start_but_not_an_emptied_acl_file() {
+    let place = Place::new();
+    assert!(serve(&place, "requirepass a\nuser app on >p", "--port PORT").0.is_some());
+    for lines in ["bind 0.0.0.0\nuser default on nopass +@all", "user other on +gett"] {
+        assert!(serve(&place, lines, "--port PORT").0.is_none(), "{lines}");
+    }
+    fs::write(place.data("empty.acl"), "").unwrap();
+    for (flags, is_removed) in [("--port PORT", false), ("--port PORT --aclfile empty.acl", true)] {
+        let (node, log) = serve(&place, "", flags);
+        let (_node, mut client) = node.expect(&log);
+        assert!(client.line("GET k").is_error());
+        assert_eq!(client.line("AUTH app p").is_error(), is_removed, "{log}");
+    }
+}

@@ -2,7 +2,7 @@
 //!
 //! `declared-users` has a line for each user that this node has applied: its name and the digest of its rules.
 //! That shows which lines were removed. In a cluster only changed lines apply, as with `requirepass`, so
-//! a restart needs no quorum and an outdated file undoes nothing.
+//! a restart needs no quorum and undoes nothing. A node without that record applies every line.
 
 use super::{ask, texts};
 use crate::config::Config;
@@ -27,12 +27,6 @@ pub(super) fn apply(node: &mut Trusted, config: &Config, dir: &DataDir) -> Resul
         write_file(&path, text.as_bytes())
             .map_err(|error| format!("cannot write {}: {error}", path.display()))
     };
-    for name in Vec::from_iter(record.keys().filter(|it| !users.contains_key(*it)).cloned()) {
-        remove(node, &name, config)
-            .map_err(|why| format!("cannot remove the user '{name}': {why}"))?;
-        record.remove(&name);
-        save(&record)?;
-    }
     for (name, rules) in &users {
         let sum = digest(rules.join("\n").as_bytes());
         let is_changed = record.get(name) != Some(&sum);
@@ -45,6 +39,13 @@ pub(super) fn apply(node: &mut Trusted, config: &Config, dir: &DataDir) -> Resul
             save(&record)?;
         }
     }
+    // Removals come last, so that an invalid rule deletes nobody.
+    for name in Vec::from_iter(record.keys().filter(|it| !users.contains_key(*it)).cloned()) {
+        remove(node, &name, config)
+            .map_err(|why| format!("cannot remove the user '{name}': {why}"))?;
+        record.remove(&name);
+        save(&record)?;
+    }
     let mut others = texts(&ask(node, &["ACL", "USERS"])?);
     others.retain(|it| it != DEFAULT && !users.contains_key(it));
     if !others.is_empty() {
@@ -54,6 +55,13 @@ pub(super) fn apply(node: &mut Trusted, config: &Config, dir: &DataDir) -> Resul
         );
     }
     Ok(())
+}
+
+/// Whether the default user's line lets clients in without a password. Later rules override earlier ones.
+pub(super) fn declares_open(config: &Config) -> bool {
+    let rules = config.redis.users.get(DEFAULT).map_or(&[][..], Vec::as_slice);
+    let since_password = rules.rsplit(|it| it.starts_with(['>', '#'])).next().unwrap_or_default();
+    has(rules, "on") && has(since_password, "nopass")
 }
 
 /// Whether clients need no password.

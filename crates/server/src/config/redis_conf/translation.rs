@@ -90,7 +90,7 @@ pub(in crate::config) fn translate(
             errors.join("\n  ")
         ));
     }
-    result.has_file = directives.all.iter().any(|it| it.line.is_some());
+    result.has_file |= directives.all.iter().any(|it| it.line.is_some());
     // Redis is protected by default, whatever it binds.
     result.is_protected |=
         directives.value("bind").is_some() && directives.value("protected-mode").is_none();
@@ -175,7 +175,10 @@ Treatment::Refused(why) => Err(format!("unsupported; {why}")),
                 return Ok(Outcome::Applied("to the users of directives".into()));
             }
             ("user", _) => return self.add_user(&directive.values),
-            ("aclfile", _) => return self.add_acl_file(path.as_ref()),
+            ("aclfile", _) => {
+                self.result.has_file = true;
+                return self.add_acl_file(path.as_ref());
+            }
             ("protected-mode", "yes") => {
                 self.result.is_protected = true;
                 return Ok(APPLIED);
