@@ -51,8 +51,8 @@ pub fn tick(worker: &mut WorkerState) {
         return;
     }
     let own = Arc::new(info_numbers(worker, None));
-    if own.rates.commands >= 1.0 {
-        // Rates change without activity.
+    if own.rates.commands >= 1.0 || own.stats.blocked > 0 {
+        // Rates fall and clients time out without activity.
         note_activity(worker);
     }
     worker.cx.turn.broadcast(&worker.cx.topology, &|| Message::Figures(Arc::clone(&own)));

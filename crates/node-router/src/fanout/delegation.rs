@@ -41,6 +41,10 @@ pub fn on_request(
     body: Body,
 ) {
     let Some(link) = worker.cx.links.session(node) else { return };
+    if worker.cx.stopping {
+        // No replica would answer, and the coordinator holds its shards meanwhile.
+        return answer(&mut worker.cx, (node, link), shard, id, replies::error(SILENT));
+    }
     let internal = InternalRequest::Delegated { node, link, id, shard };
     let origin = Origin::InternalRequest { worker: worker.cx.id, internal };
     request_from_shard(worker, shard, origin, Proto::Resp2, body);

@@ -111,6 +111,19 @@ fn info_in_a_script_covers_all_workers() {
 }
 
 #[test]
+fn info_in_a_script_notices_a_timeout() {
+    let mut node = Node::new(2);
+    let client = node.client_at(0);
+    for key in ["a", "b", "c", "d"] {
+        node.run(client, &format!("BLPOP {key} 20"));
+        node.advance(22_000);
+        assert!(
+            node.run(client, "EVAL \"return redis.call('INFO')\" 0").contains("blocked_clients:0|")
+        );
+    }
+}
+
+#[test]
 fn info_in_a_transaction_covers_all_workers() {
     let lines =
         "MULTI\r\nINCR a\r\nINFO clients\r\nINCR b\r\nSLOWLOG LEN\r\nSLOWLOG RESET\r\nEXEC\r\nPING";
