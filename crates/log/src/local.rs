@@ -357,7 +357,7 @@ impl Log for LocalLog {
 
     // A local log has no peers, no leader and no timers.
 
-    fn long_entry(&self) -> Option<Index> {
+    fn long_entry(&self) -> Option<(Index, usize)> {
         None
     }
 

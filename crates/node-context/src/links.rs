@@ -54,6 +54,7 @@ pub struct Links {
     was_refused: bool,
     /// When this worker last sent a `Busy` warning.
     said_busy_at: Millis,
+    long_work_until: Millis,
     /// The maximum of the links' round trips.
     farthest_ms: Millis,
     pub fence: Fence,
@@ -330,15 +331,9 @@ impl Links {
 
     // --- long work ---------------------------------------------------------------------------
 
-    /// Warns the peers that this worker may be silent for a while, if it is about to process a very
-    /// large value. `led` are the shards that it leads.
-    pub fn warn_of_long_work(
-        &mut self,
-        now: Millis,
-        bytes: usize,
-        led: impl Iterator<Item = Address>,
-    ) {
-        if bytes <= VERY_LONG_BYTES || now < self.said_busy_at + SAID_MS || self.node == 0 {
+    /// Warns the peers that this worker may be silent for a while. `led` are the shards that it leads.
+    pub fn warn_of_silence(&mut self, now: Millis, led: impl Iterator<Item = Address>) {
+        if now < self.said_busy_at + SAID_MS || self.node == 0 {
             return;
         }
         self.said_busy_at = now;
@@ -352,12 +347,12 @@ impl Links {
     }
 
     pub fn note_long_work(&mut self, now: Millis) {
-        self.said_busy_at = now;
+        self.long_work_until = now + BUSY_MS;
     }
 
-    /// Whether this worker has recently warned of long work.
+    /// Whether this worker has recently had a very large value or a long script.
     pub fn has_long_work(&self, now: Millis) -> bool {
-        self.said_busy_at > 0 && now < self.said_busy_at + BUSY_MS
+        now < self.long_work_until
     }
 }
 

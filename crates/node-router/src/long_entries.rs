@@ -11,7 +11,7 @@ use quorate_protocol::peer::message::PeerMessage;
 /// Reports the progress of a long entry to the shard's gateways.
 pub fn report_long_entry(worker: &mut Stack<impl HasRouter>, shard: ShardId) {
     let log = &worker.replicas.shards[shard].log;
-    let Some(index) = log.long_entry() else { return };
+    let Some((index, bytes)) = log.long_entry() else { return };
     let (now, leads) = (worker.cx.turn.now.mono, log.is_leader());
     let progress = &mut worker.router.shards[shard].long_entry;
     if index == progress.index {
@@ -22,7 +22,9 @@ pub fn report_long_entry(worker: &mut Stack<impl HasRouter>, shard: ShardId) {
     if is_due {
         *progress = LongEntry { index, at: now };
     }
-    warn_of_long_work(worker, VERY_LONG_BYTES + 1);
+    warn_of_long_work(worker, bytes);
+    // On a narrow link, even a smaller entry delays heartbeats.
+    warn_of_silence(worker);
     if !is_due || !leads {
         return;
     }
@@ -34,9 +36,16 @@ pub fn report_long_entry(worker: &mut Stack<impl HasRouter>, shard: ShardId) {
 
 /// Warns peers if processing `bytes` of input may stall this worker.
 pub fn warn_of_long_work(worker: &mut Stack<impl HasRouter>, bytes: usize) {
+    if bytes > VERY_LONG_BYTES {
+        worker.cx.links.note_long_work(worker.cx.turn.now.mono);
+        warn_of_silence(worker);
+    }
+}
+
+fn warn_of_silence(worker: &mut Stack<impl HasRouter>) {
     let led = worker.replicas.shards.iter().filter(|local| local.log.is_leader());
     let led = led.map(|local| Address::Shard(local.id));
-    worker.cx.links.warn_of_long_work(worker.cx.turn.now.mono, bytes, led);
+    worker.cx.links.warn_of_silence(worker.cx.turn.now.mono, led);
 }
 
 /// How often gateways are notified of a long entry's progress.

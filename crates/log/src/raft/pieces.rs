@@ -187,6 +187,18 @@ impl RaftLog {
         last.is_some_and(|(_, left, _)| left > 0)
     }
 
+    /// Returns the approximate size of the payload that is being appended.
+    pub(super) fn coming_bytes(&self) -> usize {
+        if let Some(proposal) = self.waiting.proposals.front() {
+            return proposal.payload.len();
+        }
+        let store = self.raft.store();
+        let last = store.get(store.last()).and_then(|slot| piece(&slot.payload));
+        last.map_or(0, |(number, left, bytes)| {
+            bytes.len().saturating_mul(number.saturating_add(left) as usize)
+        })
+    }
+
     /// Reassembles an incomplete payload up to the commit index `agreed`, to spread the copying
     /// over time.
     pub(super) fn assemble_ahead(&mut self, agreed: Index) {

@@ -29,7 +29,7 @@ impl Log for NoLog {
         Err(NotLeader { leader: None })
     }
 
-    fn long_entry(&self) -> Option<Index> {
+    fn long_entry(&self) -> Option<(Index, usize)> {
         None
     }
 

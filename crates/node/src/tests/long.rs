@@ -147,3 +147,20 @@ fn nodes_that_do_not_know_pieces_get_entries_whole() {
     assert_eq!(entries(old), 1);
     assert!(entries(new) as usize > VALUE_BYTES / LONG_BYTES);
 }
+
+#[test]
+fn a_slow_leader_hands_over_while_values_arrive_in_pieces() {
+    let mut cluster = cluster(1);
+    let (leader, (at, client)) = (cluster.leader(0).unwrap(), client(&mut cluster));
+    [(0, 1), (0, 2), (1, 2)].into_iter().for_each(|(a, b)| cluster.set_round_trip(a, b, 2));
+    let line = format!("SET k {}", "x".repeat(50 * LONG_BYTES));
+    for round in 0..4 {
+        assert_eq!(cluster.wait(at, client, &line, 500), "+OK|");
+        if round == 0 {
+            quorate_node_control::handlers::scheduler(&mut cluster.nodes[leader].workers[0].state)
+                .lead_nothing();
+        }
+        cluster.advance(200);
+    }
+    assert!(cluster.leader(0).is_some_and(|it| it != leader));
+}
