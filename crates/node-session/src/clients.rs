@@ -1,5 +1,6 @@
 //! The clients of one worker, and the queues and limits that they share.
 
+pub(crate) mod backlog;
 pub mod departure;
 pub mod description;
 pub mod input;
@@ -38,6 +39,8 @@ pub struct Clients {
     pub connected: HashMap<ConnId, Box<Client>, FxBuildHasher>,
     /// Clients whose next command may execute now.
     pub(crate) resumed: Vec<ConnId>,
+    /// Clients that continue with a long backlog at the next tick.
+    yielded: Vec<ConnId>,
     /// Clients with output to send at the end of the turn.
     pub(crate) active: Vec<ConnId>,
     /// The `CLIENT PAUSE` in effect.
@@ -63,6 +66,7 @@ impl Clients {
         Self {
             connected: HashMap::default(),
             resumed: Vec::new(),
+            yielded: Vec::new(),
             active: Vec::new(),
             pause: None,
             held: Vec::new(),
@@ -157,6 +161,16 @@ impl Clients {
         }
     }
 
+    pub fn resume_yielded(&mut self) {
+        for id in self.yielded.drain(..) {
+            let parked = self
+                .connected
+                .get_mut(&id)
+                .and_then(|it| it.conn.parked.take_if(|it| *it == Parked::Yielded));
+            self.resumed.extend(parked.map(|_| id));
+        }
+    }
+
     /// Makes held clients retry their commands, without ending the pause.
     pub fn release_held(&mut self) {
         if let Some(pause) = self.pause {
@@ -193,7 +207,7 @@ impl Clients {
     /// Returns when some client next needs a tick.
     #[inline]
     pub fn deadline(&self, now: Millis) -> Option<Millis> {
-        if !self.resumed.is_empty() {
+        if !self.resumed.is_empty() || !self.yielded.is_empty() {
             return Some(now);
         }
         let pause = self.pause.map(|pause| pause.until);

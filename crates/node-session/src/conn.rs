@@ -1,6 +1,7 @@
 //! A client connection.
 
 use crate::byzantine;
+use crate::clients::backlog::Backlog;
 use crate::clients::memory::Charges;
 use crate::clients::timed::Timed;
 use crate::clients::unread::UNREAD_BYTES_MAX;
@@ -34,8 +35,8 @@ use std::sync::Arc;
 pub const BACKLOG_BYTES_MAX: usize = 1 << 20;
 
 /// The same behind a blocking command, since only reading shows that its client has left.
-/// At the bound: its socket is not read.
-pub(crate) const BLOCKED_BACKLOG_BYTES_MAX: usize = 64 << 20;
+/// At the bound: its socket is not read, whereas Redis closes it.
+pub(crate) const BLOCKED_BACKLOG_BYTES_MAX: usize = 1 << 30;
 
 /// Bytes of a client's in-flight requests and their expected replies.
 /// At the bound: its next command waits.
@@ -66,7 +67,7 @@ pub struct Conn {
     /// Why its next command may not execute yet.
     pub parked: Option<Parked>,
     /// Bytes received while parked.
-    pub(crate) backlog: Vec<u8>,
+    pub(crate) backlog: Backlog,
     /// When the last input arrived or the last blocking command ended. The next one's timeout
     /// counts from here.
     pub(crate) arrival: Millis,
@@ -203,6 +204,8 @@ pub enum Parked {
     Paused,
     /// Until enough pending replies have been sent.
     Full,
+    /// Until other clients have had a turn.
+    Yielded,
     /// Permanently: the connection is closing.
     Closing,
 }
@@ -319,7 +322,7 @@ impl Conn {
             output: Output::new(Owner::Conn(id), Some(id)),
             active: false,
             parked: None,
-            backlog: Vec::new(),
+            backlog: Backlog::default(),
             arrival: now,
             cutoff: None,
             is_killed: false,

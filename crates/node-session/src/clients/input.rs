@@ -28,8 +28,8 @@ pub fn on_received(worker: &mut Stack<impl SessionHost>, id: ConnId, bytes: &[u8
     (client.conn.used, client.conn.arrival) = (worker.cx.turn.now.mono, worker.cx.turn.now.mono);
     let conn = &mut client.conn;
     conn.timed.on_input(&mut conn.output, conn.commands, worker.cx.turn.now.mono_us);
-    if client.conn.parked.is_some() {
-        client.conn.backlog.extend_from_slice(bytes);
+    if client.conn.parked.is_some() || !client.conn.backlog.is_empty() {
+        client.conn.backlog.push(bytes);
     } else {
         feed(worker, &mut client, bytes);
     }
@@ -70,7 +70,7 @@ pub(crate) fn feed(worker: &mut Stack<impl SessionHost>, client: &mut Client, mu
         }
         let is_in = !authenticated && !matches!(conn.access, Access::LoggedOut);
         if later.is_empty() && !is_in || conn.parked.is_some() {
-            conn.backlog.extend_from_slice(later);
+            conn.backlog.put_back(later);
             break;
         }
         bytes = later;
@@ -117,7 +117,11 @@ pub fn resume(worker: &mut Stack<impl SessionHost>, id: ConnId) {
             let _ = on_request(worker, &mut client.conn, &held.slices());
             continue;
         }
-        let backlog = std::mem::take(&mut client.conn.backlog);
+        if client.conn.backlog.len() > 2 * BACKLOG_BYTES_MAX {
+            feed_one_chunk(worker, &mut client);
+            break;
+        }
+        let backlog = client.conn.backlog.take_first();
         let before = client.decoder.pending_bytes();
         if backlog.is_empty() && before == 0 {
             break;
@@ -129,6 +133,20 @@ pub fn resume(worker: &mut Stack<impl SessionHost>, id: ConnId) {
     }
     put_back(worker, client);
     departure::close_if_ended(worker, id);
+}
+
+/// Executes a part of a long backlog, and leaves the client parked.
+fn feed_one_chunk(worker: &mut Stack<impl SessionHost>, client: &mut Client) {
+    // Otherwise the chunks would collect in the decoder.
+    feed(worker, client, &[]);
+    if client.conn.parked.is_none() {
+        let chunk = client.conn.backlog.take_first();
+        feed(worker, client, &chunk);
+    }
+    if client.conn.parked.is_none() {
+        client.conn.parked = Some(Parked::Yielded);
+        worker.sessions.clients.yielded.push(client.conn.id);
+    }
 }
 
 /// Continues with one client whose next command may execute. Returns false if there is none.

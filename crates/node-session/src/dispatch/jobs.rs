@@ -150,7 +150,7 @@ pub fn is_blocked(jobs: &Jobs, conn: &Conn) -> bool {
     match conn.parked {
         Some(Parked::Job(job)) => jobs.is_blocked(job),
         Some(Parked::Reply(_) | Parked::Soon(_) | Parked::Paused) => true,
-        Some(Parked::Full | Parked::Closing) | None => false,
+        Some(Parked::Full | Parked::Yielded | Parked::Closing) | None => false,
     }
 }
 

@@ -28,7 +28,7 @@ pub(crate) fn from_disk(worker: &mut Stack<impl HasSessions>, conn: &mut Conn, p
         return;
     }
     let (mut keys, mut until) = (0, conn.commands);
-    for bytes in [pending, &conn.backlog] {
+    for bytes in [pending, conn.backlog.first()] {
         look_ahead(bytes, |args| {
             until += 1;
             let positions = match worker.cx.commands.get(args[0]) {

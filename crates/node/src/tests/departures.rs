@@ -525,8 +525,23 @@ fn a_blocked_client_is_read_until_its_input_ends() {
     let mut node = Node::new(1);
     let client = node.client();
     node.feed(client, b"BLPOP a 0\r\n");
-    node.feed(client, &b"PING\r\n".repeat(BACKLOG_BYTES_MAX / 4));
+    node.feed(client, &b"PING\r\n".repeat(BACKLOG_BYTES_MAX * 11));
     assert!(node.wants_input(client));
+}
+
+#[test]
+fn a_long_backlog_executes_in_order_and_over_several_turns() {
+    let mut node = Node::new(1);
+    let (client, other, key) = (node.client(), node.client(), "k".repeat(10_000));
+    node.feed(client, b"BLPOP a 0\r\n");
+    let input = String::from_iter((0..800).map(|n| format!("EXISTS {key}\r\nECHO {n:03}\r\n")));
+    input.as_bytes().chunks(65_536).for_each(|it| _ = node.feed(client, it));
+    node.check(other, "RPUSH a x", ":1|");
+    let first = node.text(client);
+    assert!(!first.contains("799"));
+    (0..10).for_each(|_| node.advance(1));
+    let expected = String::from_iter((0..800).map(|n| format!(":0|$3|{n:03}|")));
+    assert_eq!(first + &node.text(client), format!("*2|$1|a|$1|x|{expected}"));
 }
 
 #[test]
