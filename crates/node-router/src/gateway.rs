@@ -154,8 +154,6 @@ struct Pending {
     /// Set for an ordered request.
     place: Option<Place>,
     is_guest: bool,
-    /// See [`Sequence::uses_eventual`].
-    uses_eventual: bool,
     came_us: u64,
     id: Option<RequestId>,
     authority: u64,
@@ -248,7 +246,6 @@ impl Gateway {
             space,
             place,
             is_guest: ordering.is_some_and(|ordering| ordering.is_guest),
-            uses_eventual: ordering.is_some_and(|ordering| ordering.uses_eventual),
             came_us: turn.now.mono_us,
             id,
             authority,
@@ -350,11 +347,8 @@ impl Gateway {
             let (authority, swaps_known) = (request.authority, request.swaps_known);
             let name = request.id.map(|id| (id, self.sessions.floor(id)));
             let client = request.origin.client();
-            let sequence = client.zip(request.place).map(|(client, place)| Sequence {
-                client,
-                place,
-                uses_eventual: request.uses_eventual,
-            });
+            let sequence =
+                client.zip(request.place).map(|(client, place)| Sequence { client, place });
             let (author, on_behalf_of) = match request.origin {
                 Origin::InternalRequest {
                     internal: InternalRequest::Batch { clients, .. },

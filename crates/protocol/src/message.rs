@@ -377,8 +377,6 @@ pub struct Ordering {
     pub is_first: bool,
     /// The shard has none of its keys, so the request can succeed without that shard.
     pub is_guest: bool,
-    /// Its connection has used an eventual shard.
-    pub uses_eventual: bool,
 }
 
 /// A client's request that never executes where it was sent.

@@ -51,6 +51,7 @@ const LOG: u8 = Tag::Log as u8;
 const BUSY_MESSAGE: [u8; 1] = [Tag::Busy as u8];
 const ABOUT: u8 = Tag::About as u8;
 const TOPICS: u8 = Tag::Topics as u8;
+const FEED_CLOCK: u8 = Tag::FeedClock as u8;
 const MARKER: u8 = Tag::Marker as u8;
 const RUNNING_SCRIPT: u8 = Tag::RunningScript as u8;
 
@@ -202,7 +203,7 @@ fn route(
         let before = reader.rest();
         let (address, body) = next(&mut reader)?;
         let message = &before[..before.len() - reader.rest().len()];
-        if matches!(body, [MARKER | RUNNING_SCRIPT | TOPICS | ABOUT, ..]) {
+        if matches!(body, [MARKER | RUNNING_SCRIPT | TOPICS | FEED_CLOCK | ABOUT, ..]) {
             // Every worker must see these, and a marker before any later message.
             (0..workers).for_each(|worker| deliver(worker, message));
         } else {

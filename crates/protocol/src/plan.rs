@@ -199,7 +199,7 @@ pub struct ReadSetCommands {
     pub listings: Listings,
     /// The client's node, if it is another. Residency rules decide what that may list.
     pub client_node: Option<NodeId>,
-    /// A client has used an eventual shard, so its node lists those.
+    /// The listings include eventual shards, which the client's node lists.
     pub delegates_listings: bool,
     /// The keys in the listings.
     pub listed: BTreeSet<Vec<u8>>,

@@ -623,10 +623,7 @@ fn hold_listed(worker: &mut Stack<impl HasRouter>, batch: &mut Batch) -> Option<
         }
         shards = visible;
     }
-    let uses_eventual =
-        |member: &Member| member.request.sequence.is_some_and(|it| it.uses_eventual);
-    whole.delegates_listings = batch.members.iter().any(uses_eventual)
-        && !worker.cx.topology.are_strong(shards.iter().copied());
+    whole.delegates_listings = !worker.cx.topology.are_strong(shards.iter().copied());
     if whole.delegates_listings
         && batch.members.iter().any(|it| it.request.reply_to.peer() != whole.client_node)
     {

@@ -4,7 +4,7 @@
 //! topics, and the peer filters its feeds. A subscription with a new topic lifts the filter for a while, and is
 //! confirmed once all workers of that peer know. Applications that subscribe for each request thus pay no
 //! round trips. Many libraries do not await the confirmation, so the peer also sends what it has skipped
-//! meanwhile.
+//! meanwhile. It reports its clock while it skips, so that an announcement can say since when.
 //!
 //! A peer may go on filtering after its link has broken here. It keeps what it skips until that is
 //! acknowledged, and sends it on the next link (`feed/outgoing.rs`).
@@ -40,6 +40,10 @@ const REPEAT_MS: Millis = 1_000;
 /// At the bound: the client is disconnected.
 const CONFIRM_MS: Millis = 30_000;
 
+/// How far an announcement reaches back, since it can overtake another worker's, and only the first is
+/// answered with skipped messages.
+const OVERTAKING_MS: Millis = 100;
+
 #[derive(Default)]
 pub(crate) struct Interest {
     /// The announced topics, each with the ticket that added it. Outdated while no peer filters.
@@ -47,6 +51,8 @@ pub(crate) struct Interest {
     ticket: u64,
     /// The peers that filter, and the last ticket that each of their workers has confirmed.
     peers: BTreeMap<NodeId, Vec<u64>>,
+    /// The last time that each of them has reported, and when that arrived.
+    clocks: BTreeMap<NodeId, (Millis, Millis)>,
     /// Ascending by ticket.
     waiting: VecDeque<Waiting>,
     /// When the topics are next derived from the subscriptions, and when that last happened.
@@ -76,6 +82,15 @@ impl Interest {
         if !self.peers.is_empty() {
             self.refresh_at.get_or_insert(now + LINGER_MS);
         }
+    }
+
+    /// Returns a time on `node`'s clock that is earlier than `now`, allowing for drift.
+    fn earlier_time(&self, node: NodeId, now: Millis) -> Millis {
+        self.clocks.get(&node).map_or(0, |&(reported, arrived)| {
+            reported
+                .saturating_add(now)
+                .saturating_sub(arrived + now.abs_diff(arrived) / 8 + OVERTAKING_MS)
+        })
     }
 
     fn confirmed(&self) -> u64 {
@@ -129,6 +144,10 @@ impl Notifier<'_> {
         }
     }
 
+    pub fn on_feed_clock(&mut self, node: NodeId, time: Millis) {
+        self.notifications.interest.clocks.insert(node, (time, self.turn.latest.mono));
+    }
+
     pub fn start_filtering(&mut self, node: NodeId) {
         if self.links.is_up(node) && !self.notifications.interest.peers.contains_key(&node) {
             let has_changed = self.collect_topics();
@@ -172,15 +191,21 @@ impl Notifier<'_> {
     /// Sends the `added` topics or else all, to one filtering peer or else all.
     fn announce(&mut self, only: Option<NodeId>, added: Option<Vec<Topic>>) {
         let interest = &self.notifications.interest;
-        let message = PeerMessage::Topics(Topics {
+        let topics = Topics {
             worker: self.id,
             workers: self.config.workers,
             ticket: interest.ticket,
+            since: 0,
             is_complete: added.is_none(),
             topics: added.unwrap_or_else(|| interest.topics.keys().copied().collect()),
-        });
+        };
         for &node in interest.peers.keys().filter(|node| only.is_none_or(|it| it == **node)) {
-            self.links.post(node, Address::Worker(0), &message);
+            let since = interest.earlier_time(node, self.turn.now.mono);
+            self.links.post(
+                node,
+                Address::Worker(0),
+                &PeerMessage::Topics(Topics { since, ..topics.clone() }),
+            );
         }
     }
 }
@@ -204,6 +229,7 @@ pub fn on_confirmed(
 pub fn on_peer_down(worker: &mut Stack<impl SessionHost>, node: NodeId) {
     let interest = &mut worker.sessions.notifications.interest;
     interest.peers.remove(&node);
+    interest.clocks.remove(&node);
     interest.unwanted.remove(&node);
     release(worker);
 }

@@ -300,11 +300,7 @@ fn send(
     let is_local =
         shards.iter().all(|own| *own == shard) || is_first && matches!(route, Route::Shard(_));
     let body = if is_local { body.into_local() } else { body.into_transact() };
-    let ordering = Ordering {
-        is_first,
-        is_guest: !is_local && !shards.contains(&shard),
-        uses_eventual: !conn.used_shards.all().is_empty(),
-    };
+    let ordering = Ordering { is_first, is_guest: !is_local && !shards.contains(&shard) };
     let has_writes = target.has_writes || worker.cx.commands.changes_data(&body);
     conn.pipeline.on_sent(reply_id, Target { has_writes, ..target });
     let to = home(shard, worker.cx.config.workers);

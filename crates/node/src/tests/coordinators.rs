@@ -649,6 +649,27 @@ fn a_listing_sees_its_connection_s_eventual_writes() {
 }
 
 #[test]
+fn a_read_finds_the_eventual_key_that_a_listing_has_shown() {
+    let mut cluster = super::eventual::three();
+    call(&mut cluster, 0, "SET k v");
+    [(0, 1), (0, 2), (1, 2)].into_iter().for_each(|(a, b)| cluster.set_round_trip(a, b, 2));
+    for (from, to) in [(0, 1), (1, 2), (2, 0), (1, 0), (2, 1), (0, 2)] {
+        cluster.delay(from, to, 100);
+        let key = format!("e:{from}{to}");
+        send(&mut cluster, from, &format!("SET {key} 1"));
+        cluster.advance(20);
+        let replies = call(
+            &mut cluster,
+            to,
+            &format!("EVAL \"return #redis.call('KEYS', '{key}')\" 1 k; EXISTS {key}"),
+        );
+        assert!([":0|:0|", ":0|:1|", ":1|:1|"].contains(&&*replies), "{key}: {replies}");
+        cluster.delay(from, to, 1);
+        cluster.advance(500);
+    }
+}
+
+#[test]
 fn a_loop_over_patterns_takes_few_executions() {
     let mut config = Node::config(1, SHARDS, Durability::Sync);
     (config.limits.listed_keys, config.limits.script_rounds) = (300, 20);

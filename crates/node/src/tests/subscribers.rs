@@ -253,3 +253,16 @@ fn a_subscription_need_not_be_awaited() {
         }
     }
 }
+
+#[test]
+fn a_subscription_brings_no_burst_of_earlier_messages() {
+    let mut cluster = Cluster::new(3, 2, 1);
+    cluster.advance(11_000);
+    (0..10).for_each(|_| _ = reached(&mut cluster, 1, "news"));
+    cluster.advance(300);
+    cluster.received_bytes.clear();
+    let client = subscribe(&mut cluster, 0, "news");
+    publish(&mut cluster, 1, "first");
+    assert_eq!(payloads(&mut cluster, 0, client), "first");
+    assert!(cluster.received_bytes[&1] < 40_000, "{:?}", cluster.received_bytes);
+}

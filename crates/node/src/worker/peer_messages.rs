@@ -159,6 +159,7 @@ fn on_worker_message(worker: &mut WorkerState, from: NodeId, message: PeerMessag
             show_events(worker, &events, Audience { is_foreign: true, ..Audience::ALL });
         }
         PeerMessage::Feed(numbered) => feed::on_item(worker, from, &numbered),
+        PeerMessage::FeedClock(time) => notifier(worker).on_feed_clock(from, time),
         PeerMessage::Topics(topics) => feed::on_topics(worker, from, &topics),
         PeerMessage::KnowsTopics { ticket, by, of } => {
             interest::on_confirmed(worker, from, ticket, (by, of));
@@ -311,6 +312,7 @@ fn on_shard_message(worker: &mut WorkerState, from: NodeId, shard: ShardId, mess
         | PeerMessage::Feed(_)
         | PeerMessage::FeedReceived(_)
         | PeerMessage::Topics(_)
+        | PeerMessage::FeedClock(_)
         | PeerMessage::KnowsTopics { .. }
         | PeerMessage::Keepalive { .. }
         | PeerMessage::Track { .. }

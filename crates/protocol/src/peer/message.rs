@@ -42,6 +42,7 @@
 //!             see `node-control/src/rollout.rs`
 //! 48 FEED     see `feed.rs`      49 FEED RECEIVED  number
 //! 50 STALE    see `stale.rs`     55 INQUIRY  see `inquiry.rs`
+//! 64 FEED CLOCK  time: for every worker
 //! 54 and 59   see `delegation.rs`
 //! 56 RUNNING SCRIPT  worker │ workers: for every worker     57 REPAIR  see `repair.rs`
 //! 60 to 63 are not for workers: see `proof.rs` and `peer_session/flow.rs`
@@ -88,6 +89,7 @@ use crate::peer::tag::Tag;
 use crate::peer::{MESSAGE_BATCH_BYTES_MAX, placement};
 use crate::redis_sync::{PrimaryFacts, SourceFacts};
 use crate::request::Args;
+use quorate_base::Millis;
 use quorate_base::codec::{Reader, put_bytes, put_varint};
 use quorate_base::ids::NodeId;
 use quorate_base::{Index, ShardId, Term};
@@ -268,6 +270,8 @@ pub enum PeerMessage {
     FeedReceived(u64),
     /// What a worker's clients subscribe to; for all workers.
     Topics(Topics),
+    /// The monotonic time of a node that skips messages, for [`Topics::since`].
+    FeedClock(Millis),
     /// Worker `by`, one of `of`, has the topics up to this ticket.
     KnowsTopics {
         ticket: u64,
@@ -502,6 +506,10 @@ impl PeerMessage {
             Self::Feed(numbered) => {
                 Tag::Feed.put(out);
                 numbered.encode(out);
+            }
+            &Self::FeedClock(now) => {
+                Tag::FeedClock.put(out);
+                put_varint(out, now);
             }
             Self::Topics(topics) => {
                 Tag::Topics.put(out);
@@ -773,6 +781,7 @@ impl PeerMessage {
                 Self::Taken { shard: shard.transpose().ok()? }
             }
             Tag::Feed => Self::Feed(Numbered::decode(&mut reader)?),
+            Tag::FeedClock => Self::FeedClock(reader.varint()?),
             Tag::Topics => Self::Topics(Topics::decode(&mut reader)?),
             Tag::Delegated => Self::Delegated(
                 GatherId::read(&mut reader)?,

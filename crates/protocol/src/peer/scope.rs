@@ -136,14 +136,14 @@ impl PeerMessage {
                 })
             }
             // The sender derives no topic from a name under a rule.
-            Self::Topics(Topics { worker, workers, ticket, is_complete, topics }) => {
-                control(&[worker, workers, ticket, is_complete, topics])
+            Self::Topics(Topics { worker, workers, ticket, since, is_complete, topics }) => {
+                control(&[worker, workers, ticket, since, is_complete, topics])
             }
             Self::KnowsTopics { ticket, by, of } => control(&[ticket, by, of]),
             Self::Keepalive { worker, workers, interval_ms } => {
                 control(&[worker, workers, interval_ms])
             }
-            Self::FeedReceived(number) => control(&[number]),
+            Self::FeedReceived(number) | Self::FeedClock(number) => control(&[number]),
             Self::Want | Self::GoesOn | Self::Busy => control(&[]),
             Self::Refused { round, ticket, why } => control(&[round, ticket, why]),
             Self::Cancel { ticket, how } => control(&[ticket, how]),

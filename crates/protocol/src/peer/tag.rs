@@ -67,5 +67,6 @@ wire_tags! {
         Probe = 61,
         Ack = 62,
         Fragment = 63,
+        FeedClock = 64,
     }
 }

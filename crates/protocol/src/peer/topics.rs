@@ -2,10 +2,11 @@
 //! has those of all subscriptions that can match it. A collision only costs traffic.
 //!
 //! ```text
-//! topics  worker │ workers │ ticket │ complete │ count │ topic …
+//! topics  worker │ workers │ ticket │ since │ complete │ count │ topic …
 //! ```
 
 use crate::ids::WorkerId;
+use quorate_base::Millis;
 use quorate_base::codec::{Reader, put_varint};
 use quorate_base::limits::SLOTS;
 use quorate_base::slot::slot_of;
@@ -38,6 +39,8 @@ pub struct Topics {
     pub workers: WorkerId,
     /// Grows with each added topic.
     pub ticket: u64,
+    /// By the receiver's clock. Messages that it has skipped before then predate the new subscriptions.
+    pub since: Millis,
     /// The topics replace the earlier ones. Otherwise they are added.
     pub is_complete: bool,
     pub topics: Vec<Topic>,
@@ -49,6 +52,7 @@ impl Topics {
             self.worker.into(),
             self.workers.into(),
             self.ticket,
+            self.since,
             self.is_complete.into(),
             self.topics.len() as u64,
         ];
@@ -63,6 +67,7 @@ impl Topics {
             worker: short(reader)?,
             workers: short(reader)?,
             ticket: reader.varint()?,
+            since: reader.varint()?,
             is_complete: reader.varint()? != 0,
             topics: (0..short(reader)?).map(|_| short(reader)).collect::<Option<_>>()?,
         })

@@ -39,6 +39,9 @@ const STALL_MS: Millis = 3_000;
 const SKIPPED_MS: Millis = 2_000;
 const SKIPPED_BYTES: u64 = WINDOW_BYTES / 4;
 
+/// How often a peer is told the time while its items are skipped.
+const CLOCK_MS: Millis = 500;
+
 /// An item's number, and when it was published.
 #[derive(Clone, Copy, Default)]
 struct Place {
@@ -53,6 +56,7 @@ struct Cursor {
     announced: u64,
     /// The latest skipped items.
     skipped: VecDeque<(Place, Arc<Item>)>,
+    clock_due_at: Millis,
     received: u64,
     /// The last item that is older than the link.
     before_link: u64,
@@ -140,7 +144,7 @@ impl Outgoing {
         cursor.tell_skipped(cx, node);
         cursor.skipped.retain(|(place, item)| {
             let is_wanted = item.topics().is_some_and(|it| filter.passes(it));
-            if is_wanted {
+            if is_wanted && place.at >= topics.since {
                 post(cx, node, SKIPPED, cx.turn.latest.mono.saturating_sub(place.at), item.clone());
             }
             !is_wanted
@@ -209,6 +213,7 @@ impl Outgoing {
             sent: 0,
             announced: 0,
             skipped: VecDeque::new(),
+            clock_due_at: 0,
             received: 0,
             before_link: self.flushed,
             progress_at: cx.turn.now.mono,
@@ -236,6 +241,14 @@ impl Outgoing {
                 .is_some_and(|filter| item.topics().is_some_and(|it| !filter.passes(it)))
             {
                 self.tell_at.get_or_insert(cx.turn.now.mono + SKIPPED_MS);
+                if cx.turn.now.mono >= cursor.clock_due_at {
+                    cursor.clock_due_at = cx.turn.now.mono + CLOCK_MS;
+                    cx.links.post(
+                        node,
+                        Address::Worker(0),
+                        &PeerMessage::FeedClock(cx.turn.now.mono),
+                    );
+                }
                 cursor.skipped.push_back((Place { number, at }, item));
                 cursor.forget_skipped(cx.turn.now.mono);
                 if number - cursor.announced >= SKIPPED_BYTES {

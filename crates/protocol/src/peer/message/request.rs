@@ -47,8 +47,6 @@ pub struct Request {
 pub struct Sequence {
     pub client: ConnId,
     pub place: Place,
-    /// The connection has used an eventual shard, whose right replica only its node knows.
-    pub uses_eventual: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -165,9 +163,9 @@ impl Request {
         if swapped {
             put_varint(out, self.swaps_known);
         }
-        if let Some(Sequence { client, place, uses_eventual }) = self.sequence {
+        if let Some(Sequence { client, place }) = self.sequence {
             put_varint(out, client.0);
-            out.push(place as u8 | u8::from(uses_eventual) << 7);
+            out.push(place as u8);
         }
         if let Some(node) = self.on_behalf_of {
             put_varint(out, node);
@@ -200,11 +198,9 @@ impl Request {
         let swaps_known = if follows & 8 != 0 { reader.varint()? } else { 0 };
         let sequence = if follows & 16 != 0 {
             let (client, places) = (reader.varint()?, [Place::First, Place::Next, Place::Recalled]);
-            let byte = reader.u8()?;
             Some(Sequence {
                 client: ConnId(client),
-                place: *places.get(usize::from(byte & 0x7f))?,
-                uses_eventual: byte >> 7 == 1,
+                place: *places.get(usize::from(reader.u8()?))?,
             })
         } else {
             None

@@ -125,11 +125,13 @@ pub(in crate::peer) fn samples() -> Vec<PeerMessage> {
             Box::new(Body::Part { map: 2, time: Some(3), args: Args::new(&[b"dbsize"]) }),
         ),
         PeerMessage::DelegatedReply(GatherId { worker: 1, gather: 300 }, b":1\r\n".into()),
+        PeerMessage::FeedClock(9_000),
         PeerMessage::KnowsTopics { ticket: 300, by: 1, of: 2 },
         PeerMessage::Topics(crate::peer::topics::Topics {
             worker: 1,
             workers: 2,
             ticket: 300,
+            since: 9_000,
             is_complete: true,
             topics: vec![0, 300],
         }),
@@ -236,8 +238,7 @@ fn the_requests_of_coordinators_round_trip() {
         else {
             unreachable!("the samples have requests")
         };
-        let sequence =
-            Some(Sequence { client: ConnId(300), place: Place::Recalled, uses_eventual: true });
+        let sequence = Some(Sequence { client: ConnId(300), place: Place::Recalled });
         PeerMessage::Request(Request {
             sequence,
             on_behalf_of: Some(9),
