@@ -102,7 +102,12 @@ fn run(args: &CheckArgs) -> Result<Report, Failure> {
     }
     let inspection = inspect(dir)?;
     let (is_member, mut journal) = (inspection.is_member, inspection.journal);
-    let files = inspection.findings.iter().map(Finding::to_string).collect();
+    let files = inspection
+        .findings
+        .iter()
+        .map(Finding::to_string)
+        .chain(crate::ledger_key::fault(dir))
+        .collect();
     let has_outage = inspection.findings.iter().any(|it| matches!(it, Finding::Unreadable(_)));
     let mut report = Report { is_member, files, has_outage, ..Report::default() };
     let (identity, cluster) = read_identity(dir).ok().flatten().unzip();

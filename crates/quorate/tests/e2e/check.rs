@@ -395,3 +395,26 @@ fn the_scrub_finds_damage_that_nothing_reads() {
     );
     assert!(!node.client().line("HGETALL big").text().contains("store/"));
 }
+
+#[test]
+fn no_write_to_a_deleted_journal_is_acknowledged() {
+    let place = crate::support::members::Place::new();
+    let node = place.start("a", &[]);
+    let mut client = node.client();
+    run(&mut client, "SET k 1");
+    std::fs::remove_dir_all(place.data("a/journal")).unwrap();
+    assert!(client.try_call(&["SET", "k", "2"]).is_err());
+}
+
+#[test]
+fn a_truncated_ledger_key_is_damage() {
+    let place = crate::support::members::Place::new();
+    drop(place.start("a", &[]));
+    std::fs::write(place.data("a/ledger.key"), "short").unwrap();
+    let output = quorate().arg("check").arg(place.data("a")).output().unwrap();
+    assert!(
+        output.status.code() == Some(3)
+            && String::from_utf8_lossy(&output.stdout).contains("ledger.key"),
+        "{output:?}"
+    );
+}

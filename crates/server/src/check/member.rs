@@ -117,7 +117,7 @@ fn copy_own_files(old: &Path, new: &DataDir) -> Result<(), Failure> {
             copy(
                 &old.join(&name),
                 &new.path.join(&name),
-                name == crate::byzantine::directory::ROOT,
+                [crate::byzantine::directory::ROOT, crate::ledger_key::FILE].contains(&&*name),
             )?;
         }
     }

@@ -100,6 +100,9 @@ impl Report {
         let quoted = |dir: &Path| shell_quote(&dir.to_string_lossy());
         if let Some(Salvaged { dir, keys, omits_byzantine }) = &self.salvaged {
             let note = match self.is_member {
+                Some(true) if *keys == 0 => {
+                    " The replicas that have peers or are intact were copied. Never start the old directory again."
+                }
                 Some(true) => {
                     " They are in the damaged shards without another replica; the rest was copied. \
                      Never start the old directory again."

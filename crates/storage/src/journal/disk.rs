@@ -6,7 +6,7 @@ use crate::durable;
 use std::cell::RefCell;
 use std::fs::{self, File, OpenOptions};
 use std::io;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
 /// Storage for numbered, fixed-length segments.
@@ -236,6 +236,15 @@ impl FileDisk {
     }
 }
 
+/// A sync of a deleted file succeeds, but makes nothing durable.
+fn check_linked(file: &File) -> io::Result<()> {
+    if file.metadata()?.nlink() == 0 {
+        Err(io::Error::other("the file was deleted"))
+    } else {
+        Ok(())
+    }
+}
+
 /// Hides a sync error's kind, so that it is never mistaken for a retryable full disk.
 fn not_to_retry(error: io::Error) -> io::Error {
     io::Error::other(error)
@@ -311,16 +320,20 @@ impl Disk for FileDisk {
         let open = self.opened(number)?;
         match &open.direct {
             // Safe to retry on a full disk: a direct write leaves no dirty pages.
-            Some(direct) if sync => direct.write_all_at(bytes, offset),
+            Some(direct) if sync => {
+                direct.write_all_at(bytes, offset).and_then(|()| check_linked(direct))
+            }
             _ => {
                 open.cached.write_all_at(bytes, offset)?;
-                if sync { open.cached.sync_data().map_err(not_to_retry) } else { Ok(()) }
+                if sync { self.sync(number) } else { Ok(()) }
             }
         }
     }
 
     fn sync(&mut self, number: u64) -> io::Result<()> {
-        self.opened(number)?.cached.sync_data().map_err(not_to_retry)
+        let file = &self.opened(number)?.cached;
+        file.sync_data().map_err(not_to_retry)?;
+        check_linked(file)
     }
 
     fn free_bytes(&self) -> io::Result<u64> {
