@@ -461,12 +461,16 @@ impl Config {
             described::Description::read(&values, || peer_port.clone(), &mut config.warnings)?;
         config.check()?;
         config.warnings.extend(unused::warnings(&config, &values));
-        for Space { name, prefix, .. } in &config.spaces {
+        config.warn_of_wildcards();
+        Ok(config)
+    }
+
+    fn warn_of_wildcards(&mut self) {
+        for Space { name, prefix, .. } in &self.spaces {
             if let Err(wildcard) = quorate_base::prefix::check(prefix.as_bytes()) {
-                config.warnings.push(format!("[[space]] '{name}': {wildcard}"));
+                self.warnings.push(format!("[[space]] '{name}': {wildcard}"));
             }
         }
-        Ok(config)
     }
 
     fn check(&self) -> Result<(), String> {

@@ -1,5 +1,6 @@
 //! Applies the Redis directives that need a started node, before it serves its first client.
 
+pub(crate) mod record;
 mod users;
 
 use crate::config::Config;
@@ -8,6 +9,7 @@ use crate::datadir::DataDir;
 use crate::inbox::Inboxes;
 use crate::redis_sync::trusted::Trusted;
 use quorate_resp::{ErrorCode, Value};
+use record::Record;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
@@ -15,6 +17,9 @@ use std::time::{Duration, Instant};
 /// At the bound: the start fails, without having served a client.
 const STORE_TIMEOUT: Duration = Duration::from_secs(60);
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
+
+/// The one setting that is stored.
+const EVENTS: &str = "notify-keyspace-events";
 
 /// Applies them and logs the outcomes. `is_open` says whether clients need no password.
 pub(crate) fn apply(
@@ -24,7 +29,7 @@ pub(crate) fn apply(
     is_open: &mut bool,
 ) -> Result<(), String> {
     let mut outcomes = config.redis.outcomes.clone();
-    if outcomes.is_empty() {
+    if outcomes.is_empty() && !config.redis.has_file {
         return Ok(());
     }
     let mut reject = |name: &str, why: String| {
@@ -35,8 +40,16 @@ pub(crate) fn apply(
     // A refused start must not have removed the stored password.
     check_protection(config, users::declares_open(config))?;
     let node = &mut Trusted::connect(inboxes)?;
+    let (record, in_cluster) = (
+        &mut Record::read(&dir.path),
+        dir.belongs.is_some() || config.cluster().is_ok_and(|it| it.is_some()),
+    );
     for (name, value) in &config.redis.settings {
-        match set(node, name, value) {
+        let result = match &**name {
+            EVENTS => set_events(node, value, record, in_cluster),
+            _ => ask(node, &["CONFIG", "SET", name, value]).map(drop),
+        };
+        match result {
             Ok(()) => {}
             Err(why) if ErrorCode::of(&why).is_transient() || name.starts_with("tls-") => {
                 return Err(format!("cannot apply {name}: {why}"));
@@ -50,8 +63,25 @@ pub(crate) fn apply(
         ["maxmemory", "maxmemory-policy"].into_iter().for_each(|name| reject(name, why.clone()));
     }
     if config.redis.has_file || !config.redis.users.is_empty() {
-        users::apply(node, config, dir)?;
+        let ignored = users::apply(node, config, record, in_cluster)?;
+        if !ignored.is_empty() {
+            let why = format!(
+                "the cluster keeps its own rules for {}; change those lines, or use ACL SETUSER",
+                ignored.join(", ")
+            );
+            ["user", "aclfile"].into_iter().for_each(|name| reject(name, why.clone()));
+        }
         *is_open = users::is_open(node)?;
+    }
+    if config.redis.has_file
+        && config.redis.settings.iter().all(|it| it.0 != EVENTS)
+        && record.remove(EVENTS)
+    {
+        ask(node, &["CONFIG", "SET", EVENTS, ""])
+            .map_err(|why| format!("cannot reset {EVENTS}: {why}"))?;
+    }
+    if config.redis.has_file || record.names().next().is_some() {
+        record.save()?;
     }
     check_protection(config, *is_open)?;
     for (outcome, names) in outcomes.iter().filter(|it| !it.1.is_empty()) {
@@ -74,14 +104,28 @@ fn check_protection(config: &Config, is_open: bool) -> Result<(), String> {
     }
 }
 
-fn set(node: &mut Trusted, name: &str, value: &str) -> Result<(), String> {
-    // A stored setting needs a quorum to change, but the node must be able to start without one.
-    let current = texts(&ask(node, &["CONFIG", "GET", name])?).pop().unwrap_or_default();
-    let letters = |text: &str| BTreeSet::from_iter(text.replace('A', "g$lshzxetd").chars());
-    if name != "notify-keyspace-events" || letters(&current) != letters(value) {
-        ask(node, &["CONFIG", "SET", name, value])?;
+/// As with users, a member's line replaces the cluster's value only if it was changed.
+fn set_events(
+    node: &mut Trusted,
+    value: &str,
+    record: &mut Record,
+    in_cluster: bool,
+) -> Result<(), String> {
+    if in_cluster && record.is_new() {
+        // This is answered only once the node knows the stored settings.
+        ask(node, &["ACL", "SETUSER", "default"])?;
     }
-    Ok(())
+    let current = texts(&ask(node, &["CONFIG", "GET", EVENTS])?).pop().unwrap_or_default();
+    let letters = |text: &str| BTreeSet::from_iter(text.replace('A', "g$lshzxetd").chars());
+    let is_changed = if record.is_new() { current.is_empty() } else { !record.has(EVENTS, value) };
+    record.insert(EVENTS, value);
+    if letters(&current) == letters(value) {
+        Ok(())
+    } else if in_cluster && !is_changed {
+        Err(format!("the cluster has '{current}'; change the line, or use CONFIG SET"))
+    } else {
+        ask(node, &["CONFIG", "SET", EVENTS, value]).map(drop)
+    }
 }
 
 fn ask(node: &mut Trusted, words: &[&str]) -> Result<Value, String> {

@@ -5,13 +5,14 @@ pub mod log;
 use crate::commands::membership::log_request;
 use crate::commands::{ServerSpec, command, container, run_sub, wrong_subcommand};
 use crate::layers::WorkerState;
-use quorate_cluster::users::{Change, DEFAULT, KeyPattern, Selector, User, digest, is_action_rule};
+use quorate_cluster::users::{
+    Change, DEFAULT, KeyPattern, Selector, User, Users, digest, is_action_rule,
+};
 use quorate_cluster::{Feature, definitions};
 use quorate_data::command::{Spec, Trait, flag};
 use quorate_data::parse::{integer, is_word};
-use quorate_node_context::command::Command;
 use quorate_node_context::command::categories::CATEGORIES;
-use quorate_node_context::context::Context;
+use quorate_node_context::command::{Command, Commands};
 use quorate_node_context::rights::{Access, check_access};
 use quorate_node_session::conn::{Conn, Parked};
 use quorate_node_session::definitions::submit_definitions;
@@ -187,14 +188,14 @@ const ABSENT_COMMANDS: &[&str] = &[
 ];
 
 /// Checks that every command and category in the rules exists.
-fn check_rules(cx: &Context, user: &User) -> Result<(), ErrorReply> {
+fn check_rules(commands: &Commands, user: &User) -> Result<(), ErrorReply> {
     for rule in user.selectors.iter().flat_map(|selector| &selector.commands) {
         let known = match rule.what.strip_prefix('@') {
             Some(category) => category == "all" || CATEGORIES.contains(&category),
             None if ABSENT_COMMANDS.contains(&&*rule.what) => true,
             None => {
                 let mut words = rule.what.split('|').map(str::as_bytes);
-                let command = words.next().and_then(|name| cx.commands.get(name));
+                let command = words.next().and_then(|name| commands.get(name));
                 let command = command.filter(|command| !command.is(flag::INTERNAL));
                 command.and_then(|it| words.try_fold(it, Command::sub_named)).is_some()
             }
@@ -211,11 +212,18 @@ fn check_rules(cx: &Context, user: &User) -> Result<(), ErrorReply> {
     Ok(())
 }
 
+/// Returns the user that these rules describe, as a line of an ACL file does.
+pub fn parse_user(name: &[u8], words: &[&[u8]]) -> Result<User, ErrorReply> {
+    let user = Users::unknown().changed(name, &rules_of(words)?)?;
+    check_rules(&super::table::commands(), &user)?;
+    Ok(user)
+}
+
 /// Creates or modifies a user.
 pub(crate) fn set_user(worker: &mut WorkerState, conn: &mut Conn, name: &[u8], words: &[&[u8]]) {
     let changed = rules_of(words).and_then(|rules| {
         let user = worker.cx.functions.known.definitions.users.changed(name, &rules)?;
-        check_rules(&worker.cx, &user)?;
+        check_rules(&worker.cx.commands, &user)?;
         if worker.cx.config.level < Feature::ActionRules.level()
             && rules.iter().any(|it| is_action_rule(it))
         {

@@ -65,7 +65,7 @@ fn no_restriction_and_no_data_is_silently_ignored() {
         ("aclfile users.acl", "there is no file"),
         ("include redis.conf", "cycle"),
         ("tls-port 6380", "needs `port 0`"),
-        ("user ann on +nonsense", "cannot apply the user"),
+        ("user ann on +nonsense", "the user 'ann' is invalid"),
         ("bind *", "protected-mode"),
         ("dbfilename redis.conf", "Redis would load"),
     ] {
@@ -137,7 +137,26 @@ fn a_member_neither_opens_its_cluster_nor_hides_its_size_limit() {
         token.address,
         token.token
     );
-    first.client().line("CONFIG SET requirepass s");
+    let mut admin = first.client();
+    admin.line("CONFIG SET notify-keyspace-events Kg");
+    admin.line("CONFIG SET requirepass s");
+    // Neither its first start nor a restart applies an old file, but a change does.
+    for (password, events, is_applied) in
+        [("old", "Ex", false), ("old", "Ex", false), ("new", "El", true)]
+    {
+        let (node, log) = serve(
+            &place,
+            &format!("user app on >{password}\nnotify-keyspace-events {events}"),
+            &flags,
+        );
+        let (_node, mut client) = node.expect(&log);
+        assert_ne!(client.line(&format!("AUTH app {password}")).is_error(), is_applied, "{log}");
+        assert_ne!(log.contains("keeps its own rules for app"), is_applied, "{log}");
+        assert_eq!(
+            admin.line("CONFIG GET notify-keyspace-events").items()[1].text().contains('E'),
+            is_applied
+        );
+    }
     let (node, log) = serve(&place, "user default on nopass +@all", &flags);
     assert!(node.is_none() && log.contains("password of the whole cluster"), "{log}");
     let (node, log) = serve(&place, "maxmemory-policy noeviction", &flags);
@@ -167,14 +186,32 @@ fn protected_mode_outlasts_the_password() {
 fn users_survive_a_refused_start_but_not_an_emptied_acl_file() {
     let place = Place::new();
     assert!(serve(&place, "requirepass a\nuser app on >p", "--port PORT").0.is_some());
-    for lines in ["bind 0.0.0.0\nuser default on nopass +@all", "user other on +gett"] {
+    for lines in ["bind 0.0.0.0\nuser default on nopass +@all", "user app off\nuser other on +gett"]
+    {
         assert!(serve(&place, lines, "--port PORT").0.is_none(), "{lines}");
     }
     fs::write(place.data("empty.acl"), "").unwrap();
-    for (flags, is_removed) in [("--port PORT", false), ("--port PORT --aclfile empty.acl", true)] {
-        let (node, log) = serve(&place, "", flags);
+    let node = place.start("quorate-data", &[]);
+    assert!(node.client().line("GET k").is_error() && !node.client().line("AUTH app p").is_error());
+    drop(node);
+    for flags in ["--port PORT", "--port PORT --aclfile empty.acl"] {
+        assert!(serve(&place, "user app on >p", "--port PORT").0.is_some());
+        let (node, log) = serve(&place, "# user app on >p", flags);
         let (_node, mut client) = node.expect(&log);
-        assert!(client.line("GET k").is_error());
-        assert_eq!(client.line("AUTH app p").is_error(), is_removed, "{log}");
+        assert!(client.line("AUTH app p").is_error(), "{log}");
     }
+}
+
+#[test]
+fn a_deny_list_for_redis_also_denies_quorate() {
+    let place = Place::new();
+    let lines = "user a on >p +@all -acl\nuser b on >p (+@all -acl)\nuser c on >p +@all -acl +quorate\nuser d on >p +@all";
+    let (node, log) = serve(&place, lines, "--port PORT");
+    let (_node, mut client) = node.expect(&log);
+    let denied = ["a", "b", "c", "d"].map(|user| {
+        client.line(&format!("AUTH {user} p"));
+        client.line("QUORATE SPACE LIST").is_error()
+    });
+    assert_eq!(denied, [true, true, false, false]);
+    assert!(log.contains("user a, user b") && !log.contains("unsupported"), "{log}");
 }

@@ -231,6 +231,7 @@ impl Settings {
             if path.extension().is_none_or(|it| it != "toml")
                 && DeTable::parse(&text).is_err()
                 && redis_conf::is_redis_conf(&text)
+                || redis_conf::is_emptied(path, &text)
             {
                 directives.add_file(path, &text);
             } else {

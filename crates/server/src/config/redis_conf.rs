@@ -55,6 +55,11 @@ pub(super) fn is_redis_conf(text: &str) -> bool {
         && !words().any(|(name, rest)| name.contains('=') || rest.trim_start().starts_with("= "))
 }
 
+/// Whether this is a `redis.conf` whose last directive was removed.
+pub(super) fn is_emptied(path: &Path, text: &str) -> bool {
+    path.extension().is_some_and(|it| it == "conf") && lines(text).next().is_none()
+}
+
 fn lines(text: &str) -> impl Iterator<Item = (usize, &str)> {
     let end = if text.contains('\n') { '\n' } else { '\r' };
     (1..)
@@ -67,10 +72,12 @@ fn lines(text: &str) -> impl Iterator<Item = (usize, &str)> {
 pub(super) struct Directives {
     all: Vec<Directive>,
     includes: usize,
+    has_file: bool,
 }
 
 impl Directives {
     pub(super) fn add_file(&mut self, path: &Path, text: &str) {
+        self.has_file = true;
         for (number, line) in lines(text) {
             let place = Some(format!("{}, line {number}", path.display()));
             let words = split_words(line.as_bytes())

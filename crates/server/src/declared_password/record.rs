@@ -51,16 +51,16 @@ pub(super) fn save(dir: &Path, password: &Password) {
     }
 }
 
-/// Deletes the record of a directory that was rolled back. A change that the cluster has applied since, and
+/// Deletes the records of a directory that was rolled back. A change that the cluster has applied since, and
 /// may have superseded, would otherwise be applied again.
 pub(crate) fn forget(dir: &Path) -> Result<(), ServeError> {
-    let path = dir.join(FILE);
-    match fs::remove_file(&path) {
+    let paths = [FILE, crate::redis_directives::record::FILE].map(|it| dir.join(it));
+    paths.into_iter().try_for_each(|path| match fs::remove_file(&path) {
         Err(source) if source.kind() != io::ErrorKind::NotFound => {
             Err(ServeError::DataDir { doing: "remove", path, source })
         }
         _ => Ok(()),
-    }
+    })
 }
 
 fn encode(salt: &[u8], password: &Password) -> Vec<u8> {

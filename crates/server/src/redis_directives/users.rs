@@ -1,114 +1,129 @@
 //! Makes the stored users follow the `user` directives.
 //!
-//! `declared-users` has a line for each user that this node has applied: its name and the digest of its rules.
-//! That shows which lines were removed. In a cluster only changed lines apply, as with `requirepass`, so
-//! a restart needs no quorum and undoes nothing. A node without that record applies every line.
+//! In a cluster only changed lines apply, as with `requirepass`, so a restart needs no quorum and undoes
+//! nothing. A node without a record cannot tell whether its lines are outdated. It applies them to a cluster
+//! whose users nobody has set, and otherwise only closes an open default user.
 
-use super::{ask, texts};
+use super::record::Record;
+use super::{RETRY_PAUSE, ask, texts};
 use crate::config::Config;
-use crate::datadir::{DataDir, write_file};
 use crate::redis_sync::trusted::Trusted;
-use quorate_cluster::users::digest;
+use quorate_cluster::users::{User, Users};
 use std::collections::BTreeMap;
 
-const RECORD: &str = "declared-users";
 const DEFAULT: &str = "default";
 
-pub(super) fn apply(node: &mut Trusted, config: &Config, dir: &DataDir) -> Result<(), String> {
-    let (users, path) = (declared(config)?, dir.path.join(RECORD));
-    let text = std::fs::read_to_string(&path).unwrap_or_default();
-    let mut record = BTreeMap::from_iter(
-        text.lines()
-            .filter_map(|it| it.split_once(' '))
-            .map(|(name, sum)| (name.to_owned(), sum.to_owned())),
+/// The rules of each user, as `ACL LIST` shows them.
+type Lines = BTreeMap<String, String>;
+
+/// Returns the users whose lines are not in effect.
+pub(super) fn apply(
+    node: &mut Trusted,
+    config: &Config,
+    record: &mut Record,
+    in_cluster: bool,
+) -> Result<Vec<String>, String> {
+    let users = declared(config)?;
+    let key = |name: &str| format!("user {name}");
+    let mut changed = Vec::from_iter(
+        users.iter().filter(|(name, user)| !in_cluster || !record.has(&key(name), &line_of(user))),
     );
-    let save = |record: &BTreeMap<String, String>| {
-        let text = String::from_iter(record.iter().map(|(name, sum)| format!("{name} {sum}\n")));
-        write_file(&path, text.as_bytes())
-            .map_err(|error| format!("cannot write {}: {error}", path.display()))
-    };
-    for (name, rules) in &users {
-        let sum = digest(rules.join("\n").as_bytes());
-        let is_changed = record.get(name) != Some(&sum);
-        if is_changed || dir.belongs.is_none() {
-            set(node, name, rules, dir.belongs.is_some())
-                .map_err(|why| format!("cannot apply the user '{name}': {why}"))?;
-        }
-        if is_changed {
-            record.insert(name.clone(), sum);
-            save(&record)?;
+    if in_cluster && !changed.is_empty() {
+        // This is answered only once the node knows the current users.
+        ask(node, &["ACL", "SETUSER", DEFAULT])?;
+        let was_open = is_open(node)?;
+        if record.is_new()
+            && !stored(node)?.into_values().eq(Users::default().iter().map(|it| line_of(it)))
+        {
+            changed.retain(|(name, user)| *name == DEFAULT && was_open && !admits_all(user));
+            // Another founder may be storing the same lines.
+            std::thread::sleep(RETRY_PAUSE);
+        } else if !was_open
+            && changed.iter().any(|(name, user)| *name == DEFAULT && admits_all(user))
+        {
+            return Err("`user default … nopass` would remove the password of the whole cluster; change the line".into());
+        } else {
+            // After an interruption, the next start continues.
+            record.save()?;
         }
     }
-    // Removals come last, so that an invalid rule deletes nobody.
-    for name in Vec::from_iter(record.keys().filter(|it| !users.contains_key(*it)).cloned()) {
+    for (name, user) in changed {
+        let rules = rules_of(user);
+        let words =
+            ["ACL", "SETUSER", name, "reset"].into_iter().chain(rules.iter().map(String::as_str));
+        ask(node, &Vec::from_iter(words))
+            .map_err(|why| format!("cannot apply the user '{name}': {why}"))?;
+    }
+    users.iter().for_each(|(name, user)| record.insert(&key(name), &line_of(user)));
+    let removed = record
+        .names()
+        .filter_map(|it| it.strip_prefix("user "))
+        .filter(|it| !users.contains_key(*it));
+    for name in Vec::from_iter(removed.map(String::from)) {
         remove(node, &name, config)
             .map_err(|why| format!("cannot remove the user '{name}': {why}"))?;
-        record.remove(&name);
-        save(&record)?;
+        record.remove(&key(&name));
     }
-    let mut others = texts(&ask(node, &["ACL", "USERS"])?);
-    others.retain(|it| it != DEFAULT && !users.contains_key(it));
+    let stored = stored(node)?;
+    let others = Vec::from_iter(
+        stored.keys().filter(|it| *it != DEFAULT && !users.contains_key(*it)).cloned(),
+    );
     if !others.is_empty() {
         tracing::warn!(
             "these stored users are in no Redis directive, and stay until ACL DELUSER: {}",
             others.join(", ")
         );
     }
-    Ok(())
+    Ok(users
+        .into_iter()
+        .filter(|(name, user)| stored.get(name) != Some(&line_of(user)))
+        .map(|it| it.0)
+        .collect())
 }
 
-/// Whether the default user's line lets clients in without a password. Later rules override earlier ones.
+/// Whether the default user's line lets clients in without a password.
 pub(super) fn declares_open(config: &Config) -> bool {
-    let rules = config.redis.users.get(DEFAULT).map_or(&[][..], Vec::as_slice);
-    let since_password = rules.rsplit(|it| it.starts_with(['>', '#'])).next().unwrap_or_default();
-    has(rules, "on") && has(since_password, "nopass")
+    config.redis.users.get(DEFAULT).is_some_and(admits_all)
 }
 
 /// Whether clients need no password.
 pub(super) fn is_open(node: &mut Trusted) -> Result<bool, String> {
     let facts = texts(&ask(node, &["ACL", "GETUSER", DEFAULT])?);
-    Ok(has(&facts, "on") && has(&facts, "nopass"))
+    Ok(["on", "nopass"].iter().all(|flag| facts.iter().any(|it| it == flag)))
+}
+
+fn admits_all(user: &User) -> bool {
+    user.enabled && user.any_password
+}
+
+fn rules_of(user: &User) -> Vec<String> {
+    user.rules().iter().map(|it| String::from_utf8_lossy(it).into()).collect()
+}
+
+fn line_of(user: &User) -> String {
+    rules_of(user).join(" ")
+}
+
+fn stored(node: &mut Trusted) -> Result<Lines, String> {
+    let lines = texts(&ask(node, &["ACL", "LIST"])?);
+    let users = lines.iter().filter_map(|it| it.strip_prefix("user ")?.split_once(' '));
+    Ok(users.map(|(name, rules)| (name.into(), rules.into())).collect())
 }
 
 /// Returns the users, with `requirepass` in place of the default user's `nopass`.
-fn declared(config: &Config) -> Result<BTreeMap<String, Vec<String>>, String> {
+fn declared(config: &Config) -> Result<BTreeMap<String, User>, String> {
     let mut users = config.redis.users.clone();
-    if let Some((rules, password)) = users.get_mut(DEFAULT).zip(config.password.as_ref()) {
-        let hashed = format!("#{}", password.digest);
-        rules
-            .iter_mut()
-            .filter(|it| it.eq_ignore_ascii_case("nopass"))
-            .for_each(|it| it.clone_from(&hashed));
-        let mut plain = rules.iter().filter_map(|it| it.strip_prefix('>'));
-        if has(rules, "on")
-            && !has(rules, &hashed)
-            && !plain.any(|it| digest(it.as_bytes()) == password.digest)
-        {
+    if let Some((user, password)) = users.get_mut(DEFAULT).zip(config.password.as_ref()) {
+        if std::mem::take(&mut user.any_password) {
+            user.digests.push(password.digest.clone());
+        }
+        if user.enabled && !user.digests.contains(&password.digest) {
             return Err(
                 "requirepass and `user default` have different passwords; remove one".into()
             );
         }
     }
     Ok(users)
-}
-
-fn set(node: &mut Trusted, name: &str, rules: &[String], in_cluster: bool) -> Result<(), String> {
-    if in_cluster && name == DEFAULT && has(rules, "on") && has(rules, "nopass") {
-        // This is answered only once the node knows the current users.
-        ask(node, &["ACL", "SETUSER", DEFAULT])?;
-        if !is_open(node)? {
-            return Err(
-                "nopass would remove the password of the whole cluster; change the line".into()
-            );
-        }
-    }
-    ask(
-        node,
-        &Vec::from_iter(
-            ["ACL", "SETUSER", name, "reset"].into_iter().chain(rules.iter().map(String::as_str)),
-        ),
-    )
-    .map(drop)
 }
 
 fn remove(node: &mut Trusted, name: &str, config: &Config) -> Result<(), String> {
@@ -123,8 +138,4 @@ fn remove(node: &mut Trusted, name: &str, config: &Config) -> Result<(), String>
     };
     tracing::warn!("no directive defines the user '{name}' any more, so it {result}");
     Ok(())
-}
-
-fn has(words: &[String], word: &str) -> bool {
-    words.iter().any(|it| it.eq_ignore_ascii_case(word))
 }

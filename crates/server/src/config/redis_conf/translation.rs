@@ -6,6 +6,8 @@ use crate::config::given::{Place, Values, text_of};
 use crate::config::{listening, memory};
 use quorate_base::units;
 use quorate_client::address::{Address, CLIENT_PORT};
+use quorate_cluster::users::{CommandRule, User, is_within};
+use quorate_node::parse_user;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::UdpSocket;
@@ -42,8 +44,7 @@ pub(crate) struct Translation {
     pub(crate) outcomes: BTreeMap<Outcome, BTreeSet<String>>,
     /// For `CONFIG SET`.
     pub(crate) settings: Vec<(String, String)>,
-    /// The rules of each user.
-    pub(crate) users: BTreeMap<String, Vec<String>>,
+    pub(crate) users: BTreeMap<String, User>,
     pub(crate) is_protected: bool,
     pub(crate) has_file: bool,
     /// Where Redis would load its data from.
@@ -90,7 +91,7 @@ pub(in crate::config) fn translate(
             errors.join("\n  ")
         ));
     }
-    result.has_file |= directives.all.iter().any(|it| it.line.is_some());
+    result.has_file |= directives.has_file;
     // Redis is protected by default, whatever it binds.
     result.is_protected |=
         directives.value("bind").is_some() && directives.value("protected-mode").is_none();
@@ -119,6 +120,25 @@ fn data_directory(dir: &Path) -> PathBuf {
         it.join("LOCK").exists() && it.join("journal").exists()
     });
     if !is_used(dir) && (dir == Path::new(".") || is_used(&inner)) { inner } else { dir.into() }
+}
+
+/// A deny list that was written for Redis cannot name `QUORATE`, which reaches every key. Returns whether
+/// the user had one.
+fn deny_administration(user: &mut User) -> bool {
+    const ADMIN: &[&str] = &["admin", "dangerous", "slow"];
+    if user.selectors.iter().any(|it| it.allows_command("acl|setuser", ADMIN)) {
+        return false;
+    }
+    let mut is_changed = false;
+    for selector in &mut user.selectors {
+        if selector.allows_command("quorate", ADMIN)
+            && !selector.commands.iter().any(|it| is_within(&it.what, "quorate"))
+        {
+            selector.commands.push(CommandRule { allow: false, what: "quorate".into() });
+            is_changed = true;
+        }
+    }
+    is_changed
 }
 
 struct Translator<'a> {
@@ -167,8 +187,7 @@ Treatment::Refused(why) => Err(format!("unsupported; {why}")),
         let unnecessary = |why: &str| Ok(Outcome::Unnecessary(why.into()));
         let path = all.resolve(value).display().to_string();
         let has_tls = all.value("tls-port").is_some_and(|port| port != "0");
-        let checks_clients =
-            all.value("tls-auth-clients").is_none_or(|it| it.eq_ignore_ascii_case("yes"));
+
         let (setting, value) = match (&*directive.name, &*word) {
             ("include", _) => return Ok(APPLIED),
             ("acl-pubsub-default", "allchannels") => {
@@ -202,6 +221,56 @@ Treatment::Refused(why) => Err(format!("unsupported; {why}")),
             ("port", "0") => {
                 return Err("unsupported without tls-port; a node always listens on TCP".into());
             }
+
+            ("port", _) => ("listen", self.with_port(value)?),
+            (name, _) if name.starts_with("tls-") => {
+                return self.translate_tls(directive, value, has_tls);
+            }
+            ("dir", _) => ("data", data_directory(value.as_ref()).display().to_string()),
+            ("unixsocket", _) => ("unixsocket", path),
+            ("unixsocketperm", "0") => return unnecessary("the default is 700"),
+            ("unixsocketperm", _) => ("unixsocketperm", word),
+            ("timeout", _) => ("timeout", word),
+            ("requirepass", _) if self.values.text("requirepass_file").is_some() => {
+                return unnecessary("overridden by requirepass_file");
+            }
+            ("requirepass", _) => ("requirepass", value.into()),
+            ("loglevel", _) => ("log", word),
+            ("io-threads", _) => ("workers", word),
+            ("availability-zone", _) => ("zone", value.into()),
+            ("replica-announce-ip" | "cluster-announce-ip", _) => ("announce", value.into()),
+            ("maxmemory", _) if units::size(value) == Some(0) => ("max_size", word),
+            ("maxmemory", _)
+                if !self.evicts()
+                    && units::size(value).is_some_and(|it| it < memory::BYTES_MIN) =>
+            {
+                ("memory", memory::BYTES_MIN.to_string())
+            }
+            ("maxmemory", _) => (if self.evicts() { "max_size" } else { "memory" }, word),
+            ("maxmemory-policy", _) if self.has_limit() => ("eviction", word),
+            ("maxmemory-policy", "noeviction") => return unnecessary("there is no maxmemory"),
+            ("maxmemory-policy", _) => {
+                return Ok(Outcome::Unsupported(
+                    "without maxmemory; CONFIG SET takes both together".into(),
+                ));
+            }
+            _ => return Err(format!("'{value}' is not a valid value")),
+        };
+        Ok(self.offer(directive, setting, value))
+    }
+
+    fn translate_tls(
+        &mut self,
+        directive: &Directive,
+        value: &str,
+        has_tls: bool,
+    ) -> Result<Outcome, String> {
+        let (all, word) = (self.directives, value.to_ascii_lowercase());
+        let unnecessary = |why: &str| Ok(Outcome::Unnecessary(why.into()));
+        let path = all.resolve(value).display().to_string();
+        let checks_clients =
+            all.value("tls-auth-clients").is_none_or(|it| it.eq_ignore_ascii_case("yes"));
+        let (setting, value) = match (&*directive.name, &*word) {
             ("tls-port", _) if all.value("port") != Some("0") => {
                 return Err("it needs `port 0`. For TLS and plain text on one port, use --tls-cert and --tls-key instead".into());
             }
@@ -210,7 +279,7 @@ Treatment::Refused(why) => Err(format!("unsupported; {why}")),
             {
                 return Err("it needs tls-ca-cert-file, or `tls-auth-clients no`".into());
             }
-            ("port" | "tls-port", _) => ("listen", self.with_port(value)?),
+            ("tls-port", _) => ("listen", self.with_port(value)?),
             ("tls-cluster", "yes") if self.values.text("cluster.peers").is_some() => {
                 return Err("in a static cluster, use --peer-cert instead".into());
             }
@@ -236,50 +305,27 @@ Treatment::Refused(why) => Err(format!("unsupported; {why}")),
             ("tls-protocols", _) => {
                 return Err("unsupported; TLS 1.2 and 1.3 are both accepted".into());
             }
-            ("dir", _) => ("data", data_directory(value.as_ref()).display().to_string()),
-            ("unixsocket", _) => ("unixsocket", path),
-            ("unixsocketperm", "0") => return unnecessary("the default is 700"),
-            ("unixsocketperm", _) => ("unixsocketperm", word),
-            ("timeout", _) => ("timeout", word),
-            ("requirepass", _) if self.values.text("requirepass_file").is_some() => {
-                return unnecessary("overridden by requirepass_file");
-            }
-            ("requirepass", _) => ("requirepass", value.into()),
-            ("loglevel", _) => ("log", word),
-            ("io-threads", _) => ("workers", word),
-            ("availability-zone", _) => ("zone", value.into()),
-            ("replica-announce-ip" | "cluster-announce-ip", _) => ("announce", value.into()),
-            ("maxmemory", _)
-                if !self.evicts()
-                    && units::size(value).is_some_and(|it| it < memory::BYTES_MIN) =>
-            {
-                ("memory", memory::BYTES_MIN.to_string())
-            }
-            ("maxmemory", _) => (if self.evicts() { "max_size" } else { "memory" }, word),
-            ("maxmemory-policy", _) if self.has_limit() => ("eviction", word),
-            ("maxmemory-policy", "noeviction") => return unnecessary("there is no maxmemory"),
-            ("maxmemory-policy", _) => {
-                return Ok(Outcome::Unsupported(
-                    "without maxmemory; CONFIG SET takes both together".into(),
-                ));
-            }
             _ => return Err(format!("'{value}' is not a valid value")),
         };
+        Ok(self.offer(directive, setting, value))
+    }
+
+    fn offer(&mut self, directive: &Directive, setting: &'static str, value: String) -> Outcome {
         let note = match setting {
             "memory" => "as `memory`: data beyond it stays on disk, and writes are not refused",
-            "listen" if value.parse::<u16>().is_ok() => "on loopback, since there is no `bind`",
+            "listen" if value.parse::<u16>().is_ok() && self.directives.value("bind").is_none() => {
+                "on loopback, since there is no `bind`"
+            }
             _ => "",
         };
         let place = directive
             .line
             .clone()
             .map_or_else(|| Place::RedisFlag(directive.name.clone()), Place::RedisLine);
-        Ok(match self.values.offer(setting, value, place) {
-            Ok(()) => Outcome::Applied(
-                if setting == "listen" && all.value("bind").is_some() { "" } else { note }.into(),
-            ),
+        match self.values.offer(setting, value, place) {
+            Ok(()) => Outcome::Applied(note.into()),
             Err(other) => Outcome::Unnecessary(format!("overridden by {other}")),
-        })
+        }
     }
 
     fn evicts(&self) -> bool {
@@ -353,7 +399,16 @@ Treatment::Refused(why) => Err(format!("unsupported; {why}")),
         // Valkey writes `alldbs`, which every user has here.
         let channels = self.directives.value("acl-pubsub-default").into_iter();
         let rules = channels.chain(rules.iter().map(String::as_str)).filter(|it| *it != "alldbs");
-        match self.result.users.insert(name.clone(), rules.map(String::from).collect()) {
+        let mut user = parse_user(name.as_bytes(), &Vec::from_iter(rules.map(str::as_bytes)))
+            .map_err(|why| format!("the user '{name}' is invalid: {why}"))?;
+        if deny_administration(&mut user) {
+            let note = Outcome::Applied(
+                "with -quorate, since their rules deny ACL SETUSER; see docs/configuration.md"
+                    .into(),
+            );
+            self.result.outcomes.entry(note).or_default().insert(format!("user {name}"));
+        }
+        match self.result.users.insert(name.clone(), user) {
             Some(_) => Err(format!("the user '{name}' is defined twice")),
             None => Ok(APPLIED),
         }

@@ -1,0 +1,61 @@
+//! The directives with stored effects that this node has seen: a line each, with a name and a digest.
+//!
+//! That shows which were changed or removed since its last start.
+
+use crate::datadir::write_file;
+use quorate_cluster::users::digest;
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+pub(crate) const FILE: &str = "declared-directives";
+
+pub(super) struct Record {
+    path: PathBuf,
+    digests: BTreeMap<String, String>,
+    is_new: bool,
+}
+
+impl Record {
+    pub(super) fn read(dir: &Path) -> Self {
+        let path = dir.join(FILE);
+        let text = std::fs::read_to_string(&path);
+        let lines = text.iter().flat_map(|it| it.lines()).filter_map(|it| it.rsplit_once(' '));
+        Self {
+            path,
+            digests: lines.map(|(name, sum)| (name.into(), sum.into())).collect(),
+            is_new: text.is_err(),
+        }
+    }
+
+    /// Whether there was none at this start, so that the directives may be of any age.
+    pub(super) fn is_new(&self) -> bool {
+        self.is_new
+    }
+
+    pub(super) fn names(&self) -> impl Iterator<Item = &str> {
+        self.digests.keys().map(String::as_str)
+    }
+
+    pub(super) fn has(&self, name: &str, value: &str) -> bool {
+        self.digests.get(name) == Some(&digest(value.as_bytes()))
+    }
+
+    pub(super) fn insert(&mut self, name: &str, value: &str) {
+        self.digests.insert(name.into(), digest(value.as_bytes()));
+    }
+
+    pub(super) fn remove(&mut self, name: &str) -> bool {
+        self.digests.remove(name).is_some()
+    }
+
+    pub(super) fn save(&self) -> Result<(), String> {
+        let text =
+            String::from_iter(self.digests.iter().map(|(name, sum)| format!("{name} {sum}\n")));
+        // An unchanged node must start on a full disk.
+        if std::fs::read_to_string(&self.path).is_ok_and(|it| it == text) {
+            return Ok(());
+        }
+        write_file(&self.path, text.as_bytes())
+            .map_err(|error| format!("cannot write {}: {error}", self.path.display()))
+    }
+}
