@@ -23,6 +23,29 @@ const BACKUP_KEPT_S: f64 = 7.0 * 24.0 * HOUR_S;
 /// A byzantine space lives in memory, and may take this share of it.
 const BYZANTINE_MEMORY_SHARE: f64 = 0.25;
 
+/// What a byzantine key adds to the size of its space, and what its checksums take besides.
+const BYZANTINE_KEY_BYTES: f64 = 48.0;
+const BYZANTINE_CHECKSUM_BYTES: f64 = 170.0;
+
+/// Returns what counts against the `max-size` of a byzantine space.
+pub(crate) fn byzantine_size_gb(needs: &Needs) -> f64 {
+    needs.data_gb * (1.0 + BYZANTINE_KEY_BYTES / (needs.value_bytes + KEY_BYTES))
+}
+
+/// What the spaces ask of one machine. Rates are per second.
+struct Demand {
+    /// Busy cores.
+    busy: f64,
+    /// The part that one thread must do.
+    serial: f64,
+    data_gb: f64,
+    memory_gb: f64,
+    network_gb: f64,
+    written_gb: f64,
+    all_reads: f64,
+    read_gb: f64,
+}
+
 /// The machines of one region, which are alike.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct Machines {
@@ -81,7 +104,7 @@ impl Load<'_> {
         self.nodes.iter().map(|(region, nodes)| self.machines_in(region, *nodes)).collect()
     }
 
-    fn machines_in(&self, region: &str, nodes: usize) -> Machines {
+    fn demand_in(&self, region: &str, nodes: usize) -> Demand {
         let it = self.assumptions;
         let (cpu, peer_ms_per_mb) = match self.nodes.values().sum::<usize>() {
             1 => (it.standalone_cpu, 0.0),
@@ -106,7 +129,8 @@ impl Load<'_> {
                 busy += own;
                 network_gb += (needs.reads + needs.writes) * request_gb;
                 data_gb += needs.data_gb;
-                memory_gb += needs.data_gb / BYZANTINE_MEMORY_SHARE;
+                memory_gb += byzantine_size_gb(needs) / BYZANTINE_MEMORY_SHARE
+                    + needs.data_gb / pair_gb * BYZANTINE_CHECKSUM_BYTES / GB;
                 continue;
             }
             // Each replica is in its own zone, so a fourth node in three zones adds no capacity.
@@ -130,6 +154,13 @@ impl Load<'_> {
             data_gb += needs.data_gb * share;
             network_gb += (writes + reads) * request_gb;
         }
+        Demand { busy, serial, data_gb, memory_gb, network_gb, written_gb, all_reads, read_gb }
+    }
+
+    fn machines_in(&self, region: &str, nodes: usize) -> Machines {
+        let it = self.assumptions;
+        let Demand { busy, serial, data_gb, memory_gb, network_gb, written_gb, all_reads, read_gb } =
+            self.demand_in(region, nodes);
         // Half of the cores run workers, and compaction needs as much free space as there is data.
         let (wanted_cores, disk_gb) =
             (f64::max(2.0 * busy, memory_gb / it.memory_gb_per_core), 2.0 * data_gb);

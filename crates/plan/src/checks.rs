@@ -14,6 +14,13 @@ use serde::Serialize;
 /// Rounding errors must not decide whether a limit is met.
 const EPSILON: f64 = 1e-9;
 
+/// The largest value that fits in a byzantine command, with its key.
+/// At the bound: the planner reports a missed need.
+pub(crate) const BYZANTINE_VALUE_BYTES_MAX: f64 = 1_024_000.0;
+
+/// The result for a space that is outside its regions only on nodes that name none.
+pub(crate) const UNLOCATED: &str = "nodes have no --region";
+
 /// One stated need.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct Check {
@@ -114,6 +121,15 @@ impl Subject<'_> {
             needs.write_within_ms.map(|ms| at_most("writes", ms, slowest.write_ms, milliseconds)),
             (!needs.only_in.is_empty()).then(|| self.residency()),
             needs.distrust.then(|| self.distrust()),
+            (space.settings.consistency == Consistency::Byzantine
+                && needs.value_bytes > BYZANTINE_VALUE_BYTES_MAX)
+                .then(|| Check {
+                    need: "value size",
+                    space: None,
+                    wanted: size(needs.value_bytes / GB),
+                    got: "a byzantine command holds 1 MiB".into(),
+                    met: false,
+                }),
             needs.stale_ms.or(needs.must_be_fresh.then_some(0)).map(|ms| self.staleness(ms)),
             needs.merge.then(|| self.merging()),
         ];
@@ -180,8 +196,11 @@ impl Subject<'_> {
             [only] => format!("only in {only}"),
             all => format!("only in {} regions", all.len()),
         };
-        let got =
-            if outside.is_empty() { "stays inside".into() } else { format!("reaches {outside}") };
+        let got = match &*outside {
+            "" => "stays inside".into(),
+            "(none)" => UNLOCATED.into(),
+            _ => format!("reaches {outside}"),
+        };
         Check { need: "residency", space: None, wanted, got, met: outside.is_empty() }
     }
 

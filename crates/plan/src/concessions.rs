@@ -1,6 +1,6 @@
 //! For needs that no topology meets: each single change with which one does.
 
-use crate::checks::{Subject, subjects};
+use crate::checks::{BYZANTINE_VALUE_BYTES_MAX, Subject, subjects};
 use crate::failures::{BACKUP_INTERVAL_S, Domain, EVENTUAL_LAG_S};
 use crate::input::Input;
 use crate::needs::Needs;
@@ -57,6 +57,11 @@ impl Trial {
             self.first("stale", needs.merge.then_some("any")),
             self.first("only_in", ["any"]),
             self.first("distrust", ["false"]),
+            self.first(
+                "value_size",
+                (needs.distrust && needs.value_bytes > BYZANTINE_VALUE_BYTES_MAX)
+                    .then_some("1000kb"),
+            ),
             self.first("survive", smaller.map(Domain::name).chain(["nothing"])),
             self.first("loss", losses.map(|s| format!("{s}s"))),
             self.least("downtime", "m", |it| it.downtime().total_s() / 60.0),

@@ -54,8 +54,12 @@ impl Cluster {
                     false => (needs.name.as_str(), needs.prefix.as_str()),
                 };
             let (name, prefix, settings) = (name.into(), prefix.into(), (*settings).clone());
-            let mut space =
-                Space { name, prefix, settings, data_gb: needs.data_gb, ..Space::default() };
+            let data_gb = if settings.consistency == Consistency::Byzantine {
+                crate::capacity::byzantine_size_gb(needs)
+            } else {
+                needs.data_gb
+            };
+            let mut space = Space { name, prefix, settings, data_gb, ..Space::default() };
             let shards = space.modelled_shards().max((needs.data_gb / SHARD_GB) as usize);
             space.groups = cluster.place(&space.settings, shards.min(shards_max) as u16);
             cluster.spaces.push(space);

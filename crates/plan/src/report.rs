@@ -164,7 +164,7 @@ pub fn judge(input: &Input, cluster: Cluster) -> Report {
     let (unknown, checks): (Vec<_>, Vec<_>) =
         checks::all(&cluster, &input.spaces, &input.assumptions)
             .into_iter()
-            .partition(|it| it.got == milliseconds(f64::INFINITY));
+            .partition(|it| it.got == milliseconds(f64::INFINITY) || it.got == checks::UNLOCATED);
     review.advice.extend(distinct(
         subjects(&cluster, &input.spaces, &input.assumptions).flat_map(|it| it.advice()),
     ));
@@ -184,14 +184,16 @@ pub fn judge(input: &Input, cluster: Cluster) -> Report {
     if !not_judged.is_empty() {
         verdict += " The load is not judged.";
     }
-    if !unknown.is_empty() {
+    for (need, wanted) in distinct(unknown.into_iter().map(|it| (it.need, it.wanted))) {
+        let (sentence, why) = match need {
+            "residency" => (" The residency is not judged.", checks::UNLOCATED),
+            _ => (" The latency is not judged.", "no route is known"),
+        };
+        if !verdict.contains(sentence) {
+            verdict += sentence;
+        }
         level = Level::Bad;
-        verdict += " The latency is not judged.";
-        not_judged.extend(
-            distinct(unknown.iter().map(|it| (it.need, it.wanted.clone())))
-                .into_iter()
-                .map(|(need, wanted)| NotJudged { need, wanted, why: "no route is known" }),
-        );
+        not_judged.push(NotJudged { need, wanted, why });
     }
     let (met, checked) = (level != Level::Bad, "this cluster".into());
     Report {

@@ -197,7 +197,7 @@ impl Subject<'_> {
         let alter = |options| format!("quorate space alter {} {options}", shell_quote(name));
         let missed = self.checks().into_iter().filter(|check| !check.met);
         let all = missed.filter_map(|check| Some(match check.need {
-            "residency" if self.space.settings.consistency != Consistency::Byzantine => {
+            "residency" if check.got != crate::checks::UNLOCATED && self.space.settings.consistency != Consistency::Byzantine => {
                 advice(format!("Confine space {name} to the allowed regions."), alter(format!("--regions {} --strict", shell_quote(&needs.only_in.join(",")))))
             }
             "staleness" if self.space.settings.consistency == Consistency::Strong => advice(format!("Reads of {name} may be too old."), alter(needs.stale_ms.map_or("--stale off".into(), |ms| format!("--stale {ms}ms")))),

@@ -101,3 +101,13 @@ fn a_running_cluster_has_a_result_for_every_stated_need() {
     );
     assert_eq!(report.not_judged[0].wanted, "reads 50m");
 }
+
+#[test]
+fn a_byzantine_plan_knows_the_limits_of_its_space() {
+    let plan = |words: &str| {
+        super::plan(&format!("users=frankfurt distrust=true reads=1 writes=1 {words}"))
+    };
+    assert_eq!(["value_size=1000kb", "value_size=10mb"].map(|it| plan(it).met), [true, false]);
+    let small = format!("{:?}", plan("data=2gb value_size=16"));
+    assert!(small.contains("--max-size 4gb"), "{small}");
+}
