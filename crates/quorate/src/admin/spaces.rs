@@ -108,20 +108,7 @@ pub(crate) fn space(args: &SpaceArgs) -> ExitCode {
             change(args, &words, made).and_then(|made| conclude(args, name, options, made))
         }
         SpaceVerb::Alter { name, shards, options } => {
-            let mut words = vec!["ALTER".to_owned(), name.clone()];
-            words.extend(shards.iter().flat_map(|n| ["SHARDS".into(), n.to_string()]));
-            words.extend(words_of(options));
-            if words.len() == 2 {
-                return end(Err(
-                    "specify at least one of --replicas, --durability, --max-size, --eviction, \
-                     --consensus, --regions, --unsafe-commands, --split-transactions, --leaders, \
-                     --voters, --readers, --stale, --stale-for, --strict, --no-strict, \
-                     --literal-prefix, --shards"
-                        .into(),
-                ));
-            }
-            let changed = change(args, &words, format!("altered space '{name}'"));
-            changed.and_then(|changed| conclude(args, name, options, changed))
+            alter(args, name, shards.as_ref().map(ToString::to_string), options)
         }
         SpaceVerb::Drop { name, keep, kept_as, delete, release } => {
             if ask(args, &["SHOW", name]).is_ok_and(|space| is_byzantine(&space))
@@ -146,6 +133,26 @@ pub(crate) fn space(args: &SpaceArgs) -> ExitCode {
         }
     };
     end(done.map(|text| text.trim_end().to_owned()))
+}
+
+fn alter(
+    args: &SpaceArgs,
+    name: &str,
+    shards: Option<String>,
+    options: &SpaceOptions,
+) -> Result<String, String> {
+    let mut words = vec!["ALTER".to_owned(), name.into()];
+    words.extend(shards.into_iter().flat_map(|n| ["SHARDS".into(), n]));
+    words.extend(words_of(options));
+    if words.len() == 2 {
+        return Err("specify at least one of --replicas, --durability, --max-size, --eviction, \
+                     --consensus, --regions, --unsafe-commands, --split-transactions, --leaders, \
+                     --voters, --readers, --stale, --stale-for, --strict, --no-strict, \
+                     --literal-prefix, --shards"
+            .into());
+    }
+    let changed = change(args, &words, format!("altered space '{name}'"));
+    changed.and_then(|changed| conclude(args, name, options, changed))
 }
 
 /// Refuses a rule on a prefix that looks like a pattern, which older nodes would accept. Any other

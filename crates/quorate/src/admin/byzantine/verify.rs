@@ -37,16 +37,7 @@ pub(super) fn verify(
 
     match Kind::of(&digits) {
         Some(Kind::History) => {
-            let history = verify_history(charter, &digits)?;
-            let charters = Vec::from_iter(history.iter().map(charter_json));
-            output::fields(json!({ "kind": "history", "charters": charters }));
-            let lines = history.iter().map(|it| {
-                format!("\nversion {}, fingerprint {}", it.version, hex(&it.fingerprint()))
-            });
-            return Ok(format!(
-                "The history is valid. A quorum of each version signed the next:{}",
-                String::from_iter(lines)
-            ));
+            return report_history(charter, &digits);
         }
         Some(Kind::Evidence) => {
             return chain
@@ -112,6 +103,19 @@ pub(super) fn verify(
         Vec::from_iter(proof.signers.iter().map(name)).join(", "),
         charter.version,
         hex(&charter.fingerprint())
+    ))
+}
+
+fn report_history(charter: &Charter, digits: &str) -> Result<String, String> {
+    let history = verify_history(charter, digits)?;
+    let charters = Vec::from_iter(history.iter().map(charter_json));
+    output::fields(json!({ "kind": "history", "charters": charters }));
+    let lines = history
+        .iter()
+        .map(|it| format!("\nversion {}, fingerprint {}", it.version, hex(&it.fingerprint())));
+    Ok(format!(
+        "The history is valid. A quorum of each version signed the next:{}",
+        String::from_iter(lines)
     ))
 }
 
