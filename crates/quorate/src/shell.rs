@@ -5,7 +5,7 @@ mod prompt;
 mod replies;
 
 use clap::{ArgAction, Args};
-use client::Client;
+use client::{Client, name_of};
 use quorate_client::address::{self, Address, CLIENT_PORT, LOOPBACK};
 use quorate_client::args::At;
 use quorate_client::login::Login;
@@ -66,8 +66,11 @@ pub(crate) struct ShellArgs {
     /// Print each reply as a line of JSON
     #[arg(long, group = "format")]
     json: bool,
+    /// Follow the redirects of the cluster port
+    #[arg(short = 'c', long)]
+    follow: bool,
     /// Options of redis-cli that change nothing here
-    #[arg(short = 'c', long = "no-auth-warning", hide = true, overrides_with = "_unnecessary")]
+    #[arg(short = 'e', long = "no-auth-warning", hide = true, overrides_with = "_unnecessary")]
     _unnecessary: bool,
     /// Print help
     #[arg(long, action = ArgAction::Help)]
@@ -114,9 +117,7 @@ impl ShellArgs {
             target.port = self.port.or(target.port);
             self.at.nodes = vec![target.or(LOOPBACK, CLIENT_PORT)];
         }
-        let has_password =
-            ["QUORATE_PASSWORD", "REDISCLI_AUTH"].iter().any(|it| std::env::var_os(it).is_some());
-        if secured.login.is_none() && (has_password || self.pass.is_some()) {
+        if secured.login.is_none() {
             self.user = self.user.take().or_else(|| environment::variable("QUORATE_USER"));
         }
         if let Some(password) = self.pass.take() {
@@ -126,7 +127,8 @@ impl ShellArgs {
             let login = ["QUORATE_PASSWORD", "REDISCLI_AUTH"]
                 .iter()
                 .find_map(|name| Login::from_variable(name, self.user.clone()));
-            secured.login = Some(login.ok_or("--user needs -a or QUORATE_PASSWORD")?);
+            secured.login =
+                Some(login.ok_or("--user and QUORATE_USER need -a or QUORATE_PASSWORD")?);
         }
         Ok(&mut self.at)
     }
@@ -141,7 +143,7 @@ pub(crate) fn run(args: ShellArgs) -> ExitCode {
     } else {
         Format::Raw
     };
-    let mut client = Client::new(args.at, args.db.unwrap_or(0), format);
+    let mut client = Client::new(args.at, args.db.unwrap_or(0), format, args.follow);
     let result = if !args.command.is_empty() {
         run_one(&mut client, args.command, args.stdin)
     } else if stdin().is_terminal() {
@@ -155,7 +157,7 @@ pub(crate) fn run(args: ShellArgs) -> ExitCode {
         Ok(()) if client.in_transaction() => {
             output::fail("the input ends inside MULTI, so the transaction was not executed")
         }
-        Ok(()) if client.has_seen_error() => ExitCode::FAILURE,
+        Ok(()) if client.errors() > 0 => ExitCode::FAILURE,
         Ok(()) => ExitCode::SUCCESS,
     }
 }
@@ -190,7 +192,16 @@ fn run_lines(client: &mut Client) -> Result<(), String> {
         }
         if !line.is_empty() && !line.starts_with(b"#") {
             let words = split_words(line).ok_or_else(|| failed("unbalanced quotes"))?;
+            let (name, errors) = (name_of(&words), client.errors());
+            if ["exit", "quit"].contains(&&*name) {
+                break;
+            }
             client.execute(&words).map_err(|why| failed(&why))?;
+            if client.errors() > errors && ["select", "auth", "hello"].contains(&&*name) {
+                return Err(failed(
+                    "the later lines were not run, because they would use another database or user",
+                ));
+            }
         }
     }
     Ok(())

@@ -35,6 +35,8 @@ pub enum ErrorCode {
     Unblocked,
     /// The keys belong to several hash slots.
     CrossSlot,
+    /// Another node has the key.
+    Moved,
     /// The key to restore exists.
     BusyKey,
     /// Any other code.
@@ -61,6 +63,7 @@ impl ErrorCode {
             b"WRONGTYPE" => Self::WrongType,
             b"UNBLOCKED" => Self::Unblocked,
             b"CROSSSLOT" => Self::CrossSlot,
+            b"MOVED" => Self::Moved,
             b"BUSYKEY" => Self::BusyKey,
             _ => Self::Other,
         }

@@ -4,7 +4,7 @@ use super::replies::{self, Format};
 use quorate_client::args::At;
 use quorate_client::connection::Session;
 use quorate_client::login::Login;
-use quorate_resp::{Value, write_request};
+use quorate_resp::{ErrorCode, Value, write_request};
 use std::io::Write as _;
 use std::net::{Shutdown, TcpStream};
 use std::sync::{Arc, Mutex, Weak};
@@ -12,6 +12,10 @@ use std::time::Duration;
 
 /// Blocking commands and subscriptions wait as long as the user does.
 const FOREVER: Duration = Duration::from_secs(1 << 30);
+
+/// Redirects that `quorate cli -c` follows for a command.
+/// At the bound: it prints the last.
+const REDIRECTS_MAX: u8 = 16;
 
 pub(super) struct Client {
     at: At,
@@ -22,7 +26,8 @@ pub(super) struct Client {
     /// The connection has broken during `WATCH` or `MULTI`, so the next commands would run unprotected.
     has_lost_transaction: bool,
     is_watching: bool,
-    has_seen_error: bool,
+    errors: u64,
+    follows_redirects: bool,
     /// What Ctrl-C shuts down.
     socket: Arc<Mutex<Weak<TcpStream>>>,
 }
@@ -31,7 +36,7 @@ pub(super) struct Client {
 type Transaction = Vec<Vec<Vec<u8>>>;
 
 impl Client {
-    pub(super) fn new(at: At, database: u32, format: Format) -> Self {
+    pub(super) fn new(at: At, database: u32, format: Format, follows_redirects: bool) -> Self {
         Self {
             at,
             session: None,
@@ -40,7 +45,8 @@ impl Client {
             transaction: None,
             has_lost_transaction: false,
             is_watching: false,
-            has_seen_error: false,
+            errors: 0,
+            follows_redirects,
             socket: Arc::default(),
         }
     }
@@ -68,8 +74,8 @@ impl Client {
         self.transaction.is_some() || self.has_lost_transaction
     }
 
-    pub(super) fn has_seen_error(&self) -> bool {
-        self.has_seen_error
+    pub(super) fn errors(&self) -> u64 {
+        self.errors
     }
 
     pub(super) fn is_connected(&self) -> bool {
@@ -158,11 +164,23 @@ impl Client {
             "unsubscribe" | "punsubscribe" | "sunsubscribe" if !is_queued => words.len().max(2) - 1,
             _ => 1,
         };
+        let mut redirects_left = if self.follows_redirects && !is_queued && !self.is_watching {
+            REDIRECTS_MAX
+        } else {
+            0
+        };
         while expected > 0 {
             let reply = match session.receive_value() {
                 Err(_) if name == "shutdown" => return Ok(false),
                 reply => reply.map_err(lost)?,
             };
+            if let Some(node) = redirect_of(&reply).filter(|_| redirects_left > 0) {
+                (self.at.nodes, redirects_left) = (vec![node], redirects_left - 1);
+                self.connect()?;
+                *session = self.session.take().expect("it has connected");
+                session.send(&request).map_err(lost)?;
+                continue;
+            }
             let text = replies::format(self.format.of_command(words), &reply);
             std::io::stdout()
                 .write_all(&text)
@@ -179,11 +197,11 @@ impl Client {
     /// Follows the state of the connection.
     fn track(&mut self, words: &[Vec<u8>], reply: &Value) {
         let is_error = matches!(reply, Value::Error(_));
-        self.has_seen_error |= is_error;
+        self.errors += u64::from(is_error);
         match (&*name_of(words), &mut self.transaction) {
             ("exec" | "discard", Some(queued)) => {
                 let queued = std::mem::take(queued);
-                self.has_seen_error |= *reply == Value::Null;
+                self.errors += u64::from(*reply == Value::Null);
                 (self.transaction, self.is_watching) = (None, false);
                 if let Value::Array(replies) = reply {
                     queued.iter().zip(replies).for_each(|(words, reply)| self.track(words, reply));
@@ -206,6 +224,12 @@ impl Client {
 /// Returns the first word in lower case.
 pub(super) fn name_of(words: &[Vec<u8>]) -> String {
     words.first().map_or(String::new(), |word| String::from_utf8_lossy(word).to_lowercase())
+}
+
+fn redirect_of(reply: &Value) -> Option<String> {
+    let Value::Error(text) = reply else { return None };
+    let text = String::from_utf8_lossy(text.as_ref());
+    text.rsplit(' ').next().filter(|_| ErrorCode::of(&*text) == ErrorCode::Moved).map(String::from)
 }
 
 fn login_of(words: &[Vec<u8>]) -> Option<Login> {

@@ -1,8 +1,8 @@
 //! `quorate cli`.
 
-use crate::support::Node;
-use crate::support::members::Place;
+use crate::support::members::{Place, token};
 use crate::support::node::quorate;
+use crate::support::{Node, eventually, free_address};
 use std::io::{Seek as _, Write as _};
 use std::process::Command;
 
@@ -40,6 +40,9 @@ fn replies_are_printed_and_errors_fail() {
         ("", b"ping\nset a \"b\n", false, "line 2: unbalanced"),
         ("", b"*3\r\n$3\r\nSET\r\n$1\r\na\r\n$8\r\nflushall\r\n", false, "this is RESP"),
         ("", b"watch a\nset a 2\nmulti\nget a\nexec\n", false, "QUEUED"),
+        ("", b"set a kept\nexit\ndel a\n", true, "OK"),
+        ("", b"select 16\nflushdb\n", false, "later lines were not run"),
+        ("get a", b"", true, "kept"),
         ("shutdown", b"", true, ""),
     ] {
         let (succeeded, text) = cli(&node, line, input);
@@ -84,4 +87,27 @@ fn a_terminal_has_completion_and_history() {
         .arg(node.address.port().to_string())
         .status();
     assert!(status.unwrap().success());
+}
+
+#[test]
+fn a_redirect_is_followed_on_request() {
+    let place = Place::new();
+    let first = place.start("a", &["--listen-cluster", &free_address().port().to_string()]);
+    let (token, port) = (token(&first, ""), free_address().port().to_string());
+    let gateway = place.start(
+        "b",
+        &[
+            "--stateless",
+            "--listen-cluster",
+            &port,
+            "--join",
+            &token.address,
+            "--token",
+            &token.token,
+        ],
+    );
+    eventually("a redirect", || {
+        cli(&gateway, &format!("-p {port} get n"), b"").1.contains("MOVED").then_some(())
+    });
+    assert_eq!(cli(&gateway, &format!("-c -p {port} incr n"), b""), (true, "1\n".into()));
 }
