@@ -20,7 +20,7 @@ x-node: &node
     QUORATE_REQUIREPASS: ${PASSWORD:?set the password for clients}
     # For `docker compose exec`.
     QUORATE_PASSWORD: ${PASSWORD}
-  init: true
+  # Without `init`, the node is process 1, so after its removal it waits instead of being restarted.
   restart: unless-stopped
   stop_grace_period: 1m
   mem_limit: 2g
