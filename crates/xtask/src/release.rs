@@ -48,7 +48,6 @@ const LAYOUT: &[&str] = &[
     "-split-eh",
     "-icf=1",
     "-use-gnu-stack",
-    "-update-debug-sections",
     "-skip-funcs=ring_core_.*",
 ];
 
@@ -137,9 +136,9 @@ fn build(target: &Path, host: &str, what: &str, counts: &Path) -> Outcome<PathBu
     succeed(
         Command::new(cargo)
             .args(args)
-            // BOLT needs relocations to move code.
+            // BOLT needs symbols and relocations to move code.
             .env("RUSTFLAGS", format!("-Cprofile-{what}={} {RELOCATIONS}", counts.display()))
-            .env("CARGO_PROFILE_RELEASE_CODEGEN_UNITS", "1")
+            .env("CARGO_PROFILE_RELEASE_STRIP", "false")
             .env("CARGO_TARGET_DIR", target)
             .current_dir(root()),
     )?;
