@@ -316,9 +316,12 @@ impl Node {
             // Never joined.
             spawn("renewal".into(), move || renewal::watch(&renewed, &observed))?;
         }
-        let (probed, probe_results) = (dir.path.clone(), Arc::clone(&observed));
         // Never joined.
-        spawn("probe".into(), move || crate::disk_probe::run(&probed, &probe_results))?;
+        spawn("probe".into(), {
+            let (dir, inboxes) = (dir.path.clone(), inboxes.clone());
+            let (journal, observed) = (Arc::clone(&journal), Arc::clone(&observed));
+            move || crate::disk_probe::run(&dir, &journal, &observed, &inboxes)
+        })?;
         let (surveys, survey_requests) = watch::survey_requests();
         let outlets = event_loop::Outlets {
             surveys,

@@ -397,13 +397,25 @@ fn the_scrub_finds_damage_that_nothing_reads() {
 }
 
 #[test]
-fn no_write_to_a_deleted_journal_is_acknowledged() {
+fn a_node_without_its_journal_refuses_writes_and_can_be_backed_up() {
     let place = crate::support::members::Place::new();
     let node = place.start("a", &[]);
     let mut client = node.client();
     run(&mut client, "SET k 1");
     std::fs::remove_dir_all(place.data("a/journal")).unwrap();
-    assert!(client.try_call(&["SET", "k", "2"]).is_err());
+    crate::support::eventually("writes are refused", || {
+        client.line("SET k 1").is_error().then_some(())
+    });
+    assert_eq!(client.line("GET k").text(), "1");
+    let output = quorate()
+        .args(["backup", "create", "--at", &node.address.to_string()])
+        .arg(place.data("backup"))
+        .output()
+        .unwrap();
+    assert!(output.status.success(), "{output:?}");
+    crate::support::eventually("the cause is logged", || {
+        node.stderr().contains("journal was deleted").then_some(())
+    });
 }
 
 #[test]

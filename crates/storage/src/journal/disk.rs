@@ -6,7 +6,7 @@ use crate::durable;
 use std::cell::RefCell;
 use std::fs::{self, File, OpenOptions};
 use std::io;
-use std::os::unix::fs::{FileExt, MetadataExt as _};
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 /// Storage for numbered, fixed-length segments.
@@ -236,15 +236,6 @@ impl FileDisk {
     }
 }
 
-/// A sync of a deleted file succeeds, but makes nothing durable.
-fn check_linked(file: &File) -> io::Result<()> {
-    if file.metadata()?.nlink() == 0 {
-        Err(io::Error::other("the file was deleted"))
-    } else {
-        Ok(())
-    }
-}
-
 /// Hides a sync error's kind, so that it is never mistaken for a retryable full disk.
 fn not_to_retry(error: io::Error) -> io::Error {
     io::Error::other(error)
@@ -320,20 +311,16 @@ impl Disk for FileDisk {
         let open = self.opened(number)?;
         match &open.direct {
             // Safe to retry on a full disk: a direct write leaves no dirty pages.
-            Some(direct) if sync => {
-                direct.write_all_at(bytes, offset).and_then(|()| check_linked(direct))
-            }
+            Some(direct) if sync => direct.write_all_at(bytes, offset),
             _ => {
                 open.cached.write_all_at(bytes, offset)?;
-                if sync { self.sync(number) } else { Ok(()) }
+                if sync { open.cached.sync_data().map_err(not_to_retry) } else { Ok(()) }
             }
         }
     }
 
     fn sync(&mut self, number: u64) -> io::Result<()> {
-        let file = &self.opened(number)?.cached;
-        file.sync_data().map_err(not_to_retry)?;
-        check_linked(file)
+        self.opened(number)?.cached.sync_data().map_err(not_to_retry)
     }
 
     fn free_bytes(&self) -> io::Result<u64> {

@@ -43,6 +43,10 @@ struct Known {
 }
 
 impl Ledger {
+    pub(crate) fn numbers(&self) -> impl Iterator<Item = u64> {
+        self.segments.iter().map(|it| it.number)
+    }
+
     /// Returns the segment being written.
     pub(crate) fn current(&self) -> Option<&Segment> {
         self.segments.back()

@@ -191,6 +191,9 @@ pub struct Journal<D> {
     released: VecDeque<Prepared>,
     /// Segments below this number are removed instead of recycled.
     wiped_below: u64,
+    /// A segment was deleted from outside, so this process may have the only copy of its writes, and
+    /// must not exit over missing files.
+    lacks_segment: bool,
     poison: Option<JournalError>,
 }
 
@@ -372,8 +375,11 @@ impl<D: Disk> Journal<D> {
         // The start frame of a prepared segment takes at least a block.
         let overhead = RESERVE_BYTES + BLOCK_BYTES as u64;
         let prepared: u64 = self.prepared.iter().map(|p| p.bytes.saturating_sub(overhead)).sum();
-        let disk_free_bytes =
-            self.disk.free_bytes().map_err(|e| self.error("checking the free space of", 0, e))?;
+        let disk_free_bytes = match self.disk.free_bytes() {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => 0,
+            _ if self.lacks_segment => 0,
+            free => free.map_err(|e| self.error("checking the free space of", 0, e))?,
+        };
         Ok(Room { prepared_bytes: in_current + prepared, disk_free_bytes })
     }
 
@@ -613,7 +619,9 @@ impl<D: Disk> Journal<D> {
         needed_bytes: Option<u64>,
         done: io::Result<()>,
     ) -> Result<(), JournalError> {
-        done.map_err(|error| match needed_bytes.filter(|_| is_full(&error)) {
+        let was_deleted = self.lacks_segment
+            && done.as_ref().is_err_and(|it| it.kind() == io::ErrorKind::NotFound);
+        done.map_err(|error| match needed_bytes.filter(|_| was_deleted || is_full(&error)) {
             Some(needed_bytes) => JournalError::Full { needed_bytes },
             None => {
                 let (path, source) = (path(&self.disk), Arc::new(error));
@@ -624,6 +632,17 @@ impl<D: Disk> Journal<D> {
 
     fn error(&self, op: &'static str, number: u64, source: io::Error) -> JournalError {
         JournalError::Io { op, path: self.disk.path(number), source: Arc::new(source) }
+    }
+}
+
+impl Journal<FileDisk> {
+    /// Returns a segment that was deleted from outside, once. From then on the disk counts as full.
+    pub fn find_deleted(&mut self) -> Option<std::path::PathBuf> {
+        let mut paths = self.ledger.numbers().map(|number| self.disk.path(number));
+        let deleted =
+            paths.find(|it| !self.lacks_segment && it.try_exists().is_ok_and(|exists| !exists))?;
+        self.lacks_segment = true;
+        Some(deleted)
     }
 }
 

@@ -556,6 +556,7 @@ impl Intact {
             remains,
             released: VecDeque::new(),
             wiped_below: 0,
+            lacks_segment: false,
             poison: None,
         };
         // On a full disk this is deferred to the next write.
