@@ -101,9 +101,13 @@ pub fn on_received(worker: &mut Stack<impl HasSessions>, from: NodeId, number: u
 /// Applies and confirms the topics of a peer's worker.
 pub fn on_topics(worker: &mut Stack<impl HasSessions>, from: NodeId, topics: &Topics) {
     let cx = &mut worker.cx;
-    worker.sessions.notifications.outgoing.on_topics(cx, from, topics);
-    let known =
-        PeerMessage::KnowsTopics { ticket: topics.ticket, by: cx.id, of: cx.config.workers };
+    let has_gap = worker.sessions.notifications.outgoing.on_topics(cx, from, topics);
+    let known = PeerMessage::KnowsTopics {
+        ticket: topics.ticket,
+        has_gap,
+        by: cx.id,
+        of: cx.config.workers,
+    };
     cx.links.post(from, Address::Worker(topics.worker), &known);
 }
 

@@ -23,9 +23,11 @@ use quorate_protocol::event::Effect;
 use quorate_protocol::ids::{ConnId, ReplyId, WorkerId};
 use quorate_protocol::message::{Kind, Message};
 use quorate_protocol::peer::Address;
+use quorate_protocol::peer::feed::Gap;
 use quorate_protocol::peer::message::PeerMessage;
 use quorate_protocol::peer::topics::{self, Topic, Topics};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::RangeInclusive;
 
 /// Unwanted bytes per [`REPEAT_MS`] from which a peer is asked to filter. A long message always suffices.
 const UNWANTED_BYTES: usize = 32 << 10;
@@ -39,10 +41,6 @@ const REPEAT_MS: Millis = 1_000;
 /// How long a subscription waits for a linked node to learn of it.
 /// At the bound: the client is disconnected.
 const CONFIRM_MS: Millis = 30_000;
-
-/// How far an announcement reaches back, since it can overtake another worker's, and only the first is
-/// answered with skipped messages.
-const OVERTAKING_MS: Millis = 100;
 
 #[derive(Default)]
 pub(crate) struct Interest {
@@ -87,9 +85,7 @@ impl Interest {
     /// Returns a time on `node`'s clock that is earlier than `now`, allowing for drift.
     fn earlier_time(&self, node: NodeId, now: Millis) -> Millis {
         self.clocks.get(&node).map_or(0, |&(reported, arrived)| {
-            reported
-                .saturating_add(now)
-                .saturating_sub(arrived + now.abs_diff(arrived) / 8 + OVERTAKING_MS)
+            reported.saturating_add(now).saturating_sub(arrived + now.abs_diff(arrived) / 8)
         })
     }
 
@@ -214,9 +210,12 @@ impl Notifier<'_> {
 pub fn on_confirmed(
     worker: &mut Stack<impl SessionHost>,
     from: NodeId,
-    ticket: u64,
+    (ticket, has_gap): (u64, bool),
     (by, of): (WorkerId, WorkerId),
 ) {
+    if has_gap {
+        disconnect_waiting(worker, ticket..=ticket);
+    }
     if let Some(tickets) =
         worker.sessions.notifications.interest.peers.get_mut(&from).filter(|_| by < of)
     {
@@ -228,10 +227,23 @@ pub fn on_confirmed(
 
 pub fn on_peer_down(worker: &mut Stack<impl SessionHost>, node: NodeId) {
     let interest = &mut worker.sessions.notifications.interest;
-    interest.peers.remove(&node);
+    let confirmed = interest.peers.remove(&node).into_iter().flatten().min();
     interest.clocks.remove(&node);
     interest.unwanted.remove(&node);
+    if let Some(confirmed) = confirmed {
+        // Skipped messages are sent once, so they may have been lost with the link.
+        disconnect_waiting(worker, confirmed.saturating_add(1)..=u64::MAX);
+    }
     release(worker);
+}
+
+fn disconnect_waiting(worker: &mut Stack<impl SessionHost>, tickets: RangeInclusive<u64>) {
+    let waiting = worker.sessions.notifications.interest.waiting.iter();
+    let conns =
+        BTreeSet::from_iter(waiting.filter(|it| tickets.contains(&it.ticket)).map(|it| it.conn));
+    if !conns.is_empty() {
+        super::feed::disconnect(worker, Gap::Anything, |conn| conns.contains(&conn.id));
+    }
 }
 
 pub fn tick(worker: &mut Stack<impl SessionHost>) {

@@ -535,7 +535,7 @@ fn a_long_backlog_executes_in_order_and_over_several_turns() {
     let (client, other, key) = (node.client(), node.client(), "k".repeat(10_000));
     node.feed(client, b"BLPOP a 0\r\n");
     let input = String::from_iter((0..800).map(|n| format!("EXISTS {key}\r\nECHO {n:03}\r\n")));
-    input.as_bytes().chunks(65_536).for_each(|it| _ = node.feed(client, it));
+    input.as_bytes().chunks(65_536).for_each(|it| node.feed(client, it));
     node.check(other, "RPUSH a x", ":1|");
     let first = node.text(client);
     assert!(!first.contains("799"));

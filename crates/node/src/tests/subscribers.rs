@@ -207,6 +207,9 @@ fn a_subscription_is_confirmed_once_its_messages_are_sure_to_arrive() {
             for text in clients.map(|it| cluster.nodes[0].text(it)) {
                 assert!(text.contains("news"), "{lines} {breaks}: {text}");
             }
+            assert_eq!(clients.map(|it| cluster.nodes[0].is_closed(it)), [breaks; 3]);
+            let clients =
+                clients.map(|it| if breaks { subscribe(&mut cluster, 0, "news") } else { it });
             publish(&mut cluster, 1, "first");
             cluster.cut(0, 1, breaks);
             cluster.cut(0, 1, false);
@@ -265,4 +268,22 @@ fn a_subscription_brings_no_burst_of_earlier_messages() {
     publish(&mut cluster, 1, "first");
     assert_eq!(payloads(&mut cluster, 0, client), "first");
     assert!(cluster.received_bytes[&1] < 40_000, "{:?}", cluster.received_bytes);
+}
+
+#[test]
+fn a_subscriber_is_disconnected_if_its_announcement_comes_too_late() {
+    for (megabytes, is_closed) in [(2, false), (6, true)] {
+        let mut cluster = Cluster::new(3, 2, 1);
+        (0..2).for_each(|_| _ = reached(&mut cluster, 1, "news"));
+        cluster.delay(0, 1, 100);
+        let (client, publisher) = (cluster.nodes[0].client(), cluster.nodes[1].client());
+        cluster.run(0, client, "SUBSCRIBE news");
+        cluster.advance(20);
+        (0..10 * megabytes).for_each(|_| {
+            cluster.nodes[1].ask(publisher, &["PUBLISH", "news", &"x".repeat(100_000)]);
+        });
+        cluster.advance(300);
+        cluster.nodes[0].text(client);
+        assert_eq!(cluster.nodes[0].is_closed(client), is_closed);
+    }
 }

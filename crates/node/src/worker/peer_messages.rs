@@ -161,8 +161,8 @@ fn on_worker_message(worker: &mut WorkerState, from: NodeId, message: PeerMessag
         PeerMessage::Feed(numbered) => feed::on_item(worker, from, &numbered),
         PeerMessage::FeedClock(time) => notifier(worker).on_feed_clock(from, time),
         PeerMessage::Topics(topics) => feed::on_topics(worker, from, &topics),
-        PeerMessage::KnowsTopics { ticket, by, of } => {
-            interest::on_confirmed(worker, from, ticket, (by, of));
+        PeerMessage::KnowsTopics { ticket, has_gap, by, of } => {
+            interest::on_confirmed(worker, from, (ticket, has_gap), (by, of));
         }
         PeerMessage::FeedReceived(number) => feed::on_received(worker, from, number),
         PeerMessage::Listening { worker: worker_id, listening } => {

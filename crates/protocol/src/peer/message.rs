@@ -275,6 +275,8 @@ pub enum PeerMessage {
     /// Worker `by`, one of `of`, has the topics up to this ticket.
     KnowsTopics {
         ticket: u64,
+        /// It no longer had all that it has skipped since the subscription.
+        has_gap: bool,
         by: WorkerId,
         of: WorkerId,
     },
@@ -525,9 +527,11 @@ impl PeerMessage {
                 id.put(out);
                 put_bytes(out, reply);
             }
-            &Self::KnowsTopics { ticket, by, of } => {
+            &Self::KnowsTopics { ticket, has_gap, by, of } => {
                 Tag::KnowsTopics.put(out);
-                [ticket, by.into(), of.into()].into_iter().for_each(|it| put_varint(out, it));
+                [ticket, has_gap.into(), by.into(), of.into()]
+                    .into_iter()
+                    .for_each(|it| put_varint(out, it));
             }
             &Self::Keepalive { worker, workers, interval_ms } => {
                 Tag::Keepalive.put(out);
@@ -792,6 +796,7 @@ impl PeerMessage {
             }
             Tag::KnowsTopics => Self::KnowsTopics {
                 ticket: reader.varint()?,
+                has_gap: flag(&mut reader)?,
                 by: reader.varint()?.try_into().ok()?,
                 of: reader.varint()?.try_into().ok()?,
             },

@@ -139,7 +139,7 @@ impl PeerMessage {
             Self::Topics(Topics { worker, workers, ticket, since, is_complete, topics }) => {
                 control(&[worker, workers, ticket, since, is_complete, topics])
             }
-            Self::KnowsTopics { ticket, by, of } => control(&[ticket, by, of]),
+            Self::KnowsTopics { ticket, has_gap, by, of } => control(&[ticket, has_gap, by, of]),
             Self::Keepalive { worker, workers, interval_ms } => {
                 control(&[worker, workers, interval_ms])
             }

@@ -40,7 +40,11 @@ const SKIPPED_MS: Millis = 2_000;
 const SKIPPED_BYTES: u64 = WINDOW_BYTES / 4;
 
 /// How often a peer is told the time while its items are skipped.
-const CLOCK_MS: Millis = 500;
+const CLOCK_MS: Millis = 200;
+
+/// How far an announcement reaches back, since it can overtake another worker's, and only the first is
+/// answered with skipped items.
+const OVERTAKING_MS: Millis = 100;
 
 /// An item's number, and when it was published.
 #[derive(Clone, Copy, Default)]
@@ -56,6 +60,8 @@ struct Cursor {
     announced: u64,
     /// The latest skipped items.
     skipped: VecDeque<(Place, Arc<Item>)>,
+    /// When the latest item was published that was skipped and never sent.
+    forgotten_at: Option<Millis>,
     clock_due_at: Millis,
     received: u64,
     /// The last item that is older than the link.
@@ -130,25 +136,30 @@ impl Outgoing {
             (cursor.sent, cursor.announced, cursor.before_link) =
                 (cursor.received, cursor.received, self.last);
             cursor.skipped.clear();
+            (cursor.forgotten_at, cursor.clock_due_at) = (None, 0);
         }
         self.filters.remove(&node);
         self.has_work = true;
     }
 
-    /// Applies a peer's topics, and sends the skipped items that it turns out to want.
-    pub(super) fn on_topics(&mut self, cx: &mut Context, node: NodeId, topics: &Topics) {
+    /// Applies a peer's topics, and sends the skipped items that it turns out to want. Returns whether
+    /// some of those are gone.
+    pub(super) fn on_topics(&mut self, cx: &mut Context, node: NodeId, topics: &Topics) -> bool {
         let filter = self.filters.entry(node).or_default();
         filter.apply(topics);
-        let Some(cursor) = self.cursors.get_mut(&node) else { return };
+        let Some(cursor) = self.cursors.get_mut(&node) else { return false };
         // Otherwise a new link could bring a new subscriber what was skipped before it came.
         cursor.tell_skipped(cx, node);
         cursor.skipped.retain(|(place, item)| {
             let is_wanted = item.topics().is_some_and(|it| filter.passes(it));
-            if is_wanted && place.at >= topics.since {
+            if is_wanted && place.at + OVERTAKING_MS >= topics.since {
                 post(cx, node, SKIPPED, cx.turn.latest.mono.saturating_sub(place.at), item.clone());
+            } else if is_wanted {
+                cursor.forgotten_at = cursor.forgotten_at.max(Some(place.at));
             }
             !is_wanted
         });
+        cursor.forgotten_at > Some(topics.since)
     }
 
     pub(super) fn may_want(&self, node: NodeId, topics: [Topic; 3]) -> bool {
@@ -213,6 +224,7 @@ impl Outgoing {
             sent: 0,
             announced: 0,
             skipped: VecDeque::new(),
+            forgotten_at: None,
             clock_due_at: 0,
             received: 0,
             before_link: self.flushed,
@@ -280,7 +292,9 @@ impl Cursor {
         let is_over = |(it, _): &mut (Place, _)| {
             self.sent - it.number > SKIPPED_BYTES || it.at + SKIPPED_MS <= now
         };
-        while self.skipped.pop_front_if(is_over).is_some() {}
+        while let Some((place, _)) = self.skipped.pop_front_if(is_over) {
+            self.forgotten_at = self.forgotten_at.max(Some(place.at));
+        }
     }
 
     fn tell_skipped(&mut self, cx: &mut Context, node: NodeId) {

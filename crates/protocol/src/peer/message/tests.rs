@@ -126,7 +126,7 @@ pub(in crate::peer) fn samples() -> Vec<PeerMessage> {
         ),
         PeerMessage::DelegatedReply(GatherId { worker: 1, gather: 300 }, b":1\r\n".into()),
         PeerMessage::FeedClock(9_000),
-        PeerMessage::KnowsTopics { ticket: 300, by: 1, of: 2 },
+        PeerMessage::KnowsTopics { ticket: 300, has_gap: true, by: 1, of: 2 },
         PeerMessage::Topics(crate::peer::topics::Topics {
             worker: 1,
             workers: 2,
