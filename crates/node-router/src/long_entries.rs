@@ -34,6 +34,13 @@ pub fn report_long_entry(worker: &mut Stack<impl HasRouter>, shard: ShardId) {
     }
 }
 
+/// Whether a shard is making progress with a long entry, which another leader would have to restart.
+pub fn is_within_long_entry(worker: &Stack<impl HasRouter>, shard: ShardId) -> bool {
+    worker.replicas.shards[shard].log.long_entry().is_some()
+        && worker.cx.turn.now.mono
+            < worker.router.shards[shard].long_entry.at + 4 * REPORT_INTERVAL_MS
+}
+
 /// Warns peers if processing `bytes` of input may stall this worker.
 pub fn warn_of_long_work(worker: &mut Stack<impl HasRouter>, bytes: usize) {
     if bytes > VERY_LONG_BYTES {

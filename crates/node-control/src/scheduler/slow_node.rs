@@ -11,6 +11,7 @@ use quorate_node_context::stack::Stack;
 use quorate_node_replica::handlers::proposer;
 use quorate_node_replica::log_outputs::drain;
 use quorate_node_router::forwarding::refuse_without_quorum;
+use quorate_node_router::long_entries::is_within_long_entry;
 use quorate_protocol::shard_event::ShardEventKind;
 
 /// A short frame that waits for the journal this long shows a slow disk.
@@ -101,7 +102,9 @@ pub fn transfer_leaderships(worker: &mut Stack<impl ControlHost>, why: RarePath)
     for shard in worker.replicas.shards.ids() {
         if transfers == TRANSFERS_MAX && why == RarePath::TransferBySlowNode {
             break;
-        } else if !worker.replicas.shards.is_primary(shard) {
+        } else if !worker.replicas.shards.is_primary(shard)
+            || why == RarePath::TransferBySlowNode && is_within_long_entry(worker, shard)
+        {
             continue;
         }
         proposer(worker).propose_one(shard);

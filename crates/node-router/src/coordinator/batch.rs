@@ -95,6 +95,8 @@ pub(crate) enum Cohort {
     Any,
     /// Only those that also need a shard which is slow to answer.
     Stalled,
+    /// Only those whose clients are at this node, which lists eventual shards for them.
+    OfNode(Option<NodeId>),
     /// None, because it may have made a batch fail.
     Alone,
 }

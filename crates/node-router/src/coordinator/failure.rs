@@ -49,6 +49,8 @@ pub enum Failure {
     Voided,
     /// The coordinator's shard is being merged away.
     Ending,
+    /// Its listings depend on the client's node, and its members have several.
+    MixedNodes,
     /// Only the client's node can execute it: it uses an eventual shard, or a residency rule says so.
     Unsupported,
 }
@@ -133,6 +135,9 @@ pub(crate) fn abort(worker: &mut Stack<impl RouterHost>, mut batch: Batch, failu
                 return Disposition::Retry;
             }
             Failure::Dragging => member.class.cohort = Cohort::Alone,
+            Failure::MixedNodes => {
+                member.class.cohort = Cohort::OfNode(member.request.reply_to.peer());
+            }
             Failure::Stalled => member.class.cohort = Cohort::Stalled,
             Failure::Conflict => member.class.access = member.class.access.max(Access::Held),
             // A read set tolerates that.

@@ -627,7 +627,7 @@ fn hold_listed(worker: &mut Stack<impl HasRouter>, batch: &mut Batch) -> Option<
     if whole.delegates_listings
         && batch.members.iter().any(|it| it.request.reply_to.peer() != whole.client_node)
     {
-        return Some(Step::Abort(Failure::Unsupported));
+        return Some(Step::Abort(Failure::MixedNodes));
     }
     shards
         .retain(|shard| batch.held.get(shard) != Some(&Hold::Shard) && is_listable(worker, *shard));
