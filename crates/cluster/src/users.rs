@@ -451,7 +451,7 @@ impl Selector {
     }
 
     /// Adds a command rule and drops the earlier ones that it overrides.
-    fn add_command(&mut self, allow: bool, what: &str) {
+    pub fn add_command(&mut self, allow: bool, what: &str) {
         self.commands.retain(|rule| what != "@all" && !is_within(&rule.what, what));
         // Skip the rule if a lone `@all` rule, or the default, already implies it.
         let all = match &self.commands[..] {

@@ -40,10 +40,7 @@ pub(crate) fn apply(
     // A refused start must not have removed the stored password.
     check_protection(config, users::declares_open(config))?;
     let node = &mut Trusted::connect(inboxes)?;
-    let (record, in_cluster) = (
-        &mut Record::read(&dir.path),
-        dir.belongs.is_some() || config.cluster().is_ok_and(|it| it.is_some()),
-    );
+    let (record, in_cluster) = (&mut Record::read(&dir.path), dir.belongs.is_some());
     for (name, value) in &config.redis.settings {
         let result = match &**name {
             EVENTS => set_events(node, value, record, in_cluster),
@@ -73,12 +70,8 @@ pub(crate) fn apply(
         }
         *is_open = users::is_open(node)?;
     }
-    if config.redis.has_file
-        && config.redis.settings.iter().all(|it| it.0 != EVENTS)
-        && record.remove(EVENTS)
-    {
-        ask(node, &["CONFIG", "SET", EVENTS, ""])
-            .map_err(|why| format!("cannot reset {EVENTS}: {why}"))?;
+    if config.redis.has_file && config.redis.settings.iter().all(|it| it.0 != EVENTS) {
+        remove_events(node, record).map_err(|why| format!("cannot reset {EVENTS}: {why}"))?;
     }
     if config.redis.has_file || record.names().next().is_some() {
         record.save()?;
@@ -115,10 +108,10 @@ fn set_events(
         // This is answered only once the node knows the stored settings.
         ask(node, &["ACL", "SETUSER", "default"])?;
     }
-    let current = texts(&ask(node, &["CONFIG", "GET", EVENTS])?).pop().unwrap_or_default();
-    let letters = |text: &str| BTreeSet::from_iter(text.replace('A', "g$lshzxetd").chars());
-    let is_changed = if record.is_new() { current.is_empty() } else { !record.has(EVENTS, value) };
-    record.insert(EVENTS, value);
+    let current = current_events(node)?;
+    let is_changed =
+        if record.is_new() { current.is_empty() } else { !record.has(EVENTS, &letters(value)) };
+    record.insert(EVENTS, &letters(value));
     if letters(&current) == letters(value) {
         Ok(())
     } else if in_cluster && !is_changed {
@@ -126,6 +119,24 @@ fn set_events(
     } else {
         ask(node, &["CONFIG", "SET", EVENTS, value]).map(drop)
     }
+}
+
+/// Turns the events off if a removed line was in effect.
+fn remove_events(node: &mut Trusted, record: &mut Record) -> Result<(), String> {
+    let current = current_events(node)?;
+    if !current.is_empty() && record.has(EVENTS, &letters(&current)) {
+        ask(node, &["CONFIG", "SET", EVENTS, ""])?;
+    }
+    record.remove(EVENTS);
+    Ok(())
+}
+
+fn current_events(node: &mut Trusted) -> Result<String, String> {
+    Ok(texts(&ask(node, &["CONFIG", "GET", EVENTS])?).pop().unwrap_or_default())
+}
+
+fn letters(events: &str) -> String {
+    BTreeSet::from_iter(events.replace('A', "g$lshzxetd").chars()).into_iter().collect()
 }
 
 fn ask(node: &mut Trusted, words: &[&str]) -> Result<Value, String> {

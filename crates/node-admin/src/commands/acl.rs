@@ -1,13 +1,12 @@
 //! ACL: users and permissions. Like functions, they are replicated to every node.
 
+pub mod declared;
 pub mod log;
 
 use crate::commands::membership::log_request;
 use crate::commands::{ServerSpec, command, container, run_sub, wrong_subcommand};
 use crate::layers::WorkerState;
-use quorate_cluster::users::{
-    Change, DEFAULT, KeyPattern, Selector, User, Users, digest, is_action_rule,
-};
+use quorate_cluster::users::{Change, DEFAULT, KeyPattern, Selector, User, digest, is_action_rule};
 use quorate_cluster::{Feature, definitions};
 use quorate_data::command::{Spec, Trait, flag};
 use quorate_data::parse::{integer, is_word};
@@ -210,13 +209,6 @@ fn check_rules(commands: &Commands, user: &User) -> Result<(), ErrorReply> {
         }
     }
     Ok(())
-}
-
-/// Returns the user that these rules describe, as a line of an ACL file does.
-pub fn parse_user(name: &[u8], words: &[&[u8]]) -> Result<User, ErrorReply> {
-    let user = Users::unknown().changed(name, &rules_of(words)?)?;
-    check_rules(&super::table::commands(), &user)?;
-    Ok(user)
 }
 
 /// Creates or modifies a user.

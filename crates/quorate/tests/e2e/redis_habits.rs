@@ -161,6 +161,22 @@ fn a_member_neither_opens_its_cluster_nor_hides_its_size_limit() {
     assert!(node.is_none() && log.contains("password of the whole cluster"), "{log}");
     let (node, log) = serve(&place, "maxmemory-policy noeviction", &flags);
     assert!(node.is_some() && log.contains("unsupported (the cluster has"), "{log}");
+    drop(node);
+    let lines = "user default on nopass +@all\nuser app on >p";
+    assert!(serve(&place, lines, &format!("{flags} --requirepass s")).0.is_some());
+    admin.line("ACL SETUSER default -flushall");
+    admin.line("ACL SETUSER app +get");
+    // Neither a new password nor the removal of outdated lines undoes those changes.
+    for lines in [lines, ""] {
+        let (node, log) = serve(&place, lines, &format!("{flags} --requirepass t"));
+        let users = String::from_iter(
+            admin.line("ACL LIST").items().iter().map(crate::support::Value::text),
+        );
+        assert!(
+            node.is_some() && users.contains("-flushall") && users.contains("+get"),
+            "{users}\n{log}"
+        );
+    }
 }
 
 #[test]
@@ -205,11 +221,12 @@ fn users_survive_a_refused_start_but_not_an_emptied_acl_file() {
 #[test]
 fn a_deny_list_for_redis_also_denies_quorate() {
     let place = Place::new();
-    let lines = "user a on >p +@all -acl\nuser b on >p (+@all -acl)\nuser c on >p +@all -acl +quorate\nuser d on >p +@all";
+    let lines = "user a on >p +@all -acl\nuser b on >p (+@all -acl +quorate|outcome)\nuser c on >p +@all -acl +quorate\nuser d on >p +@all";
     let (node, log) = serve(&place, lines, "--port PORT");
     let (_node, mut client) = node.expect(&log);
     let denied = ["a", "b", "c", "d"].map(|user| {
         client.line(&format!("AUTH {user} p"));
+        assert!(!client.line("QUORATE OUTCOME x").text().starts_with("NOPERM"));
         client.line("QUORATE SPACE LIST").is_error()
     });
     assert_eq!(denied, [true, true, false, false]);

@@ -92,20 +92,13 @@ fn a_terminal_has_completion_and_history() {
 #[test]
 fn a_redirect_is_followed_on_request() {
     let place = Place::new();
-    let first = place.start("a", &["--listen-cluster", &free_address().port().to_string()]);
-    let (token, port) = (token(&first, ""), free_address().port().to_string());
-    let gateway = place.start(
-        "b",
-        &[
-            "--stateless",
-            "--listen-cluster",
-            &port,
-            "--join",
-            &token.address,
-            "--token",
-            &token.token,
-        ],
-    );
+    let [(_, a), (port, b)] = ["a.toml", "b.toml"].map(|name| {
+        let (port, file) = (free_address().port(), place.data(name));
+        std::fs::write(&file, format!("cluster_port = {port}")).unwrap();
+        (port, file.display().to_string())
+    });
+    let first = place.start("a", &[&a]);
+    let gateway = place.join("b", &token(&first, ""), &["--stateless", &b]);
     eventually("a redirect", || {
         cli(&gateway, &format!("-p {port} get n"), b"").1.contains("MOVED").then_some(())
     });

@@ -44,8 +44,8 @@ impl Record {
         self.digests.insert(name.into(), digest(value.as_bytes()));
     }
 
-    pub(super) fn remove(&mut self, name: &str) -> bool {
-        self.digests.remove(name).is_some()
+    pub(super) fn remove(&mut self, name: &str) {
+        self.digests.remove(name);
     }
 
     pub(super) fn save(&self) -> Result<(), String> {

@@ -25,8 +25,10 @@ pub(super) fn apply(
 ) -> Result<Vec<String>, String> {
     let users = declared(config)?;
     let key = |name: &str| format!("user {name}");
+    // As written, so that a new `requirepass` changes no line.
+    let written = |name: &str| line_of(&config.redis.users[name]);
     let mut changed = Vec::from_iter(
-        users.iter().filter(|(name, user)| !in_cluster || !record.has(&key(name), &line_of(user))),
+        users.iter().filter(|(name, _)| !in_cluster || !record.has(&key(name), &written(name))),
     );
     if in_cluster && !changed.is_empty() {
         // This is answered only once the node knows the current users.
@@ -54,14 +56,25 @@ pub(super) fn apply(
         ask(node, &Vec::from_iter(words))
             .map_err(|why| format!("cannot apply the user '{name}': {why}"))?;
     }
-    users.iter().for_each(|(name, user)| record.insert(&key(name), &line_of(user)));
+    users.keys().for_each(|name| record.insert(&key(name), &written(name)));
     let removed = record
         .names()
         .filter_map(|it| it.strip_prefix("user "))
         .filter(|it| !users.contains_key(*it));
     for name in Vec::from_iter(removed.map(String::from)) {
-        remove(node, &name, config)
-            .map_err(|why| format!("cannot remove the user '{name}': {why}"))?;
+        if in_cluster {
+            ask(node, &["ACL", "SETUSER", DEFAULT])?;
+        }
+        match stored(node)?.get(&name) {
+            Some(line) if !in_cluster || record.has(&key(&name), line) => {
+                remove(node, &name, config)
+                    .map_err(|why| format!("cannot remove the user '{name}': {why}"))?;
+            }
+            Some(_) => {
+                tracing::warn!("the user '{name}' stays, since its removed line was not in effect");
+            }
+            None => {}
+        }
         record.remove(&key(&name));
     }
     let stored = stored(node)?;
@@ -74,9 +87,19 @@ pub(super) fn apply(
             others.join(", ")
         );
     }
+    // `requirepass` applies later, and reports by itself.
+    let comparable = |name: &str, line: &str| {
+        let is_password =
+            |rule: &&str| name == DEFAULT && config.password.is_some() && rule.starts_with('#');
+        Vec::from_iter(line.split(' ').filter(|it| !is_password(it))).join(" ")
+    };
     Ok(users
         .into_iter()
-        .filter(|(name, user)| stored.get(name) != Some(&line_of(user)))
+        .filter(|(name, user)| {
+            stored
+                .get(name)
+                .is_none_or(|it| comparable(name, it) != comparable(name, &line_of(user)))
+        })
         .map(|it| it.0)
         .collect())
 }

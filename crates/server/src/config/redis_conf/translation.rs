@@ -6,8 +6,8 @@ use crate::config::given::{Place, Values, text_of};
 use crate::config::{listening, memory};
 use quorate_base::units;
 use quorate_client::address::{Address, CLIENT_PORT};
-use quorate_cluster::users::{CommandRule, User, is_within};
-use quorate_node::parse_user;
+use quorate_cluster::users::User;
+use quorate_node::{deny_administration, parse_user};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::UdpSocket;
@@ -120,25 +120,6 @@ fn data_directory(dir: &Path) -> PathBuf {
         it.join("LOCK").exists() && it.join("journal").exists()
     });
     if !is_used(dir) && (dir == Path::new(".") || is_used(&inner)) { inner } else { dir.into() }
-}
-
-/// A deny list that was written for Redis cannot name `QUORATE`, which reaches every key. Returns whether
-/// the user had one.
-fn deny_administration(user: &mut User) -> bool {
-    const ADMIN: &[&str] = &["admin", "dangerous", "slow"];
-    if user.selectors.iter().any(|it| it.allows_command("acl|setuser", ADMIN)) {
-        return false;
-    }
-    let mut is_changed = false;
-    for selector in &mut user.selectors {
-        if selector.allows_command("quorate", ADMIN)
-            && !selector.commands.iter().any(|it| is_within(&it.what, "quorate"))
-        {
-            selector.commands.push(CommandRule { allow: false, what: "quorate".into() });
-            is_changed = true;
-        }
-    }
-    is_changed
 }
 
 struct Translator<'a> {
@@ -403,7 +384,7 @@ Treatment::Refused(why) => Err(format!("unsupported; {why}")),
             .map_err(|why| format!("the user '{name}' is invalid: {why}"))?;
         if deny_administration(&mut user) {
             let note = Outcome::Applied(
-                "with -quorate, since their rules deny ACL SETUSER; see docs/configuration.md"
+                "without QUORATE's admin actions, since their rules deny ACL SETUSER; see docs/configuration.md"
                     .into(),
             );
             self.result.outcomes.entry(note).or_default().insert(format!("user {name}"));
