@@ -316,12 +316,6 @@ impl Node {
             // Never joined.
             spawn("renewal".into(), move || renewal::watch(&renewed, &observed))?;
         }
-        // Never joined.
-        spawn("probe".into(), {
-            let (dir, inboxes) = (dir.path.clone(), inboxes.clone());
-            let (journal, observed) = (Arc::clone(&journal), Arc::clone(&observed));
-            move || crate::disk_probe::run(&dir, &journal, &observed, &inboxes)
-        })?;
         let (surveys, survey_requests) = watch::survey_requests();
         let outlets = event_loop::Outlets {
             surveys,
@@ -380,6 +374,9 @@ impl Node {
             unpersisted_bytes: node.memory.unpersisted_bytes(),
         };
         node.storing = storage.start(&outlets)?;
+        let probed = (dir.path.clone(), Arc::clone(&journal), outlets.clone());
+        // Never joined.
+        spawn("probe".into(), move || crate::disk_probe::run(&probed.0, &probed.1, &probed.2))?;
         let thread = redis_sync::RedisSyncThread {
             inboxes: inboxes.clone(),
             observed: Arc::clone(&observed),

@@ -403,6 +403,8 @@ fn a_node_without_its_journal_refuses_writes_and_can_be_backed_up() {
     let mut client = node.client();
     run(&mut client, "SET k 1");
     std::fs::remove_dir_all(place.data("a/journal")).unwrap();
+    // These fill the open segment before the node notices.
+    (0..20).for_each(|_| _ = client.call(&["SET", "long", &"x".repeat(1 << 20)]));
     crate::support::eventually("writes are refused", || {
         client.line("SET k 1").is_error().then_some(())
     });
@@ -429,4 +431,15 @@ fn a_truncated_ledger_key_is_damage() {
             && String::from_utf8_lossy(&output.stdout).contains("ledger.key"),
         "{output:?}"
     );
+}
+
+#[test]
+fn a_member_without_its_journal_stops() {
+    use crate::support::members::{Place, token};
+    let place = Place::new();
+    let first = place.start("a", &[]);
+    let second = place.join("b", &token(&first, ""), &[]);
+    run(&mut second.client(), "SET k 1");
+    std::fs::remove_dir_all(place.data("a/journal")).unwrap();
+    crate::support::eventually("it stops", || first.stderr().contains("goodbye").then_some(()));
 }

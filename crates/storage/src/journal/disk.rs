@@ -4,6 +4,7 @@ use super::bad_blocks::{BadBlocks, is_device_error, read_around};
 use super::frame::BLOCK_BYTES;
 use crate::durable;
 use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::os::unix::fs::FileExt;
@@ -132,6 +133,8 @@ pub struct FileDisk {
     direct: bool,
     /// The segment being written.
     open: Option<OpenSegment>,
+    /// The length of each segment, to replace a spare one that was deleted from outside.
+    lengths: BTreeMap<u64, u64>,
     bad_blocks: RefCell<BadBlocks>,
     /// With more of them, a read fails.
     bad_blocks_max: usize,
@@ -168,6 +171,8 @@ impl FileDisk {
         // An interrupted `create` may have left this file; the next one overwrites it.
         let _ = fs::remove_file(directory.join(UNFINISHED));
         disk.direct = direct && disk.direct_works();
+        // Recovery reports what cannot be listed.
+        disk.lengths.extend(disk.reader().list().unwrap_or_default());
         // Recovery relies on directory entries that a crash may have left unsynced.
         disk.sync_directory()?;
         Ok(disk)
@@ -181,7 +186,14 @@ impl FileDisk {
     /// Like [`FileDisk::reading`], but up to this many blocks that the device cannot read appear corrupt.
     pub fn salvaging(directory: &Path, bad_blocks_max: usize) -> Self {
         let (directory, bad_blocks) = (directory.to_owned(), RefCell::default());
-        Self { directory, direct: false, open: None, bad_blocks, bad_blocks_max }
+        Self {
+            directory,
+            direct: false,
+            open: None,
+            lengths: BTreeMap::new(),
+            bad_blocks,
+            bad_blocks_max,
+        }
     }
 
     /// Returns another handle to the directory, for a thread that only reads.
@@ -227,6 +239,15 @@ impl FileDisk {
         Ok(())
     }
 
+    /// For a segment whose content is not needed. An error would end the process, which may have the only
+    /// copy of other deleted segments' writes.
+    fn replace_if_deleted(&mut self, number: u64) -> io::Result<()> {
+        match self.lengths.get(&number) {
+            Some(&bytes) if !self.path(number).try_exists()? => self.create(number, bytes),
+            _ => Ok(()),
+        }
+    }
+
     fn close(&mut self, number: u64) {
         self.open.take_if(|open| open.number == number);
     }
@@ -267,6 +288,10 @@ impl Disk for FileDisk {
 
     fn create(&mut self, number: u64, bytes: u64) -> io::Result<()> {
         self.close(number);
+        self.lengths.insert(number, bytes);
+        if !self.directory.exists() {
+            durable::create_dir_all(&self.directory)?;
+        }
         let unfinished = self.directory.join(UNFINISHED);
         let made = write_zeros(&unfinished, bytes, self.direct)
             .and_then(|()| fs::rename(&unfinished, self.path(number)));
@@ -280,13 +305,19 @@ impl Disk for FileDisk {
 
     fn recycle(&mut self, from: u64, to: u64) -> io::Result<()> {
         self.close(from);
+        self.replace_if_deleted(from)?;
         fs::rename(self.path(from), self.path(to))?;
+        if let Some(bytes) = self.lengths.remove(&from) {
+            self.lengths.insert(to, bytes);
+        }
         self.sync_directory()
     }
 
     fn remove(&mut self, number: u64) -> io::Result<()> {
         self.close(number);
+        self.replace_if_deleted(number)?;
         fs::remove_file(self.path(number))?;
+        self.lengths.remove(&number);
         self.sync_directory()
     }
 
@@ -308,6 +339,9 @@ impl Disk for FileDisk {
     }
 
     fn write(&mut self, number: u64, offset: u64, bytes: &[u8], sync: bool) -> io::Result<()> {
+        if offset == 0 {
+            self.replace_if_deleted(number)?;
+        }
         let open = self.opened(number)?;
         match &open.direct {
             // Safe to retry on a full disk: a direct write leaves no dirty pages.

@@ -191,8 +191,7 @@ pub struct Journal<D> {
     released: VecDeque<Prepared>,
     /// Segments below this number are removed instead of recycled.
     wiped_below: u64,
-    /// A segment was deleted from outside, so this process may have the only copy of its writes, and
-    /// must not exit over missing files.
+    /// A segment was deleted from outside, so a recovery would fail.
     lacks_segment: bool,
     poison: Option<JournalError>,
 }
@@ -619,9 +618,7 @@ impl<D: Disk> Journal<D> {
         needed_bytes: Option<u64>,
         done: io::Result<()>,
     ) -> Result<(), JournalError> {
-        let was_deleted = self.lacks_segment
-            && done.as_ref().is_err_and(|it| it.kind() == io::ErrorKind::NotFound);
-        done.map_err(|error| match needed_bytes.filter(|_| was_deleted || is_full(&error)) {
+        done.map_err(|error| match needed_bytes.filter(|_| is_full(&error)) {
             Some(needed_bytes) => JournalError::Full { needed_bytes },
             None => {
                 let (path, source) = (path(&self.disk), Arc::new(error));
