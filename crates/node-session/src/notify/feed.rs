@@ -85,6 +85,7 @@ pub fn flush(worker: &mut Stack<impl SessionHost>) {
 pub fn end(worker: &mut Stack<impl HasSessions>) {
     if worker.cx.events.is_empty() && !worker.sessions.notifications.outgoing.has_ended() {
         let workers = worker.cx.config.workers;
+        worker.sessions.notifications.outgoing.end_filters(&mut worker.cx);
         publish(worker, || Item::End(workers));
     }
 }

@@ -116,7 +116,7 @@ impl Notifier<'_> {
         let ticket = interest.ticket;
         interest.topics.entry(topics::EVERYTHING).or_insert(ticket);
         // A cluster queues no subscription in a transaction.
-        if !conn.in_exec {
+        if !conn.in_exec && interest.confirmed() < ticket {
             interest.waiting.push_back(Waiting {
                 ticket,
                 conn: conn.id,
@@ -124,7 +124,10 @@ impl Notifier<'_> {
                 since: self.turn.now.mono,
             });
         }
-        self.announce(None, Some(vec![topics::EVERYTHING]));
+        let new = BTreeSet::from_iter(
+            names.iter().map(|name| self.topic(kind, name, [conn.selected.inside])),
+        );
+        self.announce(None, Some(new.into_iter().collect()));
     }
 
     /// Has all workers announce their topics to a node that sends much that nobody wants.
@@ -220,7 +223,7 @@ pub fn on_confirmed(
         worker.sessions.notifications.interest.peers.get_mut(&from).filter(|_| by < of)
     {
         tickets.resize(of.into(), tickets[0]);
-        tickets[usize::from(by)] = ticket;
+        tickets[usize::from(by)] = ticket.max(tickets[usize::from(by)]);
         release(worker);
     }
 }

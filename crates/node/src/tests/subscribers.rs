@@ -272,12 +272,14 @@ fn a_subscription_brings_no_burst_of_earlier_messages() {
 
 #[test]
 fn a_subscriber_is_disconnected_if_its_announcement_comes_too_late() {
-    for (megabytes, is_closed) in [(2, false), (6, true)] {
+    for (megabytes, channel, is_closed) in
+        [(2, "news", false), (6, "news", true), (6, "quiet", false)]
+    {
         let mut cluster = Cluster::new(3, 2, 1);
         (0..2).for_each(|_| _ = reached(&mut cluster, 1, "news"));
         cluster.delay(0, 1, 100);
         let (client, publisher) = (cluster.nodes[0].client(), cluster.nodes[1].client());
-        cluster.run(0, client, "SUBSCRIBE news");
+        cluster.run(0, client, &format!("SUBSCRIBE {channel}"));
         cluster.advance(20);
         (0..10 * megabytes).for_each(|_| {
             cluster.nodes[1].ask(publisher, &["PUBLISH", "news", &"x".repeat(100_000)]);
@@ -286,4 +288,17 @@ fn a_subscriber_is_disconnected_if_its_announcement_comes_too_late() {
         cluster.nodes[0].text(client);
         assert_eq!(cluster.nodes[0].is_closed(client), is_closed);
     }
+}
+
+#[test]
+fn a_subscription_does_not_wait_for_a_node_that_stops_cleanly() {
+    let mut cluster = Cluster::new(3, 2, 1);
+    reached(&mut cluster, 1, "news");
+    (0..2).for_each(|worker| cluster.nodes[1].turn(worker, vec![Event::Shutdown]));
+    cluster.advance(500);
+    cluster.delay(0, 1, 100);
+    let client = cluster.nodes[0].client();
+    assert!(cluster.run(0, client, "SUBSCRIBE news").contains("news"));
+    cluster.isolate(1, true);
+    assert!(!cluster.nodes[0].is_closed(client));
 }

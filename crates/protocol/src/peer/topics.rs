@@ -41,7 +41,8 @@ pub struct Topics {
     pub ticket: u64,
     /// By the receiver's clock. Messages that it has skipped before then predate the new subscriptions.
     pub since: Millis,
-    /// The topics replace the earlier ones. Otherwise they are added.
+    /// The topics replace the earlier ones. Otherwise they are a new subscription's, which adds
+    /// [`EVERYTHING`].
     pub is_complete: bool,
     pub topics: Vec<Topic>,
 }

@@ -1,6 +1,6 @@
 //! The sending end of a worker's feed.
 
-use super::filter::Filter;
+use super::filter::{Filter, Forgotten};
 use quorate_base::Millis;
 use quorate_base::ids::NodeId;
 use quorate_base::mutation::{self, Mutation};
@@ -60,8 +60,7 @@ struct Cursor {
     announced: u64,
     /// The latest skipped items.
     skipped: VecDeque<(Place, Arc<Item>)>,
-    /// When the latest item was published that was skipped and never sent.
-    forgotten_at: Option<Millis>,
+    forgotten: Forgotten,
     clock_due_at: Millis,
     received: u64,
     /// The last item that is older than the link.
@@ -136,7 +135,7 @@ impl Outgoing {
             (cursor.sent, cursor.announced, cursor.before_link) =
                 (cursor.received, cursor.received, self.last);
             cursor.skipped.clear();
-            (cursor.forgotten_at, cursor.clock_due_at) = (None, 0);
+            (cursor.forgotten, cursor.clock_due_at) = (Forgotten::default(), 0);
         }
         self.filters.remove(&node);
         self.has_work = true;
@@ -155,11 +154,26 @@ impl Outgoing {
             if is_wanted && place.at + OVERTAKING_MS >= topics.since {
                 post(cx, node, SKIPPED, cx.turn.latest.mono.saturating_sub(place.at), item.clone());
             } else if is_wanted {
-                cursor.forgotten_at = cursor.forgotten_at.max(Some(place.at));
+                cursor.forgotten.note(item, place.at);
             }
             !is_wanted
         });
-        cursor.forgotten_at > Some(topics.since)
+        cursor.forgotten.concerns(topics)
+    }
+
+    /// Confirms all future subscriptions, which an ended feed has nothing for.
+    pub(super) fn end_filters(&self, cx: &mut Context) {
+        let known = PeerMessage::KnowsTopics {
+            ticket: u64::MAX,
+            has_gap: false,
+            by: cx.id,
+            of: cx.config.workers,
+        };
+        for (node, filter) in &self.filters {
+            filter.workers().for_each(|to| {
+                cx.links.post(*node, Address::Worker(to), &known);
+            });
+        }
     }
 
     pub(super) fn may_want(&self, node: NodeId, topics: [Topic; 3]) -> bool {
@@ -224,7 +238,7 @@ impl Outgoing {
             sent: 0,
             announced: 0,
             skipped: VecDeque::new(),
-            forgotten_at: None,
+            forgotten: Forgotten::default(),
             clock_due_at: 0,
             received: 0,
             before_link: self.flushed,
@@ -292,8 +306,8 @@ impl Cursor {
         let is_over = |(it, _): &mut (Place, _)| {
             self.sent - it.number > SKIPPED_BYTES || it.at + SKIPPED_MS <= now
         };
-        while let Some((place, _)) = self.skipped.pop_front_if(is_over) {
-            self.forgotten_at = self.forgotten_at.max(Some(place.at));
+        while let Some((place, item)) = self.skipped.pop_front_if(is_over) {
+            self.forgotten.note(&item, place.at);
         }
     }
 
