@@ -533,7 +533,14 @@ fn tables_that_cannot_be_opened_are_repaired_from_the_others() {
     let _turn = alone();
     let rot = |cluster: &Cluster, victim: usize| {
         for generation in generations(cluster, victim).iter().step_by(2) {
-            flip_byte(&generation.join("current"), 0);
+            // Either copy of the manifest would do.
+            for file in std::fs::read_dir(generation)
+                .unwrap()
+                .map(|it| it.unwrap().path())
+                .filter(|it| it.is_file())
+            {
+                std::fs::write(file, "rot").unwrap();
+            }
         }
     };
     drop(repair(rot, &["the table of shard", "It was moved to"]));
