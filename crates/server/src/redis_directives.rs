@@ -71,7 +71,8 @@ pub(crate) fn apply(
         *is_open = users::is_open(node)?;
     }
     if config.redis.has_file && config.redis.settings.iter().all(|it| it.0 != EVENTS) {
-        remove_events(node, record).map_err(|why| format!("cannot reset {EVENTS}: {why}"))?;
+        remove_events(node, record, in_cluster)
+            .map_err(|why| format!("cannot reset {EVENTS}: {why}"))?;
     }
     if config.redis.has_file || record.names().next().is_some() {
         record.save()?;
@@ -104,9 +105,8 @@ fn set_events(
     record: &mut Record,
     in_cluster: bool,
 ) -> Result<(), String> {
-    if in_cluster && record.is_new() {
-        // This is answered only once the node knows the stored settings.
-        ask(node, &["ACL", "SETUSER", "default"])?;
+    if in_cluster && !record.has(EVENTS, &letters(value)) {
+        catch_up(node)?;
     }
     let current = current_events(node)?;
     let is_changed =
@@ -122,13 +122,21 @@ fn set_events(
 }
 
 /// Turns the events off if a removed line was in effect.
-fn remove_events(node: &mut Trusted, record: &mut Record) -> Result<(), String> {
+fn remove_events(node: &mut Trusted, record: &mut Record, in_cluster: bool) -> Result<(), String> {
+    if in_cluster && record.names().any(|it| it == EVENTS) {
+        catch_up(node)?;
+    }
     let current = current_events(node)?;
     if !current.is_empty() && record.has(EVENTS, &letters(&current)) {
         ask(node, &["CONFIG", "SET", EVENTS, ""])?;
     }
     record.remove(EVENTS);
     Ok(())
+}
+
+/// Returns once the node knows its cluster's current users and settings, as any change does.
+fn catch_up(node: &mut Trusted) -> Result<(), String> {
+    ask(node, &["ACL", "SETUSER", "default"]).map(drop)
 }
 
 fn current_events(node: &mut Trusted) -> Result<String, String> {

@@ -177,6 +177,14 @@ fn a_member_neither_opens_its_cluster_nor_hides_its_size_limit() {
             "{users}\n{log}"
         );
     }
+    admin.line("CONFIG SET requirepass u");
+    let (node, log) =
+        serve(&place, "user default on nopass +@all -keys", &format!("{flags} --requirepass t"));
+    let (_node, mut client) = node.expect(&log);
+    assert_eq!(
+        ["AUTH t", "AUTH u", "KEYS *"].map(|it| client.line(it).is_error()),
+        [true, false, true]
+    );
 }
 
 #[test]

@@ -5,7 +5,7 @@
 //! whose users nobody has set, and otherwise only closes an open default user.
 
 use super::record::Record;
-use super::{RETRY_PAUSE, ask, texts};
+use super::{RETRY_PAUSE, ask, catch_up, texts};
 use crate::config::Config;
 use crate::redis_sync::trusted::Trusted;
 use quorate_cluster::users::{User, Users};
@@ -31,8 +31,7 @@ pub(super) fn apply(
         users.iter().filter(|(name, _)| !in_cluster || !record.has(&key(name), &written(name))),
     );
     if in_cluster && !changed.is_empty() {
-        // This is answered only once the node knows the current users.
-        ask(node, &["ACL", "SETUSER", DEFAULT])?;
+        catch_up(node)?;
         let was_open = is_open(node)?;
         if record.is_new()
             && !stored(node)?.into_values().eq(Users::default().iter().map(|it| line_of(it)))
@@ -49,10 +48,18 @@ pub(super) fn apply(
             record.save()?;
         }
     }
-    for (name, user) in changed {
-        let rules = rules_of(user);
-        let words =
-            ["ACL", "SETUSER", name, "reset"].into_iter().chain(rules.iter().map(String::as_str));
+    let before = stored(node)?;
+    for (name, user) in changed.into_iter().filter(|it| before.get(it.0) != Some(&line_of(it.1))) {
+        let (mut rules, mut reset) = (rules_of(user), "reset");
+        if in_cluster && *user != config.redis.users[name] {
+            // Its password is that of `requirepass`, which may be outdated, and has its own rule.
+            rules.retain(|it| !it.starts_with('#'));
+            reset = "resetkeys resetchannels clearselectors -@all";
+        }
+        let words = ["ACL", "SETUSER", name]
+            .into_iter()
+            .chain(reset.split(' '))
+            .chain(rules.iter().map(String::as_str));
         ask(node, &Vec::from_iter(words))
             .map_err(|why| format!("cannot apply the user '{name}': {why}"))?;
     }
@@ -63,7 +70,7 @@ pub(super) fn apply(
         .filter(|it| !users.contains_key(*it));
     for name in Vec::from_iter(removed.map(String::from)) {
         if in_cluster {
-            ask(node, &["ACL", "SETUSER", DEFAULT])?;
+            catch_up(node)?;
         }
         match stored(node)?.get(&name) {
             Some(line) if !in_cluster || record.has(&key(&name), line) => {
@@ -71,7 +78,7 @@ pub(super) fn apply(
                     .map_err(|why| format!("cannot remove the user '{name}': {why}"))?;
             }
             Some(_) => {
-                tracing::warn!("the user '{name}' stays, since its removed line was not in effect");
+                tracing::warn!("the user '{name}' stays, since it differs from its removed line");
             }
             None => {}
         }
@@ -89,8 +96,11 @@ pub(super) fn apply(
     }
     // `requirepass` applies later, and reports by itself.
     let comparable = |name: &str, line: &str| {
-        let is_password =
-            |rule: &&str| name == DEFAULT && config.password.is_some() && rule.starts_with('#');
+        let is_password = |rule: &&str| {
+            name == DEFAULT
+                && config.password.is_some()
+                && (rule.starts_with('#') || *rule == "nopass")
+        };
         Vec::from_iter(line.split(' ').filter(|it| !is_password(it))).join(" ")
     };
     Ok(users
