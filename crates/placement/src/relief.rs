@@ -27,7 +27,8 @@ impl WorkerCosts {
     }
 
     fn worker(&self, site: usize, shard: &Shard) -> (usize, u32) {
-        (site, shard.id % u32::from(self.workers[site]))
+        // A report can name a node that has just been removed.
+        (site, shard.id % u32::from(self.workers.get(site).copied().unwrap_or(1)))
     }
 
     pub(crate) fn add(&mut self, site: usize, shard: &Shard, times: f64) {

@@ -1341,3 +1341,18 @@ fn replicas_follow_cost_only_once_the_caller_allows_it() {
     world.settle(100);
     assert!(!plan(&world.state, &world.limits).unwrap().has_uneven_load);
 }
+
+#[test]
+fn a_timed_shard_may_still_name_a_removed_leader() {
+    let mut world = three_zones(1);
+    let space = world.space(3);
+    world.shards(space, 3);
+    world.settle(100);
+    world
+        .state
+        .shards
+        .iter_mut()
+        .for_each(|it| it.usage = Some(Usage { workers: 2, cost: 900_000 }));
+    world.state.nodes.truncate(1);
+    assert!(plan(&world.state, &world.limits).unwrap().moves.is_empty());
+}
