@@ -387,7 +387,8 @@ fn until_parted(
         meanwhile(cluster);
         cluster.advance(100);
     }
-    panic!("still together: {:?}", cluster.nodes[0].map().unwrap().spaces);
+    let client = cluster.nodes[0].client();
+    panic!("still together: {}", cluster.wait(0, client, "QUORATE CLUSTER EXPLAIN 0", 1_000));
 }
 
 #[test]
@@ -414,10 +415,11 @@ fn hot_keys_that_are_near_each_other_are_parted() {
     let mut cluster = cluster_of(3, 1);
     check(&mut cluster, 1, "QUORATE CLUSTER SET SHARD-LOAD 100", ":0|");
     let keys = neighbours();
-    let clients: Vec<_> = (0..3).map(|at| cluster.nodes[at].client()).collect();
+    let clients: Vec<_> = (0..3).map(|at| [0, 1].map(|_| cluster.nodes[at].client())).collect();
     until_parted(&mut cluster, &keys, |cluster| {
-        for (at, client) in clients.iter().enumerate() {
-            for key in &keys {
+        for (at, clients) in clients.iter().enumerate() {
+            // A pipeline with both keys would count against a split.
+            for (key, client) in keys.iter().zip(clients) {
                 cluster.nodes[at].feed(*client, format!("INCR {key}\r\n").repeat(20).as_bytes());
             }
         }
