@@ -4,13 +4,19 @@
 use crate::event_loop::Outlets;
 use crate::journal::{Request, SharedJournal};
 use std::os::unix::fs::FileExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
 const PROBE_PAUSE: Duration = Duration::from_secs(5);
 
 /// Probes the disk of `dir` forever, with a file that has no name.
-pub(crate) fn run(dir: &Path, journal: &SharedJournal, outlets: &Outlets) {
+pub(crate) fn run(
+    dir: &Path,
+    journal: &SharedJournal,
+    outlets: &Outlets,
+    found: &OnceLock<PathBuf>,
+) {
     let observed = &outlets.observed;
     let mut file = None;
     loop {
@@ -22,7 +28,7 @@ pub(crate) fn run(dir: &Path, journal: &SharedJournal, outlets: &Outlets) {
         let deleted = journal.lock().find_deleted();
         observed.probing_disk(None);
         if let Some(path) = deleted {
-            on_deleted(&path, outlets);
+            on_deleted(found.get_or_init(|| path), outlets);
         }
     }
 }

@@ -257,6 +257,8 @@ struct Node {
     connected: Arc<AtomicUsize>,
     observed: Arc<Observed>,
     stop: Arc<Notify>,
+    /// A journal file that was deleted from outside, so that no stop is clean.
+    deleted: Arc<std::sync::OnceLock<std::path::PathBuf>>,
     journal: queue::Writer<journal::Request>,
     store: Sender<store::Request>,
     workers: Vec<JoinHandle<()>>,
@@ -348,6 +350,7 @@ impl Node {
             connected: Arc::clone(&outlets.connected),
             observed: Arc::clone(&observed),
             stop: Arc::clone(&outlets.stop),
+            deleted: Arc::default(),
             journal: journal_sender.clone(),
             store: store_sender.clone(),
             workers: Vec::new(),
@@ -374,9 +377,12 @@ impl Node {
             unpersisted_bytes: node.memory.unpersisted_bytes(),
         };
         node.storing = storage.start(&outlets)?;
-        let probed = (dir.path.clone(), Arc::clone(&journal), outlets.clone());
         // Never joined.
-        spawn("probe".into(), move || crate::disk_probe::run(&probed.0, &probed.1, &probed.2))?;
+        spawn("probe".into(), {
+            let (dir, outlets) = (dir.path.clone(), outlets.clone());
+            let (journal, deleted) = (Arc::clone(&journal), Arc::clone(&node.deleted));
+            move || crate::disk_probe::run(&dir, &journal, &outlets, &deleted)
+        })?;
         let thread = redis_sync::RedisSyncThread {
             inboxes: inboxes.clone(),
             observed: Arc::clone(&observed),
@@ -542,6 +548,13 @@ impl Node {
         let _ = self.storing.pop().map(JoinHandle::join);
         let _ = self.journal.send(journal::Request::Close);
         let _ = self.storing.pop().map(JoinHandle::join);
+        if let Some(path) = self.deleted.get().cloned() {
+            return Err(ServeError::DataDir {
+                doing: "find",
+                path,
+                source: std::io::ErrorKind::NotFound.into(),
+            });
+        }
         tracing::info!("everything is on disk, goodbye");
         Ok(())
     }

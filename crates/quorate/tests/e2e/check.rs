@@ -441,5 +441,7 @@ fn a_member_without_its_journal_stops() {
     let second = place.join("b", &token(&first, ""), &[]);
     run(&mut second.client(), "SET k 1");
     std::fs::remove_dir_all(place.data("a/journal")).unwrap();
-    crate::support::eventually("it stops", || first.stderr().contains("goodbye").then_some(()));
+    crate::support::eventually("it stops", || {
+        first.stderr().contains("quorate: cannot find").then_some(())
+    });
 }
