@@ -473,6 +473,14 @@ impl Harness {
         self.run_transaction(&[args])
     }
 
+    /// Makes a resident model draw the same elements as this harness will for a single command.
+    #[cfg(test)]
+    pub(crate) fn share_randomness(&mut self, model: &mut Self, args: &[&[u8]]) {
+        let spec = self.specs.get(String::from_utf8_lossy(args[0]).to_lowercase().as_str());
+        let own = spec.and_then(|it| crate::commands::demand::draw_seed(&mut self.db, it, args));
+        model.prng = own.map_or(self.prng.clone(), |it| it.1);
+    }
+
     /// Executes commands in one log entry and returns their replies in RESP. If there are several,
     /// none blocks.
     pub fn run_transaction(&mut self, commands: &[&[&[u8]]]) -> Vec<u8> {

@@ -239,7 +239,11 @@ fn accepts(spec: &Spec, kind: Kind) -> bool {
 
 /// Returns the seed from which a command draws elements of a shard that is not resident. It is fixed in
 /// advance, so that those elements can be read.
-fn draw_seed<'a>(db: &'a mut Db, spec: &Spec, args: &[&[u8]]) -> Option<(&'a mut u64, Prng)> {
+pub(crate) fn draw_seed<'a>(
+    db: &'a mut Db,
+    spec: &Spec,
+    args: &[&[u8]],
+) -> Option<(&'a mut u64, Prng)> {
     let Demand::Drawn(..) = spec.demand else { return None };
     let call = args[1..].iter().fold(0, |hash, arg| hash64(hash, arg));
     let seeds = &mut db.cold(args[1])?.1.element_draws;

@@ -310,6 +310,10 @@ fn run_steps(steps: &[Step]) {
                 let lines: Vec<Vec<&[u8]>> =
                     lines.iter().map(|line| line.iter().map(Vec::as_slice).collect()).collect();
                 let lines: Vec<&[&[u8]]> = lines.iter().map(Vec::as_slice).collect();
+                match lines[..] {
+                    [args] => leader.share_randomness(&mut plain, args),
+                    _ => plain.prng = leader.prng.clone(),
+                }
                 let reply = leader.run_transaction(&lines);
                 let want = plain.run_transaction(&lines);
                 let shown = || {

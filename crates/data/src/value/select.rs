@@ -4,6 +4,8 @@
 //! same function, so what is loaded is what the command touches. Results are *positions*: ranks among
 //! the loaded elements, which equal the true ranks if all are loaded.
 
+use std::cmp::Ordering;
+
 use super::counts::PAGE_PAIRS;
 use super::entry::{Coll, Kind};
 use super::gap::{BRIEF_ELEMENTS, Gap, Sought};
@@ -83,9 +85,13 @@ impl Coll {
             return Ok((self.len() - len + from, self.len() - len + to));
         }
         let (prefix, count) = (self.kind.ranked_prefix().0, to - from);
-        let selected = match from <= len - to {
-            true => self.select(Range::first(prefix, count), from),
-            false => self.select(Range::last(prefix, count), len - to),
+        let from_front = || self.select(Range::first(prefix, count), from);
+        let from_back = || self.select(Range::last(prefix, count), len - to);
+        let selected = match from.cmp(&(len - to)) {
+            Ordering::Less => from_front(),
+            Ordering::Greater => from_back(),
+            // A pop of all members has loaded them from its own end.
+            Ordering::Equal => from_front().or_else(|gap| from_back().or(Err(gap))),
         };
         selected.map_err(|gap| {
             if let Gap::Range(range, _) = gap { Gap::Range(range, count) } else { gap }

@@ -92,12 +92,6 @@ impl Cold {
         wait
     }
 
-    /// Makes `warm` draw the same elements for this command.
-    fn share_randomness(&mut self, warm: &mut Harness, args: &[&[u8]]) {
-        let own = draw_seed(&mut self.harness.db, spec(args), args);
-        warm.prng = own.map_or(self.harness.prng.clone(), |it| it.1);
-    }
-
     fn run(&mut self, line: &str) -> String {
         while self.request(&words(line)) != Wait::No {
             fetch(self.harness.db.shard(0), 100);
@@ -151,7 +145,7 @@ fn compare(seed: u64, commands: &str) {
             while is_prefetched && leader.request(&args) != Wait::No {
                 leader.churn(prng);
             }
-            leader.share_randomness(&mut warm, &args);
+            leader.harness.share_randomness(&mut warm, &args);
             let reads = leader.harness.tables[0].reads();
             assert_eq!(leader.harness.run(&line), warm.run(&line), "{context}");
             assert!(
@@ -203,7 +197,7 @@ fn the_examples_of_every_command_reply_alike_on_unloaded_keys() {
     for script in examples::all().iter().flat_map(|entry| &entry.calls) {
         let (mut warm, mut cold) = (harness(), Cold::new(true));
         for line in examples::setup().chain(examples::commands(script)) {
-            cold.share_randomness(&mut warm, &words(line));
+            cold.harness.share_randomness(&mut warm, &words(line));
             let [expected, reply] =
                 [&mut warm, &mut cold.harness].map(|it| examples::run(it, line));
             match words(line)[0] {

@@ -51,7 +51,7 @@ fn commands_with_short_replies_load_few_elements() {
                  XINFO CONSUMERS x g; XINFO STREAM x FULL COUNT 2; STRLEN h; LTRIM l 1000 1009; \
                  ZREMRANGEBYSCORE z 4 1995; RENAME t s; SETBIT k 99999 0; EXPIRE k 99; APPEND k x; GETRANGE k -9 -1";
     for line in examples::commands(lines) {
-        cold.share_randomness(&mut warm, &words(line));
+        cold.harness.share_randomness(&mut warm, &words(line));
         while cold.request(&words(line)) != Wait::No {
             fetch(cold.harness.db.shard(0), 100);
         }
