@@ -126,27 +126,37 @@ struct Peer {
     wrong_until: Millis,
     /// The highest index at which any of its processes has voted.
     voted: Index,
-    /// Its previous process, and its clock when the next one appeared.
-    replaced: (u64, Millis),
+    /// The process that was heard last, and the newest other one.
+    processes: [Process; 2],
+}
+
+/// A replica's process, and the times of its earliest and latest heartbeats by its own clock.
+#[derive(Clone, Copy, Default)]
+struct Process {
+    id: u64,
+    first: Millis,
+    last: Millis,
 }
 
 impl Peer {
+    /// The heartbeats of successive processes may arrive in any order.
     fn follow_process(&mut self, new: &Heartbeat) -> Option<&'static str> {
-        let (old, voted) = (self.heartbeat, self.voted);
+        let voted = self.voted;
         self.voted = voted.max(new.voted[1]);
-        if new.process == 0 || new.process == old.process {
-            None
-        } else if new.process == self.replaced.0 {
-            // A late heartbeat of a process that has ended is older than its successor's first.
-            (new.wall > self.replaced.1.saturating_add(CLOCK_SKEW_MS_MAX))
-                .then_some("runs twice with one key")
-        } else if old.process == self.replaced.0 && old.process != 0 {
-            None
-        } else {
-            self.replaced = (old.process, new.wall);
-            (new.voted[0] < voted && new.wall > old.wall)
-                .then_some("has forgotten votes: it runs from an old copy")
+        if new.process == 0 {
+            return None;
         }
+        let Some(at) = self.processes.iter().position(|it| it.id == new.process) else {
+            let newest = std::cmp::max_by_key(self.processes[1], self.processes[0], |it| it.last);
+            self.processes = [Process { id: new.process, first: new.wall, last: new.wall }, newest];
+            return (new.voted[0] < voted && new.wall > newest.last)
+                .then_some("has forgotten votes: it runs from an old copy");
+        };
+        self.processes.swap(0, at);
+        let [this, other] = &mut self.processes;
+        this.last = this.last.max(new.wall);
+        let overlap = this.last.min(other.last).saturating_sub(this.first.max(other.first));
+        (at == 1 && overlap > CLOCK_SKEW_MS_MAX).then_some("runs twice with one key")
     }
 }
 
@@ -271,5 +281,22 @@ impl Monitor {
 
     fn peer(&self, id: MemberId) -> Peer {
         self.peers.get(&id).copied().unwrap_or_default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn late_heartbeats_of_ended_processes_are_no_fault() {
+        let mut peer = Peer::default();
+        for (process, wall) in
+            [(3, 30_000), (1, 10_000), (3, 40_000), (2, 20_000), (1, 11_000), (3, 41_000)]
+        {
+            let heartbeat =
+                Heartbeat { process, wall, voted: [process, process + 1], ..Heartbeat::default() };
+            assert_eq!(peer.follow_process(&heartbeat), None, "at {wall}");
+        }
     }
 }
