@@ -236,6 +236,8 @@ impl Agreement {
                 if self.vote_state.may_propose(engine.index(), round) =>
             {
                 let block = self.block(&digest)?;
+                // Requests for its batches must not get their rivals from later blocks.
+                self.keep(round, Arc::clone(&block));
                 engine.on_proposal((self.me, round, digest), polka.as_ref(), true);
                 let ticket = if bug::active(Bug::ProposeBeforeSync) { 0 } else { turn.out.sync() };
                 turn.out.hold(

@@ -36,8 +36,13 @@ impl Fetcher {
         self.chunk_at = Some(now);
     }
 
-    pub(crate) fn on_outline(&mut self, from: MemberId, mut outline: Outline, pool: &Mempool) {
-        pool.batches().for_each(|batch| fill(&mut outline, batch));
+    pub(crate) fn on_outline<'a>(
+        &mut self,
+        from: MemberId,
+        mut outline: Outline,
+        known: impl Iterator<Item = &'a Arc<Batch>>,
+    ) {
+        known.for_each(|batch| fill(&mut outline, batch));
         self.outlines.insert(from, outline);
     }
 

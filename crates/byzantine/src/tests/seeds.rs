@@ -92,6 +92,11 @@ fn failure(seed: u64) -> Option<String> {
 }
 
 #[test]
+fn a_block_is_proposed_again_although_its_large_batch_has_a_rival() {
+    run(57, 2);
+}
+
+#[test]
 #[ignore = "long"]
 fn liars_and_faults_change_nothing() {
     let (first, mut failed) = (knob("SEED", 0), Vec::new());
