@@ -321,6 +321,16 @@ impl Machine {
         }
     }
 
+    /// Whether a table has corrupt keys with this first byte.
+    pub(crate) fn has_damage_in(&self, section: u8) -> bool {
+        match &self.process {
+            Some(process) => {
+                process.store.tables().iter().any(|it| it.durable().has_damage_in(section))
+            }
+            None => self.tables.iter().any(|it| it.has_damage_in(section)),
+        }
+    }
+
     /// Returns the journal of the stopped node.
     pub(crate) fn stopped_journal(&self) -> &MemoryDisk {
         &self.disk

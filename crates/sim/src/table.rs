@@ -134,6 +134,11 @@ impl Content {
         self.pairs.iter().any(|(key, value)| matches(key) || value.as_deref().is_some_and(&matches))
     }
 
+    /// Whether keys with this first byte are corrupt.
+    pub(crate) fn has_damage_in(&self, section: u8) -> bool {
+        self.damaged.iter().any(|it| it.from[..] < [section + 1][..] && [section][..] < it.to[..])
+    }
+
     /// Whether a full scan would find corruption.
     pub(crate) fn is_damaged(&self) -> bool {
         !self.damaged.is_empty() || self.outage.is_on()

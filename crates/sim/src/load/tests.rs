@@ -57,7 +57,7 @@ fn every_load_passes_with_a_correct_server_with_faults() {
             assert_eq!(result, Ok(()), "{name}, seed {seed}");
             assert!(tally.refused > 3 && tally.unknown > 3, "{name}, seed {seed}: {tally:?}");
             assert_eq!(tally.undecided, 0, "{name}, seed {seed}: {tally:?}");
-            let asks = name == "outcomes"
+            let asks = ["outcomes", "together"].contains(&name)
                 || seed % 2 == 1
                     && !["queues", "waits", "groups", "scans", "mixed"].contains(&name);
             assert_eq!(tally.outcomes > 3, asks, "{name}, seed {seed}: {tally:?}");

@@ -80,6 +80,10 @@ impl Members {
         self.all.get(&node).is_some_and(|member| !member.lies.is_empty())
     }
 
+    pub(crate) fn is_mute(&self, node: usize) -> bool {
+        self.all.get(&node).is_some_and(|member| member.lies.contains(&Lie::Mute))
+    }
+
     fn process(&mut self, node: usize) -> Option<&mut Process> {
         self.all.get_mut(&node)?.process.as_mut()
     }

@@ -219,6 +219,8 @@ impl World {
                 let damaged = self.machines[node].damage_table(seed);
                 self.machines[node].damaged |= damaged;
                 self.witness.has_lost_disk |= damaged;
+                self.witness.has_lost_batches |=
+                    self.machines[node].has_damage_in(super::rot::BACKLOG);
                 if down_us > 0 {
                     self.stop(node, End::PowerLoss, down_us);
                 }

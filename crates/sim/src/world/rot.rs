@@ -17,7 +17,7 @@ const SCRUB_INSPECTIONS: u64 = 40;
 const RECORDS: u8 = 0x80;
 const TRANSACTIONS: u8 = 0x81;
 const VERSION_VECTOR: u8 = 0x83;
-const BACKLOG: u8 = 0x84;
+pub(super) const BACKLOG: u8 = 0x84;
 const TIMESTAMPS: u8 = 0x87;
 
 impl World {

@@ -103,7 +103,11 @@ impl World {
         for own in &statuses {
             let survey = self.survey(own, &statuses, false);
             let found = problems(&survey).into_iter().filter(|it| !self.has_lasting_cause(it));
-            all.extend(found.map(|it| it.what).chain(readiness::ready(own, &survey)));
+            all.extend(found.map(|it| it.what));
+            // A mute liar does not request the blocks that it lacks, and rightly calls itself behind.
+            let mut own = own.clone();
+            own.byzantine.retain(|_| !self.byzantine.is_mute(own.node as usize - 1));
+            all.extend(readiness::ready(&own, &survey));
         }
         all
     }

@@ -145,7 +145,9 @@ fn each_load_meets_its_faults() {
     for load in &EventualLoad::NAMES[1..] {
         let (options, mut stats) =
             (Options { load: Some(load), faults_us: 10 * SECOND, ..options() }, Stats::default());
-        (4..8).for_each(|seed| stats.add(&run_sound(seed, &options)));
+        for seed in [4, 5, 6, 7, 11] {
+            stats.add(&run_sound(seed, &options));
+        }
         let expected = match *load {
             "prolonged" => "adoptions from retired replicas",
             "clocks" => "clock step",

@@ -98,7 +98,7 @@ fn clusters_keep_their_promises() {
         "write given up by a question",
         "snapshot begun anew after a stall",
         "snapshot replaced by another",
-        "damaged table given up",
+        "state asked for",
         "damaged leader handed over",
         "link broken by damage",
         "link broken by a gap",
@@ -623,6 +623,44 @@ fn an_undo_ends_in_an_idle_target() {
     assert_sound(&run_seed(53, &options));
 }
 
+/// Rare paths that few seeds reach unless their faults are limited to bit rot and crashes.
+const OF_DAMAGE: [&str; 6] = [
+    "read error passed",
+    "damaged table given up",
+    "damaged table found at a start",
+    "journal gap filled from a peer",
+    "eventual keys repaired from a peer",
+    "eventual elements repaired from a peer",
+];
+
+#[test]
+#[ignore = "long"]
+fn bit_rot_reaches_each_kind_of_repair() {
+    let mut reached = Reached::default();
+    for (load, seed) in
+        [(None, 3), (Some("merges"), 0), (Some("collections"), 0), (Some("collections"), 4)]
+    {
+        let options = Options {
+            nodes: Some(3),
+            kinds: vec![Kind::Rot, Kind::Crash],
+            eventual: load.is_some(),
+            load,
+            faults_us: 8 * SECOND,
+            ..Options::default()
+        };
+        let outcome = run_seed(seed, &options);
+        assert_sound(&outcome);
+        reached.add(&outcome.stats.reached);
+    }
+    let missing = reached.missing().map(RarePath::name).find(|it| OF_DAMAGE.contains(it));
+    assert_eq!(missing, None);
+}
+
+/// Rare paths that the node's tests cover. Simulated faults leave an intact copy of every key, and
+/// coordinators abort their own transactions.
+const OF_NODE_TESTS: [&str; 2] =
+    ["damaged eventual replica resumed", "undecided transaction aborted"];
+
 /// Rare paths that need an operator.
 const OF_OPERATORS: [&str; 1] = ["replica left alone"];
 
@@ -649,13 +687,20 @@ const OF_MIGRATIONS: [&str; 16] = [
 /// Asserts that every rare path was reached, except `seldom` and those of other modes.
 #[track_caller]
 fn assert_reaches_all_but(reached: &Reached, seldom: &[&str]) {
-    let missing = reached.missing().map(RarePath::name);
-    let missing = missing.filter(|name| !OF_GROWTH.contains(name) && !OF_SPANS.contains(name));
+    let others = [
+        seldom,
+        &OF_GROWTH,
+        &OF_SPANS,
+        &OF_OPERATORS,
+        &OF_MIGRATIONS,
+        &OF_TOGETHER,
+        &OF_PIPELINES,
+        &OF_DAMAGE,
+        &OF_NODE_TESTS,
+    ]
+    .concat();
     let missing =
-        missing.filter(|name| !OF_OPERATORS.contains(name) && !OF_MIGRATIONS.contains(name));
-    let missing =
-        missing.filter(|name| !OF_TOGETHER.contains(name) && !OF_PIPELINES.contains(name));
-    let missing: Vec<_> = missing.filter(|name| !seldom.contains(name)).collect();
+        Vec::from_iter(reached.missing().map(RarePath::name).filter(|it| !others.contains(it)));
     assert!(missing.is_empty(), "not reached: {missing:?}");
 }
 
@@ -693,6 +738,7 @@ fn seeds_that_found_bugs_stay_sound() {
         "journal write under way replaced",
         "stale rejection ignored",
         "hand-over refused while lost",
+        "snapshot kept the log",
         "snapshot shorter than the log",
         "follower stayed awake",
         "rebuild waited for a flush",
