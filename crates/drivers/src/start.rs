@@ -294,7 +294,9 @@ impl<'a> Start<'a> {
                     records.state = state;
                     self.open_log(shard, mark, &records, false).ok()
                 });
-                let Some(log) = log else { return Err(StartError::Incomplete { shard, defect }) };
+                let Some(log) = log else {
+                    return self.plan_sole(shard, defect, records.entries, plan);
+                };
                 plan.lost.push((shard, defect));
                 log
             }
@@ -309,6 +311,32 @@ impl<'a> Start<'a> {
         let state = ((is_lost || is_copied) && !state.is_empty()).then_some(Body::State(state));
         let entries = entries.into_iter().filter(|_| is_copied).map(Body::Entry);
         plan.records.extend(state.into_iter().chain(entries).map(|body| Record { shard, body }));
+        Ok(())
+    }
+
+    /// Handles an incomplete replica that no other node can repair.
+    fn plan_sole(
+        &self,
+        shard: ShardId,
+        defect: Defect,
+        entries: Vec<Entry>,
+        plan: &mut Plan,
+    ) -> Result<(), StartError> {
+        let map = self.config.cluster.as_ref().and_then(|it| it.map.as_ref());
+        if !self.config.is_founding() && map.is_some_and(|it| !it.shards_in_use().contains(&shard))
+        {
+            // An empty state records the replica's removal.
+            plan.records.push(Record { shard, body: Body::State(Vec::new()) });
+        } else if self.damaged.is_some() {
+            plan.sole.push(SoleReplica {
+                shard,
+                entries,
+                defect: Some(defect),
+                has_learners: false,
+            });
+        } else {
+            return Err(StartError::Incomplete { shard, defect });
+        }
         Ok(())
     }
 

@@ -184,3 +184,21 @@ fn a_member_does_not_give_up_the_only_replica_of_a_shard() {
     assert_eq!(refusal(&member(3, &[(1, ReplicaSet::of_first(1))]), disk.clone()).0, 1);
     assert_eq!(start(&member(3, &[]), &mut disk, &Empty::default(), &[]).unwrap().0.len(), 2);
 }
+
+#[test]
+fn an_unused_shard_does_not_keep_its_only_voter_from_starting() {
+    let records = only_replica(None, 1, 1, Checkpoint::default(), 0).unwrap();
+    let mut disk = written(|journal| _ = journal.append(&records, true).unwrap());
+    let member = |shards| {
+        let spaces = vec![Space { shards, replicas: 3, ..Space::default() }];
+        let map = ClusterMap { version: 7, meta: 2, spaces, ..ClusterMap::default() };
+        config(Some(Cluster { map: Some(Box::new(map)), ..of_three() }))
+    };
+    assert!(start(&member(2), &mut disk, &Empty::default(), &[1]).is_err());
+    for unreadable in [&[1][..], &[]] {
+        assert_eq!(
+            start(&member(1), &mut disk, &Empty::default(), unreadable).unwrap(),
+            (vec![], vec![])
+        );
+    }
+}
