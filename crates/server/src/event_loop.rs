@@ -43,6 +43,10 @@ use tokio::sync::{Notify, oneshot};
 /// At the bound: the rest stays in the socket.
 const READ_BYTES: usize = 64 << 10;
 
+/// Consecutive reads of one client's socket.
+/// At the bound: other clients and the links have their turn.
+const READS_MAX: usize = 16;
+
 /// How long a closing client may stall its remaining replies before it is disconnected.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -709,12 +713,14 @@ impl Shared {
         conn: ConnId,
         client: &Client,
     ) -> Poll<bool> {
-        while std::task::ready!(self.poll_read(context, reader, conn, client)) {
-            if !self.wants_input(conn, client) || !client.unsent.borrow().is_empty() {
-                return Poll::Ready(true);
+        for _ in 0..READS_MAX {
+            let is_alive = std::task::ready!(self.poll_read(context, reader, conn, client));
+            if !is_alive || !self.wants_input(conn, client) || !client.unsent.borrow().is_empty() {
+                return Poll::Ready(is_alive);
             }
         }
-        Poll::Ready(false)
+        // Unlike a plain wake-up, this lets the runtime poll its sockets and timers first.
+        std::pin::pin!(tokio::task::yield_now()).poll(context).map(|()| true)
     }
 
     fn wants_input(&self, conn: ConnId, client: &Client) -> bool {
