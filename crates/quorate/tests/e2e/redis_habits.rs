@@ -240,3 +240,31 @@ fn a_deny_list_for_redis_also_denies_quorate() {
     assert_eq!(denied, [true, true, false, false]);
     assert!(log.contains("user a, user b") && !log.contains("unsupported"), "{log}");
 }
+
+#[test]
+fn the_rules_of_the_default_user_end_with_their_line() {
+    let place = Place::new();
+    let first = place.start("a", &[]);
+    let token = token(&first, "");
+    let flags = format!(
+        "--port PORT --stateless --peer-listen {} --join {} --token {} --requirepass b",
+        free_address(),
+        token.address,
+        token.token
+    );
+    for (line, works) in [
+        ("user default on >a >b +@all", [true, true, true]),
+        ("user default on nopass +@all", [false, true, true]),
+        ("user default off", [false, false, false]),
+        ("user default on nopass +@all -dbsize", [false, true, false]),
+        ("", [false, true, true]),
+    ] {
+        let (node, log) = serve(&place, line, &flags);
+        let (_node, mut client) = node.expect(&log);
+        assert_eq!(
+            ["AUTH a", "AUTH b", "DBSIZE"].map(|it| !client.line(it).is_error()),
+            works,
+            "{line}"
+        );
+    }
+}

@@ -13,6 +13,9 @@ use std::collections::BTreeMap;
 
 const DEFAULT: &str = "default";
 
+/// In the record if the default user's line has passwords, which then end with that line.
+const OWN_PASSWORDS: &str = "default-passwords";
+
 /// The rules of each user, as `ACL LIST` shows them.
 type Lines = BTreeMap<String, String>;
 
@@ -49,21 +52,27 @@ pub(super) fn apply(
         }
     }
     let before = stored(node)?;
+    let had_passwords = record.has(OWN_PASSWORDS, "");
     for (name, user) in changed.into_iter().filter(|it| before.get(it.0) != Some(&line_of(it.1))) {
-        let (mut rules, mut reset) = (rules_of(user), "reset");
-        if in_cluster && *user != config.redis.users[name] {
+        let mut rules = rules_of(user);
+        let stored_passwords = before.get(name).map_or_else(Vec::new, |it| passwords(it));
+        if in_cluster
+            && *user != config.redis.users[name]
+            && !had_passwords
+            && !stored_passwords.is_empty()
+        {
             // Its password is that of `requirepass`, which may be outdated, and has its own rule.
             rules.retain(|it| !it.starts_with('#'));
-            reset = "resetkeys resetchannels clearselectors -@all";
+            rules.extend(stored_passwords);
         }
-        let words = ["ACL", "SETUSER", name]
-            .into_iter()
-            .chain(reset.split(' '))
-            .chain(rules.iter().map(String::as_str));
-        ask(node, &Vec::from_iter(words))
+        replace(node, name, &rules)
             .map_err(|why| format!("cannot apply the user '{name}': {why}"))?;
     }
     users.keys().for_each(|name| record.insert(&key(name), &written(name)));
+    match config.redis.users.get(DEFAULT).filter(|it| !it.digests.is_empty()) {
+        Some(_) => record.insert(OWN_PASSWORDS, ""),
+        None => record.remove(OWN_PASSWORDS),
+    }
     let removed = record
         .names()
         .filter_map(|it| it.strip_prefix("user "))
@@ -76,6 +85,16 @@ pub(super) fn apply(
             Some(line) if !in_cluster || record.has(&key(&name), line) => {
                 remove(node, &name, config)
                     .map_err(|why| format!("cannot remove the user '{name}': {why}"))?;
+            }
+            Some(line)
+                if name == DEFAULT
+                    && config.password.is_some()
+                    && record.has(&key(&name), &with_nopass(line)) =>
+            {
+                replace(node, DEFAULT, &all_rights(passwords(line)))?;
+                tracing::warn!(
+                    "no directive defines the user '{name}' any more, so it has all rights"
+                );
             }
             Some(_) => {
                 tracing::warn!("the user '{name}' stays, since it differs from its removed line");
@@ -137,6 +156,28 @@ fn line_of(user: &User) -> String {
     rules_of(user).join(" ")
 }
 
+fn passwords(line: &str) -> Vec<String> {
+    line.split(' ').filter(|it| it.starts_with('#')).map(String::from).collect()
+}
+
+/// Returns a stored line as it is written beside `requirepass`.
+fn with_nopass(line: &str) -> String {
+    let mut rules = Vec::from_iter(line.split(' ').filter(|it| !it.starts_with('#')));
+    rules.insert(1, "nopass");
+    rules.join(" ")
+}
+
+fn all_rights(mut passwords: Vec<String>) -> Vec<String> {
+    passwords.extend(["on", "~*", "&*", "+@all"].map(String::from));
+    passwords
+}
+
+fn replace(node: &mut Trusted, name: &str, rules: &[String]) -> Result<(), String> {
+    let words =
+        ["ACL", "SETUSER", name, "reset"].into_iter().chain(rules.iter().map(String::as_str));
+    ask(node, &Vec::from_iter(words)).map(drop)
+}
+
 fn stored(node: &mut Trusted) -> Result<Lines, String> {
     let lines = texts(&ask(node, &["ACL", "LIST"])?);
     let users = lines.iter().filter_map(|it| it.strip_prefix("user ")?.split_once(' '));
@@ -163,8 +204,7 @@ fn remove(node: &mut Trusted, name: &str, config: &Config) -> Result<(), String>
     let result = match (name, &config.password) {
         (DEFAULT, None) => "keeps its rules until ACL SETUSER",
         (DEFAULT, Some(password)) => {
-            let hashed = format!("#{}", password.digest);
-            ask(node, &["ACL", "SETUSER", DEFAULT, "reset", "on", &hashed, "~*", "&*", "+@all"])?;
+            replace(node, DEFAULT, &all_rights(vec![format!("#{}", password.digest)]))?;
             "has all rights and the password of requirepass"
         }
         _ => ask(node, &["ACL", "DELUSER", name]).map(|_| "was deleted")?,
