@@ -2,7 +2,9 @@
 
 mod journal;
 
-pub use journal::{BLOCKS, OpenError, SpaceJournal, can_vote_with, read_journal, repair_journal};
+pub use journal::{
+    BLOCKS, OpenError, SpaceJournal, can_vote_with, read_journal, repair_journal, take_key,
+};
 
 use quorate_base::Time;
 use quorate_base::hex::hex;

@@ -107,6 +107,7 @@ fn run(args: &CheckArgs) -> Result<Report, Failure> {
         .iter()
         .map(Finding::to_string)
         .chain(crate::ledger_key::fault(dir))
+        .chain(crate::redis_directives::record::fault(dir))
         .collect();
     let has_outage = inspection.findings.iter().any(|it| matches!(it, Finding::Unreadable(_)));
     let mut report = Report { is_member, files, has_outage, ..Report::default() };
@@ -180,6 +181,7 @@ fn run(args: &CheckArgs) -> Result<Report, Failure> {
             .files
             .push("the node is a member of a byzantine space, but has no files of one".into());
     }
+    check_openable(dir, &mut scrubber, &mut report);
     report.salvaged = match (target, &args.salvage) {
         (Some(target), _) => Some(target.finish(has_byzantine)?),
         (None, Some(new)) => {
@@ -194,6 +196,16 @@ fn run(args: &CheckArgs) -> Result<Report, Failure> {
         (None, None) => None,
     };
     Ok(report)
+}
+
+/// Other damage explains a file that cannot be opened, and has its own advice.
+fn check_openable(dir: &Path, scrubber: &mut Scrubber, report: &mut Report) {
+    if report.is_intact() {
+        report
+            .files
+            .extend(["root", "store"].iter().flat_map(|it| scrubber.unopenable(&dir.join(it))));
+        report.has_outage = !report.is_intact();
+    }
 }
 
 fn check_rollback(args: &CheckArgs, report: &mut Report) -> Result<(), Failure> {

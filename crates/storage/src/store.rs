@@ -241,6 +241,12 @@ impl Store {
         Ok((Self { dir, shared, shards: RwLock::new(shards) }, damaged))
     }
 
+    /// Whether `shard` was opened although its pointer file does not name its generation.
+    pub fn has_wrong_pointer(&self, shard: ShardId) -> bool {
+        let stored = files::read_pointer(&self.dir.join(shard.to_string())).ok().flatten();
+        self.shard(shard).pointed().is_some_and(|opened| stored != Some(opened))
+    }
+
     /// Removes the generations that [`Store::open_intact`] did not open. Returns the shards whose
     /// pointer had to be rebuilt.
     pub fn remove_leftovers(&self) -> Result<Vec<ShardId>, StoreError> {

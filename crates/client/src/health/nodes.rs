@@ -16,6 +16,9 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The journal sync latency above which a disk is reported as slow.
 const SYNC_US_MAX: u64 = 500_000;
 
+const DIFFERS: &str = "it has differed from the other replicas, and is repaired only if most of \
+     them agree; start any that are down, or restore a backup. Its log names the shard";
+
 const REPAIRS: &str = "it repairs itself if another replica has the right data, which may need \
      an upgrade to be finished on all nodes; if none has, restore a \
      backup, or salvage an only replica with `quorate check DIR --salvage NEW_DIR`. Check its disk and \
@@ -170,7 +173,16 @@ fn of_replicas(facts: &NodeStatus, new: &BTreeSet<(ShardId, NodeId)>, found: &mu
         let is_damage = [ReplicaState::Damaged, ReplicaState::Degraded]
             .map(ReplicaState::name)
             .contains(&state);
-        let advice = if is_damage { REPAIRS } else { CATCHES_UP };
+        let differs = |it: &ShardStatus| {
+            it.state == ReplicaState::Degraded && it.state.name() == state && it.differences > 0
+        };
+        let advice = if facts.shards.iter().any(differs) {
+            DIFFERS
+        } else if is_damage {
+            REPAIRS
+        } else {
+            CATCHES_UP
+        };
         let what = format!("{}: {} {state}", called(&[facts.node]), count(number, "replica"));
         found.push(Problem::new(Degraded, &[facts.node], what, advice));
     }

@@ -99,8 +99,7 @@ impl<D: Disk> SpaceJournal<D> {
         let (mut journal, recovered) = read_journal(&mut disk)?.open(disk, options)?;
         let key = recovered.shards.get(&KEY).ok_or(OpenError::Lost)?;
         let record = Record { shard: KEY, body: Body::State(key.state.clone()) };
-        let key = key.state.strip_prefix(&[FORMAT]).and_then(|seed| seed.try_into().ok());
-        let key = key.ok_or(OpenError::NewerFormat)?;
+        let key = decode_key(&key.state).ok_or(OpenError::NewerFormat)?;
         journal.keep_root(RootDetail::Position)?;
         // Trimming ignores these until they are written again. It follows a flush, and so a sync.
         let cut_off = recovered.cut_off.get(&BLOCKS).into_iter().flatten();
@@ -230,6 +229,15 @@ pub fn read_journal<D: Disk>(disk: &mut D) -> Result<Contents, JournalError> {
         return Contents::read(disk, Expected::Root);
     }
     Ok(contents)
+}
+
+/// Takes the seed of the member's private key.
+pub fn take_key(journal: &mut Contents) -> Option<[u8; 32]> {
+    decode_key(&journal.take(KEY, 0).0.state)
+}
+
+fn decode_key(state: &[u8]) -> Option<[u8; 32]> {
+    state.strip_prefix(&[FORMAT])?.try_into().ok()
 }
 
 /// Whether a journal, damaged or not, has the key and the latest votes.

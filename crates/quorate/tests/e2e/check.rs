@@ -408,6 +408,7 @@ fn a_node_without_its_journal_refuses_writes_and_can_be_backed_up() {
     crate::support::eventually("writes are refused", || {
         client.line("SET k 1").is_error().then_some(())
     });
+    assert!(client.line("DEL k").is_error());
     assert_eq!(client.line("GET k").text(), "1");
     let output = quorate()
         .args(["backup", "create", "--at", &node.address.to_string()])
@@ -431,6 +432,26 @@ fn a_truncated_ledger_key_is_damage() {
             && String::from_utf8_lossy(&output.stdout).contains("ledger.key"),
         "{output:?}"
     );
+}
+
+#[test]
+fn a_wrong_pointer_and_a_file_that_cannot_be_opened_are_damage() {
+    let place = crate::support::members::Place::new();
+    let mut node = place.start("a", &["--shards", "1"]);
+    run(&mut node.client(), "SET k 1");
+    node.terminate();
+    let expect = |fault| {
+        let output = quorate().arg("check").arg(place.data("a")).output().unwrap();
+        assert!(
+            output.status.code() == Some(3)
+                && String::from_utf8_lossy(&output.stdout).contains(fault),
+            "{output:?}"
+        );
+    };
+    std::os::unix::fs::symlink("loop", place.data("a/root/loop")).unwrap();
+    expect("cannot open");
+    std::fs::write(place.data("a/store/0/pointer"), "x").unwrap();
+    expect("pointer file is damaged");
 }
 
 #[test]

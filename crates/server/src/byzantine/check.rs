@@ -3,8 +3,8 @@
 use super::directory::{CHARTER, LocalMember, STORE};
 use super::{accepted, charter_file};
 use quorate_base::Index;
-use quorate_byzantine::{last_entry_of, stored_charter};
-use quorate_drivers::byzantine::{BLOCKS, can_vote_with};
+use quorate_byzantine::{SecretKey, last_entry_of, stored_charter};
+use quorate_drivers::byzantine::{BLOCKS, can_vote_with, take_key};
 use quorate_drivers::salvage::Continuation;
 use quorate_storage::journal::{Contents, Shortfall};
 use quorate_storage::store::Store;
@@ -28,8 +28,13 @@ pub(crate) fn faults(directory: &Path, mut journal: Contents, checkpoint: Index)
     } else if let Some(entry) = Continuation::new(records.entries, applied).gap() {
         note(format!("neither the table nor the journal has block {}", entry / 2));
     }
-    if let Err(error) = LocalMember::read(directory) {
-        note(format!("the member file is unreadable: {error}"));
+    let key = take_key(&mut journal).map(|seed| SecretKey::new(&seed).public());
+    match LocalMember::read(directory).map(|it| charter_file::parse_key(&it.key).ok()) {
+        Err(error) => note(format!("the member file is unreadable: {error}")),
+        Ok(stored) if key.is_some() && stored != key => note(
+            "member.json has a wrong key; delete it, and `quorate space key` rewrites it".into(),
+        ),
+        Ok(_) => {}
     }
     if shards.contains(&BLOCKS) || accepted::exists(directory) {
         match accepted::read(directory).map(|it| it.faulty) {
@@ -86,6 +91,8 @@ mod tests {
         assert_eq!(count(), 0, "a member needs no charter before it accepts one");
         std::fs::create_dir(space.join(STORE)).unwrap();
         assert_eq!(count(), 1);
+        LocalMember::write(&space, SecretKey::new(&[1; 32]).public(), 1).unwrap();
+        assert_eq!(count(), 2);
         std::fs::remove_file(space.join("member.json")).unwrap();
         assert_eq!(count(), 2);
         std::fs::remove_dir_all(space.join(JOURNAL)).unwrap();

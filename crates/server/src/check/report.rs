@@ -23,7 +23,7 @@ pub(super) struct Report {
     pub(super) is_member: Option<bool>,
     /// A standalone node does not start without a journal.
     pub(super) lacks_journal: bool,
-    /// The device cannot read large parts of the journal, so the node does not start.
+    /// The device cannot open a file or read large parts of the journal, so the node does not start.
     pub(super) has_outage: bool,
     pub(super) is_rolled_back: bool,
     pub(super) has_byzantine_damage: bool,

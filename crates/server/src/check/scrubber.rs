@@ -2,10 +2,12 @@
 
 use crate::read_errors::{PATIENCE, PAUSE};
 use quorate_base::ShardId;
+use quorate_storage::journal::is_device_error;
 use quorate_storage::store::{Store, StoreError, StoreOptions};
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Instant;
+use std::{fs, io};
 
 /// The tables that could not be opened.
 type Unopened = BTreeMap<ShardId, StoreError>;
@@ -58,10 +60,26 @@ impl Scrubber {
                 failed.extend(error.is_device_error().then(|| error.to_string()));
                 faults.insert(error.to_string());
             });
+            if store.has_wrong_pointer(shard) {
+                faults.insert("its pointer file is damaged; the next start rewrites it".into());
+            }
             (failed, (faults, size))
         });
         *bytes += size;
         faults
+    }
+
+    /// Describes the files below `dir` that cannot be opened. A start fails even at some that have a copy.
+    pub(super) fn unopenable(&mut self, dir: &Path) -> BTreeSet<String> {
+        self.repeat(|| {
+            let mut errors = Vec::new();
+            open_all(dir, &mut errors);
+            let describe = |(path, error): &(PathBuf, io::Error)| {
+                format!("cannot open {}: {error}", path.display())
+            };
+            let passing = errors.iter().filter(|it| is_device_error(&it.1));
+            (passing.map(describe).collect(), errors.iter().map(describe).collect())
+        })
     }
 
     /// Repeats `attempt`, which also returns its failed reads, until none fails or the deadline has passed.
@@ -94,6 +112,18 @@ mod tests {
             let mut failures = failures.into_iter().map(String::from);
             scrubber.repeat(|| (BTreeSet::from_iter(failures.next()), ()));
             assert_eq!(scrubber.is_unsteady(), is_unsteady);
+        }
+    }
+}
+
+fn open_all(dir: &Path, errors: &mut Vec<(PathBuf, io::Error)>) {
+    for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
+        match fs::File::open(entry.path()) {
+            Err(error) => errors.push((entry.path(), error)),
+            Ok(_) if entry.file_type().is_ok_and(|it| it.is_dir()) => {
+                open_all(&entry.path(), errors)
+            }
+            Ok(_) => {}
         }
     }
 }

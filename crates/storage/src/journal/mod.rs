@@ -376,7 +376,7 @@ impl<D: Disk> Journal<D> {
         let prepared: u64 = self.prepared.iter().map(|p| p.bytes.saturating_sub(overhead)).sum();
         let disk_free_bytes = match self.disk.free_bytes() {
             Err(error) if error.kind() == io::ErrorKind::NotFound => 0,
-            _ if self.lacks_segment => 0,
+            _ if self.lacks_segment => return Ok(Room { prepared_bytes: 0, disk_free_bytes: 0 }),
             free => free.map_err(|e| self.error("checking the free space of", 0, e))?,
         };
         Ok(Room { prepared_bytes: in_current + prepared, disk_free_bytes })
