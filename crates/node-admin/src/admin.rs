@@ -23,13 +23,17 @@ pub struct Admin {
 }
 
 impl Admin {
-    /// Returns when a question to other workers or nodes next needs a tick.
+    #[inline]
+    pub fn early_questions_deadline(&self) -> Option<Millis> {
+        self.early_questions.deadline()
+    }
+
+    /// Returns when a question to other nodes next needs a tick.
     #[inline]
     pub fn deadline(&self) -> Option<Millis> {
-        self.early_questions
+        self.inquiries
             .deadline()
             .into_iter()
-            .chain(self.inquiries.deadline())
             .chain(self.relays.deadline())
             .chain(self.announce_at)
             .min()

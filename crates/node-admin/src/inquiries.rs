@@ -22,11 +22,10 @@ use quorate_protocol::ids::{ConnId, ReplyId, WorkerId};
 use quorate_protocol::message::TrackingOptions;
 use quorate_protocol::message::{Answer, ClientFilter, Message, Question};
 use quorate_protocol::peer::Address;
-use quorate_protocol::peer::inquiry::CALLS;
 use quorate_protocol::peer::inquiry::{
-    FLUSH, InquiryMessage, KILL, LIST, LOAD, OFFER, RECEIVERS, SHARD_RECEIVERS, WANT,
+    CALLS, FLUSH, InquiryMessage, KILL, LIST, LOAD, MONITORED, OFFER, RECEIVERS, SHARD_RECEIVERS,
+    SHARE, SLOW, STEP_DOWN, TARGET, TARGET_LEFT, WANT,
 };
-use quorate_protocol::peer::inquiry::{MONITORED, SHARE, SLOW, STEP_DOWN};
 use quorate_protocol::peer::message::PeerMessage;
 use quorate_protocol::request::Args;
 use quorate_resp::{Proto, Reply};
@@ -63,8 +62,8 @@ pub(crate) enum Total {
     Lines(String),
     Digest(String),
     Ok,
-    /// The options of `CLIENT TRACKING`, and whether another node has their `REDIRECT` target.
-    Redirect(TrackingOptions, bool),
+    /// The options of `CLIENT TRACKING`, and the other node that has their `REDIRECT` target.
+    Redirect(TrackingOptions, Option<NodeId>),
     /// The question that waits for the counts of forwarded commands.
     Calls(Box<Question>),
 }
@@ -90,7 +89,7 @@ impl Total {
             Self::Found(0) => reply.error(b"ERR No such client"),
             Self::Found(_) | Self::Ok => reply.ok(),
             // `finish` continues these commands.
-            Self::Redirect(_, true) | Self::Calls(_) => {}
+            Self::Redirect(_, Some(_)) | Self::Calls(_) => {}
             Self::Redirect(..) => reply.error(tracking::NO_REDIRECT.as_bytes()),
             Self::Lines(text) => reply.verbatim("txt", text),
             Self::Digest(sha) => reply.bulk(sha.as_bytes()),
@@ -152,7 +151,25 @@ pub fn on_peer_up(worker: &mut WorkerState, node: NodeId) {
 }
 
 pub fn on_peer_down(worker: &mut WorkerState, node: NodeId) {
-    worker.admin.inquiries.running.values_mut().for_each(|it| _ = it.missing.remove(&node));
+    for inquiry in worker.admin.inquiries.running.values_mut() {
+        inquiry.missing.remove(&node);
+        if let Total::Redirect(_, found) = &mut inquiry.total {
+            found.take_if(|it| *it == node);
+        }
+    }
+    tick(worker);
+}
+
+/// Fails the `CLIENT TRACKING` commands whose target has left while other nodes had yet to answer.
+pub(crate) fn on_target_left(worker: &mut WorkerState, id: ConnId) {
+    for inquiry in worker.admin.inquiries.running.values_mut() {
+        if let Total::Redirect(options, node) = &mut inquiry.total
+            && options.redirect == id
+        {
+            *node = None;
+            inquiry.missing.clear();
+        }
+    }
     tick(worker);
 }
 
@@ -193,7 +210,7 @@ pub fn on_message(worker: &mut WorkerState, from: NodeId, message: InquiryMessag
             match &mut inquiry.total {
                 Total::Count(sum) | Total::Found(sum) => *sum = sum.saturating_add(count),
                 Total::Lines(lines) => *lines += &String::from_utf8_lossy(&text),
-                Total::Redirect(_, exists) => *exists |= !text.is_empty(),
+                Total::Redirect(_, node) => *node = node.or((count > 0).then_some(from)),
                 Total::Calls(_) => {
                     crate::forwarded_calls::add(&mut worker.cx, &String::from_utf8_lossy(&text));
                 }
@@ -208,6 +225,7 @@ pub fn on_message(worker: &mut WorkerState, from: NodeId, message: InquiryMessag
 
 /// Returns the question, if it is one for every worker.
 fn question(from: NodeId, words: &[&[u8]]) -> Option<Question> {
+    let client = |id: &[u8]| id.try_into().ok().map(u64::from_le_bytes).map(ConnId);
     Some(match *words {
         [LIST, filter] => Question::ClientList(ClientFilter::decode(filter)?),
         [KILL, filter] => Question::ClientKill(ClientFilter::decode(filter)?, false),
@@ -216,6 +234,8 @@ fn question(from: NodeId, words: &[&[u8]]) -> Option<Question> {
         [CALLS] => Question::CallsOf(from),
         [SHARE, ref settings @ ..] => Question::Share(shared_settings::decode(settings)?),
         [STEP_DOWN] => Question::StepDown,
+        [TARGET, id] => Question::RedirectTarget(client(id)?),
+        [TARGET_LEFT, id] => Question::RedirectTargetLeft(from, client(id)?),
         _ => return None,
     })
 }
@@ -268,8 +288,8 @@ fn finish(worker: &mut WorkerState, ticket: u64) {
     on_reply(worker, inquiry.conn, inquiry.reply_id, out);
     let Some(mut client) = worker.sessions.clients.connected.remove(&inquiry.conn) else { return };
     match inquiry.total {
-        Total::Redirect(options, true) => {
-            tracking::begin_redirected(worker, &mut client.conn, options);
+        Total::Redirect(options, Some(node)) => {
+            tracking::begin_redirected(worker, &mut client.conn, options, node);
         }
         Total::Calls(question) => {
             crate::forwarded_calls::on_collected(worker, &mut client.conn, &question);

@@ -23,6 +23,10 @@ const UNASSIGNED: Index = Index::MAX;
 pub struct Events {
     /// The value of `notify-keyspace-events`.
     pub classes: Classes,
+    /// Shards may hold events although `classes` is empty by now.
+    pub were_wanted: bool,
+    /// All events say which channels were enabled at the time of their write.
+    pub are_tagged: bool,
     held: Vec<Batch>,
     count: usize,
     /// `PUBLISH` commands of requests in flight, with their entries. No queue is empty.

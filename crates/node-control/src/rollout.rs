@@ -25,6 +25,7 @@ pub struct Rollouts {
     replies: Vec<HeldReply>,
     /// Workers of other nodes that wait for this one, and until when.
     askers: Vec<(Asker, Millis)>,
+    holds_confirmations: bool,
 }
 
 /// What waits for the other nodes.

@@ -133,6 +133,8 @@ pub struct Conn {
     /// Its user was deleted, although another of that name may exist.
     pub(crate) is_user_deleted: bool,
     pub(crate) pending_reads: PendingReads,
+    /// A client of another node redirects its invalidations here.
+    pub is_remote_target: bool,
     pub name: Vec<u8>,
     pub lib_name: Vec<u8>,
     pub lib_version: Vec<u8>,
@@ -360,6 +362,7 @@ impl Conn {
             logged_in: false,
             is_user_deleted: false,
             pending_reads: PendingReads::default(),
+            is_remote_target: false,
             name: Vec::new(),
             lib_name: Vec::new(),
             lib_version: Vec::new(),

@@ -63,7 +63,7 @@ pub fn follow_functions<H: SessionHost>(worker: &mut Stack<H>, known: &Known) {
     worker.cx.functions.known.version = known.version;
     worker.cx.functions.wide.clear();
     crate::byzantine::spaces::follow_reservations(worker);
-    handler::confirm_known(worker);
+    crate::users::revocations::drain(worker);
 }
 
 pub fn broadcast_definitions(worker: &mut Stack<impl SessionHost>, known: &Known) {

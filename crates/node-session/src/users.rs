@@ -5,4 +5,5 @@ pub mod denials;
 pub mod fetch;
 pub mod handler;
 pub mod pending_reads;
+pub mod revocations;
 pub mod rights;

@@ -561,6 +561,10 @@ pub enum Question {
     Share(Vec<(String, u64, String)>),
     /// Gives this node the last rank as Sentinel master.
     StepDown,
+    /// Marks this client as the `REDIRECT` target of another node's client.
+    RedirectTarget(ConnId),
+    /// That node's client, which was such a target, has left.
+    RedirectTargetLeft(NodeId, ConnId),
     /// Takes the counts of the commands of this node's clients.
     CallsOf(NodeId),
 }

@@ -18,6 +18,7 @@ use quorate_data::Keyspace;
 use quorate_node_context::context::Context;
 use quorate_node_control::membership::recovery::{recover_shard, recovery_lines};
 use quorate_node_executor::script::script_limits;
+use quorate_node_session::byzantine::search;
 use quorate_node_session::clients::description::client_line;
 use quorate_node_session::clients::monitors::set_monitor;
 use quorate_node_session::conn::{Conn, NEVER, Parked};
@@ -82,6 +83,15 @@ pub(crate) fn answer(
         }
         Question::Share(settings) => {
             shared_settings::merge(worker, settings);
+            Answer::Count(1)
+        }
+        Question::RedirectTarget(id) => {
+            let client = worker.sessions.clients.connected.get_mut(id);
+            Answer::Count(client.map(|it| it.conn.is_remote_target = true).is_some().into())
+        }
+        Question::RedirectTargetLeft(node, id) => {
+            inquiries::on_target_left(worker, *id);
+            notifier(worker).break_redirects(*node, Some(*id));
             Answer::Count(1)
         }
         Question::StepDown => {
@@ -210,7 +220,11 @@ pub(crate) fn conclude(
             }
         }
         Question::Unblock(..) => conn.reply().int(sum(&answers) as i64),
-        Question::Functions { reply, .. } => conclude_change(&mut worker.cx, conn, reply),
+        Question::Functions { reply, .. } => {
+            let is_checked = search::is_swap_unchecked(conn);
+            conclude_change(&mut worker.cx, conn, if is_checked { b"" } else { reply });
+            search::check_swap(worker, conn);
+        }
         Question::KeepScript(body) => {
             inquiries::reply(worker, conn, &[LOAD, body], Total::Digest(sha1_hex(body)));
         }
@@ -228,6 +242,8 @@ pub(crate) fn conclude(
         | Question::Unpause
         | Question::Share(_)
         | Question::StepDown
+        | Question::RedirectTarget(_)
+        | Question::RedirectTargetLeft(..)
         | Question::CallsOf(_)
         | Question::ForgetSlow
         | Question::ForgetDenials

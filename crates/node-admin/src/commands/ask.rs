@@ -9,7 +9,9 @@ use quorate_node_session::clients::departure;
 use quorate_node_session::clients::interruptions::Asker;
 use quorate_node_session::clients::lifecycle::put_back;
 use quorate_node_session::conn::{Conn, Parked};
+use quorate_node_session::definitions::follow_functions;
 use quorate_node_session::transaction::questions;
+use quorate_node_session::users::revocations;
 use quorate_protocol::event::Effect;
 use quorate_protocol::ids::NO_CONN;
 use quorate_protocol::ids::{JobId, WorkerId};
@@ -22,7 +24,7 @@ const CATCH_UP_MS: Millis = 1_000;
 /// How often deferred questions are retried.
 const RECHECK_MS: Millis = 10;
 
-/// Questions deferred during startup, at most one per client.
+/// Deferred questions, at most one per client.
 #[derive(Debug, Default)]
 pub struct EarlyQuestions {
     questions: Vec<(WorkerId, JobId, Question)>,
@@ -63,7 +65,7 @@ pub(crate) fn ask(worker: &mut WorkerState, conn: &mut Conn, question: &Question
     // The runtime is queried like one more worker.
     let runtime =
         matches!(question, Question::Status | Question::Info(_) | Question::Memory { .. });
-    if worker.cx.config.workers == 1 && !runtime && commands.is_empty() || conn.in_exec {
+    if worker.cx.config.workers == 1 && !runtime && !waits && commands.is_empty() || conn.in_exec {
         if question.changes() {
             worker.cx.turn.broadcast_question(&worker.cx.topology, question);
         }
@@ -147,8 +149,12 @@ pub fn end_interruptions(worker: &mut WorkerState) {
 }
 
 /// Whether the answer would count keys too soon after a restart, while replicas still wait to
-/// learn which journal entries are committed.
-fn is_too_early(worker: &WorkerState, question: &Question) -> bool {
+/// learn which journal entries are committed, or confirm a revocation that commands have yet to observe.
+fn is_too_early(worker: &mut WorkerState, question: &Question) -> bool {
+    if let Question::Functions { known, .. } = question {
+        follow_functions(worker, known);
+        return revocations::drain(worker);
+    }
     let is_behind = |local: &Shard| {
         let replica = local.replica.as_ref().filter(|replica| replica.is_here());
         replica.is_some_and(|replica| replica.applied_index < local.log.last_index())

@@ -190,7 +190,8 @@ fn set_shared(worker: &mut WorkerState, conn: &mut Conn, (name, value): (String,
 /// Applies the cluster-wide settings.
 pub(crate) fn follow_settings(worker: &mut WorkerState, settings: &SharedSettings) {
     worker.sessions.clients.settings = ClientSettings::new(settings);
-    let tags = worker.cx.topology.cluster_map().is_some_and(|map| map.has(Feature::EventTags));
+    let tags = !worker.cx.topology.in_cluster()
+        || worker.cx.topology.cluster_map().is_some_and(|map| map.has(Feature::EventTags));
     notifier(worker).set_events(event_classes(settings), tags);
     worker.sessions.notifications.listeners.by_address = dedupes_by_address(settings);
 }

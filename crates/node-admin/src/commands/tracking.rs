@@ -4,6 +4,7 @@ use crate::commands::ask::ask;
 use crate::commands::{ServerSpec, command};
 use crate::inquiries::{self, Total};
 use crate::layers::WorkerState;
+use quorate_base::ids::NodeId;
 use quorate_cluster::Feature;
 use quorate_data::command::flag;
 use quorate_data::parse::{integer, is_word};
@@ -11,10 +12,10 @@ use quorate_node_session::clients::description::redirect_of;
 use quorate_node_session::clients::memory;
 use quorate_node_session::conn::Conn;
 use quorate_node_session::handlers::notifier;
+use quorate_node_session::notify::tracking::TargetOwner;
 use quorate_protocol::ids::{ConnId, NO_CONN, WorkerId};
-use quorate_protocol::message::ClientFilter;
 use quorate_protocol::message::{Question, TrackingMode, TrackingOptions};
-use quorate_protocol::peer::inquiry::LIST;
+use quorate_protocol::peer::inquiry::TARGET;
 use quorate_resp::{ErrorReply, error_reply};
 use std::collections::BTreeSet;
 
@@ -165,14 +166,8 @@ pub(crate) fn conclude_tracking(
         notifier(worker).announce_tracking(conn);
         if !conn.in_exec && worker.cx.topology.all_know(&worker.cx.links, Feature::NumberedMessages)
         {
-            let filter =
-                ClientFilter { ids: Some(vec![options.redirect]), ..ClientFilter::default() };
-            inquiries::reply(
-                worker,
-                conn,
-                &[LIST, &filter.encode()],
-                Total::Redirect(options, false),
-            );
+            let id = options.redirect.0.to_le_bytes();
+            inquiries::reply(worker, conn, &[TARGET, &id], Total::Redirect(options, None));
             return conn.wait_for_last();
         }
         return conn.error(if worker.cx.topology.in_cluster() {
@@ -181,7 +176,7 @@ pub(crate) fn conclude_tracking(
             NO_REDIRECT
         });
     }
-    begin(worker, conn, options, Some(has_redirect.saturating_sub(1) as WorkerId));
+    begin(worker, conn, options, TargetOwner::Worker(has_redirect.saturating_sub(1) as WorkerId));
 }
 
 /// Enables tracking for a client whose `REDIRECT` target is at another node.
@@ -189,8 +184,9 @@ pub(crate) fn begin_redirected(
     worker: &mut WorkerState,
     conn: &mut Conn,
     options: TrackingOptions,
+    node: NodeId,
 ) {
-    begin(worker, conn, options, None);
+    begin(worker, conn, options, TargetOwner::Node(node));
     notifier(worker).announce_tracking(conn);
 }
 
@@ -198,7 +194,7 @@ fn begin(
     worker: &mut WorkerState,
     conn: &mut Conn,
     mut options: TrackingOptions,
-    redirect_worker: Option<WorkerId>,
+    target_owner: TargetOwner,
 ) {
     if options.mode == TrackingMode::Broadcast {
         if let Some(old) = &conn.tracking {
@@ -211,7 +207,7 @@ fn begin(
         options.prefixes.dedup();
     }
     conn.memory.prefixes = cost(&options);
-    notifier(worker).begin_tracking(conn, options, redirect_worker);
+    notifier(worker).begin_tracking(conn, options, target_owner);
 }
 
 pub(crate) const CACHING: ServerSpec = command("caching", 3, ANY, caching)

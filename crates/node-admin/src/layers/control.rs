@@ -1,13 +1,13 @@
 //! Passes the control layer's events to the layers above it.
 
-use crate::commands::{byzantine, sentinel};
+use crate::commands::{byzantine, config, sentinel};
 use crate::layers::{AllLayers, WorkerState};
 use quorate_cluster::ClusterMap;
 use quorate_data::watchers::Changes;
 use quorate_node_control::host::ControlHost;
 use quorate_node_control::rollout::Sequel;
 use quorate_node_router::transactions::recovery::settle_after_definitions;
-use quorate_node_session::clients::replies::on_reply;
+use quorate_node_session::byzantine::search::on_swapped;
 use quorate_node_session::databases::handler::{follow_numbers, tick_databases};
 use quorate_node_session::definitions::{follow_map_functions, reply_to_change};
 use quorate_node_session::notify::pubsub::end_forbidden_subscriptions;
@@ -39,6 +39,8 @@ impl ControlHost for AllLayers {
 
     fn on_map_applied(worker: &mut WorkerState, has_new_level: bool) {
         if has_new_level {
+            let settings = worker.cx.functions.known.definitions.settings.clone();
+            config::follow_settings(worker, &settings);
             follow_numbers(worker, worker.cx.databases.numbers);
         }
         tick_databases(worker);
@@ -61,9 +63,7 @@ impl ControlHost for AllLayers {
             Sequel::Change(conn, reply_id, answer) => {
                 reply_to_change(worker, conn, reply_id, &answer);
             }
-            Sequel::Swapped(conn, reply_id) => {
-                on_reply(worker, conn, reply_id, b"+OK\r\n".to_vec());
-            }
+            Sequel::Swapped(conn, reply_id) => on_swapped(worker, conn, reply_id),
             Sequel::Settle(id) => settle_after_definitions(worker, id),
         }
     }

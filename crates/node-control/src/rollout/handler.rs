@@ -38,16 +38,23 @@ pub fn on_confirmation_request(worker: &mut Stack<impl HasControl>, asker: Asker
     confirm_known(worker);
 }
 
-/// Confirms the versions that this worker knows by now.
-pub fn confirm_known(worker: &mut Stack<impl HasControl>) {
+/// Confirms the known versions, unless commands that were admitted under older ones are under way.
+pub fn confirm_unless(worker: &mut Stack<impl HasControl>, is_draining: bool) {
+    worker.control.rollouts.holds_confirmations = is_draining;
+    confirm_known(worker);
+}
+
+fn confirm_known(worker: &mut Stack<impl HasControl>) {
     let (known, now) = (worker.cx.functions.known.version, worker.cx.turn.now.mono);
     let (by, of) = (worker.cx.id, worker.cx.config.workers);
+    let holds = worker.control.rollouts.holds_confirmations;
     worker.control.rollouts.askers.retain(|(asker, until)| {
-        if asker.version <= known {
+        let confirms = asker.version <= known && !holds;
+        if confirms {
             let message = PeerMessage::KnowsVersion { version: known, by, of };
             worker.cx.links.post_in_order(asker.node, Address::Worker(asker.worker), message);
         }
-        asker.version > known && now < *until
+        !confirms && now < *until
     });
 }
 

@@ -66,8 +66,7 @@ impl Proposer<'_> {
     /// Collects the shards' events before their changes are proposed.
     #[inline]
     pub(crate) fn hold_events(&mut self, shards: &[ShardId]) {
-        let db = &self.shards.db;
-        if !db.wanted_events().classes.is_empty() || db.follows_changes() {
+        if self.events.were_wanted || self.shards.db.follows_changes() {
             self.take_events(shards);
         }
     }

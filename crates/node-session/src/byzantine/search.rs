@@ -27,6 +27,12 @@ pub(crate) const HAS_KEYS: &str = "ERR keys with this prefix exist, and a byzant
 pub(crate) const SWAP_HIDES_KEYS: &str = "ERR SWAPDB would hide keys that have the prefix of a byzantine \
                                space in database 0; rename or delete them first";
 
+const SWAP_HID_KEYS: &str = "ERR SWAPDB was executed, but hides keys with the prefix of a byzantine \
+    space that were written meanwhile; repeat it to swap back, and rename or delete them";
+
+const SWAP_UNCHECKED: &str = "ERR SWAPDB was executed, but the search for keys that it hides under \
+    the prefix of a byzantine space has failed";
+
 /// Applies `change`, which swaps two database numbers, unless it would hide keys under the prefix
 /// of a byzantine space.
 pub(crate) fn swap(
@@ -40,7 +46,7 @@ pub(crate) fn swap(
             if other != 0 && !worker.sessions.clients.byzantine.all.is_empty() =>
         {
             let database = worker.cx.databases.numbers.inside(other);
-            let places = worker
+            let places: Vec<_> = worker
                 .sessions
                 .clients
                 .byzantine
@@ -54,10 +60,36 @@ pub(crate) fn swap(
             } else {
                 change
             };
+            conn.byzantine.swapped = Some((conn.commands, places.clone()));
             search(worker, conn, places, Goal::Swap(change));
         }
         _ => submit_definitions(worker, conn, &change),
     }
+}
+
+/// Whether the client's current command is a swap that needs [`check_swap`] once it has succeeded.
+pub fn is_swap_unchecked(conn: &Conn) -> bool {
+    conn.byzantine.swapped.as_ref().is_some_and(|(command, _)| *command == conn.commands)
+}
+
+/// Replies to such a swap after a second search, because writes continued during the first.
+pub fn check_swap(worker: &mut Stack<impl SessionHost>, conn: &mut Conn) {
+    if is_swap_unchecked(conn)
+        && let Some((_, places)) = conn.byzantine.swapped.take()
+    {
+        search(worker, conn, places, Goal::CheckSwap);
+    }
+}
+
+/// Answers a cluster's client whose swap is in effect on all nodes.
+pub fn on_swapped(worker: &mut Stack<impl SessionHost>, id: ConnId, reply_id: ReplyId) {
+    if !worker.sessions.clients.conn(id).is_some_and(is_swap_unchecked) {
+        return on_reply(worker, id, reply_id, b"+OK\r\n".to_vec());
+    }
+    let mut client = worker.sessions.clients.connected.remove(&id).expect("it was just seen");
+    client.conn.output.fill(reply_id, Vec::new());
+    check_swap(worker, &mut client.conn);
+    put_back(worker, client);
 }
 
 pub fn search(
@@ -113,6 +145,12 @@ pub(crate) fn on_page(
 ) {
     let reply_id = search.reply_id;
     let cursor = match (page_of(page), &search.goal) {
+        (None, Goal::CheckSwap) => {
+            return on_reply(worker, id, reply_id, replies::error(SWAP_UNCHECKED));
+        }
+        (Some((_, [_, ..])), Goal::CheckSwap) => {
+            return on_reply(worker, id, reply_id, replies::error(SWAP_HID_KEYS));
+        }
         (None, _) => return on_reply(worker, id, reply_id, page.to_vec()),
         (Some((_, [_, ..])), Goal::Reserve { .. }) => {
             return on_reply(worker, id, reply_id, replies::error(HAS_KEYS));
@@ -139,7 +177,9 @@ pub(crate) fn finish(
     goal: Goal,
 ) {
     match (goal, worker.replicas.shards.db.map().meta()) {
-        (Goal::Reserve { .. }, None) => on_reply(worker, id, reply_id, b"+OK\r\n".to_vec()),
+        (Goal::Reserve { .. }, None) | (Goal::CheckSwap, _) => {
+            on_reply(worker, id, reply_id, b"+OK\r\n".to_vec())
+        }
         (Goal::Reserve { name, prefix }, Some(meta)) => {
             let change = Change::Reserve(name, prefix);
             let origin = Origin::Remote { worker: worker.cx.id, conn: id, reply_id };

@@ -39,14 +39,19 @@ pub struct Session {
     /// `QUORATE BYZANTINE OMIT`: commands on all keys skip these spaces.
     pub omits: bool,
     pub(crate) search: Option<Box<Search>>,
+    /// The number of a `SWAPDB` among the client's commands, and where it may hide keys.
+    pub(crate) swapped: Option<(u64, Places)>,
 }
+
+/// Internal databases, each with a prefix.
+pub(crate) type Places = Vec<(u8, Vec<u8>)>;
 
 /// A command that waits for a search of the keys that it would hide under a byzantine prefix.
 #[derive(Debug)]
 pub struct Search {
     pub(crate) reply_id: ReplyId,
-    /// The internal databases and prefixes that remain. The last one is being searched.
-    pub(crate) places: Vec<(u8, Vec<u8>)>,
+    /// The places that remain. The last one is being searched.
+    pub(crate) places: Places,
     pub(crate) goal: Goal,
 }
 
@@ -55,6 +60,7 @@ pub struct Search {
 pub enum Goal {
     Reserve { name: String, prefix: Vec<u8> },
     Swap(definitions::Change),
+    CheckSwap,
 }
 
 impl Session {

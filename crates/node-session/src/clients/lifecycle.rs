@@ -68,6 +68,9 @@ pub fn on_disconnected(worker: &mut Stack<impl SessionHost>, id: ConnId) {
     notifier(worker).unsubscribe_all(conn);
     end_monitor(worker, conn);
     notifier(worker).end_tracking(conn);
+    if conn.is_remote_target {
+        notifier(worker).announce_departure(id);
+    }
     if let Some(Parked::Job(job)) = conn.parked {
         cancel(worker, job);
     }

@@ -9,6 +9,7 @@ use crate::routing::discovery;
 use quorate_base::ShardId;
 use quorate_base::ids::NodeId;
 use quorate_base::slot::slot_of;
+use quorate_cluster::Feature;
 use quorate_cluster::ports::Port;
 use quorate_data::database;
 use quorate_data::events::{Classes, Event, Tags, Wanted};
@@ -97,7 +98,8 @@ pub fn show_events(
     events: &[(Vec<u8>, Vec<u8>)],
     mut audience: Audience,
 ) {
-    let classes = worker.cx.events.classes;
+    let [to_keyspace, to_keyevent] = [Classes::KEYSPACE, Classes::KEYEVENT]
+        .map(|it| worker.cx.events.are_tagged || worker.cx.events.classes.has(it));
     if !worker.sessions.notifications.pubsub.has_listeners() {
         return;
     }
@@ -108,10 +110,10 @@ pub fn show_events(
         let (inside, key) = database::split(key);
         let database =
             database.unwrap_or_else(|| worker.cx.databases.database_inside(inside).number);
-        if classes.has(Classes::KEYSPACE) && only != Some(b'E') {
+        if to_keyspace && only != Some(b'E') {
             publish_here(worker, false, &channel("keyspace", database, key), event, audience);
         }
-        if classes.has(Classes::KEYEVENT) && only != Some(b'K') {
+        if to_keyevent && only != Some(b'K') {
             publish_here(worker, false, &channel("keyevent", database, event), key, audience);
         }
     }
@@ -121,6 +123,9 @@ impl Notifier<'_> {
     /// Applies a new value of `notify-keyspace-events`. `tags` says that all nodes read tagged names.
     pub fn set_events(&mut self, classes: Classes, tags: bool) {
         self.events.classes = classes;
+        self.events.were_wanted |= !classes.is_empty();
+        // Older releases do not begin to tag when the level rises.
+        self.events.are_tagged = tags && self.topology.has(Feature::NumberedMessages);
         let classes = if tags { classes.noted_with_channels() } else { classes.noted() };
         self.shards.db.want_events(Wanted { classes, ..self.shards.db.wanted_events() });
     }

@@ -38,12 +38,19 @@ const ASK_AGAIN_MS: Millis = 500;
 /// At the bound: it is answered, and the client's cache is invalidated when they confirm.
 const CONFIRM_MS: Millis = 1_000;
 
+/// Where the target of `REDIRECT` is connected.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TargetOwner {
+    /// A worker of this node.
+    Worker(WorkerId),
+    Node(NodeId),
+}
+
 /// A connection's tracking state.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClientTracking {
     pub options: TrackingOptions,
-    /// The worker of the `REDIRECT` target; `None` if that is at another node.
-    redirect_worker: Option<WorkerId>,
+    target_owner: TargetOwner,
     /// The `REDIRECT` target has disconnected.
     pub is_broken: bool,
     /// `CLIENT CACHING` was sent for the next command.

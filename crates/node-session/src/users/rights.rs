@@ -94,9 +94,19 @@ pub(crate) fn follow_users(worker: &mut Stack<impl SessionHost>, new: &Definitio
         if !stays && awaits_reply {
             conn.access = Access::LoggedOut;
         }
+        // The author of the change cannot wait for its own reply.
+        let may_be_author = awaits_reply && conn.held.is_none() && conn.output.owed() <= 1;
+        let is_restricted = old.users.get(&conn.user) != new.users.get(&conn.user)
+            && !matches!(conn.access, Access::Free);
         worker.sessions.clients.connected.insert(id, client);
         if !stays && !awaits_reply {
             departure::kill(worker, id);
+        }
+        if (is_restricted || !stays)
+            && !may_be_author
+            && let Some(conn) = worker.sessions.clients.conn(id)
+        {
+            worker.sessions.revocations.add(conn, worker.cx.turn.now.mono);
         }
     }
 }

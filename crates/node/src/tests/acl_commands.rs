@@ -193,7 +193,9 @@ fn a_blocked_client_that_loses_permission_is_disconnected() {
     node.check(admin, "ACL SETUSER a on nopass ~* +@all", "+OK|");
     node.check(client, "AUTH a x", "+OK|");
     node.feed(client, b"BLPOP list 0\r\n");
-    node.check(admin, "ACL SETUSER a resetkeys", "+OK|");
+    node.run(admin, "ACL SETUSER a resetkeys");
+    node.advance(20);
+    assert_eq!(node.text(admin), "+OK|");
     assert!(node.is_closed(client));
     node.check(admin, "RPUSH list x", ":1|");
     node.check(admin, "LLEN list", ":1|");

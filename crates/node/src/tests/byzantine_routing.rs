@@ -215,3 +215,26 @@ fn sentinels_name_a_gateway_and_one_primary_lists_the_space() {
         assert_eq!(diverted, [false, true, false], "{line}");
     }
 }
+
+#[test]
+fn a_swap_reports_a_key_that_was_written_during_its_search() {
+    let mut outcomes = std::collections::BTreeSet::new();
+    for hops in 0..12 {
+        let mut cluster = Cluster::grown_from(Node::with_databases(2));
+        let at = cluster.join(0, 2);
+        cluster.advance(3_000);
+        let (admin, writer) = (cluster.nodes[at].client(), cluster.nodes[0].client());
+        cluster.wait(at, admin, "QUORATE BYZANTINE RESERVE x l:", 10_000);
+        for line in ["SELECT 1", "SET a 1"] {
+            assert_eq!(cluster.wait(0, writer, line, 10_000), "+OK|");
+        }
+        cluster.nodes[at].feed(admin, b"SWAPDB 0 1\r\n");
+        (0..hops).for_each(|_| cluster.advance_one_hop());
+        assert_eq!(cluster.wait(0, writer, "SET l:a 1", 10_000), "+OK|");
+        cluster.advance(1_000);
+        let is_reported = cluster.nodes[at].text(admin).contains("was executed, but hides");
+        assert_eq!(cluster.wait(0, writer, "EXISTS l:a", 10_000) == ":0|", is_reported);
+        outcomes.insert(is_reported);
+    }
+    assert_eq!(outcomes.len(), 2);
+}

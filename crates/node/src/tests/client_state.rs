@@ -159,6 +159,28 @@ fn invalidations_follow_a_redirect_to_another_node_one_for_each_prefix() {
 }
 
 #[test]
+fn a_tracking_client_learns_that_its_target_at_another_node_is_gone() {
+    for crashes in [false, true] {
+        let (mut cluster, leader, other) = cluster();
+        (0..9).for_each(|_| _ = cluster.nodes[other].client());
+        let (target, _) = start(&mut cluster, other, "SUBSCRIBE __redis__:invalidate");
+        let (client, _) =
+            start(&mut cluster, leader, &format!("HELLO 3; CLIENT TRACKING on REDIRECT {target}"));
+        if crashes {
+            cluster.crash(other);
+        } else {
+            cluster.nodes[other].disconnect(target);
+        }
+        cluster.advance(300);
+        assert_eq!(
+            cluster.nodes[leader].text(client),
+            format!(">2|$21|tracking-redir-broken|:{target}|")
+        );
+        assert!(cluster.run(leader, client, "CLIENT TRACKINGINFO").contains("broken_redirect"));
+    }
+}
+
+#[test]
 fn a_push_stays_outside_the_reply_of_a_transaction() {
     let lines = "HELLO 3\r\nSUBSCRIBE c\r\nMULTI\r\nINCR a\r\nSLOWLOG LEN\r\nPUBLISH c x\r\nEXEC";
     let (mut node, (mut cluster, leader, _)) = (Node::new(2), cluster());

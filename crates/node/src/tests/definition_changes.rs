@@ -1,6 +1,7 @@
 //! Changes of users, functions and settings commit together with their transaction.
 
 use crate::testing::Node;
+use crate::testing::cluster::Cluster;
 use crate::tests::coordinators::{call, send};
 use crate::tests::distributed_txn;
 use crate::tests::distributed_txn::{GATEWAY_LEVEL, is_at_rest};
@@ -370,4 +371,65 @@ fn in_a_static_cluster_each_fails_in_its_place() {
             "*2|+OK|-ERR Functions and users cannot be changed in a transaction|"
         );
     }
+}
+
+#[test]
+fn a_revocation_replies_after_the_writes_under_way() {
+    for (revocation, reply) in [("ACL DELUSER u", ":1|"), ("ACL SETUSER u -set", "+OK|")] {
+        for (admin_at, worker) in [(0, 0), (1, 0), (1, 1)] {
+            let mut cluster = Cluster::grown_from(Node::new(2));
+            (0..2).for_each(|_| _ = cluster.join(0, 2));
+            cluster.advance(20_000);
+            let map = cluster.nodes[0].map().unwrap().clone();
+            let meta = cluster.leader(map.meta).unwrap();
+            // The write is slow on a link that the revocation does not use.
+            let (key, leader) = (0..99)
+                .map(|n| format!("k{n}"))
+                .map(|key| {
+                    let leader = cluster.leader(map.places().place(key.as_bytes()).shard).unwrap();
+                    (key, leader)
+                })
+                .find(|it| it.1 != meta)
+                .unwrap();
+            let gateway = 3 - meta - leader;
+            assert_eq!(call(&mut cluster, meta, "ACL SETUSER u on nopass ~* +@all"), "+OK|");
+            let user = cluster.nodes[gateway].client_at(0);
+            assert_eq!(cluster.run(gateway, user, &format!("AUTH u x\r\nSET {key} 0")), "+OK|+OK|");
+            cluster.delay(gateway, leader, 400);
+            cluster.run(gateway, user, &format!("SET {key} 1"));
+            let at = [meta, gateway][admin_at];
+            let admin = cluster.nodes[at].client_at(worker);
+            assert_eq!(cluster.wait(at, admin, revocation, WAIT_MS), reply);
+            assert_eq!(cluster.nodes[gateway].text(user), "+OK|");
+        }
+    }
+}
+
+#[test]
+fn a_transaction_that_turns_events_off_sends_those_of_its_earlier_writes() {
+    let mut node = Node::new(2);
+    let (client, subscriber) = (node.client(), node.client());
+    node.check(client, "CONFIG SET notify-keyspace-events EA", "+OK|");
+    node.run(subscriber, "SUBSCRIBE __keyevent@0__:set __keyspace@0__:a");
+    node.run(
+        client,
+        "MULTI\r\nSET a 1\r\nCONFIG SET notify-keyspace-events \"\"\r\nEXEC\r\nSET b 1",
+    );
+    assert_eq!(node.text(subscriber), "*3|$7|message|$18|__keyevent@0__:set|$1|a|");
+}
+
+#[test]
+fn a_standalone_node_answers_the_revocation_of_a_busy_user() {
+    let mut node = Node::new(3);
+    let (admin, user, key) = (node.client_at(0), node.client_at(1), node.key_at(2, "k"));
+    node.check(admin, "ACL SETUSER u on nopass ~* +@all", "+OK|");
+    node.check(user, "AUTH u x", "+OK|");
+    node.feed(admin, b"ACL SETUSER u -incr\r\n");
+    for _ in 0..20 {
+        node.feed(user, format!("INCR {key}\r\n").as_bytes());
+        node.deliver();
+        node.sync();
+    }
+    node.advance(100);
+    assert_eq!(node.text(admin), "+OK|");
 }

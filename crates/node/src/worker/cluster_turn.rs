@@ -2,7 +2,7 @@
 
 use crate::worker::run_jobs;
 use quorate_base::Millis;
-use quorate_node_admin::commands::ask::answer_early_questions;
+
 use quorate_node_admin::layers::WorkerState;
 use quorate_node_control::control::control_deadline;
 use quorate_node_control::handlers::scheduler;
@@ -26,6 +26,7 @@ use quorate_node_session::notify::tracking::handler::tick_tracking;
 use quorate_node_session::notify::{feed, interest};
 use quorate_node_session::pipeline::ordered;
 use quorate_node_session::tokens::handler::tick_tokens;
+use quorate_node_session::users::revocations;
 use quorate_node_session::wait::handler::tick_waits;
 
 pub(crate) fn tick_replicas(worker: &mut WorkerState) {
@@ -42,6 +43,7 @@ pub(crate) fn tick_replicas(worker: &mut WorkerState) {
     end_surveys(worker);
     interest::tick(worker);
     quorate_node_admin::inquiries::tick(worker);
+    revocations::drain(worker);
     handler::release_replies(worker);
     tick_waits(worker);
     tick_tokens(worker);
@@ -49,7 +51,7 @@ pub(crate) fn tick_replicas(worker: &mut WorkerState) {
     tick_swaps(worker);
     outage::tick(worker);
     quorate_node_admin::commands::sentinel::tick(worker);
-    answer_early_questions(worker);
+
     tick_dynamic(worker);
     replan_if_due(worker);
     check_slowness(worker);

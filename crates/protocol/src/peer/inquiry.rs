@@ -34,6 +34,9 @@ pub const SHARE: &[u8] = b"share";
 pub const MONITORED: &[u8] = b"monitored";
 /// Followed by one of the receiver's clients, its request's shard and ticket, a duration and the command.
 pub const SLOW: &[u8] = b"slow";
+/// Followed by a client id: makes it a target of `REDIRECT`, or says that such a target has left.
+pub const TARGET: &[u8] = b"target";
+pub const TARGET_LEFT: &[u8] = b"target-left";
 /// Asks the receiver to stop being the Sentinel master.
 pub const STEP_DOWN: &[u8] = b"step-down";
 /// Asks for the counts of the commands that the receiver has executed for the sender.

@@ -9,7 +9,7 @@ use crate::host::{HasSessions, SessionHost};
 use crate::notify::Notifier;
 use crate::notify::feed;
 use crate::notify::tracking::{
-    ASK_AGAIN_MS, CONFIRM_MS, ClientTracking, PendingConfirmation, Tracking,
+    ASK_AGAIN_MS, CONFIRM_MS, ClientTracking, PendingConfirmation, TargetOwner, Tracking,
 };
 use quorate_base::Millis;
 use quorate_base::ids::NodeId;
@@ -25,7 +25,9 @@ use quorate_protocol::message::{
 };
 use quorate_protocol::peer::Address;
 use quorate_protocol::peer::feed::Item;
+use quorate_protocol::peer::inquiry::{InquiryMessage, TARGET_LEFT};
 use quorate_protocol::peer::message::PeerMessage;
+use quorate_protocol::request::Args;
 use quorate_resp::{Proto, Reply};
 use std::collections::BTreeMap;
 use std::collections::BTreeSet;
@@ -259,10 +261,12 @@ fn send_invalidation(worker: &mut Stack<impl SessionHost>, id: ConnId, what: For
     let conn = &mut client.conn;
     let Some(tracking) = &conn.tracking else { return };
     if tracking.options.redirect > NO_CONN {
-        let (worker_id, to) = (tracking.redirect_worker, tracking.options.redirect);
-        return match worker_id {
-            Some(worker_id) => pass_on(worker, worker_id, to, (worker.cx.id, id), what),
-            None => feed::publish(worker, || Item::Invalidation(to, what)),
+        let to = tracking.options.redirect;
+        return match tracking.target_owner {
+            TargetOwner::Worker(worker_id) => {
+                pass_on(worker, worker_id, to, (worker.cx.id, id), what)
+            }
+            TargetOwner::Node(_) => feed::publish(worker, || Item::Invalidation(to, what)),
         };
     }
     if conn.is_blocking() && worker.cx.turn.replies.iter().any(|it| it.0.client() == Some(id)) {
@@ -396,6 +400,7 @@ pub fn track_link(worker: &mut Stack<impl SessionHost>, node: NodeId, is_up: boo
     } else {
         worker.sessions.notifications.tracking.unconfirmed.remove(&node);
         forget_all(worker);
+        notifier(worker).break_redirects(node, None);
         answer_confirmed(worker);
     }
 }
@@ -465,6 +470,26 @@ impl Notifier<'_> {
             && self.clients.connected.get(&id).is_none_or(|client| client.conn.parked.is_some())
     }
 
+    /// Tells the other nodes that a target of their clients has left.
+    pub(crate) fn announce_departure(&mut self, target: ConnId) {
+        for node in Vec::from_iter(self.links.reachable()) {
+            let words = Args::new(&[TARGET_LEFT, &target.0.to_le_bytes()]);
+            let message = InquiryMessage::Ask { ticket: 0, worker: self.id, words };
+            self.links.post_in_order(node, Address::Worker(0), PeerMessage::Inquiry(message));
+        }
+    }
+
+    /// Tells the clients that redirect to `target` at `node`, or to any client there, that it is gone.
+    pub fn break_redirects(&mut self, node: NodeId, target: Option<ConnId>) {
+        let is_cut_off = |it: &ClientTracking| {
+            it.target_owner == TargetOwner::Node(node)
+                && target.is_none_or(|id| id == it.options.redirect)
+        };
+        for id in self.clients.ids(|conn| conn.tracking.as_deref().is_some_and(is_cut_off)) {
+            self.on_redirect_gone(id);
+        }
+    }
+
     /// Handles the disconnection of a client's `REDIRECT` target.
     pub fn on_redirect_gone(&mut self, id: ConnId) {
         let Some(client) = self.clients.connected.get_mut(&id) else { return };
@@ -484,16 +509,16 @@ impl Notifier<'_> {
 
     // --- who listens -------------------------------------------------------------------------
 
-    /// Enables tracking once all local workers know of it. `redirect_worker` owns the `REDIRECT`
+    /// Enables tracking once all local workers know of it. `target_owner` owns the `REDIRECT`
     /// target.
     pub fn begin_tracking(
         &mut self,
         conn: &mut Conn,
         options: TrackingOptions,
-        redirect_worker: Option<WorkerId>,
+        target_owner: TargetOwner,
     ) {
         let (is_broken, is_marked) = (false, false);
-        let tracking = ClientTracking { options, redirect_worker, is_broken, is_marked };
+        let tracking = ClientTracking { options, target_owner, is_broken, is_marked };
         conn.tracking = Some(Box::new(tracking));
         self.notifications.tracking.trackers.insert(conn.id);
         let unconfirmed = self.notifications.tracking.unconfirmed.len();
