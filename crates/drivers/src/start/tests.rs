@@ -188,7 +188,7 @@ fn a_member_does_not_give_up_the_only_replica_of_a_shard() {
 #[test]
 fn an_unused_shard_does_not_keep_its_only_voter_from_starting() {
     let records = only_replica(None, 1, 1, Checkpoint::default(), 0).unwrap();
-    let mut disk = written(|journal| _ = journal.append(&records, true).unwrap());
+    let mut disk = written(|journal| journal.append(&records, true).unwrap());
     let member = |shards| {
         let spaces = vec![Space { shards, replicas: 3, ..Space::default() }];
         let map = ClusterMap { version: 7, meta: 2, spaces, ..ClusterMap::default() };

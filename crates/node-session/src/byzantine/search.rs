@@ -178,7 +178,7 @@ pub(crate) fn finish(
 ) {
     match (goal, worker.replicas.shards.db.map().meta()) {
         (Goal::Reserve { .. }, None) | (Goal::CheckSwap, _) => {
-            on_reply(worker, id, reply_id, b"+OK\r\n".to_vec())
+            on_reply(worker, id, reply_id, b"+OK\r\n".to_vec());
         }
         (Goal::Reserve { name, prefix }, Some(meta)) => {
             let change = Change::Reserve(name, prefix);

@@ -87,7 +87,8 @@ mod tests {
             let disk = &mut FileDisk::reading(&space.join(JOURNAL));
             faults(&space, Contents::read(disk, Expected::AnyRoot).unwrap(), 0).len()
         };
-        LocalMember::create(&space, 1).unwrap();
+        let key = LocalMember::create(&space, 1).unwrap().key;
+        assert_eq!(LocalMember::create(&space, 1).unwrap().key, key);
         assert_eq!(count(), 0, "a member needs no charter before it accepts one");
         std::fs::create_dir(space.join(STORE)).unwrap();
         assert_eq!(count(), 1);

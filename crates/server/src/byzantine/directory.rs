@@ -24,7 +24,7 @@ use crate::datadir::write_file;
 use quorate_base::hex::hex;
 use quorate_byzantine::{MemberId, PublicKey, RULES, SecretKey};
 use quorate_client::os::random;
-use quorate_drivers::byzantine::SpaceJournal;
+use quorate_drivers::byzantine::{SpaceJournal, read_journal, take_key};
 use quorate_storage::durable;
 use quorate_storage::journal::FileDisk;
 use ring::rand::{SecureRandom as _, SystemRandom};
@@ -72,8 +72,14 @@ impl LocalMember {
         Ok(Self { rules: RULES, directory: directory.into(), ..stored })
     }
 
-    /// Creates the directory with a new key, replacing the remains of an interrupted attempt.
+    /// Creates the directory with a new key, replacing the remains of an interrupted attempt. A key that
+    /// has yet to be used stays, since other members may list it.
     pub(super) fn create(directory: &Path, port: u16) -> io::Result<Self> {
+        let journal = read_journal(&mut FileDisk::reading(&directory.join(JOURNAL))).ok();
+        let unused = journal.filter(|it| it.damage().is_none() && it.shards().len() == 1);
+        if let Some(seed) = unused.and_then(|mut it| take_key(&mut it)) {
+            return Self::write(directory, SecretKey::new(&seed).public(), port);
+        }
         remove(directory)?;
         durable::create_dir_all(&directory.join(JOURNAL))?;
         let mut seed = [0; 32];

@@ -101,6 +101,18 @@ impl Scrubber {
     }
 }
 
+fn open_all(dir: &Path, errors: &mut Vec<(PathBuf, io::Error)>) {
+    for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
+        match fs::File::open(entry.path()) {
+            Err(error) => errors.push((entry.path(), error)),
+            Ok(_) if entry.file_type().is_ok_and(|it| it.is_dir()) => {
+                open_all(&entry.path(), errors);
+            }
+            Ok(_) => {}
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -112,18 +124,6 @@ mod tests {
             let mut failures = failures.into_iter().map(String::from);
             scrubber.repeat(|| (BTreeSet::from_iter(failures.next()), ()));
             assert_eq!(scrubber.is_unsteady(), is_unsteady);
-        }
-    }
-}
-
-fn open_all(dir: &Path, errors: &mut Vec<(PathBuf, io::Error)>) {
-    for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
-        match fs::File::open(entry.path()) {
-            Err(error) => errors.push((entry.path(), error)),
-            Ok(_) if entry.file_type().is_ok_and(|it| it.is_dir()) => {
-                open_all(&entry.path(), errors)
-            }
-            Ok(_) => {}
         }
     }
 }

@@ -264,7 +264,7 @@ fn send_invalidation(worker: &mut Stack<impl SessionHost>, id: ConnId, what: For
         let to = tracking.options.redirect;
         return match tracking.target_owner {
             TargetOwner::Worker(worker_id) => {
-                pass_on(worker, worker_id, to, (worker.cx.id, id), what)
+                pass_on(worker, worker_id, to, (worker.cx.id, id), what);
             }
             TargetOwner::Node(_) => feed::publish(worker, || Item::Invalidation(to, what)),
         };
