@@ -25,7 +25,8 @@ pub struct Rollouts {
     replies: Vec<HeldReply>,
     /// Workers of other nodes that wait for this one, and until when.
     askers: Vec<(Asker, Millis)>,
-    holds_confirmations: bool,
+    /// The version under which the oldest revoked command under way was admitted.
+    draining: Option<Version>,
 }
 
 /// What waits for the other nodes.

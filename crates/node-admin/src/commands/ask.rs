@@ -153,7 +153,7 @@ pub fn end_interruptions(worker: &mut WorkerState) {
 fn is_too_early(worker: &mut WorkerState, question: &Question) -> bool {
     if let Question::Functions { known, .. } = question {
         follow_functions(worker, known);
-        return revocations::drain(worker);
+        return revocations::drain(worker) < known.version;
     }
     let is_behind = |local: &Shard| {
         let replica = local.replica.as_ref().filter(|replica| replica.is_here());

@@ -38,23 +38,22 @@ pub fn on_confirmation_request(worker: &mut Stack<impl HasControl>, asker: Asker
     confirm_known(worker);
 }
 
-/// Confirms the known versions, unless commands that were admitted under older ones are under way.
-pub fn confirm_unless(worker: &mut Stack<impl HasControl>, is_draining: bool) {
-    worker.control.rollouts.holds_confirmations = is_draining;
+/// Confirms the known versions, but none after `draining`.
+pub fn confirm_through(worker: &mut Stack<impl HasControl>, draining: Option<Version>) {
+    worker.control.rollouts.draining = draining;
     confirm_known(worker);
 }
 
 fn confirm_known(worker: &mut Stack<impl HasControl>) {
-    let (known, now) = (worker.cx.functions.known.version, worker.cx.turn.now.mono);
+    let known = worker.control.rollouts.draining.unwrap_or(worker.cx.functions.known.version);
+    let now = worker.cx.turn.now.mono;
     let (by, of) = (worker.cx.id, worker.cx.config.workers);
-    let holds = worker.control.rollouts.holds_confirmations;
     worker.control.rollouts.askers.retain(|(asker, until)| {
-        let confirms = asker.version <= known && !holds;
-        if confirms {
+        if asker.version <= known {
             let message = PeerMessage::KnowsVersion { version: known, by, of };
             worker.cx.links.post_in_order(asker.node, Address::Worker(asker.worker), message);
         }
-        !confirms && now < *until
+        asker.version > known && now < *until
     });
 }
 

@@ -6,8 +6,9 @@ use crate::clients::Clients;
 use crate::conn::{Conn, Parked};
 use crate::host::HasSessions;
 use quorate_base::Millis;
+use quorate_cluster::definitions::Version;
 use quorate_node_context::stack::Stack;
-use quorate_node_control::rollout::handler::confirm_unless;
+use quorate_node_control::rollout::handler::confirm_through;
 use quorate_protocol::ids::{ConnId, ReplyId};
 
 /// How long a change of users waits for their commands; less than another node waits for this one.
@@ -26,6 +27,8 @@ pub(crate) struct Revocations {
 #[derive(Debug)]
 struct Draining {
     client: ConnId,
+    /// The last definitions under which its commands were allowed.
+    version: Version,
     last_command: u64,
     last_reply: Option<ReplyId>,
     until: Millis,
@@ -46,9 +49,10 @@ impl Draining {
 }
 
 impl Revocations {
-    pub(crate) fn add(&mut self, conn: &Conn, now: Millis) {
+    pub(crate) fn add(&mut self, conn: &Conn, version: Version, now: Millis) {
         let draining = Draining {
             client: conn.id,
+            version,
             last_command: conn.commands,
             last_reply: conn.output.awaits(),
             until: now + DRAIN_MS,
@@ -68,11 +72,11 @@ impl Revocations {
     }
 }
 
-/// Returns whether such commands are still under way. If not, confirms the known users to other nodes.
-pub fn drain(worker: &mut Stack<impl HasSessions>) -> bool {
+/// Confirms to other nodes the definitions that all commands under way obey, and returns their version.
+pub fn drain(worker: &mut Stack<impl HasSessions>) -> Version {
     let revocations = &mut worker.sessions.revocations;
     revocations.drop_ended(&worker.sessions.clients, worker.cx.turn.now.mono);
-    let is_draining = !revocations.clients.is_empty();
-    confirm_unless(worker, is_draining);
-    is_draining
+    let oldest = revocations.clients.first().map(|it| it.version);
+    confirm_through(worker, oldest);
+    oldest.unwrap_or(worker.cx.functions.known.version)
 }

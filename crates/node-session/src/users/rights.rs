@@ -104,9 +104,14 @@ pub(crate) fn follow_users(worker: &mut Stack<impl SessionHost>, new: &Definitio
         }
         if (is_restricted || !stays)
             && !may_be_author
+            && !worker.sessions.waits.has_client(id)
             && let Some(conn) = worker.sessions.clients.conn(id)
         {
-            worker.sessions.revocations.add(conn, worker.cx.turn.now.mono);
+            worker.sessions.revocations.add(
+                conn,
+                worker.cx.functions.known.version,
+                worker.cx.turn.now.mono,
+            );
         }
     }
 }

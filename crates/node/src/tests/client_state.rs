@@ -181,6 +181,17 @@ fn a_tracking_client_learns_that_its_target_at_another_node_is_gone() {
 }
 
 #[test]
+fn a_target_forgets_everything_when_the_tracking_node_is_lost() {
+    let (mut cluster, leader, other) = cluster();
+    (0..9).for_each(|_| _ = cluster.nodes[leader].client());
+    let (target, _) = start(&mut cluster, leader, "HELLO 3");
+    run(&mut cluster, other, &format!("CLIENT TRACKING on REDIRECT {target}"));
+    cluster.crash(other);
+    cluster.advance(300);
+    assert_eq!(cluster.nodes[leader].text(target), ">2|$10|invalidate|_|");
+}
+
+#[test]
 fn a_push_stays_outside_the_reply_of_a_transaction() {
     let lines = "HELLO 3\r\nSUBSCRIBE c\r\nMULTI\r\nINCR a\r\nSLOWLOG LEN\r\nPUBLISH c x\r\nEXEC";
     let (mut node, (mut cluster, leader, _)) = (Node::new(2), cluster());

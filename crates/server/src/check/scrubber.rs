@@ -104,6 +104,7 @@ impl Scrubber {
 fn open_all(dir: &Path, errors: &mut Vec<(PathBuf, io::Error)>) {
     for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
         match fs::File::open(entry.path()) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => errors.push((entry.path(), error)),
             Ok(_) if entry.file_type().is_ok_and(|it| it.is_dir()) => {
                 open_all(&entry.path(), errors);

@@ -392,6 +392,12 @@ fn answer_confirmed(worker: &mut Stack<impl SessionHost>) {
 
 /// Updates tracking when a link goes up or down.
 pub fn track_link(worker: &mut Stack<impl SessionHost>, node: NodeId, is_up: bool) {
+    if !is_up {
+        // That node may have tracked keys for them.
+        for target in worker.sessions.clients.ids(|conn| conn.is_remote_target) {
+            on_redirected(worker, target, &Forget::All);
+        }
+    }
     if worker.sessions.notifications.tracking.trackers.is_empty() {
         return;
     }
