@@ -139,6 +139,7 @@ use crate::keyspace::flush::{CONFLICTS_KEY, EVENTUAL_KEY, HISTORY_PREFIX};
 use crate::place::place_hash;
 use crate::table::{KeyRange, KeyRanges, TableError, TableOp};
 use crate::value::entry::Entry;
+use crate::value::gap::Depth;
 use batch::{Batch, Header, Operation};
 use compaction::Compaction;
 use histories::Histories;
@@ -507,7 +508,8 @@ impl Keyspace {
         key: &[u8],
         by: &Amount,
     ) -> Result<(), TableError> {
-        self.load(place, key)?;
+        self.load_head(place, key)?;
+        self.load_record(place, key, Depth::Value)?;
         self.purge(place, key);
         let before = self.index.get(place, key).and_then(Entry::value);
         self.recorder.added(by, before);

@@ -37,6 +37,7 @@ const NOT_IN_EFFECT: &str = "UNKNOWN PENDING the transaction has committed, but 
 pub(crate) struct Rehearsal {
     base: Definitions,
     steps: BTreeMap<usize, (Vec<u8>, Staged)>,
+    pub(super) changes_users: bool,
 }
 
 /// Whether a queued command may change definitions.
@@ -128,8 +129,8 @@ impl Rehearsal {
             }
         }
         conn.in_exec = false;
-        worker.cx.functions.end_staging();
-        Self { base, steps }
+        let changes_users = worker.cx.functions.end_staging().users != base.users;
+        Self { base, steps, changes_users }
     }
 
     /// Puts each change in the place of its command.

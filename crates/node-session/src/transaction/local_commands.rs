@@ -65,6 +65,10 @@ impl LocalCommands {
         self.rehearsal.is_some()
     }
 
+    pub(crate) fn changes_users(&self) -> bool {
+        self.rehearsal.as_ref().is_some_and(|it| it.changes_users)
+    }
+
     /// Makes each change of definitions fail in its place, and leaves the other commands alone.
     pub(crate) fn refuse_changes(&mut self) {
         self.rehearsal = None;

@@ -95,7 +95,10 @@ pub(crate) fn follow_users(worker: &mut Stack<impl SessionHost>, new: &Definitio
             conn.access = Access::LoggedOut;
         }
         // The author of the change cannot wait for its own reply.
-        let may_be_author = awaits_reply && conn.held.is_none() && conn.output.owed() <= 1;
+        let may_be_author = awaits_reply
+            && conn.held.is_none()
+            && conn.output.owed() <= 1
+            && conn.local_commands.as_ref().is_none_or(|it| it.changes_users());
         let is_restricted = old.users.get(&conn.user) != new.users.get(&conn.user)
             && !matches!(conn.access, Access::Free);
         worker.sessions.clients.connected.insert(id, client);

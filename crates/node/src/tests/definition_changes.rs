@@ -438,7 +438,7 @@ fn a_standalone_node_answers_the_revocation_of_a_busy_user() {
 fn a_revocation_does_not_wait_for_a_client_in_wait() {
     let mut cluster = Cluster::grown_from(Node::new(2));
     let (admin, user) = (cluster.nodes[0].client(), cluster.nodes[0].client());
-    assert_eq!(call(&mut cluster, 0, "ACL SETUSER u on nopass +wait"), "+OK|");
-    assert_eq!(cluster.run(0, user, "AUTH u x\r\nWAIT 3 0"), "+OK|");
+    assert_eq!(call(&mut cluster, 0, "ACL SETUSER u on nopass ~* +set +wait"), "+OK|");
+    assert_eq!(cluster.run(0, user, "AUTH u x\r\nSET k 1\r\nWAIT 3 0"), "+OK|+OK|");
     assert_eq!(cluster.wait(0, admin, "ACL SETUSER u +get", 100), "+OK|");
 }

@@ -36,3 +36,15 @@ fn damaged_replicas_repair_each_other_from_single_copies() {
         assert_eq!(run_seed(seed, &options).failure.map(|it| it.what), None, "seed {seed}");
     }
 }
+
+#[test]
+#[ignore = "long"]
+fn a_mute_liar_may_stay_behind() {
+    let options = Options {
+        byzantine: true,
+        load: Some("spans"),
+        faults_us: 5 * SECOND,
+        ..Options::default()
+    };
+    assert_eq!(run_seed(910_096_208_325, &options).failure.map(|it| it.what), None);
+}
