@@ -339,7 +339,12 @@ impl Shared {
             Effect::Warning(text) => tracing::warn!("{text}"),
             Effect::Shard(event) => self.log_shard_event(event),
             Effect::Damage(text) => tracing::error!("{text}"),
-            Effect::OpenTable { shard } => self.ask_store(store::Request::Open(shard)),
+            Effect::OpenTable { shard } => {
+                self.ask_membership(membership::Request::OpenTable(
+                    shard,
+                    self.outlets.store.clone(),
+                ));
+            }
             // Sending fails only during shutdown.
             Effect::CatchUp(it) => drop(self.outlets.journal.send(journal::Request::CatchUp(it))),
             Effect::Wipe(wipe) => drop(self.outlets.journal.send(journal::Request::Wipe(wipe))),

@@ -31,6 +31,7 @@ use crate::peers::tunnel::Policy;
 use here::Here;
 pub(crate) use join::join;
 use probe::ProbeState;
+use quorate_base::ShardId;
 use quorate_base::hex::{hex, unhex};
 use quorate_client::os::random;
 use quorate_node::ReplyId;
@@ -93,6 +94,8 @@ pub(crate) enum Request {
     HostsByzantine(bool),
     /// There is a newer cluster map.
     Map(Arc<ClusterMap>),
+    /// Has the store open a new replica's table, once the stored map has its shard.
+    OpenTable(ShardId, StoreSender),
     /// The meta group has answered.
     Changed { ticket: u64, reply: Vec<u8> },
     /// An incoming call (`call.rs`).
@@ -125,6 +128,8 @@ pub(crate) struct MembershipThread {
     brought: Option<Tls>,
     around: RuntimeHandles,
     requests: Receiver<Request>,
+    /// The tables that wait for a newer stored map, at most one for each shard.
+    unopened: Vec<(ShardId, StoreSender)>,
     sender: Sender<Request>,
     fatal: Fatal,
     state: State,
@@ -169,6 +174,8 @@ struct Founding {
     waiting: Vec<(Client, Control)>,
 }
 
+type StoreSender = std::sync::mpsc::Sender<crate::store::Request>;
+
 /// The state of a cluster member.
 struct Membership {
     driver: MembershipDriver<Waiting>,
@@ -210,6 +217,7 @@ impl MembershipThread {
             brought,
             around,
             requests,
+            unopened: Vec::new(),
             sender,
             fatal: Fatal,
             state: State::Alone,
@@ -259,7 +267,14 @@ impl MembershipThread {
             Request::UsesDatabases => self.note_databases(),
             Request::Level(level) => self.note_level(level),
             Request::HostsByzantine(hosts) => self.note_byzantine(hosts),
-            Request::Map(map) => self.on_map(&map),
+            Request::Map(map) => {
+                self.on_map(&map);
+                self.open_tables();
+            }
+            Request::OpenTable(shard, store) => {
+                self.unopened.push((shard, store));
+                self.open_tables();
+            }
             Request::Changed { ticket, reply } => {
                 self.drive(|driver, now, notices| driver.on_changed(now, ticket, &reply, notices));
             }
@@ -657,6 +672,18 @@ impl MembershipThread {
         };
         if let Err(error) = spawn("marks".into(), search) {
             self.refuse(client, &error.to_string());
+        }
+    }
+
+    /// A start drops the replicas of shards that the stored map lacks, so those must not take writes yet.
+    fn open_tables(&mut self) {
+        let stored = match &self.state {
+            State::Member(member) => member.driver.map().next_shard(),
+            _ => ShardId::MAX,
+        };
+        for (shard, store) in self.unopened.extract_if(.., |(shard, _)| *shard < stored) {
+            // Sending fails only during shutdown.
+            let _ = store.send(crate::store::Request::Open(shard));
         }
     }
 
