@@ -267,4 +267,7 @@ fn the_rules_of_the_default_user_end_with_their_line() {
             "{line}"
         );
     }
+    std::fs::remove_file(place.data("quorate-data/declared-directives")).unwrap();
+    let (_node, log) = serve(&place, "user default on >b >c ~* &* +@all", &flags);
+    assert!(log.contains("keeps its own rules for default"), "{log}");
 }

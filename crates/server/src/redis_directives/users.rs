@@ -69,9 +69,11 @@ pub(super) fn apply(
             .map_err(|why| format!("cannot apply the user '{name}': {why}"))?;
     }
     users.keys().for_each(|name| record.insert(&key(name), &written(name)));
-    match config.redis.users.get(DEFAULT).filter(|it| !it.digests.is_empty()) {
-        Some(_) => record.insert(OWN_PASSWORDS, ""),
-        None => record.remove(OWN_PASSWORDS),
+    match config.redis.users.get(DEFAULT) {
+        Some(user) if !user.digests.is_empty() => record.insert(OWN_PASSWORDS, ""),
+        // The passwords of a removed line stay until something replaces them.
+        None if config.password.is_none() => {}
+        _ => record.remove(OWN_PASSWORDS),
     }
     let removed = record
         .names()
@@ -118,6 +120,7 @@ pub(super) fn apply(
         let is_password = |rule: &&str| {
             name == DEFAULT
                 && config.password.is_some()
+                && config.redis.users[name].digests.is_empty()
                 && (rule.starts_with('#') || *rule == "nopass")
         };
         Vec::from_iter(line.split(' ').filter(|it| !is_password(it))).join(" ")
