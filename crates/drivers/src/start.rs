@@ -94,6 +94,8 @@ pub struct Plan {
     pub lost: Vec<(ShardId, Defect)>,
     /// In a salvage: the damaged replicas that no other node can repair. The plan leaves them out.
     pub sole: Vec<SoleReplica>,
+    /// The damaged journal cannot tell whether it had replicas that have no table.
+    pub has_unknown_losses: bool,
     logs: Vec<(ShardId, Box<dyn Log>)>,
     /// The losses or, if the journal is damaged, everything that its successor needs.
     records: Vec<Record>,
@@ -191,7 +193,11 @@ impl<'a> Start<'a> {
             let is_unreadable = unreadable.contains(&shard);
             // A replica with neither state nor table is created again on demand, as lost.
             let has_table = is_unreadable || stored.contains(&shard);
-            if self.config.starts_with(journal.has_state(shard).unwrap_or(has_table)) {
+            let is_hosted = || has_table || !self.has_peers() && self.is_in_use(shard);
+            let starts =
+                self.config.starts_with(journal.has_state(shard).unwrap_or_else(is_hosted));
+            plan.has_unknown_losses |= !starts && journal.has_state(shard).is_none();
+            if starts {
                 let mark = (!is_unreadable).then(|| tables.table(shard).mark());
                 self.plan_replica(shard, mark, journal, &mut plan)?;
             }
@@ -314,6 +320,11 @@ impl<'a> Start<'a> {
         Ok(())
     }
 
+    fn is_in_use(&self, shard: ShardId) -> bool {
+        let map = self.config.cluster.as_ref().and_then(|it| it.map.as_ref());
+        self.config.is_founding() || map.is_none_or(|it| it.shards_in_use().contains(&shard))
+    }
+
     /// Handles an incomplete replica that no other node can repair.
     fn plan_sole(
         &self,
@@ -322,9 +333,7 @@ impl<'a> Start<'a> {
         entries: Vec<Entry>,
         plan: &mut Plan,
     ) -> Result<(), StartError> {
-        let map = self.config.cluster.as_ref().and_then(|it| it.map.as_ref());
-        if !self.config.is_founding() && map.is_some_and(|it| !it.shards_in_use().contains(&shard))
-        {
+        if !self.is_in_use(shard) {
             // An empty state records the replica's removal.
             plan.records.push(Record { shard, body: Body::State(Vec::new()) });
         } else if self.damaged.is_some() {

@@ -150,6 +150,11 @@ fn forgotten(survey: &Survey) -> Option<Problem> {
 
 /// Reports the meta group's loss, unless it follows from the loss of most nodes.
 fn map_without_majority(survey: &Survey) -> Option<Problem> {
+    if survey.lacks_meta_group() {
+        let what = format!("no node has a replica of the cluster map: {MAP_DUTIES} have stopped");
+        let advice = "stop the node that has lost its data, and continue from another one";
+        return Some(Problem::new(Degraded, &[], what, advice).run("quorate recover"));
+    }
     let mut group = survey.meta_group().filter(|group| group.live.len() < group.needed)?;
     group.voters.retain(|node| !group.live.contains(node));
     let what = format!("the cluster map has no majority: {MAP_DUTIES} have stopped");

@@ -3,6 +3,7 @@
 use super::{DISK_STALL_MS, Serves};
 use crate::survey::{Led, Survey, SurveyedNode};
 use quorate_base::ids::NodeId;
+use quorate_cluster::Feature;
 use quorate_cluster::status::{EventualStatus, NodeStatus, ReplicaState, Work};
 
 /// The replicas of a shard or of the cluster map, without readers.
@@ -126,6 +127,20 @@ impl Led<'_> {
 }
 
 impl Survey {
+    /// Whether all members answer, and none has a replica of the cluster map. Older releases do not say.
+    pub fn lacks_meta_group(&self) -> bool {
+        let has_none = |node: NodeId| {
+            self.status(node)
+                .and_then(|it| it.cluster.as_ref())
+                .is_some_and(|map| map.replica.is_none())
+        };
+        !self.members().is_empty()
+            && self
+                .members()
+                .iter()
+                .all(|it| it.level >= Feature::Coordinators.level() && has_none(it.node))
+    }
+
     /// Judges the meta group, preferably with the voters that its leader reports.
     pub fn meta_group(&self) -> Option<Group> {
         let maps = self.answers().filter_map(|facts| facts.cluster.as_ref());

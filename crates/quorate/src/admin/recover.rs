@@ -137,6 +137,9 @@ fn run(args: &RecoverArgs) -> Result<String, String> {
         stuck.into_iter().partition(|stuck| stuck.is_outside && (stuck.is_strict || !args.force));
     let mut still_down: Vec<String> = staying_down(&down);
     still_down.extend(nowhere);
+    if gone.is_empty() && survey.lacks_meta_group() && !stuck.iter().any(|it| it.meta) {
+        still_down.push("No node has a replica of the cluster map. Stop the node that had it, and run this again".into());
+    }
     still_down.extend(survey.shards().iter().filter_map(|led| {
         let (node, shard) = (name_of(&survey, survey.leader_without_replica(led)?), led.shard.shard);
         Some(format!(

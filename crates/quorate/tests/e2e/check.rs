@@ -466,3 +466,55 @@ fn a_member_without_its_journal_stops() {
         first.stderr().contains("quorate: cannot find").then_some(())
     });
 }
+
+#[test]
+#[ignore = "long"]
+fn the_loss_of_the_only_replica_of_the_cluster_map_is_reported() {
+    use crate::support::members::{Place, token};
+    let place = Place::new();
+    let mut first = place.start("a", &["--shards", "1"]);
+    let _second = place.join("b", &token(&first, ""), &[]);
+    first.kill();
+    for name in ["a/journal", "a/root", "a/store"] {
+        std::fs::remove_dir_all(place.data(name)).unwrap();
+    }
+    first.start_again();
+    assert!(!first.stderr().contains("Nothing was lost"));
+    crate::support::eventually("status names the loss", || {
+        let output =
+            quorate().args(["status", "--at", &first.address.to_string()]).output().unwrap();
+        String::from_utf8_lossy(&output.stdout)
+            .contains("no node has a replica of the cluster map")
+            .then_some(())
+    });
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+#[ignore = "long"]
+fn a_new_shard_takes_no_write_before_its_map_is_stored() {
+    let place = crate::support::members::Place::new();
+    let mut node = place.start("a", &["--shards", "1"]);
+    crate::support::members::token(&node, "");
+    let (library, switch) = (place.data("slow_map.so"), place.data("slow"));
+    let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/e2e/support/slow_map.c");
+    let mut cc = std::process::Command::new("cc");
+    assert!(cc.args(["-shared", "-fPIC", source, "-o"]).arg(&library).status().unwrap().success());
+    node.launch.env = vec![("LD_PRELOAD", library), ("SLOW_MAP", switch.clone())];
+    node.terminate();
+    node.start_again();
+    let in_database = |node: &Node, line| {
+        crate::support::eventually(line, || {
+            let mut client = node.client();
+            (!client.line("SELECT 3").is_error())
+                .then(|| client.line(line))
+                .filter(|it| !it.is_error())
+        })
+    };
+    std::fs::write(&switch, "").unwrap();
+    in_database(&node, "SET k v");
+    node.kill();
+    std::fs::remove_file(switch).unwrap();
+    node.start_again();
+    assert_eq!(in_database(&node, "GET k").text(), "v");
+}
