@@ -656,6 +656,18 @@ fn bit_rot_reaches_each_kind_of_repair() {
     assert_eq!(missing, None);
 }
 
+#[test]
+#[ignore = "long"]
+fn a_snapshot_may_keep_the_log() {
+    let (kinds, load) = (vec![Kind::Crash, Kind::Partition], Some("transfers"));
+    let outcome = run_seed(
+        15,
+        &Options { grows: true, kinds, load, faults_us: 8 * SECOND, ..Options::default() },
+    );
+    assert_sound(&outcome);
+    assert!(outcome.stats.reached.count(RarePath::SnapshotKeptLog) > 0);
+}
+
 /// Rare paths that the node's tests cover. Simulated faults leave an intact copy of every key, and
 /// coordinators abort their own transactions.
 const OF_NODE_TESTS: [&str; 2] =
