@@ -238,3 +238,26 @@ fn a_swap_reports_a_key_that_was_written_during_its_search() {
     }
     assert_eq!(outcomes.len(), 2);
 }
+
+#[test]
+fn a_swap_succeeds_if_only_its_second_search_fails() {
+    let warns = |hops| {
+        let mut cluster = Cluster::grown_from(Node::with_databases(2));
+        let at = cluster.join(0, 2);
+        cluster.advance(3_000);
+        let admin = cluster.nodes[at].client();
+        for line in ["QUORATE BYZANTINE RESERVE x l:", "SELECT 1", "SET a 1"] {
+            assert_eq!(cluster.wait(at, admin, line, 10_000), "+OK|");
+        }
+        cluster.nodes[at].feed(admin, b"SWAPDB 0 1\r\n");
+        (0..hops).for_each(|_| cluster.advance_one_hop());
+        cluster.crash(0);
+        cluster.advance(15_000);
+        let node = &mut cluster.nodes[at];
+        node.logged
+            .iter()
+            .any(|it| it.1.starts_with("SWAPDB was executed"))
+            .then(|| node.text(admin))
+    };
+    assert_eq!((0..20).find_map(warns).as_deref(), Some("+OK|"));
+}
