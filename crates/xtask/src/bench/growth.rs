@@ -30,6 +30,8 @@ use quorate_rig::Relay;
 
 /// The default number of 1 KiB values on the first node.
 pub(super) const VALUES: u64 = 500_000;
+/// With fewer values, shards stay below the smallest size limit and never split.
+const VALUES_MIN: u64 = 24_000;
 /// The memory of each node: four of them share a machine.
 const MEMORY: &str = "3 GiB";
 /// Replicas per shard, given enough nodes.
@@ -53,7 +55,7 @@ const EMPTIES: usize = 4;
 
 /// Grows a cluster and shrinks it again.
 pub(crate) fn growth(plan: &Plan<'_>) -> Outcome<Section> {
-    let keys = plan.scaled(plan.values);
+    let keys = plan.scaled(plan.values).max(VALUES_MIN);
     let program = &plan.programs.subject;
     let cell = |work: &&str| Cell {
         work: (*work).into(),
@@ -223,7 +225,7 @@ impl<'a> Nodes<'a> {
             2 => self.join()?,
             3 => {
                 // Between half a shard and a whole one, so that each splits once.
-                let bytes = (keys * 1024 / RANGES as u64 * 3 / 4).max(1 << 20).to_string();
+                let bytes = (keys * 1024 / RANGES as u64 * 3 / 4).to_string();
                 self.ask(0, &["QUORATE", "CLUSTER", "SET", "SHARD-SIZE", &bytes])?;
             }
             _ => {
