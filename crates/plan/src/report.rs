@@ -352,22 +352,26 @@ fn caveats(input: &Input, Topology { cluster, machines, .. }: &Topology) -> Vec<
         let name = &space.name;
         if space.prefix != needs.prefix {
             notes.push(format!(
-                "The default space is always strong, so the keys must begin with '{}'; --prefix chooses another.",
+                "The default space is always strong, so the keys must begin with '{}'; --prefix \
+                 chooses another.",
                 space.prefix
             ));
         }
         match space.settings.consistency {
             Consistency::Strong if is_undecided(cluster, space) => notes.push(format!(
-    "The voters of {name} do not divide evenly among their regions, and each shard may have its \
-     majority in another. Its latency and failures here are one of the possible outcomes."
-)),
-Consistency::Strong => {}
+                "The voters of {name} do not divide evenly among their regions, and each shard \
+                 may have its majority in another. Its latency and failures here are one of the \
+                 possible outcomes."
+            )),
+            Consistency::Strong => {}
             Consistency::Eventual => notes.push(format!(
-                "Space {name} merges concurrent writes, bounds no staleness, and refuses locks, pops and streams."
+                "Space {name} merges concurrent writes, bounds no staleness, and refuses locks, \
+                 pops and streams."
             )),
             Consistency::Byzantine => notes.push(format!(
-                "Space {name} must fit in memory, and backups omit it. One cluster guards against faulty \
-                 machines; against a hostile owner, use standalone nodes (docs/byzantine.md)."
+                "Space {name} must fit in memory, and backups omit it. One cluster guards against \
+                 faulty machines; against a hostile owner, use standalone nodes \
+                 (docs/byzantine.md)."
             )),
         }
         let outside = list(needs.users.iter().filter(|it| !needs.allows(it)), "and");

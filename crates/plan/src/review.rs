@@ -80,7 +80,8 @@ impl Cluster {
             ));
         } else if self.map.is_none() && self.nodes.len() > 1 {
             if goal.is_some_and(|it| failures[it as usize].iter().any(Failure::is_critical)) {
-                let text = "A static cluster cannot grow and has no zones. Restore its backup into a cluster that nodes can join.";
+                let text = "A static cluster cannot grow and has no zones. Restore its backup \
+                            into a cluster that nodes can join.";
                 all.push(advice(text.into(), "quorate backup create DIRECTORY"));
             }
         } else if let Some(domain) = goal {
@@ -99,7 +100,8 @@ impl Cluster {
             }
         }
         if self.backup_age_s.is_none() {
-            let text = "No backup has been reported since startup. Only a backup undoes a mistake or the loss of all replicas.";
+            let text = "No backup has been reported since startup. Only a backup undoes a mistake \
+                        or the loss of all replicas.";
             all.push(advice(text.into(), FOLLOW));
         }
         distinct(all)
@@ -144,14 +146,16 @@ impl Cluster {
         }
         if settings.consistency == Consistency::Byzantine {
             let text = format!(
-                "Change the charter of {name} so that every {noun} has under a third of its replicas."
+                "Change the charter of {name} so that every {noun} has under a third of its \
+                 replicas."
             );
             all.push(advice(text, format!("quorate space charter {}", shell_quote(name))));
             return all;
         }
         if domain == Domain::Region && !settings.regions.is_empty() && lacking(&in_regions) > 0 {
             let text = format!(
-                "Space {name} is restricted to {}. If its data may be elsewhere, allow {wanted} regions that have nodes.",
+                "Space {name} is restricted to {}. If its data may be elsewhere, allow {wanted} \
+                 regions that have nodes.",
                 list(&settings.regions, "and")
             );
             all.push(advice(
@@ -168,7 +172,8 @@ impl Cluster {
             && lacking(&|it| settings.may_vote_on(it)) > 0
         {
             let text = format!(
-                "Space {name} votes only in {}. Let it vote elsewhere too, if its writes may wait for another region.",
+                "Space {name} votes only in {}. Let it vote elsewhere too, if its writes may wait \
+                 for another region.",
                 list(&settings.voters, "and")
             );
             all.push(advice(text, alter("--voters any")));
@@ -196,18 +201,39 @@ impl Subject<'_> {
         let (name, needs) = (&self.space.name, self.needs);
         let alter = |options| format!("quorate space alter {} {options}", shell_quote(name));
         let missed = self.checks().into_iter().filter(|check| !check.met);
-        let all = missed.filter_map(|check| Some(match check.need {
-            "residency" if check.got != crate::checks::UNLOCATED && self.space.settings.consistency != Consistency::Byzantine => {
-                advice(format!("Confine space {name} to the allowed regions."), alter(format!("--regions {} --strict", shell_quote(&needs.only_in.join(",")))))
-            }
-            "staleness" if self.space.settings.consistency == Consistency::Strong => advice(format!("Reads of {name} may be too old."), alter(needs.stale_ms.map_or("--stale off".into(), |ms| format!("--stale {ms}ms")))),
-            "loss" if self.space.may_lack_backup => advice(
-                format!("Nodes cannot tell whether a backup holds the strict space {name}. Check that one does."),
-                "quorate backup verify REPOSITORY --region REGION",
-            ),
-            "loss" if self.cluster.backup_age_s == Some(self.loss_s()) => advice("No archiver is running.".into(), FOLLOW),
-            _ => return None,
-        }));
+        let all = missed.filter_map(|check| {
+            Some(match check.need {
+                "residency"
+                    if check.got != crate::checks::UNLOCATED
+                        && self.space.settings.consistency != Consistency::Byzantine =>
+                {
+                    advice(
+                        format!("Confine space {name} to the allowed regions."),
+                        alter(format!(
+                            "--regions {} --strict",
+                            shell_quote(&needs.only_in.join(","))
+                        )),
+                    )
+                }
+                "staleness" if self.space.settings.consistency == Consistency::Strong => advice(
+                    format!("Reads of {name} may be too old."),
+                    alter(
+                        needs.stale_ms.map_or("--stale off".into(), |ms| format!("--stale {ms}ms")),
+                    ),
+                ),
+                "loss" if self.space.may_lack_backup => advice(
+                    format!(
+                        "Nodes cannot tell whether a backup holds the strict space {name}. Check \
+                         that one does."
+                    ),
+                    "quorate backup verify REPOSITORY --region REGION",
+                ),
+                "loss" if self.cluster.backup_age_s == Some(self.loss_s()) => {
+                    advice("No archiver is running.".into(), FOLLOW)
+                }
+                _ => return None,
+            })
+        });
         all.collect()
     }
 }

@@ -11,7 +11,7 @@ mod scrubber;
 use crate::byzantine;
 use crate::datadir::{RESTORING, read_identity};
 use crate::error::ServeError;
-use crate::inspect::{Finding, inspect, read_journal};
+use crate::inspect::{Finding, Inspection, inspect, read_journal};
 use quorate_base::ShardId;
 use quorate_base::text::printable_lines;
 use quorate_data::keyspace::salvage::{Loss, copy_intact};
@@ -101,16 +101,8 @@ fn run(args: &CheckArgs) -> Result<Report, Failure> {
         return Err(ServeError::Restoring(dir.clone()).into());
     }
     let inspection = inspect(dir)?;
+    let mut report = check_files(dir, &inspection);
     let (is_member, mut journal) = (inspection.is_member, inspection.journal);
-    let files = inspection
-        .findings
-        .iter()
-        .map(Finding::to_string)
-        .chain(crate::ledger_key::fault(dir))
-        .chain(crate::redis_directives::record::fault(dir))
-        .collect();
-    let has_outage = inspection.findings.iter().any(|it| matches!(it, Finding::Unreadable(_)));
-    let mut report = Report { is_member, files, has_outage, ..Report::default() };
     let (identity, cluster) = read_identity(dir).ok().flatten().unzip();
     // A node that has joined uses its cluster's seed.
     let seed = cluster.flatten().map(|it| it.map.seed).or(identity.as_ref().map(|it| it.seed));
@@ -196,6 +188,19 @@ fn run(args: &CheckArgs) -> Result<Report, Failure> {
         (None, None) => None,
     };
     Ok(report)
+}
+
+/// Begins a report with the faults outside the tables.
+fn check_files(dir: &Path, inspection: &Inspection) -> Report {
+    let files = inspection
+        .findings
+        .iter()
+        .map(Finding::to_string)
+        .chain(crate::ledger_key::fault(dir))
+        .chain(crate::redis_directives::record::fault(dir))
+        .collect();
+    let has_outage = inspection.findings.iter().any(|it| matches!(it, Finding::Unreadable(_)));
+    Report { is_member: inspection.is_member, files, has_outage, ..Report::default() }
 }
 
 /// Other damage explains a file that cannot be opened, and has its own advice.

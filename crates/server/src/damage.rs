@@ -73,8 +73,10 @@ pub(crate) fn replace_journal(
     let aside = if is_missing { None } else { Some(set_aside(&journal)?) };
     rename(&unfinished, &journal)?;
     let cost = match plan.lost.len() {
-        0 if plan.has_unknown_losses => "Replicas that had no table yet are lost with it; `quorate status` shows whether other nodes have them".to_owned(),
-0 => "Nothing was lost: the tables contain what it lacks".to_owned(),
+        0 if plan.has_unknown_losses => "Replicas that had no table yet are lost with it; \
+             `quorate status` shows whether other nodes have them"
+            .to_owned(),
+        0 => "Nothing was lost: the tables contain what it lacks".to_owned(),
         count => format!(
             "This node will rebuild {count} of its replicas from the other nodes, and they do not \
              vote until then"

@@ -53,13 +53,19 @@ fn levels(filter: &str) -> Result<Targets, String> {
     parts.into_iter().try_fold(Targets::new(), |all, part| {
         let (module, level) = part.rsplit_once('=').map_or((None, part), |(m, l)| (Some(m), l));
         // Redis' names.
-        let level = match level { "warning" => "warn", "notice" => "info", "verbose" => "debug", "nothing" => "off", other => other };
-// `LevelFilter` would accept the empty string.
-let known = level.parse::<LevelFilter>().ok().filter(|_| !level.is_empty());
+        let level = match level {
+            "warning" => "warn",
+            "notice" => "info",
+            "verbose" => "debug",
+            "nothing" => "off",
+            other => other,
+        };
+        // `LevelFilter` would accept the empty string.
+        let known = level.parse::<LevelFilter>().ok().filter(|_| !level.is_empty());
         let level = known.ok_or_else(|| {
             format!(
-                "invalid log filter '{filter}': '{level}' is not a level; expected off, error, warn, \
-                 info, debug or trace"
+                "invalid log filter '{filter}': '{level}' is not a level; expected off, error, \
+                 warn, info, debug or trace"
             )
         })?;
         Ok(match module {

@@ -68,8 +68,17 @@ impl Exported {
     /// Says what became of field TTLs, if there were any. `option` drops them.
     pub fn warning(&self, option: &str) -> Option<String> {
         match self.dropped_field_ttls {
-0 => self.has_field_ttls.then(|| format!("the RDB file has TTLs of hash fields, so it has version 12 and needs Redis 7.4; for Valkey and older servers, use {option}")),
-count => Some(format!("the RDB file omits the TTL of {}, which will not expire", quorate_client::terminal::count(count as usize, "hash field"))), }
+            0 => self.has_field_ttls.then(|| {
+                format!(
+                    "the RDB file has TTLs of hash fields, so it has version 12 and needs Redis \
+                     7.4; for Valkey and older servers, use {option}"
+                )
+            }),
+            count => Some(format!(
+                "the RDB file omits the TTL of {}, which will not expire",
+                quorate_client::terminal::count(count as usize, "hash field")
+            )),
+        }
     }
 }
 

@@ -223,7 +223,12 @@ impl Restoring {
         self.destination.region().clone_into(&mut own.region);
         let node = map.become_restored(random().map_err(ServeError::Thread)?, own);
         let later = self.later_rules.iter().filter(|space| !self.destination.releases(space));
-        map.adopt_rules(later, datadir::milliseconds_since_1970()).map_err(|why| unusable(format!("a later residency rule cannot be applied ({why}); choose another time, or omit --region and add --release")))?;
+        map.adopt_rules(later, datadir::milliseconds_since_1970()).map_err(|why| {
+            unusable(format!(
+                "a later residency rule cannot be applied ({why}); choose another time, or omit \
+                 --region and add --release"
+            ))
+        })?;
         if !self.keeps_size_limits {
             map.spaces.iter_mut().for_each(|space| space.size.bytes = 0);
         }

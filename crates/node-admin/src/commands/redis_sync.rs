@@ -48,7 +48,7 @@ pub(crate) const COMMANDS: &[ServerSpec] = &[
 const SYNTAX: &str = "ERR syntax error";
 
 const FIXED: &str = "ERR A static cluster (--peers) cannot follow another server; use a cluster \
-     that nodes can join, or import an RDB file with `quorate import`";
+                     that nodes can join, or import an RDB file with `quorate import`";
 
 fn replicaof(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
     let ends = is_word(args[1], "no") && is_word(args[2], "one");
@@ -83,7 +83,10 @@ fn replicaof(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
         return conn.error(FIXED);
     }
     if let Some(name) = absent_replica(&worker.cx).filter(|_| replaces && !force) {
-        return conn.error(&format!("ERR Node {name} may have unreplicated writes to eventual spaces, which would survive. Wait for it, forget it, or accept that with REPLACE FORCE"));
+        return conn.error(&format!(
+            "ERR Node {name} may have unreplicated writes to eventual spaces, which would \
+             survive. Wait for it, forget it, or accept that with REPLACE FORCE"
+        ));
     }
     log_request(&mut worker.cx, conn, args);
     let source = Source { host: host.to_owned(), port, replaces };

@@ -118,8 +118,8 @@ impl Migrator<'_> {
         let Migration { to, part, .. } = outgoing.migration.clone();
         if !self.topology.are_strong([shard, to].into_iter())
             || !self.topology.all_know(self.links, Feature::MigratingWatches)
-// Not even the names of a deleted strict space may leave it.
-|| self.topology.cluster_map().is_some_and(|map| map.discards(shard))
+            // Not even the names of a deleted strict space may leave it.
+            || self.topology.cluster_map().is_some_and(|map| map.discards(shard))
         {
             return Vec::new();
         }

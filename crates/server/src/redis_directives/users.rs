@@ -27,7 +27,6 @@ pub(super) fn apply(
     in_cluster: bool,
 ) -> Result<Vec<String>, String> {
     let users = declared(config)?;
-    let key = |name: &str| format!("user {name}");
     // As written, so that a new `requirepass` changes no line.
     let written = |name: &str| line_of(&config.redis.users[name]);
     let mut changed = Vec::from_iter(
@@ -75,10 +74,26 @@ pub(super) fn apply(
         None if config.password.is_none() => {}
         _ => record.remove(OWN_PASSWORDS),
     }
+    remove_undeclared(node, config, record, in_cluster)?;
+    not_in_effect(node, config, users)
+}
+
+/// The name of a user's entry in the record.
+fn key(name: &str) -> String {
+    format!("user {name}")
+}
+
+/// Removes the users whose lines were removed.
+fn remove_undeclared(
+    node: &mut Trusted,
+    config: &Config,
+    record: &mut Record,
+    in_cluster: bool,
+) -> Result<(), String> {
     let removed = record
         .names()
         .filter_map(|it| it.strip_prefix("user "))
-        .filter(|it| !users.contains_key(*it));
+        .filter(|it| !config.redis.users.contains_key(*it));
     for name in Vec::from_iter(removed.map(String::from)) {
         if in_cluster {
             catch_up(node)?;
@@ -105,6 +120,15 @@ pub(super) fn apply(
         }
         record.remove(&key(&name));
     }
+    Ok(())
+}
+
+/// Returns the declared users that differ from the stored ones, and logs the undeclared ones.
+fn not_in_effect(
+    node: &mut Trusted,
+    config: &Config,
+    users: BTreeMap<String, User>,
+) -> Result<Vec<String>, String> {
     let stored = stored(node)?;
     let others = Vec::from_iter(
         stored.keys().filter(|it| *it != DEFAULT && !users.contains_key(*it)).cloned(),

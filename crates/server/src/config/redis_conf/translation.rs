@@ -147,11 +147,19 @@ impl Translator<'_> {
             "shutdown-on-sigterm",
         ];
         match treatment {
-            Treatment::Refused(_) if name.starts_with("tls-") && self.directives.value("tls-port").is_none_or(|it| it == "0") && self.values.text("tls.cert").is_none() => Ok(Outcome::Unnecessary("there is no tls-port".into())),
-Treatment::Refused(why) => Err(format!("unsupported; {why}")),
+            Treatment::Refused(_)
+                if name.starts_with("tls-")
+                    && self.directives.value("tls-port").is_none_or(|it| it == "0")
+                    && self.values.text("tls.cert").is_none() =>
+            {
+                Ok(Outcome::Unnecessary("there is no tls-port".into()))
+            }
+            Treatment::Refused(why) => Err(format!("unsupported; {why}")),
             _ if values.is_empty() && name != "save" => Err("it needs a value".into()),
             _ if values.len() > 1 && !takes_many.contains(&&**name) => {
-                Err("it takes one value; a comment needs its own line, and a file goes before the flags".into())
+                Err("it takes one value; a comment needs its own line, and a file goes before the \
+                     flags"
+                    .into())
             }
             Treatment::Unnecessary(why) => Ok(Outcome::Unnecessary(why.into())),
             Treatment::Unsupported(why) => Ok(Outcome::Unsupported(why.into())),
@@ -253,7 +261,9 @@ Treatment::Refused(why) => Err(format!("unsupported; {why}")),
             all.value("tls-auth-clients").is_none_or(|it| it.eq_ignore_ascii_case("yes"));
         let (setting, value) = match (&*directive.name, &*word) {
             ("tls-port", _) if all.value("port") != Some("0") => {
-                return Err("it needs `port 0`. For TLS and plain text on one port, use --tls-cert and --tls-key instead".into());
+                return Err("it needs `port 0`. For TLS and plain text on one port, use \
+                            --tls-cert and --tls-key instead"
+                    .into());
             }
             ("tls-port", _)
                 if checks_clients && all.value("tls-ca-cert-file").is_none_or(str::is_empty) =>
@@ -384,7 +394,8 @@ Treatment::Refused(why) => Err(format!("unsupported; {why}")),
             .map_err(|why| format!("the user '{name}' is invalid: {why}"))?;
         if deny_administration(&mut user) {
             let note = Outcome::Applied(
-                "without QUORATE's admin actions, since their rules deny ACL SETUSER; see docs/configuration.md"
+                "without QUORATE's admin actions, since their rules deny ACL SETUSER; see \
+                 docs/configuration.md"
                     .into(),
             );
             self.result.outcomes.entry(note).or_default().insert(format!("user {name}"));

@@ -162,7 +162,9 @@ pub(in crate::redis_sync) fn catch_up(
             {
                 let age_s = now_s().saturating_sub(record.heard_s);
                 tracing::warn!(
-                    "the cutover is unchecked, since {address} or its primary is unreachable, or does not state its offset: the last offset is at least {offset}, from {age_s} s ago"
+                    "the cutover is unchecked, since {address} or its primary is unreachable, or \
+                     does not state its offset: the last offset is at least {offset}, from \
+                     {age_s} s ago"
                 );
             }
             return Ok(());

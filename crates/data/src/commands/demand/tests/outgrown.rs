@@ -29,12 +29,13 @@ impl Cold {
 /// The same data in a table and in memory, with consumer groups and TTLs.
 fn pair() -> (Cold, Harness) {
     let [mut cold, mut warm] = [(); 2].map(|()| {
-let mut it = stored(true);
-let lines = "XGROUP CREATE x g 0; XREADGROUP GROUP g c COUNT 300 STREAMS x >; HEXPIRE h 99 FIELDS 2 f7 f900; \
-                     EXPIRE l 99; EXPIRE z 99; SADD t m5 m1500 other; RPUSH names h";
-examples::commands(lines).for_each(|line| drop(it.run(line)));
-it
-});
+        let mut it = stored(true);
+        let lines = "XGROUP CREATE x g 0; XREADGROUP GROUP g c COUNT 300 STREAMS x >; HEXPIRE h \
+                     99 FIELDS 2 f7 f900; EXPIRE l 99; EXPIRE z 99; SADD t m5 m1500 other; RPUSH \
+                     names h";
+        examples::commands(lines).for_each(|line| drop(it.run(line)));
+        it
+    });
     cold.empty_memory();
     assert!(warm.harness.db.shard(0).load_some(usize::MAX).unwrap());
     (cold, warm.harness)
@@ -43,13 +44,14 @@ it
 #[test]
 fn commands_with_short_replies_load_few_elements() {
     let (mut cold, mut warm) = pair();
-    let lines = "ZRANGEBYSCORE z -inf 5 LIMIT 0 1; ZRANGEBYSCORE z 9 +inf LIMIT 900 2; ZCOUNT z 3 1900; ZRANK z m1500; \
-                 ZREVRANK z m9; ZREMRANGEBYSCORE z 700 703; ZRANDMEMBER z 3; ZINTER 2 z t; GEOADD z 1 1 m; SPOP s 3; \
-                 SINTER s t; SDIFF t s; HRANDFIELD h 2; SORT names GET *->f8 ALPHA; LREM l 1 3; LREM l 0 1500; \
-                 LREM l -1 absent; LPOS l 1200; LPOS l 9 MAXLEN 1900; \
-                 LINSERT l AFTER 999 x; LINDEX l 900; XINFO GROUPS x; XPENDING x g; \
-                 XINFO CONSUMERS x g; XINFO STREAM x FULL COUNT 2; STRLEN h; LTRIM l 1000 1009; \
-                 ZREMRANGEBYSCORE z 4 1995; RENAME t s; SETBIT k 99999 0; EXPIRE k 99; APPEND k x; GETRANGE k -9 -1";
+    let lines = "ZRANGEBYSCORE z -inf 5 LIMIT 0 1; ZRANGEBYSCORE z 9 +inf LIMIT 900 2; ZCOUNT z 3 \
+                 1900; ZRANK z m1500; ZREVRANK z m9; ZREMRANGEBYSCORE z 700 703; ZRANDMEMBER z 3; \
+                 ZINTER 2 z t; GEOADD z 1 1 m; SPOP s 3; SINTER s t; SDIFF t s; HRANDFIELD h 2; \
+                 SORT names GET *->f8 ALPHA; LREM l 1 3; LREM l 0 1500; LREM l -1 absent; LPOS l \
+                 1200; LPOS l 9 MAXLEN 1900; LINSERT l AFTER 999 x; LINDEX l 900; XINFO GROUPS x; \
+                 XPENDING x g; XINFO CONSUMERS x g; XINFO STREAM x FULL COUNT 2; STRLEN h; LTRIM \
+                 l 1000 1009; ZREMRANGEBYSCORE z 4 1995; RENAME t s; SETBIT k 99999 0; EXPIRE k \
+                 99; APPEND k x; GETRANGE k -9 -1";
     for line in examples::commands(lines) {
         cold.harness.share_randomness(&mut warm, &words(line));
         while cold.request(&words(line)) != Wait::No {
@@ -190,8 +192,9 @@ fn an_export_in_pages_restores_to_the_same_values() {
 
 #[test]
 fn the_size_of_a_cache_follows_every_change() {
-    let commands = "SET a# @@@; SET a# #; DEL a#; APPEND a# @; HSET b# f# @; HSET b# f# #; HDEL b# f#; DEL b#; \
-                    RPUSH c? @ @ @; LPOP c?; SET b# #; RENAME a# b#; ZADD d? # m#; ZPOPMIN d?; DEL c?";
+    let commands = "SET a# @@@; SET a# #; DEL a#; APPEND a# @; HSET b# f# @; HSET b# f# #; HDEL \
+                    b# f#; DEL b#; RPUSH c? @ @ @; LPOP c?; SET b# #; RENAME a# b#; ZADD d? # m#; \
+                    ZPOPMIN d?; DEL c?";
     for seed in 0..6 {
         let (prng, mut cold) = (&mut Prng::new(seed), Cold::new(true));
         for step in 0..1_500 {
