@@ -565,3 +565,14 @@ fn nodes_that_have_missed_an_acl_change_are_named() {
     nodes[1]["user_change"]["version"] = json!(2);
     assert_eq!(named(&nodes), None);
 }
+
+#[test]
+fn a_replica_that_differs_is_not_promised_a_repair() {
+    for (differences, advice) in [(0, "repairs itself"), (1, "only if most of them agree")] {
+        let mut nodes = cluster();
+        nodes[2]["shards"][1]["state"] = json!("degraded");
+        nodes[2]["shards"][1]["differences"] = json!(differences);
+        let found = json!(problems(&survey(&nodes))).to_string();
+        assert!(found.contains(advice), "{found}");
+    }
+}

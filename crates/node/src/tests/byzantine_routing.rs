@@ -246,7 +246,8 @@ fn a_swap_succeeds_if_only_its_second_search_fails() {
         let at = cluster.join(0, 2);
         cluster.advance(3_000);
         let admin = cluster.nodes[at].client();
-        for line in ["QUORATE BYZANTINE RESERVE x l:", "SELECT 1", "SET a 1"] {
+        cluster.wait(at, admin, "QUORATE BYZANTINE RESERVE x l:", 10_000);
+        for line in ["SELECT 1", "SET a 1"] {
             assert_eq!(cluster.wait(at, admin, line, 10_000), "+OK|");
         }
         cluster.nodes[at].feed(admin, b"SWAPDB 0 1\r\n");

@@ -375,7 +375,14 @@ fn in_a_static_cluster_each_fails_in_its_place() {
 
 #[test]
 fn a_revocation_replies_after_the_writes_under_way() {
-    for (revocation, reply) in [("ACL DELUSER u", ":1|"), ("ACL SETUSER u -set", "+OK|")] {
+    let load =
+        r##"MULTI;FUNCTION LOAD "#!lua name=l\nredis.register_function('f', function() end)";"##;
+    for (revocation, reply, (before, after), written) in [
+        ("ACL DELUSER u", ":1|", ("", ""), "+OK|"),
+        ("ACL SETUSER u -set", "+OK|", ("", ""), "+OK|"),
+        ("ACL SETUSER u -set", "+OK|", ("", ";ACL WHOAMI"), "+OK|$1|u|"),
+        ("ACL SETUSER u -set", "+OK|", (load, ";EXEC"), "*2|$1|l|+OK|"),
+    ] {
         for (admin_at, worker) in [(0, 0), (1, 0), (1, 1)] {
             let mut cluster = Cluster::grown_from(Node::new(2));
             (0..2).for_each(|_| _ = cluster.join(0, 2));
@@ -396,11 +403,16 @@ fn a_revocation_replies_after_the_writes_under_way() {
             let user = cluster.nodes[gateway].client_at(0);
             assert_eq!(cluster.run(gateway, user, &format!("AUTH u x\r\nSET {key} 0")), "+OK|+OK|");
             cluster.delay(gateway, leader, 400);
-            cluster.run(gateway, user, &format!("SET {key} 1"));
+            cluster.run(gateway, user, &format!("{before}SET {key} 1{after}").replace(';', "\r\n"));
             let at = [meta, gateway][admin_at];
             let admin = cluster.nodes[at].client_at(worker);
             assert_eq!(cluster.wait(at, admin, revocation, WAIT_MS), reply);
-            assert_eq!(cluster.nodes[gateway].text(user), "+OK|");
+            if before == load {
+                // It has committed, but its reply waits until all nodes know the library.
+                assert_eq!(call(&mut cluster, leader, &format!("GET {key}")), "$1|1|");
+                cluster.advance(1_000);
+            }
+            assert_eq!(cluster.nodes[gateway].text(user), written);
         }
     }
 }

@@ -180,6 +180,22 @@ fn a_lost_table_leaves_the_other_shards() {
 }
 
 #[test]
+fn a_salvage_recreates_the_only_replica_of_a_shard_that_has_no_table() {
+    let place = Place::filled();
+    let mut node = place.start("data");
+    assert!(members::run(&node, &["cluster", "init"]).status.success());
+    node.terminate();
+    for name in ["data/journal", "data/store/0"] {
+        fs::remove_dir_all(place.path(name)).unwrap();
+    }
+    let (code, text) = place.check(&["--salvage", "new"]);
+    assert!(code == Some(3) && text.contains("shard 0"), "{text}");
+    let node = place.start("new");
+    members::wait_until_healthy(&node);
+    ["SET later 1", "SET like:later 1"].iter().for_each(|line| run(&mut node.client(), line));
+}
+
+#[test]
 fn a_member_salvages_the_shards_that_have_no_other_replica() {
     let place = Place::filled();
     let mut node = place.start("data");

@@ -170,8 +170,16 @@ fn a_series_that_a_rule_ends_before_its_first_restore_point_is_deleted() {
     for key in 0..1000 {
         assert_eq!(client.line(&format!("SET eu:{key} {}", "v".repeat(4000))).text(), "OK");
     }
+    // With a rule, the ledger shows when the backup has read the map. The next rule must follow that.
+    it.ok(
+        "space create early --prefix early: --regions eu --strict --shards 1 --at @eu",
+        "enforced",
+    );
     let _us = it.spawn("backup create b --region us --rate 50kb --at @us", "us.log");
-    eventually("it archives", || it.place.data("b").exists().then_some(()));
+    let target = it.place.data("b").display().to_string();
+    eventually("it archives", || {
+        it.run("residency report --at @us").1.contains(&target).then_some(())
+    });
     it.confine("eu", "strong");
     it.await_log("us.log", "which had no restore point yet");
     it.await_log("us.log", "is complete");
