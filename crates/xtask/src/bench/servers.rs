@@ -262,11 +262,11 @@ fn quorate(root: &Path, build: bool, workers: Option<usize>) -> Outcome<Program>
 
 /// Describes the Quorate binary at `path`, assuming that it was built from `root`.
 pub(crate) fn quorate_at(root: &Path, path: PathBuf, workers: Option<usize>) -> Program {
-    let version = first_line(&path.display().to_string(), &["--version"])
-        .and_then(|line| line.split(' ').nth(1).map(str::to_owned))
-        .unwrap_or_else(|| "(no version)".into());
+    let line = first_line(&path.display().to_string(), &["--version"]).unwrap_or_default();
+    let version = line.split(' ').nth(1).unwrap_or("(no version)");
     let root = root.display().to_string();
-    let commit = first_line("git", &["-C", &root, "rev-parse", "--short=10", "HEAD"]);
+    // With `--program`, the checkout may be at another commit.
+    let commit = line.split_once('(').and_then(|(_, rest)| rest.strip_suffix(')'));
     let dirty = first_line("git", &["-C", &root, "status", "--porcelain", "-uno"]).is_some();
     let commit = commit.map_or(String::new(), |commit| {
         format!("{commit}{}", if dirty { " with local changes" } else { "" })
