@@ -6,6 +6,9 @@ use std::collections::BTreeMap;
 /// Lower ids, which are all that most clusters have, index an array.
 const DENSE_IDS: ShardId = 1_024;
 
+/// The array also covers higher ids, once at least one in this many has a value.
+const SPARSENESS: usize = 16;
+
 /// A value for some shards, in the order of their ids.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ShardTable<T> {
@@ -40,11 +43,25 @@ impl<T> ShardTable<T> {
 
     /// Sets a shard's value, and returns the previous one.
     pub fn insert(&mut self, shard: ShardId, value: T) -> Option<T> {
-        if shard >= DENSE_IDS {
-            return self.sparse.insert(shard, value);
+        if shard >= DENSE_IDS && shard as usize >= self.dense.len() {
+            let previous = self.sparse.insert(shard, value);
+            self.grow_if_dense();
+            return previous;
         }
         self.dense.resize_with(self.dense.len().max(shard as usize + 1), || None);
         self.dense[shard as usize].replace(value)
+    }
+
+    fn grow_if_dense(&mut self) {
+        let end = self.sparse.last_key_value().map_or(0, |(last, _)| *last as usize + 1);
+        let sparse = self.sparse.len();
+        // Counting the array's values is linear, so it waits for a batch.
+        if sparse.is_multiple_of(64) && end <= SPARSENESS * self.values().count() {
+            self.dense.resize_with(end, || None);
+            for (shard, value) in std::mem::take(&mut self.sparse) {
+                self.dense[shard as usize] = Some(value);
+            }
+        }
     }
 
     /// Takes a shard's value.
@@ -85,5 +102,24 @@ mod tests {
             assert_eq!(table.get(id), Some(&id));
             assert_eq!((table.remove(id), table.get_mut(id)), (Some(id), None));
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_array_grows_with_the_values_and_not_with_the_ids() {
+        let (mut kept, mut churned) = (ShardTable::default(), ShardTable::default());
+        for shard in 0..10_000 {
+            assert_eq!((kept.insert(shard, shard), churned.insert(shard, shard)), (None, None));
+            if let Some(old) = shard.checked_sub(128) {
+                assert_eq!(churned.remove(old), Some(old));
+            }
+        }
+        assert!(kept.values().copied().eq(0..10_000) && kept.sparse.len() < 64);
+        assert!((0..10_000).all(|shard| kept.insert(shard, 0) == Some(shard)));
+        assert!(churned.values().copied().eq(9_872..10_000) && churned.dense.len() < 3_000);
     }
 }
