@@ -208,6 +208,7 @@ pub fn tick_maintenance<H: ReplicaHost>(worker: &mut Stack<H>, is_paused: bool) 
     maintainer(worker).unloader().free_garbage();
     if interval_over {
         worker.replicas.maintenance.looked = worker.replicas.journal.last_ticket();
+        worker.replicas.shards.count_groups();
         H::on_maintenance_interval(worker);
         maintainer(worker).reclaim();
         maintainer(worker).sample();

@@ -85,6 +85,7 @@ impl Replicas {
             shards.put(Box::new(opened));
         }
 
+        shards.count_groups();
         let replicas = Self {
             shards,
             journal: Journal::new(config.limits.journal_bytes),

@@ -43,6 +43,8 @@ pub struct Shards {
     /// See [`Shards::ids`] and [`Shards::id_count`].
     ids: Arc<[ShardId]>,
     id_count: usize,
+    /// See [`Shards::groups`].
+    groups: usize,
     /// Logs and wait lists.
     pub logs: Logs,
     /// Their data.
@@ -80,6 +82,7 @@ impl Shards {
             workers,
             ids,
             id_count,
+            groups: 0,
             logs,
             db,
             commits: PerShard::default(),
@@ -104,6 +107,16 @@ impl Shards {
     /// Returns how many ids the cluster is known to have given out.
     pub fn id_count(&self) -> usize {
         self.id_count
+    }
+
+    /// Returns this worker's strong replicas, as last counted.
+    pub(crate) fn groups(&self) -> usize {
+        self.groups
+    }
+
+    pub(crate) fn count_groups(&mut self) {
+        let replicas = self.iter().filter_map(|it| it.replica.as_deref());
+        self.groups = replicas.filter(|it| it.is_here() && it.kind() == SpaceKind::Strong).count();
     }
 
     /// Follows a change of the map.

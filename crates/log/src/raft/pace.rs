@@ -1,4 +1,4 @@
-//! Scales a group's timeouts to the distance between its voters.
+//! Scales a group's timeouts to the distance between its voters, or to the queueing at its worker.
 //!
 //! Every timeout is a number of ticks, and the *pace* is the length of a tick. A replica picks it so
 //! that an election timeout lasts [`ROUND_TRIPS`] round trips to its farthest voter. A leader's messages
@@ -89,6 +89,7 @@ impl RaftLog {
 
     pub(super) fn update_pace(&mut self, of: &dyn Fn(NodeId) -> Proximity) {
         let (mut round_trip_ms, mut measured_ms, mut preferred) = (0, 0, Vec::new());
+        let mut queueing_ms = 0;
         self.pace.far_members.clear();
         for (&id, _) in self.raft.prs().iter() {
             let member = of(id);
@@ -97,6 +98,7 @@ impl RaftLog {
             if self.conf.votes(id) {
                 round_trip_ms = paced_ms.max(round_trip_ms);
                 measured_ms = member.round_trip_ms.max(measured_ms);
+                queueing_ms = member.queueing_ms.max(queueing_ms);
                 preferred.extend(member.is_preferred.then_some(id));
             }
         }
@@ -105,8 +107,8 @@ impl RaftLog {
             self.pace.preferred = preferred;
             self.reset_election_timeout();
         }
-        self.pace.quorum_ms = tick_for(measured_ms);
-        let tick_ms = tick_for(round_trip_ms);
+        self.pace.quorum_ms = tick_for(measured_ms.max(queueing_ms));
+        let tick_ms = tick_for(round_trip_ms.max(queueing_ms));
         if std::mem::replace(&mut self.pace.own_ms, tick_ms) != tick_ms && self.leading.is_some() {
             // A lease counts only if all heartbeats since its round began have asked for one length.
             self.lease.expire();

@@ -1,11 +1,18 @@
 //! Passes to each log how far away its voters are, and which of them should lead.
 
 use crate::shards::Shards;
-use quorate_base::ShardId;
+use quorate_base::{Millis, ShardId};
 use quorate_cluster::Feature;
 use quorate_log::Proximity;
 use quorate_node_context::links::Links;
 use quorate_node_context::topology::Topology;
+
+/// The groups that a slow core serves at the default pace. A start or a failover wakes all at once, and
+/// their heartbeats and votes must not delay each other until they time out.
+const GROUPS_PER_STEP: usize = 1_250;
+
+/// The time to handle a message of each of [`GROUPS_PER_STEP`] groups, which the default pace allows for.
+const STEP_MS: Millis = 75;
 
 /// Updates all logs, including sleeping ones, after a round trip has changed.
 pub fn update_all(shards: &mut Shards, topology: &Topology, links: &Links) {
@@ -42,10 +49,15 @@ pub fn update(shards: &mut Shards, topology: &Topology, links: &Links, shard: Sh
             links.reachable().all(|it| links.supports(it, Feature::Locality, None) != Some(false))
         }
     };
+    let steps = shards.groups().div_ceil(GROUPS_PER_STEP) as Millis;
+    let is_crowded = steps > 1
+        && (topology.all_have(links, Feature::Locality)
+            || topology.all_know(links, Feature::Locality));
     let preferred = map.and_then(|map| map.leader_region(shard));
     let region_of = |node| Some(map?.nodes.get(&node)?.region.as_str());
     shards[shard].log.set_proximity(&|node| Proximity {
         round_trip_ms: links.round_trip_ms(node).unwrap_or(0),
+        queueing_ms: if is_crowded { steps * STEP_MS } else { 0 },
         is_preferred: preferred.is_some() && region_of(node) == preferred,
         has_fixed_pace: !is_supported,
     });

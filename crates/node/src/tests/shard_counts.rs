@@ -162,3 +162,21 @@ fn shards_split_and_restart_with_ids_far_above_their_number() {
         check(&mut cluster, 1, &format!("APPEND k{key} w"), ":2|");
     }
 }
+
+#[test]
+fn thousands_of_shards_fail_over_although_their_messages_queue() {
+    let mut cluster = Cluster::new(3, 1, 2_600);
+    cluster.elect();
+    // Together, these exceed the default election timeout.
+    cluster.delay(0, 1, 350);
+    cluster.delay(1, 0, 350);
+    cluster.crash(2);
+    cluster.advance(2_000);
+    cluster.elect();
+    let terms = |cluster: &Cluster| {
+        Vec::from_iter(cluster.nodes[0].workers[0].replicas().iter().map(|it| (it.term, it.leads)))
+    };
+    let elected = terms(&cluster);
+    cluster.advance(2_000);
+    assert!(terms(&cluster) == elected);
+}
