@@ -67,15 +67,22 @@ pub(crate) struct End {
     pub(crate) wake_at: Option<Micros>,
 }
 
+/// One direction of a TCP connection.
+#[derive(Debug, Default)]
+struct Stream {
+    /// When all queued bytes will have been transmitted.
+    free_us: Micros,
+    /// When the last in-order packet arrives.
+    last_us: Micros,
+}
+
 /// One direction between two nodes.
 #[derive(Debug, Default)]
 struct Lane {
     cuts: u32,
     extra_us: Micros,
-    /// When all queued bytes will have been transmitted.
-    free_us: Micros,
-    /// When the last in-order packet arrives.
-    last_us: Micros,
+    /// The connections of the nodes' link and of a byzantine space.
+    streams: [Stream; 2],
     /// Packets held until the link heals.
     held: VecDeque<Packet>,
     /// This end's session with the other node.
@@ -214,8 +221,12 @@ impl Net {
         let carried_us = (bytes as u64).checked_div(self.bytes_us(from, to)).unwrap_or(0);
         let wan = self.wan_between(from, to);
         let lane = &mut self.lanes[from * self.nodes + to];
-        lane.free_us = lane.free_us.max(now) + carried_us;
-        let mut at = lane.free_us + base + jitter + lane.extra_us;
+        let own = usize::from(matches!(packet.payload, Payload::Byzantine(_)));
+        // The other connection's backlog is in its socket, and only a part of it on the shared path.
+        let shared_us = lane.streams[1 - own].free_us.min(now + SEGMENT);
+        let stream = &mut lane.streams[own];
+        stream.free_us = stream.free_us.max(shared_us).max(now) + carried_us;
+        let mut at = stream.free_us + base + jitter + lane.extra_us;
         if let (Payload::Byzantine(_), Some(bytes_ms)) = (&packet.payload, self.uplink_bytes_ms) {
             let free_us = self.uplinks_free_us.entry(from).or_default();
             *free_us = now.max(*free_us) + bytes as u64 * 1_000 / bytes_ms;
@@ -239,8 +250,8 @@ impl Net {
         if is_frame && ppm(&mut self.prng, noise.reorder) {
             at += between(&mut self.prng, 1, 5 * base);
         } else {
-            at = at.max(lane.last_us);
-            lane.last_us = at;
+            at = at.max(stream.last_us);
+            stream.last_us = at;
         }
         let mut packet = packet;
         let mut damaged = false;
@@ -383,8 +394,9 @@ impl Net {
         let lane = &mut self.lanes[from * self.nodes + to];
         lane.cuts = lane.cuts.saturating_sub(1);
         if lane.cuts == 0 && !lane.held.is_empty() {
-            let at = (now + self.prng.below(RESEND)).max(lane.last_us);
-            lane.last_us = at;
+            let resent = now + self.prng.below(RESEND);
+            let at = lane.streams.iter().fold(resent, |at, it| at.max(it.last_us));
+            lane.streams.iter_mut().for_each(|it| it.last_us = at);
             arrivals.extend(lane.held.drain(..).map(|packet| (at, packet)));
         }
     }

@@ -1208,6 +1208,14 @@ fn a_final_read_outwaits_a_lost_round_and_a_silent_proposer() {
     assert_sound(&run_seed(262_155_497_133, &options));
 }
 
+#[test]
+#[ignore = "long"]
+fn keepalives_do_not_wait_in_the_socket_of_a_byzantine_space() {
+    let faults_us = 5 * SECOND;
+    let options = Options { byzantine: true, far: true, faults_us, ..Options::default() };
+    assert_sound(&run_seed(1_089_638_728_943, &options));
+}
+
 fn rot_on_three_nodes(others: &[Kind]) -> Options {
     let (kinds, faults_us) = ([&[Kind::Rot], others].concat(), 10 * SECOND);
     Options { nodes: Some(3), kinds, faults_us, ..Options::default() }
