@@ -6,11 +6,14 @@ use super::wire::{Answer, Command, command};
 use super::{FinalView, Options, Tally, Violation};
 use crate::clock::EPOCH;
 use crate::trace::shorten;
-use quorate_archive::{Archiver, Ask, Cut, Record};
+use quorate_archive::{About, Archiver, Ask, Cut, LogAnswer, Record};
+use quorate_base::ShardId;
 use quorate_base::prng::Prng;
+use quorate_cluster::ClusterMap;
 use quorate_node::Time;
 use quorate_node::testing::backup::restored;
 use quorate_resp::{Value as Reply, write_request};
+use std::collections::BTreeMap;
 
 /// Accounts, which lie in different shards.
 const ACCOUNTS: u64 = 8;
@@ -49,6 +52,8 @@ pub(super) struct Transfer {
 pub(super) struct Backups {
     archiver: Archiver,
     records: Vec<Record>,
+    /// For each eventual shard, how often the archived replica has changed.
+    generations: BTreeMap<ShardId, u64>,
     seed: u64,
     /// The final reads of the preceding load, if any, with their replies.
     left: Option<Vec<(Vec<u8>, Vec<u8>)>>,
@@ -60,14 +65,37 @@ pub(super) struct Backups {
 impl Backups {
     pub(super) fn new(options: Options) -> Self {
         let archiver = Archiver::new(CUT_MS[options.clients % CUT_MS.len()]);
-        let (records, balances, tally) = Default::default();
-        Self { archiver, records, seed: 0, left: None, balances, tally }
+        let (records, generations, balances, tally) = Default::default();
+        Self { archiver, records, generations, seed: 0, left: None, balances, tally }
     }
 
     /// Creates a load whose cuts must reproduce the final reads of the preceding load.
     pub(super) fn after(left: Vec<(Vec<u8>, Vec<u8>)>) -> Self {
         let archiver = Archiver::new(CUT_MS[0]);
         Self { archiver, left: Some(left), ..Self::new(Options::default()) }
+    }
+
+    /// Whether another replica of an eventual shard has answered. Like `quorate backup`, the load then
+    /// copies that shard again.
+    fn follow_replicas(&mut self, ask: &Ask, answer: &[u8]) -> bool {
+        match ask {
+            Ask::About => {
+                let map = About::decode(answer).and_then(|about| ClusterMap::decode(&about.map));
+                for shard in map.into_iter().flat_map(|map| map.copies.into_keys()) {
+                    self.generations.entry(shard).or_default();
+                }
+                false
+            }
+            Ask::Log { shard: moved, .. }
+                if matches!(LogAnswer::decode(answer), Some(LogAnswer::Other)) =>
+            {
+                let Some(generation) = self.generations.get_mut(moved) else { return false };
+                *generation += 1;
+                self.records.retain(|record| matches!(record, Record::Table { shard, .. } | Record::Log { shard, .. } if shard != moved));
+                true
+            }
+            _ => false,
+        }
     }
 
     /// Widens the balance bounds for a transfer in flight. A `sign` of -1 undoes that.
@@ -140,7 +168,13 @@ impl Play for Backups {
         if client == 0 {
             for _ in 0..ASKS_MAX {
                 let Some(ask) = self.archiver.next(now_us / 1_000, true) else { return };
-                requests.send(&ask.command(ARCHIVER), Tag::Ask(ask));
+                let generation = match &ask {
+                    Ask::Log { shard, .. } | Ask::Table { shard, .. } => {
+                        self.generations.get(shard)
+                    }
+                    Ask::About | Ask::Moment { .. } => None,
+                };
+                requests.send(&ask.command(ARCHIVER + generation.unwrap_or(&0)), Tag::Ask(ask));
             }
             return;
         }
@@ -164,8 +198,12 @@ impl Play for Backups {
         let counted = match tag {
             Tag::Queued => return Ok(()),
             Tag::Ask(ask) => {
-                let number;
+                let (number, gap);
                 let answer = match &reply {
+                    Reply::Bulk(bytes) if self.follow_replicas(&ask, bytes) => {
+                        gap = LogAnswer::Gone.encode();
+                        Some(&gap[..])
+                    }
                     Reply::Bulk(bytes) => Some(&bytes[..]),
                     Reply::Int(moment) => {
                         number = moment.to_string();

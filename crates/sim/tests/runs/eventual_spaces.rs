@@ -193,3 +193,10 @@ fn a_replica_whose_only_peer_was_destroyed_is_not_damaged() {
     let kinds = vec![Kind::Rot, Kind::Crash, Kind::Partition];
     run_sound(831_009, &Options { load: None, kinds, faults_us: 5 * SECOND, ..options() });
 }
+
+#[test]
+#[ignore = "long"]
+fn a_backup_follows_a_shard_to_another_replica() {
+    let options = Options { load: Some("clocks"), faults_us: 5 * SECOND, ..options() };
+    run_sound(1_089_804_728_941, &Options { reshapes: true, ..options });
+}
