@@ -103,11 +103,6 @@ mod tests {
             assert_eq!((table.remove(id), table.get_mut(id)), (Some(id), None));
         }
     }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
 
     #[test]
     fn the_array_grows_with_the_values_and_not_with_the_ids() {
