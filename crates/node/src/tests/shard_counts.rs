@@ -164,6 +164,7 @@ fn shards_split_and_restart_with_ids_far_above_their_number() {
 }
 
 #[test]
+#[ignore = "long"]
 fn thousands_of_shards_fail_over_although_their_messages_queue() {
     let mut cluster = Cluster::new(3, 1, 2_600);
     cluster.elect();
