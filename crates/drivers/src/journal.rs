@@ -28,7 +28,7 @@ use pace::Pace;
 use quorate_base::{Index, ShardId};
 use quorate_log::{Body, Record};
 use quorate_node::{CatchUpRequest, DISK_RESERVE_BYTES, Frame, JournalRead, Wipe, WorkerId};
-use quorate_storage::journal::{Disk, Extent, Journal, JournalError};
+use quorate_storage::journal::{Disk, Journal, JournalError, ReadPlan};
 use std::collections::{BTreeMap, VecDeque};
 use wipe::Wiping;
 
@@ -107,7 +107,7 @@ pub enum Request<W> {
 }
 
 /// A message for the runtime to deliver.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Notice<W> {
     /// To a worker: its frame has been appended, and synced if requested.
     Persisted {
@@ -135,7 +135,7 @@ pub enum Notice<W> {
     /// To the store: the journal's part of this wipe is done.
     Wiped(Wipe),
     /// To the reader: send the worker the entries of this extent, or none.
-    Located(JournalRead, Option<Extent>),
+    Located(JournalRead, Option<ReadPlan>),
 }
 
 /// The runtime's next action.

@@ -163,7 +163,7 @@ impl JournalThread {
                 // Sending fails only during shutdown.
                 let _ = self.store.send(store::Request::Hurry(shard));
             }
-            Notice::Located(read, extent) => drop(self.reader.send((read, extent))),
+            Notice::Located(read, plan) => drop(self.reader.send((read, plan))),
             Notice::Wiped(wipe) => drop(self.store.send(store::Request::Wipe(wipe))),
             Notice::ReclaimSpace => drop(self.store.send(store::Request::ReclaimSpace)),
         }

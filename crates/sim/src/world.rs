@@ -536,7 +536,7 @@ impl World {
             journal::Notice::Persisted { worker, ticket } => {
                 self.deliver(node, worker, Input::Persisted(ticket));
             }
-            journal::Notice::Located(read, extent) => self.read_journal(node, read, extent),
+            journal::Notice::Located(read, plan) => self.read_journal(node, read, plan),
             journal::Notice::Synced(()) => {
                 if let Some(process) = &mut self.machines[node].process {
                     process.store.on_synced();

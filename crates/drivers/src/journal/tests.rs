@@ -291,9 +291,9 @@ impl Server {
         let read = JournalRead { worker: 0, shard: 0, peer: Some(2), after: 0 };
         self.ask(Request::CatchUp(CatchUpRequest::Read(read)));
         self.run(self.now);
-        let Some(Notice::Located(_, extent)) = self.notices.pop() else { panic!("no answer") };
-        assert_eq!(extent.is_some(), self.journal.retained_bytes() > 0);
-        extent.is_some()
+        let Some(Notice::Located(_, plan)) = self.notices.pop() else { panic!("no answer") };
+        assert_eq!(plan.is_some(), self.journal.retained_bytes() > 0);
+        plan.is_some()
     }
 }
 

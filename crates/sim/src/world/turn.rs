@@ -10,7 +10,7 @@ use crate::queue::Micros;
 use crate::store;
 use crate::trace::{NoteKind, shorten};
 use quorate_node::{ConnId, Effect, Event, JournalRead, Time, WorkerId};
-use quorate_storage::journal::Extent;
+use quorate_storage::journal::ReadPlan;
 
 /// The most inputs of one turn.
 const INPUTS_MAX: usize = 1024;
@@ -265,11 +265,11 @@ impl World {
     }
 
     /// Reads journal entries for a lagging follower, and delivers them after the disk's latency.
-    pub(super) fn read_journal(&mut self, node: usize, read: JournalRead, extent: Option<Extent>) {
+    pub(super) fn read_journal(&mut self, node: usize, read: JournalRead, plan: Option<ReadPlan>) {
         let machine = &mut self.machines[node];
         let Some(process) = &machine.process else { return };
-        let extent = extent.filter(|_| self.healed || !self.shape.knobs.fails_journal_reads());
-        let entries = extent.and_then(|extent| extent.read(process.journal.disk()));
+        let plan = plan.filter(|_| self.healed || !self.shape.knobs.fails_journal_reads());
+        let entries = plan.and_then(|plan| plan.read(process.journal.disk()));
         let us = machine.prng.below(READ_US_MAX);
         let at = self.now + machine.disk_fault.stretch(self.now, us);
         let input = Box::new(Input::JournalRead(read, entries.unwrap_or_default()));

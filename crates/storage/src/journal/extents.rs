@@ -1,7 +1,7 @@
 //! Finds and reads a shard's entries in the segments, for followers that have missed them.
 //!
-//! The index is sparse and in memory only. An [`Extent`] can be read without the journal, on any
-//! thread: if its segment is reused meanwhile, the frames no longer verify.
+//! The index is sparse and in memory only. A [`ReadPlan`] can be read without the journal, on any
+//! thread: if a segment is reused meanwhile, the frames no longer verify.
 
 use super::Disk;
 use super::frame::{Found, Item, guess_items};
@@ -12,11 +12,11 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
 
-/// Bytes of entries in an extent, unless a single entry is larger.
+/// Bytes of entries in an extent or a read, unless a single entry is larger.
 /// At the bound: the next extent begins.
 const EXTENT_BYTES_MAX: usize = 1 << 20;
 
-/// Bytes of frames read for one extent. Only a frame larger than a segment exceeds it.
+/// Bytes of frames read at once. Only a frame larger than a segment exceeds it.
 /// At the bound: the follower gets a snapshot.
 const READ_BYTES_MAX: u64 = 64 << 20;
 
@@ -25,7 +25,7 @@ const ENTRY_OVERHEAD_BYTES: usize = 64;
 
 /// Consecutive entries of one shard and term, and the frames of one segment that hold them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Extent {
+pub(super) struct Extent {
     shard: ShardId,
     term: Term,
     first: Index,
@@ -38,7 +38,7 @@ pub struct Extent {
 
 impl Extent {
     /// Reads the entries. Returns `None` if they are gone, unreadable or corrupt.
-    pub fn read(&self, disk: &impl Disk) -> Option<Vec<Entry>> {
+    fn read(&self, disk: &impl Disk) -> Option<Vec<Entry>> {
         let len = Some(self.end - self.start).filter(|len| *len <= READ_BYTES_MAX)?;
         let mut frames = vec![0; len as usize];
         disk.read(self.segment, self.start, &mut frames).ok()?;
@@ -64,6 +64,19 @@ impl Extent {
             }
         }
         Some(entries)
+    }
+}
+
+/// Consecutive extents that are sent together. A far follower gets one read per round trip, in which a
+/// busy journal can fill several segments.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ReadPlan(Vec<Extent>);
+
+impl ReadPlan {
+    /// Reads up to the first extent that is gone, unreadable or corrupt. Returns `None` if that is the first.
+    pub fn read(&self, disk: &impl Disk) -> Option<Vec<Entry>> {
+        let entries = Vec::from_iter(self.0.iter().map_while(|it| it.read(disk)).flatten());
+        (!entries.is_empty()).then_some(entries)
     }
 }
 
@@ -114,6 +127,19 @@ impl Extents {
         let extents = self.shards.get(&shard)?;
         let extent = extents.get(extents.partition_point(|extent| extent.last <= after))?;
         (extent.first <= after + 1).then_some(Extent { first: after + 1, ..*extent })
+    }
+
+    /// Plans a read of as many entries after `after` as the bounds allow.
+    pub(super) fn plan(&self, shard: ShardId, after: Index) -> Option<ReadPlan> {
+        let first = self.find(shard, after)?;
+        let (mut bytes, mut frame_bytes) = (first.bytes, first.end - first.start);
+        let extents = std::iter::successors(Some(first), |previous| {
+            let next = self.find(shard, previous.last)?;
+            bytes += next.bytes;
+            frame_bytes += next.end - next.start;
+            (bytes <= EXTENT_BYTES_MAX && frame_bytes <= READ_BYTES_MAX).then_some(next)
+        });
+        Some(ReadPlan(extents.collect()))
     }
 
     /// Forgets the extents in `segment` and before it.

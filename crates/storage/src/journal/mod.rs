@@ -90,7 +90,7 @@ pub use bad_blocks::{BadBlocks, is_device_error};
 pub use contents::{Contents, Expected, Shortfall};
 pub use disk::{Disk, FileDisk, ROOT_DIRECTORY, UNOPENED_BLOCKS};
 pub use error::{JournalError, Lost, Rot};
-pub use extents::Extent;
+pub use extents::ReadPlan;
 pub use frame::BLOCK_BYTES;
 pub use ledger::SHARDS_MAX;
 pub use memory::MemoryDisk;

@@ -6,7 +6,7 @@
 //! Segments are retained from the oldest one that holds a follower's next entry. Once that is lost to
 //! the limit, the follower needs a snapshot and retains nothing.
 
-use super::{Disk, Extent, Journal, JournalError, Prepared};
+use super::{Disk, Journal, JournalError, Prepared, ReadPlan};
 use quorate_base::Millis;
 use quorate_base::{Index, ShardId};
 use std::collections::{BTreeMap, VecDeque};
@@ -46,8 +46,8 @@ impl<D: Disk> Journal<D> {
     }
 
     /// Returns the entries of `shard` that follow `after`, if the journal still has the first.
-    pub fn locate(&self, shard: ShardId, after: Index) -> Option<Extent> {
-        self.extents.find(shard, after)
+    pub fn locate(&self, shard: ShardId, after: Index) -> Option<ReadPlan> {
+        self.extents.plan(shard, after)
     }
 
     /// Returns the size of the retained segments.
@@ -100,7 +100,7 @@ impl<D: Disk> Journal<D> {
         let needed = self.retention.needed_after.iter();
         self.retention.trimmed_at.contains_key(&segment)
             || needed
-                .filter_map(|(shard, after)| self.locate(*shard, *after))
+                .filter_map(|(shard, after)| self.extents.find(*shard, *after))
                 .any(|it| it.segment == segment)
     }
 
@@ -194,6 +194,15 @@ mod tests {
         assert_eq!(journal.locate(1, 7).unwrap().read(journal.disk()), None);
         journal.append(&[Record { shard: 1, body: Body::State(Vec::new()) }], true).unwrap();
         assert_eq!(read(&journal, 30), []);
+    }
+
+    #[test]
+    fn a_read_spans_segments_and_ends_before_a_corrupt_one() {
+        let mut journal = trimmed();
+        let plan = journal.locate(1, 7).unwrap();
+        assert_eq!(plan.read(journal.disk()).unwrap().len(), 23);
+        journal.disk_mut().bytes_mut(4).unwrap()[3 * BLOCK_BYTES + 97] ^= 1;
+        assert_eq!(plan.read(journal.disk()).unwrap().len(), 8);
     }
 
     #[test]
