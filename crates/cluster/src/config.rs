@@ -51,6 +51,8 @@ pub struct Config {
     /// The highest feature level to use, which keeps a rollback possible. In a cluster, the map's
     /// level is at most this.
     pub level: u32,
+    /// Whether the node has run before, and its directory still has the format of the oldest releases.
+    pub may_roll_back: bool,
     /// The window for measuring shard load; see [`LOAD_WINDOW_MS`].
     pub load_window_ms: Millis,
     /// See [`COMPARISON_MS`]. With `None`, strong replicas are never compared.

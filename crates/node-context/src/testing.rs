@@ -28,6 +28,7 @@ pub fn config(workers: WorkerId, shards: u32, durability: Durability) -> Config 
         worker_clock: None,
         trust_local: false,
         level: quorate_cluster::LEVEL,
+        may_roll_back: false,
         load_window_ms: LOAD_WINDOW_MS,
         comparison_ms: None,
         piece_bytes: 4 << 10,

@@ -22,6 +22,8 @@ pub struct Topology {
     workers: WorkerId,
     /// The highest feature level that this node may use.
     level: u32,
+    /// See [`Config::may_roll_back`].
+    may_roll_back: bool,
     /// `None` on a standalone node and in a static cluster.
     map: Option<Arc<KnownMap>>,
     /// Whether any space is eventual. If none is, requests skip the checks for such spaces.
@@ -46,6 +48,7 @@ impl Topology {
             worker,
             workers: config.workers,
             level: config.level,
+            may_roll_back: config.may_roll_back,
             map: map.map(|map| Arc::new(KnownMap::new(Arc::new((**map).clone())))),
             has_eventual: false,
         }
@@ -108,6 +111,16 @@ impl Topology {
     pub fn all_have(&self, links: &Links, feature: Feature) -> bool {
         self.cluster_map().map_or_else(|| self.static_level(links), |map| map.level)
             >= feature.level()
+    }
+
+    /// Whether logs may tick slower than the default. Followers record that pace, and older releases take
+    /// the record for damage, so an absent node counts as old while a rollback is possible.
+    pub fn allows_slow_pace(&self, links: &Links) -> bool {
+        if self.is_dynamic() || self.may_roll_back {
+            self.all_have(links, Feature::Locality)
+        } else {
+            self.level >= Feature::Locality.level() && !links.has_older(Feature::Locality)
+        }
     }
 
     /// Returns the level that every node of a static cluster is known to have.

@@ -44,6 +44,7 @@ fn main() {
         worker_clock: None,
         trust_local: false,
         level: quorate_cluster::LEVEL,
+        may_roll_back: false,
         load_window_ms: LOAD_WINDOW_MS,
         comparison_ms: None,
         piece_bytes: PIECE_BYTES,

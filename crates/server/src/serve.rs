@@ -665,6 +665,7 @@ pub(crate) fn node_config(
         worker_clock: Some(crate::config::cpu::worker_clock(config.worker_count())),
         trust_local: config.trust_local,
         level: config.level,
+        may_roll_back: !dir.identity.has_chunks() && (!dir.is_new || dir.identity.replaced_at > 0),
         load_window_ms: config.load_window_ms,
         comparison_ms: Some(quorate_cluster::config::COMPARISON_MS),
         piece_bytes: PIECE_BYTES,

@@ -2,7 +2,7 @@
 
 use crate::shards::Shards;
 use quorate_base::{Millis, ShardId};
-use quorate_cluster::Feature;
+
 use quorate_log::Proximity;
 use quorate_node_context::links::Links;
 use quorate_node_context::topology::Topology;
@@ -43,21 +43,14 @@ pub(crate) fn follow_changes(
 /// Updates one log. This also precedes each tick, for new logs and upgrades of static clusters.
 pub fn update(shards: &mut Shards, topology: &Topology, links: &Links, shard: ShardId) {
     let map = topology.cluster_map();
-    let is_supported = match map {
-        Some(map) => map.has(Feature::Locality),
-        None => {
-            links.reachable().all(|it| links.supports(it, Feature::Locality, None) != Some(false))
-        }
-    };
+    let is_supported = topology.allows_slow_pace(links);
     let steps = shards.groups().div_ceil(GROUPS_PER_STEP) as Millis;
-    let is_crowded = steps > 1
-        && (topology.all_have(links, Feature::Locality)
-            || topology.all_know(links, Feature::Locality));
+
     let preferred = map.and_then(|map| map.leader_region(shard));
     let region_of = |node| Some(map?.nodes.get(&node)?.region.as_str());
     shards[shard].log.set_proximity(&|node| Proximity {
         round_trip_ms: links.round_trip_ms(node).unwrap_or(0),
-        queueing_ms: if is_crowded { steps * STEP_MS } else { 0 },
+        queueing_ms: if is_supported && steps > 1 { steps * STEP_MS } else { 0 },
         is_preferred: preferred.is_some() && region_of(node) == preferred,
         has_fixed_pace: !is_supported,
     });

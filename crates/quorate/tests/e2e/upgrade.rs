@@ -172,6 +172,42 @@ fn a_static_cluster_is_upgraded_from_release_c345f54() {
     upgrade_static(&released("c345f54"));
 }
 
+/// So many shards would slow the logs' pace, whose record the old release cannot read.
+#[test]
+#[ignore = "needs the released binaries"]
+fn a_static_cluster_returns_to_8da1496_after_its_last_old_node_was_down() {
+    let (place, ports) = (Place::new(), free_addresses(6));
+    let peers = format!("1={},2={},3={}", ports[3], ports[4], ports[5]);
+    let file = place.data("quorate.toml");
+    std::fs::write(&file, "[[space]]\nname = 'many'\nprefix = 'many:'\nshards = 1300\n").unwrap();
+    let launch = |at: usize, is_old: bool| {
+        let (id, file) = ((at + 1).to_string(), file.to_str().unwrap());
+        let args = ["--workers", "1", "--node", &id, "--peers", &peers, "--config", file];
+        let mut launch = Launch::new(&place.data(&id), &args);
+        if is_old {
+            launch.program = released("8da1496");
+        }
+        launch
+    };
+    let write = |node: &Node, member: &str| {
+        eventually("a write succeeds", || {
+            (!node.client().line(&format!("SADD set {member}")).is_error()).then_some(())
+        });
+    };
+    let mut nodes = [0, 1, 2].map(|at| Node::launch(ports[at], launch(at, true)));
+    nodes.iter().for_each(|node| write(node, "first"));
+    nodes[2].kill();
+    for (member, is_old) in [("upgraded", false), ("returned", true)] {
+        nodes[..2].iter_mut().for_each(|node| _ = node.kill());
+        for (at, node) in nodes[..2].iter_mut().enumerate() {
+            node.launch = launch(at, is_old);
+            node.start_again();
+        }
+        write(&nodes[0], member);
+    }
+    assert_eq!(ask(&mut nodes[1].client(), &["SCARD", "set"]).bytes(), b"3");
+}
+
 /// What all releases can do works through every node, at every stage.
 fn upgrade_static(release: &Path) {
     let (place, ports) = (Place::new(), free_addresses(6));
