@@ -113,14 +113,24 @@ impl Topology {
             >= feature.level()
     }
 
+    /// Whether every peer can read what a feature stores. One that has not reported counts as old while a
+    /// rollback is possible.
+    fn peers_can_read(&self, links: &Links, feature: Feature) -> bool {
+        let reads =
+            |level: Option<u32>| level.map_or(!self.may_roll_back, |it| it >= feature.level());
+        self.cluster_map().map_or_else(|| links.levels().all(reads), |map| map.has(feature))
+    }
+
     /// Whether logs may tick slower than the default. Followers record that pace, and older releases take
-    /// the record for damage, so an absent node counts as old while a rollback is possible.
+    /// the record for damage.
     pub fn allows_slow_pace(&self, links: &Links) -> bool {
-        if self.is_dynamic() || self.may_roll_back {
-            self.all_have(links, Feature::Locality)
-        } else {
-            self.level >= Feature::Locality.level() && !links.has_older(Feature::Locality)
-        }
+        self.level >= Feature::Locality.level() && self.peers_can_read(links, Feature::Locality)
+    }
+
+    /// Whether keys that need escaping may be used. Even a read renames them.
+    pub fn allows_escaped_keys(&self, links: &Links) -> bool {
+        self.all_know(links, Feature::EscapedKeys)
+            && self.peers_can_read(links, Feature::EscapedKeys)
     }
 
     /// Returns the level that every node of a static cluster is known to have.

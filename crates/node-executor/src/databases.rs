@@ -58,7 +58,7 @@ pub fn within<'a>(
     let (spec, args) = in_database::within(spec, args, inside, inside_of, names);
     key_names::check(
         worker.replicas.shards.db.map(),
-        worker.cx.topology.all_know(&worker.cx.links, Feature::EscapedKeys),
+        worker.cx.topology.allows_escaped_keys(&worker.cx.links),
         spec,
         &args,
     )?;

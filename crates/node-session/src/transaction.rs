@@ -17,7 +17,6 @@ use crate::notify::tracking::handler::{changes_tracking, note_queued_read};
 use crate::routing::redirects::is_in_slot;
 use crate::routing::{exec_replicated, watch_replicated};
 use quorate_base::ShardId;
-use quorate_cluster::Feature;
 use quorate_data::command::{Channels, flag};
 use quorate_data::{Error, Spec, database};
 use quorate_node_context::call::{Call, Mode};
@@ -70,7 +69,7 @@ pub fn watch(worker: &mut Stack<impl SessionHost>, conn: &mut Conn, args: &[&[u8
     let inside = conn.selected.inside;
     let keys: Vec<Vec<u8>> = args[1..].iter().map(|key| database::key(inside, key)).collect();
     let args: Vec<&[u8]> = [args[0]].into_iter().chain(keys.iter().map(Vec::as_slice)).collect();
-    let may_escape = worker.cx.topology.all_know(&worker.cx.links, Feature::EscapedKeys);
+    let may_escape = worker.cx.topology.allows_escaped_keys(&worker.cx.links);
     let Some(Command::Server(spec)) = worker.cx.commands.get(args[0]) else {
         unreachable!("WATCH is a server command")
     };

@@ -172,7 +172,7 @@ fn a_static_cluster_is_upgraded_from_release_c345f54() {
     upgrade_static(&released("c345f54"));
 }
 
-/// So many shards would slow the logs' pace, whose record the old release cannot read.
+/// The old release can read neither an escaped key, nor the slow pace that so many shards would have.
 #[test]
 #[ignore = "needs the released binaries"]
 fn a_static_cluster_returns_to_8da1496_after_its_last_old_node_was_down() {
@@ -196,6 +196,7 @@ fn a_static_cluster_returns_to_8da1496_after_its_last_old_node_was_down() {
     };
     let mut nodes = [0, 1, 2].map(|at| Node::launch(ports[at], launch(at, true)));
     nodes.iter().for_each(|node| write(node, "first"));
+    assert_eq!(ask(&mut nodes[0].client(), &["SET", "\0db1y", "kept"]).bytes(), b"OK");
     nodes[2].kill();
     for (member, is_old) in [("upgraded", false), ("returned", true)] {
         nodes[..2].iter_mut().for_each(|node| _ = node.kill());
@@ -204,6 +205,11 @@ fn a_static_cluster_returns_to_8da1496_after_its_last_old_node_was_down() {
             node.start_again();
         }
         write(&nodes[0], member);
+        let escaped = ask(&mut nodes[0].client(), &["GET", "\0db1y"]);
+        assert!(
+            if is_old { escaped.bytes() == b"kept" } else { escaped.is_error() },
+            "{escaped:?}"
+        );
     }
     assert_eq!(ask(&mut nodes[1].client(), &["SCARD", "set"]).bytes(), b"3");
 }
