@@ -19,10 +19,16 @@ use quorate_protocol::peer::comparison::{Comparing, ComparisonMessage, Verdict};
 use quorate_protocol::peer::message::PeerMessage;
 use std::collections::BTreeSet;
 
+/// The time between the beginnings of a worker's comparisons, per strong replica. Maintenance visits all
+/// shards while one runs, which would keep a node with thousands from ever being idle.
+const REST_MS_PER_GROUP: Millis = 1;
+
 /// A worker's timer for comparisons.
 #[derive(Debug, Default)]
 pub(crate) struct Schedule {
     next_at: Option<Millis>,
+    /// No comparison begins before this time.
+    rests_until: Millis,
 }
 
 /// Returns when [`tick`] has work next.
@@ -84,7 +90,10 @@ pub(crate) fn tick(worker: &mut Stack<impl ReplicaHost>) {
                 .iter()
                 .any(|node| worker.cx.links.is_up(*node))
     };
-    let may_begin = !active.iter().any(|shard| worker.replicas.shards[*shard].log.is_leader())
+    let rests_until =
+        Some(worker.replicas.maintenance.comparisons.rests_until).filter(|it| *it > now);
+    let may_begin = rests_until.is_none()
+        && !active.iter().any(|shard| worker.replicas.shards[*shard].log.is_leader())
         && worker.cx.topology.all_know(&worker.cx.links, Feature::ReplicaComparison);
     let due = worker.replicas.shards.ids().filter(|_| may_begin).filter(is_due);
     if let Some(shard) = due.min_by_key(|shard| worker.replicas.shards[*shard].comparisons.due_at())
@@ -92,9 +101,11 @@ pub(crate) fn tick(worker: &mut Stack<impl ReplicaHost>) {
         let comparison =
             Comparison::new(worker.cx.turn.prng.next_u64(), worker.cx.links.node, None, now);
         worker.replicas.shards[shard].comparisons.running = Some(comparison);
+        worker.replicas.maintenance.comparisons.rests_until =
+            now + REST_MS_PER_GROUP * worker.replicas.shards.groups() as Millis;
         advance(worker, shard);
     } else if active.is_empty() {
-        worker.replicas.maintenance.comparisons.next_at = Some(now + retry_ms);
+        worker.replicas.maintenance.comparisons.next_at = rests_until.or(Some(now + retry_ms));
     }
 }
 

@@ -101,3 +101,15 @@ fn two_replicas_that_differ_are_reported_and_kept_until_a_third_decides() {
     assert_eq!(data(&cluster.nodes[wrong]), data(&cluster.nodes[leader]));
     assert_eq!(reached(&cluster.nodes[leader], RarePath::TableGivenUp), 0);
 }
+
+#[test]
+fn a_worker_with_many_replicas_rests_between_comparisons() {
+    let config =
+        Config { comparison_ms: Some(FIRST_MS), ..Node::config(1, 1_000, Durability::Sync) };
+    let mut cluster = Cluster::with(2, &config);
+    cluster.elect();
+    cluster.advance(FIRST_MS + 3_000);
+    // Each of the two leaders begins one per second.
+    let compared = cluster.nodes[0].workers[0].reached().count(RarePath::ReplicasCompared);
+    assert!((4..=8).contains(&compared), "{compared}");
+}
