@@ -15,7 +15,7 @@ use quorate_base::{Millis, ShardId, mutation};
 use quorate_cluster::{Feature, MAP_KEY};
 use quorate_data::Keyspace;
 use quorate_data::command::{KeyPositions, flag};
-use quorate_data::commands::demand::{Execution, key_positions};
+use quorate_data::commands::demand::{Execution, key_positions, set_pinned};
 use quorate_data::db::migration::continued_keys;
 use quorate_data::keyspace::fetching::Wait;
 use quorate_data::prepared::TransactionId;
@@ -71,6 +71,7 @@ fn pass_since<H: ExecutorHost>(
         return Some(body);
     }
     let load = request_data(worker, shard, &body, &reach);
+    let has_data = load == Wait::No;
     let local = &mut worker.replicas.shards.logs[shard];
     let replica = local.replica.as_mut().expect("shards of a cluster have replicas");
     let work = &mut worker.executor.shards[shard];
@@ -108,6 +109,14 @@ fn pass_since<H: ExecutorHost>(
     let now = worker.cx.turn.now.mono;
     if let Some(id) = reach.of.filter(|_| own.is_some() && since == now) {
         replica.duties.expect_release(now, id);
+    }
+    if has_data && work.waiting.awaits_load() {
+        // Having its data has released the pins that earlier waiters need. One that reads several keys
+        // could lose one of them at every retry.
+        let db = &mut worker.replicas.shards.db;
+        let routed = db.pin(Some(shard));
+        reach.keys.iter().for_each(|key| set_pinned(db, key, true));
+        db.pin(routed);
     }
     let awaited = worker.replicas.maintenance.loading.last_awaited.take().map(|it| it.1);
     work.waiting.push(Waiter { request, proto, body, reach, since, obstacle, load, awaited });

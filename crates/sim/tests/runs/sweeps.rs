@@ -1216,6 +1216,14 @@ fn keepalives_do_not_wait_in_the_socket_of_a_byzantine_space() {
     assert_sound(&run_seed(1_089_638_728_943, &options));
 }
 
+#[test]
+#[ignore = "long"]
+fn later_waiters_leave_the_keys_of_a_loading_request_in_memory() {
+    let (load, faults_us) = (Some("feeds"), 5 * SECOND);
+    let options = Options { grows: true, load, faults_us, ..Options::default() };
+    assert_sound(&run_seed(400_619_079_130, &options));
+}
+
 fn rot_on_three_nodes(others: &[Kind]) -> Options {
     let (kinds, faults_us) = ([&[Kind::Rot], others].concat(), 10 * SECOND);
     Options { nodes: Some(3), kinds, faults_us, ..Options::default() }
