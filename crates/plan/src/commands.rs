@@ -120,7 +120,7 @@ fn space_line(space: &Space, options: &[SpaceOption]) -> String {
 }
 
 /// A backup holds only the strict spaces that may be in its region, so it may take several.
-fn backups(cluster: &Cluster, mut spaces: Vec<&Space>) -> Vec<String> {
+pub(crate) fn backups(cluster: &Cluster, mut spaces: Vec<&Space>) -> Vec<String> {
     let follow = |suffix: &str| format!("quorate backup follow s3://BUCKET{suffix} --keep 7d");
     if !spaces.iter().any(|it| it.settings.strict) {
         return spaces.first().map(|_| follow("")).into_iter().collect();
@@ -133,7 +133,7 @@ fn backups(cluster: &Cluster, mut spaces: Vec<&Space>) -> Vec<String> {
             (left, cluster.nodes.iter().filter(|node| node.region == **region).count())
         })
     {
-        commands.push(follow(&format!("-{region} --region {region}")));
+        commands.push(follow(&format!("-{0} --region {0}", shell_quote(region))));
         spaces.retain(|it| !it.settings.regions.contains(region));
     }
     commands

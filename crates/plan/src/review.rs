@@ -3,13 +3,12 @@
 
 use crate::checks::Subject;
 use crate::cluster::{Cluster, Consistency, Node, Space};
+use crate::commands::backups;
 use crate::failures::{Domain, Failure};
 use crate::report::Level;
 use crate::words::{count, distinct, list};
 use quorate_base::text::shell_quote;
 use serde::Serialize;
-
-const FOLLOW: &str = "quorate backup follow s3://BUCKET --keep 7d";
 
 /// How well a cluster tolerates single failures.
 #[derive(Clone, Debug, Serialize)]
@@ -102,7 +101,8 @@ impl Cluster {
         if self.backup_age_s.is_none() {
             let text = "No backup has been reported since startup. Only a backup undoes a mistake \
                         or the loss of all replicas.";
-            all.push(advice(text.into(), FOLLOW));
+            let commands = backups(self, self.spaces.iter().collect());
+            all.extend(commands.into_iter().map(|command| advice(text.into(), command)));
         }
         distinct(all)
     }
@@ -229,7 +229,8 @@ impl Subject<'_> {
                     "quorate backup verify REPOSITORY --region REGION",
                 ),
                 "loss" if self.cluster.backup_age_s == Some(self.loss_s()) => {
-                    advice("No archiver is running.".into(), FOLLOW)
+                    let command = backups(self.cluster, vec![self.space]).pop()?;
+                    advice("No archiver is running.".into(), command)
                 }
                 _ => return None,
             })

@@ -53,3 +53,12 @@ fn a_running_cluster_gets_advice_for_each_missed_need() {
         assert!(advice.contains(command), "{advice}");
     }
 }
+
+#[test]
+fn the_advised_backup_of_a_strict_space_names_its_region() {
+    let mut cluster =
+        placed(&[3], &Settings { regions: vec!["a".into()], strict: true, ..three() });
+    cluster.backup_age_s = None;
+    let commands = Vec::from_iter(cluster.review(None).advice.into_iter().map(|it| it.command));
+    assert_eq!(commands, ["quorate backup follow s3://BUCKET-a --region a --keep 7d"]);
+}
