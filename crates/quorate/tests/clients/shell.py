@@ -33,6 +33,8 @@ with tempfile.TemporaryDirectory() as home:
     enter(shell, "incrbyf\tn 2", '"2"')
     enter(shell, "CONFIG RES\t", "OK")
     enter(shell, "help get", "GET key")
+    # A paste without brackets, longer than the editor's buffer.
+    enter(shell, "\r".join(["incr pasted"] * 100), "(integer) 100")
     shell.send("subscribe news\r")
     shell.expect_exact("(integer) 1")
     os.kill(shell.pid, signal.SIGSTOP)
