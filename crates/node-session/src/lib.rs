@@ -4,6 +4,7 @@
 //! ```text
 //! sessions.rs     the layer's state
 //! conn.rs         one connection; clients/ has all of them, their input, replies and limits
+//! hello.rs        the arguments of HELLO
 //! dispatch.rs     looks a command up, checks it, and decides where it executes
 //! routing/        hands a command to the router, in a cluster
 //! pipeline/       keeps a connection's commands in order
@@ -24,6 +25,7 @@ pub mod databases;
 pub mod definitions;
 pub mod dispatch;
 pub mod handlers;
+pub mod hello;
 pub mod host;
 pub mod introduction;
 pub mod notify;

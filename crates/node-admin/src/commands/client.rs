@@ -1,7 +1,6 @@
 //! CLIENT.
 
 use crate::commands::ask::ask;
-use crate::commands::connection::{BAD_NAME, is_printable};
 use crate::commands::tracking::{CACHING, GETREDIR, TRACKING, TRACKINGINFO};
 use crate::commands::{ServerSpec, command, container, run_sub, wrong_subcommand};
 use crate::layers::WorkerState;
@@ -16,6 +15,7 @@ use quorate_node_session::clients::description::client_line;
 use quorate_node_session::clients::interruptions::Interrupted;
 use quorate_node_session::clients::{Pause, departure};
 use quorate_node_session::conn::{Conn, ReplyMode};
+use quorate_node_session::hello::{BAD_NAME, is_printable};
 use quorate_protocol::blocking::Cancellation;
 use quorate_protocol::ids::ConnId;
 use quorate_protocol::message::{ClientFilter, Question, TransactionRequest};

@@ -6,12 +6,12 @@ use crate::layers::WorkerState;
 use quorate_cluster::ports::Port;
 use quorate_cluster::users::DEFAULT;
 use quorate_data::command::{Trait, flag};
-use quorate_data::parse::{integer, is_word};
 use quorate_node_context::rights::Access;
 use quorate_node_session::clients::monitors::end_monitor;
 use quorate_node_session::conn::{Conn, Parked, Redirects, ReplyMode};
 use quorate_node_session::databases::handler::{await_database, selectable, swap_databases};
 use quorate_node_session::handlers::{authenticator, notifier};
+use quorate_node_session::hello::Hello;
 use quorate_node_session::transaction::unwatch_all;
 use quorate_node_session::users::denials::log_wrong_password;
 use quorate_resp::Proto;
@@ -61,39 +61,13 @@ const HELLO: ServerSpec = command("hello", -1, BEFORE_AUTH, hello).with(flag::HA
     "Selects the protocol version and describes the server.",
 );
 
-/// `HELLO [2|3 [AUTH user password] [SETNAME name]]`. Nothing changes unless all of it is valid.
+/// Nothing changes unless all arguments are valid.
 fn hello(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
-    let mut proto = conn.proto;
-    if let Some(version) = args.get(1) {
-        proto = match integer(version) {
-            Some(2) => Proto::Resp2,
-            Some(3) => Proto::Resp3,
-            Some(_) => return conn.error("NOPROTO unsupported protocol version"),
-            None => return conn.error("ERR Protocol version is not an integer or out of range"),
-        };
-    }
-    let mut login = None;
-    let mut name = None;
-    let mut rest = args.get(2..).unwrap_or_default();
-    while let Some((option, more)) = rest.split_first() {
-        rest = match more {
-            [user, password, more @ ..] if is_word(option, "auth") => {
-                login = Some((*user, *password));
-                more
-            }
-            [given, more @ ..] if is_word(option, "setname") => {
-                if !is_printable(given) {
-                    return conn.error(BAD_NAME);
-                }
-                name = Some(given.to_vec());
-                more
-            }
-            _ => {
-                let option = String::from_utf8_lossy(option).into_owned();
-                return conn.error(&format!("ERR Syntax error in HELLO option '{option}'"));
-            }
-        };
-    }
+    let Hello { proto, login, name } = match Hello::parse(args) {
+        Ok(hello) => hello,
+        Err(text) => return conn.error(&text),
+    };
+    let proto = proto.unwrap_or(conn.proto);
     if let Some((user, password)) = login
         && !authenticator(&mut worker.cx).log_in(conn, user, password)
     {
@@ -108,7 +82,7 @@ fn hello(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
         );
     }
     if let Some(name) = name {
-        conn.name = name;
+        conn.name = name.to_vec();
     }
     conn.proto = proto;
     let (id, port) = (conn.id, conn.port);
@@ -128,15 +102,6 @@ fn hello(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
     }
     reply.bulk(b"modules");
     reply.array(0);
-}
-
-/// The error for a client name that CLIENT LIST could not show.
-pub(crate) const BAD_NAME: &str =
-    "ERR Client names cannot contain spaces, newlines or special characters.";
-
-/// True if every byte is a visible ASCII character.
-pub(crate) fn is_printable(text: &[u8]) -> bool {
-    text.iter().all(u8::is_ascii_graphic)
 }
 
 const AUTH: ServerSpec = command("auth", -2, BEFORE_AUTH, auth)

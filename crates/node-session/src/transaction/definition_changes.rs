@@ -12,6 +12,7 @@ use crate::conn::Conn;
 use crate::definitions::{broadcast_definitions, send_change};
 use crate::dispatch::jobs::run_server_command;
 use crate::host::{HasSessions, SessionHost};
+use crate::transaction::local_commands::next_proto;
 use quorate_cluster::Change;
 use quorate_cluster::definitions::{Definitions, Known};
 use quorate_data::command::Trait;
@@ -27,6 +28,7 @@ use quorate_node_replica::log_outputs::begin_next_turn;
 use quorate_protocol::ids::ReplyId;
 use quorate_protocol::replies;
 use quorate_protocol::request::Args;
+use quorate_resp::Proto;
 use std::collections::BTreeMap;
 
 const NOT_IN_EFFECT: &str = "UNKNOWN PENDING the transaction has committed, but its changes of users, \
@@ -37,6 +39,8 @@ const NOT_IN_EFFECT: &str = "UNKNOWN PENDING the transaction has committed, but 
 pub(crate) struct Rehearsal {
     base: Definitions,
     steps: BTreeMap<usize, (Vec<u8>, Staged)>,
+    /// The `HELLO`s that succeed with the users of their time.
+    proto_switches: BTreeMap<usize, Proto>,
     pub(super) changes_users: bool,
 }
 
@@ -117,7 +121,9 @@ impl Rehearsal {
         let (base, mut steps) = (worker.cx.functions.known.definitions.clone(), BTreeMap::new());
         worker.cx.functions.begin_staging(base.clone());
         conn.in_exec = true;
+        let mut proto_switches = BTreeMap::new();
         for (at, entry) in queued.iter().enumerate() {
+            proto_switches.extend(next_proto(&mut worker.cx, entry).map(|proto| (at, proto)));
             if let (Command::Server(spec), args) = entry
                 && is_change(worker, entry)
             {
@@ -130,7 +136,12 @@ impl Rehearsal {
         }
         conn.in_exec = false;
         let changes_users = worker.cx.functions.end_staging().users != base.users;
-        Self { base, steps, changes_users }
+        Self { base, steps, proto_switches, changes_users }
+    }
+
+    /// Returns the protocol that the command at this position switches to.
+    pub(super) fn proto_switch(&self, at: usize) -> Option<Proto> {
+        self.proto_switches.get(&at).copied()
     }
 
     /// Puts each change in the place of its command.

@@ -9,6 +9,8 @@
 use crate::clients::lifecycle::put_back;
 use crate::conn::{Conn, Parked};
 use crate::dispatch::jobs::run_server_command;
+use crate::handlers::authenticator;
+use crate::hello::Hello;
 use crate::host::SessionHost;
 use crate::notify::tracking::handler::{changes_tracking, invalidate_after_reply};
 use crate::transaction::definition_changes::{Rehearsal, reply_when_known};
@@ -16,6 +18,7 @@ use quorate_base::mutation;
 use quorate_base::mutation::Mutation;
 use quorate_data::command::{Channels, Trait, flag};
 use quorate_node_context::command::Command;
+use quorate_node_context::context::Context;
 use quorate_node_context::stack::Stack;
 use quorate_node_executor::participant::definitions::PLACEHOLDER;
 use quorate_node_executor::proto_switch;
@@ -48,14 +51,15 @@ impl LocalCommands {
         let queued = queued.clone();
         let rehearsal = stages.then(|| Rehearsal::new(worker, conn, &queued));
         let sent = &mut conn.multi.as_mut()?.queued;
-        for entry in sent.iter_mut().filter(|(command, _)| is_local(*command)) {
-            let commands = &worker.cx.commands;
-            let placeholder = match (entry.0.name(), &entry.1.slices()[1..]) {
-                ("hello", [b"2", ..]) => commands.call(&proto_switch::to(Proto::Resp2)),
-                ("hello", [b"3", ..]) => commands.call(&proto_switch::to(Proto::Resp3)),
-                _ => commands.call(&[PLACEHOLDER]),
+        for (at, entry) in sent.iter_mut().enumerate().filter(|(_, it)| is_local(it.0)) {
+            let proto = match &rehearsal {
+                Some(rehearsal) => rehearsal.proto_switch(at),
+                None => next_proto(&mut worker.cx, entry),
             };
-            *entry = placeholder;
+            *entry = match proto {
+                Some(proto) => worker.cx.commands.call(&proto_switch::to(proto)),
+                None => worker.cx.commands.call(&[PLACEHOLDER]),
+            };
         }
         rehearsal.iter().for_each(|rehearsal| rehearsal.substitute(&worker.cx.commands, sent));
         Some(Box::new(Self { queued, rehearsal }))
@@ -73,6 +77,12 @@ impl LocalCommands {
     pub(crate) fn refuse_changes(&mut self) {
         self.rehearsal = None;
     }
+}
+
+/// Returns the protocol that a queued command switches to, given the current users.
+pub(super) fn next_proto(cx: &mut Context, (command, args): &(Command, Args)) -> Option<Proto> {
+    let hello = (command.name() == "hello").then(|| Hello::parse(&args.slices()))?;
+    hello.ok()?.next_proto(&authenticator(cx))
 }
 
 /// Runs the `SCRIPT LOAD`s of a transaction ahead of it, because its `EVALSHA`s travel with their scripts.

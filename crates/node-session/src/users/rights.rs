@@ -149,6 +149,11 @@ impl Authenticator<'_> {
         true
     }
 
+    /// Whether a login on a data port would succeed.
+    pub(crate) fn accepts(&self, name: &[u8], password: &[u8]) -> bool {
+        self.functions.known.definitions.users.get(name).is_some_and(|user| user.accepts(password))
+    }
+
     /// Resets a connection to the default user, which may require a login.
     pub fn log_out(&mut self, conn: &mut Conn) {
         if conn.port == Port::Sentinel {

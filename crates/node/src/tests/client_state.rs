@@ -145,6 +145,20 @@ fn hello_in_a_transaction_changes_the_later_replies() {
 }
 
 #[test]
+fn a_failing_hello_in_a_transaction_changes_no_reply() {
+    let mut cluster = cluster_of(3, 2);
+    for (commands, nil) in [
+        ("HELLO 3 FOO", "$-1"),
+        ("HELLO 3 AUTH nobody secret", "$-1"),
+        ("HELLO 3 AUTH ann secret; ACL SETUSER ann on >secret ~* +@all", "$-1"),
+        ("ACL SETUSER bob on >secret ~* +@all; HELLO 3 AUTH bob secret", "_"),
+    ] {
+        let reply = run(&mut cluster, 1, &format!("MULTI; {commands}; GET k; EXEC; GET k"));
+        assert!(reply.ends_with(&format!("|{nil}|{nil}|")), "{commands}: {reply}");
+    }
+}
+
+#[test]
 fn invalidations_follow_a_redirect_to_another_node_one_for_each_prefix() {
     let (mut cluster, leader, other) = cluster();
     // Unlike real nodes, these number their clients alike.
