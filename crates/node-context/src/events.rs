@@ -23,6 +23,8 @@ const UNASSIGNED: Index = Index::MAX;
 pub struct Events {
     /// The value of `notify-keyspace-events`.
     pub classes: Classes,
+    /// Its last value with a channel. Untagged events that are still under way use those channels.
+    pub last_enabled: Classes,
     /// Shards may hold events although `classes` is empty by now.
     pub were_wanted: bool,
     /// All events say which channels were enabled at the time of their write.

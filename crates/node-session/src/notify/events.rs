@@ -99,7 +99,7 @@ pub fn show_events(
     mut audience: Audience,
 ) {
     let [to_keyspace, to_keyevent] = [Classes::KEYSPACE, Classes::KEYEVENT]
-        .map(|it| worker.cx.events.are_tagged || worker.cx.events.classes.has(it));
+        .map(|it| worker.cx.events.are_tagged || worker.cx.events.last_enabled.has(it));
     if !worker.sessions.notifications.pubsub.has_listeners() {
         return;
     }
@@ -123,6 +123,9 @@ impl Notifier<'_> {
     /// Applies a new value of `notify-keyspace-events`. `tags` says that all nodes read tagged names.
     pub fn set_events(&mut self, classes: Classes, tags: bool) {
         self.events.classes = classes;
+        if !classes.noted().is_empty() {
+            self.events.last_enabled = classes;
+        }
         self.events.were_wanted |= !classes.is_empty();
         // Older releases do not begin to tag when the level rises.
         self.events.are_tagged = tags && self.topology.has(Feature::NumberedMessages);

@@ -161,6 +161,26 @@ fn events_resume_after_a_failover() {
 }
 
 #[test]
+fn events_under_way_arrive_after_a_static_cluster_turns_them_off() {
+    let mut cluster = Cluster::new(3, 1, 8);
+    let leader =
+        |key: &str| cluster.leader(cluster.nodes[0].config.map.place(key.as_bytes()).shard);
+    let keeper = leader("").unwrap();
+    let writer = (keeper + 1) % 3;
+    let key = (0..1_000).map(|n| format!("k{n}")).find(|key| leader(key) == Some(writer)).unwrap();
+    let [admin, listener] = [(); 2].map(|()| cluster.nodes[keeper].client());
+    let client = cluster.nodes[writer].client();
+    assert_eq!(cluster.wait(keeper, admin, ALL, 1_000), "+OK|");
+    cluster.wait(keeper, listener, "PSUBSCRIBE __keyevent*", 1_000);
+    cluster.delay(writer, keeper, 100);
+    assert_eq!(cluster.wait(writer, client, &format!("SET {key} v"), 1_000), "+OK|");
+    let off = "CONFIG SET notify-keyspace-events \"\"";
+    assert_eq!(cluster.wait(keeper, admin, off, 2_000), "+OK|");
+    cluster.advance(500);
+    assert_eq!(told_sorted(&mut cluster, keeper, listener), [format!("set {key}")]);
+}
+
+#[test]
 fn the_setting_waits_until_all_nodes_know_it() {
     let first = Node::with_durability(1, layout::SHARDS, Durability::Sync);
     let mut cluster = Cluster::grown_at(first, Feature::KeyspaceEvents.level() - 1);
