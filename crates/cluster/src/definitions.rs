@@ -14,6 +14,7 @@
 //!          10 │ number u8 │ database u8 │ 6 or 8 …   a swap, if the number still names that database
 //!          11 │ change of the users                  the same as 4, and a new user gets a serial number: more settings
 //!          12 │ change with a varint length …        a transaction's changes, all or none
+//!          13 │ 1, 2, 3 …                            the same, and a loaded library gets a serial number: more settings
 //! server   node │ port │ host                        numbers are varints
 //! ```
 
@@ -41,6 +42,7 @@ const END_SWAPS: u8 = 9;
 const CHECKED_SWAP: u8 = 10;
 const OF_NUMBERED_USERS: u8 = 11;
 const ALL: u8 = 12;
+const OF_NUMBERED_LIBRARIES: u8 = 13;
 
 const RENUMBERED: &str = "TRYAGAIN another SWAPDB has renumbered this database during the search \
     for keys with a byzantine prefix; nothing was swapped";
@@ -69,6 +71,9 @@ const BACKED_UP: &[u8] = b"backed-up ";
 
 /// The setting that counts the numbered users. With a user's name appended, it holds that user's number.
 const USER_NUMBER: &[u8] = b"user-number ";
+
+/// The same for loads of libraries.
+const LIBRARY_NUMBER: &[u8] = b"library-number ";
 
 /// With a byzantine space's name appended, the setting that holds its prefix if there is no cluster map.
 const RETAINED: &[u8] = b"byzantine ";
@@ -159,6 +164,8 @@ pub struct Definitions {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
     Libraries(libraries::Change),
+    /// The same, and a loaded library gets a [number](Definitions::library_number).
+    NumberedLibraries(libraries::Change),
     Users(users::Change),
     /// The same, and a new user gets a [number](Definitions::user_number).
     NumberedUsers(users::Change),
@@ -197,11 +204,32 @@ impl Definitions {
         Reader::new(self.settings.get(&[USER_NUMBER, name].concat())?).varint()
     }
 
-    /// Returns them without what depends on the order in which users were created.
+    /// Returns what tells a library from an earlier load of the same code. Those of older releases have none.
+    pub fn library_number(&self, name: &[u8]) -> Option<u64> {
+        Reader::new(self.settings.get(&[LIBRARY_NUMBER, name].concat())?).varint()
+    }
+
+    /// Returns them without what depends on the order in which users and libraries were created.
     #[must_use]
-    pub fn without_user_numbers(mut self) -> Self {
-        Arc::make_mut(&mut self.settings).retain(|name, _| !name.starts_with(USER_NUMBER));
+    pub fn without_serial_numbers(mut self) -> Self {
+        Arc::make_mut(&mut self.settings)
+            .retain(|name, _| !name.starts_with(USER_NUMBER) && !name.starts_with(LIBRARY_NUMBER));
         self
+    }
+
+    fn change_numbered_libraries(&mut self, change: libraries::Change) -> Result<(), ErrorReply> {
+        let loaded = change.loaded_names(&self.libraries);
+        change.apply(Arc::make_mut(&mut self.libraries))?;
+        let mut number = Vec::new();
+        put_varint(&mut number, self.library_number(b"").unwrap_or(0) + 1);
+        let (libraries, settings) = (&self.libraries.0, Arc::make_mut(&mut self.settings));
+        let is_kept = |name: &[u8]| name.is_empty() || libraries.contains_key(name);
+        settings.retain(|setting, _| setting.strip_prefix(LIBRARY_NUMBER).is_none_or(is_kept));
+        for name in loaded {
+            settings.insert([LIBRARY_NUMBER, &name].concat(), number.clone());
+            settings.insert(LIBRARY_NUMBER.to_vec(), number.clone());
+        }
+        Ok(())
     }
 
     fn change_users(&mut self, change: users::Change, numbers: bool) -> Result<(), ErrorReply> {
@@ -328,6 +356,9 @@ impl Change {
     pub fn encode(&self) -> Vec<u8> {
         match self {
             Self::Libraries(change) => change.encode(),
+            Self::NumberedLibraries(change) => {
+                [vec![OF_NUMBERED_LIBRARIES], change.encode()].concat()
+            }
             Self::Users(change) => [vec![OF_USERS], change.encode()].concat(),
             Self::NumberedUsers(change) => [vec![OF_NUMBERED_USERS], change.encode()].concat(),
             Self::All(changes) => {
@@ -378,6 +409,9 @@ impl Change {
             [FOLLOW, rest @ ..] => Server::decode(rest).map(|server| Self::Follow(Some(server))),
             [OF_USERS, rest @ ..] => users::Change::decode(rest).map(Self::Users),
             [OF_NUMBERED_USERS, rest @ ..] => users::Change::decode(rest).map(Self::NumberedUsers),
+            [OF_NUMBERED_LIBRARIES, rest @ ..] => {
+                libraries::Change::decode(rest).map(Self::NumberedLibraries)
+            }
             [ALL, rest @ ..] => {
                 let mut reader = Reader::new(rest);
                 let each =
@@ -402,7 +436,9 @@ impl Change {
             Some(&SWAP) => Feature::Databases.level(),
             Some(&(BEGIN_SWAP | END_SWAPS)) => Feature::PausedSwap.level(),
             Some(&CHECKED_SWAP) => Feature::CheckedSwap.level(),
-            Some(&(OF_NUMBERED_USERS | ALL)) => Feature::Coordinators.level(),
+            Some(&(OF_NUMBERED_USERS | OF_NUMBERED_LIBRARIES | ALL)) => {
+                Feature::Coordinators.level()
+            }
             Some(&FOLLOW) => Feature::RedisSource.level(),
             Some(&OF_USERS) => match users::Change::decode(&bytes[1..]) {
                 Some(change) if change.has_action_rule() => Feature::ActionRules.level(),
@@ -417,6 +453,7 @@ impl Change {
     pub fn apply(self, definitions: &mut Definitions) -> Result<(), ErrorReply> {
         match self {
             Self::Libraries(change) => change.apply(Arc::make_mut(&mut definitions.libraries)),
+            Self::NumberedLibraries(change) => definitions.change_numbered_libraries(change),
             Self::Users(change) => definitions.change_users(change, false),
             Self::NumberedUsers(change) => definitions.change_users(change, true),
             Self::All(changes) => {
@@ -490,7 +527,7 @@ impl Change {
         let mut out = Vec::new();
         let mut reply = Reply::new(&mut out, Proto::Resp2);
         match self {
-            Self::Libraries(change) => change.reply(&mut reply),
+            Self::Libraries(change) | Self::NumberedLibraries(change) => change.reply(&mut reply),
             Self::Users(users::Change::Set(..))
             | Self::NumberedUsers(users::Change::Set(..))
             | Self::All(_)

@@ -160,6 +160,14 @@ impl Change {
         })
     }
 
+    /// Returns the libraries that start afresh if the change is applied to `all`.
+    pub(crate) fn loaded_names(&self, all: &Libraries) -> Vec<Vec<u8>> {
+        let Self::Load(policy, new) = self else { return Vec::new() };
+        let is_loaded =
+            |name: &&Vec<u8>| *policy != Policy::LoadAgain || !all.0.contains_key(*name);
+        new.0.keys().filter(is_loaded).cloned().collect()
+    }
+
     /// Applies the change atomically, or returns the error reply.
     pub fn apply(self, all: &mut Libraries) -> Result<(), ErrorReply> {
         match self {

@@ -45,8 +45,9 @@ impl Functions {
         let old = std::mem::replace(&mut self.known.definitions, new);
         let new = &self.known.definitions;
         self.loaded.retain(|name, _| {
-            let (new, old) = (new.libraries.0.get(name), old.libraries.0.get(name));
-            new.is_some_and(|new| old.is_some_and(|old| new.code == old.code))
+            let [new, old] = [new, &old]
+                .map(|it| Some((&it.libraries.0.get(name)?.code, it.library_number(name))));
+            new.is_some() && new == old
         });
         if new.users != old.users {
             self.rights.clear();
@@ -56,7 +57,7 @@ impl Functions {
 
     /// Like [`Self::replace_definitions`], without work for each user.
     pub(crate) fn change_in_place(&mut self, change: Change) -> Result<(), ErrorReply> {
-        if matches!(change, Change::Libraries(_)) {
+        if matches!(change, Change::Libraries(_) | Change::NumberedLibraries(_)) {
             let mut next = self.known.definitions.clone();
             change.apply(&mut next)?;
             self.replace_definitions(next);

@@ -28,8 +28,8 @@ use crate::users::rights::follow_users;
 use quorate_base::mutation::Mutation;
 use quorate_base::{ShardId, mutation};
 use quorate_cluster::definitions::{Change, Definitions, Known, SWAP_BEGUN};
-use quorate_cluster::libraries;
 use quorate_cluster::libraries::{Function, Libraries, Library, Policy};
+use quorate_cluster::{Feature, libraries};
 use quorate_node_context::command::Command;
 use quorate_node_context::functions::KEY;
 use quorate_node_context::stack::Stack;
@@ -178,7 +178,11 @@ pub fn change_functions(
     conn: &mut Conn,
     change: libraries::Change,
 ) {
-    submit_definitions(worker, conn, &Change::Libraries(change));
+    let change = match worker.cx.topology.all_have(&worker.cx.links, Feature::Coordinators) {
+        true => Change::NumberedLibraries(change),
+        false => Change::Libraries(change),
+    };
+    submit_definitions(worker, conn, &change);
 }
 
 /// Proposes a change and parks the client until it commits. A transaction stages it instead.
@@ -187,6 +191,7 @@ pub fn submit_definitions(worker: &mut Stack<impl SessionHost>, conn: &mut Conn,
         && matches!(
             change,
             Change::Libraries(_)
+                | Change::NumberedLibraries(_)
                 | Change::Users(_)
                 | Change::NumberedUsers(_)
                 | Change::Setting(..)

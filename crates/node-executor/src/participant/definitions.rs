@@ -123,7 +123,7 @@ pub fn may_overtake(worker: &mut Stack<impl ExecutorHost>, meta: ShardId, change
     let prepared = changes_in(keyspace.locked_by(holder).iter().map(Vec::as_slice));
     let mut result = |changes: Vec<&Change>| {
         let map = try_changes(worker, changes.into_iter()).ok()??;
-        Some(Definitions::decode(&map.functions.1)?.without_user_numbers())
+        Some(Definitions::decode(&map.functions.1)?.without_serial_numbers())
     };
     *bytes != barrier()
         && result([change].into_iter().chain(&prepared).collect())

@@ -134,6 +134,38 @@ fn a_cross_shard_call_sees_the_variables_that_the_last_one_has_left() {
 }
 
 #[test]
+fn loading_the_same_code_again_resets_the_variables_of_that_library_alone() {
+    let mut cluster = cluster_of(3, 1);
+    let clients = [0, 1].map(|at| cluster.nodes[at].client());
+    let mut alone = Node::with_shards(2, 4);
+    let here = alone.client();
+    let [a, b] = ["a", "b"].map(|name| {
+        format!(
+            "\"#!lua name={name}\\nlocal calls = 0 \
+             redis.register_function('{name}', function() calls = calls + 1 return calls end)\""
+        )
+    });
+    for (line, expected) in [
+        (&*format!("FUNCTION LOAD {a}"), "$1|a|"),
+        (&format!("FUNCTION LOAD {b}"), "$1|b|"),
+        ("FCALL a 1 k", ":1|"),
+        ("FCALL b 1 k", ":1|"),
+        (&format!("FUNCTION LOAD REPLACE {a}"), "$1|a|"),
+        ("FCALL a 1 k", ":1|"),
+        ("FCALL b 1 k", ":2|"),
+        ("MULTI", "+OK|"),
+        ("FUNCTION DELETE a", "+QUEUED|"),
+        (&format!("FUNCTION LOAD {a}"), "+QUEUED|"),
+        ("EXEC", "*2|+OK|$1|a|"),
+        ("FCALL a 1 k", ":1|"),
+        ("FCALL b 1 k", ":3|"),
+    ] {
+        assert_eq!(cluster.wait(1, clients[1], line, 5_000), expected, "{line}");
+        alone.check(here, line, expected);
+    }
+}
+
+#[test]
 fn a_discarded_run_leaves_no_setting_of_cjson() {
     let (mut cluster, clients) = cluster(1);
     let mut alone = Node::with_shards(2, 4);
