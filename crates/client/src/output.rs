@@ -61,6 +61,11 @@ pub fn fail(why: &str) -> ExitCode {
     ExitCode::FAILURE
 }
 
+/// Like [`fail`], for a subcommand with a JSON format of its own that has no result to print.
+pub fn fail_without_result(why: &str, wants_json: bool) -> ExitCode {
+    if wants_json { as_json(|| fail(why)) } else { fail(why) }
+}
+
 /// Prints a subcommand's result, and returns its exit code.
 pub fn end(result: Result<String, String>) -> ExitCode {
     match result {

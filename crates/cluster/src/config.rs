@@ -165,6 +165,8 @@ pub struct About {
     pub sentinel_password: Option<String>,
     /// The ids of the node's last two starts before this one, the later last; 0 where there was none.
     pub earlier_starts: [u64; 2],
+    /// The `region` setting. A member's region is that in the cluster map.
+    pub region: String,
 }
 
 impl Cluster {

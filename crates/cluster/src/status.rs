@@ -241,6 +241,7 @@ impl NodeStatus {
             pause: all.pause,
             following: all.following,
             transfers: all.transfers,
+            standalone_region: config.cluster.as_ref().map_or(&*about.region, |_| "").into(),
             reads: config.reads.name().into(),
             cluster: all.map.as_deref().map(|map| ClusterStatus {
                 voters: all.map_voters.len(),

@@ -4,6 +4,7 @@ use crate::cli::{Cli, PlanArgs};
 use crate::tty;
 use quorate_base::text::{decode_file, printable};
 use quorate_client::args::At;
+use quorate_client::output;
 use quorate_client::survey::Survey;
 use quorate_client::terminal::{self, Line, Style};
 use quorate_plan::document::{Block, Cell};
@@ -31,13 +32,13 @@ pub(crate) fn plan(args: &PlanArgs) -> ExitCode {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
         Err(Error(code, why)) => {
-            eprintln!("quorate: {}", printable(&why));
+            output::fail_without_result(&printable(&why), args.json);
             ExitCode::from(code)
         }
     }
 }
 
-/// Returns whether the needs are met.
+/// Returns whether the needs are met, and a requested proof has succeeded.
 fn run(args: &PlanArgs) -> Result<bool, Error> {
     let invalid = |why| Error(2, why);
     let file = args.file.as_deref().map(read).transpose().map_err(invalid)?;
@@ -74,7 +75,10 @@ fn run(args: &PlanArgs) -> Result<bool, Error> {
     {
         return Err(Error(1, format!("cannot print the plan: {error}")));
     }
-    proved.map(|()| report.met).map_err(|why| Error(1, format!("cannot prove the plan: {why}")))
+    if let Err(why) = &proved {
+        eprintln!("quorate: cannot prove the plan: {}", printable(why));
+    }
+    Ok(report.met && proved.is_ok())
 }
 
 /// Returns a file's name and text.

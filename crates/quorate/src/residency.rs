@@ -113,5 +113,9 @@ pub(crate) fn residency(args: &ResidencyArgs) -> ExitCode {
         ResidencyVerb::Copied { space, place } => report::add_copy(&args.at, space, place),
         ResidencyVerb::Erased { copy, note } => report::add_erasure(&args.at, *copy, note),
     };
-    result.unwrap_or_else(|why| output::fail(&why))
+    let wants_json = matches!(
+        args.verb,
+        ResidencyVerb::Show { json: true } | ResidencyVerb::Report { json: true, .. }
+    );
+    result.unwrap_or_else(|why| output::fail_without_result(&why, wants_json))
 }

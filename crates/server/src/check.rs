@@ -9,7 +9,7 @@ mod salvage;
 mod scrubber;
 
 use crate::byzantine;
-use crate::datadir::{RESTORING, read_identity};
+use crate::datadir::{Identity, RESTORING, read_identity};
 use crate::error::ServeError;
 use crate::inspect::{Finding, Inspection, inspect, read_journal};
 use quorate_base::ShardId;
@@ -75,10 +75,7 @@ pub fn check(args: &CheckArgs) -> ExitCode {
             println!("{}", printable_lines(&text));
             if report.is_intact() { ExitCode::SUCCESS } else { ExitCode::from(DAMAGED) }
         }
-        Err(why) => {
-            eprintln!("quorate: {}", printable_lines(&why.to_string()));
-            ExitCode::FAILURE
-        }
+        Err(why) => quorate_client::output::fail_without_result(&why.to_string(), args.json),
     }
 }
 
@@ -112,7 +109,7 @@ fn run(args: &CheckArgs) -> Result<Report, Failure> {
     }
     check_rollback(args, &mut report)?;
     let owner = identity.as_ref().map_or(0, |identity| identity.journal);
-    let had_byzantine = identity.as_ref().is_some_and(|identity| identity.byzantine);
+    let lost_spaces = identity.as_ref().map(|it| lost_byzantine_spaces(dir, it)).transpose()?;
     let identity = identity.filter(|_| is_standalone);
     // The definitions are stored in the shard of the empty key.
     let definitions = identity.as_ref().map(|identity| identity.map().place(b"").shard);
@@ -167,11 +164,9 @@ fn run(args: &CheckArgs) -> Result<Report, Failure> {
         report.shards.extend(Some(found).filter(|found| !found.is_intact()));
     }
     let has_byzantine = check_byzantine(dir, &mut scrubber, &mut report)?;
-    if had_byzantine && !has_byzantine {
+    for fault in lost_spaces.into_iter().flatten() {
         report.has_byzantine_damage = true;
-        report
-            .files
-            .push("the node is a member of a byzantine space, but has no files of one".into());
+        report.files.push(fault);
     }
     check_openable(dir, &mut scrubber, &mut report);
     report.salvaged = match (target, &args.salvage) {
@@ -251,6 +246,19 @@ fn lock(dir: &Path) -> Result<Option<File>, ServeError> {
         Err(TryLockError::WouldBlock) => Err(ServeError::Locked(dir.to_owned())),
         Err(TryLockError::Error(error)) => Err(failed(error)),
     }
+}
+
+/// Describes the byzantine spaces that the node is a member of, but has no files of.
+fn lost_byzantine_spaces(dir: &Path, identity: &Identity) -> Result<Vec<String>, Failure> {
+    let found = byzantine::directory::list(&dir.join(byzantine::directory::ROOT))?;
+    if identity.byzantine && found.is_empty() {
+        return Ok(vec![
+            "the node is a member of a byzantine space, but has no files of one".into(),
+        ]);
+    }
+    let is_lost = |name: &&String| !found.iter().any(|it| it.ends_with(name));
+    let describe = |name| format!("the directory of the byzantine space '{name}' is missing");
+    Ok(identity.byzantine_spaces.iter().filter(is_lost).map(describe).collect())
 }
 
 /// Checks the files of the byzantine spaces. Returns whether there are any.

@@ -96,6 +96,9 @@ pub(crate) struct Identity {
     /// reject the directory because of this field.
     #[serde(default, skip_serializing_if = "is_false")]
     pub(crate) byzantine: bool,
+    /// The names of those spaces. They are stored from [`ROOT_FORMAT`], which older releases reject anyway.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) byzantine_spaces: Vec<String>,
     /// Set if the directory belongs to a drill (`drill.rs`).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) drill: Option<Drill>,
@@ -353,6 +356,7 @@ impl Identity {
             spaces: Vec::new(),
             databases: false,
             byzantine: false,
+            byzantine_spaces: Vec::new(),
             drill: None,
             cluster,
         };
@@ -489,7 +493,11 @@ impl Identity {
     }
 
     pub(crate) fn save(&self, dir: &Path) -> std::io::Result<()> {
-        let text = serde_json::to_vec_pretty(self).expect("plain values become JSON");
+        let mut stored = self.clone();
+        if !self.has_root() {
+            stored.byzantine_spaces.clear();
+        }
+        let text = serde_json::to_vec_pretty(&stored).expect("plain values become JSON");
         identity_files::write(dir, NODE, &text)
     }
 

@@ -569,7 +569,8 @@ impl Shared {
             }
             Input::ByzantineSpaces(hosted) => {
                 if self.id == 0 {
-                    self.ask_membership(membership::Request::HostsByzantine(!hosted.is_empty()));
+                    let names = hosted.iter().map(|space| space.name.clone()).collect();
+                    self.ask_membership(membership::Request::HostsByzantine(names));
                 }
                 self.step(Event::ByzantineSpaces(hosted));
             }

@@ -24,9 +24,10 @@ pub(crate) const NODE: &str = "node.json";
 pub(crate) const CLUSTER_MAP: &str = "cluster.map";
 pub(crate) const PEERS: &str = "peers.json";
 pub(crate) const STARTS: &str = "starts.json";
+pub(crate) const LEDGER_KEY: &str = "ledger.key";
 
 /// `node.json` comes first, so that no other file has copies that are not updated.
-pub(crate) const ALL: [&str; 4] = [NODE, CLUSTER_MAP, PEERS, STARTS];
+pub(crate) const ALL: [&str; 5] = [NODE, CLUSTER_MAP, PEERS, STARTS, LEDGER_KEY];
 
 /// Each file has one writing thread, except that [`repair`] may write all of them.
 static REPAIRING: RwLock<()> = RwLock::new(());

@@ -1,33 +1,33 @@
 //! `ledger.key`: the 32-byte Ed25519 seed with which a node signs its residency statements.
 
-use crate::datadir::write_file;
+use crate::identity_files::{self, LEDGER_KEY};
 use quorate_ledger::SigningKey;
 use ring::rand::{SecureRandom as _, SystemRandom};
 use std::io;
 use std::path::Path;
 
-pub(crate) const FILE: &str = "ledger.key";
-
 /// Describes why a start would not use the directory's key.
 pub(crate) fn fault(dir: &Path) -> Option<String> {
-    let why = match std::fs::read(dir.join(FILE)) {
-        Ok(seed) if seed.len() != 32 => "it has the wrong length".into(),
-        Err(error) if error.kind() != io::ErrorKind::NotFound => error.to_string(),
+    let why = match identity_files::read(dir, LEDGER_KEY) {
+        Ok(Some(seed)) if seed.len() != 32 => "it has the wrong length".into(),
+        Err(error) => error.to_string(),
         _ => return None,
     };
-    Some(format!("{FILE} is unusable ({why}); the node will sign with a new key"))
+    Some(format!("{LEDGER_KEY} is unusable ({why}); the node will sign with a new key"))
 }
 
 /// Reads the directory's key, or creates one. A lost key does not stop the node: the ledger shows it.
 pub(crate) fn load(dir: &Path) -> io::Result<SigningKey> {
-    let path = dir.join(FILE);
-    let may_write = match std::fs::read(&path).map(<[u8; 32]>::try_from) {
-        Ok(Ok(seed)) => return Ok(SigningKey::from_seed(seed)),
-        Ok(Err(_)) => {
+    let path = dir.join(LEDGER_KEY);
+    let may_write = match identity_files::read(dir, LEDGER_KEY)
+        .map(|it| it.map(<[u8; 32]>::try_from))
+    {
+        Ok(Some(Ok(seed))) => return Ok(SigningKey::from_seed(seed)),
+        Ok(Some(Err(_))) => {
             tracing::warn!(path = %path.display(), "replacing the corrupt ledger key");
             true
         }
-        Err(error) if error.kind() == io::ErrorKind::NotFound => true,
+        Ok(None) => true,
         // The error may pass.
         Err(error) => {
             tracing::warn!(path = %path.display(), %error, "using another ledger key until the next start");
@@ -36,7 +36,7 @@ pub(crate) fn load(dir: &Path) -> io::Result<SigningKey> {
     };
     let mut seed = [0; 32];
     SystemRandom::new().fill(&mut seed).map_err(|_| io::Error::other("no random numbers"))?;
-    if may_write && let Err(error) = write_file(&path, &seed) {
+    if may_write && let Err(error) = identity_files::write(dir, LEDGER_KEY, &seed) {
         tracing::warn!(path = %path.display(), %error, "cannot save the ledger key");
     }
     Ok(SigningKey::from_seed(seed))

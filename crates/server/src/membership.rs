@@ -90,8 +90,8 @@ pub(crate) enum Request {
     UsesDatabases,
     /// Every node of the static cluster has this feature level.
     Level(u32),
-    /// Whether the node is now a member of a byzantine space.
-    HostsByzantine(bool),
+    /// The byzantine spaces that the node is now a member of.
+    HostsByzantine(Vec<String>),
     /// There is a newer cluster map.
     Map(Arc<ClusterMap>),
     /// Has the store open a new replica's table, once the stored map has its shard.
@@ -266,7 +266,7 @@ impl MembershipThread {
             Request::Quiet { databases, is_spread } => self.on_quiet(databases, is_spread),
             Request::UsesDatabases => self.note_databases(),
             Request::Level(level) => self.note_level(level),
-            Request::HostsByzantine(hosts) => self.note_byzantine(hosts),
+            Request::HostsByzantine(names) => self.note_byzantine(names),
             Request::Map(map) => {
                 self.on_map(&map);
                 self.open_tables();
@@ -358,10 +358,13 @@ impl MembershipThread {
         }
     }
 
-    fn note_byzantine(&mut self, hosts: bool) {
-        if std::mem::replace(&mut self.identity.byzantine, hosts) != hosts
-            && let Err(error) = self.identity.save(&self.dir)
-        {
+    fn note_byzantine(&mut self, names: Vec<String>) {
+        let (identity, hosts) = (&mut self.identity, !names.is_empty());
+        if (identity.byzantine, &identity.byzantine_spaces) == (hosts, &names) {
+            return;
+        }
+        (identity.byzantine, identity.byzantine_spaces) = (hosts, names);
+        if let Err(error) = identity.save(&self.dir) {
             tracing::warn!(%error, "cannot record byzantine spaces in node.json");
         }
     }

@@ -695,6 +695,7 @@ fn about(config: &Config, dir: &DataDir) -> Result<About, ServeError> {
         ports: config.listening.ports,
         sentinel_password: config.listening.sentinel_password.clone(),
         earlier_starts: crate::known::last_starts(&dir.path, dir.identity.node)?,
+        region: config.region.clone(),
         os: std::env::consts::OS.into(),
         data_dir: dir.path.display().to_string(),
         client_address: client_address(config)?,

@@ -81,7 +81,7 @@ impl Model<'_> {
                 .map(|it| it.name.clone())
                 .filter(|it| !it.is_empty())
                 .unwrap_or_else(|| id.to_string()),
-            region: self.survey.region(id).into(),
+            region: self.region(id).into(),
             zone: member
                 .map(|it| it.zone.as_str())
                 .filter(|it| !it.is_empty())
@@ -90,6 +90,11 @@ impl Model<'_> {
             down: !self.survey.runs(id),
             gateway: member.is_some_and(|it| it.gateway || it.draining),
         }
+    }
+
+    fn region(&self, id: NodeId) -> &str {
+        let own = self.survey.status(id).map(|it| it.standalone_region.as_str());
+        own.filter(|it| !it.is_empty()).unwrap_or_else(|| self.survey.region(id))
     }
 
     fn spaces(&self) -> Vec<Space> {
@@ -160,8 +165,7 @@ impl Model<'_> {
             let members = self.survey.answers().filter(|it| {
                 it.byzantine.iter().any(|it| it.name == space.name && !it.member.is_empty())
             });
-            let regions =
-                BTreeSet::from_iter(members.map(|it| self.survey.region(it.node).to_owned()));
+            let regions = BTreeSet::from_iter(members.map(|it| self.region(it.node).to_owned()));
             Space {
                 settings: Settings {
                     consistency: Consistency::Byzantine,

@@ -95,6 +95,8 @@ pub struct NodeStatus {
     pub listed_members: usize,
     /// Migrations from and to Redis, and backups of strict spaces.
     pub transfers: super::TransferStatus,
+    /// The `region` setting of a standalone node; empty in a cluster.
+    pub standalone_region: String,
 }
 
 /// A pass of the scrub, which verifies all table files.

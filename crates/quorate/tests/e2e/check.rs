@@ -438,16 +438,51 @@ fn a_node_without_its_journal_refuses_writes_and_can_be_backed_up() {
 }
 
 #[test]
-fn a_truncated_ledger_key_is_damage() {
+#[ignore = "long"]
+fn a_member_without_its_journal_flushes_the_shards_that_only_it_has() {
     let place = crate::support::members::Place::new();
-    drop(place.start("a", &[]));
-    std::fs::write(place.data("a/ledger.key"), "short").unwrap();
-    let output = quorate().arg("check").arg(place.data("a")).output().unwrap();
-    assert!(
-        output.status.code() == Some(3)
-            && String::from_utf8_lossy(&output.stdout).contains("ledger.key"),
-        "{output:?}"
-    );
+    let mut first = place.start("a", &[]);
+    let _gateway = place.join("b", &members::token(&first, ""), &["--stateless"]);
+    let mut client = first.client();
+    crate::support::eventually("a write", || (!client.line("SET k 1").is_error()).then_some(()));
+    std::fs::remove_dir_all(place.data("a/journal")).unwrap();
+    let mut acknowledged = 0;
+    while let Ok(reply) = client.try_call(&["INCR", "n"])
+        && !reply.is_error()
+    {
+        acknowledged += 1;
+    }
+    first.wait();
+    let (old, new) = (place.data("a"), place.data("salvaged"));
+    let output = quorate().arg("check").arg(old).arg("--salvage").arg(new).output().unwrap();
+    assert_eq!(output.status.code(), Some(3), "{output:?}");
+    let node = place.start("salvaged", &[]);
+    let kept = crate::support::eventually("the counter", || {
+        node.client().line("GET n").text().parse::<u64>().ok()
+    });
+    assert!(kept >= acknowledged && acknowledged > 0, "{kept} of {acknowledged}");
+}
+
+#[test]
+fn a_changed_ledger_key_is_damage_and_is_repaired() {
+    let place = crate::support::members::Place::new();
+    let (node, path) = (place.start("a", &[]), place.data("a/ledger.key"));
+    crate::support::eventually("its copies", || {
+        place.data("a/root/ledger.key.2").exists().then_some(())
+    });
+    drop(node);
+    let key = std::fs::read(&path).unwrap();
+    for changed in [&b"short"[..], &[7; 32]] {
+        std::fs::write(&path, changed).unwrap();
+        let output = quorate().arg("check").arg(place.data("a")).output().unwrap();
+        assert!(
+            output.status.code() == Some(3)
+                && String::from_utf8_lossy(&output.stdout).contains("ledger.key"),
+            "{output:?}"
+        );
+        drop(place.start("a", &[]));
+        assert_eq!(std::fs::read(&path).unwrap(), key);
+    }
 }
 
 #[test]

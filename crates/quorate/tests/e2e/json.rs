@@ -35,3 +35,32 @@ fn scripts_get_results_and_errors_as_data() {
     assert_eq!(json("space list")["spaces"][0]["name"], "default");
     assert!(json("cluster status")["healthy"].is_boolean());
 }
+
+#[test]
+fn subcommands_with_a_format_of_their_own_report_failures_as_data() {
+    let nobody = crate::support::free_address();
+    for (line, code) in [
+        ("check no-such-directory".to_owned(), 1),
+        ("plan --writes many".to_owned(), 2),
+        (format!("plan --at {nobody}"), 1),
+        (format!("residency show --at {nobody}"), 1),
+        (format!("residency report --at {nobody}"), 1),
+    ] {
+        let mut command = crate::support::node::quorate();
+        let output = command.args(line.split(' ')).arg("--json").output().unwrap();
+        let json: Value =
+            serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{line}: {output:?}"));
+        assert!(json["ok"] == false && json["error"].is_string(), "{line}: {json}");
+        assert_eq!(output.status.code(), Some(code), "{line}");
+    }
+}
+
+#[test]
+fn the_residency_of_a_standalone_node_is_judged() {
+    let place = Place::new();
+    let node = place.start("a", &["--region", "frankfurt"]);
+    for (region, expected) in [("frankfurt", "stays inside"), ("tokyo", "reaches frankfurt")] {
+        let output = run(&node, &["plan", "--only-in", region, "--json"]);
+        assert!(String::from_utf8_lossy(&output.stdout).contains(expected), "{output:?}");
+    }
+}

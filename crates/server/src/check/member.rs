@@ -117,13 +117,16 @@ fn copy_own_files(old: &Path, new: &DataDir) -> Result<(), Failure> {
             copy(
                 &old.join(&name),
                 &new.path.join(&name),
-                [crate::byzantine::directory::ROOT, crate::ledger_key::FILE].contains(&&*name),
+                name == crate::byzantine::directory::ROOT,
             )?;
         }
     }
     for name in identity_files::ALL {
-        if let Some(bytes) = identity_files::read(old, name)? {
-            write_file(&new.path.join(name), &bytes)?;
+        match identity_files::read(old, name) {
+            Ok(Some(bytes)) => write_file(&new.path.join(name), &bytes)?,
+            // The node creates another ledger key.
+            Err(error) if name != identity_files::LEDGER_KEY => return Err(error.into()),
+            Ok(None) | Err(_) => {}
         }
     }
     Ok(())

@@ -13,13 +13,12 @@ use std::path::Path;
 
 const UNFINISHED: &str = "previous-node.new";
 
-const PARTS: [&str; 9] = [
+const PARTS: [&str; 8] = [
     "journal",
     damage::UNFINISHED,
     "store",
     ROOT_DIRECTORY,
     "backup.history",
-    "ledger.key",
     "password.hash",
     FORMER_ADDRESSES,
     REJECTED,
