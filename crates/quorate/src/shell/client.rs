@@ -1,10 +1,12 @@
-//! The shell's connection. After a failure, the next command reconnects with the same login and database.
+//! The shell's connection. After a failure, the next command reconnects with the same login, database,
+//! name and scope.
 
 use super::replies::{self, Format};
 use quorate_client::args::At;
 use quorate_client::connection::Session;
 use quorate_client::login::Login;
 use quorate_resp::{ErrorCode, Value, write_request};
+use std::collections::BTreeMap;
 use std::io::Write as _;
 use std::net::{Shutdown, TcpStream};
 use std::sync::{Arc, Mutex, Weak};
@@ -21,6 +23,8 @@ pub(super) struct Client {
     at: At,
     session: Option<Session>,
     database: u32,
+    /// The last `CLIENT SETNAME` and `QUORATE SCOPE`, by command name.
+    settings: BTreeMap<String, Vec<Vec<u8>>>,
     format: Format,
     transaction: Option<Transaction>,
     /// The connection has broken during `WATCH` or `MULTI`, so the next commands would run unprotected.
@@ -41,6 +45,7 @@ impl Client {
             at,
             session: None,
             database,
+            settings: BTreeMap::new(),
             format,
             transaction: None,
             has_lost_transaction: false,
@@ -102,6 +107,12 @@ impl Client {
                 session
                     .receive()?
                     .map_err(|why| format!("cannot select database {}: {why}", self.database))?;
+            }
+            for (name, words) in &self.settings {
+                let mut request = Vec::new();
+                write_request(&mut request, words);
+                session.send(&request)?;
+                session.receive()?.map_err(|why| format!("cannot repeat {name}: {why}"))?;
             }
             *self.socket.lock().expect("the lock is not poisoned") = session.socket();
             self.session = Some(session);
@@ -211,11 +222,18 @@ impl Client {
             ("reset", _) => {
                 (self.transaction, self.is_watching, self.database) = (None, false, 0);
                 self.at.secured.login = None;
+                self.settings.clear();
             }
             (_, Some(queued)) => queued.push(words.to_vec()),
             ("multi", _) => self.transaction = Some(Vec::new()),
             (name @ ("watch" | "unwatch"), _) => self.is_watching = name == "watch",
             ("select", _) => self.database = name_of(&words[1..]).parse().unwrap_or(self.database),
+            (name @ ("client" | "quorate"), _)
+                if words.len() == 3 && ["setname", "scope"].contains(&&*name_of(&words[1..])) =>
+            {
+                let name = format!("{name} {}", name_of(&words[1..])).to_uppercase();
+                self.settings.insert(name, words.to_vec());
+            }
             _ => self.at.secured.login = login_of(words).or(self.at.secured.login.take()),
         }
     }

@@ -103,4 +103,6 @@ fn a_redirect_is_followed_on_request() {
         cli(&gateway, &format!("-p {port} get n"), b"").1.contains("MOVED").then_some(())
     });
     assert_eq!(cli(&gateway, &format!("-c -p {port} incr n"), b""), (true, "1\n".into()));
+    let lines = b"client setname ann\nincr n\nclient getname\n";
+    assert_eq!(cli(&gateway, &format!("-c -p {port}"), lines), (true, "OK\n2\nann\n".into()));
 }
