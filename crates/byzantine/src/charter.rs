@@ -222,7 +222,7 @@ impl Charter {
     }
 
     /// Checks that `next` may replace this charter.
-    pub(crate) fn check_successor(&self, next: &Self) -> Result<(), String> {
+    pub fn check_successor(&self, next: &Self) -> Result<(), String> {
         self.check_same_space(next)?;
         let (version, expected) = (self.version, self.version + 1);
         if next.version != expected {

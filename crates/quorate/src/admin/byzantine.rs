@@ -24,6 +24,7 @@ use quorate_client::args::At;
 use quorate_client::connection::{RequestError, Session, ask_any};
 use quorate_client::legacy;
 use quorate_client::survey::Survey;
+use quorate_client::terminal::warn;
 use quorate_server::byzantine::directory::LocalMember;
 use quorate_server::byzantine::{charter_file, export::from_files};
 use std::time::Duration;
@@ -49,6 +50,10 @@ pub(super) fn run(at: &At, verb: &ByzantineVerb) -> Result<String, String> {
             let export =
                 export.as_deref().map(|path| export::read_origin(&charter, path)).transpose()?;
             if *dry_run {
+                // The node decides: one that lags may accept a charter that skips a version.
+                if let Some(current) = current.as_ref().ok().filter(|it| **it != charter) {
+                    warn(current.check_successor(&charter));
+                }
                 return Ok(review);
             }
             eprintln!("{review}");
@@ -139,14 +144,18 @@ fn parse_member(reply: &str) -> Result<LocalMember, String> {
 /// not check that, and none does if the prefix is already reserved.
 fn reserve(at: &At, charter: &Charter) -> Result<(), String> {
     let prefix = String::from_utf8_lossy(&charter.prefix);
-    let mut session = Session::open(at, REPLY_TIMEOUT)?;
-    session.send(b"QUORATE BYZANTINE OMIT\r\n")?;
-    session.receive_value()?;
-    if has_keys(&mut session, &charter.prefix)? {
+    if has_ordinary_keys(at, charter)? {
         return Err(format!(
             "keys that begin with '{prefix}' exist, and a byzantine space starts empty; rename or \
              delete them (after `quorate space drop`, if the prefix is reserved), or choose another prefix"
         ));
     }
     ask(at, &["RESERVE", &charter.name, &prefix]).map(drop)
+}
+
+fn has_ordinary_keys(at: &At, charter: &Charter) -> Result<bool, String> {
+    let mut session = Session::open(at, REPLY_TIMEOUT)?;
+    session.send(b"QUORATE BYZANTINE OMIT\r\n")?;
+    session.receive_value()?;
+    has_keys(&mut session, &charter.prefix)
 }

@@ -129,7 +129,14 @@ pub(crate) fn space(args: &SpaceArgs) -> ExitCode {
         SpaceVerb::Undrop { name, release } => {
             let mut words = vec!["UNDROP".to_owned(), name.clone()];
             words.extend(["RELEASE", "yes"].map(String::from).into_iter().filter(|_| *release));
-            change(args, &words, format!("space '{name}' stays; its keys are returning"))
+            change(args, &words, format!("space '{name}' stays; its keys are returning")).inspect(
+                |_| {
+                    eprintln!(
+                        "note: a residency rule that the drop has lifted or widened stays so; \
+                     `quorate residency show` lists the rules in effect"
+                    );
+                },
+            )
         }
     };
     end(done.map(|text| text.trim_end().to_owned()))

@@ -135,6 +135,54 @@ fn a_value_larger_than_a_command_is_imported_in_parts() {
 }
 
 #[test]
+fn check_names_a_space_that_has_lost_its_directory_beside_another() {
+    let mut it = Ledger::start("l:", &[]);
+    it.ok("space key other --gateway --member m0 --at @0");
+    eventually("the space to be recorded", || {
+        std::fs::read_to_string(it.place.data("m0/node.json"))
+            .ok()?
+            .contains("ledger")
+            .then_some(())
+    });
+    it.nodes[0].kill();
+    std::fs::remove_dir_all(it.place.data("m0/byzantine/ledger")).expect("it exists");
+    let (is_intact, report, _) = it.run("check m0");
+    assert!(!is_intact && report.contains("space 'ledger' is missing"), "{report}");
+}
+
+#[test]
+fn accept_reports_a_key_that_is_written_after_its_search() {
+    use std::io::{Read as _, Write as _};
+    use std::net::{TcpListener, TcpStream};
+    let it = Ledger::start("l:", &[]);
+    let keys = (0..4).map(|at| {
+        it.ok(&format!("space key two --member m{at} --address {} --at @{at}", free_address()))
+    });
+    it.write("two.toml", &Vec::from_iter(keys).join("\n"));
+    let options = "--consistency byzantine --members two.toml --gateways m0";
+    it.write("charter.toml", &it.ok(&format!("space create two --prefix t: {options}")));
+    let (proxy, node) = (TcpListener::bind("127.0.0.1:0").unwrap(), it.nodes[0].address);
+    let (address, mut writer) = (proxy.local_addr().unwrap(), it.nodes[0].client());
+    std::thread::spawn(move || {
+        for mut client in proxy.incoming().flatten() {
+            let (mut server, mut bytes) = (TcpStream::connect(node).unwrap(), [0; 4096]);
+            let (mut from, mut to) = (server.try_clone().unwrap(), client.try_clone().unwrap());
+            std::thread::spawn(move || std::io::copy(&mut from, &mut to));
+            while let Ok(length @ 1..) = client.read(&mut bytes) {
+                if bytes[..length].windows(6).any(|word| word == b"ACCEPT") {
+                    check(&mut writer, "SET t:late v", "OK");
+                }
+                server.write_all(&bytes[..length]).unwrap();
+            }
+        }
+    });
+    it.fails(&format!("space accept charter.toml --at {address}"), "written meanwhile");
+    it.ok("space forget two --yes --at @0");
+    it.ok("space drop two --at @0");
+    check(&mut it.nodes[0].client(), "GET t:late", "v");
+}
+
+#[test]
 fn a_prefix_outlasts_forget_lost_files_and_a_restore() {
     let mut it = Ledger::start("l:", &[]);
     it.ok("backup create repository --at @0");
@@ -190,6 +238,9 @@ fn a_new_charter_replaces_a_replica_and_grants_rights_under_load() {
     let next = format!("{}\n{replica}\n{auditor}\nappend = [\"l:log\"]", kept.join("\n"));
     it.write("v2.toml", &next.replace("l:log", "l:log*"));
     it.fails("space accept v2.toml --at @0", "not patterns");
+    it.write("v2.toml", &next.replace("version = 2", "version = 1"));
+    let warned = it.run("space accept v2.toml --dry-run --at @0").2;
+    assert!(warned.contains("must have version = 2"), "{warned}");
     it.write("v2.toml", &next);
     let review = it.ok("space accept v2.toml --dry-run --at @0");
     for line in [r#"+ "m6" may append "l:log""#, r#"- "m3" is a replica"#, "  rules 2"] {

@@ -1,6 +1,6 @@
 //! The verbs that work only on a member's own machine; see `quorate_server::byzantine::directory`.
 
-use super::{REPLY_TIMEOUT, ask, parse_member, reserve};
+use super::{REPLY_TIMEOUT, ask, has_ordinary_keys, parse_member, reserve};
 use quorate_base::hex::hex;
 use quorate_base::prefix;
 use quorate_byzantine::Charter;
@@ -27,7 +27,8 @@ pub(super) fn accept(at: &At, charter: &Charter, export: Option<&[u8]>) -> Resul
             local.key
         ));
     };
-    if !local.has_charter() {
+    let is_first = !local.has_charter();
+    if is_first {
         if charter.origin.is_some() && *version == 1 && charter.members[&me].is_replica() {
             let export =
                 export.ok_or("the charter resumes a space; name its export with --export")?;
@@ -49,6 +50,13 @@ pub(super) fn accept(at: &At, charter: &Charter, export: Option<&[u8]>) -> Resul
         with_permit(&local.directory.join(ACCEPT), &text, || ask(at, &["ACCEPT", name]))?;
     if fingerprint != hex(&charter.fingerprint()) {
         return Err("another charter was accepted at the same time; run the command again".into());
+    }
+    // Clients could still write during the first search.
+    if is_first && has_ordinary_keys(at, charter).inspect_err(|why| warn(Err(why))) == Ok(true) {
+        return Err(format!(
+            "the charter is accepted, but hides keys with its prefix that were written meanwhile. To \
+             reach them, run `quorate space forget {name} --yes` and `quorate space drop {name}`"
+        ));
     }
     if let Some(previous) = previous.filter(|previous| previous + 1 < *version) {
         eprintln!(
