@@ -80,10 +80,7 @@ impl Comparer {
                 && !queued.is_empty()
                 && (0..queued.len()).all(|at| {
                     let is_local = queued[at].is("pubsub client|getredir client|trackinginfo");
-                    let follows_hello = queued[..at].iter().any(|call| call.is("hello"));
-                    is_local
-                        || follows_hello
-                        || self.matches(&queued[at], &[], &actual[at], &expected[at])
+                    is_local || self.matches(&queued[at], &[], &actual[at], &expected[at])
                 });
         }
         match (invariant(&call.name), actual, expected) {

@@ -62,8 +62,8 @@ pub(super) const DIFFERENCES: &[Difference] = &[
         kind: Kind::NotDrawn,
     },
     Difference {
-        text: "A `HELLO` inside `MULTI` may leave the replies about keys in the wrong protocol if it fails, or below level 17.",
-        kind: Kind::Special,
+        text: "A `HELLO` inside `MULTI` may leave the replies about keys in the wrong protocol below level 17.",
+        kind: Kind::NotDrawn,
     },
     Difference {
         text: "`FUNCTION LOAD` of a library that is already there, with the same code, is no error.",
