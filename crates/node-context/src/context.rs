@@ -6,6 +6,7 @@ use crate::disk::Disk;
 use crate::events::Events;
 use crate::functions::Functions;
 use crate::links::Links;
+use crate::message_order::MessageOrder;
 use crate::metrics::Metrics;
 use crate::redis_sync::RedisSync;
 use crate::swaps::Swapping;
@@ -35,6 +36,7 @@ pub struct Context {
     pub functions: Functions,
     pub redis_sync: RedisSync,
     pub events: Events,
+    pub message_order: MessageOrder,
     /// Requests that the worker has made itself, until they are routed.
     pub internal_requests: VecDeque<Requested>,
     /// The meta group's leader, in a dynamic cluster.
@@ -64,6 +66,7 @@ impl Context {
             functions: Functions::default(),
             redis_sync: RedisSync::default(),
             events: Events::default(),
+            message_order: MessageOrder::default(),
             internal_requests: VecDeque::new(),
             meta_leader: None,
             stopping: false,

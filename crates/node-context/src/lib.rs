@@ -10,7 +10,7 @@
 //! residency.rs   checks requests against the rules of strict spaces
 //! databases.rs   database numbers; swaps.rs fences requests that missed a change of them
 //! redis_sync.rs  the Redis server that the node follows
-//! events.rs      keyspace events that wait for a commit
+//! events.rs      keyspace events that wait for a commit; message_order.rs: what published messages follow
 //! per_shard.rs   a table for the state that a layer keeps for each shard
 //! long_work.rs   keeps work on very many keys from causing a failover
 //! disk.rs        free space and write throttling
@@ -28,6 +28,7 @@ pub mod events;
 pub mod functions;
 pub mod links;
 pub mod long_work;
+pub mod message_order;
 pub mod metrics;
 pub mod per_shard;
 pub mod redis_sync;

@@ -309,6 +309,7 @@ pub fn answer_gateway(
         ReplyTo::Peer { node, link, ticket } => {
             if worker.cx.links.session(node) == Some(link) {
                 replicator(worker).send_seen(shard, node, link);
+                worker.cx.message_order.send_before_answer(&mut worker.cx.links, node, shard);
                 let fits = reply.len() < worker.cx.config.limits.peer_reply_bytes;
                 let reply = if fits { reply } else { replies::error(replies::TOO_LONG) };
                 let message =

@@ -235,6 +235,7 @@ fn send_request<H: RouterHost>(
                 !worker.cx.topology.has_older(&worker.cx.links, Feature::RequestAuthors)
             });
             script_digests::abbreviate(worker, shard, &mut request);
+            worker.cx.message_order.send_before_request(&mut worker.cx.links, node, shard);
             worker.cx.links.post_in_order(
                 node,
                 Address::Shard(shard),

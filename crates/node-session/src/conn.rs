@@ -170,6 +170,8 @@ pub struct Conn {
     pub(crate) uses_byzantine: bool,
     /// It has published, listed or counted keys, or called a script without keys.
     pub works_without_keys: bool,
+    /// It has sent a `PUBLISH`, which the messages of its later scripts and transactions must follow.
+    pub(crate) has_published: bool,
     /// The bytes that it has published since peers last kept up.
     pub(crate) congested_bytes: usize,
     pub questions: Questions,
@@ -389,6 +391,7 @@ impl Conn {
             routed_shards: Default::default(),
             uses_byzantine: false,
             works_without_keys: false,
+            has_published: false,
             congested_bytes: 0,
             questions: Questions::default(),
         }

@@ -302,6 +302,7 @@ pub(crate) fn execute_here(
         refuse(worker, conn, text.as_bytes());
         return ControlFlow::Continue(());
     }
+    conn.has_published |= command.channels() == Channels::Published;
     if conn.multi.is_some() && !command.is(flag::UNQUEUED) {
         if matches!(command, Command::Server(_)) {
             match await_database(worker, conn, command, args) {
@@ -318,6 +319,9 @@ pub(crate) fn execute_here(
     }
     if conn.tracking.is_some() {
         note_reads(worker, conn, command, args);
+    }
+    if conn.has_published && ordered::may_publish(conn, command) {
+        worker.cx.message_order.share_before_request(&mut worker.cx.turn, &worker.cx.topology);
     }
     match command {
         Command::Data(spec) => {

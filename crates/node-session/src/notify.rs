@@ -32,6 +32,7 @@ pub struct Notifications {
     pub(crate) interest: interest::Interest,
     pub(crate) outgoing: feed::outgoing::Outgoing,
     pub(crate) incoming: feed::incoming::Incoming,
+    pub(crate) holding: feed::holding::Holding,
     /// Which shards of the default space this node led when the cluster port last had subscribers.
     pub(crate) led_shards: Option<Vec<bool>>,
 }

@@ -75,6 +75,7 @@ impl Sessions {
             self.outage.deadline(),
             self.notifications.outgoing.deadline(),
             self.notifications.incoming.deadline(),
+            self.notifications.holding.deadline(),
             self.notifications.interest.deadline(),
         ]
         .into_iter()

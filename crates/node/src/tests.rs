@@ -53,6 +53,7 @@ mod locality;
 mod long;
 mod map_repair;
 mod memory_commands;
+mod message_order;
 mod monitor_commands;
 mod notifications;
 mod old_maps;

@@ -6,6 +6,7 @@ use crate::ids::ReplyId;
 use crate::ids::{ConnId, JobId, WorkerId};
 use crate::marker::Marker;
 use crate::peer::feed::Gap;
+use crate::peer::feed::order::OrderMessage;
 use crate::peer::message::Body;
 use crate::peer::placement::{Order, Report};
 use crate::peer::stale::Shown;
@@ -323,6 +324,7 @@ pub enum Message {
     },
     /// Those who have subscribed by this time may have missed something.
     Gap(Gap, Millis),
+    FeedOrder(OrderMessage),
     /// An invalidation from another node, for the worker that has this client.
     Redirected(ConnId, Forget),
 }
@@ -346,6 +348,7 @@ impl Message {
             Self::Request(_)
                 | Self::Ordered(..)
                 | Self::Shown(_)
+                | Self::FeedOrder(_)
                 | Self::BoundedReads(_)
                 | Self::Reaches(_)
                 | Self::Inquiry(..)

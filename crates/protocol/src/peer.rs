@@ -70,7 +70,12 @@ const WRAPPING: WorkerId = 1 << 15;
 impl Address {
     /// Returns the receiver of a node's feeds. There is one, so that the node's messages stay in order.
     pub fn of_feeds(sender: NodeId) -> Self {
-        Self::Worker(WRAPPING | sender as WorkerId)
+        Self::wrapping(sender as WorkerId)
+    }
+
+    /// Addresses a worker, or another if the receiver has too few.
+    pub fn wrapping(worker: WorkerId) -> Self {
+        Self::Worker(WRAPPING | worker)
     }
 
     /// Returns the receiver in a node with this many workers, if it exists.

@@ -7,15 +7,14 @@ use crate::layers::WorkerState;
 use quorate_data::command::{Channels, KeyUse, Keys, Spec, Trait, flag};
 use quorate_data::database;
 use quorate_data::parse::is_word;
+use quorate_node_context::message_order::Publisher;
 use quorate_node_session::conn::Conn;
 use quorate_node_session::handlers::notifier;
 use quorate_node_session::notify::feed;
 use quorate_node_session::notify::pubsub::is_forged;
-use quorate_node_session::notify::pubsub::publish_here;
 use quorate_node_session::notify::subscribers::Shape;
-use quorate_protocol::message::Audience;
+use quorate_protocol::ids::NO_CONN;
 use quorate_protocol::message::{Kind, SubscriberQuery};
-use quorate_protocol::peer::feed::Item;
 use quorate_protocol::peer::inquiry::{RECEIVERS, SHARD_RECEIVERS};
 
 pub(crate) const COMMON: u32 = flag::PUBSUB | flag::NOSCRIPT | flag::LOADING | flag::STALE;
@@ -128,13 +127,9 @@ fn publish(worker: &mut WorkerState, conn: &mut Conn, sharded: bool, args: &[&[u
         total,
     );
     feed::charge(worker, conn, channel.len() + payload.len());
-    feed::publish(worker, || Item::Message {
-        sharded,
-        channel: channel.to_vec(),
-        payload: payload.to_vec(),
-        sources: database.iter().chain(&args[3..]).map(|it| it.to_vec()).collect(),
-    });
-    publish_here(worker, sharded, channel, payload, Audience::ALL);
+    let publisher = if conn.id == NO_CONN { Publisher::Request } else { Publisher::Client };
+    let sources = || database.iter().chain(&args[3..]).map(|it| it.to_vec()).collect();
+    feed::publish_message(worker, publisher, (sharded, channel, payload), sources);
 }
 
 pub(crate) fn pubsub(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {

@@ -16,7 +16,7 @@ use quorate_data::events::{Classes, Event, Tags, Wanted};
 use quorate_node_context::events::KeyNotifications;
 use quorate_node_context::stack::Stack;
 use quorate_protocol::message::Audience;
-use quorate_protocol::peer::feed::{Gap, Item};
+use quorate_protocol::peer::feed::Gap;
 
 /// Publishes the events and invalidations whose changes have committed.
 #[inline]
@@ -88,8 +88,7 @@ fn publish_committed_events(worker: &mut Stack<impl SessionHost>) {
     }
     let events: Vec<(Vec<u8>, Vec<u8>)> =
         events.into_iter().map(|event| (event.tagged_name(), event.key)).collect();
-    feed::publish(worker, || Item::Events(events.clone()));
-    show_events(worker, &events, Audience::ALL);
+    feed::publish_events(worker, &events);
 }
 
 /// Publishes events to this node's subscribers.

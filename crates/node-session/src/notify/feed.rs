@@ -2,7 +2,7 @@
 //!
 //! Each worker numbers what it publishes, and keeps it until every peer has acknowledged it
 //! (`outgoing.rs`). One worker of each peer drops duplicates, and notices when a feed breaks off
-//! (`incoming.rs`).
+//! (`incoming.rs`). A message that follows one in another feed waits for it (`holding.rs`).
 //!
 //! | a gap arises when | it is noticed by |
 //! |---|---|
@@ -11,6 +11,7 @@
 //! | a process ends without [`Item::End`] | its peers, when it stays away, restarts or is removed |
 
 mod filter;
+pub mod holding;
 pub(crate) mod incoming;
 pub(crate) mod outgoing;
 
@@ -27,13 +28,17 @@ use quorate_base::ids::NodeId;
 use quorate_cluster::Feature;
 use quorate_cluster::ports::Port;
 use quorate_cluster::status::ProcessAbout;
+use quorate_node_context::context::Context;
+use quorate_node_context::message_order::Publisher;
 use quorate_node_context::stack::Stack;
 use quorate_protocol::event::Effect;
 use quorate_protocol::message::{Audience, Message};
 use quorate_protocol::peer::Address;
+use quorate_protocol::peer::feed::order::{FeedId, Position};
 use quorate_protocol::peer::feed::{Gap, Item, Numbered, SKIPPED};
 use quorate_protocol::peer::message::PeerMessage;
 use quorate_protocol::peer::topics::{self, Topics};
+use std::sync::Arc;
 
 /// What a client may publish while a peer is far behind, so that heavy publishers do not starve it.
 /// At the bound: its `PUBLISH` waits.
@@ -49,8 +54,61 @@ pub(crate) fn exceeds_allowance(conn: &Conn, args: &[&[u8]]) -> bool {
     conn.congested_bytes + args.iter().map(|it| it.len()).sum::<usize>() > ALLOWANCE_BYTES
 }
 
+/// Publishes a message on all nodes. `sources` returns the prefixes of the spaces from which it derives.
+pub fn publish_message(
+    worker: &mut Stack<impl SessionHost>,
+    publisher: Publisher,
+    (sharded, channel, payload): (bool, &[u8], &[u8]),
+    sources: impl Fn() -> Vec<Vec<u8>>,
+) {
+    let item = || Item::Message {
+        sharded,
+        channel: channel.to_vec(),
+        payload: payload.to_vec(),
+        sources: sources(),
+    };
+    let (feed, is_ordered) =
+        (own_feed(&worker.cx), worker.cx.topology.has_coordinators(&worker.cx.links));
+    let predecessors = worker.cx.message_order.take_predecessors(feed, publisher);
+    if !predecessors.is_empty() {
+        worker.sessions.notifications.holding.require(feed, &predecessors);
+        publish(worker, || Item::After(predecessors));
+    }
+    publish(worker, item);
+    let position = Position { feed, number: worker.sessions.notifications.outgoing.last() };
+    if is_ordered {
+        worker.cx.message_order.on_published(position, publisher);
+    }
+    // A client that subscribes while the message is held must not get it.
+    let audience =
+        Audience { subscribed_by: worker.cx.turn.now.mono, was_skipped: true, ..Audience::ALL };
+    if worker.sessions.notifications.pubsub.concerned(sharded, channel).next().is_some()
+        && !holding::hold(worker, position, true, || (Arc::new(item()), audience))
+    {
+        publish_here(worker, sharded, channel, payload, Audience::ALL);
+    }
+}
+
+/// Publishes committed keyspace events on all nodes.
+pub(crate) fn publish_events(worker: &mut Stack<impl SessionHost>, events: &[(Vec<u8>, Vec<u8>)]) {
+    publish(worker, || Item::Events(events.to_vec()));
+    let position = Position {
+        feed: own_feed(&worker.cx),
+        number: worker.sessions.notifications.outgoing.last(),
+    };
+    if !holding::hold(worker, position, false, || {
+        (Arc::new(Item::Events(events.to_vec())), Audience::ALL)
+    }) {
+        show_events(worker, events, Audience::ALL);
+    }
+}
+
+fn own_feed(cx: &Context) -> FeedId {
+    FeedId { process: cx.metrics.started.wall_us, node: cx.links.node, worker: cx.id }
+}
+
 /// Sends an item to the other nodes that may want it.
-pub fn publish(worker: &mut Stack<impl HasSessions>, item: impl FnOnce() -> Item) {
+pub(crate) fn publish(worker: &mut Stack<impl HasSessions>, item: impl FnOnce() -> Item) {
     let cx = &mut worker.cx;
     if !cx.topology.in_cluster() {
         return;
@@ -72,6 +130,7 @@ pub fn flush(worker: &mut Stack<impl SessionHost>) {
         publish(worker, || Item::Gap(gap));
         report_gap(worker, gap, Millis::MAX);
     }
+    holding::release(worker);
     let notifications = &mut worker.sessions.notifications;
     if notifications.outgoing.flush(&mut worker.cx) {
         worker.sessions.clients.release_held();
@@ -130,18 +189,26 @@ pub fn on_item(worker: &mut Stack<impl SessionHost>, from: NodeId, numbered: &Nu
         age_ms => no_earlier_than(now, age_ms),
     };
     let audience = Audience { subscribed_by, was_skipped, ..Audience::ALL };
+    let feed = FeedId { process: numbered.feed, node: from, worker: numbered.worker };
+    let accept = |worker: &mut Stack<_>, is_message, audience| {
+        let position = Position { feed, number: numbered.number };
+        if !holding::hold(worker, position, is_message, || (numbered.item.clone(), audience)) {
+            deliver(worker, &numbered.item, audience);
+        }
+    };
     match &*numbered.item {
-        Item::Message { sharded, channel, payload, .. } => {
+        Item::Message { sharded, channel, .. } => {
             if worker.sessions.notifications.pubsub.concerned(*sharded, channel).next().is_none() {
                 return notifier(worker).on_unwanted(from, numbered.item.bytes());
             }
-            publish_here(worker, *sharded, channel, payload, audience);
+            accept(worker, true, audience);
         }
-        Item::Events(events) => {
+        Item::Events(_) => {
             // All events have one topic, so the filter can tell whether they are wanted.
             notifier(worker).on_unwanted(from, numbered.item.bytes());
-            show_events(worker, events, Audience { is_foreign: true, ..audience });
+            accept(worker, false, Audience { is_foreign: true, ..audience });
         }
+        Item::After(positions) => worker.sessions.notifications.holding.require(feed, positions),
         Item::Gap(gap) => on_remote_gap(worker, from, *gap, numbered.age_ms),
         Item::Invalidation(client, what) => {
             worker
@@ -151,6 +218,17 @@ pub fn on_item(worker: &mut Stack<impl SessionHost>, from: NodeId, numbered: &Nu
             on_redirected(worker, *client, what);
         }
         Item::End(_) | Item::Withheld => {}
+    }
+}
+
+/// Gives a message or events to this node's subscribers.
+fn deliver(worker: &mut Stack<impl SessionHost>, item: &Item, audience: Audience) {
+    match item {
+        Item::Message { sharded, channel, payload, .. } => {
+            publish_here(worker, *sharded, channel, payload, audience);
+        }
+        Item::Events(events) => show_events(worker, events, audience),
+        other => unreachable!("{other:?} is not for subscribers"),
     }
 }
 

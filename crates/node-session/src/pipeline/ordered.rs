@@ -122,8 +122,8 @@ pub(crate) fn admission(
     }
 }
 
-/// Whether a script or `EXEC` could publish a message, which would overtake one that is held.
-fn may_publish(conn: &Conn, command: Command) -> bool {
+/// Whether a script or `EXEC` could publish a message.
+pub(crate) fn may_publish(conn: &Conn, command: Command) -> bool {
     let mut queued = conn.multi.iter().flat_map(|multi| &multi.queued);
     command.is(flag::SCRIPT)
         || queued.any(|(it, _)| it.is(flag::SCRIPT) || it.channels() == Channels::Published)

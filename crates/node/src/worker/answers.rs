@@ -68,6 +68,7 @@ pub(crate) fn deliver_answers(worker: &mut WorkerState) -> bool {
     if worker.cx.turn.replies.is_empty() && worker.cx.turn.returned.is_empty() {
         return false;
     }
+    worker.cx.message_order.share_before_replies(&mut worker.cx.turn, &worker.cx.topology);
     for returned in std::mem::take(&mut worker.cx.turn.returned) {
         ordered::on_returned(worker, returned);
     }

@@ -157,6 +157,7 @@ pub(crate) fn on_message(worker: &mut WorkerState, from: WorkerId, message: Mess
         }
         Message::Unwanted(node) => notifier(worker).start_filtering(node),
         Message::Gap(gap, subscribed_by) => feed::on_gap(worker, gap, subscribed_by),
+        Message::FeedOrder(message) => feed::holding::on_message(worker, from, message),
         Message::Redirected(to, what) => on_redirected(worker, to, &what),
         Message::RedirectGone(conn) => notifier(worker).on_redirect_gone(conn),
         Message::Track { from, worker: of, ticket } => notifier(worker).on_track(from, of, ticket),

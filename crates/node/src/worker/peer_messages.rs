@@ -137,9 +137,13 @@ pub(crate) fn on_peer(worker: &mut WorkerState, from: NodeId, bytes: &[u8]) {
         // Skip malformed messages. The link authenticates the sender of the others.
         let Some(message) = PeerMessage::decode(body) else { continue };
         let Some(message) = worker.cx.links.accept(address, message) else { continue };
-        match address {
-            Address::Shard(shard) => on_shard_message(worker, from, shard, message),
-            Address::Worker(_) => on_worker_message(worker, from, message),
+        match (address, message) {
+            // Its shard only chooses the path, and need not exist here yet.
+            (_, PeerMessage::FeedOrder(message)) => {
+                feed::holding::on_peer_message(worker, from, message);
+            }
+            (Address::Shard(shard), message) => on_shard_message(worker, from, shard, message),
+            (Address::Worker(_), message) => on_worker_message(worker, from, message),
         }
     }
 }
@@ -313,6 +317,7 @@ fn on_shard_message(worker: &mut WorkerState, from: NodeId, shard: ShardId, mess
         | PeerMessage::FeedReceived(_)
         | PeerMessage::Topics(_)
         | PeerMessage::FeedClock(_)
+        | PeerMessage::FeedOrder(_)
         | PeerMessage::KnowsTopics { .. }
         | PeerMessage::Keepalive { .. }
         | PeerMessage::Track { .. }

@@ -4,13 +4,17 @@
 //! numbered  worker │ feed │ number │ age │ item
 //! item      0 WITHHELD │ 1 MESSAGE sharded u8 │ channel │ payload │ source … │ 2 EVENTS ( event │ key ) …
 //!           │ 3 GAP only events u8 │ 4 END workers │ 5 INVALIDATION client │ all u8 │ key …
+//!           │ 6 AFTER position …
 //! ```
+
+pub mod order;
 
 use super::message::flag;
 use super::scope::Name;
 use super::topics::{self, Topic};
 use crate::ids::{ConnId, WorkerId};
 use crate::message::Forget;
+use order::Position;
 use quorate_base::Millis;
 use quorate_base::codec::{Reader, put_bytes, put_varint};
 use quorate_base::mutation::ResidencyBug;
@@ -18,6 +22,8 @@ use std::sync::Arc;
 
 /// The memory of an item, or of one of its events, besides the user's bytes.
 const OVERHEAD_BYTES: usize = 128;
+
+const AFTER: u8 = 6;
 
 /// The number of an item that is sent late, because a filter had skipped it.
 pub const SKIPPED: u64 = 0;
@@ -53,6 +59,8 @@ pub enum Item {
     End(WorkerId),
     /// For the target of `CLIENT TRACKING … REDIRECT`.
     Invalidation(ConnId, Forget),
+    /// The later messages of this feed follow these positions of others.
+    After(Vec<Position>),
 }
 
 /// What subscribers may have missed.
@@ -68,7 +76,11 @@ impl Item {
         match self {
             Self::Message { channel, .. } => Some(topics::of_message(channel)),
             Self::Events(_) => Some(topics::of_message(topics::EVENTS)),
-            Self::Withheld | Self::Gap(_) | Self::End(_) | Self::Invalidation(..) => None,
+            Self::Withheld
+            | Self::Gap(_)
+            | Self::End(_)
+            | Self::Invalidation(..)
+            | Self::After(_) => None,
         }
     }
 
@@ -81,6 +93,7 @@ impl Item {
                 Self::Invalidation(_, Forget::Keys(keys)) => {
                     keys.iter().map(|it| OVERHEAD_BYTES + it.len()).sum()
                 }
+                Self::After(positions) => size_of_val(&positions[..]),
                 Self::Withheld | Self::Gap(_) | Self::End(_) | Self::Invalidation(..) => 0,
             }
     }
@@ -101,9 +114,11 @@ impl Item {
                 .iter()
                 .any(|key| !permits(Name::Key(key)))
                 .then_some(Self::Invalidation(*client, Forget::All)),
-            Self::Withheld | Self::Gap(_) | Self::End(_) | Self::Invalidation(_, Forget::All) => {
-                None
-            }
+            Self::Withheld
+            | Self::Gap(_)
+            | Self::End(_)
+            | Self::Invalidation(_, Forget::All)
+            | Self::After(_) => None,
         }
     }
 }
@@ -129,6 +144,10 @@ impl Numbered {
             Item::End(workers) => {
                 out.push(4);
                 put_varint(out, (*workers).into());
+            }
+            Item::After(positions) => {
+                out.push(AFTER);
+                positions.iter().for_each(|position| position.encode(out));
             }
             Item::Invalidation(client, what) => {
                 out.push(5);
@@ -160,6 +179,7 @@ impl Numbered {
                 ConnId(reader.varint()?),
                 if flag(reader)? { Forget::All } else { Forget::Keys(rest(reader, bytes)?) },
             ),
+            AFTER => Item::After(rest(reader, Position::decode)?),
             _ => return None,
         };
         Some(Self { worker, feed, number, age_ms, item: Arc::new(item) })

@@ -81,6 +81,7 @@ use crate::peer::comparison::ComparisonMessage;
 use crate::peer::delegation::GatherId;
 use crate::peer::eventual::EventualMessage;
 use crate::peer::feed::Numbered;
+use crate::peer::feed::order::{OrderKind, OrderMessage};
 use crate::peer::inquiry::InquiryMessage;
 use crate::peer::placement::{Order, Report};
 use crate::peer::repair::RepairMessage;
@@ -272,6 +273,7 @@ pub enum PeerMessage {
     Topics(Topics),
     /// The monotonic time of a node that skips messages, for [`Topics::since`].
     FeedClock(Millis),
+    FeedOrder(OrderMessage),
     /// Worker `by`, one of `of`, has the topics up to this ticket.
     KnowsTopics {
         ticket: u64,
@@ -329,6 +331,7 @@ impl PeerMessage {
     pub fn is_awaited(&self) -> bool {
         match self {
             Self::Feed(numbered) => !matches!(*numbered.item, super::feed::Item::Withheld),
+            Self::FeedOrder(message) => message.kind == OrderKind::Await,
             _ => matches!(
                 self,
                 Self::Request(_)
@@ -508,6 +511,10 @@ impl PeerMessage {
             Self::Feed(numbered) => {
                 Tag::Feed.put(out);
                 numbered.encode(out);
+            }
+            Self::FeedOrder(message) => {
+                Tag::FeedOrder.put(out);
+                message.encode(out);
             }
             &Self::FeedClock(now) => {
                 Tag::FeedClock.put(out);
@@ -785,6 +792,7 @@ impl PeerMessage {
                 Self::Taken { shard: shard.transpose().ok()? }
             }
             Tag::Feed => Self::Feed(Numbered::decode(&mut reader)?),
+            Tag::FeedOrder => Self::FeedOrder(OrderMessage::decode(&mut reader)?),
             Tag::FeedClock => Self::FeedClock(reader.varint()?),
             Tag::Topics => Self::Topics(Topics::decode(&mut reader)?),
             Tag::Delegated => Self::Delegated(

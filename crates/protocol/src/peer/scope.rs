@@ -3,6 +3,7 @@
 //! The compiler keeps this honest. The matches here name every variant, and a message without user data
 //! passes all its fields to [`control`], which accepts no bytes or text.
 
+use super::feed::order::OrderMessage;
 use super::topics::{Topic, Topics};
 use crate::marker::Marker;
 use crate::message::{ShardSizes, Sizes, SubscriberQuery, SwapReady, UnnamedReads};
@@ -60,7 +61,7 @@ macro_rules! metadata {
 
 metadata!(bool, u16, u32, u64, usize, Option<u32>, Vec<u64>, Version, VersionVector, Members);
 metadata!(Cancel, Refusal, Marker, Order, Box<Report>, Sizes, ShardSizes, SwapReady);
-metadata!(PeerAbout, Vec<Topic>, Box<SourceFacts>);
+metadata!(PeerAbout, Vec<Topic>, Box<SourceFacts>, OrderMessage);
 
 fn control(_fields: &[&dyn Metadata]) -> Scope<'static> {
     Scope::Control
@@ -144,6 +145,7 @@ impl PeerMessage {
                 control(&[worker, workers, interval_ms])
             }
             Self::FeedReceived(number) | Self::FeedClock(number) => control(&[number]),
+            Self::FeedOrder(message) => control(&[message]),
             Self::Want | Self::GoesOn | Self::Busy => control(&[]),
             Self::Refused { round, ticket, why } => control(&[round, ticket, why]),
             Self::Cancel { ticket, how } => control(&[ticket, how]),

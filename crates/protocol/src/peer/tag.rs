@@ -68,5 +68,6 @@ wire_tags! {
         Ack = 62,
         Fragment = 63,
         FeedClock = 64,
+        FeedOrder = 65,
     }
 }

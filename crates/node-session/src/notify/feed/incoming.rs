@@ -5,6 +5,7 @@ use quorate_base::Millis;
 use quorate_base::ids::NodeId;
 use quorate_cluster::status::ProcessAbout;
 use quorate_protocol::ids::WorkerId;
+use quorate_protocol::peer::feed::order::FeedId;
 use quorate_protocol::peer::feed::{Item, Numbered};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -93,6 +94,19 @@ impl Incoming {
             Some(old) => !has_stopped || old.earlier_starts[1] != new.earlier_starts[0],
             None => new.earlier_starts[1] != 0,
         }
+    }
+
+    /// Returns the number of a feed's last item that has arrived.
+    pub(super) fn last_of(&self, feed: FeedId) -> u64 {
+        let known = self.senders.get(&feed.node).and_then(|it| it.feeds.get(&feed.worker));
+        known.filter(|it| it.0 == feed.process).map_or(0, |it| it.1)
+    }
+
+    /// Whether subscribers still wait for a node's messages.
+    pub(super) fn is_awaited(&self, node: NodeId) -> bool {
+        self.senders
+            .get(&node)
+            .is_some_and(|it| matches!(it.state, State::Linked | State::AbsentSince(_)))
     }
 
     pub(super) fn was_down(&self, node: NodeId) -> bool {

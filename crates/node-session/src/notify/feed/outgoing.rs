@@ -187,6 +187,16 @@ impl Outgoing {
         self.has_work = true;
     }
 
+    /// Returns the number of the last item.
+    pub(super) fn last(&self) -> u64 {
+        self.last
+    }
+
+    /// Returns up to which number the items were sent to a node, or skipped.
+    pub(super) fn sent_to(&self, node: NodeId) -> u64 {
+        self.cursors.get(&node).map_or(0, |cursor| cursor.sent)
+    }
+
     pub(super) fn has_ended(&self) -> bool {
         self.has_ended
     }
@@ -320,7 +330,7 @@ impl Cursor {
 
 fn post(cx: &mut Context, node: NodeId, number: u64, age_ms: Millis, item: Arc<Item>) {
     let numbered =
-        Numbered { worker: cx.id, feed: cx.metrics.started.wall_us, number, age_ms, item };
+        Numbered { worker: cx.id, feed: super::own_feed(cx).process, number, age_ms, item };
     cx.links.post_in_order(node, Address::of_feeds(cx.links.node), PeerMessage::Feed(numbered));
 }
 
@@ -334,7 +344,9 @@ pub(super) fn send_unnumbered(links: &mut Links, node: NodeId, item: &Item) {
             PeerMessage::Publish { sharded, channel, payload }
         }
         Item::Events(events) => PeerMessage::Events(events),
-        Item::Withheld | Item::Gap(_) | Item::End(_) | Item::Invalidation(..) => return,
+        Item::Withheld | Item::Gap(_) | Item::End(_) | Item::Invalidation(..) | Item::After(_) => {
+            return;
+        }
     };
     links.post_in_order(node, Address::Worker(0), message);
 }

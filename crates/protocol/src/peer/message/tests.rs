@@ -4,6 +4,7 @@ use super::*;
 use crate::ids::ConnId;
 use crate::peer::comparison::{Comparing, Verdict};
 use crate::peer::delivery::{Delivery, Piece};
+use crate::peer::feed::order::{FeedId, Position};
 use crate::peer::repair::Repairing;
 use quorate_cluster::Change;
 use quorate_data::table::{KeyRange, Patch};
@@ -126,6 +127,10 @@ pub(in crate::peer) fn samples() -> Vec<PeerMessage> {
         ),
         PeerMessage::DelegatedReply(GatherId { worker: 1, gather: 300 }, b":1\r\n".into()),
         PeerMessage::FeedClock(9_000),
+        PeerMessage::FeedOrder(OrderMessage::one(
+            OrderKind::Reached,
+            Position { feed: FeedId { process: 1 << 50, node: 3, worker: 1 }, number: u64::MAX },
+        )),
         PeerMessage::KnowsTopics { ticket: 300, has_gap: true, by: 1, of: 2 },
         PeerMessage::Topics(crate::peer::topics::Topics {
             worker: 1,

@@ -1,0 +1,130 @@
+//! A connection's messages arrive in order, whichever node publishes each.
+
+use crate::testing::cluster::Cluster;
+use quorate_base::Prng;
+use quorate_protocol::ids::ConnId;
+
+const SCRIPT: &str = "EVAL \"return redis.call('PUBLISH', ARGV[1], ARGV[2])\" 1";
+
+fn subscribe(cluster: &mut Cluster, at: usize, worker: u16) -> ConnId {
+    let client = cluster.nodes[at].client_at(worker);
+    cluster.run(at, client, "SUBSCRIBE news");
+    cluster.advance(10);
+    cluster.nodes[at].take(client);
+    client
+}
+
+fn payloads(cluster: &mut Cluster, at: usize, client: ConnId) -> Vec<String> {
+    cluster.nodes[at].text(client).split('|').skip(6).step_by(7).map(String::from).collect()
+}
+
+/// Returns a cluster with one shard, its leader and the two other nodes.
+fn cluster() -> (Cluster, [usize; 3]) {
+    let cluster = Cluster::new(3, 2, 1);
+    let leader = cluster.leader(0).unwrap();
+    (cluster, [0, 1, 2].map(|n| (leader + n) % 3))
+}
+
+#[test]
+fn a_slow_link_lets_no_message_overtake_one_of_its_connection() {
+    let script = format!("{SCRIPT} k news script");
+    for script_is_first in [false, true] {
+        let (mut cluster, [leader, gateway, far]) = cluster();
+        let subscriber = subscribe(&mut cluster, far, 1);
+        let client = cluster.nodes[gateway].client_at(1);
+        let mut steps = [(gateway, "PUBLISH news plain", "plain"), (leader, &*script, "script")];
+        steps.rotate_left(usize::from(script_is_first));
+        cluster.delay(steps[0].0, far, 80);
+        for (_, line, _) in steps {
+            assert_eq!(cluster.wait(gateway, client, line, 40), ":0|", "no publisher waits");
+        }
+        cluster.advance(300);
+        assert_eq!(payloads(&mut cluster, far, subscriber), steps.map(|it| it.2));
+    }
+}
+
+#[test]
+fn a_message_waits_for_a_broken_link_but_not_for_a_node_that_stays_away() {
+    for (outage_ms, returns) in [(1_000, true), (7_000, false)] {
+        let (mut cluster, [_, gateway, far]) = cluster();
+        let early = subscribe(&mut cluster, far, 0);
+        let client = cluster.nodes[gateway].client_at(0);
+        cluster.cut(gateway, far, true);
+        cluster.wait(gateway, client, "PUBLISH news 1", 1_000);
+        cluster.wait(gateway, client, &format!("{SCRIPT} k news 2"), 1_000);
+        cluster.advance(outage_ms);
+        assert!(payloads(&mut cluster, far, early).is_empty());
+        assert_eq!(cluster.nodes[far].is_closed(early), !returns);
+        if returns {
+            cluster.cut(gateway, far, false);
+            cluster.advance(300);
+            assert_eq!(payloads(&mut cluster, far, early), ["1", "2"]);
+        } else {
+            let late = subscribe(&mut cluster, far, 1);
+            cluster.wait(gateway, client, "PUBLISH other 3", 1_000);
+            cluster.wait(gateway, client, &format!("{SCRIPT} k news 4"), 1_000);
+            cluster.advance(300);
+            assert_eq!(payloads(&mut cluster, far, late), ["4"]);
+        }
+    }
+}
+
+#[test]
+fn a_message_does_not_wait_for_one_that_a_filter_has_skipped() {
+    let (mut cluster, [_, gateway, far]) = cluster();
+    let subscriber = subscribe(&mut cluster, far, 1);
+    cluster.advance(11_000);
+    let (client, long) = (cluster.nodes[gateway].client_at(1), "x".repeat(40_000));
+    for _ in 0..3 {
+        cluster.wait(gateway, client, &format!("PUBLISH other {long}"), 1_000);
+        cluster.advance(20);
+    }
+    cluster.wait(gateway, client, &format!("{SCRIPT} k news script"), 1_000);
+    cluster.advance(20);
+    assert_eq!(payloads(&mut cluster, far, subscriber), ["script"]);
+}
+
+#[test]
+fn random_publishers_keep_their_order_under_changing_delays() {
+    for seed in 0..4 {
+        let (mut prng, mut cluster) = (Prng::new(seed), Cluster::new(3, 2, 6));
+        let places = Vec::from_iter((0..6_u16).map(|n| (usize::from(n / 2), n % 2)));
+        let subscribers =
+            Vec::from_iter(places.iter().map(|it| subscribe(&mut cluster, it.0, it.1)));
+        let clients = Vec::from_iter(places.iter().map(|it| cluster.nodes[it.0].client_at(it.1)));
+        let mut counts = [0; 6];
+        for _ in 0..150 {
+            let (from, to) = (prng.below(3) as usize, prng.below(3) as usize);
+            if from != to {
+                cluster.delay(from, to, prng.below(2) * prng.below(80));
+            }
+            let at = prng.below(6) as usize;
+            let (text, key, other) =
+                (format!("{at}:{}", counts[at]), prng.below(20), prng.below(20));
+            counts[at] += 1;
+            let line = match prng.below(4) {
+                0 => format!("{SCRIPT} k{key} news {text}"),
+                1 => {
+                    format!("MULTI\r\nINCR k{key}\r\nINCR k{other}\r\nPUBLISH news {text}\r\nEXEC")
+                }
+                _ => format!("PUBLISH news {text}"),
+            };
+            let replies = cluster.run(places[at].0, clients[at], &line);
+            assert!(!replies.contains('-'), "{replies}");
+            cluster.advance(prng.below(12));
+        }
+        cluster.advance(8_000);
+        for (subscriber, (node, _)) in subscribers.into_iter().zip(places) {
+            let got = payloads(&mut cluster, node, subscriber);
+            for (at, count) in counts.into_iter().enumerate() {
+                let own = got.iter().filter_map(|it| it.strip_prefix(&format!("{at}:")));
+                let numbers = Vec::from_iter(own.map(|it| it.parse::<u32>().unwrap()));
+                assert_eq!(
+                    numbers,
+                    Vec::from_iter(0..count),
+                    "seed {seed}, client {at}, node {node}"
+                );
+            }
+        }
+    }
+}
