@@ -16,7 +16,7 @@ use quorate_base::{Millis, ShardId};
 use quorate_cluster::known::KnownMap;
 use quorate_cluster::{Feature, SpaceKind};
 use quorate_data::Spec;
-use quorate_data::command::flag;
+use quorate_data::command::{Channels, flag};
 use quorate_data::requests::RequestId;
 use quorate_node_context::command::Command;
 use quorate_node_context::context::Context;
@@ -127,7 +127,13 @@ fn facts_of(cx: &Context, body: &Body) -> (u32, Option<&'static Spec>) {
         },
         Body::Part { args, .. } => (of(args), None),
         Body::Exec { .. } | Body::Transact { .. } => {
-            (body.commands().iter().map(of).fold(0, |all, flags| all | flags & flag::WRITES), None)
+            // A message must be sent only once, which takes the request id of a write.
+            let writes = |command: Command| {
+                command.flags() & flag::WRITES != 0 || command.channels() == Channels::Published
+            };
+            let mut commands =
+                body.commands().iter().filter_map(|args| cx.commands.get(args.first()));
+            (if commands.any(writes) { flag::WRITE } else { 0 }, None)
         }
         Body::Stale(_)
         | Body::Probe

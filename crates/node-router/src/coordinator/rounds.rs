@@ -20,7 +20,7 @@ use crate::transactions::listings::request_listing;
 use crate::transactions::read_set_rounds::{TOO_MANY_PAGES, TOO_MANY_STEPS};
 use quorate_base::rare::RarePath;
 use quorate_base::{Millis, ShardId};
-use quorate_data::command::flag;
+use quorate_data::command::{Channels, flag};
 use quorate_data::db::WHOLE_VALUES_BYTES_MAX;
 use quorate_data::db::{READ_SET_BYTES_MAX, READ_SET_TOO_LARGE};
 use quorate_data::read_set::DROP;
@@ -322,7 +322,10 @@ fn divide(worker: &mut Stack<impl HasRouter>, batch: &Batch) -> Option<Division>
             Some(Command::Data(spec)) => {
                 crate::division::divide(worker, &mut division, spec, &args.slices()).ok()?
             }
-            _ => plan::Step::Whole(division.add(AT_DECISION, args.clone())),
+            other => {
+                division.writes |= other.is_some_and(|it| it.channels() == Channels::Published);
+                plan::Step::Whole(division.add(AT_DECISION, args.clone()))
+            }
         };
         division.writes |= definitions::is_stage(args);
         division.plan.steps.push(step);
