@@ -77,8 +77,15 @@ impl MessageOrder {
         }
     }
 
+    /// Whether a request has published here, and was answered without [`Self::share_before_replies`].
+    #[inline]
+    pub fn has_unshared_request(&self) -> bool {
+        self.unshared_of_requests.is_some()
+    }
+
     /// Precedes a script or transaction of a client that has published. Any worker may forward or execute it.
     pub fn share_before_request(&mut self, turn: &mut Turn, topology: &Topology) {
+        self.share_before_replies(turn, topology);
         if let Some(position) = self.unshared_of_clients.take() {
             self.note_published(position);
             broadcast(turn, topology, &OrderMessage::one(OrderKind::Follows, position));

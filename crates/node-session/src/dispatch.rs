@@ -320,7 +320,8 @@ pub(crate) fn execute_here(
     if conn.tracking.is_some() {
         note_reads(worker, conn, command, args);
     }
-    if conn.has_published && ordered::may_publish(conn, command) {
+    let has_predecessor = conn.has_published || worker.cx.message_order.has_unshared_request();
+    if has_predecessor && ordered::may_publish(conn, command) {
         worker.cx.message_order.share_before_request(&mut worker.cx.turn, &worker.cx.topology);
     }
     match command {

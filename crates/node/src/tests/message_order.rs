@@ -102,15 +102,17 @@ fn random_publishers_keep_their_order_under_changing_delays() {
             let (text, key, other) =
                 (format!("{at}:{}", counts[at]), prng.below(20), prng.below(20));
             counts[at] += 1;
-            let line = match prng.below(4) {
+            let line = match prng.below(6) {
                 0 => format!("{SCRIPT} k{key} news {text}"),
                 1 => {
                     format!("MULTI\r\nINCR k{key}\r\nINCR k{other}\r\nPUBLISH news {text}\r\nEXEC")
                 }
+                2 => format!("{} 0 news {text}", SCRIPT.strip_suffix(" 1").unwrap()),
+                3 => format!("MULTI\r\nGET k{key}\r\nGET k{other}\r\nPUBLISH news {text}\r\nEXEC"),
                 _ => format!("PUBLISH news {text}"),
             };
             let replies = cluster.run(places[at].0, clients[at], &line);
-            assert!(!replies.contains('-'), "{replies}");
+            assert!(!replies.split('|').any(|it| it.starts_with('-')), "{replies}");
             cluster.advance(prng.below(12));
         }
         cluster.advance(8_000);
@@ -127,4 +129,20 @@ fn random_publishers_keep_their_order_under_changing_delays() {
             }
         }
     }
+}
+
+#[test]
+fn a_transaction_that_only_reads_publishes_once_if_it_is_sent_again() {
+    let (mut cluster, [leader, gateway, far]) = cluster();
+    let subscriber = subscribe(&mut cluster, far, 0);
+    let client = cluster.nodes[gateway].client_at(0);
+    cluster.wait(gateway, client, "SET k 1", 1_000);
+    cluster.delay(leader, gateway, 80);
+    cluster.run(gateway, client, "MULTI\r\nGET k\r\nPUBLISH news once\r\nEXEC");
+    cluster.advance(20);
+    cluster.cut(leader, gateway, true);
+    cluster.cut(leader, gateway, false);
+    cluster.advance(2_000);
+    assert_eq!(cluster.nodes[gateway].text(client), "*2|$1|1|:0|");
+    assert_eq!(payloads(&mut cluster, far, subscriber), ["once"]);
 }

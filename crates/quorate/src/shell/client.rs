@@ -234,7 +234,14 @@ impl Client {
                 let name = format!("{name} {}", name_of(&words[1..])).to_uppercase();
                 self.settings.insert(name, words.to_vec());
             }
-            _ => self.at.secured.login = login_of(words).or(self.at.secured.login.take()),
+            (name, _) => {
+                self.at.secured.login = login_of(words).or(self.at.secured.login.take());
+                let is_name = |pair: &&[Vec<u8>]| name == "hello" && name_of(pair) == "setname";
+                if let Some(pair) = words.windows(2).rfind(is_name) {
+                    self.settings
+                        .insert("CLIENT SETNAME".into(), [&[b"CLIENT".to_vec()], pair].concat());
+                }
+            }
         }
     }
 }
