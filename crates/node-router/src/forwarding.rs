@@ -127,9 +127,11 @@ fn facts_of(cx: &Context, body: &Body) -> (u32, Option<&'static Spec>) {
         },
         Body::Part { args, .. } => (of(args), None),
         Body::Exec { .. } | Body::Transact { .. } => {
-            // A message must be sent only once, which takes the request id of a write.
+            // A message must be sent only once, which takes the request id of a write. On a full disk,
+            // recording those would use up the reserve for deletions.
             let writes = |command: Command| {
-                command.flags() & flag::WRITES != 0 || command.channels() == Channels::Published
+                command.flags() & flag::WRITES != 0
+                    || command.channels() == Channels::Published && !cx.disk.is_full
             };
             let mut commands =
                 body.commands().iter().filter_map(|args| cx.commands.get(args.first()));

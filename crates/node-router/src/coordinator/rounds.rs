@@ -323,7 +323,8 @@ fn divide(worker: &mut Stack<impl HasRouter>, batch: &Batch) -> Option<Division>
                 crate::division::divide(worker, &mut division, spec, &args.slices()).ok()?
             }
             other => {
-                division.writes |= other.is_some_and(|it| it.channels() == Channels::Published);
+                division.writes |= batch.class.access == Access::Write
+                    && other.is_some_and(|it| it.channels() == Channels::Published);
                 plan::Step::Whole(division.add(AT_DECISION, args.clone()))
             }
         };

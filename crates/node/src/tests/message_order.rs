@@ -2,6 +2,7 @@
 
 use crate::testing::cluster::Cluster;
 use quorate_base::Prng;
+use quorate_protocol::event::Event;
 use quorate_protocol::ids::ConnId;
 
 const SCRIPT: &str = "EVAL \"return redis.call('PUBLISH', ARGV[1], ARGV[2])\" 1";
@@ -145,4 +146,17 @@ fn a_transaction_that_only_reads_publishes_once_if_it_is_sent_again() {
     cluster.advance(2_000);
     assert_eq!(cluster.nodes[gateway].text(client), "*2|$1|1|:0|");
     assert_eq!(payloads(&mut cluster, far, subscriber), ["once"]);
+}
+
+#[test]
+fn a_transaction_that_only_reads_and_publishes_logs_nothing_on_a_full_disk() {
+    let (mut cluster, [_, gateway, _]) = cluster();
+    let client = cluster.nodes[gateway].client_at(0);
+    for node in &mut cluster.nodes {
+        (0..2).for_each(|worker| node.turn(worker, vec![Event::DiskFull { full: true }]));
+    }
+    cluster.advance(3_000);
+    cluster.nodes.iter_mut().for_each(|node| node.manual_sync = true);
+    cluster.run(gateway, client, "MULTI\r\nGET k\r\nPUBLISH news x");
+    assert_eq!(cluster.wait(gateway, client, "EXEC", 200), "*2|$-1|:0|");
 }

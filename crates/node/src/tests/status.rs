@@ -60,7 +60,7 @@ fn the_reply_includes_runtime_measurements() {
     let client = node.client();
     node.run(client, "SET k v");
     let reply = node.run(client, "QUORATE STATUS");
-    assert!(reply.starts_with("*74|$6|format|:1|$4|node|:0|"), "{reply}");
+    assert!(reply.starts_with("*76|$6|format|:1|$4|node|:0|"), "{reply}");
     assert_eq!(value(&reply, "free_bytes"), ":12345");
     assert_eq!(value(&reply, "bytes"), ":678");
     assert_eq!(value(&reply, "client_address"), "$14");
