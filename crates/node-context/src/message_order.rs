@@ -42,7 +42,7 @@ pub struct MessageOrder {
     changed_at: BTreeMap<FeedId, u64>,
     version: u64,
     /// The `version` that has preceded the requests on each path.
-    requests_told: BTreeMap<Path, u64>,
+    sent_versions: BTreeMap<Path, u64>,
     /// What every later message must follow, and what only those of requests must.
     answered: Positions,
     requested: Positions,
@@ -51,7 +51,7 @@ pub struct MessageOrder {
     unshared_of_requests: Option<Position>,
     /// The last own message of a request, and the paths on which it has preceded the answers.
     last_of_requests: Option<Position>,
-    answers_told: BTreeSet<Path>,
+    answered_paths: BTreeSet<Path>,
 }
 
 impl MessageOrder {
@@ -72,7 +72,7 @@ impl MessageOrder {
             Publisher::Request => {
                 (self.unshared_of_requests, self.last_of_requests) =
                     (Some(position), Some(position));
-                self.answers_told.clear();
+                self.answered_paths.clear();
             }
         }
     }
@@ -106,13 +106,13 @@ impl MessageOrder {
     pub fn send_before_request(&mut self, links: &mut Links, node: NodeId, shard: ShardId) {
         if self.version == 0 {
             return;
-        } else if self.requests_told.len() >= PATHS_MAX {
-            self.requests_told.clear();
+        } else if self.sent_versions.len() >= PATHS_MAX {
+            self.sent_versions.clear();
         }
         let Some(link) = links.session(node) else { return };
-        let told = self.requests_told.insert((link, shard), self.version).unwrap_or(0);
-        if told < self.version {
-            let is_new = |it: &Position| self.changed_at[&it.feed] > told;
+        let sent = self.sent_versions.insert((link, shard), self.version).unwrap_or(0);
+        if sent < self.version {
+            let is_new = |it: &Position| self.changed_at[&it.feed] > sent;
             let positions = self.published.iter().filter(is_new).collect();
             let message = OrderMessage { kind: OrderKind::Follows, positions };
             links.post_in_order(node, Address::Shard(shard), PeerMessage::FeedOrder(message));
@@ -123,10 +123,10 @@ impl MessageOrder {
     #[inline]
     pub fn send_before_answer(&mut self, links: &mut Links, node: NodeId, shard: ShardId) {
         let Some(position) = self.last_of_requests else { return };
-        if self.answers_told.len() >= PATHS_MAX {
-            self.answers_told.clear();
+        if self.answered_paths.len() >= PATHS_MAX {
+            self.answered_paths.clear();
         }
-        if links.session(node).is_some_and(|link| self.answers_told.insert((link, shard))) {
+        if links.session(node).is_some_and(|link| self.answered_paths.insert((link, shard))) {
             let message = OrderMessage::one(OrderKind::Published, position);
             links.post_in_order(node, Address::Shard(shard), PeerMessage::FeedOrder(message));
         }
