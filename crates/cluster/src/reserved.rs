@@ -15,7 +15,7 @@ pub const STILL_A_MEMBER: &str = "is a member of a byzantine space, which a drai
     lost, send QUORATE NODE FORGET instead, once the new charter is in effect";
 
 /// Checks the name of a byzantine space, which also names a directory.
-pub fn check_name(name: &str) -> Result<(), String> {
+pub fn check_name(name: &str) -> Result<(), &'static str> {
     let is_valid = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
     let starts_well = name.starts_with(|first: char| first.is_ascii_alphanumeric());
     if !starts_well
@@ -25,8 +25,7 @@ pub fn check_name(name: &str) -> Result<(), String> {
     {
         return Err(
             "a byzantine space's name has up to 64 letters, digits, '-', '_' or '.', begins \
-                    with a letter or digit, and does not begin with 'database-'"
-                .into(),
+             with a letter or digit, and does not begin with 'database-'",
         );
     }
     Ok(())

@@ -29,6 +29,8 @@ pub enum Trait {
     PopsFirst,
     /// Chooses the database of the later commands.
     SelectsDatabase,
+    /// May choose the protocol of its own reply and the later ones.
+    SelectsProtocol,
 }
 
 /// A set of them.

@@ -56,10 +56,13 @@ fn ping(_: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
     }
 }
 
-const HELLO: ServerSpec = command("hello", -1, BEFORE_AUTH, hello).with(flag::HAS_SECRETS).doc(
-    "[protover [AUTH username password] [SETNAME name]]",
-    "Selects the protocol version and describes the server.",
-);
+const HELLO: ServerSpec = command("hello", -1, BEFORE_AUTH, hello)
+    .with(flag::HAS_SECRETS)
+    .marked(Trait::SelectsProtocol)
+    .doc(
+        "[protover [AUTH username password] [SETNAME name]]",
+        "Selects the protocol version and describes the server.",
+    );
 
 /// Nothing changes unless all arguments are valid.
 fn hello(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {

@@ -81,7 +81,7 @@ impl LocalCommands {
 
 /// Returns the protocol that a queued command switches to, given the current users.
 pub(super) fn next_proto(cx: &mut Context, (command, args): &(Command, Args)) -> Option<Proto> {
-    let hello = (command.name() == "hello").then(|| Hello::parse(&args.slices()))?;
+    let hello = command.has(Trait::SelectsProtocol).then(|| Hello::parse(&args.slices()))?;
     hello.ok()?.next_proto(&authenticator(cx))
 }
 
