@@ -131,6 +131,12 @@ impl Command {
         ask!(self, spec => spec.channels)
     }
 
+    /// Whether it is `PUBLISH` or `SPUBLISH`.
+    #[inline]
+    pub fn publishes(self) -> bool {
+        self.channels() == Channels::Published
+    }
+
     /// Whether it is `KEYS`, `SCAN` or `RANDOMKEY`.
     pub fn lists_keys(self) -> bool {
         self.lists_by_pattern() || self.split() == Split::Any
@@ -247,6 +253,11 @@ impl Commands {
             let other = self.by_name.insert(spec.name.as_bytes(), entry);
             assert!(other.is_none(), "two commands are called {}", spec.name);
         }
+    }
+
+    /// Whether one of a transaction's commands publishes a message.
+    pub fn any_publishes(&self, commands: &[Args]) -> bool {
+        commands.iter().any(|args| self.get(args.first()).is_some_and(Command::publishes))
     }
 
     /// Looks up a command that clients may call.

@@ -27,7 +27,7 @@ use crate::handlers::driver;
 use crate::host::{HasRouter, RouterHost};
 use crate::router::Router;
 use quorate_base::{Millis, ShardId};
-use quorate_data::command::{Channels, KeyPositions, Split, flag};
+use quorate_data::command::{KeyPositions, Split, flag};
 use quorate_data::prepared::TransactionId;
 use quorate_data::requests::RequestId;
 use quorate_node_context::command::Command;
@@ -119,14 +119,11 @@ pub fn enqueue(
     let hot = &worker.router.hot_keys;
     let is_hot =
         || !hot.is_empty(now) && keys.iter().any(|key| hot.coordinator(now, *key).is_some());
-    // An optimistic attempt may be repeated, and would publish again.
-    let publishes = |args: &Args| {
-        worker.cx.commands.get(args.first()).is_some_and(|it| it.channels() == Channels::Published)
-    };
     let access = match request.name {
         Some(_) => Access::Write,
         None if !part.watched.is_empty() || !names_all || is_hot() => Access::Held,
-        None if exec && part.commands.iter().any(publishes) => Access::Held,
+        // An optimistic attempt may be repeated, and would publish again.
+        None if exec && worker.cx.commands.any_publishes(&part.commands) => Access::Held,
         None => Access::Optimistic,
     };
     let switches_proto = exec && part.commands.iter().any(|it| proto_switch::of(it).is_some());

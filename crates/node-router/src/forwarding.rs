@@ -16,7 +16,7 @@ use quorate_base::{Millis, ShardId};
 use quorate_cluster::known::KnownMap;
 use quorate_cluster::{Feature, SpaceKind};
 use quorate_data::Spec;
-use quorate_data::command::{Channels, flag};
+use quorate_data::command::flag;
 use quorate_data::requests::RequestId;
 use quorate_node_context::command::Command;
 use quorate_node_context::context::Context;
@@ -130,8 +130,7 @@ fn facts_of(cx: &Context, body: &Body) -> (u32, Option<&'static Spec>) {
             // A message must be sent only once, which takes the request id of a write. On a full disk,
             // recording those would use up the reserve for deletions.
             let writes = |command: Command| {
-                command.flags() & flag::WRITES != 0
-                    || command.channels() == Channels::Published && !cx.disk.is_full
+                command.flags() & flag::WRITES != 0 || command.publishes() && !cx.disk.is_full
             };
             let mut commands =
                 body.commands().iter().filter_map(|args| cx.commands.get(args.first()));
@@ -505,6 +504,9 @@ pub(crate) fn enqueue(
 ) -> bool {
     let (flags, spec) = facts_of(&worker.cx, &body);
     let (writes, blocks) = (flags & flag::WRITES != 0, flags & flag::BLOCKING != 0);
+    let publishes = !writes
+        && matches!(body, Body::Exec { .. } | Body::Transact { .. })
+        && worker.cx.commands.any_publishes(body.commands());
     let (authority, swaps_known) = match origin {
         Origin::InternalRequest { internal: InternalRequest::Batch { clients, .. }, .. } => {
             (clients.authority, clients.swaps_known)
@@ -523,6 +525,7 @@ pub(crate) fn enqueue(
         swaps_known,
         writes,
         blocks,
+        publishes,
         spec,
         space,
         ordering,

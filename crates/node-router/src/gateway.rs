@@ -133,6 +133,8 @@ pub(crate) struct NewRequest {
     pub(crate) swaps_known: u64,
     pub(crate) writes: bool,
     pub(crate) blocks: bool,
+    /// It publishes messages without having a request id, so it must not be sent twice.
+    pub(crate) publishes: bool,
     /// The command, if it is a single one.
     pub(crate) spec: Option<&'static Spec>,
     /// The space in whose traffic it counts, if it is a client's.
@@ -149,6 +151,7 @@ struct Pending {
     body: Body,
     writes: bool,
     blocks: bool,
+    publishes: bool,
     spec: Option<&'static Spec>,
     space: Option<SpaceId>,
     /// Set for an ordered request.
@@ -205,6 +208,7 @@ impl Gateway {
             swaps_known,
             writes,
             blocks,
+            publishes,
             spec,
             space,
             ordering,
@@ -242,6 +246,7 @@ impl Gateway {
             body,
             writes,
             blocks,
+            publishes,
             spec,
             space,
             place,
@@ -326,6 +331,10 @@ impl Gateway {
             self.unsent = ticket + 1;
             let later_writes = self.writes_sent_after_read(ticket);
             let request = self.requests.get_mut(&ticket).expect("it was just seen");
+            if request.may_have_published() {
+                self.conclude(turn, ticket, publication_unknown());
+                continue;
+            }
             let is_in_doubt = request.place.is_none() && !later_writes.is_empty();
             if request.overtaken && request.sent > 0 || is_in_doubt {
                 turn.mark(RarePath::ReadOvertaken);
@@ -841,6 +850,10 @@ impl Pending {
         self.sent > 0 && !active(Mutation::DenySent)
     }
 
+    fn may_have_published(&self) -> bool {
+        self.publishes && self.under_way > 0
+    }
+
     fn waits_at_leader(&self) -> bool {
         self.blocks && self.sent > 0
     }
@@ -878,6 +891,13 @@ fn place_lost() -> Vec<u8> {
     error(
         "UNBLOCKED the shard's leader changed, and entries may have been added meanwhile: \
          continue from the last ID that you received, not from $",
+    )
+}
+
+fn publication_unknown() -> Vec<u8> {
+    error(
+        "UNKNOWN PUBLISH the reply to this transaction was lost, and its messages may have been \
+         sent; this node's disk is full, so the outcome was not recorded",
     )
 }
 

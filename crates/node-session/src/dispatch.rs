@@ -178,9 +178,7 @@ fn proceed(
         return ControlFlow::Continue(());
     }
     if !skips_checks(worker, conn) {
-        if worker.cx.stopping
-            && (command.needs_shards() || command.channels() == Channels::Published)
-        {
+        if worker.cx.stopping && (command.needs_shards() || command.publishes()) {
             // Clients fail over or retry on a closed connection, but not on an error reply.
             conn.parked = Some(Parked::Closing);
             return ControlFlow::Break(());
@@ -302,7 +300,7 @@ pub(crate) fn execute_here(
         refuse(worker, conn, text.as_bytes());
         return ControlFlow::Continue(());
     }
-    conn.has_published |= command.channels() == Channels::Published;
+    conn.has_published |= command.publishes();
     if conn.multi.is_some() && !command.is(flag::UNQUEUED) {
         if matches!(command, Command::Server(_)) {
             match await_database(worker, conn, command, args) {
@@ -600,7 +598,7 @@ pub(crate) fn is_paused_for(
     command: Command,
     args: &[&[u8]],
 ) -> bool {
-    if command.channels() == Channels::Published
+    if command.publishes()
         && worker.sessions.notifications.outgoing.is_congested()
         && crate::notify::feed::exceeds_allowance(conn, args)
     {

@@ -20,7 +20,7 @@ use crate::transactions::listings::request_listing;
 use crate::transactions::read_set_rounds::{TOO_MANY_PAGES, TOO_MANY_STEPS};
 use quorate_base::rare::RarePath;
 use quorate_base::{Millis, ShardId};
-use quorate_data::command::{Channels, flag};
+use quorate_data::command::flag;
 use quorate_data::db::WHOLE_VALUES_BYTES_MAX;
 use quorate_data::db::{READ_SET_BYTES_MAX, READ_SET_TOO_LARGE};
 use quorate_data::read_set::DROP;
@@ -323,8 +323,8 @@ fn divide(worker: &mut Stack<impl HasRouter>, batch: &Batch) -> Option<Division>
                 crate::division::divide(worker, &mut division, spec, &args.slices()).ok()?
             }
             other => {
-                division.writes |= batch.class.access == Access::Write
-                    && other.is_some_and(|it| it.channels() == Channels::Published);
+                division.writes |=
+                    batch.class.access == Access::Write && other.is_some_and(Command::publishes);
                 plan::Step::Whole(division.add(AT_DECISION, args.clone()))
             }
         };

@@ -3,7 +3,7 @@
 //! The leader then returns the client's later requests too. The gateway marks them as *recalled*, so
 //! that the next leader does the same if they are resent.
 
-use crate::gateway::{Gateway, is_same_client};
+use crate::gateway::{Gateway, is_same_client, publication_unknown};
 use quorate_base::{Millis, ShardId};
 use quorate_node_context::turn::Turn;
 use quorate_node_executor::timeouts::REQUEST_MS;
@@ -60,7 +60,10 @@ impl Gateway {
 
     /// Fails a request that cannot execute here. A guest gets the chance to execute elsewhere.
     pub(crate) fn refuse(&mut self, turn: &mut Turn, ticket: u64, why: &str) {
-        if self.requests[&ticket].is_guest {
+        let request = &self.requests[&ticket];
+        if request.may_have_published() {
+            self.conclude(turn, ticket, publication_unknown());
+        } else if request.is_guest {
             self.give_back(turn, ticket, ShardAnswer::Moved.encode());
         } else {
             self.conclude(turn, ticket, no_quorum(why));
@@ -72,6 +75,7 @@ impl Gateway {
     pub(crate) fn end_unsupported(&mut self, turn: &mut Turn, shard: ShardId, ticket: u64) {
         let request = self.requests.get_mut(&ticket).expect("it was about to be sent");
         request.sent -= 1;
+        request.under_way -= 1;
         if request.place.is_some() && !(request.writes && request.was_sent()) {
             self.give_back(turn, ticket, ShardAnswer::Moved.encode());
         } else {

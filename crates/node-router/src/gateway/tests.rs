@@ -17,6 +17,7 @@ fn request(reply_id: u64, writes: bool, blocks: bool) -> NewRequest {
         swaps_known: 0,
         writes,
         blocks,
+        publishes: false,
         spec: None,
         space: None,
         ordering: None,

@@ -125,8 +125,7 @@ pub(crate) fn admission(
 /// Whether a script or `EXEC` could publish a message.
 pub(crate) fn may_publish(conn: &Conn, command: Command) -> bool {
     let mut queued = conn.multi.iter().flat_map(|multi| &multi.queued);
-    command.is(flag::SCRIPT)
-        || queued.any(|(it, _)| it.is(flag::SCRIPT) || it.channels() == Channels::Published)
+    command.is(flag::SCRIPT) || queued.any(|(it, _)| it.is(flag::SCRIPT) || it.publishes())
 }
 
 fn can_order(worker: &Stack<impl HasSessions>, conn: &Conn, spec: &Spec, args: &[&[u8]]) -> bool {

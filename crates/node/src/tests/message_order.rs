@@ -26,6 +26,13 @@ fn cluster() -> (Cluster, [usize; 3]) {
     (cluster, [0, 1, 2].map(|n| (leader + n) % 3))
 }
 
+fn fill_disks(cluster: &mut Cluster) {
+    for node in &mut cluster.nodes {
+        (0..2).for_each(|worker| node.turn(worker, vec![Event::DiskFull { full: true }]));
+    }
+    cluster.advance(3_000);
+}
+
 #[test]
 fn a_slow_link_lets_no_message_overtake_one_of_its_connection() {
     let script = format!("{SCRIPT} k news script");
@@ -67,6 +74,25 @@ fn a_message_waits_for_a_broken_link_but_not_for_a_node_that_stays_away() {
             cluster.advance(300);
             assert_eq!(payloads(&mut cluster, far, late), ["4"]);
         }
+    }
+}
+
+#[test]
+fn subscribers_are_disconnected_when_messages_are_held_too_long_or_grow_too_large() {
+    let large = "EVAL \"return redis.call('PUBLISH', 'news', string.rep('x', 2^20))\" 1 k";
+    for (messages, wait_ms) in [(1, 29_000), (63, 0)] {
+        let (mut cluster, [_, gateway, far]) = cluster();
+        let subscriber = subscribe(&mut cluster, far, 0);
+        let client = cluster.nodes[gateway].client_at(0);
+        cluster.delay(gateway, far, 60_000);
+        cluster.wait(gateway, client, "PUBLISH news late", 1_000);
+        (0..messages).for_each(|_| _ = cluster.wait(gateway, client, large, 1_000));
+        cluster.advance(wait_ms);
+        assert!(!cluster.nodes[far].is_closed(subscriber));
+        cluster.wait(gateway, client, large, 1_000);
+        cluster.advance(2_000);
+        assert!(cluster.nodes[far].is_closed(subscriber));
+        assert!(payloads(&mut cluster, far, subscriber).is_empty());
     }
 }
 
@@ -152,11 +178,32 @@ fn a_transaction_that_only_reads_publishes_once_if_it_is_sent_again() {
 fn a_transaction_that_only_reads_and_publishes_logs_nothing_on_a_full_disk() {
     let (mut cluster, [_, gateway, _]) = cluster();
     let client = cluster.nodes[gateway].client_at(0);
-    for node in &mut cluster.nodes {
-        (0..2).for_each(|worker| node.turn(worker, vec![Event::DiskFull { full: true }]));
-    }
-    cluster.advance(3_000);
+    fill_disks(&mut cluster);
     cluster.nodes.iter_mut().for_each(|node| node.manual_sync = true);
     cluster.run(gateway, client, "MULTI\r\nGET k\r\nPUBLISH news x");
     assert_eq!(cluster.wait(gateway, client, "EXEC", 200), "*2|$-1|:0|");
+}
+
+#[test]
+fn a_publishing_read_whose_reply_is_lost_on_a_full_disk_is_neither_repeated_nor_denied() {
+    for link_returns in [true, false] {
+        let (mut cluster, [leader, gateway, far]) = cluster();
+        let subscriber = subscribe(&mut cluster, far, 0);
+        let client = cluster.nodes[gateway].client_at(0);
+        fill_disks(&mut cluster);
+        cluster.run(gateway, client, "MULTI\r\nGET k\r\nPUBLISH news once");
+        cluster.delay(leader, gateway, 80);
+        cluster.run(gateway, client, "EXEC");
+        cluster.advance(20);
+        cluster.cut(leader, gateway, true);
+        if link_returns {
+            cluster.cut(leader, gateway, false);
+        } else {
+            cluster.cut(far, gateway, true);
+        }
+        cluster.advance(2_000);
+        let reply = cluster.nodes[gateway].text(client);
+        assert!(reply.starts_with("-UNKNOWN PUBLISH "), "{reply}");
+        assert_eq!(payloads(&mut cluster, far, subscriber), ["once"]);
+    }
 }
