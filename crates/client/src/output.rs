@@ -3,9 +3,9 @@
 use quorate_base::text::printable_lines;
 use serde_json::{Map, Value, json};
 use std::fmt;
-use std::io::Write as _;
+use std::io::{self, Write as _};
 use std::process::ExitCode;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
 #[derive(Default)]
 struct Captured {
@@ -19,6 +19,9 @@ fn captured() -> MutexGuard<'static, Option<Captured>> {
     CAPTURED.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
+/// The first error in writing to standard output.
+static WRITE_ERROR: OnceLock<io::Error> = OnceLock::new();
+
 /// Runs a subcommand, and prints its result as JSON.
 pub fn as_json(run: impl FnOnce() -> ExitCode) -> ExitCode {
     *captured() = Some(Captured::default());
@@ -26,9 +29,22 @@ pub fn as_json(run: impl FnOnce() -> ExitCode) -> ExitCode {
     let Captured { text, mut fields } = captured().take().unwrap_or_default();
     fields.insert("ok".into(), (code == ExitCode::SUCCESS).into());
     fields.insert("text".into(), text.trim().into());
-    match writeln!(std::io::stdout(), "{:#}", Value::Object(fields)) {
-        Ok(()) => code,
-        Err(error) => fail(&format!("cannot write the result: {error}")),
+    println!("{:#}", Value::Object(fields));
+    code
+}
+
+/// Turns a subcommand's success into a failure if some of its output was lost.
+pub fn check_written(code: ExitCode) -> ExitCode {
+    note_write(io::stdout().flush());
+    let Some(error) = WRITE_ERROR.get() else { return code };
+    let failure = fail(&format!("the command has run, but cannot write its output: {error}"));
+    if code == ExitCode::SUCCESS { failure } else { code }
+}
+
+fn note_write(result: io::Result<()>) {
+    // A reader such as `head` closes its pipe when it has enough.
+    if let Some(error) = result.err().filter(|it| it.kind() != io::ErrorKind::BrokenPipe) {
+        WRITE_ERROR.get_or_init(|| error);
     }
 }
 
@@ -37,12 +53,12 @@ pub fn is_json() -> bool {
     captured().is_some()
 }
 
-/// Prints text, ignoring errors.
+/// Prints text, leaving errors to [`check_written`].
 pub fn print(text: fmt::Arguments<'_>) {
     let text = text.to_string();
     match &mut *captured() {
         Some(captured) => captured.text += &text,
-        None => drop(std::io::stdout().write_all(text.as_bytes())),
+        None => note_write(io::stdout().write_all(text.as_bytes())),
     }
 }
 

@@ -9,7 +9,7 @@ use quorate_client::survey::Survey;
 use quorate_client::terminal::{self, Line, Style};
 use quorate_plan::document::{Block, Cell};
 use quorate_plan::{Input, Level, Report, Sources};
-use std::io::{Read as _, Write as _};
+use std::io::Read as _;
 use std::path::Path;
 use std::process::ExitCode;
 
@@ -70,11 +70,7 @@ fn run(args: &PlanArgs) -> Result<bool, Error> {
     } else {
         text(&report)
     };
-    if let Err(error) = writeln!(std::io::stdout(), "{output}")
-        && error.kind() != std::io::ErrorKind::BrokenPipe
-    {
-        return Err(Error(1, format!("cannot print the plan: {error}")));
-    }
+    println!("{output}");
     if let Err(why) = &proved {
         eprintln!("quorate: cannot prove the plan: {}", printable(why));
     }

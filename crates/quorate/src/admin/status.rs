@@ -15,7 +15,6 @@ use quorate_client::terminal::{
 use quorate_client::verdict::{Serves, SpaceVerdict, has_stalled_disk};
 use quorate_cluster::status::{Lag, MemberStatus, NodeStatus, ReplicaState};
 use serde_json::{Value, json};
-use std::io::Write as _;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
@@ -43,21 +42,17 @@ pub(crate) fn status(args: &StatusArgs) -> ExitCode {
     problems.iter_mut().for_each(|problem| problem.ask_as(&args.at));
     let mut warnings = warnings(&survey);
     warnings.iter_mut().for_each(|warning| warning.ask_as(&args.at));
-    let mut out = std::io::stdout().lock();
     if args.json {
         let mut json = json_of(&survey, &problems);
         json["warnings"] = json!(warnings);
         json["spaces"] = json!(survey.verdict());
-        let _ = writeln!(out, "{json:#}");
+        println!("{json:#}");
     } else {
         let colours = crate::tty::has_colours();
         let width = terminal_width().unwrap_or(usize::MAX);
         let page = page(&survey, &problems, args.shards, width);
         for line in page.into_iter().chain(warning_section(&warnings, width)) {
-            // The reader has closed the pipe.
-            if writeln!(out, "{}", line.show(colours, usize::MAX)).is_err() {
-                break;
-            }
+            println!("{}", line.show(colours, usize::MAX));
         }
     }
     if health(&problems) == Health::Healthy { ExitCode::SUCCESS } else { ExitCode::FAILURE }

@@ -3,7 +3,6 @@
 use super::Cli;
 use clap::{Args, CommandFactory as _};
 use clap_complete::Shell;
-use std::io::{ErrorKind, Write as _};
 use std::process::ExitCode;
 
 const HELP: &str = "\
@@ -23,13 +22,8 @@ pub(crate) struct CompletionsArgs {
 
 /// Runs `quorate completions`.
 pub(crate) fn completions(args: &CompletionsArgs) -> ExitCode {
-    match std::io::stdout().write_all(&script(args.shell)) {
-        Err(error) if error.kind() != ErrorKind::BrokenPipe => {
-            eprintln!("quorate: cannot write the completion script: {error}");
-            ExitCode::FAILURE
-        }
-        _ => ExitCode::SUCCESS,
-    }
+    print!("{}", String::from_utf8_lossy(&script(args.shell)));
+    ExitCode::SUCCESS
 }
 
 /// Generates into memory, because the generator panics on a write error.

@@ -312,12 +312,23 @@ fn a_node_that_nobody_listens_to_stops_in_order() {
     }
     let node = Node::start(data.path(), &[]);
     assert!(!node.stdout().contains("replayed"), "a clean stop leaves nothing to replay");
-    let list = quorate()
-        .args(["space", "list", "--at", &node.address.to_string()])
-        .stdout(File::create("/dev/full").expect("it is always there"))
-        .output()
-        .expect("the binary starts");
-    assert_ne!(list.status.code(), Some(101), "it panicked: {list:?}");
+}
+
+#[test]
+fn a_subcommand_fails_if_its_output_is_lost_but_not_if_its_reader_has_left() {
+    let data = directory();
+    let node = Node::start(data.path(), &[]);
+    for line in ["space list", "space list --json", "status --json", "completions bash"] {
+        let mut command = quorate();
+        command.args(line.split(' ')).env("QUORATE_AT", node.address.to_string());
+        let full = File::create("/dev/full").expect("it is always there");
+        let lost = command.stdout(full).output().expect("the binary starts");
+        assert_eq!(lost.status.code(), Some(1), "{line}: {lost:?}");
+        assert!(String::from_utf8_lossy(&lost.stderr).contains("cannot write its output"));
+        let (_, closed) = std::io::pipe().expect("a pipe");
+        let unread = command.stdout(closed).output().expect("the binary starts");
+        assert!(unread.status.success(), "{line}: {unread:?}");
+    }
 }
 
 #[test]
