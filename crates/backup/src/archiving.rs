@@ -39,6 +39,10 @@ const ASKED_MAX: usize = 64;
 /// The delay before reconnecting.
 const RECONNECT: Duration = Duration::from_secs(1);
 
+/// How long the archiver waits for a node that may know where the series ends, as in a rolling restart.
+/// At the bound: it starts a new series.
+const RESTART_WAIT: Duration = Duration::from_secs(30);
+
 /// `create` fails if no node is reachable for this long.
 const AWAY_MAX: Duration = Duration::from_secs(120);
 
@@ -691,7 +695,12 @@ impl Archiving<'_> {
                 self.uploader.finish();
                 return Err(why.into());
             }
-            Ok(Found::OtherHistory) => {
+            Ok(Found::OtherHistory(Some(why)))
+                if self.away_since.is_some_and(|since| since.elapsed() < RESTART_WAIT) =>
+            {
+                why
+            }
+            Ok(Found::OtherHistory(_)) => {
                 return Err(Ended::Unusable(format!(
                     "the nodes have no record of where {} ends, as after an upgrade from 0.1.0 or \
                      a rollback of their data",

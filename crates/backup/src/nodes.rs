@@ -67,7 +67,7 @@ impl<'a> Caller<'a> {
             Ok(match about.cluster {
                 other if other != cluster => Found::OtherCluster(other),
                 _ if knows(&mut session, marker)? => Found::Same(session),
-                _ => Found::OtherHistory,
+                _ => Found::OtherHistory(None),
             })
         };
         let Self::Command(at, _) = self else { return examine(self.session()?) };
@@ -79,7 +79,7 @@ impl<'a> Caller<'a> {
                 .and_then(examine)
             {
                 Ok(Found::OtherCluster(other)) => other_cluster = other_cluster.or(Some(other)),
-                Ok(Found::OtherHistory) => is_other_history = true,
+                Ok(Found::OtherHistory(_)) => is_other_history = true,
                 Ok(Found::Forbidden(why)) if refusals + 1 < at.nodes.len() => {
                     refusals += 1;
                     failures.push(format!("{address} refuses: {why}"));
@@ -89,7 +89,9 @@ impl<'a> Caller<'a> {
             }
         }
         match other_cluster {
-            _ if is_other_history => Ok(Found::OtherHistory),
+            _ if is_other_history => {
+                Ok(Found::OtherHistory((failures.len() > refusals).then(|| failures.join("; "))))
+            }
             // One wiped node must not end the backup of a cluster whose other nodes are down.
             Some(other) if failures.is_empty() => Ok(Found::OtherCluster(other)),
             _ => Err(failures.join("; ")),
@@ -101,8 +103,8 @@ impl<'a> Caller<'a> {
 pub(crate) enum Found {
     /// The series can continue with this node.
     Same(Session),
-    /// The cluster may have been rolled back.
-    OtherHistory,
+    /// The cluster may have been rolled back. The text names nodes that did not answer, and may know better.
+    OtherHistory(Option<String>),
     /// The addresses now belong to the cluster or standalone node with this id.
     OtherCluster(u64),
     /// A residency rule lets none of the nodes serve this backup.

@@ -92,6 +92,28 @@ fn a_rollback_starts_a_new_series() {
 }
 
 #[test]
+fn a_series_continues_with_a_restarting_node_although_another_lacks_its_end() {
+    let place = Place::new();
+    let mut node = place.start("a", ONE_WORKER);
+    node.terminate();
+    let copied = Command::new("cp").arg("-a").args([place.data("a"), place.data("b")]).output();
+    success(&copied.expect("cp runs"));
+    node.start_again();
+    create(&place, &node, &[]);
+    let unaware = place.start("b", ONE_WORKER);
+    node.terminate();
+
+    let (log, at) = (place.data("create.log"), format!("{},{}", unaware.address, node.address));
+    let mut command = quorate();
+    command.args(["backup", "create", &url(&place), "--at", &at]);
+    let mut backup = command.stderr(fs::File::create(&log).unwrap()).start().unwrap();
+    eventually("it waits", || fs::read_to_string(&log).ok()?.contains("no answer").then_some(()));
+    node.start_again();
+    assert!(backup.wait().unwrap().success());
+    assert_eq!(series(&place).len(), 1);
+}
+
+#[test]
 #[ignore = "long"]
 fn damage_or_the_flag_leads_to_a_full_backup() {
     let place = Place::new();
