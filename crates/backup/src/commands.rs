@@ -103,6 +103,7 @@ fn summary(place: &Place, done: &Done) -> Result<String, String> {
         "time_ms": done.cut,
         "bytes": done.progress.as_ref().map(|it| it.bytes),
         "shortfalls": done.shortfalls,
+        "omitted_spaces": done.contents.omitted(),
     }));
     place.admit(&format!("{} is stored, but", done.series), &done.shortfalls)?;
     let state = if done.shortfalls.is_empty() { "complete" } else { "stored" };
@@ -133,6 +134,7 @@ pub fn verify(
             "restorable_ms": verified.restorable,
             "incomplete": !verified.newest.1.is_empty(),
             "problems": verified.problems,
+            "omitted_spaces": contents.omitted(),
         }));
         is_sound &= verified.problems.is_empty();
         let newest: &mut (Millis, Vec<String>) = clusters.entry(series.cluster()).or_default();

@@ -45,6 +45,11 @@ impl Contents {
         self.map.space_covering(prefix).is_none_or(|space| !self.lacks(space))
     }
 
+    /// Returns the names of the strict and byzantine spaces that are left out.
+    pub fn omitted(&self) -> Vec<&String> {
+        self.left_out().map(|space| &space.name).chain(&self.byzantine).collect()
+    }
+
     /// Returns a line for each space that is left out. Each begins with a line break.
     pub fn warnings(&self) -> String {
         let line = |space: &Space| {

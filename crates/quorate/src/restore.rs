@@ -21,8 +21,8 @@ mod walk;
 
 use crate::cli::RestoreArgs;
 use quorate_archive::About;
-use quorate_backup::Place;
 use quorate_backup::restore::{RestorePoint, Source, Tables, time};
+use quorate_backup::{Contents, Place};
 use quorate_base::Millis;
 use quorate_base::text::{printable, printable_lines, shell_quote};
 use quorate_client::output;
@@ -78,7 +78,11 @@ fn run(args: &RestoreArgs) -> Result<(String, ExitCode), String> {
         &format!("the restore point of {}", time::show(point.cut().time)),
         point.shortfalls(),
     )?;
-    output::fields(json!({ "time_ms": point.cut().time, "shortfalls": point.shortfalls() }));
+    output::fields(json!({
+        "time_ms": point.cut().time,
+        "shortfalls": point.shortfalls(),
+        "omitted_spaces": Contents::of(&point.cut().about).omitted(),
+    }));
     let early_ms = time.map_or(0, |time| time.saturating_sub(point.cut().time));
     if early_ms > EARLY_MS {
         eprintln!("quorate: the closest backup is {} before the requested time", age(early_ms));

@@ -99,6 +99,11 @@ fn each_region_backs_up_and_restores_its_own_spaces() {
     it.ok("backup create b-eu --region eu --at @us,@eu", "NOT IN THIS BACKUP: space 'us'");
     it.fails("backup create b-eu --region us --at @us", "its own repository");
     it.ok("backup create b-us --region us --at @us", "NOT IN THIS BACKUP: space 'eu'");
+    for line in ["backup create b-eu --at @eu", "backup verify b-eu", "restore b-eu --check"] {
+        let json = it.ok(&format!("{line} --region eu --json"), "");
+        let json = String::from_iter(json.split_whitespace());
+        assert!(json.contains(r#""omitted_spaces":["us"]"#), "{line}: {json}");
+    }
     it.ok("residency report --at @us", "/b-eu");
     for how in ["--check", "--data no", "--rdb no", "--into @eu --space eu", "--check --region us"]
     {
