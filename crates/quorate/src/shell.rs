@@ -192,12 +192,11 @@ fn run_lines(client: &mut Client) -> Result<(), String> {
         }
         if !line.is_empty() && !line.starts_with(b"#") {
             let words = split_words(line).ok_or_else(|| failed("unbalanced quotes"))?;
-            let (name, errors) = (name_of(&words), client.errors());
-            if ["exit", "quit"].contains(&&*name) {
+            if ["exit", "quit"].contains(&&*name_of(&words)) {
                 break;
             }
             client.execute(&words).map_err(|why| failed(&why))?;
-            if client.errors() > errors && ["select", "auth", "hello"].contains(&&*name) {
+            if client.has_failed_switch() {
                 return Err(failed(
                     "the later lines were not run, because they would use another database or user",
                 ));

@@ -9,6 +9,7 @@ use quorate_resp::{ErrorCode, Value, write_request};
 use std::collections::BTreeMap;
 use std::io::Write as _;
 use std::net::{Shutdown, TcpStream};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
@@ -31,9 +32,12 @@ pub(super) struct Client {
     has_lost_transaction: bool,
     is_watching: bool,
     errors: u64,
+    /// A change of database or user has failed, or was aborted with its transaction.
+    has_failed_switch: bool,
     follows_redirects: bool,
     /// What Ctrl-C shuts down.
     socket: Arc<Mutex<Weak<TcpStream>>>,
+    is_interrupted: Arc<AtomicBool>,
 }
 
 /// The queued commands.
@@ -51,8 +55,10 @@ impl Client {
             has_lost_transaction: false,
             is_watching: false,
             errors: 0,
+            has_failed_switch: false,
             follows_redirects,
             socket: Arc::default(),
+            is_interrupted: Arc::default(),
         }
     }
 
@@ -60,12 +66,11 @@ impl Client {
     pub(super) fn catch_interrupts(&self) -> std::io::Result<()> {
         use tokio::signal::unix::{SignalKind, signal};
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let (mut signals, socket) = (
-            runtime.block_on(async { signal(SignalKind::interrupt()) })?,
-            Arc::clone(&self.socket),
-        );
+        let mut signals = runtime.block_on(async { signal(SignalKind::interrupt()) })?;
+        let (socket, is_interrupted) = (Arc::clone(&self.socket), Arc::clone(&self.is_interrupted));
         std::thread::spawn(move || {
             while runtime.block_on(signals.recv()).is_some() {
+                is_interrupted.store(true, Ordering::SeqCst);
                 match socket.lock().expect("the lock is not poisoned").upgrade() {
                     Some(socket) => drop(socket.shutdown(Shutdown::Both)),
                     None => std::process::exit(130),
@@ -81,6 +86,10 @@ impl Client {
 
     pub(super) fn errors(&self) -> u64 {
         self.errors
+    }
+
+    pub(super) fn has_failed_switch(&self) -> bool {
+        self.has_failed_switch
     }
 
     pub(super) fn is_connected(&self) -> bool {
@@ -152,7 +161,13 @@ impl Client {
                 let was_open =
                     self.transaction.take().is_some() | std::mem::take(&mut self.is_watching);
                 self.has_lost_transaction = was_open && !["exec", "discard"].contains(&&*name);
-                Err(why)
+                if !self.is_interrupted.swap(false, Ordering::SeqCst) {
+                    Err(why)
+                } else if is_endless(&name) {
+                    Ok(())
+                } else {
+                    Err("interrupted; the command may have executed".into())
+                }
             }
         }
     }
@@ -171,7 +186,7 @@ impl Client {
         session.send(&request).map_err(lost)?;
         let is_queued = self.transaction.is_some();
         let mut expected = match name {
-            "subscribe" | "psubscribe" | "ssubscribe" | "monitor" if !is_queued => usize::MAX,
+            _ if is_endless(name) && !is_queued => usize::MAX,
             "unsubscribe" | "punsubscribe" | "sunsubscribe" if !is_queued => words.len().max(2) - 1,
             _ => 1,
         };
@@ -209,6 +224,7 @@ impl Client {
     fn track(&mut self, words: &[Vec<u8>], reply: &Value) {
         let is_error = matches!(reply, Value::Error(_));
         self.errors += u64::from(is_error);
+        self.has_failed_switch |= is_error && switches(words);
         match (&*name_of(words), &mut self.transaction) {
             ("exec" | "discard", Some(queued)) => {
                 let queued = std::mem::take(queued);
@@ -216,6 +232,8 @@ impl Client {
                 (self.transaction, self.is_watching) = (None, false);
                 if let Value::Array(replies) = reply {
                     queued.iter().zip(replies).for_each(|(words, reply)| self.track(words, reply));
+                } else if is_error || *reply == Value::Null {
+                    self.has_failed_switch |= queued.iter().any(|words| switches(words));
                 }
             }
             _ if is_error => {}
@@ -249,6 +267,16 @@ impl Client {
 /// Returns the first word in lower case.
 pub(super) fn name_of(words: &[Vec<u8>]) -> String {
     words.first().map_or(String::new(), |word| String::from_utf8_lossy(word).to_lowercase())
+}
+
+/// Whether a command's replies continue until the connection ends.
+fn is_endless(name: &str) -> bool {
+    ["subscribe", "psubscribe", "ssubscribe", "monitor"].contains(&name)
+}
+
+/// Whether a command can change the database or the user.
+fn switches(words: &[Vec<u8>]) -> bool {
+    ["select", "auth", "hello"].contains(&&*name_of(words))
 }
 
 fn redirect_of(reply: &Value) -> Option<String> {

@@ -44,6 +44,7 @@ with tempfile.TemporaryDirectory() as home:
     shell.expect_exact('"resumed"')
     shell.sendintr()
     shell.expect_exact("not connected[3]> ")
+    assert "lost" not in str(shell.before)
     enter(shell, "multi", "(TX)")
     subprocess.run([binary, "cli", "-p", port, "client", "kill", "type", "normal"], check=True)
     enter(shell, "incr n", "lost")

@@ -42,6 +42,8 @@ fn replies_are_printed_and_errors_fail() {
         ("", b"watch a\nset a 2\nmulti\nget a\nexec\n", false, "QUEUED"),
         ("", b"set a kept\nexit\ndel a\n", true, "OK"),
         ("", b"select 16\nflushdb\n", false, "later lines were not run"),
+        ("", b"multi\nselect 16\nexec\nflushdb\n", false, "later lines were not run"),
+        ("", b"multi\nselect 1\nnonsense\nexec\nflushdb\n", false, "later lines were not run"),
         ("get a", b"", true, "kept"),
         ("shutdown", b"", true, ""),
     ] {
