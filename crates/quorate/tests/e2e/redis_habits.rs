@@ -59,6 +59,9 @@ fn directives_are_applied_and_listed() {
 fn no_restriction_and_no_data_is_silently_ignored() {
     for (line, expected) in [
         ("rename-command FLUSHALL \"\"", "line 2: rename-command: unsupported"),
+        ("rename-command KEYS k\nrename-command DEBUG d", "line 2: rename-command: unsupported"),
+        ("timeout 0\nrequirepass=secret", "line 3: requirepass: a directive has no `=`"),
+        ("timeout 0\nmaxmemory = 1gb", "line 3: maxmemory: a directive has no `=`"),
         ("requirepas secret", "no such directive"),
         ("requirepass secret # mine", "takes one value"),
         ("requirepass \"secret", "unbalanced quotes"),

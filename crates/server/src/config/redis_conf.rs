@@ -47,12 +47,20 @@ pub fn take_redis_flags(words: &mut Vec<OsString>) -> Vec<Vec<String>> {
     flags
 }
 
-/// Whether the text has a directive, and no TOML assignment.
+/// Whether the text has more directives than TOML assignments.
 pub(super) fn is_redis_conf(text: &str) -> bool {
-    let words =
-        || lines(text).map(|(_, line)| line.split_once(char::is_whitespace).unwrap_or((line, "")));
-    words().any(|(name, _)| !name.contains('=') && is_directive(name))
-        && !words().any(|(name, rest)| name.contains('=') || rest.trim_start().starts_with("= "))
+    let (assignments, others): (Vec<_>, Vec<_>) =
+        lines(text).map(|(_, line)| line).partition(|line| is_assignment(line));
+    others.into_iter().filter(|line| is_directive(name_in(line))).count() > assignments.len()
+}
+
+fn name_in(line: &str) -> &str {
+    line.split(|it: char| it == '=' || it.is_whitespace()).next().unwrap_or_default()
+}
+
+fn is_assignment(line: &str) -> bool {
+    let rest = &line[name_in(line).len()..];
+    rest.starts_with('=') || rest.trim_start().starts_with("= ")
 }
 
 /// Whether this is a `redis.conf` whose last directive was removed.
@@ -82,15 +90,16 @@ impl Directives {
             let place = Some(format!("{}, line {number}", path.display()));
             let words = split_words(line.as_bytes())
                 .and_then(|words| words.into_iter().map(|it| String::from_utf8(it).ok()).collect());
-            match words {
-                Some(words) => self.add(words, place, path),
-                None => self.all.push(Directive {
-                    name: line.split_whitespace().take(1).collect(),
-                    values: Vec::new(),
-                    line: place,
-                    error: Some("it has unbalanced quotes, or bytes that are not text".into()),
-                }),
-            }
+            let error = match words {
+                _ if is_assignment(line) => "a directive has no `=` before its value",
+                None => "it has unbalanced quotes, or bytes that are not text",
+                Some(words) => {
+                    self.add(words, place, path);
+                    continue;
+                }
+            };
+            let (name, error) = (name_in(line).into(), Some(error.into()));
+            self.all.push(Directive { name, values: Vec::new(), line: place, error });
         }
     }
 

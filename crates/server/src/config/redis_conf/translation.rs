@@ -67,7 +67,8 @@ pub(in crate::config) fn translate(
     let mut errors = Vec::new();
     for (at, directive) in directives.all.iter().enumerate() {
         let name = &directive.name;
-        let accumulates = ["user", "include"].contains(&&**name) || directive.error.is_some();
+        let accumulates =
+            ["user", "include", "rename-command"].contains(&&**name) || directive.error.is_some();
         if !accumulates && directives.all[at + 1..].iter().any(|it| it.name == *name) {
             continue;
         }
