@@ -66,6 +66,7 @@ fn run(args: &DevArgs) -> Result<(), String> {
     stop_on_signal(Arc::clone(&stop)).map_err(failed)?;
     let mut cluster = Cluster::start(args, port).map_err(failed)?;
     let at = At { nodes: (port..port + NODES).map(local).collect(), secured: Default::default() };
+    eprintln!("Waiting for the nodes; `quorate status --at {}` shows their state.", at.nodes[0]);
     let (began, mut is_announced) = (Instant::now(), false);
     while !stop.load(Ordering::Relaxed) {
         for node in &mut cluster.0 {

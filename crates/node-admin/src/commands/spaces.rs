@@ -428,7 +428,8 @@ fn describe(cx: &Context, conn: &mut Conn, id: SpaceId, whole: bool) {
     text("regions", space.map_or(String::new(), |space| space.regions.join(",")).as_bytes());
     text("state", state(map, places, space.is_some_and(|space| space.leaving)).as_bytes());
     reply.bulk(b"replicas");
-    reply.int(space.map_or(1, |space| i64::from(space.replicas)));
+    let static_nodes = cx.config.cluster.as_ref().map_or(1, |cluster| cluster.nodes.len() as i64);
+    reply.int(space.map_or(static_nodes, |space| i64::from(space.replicas)));
     reply.bulk(b"shards");
     reply.int(i64::from(places.count()));
     if whole {

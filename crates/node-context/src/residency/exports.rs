@@ -29,8 +29,8 @@ pub fn check_archiver(
     }
     let Some(region) = region else {
         return Err(error_reply!(
-            "RESIDENCY {}; say where the archiver and its repository are with `quorate backup \
-             --region REGION`, and upgrade the archiver if it lacks that option",
+            "RESIDENCY {}; say where the archiver and its repository are with its option \
+             `--region REGION`, and upgrade the archiver if it lacks that option",
             strict.describe_rule()
         ));
     };

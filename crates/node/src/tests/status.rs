@@ -53,6 +53,13 @@ fn value<'a>(reply: &'a str, name: &str) -> &'a str {
 }
 
 #[test]
+fn a_space_of_a_static_cluster_has_a_replica_on_each_node() {
+    let mut cluster = Cluster::new(3, 1, 1);
+    let client = cluster.nodes[0].client();
+    assert_eq!(value(&cluster.wait(0, client, "QUORATE SPACE LIST", 100), "replicas"), ":3");
+}
+
+#[test]
 fn the_reply_includes_runtime_measurements() {
     let mut node = Node::new(2);
     node.runtime.disk_free_bytes = Some(12_345);

@@ -137,7 +137,7 @@ fn token(at: &At, expires: u64, region: Option<&str>) -> Result<String, String> 
     let time = time(expires);
     let whom = if address.parse::<SocketAddr>().is_ok_and(|address| address.ip().is_loopback()) {
         format!(
-            "The peer port is reachable only from this machine (see --advertise and \
+            "This address is reachable only from this machine (see --advertise and \
              --peer-listen of `quorate serve --help`). The token is valid for {time}:"
         )
     } else {
