@@ -7,7 +7,7 @@ use crate::support::load::Load;
 use crate::support::members::{Place, token, wait_until_healthy};
 use crate::support::node::{Launch, run_to_end};
 use crate::support::nodes::{Cluster, ask};
-use crate::support::{Client, Node, Value, eventually, released, seed};
+use crate::support::{Client, Node, Value, alone, eventually, released, seed};
 use std::path::Path;
 
 /// Acknowledged writes between two events.
@@ -176,7 +176,7 @@ fn a_static_cluster_is_upgraded_from_release_c345f54() {
 #[test]
 #[ignore = "needs the released binaries"]
 fn a_static_cluster_returns_to_8da1496_after_its_last_old_node_was_down() {
-    let (place, ports) = (Place::new(), free_addresses(6));
+    let (_turn, place, ports) = (alone(), Place::new(), free_addresses(6));
     let peers = format!("1={},2={},3={}", ports[3], ports[4], ports[5]);
     let file = place.data("quorate.toml");
     std::fs::write(&file, "[[space]]\nname = 'many'\nprefix = 'many:'\nshards = 1300\n").unwrap();
