@@ -13,6 +13,7 @@ use quorate_cluster::Feature;
 use quorate_cluster::ports::Port;
 use quorate_data::database;
 use quorate_data::events::{Classes, Event, Tags, Wanted};
+use quorate_node_context::context::Context;
 use quorate_node_context::events::KeyNotifications;
 use quorate_node_context::stack::Stack;
 use quorate_protocol::message::Audience;
@@ -26,6 +27,9 @@ pub fn publish_events(worker: &mut Stack<impl SessionHost>) {
     }
     if worker.cx.config.about.ports.number(Port::Cluster).is_some() {
         follow_slots(worker);
+    }
+    if !worker.sessions.notifications.early_events.is_empty() && has_channels(&worker.cx) {
+        show_early_events(worker);
     }
     feed::flush(worker);
 }
@@ -91,6 +95,18 @@ fn publish_committed_events(worker: &mut Stack<impl SessionHost>) {
     feed::publish_events(worker, &events);
 }
 
+/// Whether this worker can tell on which channels events belong.
+fn has_channels(cx: &Context) -> bool {
+    cx.events.are_tagged || !cx.events.last_enabled.is_empty()
+}
+
+#[cold]
+fn show_early_events(worker: &mut Stack<impl SessionHost>) {
+    for (events, audience) in worker.sessions.notifications.early_events.take() {
+        show_events(worker, &events, audience);
+    }
+}
+
 /// Publishes events to this node's subscribers.
 pub fn show_events(
     worker: &mut Stack<impl SessionHost>,
@@ -101,6 +117,14 @@ pub fn show_events(
         .map(|it| worker.cx.events.are_tagged || worker.cx.events.last_enabled.has(it));
     if !worker.sessions.notifications.pubsub.has_listeners() {
         return;
+    } else if !has_channels(&worker.cx) {
+        let now = worker.cx.turn.now.mono;
+        if !worker.sessions.notifications.early_events.keep(now, events, audience) {
+            feed::report_gap(worker, Gap::Events, now);
+        }
+        return;
+    } else if !worker.sessions.notifications.early_events.is_empty() {
+        show_early_events(worker);
     }
     let is_master = worker.sessions.notifications.led_shards.iter().flatten().any(|leads| *leads);
     for (event, key) in events {

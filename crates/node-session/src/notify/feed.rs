@@ -278,7 +278,7 @@ fn on_remote_gap(worker: &mut Stack<impl SessionHost>, node: NodeId, gap: Gap, a
     }
 }
 
-fn report_gap(worker: &mut Stack<impl SessionHost>, gap: Gap, subscribed_by: Millis) {
+pub(crate) fn report_gap(worker: &mut Stack<impl SessionHost>, gap: Gap, subscribed_by: Millis) {
     worker.cx.turn.broadcast(&worker.cx.topology, &|| Message::Gap(gap, subscribed_by));
     on_gap(worker, gap, subscribed_by);
 }

@@ -161,6 +161,32 @@ fn events_resume_after_a_failover() {
 }
 
 #[test]
+fn events_wait_at_a_node_that_has_yet_to_learn_that_they_are_enabled() {
+    let mut cluster = Cluster::new(3, 1, 8);
+    let leader =
+        |key: &str| cluster.leader(cluster.nodes[0].config.map.place(key.as_bytes()).shard);
+    let keeper = cluster.leader(0).unwrap();
+    let (writer, late) = ((keeper + 1) % 3, (keeper + 2) % 3);
+    let key = (0..1_000).map(|n| format!("k{n}")).find(|key| leader(key) == Some(writer)).unwrap();
+    let [admin, client, listener, newcomer] =
+        [keeper, writer, late, late].map(|at| cluster.nodes[at].client());
+    cluster.wait(late, listener, "PSUBSCRIBE __key*", 1_000);
+    let witness = cluster.nodes[writer].client();
+    cluster.wait(writer, witness, "PSUBSCRIBE __key*", 1_000);
+    cluster.delay(keeper, late, 600);
+    cluster.run(keeper, admin, "CONFIG SET notify-keyspace-events E$");
+    cluster.advance(200);
+    assert_eq!(cluster.wait(writer, client, &format!("SET {key} v"), 20), "+OK|");
+    cluster.advance(10);
+    assert_eq!(told_sorted(&mut cluster, writer, witness), [format!("set {key}")]);
+    cluster.run(late, newcomer, "PSUBSCRIBE __key*");
+    assert_eq!(cluster.nodes[late].text(listener), "");
+    cluster.advance(1_500);
+    assert_eq!(told_sorted(&mut cluster, late, listener), [format!("set {key}")]);
+    assert_eq!(cluster.nodes[late].text(newcomer), "");
+}
+
+#[test]
 fn events_under_way_arrive_after_a_static_cluster_turns_them_off() {
     let mut cluster = Cluster::new(3, 1, 8);
     let leader =
