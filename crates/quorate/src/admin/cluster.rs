@@ -136,8 +136,13 @@ fn token(at: &At, expires: u64, region: Option<&str>) -> Result<String, String> 
     }
     let time = time(expires);
     let whom = if address.parse::<SocketAddr>().is_ok_and(|address| address.ip().is_loopback()) {
+        eprintln!(
+            "note: the advertised address is on loopback, but other machines can still reach the \
+             peer port unless --peer-listen restricts it"
+        );
+        // Scripts may match this released sentence.
         format!(
-            "This address is reachable only from this machine (see --advertise and \
+            "The peer port is reachable only from this machine (see --advertise and \
              --peer-listen of `quorate serve --help`). The token is valid for {time}:"
         )
     } else {
