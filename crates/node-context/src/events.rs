@@ -4,7 +4,7 @@
 //! The data layer records them with each change (`data/src/keyspace/events.rs`). The worker that
 //! commits the change publishes them to all nodes; followers publish nothing.
 
-use quorate_base::{Index, ShardId};
+use quorate_base::{Index, Millis, ShardId};
 use quorate_data::events::{Classes, Event, in_order};
 use quorate_data::watchers::Changes;
 use quorate_protocol::peer::feed::Gap;
@@ -29,6 +29,14 @@ pub struct Events {
     pub were_wanted: bool,
     /// All events say which channels were enabled at the time of their write.
     pub are_tagged: bool,
+    /// Whether the setting has had an effect yet, on a command or on the channels of an event.
+    is_in_use: bool,
+    /// When more events were last enabled.
+    enabled_at: Option<Millis>,
+    /// The same, if the setting was in use by then.
+    omitted_until: Option<Millis>,
+    /// When events were last disabled.
+    disabled_at: Option<Millis>,
     held: Vec<Batch>,
     count: usize,
     /// `PUBLISH` commands of requests in flight, with their entries. No queue is empty.
@@ -65,6 +73,41 @@ impl KeyNotifications {
 }
 
 impl Events {
+    /// Applies a value of `notify-keyspace-events`.
+    pub fn set_classes(&mut self, classes: Classes, now: Millis) {
+        let [old, new] = [self.classes, classes].map(Classes::noted_with_channels);
+        if !old.has(new) {
+            (self.enabled_at, self.omitted_until) = (Some(now), self.is_in_use.then_some(now));
+        }
+        if !new.has(old) {
+            self.disabled_at = Some(now);
+        }
+        if !new.is_empty() {
+            self.last_enabled = classes;
+        }
+        self.were_wanted |= !classes.is_empty();
+        self.classes = classes;
+    }
+
+    /// Records that events are produced or delivered as the current setting says.
+    #[inline]
+    pub fn note_use(&mut self) {
+        self.is_in_use = true;
+    }
+
+    /// Returns until when this worker may have omitted events that are enabled now.
+    pub fn omitted_until(&self) -> Option<Millis> {
+        self.omitted_until
+    }
+
+    pub fn has_enabled_since(&self, time: Millis) -> bool {
+        self.enabled_at >= Some(time)
+    }
+
+    pub fn has_disabled_after(&self, time: Millis) -> bool {
+        self.disabled_at > Some(time)
+    }
+
     /// Holds notifications until the given entries commit.
     pub fn hold(&mut self, shards: impl Iterator<Item = (ShardId, Index, KeyNotifications)>) {
         let (mut entries, mut all) = (Vec::new(), KeyNotifications::default());

@@ -6,7 +6,9 @@
 //! does once it knows that version.
 
 pub mod handler;
+mod late_nodes;
 
+use late_nodes::LateNodes;
 use quorate_base::Millis;
 use quorate_base::ids::NodeId;
 use quorate_cluster::definitions::Version;
@@ -16,7 +18,8 @@ use quorate_protocol::message::Asker;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// How long a reply waits for the other nodes.
-/// At the bound: the client is answered, and those nodes follow later.
+/// At the bound: the client is answered, and those nodes follow later. If they miss keyspace events,
+/// subscribers are disconnected.
 const CONFIRM_MS: Millis = 1_000;
 
 /// A worker's part in rollouts. A client waits for at most one, and each ends within [`CONFIRM_MS`].
@@ -27,6 +30,7 @@ pub struct Rollouts {
     askers: Vec<(Asker, Millis)>,
     /// The version under which the oldest revoked command under way was admitted.
     draining: Option<Version>,
+    late_nodes: LateNodes,
 }
 
 /// What waits for the other nodes.
@@ -46,11 +50,13 @@ struct HeldReply {
     version: Version,
     /// The nodes that have not confirmed, each with those of its workers that have.
     missing: BTreeMap<NodeId, BTreeSet<WorkerId>>,
+    /// The nodes that it does not wait for, because they had no link or cannot confirm.
+    skipped: Vec<NodeId>,
     until: Millis,
 }
 
 impl Rollouts {
     pub fn deadline(&self) -> Option<Millis> {
-        self.replies.iter().map(|reply| reply.until).min()
+        self.replies.iter().map(|reply| reply.until).chain(self.late_nodes.deadline()).min()
     }
 }

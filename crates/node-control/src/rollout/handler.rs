@@ -2,6 +2,7 @@
 
 use crate::host::{ControlHost, HasControl};
 use crate::rollout::{CONFIRM_MS, HeldReply, Sequel};
+use quorate_base::Millis;
 use quorate_base::ids::NodeId;
 use quorate_cluster::Feature;
 use quorate_cluster::definitions::Version;
@@ -24,8 +25,11 @@ pub fn begin(worker: &mut Stack<impl ControlHost>, sequel: Sequel, version: Vers
         let message = PeerMessage::AwaitVersion { worker: worker.cx.id, version };
         worker.cx.links.post_in_order(*node, Address::Worker(0), message);
     }
+    let links = &worker.cx.links;
+    let is_skipped = |node: &NodeId| *node != links.node && !missing.contains_key(node);
+    let skipped = links.nodes.iter().copied().filter(is_skipped).collect();
     let until = worker.cx.turn.now.mono + CONFIRM_MS;
-    worker.control.rollouts.replies.push(HeldReply { sequel, version, missing, until });
+    worker.control.rollouts.replies.push(HeldReply { sequel, version, missing, skipped, until });
     release_replies(worker);
 }
 
@@ -50,11 +54,40 @@ fn confirm_known(worker: &mut Stack<impl HasControl>) {
     let (by, of) = (worker.cx.id, worker.cx.config.workers);
     worker.control.rollouts.askers.retain(|(asker, until)| {
         if asker.version <= known {
+            let (links, address) = (&mut worker.cx.links, Address::Worker(asker.worker));
+            if let Some(omitted_until) = worker.cx.events.omitted_until() {
+                let map = worker.cx.topology.cluster_map();
+                let Some(is_known) = links.supports(asker.node, Feature::NumberedMessages, map)
+                else {
+                    return now < *until;
+                };
+                if is_known {
+                    let age_ms = worker.cx.turn.latest.mono - omitted_until;
+                    links.post_in_order(
+                        asker.node,
+                        address,
+                        PeerMessage::EventsEnabled { by, age_ms },
+                    );
+                }
+            }
             let message = PeerMessage::KnowsVersion { version: known, by, of };
-            worker.cx.links.post_in_order(asker.node, Address::Worker(asker.worker), message);
+            links.post_in_order(asker.node, address, message);
         }
         asker.version > known && now < *until
     });
+}
+
+/// Another node's worker omitted keyspace events that it enabled `age_ms` ago.
+pub fn on_events_enabled(
+    worker: &mut Stack<impl HasControl>,
+    sender: (NodeId, WorkerId),
+    age_ms: Millis,
+) {
+    worker.control.rollouts.late_nodes.on_events_enabled(&mut worker.cx, sender, age_ms);
+}
+
+pub fn on_peer_up(worker: &mut Stack<impl HasControl>, node: NodeId) {
+    worker.control.rollouts.late_nodes.on_peer_up(&worker.cx, node);
 }
 
 /// Worker `by` of the `of` workers of a node knows `version`.
@@ -64,6 +97,7 @@ pub fn on_confirmed(
     version: Version,
     (by, of): (WorkerId, WorkerId),
 ) {
+    worker.control.rollouts.late_nodes.on_confirmed(&mut worker.cx, node, version, (by, of));
     for reply in worker.control.rollouts.replies.iter_mut().filter(|it| it.version <= version) {
         let Some(confirmed) = reply.missing.get_mut(&node) else { continue };
         confirmed.insert(by);
@@ -74,6 +108,16 @@ pub fn on_confirmed(
     release_replies(worker);
 }
 
+pub fn tick(worker: &mut Stack<impl ControlHost>) {
+    release_replies(worker);
+    worker.control.rollouts.late_nodes.tick(&mut worker.cx);
+}
+
+/// Runs before the feed of a stopping worker ends.
+pub fn on_stopping(worker: &mut Stack<impl HasControl>) {
+    worker.control.rollouts.late_nodes.on_stopping(&mut worker.cx);
+}
+
 /// Answers the clients that need not wait any longer.
 pub fn release_replies<H: ControlHost>(worker: &mut Stack<H>) {
     let (links, now) = (&worker.cx.links, worker.cx.turn.now.mono);
@@ -81,5 +125,11 @@ pub fn release_replies<H: ControlHost>(worker: &mut Stack<H>) {
         now >= reply.until || reply.missing.keys().all(|node| links.session(*node).is_none())
     };
     let due: Vec<_> = worker.control.rollouts.replies.extract_if(.., is_due).collect();
-    due.into_iter().for_each(|held| H::on_rolled_out(worker, held.sequel));
+    for HeldReply { sequel, version, missing, skipped, .. } in due {
+        let skipped = skipped.into_iter().map(|node| (node, BTreeSet::new()));
+        for (node, confirmed) in missing.into_iter().chain(skipped) {
+            worker.control.rollouts.late_nodes.add(&worker.cx, node, version, confirmed);
+        }
+        H::on_rolled_out(worker, sequel);
+    }
 }

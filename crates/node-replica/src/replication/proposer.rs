@@ -25,7 +25,9 @@ impl Proposer<'_> {
         let local = &mut self.shards[shard];
         // The next command starts a new batch even if this one is empty, because the log may now
         // append an entry of its own.
-        local.turn = 0;
+        if std::mem::take(&mut local.turn) != 0 {
+            self.events.note_use();
+        }
         self.hold_events(&[shard]);
         if !self.shards.has_changes(shard) {
             return;

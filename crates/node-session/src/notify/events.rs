@@ -126,6 +126,9 @@ pub fn show_events(
     } else if !worker.sessions.notifications.early_events.is_empty() {
         show_early_events(worker);
     }
+    if !worker.cx.events.are_tagged {
+        worker.cx.events.note_use();
+    }
     let is_master = worker.sessions.notifications.led_shards.iter().flatten().any(|leads| *leads);
     for (event, key) in events {
         let (Tags { channel: only, database }, event) = Event::untag(event);
@@ -145,11 +148,7 @@ pub fn show_events(
 impl Notifier<'_> {
     /// Applies a new value of `notify-keyspace-events`. `tags` says that all nodes read tagged names.
     pub fn set_events(&mut self, classes: Classes, tags: bool) {
-        self.events.classes = classes;
-        if !classes.noted().is_empty() {
-            self.events.last_enabled = classes;
-        }
-        self.events.were_wanted |= !classes.is_empty();
+        self.events.set_classes(classes, self.turn.latest.mono);
         // Older releases do not begin to tag when the level rises.
         self.events.are_tagged = tags && self.topology.has(Feature::NumberedMessages);
         let classes = if tags { classes.noted_with_channels() } else { classes.noted() };

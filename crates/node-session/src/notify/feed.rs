@@ -8,6 +8,7 @@
 //! |---|---|
 //! | the sender drops an item that a peer lacks | the sender, which sends [`Item::Gap`] in its place |
 //! | a leader steps down with uncommitted events | the same |
+//! | a node learns too late that events are enabled | the one that answered the change (`node-control/src/rollout/late_nodes.rs`) |
 //! | a process ends without [`Item::End`] | its peers, when it stays away, restarts or is removed |
 
 mod filter;
@@ -35,7 +36,7 @@ use quorate_protocol::event::Effect;
 use quorate_protocol::message::{Audience, Message};
 use quorate_protocol::peer::Address;
 use quorate_protocol::peer::feed::order::{FeedId, Position};
-use quorate_protocol::peer::feed::{Gap, Item, Numbered, SKIPPED};
+use quorate_protocol::peer::feed::{Gap, Item, Numbered, SKIPPED, no_earlier_than};
 use quorate_protocol::peer::message::PeerMessage;
 use quorate_protocol::peer::topics::{self, Topics};
 use std::sync::Arc;
@@ -262,11 +263,6 @@ pub(crate) fn check_absent(worker: &mut Stack<impl SessionHost>) {
     {
         report_gap(worker, Gap::Anything, subscribed_by);
     }
-}
-
-/// Converts another node's age of something to a local time, allowing for rounding and clock drift.
-fn no_earlier_than(now: Millis, age_ms: Millis) -> Millis {
-    (now + 2 + age_ms / 16).saturating_sub(age_ms)
 }
 
 /// Reports a gap in another node's feed, unless it ended before this process started.

@@ -186,6 +186,136 @@ fn events_wait_at_a_node_that_has_yet_to_learn_that_they_are_enabled() {
     assert_eq!(cluster.nodes[late].text(newcomer), "");
 }
 
+/// Three nodes, of which `late` leads `key`, and `keeper` the shard with the settings.
+struct Lagging {
+    cluster: Cluster,
+    keeper: usize,
+    late: usize,
+    key: String,
+    /// A subscriber of events at each node.
+    listeners: Vec<ConnId>,
+}
+
+impl Lagging {
+    fn new() -> Self {
+        let mut cluster = Cluster::new(3, 2, 8);
+        let leader =
+            |key: &str| cluster.leader(cluster.nodes[0].config.map.place(key.as_bytes()).shard);
+        let keeper = leader("").unwrap();
+        let late = (keeper + 1) % 3;
+        let key = (0..1_000).map(|n| format!("k{n}")).find(|it| leader(it) == Some(late)).unwrap();
+        let listeners = Vec::from_iter(cluster.nodes.iter_mut().map(Node::client));
+        for (at, listener) in listeners.iter().enumerate() {
+            cluster.wait(at, *listener, "PSUBSCRIBE __keyevent*", 1_000);
+        }
+        let mut this = Self { cluster, keeper, late, key, listeners };
+        this.write();
+        this
+    }
+
+    fn change(&mut self, line: &str) {
+        let admin = self.cluster.nodes[self.keeper].client();
+        assert_eq!(self.cluster.wait(self.keeper, admin, line, 1_500), "+OK|");
+    }
+
+    fn write(&mut self) {
+        let (client, line) =
+            (self.cluster.nodes[self.late].client(), format!("SET {} v", self.key));
+        assert_eq!(self.cluster.wait(self.late, client, &line, 200), "+OK|");
+    }
+
+    fn stop(&mut self, at: usize) {
+        (0..2).for_each(|worker| self.cluster.nodes[at].turn(worker, vec![crate::Event::Shutdown]));
+    }
+
+    fn disconnected(&self) -> Vec<bool> {
+        self.cluster.nodes.iter().zip(&self.listeners).map(|(at, it)| at.is_closed(*it)).collect()
+    }
+}
+
+#[test]
+fn subscribers_are_disconnected_if_a_node_learns_of_events_after_the_reply() {
+    for (is_cut, is_disabled_again) in [(false, false), (true, false), (true, true)] {
+        let mut it = Lagging::new();
+        match is_cut {
+            true => it.cluster.cut(it.keeper, it.late, true),
+            false => it.cluster.delay(it.keeper, it.late, 1_400),
+        }
+        it.change(ALL);
+        it.write();
+        it.cluster.advance(20);
+        assert_eq!(told_sorted(&mut it.cluster, it.late, it.listeners[it.late]), [""; 0]);
+        assert_eq!(it.disconnected(), [false; 3]);
+        if is_disabled_again {
+            it.change("CONFIG SET notify-keyspace-events \"\"");
+        }
+        it.cluster.cut(it.keeper, it.late, false);
+        it.cluster.delay(it.keeper, it.late, 0);
+        it.cluster.advance(3_000);
+        assert_eq!(it.disconnected(), [true; 3], "{is_cut} {is_disabled_again}");
+
+        let listener = it.cluster.nodes[it.keeper].client();
+        it.cluster.wait(it.keeper, listener, "PSUBSCRIBE __keyevent*", 1_000);
+        it.cluster.advance(3_000);
+        assert!(!it.cluster.nodes[it.keeper].is_closed(listener), "the gap is reported once");
+    }
+}
+
+#[test]
+fn subscribers_stay_if_a_late_node_has_missed_no_events() {
+    let mut it = Lagging::new();
+    it.change(ALL);
+    it.cluster.advance(2_000);
+    it.cluster.cut(it.keeper, it.late, true);
+    it.change(ALL);
+    it.change("CONFIG SET pipeline-order signals");
+    it.write();
+    it.cluster.cut(it.keeper, it.late, false);
+    it.cluster.advance(3_000);
+    assert_eq!(it.disconnected(), [false; 3]);
+    for (at, listener) in it.listeners.into_iter().enumerate() {
+        assert_eq!(told_sorted(&mut it.cluster, at, listener), [format!("set {}", it.key)]);
+    }
+}
+
+#[test]
+fn subscribers_stay_if_a_node_was_stopped_while_events_were_enabled() {
+    let mut it = Lagging::new();
+    it.stop(it.late);
+    it.cluster.advance(1_000);
+    it.cluster.crash(it.late);
+    it.change(ALL);
+    it.cluster.advance(2_000);
+    // The new process runs for a while before it learns the setting.
+    it.cluster.cut(it.keeper, it.late, true);
+    it.cluster.restart(it.late);
+    it.cluster.advance(100);
+    it.cluster.cut(it.keeper, it.late, false);
+    it.cluster.advance(3_000);
+    assert!(!it.disconnected()[it.keeper]);
+}
+
+#[test]
+fn a_node_that_never_confirms_disconnects_subscribers_only_if_events_are_new() {
+    for (keeper_stops, are_new) in [(false, true), (true, true), (true, false)] {
+        let mut it = Lagging::new();
+        let third = 3 - it.keeper - it.late;
+        if !are_new {
+            it.change(ALL);
+            it.cluster.advance(31_000);
+        }
+        it.cluster.delay(it.keeper, it.late, 10_000);
+        it.change(ALL);
+        assert!(!it.disconnected()[third]);
+        match keeper_stops {
+            true => it.stop(it.keeper),
+            false => it.cluster.cut(it.keeper, it.late, true),
+        }
+        it.cluster.advance(1_100);
+        assert_eq!(it.disconnected()[third], are_new, "{keeper_stops}");
+    }
+}
+
 #[test]
 fn events_under_way_arrive_after_a_static_cluster_turns_them_off() {
     let mut cluster = Cluster::new(3, 1, 8);

@@ -44,7 +44,7 @@ pub(crate) fn tick_replicas(worker: &mut WorkerState) {
     interest::tick(worker);
     quorate_node_admin::inquiries::tick(worker);
     revocations::drain(worker);
-    handler::release_replies(worker);
+    handler::tick(worker);
     tick_waits(worker);
     tick_tokens(worker);
     tick_tracking(worker);
@@ -79,6 +79,9 @@ pub(crate) fn settle_replicas(worker: &mut WorkerState) {
             run_jobs(worker);
         }
         if worker.cx.turn.touched.is_empty() && !worker.replicas.shards.has_ready() {
+            if worker.cx.stopping {
+                handler::on_stopping(worker);
+            }
             publish_events(worker);
             if worker.cx.stopping {
                 feed::end(worker);

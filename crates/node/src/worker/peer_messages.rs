@@ -64,6 +64,7 @@ pub(crate) fn on_peer_up(worker: &mut WorkerState, node: NodeId) {
     sentinel::announce(worker);
     worker.replicas.maintenance.sizes.on_peer_up();
     scheduler(worker).balance_after(quorate_node_control::scheduler::leader_balance::CALM_MS);
+    handler::on_peer_up(worker, node);
     let (own, quorum) =
         (worker.cx.links.node, worker.cx.links.has_quorum() && !worker.cx.topology.is_dynamic());
     for shard in worker.replicas.shards.ids() {
@@ -195,6 +196,9 @@ fn on_worker_message(worker: &mut WorkerState, from: NodeId, message: PeerMessag
                 worker,
                 Asker { node: from, worker: worker_id, version },
             );
+        }
+        PeerMessage::EventsEnabled { by, age_ms } => {
+            handler::on_events_enabled(worker, (from, by), age_ms);
         }
         PeerMessage::KnowsVersion { version, by, of } => {
             if let Some(change) = &mut worker.sessions.user_change {
@@ -330,6 +334,7 @@ fn on_shard_message(worker: &mut WorkerState, from: NodeId, shard: ShardId, mess
         | PeerMessage::Subscribed { .. }
         | PeerMessage::Inquiry(_)
         | PeerMessage::AwaitVersion { .. }
+        | PeerMessage::EventsEnabled { .. }
         | PeerMessage::KnowsVersion { .. }
         | PeerMessage::Sizes { .. }
         | PeerMessage::ShardSizes { .. }

@@ -186,6 +186,11 @@ impl Numbered {
     }
 }
 
+/// Converts another node's age of something to a local time, allowing for rounding and clock drift.
+pub fn no_earlier_than(now: Millis, age_ms: Millis) -> Millis {
+    (now + 2 + age_ms / 16).saturating_sub(age_ms)
+}
+
 fn rest<T>(reader: &mut Reader<'_>, one: impl Fn(&mut Reader<'_>) -> Option<T>) -> Option<Vec<T>> {
     std::iter::from_fn(|| (!reader.is_empty()).then(|| one(reader))).collect()
 }

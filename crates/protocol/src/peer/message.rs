@@ -244,6 +244,11 @@ pub enum PeerMessage {
         by: WorkerId,
         of: WorkerId,
     },
+    /// Precedes a confirmation: worker `by` omitted keyspace events that it enabled `age_ms` ago.
+    EventsEnabled {
+        by: WorkerId,
+        age_ms: Millis,
+    },
     /// For the leader of the meta group.
     SwapReady(SwapReady),
     /// For a worker whose clients track keys.
@@ -621,6 +626,11 @@ impl PeerMessage {
                 out.extend([Tag::AwaitVersion as u8, version.0]);
                 [version.1, u64::from(*worker)].iter().for_each(|number| put_varint(out, *number));
             }
+            &Self::EventsEnabled { by, age_ms } => {
+                Tag::EventsEnabled.put(out);
+                put_varint(out, by.into());
+                put_varint(out, age_ms);
+            }
             Self::KnowsVersion { version, by, of } => {
                 out.extend([Tag::KnowsVersion as u8, version.0]);
                 let numbers = [version.1, u64::from(*by), u64::from(*of)];
@@ -891,6 +901,10 @@ impl PeerMessage {
             Tag::AwaitVersion => Self::AwaitVersion {
                 version: (reader.u8()?, reader.varint()?),
                 worker: WorkerId::try_from(reader.varint()?).ok()?,
+            },
+            Tag::EventsEnabled => Self::EventsEnabled {
+                by: WorkerId::try_from(reader.varint()?).ok()?,
+                age_ms: reader.varint()?,
             },
             Tag::KnowsVersion => Self::KnowsVersion {
                 version: (reader.u8()?, reader.varint()?),

@@ -167,6 +167,7 @@ impl PeerMessage {
             Self::Tracked { ticket, by, of } => control(&[ticket, by, of]),
             Self::AwaitVersion { worker, version } => control(&[worker, version]),
             Self::KnowsVersion { version, by, of } => control(&[version, by, of]),
+            Self::EventsEnabled { by, age_ms } => control(&[by, age_ms]),
             Self::SwapReady(ready) => control(&[ready]),
             Self::Source(facts) => control(&[facts]),
             Self::Marker(marker) => control(&[marker]),

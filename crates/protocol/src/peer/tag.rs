@@ -69,5 +69,6 @@ wire_tags! {
         Fragment = 63,
         FeedClock = 64,
         FeedOrder = 65,
+        EventsEnabled = 66,
     }
 }

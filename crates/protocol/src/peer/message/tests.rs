@@ -143,6 +143,7 @@ pub(in crate::peer) fn samples() -> Vec<PeerMessage> {
         PeerMessage::Tracked { ticket: 300, by: 3, of: 300 },
         PeerMessage::Changed { all: true, keys: vec![b"k".to_vec()] },
         PeerMessage::AwaitVersion { worker: 3, version: (1, 300) },
+        PeerMessage::EventsEnabled { by: 3, age_ms: 300 },
         PeerMessage::KnowsVersion { version: (1, 300), by: 3, of: 300 },
         PeerMessage::SwapReady(SwapReady {
             through: 300,
