@@ -78,7 +78,7 @@ Requirements (Linux):
   micromamba install -c conda-forge kvrocks               Kvrocks, for ycsb and backlogs
   npm install --global bullmq ioredis                     BullMQ, for applications; set NODE_PATH
   apt-get install ruby-sidekiq                            Sidekiq, for applications
-  pip install rq celery redis                             RQ and Celery, for applications
+  pip install rq celery redis packaging                   RQ and Celery, for applications
 What is missing is reported and left out, but applications needs Valkey.
 
 Examples:

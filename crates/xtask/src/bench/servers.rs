@@ -224,7 +224,7 @@ impl Programs {
         let mut missing = Vec::new();
         let subject = match (std::env::var_os(STAND_IN), program) {
             (Some(path), _) => stand_in(PathBuf::from(path))?,
-            (None, Some(path)) if path.is_file() => quorate_at(root, path, workers),
+            (None, Some(path)) if path.is_file() => quorate_at(path, workers),
             (None, Some(path)) => return Err(format!("{} does not exist", path.display())),
             (None, None) => quorate(root, build, workers)?,
         };
@@ -257,23 +257,24 @@ fn quorate(root: &Path, build: bool, workers: Option<usize>) -> Outcome<Program>
     if !path.is_file() {
         return Err(format!("{} does not exist; run without --no-build", path.display()));
     }
-    Ok(quorate_at(root, path, workers))
+    let mut program = quorate_at(path, workers);
+    let root = root.display().to_string();
+    let dirty = first_line("git", &["-C", &root, "status", "--porcelain", "-uno"]).is_some();
+    if dirty && !program.build.is_empty() {
+        program.build.push_str(" with local changes");
+    }
+    Ok(program)
 }
 
-/// Describes the Quorate binary at `path`, assuming that it was built from `root`.
-pub(crate) fn quorate_at(root: &Path, path: PathBuf, workers: Option<usize>) -> Program {
+/// Describes the Quorate binary at `path` by its own `--version`, since it may
+/// come from another checkout.
+pub(crate) fn quorate_at(path: PathBuf, workers: Option<usize>) -> Program {
     let line = first_line(&path.display().to_string(), &["--version"]).unwrap_or_default();
     let version = line.split(' ').nth(1).unwrap_or("(no version)");
-    let root = root.display().to_string();
-    // With `--program`, the checkout may be at another commit.
     let commit = line.split_once('(').and_then(|(_, rest)| rest.strip_suffix(')'));
-    let dirty = first_line("git", &["-C", &root, "status", "--porcelain", "-uno"]).is_some();
-    let commit = commit.map_or(String::new(), |commit| {
-        format!("{commit}{}", if dirty { " with local changes" } else { "" })
-    });
-    let name = format!("Quorate {version}");
-    let program = peer(name, path, None);
-    Program { dialect: Dialect::Quorate, build: commit, workers, ..program }
+    let build = commit.unwrap_or_default().to_owned();
+    let program = peer(format!("Quorate {version}"), path, None);
+    Program { dialect: Dialect::Quorate, build, workers, ..program }
 }
 
 fn stand_in(path: PathBuf) -> Outcome<Program> {

@@ -55,7 +55,11 @@ const TOOLS: &[Tool] = &[
         probe: "python3 -c 'import redis.multidb.client'",
         remedy: "pip install redis pybreaker",
     },
-    Tool { name: "Celery", probe: "python3 -c 'import celery'", remedy: "pip install celery" },
+    Tool {
+        name: "Celery",
+        probe: "python3 -c 'import celery, kombu.transport.redis'",
+        remedy: "pip install celery redis packaging",
+    },
     Tool {
         name: "kubernetes-validate",
         probe: "kubernetes-validate --version",

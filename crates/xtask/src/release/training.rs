@@ -12,7 +12,6 @@ use crate::bench::client::Client;
 use crate::bench::drive::{Action, Driver, Verb};
 use crate::bench::load::{Generator, Run, Traffic};
 use crate::bench::nodes::{Cluster, Product};
-use crate::bench::root;
 use crate::bench::servers::{Guarantee, Program, Server, System, quorate_at};
 use crate::bench::session::Protocol;
 use quorate_resp::write_request;
@@ -57,7 +56,7 @@ const COMMANDS: &[&str] = &[
 pub(super) fn train(program: &Path, target: &Path) -> Outcome<()> {
     let directory = &target.join("data");
     let _ = fs::remove_dir_all(directory);
-    let program = quorate_at(&root(), program.to_owned(), None);
+    let program = quorate_at(program.to_owned(), None);
     use_cluster(&program, directory)?;
     use_standalone(&System::steady(&program, Guarantee::Synced), directory)?;
     let relaxed = System::steady(&program, Guarantee::WithinSecond);

@@ -66,10 +66,11 @@ pub(super) const QUEUES: [Queue; 4] = [
     Queue {
         name: "Celery",
         program: "python3",
-        probe: &["-c", "import celery, redis; print(celery.__version__)"],
+        probe: &["-c", "import celery, kombu.transport.redis, redis; print(celery.__version__)"],
         arguments: &[],
         source: "celery_worker.py",
-        install: "`pip install celery redis`",
+        // Kombu 5.7 imports `packaging` without declaring it.
+        install: "`pip install celery redis packaging`",
     },
 ];
 
