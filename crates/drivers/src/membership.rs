@@ -56,6 +56,14 @@ const CONFIRM_AGAIN: Micros = SECOND;
 /// At the bound: rejected.
 const ASKED_MAX: usize = 256;
 
+/// How long a removed node waits for the members to acknowledge its last messages.
+/// At the bound: it sends [`Call::Left`].
+pub const LEAVE_TIMEOUT: Micros = 2 * SECOND;
+
+/// How long a removed node tries to reach a member with [`Call::Left`].
+/// At the bound: it exits with a warning.
+pub const LEFT_CALL_TIMEOUT: Micros = 60 * SECOND;
+
 /// A request from a node that has no link to this one.
 #[derive(Clone, Debug)]
 pub enum Call {
@@ -76,6 +84,11 @@ pub enum Call {
         node: NodeId,
         /// The caller's map.
         map: Box<ClusterMap>,
+    },
+    /// A removed node has stopped serving, and some member may lack messages that it has accepted.
+    Left {
+        /// The caller's [`ClusterMap::link_id`].
+        cluster: u64,
     },
 }
 
@@ -121,6 +134,8 @@ pub enum Notice<W> {
     },
     /// To the meta shard's home: a map received from another node.
     Map(Box<ClusterMap>),
+    /// To worker 0: subscribers may lack messages of a removed node.
+    MessagesLost,
     /// To a caller.
     Answer(W, Answer),
     /// To the client that asked for a join token: whether it was registered.
@@ -384,8 +399,15 @@ impl<W> MembershipDriver<W> {
         map.version > self.map.version
     }
 
-    /// Applies a newer map that is on disk. Returns false if this node was removed.
-    pub fn on_map(&mut self, now: Micros, map: ClusterMap, notices: &mut Vec<Notice<W>>) -> bool {
+    /// Whether this node is missing from a newer map. It then leaves, and stores that map only
+    /// afterwards, so that a crash in between makes it leave again.
+    pub fn is_removed_by(&self, map: &ClusterMap) -> bool {
+        !map.nodes.contains_key(&self.node)
+    }
+
+    /// Applies a newer map that is on disk.
+    pub fn on_map(&mut self, now: Micros, map: ClusterMap, notices: &mut Vec<Notice<W>>) {
+        assert!(!self.is_removed_by(&map), "a removed node follows no map");
         // An address that changed in the map supersedes an announced one.
         let known = &self.map.nodes;
         let address = |member: &Member| member.peer_address.clone();
@@ -393,9 +415,6 @@ impl<W> MembershipDriver<W> {
             |node: &NodeId| map.nodes.get(node).map(address) != known.get(node).map(address);
         self.moved.retain(|node, _| !is_news(node));
         self.map = map;
-        if !self.map.nodes.contains_key(&self.node) {
-            return false;
-        }
         notices.push(Notice::Places);
         self.introduce(now, notices);
         for (node, who, until) in std::mem::take(&mut self.welcomed) {
@@ -405,7 +424,6 @@ impl<W> MembershipDriver<W> {
                 self.welcomed.push((node, who, until));
             }
         }
-        true
     }
 
     /// Handles the meta group's reply to [`Notice::Change`].
@@ -462,6 +480,11 @@ impl<W> MembershipDriver<W> {
             // The caller belongs to another cluster with the same CA.
             Call::Here(Here { cluster: Some(cluster), .. }) if cluster != self.link_id() => return,
             Call::Map { map, .. } if map.link_id() != self.link_id() => return,
+            Call::Left { cluster } if cluster != self.link_id() => return,
+            Call::Left { .. } => {
+                notices.push(Notice::MessagesLost);
+                Answer::Noted
+            }
             // The caller has just lost its link and will retry, or runs on a copied directory.
             Call::Here(Here { is_linked: true, .. }) => Answer::Elsewhere,
             Call::Here(here) => self.on_here(here, notices),

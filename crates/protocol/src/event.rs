@@ -223,6 +223,8 @@ pub enum Event<'a> {
         /// The reply in RESP.
         reply: Vec<u8>,
     },
+    /// A removed node has stopped with messages that it could not deliver. Sent to worker 0.
+    MessagesLost,
     /// The node fails its health probe, so sentinels should name another. Sent to worker 0.
     Unfit,
     /// The process is larger than its `memory` setting allows. This repeats while it is.

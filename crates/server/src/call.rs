@@ -5,6 +5,7 @@
 //! here    a node announces its peer address, and learns whether it was removed
 //! map     a node sends the cluster map to a peer whose map is out of date
 //! get map a rolled-back node asks for the current cluster map
+//! left    a removed node reports that it could not deliver all of its messages
 //!
 //! call, answer   length u32 │ kind u8 │ …, as below
 //! ```
@@ -80,6 +81,8 @@ pub(crate) enum Call {
         /// The caller.
         node: NodeId,
     },
+    /// See [`quorate_drivers::membership::Call::Left`]. Sent from level 17 on.
+    Left { node: NodeId, cluster: u64 },
 }
 
 /// The response to a [`Call`].
@@ -111,7 +114,10 @@ impl Call {
     fn caller(&self) -> Option<NodeId> {
         match self {
             Self::Join { .. } => None,
-            Self::Here { node, .. } | Self::Map { node, .. } | Self::GetMap { node } => Some(*node),
+            Self::Here { node, .. }
+            | Self::Map { node, .. }
+            | Self::GetMap { node }
+            | Self::Left { node, .. } => Some(*node),
         }
     }
 
@@ -150,6 +156,11 @@ impl Call {
                 body.push(4);
                 put_varint(&mut body, *node);
             }
+            Self::Left { node, cluster } => {
+                body.push(5);
+                put_varint(&mut body, *node);
+                put_varint(&mut body, *cluster);
+            }
         }
         body
     }
@@ -175,6 +186,7 @@ impl Call {
                 map: Box::new(ClusterMap::decode(reader.bytes()?)?),
             },
             4 => Self::GetMap { node: reader.varint()? },
+            5 => Self::Left { node: reader.varint()?, cluster: reader.varint()? },
             _ => return None,
         })
     }

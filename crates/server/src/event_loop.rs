@@ -260,7 +260,8 @@ impl Shared {
                 self.deadline.notify_one();
             }
             if self.ended.get() {
-                return;
+                let has_delivered = self.worker.borrow().has_delivered_messages();
+                return self.ask_membership(membership::Request::Stopped { has_delivered });
             }
             self.outlets.stopped[usize::from(self.id)].store(stopped, Ordering::SeqCst);
             if stopped && self.outlets.stopped.iter().all(|s| s.load(Ordering::SeqCst)) {
@@ -545,6 +546,7 @@ impl Shared {
             }
             Input::DiskFree(bytes) => self.step(Event::DiskFree { bytes }),
             Input::MemoryExcess(bytes) => self.step(Event::MemoryExcess { bytes }),
+            Input::MessagesLost => self.step(Event::MessagesLost),
             Input::Unfit => self.step(Event::Unfit),
             Input::TurnedAway(by) => self.step(Event::TurnedAway { by }),
             Input::ReserveUsed(used) => self.step(Event::ReserveUsed { used }),

@@ -58,6 +58,8 @@ pub(crate) enum Input {
     },
     /// A peer has rejected this process.
     TurnedAway(NodeId),
+    /// A removed node could not deliver all of its messages.
+    MessagesLost,
     /// The node fails its health probe.
     Unfit,
     MemoryExcess(u64),

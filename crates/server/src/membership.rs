@@ -102,8 +102,10 @@ pub(crate) enum Request {
     Call { call: Call, answer: oneshot::Sender<Answer> },
     /// An empty node looks for its cluster.
     Probe { probe: probe::Probe, answer: oneshot::Sender<Vec<u8>> },
-    /// Another node says that this one was removed.
-    Removed,
+    /// The node at this address says that this one was removed.
+    Removed { by: String },
+    /// A worker has stopped. See [`quorate_node::Worker::has_delivered_messages`].
+    Stopped { has_delivered: bool },
     /// Requests the current cluster map.
     GetMap(Sender<ClusterMap>),
 }
@@ -290,7 +292,13 @@ impl MembershipThread {
                     standing,
                 ));
             }
-            Request::Removed => self.leave(),
+            Request::Removed { by } => {
+                if let State::Member(member) = &self.state {
+                    self.leave(member, member.driver.map(), Some(by));
+                }
+            }
+            // Only a removed node waits for its workers.
+            Request::Stopped { .. } => {}
             Request::GetMap(sender) => {
                 if let State::Member(member) = &self.state {
                     // The caller is blocked on the receiver.
@@ -556,6 +564,7 @@ impl MembershipThread {
                 inboxes.send(home(map.meta, inboxes.len()), Input::Change { ticket, change });
             }
             Notice::Map(map) => inboxes.send(home(map.meta, inboxes.len()), Input::Map(map)),
+            Notice::MessagesLost => inboxes.send(0, Input::MessagesLost),
             Notice::Token(Waiting::Prober, _) => {}
             Notice::Places => {
                 drop(member.roster.send_replace(usable_places(&member.driver, &member.former)));
@@ -691,6 +700,12 @@ impl MembershipThread {
     }
 
     fn on_map(&mut self, map: &ClusterMap) {
+        if let State::Member(member) = &self.state
+            && member.driver.is_news(map)
+            && member.driver.is_removed_by(map)
+        {
+            self.leave(member, map, None);
+        }
         let State::Member(member) = &mut self.state else { return };
         if !member.driver.is_news(map) {
             return;
@@ -701,9 +716,7 @@ impl MembershipThread {
         if let Err(why) = region::check(map, member.driver.node(), &self.config.region) {
             region::stop(&why);
         }
-        if !self.drive(|driver, now, notices| driver.on_map(now, map.clone(), notices)) {
-            self.leave();
-        }
+        self.drive(|driver, now, notices| driver.on_map(now, map.clone(), notices));
         self.note_level(map.level);
     }
 
@@ -724,6 +737,9 @@ impl MembershipThread {
             }
             Call::Map { node, map } => {
                 (membership::Call::Map { node, map }, Waiting::Caller(answer))
+            }
+            Call::Left { cluster, .. } => {
+                (membership::Call::Left { cluster }, Waiting::Caller(answer))
             }
             Call::GetMap { node } => {
                 if let State::Member(member) = &self.state

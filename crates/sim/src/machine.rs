@@ -64,6 +64,8 @@ pub(crate) enum Input {
     Shutdown,
     /// A request to change the cluster map.
     Change(u64, Box<Change>),
+    /// A removed node could not deliver all of its messages.
+    MessagesLost,
     /// A cluster map from another node.
     Map(Box<ClusterMap>),
     /// A read-ahead has completed.

@@ -39,6 +39,7 @@ mod links;
 mod members;
 mod promptness;
 mod recovery;
+mod removal;
 mod residency;
 mod rot;
 mod rotation;
@@ -145,6 +146,12 @@ pub(crate) enum What {
         node: usize,
         life: u32,
     },
+    /// Let a removed node exit, if it is ready.
+    Leave {
+        node: usize,
+        life: u32,
+        since: Micros,
+    },
     Byzantine {
         node: usize,
         life: u32,
@@ -164,6 +171,7 @@ impl What {
             | Self::Journal { node, .. }
             | Self::Store { node, .. }
             | Self::Membership { node, .. }
+            | Self::Leave { node, .. }
             | Self::Byzantine { node, .. }
             | Self::Dial { node, .. }
             | Self::CheckLink { node, .. }
@@ -340,6 +348,9 @@ impl World {
             What::Membership { node, life } if self.lives(node, life) => {
                 self.tick_membership(node);
             }
+            What::Leave { node, life, since } if self.lives(node, life) => {
+                self.continue_leaving(node, since);
+            }
             What::Byzantine { node, life, due } if self.lives(node, life) => {
                 self.on_byzantine_due(node, due);
             }
@@ -349,6 +360,7 @@ impl World {
             | What::Mail { .. }
             | What::Journal { .. }
             | What::Store { .. }
+            | What::Leave { .. }
             | What::Membership { .. } => {}
             What::Start { node } => self.start(node),
             What::Dial { node, peer } => self.dial(node, peer),

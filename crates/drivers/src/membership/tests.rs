@@ -70,7 +70,8 @@ fn a_newcomer_is_welcome_when_the_map_names_it() {
     assert!(node.reply(1, b":3\r\n").is_empty(), "the map does not list the node yet");
     let mut notices = Vec::new();
     let next = map(0, 3, &[(1, 11), (2, 12), (3, 13)]);
-    assert!(node.driver.is_news(&next) && node.driver.on_map(node.now, next, &mut notices));
+    assert!(node.driver.is_news(&next) && !node.driver.is_removed_by(&next));
+    node.driver.on_map(node.now, next, &mut notices);
     assert!(matches!(notices[1], Notice::Answer("newcomer", Answer::Welcome(3))), "{notices:?}");
     assert_eq!(node.driver.next_at(), None);
 }
@@ -185,4 +186,16 @@ fn only_removed_or_abandoned_nodes_are_left_behind() {
     assert!(!is_left_behind(5, &before, &was_away));
     // The caller has merely missed that another node was forgotten.
     assert!(!is_left_behind(4, &before, &map(1, 5, &[(1, 11), (4, 14)])));
+}
+
+#[test]
+fn only_a_node_of_this_cluster_can_report_lost_messages() {
+    let mut node = Node::new();
+    let cluster = node.driver.link_id();
+    assert!(node.call(Call::Left { cluster: cluster + 1 }, "stranger").is_empty());
+    let notices = node.call(Call::Left { cluster }, "removed");
+    assert!(matches!(
+        notices[..],
+        [Notice::MessagesLost, Notice::Answer("removed", Answer::Noted)]
+    ));
 }

@@ -8,6 +8,7 @@ use quorate_node_control::host::ControlHost;
 use quorate_node_control::rollout::Sequel;
 use quorate_node_router::transactions::recovery::settle_after_definitions;
 use quorate_node_session::byzantine::search::on_swapped;
+use quorate_node_session::clients::outage;
 use quorate_node_session::databases::handler::{follow_numbers, tick_databases};
 use quorate_node_session::definitions::{follow_map_functions, reply_to_change};
 use quorate_node_session::notify::pubsub::end_forbidden_subscriptions;
@@ -44,6 +45,8 @@ impl ControlHost for AllLayers {
             follow_numbers(worker, worker.cx.databases.numbers);
         }
         tick_databases(worker);
+        // A new member may never be linked.
+        outage::watch_missing_links(worker);
     }
 
     fn on_space_restricted(worker: &mut WorkerState) {

@@ -31,9 +31,7 @@ pub fn on_connected(
     if conn.redirects == Redirects::Never && inside_seed(worker, &conn).is_some() {
         conn.correction = Correction::Never;
     }
-    if outage::lacks_links(worker) {
-        outage::watch(worker);
-    }
+    outage::watch_missing_links(worker);
     authenticator(&mut worker.cx).log_out(&mut conn);
     conn.selected = worker.cx.databases.database(0);
     let client = Client { decoder: quorate_resp::Decoder::new(), conn };

@@ -42,7 +42,14 @@ pub fn watch(worker: &mut Stack<impl HasSessions>) {
     worker.sessions.outage.check_at.get_or_insert(worker.cx.turn.now.mono + CHECK_MS);
 }
 
-pub(crate) fn lacks_links(worker: &Stack<impl HasSessions>) -> bool {
+/// Starts the checks if a member is unreachable. A link that has never been up reports no failure.
+pub fn watch_missing_links(worker: &mut Stack<impl HasSessions>) {
+    if lacks_links(worker) {
+        watch(worker);
+    }
+}
+
+fn lacks_links(worker: &Stack<impl HasSessions>) -> bool {
     !worker.cx.links.nodes.iter().all(|node| worker.cx.links.reaches(*node))
 }
 

@@ -10,6 +10,7 @@
 //! | a leader steps down with uncommitted events | the same |
 //! | a node learns too late that events are enabled | the one that answered the change (`node-control/src/rollout/late_nodes.rs`) |
 //! | a process ends without [`Item::End`] | its peers, when it stays away, restarts or is removed |
+//! | a removed node accepts messages until it learns of its removal | that node, which tells a member before it exits (`server/src/membership/removal.rs`) |
 
 mod filter;
 pub mod holding;
@@ -128,8 +129,7 @@ pub(crate) fn publish(worker: &mut Stack<impl HasSessions>, item: impl FnOnce() 
 #[inline]
 pub fn flush(worker: &mut Stack<impl SessionHost>) {
     if let Some(gap) = worker.cx.events.take_gap() {
-        publish(worker, || Item::Gap(gap));
-        report_gap(worker, gap, Millis::MAX);
+        report_gap_everywhere(worker, gap);
     }
     holding::release(worker);
     let notifications = &mut worker.sessions.notifications;
@@ -153,6 +153,11 @@ pub fn end(worker: &mut Stack<impl HasSessions>) {
 /// Whether all reachable peers have the whole feed.
 pub fn is_delivered(worker: &Stack<impl HasSessions>) -> bool {
     worker.sessions.notifications.outgoing.is_delivered(&worker.cx.links)
+}
+
+/// Whether all members, reachable or not, have acknowledged the end of the feed.
+pub fn is_complete_everywhere(worker: &Stack<impl HasSessions>) -> bool {
+    worker.sessions.notifications.outgoing.is_complete_everywhere()
 }
 
 pub fn on_received(worker: &mut Stack<impl HasSessions>, from: NodeId, number: u64) {
@@ -233,10 +238,14 @@ fn deliver(worker: &mut Stack<impl SessionHost>, item: &Item, audience: Audience
     }
 }
 
+fn delivers_feeds_of(cx: &Context, node: NodeId) -> bool {
+    Address::of_feeds(node).worker(cx.config.workers) == Some(cx.id)
+}
+
 /// Handles a peer's description of itself.
 pub fn on_process(worker: &mut Stack<impl SessionHost>, node: NodeId, process: &ProcessAbout) {
     let cx = &worker.cx;
-    if Address::of_feeds(node).worker(cx.config.workers) != Some(cx.id) {
+    if !delivers_feeds_of(cx, node) {
         return;
     }
     let is_numbered = cx.links.supports(node, Feature::NumberedMessages, None) == Some(true)
@@ -258,6 +267,8 @@ pub fn on_peer_down(worker: &mut Stack<impl HasSessions>, node: NodeId) {
 /// Gives up on the feeds of nodes that stay away.
 pub(crate) fn check_absent(worker: &mut Stack<impl SessionHost>) {
     let (cx, incoming) = (&worker.cx, &mut worker.sessions.notifications.incoming);
+    let peers = cx.links.nodes.iter().filter(|node| **node != cx.links.node);
+    peers.filter(|node| delivers_feeds_of(cx, **node)).for_each(|node| incoming.expect(*node));
     if let Some(subscribed_by) = incoming.give_up(cx.turn.now.mono, &cx.links.nodes)
         && !cx.topology.has_older(&cx.links, Feature::NumberedMessages)
     {
@@ -272,6 +283,12 @@ fn on_remote_gap(worker: &mut Stack<impl SessionHost>, node: NodeId, gap: Gap, a
     {
         report_gap(worker, gap, Millis::MAX);
     }
+}
+
+/// Disconnects the subscribers that a gap concerns, on all nodes.
+pub fn report_gap_everywhere(worker: &mut Stack<impl SessionHost>, gap: Gap) {
+    publish(worker, || Item::Gap(gap));
+    report_gap(worker, gap, Millis::MAX);
 }
 
 pub(crate) fn report_gap(worker: &mut Stack<impl SessionHost>, gap: Gap, subscribed_by: Millis) {

@@ -2,6 +2,7 @@
 
 use crate::testing::cluster::Cluster;
 use crate::tests::layout::{check, cluster_of};
+use quorate_cluster::{Change, Member};
 use quorate_protocol::event::{Effect, Event};
 use quorate_protocol::ids::ConnId;
 
@@ -84,6 +85,35 @@ fn a_crash_disconnects_the_subscribers_of_other_nodes_and_a_clean_stop_does_not(
         assert_eq!(cluster.nodes[0].is_closed(client), !stays, "{is_clean} {gaps}");
         assert!(!cluster.nodes[0].is_closed(sentinel));
     }
+}
+
+#[test]
+fn the_removal_of_a_node_that_was_never_linked_disconnects_the_subscribers() {
+    let mut cluster = cluster_of(3, 2);
+    let [cut_off, linked] = [1, 2].map(|at| subscribe(&mut cluster, at, "news"));
+    cluster.cut(1, 3, true);
+    let gateway = cluster.join_as(0, 2, Member { weight: 0, ..Cluster::member(4) });
+    cluster.advance(1_000);
+    publish(&mut cluster, gateway, "last");
+    (0..2).for_each(|worker| cluster.nodes[gateway].turn(worker, vec![Event::Shutdown]));
+    cluster.advance(1_000);
+    assert!(!cluster.nodes[gateway].workers[1].has_delivered_messages());
+    cluster.crash(gateway);
+    cluster.advance(1_000);
+    assert!(!cluster.nodes[1].is_closed(cut_off));
+    assert_eq!(cluster.change(0, Change::Remove { node: "n4".into() }), ":0\r\n");
+    cluster.advance(1_000);
+    assert!(cluster.nodes[1].is_closed(cut_off));
+    assert_eq!(payloads(&mut cluster, 2, linked), "last");
+}
+
+#[test]
+fn the_lost_messages_of_a_removed_node_disconnect_the_subscribers_of_all_nodes() {
+    let mut cluster = cluster_of(3, 2);
+    let clients = [0, 1, 2].map(|at| (at, subscribe(&mut cluster, at, "news")));
+    cluster.nodes[0].turn(0, vec![Event::MessagesLost]);
+    cluster.advance(10);
+    assert!(clients.iter().all(|(at, client)| cluster.nodes[*at].is_closed(*client)));
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! Membership changes under a checked write load: nodes join a single node, drain and leave.
 
+use crate::support::client::Client;
 use crate::support::free_addresses;
 use crate::support::load::Load;
 use crate::support::members::{Place, Token, run, token, wait_until_empty, wait_until_healthy};
@@ -98,12 +99,55 @@ fn a_node_learns_later_that_it_was_removed() {
     assert!(run(&first, &["node", "drain", "b", "--wait"]).status.success());
     second.signal(Signal::STOP);
     eventually("nobody reaches it", || first.stderr().contains("with node 2 broke").then_some(()));
+    let mut before = subscribe(&first);
     eventually("it is forgotten", || {
         run(&first, &["node", "remove", "b"]).status.success().then_some(())
     });
+    wait_until_disconnected(&mut before);
+    // The node accepts messages until it learns of its removal.
+    let mut after = subscribe(&first);
     second.signal(Signal::CONT);
     let exit = second.wait();
     assert!(exit.status.success() && exit.stderr.contains("was removed from"), "{exit:?}");
+    wait_until_disconnected(&mut after);
+}
+
+#[test]
+fn a_running_node_delivers_its_messages_when_it_is_removed() {
+    let (_turn, place) = (alone(), Place::new());
+    let first = place.start("a", &["--workers", "1"]);
+    let token = token(&first, "");
+    for (name, workers) in [("b", "1"), ("c", "2")] {
+        let mut gateway = place.join(name, &token, &["--stateless", "--workers", workers]);
+        wait_until_healthy(&gateway);
+        let (mut subscriber, mut publisher) = (subscribe(&first), gateway.client());
+        let mut publish = move |number: &u64| {
+            let reply = publisher.try_call(&["PUBLISH", "news", &number.to_string()]);
+            reply.is_ok_and(|reply| !reply.is_error())
+        };
+        assert!(publish(&0));
+        let publishing = std::thread::spawn(move || (1..).take_while(publish).last());
+        eventually("it is removed", || {
+            run(&first, &["node", "remove", name]).status.success().then_some(())
+        });
+        assert!(gateway.wait().status.success());
+        for number in 0..=publishing.join().unwrap().unwrap_or(0) {
+            assert_eq!(subscriber.read().unwrap().items()[2].text(), number.to_string());
+        }
+        // A node looks for the gaps of absent nodes twice a second.
+        std::thread::sleep(Duration::from_secs(1));
+        assert_eq!(subscriber.line("PING").items()[0].text(), "pong");
+    }
+}
+
+fn subscribe(node: &Node) -> Client {
+    let mut client = node.client();
+    assert_eq!(client.line("SUBSCRIBE news").items()[0].text(), "subscribe");
+    client
+}
+
+fn wait_until_disconnected(subscriber: &mut Client) {
+    eventually("the subscriber is disconnected", || subscriber.try_call(&["PING"]).err());
 }
 
 #[test]

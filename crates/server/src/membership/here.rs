@@ -137,7 +137,7 @@ impl Here {
         }
         if matches!(answer, Some(Answer::Removed)) {
             // Sending fails only during shutdown.
-            let _ = self.membership.send(Request::Removed);
+            let _ = self.membership.send(Request::Removed { by: address.to_owned() });
         }
         answer
     }

@@ -1,24 +1,44 @@
 //! What a removed node does.
 //!
-//! It exits. With `--members`, its next start joins as a new node, because a StatefulSet keeps the volumes
-//! of the pods that it scales away. A container would be restarted at once, and so undo its removal.
-//! There the process stays, and serves nothing.
+//! It stops its workers, so that its last messages reach the subscribers of other nodes. If they do not,
+//! it tells a member, which disconnects all subscribers. That happens when a node is removed while it is
+//! unreachable: it accepts messages until it learns of that, but gets no new links.
+//!
+//! Then it exits. With `--members`, its next start joins as a new node, because a StatefulSet keeps the
+//! volumes of the pods that it scales away. A container would be restarted at once, and so undo its
+//! removal. There the process stays, and serves nothing.
 
-use super::{MembershipThread, State};
+use super::{Membership, MembershipThread, Request};
+use crate::call::{self, Answer, Call};
 use crate::config::Config;
 use crate::datadir::{DataDir, PREVIOUS};
 use crate::error::ServeError;
+use crate::inbox::Input;
 use crate::lobby::Lobby;
 use crate::restart::restart;
+use quorate_cluster::{ClusterMap, Feature};
+use quorate_drivers::membership::{LEAVE_TIMEOUT, LEFT_CALL_TIMEOUT};
+use std::time::{Duration, Instant};
 
 /// The file that makes the next process wait instead of joining.
 const JUST_REMOVED: &str = "just-removed";
 
+/// The pause after a member has not answered.
+const CALL_AGAIN: Duration = Duration::from_millis(100);
+
 impl MembershipThread {
-    /// Ends the process after this node's removal. Other nodes have its data.
-    pub(super) fn leave(&mut self) {
-        let State::Member(member) = &self.state else { return };
-        let mut belongs = member.belongs(member.driver.map());
+    /// Ends the process after this node's removal. Other nodes have its data. `map` is the newest known
+    /// one, and `informant` the address that has reported the removal.
+    pub(super) fn leave(&self, member: &Membership, map: &ClusterMap, informant: Option<String>) {
+        if !self.stop_workers()
+            && map.has(Feature::NumberedMessages)
+            && !self.report_lost_messages(member, informant)
+        {
+            tracing::warn!(
+                "no member can be reached, so their subscribers may lack this node's last messages"
+            );
+        }
+        let mut belongs = member.belongs(map);
         let was_replaced = belongs.map.lost().any(|it| it.directory == self.identity.node);
         belongs.map.nodes.remove(&belongs.node);
         let removed = format!("this node was removed from the cluster '{}'", belongs.map.name);
@@ -36,6 +56,41 @@ impl MembershipThread {
         tracing::info!("{said}");
         eprintln!("quorate: {said}");
         std::process::exit(0);
+    }
+
+    /// Stops serving clients. Returns whether every member has all messages that were published here.
+    fn stop_workers(&self) -> bool {
+        self.around.inboxes.send_all(|| Input::Shutdown);
+        let deadline = Instant::now() + Duration::from_micros(LEAVE_TIMEOUT);
+        let remaining = || deadline.checked_duration_since(Instant::now());
+        let requests = std::iter::from_fn(|| self.requests.recv_timeout(remaining()?).ok());
+        let reports = requests.filter_map(|request| match request {
+            Request::Stopped { has_delivered } => Some(has_delivered),
+            _ => None,
+        });
+        let workers = usize::from(self.around.inboxes.len());
+        reports.take(workers).filter(|has_delivered| *has_delivered).count() == workers
+    }
+
+    /// Calls one member after another, the likeliest first. Returns whether one has answered.
+    fn report_lost_messages(&self, member: &Membership, informant: Option<String>) -> bool {
+        let (node, cluster) = (member.driver.node(), member.driver.link_id());
+        let places = member.roster.borrow().clone();
+        let mut peers = Vec::from_iter(places.iter().filter(|(peer, _)| **peer != node));
+        peers.sort_by_key(|(peer, _)| !self.around.observed.is_linked(**peer));
+        let addresses = informant.iter().chain(peers.iter().flat_map(|(_, addresses)| *addresses));
+        let ask = |address| {
+            let left = Call::Left { node, cluster };
+            call::ask(call::connect(address).ok()?, member.tls.call().ok()?, &left).ok()
+        };
+        let deadline = Instant::now() + Duration::from_micros(LEFT_CALL_TIMEOUT);
+        for address in addresses.cycle().take_while(|_| Instant::now() < deadline) {
+            if ask(address) == Some(Answer::Noted) {
+                return true;
+            }
+            std::thread::sleep(CALL_AGAIN);
+        }
+        false
     }
 }
 

@@ -314,6 +314,10 @@ impl World {
             return Some(format!("not all nodes have joined: {:?}", growth.step));
         }
         let map = self.newest_map()?;
+        let is_gone = |node: &usize| !map.nodes.contains_key(&(*node as NodeId + 1));
+        if let Some(node) = self.running().into_iter().find(is_gone) {
+            return Some(format!("node {} was removed, and has not exited", node + 1));
+        }
         let holding = holding_in(map, &[]);
         let wanted = if holding.len() >= 3 { 3 } else { 1 };
         if map.level < LEVEL {

@@ -2,10 +2,9 @@
 //! meta group, updates the node's own entry, and answers nodes that have no link.
 
 use super::{What, World};
-use crate::machine::{End, Input};
+use crate::machine::Input;
 use crate::manual::Cue;
-use crate::queue::{Micros, SECOND};
-use crate::trace::NoteKind;
+use crate::queue::Micros;
 use quorate_base::ids::NodeId;
 use quorate_cluster::ClusterMap;
 use quorate_drivers::membership::{Answer, Call, Here, MembershipDriver, Notice};
@@ -48,6 +47,7 @@ impl World {
                 self.deliver(node, worker, Input::Change(ticket, change));
             }
             Notice::Map(map) => self.deliver(node, worker, Input::Map(map)),
+            Notice::MessagesLost => self.deliver(node, 0, Input::MessagesLost),
             Notice::Token(_, done) => {
                 self.on_token(done.is_ok());
                 self.cue(Cue::Token(done.is_ok()));
@@ -91,8 +91,9 @@ impl World {
     pub(crate) fn on_map(&mut self, node: usize, map: &ClusterMap) {
         let machine = &mut self.machines[node];
         let driver = machine.process.as_ref().and_then(|process| process.membership.as_ref());
-        if !driver.is_some_and(|driver| driver.is_news(map)) {
-            return;
+        let Some(driver) = driver.filter(|driver| driver.is_news(map)) else { return };
+        if driver.is_removed_by(map) {
+            return self.leave(node);
         }
         let old = machine.map.replace(map.clone());
         if !self.healed && old.is_some_and(|old| old.level < map.level) {
@@ -100,17 +101,7 @@ impl World {
         }
         self.check_trust();
         let map = map.clone();
-        if !self.drive_membership(node, |driver, now, notices| driver.on_map(now, map, notices)) {
-            self.leave(node);
-        }
-    }
-
-    /// Stops a removed node.
-    fn leave(&mut self, node: usize) {
-        let now = self.now;
-        self.trace.record(now, || NoteKind::Node { node, what: "removed from the cluster".into() });
-        self.machines[node].removed = true;
-        self.stop(node, End::Killed, SECOND);
+        self.drive_membership(node, |driver, now, notices| driver.on_map(now, map, notices));
     }
 
     /// Has every node announce its address to all running nodes, as it does to unlinked peers. This

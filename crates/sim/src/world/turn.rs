@@ -328,6 +328,7 @@ fn step(worker: &mut quorate_node::Worker, time: Time, input: Input, effects: &m
         Input::Shutdown => Event::Shutdown,
         Input::Change(ticket, change) => Event::Change { ticket, change },
         Input::Map(map) => Event::Map(map),
+        Input::MessagesLost => Event::MessagesLost,
         Input::TableOpened(shard, table) => Event::TableOpened { shard, table: Box::new(table) },
         Input::ReadAheadResult(stretch) => Event::ReadAheadResult(stretch),
     };
@@ -370,6 +371,7 @@ fn trace_input(trace: &mut crate::trace::Trace, input: &Input) {
         Input::Shutdown => trace.add([13]),
         Input::Change(ticket, _) => trace.add([16, *ticket]),
         Input::Map(map) => trace.add([21, map.version]),
+        Input::MessagesLost => trace.add([91]),
         Input::TableOpened(shard, _) => trace.add([18, u64::from(*shard)]),
         Input::ReadAheadResult(stretch) => trace.add([19, stretch.ticket]),
         Input::Ended(conn) => trace.add([22, conn.0]),

@@ -413,6 +413,15 @@ fn subscribers_get_every_message_or_are_disconnected() {
 
 #[test]
 #[ignore = "long"]
+fn messages_that_a_removed_node_accepts_are_not_lost_silently() {
+    let options = Options { load: Some("subscribers"), grows: true, ..Options::default() };
+    let outcome = run_seed(179903495216, &options);
+    assert_sound(&outcome);
+    assert!(outcome.stats.faults.contains_key("removed nodes that reported lost messages"));
+}
+
+#[test]
+#[ignore = "long"]
 fn a_contended_read_of_streams_with_entries_is_not_nil() {
     let options =
         Options { load: Some("feeds"), faults_us: 2 * SECOND, shrink_max: 0, ..Options::default() };

@@ -79,6 +79,11 @@ impl Incoming {
         due.map(|_| std::mem::take(&mut self.receipts)).unwrap_or_default()
     }
 
+    /// Records a member, which may publish although it has never been linked with this process.
+    pub(super) fn expect(&mut self, node: NodeId) {
+        self.senders.entry(node).or_default();
+    }
+
     /// Records a linked process. Returns whether an earlier one may have left messages undelivered.
     pub(super) fn on_process(&mut self, node: NodeId, new: &ProcessAbout) -> bool {
         let sender = self.senders.entry(node).or_default();

@@ -205,6 +205,10 @@ impl Outgoing {
         self.cursors.iter().all(|(node, it)| it.received == self.last || !links.is_up(*node))
     }
 
+    pub(super) fn is_complete_everywhere(&self) -> bool {
+        self.has_ended && self.cursors.values().all(|it| it.received == self.last)
+    }
+
     fn send(&mut self, cx: &mut Context) {
         self.has_work = false;
         self.cursors.retain(|node, _| cx.links.nodes.binary_search(node).is_ok());
