@@ -128,7 +128,10 @@ impl<'a> Planner<'a> {
             let others: Vec<&Node> =
                 staying.iter().copied().chain(self.nodes(&set.joining)).collect();
             let Some(node) = self.best(set, &others) else {
-                going.iter().for_each(|node| self.note_stuck(set, node));
+                // A node can take a new replica once its old one has left.
+                if !self.nodes(&set.leaving).any(|node| self.is_eligible(space, node)) {
+                    going.iter().for_each(|node| self.note_stuck(set, node));
+                }
                 return None;
             };
             if self.count(node.id).coming >= self.limits.copies_per_node_max {
@@ -198,11 +201,12 @@ impl<'a> Planner<'a> {
         self.state.nodes.iter().filter(move |node| {
             let has_one =
                 [&set.serving, &set.joining, &set.leaving].iter().any(|it| it.contains(&node.id));
-            !has_one
-                && node.weight > 0
-                && node.health == Health::Alive
-                && self.cause(space, node).is_none()
+            !has_one && self.is_eligible(space, node)
         })
+    }
+
+    fn is_eligible(&self, space: &Space, node: &Node) -> bool {
+        node.weight > 0 && node.health == Health::Alive && self.cause(space, node).is_none()
     }
 
     fn has_free_space(&self, set: &EventualShard, node: &Node) -> bool {
@@ -363,6 +367,19 @@ mod tests {
         state.spaces[0].replicas = 1;
         rest(&state, &mut sets);
         assert!(sets.iter().all(|set| set.serving == [1]));
+    }
+
+    #[test]
+    fn a_drain_is_not_stuck_while_the_only_target_gives_up_its_old_replica() {
+        let mut state = state(&["eu", "eu", "eu"], 2);
+        state.nodes[1].draining = true;
+        let mut set = EventualShard { serving: vec![1, 2], leaving: vec![3], ..Default::default() };
+        let plan = |set: &EventualShard| {
+            plan_eventual(&state, std::slice::from_ref(set), &Limits::default())
+        };
+        assert_eq!(plan(&set), EventualPlan::default());
+        set.leaving.clear();
+        assert_eq!(plan(&set).steps, [(0, EventualStep::Add(3))]);
     }
 
     /// Counts the regions and zones of these nodes.
