@@ -86,6 +86,9 @@ pub(crate) struct Slot {
     pub(crate) ticks: bool,
     /// The links reported to the worker as up, with their sessions.
     pub(crate) sessions: BTreeMap<NodeId, u64>,
+    /// When its last subscription reaches the other workers. Its output to clients waits for that:
+    /// the server performs effects in order, and a worker empties its inbox before it reads a command.
+    pub(crate) registered_at: Micros,
 }
 
 /// A running node.
@@ -450,6 +453,7 @@ impl Machine {
                 tick_at: None,
                 ticks: false,
                 sessions: BTreeMap::new(),
+                registered_at: 0,
             });
         }
         let knobs = &shape.knobs;

@@ -9,7 +9,7 @@ use crate::manual::Cue;
 use crate::queue::Micros;
 use crate::store;
 use crate::trace::{NoteKind, shorten};
-use quorate_node::{ConnId, Effect, Event, JournalRead, Time, WorkerId};
+use quorate_node::{ConnId, Effect, Event, JournalRead, Message, Time, WorkerId};
 use quorate_storage::journal::ReadPlan;
 
 /// The most inputs of one turn.
@@ -144,6 +144,7 @@ impl World {
             machine.rewrite(bytes);
         }
         let Some(process) = &mut machine.process else { return };
+        let output_at = now.max(process.slots[usize::from(worker)].registered_at);
         match effect {
             Effect::Send { conn, bytes } => {
                 let Some((client, _)) = process.conns.get(&conn).copied() else { return };
@@ -159,11 +160,11 @@ impl World {
                 if self.clients.is_at(client, conn) {
                     self.watch_replies(node, client, &bytes);
                 }
-                self.send_if_connected(client, conn, ToClient::Bytes(bytes));
+                self.send_if_connected(client, conn, ToClient::Bytes(bytes), output_at);
             }
             Effect::Close { conn } | Effect::CutOff { conn } => {
                 let Some((client, at)) = process.conns.remove(&conn) else { return };
-                self.send_if_connected(client, conn, ToClient::Closed);
+                self.send_if_connected(client, conn, ToClient::Closed, output_at);
                 self.deliver(node, at, Input::Disconnected(conn));
             }
             Effect::Persist(frame) => {
@@ -251,6 +252,7 @@ impl World {
                 }
             }
             Effect::Message { to, message } => {
+                let is_registration = matches!(*message, Message::Registered(_));
                 let input = Input::Message(worker, message);
                 let mail_us = self.shape.knobs.mail_us;
                 if mail_us == 0 {
@@ -258,6 +260,9 @@ impl World {
                 }
                 let delay = machine.prng.below(mail_us + 1);
                 let at = process.mail_arrival(worker, to, now + delay);
+                if is_registration {
+                    process.slots[usize::from(worker)].registered_at = at.max(output_at);
+                }
                 let input = Box::new(input);
                 self.queue.push(at, What::Mail { node, life, worker: to, input });
             }
@@ -276,9 +281,9 @@ impl World {
         self.queue.push(at, What::Mail { node, life: machine.life, worker: read.worker, input });
     }
 
-    fn send_if_connected(&mut self, client: usize, conn: ConnId, what: ToClient) {
+    fn send_if_connected(&mut self, client: usize, conn: ConnId, what: ToClient, at: Micros) {
         if self.is_manual() || self.clients.is_at(client, conn) {
-            self.send_to_client(client, conn, what, self.now);
+            self.send_to_client(client, conn, what, at);
         }
     }
 
@@ -380,7 +385,7 @@ fn trace_input(trace: &mut crate::trace::Trace, input: &Input) {
     }
 }
 
-fn message_kind(message: &quorate_node::Message) -> u64 {
+fn message_kind(message: &Message) -> u64 {
     use quorate_node::Message as M;
     match message {
         M::Forward(forwarded) => 100 + forwarded.reply_id.0,

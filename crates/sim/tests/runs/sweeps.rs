@@ -422,6 +422,13 @@ fn messages_that_a_removed_node_accepts_are_not_lost_silently() {
 
 #[test]
 #[ignore = "long"]
+fn a_subscription_is_confirmed_after_it_has_reached_the_other_workers() {
+    let options = Options { load: Some("subscribers"), grows: true, ..Options::default() };
+    assert_sound(&run_seed(179636919278, &options));
+}
+
+#[test]
+#[ignore = "long"]
 fn a_contended_read_of_streams_with_entries_is_not_nil() {
     let options =
         Options { load: Some("feeds"), faults_us: 2 * SECOND, shrink_max: 0, ..Options::default() };
