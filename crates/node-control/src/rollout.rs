@@ -7,6 +7,7 @@
 
 pub mod handler;
 mod late_nodes;
+mod unconfirmed_events;
 
 use late_nodes::LateNodes;
 use quorate_base::Millis;
@@ -16,6 +17,7 @@ use quorate_data::prepared::TransactionId;
 use quorate_protocol::ids::{ConnId, ReplyId, WorkerId};
 use quorate_protocol::message::Asker;
 use std::collections::{BTreeMap, BTreeSet};
+use unconfirmed_events::UnconfirmedEvents;
 
 /// How long a reply waits for the other nodes.
 /// At the bound: the client is answered, and those nodes follow later. If they miss keyspace events,
@@ -31,6 +33,7 @@ pub struct Rollouts {
     /// The version under which the oldest revoked command under way was admitted.
     draining: Option<Version>,
     late_nodes: LateNodes,
+    unconfirmed_events: UnconfirmedEvents,
 }
 
 /// What waits for the other nodes.
@@ -57,6 +60,7 @@ struct HeldReply {
 
 impl Rollouts {
     pub fn deadline(&self) -> Option<Millis> {
-        self.replies.iter().map(|reply| reply.until).chain(self.late_nodes.deadline()).min()
+        let others = [self.late_nodes.deadline(), self.unconfirmed_events.deadline()];
+        self.replies.iter().map(|reply| reply.until).chain(others.into_iter().flatten()).min()
     }
 }

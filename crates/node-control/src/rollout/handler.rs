@@ -25,6 +25,11 @@ pub fn begin(worker: &mut Stack<impl ControlHost>, sequel: Sequel, version: Vers
         let message = PeerMessage::AwaitVersion { worker: worker.cx.id, version };
         worker.cx.links.post_in_order(*node, Address::Worker(0), message);
     }
+    if worker.cx.links.nodes.len() > 1 {
+        let asker = Asker { node: worker.cx.links.node, worker: worker.cx.id, version };
+        worker.cx.turn.broadcast(&worker.cx.topology, &|| Message::AwaitVersion(asker));
+        on_confirmation_request(worker, asker);
+    }
     let links = &worker.cx.links;
     let is_skipped = |node: &NodeId| *node != links.node && !missing.contains_key(node);
     let skipped = links.nodes.iter().copied().filter(is_skipped).collect();
@@ -33,8 +38,13 @@ pub fn begin(worker: &mut Stack<impl ControlHost>, sequel: Sequel, version: Vers
     release_replies(worker);
 }
 
-/// Handles another node's request to confirm a version. Worker 0 receives and broadcasts it.
+/// Handles a request to confirm a version. Worker 0 receives and broadcasts those of other nodes.
 pub fn on_confirmation_request(worker: &mut Stack<impl HasControl>, asker: Asker) {
+    worker.control.rollouts.unconfirmed_events.on_request(asker.version);
+    if asker.node == worker.cx.links.node {
+        // The reply itself waits for this node's workers.
+        return;
+    }
     if worker.cx.id == 0 {
         worker.cx.turn.broadcast(&worker.cx.topology, &|| Message::AwaitVersion(asker));
     }
@@ -45,6 +55,7 @@ pub fn on_confirmation_request(worker: &mut Stack<impl HasControl>, asker: Asker
 /// Confirms the known versions, but none after `draining`.
 pub fn confirm_through(worker: &mut Stack<impl HasControl>, draining: Option<Version>) {
     worker.control.rollouts.draining = draining;
+    worker.control.rollouts.unconfirmed_events.update(&mut worker.cx);
     confirm_known(worker);
 }
 
@@ -116,6 +127,7 @@ pub fn tick(worker: &mut Stack<impl ControlHost>) {
 /// Runs before the feed of a stopping worker ends.
 pub fn on_stopping(worker: &mut Stack<impl HasControl>) {
     worker.control.rollouts.late_nodes.on_stopping(&mut worker.cx);
+    worker.control.rollouts.unconfirmed_events.update(&mut worker.cx);
 }
 
 /// Answers the clients that need not wait any longer.

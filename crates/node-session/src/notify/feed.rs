@@ -8,7 +8,7 @@
 //! |---|---|
 //! | the sender drops an item that a peer lacks | the sender, which sends [`Item::Gap`] in its place |
 //! | a leader steps down with uncommitted events | the same |
-//! | a node learns too late that events are enabled | the one that answered the change (`node-control/src/rollout/late_nodes.rs`) |
+//! | a node learns too late that events are enabled | the one that answered the change (`node-control/src/rollout/late_nodes.rs`), or else that node itself |
 //! | a process ends without [`Item::End`] | its peers, when it stays away, restarts or is removed |
 //! | a removed node accepts messages until it learns of its removal | that node, which tells a member before it exits (`server/src/membership/removal.rs`) |
 

@@ -262,6 +262,47 @@ fn subscribers_are_disconnected_if_a_node_learns_of_events_after_the_reply() {
 }
 
 #[test]
+fn a_late_node_disconnects_subscribers_itself_if_the_answering_node_has_restarted() {
+    let mut it = Lagging::new();
+    let third = 3 - it.keeper - it.late;
+    it.cluster.cut(it.keeper, it.late, true);
+    it.cluster.advance(10);
+    it.change(ALL);
+    it.stop(it.keeper);
+    it.cluster.isolate(it.late, true);
+    it.cluster.advance(1_000);
+    it.cluster.crash(it.keeper);
+    it.cluster.restart(it.keeper);
+    it.cluster.advance(7_000);
+    let listener = it.cluster.nodes[third].client();
+    it.cluster.wait(third, listener, "PSUBSCRIBE __keyevent*", 1_000);
+    it.cluster.isolate(it.late, false);
+    it.cluster.advance(2_000);
+    assert!(!it.cluster.nodes[third].is_closed(listener), "the answering node may still ask");
+    it.cluster.advance(5_000);
+    assert!(it.cluster.nodes[third].is_closed(listener));
+}
+
+#[test]
+fn subscribers_stay_if_events_are_enabled_in_time_and_a_node_restarts() {
+    let mut it = Lagging::new();
+    it.change(ALL);
+    it.cluster.advance(5_000);
+    assert_eq!(it.disconnected(), [false; 3]);
+    let third = 3 - it.keeper - it.late;
+    it.stop(third);
+    it.cluster.advance(1_000);
+    it.cluster.crash(third);
+    it.write();
+    it.cluster.restart(third);
+    for _ in 0..50 {
+        it.write();
+        it.cluster.advance(100);
+    }
+    assert!(!it.disconnected()[it.keeper] && !it.disconnected()[it.late]);
+}
+
+#[test]
 fn subscribers_stay_if_a_late_node_has_missed_no_events() {
     let mut it = Lagging::new();
     it.change(ALL);
