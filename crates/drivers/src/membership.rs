@@ -56,9 +56,9 @@ const CONFIRM_AGAIN: Micros = SECOND;
 /// At the bound: rejected.
 const ASKED_MAX: usize = 256;
 
-/// How long a removed node waits for the members to acknowledge its last messages.
-/// At the bound: it sends [`Call::Left`].
-pub const LEAVE_TIMEOUT: Micros = 2 * SECOND;
+/// How long a removed node waits for its workers to stop, which exceeds their own timeouts.
+/// At the bound: it goes on as if its last messages were lost.
+pub const LEAVE_TIMEOUT: Micros = 15 * SECOND;
 
 /// How long a removed node tries to reach a member with [`Call::Left`].
 /// At the bound: it exits with a warning.

@@ -27,11 +27,13 @@ use crate::datadir::DataDir;
 use crate::error::ServeError;
 use crate::identity_files::STARTS;
 use crate::lobby::Lobby;
+use crate::membership::UNREPORTED;
 use crate::observed::Observed;
 use crate::tls::Tls;
 use former::FormerAddresses;
 use inquiry::Inquirer;
 use quorate_base::ids::NodeId;
+use quorate_cluster::Feature;
 use rejection::Rivals;
 use responder::Responder;
 use rules::{Decision, Evidence, Listed, Occupant};
@@ -108,7 +110,13 @@ pub(crate) fn admit(
         }
         match evidence.decide(began.elapsed()) {
             Decision::Run => break,
-            Decision::Rejoin => return Ok(None),
+            Decision::Rejoin => {
+                // An earlier process may have accepted messages after the removal.
+                if map.has(Feature::NumberedMessages) && !inquirer.report_left(&evidence.listed) {
+                    tracing::warn!("{UNREPORTED}");
+                }
+                return Ok(None);
+            }
             Decision::Wait(why) => lobby.wait(&why.to_string()),
             Decision::Reject(proof) => rejection::record(&dir.path, proof)?,
         }

@@ -36,6 +36,7 @@ use quorate_base::hex::{hex, unhex};
 use quorate_client::os::random;
 use quorate_node::ReplyId;
 use quorate_resp::ErrorCode;
+pub(crate) use removal::UNREPORTED;
 
 use crate::admission::Admitted;
 use crate::admission::former::FormerAddresses;
@@ -294,7 +295,7 @@ impl MembershipThread {
             }
             Request::Removed { by } => {
                 if let State::Member(member) = &self.state {
-                    self.leave(member, member.driver.map(), Some(by));
+                    self.leave(member, member.driver.map(), Some(&by));
                 }
             }
             // Only a removed node waits for its workers.

@@ -88,23 +88,26 @@ fn a_crash_disconnects_the_subscribers_of_other_nodes_and_a_clean_stop_does_not(
 }
 
 #[test]
-fn the_removal_of_a_node_that_was_never_linked_disconnects_the_subscribers() {
-    let mut cluster = cluster_of(3, 2);
-    let [cut_off, linked] = [1, 2].map(|at| subscribe(&mut cluster, at, "news"));
-    cluster.cut(1, 3, true);
-    let gateway = cluster.join_as(0, 2, Member { weight: 0, ..Cluster::member(4) });
-    cluster.advance(1_000);
-    publish(&mut cluster, gateway, "last");
-    (0..2).for_each(|worker| cluster.nodes[gateway].turn(worker, vec![Event::Shutdown]));
-    cluster.advance(1_000);
-    assert!(!cluster.nodes[gateway].workers[1].has_delivered_messages());
-    cluster.crash(gateway);
-    cluster.advance(1_000);
-    assert!(!cluster.nodes[1].is_closed(cut_off));
-    assert_eq!(cluster.change(0, Change::Remove { node: "n4".into() }), ":0\r\n");
-    cluster.advance(1_000);
-    assert!(cluster.nodes[1].is_closed(cut_off));
-    assert_eq!(payloads(&mut cluster, 2, linked), "last");
+fn a_removal_disconnects_subscribers_unless_their_node_has_just_seen_a_clean_stop() {
+    for (stopped_ms, stays) in [(1_000, true), (6_000, false)] {
+        let mut cluster = cluster_of(3, 2);
+        let [never_linked, linked] = [1, 2].map(|at| subscribe(&mut cluster, at, "news"));
+        cluster.cut(1, 3, true);
+        let gateway = cluster.join_as(0, 2, Member { weight: 0, ..Cluster::member(4) });
+        cluster.advance(1_000);
+        publish(&mut cluster, gateway, "last");
+        (0..2).for_each(|worker| cluster.nodes[gateway].turn(worker, vec![Event::Shutdown]));
+        cluster.advance(1_000);
+        assert!(!cluster.nodes[gateway].workers[1].has_delivered_messages());
+        cluster.crash(gateway);
+        cluster.advance(stopped_ms);
+        assert_eq!(payloads(&mut cluster, 1, never_linked), "");
+        assert_eq!(payloads(&mut cluster, 2, linked), "last");
+        assert_eq!(cluster.change(0, Change::Remove { node: "n4".into() }), ":0\r\n");
+        cluster.advance(1_000);
+        assert!(cluster.nodes[1].is_closed(never_linked));
+        assert_eq!(cluster.nodes[2].is_closed(linked), !stays);
+    }
 }
 
 #[test]

@@ -1,9 +1,11 @@
 //! Membership changes under a checked write load: nodes join a single node, drain and leave.
 
-use crate::support::client::Client;
 use crate::support::free_addresses;
 use crate::support::load::Load;
-use crate::support::members::{Place, Token, run, token, wait_until_empty, wait_until_healthy};
+use crate::support::members::{
+    Place, Token, run, subscribe, token, wait_until_disconnected, wait_until_empty,
+    wait_until_healthy,
+};
 use crate::support::node::run_to_end;
 use crate::support::{Node, alone, certificates, eventually, free_address, seed};
 use rustix::process::Signal;
@@ -138,16 +140,6 @@ fn a_running_node_delivers_its_messages_when_it_is_removed() {
         std::thread::sleep(Duration::from_secs(1));
         assert_eq!(subscriber.line("PING").items()[0].text(), "pong");
     }
-}
-
-fn subscribe(node: &Node) -> Client {
-    let mut client = node.client();
-    assert_eq!(client.line("SUBSCRIBE news").items()[0].text(), "subscribe");
-    client
-}
-
-fn wait_until_disconnected(subscriber: &mut Client) {
-    eventually("the subscriber is disconnected", || subscriber.try_call(&["PING"]).err());
 }
 
 #[test]

@@ -1,6 +1,8 @@
 //! Which process may act as a member: copies, divided lists, moved, removed and unused nodes.
 
-use crate::support::members::{Place, output, run, token, wait_for, wait_until_healthy};
+use crate::support::members::{
+    Place, output, run, subscribe, token, wait_for, wait_until_disconnected, wait_until_healthy,
+};
 use crate::support::node::{Launch, quorate, run_to_end};
 use crate::support::{
     Client, Node, TIMEOUT, alone, eventually, free_address, free_addresses, http,
@@ -196,7 +198,7 @@ fn a_removed_node_joins_again_on_its_old_volume_but_not_by_itself() {
     let mut launch = set.launch(3);
     launch.env.push(("KUBERNETES_SERVICE_HOST", "unused".into()));
     let mut pod = Node::launch(free_address(), launch);
-    for is_running in [true, false] {
+    for (is_running, rotates) in [(true, false), (false, false), (false, true)] {
         wait_for(&nodes[0], "status", "healthy: 4 nodes");
         assert!(run(&nodes[0], &["node", "drain", "n3", "--wait"]).status.success());
         if !is_running {
@@ -208,11 +210,16 @@ fn a_removed_node_joins_again_on_its_old_volume_but_not_by_itself() {
         if is_running {
             pod.wait_for_refusal("was removed");
             assert!(pod.terminate().status.success());
-        } else {
+        } else if rotates {
             assert!(output(&nodes[0], "cluster rotate-ca").contains("cluster secret still admits"));
         }
+        let mut subscriber = subscribe(&nodes[1]);
         pod.start_again();
         expect(&pod, "GET settled", "1");
+        if !is_running && !rotates {
+            // The node cannot know whether its last process accepted messages after the removal.
+            wait_until_disconnected(&mut subscriber);
+        }
     }
 }
 

@@ -182,9 +182,15 @@ impl Inquirer {
         }
     }
 
+    /// Sends [`Call::Left`] to a member that knows of this node's removal. Returns whether one answered.
+    pub(super) fn report_left(&self, listed: &[(String, Listed)]) -> bool {
+        let left = Call::Left { node: self.node, cluster: self.cluster };
+        let mut removers = listed.iter().filter(|(_, listed)| *listed == Listed::Remover);
+        removers.any(|(address, _)| self.ask(address, &left).is_ok())
+    }
+
     /// Announces no address, so the member does not dial this process.
     fn call(&self, address: &str) -> io::Result<Answer> {
-        let tls = self.tls.as_ref().expect("a cluster with a map has TLS");
         let here = Call::Here {
             node: self.node,
             address: String::new(),
@@ -192,7 +198,12 @@ impl Inquirer {
             directory: Some(self.directory),
             knows_elsewhere: true,
         };
-        call::ask(call::connect(address)?, tls.call().map_err(io::Error::other)?, &here)
+        self.ask(address, &here)
+    }
+
+    fn ask(&self, address: &str, call: &Call) -> io::Result<Answer> {
+        let tls = self.tls.as_ref().expect("a cluster with a map has TLS");
+        call::ask(call::connect(address)?, tls.call().map_err(io::Error::other)?, call)
     }
 }
 

@@ -23,20 +23,22 @@ use std::time::{Duration, Instant};
 /// The file that makes the next process wait instead of joining.
 const JUST_REMOVED: &str = "just-removed";
 
+/// The warning when no member has answered [`Call::Left`].
+pub(crate) const UNREPORTED: &str =
+    "no member has answered this removed node, so their subscribers may lack its last messages";
+
 /// The pause after a member has not answered.
 const CALL_AGAIN: Duration = Duration::from_millis(100);
 
 impl MembershipThread {
     /// Ends the process after this node's removal. Other nodes have its data. `map` is the newest known
     /// one, and `informant` the address that has reported the removal.
-    pub(super) fn leave(&self, member: &Membership, map: &ClusterMap, informant: Option<String>) {
+    pub(super) fn leave(&self, member: &Membership, map: &ClusterMap, informant: Option<&str>) {
         if !self.stop_workers()
             && map.has(Feature::NumberedMessages)
             && !self.report_lost_messages(member, informant)
         {
-            tracing::warn!(
-                "no member can be reached, so their subscribers may lack this node's last messages"
-            );
+            tracing::warn!("{UNREPORTED}");
         }
         let mut belongs = member.belongs(map);
         let was_replaced = belongs.map.lost().any(|it| it.directory == self.identity.node);
@@ -73,12 +75,13 @@ impl MembershipThread {
     }
 
     /// Calls one member after another, the likeliest first. Returns whether one has answered.
-    fn report_lost_messages(&self, member: &Membership, informant: Option<String>) -> bool {
+    fn report_lost_messages(&self, member: &Membership, informant: Option<&str>) -> bool {
         let (node, cluster) = (member.driver.node(), member.driver.link_id());
         let places = member.roster.borrow().clone();
         let mut peers = Vec::from_iter(places.iter().filter(|(peer, _)| **peer != node));
         peers.sort_by_key(|(peer, _)| !self.around.observed.is_linked(**peer));
-        let addresses = informant.iter().chain(peers.iter().flat_map(|(_, addresses)| *addresses));
+        let known = peers.iter().flat_map(|(_, addresses)| *addresses).map(String::as_str);
+        let addresses = informant.into_iter().chain(known);
         let ask = |address| {
             let left = Call::Left { node, cluster };
             call::ask(call::connect(address).ok()?, member.tls.call().ok()?, &left).ok()

@@ -4,8 +4,9 @@ use super::{What, World};
 use crate::machine::{End, Input};
 use crate::queue::{MILLISECOND, Micros, SECOND};
 use crate::trace::NoteKind;
-use quorate_cluster::Feature;
+use quorate_cluster::{ClusterMap, Feature};
 use quorate_drivers::membership::{Call, LEAVE_TIMEOUT, LEFT_CALL_TIMEOUT};
+use quorate_node::Worker;
 
 /// How often a removed node checks whether it may exit.
 const CHECK: Micros = 10 * MILLISECOND;
@@ -27,8 +28,8 @@ impl World {
         let machine = &self.machines[node];
         let Some(process) = &machine.process else { return };
         let workers = || process.slots.iter().map(|slot| &slot.worker);
-        let is_stopped = workers().all(|worker| worker.is_stopped());
-        let has_delivered = is_stopped && workers().all(|worker| worker.has_delivered_messages());
+        let is_stopped = workers().all(Worker::is_stopped);
+        let has_delivered = is_stopped && workers().all(Worker::has_delivered_messages);
         let (life, waited) = (machine.life, self.now - since);
         if (is_stopped || waited >= LEAVE_TIMEOUT)
             && (has_delivered || self.report_lost_messages(node) || waited >= LEFT_CALL_TIMEOUT)
@@ -43,7 +44,7 @@ impl World {
     /// Calls a member, if the feature level allows that. Returns false if none can be reached.
     fn report_lost_messages(&mut self, node: usize) -> bool {
         let map = self.machines[node].map.as_ref().filter(|it| it.has(Feature::NumberedMessages));
-        let Some(cluster) = map.map(|map| map.link_id()) else { return true };
+        let Some(cluster) = map.map(ClusterMap::link_id) else { return true };
         let answers = |peer: &usize| {
             let machine = &self.machines[*peer];
             machine.process.as_ref().is_some_and(|process| process.membership.is_some())

@@ -42,8 +42,8 @@ struct Sender {
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 enum State {
     Linked,
-    /// It has delivered everything.
-    Stopped,
+    /// It has delivered everything, and closed its link at this time.
+    Stopped(Millis),
     AbsentSince(Millis),
     #[default]
     GivenUp,
@@ -87,7 +87,8 @@ impl Incoming {
     /// Records a linked process. Returns whether an earlier one may have left messages undelivered.
     pub(super) fn on_process(&mut self, node: NodeId, new: &ProcessAbout) -> bool {
         let sender = self.senders.entry(node).or_default();
-        let has_stopped = std::mem::replace(&mut sender.state, State::Linked) == State::Stopped;
+        let before = std::mem::replace(&mut sender.state, State::Linked);
+        let has_stopped = matches!(before, State::Stopped(_));
         match sender.process.replace(*new) {
             // An older release makes no promise.
             Some(old) if old.started_us == 0 => false,
@@ -124,7 +125,7 @@ impl Incoming {
         sender.was_down = true;
         let has_stopped = Some(std::mem::take(&mut sender.ended).len()) == sender.workers;
         if sender.state == State::Linked {
-            sender.state = if has_stopped { State::Stopped } else { State::AbsentSince(now) };
+            sender.state = if has_stopped { State::Stopped(now) } else { State::AbsentSince(now) };
         }
     }
 
@@ -133,7 +134,10 @@ impl Incoming {
         let mut subscribed_by = None;
         self.senders.retain(|node, sender| {
             let stays = sender.state == State::Linked || members.contains(node);
-            if !stays && sender.state != State::Stopped {
+            // A node that stopped earlier may have restarted since, without a link.
+            let has_just_stopped =
+                matches!(sender.state, State::Stopped(at) if now < at + ABSENCE_MS);
+            if !stays && !has_just_stopped {
                 subscribed_by = Some(now);
             } else if let State::AbsentSince(since) = sender.state
                 && now >= since + ABSENCE_MS

@@ -1,8 +1,9 @@
 //! Nodes that join a cluster, as processes.
 
+use super::client::Client;
 use super::free_addresses;
 use crate::support::node::quorate;
-use crate::support::{Node, TIMEOUT};
+use crate::support::{Node, TIMEOUT, eventually};
 use std::path::PathBuf;
 use std::process::Output;
 use std::time::{Duration, Instant};
@@ -99,4 +100,15 @@ pub(crate) fn wait_until_empty(node: &Node) {
         assert!(start.elapsed() < 3 * TIMEOUT, "the node at {} is not emptied", node.address);
         std::thread::sleep(Duration::from_millis(100));
     }
+}
+
+/// Connects a subscriber of the channel `news`.
+pub(crate) fn subscribe(node: &Node) -> Client {
+    let mut client = node.client();
+    assert_eq!(client.line("SUBSCRIBE news").items()[0].text(), "subscribe");
+    client
+}
+
+pub(crate) fn wait_until_disconnected(subscriber: &mut Client) {
+    eventually("the subscriber is disconnected", || subscriber.try_call(&["PING"]).err());
 }
