@@ -265,11 +265,9 @@ fn subscribers_are_disconnected_if_a_node_learns_of_events_after_the_reply() {
 fn a_late_node_disconnects_subscribers_itself_if_the_answering_node_has_restarted() {
     let mut it = Lagging::new();
     let third = 3 - it.keeper - it.late;
-    it.cluster.cut(it.keeper, it.late, true);
-    it.cluster.advance(10);
+    it.cluster.isolate(it.late, true);
     it.change(ALL);
     it.stop(it.keeper);
-    it.cluster.isolate(it.late, true);
     it.cluster.advance(1_000);
     it.cluster.crash(it.keeper);
     it.cluster.restart(it.keeper);
