@@ -34,6 +34,7 @@ impl MembershipThread {
     /// Ends the process after this node's removal. Other nodes have its data. `map` is the newest known
     /// one, and `informant` the address that has reported the removal.
     pub(super) fn leave(&self, member: &Membership, map: &ClusterMap, informant: Option<&str>) {
+        tracing::info!("this node is no longer a member: shutting down");
         if !self.stop_workers()
             && map.has(Feature::NumberedMessages)
             && !self.report_lost_messages(member, informant)

@@ -31,8 +31,9 @@ const VERIFY_MS: Millis = 1_000;
 /// A wake-up later than this means that this node was stalled.
 const LATE_MS: Millis = 50;
 
-/// Grace period in which a removed node keeps its link, to learn of its removal.
-const REMOVED_MS: Millis = 3_000;
+/// Grace period in which a removed node keeps its link: 3 s to learn of its removal, and 5 s for its
+/// workers to finish their commands.
+const REMOVED_MS: Millis = 8_000;
 
 /// Why a link failed or broke.
 #[derive(Debug, thiserror::Error)]
