@@ -31,6 +31,8 @@ pub struct Events {
     pub are_tagged: bool,
     /// Whether the setting has had an effect yet, on a command or on the channels of an event.
     is_in_use: bool,
+    /// Commands have executed without a majority since this was last asked.
+    was_used_without_majority: bool,
     /// When more events were last enabled.
     enabled_at: Option<Millis>,
     /// The same, if the setting was in use by then.
@@ -93,6 +95,15 @@ impl Events {
     #[inline]
     pub fn note_use(&mut self) {
         self.is_in_use = true;
+    }
+
+    /// Records that commands execute while this node may miss a change of the setting.
+    pub fn note_use_without_majority(&mut self) {
+        self.was_used_without_majority = true;
+    }
+
+    pub fn take_use_without_majority(&mut self) -> bool {
+        std::mem::take(&mut self.was_used_without_majority)
     }
 
     /// Returns until when this worker may have omitted events that are enabled now.

@@ -2,7 +2,7 @@
 
 use crate::testing::Node;
 use crate::testing::cluster::Cluster;
-use crate::tests::layout;
+use crate::tests::{eventual, layout};
 use quorate_cluster::config::Durability;
 use quorate_cluster::{Feature, LEVEL};
 use quorate_protocol::ids::ConnId;
@@ -279,6 +279,30 @@ fn a_late_node_disconnects_subscribers_itself_if_the_answering_node_has_restarte
     assert!(!it.cluster.nodes[third].is_closed(listener), "the answering node may still ask");
     it.cluster.advance(5_000);
     assert!(it.cluster.nodes[third].is_closed(listener));
+}
+
+#[test]
+fn a_node_that_has_written_while_cut_off_disconnects_subscribers_if_it_has_missed_a_change() {
+    for changes in [&[][..], &[ALL, "CONFIG SET notify-keyspace-events \"\""]] {
+        let mut cluster = eventual::three();
+        cluster.isolate(2, true);
+        cluster.advance(7_000);
+        for line in changes {
+            assert_eq!(eventual::ask(&mut cluster, 0, line), "+OK|");
+            eventual::at_once(&mut cluster, 2, "SET e:k v", "+OK|");
+            // The node forgets that the third one is late.
+            cluster.crash(0);
+            cluster.restart(0);
+            cluster.advance(3_000);
+        }
+        eventual::at_once(&mut cluster, 2, "SET e:k v", "+OK|");
+        cluster.advance(40_000);
+        let listener = cluster.nodes[1].client();
+        cluster.wait(1, listener, "PSUBSCRIBE __keyevent*", 1_000);
+        cluster.isolate(2, false);
+        cluster.advance(5_000);
+        assert_eq!(cluster.nodes[1].is_closed(listener), !changes.is_empty());
+    }
 }
 
 #[test]
