@@ -15,6 +15,7 @@
 //!          11 │ change of the users                  the same as 4, and a new user gets a serial number: more settings
 //!          12 │ change with a varint length …        a transaction's changes, all or none
 //!          13 │ 1, 2, 3 …                            the same, and a loaded library gets a serial number: more settings
+//!          14 │ setting │ value                       the same as 5, and the new value gets a serial number: more settings
 //! server   node │ port │ host                        numbers are varints
 //! ```
 
@@ -43,6 +44,7 @@ const CHECKED_SWAP: u8 = 10;
 const OF_NUMBERED_USERS: u8 = 11;
 const ALL: u8 = 12;
 const OF_NUMBERED_LIBRARIES: u8 = 13;
+const OF_NUMBERED_SETTINGS: u8 = 14;
 
 const RENUMBERED: &str = "TRYAGAIN another SWAPDB has renumbered this database during the search \
     for keys with a byzantine prefix; nothing was swapped";
@@ -75,8 +77,18 @@ const USER_NUMBER: &[u8] = b"user-number ";
 /// The same for loads of libraries.
 const LIBRARY_NUMBER: &[u8] = b"library-number ";
 
+/// With a setting's name appended, the setting that holds its [`value_number`].
+const VALUE_NUMBER: &[u8] = b"value-number ";
+
 /// With a byzantine space's name appended, the setting that holds its prefix if there is no cluster map.
 const RETAINED: &[u8] = b"byzantine ";
+
+/// Returns how often a [`Change::NumberedSetting`] has changed a setting. A node skips to the latest
+/// definitions, and this tells it whether it has missed a value.
+pub fn value_number(settings: &SharedSettings, name: &[u8]) -> u64 {
+    let number = settings.get(&[VALUE_NUMBER, name].concat());
+    number.and_then(|it| Reader::new(it).varint()).unwrap_or(0)
+}
 
 /// The source of a cluster's writes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -173,6 +185,8 @@ pub enum Change {
     All(Vec<Self>),
     /// Sets a setting's value.
     Setting(Vec<u8>, Vec<u8>),
+    /// The same, and a different value gets the next [`value_number`].
+    NumberedSetting(Vec<u8>, Vec<u8>),
     /// Swaps the numbers of two databases immediately.
     SwapDatabases(u8, u8),
     /// Two databases are to be swapped once all nodes have paused them.
@@ -209,11 +223,12 @@ impl Definitions {
         Reader::new(self.settings.get(&[LIBRARY_NUMBER, name].concat())?).varint()
     }
 
-    /// Returns them without what depends on the order in which users and libraries were created.
+    /// Returns them without what depends on the order of changes.
     #[must_use]
     pub fn without_serial_numbers(mut self) -> Self {
+        let numbers = [USER_NUMBER, LIBRARY_NUMBER, VALUE_NUMBER];
         Arc::make_mut(&mut self.settings)
-            .retain(|name, _| !name.starts_with(USER_NUMBER) && !name.starts_with(LIBRARY_NUMBER));
+            .retain(|name, _| !numbers.iter().any(|it| name.starts_with(it)));
         self
     }
 
@@ -366,8 +381,9 @@ impl Change {
                 changes.iter().for_each(|change| put_bytes(&mut out, &change.encode()));
                 out
             }
-            Self::Setting(name, value) => {
-                let mut out = vec![OF_SETTINGS];
+            Self::Setting(name, value) | Self::NumberedSetting(name, value) => {
+                let is_numbered = matches!(self, Self::NumberedSetting(..));
+                let mut out = vec![if is_numbered { OF_NUMBERED_SETTINGS } else { OF_SETTINGS }];
                 put_bytes(&mut out, name);
                 put_bytes(&mut out, value);
                 out
@@ -420,9 +436,10 @@ impl Change {
                     std::iter::from_fn(|| reader.bytes()).map(each).collect::<Option<_>>()?;
                 reader.is_empty().then_some(Self::All(changes))
             }
-            [OF_SETTINGS, rest @ ..] => {
+            [kind @ (OF_SETTINGS | OF_NUMBERED_SETTINGS), rest @ ..] => {
                 let mut reader = Reader::new(rest);
-                let setting = Self::Setting(reader.bytes()?.to_vec(), reader.bytes()?.to_vec());
+                let new = if *kind == OF_SETTINGS { Self::Setting } else { Self::NumberedSetting };
+                let setting = new(reader.bytes()?.to_vec(), reader.bytes()?.to_vec());
                 reader.is_empty().then_some(setting)
             }
             _ => libraries::Change::decode(bytes).map(Self::Libraries),
@@ -436,7 +453,7 @@ impl Change {
             Some(&SWAP) => Feature::Databases.level(),
             Some(&(BEGIN_SWAP | END_SWAPS)) => Feature::PausedSwap.level(),
             Some(&CHECKED_SWAP) => Feature::CheckedSwap.level(),
-            Some(&(OF_NUMBERED_USERS | OF_NUMBERED_LIBRARIES | ALL)) => {
+            Some(&(OF_NUMBERED_USERS | OF_NUMBERED_LIBRARIES | OF_NUMBERED_SETTINGS | ALL)) => {
                 Feature::Coordinators.level()
             }
             Some(&FOLLOW) => Feature::RedisSource.level(),
@@ -477,6 +494,15 @@ impl Change {
                     settings.insert(name, value);
                 }
                 Ok(())
+            }
+            Self::NumberedSetting(name, value) => {
+                let settings = Arc::make_mut(&mut definitions.settings);
+                if settings.get(&name).map_or(&[][..], Vec::as_slice) != value {
+                    let mut number = Vec::new();
+                    put_varint(&mut number, value_number(settings, &name) + 1);
+                    settings.insert([VALUE_NUMBER, &name].concat(), number);
+                }
+                Self::Setting(name, value).apply(definitions)
             }
             Self::SwapDatabases(one, other) => {
                 let Numbers(mut numbers) = definitions.numbers();
@@ -532,6 +558,7 @@ impl Change {
             | Self::NumberedUsers(users::Change::Set(..))
             | Self::All(_)
             | Self::Setting(..)
+            | Self::NumberedSetting(..)
             | Self::SwapDatabases(..)
             | Self::EndSwaps { .. }
             | Self::Follow(_) => reply.ok(),
@@ -568,6 +595,19 @@ pub type Version = (u8, u64);
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_numbered_setting_counts_its_different_values() {
+        let mut definitions = Definitions::default();
+        for (value, number) in [("", 0), ("a", 1), ("a", 1), ("", 2), ("a", 3)] {
+            let change = Change::NumberedSetting(b"setting".to_vec(), value.into());
+            assert_eq!(Change::decode(&change.encode()), Some(change.clone()));
+            change.apply(&mut definitions).unwrap();
+            assert_eq!(value_number(&definitions.settings, b"setting"), number);
+        }
+        let settings = definitions.without_serial_numbers().settings;
+        assert_eq!(*settings, [(b"setting".to_vec(), b"a".to_vec())].into());
+    }
 
     #[test]
     fn each_change_of_who_changes_the_data_has_a_number() {

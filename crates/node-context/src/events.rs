@@ -23,6 +23,8 @@ const UNASSIGNED: Index = Index::MAX;
 pub struct Events {
     /// The value of `notify-keyspace-events`.
     pub classes: Classes,
+    /// The serial number of that value.
+    number: u64,
     /// Its last value with a channel. Untagged events that are still under way use those channels.
     pub last_enabled: Classes,
     /// Shards may hold events although `classes` is empty by now.
@@ -31,14 +33,10 @@ pub struct Events {
     pub are_tagged: bool,
     /// Whether the setting has had an effect yet, on a command or on the channels of an event.
     is_in_use: bool,
-    /// Commands have executed without a majority since this was last asked.
-    was_used_without_majority: bool,
     /// When more events were last enabled.
     enabled_at: Option<Millis>,
     /// The same, if the setting was in use by then.
     omitted_until: Option<Millis>,
-    /// When events were last disabled.
-    disabled_at: Option<Millis>,
     held: Vec<Batch>,
     count: usize,
     /// `PUBLISH` commands of requests in flight, with their entries. No queue is empty.
@@ -75,14 +73,13 @@ impl KeyNotifications {
 }
 
 impl Events {
-    /// Applies a value of `notify-keyspace-events`.
-    pub fn set_classes(&mut self, classes: Classes, now: Millis) {
+    /// Applies the value of `notify-keyspace-events` with this serial number.
+    pub fn set_classes(&mut self, classes: Classes, number: u64, now: Millis) {
         let [old, new] = [self.classes, classes].map(Classes::noted_with_channels);
-        if !old.has(new) {
+        // A value that this worker has missed may have enabled anything.
+        let has_skipped = std::mem::replace(&mut self.number, number) + 1 < number;
+        if !old.has(new) || (has_skipped && self.is_in_use) {
             (self.enabled_at, self.omitted_until) = (Some(now), self.is_in_use.then_some(now));
-        }
-        if !new.has(old) {
-            self.disabled_at = Some(now);
         }
         if !new.is_empty() {
             self.last_enabled = classes;
@@ -97,26 +94,13 @@ impl Events {
         self.is_in_use = true;
     }
 
-    /// Records that commands execute while this node may miss a change of the setting.
-    pub fn note_use_without_majority(&mut self) {
-        self.was_used_without_majority = true;
-    }
-
-    pub fn take_use_without_majority(&mut self) -> bool {
-        std::mem::take(&mut self.was_used_without_majority)
-    }
-
-    /// Returns until when this worker may have omitted events that are enabled now.
+    /// Returns until when this worker may have omitted events that were enabled.
     pub fn omitted_until(&self) -> Option<Millis> {
         self.omitted_until
     }
 
     pub fn has_enabled_since(&self, time: Millis) -> bool {
         self.enabled_at >= Some(time)
-    }
-
-    pub fn has_disabled_after(&self, time: Millis) -> bool {
-        self.disabled_at > Some(time)
     }
 
     /// Holds notifications until the given entries commit.

@@ -195,6 +195,7 @@ pub fn submit_definitions(worker: &mut Stack<impl SessionHost>, conn: &mut Conn,
                 | Change::Users(_)
                 | Change::NumberedUsers(_)
                 | Change::Setting(..)
+                | Change::NumberedSetting(..)
         );
     if conn.in_exec && !may_stage {
         return conn.error("ERR Functions and users cannot be changed in a transaction");

@@ -180,11 +180,14 @@ fn set_shared(worker: &mut WorkerState, conn: &mut Conn, (name, value): (String,
     if !is_known {
         return conn.error(&format!("ERR {name} cannot change before all nodes are upgraded"));
     }
-    submit_definitions(
-        worker,
-        conn,
-        &definitions::Change::Setting(name.into_bytes(), value.into_bytes()),
-    );
+    let is_numbered = name == NOTIFY
+        && worker.cx.topology.in_cluster()
+        && worker.cx.topology.all_have(&worker.cx.links, Feature::Coordinators);
+    let change = match is_numbered {
+        true => definitions::Change::NumberedSetting(name.into_bytes(), value.into_bytes()),
+        false => definitions::Change::Setting(name.into_bytes(), value.into_bytes()),
+    };
+    submit_definitions(worker, conn, &change);
 }
 
 /// Applies the cluster-wide settings.
@@ -192,7 +195,8 @@ pub(crate) fn follow_settings(worker: &mut WorkerState, settings: &SharedSetting
     worker.sessions.clients.settings = ClientSettings::new(settings);
     let tags = !worker.cx.topology.in_cluster()
         || worker.cx.topology.cluster_map().is_some_and(|map| map.has(Feature::EventTags));
-    notifier(worker).set_events(event_classes(settings), tags);
+    let number = definitions::value_number(settings, NOTIFY.as_bytes());
+    notifier(worker).set_events(event_classes(settings), number, tags);
     worker.sessions.notifications.listeners.by_address = dedupes_by_address(settings);
 }
 

@@ -96,9 +96,7 @@ impl LateNodes {
         if late.confirmed.len() < usize::from(of) || version > cx.functions.known.version {
             return;
         }
-        // A node skips to the latest version, so it never learns of events that are off again.
-        let may_have_skipped = cx.events.has_disabled_after(late.since);
-        if may_have_skipped || late.has_lost_link(cx, node) {
+        if late.has_lost_link(cx, node) {
             late.assume_gap(cx);
         }
         self.nodes.remove(&node);

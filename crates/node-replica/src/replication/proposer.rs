@@ -27,9 +27,6 @@ impl Proposer<'_> {
         // append an entry of its own.
         if std::mem::take(&mut local.turn) != 0 {
             self.events.note_use();
-            if !self.links.has_quorum() {
-                self.events.note_use_without_majority();
-            }
         }
         self.hold_events(&[shard]);
         if !self.shards.has_changes(shard) {

@@ -146,9 +146,10 @@ pub fn show_events(
 }
 
 impl Notifier<'_> {
-    /// Applies a new value of `notify-keyspace-events`. `tags` says that all nodes read tagged names.
-    pub fn set_events(&mut self, classes: Classes, tags: bool) {
-        self.events.set_classes(classes, self.turn.latest.mono);
+    /// Applies the value of `notify-keyspace-events` with this serial number. `tags` says that all nodes
+    /// read tagged names.
+    pub fn set_events(&mut self, classes: Classes, number: u64, tags: bool) {
+        self.events.set_classes(classes, number, self.turn.latest.mono);
         // Older releases do not begin to tag when the level rises.
         self.events.are_tagged = tags && self.topology.has(Feature::NumberedMessages);
         let classes = if tags { classes.noted_with_channels() } else { classes.noted() };

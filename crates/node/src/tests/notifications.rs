@@ -282,8 +282,9 @@ fn a_late_node_disconnects_subscribers_itself_if_the_answering_node_has_restarte
 }
 
 #[test]
-fn a_node_that_has_written_while_cut_off_disconnects_subscribers_if_it_has_missed_a_change() {
-    for changes in [&[][..], &[ALL, "CONFIG SET notify-keyspace-events \"\""]] {
+fn a_node_that_has_written_while_cut_off_disconnects_subscribers_if_it_has_missed_events() {
+    let (off, other) = ("CONFIG SET notify-keyspace-events \"\"", "ACL SETUSER someone");
+    for changes in [&[][..], &[other], &[ALL, off]] {
         let mut cluster = eventual::three();
         cluster.isolate(2, true);
         cluster.advance(7_000);
@@ -300,8 +301,8 @@ fn a_node_that_has_written_while_cut_off_disconnects_subscribers_if_it_has_misse
         let listener = cluster.nodes[1].client();
         cluster.wait(1, listener, "PSUBSCRIBE __keyevent*", 1_000);
         cluster.isolate(2, false);
-        cluster.advance(5_000);
-        assert_eq!(cluster.nodes[1].is_closed(listener), !changes.is_empty());
+        cluster.advance(8_000);
+        assert_eq!(cluster.nodes[1].is_closed(listener), changes.contains(&ALL), "{changes:?}");
     }
 }
 

@@ -429,6 +429,14 @@ fn a_subscription_is_confirmed_after_it_has_reached_the_other_workers() {
 
 #[test]
 #[ignore = "long"]
+fn a_change_of_functions_after_a_join_disconnects_no_subscriber() {
+    let (load, faults_us) = (Some("equivalence"), 5 * SECOND);
+    let options = Options { load, faults_us, reshapes: true, ..Options::default() };
+    assert_sound(&run_seed(642685494043, &options));
+}
+
+#[test]
+#[ignore = "long"]
 fn a_contended_read_of_streams_with_entries_is_not_nil() {
     let options =
         Options { load: Some("feeds"), faults_us: 2 * SECOND, shrink_max: 0, ..Options::default() };
