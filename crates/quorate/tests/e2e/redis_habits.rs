@@ -81,6 +81,16 @@ fn no_restriction_and_no_data_is_silently_ignored() {
 }
 
 #[test]
+fn a_lifted_protection_and_a_raised_limit_are_listed_as_applied() {
+    let (place, file) = (Place::new(), "port PORT\nprotected-mode no\nmaxmemory 1mb");
+    let (node, log) = serve(&place, file, "");
+    assert_eq!(node.expect(&log).1.line("CONFIG GET protected-mode").items()[1].text(), "no");
+    for words in [["applied", "protected-mode"], ["minimum of 16 MiB", "maxmemory"]] {
+        assert!(log.lines().any(|line| words.iter().all(|it| line.contains(it))), "{log}");
+    }
+}
+
+#[test]
 fn settings_without_effect_say_so() {
     let place = Place::new();
     fs::write(place.data("password"), "word \n").unwrap();

@@ -22,7 +22,7 @@ const CATALOG: &[(&str, Treatment)] = &[
         "daemonize=no supervised=no logfile= pidfile= aclfile= unixsocket= \
          cluster-enabled=no syslog-enabled=no oom-score-adj=no locale-collate= tls-port=0 \
          min-*-to-write=0 enable-*=no databases=16 acl-pubsub-default=resetchannels \
-         tls-cluster=no protected-mode=no",
+         tls-cluster=no",
         Unnecessary("Quorate's default"),
     ),
     (

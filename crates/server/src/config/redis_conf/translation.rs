@@ -188,8 +188,8 @@ impl Translator<'_> {
                 self.result.has_file = true;
                 return self.add_acl_file(path.as_ref());
             }
-            ("protected-mode", "yes") => {
-                self.result.is_protected = true;
+            ("protected-mode", "yes" | "no") => {
+                self.result.is_protected = word == "yes";
                 return Ok(APPLIED);
             }
             ("appendfsync", "always")
@@ -304,6 +304,9 @@ impl Translator<'_> {
 
     fn offer(&mut self, directive: &Directive, setting: &'static str, value: String) -> Outcome {
         let note = match setting {
+            "memory" if units::size(&value) == Some(memory::BYTES_MIN) => {
+                "as `memory`, at its minimum of 16 MiB: data beyond it stays on disk"
+            }
             "memory" => "as `memory`: data beyond it stays on disk, and writes are not refused",
             "listen" if value.parse::<u16>().is_ok() && self.directives.value("bind").is_none() => {
                 "on loopback, since there is no `bind`"
