@@ -41,7 +41,8 @@ const PUBLISH_KEY: &str = "return redis.call('publish', 'open', KEYS[1])";
 const LIBRARY: &str = "#!lua name=memo\nlocal last redis.register_function('memo', function(keys) \
     local before = last last = keys[1] .. redis.call('exists', keys[1]) return before end)";
 
-/// From this time on, rejected clients try other nodes. Only one inside can delete a key that blocks a migration.
+/// From this time on, clients work to delete the keys that block a migration: they try more often, and
+/// change nodes when rejected, since only one inside can delete them.
 const MOVE_US: u64 = 30_000_000;
 
 /// Errors with which rules and eventual spaces reject these commands.
@@ -73,7 +74,7 @@ pub(super) struct Residency {
 
 impl Residency {
     /// Draws a pipeline, and the tag of its last command.
-    fn draw(&mut self, client: usize, prng: &mut Prng) -> (Vec<Command>, Tag) {
+    fn draw(&mut self, client: usize, now_us: u64, prng: &mut Prng) -> (Vec<Command>, Tag) {
         let uses_database = client % 4 == 1;
         if uses_database && !self.selected.contains(&client) {
             return (vec![command!["SELECT", DATABASE]], Tag::Select);
@@ -81,7 +82,7 @@ impl Residency {
         let marked = if uses_database { &[("", MARKED[3].1)] } else { &MARKED[..3] };
         let (prefix, mark) = one(prng, marked);
         if prng.below(2) == 0 {
-            return (self.draw_from_table(&format!("{prefix}{mark}"), prng), Tag::Drawn);
+            return (self.draw_from_table(&format!("{prefix}{mark}"), now_us, prng), Tag::Drawn);
         }
         let [key, other] = [(); 2].map(|()| format!("{prefix}{mark}{}", prng.below(8)));
         let (list, pattern) = (format!("{key}list"), format!("{prefix}{mark}*"));
@@ -149,10 +150,10 @@ impl Residency {
 
     /// Sends any command alone, in a transaction or in a script. Or else a script without a rule calls any
     /// command, and returns what it finds at its leader.
-    fn draw_from_table(&mut self, marked: &str, prng: &mut Prng) -> Vec<Command> {
+    fn draw_from_table(&mut self, marked: &str, now_us: u64, prng: &mut Prng) -> Vec<Command> {
         let (way, key) = (prng.below(4), format!("{marked}t:"));
         // A stream or a field TTL blocks a move into an eventual space until a user removes it.
-        if prng.below(40) == 0 {
+        if prng.below(if now_us < MOVE_US { 40 } else { 2 }) == 0 {
             return AnyCommand::delete_all(&key);
         }
         let drawn = self.any.draw(prng, if way == 0 { "open:" } else { &key });
@@ -172,11 +173,17 @@ impl Play for Residency {
         "residency"
     }
 
-    fn ask(&mut self, client: usize, _: u64, prng: &mut Prng, requests: &mut Requests<'_, Tag>) {
+    fn ask(
+        &mut self,
+        client: usize,
+        now_us: u64,
+        prng: &mut Prng,
+        requests: &mut Requests<'_, Tag>,
+    ) {
         if self.subscribed.remove(&client) {
             return requests.send(&command!["UNSUBSCRIBE"], Tag::Other);
         }
-        let (commands, tag) = self.draw(client, prng);
+        let (commands, tag) = self.draw(client, now_us, prng);
         self.counted.1 += u64::from(tag == Tag::Counts);
         for (at, command) in commands.iter().enumerate() {
             requests.send(

@@ -437,6 +437,15 @@ fn a_change_of_functions_after_a_join_disconnects_no_subscriber() {
 
 #[test]
 #[ignore = "long"]
+fn the_residency_load_unblocks_a_migration_between_regions() {
+    let (load, faults_us) = (Some("residency"), 5 * SECOND);
+    let options =
+        Options { load, faults_us, far: true, reshapes: true, shrink_max: 0, ..Options::default() };
+    assert_sound(&run_seed(402589205191, &options));
+}
+
+#[test]
+#[ignore = "long"]
 fn a_contended_read_of_streams_with_entries_is_not_nil() {
     let options =
         Options { load: Some("feeds"), faults_us: 2 * SECOND, shrink_max: 0, ..Options::default() };
