@@ -38,9 +38,9 @@ const PAUSE_MS: Millis = 250;
 /// At the bound: it stops doubling.
 const PAUSE_MS_MAX: Millis = 60_000;
 
-/// The pause before the replica's own disk is read again.
+/// The pause before the replica's own disk is read again. A replica may refuse writes until then.
 /// At the bound: it stops doubling.
-const REREAD_MS_MAX: Millis = 2_000;
+const REREAD_MS_MAX: Millis = 500;
 
 /// The cycles that may end with a peer that has not answered, before it counts as lacking the data.
 /// At the bound: commands that need the data fail, or a snapshot is requested.
