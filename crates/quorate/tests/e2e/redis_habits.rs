@@ -91,6 +91,24 @@ fn a_lifted_protection_and_a_raised_limit_are_listed_as_applied() {
 }
 
 #[test]
+fn tls_replication_takes_its_files_from_the_same_directives_as_in_redis() {
+    let file = "port PORT\ndir d\ntls-ca-cert-file ca\ntls-cert-file cert\ntls-key-file key\n";
+    let own = "tls-replication yes\ntls-client-cert-file c\ntls-client-key-file k";
+    for (more, expected) in [
+        ("", ["", "", ""]),
+        ("tls-replication yes", ["d/ca", "d/cert", "d/key"]),
+        (own, ["d/ca", "d/c", "d/k"]),
+    ] {
+        let place = Place::new();
+        let (node, log) = serve(&place, &format!("{file}{more}"), "");
+        let (_node, mut client) = node.expect(&log);
+        let found = ["tls-replication-ca-file", "tls-client-cert-file", "tls-client-key-file"]
+            .map(|name| client.call(&["CONFIG", "GET", name]).items()[1].text().to_string());
+        assert_eq!(found, expected, "{log}");
+    }
+}
+
+#[test]
 fn settings_without_effect_say_so() {
     let place = Place::new();
     fs::write(place.data("password"), "word \n").unwrap();

@@ -33,6 +33,7 @@ const CATALOG: &[(&str, Treatment)] = &[
         "port bind dir unixsocket unixsocketperm timeout requirepass protected-mode user aclfile \
          include maxmemory maxmemory-policy loglevel io-threads availability-zone appendfsync \
          appendonly save tls-port tls-cert-file tls-key-file tls-ca-cert-file tls-auth-clients \
+         tls-client-cert-file tls-client-key-file \
          tls-protocols tls-cluster replica-announce-ip cluster-announce-ip acl-pubsub-default",
         Translated,
     ),
@@ -40,8 +41,7 @@ const CATALOG: &[(&str, Treatment)] = &[
         "*-max-listpack-* *-max-ziplist-* set-max-intset-entries hll-sparse-max-bytes \
          stream-node-max-* acllog-max-len latency-monitor-threshold proto-max-bulk-len \
          slowlog-log-slower-than slowlog-max-len tracking-table-max-keys notify-keyspace-events \
-         masterauth masteruser primaryauth primaryuser tls-replication tls-client-cert-file \
-         tls-client-key-file",
+         masterauth masteruser primaryauth primaryuser tls-replication",
         AtRunTime,
     ),
     (

@@ -256,11 +256,20 @@ impl Translator<'_> {
         has_tls: bool,
     ) -> Result<Outcome, String> {
         let (all, word) = (self.directives, value.to_ascii_lowercase());
-        let unnecessary = |why: &str| Ok(Outcome::Unnecessary(why.into()));
         let path = all.resolve(value).display().to_string();
         let checks_clients =
             all.value("tls-auth-clients").is_none_or(|it| it.eq_ignore_ascii_case("yes"));
+        let for_replication =
+            self.replication_setting(&directive.name).filter(|_| !value.is_empty());
+        self.result.settings.extend(for_replication.map(|name| (name.into(), path.clone())));
+        let unnecessary = |why: &str| match for_replication {
+            Some(_) => Ok(Outcome::Applied("to REPLICAOF".into())),
+            None => Ok(Outcome::Unnecessary(why.into())),
+        };
         let (setting, value) = match (&*directive.name, &*word) {
+            ("tls-client-cert-file" | "tls-client-key-file", _) => {
+                return unnecessary("it is empty");
+            }
             ("tls-port", _) if all.value("port") != Some("0") => {
                 return Err("it needs `port 0`. For TLS and plain text on one port, use \
                             --tls-cert and --tls-key instead"
@@ -290,7 +299,12 @@ impl Translator<'_> {
             ("tls-key-file", _) => ("tls.key", path),
             ("tls-ca-cert-file", _) if checks_clients => ("tls.ca", path),
             ("tls-ca-cert-file", _) => return unnecessary("clients need no certificate"),
-            ("tls-auth-clients", "yes" | "no" | "optional") => return Ok(APPLIED),
+            ("tls-auth-clients", "yes" | "no") => return Ok(APPLIED),
+            ("tls-auth-clients", "optional") => {
+                return Ok(Outcome::Applied(
+                    "as `no`: no client is asked for a certificate".into(),
+                ));
+            }
             ("tls-protocols", _) if word.contains("v1.2") && word.contains("v1.3") => {
                 return unnecessary("TLS is 1.2 or 1.3");
             }
@@ -320,6 +334,21 @@ impl Translator<'_> {
         match self.values.offer(setting, value, place) {
             Ok(()) => Outcome::Applied(note.into()),
             Err(other) => Outcome::Unnecessary(format!("overridden by {other}")),
+        }
+    }
+
+    /// Returns the setting of `REPLICAOF` that a TLS file also supplies, as it does in Redis.
+    fn replication_setting(&self, directive: &str) -> Option<&'static str> {
+        let value = |name| self.directives.value(name).unwrap_or_default();
+        let replicates = value("tls-replication").eq_ignore_ascii_case("yes");
+        let shares_identity = replicates && value("tls-client-cert-file").is_empty();
+        match directive {
+            "tls-ca-cert-file" if replicates => Some("tls-replication-ca-file"),
+            "tls-cert-file" if shares_identity => Some("tls-client-cert-file"),
+            "tls-key-file" if shares_identity => Some("tls-client-key-file"),
+            "tls-client-cert-file" => Some("tls-client-cert-file"),
+            "tls-client-key-file" => Some("tls-client-key-file"),
+            _ => None,
         }
     }
 
