@@ -670,9 +670,13 @@ const OF_DAMAGE: [&str; 6] = [
 #[ignore = "long"]
 fn bit_rot_reaches_each_kind_of_repair() {
     let mut reached = Reached::default();
-    for (load, seed) in
-        [(None, 3), (Some("merges"), 0), (Some("collections"), 0), (Some("collections"), 4)]
-    {
+    for (load, seed) in [
+        (None, 3),
+        (Some("merges"), 0),
+        (Some("merges"), 14),
+        (Some("collections"), 0),
+        (Some("collections"), 4),
+    ] {
         let options = Options {
             nodes: Some(3),
             kinds: vec![Kind::Rot, Kind::Crash],
