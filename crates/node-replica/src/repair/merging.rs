@@ -227,7 +227,10 @@ pub(crate) fn merge_when_idle(worker: &mut Stack<impl ReplicaHost>, shard: Shard
         forgo_histories(&mut worker.replicas.shards, shard);
     }
     let may_be_empty = is_lasting && (!has_gaps || has_only_gaps);
-    if (may_be_empty || !patches.is_empty()) && flush(worker, shard, patches, has_skipped) {
+    // The flush drops the unreadable batches, and a third replica that lacks them would be retired.
+    let awaits_disk = has_gaps && !is_lasting && worker.replicas.shards.keepers(shard).len() > 2;
+    let has_work = may_be_empty || !patches.is_empty();
+    if has_work && !awaits_disk && flush(worker, shard, patches, has_skipped) {
         return;
     }
     let after = progress(&mut worker.replicas.shards, shard);

@@ -116,6 +116,12 @@ fn replicas_keep_their_guarantees() {
 
 #[test]
 #[ignore = "long"]
+fn a_passing_read_error_retires_no_peer() {
+    run_sound(402488205194, &Options { faults_us: 5 * SECOND, ..options() });
+}
+
+#[test]
+#[ignore = "long"]
 fn a_full_backlog_does_not_retire_each_new_replica_in_turn() {
     run_sound(13, &options());
 }
