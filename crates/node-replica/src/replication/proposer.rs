@@ -22,12 +22,21 @@ impl Proposer<'_> {
     /// Proposes what the commands of this turn changed in a shard, before anything else can change
     /// the role of its replica.
     pub fn propose_one(&mut self, shard: ShardId) {
-        let local = &mut self.shards[shard];
-        // The next command starts a new batch even if this one is empty, because the log may now
-        // append an entry of its own.
-        if std::mem::take(&mut local.turn) != 0 {
+        self.note_commands(shard);
+        self.propose_batch(shard);
+    }
+
+    /// Records whether commands have executed in this turn, and so may have omitted keyspace events.
+    pub(crate) fn note_commands(&mut self, shard: ShardId) {
+        if self.shards[shard].turn != 0 {
             self.events.note_use();
         }
+    }
+
+    pub(crate) fn propose_batch(&mut self, shard: ShardId) {
+        // The next command starts a new batch even if this one is empty, because the log may now
+        // append an entry of its own.
+        self.shards[shard].turn = 0;
         self.hold_events(&[shard]);
         if !self.shards.has_changes(shard) {
             return;

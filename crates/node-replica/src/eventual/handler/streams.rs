@@ -416,9 +416,10 @@ impl Replicator<'_> {
 
     /// Logs what this turn has changed so far, and what `record` adds to it.
     pub fn make_batch(&mut self, shard: ShardId, record: impl FnOnce(&mut Keyspace)) {
+        self.proposer().note_commands(shard);
         self.shards.touch(self.turn, shard);
         record(self.shards.db.shard(shard));
-        self.proposer().propose_one(shard);
+        self.proposer().propose_batch(shard);
     }
 }
 
