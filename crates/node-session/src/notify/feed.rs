@@ -109,19 +109,11 @@ fn own_feed(cx: &Context) -> FeedId {
     FeedId { process: cx.metrics.started.wall_us, node: cx.links.node, worker: cx.id }
 }
 
-/// Sends an item to the other nodes that may want it.
+/// Sends an item to the other nodes that may want it. It is kept at any feature level, since the
+/// cluster's may have risen without this node.
 pub(crate) fn publish(worker: &mut Stack<impl HasSessions>, item: impl FnOnce() -> Item) {
-    let cx = &mut worker.cx;
-    if !cx.topology.in_cluster() {
-        return;
-    }
-    if cx.topology.has_older(&cx.links, Feature::NumberedMessages) && cx.topology.is_dynamic() {
-        let item = item();
-        for node in Vec::from_iter(cx.links.reachable()) {
-            outgoing::send_unnumbered(&mut cx.links, node, &item);
-        }
-    } else {
-        worker.sessions.notifications.outgoing.push(cx, item());
+    if worker.cx.topology.in_cluster() {
+        worker.sessions.notifications.outgoing.push(&mut worker.cx, item());
     }
 }
 

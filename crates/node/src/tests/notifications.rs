@@ -4,7 +4,7 @@ use crate::testing::Node;
 use crate::testing::cluster::Cluster;
 use crate::tests::{eventual, layout};
 use quorate_cluster::config::Durability;
-use quorate_cluster::{Feature, LEVEL};
+use quorate_cluster::{Change, Feature, LEVEL};
 use quorate_protocol::ids::ConnId;
 
 const ALL: &str = "CONFIG SET notify-keyspace-events KEA";
@@ -307,6 +307,24 @@ fn a_node_that_has_written_while_cut_off_disconnects_subscribers_if_it_has_misse
 }
 
 #[test]
+fn subscribers_stay_if_a_node_with_an_eventual_replica_was_stopped_while_events_were_enabled() {
+    let mut cluster = eventual::three();
+    eventual::at_once(&mut cluster, 2, "SET e:k v", "+OK|");
+    cluster.advance(1_000);
+    let workers = cluster.nodes[2].config.workers;
+    (0..workers).for_each(|it| cluster.nodes[2].turn(it, vec![crate::Event::Shutdown]));
+    cluster.advance(1_000);
+    cluster.crash(2);
+    cluster.advance(3_000);
+    assert_eq!(eventual::ask(&mut cluster, 0, ALL), "+OK|");
+    let listener = cluster.nodes[1].client();
+    cluster.wait(1, listener, "PSUBSCRIBE __keyevent*", 1_000);
+    cluster.restart(2);
+    cluster.advance(8_000);
+    assert!(!cluster.nodes[1].is_closed(listener));
+}
+
+#[test]
 fn subscribers_stay_if_events_are_enabled_in_time_and_a_node_restarts() {
     let mut it = Lagging::new();
     it.change(ALL);
@@ -398,6 +416,26 @@ fn events_under_way_arrive_after_a_static_cluster_turns_them_off() {
     assert_eq!(cluster.wait(keeper, admin, off, 2_000), "+OK|");
     cluster.advance(500);
     assert_eq!(told_sorted(&mut cluster, keeper, listener), [format!("set {key}")]);
+}
+
+#[test]
+fn a_message_arrives_from_a_node_that_was_cut_off_while_the_level_rose() {
+    let level = Feature::NumberedMessages.level() - 1;
+    let mut cluster = Cluster::grown_at(Node::new(1), level);
+    (0..2).for_each(|_| _ = cluster.join(0, 1));
+    layout::settle(&mut cluster);
+    cluster.isolate(2, true);
+    cluster.advance(7_000);
+    let candidate = Box::new(Cluster::member(1));
+    cluster.change(0, Change::Introduce { node: 1, candidate });
+    cluster.advance(500);
+    assert_eq!([1, 2].map(|at| cluster.nodes[at].map().unwrap().level), [LEVEL, level]);
+    let [listener, publisher] = [1, 2].map(|at| cluster.nodes[at].client());
+    cluster.wait(1, listener, "SUBSCRIBE news", 1_000);
+    cluster.wait(2, publisher, "PUBLISH news late", 5_000);
+    cluster.isolate(2, false);
+    cluster.advance(1_000);
+    assert_eq!(cluster.nodes[1].text(listener), "*3|$7|message|$4|news|$4|late|");
 }
 
 #[test]

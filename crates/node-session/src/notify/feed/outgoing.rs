@@ -339,7 +339,7 @@ fn post(cx: &mut Context, node: NodeId, number: u64, age_ms: Millis, item: Arc<I
 }
 
 /// Sends an item once, as nodes below level 17 expect it.
-pub(super) fn send_unnumbered(links: &mut Links, node: NodeId, item: &Item) {
+fn send_unnumbered(links: &mut Links, node: NodeId, item: &Item) {
     let message = match item.clone() {
         Item::Message { sources, .. } if !sources.iter().all(|it| links.fence.admits(node, it)) => {
             return;
