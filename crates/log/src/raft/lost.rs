@@ -199,7 +199,9 @@ impl RaftLog {
 
     /// Keeps the engine from campaigning while that is unsafe. Call before each tick.
     pub(super) fn suppress_campaign(&mut self) {
-        if (self.loss.is_some() || self.would_lead_early())
+        // A leader's election timer only paces its quorum checks.
+        if self.raft.state != StateRole::Leader
+            && (self.loss.is_some() || self.would_lead_early())
             && self.raft.election_elapsed + 1 >= self.raft.randomized_election_timeout()
         {
             let term = self.raft.term;

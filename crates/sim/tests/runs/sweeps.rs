@@ -437,6 +437,14 @@ fn a_change_of_functions_after_a_join_disconnects_no_subscriber() {
 
 #[test]
 #[ignore = "long"]
+fn a_sole_voter_with_a_learner_keeps_leading_during_a_sync() {
+    let (load, faults_us) = (Some("equivalence"), 5 * SECOND);
+    let options = Options { load, faults_us, reshapes: true, ..Options::default() };
+    assert_sound(&run_seed(687997059530, &options));
+}
+
+#[test]
+#[ignore = "long"]
 fn the_residency_load_unblocks_a_migration_between_regions() {
     let (load, faults_us) = (Some("residency"), 5 * SECOND);
     let options =
