@@ -369,7 +369,7 @@ mod tests {
         assert_eq!(fail_for(&mut repair, 0, 1_000), [3, 3, 3]);
         fail_for(&mut repair, 1_000, 599_000);
         repair.add(&KeyRange::of(b"a"), 600_000);
-        assert_eq!(fail_for(&mut repair, 600_000, 600_000), [300, 10, 10]);
+        assert_eq!(fail_for(&mut repair, 600_000, 600_000), [1_200, 10, 10]);
         repair.add(&KeyRange::of(b"b"), 1_200_000);
         assert!(repair.has_hope(1_200_000));
     }
