@@ -124,8 +124,8 @@ features! {
     QuietLinks = 17,
     /// A space's minimum of shards can be altered.
     ShardsMin = 17,
-    /// A keyspace event may carry the number that its database had at the write.
-    EventDatabaseNumbers = 17,
+    /// A keyspace event may carry the number that its database had at the write, and a tag for both channels.
+    CompleteEventTags = 17,
     /// A swap of databases can depend on the numbering that was searched for byzantine prefixes.
     CheckedSwap = 17,
     /// A node passes administrative commands on to another.

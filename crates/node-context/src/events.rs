@@ -25,18 +25,18 @@ pub struct Events {
     pub classes: Classes,
     /// The serial number of that value.
     number: u64,
-    /// Its last value with a channel. Untagged events that are still under way use those channels.
-    pub last_enabled: Classes,
+    /// Its last value with a channel.
+    last_enabled: Classes,
     /// Shards may hold events although `classes` is empty by now.
     pub were_wanted: bool,
-    /// All events say which channels were enabled at the time of their write.
-    pub are_tagged: bool,
     /// Whether the setting has had an effect yet, on a command or on the channels of an event.
     is_in_use: bool,
     /// When more events were last enabled.
     enabled_at: Option<Millis>,
     /// The same, if the setting was in use by then.
     omitted_until: Option<Millis>,
+    /// When events were last disabled by a value without a serial number.
+    disabled_unnumbered_at: Option<Millis>,
     held: Vec<Batch>,
     count: usize,
     /// `PUBLISH` commands of requests in flight, with their entries. No queue is empty.
@@ -77,15 +77,24 @@ impl Events {
     pub fn set_classes(&mut self, classes: Classes, number: u64, now: Millis) {
         let [old, new] = [self.classes, classes].map(Classes::noted_with_channels);
         // A value that this worker has missed may have enabled anything.
-        let has_skipped = std::mem::replace(&mut self.number, number) + 1 < number;
+        let before = std::mem::replace(&mut self.number, number);
+        let has_skipped = before + 1 < number;
         if !old.has(new) || (has_skipped && self.is_in_use) {
             (self.enabled_at, self.omitted_until) = (Some(now), self.is_in_use.then_some(now));
+        }
+        if !new.has(old) && before == number {
+            self.disabled_unnumbered_at = Some(now);
         }
         if !new.is_empty() {
             self.last_enabled = classes;
         }
         self.were_wanted |= !classes.is_empty();
         self.classes = classes;
+    }
+
+    /// Returns the channel tag that applies to events without one. It is `None` until events are enabled.
+    pub fn default_channel(&self) -> Option<u8> {
+        self.last_enabled.channel_tag()
     }
 
     /// Records that events are produced or delivered as the current setting says.
@@ -101,6 +110,11 @@ impl Events {
 
     pub fn has_enabled_since(&self, time: Millis) -> bool {
         self.enabled_at >= Some(time)
+    }
+
+    /// Whether a worker that has missed all values since `time` cannot tell that one enabled events.
+    pub fn has_disabled_unnumbered_since(&self, time: Millis) -> bool {
+        self.disabled_unnumbered_at >= Some(time)
     }
 
     /// Holds notifications until the given entries commit.

@@ -99,9 +99,19 @@ impl Classes {
         if self.0 & channels == 0 { Self::default() } else { Self(self.0 & !channels) }
     }
 
-    /// Like [`Self::noted`], but events also record which channel was enabled.
+    /// Like [`Self::noted`], but with the channels.
     pub fn noted_with_channels(self) -> Self {
         if self.noted().is_empty() { Self::default() } else { self }
+    }
+
+    /// Returns the [tag](Tags::channel) of the enabled channels.
+    pub fn channel_tag(self) -> Option<u8> {
+        match (self.has(Self::KEYSPACE), self.has(Self::KEYEVENT)) {
+            (true, true) => Some(BOTH_CHANNELS),
+            (true, false) => Some(b'K'),
+            (false, true) => Some(b'E'),
+            (false, false) => None,
+        }
     }
 
     /// Whether there are none.
@@ -111,25 +121,30 @@ impl Classes {
     }
 }
 
+/// The [tag](Tags::channel) of an event for both channels.
+pub const BOTH_CHANNELS: u8 = b'B';
+
 /// Which events are recorded, and how.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Wanted {
-    /// The classes and channels.
+    /// The classes.
     pub classes: Classes,
+    /// The [tag](Tags::channel) that events are to carry.
+    pub channel: Option<u8>,
     /// The client-visible number of each internal database, if events are to carry it.
     pub numbers: Option<[u8; DATABASES as usize]>,
 }
 
 impl From<Classes> for Wanted {
     fn from(classes: Classes) -> Self {
-        Self { classes, numbers: None }
+        Self { classes, ..Self::default() }
     }
 }
 
 /// The settings at the time of an event. Its delivery can come after the reply, and after they change.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Tags {
-    /// `K` or `E`, if only that channel was enabled.
+    /// The enabled channels, if they are known: `K`, `E` or [`BOTH_CHANNELS`].
     pub channel: Option<u8>,
     /// The client-visible number of the key's database, if it is known.
     pub database: Option<u8>,
@@ -166,7 +181,7 @@ impl Event {
             rest => (None, rest),
         };
         let (channel, name) = match rest {
-            [letter @ (b'K' | b'E'), b':', name @ ..] => (Some(*letter), name),
+            [letter @ (b'K' | b'E' | BOTH_CHANNELS), b':', name @ ..] => (Some(*letter), name),
             name => (None, name),
         };
         (Tags { channel, database }, name)
@@ -215,14 +230,9 @@ impl PendingEvents {
     }
 
     fn tag(&self, event: Event) -> Event {
-        let channel = match (self.wants(Classes::KEYSPACE), self.wants(Classes::KEYEVENT)) {
-            (true, false) => Some(b'K'),
-            (false, true) => Some(b'E'),
-            _ => None,
-        };
+        let channel = event.tags.channel.or(self.wanted.channel);
         let number = self.wanted.numbers.map(|all| all[usize::from(database::split(&event.key).0)]);
-        let (channel, database) = (event.tags.channel.or(channel), event.tags.database.or(number));
-        Event { tags: Tags { channel, database }, ..event }
+        Event { tags: Tags { channel, database: event.tags.database.or(number) }, ..event }
     }
 
     #[inline]

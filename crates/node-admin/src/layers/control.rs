@@ -9,7 +9,7 @@ use quorate_node_control::rollout::Sequel;
 use quorate_node_router::transactions::recovery::settle_after_definitions;
 use quorate_node_session::byzantine::search::on_swapped;
 use quorate_node_session::clients::outage;
-use quorate_node_session::databases::handler::{follow_numbers, tick_databases};
+use quorate_node_session::databases::handler::tick_databases;
 use quorate_node_session::definitions::{follow_map_functions, reply_to_change};
 use quorate_node_session::notify::pubsub::end_forbidden_subscriptions;
 use quorate_node_session::notify::tracking::handler::on_changes;
@@ -40,9 +40,7 @@ impl ControlHost for AllLayers {
 
     fn on_map_applied(worker: &mut WorkerState, has_new_level: bool) {
         if has_new_level {
-            let settings = worker.cx.functions.known.definitions.settings.clone();
-            config::follow_settings(worker, &settings);
-            follow_numbers(worker, worker.cx.databases.numbers);
+            config::on_level_changed(worker);
         }
         tick_databases(worker);
         // A new member may never be linked.

@@ -96,7 +96,7 @@ impl LateNodes {
         if late.confirmed.len() < usize::from(of) || version > cx.functions.known.version {
             return;
         }
-        if late.has_lost_link(cx, node) {
+        if cx.events.has_disabled_unnumbered_since(late.since) || late.has_lost_link(cx, node) {
             late.assume_gap(cx);
         }
         self.nodes.remove(&node);

@@ -9,11 +9,9 @@ use crate::routing::discovery;
 use quorate_base::ShardId;
 use quorate_base::ids::NodeId;
 use quorate_base::slot::slot_of;
-use quorate_cluster::Feature;
 use quorate_cluster::ports::Port;
 use quorate_data::database;
 use quorate_data::events::{Classes, Event, Tags, Wanted};
-use quorate_node_context::context::Context;
 use quorate_node_context::events::KeyNotifications;
 use quorate_node_context::stack::Stack;
 use quorate_protocol::message::Audience;
@@ -28,7 +26,9 @@ pub fn publish_events(worker: &mut Stack<impl SessionHost>) {
     if worker.cx.config.about.ports.number(Port::Cluster).is_some() {
         follow_slots(worker);
     }
-    if !worker.sessions.notifications.early_events.is_empty() && has_channels(&worker.cx) {
+    if !worker.sessions.notifications.early_events.is_empty()
+        && worker.cx.events.default_channel().is_some()
+    {
         show_early_events(worker);
     }
     feed::flush(worker);
@@ -95,11 +95,6 @@ fn publish_committed_events(worker: &mut Stack<impl SessionHost>) {
     feed::publish_events(worker, &events);
 }
 
-/// Whether this worker can tell on which channels events belong.
-fn has_channels(cx: &Context) -> bool {
-    cx.events.are_tagged || !cx.events.last_enabled.is_empty()
-}
-
 #[cold]
 fn show_early_events(worker: &mut Stack<impl SessionHost>) {
     for (events, audience) in worker.sessions.notifications.early_events.take() {
@@ -113,47 +108,48 @@ pub fn show_events(
     events: &[(Vec<u8>, Vec<u8>)],
     mut audience: Audience,
 ) {
-    let [to_keyspace, to_keyevent] = [Classes::KEYSPACE, Classes::KEYEVENT]
-        .map(|it| worker.cx.events.are_tagged || worker.cx.events.last_enabled.has(it));
     if !worker.sessions.notifications.pubsub.has_listeners() {
         return;
-    } else if !has_channels(&worker.cx) {
+    }
+    let default_channel = worker.cx.events.default_channel();
+    let needs_default = events.iter().any(|(name, _)| Event::untag(name).0.channel.is_none());
+    let has_earlier = !worker.sessions.notifications.early_events.is_empty();
+    if default_channel.is_none() && (needs_default || has_earlier) {
         let now = worker.cx.turn.now.mono;
         if !worker.sessions.notifications.early_events.keep(now, events, audience) {
             feed::report_gap(worker, Gap::Events, now);
         }
         return;
-    } else if !worker.sessions.notifications.early_events.is_empty() {
+    } else if has_earlier {
         show_early_events(worker);
     }
-    if !worker.cx.events.are_tagged {
+    if needs_default {
         worker.cx.events.note_use();
     }
     let is_master = worker.sessions.notifications.led_shards.iter().flatten().any(|leads| *leads);
     for (event, key) in events {
-        let (Tags { channel: only, database }, event) = Event::untag(event);
+        let (Tags { channel: tag, database }, event) = Event::untag(event);
+        let tag = tag.or(default_channel);
         audience.skips_cluster_port = is_master && has_other_master(worker, key);
         let (inside, key) = database::split(key);
         let database =
             database.unwrap_or_else(|| worker.cx.databases.database_inside(inside).number);
-        if to_keyspace && only != Some(b'E') {
+        if tag != Some(b'E') {
             publish_here(worker, false, &channel("keyspace", database, key), event, audience);
         }
-        if to_keyevent && only != Some(b'K') {
+        if tag != Some(b'K') {
             publish_here(worker, false, &channel("keyevent", database, event), key, audience);
         }
     }
 }
 
 impl Notifier<'_> {
-    /// Applies the value of `notify-keyspace-events` with this serial number. `tags` says that all nodes
-    /// read tagged names.
-    pub fn set_events(&mut self, classes: Classes, number: u64, tags: bool) {
+    /// Applies the value of `notify-keyspace-events` with this serial number. New events get the tag
+    /// `channel`.
+    pub fn set_events(&mut self, classes: Classes, number: u64, channel: Option<u8>) {
         self.events.set_classes(classes, number, self.turn.latest.mono);
-        // Older releases do not begin to tag when the level rises.
-        self.events.are_tagged = tags && self.topology.has(Feature::NumberedMessages);
-        let classes = if tags { classes.noted_with_channels() } else { classes.noted() };
-        self.shards.db.want_events(Wanted { classes, ..self.shards.db.wanted_events() });
+        let wanted = Wanted { classes: classes.noted(), channel, ..self.shards.db.wanted_events() };
+        self.shards.db.want_events(wanted);
     }
 }
 

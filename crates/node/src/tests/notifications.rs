@@ -161,8 +161,10 @@ fn events_resume_after_a_failover() {
 }
 
 #[test]
-fn events_wait_at_a_node_that_has_yet_to_learn_that_they_are_enabled() {
-    let mut cluster = Cluster::new(3, 1, 8);
+fn untagged_events_wait_at_a_node_that_has_yet_to_learn_that_they_are_enabled() {
+    let mut config = Node::config(1, 8, Durability::Sync);
+    config.level = Feature::EventTags.level() - 1;
+    let mut cluster = Cluster::with(3, &config);
     let leader =
         |key: &str| cluster.leader(cluster.nodes[0].config.map.place(key.as_bytes()).shard);
     let keeper = cluster.leader(0).unwrap();
@@ -279,6 +281,29 @@ fn a_late_node_disconnects_subscribers_itself_if_the_answering_node_has_restarte
     assert!(!it.cluster.nodes[third].is_closed(listener), "the answering node may still ask");
     it.cluster.advance(5_000);
     assert!(it.cluster.nodes[third].is_closed(listener));
+}
+
+#[test]
+fn a_static_node_that_has_never_seen_a_peer_reports_the_events_that_the_peer_has_skipped() {
+    let (off, other) = ("CONFIG SET notify-keyspace-events \"\"", "CONFIG SET pipeline-order full");
+    for changes in [&[other][..], &[ALL, off]] {
+        let mut it = Lagging::new();
+        let third = 3 - it.keeper - it.late;
+        it.cluster.isolate(it.late, true);
+        it.cluster.crash(it.keeper);
+        it.cluster.restart(it.keeper);
+        it.cluster.advance(7_000);
+        changes.iter().for_each(|line| it.change(line));
+        let listener = it.cluster.nodes[third].client();
+        it.cluster.wait(third, listener, "PSUBSCRIBE __keyevent*", 1_000);
+        it.cluster.isolate(it.late, false);
+        it.cluster.advance(8_000);
+        assert_eq!(
+            it.cluster.nodes[third].is_closed(listener),
+            changes.contains(&ALL),
+            "{changes:?}"
+        );
+    }
 }
 
 #[test]
@@ -399,7 +424,14 @@ fn a_node_that_never_confirms_disconnects_subscribers_only_if_events_are_new() {
 }
 
 #[test]
-fn events_under_way_arrive_after_a_static_cluster_turns_them_off() {
+fn events_under_way_in_a_static_cluster_keep_the_settings_of_their_write() {
+    for change in ["CONFIG SET notify-keyspace-events \"\"", "CONFIG SET notify-keyspace-events KA"]
+    {
+        assert_event_outlasts(change);
+    }
+}
+
+fn assert_event_outlasts(change: &str) {
     let mut cluster = Cluster::new(3, 1, 8);
     let leader =
         |key: &str| cluster.leader(cluster.nodes[0].config.map.place(key.as_bytes()).shard);
@@ -409,13 +441,13 @@ fn events_under_way_arrive_after_a_static_cluster_turns_them_off() {
     let [admin, listener] = [(); 2].map(|()| cluster.nodes[keeper].client());
     let client = cluster.nodes[writer].client();
     assert_eq!(cluster.wait(keeper, admin, ALL, 1_000), "+OK|");
-    cluster.wait(keeper, listener, "PSUBSCRIBE __keyevent*", 1_000);
+    cluster.wait(keeper, listener, "SUBSCRIBE __keyevent@0__:set", 1_000);
     cluster.delay(writer, keeper, 100);
     assert_eq!(cluster.wait(writer, client, &format!("SET {key} v"), 1_000), "+OK|");
-    let off = "CONFIG SET notify-keyspace-events \"\"";
-    assert_eq!(cluster.wait(keeper, admin, off, 2_000), "+OK|");
+    assert_eq!(cluster.wait(keeper, admin, change, 2_000), "+OK|");
     cluster.advance(500);
-    assert_eq!(told_sorted(&mut cluster, keeper, listener), [format!("set {key}")]);
+    let event = format!("*3|$7|message|$18|__keyevent@0__:set|${}|{key}|", key.len());
+    assert_eq!(cluster.nodes[keeper].text(listener), event, "{change}");
 }
 
 #[test]

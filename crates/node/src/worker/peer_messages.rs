@@ -408,6 +408,12 @@ pub(crate) fn note_about(worker: &mut WorkerState, node: NodeId, about: PeerAbou
     if node == worker.cx.links.node {
         worker.cx.links.rank = Some(about.process.rank);
     }
+    let level = worker.cx.topology.static_level(&worker.cx.links);
     worker.cx.links.on_about(node, about);
+    if level != worker.cx.topology.static_level(&worker.cx.links)
+        && !worker.cx.topology.is_dynamic()
+    {
+        quorate_node_admin::commands::config::on_level_changed(worker);
+    }
     quorate_node_admin::commands::sentinel::announce(worker);
 }

@@ -278,6 +278,17 @@ fn a_script_that_catches_a_full_disk_changes_nothing() {
 /// A shard applied its part of an `MSET` after a `SWAPDB`, and its events had the new number.
 #[test]
 #[ignore = "long"]
+fn a_late_keyspace_event_keeps_its_channels_in_a_static_cluster() {
+    let (nodes, shards, load) = (Some(3), Some(2), Some("equivalence"));
+    let (kinds, faults_us) = (Vec::new(), 15 * SECOND);
+    assert_sound(&run_seed(
+        9,
+        &Options { nodes, shards, load, kinds, faults_us, ..Options::default() },
+    ));
+}
+
+#[test]
+#[ignore = "long"]
 fn a_late_keyspace_event_keeps_its_database_number() {
     let (load, kinds) = (Some("equivalence"), vec![Kind::Crash, Kind::Disk, Kind::Partition]);
     let options = Options { load, kinds, all_kinds: true, shrink_max: 0, ..Options::default() };
