@@ -17,6 +17,7 @@
 //! renewal   reloads certificates and warns of their expiry (renewal.rs)
 //! ```
 
+mod banner;
 mod storage;
 
 use crate::args::{Reads, ServeArgs};
@@ -167,7 +168,7 @@ fn run(args: &ServeArgs, export_cluster: ExportCluster) -> Result<(), ServeError
     let node = Node::start(&config, &dir, membership, http, (shown, brought), export_cluster)?;
     let signal = lobby.close();
     admission::wait_for_links(&peers, &node.observed);
-    announce(&config, &dir, &node, started);
+    banner::announce(&config, &dir, &node, started);
     if let Some(parent) = parent {
         // Other local users must not reach the data.
         drop((listener, signal));
@@ -357,8 +358,8 @@ impl Node {
             storing: Vec::new(),
             cluster: match &membership {
                 Membership::None => String::new(),
-                Membership::Fixed(fixed) => introduce(&fixed.cluster),
-                Membership::Joined(start) => introduce_member(start),
+                Membership::Fixed(fixed) => banner::introduce(&fixed.cluster),
+                Membership::Joined(start) => banner::introduce_member(start),
             },
             memory,
             keys: 0,
@@ -750,131 +751,5 @@ fn allow_files() {
         if let Err(error) = setrlimit(Resource::Nofile, limit) {
             tracing::warn!(%error, "cannot raise the open file limit; fewer clients can connect");
         }
-    }
-}
-
-/// Prints the startup banner.
-fn announce(config: &Config, dir: &DataDir, node: &Node, started: Instant) {
-    let durability = describe_durability(config.durability, node.cluster.is_empty());
-    let mut out = std::io::stdout().lock();
-    let _ = writeln!(
-        out,
-        "\n  Quorate {version}\n\n{cluster}  listening   {listen}\n{http}  data        \
-         {data}\n  durability  {durability}\n  memory      {memory}\n  workers     {workers}\n  keys        {keys}, recovered in {ms} ms\
-         {replayed}\n\n  Try it:     redis-cli -p {port} set greeting hello\n  or:         quorate cli -p {port}\n  Stop it:    Ctrl-C\n",
-        version = env!("CARGO_PKG_VERSION"),
-        cluster = node.cluster,
-        listen = config
-            .listening
-            .addresses
-            .iter()
-            .skip(1)
-            .map(ToString::to_string)
-            .chain(config.listening.unix_socket.iter().map(|it| it.0.display().to_string()))
-            .fold(config.listen.to_string(), |all, it| all + ", " + &it),
-        http = introduce_http(config),
-        data = dir.path.display(),
-        memory = node.memory,
-        workers = node.inboxes.len(),
-        keys = node.keys,
-        ms = started.elapsed().as_millis(),
-        replayed = if node.replayed > 0 {
-            format!(" ({} journal entries replayed)", node.replayed)
-        } else {
-            String::new()
-        },
-        port = config.listen.port(),
-    );
-    tracing::info!(listen = %config.listen, data = %dir.path.display(), memory = %node.memory,
-        keys = node.keys, cut_bytes = node.cut_bytes, "ready");
-    for warning in config.listening.addresses.iter().filter_map(|it| exposure(*it, node.is_open)) {
-        tracing::warn!("{warning}");
-    }
-}
-
-/// Formats the banner's dashboard lines.
-fn introduce_http(config: &Config) -> String {
-    let Some(address) = config.http else {
-        return "  page        off; --http 9121 serves the dashboard at http://127.0.0.1:9121/\n"
-            .into();
-    };
-    let has_tls = config.client_tls().is_ok_and(|tls| tls.is_some());
-    let scheme = if has_tls { "https" } else { "http" };
-    format!(
-        "  page        {scheme}://{address}/\n  watching    http://{address}/metrics, /health\n"
-    )
-}
-
-/// Returns a warning if other machines can connect without a password.
-fn exposure(listen: SocketAddr, is_open: bool) -> Option<String> {
-    (is_open && !listen.ip().is_loopback()).then(|| {
-        format!(
-            "anyone who can reach {listen} can read and change everything: no password is set. \
-             Set one with --requirepass-file FILE or ACL SETUSER default resetpass '>PASSWORD' \
-             (docs/users.md), or listen on 127.0.0.1"
-        )
-    })
-}
-
-/// Formats the banner's lines for a static cluster.
-fn introduce(cluster: &Cluster) -> String {
-    let mut text = format!("  node        {} of cluster '{}'\n", cluster.node, cluster.name);
-    for (at, (node, address)) in cluster.peers.iter().enumerate() {
-        let title = if at == 0 { "peers" } else { "" };
-        let own = if *node == cluster.node {
-            format!(" (this node, bound to {})", cluster.listen)
-        } else {
-            String::new()
-        };
-        text += &format!("  {title:<12}{node} at {address}{own}\n");
-    }
-    text
-}
-
-/// Formats the banner's lines for a member of a cluster with a map.
-fn introduce_member(start: &membership::Start) -> String {
-    let ClusterMembership { node, map, .. } = &start.belongs;
-    let own = &start.own;
-    let nodes = map.nodes.len();
-    format!(
-        "  node        {node} '{}' of {nodes} in cluster '{}'\n  peers       at {}\n",
-        printable(&own.name),
-        printable(&map.name),
-        own.peer_address
-    )
-}
-
-/// Formats the write guarantee for the banner.
-fn describe_durability(durability: Durability, is_standalone: bool) -> &'static str {
-    match (durability, is_standalone) {
-        (Durability::Sync, true) => "sync     every write is on disk before its reply",
-        (Durability::Sync, false) => {
-            "sync     every strong write is on disk at a majority of its replicas before its \
-             reply"
-        }
-        (Durability::Relaxed, true) => "relaxed  writes are on disk within a second of their reply",
-        (Durability::Relaxed, false) => "sync     (relaxed is not available in a cluster yet)",
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_node_that_everybody_can_use_says_so() {
-        let warned_at = |listen: &str, is_open| exposure(listen.parse().unwrap(), is_open);
-        assert!(warned_at("0.0.0.0:6379", true).unwrap().contains("0.0.0.0:6379"));
-        assert!(warned_at("192.0.2.1:6379", true).is_some());
-        assert_eq!(warned_at("0.0.0.0:6379", false), None);
-        assert_eq!(warned_at("127.0.0.1:6379", true), None);
-    }
-
-    #[test]
-    fn the_banner_promises_a_majority_of_replicas_not_of_nodes() {
-        let cluster = describe_durability(Durability::Sync, false);
-        assert!(cluster.contains("a majority of its replicas"), "{cluster}");
-        assert!(!cluster.contains("nodes"), "{cluster}");
-        assert!(!describe_durability(Durability::Sync, true).contains("replicas"));
     }
 }

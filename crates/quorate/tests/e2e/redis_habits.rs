@@ -2,7 +2,7 @@
 
 use crate::support::members::{Place, token};
 use crate::support::node::{answers, quorate};
-use crate::support::{Client, TIMEOUT, eventually, free_address};
+use crate::support::{Client, TIMEOUT, certificates, eventually, free_address};
 use quorate_rig::{Process, Start as _};
 use std::fs::{self, File};
 
@@ -106,6 +106,17 @@ fn tls_replication_takes_its_files_from_the_same_directives_as_in_redis() {
             .map(|name| client.call(&["CONFIG", "GET", name]).items()[1].text().to_string());
         assert_eq!(found, expected, "{log}");
     }
+}
+
+#[test]
+#[ignore = "needs openssl"]
+fn a_required_client_certificate_overrides_the_file() {
+    let place = Place::new();
+    certificates(&place.data(""), "ca", &["node"]);
+    let file =
+        "port 0\ntls-port PORT\ntls-auth-clients no\ntls-cert-file node.pem\ntls-key-file node.key";
+    let (node, log) = serve(&place, file, "--tls-ca ca.pem");
+    assert!(node.is_some() && log.contains("overridden by --tls-ca"), "{log}");
 }
 
 #[test]

@@ -103,6 +103,9 @@ fn a_node_can_want_tls_and_certificates_of_all_clients() {
     let files = [path("node.pem"), path("node.key"), path("ours.pem")];
     let args = ["--tls-cert", &files[0], "--tls-key", &files[1], "--tls-ca", &files[2]];
     let node = Node::start(&dir.path().join("data"), &args);
+    eventually("the banner", || {
+        node.stdout().contains("--tls --cacert CA.pem --cert CLIENT.pem").then_some(())
+    });
     let plain = node.client().line("PING");
     assert!(plain.is_error() && plain.text().contains("only TLS"), "{plain:?}");
     let say = |own| say(&mut connect(&node, dir.path(), "ours", own), b"PING\r\n");

@@ -299,6 +299,9 @@ impl Translator<'_> {
             ("tls-key-file", _) => ("tls.key", path),
             ("tls-ca-cert-file", _) if checks_clients => ("tls.ca", path),
             ("tls-ca-cert-file", _) => return unnecessary("clients need no certificate"),
+            ("tls-auth-clients", "no" | "optional") if self.values.text("tls.ca").is_some() => {
+                return unnecessary("overridden by --tls-ca, which requires a client certificate");
+            }
             ("tls-auth-clients", "yes" | "no") => return Ok(APPLIED),
             ("tls-auth-clients", "optional") => {
                 return Ok(Outcome::Applied(
