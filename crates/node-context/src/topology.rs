@@ -113,6 +113,11 @@ impl Topology {
             >= feature.level()
     }
 
+    /// Whether keyspace events may carry the tags of `feature`. A standalone node is their only reader.
+    pub fn allows_event_tags(&self, links: &Links, feature: Feature) -> bool {
+        !self.in_cluster() || self.all_have(links, feature)
+    }
+
     /// Whether every peer can read what a feature stores. One that has not reported counts as old while a
     /// rollback is possible.
     fn peers_can_read(&self, links: &Links, feature: Feature) -> bool {

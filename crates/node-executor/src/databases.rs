@@ -95,7 +95,8 @@ pub fn shards_wanted(worker: &mut Stack<impl HasExecutor>, args: &[&[u8]]) -> Ve
 /// Makes events carry these database numbers, if all nodes read them. Without numbers, each node
 /// uses its own when it delivers the event.
 pub fn number_events(worker: &mut Stack<impl HasExecutor>, numbers: Option<Numbers>) {
-    let all_know = worker.cx.topology.all_have(&worker.cx.links, Feature::CompleteEventTags);
+    let all_know =
+        worker.cx.topology.allows_event_tags(&worker.cx.links, Feature::CompleteEventTags);
     let by_inside = |all: Numbers| std::array::from_fn(|inside| all.number_of(inside as u8));
     let (numbers, wanted) =
         (numbers.filter(|_| all_know).map(by_inside), worker.replicas.shards.db.wanted_events());

@@ -412,11 +412,15 @@ mod tests {
     #[test]
     fn an_event_keeps_the_channel_that_was_enabled_when_it_happened() {
         let under = |letters: &[u8]| PendingEvents {
-            wanted: Classes::parse(letters).unwrap().noted_with_channels().into(),
+            wanted: Wanted {
+                channel: Classes::parse(letters).unwrap().channel_tag(),
+                ..Wanted::default()
+            },
             ..PendingEvents::default()
         };
         let event = Event::new(b"set".as_slice(), b"a");
-        assert_eq!(under(b"KEA").tag(event.clone()).tagged_name(), b"set");
+        assert_eq!(under(b"").tag(event.clone()).tagged_name(), b"set");
+        assert_eq!(under(b"EA").tag(under(b"KEA").tag(event.clone())).tagged_name(), b"B:set");
         assert_eq!(under(b"EA").tag(under(b"KA").tag(event)).tagged_name(), b"K:set");
         let tags = Tags { channel: Some(b'K'), database: None };
         assert_eq!(Event::untag(b"K:set"), (tags, &b"set"[..]));

@@ -198,7 +198,7 @@ pub(crate) fn follow_settings(worker: &mut WorkerState, settings: &SharedSetting
     let channel = classes.channel_tag().filter(|tag| {
         let needed =
             if *tag == BOTH_CHANNELS { Feature::CompleteEventTags } else { Feature::EventTags };
-        worker.cx.topology.all_have(&worker.cx.links, needed)
+        worker.cx.topology.allows_event_tags(&worker.cx.links, needed)
     });
     let number = definitions::value_number(settings, NOTIFY.as_bytes());
     notifier(worker).set_events(classes, number, channel);

@@ -72,6 +72,19 @@ fn the_channel_of_a_key_tells_its_events() {
 }
 
 #[test]
+fn a_standalone_node_keeps_the_channels_of_a_write_at_any_level() {
+    let mut config = Node::config(2, 8, Durability::Sync);
+    config.level = Feature::EventTags.level() - 1;
+    let mut node = Node::with_config(config);
+    let (writer, subscriber) = (node.client_at(0), node.client_at(1));
+    node.run(subscriber, "PSUBSCRIBE __keyevent*");
+    node.check(writer, ALL, "+OK|");
+    node.feed(writer, b"MULTI\r\nSET k v\r\nCONFIG SET notify-keyspace-events KA\r\nEXEC\r\n");
+    node.settle();
+    assert_eq!(told(&node.text(subscriber)), ["set k"]);
+}
+
+#[test]
 fn the_setting_survives_a_restart() {
     let mut node = Node::new(2);
     let client = node.client();

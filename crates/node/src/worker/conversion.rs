@@ -2,6 +2,7 @@
 
 use crate::worker::messages::on_message;
 use quorate_cluster::config::Cluster;
+use quorate_node_admin::commands::config::on_level_changed;
 use quorate_node_admin::layers::WorkerState;
 use quorate_node_context::links::Links;
 use quorate_node_context::topology::Topology;
@@ -50,6 +51,7 @@ pub(crate) fn on_convert(worker: &mut WorkerState, cluster: Cluster) {
         hosting(worker).found_shard(meta, None);
     }
     worker.sessions.on_converted(&worker.cx.config);
+    on_level_changed(worker);
     for (origin, proto, args) in waiting {
         let keyed = worker.cx.commands.get(args.slices()[0]);
         let Some(quorate_node_context::command::Command::Data(spec)) = keyed else { continue };
