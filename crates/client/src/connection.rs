@@ -11,6 +11,7 @@ use quorate_resp::{self as resp, ErrorCode, ErrorReply, Value as Reply, write_re
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, ClientConnection, StreamOwned};
 use serde_json::{Map, Number, Value};
+use std::collections::VecDeque;
 use std::io::{Error, ErrorKind, Read, Write};
 use std::net::TcpStream;
 use std::os::fd::OwnedFd;
@@ -22,7 +23,8 @@ use std::time::Duration;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The wait for the reply to `HELLO`, however long the commands after it may take.
+/// The wait for the reply to `HELLO`, however long the commands after it may take. Several addresses first
+/// get 3 s each.
 /// At the bound: the next address is tried.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -136,7 +138,7 @@ pub(crate) fn ask(at: &At, address: &str) -> Result<Value, StatusError> {
 
 /// Sends a command to each node of `at` until one replies.
 pub fn ask_any(at: &At, args: &[&str], timeout: Duration) -> Result<Value, RequestError> {
-    let reply = try_each(at, |address| request(at, address, args, timeout));
+    let reply = try_each(at, timeout, |mut session| session.call(args).map(to_json));
     reply?.map_err(RequestError::Reply)
 }
 
@@ -164,11 +166,22 @@ fn request(
 /// rejects the login is running, so `--at` is suggested only if none did.
 fn try_each<T>(
     at: &At,
-    attempt: impl Fn(&str) -> Result<T, StatusError>,
+    timeout: Duration,
+    attempt: impl Fn(Session) -> Result<T, StatusError>,
 ) -> Result<T, RequestError> {
     let (mut parts, mut has_found_node) = (Vec::new(), false);
-    for address in &at.nodes {
-        let StatusError { why, cause } = match attempt(address) {
+    // A hung node must not delay the others, so it gets the full time only after them.
+    let full = timeout.min(LOGIN_TIMEOUT);
+    let first = if at.nodes.len() > 1 { full.min(ANSWER_TIMEOUT) } else { full };
+    let mut queue = VecDeque::from_iter(at.nodes.iter().map(|address| (address, first)));
+    while let Some((address, login_timeout)) = queue.pop_front() {
+        let session = Session::connect_within(at, address, timeout, login_timeout);
+        if login_timeout < full && session.as_ref().is_err_and(|it| it.cause == Cause::Unreachable)
+        {
+            queue.push_back((address, full));
+            continue;
+        }
+        let StatusError { why, cause } = match session.and_then(&attempt) {
             Ok(result) => return Ok(result),
             Err(error) => error,
         };
@@ -203,17 +216,26 @@ pub struct Session {
 impl Session {
     /// Connects to the first node of `at` that answers, with a timeout for each reply.
     pub fn open(at: &At, timeout: Duration) -> Result<Self, RequestError> {
-        try_each(at, |address| Self::connect(at, address, timeout))
+        try_each(at, timeout, Ok)
     }
 
     /// Connects to `address` with the TLS options of `at`. It waits for the reply to `HELLO`, because a
     /// command sent behind a failed login would run as the default user.
     pub fn connect(at: &At, address: &str, timeout: Duration) -> Result<Self, StatusError> {
+        Self::connect_within(at, address, timeout, timeout.min(LOGIN_TIMEOUT))
+    }
+
+    fn connect_within(
+        at: &At,
+        address: &str,
+        timeout: Duration,
+        login_timeout: Duration,
+    ) -> Result<Self, StatusError> {
         let socket = connect(address).map_err(|why| StatusError::new(Cause::Unreachable, why))?;
         let refused = |why| StatusError::new(Cause::Refused, why);
         let timeout = ANSWER_TIMEOUT.max(timeout);
         let failed = |error: Error| refused(error.to_string());
-        let login_timeout = timeout.min(LOGIN_TIMEOUT);
+        let login_timeout = ANSWER_TIMEOUT.max(login_timeout);
         socket
             .set_read_timeout(Some(login_timeout))
             .and_then(|()| socket.set_write_timeout(Some(timeout)))

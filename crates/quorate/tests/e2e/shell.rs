@@ -2,7 +2,7 @@
 
 use crate::support::members::{Place, token};
 use crate::support::node::quorate;
-use crate::support::{Node, eventually, free_address};
+use crate::support::{Node, TIMEOUT, eventually, free_address};
 use std::io::{Seek as _, Write as _};
 use std::process::Command;
 
@@ -50,6 +50,21 @@ fn replies_are_printed_and_errors_fail() {
         let (succeeded, text) = cli(&node, line, input);
         assert!(succeeded == is_ok && text.contains(expected), "{line}: {text}");
     }
+}
+
+#[test]
+fn a_hung_first_address_gives_way_to_the_next() {
+    let place = Place::new();
+    let node = place.start("a", &[]);
+    let hung = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let at = format!("--at {},{} ping", hung.local_addr().unwrap(), node.address);
+    let is_abandoned = std::thread::spawn(move || {
+        let mut stream = hung.accept().unwrap().0;
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+        std::io::copy(&mut stream, &mut std::io::sink()).is_ok()
+    });
+    assert_eq!(cli(&node, &at, b""), (true, "PONG\n".into()));
+    assert!(is_abandoned.join().unwrap());
 }
 
 #[test]
