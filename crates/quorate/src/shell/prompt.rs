@@ -65,6 +65,9 @@ fn has_secret(words: &[Vec<u8>]) -> bool {
     matches!(
         (&*name_of(words), &*name_of(words.get(1..).unwrap_or_default())),
         ("auth" | "hello" | "migrate" | "replicaof" | "slaveof", _)
+            // A pasted command line may have `-a`, and redis-cli takes a count before the command.
+            | ("quorate" | "redis-cli" | "valkey-cli", _)
+            | (_, "auth")
             | ("acl", "setuser")
             | ("config" | "sentinel", "set")
     )

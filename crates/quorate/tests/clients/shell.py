@@ -51,7 +51,8 @@ with tempfile.TemporaryDirectory() as home:
     enter(shell, "incr n", "DISCARD")
     enter(shell, "discard", "lost")
     enter(shell, "get n", '"2"')
-    enter(shell, "auth secret", "(error)")
+    for line in ("auth secret", "2 auth secret", "redis-cli -a secret ping"):
+        enter(shell, line, "(error)")
     shell.sendeof()
     shell.expect(pexpect.EOF)
     assert "secret" not in Path(home, ".quorate_history").read_text()
