@@ -21,11 +21,17 @@ pub(crate) fn figures(scene: &Scene) -> Vec<Figure> {
     let size = |known: Option<u64>| known.map_or("unknown".into(), bytes);
     let (keys, stored) =
         spaces.iter().fold((0, 0), |sum, it| (sum.0 + it.keys, sum.1 + it.key_bytes));
+    let limited = spaces.iter().filter(|it| it.key_bytes_max > 0);
+    let limit =
+        match limited.fold((0, 0), |sum, it| (sum.0 + it.key_bytes, sum.1 + it.key_bytes_max)) {
+            (_, 0) => String::new(),
+            (used, limit) => format!("; {} of a {} limit", bytes(used), bytes(limit)),
+        };
     let all = [
         (
             "Keys",
             keys.to_string(),
-            format!("{} expired, {} evicted", load.expired_keys, load.evicted_keys),
+            format!("{} expired, {} evicted{limit}", load.expired_keys, load.evicted_keys),
         ),
         (
             "Memory",

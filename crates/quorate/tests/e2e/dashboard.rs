@@ -172,7 +172,7 @@ fn idle_connections_are_closed_for_a_health_check() {
 
 #[test]
 fn a_single_node_shows_its_usage() {
-    let site = Site::start(&[]);
+    let site = Site::start(&["--max-size", "20mb", "--eviction", "allkeys-lru"]);
     let mut client = site.node.client();
     ["MSET a 1 b 2", "SELECT 3", "SET c 3"].into_iter().for_each(|line| drop(client.line(line)));
     eventually("the figures are shown", || {
@@ -181,6 +181,7 @@ fn a_single_node_shows_its_usage() {
         (has("Keys", "3")
             && has("Clients", "1")
             && has("Memory", "")
+            && page.contains("MiB limit")
             && !has("Disk free", "unknown"))
         .then_some(())
     });
