@@ -109,13 +109,12 @@ impl Topology {
 
     /// Like [`Self::all_know`], but this node and the unreachable ones count too.
     pub fn all_have(&self, links: &Links, feature: Feature) -> bool {
-        self.cluster_map().map_or_else(|| self.static_level(links), |map| map.level)
-            >= feature.level()
+        self.common_level(links) >= feature.level()
     }
 
-    /// Whether keyspace events may carry the tags of `feature`. A standalone node is their only reader.
-    pub fn allows_event_tags(&self, links: &Links, feature: Feature) -> bool {
-        !self.in_cluster() || self.all_have(links, feature)
+    /// Returns the level that every node is known to have.
+    pub fn common_level(&self, links: &Links) -> u32 {
+        self.cluster_map().map_or_else(|| self.static_level(links), |map| map.level)
     }
 
     /// Whether every peer can read what a feature stores. One that has not reported counts as old while a

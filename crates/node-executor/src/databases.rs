@@ -4,7 +4,6 @@ pub mod key_names;
 
 use crate::host::HasExecutor;
 use quorate_base::ShardId;
-use quorate_cluster::Feature;
 use quorate_cluster::definitions::Numbers;
 use quorate_data::commands::in_database;
 use quorate_data::events::Wanted;
@@ -92,14 +91,11 @@ pub fn shards_wanted(worker: &mut Stack<impl HasExecutor>, args: &[&[u8]]) -> Ve
     map.shards_of(database::of_command(args)).collect()
 }
 
-/// Makes events carry these database numbers, if all nodes read them. Without numbers, each node
-/// uses its own when it delivers the event.
+/// Makes events carry these database numbers. Without numbers, each node uses its own when it delivers
+/// the event.
 pub fn number_events(worker: &mut Stack<impl HasExecutor>, numbers: Option<Numbers>) {
-    let all_know =
-        worker.cx.topology.allows_event_tags(&worker.cx.links, Feature::CompleteEventTags);
     let by_inside = |all: Numbers| std::array::from_fn(|inside| all.number_of(inside as u8));
-    let (numbers, wanted) =
-        (numbers.filter(|_| all_know).map(by_inside), worker.replicas.shards.db.wanted_events());
+    let (numbers, wanted) = (numbers.map(by_inside), worker.replicas.shards.db.wanted_events());
     if numbers != wanted.numbers {
         worker.replicas.shards.db.want_events(Wanted { numbers, ..wanted });
     }

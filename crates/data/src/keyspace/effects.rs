@@ -532,10 +532,10 @@ pub(crate) fn delete_effect(out: &mut Vec<u8>, key: &[u8]) {
 }
 
 /// Encodes an event that is published when the surrounding effects are applied.
-pub(crate) fn event_effect(out: &mut Vec<u8>, event: &Event) {
+pub(crate) fn event_effect(out: &mut Vec<u8>, tagged_name: &[u8], key: &[u8]) {
     out.push(EVENT);
-    put_bytes(out, &event.tagged_name());
-    put_bytes(out, &event.key);
+    put_bytes(out, tagged_name);
+    put_bytes(out, key);
 }
 
 /// Adapts effects recorded on a read set to a shard whose time is `now`. Expiries that have passed
@@ -774,8 +774,7 @@ impl Keyspace {
             PREPARED => {
                 let (id, keys) =
                     (prepared::read_transaction(reader)?, prepared::read_keys(reader)?);
-                let (effects, now) = (reader.bytes()?.to_vec(), self.recorder.now());
-                self.transactions.prepare(id, now, keys, effects);
+                self.lock_prepared(id, keys, reader.bytes()?.to_vec());
                 Some(Ok(()))
             }
             SETTLED => {

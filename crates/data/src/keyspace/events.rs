@@ -7,6 +7,8 @@
 
 use crate::database::{self, DATABASES};
 use crate::keyspace::Keyspace;
+use crate::keyspace::effects::event_effect;
+use quorate_base::feature::Feature;
 use std::borrow::Cow;
 
 /// A set of event classes and channels, written as Redis' letters.
@@ -133,6 +135,8 @@ pub struct Wanted {
     pub channel: Option<u8>,
     /// The client-visible number of each internal database, if events are to carry it.
     pub numbers: Option<[u8; DATABASES as usize]>,
+    /// The feature level of the oldest node that may read the events that are stored in effects.
+    pub stored_level: u32,
 }
 
 impl From<Classes> for Wanted {
@@ -148,6 +152,28 @@ pub struct Tags {
     pub channel: Option<u8>,
     /// The client-visible number of the key's database, if it is known.
     pub database: Option<u8>,
+}
+
+impl Tags {
+    /// Returns the tags that a node of this feature level can read.
+    fn readable_at(self, level: u32) -> Self {
+        if level >= Feature::CompleteEventTags.level() {
+            return self;
+        }
+        let is_known = |tag: &u8| *tag != BOTH_CHANNELS && level >= Feature::EventTags.level();
+        Self { channel: self.channel.filter(is_known), database: None }
+    }
+
+    /// Fills the missing tags from `other`.
+    fn or(self, other: Self) -> Self {
+        Self { channel: self.channel.or(other.channel), database: self.database.or(other.database) }
+    }
+
+    fn before(self, name: &[u8]) -> Vec<u8> {
+        let database = self.database.map(|number| [b'@', number]);
+        let channel = self.channel.map(|letter| [letter, b':']);
+        database.into_iter().chain(channel).flatten().chain(name.iter().copied()).collect()
+    }
 }
 
 /// What happened to a key.
@@ -169,9 +195,13 @@ impl Event {
 
     /// Returns the name as sent and stored: `[ '@' │ database u8 ] │ [ channel │ ':' ] │ name`.
     pub fn tagged_name(&self) -> Vec<u8> {
-        let database = self.tags.database.map(|number| [b'@', number]);
-        let channel = self.tags.channel.map(|letter| [letter, b':']);
-        database.into_iter().chain(channel).flatten().chain(self.name.iter().copied()).collect()
+        self.tags.before(&self.name)
+    }
+
+    /// Removes from a [tagged name](Self::tagged_name) what a node of this feature level cannot read.
+    pub fn name_for_level(tagged: &[u8], level: u32) -> Vec<u8> {
+        let (tags, name) = Self::untag(tagged);
+        tags.readable_at(level).before(name)
     }
 
     /// Splits a [tagged name](Self::tagged_name) into the tags and the name.
@@ -196,6 +226,8 @@ pub(crate) const MISS: &str = "keymiss";
 pub(crate) struct PendingEvents {
     wanted: Wanted,
     pub(crate) events: Vec<Event>,
+    /// While a prepared transaction commits: the tags of the time when it was prepared.
+    pub(crate) prepared_tags: Tags,
     /// Whether failed lookups raise `keymiss`.
     pub(crate) reading: bool,
     /// The key being overwritten, for which `new` is suppressed.
@@ -230,9 +262,20 @@ impl PendingEvents {
     }
 
     fn tag(&self, event: Event) -> Event {
-        let channel = event.tags.channel.or(self.wanted.channel);
-        let number = self.wanted.numbers.map(|all| all[usize::from(database::split(&event.key).0)]);
-        Event { tags: Tags { channel, database: event.tags.database.or(number) }, ..event }
+        Event { tags: event.tags.or(self.prepared_tags).or(self.tags_of(&event.key)), ..event }
+    }
+
+    /// Returns the tags of an event that happens now.
+    pub(crate) fn tags_of(&self, key: &[u8]) -> Tags {
+        let database = self.wanted.numbers.map(|all| all[usize::from(database::split(key).0)]);
+        Tags { channel: self.wanted.channel, database }
+    }
+
+    /// Appends events to `effects`, to be published when those are applied.
+    pub(crate) fn store(&self, events: &[Event], effects: &mut Vec<u8>) {
+        for Event { name, key, tags, .. } in events {
+            event_effect(effects, &tags.readable_at(self.wanted.stored_level).before(name), key);
+        }
     }
 
     #[inline]
@@ -280,9 +323,14 @@ impl Keyspace {
         effects: &mut Vec<u8>,
     ) {
         if self.noted.wants(class) {
-            let event = self.noted.tag(Event::new(name.as_bytes(), key));
-            crate::keyspace::effects::event_effect(effects, &event);
+            self.noted.store(&[self.noted.tag(Event::new(name.as_bytes(), key))], effects);
         }
+    }
+
+    /// Moves the events of the batch into `effects`.
+    pub(crate) fn store_events(&mut self, effects: &mut Vec<u8>) {
+        let events = self.take_events();
+        self.noted.store(&events, effects);
     }
 
     /// Takes the events of the batch, in order.
@@ -426,6 +474,29 @@ mod tests {
         assert_eq!(Event::untag(b"K:set"), (tags, &b"set"[..]));
         assert_eq!(Event::untag(b"@\x03K:set"), (Tags { database: Some(3), ..tags }, &b"set"[..]));
         assert_eq!(Event::untag(b"set"), (Tags::default(), &b"set"[..]));
+    }
+
+    #[test]
+    fn an_older_node_gets_only_the_tags_that_it_can_read() {
+        let at = |level| [b"@\x03B:set", b"@\x03K:set"].map(|it| Event::name_for_level(it, level));
+        assert_eq!(at(17), [b"@\x03B:set", b"@\x03K:set"]);
+        assert_eq!(at(16), [&b"set"[..], b"K:set"]);
+        assert_eq!(at(14), [b"set", b"set"]);
+    }
+
+    #[test]
+    fn a_prepared_transaction_keeps_the_channels_that_it_cannot_store() {
+        let wanted = |letters: &[u8]| {
+            let classes = Classes::parse(letters).unwrap();
+            Wanted { channel: classes.channel_tag(), ..classes.noted().into() }
+        };
+        let mut h = Harness::new(1);
+        h.db.want_events(wanted(b"KEA"));
+        let ids = h.prepare(&[&[b"SET", b"k", b"v"]]);
+        h.db.want_events(wanted(b"KA"));
+        h.db.shard(0).settle_transaction(ids[0], true).unwrap();
+        let names = Vec::from_iter(h.db.shard(0).take_events().iter().map(Event::tagged_name));
+        assert_eq!(names, [b"B:set"]);
     }
 
     #[test]

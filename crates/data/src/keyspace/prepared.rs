@@ -26,7 +26,7 @@
 use crate::keyspace::Keyspace;
 use crate::keyspace::effects::AT;
 use crate::keyspace::effects::{FLAG_UNREAD, adopted, delete_effect, set_effect, when};
-use crate::keyspace::events::Classes;
+use crate::keyspace::events::{Classes, Tags};
 use crate::keyspace::overwriting::DISCARDING;
 use crate::keyspace::requests::RequestId;
 use crate::place::{Part, place_hash};
@@ -72,6 +72,8 @@ struct Prepared {
     at: Millis,
     keys: Vec<Vec<u8>>,
     effects: Vec<u8>,
+    /// For the events that had to be stored without tags. They are not in the table record.
+    tags: Tags,
 }
 
 /// A commit decision that some participant has not applied yet.
@@ -96,18 +98,11 @@ pub(crate) struct ShardTransactions {
 }
 
 impl ShardTransactions {
-    pub(crate) fn prepare(
-        &mut self,
-        id: TransactionId,
-        at: Millis,
-        keys: Vec<Vec<u8>>,
-        effects: Vec<u8>,
-    ) {
+    fn prepare(&mut self, id: TransactionId, mut prepared: Prepared) {
         // Amended effects keep the time at which the keys were locked.
-        let at = self.release(id).map_or(at, |before| before.at);
+        prepared.at = self.release(id).map_or(prepared.at, |before| before.at);
         self.changed = true;
-        self.locks.extend(keys.iter().map(|key| (key.clone(), id)));
-        let prepared = Prepared { at, keys, effects };
+        self.locks.extend(prepared.keys.iter().map(|key| (key.clone(), id)));
         self.bytes += prepared.bytes();
         self.prepared.insert(id, prepared);
     }
@@ -173,7 +168,7 @@ impl ShardTransactions {
         for _ in 0..reader.varint()? {
             let (id, at) = (read_transaction(&mut reader)?, reader.u64()?);
             let (keys, effects) = (read_keys(&mut reader)?, reader.bytes()?.to_vec());
-            transactions.prepare(id, at, keys, effects);
+            transactions.prepare(id, Prepared { at, keys, effects, tags: Tags::default() });
         }
         for _ in 0..reader.varint()? {
             let (id, index) = (read_request(&mut reader)?, reader.varint()?);
@@ -277,7 +272,18 @@ impl Keyspace {
         keys.sort_unstable();
         keys.dedup();
         self.recorder.prepared(id, &keys, &effects);
-        self.transactions.prepare(id, self.recorder.now(), keys, effects);
+        self.lock_prepared(id, keys, effects);
+    }
+
+    pub(super) fn lock_prepared(
+        &mut self,
+        id: TransactionId,
+        keys: Vec<Vec<u8>>,
+        effects: Vec<u8>,
+    ) {
+        // All keys of a shard are in one database.
+        let tags = keys.first().map(|key| self.noted.tags_of(key)).unwrap_or_default();
+        self.transactions.prepare(id, Prepared { at: self.recorder.now(), keys, effects, tags });
     }
 
     /// Replaces the effects of a prepared transaction, keeping its locks.
@@ -297,7 +303,10 @@ impl Keyspace {
         let Some(prepared) = self.transactions.release(id) else { return Ok(false) };
         self.recorder.settled(id, committed);
         if committed {
-            self.apply_prepared(&prepared.effects, prepared.at, Self::replay_next)?;
+            self.noted.prepared_tags = prepared.tags;
+            let applied = self.apply_prepared(&prepared.effects, prepared.at, Self::replay_next);
+            self.noted.prepared_tags = Tags::default();
+            applied?;
         }
         Ok(true)
     }
@@ -461,7 +470,8 @@ mod tests {
     fn a_record_round_trips_and_a_truncated_one_is_rejected() {
         let mut transactions = ShardTransactions::default();
         assert_eq!(transactions.record(true), None);
-        transactions.prepare(ID, 5, vec![b"k".to_vec(), Vec::new()], b"effects".to_vec());
+        let (keys, effects) = (vec![b"k".to_vec(), Vec::new()], b"effects".to_vec());
+        transactions.prepare(ID, Prepared { at: 5, keys, effects, tags: Tags::default() });
         transactions.decide(REQUEST, 9, vec![1, 300]);
         let record = transactions.record(false).unwrap();
         assert_eq!(transactions.record(false), None);

@@ -8,7 +8,7 @@
 //! No flush, unloading or fetch result may touch the shard while a savepoint is open.
 
 use super::coll_mut::CollMut;
-use super::effects::{HEADER_BYTES, event_effect};
+use super::effects::HEADER_BYTES;
 use super::field_expiry::first_field_expiry;
 use super::undo::{Moved, Note, Opened, Overwritten, Undo};
 use super::{Keyspace, version};
@@ -54,7 +54,7 @@ impl Keyspace {
         let mut effects = self.recorder.batch().get(from..).unwrap_or_default().to_vec();
         // Applying the effects raises the `expired` events again.
         let events = self.noted.take_back(savepoint.events);
-        events.iter().for_each(|event| event_effect(&mut effects, event));
+        self.noted.store(&events, &mut effects);
         effects
     }
 

@@ -17,7 +17,7 @@ use quorate_cluster::layout::NewSize;
 use quorate_cluster::users::DEFAULT;
 use quorate_cluster::{Change, Feature, definitions};
 use quorate_data::command::{Spec, Trait, flag};
-use quorate_data::events::{BOTH_CHANNELS, Classes};
+use quorate_data::events::Classes;
 use quorate_data::eviction::Eviction;
 use quorate_data::parse::{glob, integer, is_word};
 use quorate_data::settings::Settings;
@@ -28,7 +28,6 @@ use quorate_node_replica::maintenance::eviction::on_limits_changed;
 use quorate_node_session::clients::settings::{CHOICES, ClientSettings, PipelineOrder};
 use quorate_node_session::clients::{CLIENTS_MAX, settings};
 use quorate_node_session::conn::{Conn, SUBSCRIBER_BYTES_MAX};
-use quorate_node_session::databases::handler::follow_numbers;
 use quorate_node_session::definitions::submit_definitions;
 use quorate_node_session::handlers::notifier;
 use quorate_node_session::routing::ask_meta;
@@ -194,22 +193,9 @@ fn set_shared(worker: &mut WorkerState, conn: &mut Conn, (name, value): (String,
 /// Applies the cluster-wide settings.
 pub(crate) fn follow_settings(worker: &mut WorkerState, settings: &SharedSettings) {
     worker.sessions.clients.settings = ClientSettings::new(settings);
-    let classes = event_classes(settings);
-    let channel = classes.channel_tag().filter(|tag| {
-        let needed =
-            if *tag == BOTH_CHANNELS { Feature::CompleteEventTags } else { Feature::EventTags };
-        worker.cx.topology.allows_event_tags(&worker.cx.links, needed)
-    });
     let number = definitions::value_number(settings, NOTIFY.as_bytes());
-    notifier(worker).set_events(classes, number, channel);
+    notifier(worker).set_events(event_classes(settings), number);
     worker.sessions.notifications.listeners.by_address = dedupes_by_address(settings);
-}
-
-/// Makes keyspace events carry the tags that all nodes can read at the current level.
-pub fn on_level_changed(worker: &mut WorkerState) {
-    let settings = worker.cx.functions.known.definitions.settings.clone();
-    follow_settings(worker, &settings);
-    follow_numbers(worker, worker.cx.databases.numbers);
 }
 
 /// Returns the size limit of the default space.

@@ -1,6 +1,6 @@
 //! Passes the control layer's events to the layers above it.
 
-use crate::commands::{byzantine, config, sentinel};
+use crate::commands::{byzantine, sentinel};
 use crate::layers::{AllLayers, WorkerState};
 use quorate_cluster::ClusterMap;
 use quorate_data::watchers::Changes;
@@ -11,6 +11,7 @@ use quorate_node_session::byzantine::search::on_swapped;
 use quorate_node_session::clients::outage;
 use quorate_node_session::databases::handler::tick_databases;
 use quorate_node_session::definitions::{follow_map_functions, reply_to_change};
+use quorate_node_session::notify::events::follow_level;
 use quorate_node_session::notify::pubsub::end_forbidden_subscriptions;
 use quorate_node_session::notify::tracking::handler::on_changes;
 use quorate_node_session::routing::staleness;
@@ -40,7 +41,7 @@ impl ControlHost for AllLayers {
 
     fn on_map_applied(worker: &mut WorkerState, has_new_level: bool) {
         if has_new_level {
-            config::on_level_changed(worker);
+            follow_level(worker);
         }
         tick_databases(worker);
         // A new member may never be linked.

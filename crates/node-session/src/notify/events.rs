@@ -143,10 +143,17 @@ pub fn show_events(
     }
 }
 
+/// Limits the tags of stored events to those that all nodes can read.
+pub fn follow_level(worker: &mut Stack<impl SessionHost>) {
+    let stored_level = worker.cx.topology.common_level(&worker.cx.links);
+    let db = &mut worker.replicas.shards.db;
+    db.want_events(Wanted { stored_level, ..db.wanted_events() });
+}
+
 impl Notifier<'_> {
-    /// Applies the value of `notify-keyspace-events` with this serial number. New events get the tag
-    /// `channel`.
-    pub fn set_events(&mut self, classes: Classes, number: u64, channel: Option<u8>) {
+    /// Applies the value of `notify-keyspace-events` with this serial number.
+    pub fn set_events(&mut self, classes: Classes, number: u64) {
+        let channel = classes.channel_tag();
         self.events.set_classes(classes, number, self.turn.latest.mono);
         let wanted = Wanted { classes: classes.noted(), channel, ..self.shards.db.wanted_events() };
         self.shards.db.want_events(wanted);

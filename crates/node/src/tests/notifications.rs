@@ -175,9 +175,7 @@ fn events_resume_after_a_failover() {
 
 #[test]
 fn untagged_events_wait_at_a_node_that_has_yet_to_learn_that_they_are_enabled() {
-    let mut config = Node::config(1, 8, Durability::Sync);
-    config.level = Feature::EventTags.level() - 1;
-    let mut cluster = Cluster::with(3, &config);
+    let mut cluster = Cluster::new(3, 1, 8);
     let leader =
         |key: &str| cluster.leader(cluster.nodes[0].config.map.place(key.as_bytes()).shard);
     let keeper = cluster.leader(0).unwrap();
@@ -188,6 +186,11 @@ fn untagged_events_wait_at_a_node_that_has_yet_to_learn_that_they_are_enabled() 
     cluster.wait(late, listener, "PSUBSCRIBE __key*", 1_000);
     let witness = cluster.nodes[writer].client();
     cluster.wait(writer, witness, "PSUBSCRIBE __key*", 1_000);
+    // The writer takes the late node for an old release, and sends it no tags.
+    let (links, id) = (&mut cluster.nodes[writer].workers[0].state.cx.links, late as u64 + 1);
+    let mut about = links.about(id).unwrap().clone();
+    about.level = Feature::EventTags.level() - 1;
+    links.on_about(id, about);
     cluster.delay(keeper, late, 600);
     cluster.run(keeper, admin, "CONFIG SET notify-keyspace-events E$");
     cluster.advance(200);
@@ -440,17 +443,23 @@ fn a_node_that_never_confirms_disconnects_subscribers_only_if_events_are_new() {
 fn events_under_way_in_a_static_cluster_keep_the_settings_of_their_write() {
     for change in ["CONFIG SET notify-keyspace-events \"\"", "CONFIG SET notify-keyspace-events KA"]
     {
-        assert_event_outlasts(change);
+        assert_event_outlasts(Cluster::new(3, 1, 8), change);
+
+        // The others have restarted, and no longer know the level of the node that is down.
+        let mut cluster = Cluster::new(3, 1, 8);
+        (0..3).for_each(|at| cluster.crash(at));
+        (0..2).for_each(|at| cluster.restart(at));
+        cluster.advance(30_000);
+        assert_event_outlasts(cluster, change);
     }
 }
 
-fn assert_event_outlasts(change: &str) {
-    let mut cluster = Cluster::new(3, 1, 8);
+fn assert_event_outlasts(mut cluster: Cluster, change: &str) {
     let leader =
         |key: &str| cluster.leader(cluster.nodes[0].config.map.place(key.as_bytes()).shard);
     let keeper = leader("").unwrap();
-    let writer = (keeper + 1) % 3;
-    let key = (0..1_000).map(|n| format!("k{n}")).find(|key| leader(key) == Some(writer)).unwrap();
+    let key = (0..1_000).map(|n| format!("k{n}")).find(|key| leader(key) != Some(keeper)).unwrap();
+    let writer = leader(&key).unwrap();
     let [admin, listener] = [(); 2].map(|()| cluster.nodes[keeper].client());
     let client = cluster.nodes[writer].client();
     assert_eq!(cluster.wait(keeper, admin, ALL, 1_000), "+OK|");

@@ -2,7 +2,6 @@
 
 use crate::worker::messages::on_message;
 use quorate_cluster::config::Cluster;
-use quorate_node_admin::commands::config::on_level_changed;
 use quorate_node_admin::layers::WorkerState;
 use quorate_node_context::links::Links;
 use quorate_node_context::topology::Topology;
@@ -13,6 +12,7 @@ use quorate_node_router::division::divide_command;
 use quorate_node_router::forwarding::on_client_request;
 use quorate_node_router::transactions::driver::transaction_request;
 use quorate_node_session::dispatch::jobs::end_waits;
+use quorate_node_session::notify::events::follow_level;
 use quorate_protocol::peer::message::Body;
 use quorate_protocol::replies;
 use std::sync::Arc;
@@ -51,7 +51,7 @@ pub(crate) fn on_convert(worker: &mut WorkerState, cluster: Cluster) {
         hosting(worker).found_shard(meta, None);
     }
     worker.sessions.on_converted(&worker.cx.config);
-    on_level_changed(worker);
+    follow_level(worker);
     for (origin, proto, args) in waiting {
         let keyed = worker.cx.commands.get(args.slices()[0]);
         let Some(quorate_node_context::command::Command::Data(spec)) = keyed else { continue };

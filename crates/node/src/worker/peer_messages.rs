@@ -33,7 +33,7 @@ use quorate_node_router::stale_reads::execution;
 use quorate_node_session::clients::outage;
 use quorate_node_session::handlers::notifier;
 use quorate_node_session::introduction;
-use quorate_node_session::notify::events::show_events;
+use quorate_node_session::notify::events::{follow_level, show_events};
 use quorate_node_session::notify::feed;
 use quorate_node_session::notify::interest;
 use quorate_node_session::notify::pubsub::publish_here;
@@ -413,7 +413,7 @@ pub(crate) fn note_about(worker: &mut WorkerState, node: NodeId, about: PeerAbou
     if level != worker.cx.topology.static_level(&worker.cx.links)
         && !worker.cx.topology.is_dynamic()
     {
-        quorate_node_admin::commands::config::on_level_changed(worker);
+        follow_level(worker);
     }
     quorate_node_admin::commands::sentinel::announce(worker);
 }

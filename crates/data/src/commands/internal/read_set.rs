@@ -21,7 +21,7 @@ use crate::db::Db;
 use crate::db::READ_SET_TOO_LARGE;
 use crate::error::Error;
 use crate::keyspace::Keyspace;
-use crate::keyspace::effects::{HEADER_BYTES, adopted, event_effect};
+use crate::keyspace::effects::{HEADER_BYTES, adopted};
 use crate::keyspace::prepared::TransactionId;
 use crate::keyspace::requests::RequestId;
 use crate::place::SpaceMap;
@@ -170,7 +170,7 @@ impl Db {
         let effects = |keyspace: &mut Keyspace| {
             let mut batch = keyspace.take_batch();
             batch.drain(..HEADER_BYTES.min(batch.len()));
-            keyspace.take_events().iter().for_each(|event| event_effect(&mut batch, event));
+            keyspace.store_events(&mut batch);
             (keyspace.shard(), batch)
         };
         self.iter_mut().map(effects).filter(|(_, effects)| !effects.is_empty()).collect()

@@ -31,7 +31,7 @@ use crate::db::migration::put_item;
 use crate::db::{READ_SET_BYTES_MAX, READ_SET_TOO_LARGE};
 use crate::error::Error;
 use crate::keyspace::Keyspace;
-use crate::keyspace::effects::{HEADER_BYTES, event_effect};
+use crate::keyspace::effects::HEADER_BYTES;
 use crate::place::place_hash;
 use crate::settings::Settings;
 use crate::table::NoTable;
@@ -282,7 +282,7 @@ impl Db {
         let mut effects = own.take_batch();
         effects.drain(..HEADER_BYTES.min(effects.len()));
         let touched = !effects.is_empty();
-        own.take_events().iter().for_each(|event| event_effect(&mut effects, event));
+        own.store_events(&mut effects);
         own.roll_back();
         let keyspace = self.shard(own.shard());
         if let Some(facts) = facts {

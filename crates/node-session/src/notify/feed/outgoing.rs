@@ -5,6 +5,7 @@ use quorate_base::Millis;
 use quorate_base::ids::NodeId;
 use quorate_base::mutation::{self, Mutation};
 use quorate_cluster::Feature;
+use quorate_data::events::Event;
 use quorate_node_context::context::Context;
 use quorate_node_context::links::Links;
 use quorate_protocol::peer::Address;
@@ -347,7 +348,11 @@ fn send_unnumbered(links: &mut Links, node: NodeId, item: &Item) {
         Item::Message { sharded, channel, payload, .. } => {
             PeerMessage::Publish { sharded, channel, payload }
         }
-        Item::Events(events) => PeerMessage::Events(events),
+        Item::Events(mut events) => {
+            let level = links.about(node).map_or(0, |about| about.level);
+            events.iter_mut().for_each(|(name, _)| *name = Event::name_for_level(name, level));
+            PeerMessage::Events(events)
+        }
         Item::Withheld | Item::Gap(_) | Item::End(_) | Item::Invalidation(..) | Item::After(_) => {
             return;
         }
