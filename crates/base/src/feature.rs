@@ -158,6 +158,8 @@ features! {
     ElementDigests = 17,
     /// A shard's only replica can overwrite keys that it cannot read.
     OverwriteLostKeys = 17,
+    /// A node answers a ping that is addressed to a shard.
+    ShardPings = 17,
     /// The feature level from which a node uses [`ROOT_FORMAT`].
     DirectoryRoot = 17,
 }

@@ -254,6 +254,10 @@ rare_paths! {
         "An element's reservation for a blocked client expired.";
     OfferWithdrawn, "offered element not needed",
         "Two shards woke the same client; one element went to the next waiter.";
+    PingBeforePop, "node pinged before a pop",
+        "A leader checked that a woken client's node still responds.";
+    PopReturned, "pop returned to a silent node",
+        "A woken client's node did not respond, so the element was left for the next waiter.";
     LocksTakenUp, "locks taken up by another leader",
         "A new leader inherited a prepared transaction.";
     DecisionTakenUp, "decision taken up by another leader",

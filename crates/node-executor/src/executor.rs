@@ -3,6 +3,7 @@
 use crate::atomic_unit::AtomicUnit;
 use crate::gateways::Gateways;
 use crate::jobs::Jobs;
+use crate::locks::presence::Contacts;
 use crate::locks::{Offer, Waiting};
 use crate::read_set::ActiveReadSet;
 use crate::script::cache::Scripts;
@@ -46,7 +47,13 @@ impl Executor {
     /// Returns when the first element that a shard has reserved for an unblocked client is free again.
     #[inline]
     pub fn shard_deadline(&self, shard: ShardId) -> Option<Millis> {
-        self.shards[shard].offers.front().map(|offer| offer.until)
+        let work = &self.shards[shard];
+        work.offers
+            .front()
+            .map(|offer| offer.until)
+            .into_iter()
+            .chain(work.contacts.deadline())
+            .min()
     }
 
     /// Whether the migrations of some shard should be checked at once.
@@ -87,6 +94,7 @@ pub struct ShardWork {
     /// Requests for locked keys.
     pub(crate) waiting: Waiting,
     pub(crate) gateways: Gateways,
+    pub(crate) contacts: Contacts,
     /// Elements reserved for unblocked clients.
     pub offers: VecDeque<Offer>,
     pub moves: crate::migration::source::Moves,

@@ -22,6 +22,7 @@ use quorate_node_executor::leader::{
     refuse_discarded,
 };
 use quorate_node_executor::locks::admission::{cancel_waiters, pass_locks};
+use quorate_node_executor::locks::presence;
 use quorate_node_executor::migration::target::{give_back, serve_or_redirect};
 use quorate_node_executor::participant::definitions;
 use quorate_node_executor::script::calls::lags_behind;
@@ -53,6 +54,7 @@ pub fn on_request_of(
     mut request: Request,
 ) {
     let Some(link) = worker.cx.links.session(node) else { return };
+    presence::on_heard(worker, shard, node);
     let (ticket, round) = (request.ticket, request.round);
     if !worker.executor.gateways_mut(shard).accept_round((node, link), round) {
         worker.cx.turn.mark(RarePath::RoundDropped);

@@ -5,6 +5,7 @@
 //! ```text
 //! network.rs       a cluster whose messages the scenario delays
 //! replication.rs   reads, pipelines, links and snapshots
+//! pops.rs          blocked clients of a node that stops responding
 //! transactions.rs  transactions over several shards
 //! migration.rs     keys that move to another shard
 //! swaps.rs         keyspace events around `SWAPDB`
@@ -12,6 +13,7 @@
 
 mod migration;
 mod network;
+mod pops;
 mod replication;
 mod swaps;
 mod transactions;

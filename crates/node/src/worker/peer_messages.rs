@@ -16,6 +16,7 @@ use quorate_node_control::membership::members::on_map;
 use quorate_node_control::rollout::handler;
 use quorate_node_control::scheduler::leader_balance::on_claim;
 use quorate_node_control::scheduler::on_order;
+use quorate_node_executor::locks::presence;
 use quorate_node_replica::archive::answers::{on_backup_marker, send_marker};
 use quorate_node_replica::comparison;
 use quorate_node_replica::handlers::{maintainer, proposer};
@@ -274,6 +275,10 @@ fn on_shard_message(worker: &mut WorkerState, from: NodeId, shard: ShardId, mess
             refused(worker, shard, Some(from), round, ticket, why);
         }
         PeerMessage::Cancel { ticket, how } => on_cancel(worker, shard, from, ticket, how),
+        PeerMessage::Ping { stamp } => {
+            worker.cx.links.post(from, Address::Shard(shard), &PeerMessage::Pong { stamp });
+        }
+        PeerMessage::Pong { .. } => presence::on_heard(worker, shard, from),
         PeerMessage::Chunk(_) if !worker.replicas.shards.hosts(shard) => {}
         PeerMessage::Chunk(chunk) => on_chunk(worker, from, shard, chunk),
         PeerMessage::Received { transfer, number } => {
@@ -343,9 +348,7 @@ fn on_shard_message(worker: &mut WorkerState, from: NodeId, shard: ShardId, mess
         | PeerMessage::Busy
         | PeerMessage::RunningScript { .. }
         | PeerMessage::Marker(_)
-        | PeerMessage::About(_)
-        | PeerMessage::Ping { .. }
-        | PeerMessage::Pong { .. } => {}
+        | PeerMessage::About(_) => {}
     }
 }
 

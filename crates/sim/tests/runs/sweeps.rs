@@ -319,13 +319,15 @@ const OF_SPANS: [&str; 7] = [
 ];
 
 /// Rare paths of contended or blocking commands over several shards.
-const OF_TOGETHER: [&str; 9] = [
+const OF_TOGETHER: [&str; 11] = [
     "transaction handed to another coordinator",
     "pipeline routed again",
     "keys locked to be copied",
     "woken in vain",
     "offered element not taken in time",
     "offered element not needed",
+    "node pinged before a pop",
+    "pop returned to a silent node",
     "script needed further keys",
     "commands tried on a big key",
     "scripts committed together",
@@ -502,7 +504,7 @@ fn a_popped_job_exists() {
         assert_sound(&outcome);
         stats.add(&outcome.stats);
     }
-    assert!(stats.tally.keys > 100);
+    assert!(stats.tally.keys > 100 && stats.reached.count(RarePath::PingBeforePop) > 0);
     // A migration separated a job from its queue while both writes were in flight.
     for seed in [609401424607, 609401424677] {
         assert_sound(&run_seed(seed, &Options { grows: true, reshapes: true, ..options.clone() }));

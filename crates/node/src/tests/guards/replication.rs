@@ -15,9 +15,9 @@ use quorate_protocol::peer_session::{Hello, LINK_VERSION, Link, LinkEvent};
 const SHARD: ShardId = 0;
 
 /// The nodes. `A` is the first leader.
-const A: usize = 0;
-const B: usize = 1;
-const C: usize = 2;
+pub(super) const A: usize = 0;
+pub(super) const B: usize = 1;
+pub(super) const C: usize = 2;
 
 const IN_ORDER: &str = "*3|$1|0|$1|1|$1|2|";
 const REORDERED: &str = "*3|$1|0|$1|2|$1|1|";
@@ -139,11 +139,11 @@ fn a_late_chunk_of_a_former_leader_stays_out_of_a_snapshot() {
     assert_ne!(without(NodeGuard::ChunkOfSnapshot, scenario), 0);
 }
 
-fn config() -> Config {
+pub(super) fn config() -> Config {
     Node::config(1, 1, Durability::Sync)
 }
 
-fn network(config: &Config) -> Network {
+pub(super) fn network(config: &Config) -> Network {
     let mut cluster = Cluster::with(3, config);
     cluster.elect();
     let mut net = Network::new(cluster);
