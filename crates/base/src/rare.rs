@@ -255,9 +255,9 @@ rare_paths! {
     OfferWithdrawn, "offered element not needed",
         "Two shards woke the same client; one element went to the next waiter.";
     PingBeforePop, "node pinged before a pop",
-        "A leader checked that a woken client's node still responds.";
+        "A write waited until the nodes of blocked clients had responded.";
     PopReturned, "pop returned to a silent node",
-        "A woken client's node did not respond, so the element was left for the next waiter.";
+        "A blocked client's node did not answer a ping, and got the command back.";
     LocksTakenUp, "locks taken up by another leader",
         "A new leader inherited a prepared transaction.";
     DecisionTakenUp, "decision taken up by another leader",

@@ -44,7 +44,7 @@ impl Executor {
         &self.shards[shard].waiting
     }
 
-    /// Returns when the first element that a shard has reserved for an unblocked client is free again.
+    /// Returns when a shard's first offer to an unblocked client ends, or a ping or its answer is due.
     #[inline]
     pub fn shard_deadline(&self, shard: ShardId) -> Option<Millis> {
         let work = &self.shards[shard];

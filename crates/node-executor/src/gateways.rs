@@ -6,7 +6,6 @@ use crate::jobs::Job;
 use crate::jobs::blocked::{cancel, give_up};
 use crate::locks::Waiting;
 use crate::locks::admission::{cancel_waiters, withdraw_offers};
-use crate::locks::presence::Contacts;
 use quorate_base::ShardId;
 use quorate_base::ids::NodeId;
 use quorate_base::mutation::NodeGuard;
@@ -93,8 +92,7 @@ pub fn forget_gateway(worker: &mut Stack<impl HasExecutor>, shard: ShardId, gone
     let work = &mut worker.executor.shards[shard];
     work.gateways.rounds.remove(&gone);
     work.gateways.recalled.retain(|(peer, _), _| *peer != Some(gone));
-    let had_holds = worker.replicas.shards.replica(shard).holds.release_node(gone);
-    if work.contacts.forget(gone) || had_holds {
+    if worker.replicas.shards.replica(shard).holds.release_node(gone) {
         work.waiting.wake();
     }
 }
@@ -134,7 +132,7 @@ pub fn drop_all_requests(worker: &mut Stack<impl HasExecutor>, shard: ShardId) {
     }
     (replica.holds, replica.duties) = (Holds::default(), RecoveryTasks::default());
     let work = &mut worker.executor.shards[shard];
-    (work.waiting, work.contacts) = (Waiting::default(), Contacts::default());
+    work.waiting = Waiting::default();
     work.offers.clear();
     for (node, (link, round)) in std::mem::take(&mut work.gateways).rounds {
         if worker.cx.links.session(node) == Some(link) {

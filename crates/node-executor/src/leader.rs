@@ -14,8 +14,7 @@ use crate::jobs::archive::answer_archiver;
 use crate::jobs::blocked::{block_on_keys, cancel, unregister, wake_waiters, wake_waiters_for};
 use crate::jobs::{Job, Work};
 use crate::leader::queries::{SEEN, reply_applied, reply_conflicts, reply_replica_count};
-use crate::locks::admission::{defer, pass_locks, recall_waiters, refuse_part, reserve};
-use crate::locks::presence::{self, Presence};
+use crate::locks::admission::{defer, pass_locks, recall_waiters, refuse_part};
 use crate::migration::target::{redirect_to_shard, serve_or_redirect};
 use crate::participant::{
     at_time, decide, definitions, fetch, look, prepare, release_hold, settle, validate_hold,
@@ -335,17 +334,12 @@ pub(crate) fn run_request<H: ExecutorHost>(
 ) {
     let Some(mut job) = defer(worker, request.shard, job) else { return };
     if let Some(how) = request.cancelled {
-        let reply = replies::cancelled(how, job.proto);
-        pass_over(worker, request.shard, job);
-        return answer_ended_wait(worker, request, reply);
-    }
-    match presence::check(worker, &job, &request) {
-        Presence::Confirmed => {}
-        Presence::Awaited => return reserve(worker, request.shard, job),
-        Presence::Silent => {
-            pass_over(worker, request.shard, job);
-            return redirect_to_shard(worker, request, request.shard);
-        }
+        let keys = job.keys.clone();
+        unregister(worker, &mut job);
+        release_shards_of(worker, &job.shards, job.id);
+        answer_ended_wait(worker, request, replies::cancelled(how, job.proto));
+        // The element that woke it is for the next waiter.
+        return keys.iter().for_each(|key| wake_waiters_for(worker, request.shard, key));
     }
     let Work::Command { command: Command::Data(spec), args } = &job.work else {
         unreachable!("only commands wait")
@@ -370,14 +364,6 @@ pub(crate) fn run_request<H: ExecutorHost>(
     release_shards_of(worker, &job.shards, job.id);
     finish(worker, request, done);
     check_damage(worker, request.shard);
-}
-
-/// Ends a woken job, and leaves the element that woke it to the next waiter.
-fn pass_over(worker: &mut Stack<impl HasExecutor>, shard: ShardId, mut job: Job) {
-    let keys = job.keys.clone();
-    unregister(worker, &mut job);
-    release_shards_of(worker, &job.shards, job.id);
-    keys.iter().for_each(|key| wake_waiters_for(worker, shard, key));
 }
 
 /// Refuses a transaction that could not be made durable.

@@ -15,8 +15,8 @@
 //! Blocked clients (BLPOP) are served in arrival order, including multi-shard waiters
 //! (`node-router/src/transactions/waiting.rs`). Those pop in a later transaction, so the element is
 //! *offered* to them: later waiters leave it until the key changes or the offer ends. A client woken by
-//! two shards pops from one, and the other offer ends within `OFFER_MS`. While the leader pings a
-//! woken client's node (`presence.rs`), that client's keys are *reserved*: all requests for them wait.
+//! two shards pops from one, and the other offer ends within `OFFER_MS`. A write that could wake other
+//! nodes' clients may also wait here, until those nodes have answered a ping (`presence.rs`).
 
 pub mod admission;
 pub mod presence;
@@ -78,7 +78,7 @@ struct Obstacle {
 impl Obstacle {
     const LOAD: Self = Self { is_locked: false, floor: Rank::LAST };
     const SEAL: Self = Self { is_locked: true, floor: Rank::LAST };
-    const RESERVATION: Self = Self::SEAL;
+    const PING: Self = Self::SEAL;
 
     fn of(holder: TransactionId) -> Self {
         Self { is_locked: true, floor: Rank::of(holder) }
@@ -126,8 +126,6 @@ pub struct Waiting {
     brief: u32,
     /// Blocked jobs that were woken while their key was locked or unloaded, with their waits for the disk.
     jobs: Vec<(JobId, Wait)>,
-    /// The keys of the jobs that wait for a ping.
-    reserved: BTreeSet<Vec<u8>>,
     /// An obstacle has gone, so the waiters are retried at the end of the turn.
     is_due: bool,
 }
@@ -187,12 +185,6 @@ impl Waiting {
         self.loading > 0
     }
 
-    /// Whether nothing here can delay a request.
-    #[inline]
-    fn is_clear(&self) -> bool {
-        self.requests.is_empty() && self.reserved.is_empty()
-    }
-
     /// Whether a request of this connection waits.
     #[inline]
     pub fn has_sender(&self, sender: Sender) -> bool {
@@ -244,9 +236,7 @@ impl Waiting {
         };
         let whole = self.whole.obstacle_for(reach).filter(|_| !reach.keys.is_empty());
         let earlier = reach.sender.and_then(|sender| self.senders.get(&sender).copied());
-        let may_use_reserved = reach.span != Span::Keys && !self.reserved.is_empty();
-        let reservation = may_use_reserved.then_some(Obstacle::RESERVATION);
-        Obstacle::join([all, behind, whole, earlier, reservation])
+        Obstacle::join([all, behind, whole, earlier])
     }
 
     fn at_key(
@@ -261,8 +251,7 @@ impl Waiting {
         let [lock, hold] =
             holders.map(|id| id.filter(|id| Some(*id) != reach.of).map(Obstacle::of));
         let line = self.keys.get(key).filter(|_| queues).and_then(|line| line.obstacle_for(reach));
-        let reservation = (queues && self.reserved.contains(key)).then_some(Obstacle::RESERVATION);
-        Obstacle::join([lock, hold, line, reservation])
+        Obstacle::join([lock, hold, line])
     }
 
     fn count(&mut self, load: Wait) {
@@ -305,7 +294,6 @@ impl Waiting {
             return Vec::new();
         }
         let all = std::mem::take(self);
-        self.reserved = all.reserved;
         all.jobs.into_iter().for_each(|(id, load)| self.push_job(id, load));
         let mut gone = Vec::new();
         for waiter in all.requests {

@@ -8,6 +8,7 @@ use crate::host::{ExecutorHost, HasExecutor};
 use crate::jobs::acquire::start;
 use crate::jobs::{Job, State, Work};
 use crate::leader::answer_ended_wait;
+use crate::locks::presence;
 use quorate_base::{Millis, ShardId};
 use quorate_data::command::{Block, OnTimeout};
 use quorate_data::timeout;
@@ -58,6 +59,7 @@ pub fn block_on_keys(
         }
         job.keys = keys;
         job.retried = true;
+        presence::on_blocked(worker, &job);
         worker.cx.metrics.stats.blocked += u64::from(is_clients(&job));
     } else {
         for key in &job.keys {
@@ -114,6 +116,7 @@ pub(crate) fn unregister(worker: &mut Stack<impl HasExecutor>, job: &mut Job) {
         return;
     }
     worker.cx.metrics.stats.blocked -= u64::from(is_clients(job));
+    presence::on_unblocked(worker, job);
     if let Some(deadline) = job.deadline.take() {
         worker.executor.jobs.deadlines.remove(&(deadline, job.id));
     }

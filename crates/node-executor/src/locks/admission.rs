@@ -1,12 +1,12 @@
 //! Queues the requests for locked, held or unloaded keys, and admits them when those are free.
 
 use crate::host::{ExecutorHost, HasExecutor};
-use crate::jobs::acquire::{advance, advance_next, release_shards_of};
+use crate::jobs::acquire::{advance, release_shards_of};
 use crate::jobs::blocked::{wake, wake_waiters_for};
 use crate::jobs::loading::data_calls;
 use crate::jobs::{Job, State, Work};
 use crate::leader::{answer_ended_wait, carry_out_request, hold_changed};
-use crate::locks::{LOADING, LOADING_MS, Obstacle, Offer, Rank, Reach, Span, Waiter};
+use crate::locks::{LOADING, LOADING_MS, Obstacle, Offer, Rank, Reach, Span, Waiter, presence};
 use crate::migration::target::give_back;
 use crate::participant::Participant;
 use quorate_base::mutation::Mutation;
@@ -60,10 +60,11 @@ fn pass_since<H: ExecutorHost>(
         give_back(worker, request, ShardAnswer::Moved.encode());
         return None;
     }
+    let awaits_ping = presence::delays(worker, &request, &body, since);
     let is_open = |keyspace: &Keyspace| keyspace.resident() && !keyspace.has_locks();
-    let is_open = worker.replicas.shards.db.get(shard).is_none_or(is_open);
+    let is_open = !awaits_ping && worker.replicas.shards.db.get(shard).is_none_or(is_open);
     let (replica, work) = (worker.replicas.shards.replica(shard), &worker.executor.shards[shard]);
-    if is_open && work.waiting.is_clear() && replica.holds.is_empty() {
+    if is_open && work.waiting.requests.is_empty() && replica.holds.is_empty() {
         return Some(body);
     }
     let Some(reach) = reach_of(&worker.cx.commands, &request, &body) else { return Some(body) };
@@ -83,15 +84,16 @@ fn pass_since<H: ExecutorHost>(
         Wait::Brief if obstacle.is_some() => Wait::Long,
         load => load,
     };
-    if load == Wait::No && obstacle.is_none() {
+    let is_free = load == Wait::No && obstacle.is_none();
+    if is_free && !awaits_ping {
         return Some(body);
     }
-    let obstacle = obstacle.unwrap_or(Obstacle::LOAD);
+    let obstacle = obstacle.unwrap_or(if is_free { Obstacle::PING } else { Obstacle::LOAD });
     let own = reach.of.filter(|_| reach.locks && request.on_behalf_of.is_some()).map(Rank::of);
     let is_impatient =
         matches!(body, Body::Prepare { patient: false, .. } | Body::Decide { patient: false, .. });
-    // A brief wait cannot deadlock.
-    if load != Wait::Brief && is_impatient {
+    // A brief wait cannot deadlock, nor can one for a ping.
+    if load != Wait::Brief && !is_free && is_impatient {
         refuse_part(worker, request, ShardAnswer::Busy.encode());
         return None;
     } else if load != Wait::Brief
@@ -228,15 +230,17 @@ pub fn break_cycles(worker: &mut Stack<impl ExecutorHost>, shard: ShardId) {
     }
 }
 
-/// Defers a woken job if a key is locked, unloaded or meant for another client, or during a
+/// Defers a woken job if a key is locked, unloaded or offered to another client, or during a
 /// leadership transfer; otherwise returns it. If the transfer fails, the job is woken again.
-pub(crate) fn defer(worker: &mut Stack<impl HasExecutor>, shard: ShardId, job: Job) -> Option<Job> {
+pub(crate) fn defer(
+    worker: &mut Stack<impl HasExecutor>,
+    shard: ShardId,
+    mut job: Job,
+) -> Option<Job> {
     let keyspace = worker.replicas.shards.db.get(shard).expect("log and data stay together");
     let holds = &worker.replicas.shards[shard].replica.as_ref().expect("it is a cluster").holds;
-    let reserved = &worker.executor.shards[shard].waiting.reserved;
-    let is_locked = job.keys.iter().any(|key| {
-        keyspace.is_locked(key) || holds.holder(key).is_some() || reserved.contains(key)
-    });
+    let is_locked =
+        job.keys.iter().any(|key| keyspace.is_locked(key) || holds.holder(key).is_some());
     let (leads, until) =
         (worker.replicas.shards.may_execute(shard), worker.cx.turn.now.mono + OFFER_MS);
     let load = match &job.work {
@@ -255,27 +259,15 @@ pub(crate) fn defer(worker: &mut Stack<impl HasExecutor>, shard: ShardId, job: J
         let offer = |key: &Vec<u8>| Offer { until, key: key.clone(), to: None };
         work.offers.extend(job.keys.iter().map(offer));
     }
-    if waits {
-        work.waiting.push_job(job.id, load);
-    }
-    block_again(worker, shard, job);
-    None
-}
-
-/// Defers a woken job and all requests for its keys, until the waiters are next admitted.
-pub(crate) fn reserve(worker: &mut Stack<impl HasExecutor>, shard: ShardId, job: Job) {
-    let waiting = &mut worker.executor.shards[shard].waiting;
-    waiting.push_job(job.id, Wait::No);
-    waiting.reserved.extend(job.keys.iter().cloned());
-    block_again(worker, shard, job);
-}
-
-fn block_again(worker: &mut Stack<impl HasExecutor>, shard: ShardId, mut job: Job) {
     let (id, shards) = (job.id, job.shards.clone());
+    if waits {
+        work.waiting.push_job(id, load);
+    }
     job.state = State::Blocked;
     worker.executor.jobs.by_id.insert(id, job);
     release_shards_of(worker, &shards, id);
     worker.replicas.shards.mark_ready(shard);
+    None
 }
 
 /// Withdraws the offers to a client that another shard has served.
@@ -312,10 +304,6 @@ pub(crate) fn admit_waiters(worker: &mut Stack<impl ExecutorHost>, shard: ShardI
             // It runs before the requests that have queued behind it.
             advance(worker, job);
         }
-    }
-    if !waiting.reserved.is_empty() {
-        // The clients that a push has woken come before the requests that followed it.
-        while advance_next(worker) {}
     }
     for Waiter { request, proto, body, since, .. } in waiting.requests {
         bound_turn(worker);

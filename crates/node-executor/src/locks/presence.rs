@@ -1,11 +1,14 @@
-//! Confirms that a blocked client's node still responds, before an element is popped for it.
+//! Confirms that the nodes of blocked clients still respond, before a write can wake those clients.
 //!
-//! A pop is final, and a link takes hundreds of milliseconds to time out. So a leader pings a node from
-//! which it has not just heard, and reserves the client's keys meanwhile: later requests see the pop
-//! as if it had been immediate. A node that does not answer gets its request back.
+//! A pop is final, and a link takes hundreds of milliseconds to time out. So a write to a key with
+//! waiting pops first waits for a ping of each node that has pops in the shard and was not just heard
+//! from. The write and the pops then execute together, as on one node. A node that does not answer gets
+//! its pops back. Far nodes are pinged continuously, so that writes do not wait for their round trips.
 
-use crate::host::HasExecutor;
+use crate::host::{ExecutorHost, HasExecutor};
+use crate::jobs::blocked::cancel;
 use crate::jobs::{Job, Work};
+use crate::migration::target::redirect_to_shard;
 use quorate_base::ids::NodeId;
 use quorate_base::mutation::NodeGuard;
 use quorate_base::rare::RarePath;
@@ -13,51 +16,107 @@ use quorate_base::{Millis, ShardId};
 use quorate_cluster::Feature;
 use quorate_data::command::Wait;
 use quorate_node_context::command::Command;
+use quorate_node_context::context::Context;
 use quorate_node_context::stack::Stack;
+use quorate_node_replica::shards::waiters::Waiters;
+use quorate_protocol::ids::JobId;
 use quorate_protocol::peer::Address;
-use quorate_protocol::peer::message::PeerMessage;
-use quorate_protocol::request::PendingRequest;
-use std::collections::BTreeMap;
+use quorate_protocol::peer::message::{Body, PeerMessage};
+use quorate_protocol::request::{Origin, PendingRequest};
+use std::collections::{BTreeMap, BTreeSet};
 
 /// How long a node's message shows that it responds, beyond one round trip.
-/// At the bound: the leader pings it before a pop.
+/// At the bound: a write that could wake its clients waits for a ping.
 const PRESENT_MS: Millis = 5;
 
-/// How long keys are reserved for a node that was pinged, beyond two round trips.
-/// At the bound: the next waiter is served, and that node sends its commands again.
+/// How long a node has to answer a ping, beyond two round trips.
+/// At the bound: it gets its pops back, and sends them again when it responds.
 const PING_MS: Millis = 100;
 
-/// What a shard's leader knows about the nodes that send it requests.
+/// The round trip from which a node is pinged continuously.
+const FAR_MS: Millis = 20;
+
+/// Delay before retrying a return of pops that fell into a leadership transfer.
+const RETURN_AGAIN_MS: Millis = 20;
+
+/// The other nodes whose clients wait to pop from one shard.
 #[derive(Debug, Default)]
 pub(crate) struct Contacts(BTreeMap<NodeId, Contact>);
 
-#[derive(Clone, Copy, Debug)]
-enum Contact {
-    Heard { at: Millis },
-    Pinged { until: Millis },
-    Silent,
-}
-
-/// Whether an element may be popped for a woken client.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Presence {
-    Confirmed,
-    Awaited,
-    Silent,
+#[derive(Debug, Default)]
+struct Contact {
+    pops: BTreeSet<JobId>,
+    heard_at: Millis,
+    round_trip_ms: Millis,
+    pinged_at: Millis,
+    /// Set while a ping is unanswered.
+    answer_due_at: Option<Millis>,
 }
 
 impl Contacts {
     pub(crate) fn deadline(&self) -> Option<Millis> {
-        let until = |contact: &Contact| match contact {
-            Contact::Pinged { until } => Some(*until),
-            Contact::Heard { .. } | Contact::Silent => None,
-        };
-        self.0.values().filter_map(until).min()
+        self.0.values().filter_map(Contact::deadline).min()
+    }
+}
+
+impl Contact {
+    fn deadline(&self) -> Option<Millis> {
+        let next_ping = (self.round_trip_ms >= FAR_MS).then(|| self.pinged_at + self.round_trip_ms);
+        self.answer_due_at.or(next_ping)
     }
 
-    /// Returns whether the node's answer was awaited.
-    pub(crate) fn forget(&mut self, node: NodeId) -> bool {
-        matches!(self.0.remove(&node), Some(Contact::Pinged { .. }))
+    fn was_present_at(&self, time: Millis) -> bool {
+        time <= self.heard_at + self.round_trip_ms + PRESENT_MS
+    }
+
+    /// Pings the node unless a ping is under way. Returns false if it is too old to answer.
+    fn ping(&mut self, cx: &mut Context, node: NodeId, shard: ShardId) -> bool {
+        if self.answer_due_at.is_none() {
+            self.pinged_at = cx.turn.now.mono;
+            if cx.links.supports(node, Feature::ShardPings, cx.topology.cluster_map()) == Some(true)
+            {
+                // The ping leaves when the turn ends.
+                self.answer_due_at = Some(cx.turn.latest.mono + PING_MS + 2 * self.round_trip_ms);
+                cx.links.post(node, Address::Shard(shard), &PeerMessage::Ping { stamp: 0 });
+            }
+        }
+        self.answer_due_at.is_some()
+    }
+}
+
+/// The other blocking commands leave their element where a client can recover it.
+fn is_pop(command: Command) -> bool {
+    matches!(command, Command::Data(spec) if matches!(spec.wait, Some(Wait::ToTake(..))))
+}
+
+/// Returns the shard and the node of a job that pops for another node's client.
+fn remote_pop(job: &Job) -> Option<(ShardId, NodeId)> {
+    match (job.origin, &job.work) {
+        (Origin::PendingRequest(request), Work::Command { command, .. }) if is_pop(*command) => {
+            Some((request.shard, request.reply_to.peer()?))
+        }
+        _ => None,
+    }
+}
+
+/// Records a job that has begun to wait.
+pub(crate) fn on_blocked(worker: &mut Stack<impl HasExecutor>, job: &Job) {
+    let Some((shard, node)) = remote_pop(job) else { return };
+    worker.executor.shards[shard].contacts.0.entry(node).or_default().pops.insert(job.id);
+    on_heard(worker, shard, node);
+}
+
+/// Forgets a job that no longer waits.
+pub(crate) fn on_unblocked(worker: &mut Stack<impl HasExecutor>, job: &Job) {
+    let Some((shard, node)) = remote_pop(job) else { return };
+    let work = &mut worker.executor.shards[shard];
+    let Some(contact) = work.contacts.0.get_mut(&node) else { return };
+    contact.pops.remove(&job.id);
+    if contact.pops.is_empty()
+        && work.contacts.0.remove(&node).is_some_and(|it| it.answer_due_at.is_some())
+    {
+        work.waiting.wake();
+        worker.replicas.shards.mark_ready(shard);
     }
 }
 
@@ -65,58 +124,73 @@ impl Contacts {
 #[inline]
 pub fn on_heard(worker: &mut Stack<impl HasExecutor>, shard: ShardId, node: NodeId) {
     let work = &mut worker.executor.shards[shard];
-    let before = work.contacts.0.insert(node, Contact::Heard { at: worker.cx.turn.now.mono });
-    if matches!(before, Some(Contact::Pinged { .. })) {
+    let Some(contact) = work.contacts.0.get_mut(&node) else { return };
+    let deadline = contact.deadline();
+    contact.heard_at = worker.cx.turn.now.mono;
+    contact.round_trip_ms = worker.cx.links.round_trip_ms(node).unwrap_or(0);
+    if contact.answer_due_at.take().is_some() {
         work.waiting.wake();
+    }
+    if contact.deadline() != deadline {
         worker.replicas.shards.mark_ready(shard);
     }
 }
 
-/// Stops waiting for the nodes that have not answered in time.
-pub fn expire_pings(worker: &mut Stack<impl HasExecutor>, shard: ShardId) {
-    let work = &mut worker.executor.shards[shard];
-    for contact in work.contacts.0.values_mut() {
-        if matches!(contact, Contact::Pinged { until } if *until <= worker.cx.turn.now.mono) {
-            *contact = Contact::Silent;
-            work.waiting.wake();
-        }
-    }
-}
-
-/// Checks the node of a woken job, and pings it if necessary.
-pub(crate) fn check(
+/// Whether a request that arrived at `since` must wait for pings. Sends them if so.
+#[inline]
+pub(crate) fn delays(
     worker: &mut Stack<impl HasExecutor>,
-    job: &Job,
     request: &PendingRequest,
-) -> Presence {
-    let Some(node) = request.reply_to.peer() else { return Presence::Confirmed };
-    let (shard, now, links) = (request.shard, worker.cx.turn.now.mono, &mut worker.cx.links);
-    let round_trip_ms = links.round_trip_ms(node).unwrap_or(0);
+    body: &Body,
+    since: Millis,
+) -> bool {
+    let (shard, cx) = (request.shard, &mut worker.cx);
     let contacts = &mut worker.executor.shards[shard].contacts.0;
-    let contact = contacts.get(&node).copied();
-    // The other blocking commands leave their element where a client can recover it.
-    let is_pop = matches!(&job.work, Work::Command { command: Command::Data(spec), .. }
-        if matches!(spec.wait, Some(Wait::ToTake(..))));
-    let keyspace = worker.replicas.shards.db.shard(shard);
-    if !is_pop
-        || matches!(contact, Some(Contact::Heard { at }) if now <= at + PRESENT_MS + round_trip_ms)
-        || !job.keys.iter().any(|key| matches!(keyspace.watch_token(key), Ok((true, _))))
-        || links.supports(node, Feature::ShardPings, worker.cx.topology.cluster_map()) != Some(true)
+    if request.name.is_none() || contacts.values().all(|it| it.was_present_at(since)) {
+        return false;
+    }
+    let (blocked, mut may_wake) = (&worker.replicas.shards[shard].blocked, false);
+    cx.commands
+        .for_each_key(body, |key| may_wake |= blocked.get(key).is_some_and(Waiters::has_pops));
+    if !may_wake
+        || matches!(body, Body::Command(args) if cx.commands.get(args.first()).is_some_and(is_pop))
         || !NodeGuard::PingBeforePop.is_on()
     {
-        return Presence::Confirmed;
+        return false;
     }
-    match contact {
-        Some(Contact::Pinged { .. }) => Presence::Awaited,
-        Some(Contact::Silent) => {
-            worker.cx.turn.mark(RarePath::PopReturned);
-            Presence::Silent
+    let mut is_awaited = false;
+    for (node, contact) in contacts.iter_mut().filter(|(_, it)| !it.was_present_at(since)) {
+        is_awaited |= contact.ping(cx, *node, shard);
+    }
+    if is_awaited {
+        cx.turn.mark(RarePath::PingBeforePop);
+        worker.replicas.shards.mark_ready(shard);
+    }
+    is_awaited
+}
+
+/// Pings the far nodes, and returns the pops of those that have not answered in time.
+pub fn tick(worker: &mut Stack<impl ExecutorHost>, shard: ShardId) {
+    let (now, mut silent) = (worker.cx.turn.now.mono, Vec::new());
+    for (node, contact) in &mut worker.executor.shards[shard].contacts.0 {
+        if contact.deadline().is_none_or(|at| now < at) {
+            continue;
+        } else if contact.answer_due_at.is_none() {
+            contact.ping(&mut worker.cx, *node, shard);
+        } else {
+            contact.answer_due_at = Some(now + RETURN_AGAIN_MS);
+            silent.extend(&contact.pops);
         }
-        Some(Contact::Heard { .. }) | None => {
-            contacts.insert(node, Contact::Pinged { until: now + PING_MS + 2 * round_trip_ms });
-            links.post(node, Address::Shard(shard), &PeerMessage::Ping { stamp: 0 });
-            worker.cx.turn.mark(RarePath::PingBeforePop);
-            Presence::Awaited
+    }
+    if silent.is_empty() || !worker.replicas.shards.may_execute(shard) {
+        return;
+    }
+    for id in silent {
+        let job = worker.executor.jobs.by_id.get(&id).filter(|job| !job.cancelled);
+        if let Some(Origin::PendingRequest(request)) = job.map(|job| job.origin) {
+            worker.cx.turn.mark(RarePath::PopReturned);
+            cancel(worker, id);
+            redirect_to_shard(worker, request, shard);
         }
     }
 }

@@ -30,6 +30,11 @@ impl Waiters {
         self.queues.is_empty()
     }
 
+    /// Whether a command waits for an element of a list or sorted set.
+    pub fn has_pops(&self) -> bool {
+        self.queues.keys().any(|it| matches!(it, Wanted::ListElement | Wanted::SortedSetMember))
+    }
+
     pub fn add(&mut self, wanted: &Wanted, waiter: Waiter) {
         self.arrivals += 1;
         self.queues.entry(wanted.clone()).or_default().waiters.push_back((self.arrivals, waiter));

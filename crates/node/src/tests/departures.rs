@@ -302,12 +302,9 @@ fn a_pop_stays_cancelled_when_a_leadership_transfer_fails() {
 
 #[test]
 fn a_stopping_node_delivers_or_cancels_the_pops_of_its_clients() {
-    for (line, is_pushed_first, is_popped_first) in [
-        ("BLPOP {b} 0", false, false),
-        ("BLPOP {b} 0", true, false),
-        ("BLPOP {b} 0", true, true),
-        ("BLPOP {a} {b} 0", true, false),
-    ] {
+    for (line, is_pushed_first) in
+        [("BLPOP {b} 0", false), ("BLPOP {b} 0", true), ("BLPOP {a} {b} 0", true)]
+    {
         let mut scene = Scene::new(1, [0, 1]);
         let client = scene.send(line, 0);
         scene.cluster.advance(200);
@@ -318,11 +315,6 @@ fn a_stopping_node_delivers_or_cancels_the_pops_of_its_clients() {
         scene.cluster.wait(leader, producer, &scene.named("DEL {b}", 0), 1_000);
         if is_pushed_first {
             scene.cluster.nodes[leader].run(producer, &push);
-        }
-        while is_popped_first
-            && !scene.cluster.nodes[leader].workers[0].state.executor.jobs.is_empty()
-        {
-            assert!(scene.cluster.deliver_one(), "the leader pops once its ping is answered");
         }
         scene.node().turn(0, vec![Event::Shutdown]);
         while !scene.node().workers[0].is_stopped() {
@@ -338,7 +330,7 @@ fn a_stopping_node_delivers_or_cancels_the_pops_of_its_clients() {
         scene.cluster.nodes[leader].text(producer);
         let left = scene.cluster.wait(leader, producer, &scene.named("LLEN {b}", 0), 5_000);
         assert_eq!(left, if received.contains("|x|") { ":0|" } else { ":1|" }, "{line}");
-        assert!(line != "BLPOP {b} 0" || received.contains("|x|") == is_popped_first, "{received}");
+        assert!(line != "BLPOP {b} 0" || received.contains("|x|") == is_pushed_first, "{received}");
     }
 }
 

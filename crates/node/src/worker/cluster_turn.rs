@@ -10,7 +10,7 @@ use quorate_node_control::membership::members::tick_dynamic;
 use quorate_node_control::rollout::handler;
 use quorate_node_control::scheduler::slow_node::check_slowness;
 use quorate_node_executor::locks::admission::{admit_due_waiters, end_offers, expire_holds};
-use quorate_node_executor::locks::presence::expire_pings;
+use quorate_node_executor::locks::presence;
 use quorate_node_replica::log_outputs::{
     ask_for_reads, drain, propose_touched, submit_replicas, tick_next,
 };
@@ -35,7 +35,7 @@ pub(crate) fn tick_replicas(worker: &mut WorkerState) {
         time_out_requests(worker, shard);
         pump_requests(worker, shard);
         end_offers(worker, shard);
-        expire_pings(worker, shard);
+        presence::tick(worker, shard);
         coordinator::tick(worker, shard);
         expire_holds(worker, shard);
         worker.replicas.shards.mark_ready(shard);

@@ -1,5 +1,6 @@
 //! Blocked clients whose node is not the leader's, and may have stopped responding.
 
+use crate::testing::cluster::Cluster;
 use crate::tests::guards::network::{Client, Lane, Network};
 use crate::tests::guards::replication::{A, B, C, config, network};
 use crate::tests::guards::without;
@@ -54,30 +55,52 @@ fn the_next_waiter_takes_the_place_of_a_silent_node_which_waits_again_later() {
 }
 
 #[test]
-fn requests_behind_a_push_see_the_pops_of_the_clients_that_it_woke() {
-    for (line, reply) in [("LPOP q", "$-1|"), ("DEL q", ":0|"), ("FLUSHALL", "+OK|")] {
+fn the_pops_follow_the_push_at_once() {
+    let script = r#"EVAL "return redis.call('lpop', 'q')" 0"#;
+    for (line, reply) in [("LPOP q", "$-1|"), (script, "$-1|"), ("FLUSHALL", "+OK|")] {
         let mut net = network(&config());
+        net.check(A, "SET other 1", "+OK|");
         let [first, second] = block(&mut net, [C, B]);
         net.delay(C, A, Lane::All);
-        net.check(A, "RPUSH q a b", ":2|");
-        let (local, later) = (net.send(A, line), net.send(A, "SET other 1"));
-        if line != "FLUSHALL" {
-            assert_eq!(net.reply(later), "+OK|", "other keys are not delayed");
-        }
+        let producer = net.send(A, &format!("RPUSH q a b\r\n{line}"));
+        net.settle();
+        assert_eq!(net.cluster.nodes[A].text(producer.conn), "", "the push waits for the ping");
         net.release(C, A, Lane::All);
-        assert_eq!(net.reply(local), reply);
+        assert_eq!(net.read_until(producer, reply), format!(":2|{reply}"));
         assert_eq!([first, second].map(|it| net.reply(it)), ["a", "b"].map(popped), "{line}");
     }
 }
 
 #[test]
-fn a_reservation_ends_with_the_link() {
+fn a_ping_delays_no_other_key_and_ends_with_the_link() {
     let mut net = network(&config());
     block(&mut net, [C]);
     net.pause(C);
-    net.check(A, "RPUSH q a", ":1|");
-    let reader = net.send(A, "LLEN q");
+    let [producer, other] = ["RPUSH q a", "SET other 1"].map(|line| net.send(A, line));
+    let replies = |net: &mut Network| {
+        net.settle();
+        [producer, other].map(|it| net.cluster.nodes[A].text(it.conn))
+    };
+    assert_eq!(replies(&mut net), ["", "+OK|"]);
     net.disconnect(A, C);
-    net.settle();
-    assert_eq!(net.cluster.nodes[A].text(reader.conn), ":1|");
+    assert_eq!(replies(&mut net), [":1|", ""]);
+    net.check(A, "LLEN q", ":1|");
+}
+
+#[test]
+fn a_push_does_not_wait_for_far_nodes() {
+    let mut cluster = Cluster::with(5, &config());
+    cluster.elect();
+    let leader = cluster.leader(0).unwrap();
+    let far = [1, 2].map(|n| (leader + n) % 5);
+    far.iter().for_each(|at| cluster.set_round_trip(leader, *at, 80));
+    let waiting = [0, 1, 0, 1].map(|n| (far[n], cluster.nodes[far[n]].client()));
+    for (at, client) in waiting {
+        assert_eq!(cluster.wait(at, client, "BLPOP q 0", 1_030), "");
+    }
+    let producer = cluster.nodes[leader].client();
+    assert_eq!(cluster.wait(leader, producer, "RPUSH q a b c d", 20), ":4|");
+    cluster.advance(60);
+    let replies = waiting.map(|(at, client)| cluster.nodes[at].text(client));
+    assert_eq!(replies, ["a", "b", "c", "d"].map(popped));
 }
