@@ -62,15 +62,25 @@ pub(super) fn run(client: &mut Client) -> Result<(), String> {
 }
 
 fn has_secret(words: &[Vec<u8>]) -> bool {
-    matches!(
-        (&*name_of(words), &*name_of(words.get(1..).unwrap_or_default())),
-        ("auth" | "hello" | "migrate" | "replicaof" | "slaveof", _)
-            // A pasted command line may have `-a`, and redis-cli takes a count before the command.
-            | ("quorate" | "redis-cli" | "valkey-cli", _)
-            | (_, "auth")
-            | ("acl", "setuser")
-            | ("config" | "sentinel", "set")
-    )
+    let words = Vec::from_iter(words.iter().map(|it| String::from_utf8_lossy(it).to_lowercase()));
+    let words = Vec::from_iter(words.iter().map(String::as_str));
+    // A pasted command line has it in an option, a variable or a URL.
+    let is_pasted = |word: &&str| {
+        *word == "-a"
+            || word.starts_with('-') && word.contains("pass")
+            || word.contains("password=")
+            || word.contains("auth=")
+            || word.contains("://") && word.contains('@')
+    };
+    // redis-cli takes a count before the command.
+    let has_count = words.first().is_some_and(|it| it.parse::<u64>().is_ok());
+    words.iter().any(is_pasted)
+        || matches!(
+            words[usize::from(has_count)..],
+            ["auth" | "hello" | "migrate" | "replicaof" | "slaveof", ..]
+                | ["acl", "setuser", ..]
+                | ["config" | "sentinel", "set", ..]
+        )
 }
 
 fn help(client: &Client, topic: &[Vec<u8>]) -> Result<(), String> {
@@ -150,3 +160,27 @@ impl rustyline::hint::Hinter for Commands {
 impl rustyline::highlight::Highlighter for Commands {}
 impl rustyline::validate::Validator for Commands {}
 impl rustyline::Helper for Commands {}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_lines_with_passwords_stay_out_of_the_history() {
+        let is_omitted = |line: &str| has_secret(&split_words(line.as_bytes()).unwrap());
+        for line in [
+            "AUTH s",
+            "2 acl setuser u >s",
+            "sudo /usr/bin/redis-cli -a s ping",
+            "quorate serve --requirepass s",
+            "QUORATE_PASSWORD=s quorate cli",
+            "REDISCLI_AUTH=s redis-cli",
+            "connect redis://u:s@host",
+        ] {
+            assert!(is_omitted(line), "{line}");
+        }
+        for line in ["", "QUORATE STATUS", "hget auth x", "lrange l 0 -1", "set u https://host"] {
+            assert!(!is_omitted(line), "{line}");
+        }
+    }
+}
