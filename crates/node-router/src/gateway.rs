@@ -630,11 +630,12 @@ impl Gateway {
         }
     }
 
-    /// Fails reads and unsent requests because the shard is unreachable. Blocked requests wait for
-    /// a leader until their deadline.
+    /// Fails reads and unsent requests because the shard is unreachable. Those of blocking commands wait
+    /// for a leader until their deadline, since job queues' workers exit on an error.
     pub(crate) fn refuse_unsent(&mut self, turn: &mut Turn, lacks: &str) {
-        let hopeless =
-            |request: &Pending| !request.was_sent() || !(request.writes || request.blocks);
+        let hopeless = |request: &Pending| {
+            (!request.was_sent() || !(request.writes || request.blocks)) && !request.may_block()
+        };
         for ticket in self.tickets(hopeless) {
             turn.mark(RarePath::NoQuorum);
             self.refuse(turn, ticket, &format!("this node cannot reach a {lacks}"));
@@ -780,10 +781,9 @@ impl Gateway {
     /// Counts the clients that wait at the leader.
     pub(crate) fn blocked_clients(&self) -> usize {
         let is_blocked = |it: &&Pending| {
-            let (Body::Command(command), Some(spec)) = (&it.body, it.spec) else { return false };
             it.waits_at_leader()
                 && it.origin.reply_id().is_some()
-                && timeout::of(spec, &command.slices()).is_some()
+                && it.may_block()
                 && (self.lacks_positions || !it.awaits_position())
         };
         self.requests.values().filter(is_blocked).count()
@@ -852,6 +852,20 @@ impl Pending {
 
     fn may_have_published(&self) -> bool {
         self.publishes && self.under_way > 0
+    }
+
+    /// Whether its client is prepared to wait, unlike that of an `XREAD` without `BLOCK`.
+    fn may_block(&self) -> bool {
+        match (self.origin, &self.body, self.spec) {
+            (Origin::InternalRequest { internal, .. }, ..) => matches!(
+                internal,
+                InternalRequest::Awaited { .. } | InternalRequest::BlockingRead { .. }
+            ),
+            (_, Body::Command(command), Some(spec)) if self.blocks => {
+                timeout::of(spec, &command.slices()).is_some()
+            }
+            _ => false,
+        }
     }
 
     fn waits_at_leader(&self) -> bool {

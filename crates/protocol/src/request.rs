@@ -144,6 +144,8 @@ impl Origin {
 pub enum InternalRequest {
     /// A part of a distributed transaction that the worker drives for `client`.
     Part { transaction: u64, shard: ShardId, client: Option<ConnId> },
+    /// A part that belongs to a blocking command and consumes nothing.
+    BlockingRead { transaction: u64, shard: ShardId },
     /// A part of a batch that the worker coordinates.
     Batch { batch: BatchId, shard: ShardId, clients: BatchClients },
     /// A command over all keys, for such a batch.

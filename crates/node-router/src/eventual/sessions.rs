@@ -19,7 +19,9 @@ pub fn note_session_request(worker: &mut Stack<impl RouterHost>, origin: Origin,
     match origin {
         Origin::InternalRequest {
             worker: owner,
-            internal: InternalRequest::Part { transaction, .. },
+            internal:
+                InternalRequest::Part { transaction, .. }
+                | InternalRequest::BlockingRead { transaction, .. },
         } => {
             if owner == worker.cx.id {
                 note_session_part(worker, transaction, shard);

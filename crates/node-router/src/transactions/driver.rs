@@ -832,7 +832,7 @@ impl Driver<'_> {
         for (&shard, part) in targets {
             let keys = self.commands.keys_of_part(part);
             let body = Body::Look { keys: args_of(&keys), commands: part.commands.clone() };
-            self.ask_participant(number, shard, transaction.what.proto, body);
+            self.ask_participant(number, &transaction.what, shard, body);
         }
         Next::Wait
     }
@@ -850,7 +850,7 @@ impl Driver<'_> {
         let missing = targets.len();
         for (&shard, part) in targets {
             let body = Body::Watch(args_of(&self.commands.keys_of_part(part)));
-            self.ask_participant(number, shard, transaction.what.proto, body);
+            self.ask_participant(number, &transaction.what, shard, body);
         }
         transaction.stage = Stage::Checking { missing, seen, same: true };
         if missing == 0 { transaction.resume_seen() } else { Next::Wait }
@@ -875,8 +875,8 @@ impl Driver<'_> {
             let id = TransactionId { coordinator, request };
             self.ask_participant(
                 number,
+                &transaction.what,
                 coordinator,
-                Proto::Resp2,
                 Body::Settle { id, committed: false },
             );
             return Next::Wait;
@@ -966,10 +966,18 @@ impl Driver<'_> {
         }
     }
 
-    fn ask_participant(&mut self, number: u64, shard: ShardId, proto: Proto, body: Body) {
-        let client = None;
-        let origin = self.internal(InternalRequest::Part { transaction: number, shard, client });
-        self.internal_requests.push_back(Requested { shard, origin, proto, body });
+    fn ask_participant(
+        &mut self,
+        number: u64,
+        what: &TransactionRequest,
+        shard: ShardId,
+        body: Body,
+    ) {
+        let origin = self.internal(match what.limits {
+            Some(_) => InternalRequest::BlockingRead { transaction: number, shard },
+            None => InternalRequest::Part { transaction: number, shard, client: None },
+        });
+        self.internal_requests.push_back(Requested { shard, origin, proto: what.proto, body });
     }
 
     /// Queues an internal request to a shard.

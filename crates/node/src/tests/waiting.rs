@@ -310,6 +310,29 @@ fn has_offers(cluster: &Cluster, at: usize) -> bool {
 }
 
 #[test]
+fn a_blocking_command_outlasts_a_brief_loss_of_the_majority() {
+    let (mut cluster, clients) = cluster(1);
+    let (a, b) = (key_in(&cluster, "k", 0), key_in(&cluster, "k", SHARDS - 1));
+    for line in [format!("BRPOP {b} 2"), format!("BRPOP {a} {b} 2")] {
+        cluster.isolate(2, true);
+        assert_eq!(cluster.wait(2, clients[2], &line, 1_000), "", "{line}");
+        let reader = cluster.nodes[2].client();
+        let reply = cluster.run(2, reader, &format!("XREAD STREAMS {a} 0"));
+        assert!(reply.starts_with("-NOQUORUM"), "other commands fail at once: {reply}");
+        assert_eq!(cluster.wait(0, clients[0], &format!("RPUSH {b} x"), 3_000), ":1|");
+        cluster.isolate(2, false);
+        cluster.advance(2_000);
+        assert_eq!(cluster.nodes[2].text(clients[2]), format!("*2|${}|{b}|$1|x|", b.len()));
+
+        cluster.isolate(2, true);
+        let reply = cluster.wait(2, clients[2], &line, 6_000);
+        assert!(reply.starts_with("-NOQUORUM"), "{line}: {reply}");
+        cluster.isolate(2, false);
+        cluster.advance(3_000);
+    }
+}
+
+#[test]
 fn clients_wait_on_when_others_lead() {
     let (mut cluster, _) = cluster(1);
     let lists = [key_in(&cluster, "k", 0), key_in(&cluster, "k", 1)];

@@ -27,7 +27,8 @@ pub(crate) fn on_internal_request(
     reply: Vec<u8>,
 ) {
     match internal {
-        InternalRequest::Part { transaction, shard, .. } => {
+        InternalRequest::Part { transaction, shard, .. }
+        | InternalRequest::BlockingRead { transaction, shard } => {
             on_participant_answer(worker, transaction, shard, reply);
         }
         InternalRequest::Batch { batch, shard, .. } => {
