@@ -124,7 +124,8 @@ pub struct Waiting {
     /// queue behind the latter, so that a cache miss does not reorder a pipeline.
     loading: u32,
     brief: u32,
-    /// Blocked jobs that were woken while their key was locked or unloaded, with their waits for the disk.
+    /// Blocked jobs that were woken while a key was locked, unloaded or offered, with their waits for the
+    /// disk.
     jobs: Vec<(JobId, Wait)>,
     /// An obstacle has gone, so the waiters are retried at the end of the turn.
     is_due: bool,
@@ -199,6 +200,12 @@ impl Waiting {
     /// Has the waiters retried at the end of the turn.
     pub fn wake(&mut self) {
         self.is_due = !self.requests.is_empty() || !self.jobs.is_empty();
+    }
+
+    /// Like [`Self::wake`], but only if a job waits. Returns whether one does.
+    pub(crate) fn wake_jobs(&mut self) -> bool {
+        self.is_due |= !self.jobs.is_empty();
+        !self.jobs.is_empty()
     }
 
     pub fn is_due(&self) -> bool {

@@ -1,6 +1,6 @@
 //! Blocking commands such as BLPOP.
 //!
-//! A blocked job is registered with the shard of each of its keys, and the registrations move with
+//! A blocked job is registered with the shard of each key that it awaits, and the registrations move with
 //! a lent shard. A write wakes the jobs that it may serve (`node-replica/src/shards/waiters.rs`). Each retries its command
 //! and blocks again if it finds nothing.
 
@@ -10,7 +10,7 @@ use crate::jobs::{Job, State, Work};
 use crate::leader::answer_ended_wait;
 use crate::locks::presence;
 use quorate_base::{Millis, ShardId};
-use quorate_data::command::{Block, OnTimeout};
+use quorate_data::command::{Block, OnTimeout, Wait};
 use quorate_data::timeout;
 use quorate_node_context::command::Command;
 use quorate_node_context::stack::Stack;
@@ -47,7 +47,8 @@ pub fn block_on_keys(
             job.deadline = Some(deadline);
             worker.executor.jobs.deadlines.insert((deadline, job.id));
         }
-        for key in &keys {
+        job.keys = keys;
+        for key in awaited_keys(&job) {
             let shard = shard_of_waiter(&worker.replicas.shards, &job, key);
             let local = &mut worker.replicas.shards[shard];
             local
@@ -57,12 +58,11 @@ pub fn block_on_keys(
                 .add(&block.wanted, (worker.cx.id, job.id));
             worker.replicas.shards.db.shard(shard).interest().add_waiter(key);
         }
-        job.keys = keys;
         job.retried = true;
         presence::on_blocked(worker, &job);
         worker.cx.metrics.stats.blocked += u64::from(is_clients(&job));
     } else {
-        for key in &job.keys {
+        for key in awaited_keys(&job) {
             let shard = shard_of_waiter(&worker.replicas.shards, &job, key);
             if let Some(waiters) = worker.replicas.shards[shard].blocked.get_mut(key) {
                 waiters.on_nothing_found(&block.wanted);
@@ -74,6 +74,14 @@ pub fn block_on_keys(
     if late {
         give_up(worker, id, None);
     }
+}
+
+/// Returns the keys whose elements can serve a blocked job. A move that also queued at its destination
+/// would find nothing there, and so end the wake-ups of those behind it.
+pub(crate) fn awaited_keys(job: &Job) -> &[Vec<u8>] {
+    let is_move = matches!(&job.work, Work::Command { command: Command::Data(spec), .. }
+        if spec.wait == Some(Wait::ToMove));
+    if is_move { &job.keys[..job.keys.len().min(1)] } else { &job.keys }
 }
 
 /// Wakes the jobs that wait for what just changed in `shard`.
@@ -90,7 +98,12 @@ pub fn wake_waiters(worker: &mut Stack<impl HasExecutor>, shard: ShardId) {
 
 /// Wakes the jobs that wait for `key`.
 pub(crate) fn wake_waiters_for(worker: &mut Stack<impl HasExecutor>, shard: ShardId, key: &[u8]) {
-    worker.executor.shards[shard].offers.retain(|offer| offer.key != key);
+    let work = &mut worker.executor.shards[shard];
+    let offers = work.offers.len();
+    work.offers.retain(|offer| offer.key != key);
+    if work.offers.len() < offers && work.waiting.wake_jobs() {
+        worker.replicas.shards.mark_ready(shard);
+    }
     let local = &mut worker.replicas.shards[shard];
     let woken = local.blocked.get_mut(key).map(Waiters::on_change).unwrap_or_default();
     if woken.iter().any(|(home, _)| *home != worker.cx.id) {
@@ -120,7 +133,8 @@ pub(crate) fn unregister(worker: &mut Stack<impl HasExecutor>, job: &mut Job) {
     if let Some(deadline) = job.deadline.take() {
         worker.executor.jobs.deadlines.remove(&(deadline, job.id));
     }
-    for key in std::mem::take(&mut job.keys) {
+    let awaited = awaited_keys(job).len();
+    for key in std::mem::take(&mut job.keys).into_iter().take(awaited) {
         let shard = shard_of_waiter(&worker.replicas.shards, job, &key);
         release_waiter(worker, Release { shard, key, worker: worker.cx.id, job: Some(job.id) });
     }

@@ -2,7 +2,7 @@
 
 use crate::host::{ExecutorHost, HasExecutor};
 use crate::jobs::acquire::{advance, release_shards_of};
-use crate::jobs::blocked::{wake, wake_waiters_for};
+use crate::jobs::blocked::{awaited_keys, wake, wake_waiters_for};
 use crate::jobs::loading::data_calls;
 use crate::jobs::{Job, State, Work};
 use crate::leader::{answer_ended_wait, carry_out_request, hold_changed};
@@ -251,16 +251,18 @@ pub(crate) fn defer(
     };
     let waits = is_locked || load != Wait::No;
     let work = &mut worker.executor.shards[shard];
-    let is_offered = work.offers.iter().any(|offer| job.keys.contains(&offer.key));
+    let awaited = awaited_keys(&job);
+    let is_offered = work.offers.iter().any(|offer| awaited.contains(&offer.key));
     if leads && !waits && !is_offered {
         return Some(job);
     }
     if !leads {
         let offer = |key: &Vec<u8>| Offer { until, key: key.clone(), to: None };
-        work.offers.extend(job.keys.iter().map(offer));
+        work.offers.extend(awaited.iter().map(offer));
     }
     let (id, shards) = (job.id, job.shards.clone());
-    if waits {
+    // An offer's end wakes the queue of its own key, but another key may have woken this job.
+    if waits || is_offered && awaited.len() > 1 {
         work.waiting.push_job(id, load);
     }
     job.state = State::Blocked;
@@ -291,6 +293,7 @@ pub fn end_offers(worker: &mut Stack<impl HasExecutor>, shard: ShardId) {
     let has_ended = |offer: &mut Offer| offer.until <= now;
     while let Some(offer) = worker.executor.shards[shard].offers.pop_front_if(has_ended) {
         worker.cx.turn.mark(RarePath::OfferEnded);
+        worker.executor.shards[shard].waiting.wake_jobs();
         wake_waiters_for(worker, shard, &offer.key);
     }
 }

@@ -1,6 +1,8 @@
-//! The work for one job does not grow with the number of consumers that wait.
+//! A change wakes every consumer that it can serve, and its cost does not grow with those that wait.
 
 use crate::testing::Node;
+use crate::tests::distributed_txn::cluster;
+use quorate_base::prng::Prng;
 
 /// How often commands have looked at the shards.
 fn executions(node: &Node) -> u64 {
@@ -50,4 +52,55 @@ fn a_blocked_client_goes_before_the_pipeline_that_borrowed_its_shard() {
     let lines = format!("MULTI\r\nRPUSH {queue} x\r\nSET {other} 1\r\nEXEC\r\nLPOP {queue}");
     assert!(node.run(pusher, &lines).ends_with("|*2|:1|+OK|$-1|"));
     assert!(node.text(blocked).ends_with("|$1|x|"));
+}
+
+#[test]
+fn a_waiting_move_does_not_hold_up_the_consumers_of_its_destination() {
+    for workers in [1, 2] {
+        let mut node = Node::new(workers);
+        let [producer, first, second, last] = [(); 4].map(|()| node.client());
+        node.check(first, "BRPOPLPUSH a b 0", "");
+        node.check(second, "BLMOVE a b LEFT RIGHT 0", "");
+        node.check(last, "BRPOP b 0", "");
+        node.check(producer, "RPUSH a e", ":1|");
+        assert_eq!([first, second, last].map(|it| node.text(it)), ["$1|e|", "", "*2|$1|b|$1|e|"]);
+    }
+}
+
+/// Random pops and moves wait at all nodes, on lists of which some share a shard.
+#[test]
+fn no_client_keeps_waiting_for_a_list_that_has_an_element() {
+    const LISTS: [&str; 5] = ["{t}a", "{t}b", "{t}c", "x", "y"];
+    for seed in 0..24 {
+        let (mut cluster, producers) = cluster(1 + seed as u16 % 2);
+        let (mut prng, mut waiting) = (Prng::new(seed), Vec::new());
+        let mut below = move |count: usize| prng.below(count as u64) as usize;
+        for _ in 0..20 {
+            for _ in 0..below(5) {
+                let mut keys = Vec::from_iter((0..=below(3)).map(|_| LISTS[below(5)]));
+                let mut line = format!("BLPOP {} 0", keys.join(" "));
+                if below(4) == 0 {
+                    keys.truncate(1);
+                    line = format!("BLMOVE {} {} LEFT RIGHT 0", keys[0], LISTS[below(5)]);
+                }
+                let at = below(3);
+                let client = cluster.nodes[at].client();
+                if cluster.wait(at, client, &line, 20).is_empty() {
+                    waiting.push((at, client, keys, line));
+                }
+            }
+            let pushes = (0..=below(3)).map(|_| format!("RPUSH {} e\r\n", LISTS[below(5)]));
+            let (pushes, at) = (String::from_iter(pushes), below(3));
+            let lines = if below(2) == 0 { format!("MULTI\r\n{pushes}EXEC") } else { pushes };
+            cluster.run(at, producers[at], &lines);
+            cluster.advance(500);
+            cluster.nodes[at].text(producers[at]);
+            waiting.retain(|(at, client, ..)| cluster.nodes[*at].text(*client).is_empty());
+            for (.., keys, line) in &waiting {
+                let exists = format!("EXISTS {}", keys.join(" "));
+                let found = cluster.wait(at, producers[at], &exists, 1_000);
+                assert_eq!(found, ":0|", "seed {seed}: {line}");
+            }
+        }
+    }
 }
