@@ -72,11 +72,11 @@ fn has_secret(words: &[Vec<u8>]) -> bool {
             || word.contains("auth=")
             || word.contains("://") && word.contains('@')
     };
-    // redis-cli takes a count before the command.
-    let has_count = words.first().is_some_and(|it| it.parse::<u64>().is_ok());
+    // A pasted prompt, or redis-cli's repeat count, can precede the command.
+    let prefix = words.iter().take_while(|it| it.ends_with('>') || it.parse::<u64>().is_ok());
     words.iter().any(is_pasted)
         || matches!(
-            words[usize::from(has_count)..],
+            words[prefix.count()..],
             ["auth" | "hello" | "migrate" | "replicaof" | "slaveof", ..]
                 | ["acl", "setuser", ..]
                 | ["config" | "sentinel", "set", ..]
@@ -170,6 +170,7 @@ mod tests {
         let is_omitted = |line: &str| has_secret(&split_words(line.as_bytes()).unwrap());
         for line in [
             "AUTH s",
+            "127.0.0.1:6379> auth s",
             "2 acl setuser u >s",
             "sudo /usr/bin/redis-cli -a s ping",
             "quorate serve --requirepass s",
