@@ -67,10 +67,24 @@ fn a_waiting_move_does_not_hold_up_the_consumers_of_its_destination() {
     }
 }
 
+#[test]
+fn a_pop_that_yields_one_key_to_another_client_still_takes_from_its_other_key() {
+    let (mut cluster, producers) = cluster(1);
+    let waiting = ["BLPOP {t}b x y z 0", "BLPOP {t}b 0", "BLPOP {t}a {t}b 0"].map(|line| {
+        let client = cluster.nodes[0].client();
+        assert_eq!(cluster.wait(0, client, line, 100), "");
+        client
+    });
+    cluster.run(0, producers[0], "MULTI\r\nRPUSH {t}b e\r\nRPUSH {t}a f\r\nEXEC");
+    cluster.advance(500);
+    let replies = waiting.map(|client| cluster.nodes[0].text(client));
+    assert_eq!(replies, ["*2|$4|{t}b|$1|e|", "", "*2|$4|{t}a|$1|f|"]);
+}
+
 /// Random pops and moves wait at all nodes, on lists of which some share a shard.
 #[test]
 fn no_client_keeps_waiting_for_a_list_that_has_an_element() {
-    const LISTS: [&str; 5] = ["{t}a", "{t}b", "{t}c", "x", "y"];
+    const LISTS: [&str; 5] = ["{t}a", "{t}a", "{t}b", "{t}b", "x"];
     for seed in 0..24 {
         let (mut cluster, producers) = cluster(1 + seed as u16 % 2);
         let (mut prng, mut waiting) = (Prng::new(seed), Vec::new());
