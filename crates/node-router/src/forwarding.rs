@@ -263,7 +263,11 @@ pub fn refuse_without_quorum<H: RouterHost>(worker: &mut Stack<H>, shard: ShardI
             SpaceKind::Strong => "majority",
             SpaceKind::Eventual => "replica of this shard",
         };
-        worker.router.shards[shard].gateway.refuse_unsent(&mut worker.cx.turn, lacks);
+        worker.router.shards[shard].gateway.refuse_unsent(
+            &mut worker.cx.turn,
+            lacks,
+            worker.cx.stopping,
+        );
     }
 }
 
@@ -317,7 +321,9 @@ pub fn answered(worker: &mut Stack<impl RouterHost>, shard: ShardId, ticket: u64
         return worker.replicas.shards.mark_ready(shard);
     }
     // A shard that returns a request but keeps its keys may execute the rest of the pipeline.
-    let may_be_overtaken = answer == ShardAnswer::Moved || answer == ShardAnswer::Elsewhere(shard);
+    let may_be_overtaken = answer == ShardAnswer::Moved
+        || answer == ShardAnswer::Elsewhere(shard)
+            && !worker.router.shards[shard].gateway.ends_pipeline(ticket);
     let has_unsent = (may_be_overtaken || matches!(answer, ShardAnswer::MoreKeys(_)))
         && execution::enqueue_later(worker, shard, ticket);
     if may_be_overtaken && driver(worker).divide_request(shard, ticket) {

@@ -57,7 +57,7 @@ use quorate_protocol::message::{Ordering, Returned};
 use quorate_protocol::peer::answer::{OFFER_MS, ShardAnswer};
 use quorate_protocol::peer::message::{Body, Place, Refusal, Request, STEPPED_DOWN, Sequence};
 use quorate_protocol::replies::{error, is_transient_rejection, no_quorum, unknown};
-use quorate_protocol::request::{InternalRequest, Origin};
+use quorate_protocol::request::{Args, InternalRequest, Origin};
 use quorate_resp::Proto;
 use std::collections::{BTreeMap, VecDeque};
 
@@ -632,9 +632,10 @@ impl Gateway {
 
     /// Fails reads and unsent requests because the shard is unreachable. Those of blocking commands wait
     /// for a leader until their deadline, since job queues' workers exit on an error.
-    pub(crate) fn refuse_unsent(&mut self, turn: &mut Turn, lacks: &str) {
+    pub(crate) fn refuse_unsent(&mut self, turn: &mut Turn, lacks: &str, is_stopping: bool) {
         let hopeless = |request: &Pending| {
-            (!request.was_sent() || !(request.writes || request.blocks)) && !request.may_block()
+            (!request.was_sent() || !(request.writes || request.blocks))
+                && (is_stopping || !request.awaits_quorum())
         };
         for ticket in self.tickets(hopeless) {
             turn.mark(RarePath::NoQuorum);
@@ -751,6 +752,11 @@ impl Gateway {
         later.any(|(_, other)| origin.is_some_and(|origin| is_same_client(origin, other.origin)))
     }
 
+    /// Whether this is a blocking command, after which its client sends nothing until it is answered.
+    pub(crate) fn ends_pipeline(&self, ticket: u64) -> bool {
+        self.requests.get(&ticket).is_some_and(Pending::is_blocking_command)
+    }
+
     /// Returns a request's body if it comes directly from a client.
     pub(crate) fn client_body(&self, ticket: u64) -> Option<&Body> {
         let request = self.requests.get(&ticket)?;
@@ -782,8 +788,7 @@ impl Gateway {
     pub(crate) fn blocked_clients(&self) -> usize {
         let is_blocked = |it: &&Pending| {
             it.waits_at_leader()
-                && it.origin.reply_id().is_some()
-                && it.may_block()
+                && it.is_blocking_command()
                 && (self.lacks_positions || !it.awaits_position())
         };
         self.requests.values().filter(is_blocked).count()
@@ -854,16 +859,18 @@ impl Pending {
         self.publishes && self.under_way > 0
     }
 
-    /// Whether its client is prepared to wait, unlike that of an `XREAD` without `BLOCK`.
-    fn may_block(&self) -> bool {
+    fn is_blocking_command(&self) -> bool {
+        let (Body::Command(command), Some(spec)) = (&self.body, self.spec) else { return false };
+        self.origin.reply_id().is_some() && timeout::of(spec, &command.slices()).is_some()
+    }
+
+    fn awaits_quorum(&self) -> bool {
         match (self.origin, &self.body, self.spec) {
             (Origin::InternalRequest { internal, .. }, ..) => matches!(
                 internal,
                 InternalRequest::Awaited { .. } | InternalRequest::BlockingRead { .. }
             ),
-            (_, Body::Command(command), Some(spec)) if self.blocks => {
-                timeout::of(spec, &command.slices()).is_some()
-            }
+            (_, Body::Command(command), Some(spec)) if self.blocks => may_start_late(spec, command),
             _ => false,
         }
     }
@@ -887,6 +894,12 @@ impl Pending {
             *command = shortened;
         }
     }
+}
+
+/// Whether a command is prepared to wait, and misses nothing meanwhile, as a read from `$` would.
+pub(crate) fn may_start_late(spec: &Spec, command: &Args) -> bool {
+    let args = command.slices();
+    timeout::of(spec, &args).is_some() && !timeout::is_from_now(spec, &args)
 }
 
 /// Whether two requests are of one client.

@@ -9,6 +9,7 @@ use crate::host::{ExecutorHost, HasExecutor};
 use crate::jobs::blocked::cancel;
 use crate::jobs::{Job, Work};
 use crate::migration::target::redirect_to_shard;
+use crate::shard_list::has_key_patterns;
 use quorate_base::ids::NodeId;
 use quorate_base::mutation::NodeGuard;
 use quorate_base::rare::RarePath;
@@ -30,14 +31,15 @@ use std::collections::{BTreeMap, BTreeSet};
 const PRESENT_MS: Millis = 5;
 
 /// How long a node has to answer a ping, beyond two round trips.
-/// At the bound: it gets its pops back, and sends them again when it responds.
-const PING_MS: Millis = 100;
+/// At the bound: after [`GRACE_MS`], it gets its pops back, and sends them again when it responds.
+const PING_MS: Millis = 80;
 
 /// The round trip from which a node is pinged continuously.
 const FAR_MS: Millis = 20;
 
-/// Delay before retrying a return of pops that fell into a leadership transfer.
-const RETURN_AGAIN_MS: Millis = 20;
+/// Time to read an overdue answer, in case it was this worker that stalled. A return of pops that falls
+/// into a leadership transfer is retried at this interval.
+const GRACE_MS: Millis = 20;
 
 /// The other nodes whose clients wait to pop from one shard.
 #[derive(Debug, Default)]
@@ -51,6 +53,7 @@ struct Contact {
     pinged_at: Millis,
     /// Set while a ping is unanswered.
     answer_due_at: Option<Millis>,
+    is_overdue: bool,
 }
 
 impl Contacts {
@@ -61,18 +64,24 @@ impl Contacts {
 
 impl Contact {
     fn deadline(&self) -> Option<Millis> {
-        let next_ping = (self.round_trip_ms >= FAR_MS).then(|| self.pinged_at + self.round_trip_ms);
-        self.answer_due_at.or(next_ping)
+        // At multiples of the interval, the pings of all shards share one turn and one packet.
+        let next_ping = || (self.pinged_at + 1).next_multiple_of(self.interval_ms());
+        self.answer_due_at.or((self.round_trip_ms >= FAR_MS).then(next_ping))
+    }
+
+    /// Returns the time in which a ping is normally answered.
+    fn interval_ms(&self) -> Millis {
+        self.round_trip_ms + self.round_trip_ms / 4
     }
 
     fn was_present_at(&self, time: Millis) -> bool {
-        time <= self.heard_at + self.round_trip_ms + PRESENT_MS
+        time <= self.heard_at + self.interval_ms() + PRESENT_MS
     }
 
     /// Pings the node unless a ping is under way. Returns false if it is too old to answer.
     fn ping(&mut self, cx: &mut Context, node: NodeId, shard: ShardId) -> bool {
         if self.answer_due_at.is_none() {
-            self.pinged_at = cx.turn.now.mono;
+            (self.pinged_at, self.is_overdue) = (cx.turn.now.mono, false);
             if cx.links.supports(node, Feature::ShardPings, cx.topology.cluster_map()) == Some(true)
             {
                 // The ping leaves when the turn ends.
@@ -149,7 +158,8 @@ pub(crate) fn delays(
     if request.name.is_none() || contacts.values().all(|it| it.was_present_at(since)) {
         return false;
     }
-    let (blocked, mut may_wake) = (&worker.replicas.shards[shard].blocked, false);
+    let blocked = &worker.replicas.shards[shard].blocked;
+    let mut may_wake = body.commands().iter().any(|args| has_key_patterns(&cx.commands, args));
     cx.commands
         .for_each_key(body, |key| may_wake |= blocked.get(key).is_some_and(Waiters::has_pops));
     if !may_wake
@@ -178,8 +188,10 @@ pub fn tick(worker: &mut Stack<impl ExecutorHost>, shard: ShardId) {
         } else if contact.answer_due_at.is_none() {
             contact.ping(&mut worker.cx, *node, shard);
         } else {
-            contact.answer_due_at = Some(now + RETURN_AGAIN_MS);
-            silent.extend(&contact.pops);
+            contact.answer_due_at = Some(worker.cx.turn.latest.mono + GRACE_MS);
+            if std::mem::replace(&mut contact.is_overdue, true) {
+                silent.extend(&contact.pops);
+            }
         }
     }
     if silent.is_empty() || !worker.replicas.shards.may_execute(shard) {

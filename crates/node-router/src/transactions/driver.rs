@@ -5,7 +5,7 @@ use crate::coordinator::choice;
 use crate::division::replan_division;
 use crate::eventual::sessions::note_session_request;
 use crate::forwarding::{on_client_request, on_named_request};
-use crate::gateway::is_same_client;
+use crate::gateway::{is_same_client, may_start_late};
 use crate::handlers::driver;
 use crate::host::RouterHost;
 use crate::rerouting::{keep_early, request_elsewhere};
@@ -973,9 +973,13 @@ impl Driver<'_> {
         shard: ShardId,
         body: Body,
     ) {
-        let origin = self.internal(match what.limits {
-            Some(_) => InternalRequest::BlockingRead { transaction: number, shard },
-            None => InternalRequest::Part { transaction: number, shard, client: None },
+        let whole = what.limits.and(what.division.whole.as_ref());
+        let awaits_quorum = whole.and_then(|whole| whole.commands.first()).is_some_and(|args| {
+            matches!(self.commands.get(args.first()), Some(Command::Data(spec)) if may_start_late(spec, args))
+        });
+        let origin = self.internal(match awaits_quorum {
+            true => InternalRequest::BlockingRead { transaction: number, shard },
+            false => InternalRequest::Part { transaction: number, shard, client: None },
         });
         self.internal_requests.push_back(Requested { shard, origin, proto: what.proto, body });
     }

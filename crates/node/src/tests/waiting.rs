@@ -317,8 +317,14 @@ fn a_blocking_command_outlasts_a_brief_loss_of_the_majority() {
         cluster.isolate(2, true);
         assert_eq!(cluster.wait(2, clients[2], &line, 1_000), "", "{line}");
         let reader = cluster.nodes[2].client();
-        let reply = cluster.run(2, reader, &format!("XREAD STREAMS {a} 0"));
-        assert!(reply.starts_with("-NOQUORUM"), "other commands fail at once: {reply}");
+        for read in [
+            format!("XREAD STREAMS {a} 0"),
+            format!("XREAD BLOCK 0 STREAMS {a} $"),
+            format!("XREAD BLOCK 0 STREAMS {a} {b} $ $"),
+        ] {
+            let reply = cluster.run(2, reader, &read);
+            assert!(reply.starts_with("-NOQUORUM"), "{read} fails at once: {reply}");
+        }
         assert_eq!(cluster.wait(0, clients[0], &format!("RPUSH {b} x"), 3_000), ":1|");
         cluster.isolate(2, false);
         cluster.advance(2_000);
@@ -329,6 +335,23 @@ fn a_blocking_command_outlasts_a_brief_loss_of_the_majority() {
         assert!(reply.starts_with("-NOQUORUM"), "{line}: {reply}");
         cluster.isolate(2, false);
         cluster.advance(3_000);
+    }
+}
+
+#[test]
+fn a_stopping_node_does_not_wait_for_a_majority_for_its_blocking_commands() {
+    let (mut cluster, clients) = cluster(1);
+    let (a, b) = (key_in(&cluster, "k", 0), key_in(&cluster, "k", SHARDS - 1));
+    let waiting = [clients[2], cluster.nodes[2].client()];
+    cluster.isolate(2, true);
+    for (client, line) in waiting.iter().zip([format!("BRPOP {b} 0"), format!("BRPOP {a} {b} 0")]) {
+        assert_eq!(cluster.wait(2, *client, &line, 500), "", "{line}");
+    }
+    cluster.nodes[2].turn(0, vec![Event::Shutdown]);
+    cluster.advance(500);
+    for client in waiting {
+        let reply = cluster.nodes[2].text(client);
+        assert!(reply.starts_with('-') || cluster.nodes[2].is_closed(client), "{client}: {reply}");
     }
 }
 

@@ -1,10 +1,12 @@
 //! Blocked clients whose node is not the leader's, and may have stopped responding.
 
 use crate::testing::cluster::Cluster;
+use crate::tests::distributed_txn::reached;
 use crate::tests::guards::network::{Client, Lane, Network};
 use crate::tests::guards::replication::{A, B, C, config, network};
 use crate::tests::guards::without;
 use quorate_base::mutation::NodeGuard;
+use quorate_base::rare::RarePath;
 use quorate_protocol::event::Event;
 
 fn popped(element: &str) -> String {
@@ -52,6 +54,41 @@ fn the_next_waiter_takes_the_place_of_a_silent_node_which_waits_again_later() {
     net.check(A, "RPUSH q b", ":1|");
     assert_eq!(net.reply(silent), popped("b"));
     net.check(A, "LLEN q", ":0|");
+}
+
+#[test]
+fn returned_pops_wait_again_at_once_in_their_order_and_keep_their_timeouts() {
+    let mut net = network(&config());
+    let waiting = block(&mut net, [C, C, C]);
+    let timed = net.send(C, "BLPOP other 1");
+    net.advance(50);
+    net.pause(C);
+    net.check(A, "DEL q", ":0|");
+    net.advance(100);
+    net.resume();
+    net.settle();
+    assert_eq!(reached(&net.cluster, RarePath::PopReturned), 4);
+    net.send(A, "RPUSH q a b c");
+    net.settle();
+    let replies = waiting.map(|it| net.cluster.nodes[C].text(it.conn));
+    assert_eq!(replies, ["a", "b", "c"].map(popped));
+    net.advance(770);
+    assert_eq!(net.cluster.nodes[C].text(timed.conn), "*-1|");
+}
+
+#[test]
+fn a_leader_that_has_stalled_reads_the_answer_to_its_ping() {
+    let mut net = network(&config());
+    let [first, second] = block(&mut net, [C, A]);
+    net.delay(C, A, Lane::All);
+    net.send(A, "RPUSH q a b");
+    net.settle();
+    net.pause(A);
+    net.advance(150);
+    net.resume();
+    net.advance(10);
+    net.release(C, A, Lane::All);
+    assert_eq!([first, second].map(|it| net.reply(it)), ["a", "b"].map(popped));
 }
 
 #[test]
