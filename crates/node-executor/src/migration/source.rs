@@ -147,8 +147,8 @@ pub struct Moves {
     pub(crate) tidying: (u64, u64),
     /// The last completed migration reported to the meta group, and when.
     pub(crate) announced: (u64, Millis),
-    /// The cursor for deleting an earlier attempt's keys: attempt and place.
-    pub(crate) clearing: (u64, u64),
+    /// By incoming migration, the cursor for deleting an earlier attempt's keys: attempt and place.
+    pub(crate) clearing: BTreeMap<u64, (u64, u64)>,
     /// Migrations up to this id may be sealed from this time; see [`NOTICE_MS`].
     pub(crate) notice: (u64, Millis),
     /// The earliest start of the next attempt; see [`REST_MS`].

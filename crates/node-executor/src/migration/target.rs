@@ -252,14 +252,18 @@ impl Migrator<'_> {
             let role = Role::Incoming(*attempt);
             let share = Share { id: *id, other: *from, part: part.clone(), role, keys: 0 };
             self.change_ownership(shard, |ownership| ownership.put(share));
-            self.work[shard].moves.clearing = (*attempt, part.places().start);
         }
-        let (of, at) = self.work[shard].moves.clearing;
-        let at = if of == *attempt { at } else { part.places().start };
+        let ownership = self.shards.db.shard(shard).ownership();
+        let cursors = &mut self.work[shard].moves.clearing;
+        cursors.retain(|id, (of, _)| {
+            ownership.share(*id).is_some_and(|it| it.role == Role::Incoming(*of))
+        });
+        let at = cursors.get(id).filter(|_| !is_new).map_or(part.places().start, |(_, at)| *at);
+        cursors.insert(*id, (*attempt, at));
         if self.shards.db.shard(shard).keys_held() > 0 && NodeGuard::DropEarlierAttempt.is_on() {
             let (_, next) = self.shards.db.drop_some(shard, part, at, DROP_KEYS_MAX)?;
             if let Some(next) = next {
-                self.work[shard].moves.clearing = (*attempt, next);
+                cursors.insert(*id, (*attempt, next));
                 return Ok(AGAIN);
             }
         }

@@ -104,6 +104,23 @@ fn a_space_is_made_and_ended_while_the_cluster_runs() {
 }
 
 #[test]
+fn several_shards_migrate_at_once_into_one_that_has_many_keys() {
+    let mut cluster = Cluster::grown_from(Node::with_durability(1, 1, Durability::Sync));
+    let pairs = String::from_iter((0..2_000).map(|n| format!(" k{n} v")));
+    for prefix in ["a", "b", "c", "d", "e"] {
+        check(&mut cluster, 0, &format!("MSET{}", pairs.replace('k', prefix)), "+OK|");
+    }
+    check(&mut cluster, 0, "QUORATE SPACE CREATE j PREFIX j: SHARDS 3", ":1|");
+    (1..3).for_each(|_| _ = cluster.join(0, 1));
+    settle(&mut cluster);
+    (0..3).for_each(|at| cluster.set_round_trip(at, (at + 1) % 3, 20));
+    check(&mut cluster, 0, "QUORATE SPACE DROP j KEEP", ":0|");
+    settle(&mut cluster);
+    assert_eq!(cluster.nodes[0].map().unwrap().spaces.len(), 1);
+    check(&mut cluster, 0, "DBSIZE", ":10000|");
+}
+
+#[test]
 fn a_space_takes_the_keys_that_exist() {
     let mut cluster = cluster_of(3, 1);
     for (line, reply) in [
