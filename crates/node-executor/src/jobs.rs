@@ -76,6 +76,7 @@ impl Jobs {
             claimed: false,
             retried: false,
             keys: Vec::new(),
+            database_number: 0,
             deadline: None,
             on_timeout: OnTimeout::Null,
             since: None,
@@ -237,8 +238,10 @@ pub struct Job {
     pub(crate) claimed: bool,
     /// It was blocked before.
     pub(crate) retried: bool,
-    /// Keys it is registered for.
+    /// Its keys, while it is registered as a waiter.
     pub(crate) keys: Vec<Vec<u8>>,
+    /// The number that their database had when it blocked.
+    pub(crate) database_number: u8,
     pub(crate) deadline: Option<Millis>,
     pub(crate) on_timeout: OnTimeout,
     /// When it began to wait for shards or values, which counts towards its timeout.

@@ -344,7 +344,7 @@ impl Keyspace {
         self.capture_whole(from_place, from);
         self.capture_whole(to_place, to);
         self.note_rename(from_place, from, to);
-        self.interest.note(from);
+        self.interest.changed(from);
         let version = self.bump(to);
         let dirty = self.cycle.dirty();
         let old = self.index.get_mut(from_place, from).expect("the caller loaded the key");

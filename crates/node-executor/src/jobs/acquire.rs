@@ -8,7 +8,9 @@ use crate::databases::shards_wanted;
 use crate::execute::execute;
 use crate::host::{ExecutorHost, HasExecutor};
 use crate::jobs::archive::{on_archive_forward, run_archive};
-use crate::jobs::blocked::{block_on_keys, cancel, give_up, release_waiter, unregister};
+use crate::jobs::blocked::{
+    block_on_keys, cancel, give_up, is_swapped, release_waiter, unregister,
+};
 use crate::jobs::cut::cut_tables;
 use crate::jobs::{Blocked, Job, State, Work};
 use crate::leader::run_request;
@@ -170,11 +172,15 @@ pub(crate) fn run<H: ExecutorHost>(worker: &mut Stack<H>, mut job: Job) {
         release_shards(worker, &job);
         return set_aside(worker, job);
     }
-    if worker.cx.turn.now.mono >= job.cutoff {
-        let id = job.id;
+    let is_cut_off = worker.cx.turn.now.mono >= job.cutoff;
+    if is_cut_off || is_swapped(&worker.cx, &job) {
+        let (id, is_over) = (job.id, is_cut_off || job.late);
         release_shards(worker, &job);
-        worker.executor.jobs.by_id.insert(id, job);
-        return give_up(worker, id, None);
+        worker.executor.jobs.by_id.insert(id, Job { state: State::Blocked, ..job });
+        if is_over {
+            give_up(worker, id, None);
+        }
+        return;
     }
     if let (Some(user), Work::Command { command, args }, true) = (&job.user, &job.work, job.retried)
         && let Some(text) = refusal_for(&mut worker.cx, user, *command, args)

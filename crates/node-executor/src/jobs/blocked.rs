@@ -11,8 +11,9 @@ use crate::leader::answer_ended_wait;
 use crate::locks::presence;
 use quorate_base::{Millis, ShardId};
 use quorate_data::command::{Block, OnTimeout, Wait};
-use quorate_data::timeout;
+use quorate_data::{database, timeout};
 use quorate_node_context::command::Command;
+use quorate_node_context::context::Context;
 use quorate_node_context::stack::Stack;
 use quorate_node_replica::shards::Shards;
 use quorate_node_replica::shards::lending::Release;
@@ -48,6 +49,7 @@ pub fn block_on_keys(
             worker.executor.jobs.deadlines.insert((deadline, job.id));
         }
         job.keys = keys;
+        job.database_number = database_number(&worker.cx, &job);
         for key in awaited_keys(&job) {
             let shard = shard_of_waiter(&worker.replicas.shards, &job, key);
             let local = &mut worker.replicas.shards[shard];
@@ -82,6 +84,26 @@ pub(crate) fn awaited_keys(job: &Job) -> &[Vec<u8>] {
     let is_move = matches!(&job.work, Work::Command { command: Command::Data(spec), .. }
         if spec.wait == Some(Wait::ToMove));
     if is_move { &job.keys[..job.keys.len().min(1)] } else { &job.keys }
+}
+
+/// Returns the number by which clients now know the database of a blocked job's keys.
+fn database_number(cx: &Context, job: &Job) -> u8 {
+    job.keys.first().map_or(0, |key| cx.databases.numbers.number_of(database::split(key).0))
+}
+
+/// Whether a blocked job's keys now belong to another database than its client's. It must take nothing
+/// until the client's worker restarts it.
+pub(crate) fn is_swapped(cx: &Context, job: &Job) -> bool {
+    !job.keys.is_empty() && job.database_number != database_number(cx, job)
+}
+
+/// Retries a standalone node's blocked jobs after a swap, which may have undone an earlier one.
+pub fn wake_after_swap(worker: &mut Stack<impl HasExecutor>) {
+    for id in worker.executor.jobs.blocked(|it| !matches!(it, Origin::PendingRequest(_))) {
+        if !is_swapped(&worker.cx, &worker.executor.jobs.by_id[&id]) {
+            wake(worker, id);
+        }
+    }
 }
 
 /// Wakes the jobs that wait for what just changed in `shard`.
@@ -174,6 +196,11 @@ pub fn release_waiter(worker: &mut Stack<impl HasExecutor>, release: Release) {
     }
     if let Some(next) = next {
         wake_anywhere(worker, next);
+        // As in Redis, one key's queue is served before the waiters that other keys have woken.
+        let runnable = &mut worker.executor.jobs.runnable;
+        if runnable.back().is_some_and(|job| next == (worker.cx.id, *job)) {
+            runnable.rotate_right(1);
+        }
     }
 }
 

@@ -93,15 +93,13 @@ impl Contact {
     }
 }
 
-/// The other blocking commands leave their element where a client can recover it.
-fn is_pop(command: Command) -> bool {
-    matches!(command, Command::Data(spec) if matches!(spec.wait, Some(Wait::ToTake(..))))
-}
-
-/// Returns the shard and the node of a job that pops for another node's client.
+/// Returns the shard and the node of a job that pops for another node's client. The other blocking
+/// commands leave their element where a client can recover it.
 fn remote_pop(job: &Job) -> Option<(ShardId, NodeId)> {
     match (job.origin, &job.work) {
-        (Origin::PendingRequest(request), Work::Command { command, .. }) if is_pop(*command) => {
+        (Origin::PendingRequest(request), Work::Command { command: Command::Data(spec), .. })
+            if matches!(spec.wait, Some(Wait::ToTake(..))) =>
+        {
             Some((request.shard, request.reply_to.peer()?))
         }
         _ => None,
@@ -162,8 +160,9 @@ pub(crate) fn delays(
     let mut may_wake = body.commands().iter().any(|args| has_key_patterns(&cx.commands, args));
     cx.commands
         .for_each_key(body, |key| may_wake |= blocked.get(key).is_some_and(Waiters::has_pops));
+    // A blocking command that waits here would be cancelled like one that has found nothing.
     if !may_wake
-        || matches!(body, Body::Command(args) if cx.commands.get(args.first()).is_some_and(is_pop))
+        || matches!(body, Body::Command(args) if cx.commands.timeout_of(args).is_some())
         || !NodeGuard::PingBeforePop.is_on()
     {
         return false;

@@ -21,6 +21,7 @@ use quorate_node_context::context::Context;
 use quorate_node_context::databases::Selected;
 use quorate_node_context::stack::Stack;
 use quorate_node_executor::databases::{is_ready, number_events, unready_database, within};
+use quorate_node_executor::jobs::blocked::wake_after_swap;
 use quorate_node_router::rerouting::submit_change;
 use quorate_protocol::request::Args;
 use quorate_resp::{ErrorReply, error_reply};
@@ -228,6 +229,7 @@ pub fn follow_numbers(worker: &mut Stack<impl SessionHost>, numbers: Numbers) {
             client.conn.follow_numbers(before, numbers);
         }
         worker.sessions.clients.sweep_at = Some(worker.cx.turn.now.mono);
+        wake_after_swap(worker);
         // Client-side caches are keyed by name only.
         forget_all(worker);
     }

@@ -81,6 +81,47 @@ fn a_pop_that_yields_one_key_to_another_client_still_takes_from_its_other_key() 
     assert_eq!(replies, ["*2|$4|{t}b|$1|e|", "", "*2|$4|{t}a|$1|f|"]);
 }
 
+#[test]
+fn a_later_waiter_that_another_key_wakes_does_not_overtake() {
+    let mut node = Node::new(1);
+    let waiting = ["BLPOP {t}a 0", "BLPOP {t}a 0", "BLPOP {t}a {t}b 0"].map(|line| {
+        let client = node.client();
+        node.check(client, line, "");
+        client
+    });
+    let producer = node.client();
+    node.run(producer, "MULTI\r\nRPUSH {t}a 1 2\r\nRPUSH {t}b 3\r\nEXEC");
+    let replies = ["*2|$4|{t}a|$1|1|", "*2|$4|{t}a|$1|2|", "*2|$4|{t}b|$1|3|"];
+    assert_eq!(waiting.map(|it| node.text(it)), replies);
+}
+
+#[test]
+fn renaming_a_stream_ends_the_wait_of_its_consumers() {
+    let mut node = Node::new(1);
+    let [admin, consumer] = [(); 2].map(|()| node.client());
+    node.check(admin, "XGROUP CREATE {t}a g 0 MKSTREAM", "+OK|");
+    node.check(consumer, "XREADGROUP GROUP g c BLOCK 0 STREAMS {t}a >", "");
+    node.check(admin, "RENAME {t}a {t}b", "+OK|");
+    assert!(node.text(consumer).starts_with("-NOGROUP"));
+}
+
+#[test]
+fn a_waiter_takes_nothing_from_the_database_that_a_swap_has_given_to_others() {
+    for (workers, at) in [(1, 0), (2, 0), (2, 1)] {
+        for (then, reply) in [("PING", ""), ("SWAPDB 0 1", "*2|$1|a|$1|e|")] {
+            let mut node = Node::with_databases(workers);
+            let (producer, consumer) = (node.client_at(0), node.client_at(at));
+            node.check(consumer, "SELECT 1", "+OK|");
+            node.check(consumer, "BRPOP a 0", "");
+            node.run(producer, &format!("SWAPDB 0 1\r\nRPUSH a e\r\nLLEN a\r\n{then}"))
+                .strip_prefix("+OK|:1|:1|")
+                .expect("the element stays in database 0");
+            node.advance(300);
+            assert_eq!(node.text(consumer), reply, "{workers} {at} {then}");
+        }
+    }
+}
+
 /// Random pops and moves wait at all nodes, on lists of which some share a shard.
 #[test]
 fn no_client_keeps_waiting_for_a_list_that_has_an_element() {

@@ -125,6 +125,16 @@ fn a_ping_delays_no_other_key_and_ends_with_the_link() {
 }
 
 #[test]
+fn a_half_closed_client_can_move_an_element_to_a_list_with_remote_waiters() {
+    let mut net = network(&config());
+    net.check(A, "RPUSH source e", ":1|");
+    let [waiting] = block(&mut net, [C]);
+    let mover = net.send(B, "BLMOVE source q LEFT LEFT 0");
+    net.cluster.nodes[B].turn(0, vec![Event::Ended { conn: mover.conn }]);
+    assert_eq!([mover, waiting].map(|it| net.reply(it)), ["$1|e|".into(), popped("e")]);
+}
+
+#[test]
 fn a_push_does_not_wait_for_far_nodes() {
     let mut cluster = Cluster::with(5, &config());
     cluster.elect();
