@@ -21,12 +21,13 @@ const STUCK: &str = "TRYAGAIN SWAPDB of this database is still pending because t
 const FENCED: &str =
     "TRYAGAIN SWAPDB has given this database another number; the command was not executed";
 
+/// Ends a blocking command whose database has been swapped. Its client's worker then restarts it.
+pub const SWAPPED: &str = "UNBLOCKED SWAPDB has given this database another number";
+
 /// The swaps that a worker has heard of.
 #[derive(Debug, Default)]
 pub struct Swapping {
     swaps: Swaps,
-    /// The id of the last swap that ended before this worker heard of its beginning.
-    missed: u64,
     /// When this worker heard that the last swap began.
     since: Millis,
     /// The last swap before which no worker of this node has a command left.
@@ -54,9 +55,6 @@ impl Swapping {
 
     /// Takes a new agreed state.
     pub fn follow(&mut self, swaps: Swaps, now: Millis) {
-        if swaps.ended > self.swaps.last_id() {
-            self.missed = swaps.ended;
-        }
         (self.swaps, self.since) = (swaps, now);
     }
 
@@ -82,12 +80,6 @@ impl Swapping {
     /// since this node has stopped using the old numbers.
     pub fn swaps_known(&self) -> u64 {
         self.known
-    }
-
-    /// Whether a blocked request that knew of this many swaps may pass the fence when it is sent again.
-    /// It stays in the database in which it began, unless it began there for a swap that was missed.
-    pub fn may_renew(&self, swaps_known: u64) -> bool {
-        (self.missed..self.swaps_known()).contains(&swaps_known)
     }
 
     /// The error for a request whose node missed a swap of this database.

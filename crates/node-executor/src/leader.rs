@@ -34,6 +34,7 @@ use quorate_node_context::command::Command;
 use quorate_node_context::long_work;
 use quorate_node_context::residency::RuleCheck;
 use quorate_node_context::stack::Stack;
+use quorate_node_context::swaps::SWAPPED;
 use quorate_node_context::turn::Turn;
 use quorate_node_replica::archive::ARCHIVE;
 use quorate_node_replica::eventual::handler::CONFLICTS;
@@ -333,11 +334,14 @@ pub(crate) fn run_request<H: ExecutorHost>(
     request: PendingRequest,
 ) {
     let Some(mut job) = defer(worker, request.shard, job) else { return };
-    if let Some(how) = request.cancelled {
+    let database = worker.replicas.shards.db.map().database_of(request.shard);
+    let fence = worker.cx.swapping.fence(database, request.swaps_known);
+    let cancelled = request.cancelled.map(|how| replies::cancelled(how, job.proto));
+    if let Some(reply) = cancelled.or_else(|| fence.map(|_| replies::error(SWAPPED))) {
         let keys = job.keys.clone();
         unregister(worker, &mut job);
         release_shards_of(worker, &job.shards, job.id);
-        answer_ended_wait(worker, request, replies::cancelled(how, job.proto));
+        answer_ended_wait(worker, request, reply);
         // The element that woke it is for the next waiter.
         return keys.iter().for_each(|key| wake_waiters_for(worker, request.shard, key));
     }

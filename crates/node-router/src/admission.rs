@@ -14,14 +14,15 @@ use quorate_node_context::command::{Command, Commands};
 use quorate_node_context::long_work;
 use quorate_node_context::residency::RuleCheck;
 use quorate_node_context::stack::Stack;
+use quorate_node_context::swaps::SWAPPED;
 use quorate_node_executor::databases::key_names::RESERVED;
 use quorate_node_executor::databases::number_events;
 use quorate_node_executor::gateways::{cancel_requests, drop_requests_of, forget_gateway};
 use quorate_node_executor::leader::{
-    answer_repeated, carry_out_request, forget_waiting, hold_answer, hold_behind_all,
-    refuse_discarded,
+    answer_ended_wait, answer_repeated, carry_out_request, forget_waiting, hold_answer,
+    hold_behind_all, refuse_discarded,
 };
-use quorate_node_executor::locks::admission::{cancel_waiters, pass_locks};
+use quorate_node_executor::locks::admission::{AWAIT, cancel_waiters, pass_locks};
 use quorate_node_executor::locks::presence;
 use quorate_node_executor::migration::target::{give_back, serve_or_redirect};
 use quorate_node_executor::participant::definitions;
@@ -177,11 +178,19 @@ pub fn serve(
         number_events(worker, None);
     }
     let map = worker.replicas.shards.db.map();
+    let fence = worker.cx.swapping.fence(map.database_of(shard), request.swaps_known);
+    if fence.is_some()
+        && matches!(&body, Body::Command(args)
+            if args.first() == AWAIT || worker.cx.commands.timeout_of(args).is_some())
+    {
+        answer_ended_wait(worker, request, replies::error(SWAPPED));
+        return Ok(());
+    }
     let refusal = match map.meta() {
         Some(meta) if meta == shard && !mutation::active(Mutation::SortReadsReserved) => {
             Some(RESERVED)
         }
-        _ => worker.cx.swapping.fence(map.database_of(shard), request.swaps_known),
+        _ => fence,
     };
     if let Some(text) = refusal.filter(|_| is_about_keys(&worker.cx.commands, &body)) {
         hold_answer(worker, request, 0, 0, replies::error(text));

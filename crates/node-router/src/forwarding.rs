@@ -23,6 +23,7 @@ use quorate_node_context::context::Context;
 use quorate_node_context::long_work;
 use quorate_node_context::residency::RuleCheck;
 use quorate_node_context::stack::Stack;
+use quorate_node_context::swaps::SWAPPED;
 use quorate_node_executor::timeouts::REQUEST_MS;
 use quorate_node_replica::eventual::nearest::Target;
 use quorate_node_replica::handlers::eventual_view;
@@ -213,11 +214,6 @@ fn send_request<H: RouterHost>(
 ) {
     let uses_noloop = |client: &ConnId| H::uses_noloop(worker, *client);
     request.author = request.author.filter(|it| request.on_behalf_of.is_some() || uses_noloop(it));
-    if worker.cx.swapping.may_renew(request.swaps_known)
-        && facts_of(&worker.cx, &request.body).0 & flag::BLOCKING != 0
-    {
-        request.swaps_known = worker.cx.swapping.swaps_known();
-    }
     match target {
         Target::Here => {
             let reply_to = ReplyTo::Here(request.ticket);
@@ -318,6 +314,13 @@ pub fn answered(worker: &mut Stack<impl RouterHost>, shard: ShardId, ticket: u64
     if is_returned
         && worker.router.shards[shard].gateway.end_if_cancelled(&mut worker.cx.turn, ticket)
     {
+        return worker.replicas.shards.mark_ready(shard);
+    }
+    let (gateway, known) =
+        (&mut worker.router.shards[shard].gateway, worker.cx.swapping.swaps_known());
+    if is_returned && gateway.ends_pipeline(ticket) && gateway.predates_swap(ticket, known) {
+        // As a new request, it would pass the fence with the keys of its former database.
+        gateway.conclude(&mut worker.cx.turn, ticket, replies::error(SWAPPED));
         return worker.replicas.shards.mark_ready(shard);
     }
     // A shard that returns a request but keeps its keys may execute the rest of the pipeline.

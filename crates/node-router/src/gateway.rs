@@ -757,6 +757,10 @@ impl Gateway {
         self.requests.get(&ticket).is_some_and(Pending::is_blocking_command)
     }
 
+    pub(crate) fn predates_swap(&self, ticket: u64, swap: u64) -> bool {
+        self.requests.get(&ticket).is_some_and(|request| request.swaps_known < swap)
+    }
+
     /// Returns a request's body if it comes directly from a client.
     pub(crate) fn client_body(&self, ticket: u64) -> Option<&Body> {
         let request = self.requests.get(&ticket)?;

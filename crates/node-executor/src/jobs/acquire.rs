@@ -23,6 +23,7 @@ use quorate_node_context::command::Command;
 use quorate_node_context::context::Context;
 use quorate_node_context::rights::{check_access_inside, refusal};
 use quorate_node_context::stack::Stack;
+use quorate_node_context::swaps::SWAPPED;
 use quorate_node_replica::archive::ARCHIVE;
 use quorate_node_replica::archive::answers::note_marker;
 use quorate_node_replica::handlers::{loader, maintainer};
@@ -175,10 +176,12 @@ pub(crate) fn run<H: ExecutorHost>(worker: &mut Stack<H>, mut job: Job) {
     let is_cut_off = worker.cx.turn.now.mono >= job.cutoff;
     if is_cut_off || is_swapped(&worker.cx, &job) {
         let (id, is_over) = (job.id, is_cut_off || job.late);
+        // Another worker may have sent it before this one knew of the swap, and would not restart it.
+        let is_remote = matches!(job.origin, Origin::Remote { .. });
         release_shards(worker, &job);
         worker.executor.jobs.by_id.insert(id, Job { state: State::Blocked, ..job });
-        if is_over {
-            give_up(worker, id, None);
+        if is_over || is_remote {
+            give_up(worker, id, (!is_over).then_some(SWAPPED));
         }
         return;
     }

@@ -7,6 +7,7 @@ use quorate_base::Millis;
 use quorate_data::timeout;
 use quorate_node_context::command::Command;
 use quorate_node_context::stack::Stack;
+use quorate_node_context::swaps::SWAPPED;
 use quorate_node_executor::jobs::blocked::cancel;
 use quorate_protocol::blocking::with_position;
 use quorate_protocol::ids::{ConnId, ReplyId};
@@ -63,7 +64,13 @@ pub(crate) fn on_position(clients: &mut Clients, id: ConnId, ids: &[u8]) {
 /// Restarts a command that `reply` has interrupted. Returns what the client gets instead.
 #[inline]
 pub(crate) fn on_reply(conn: &mut Conn, reply_id: ReplyId, reply: Vec<u8>) -> Vec<u8> {
-    if !(conn.is_parked_on(reply_id) && is_swapped(conn) && replies::is_unblocked(&reply)) {
+    let is_interrupted = || {
+        is_swapped(conn) && replies::is_unblocked(&reply)
+            || conn.blocking.as_ref().is_some_and(|it| it.number == conn.commands)
+                && reply.starts_with(b"-")
+                && reply == replies::error(SWAPPED)
+    };
+    if !(conn.is_parked_on(reply_id) && is_interrupted()) {
         return reply;
     }
     restart(conn);

@@ -1,4 +1,4 @@
-//! A keyspace event has the number that its database had at the write, whatever is delayed.
+//! Keyspace events and blocked clients keep their database's number across a swap, whatever is delayed.
 
 use crate::testing::Node;
 use crate::tests::distributed_txn::key_in;
@@ -49,6 +49,34 @@ fn an_event_has_the_new_number_although_its_leader_has_not_heard_that_the_swap_e
     net.read_until(writer, "+OK|+OK|");
     assert!(net.cluster.nodes[A].workers[0].state.cx.swapping.is_pending());
     assert_event(&mut net, subscriber, &key, 1);
+}
+
+#[test]
+fn the_waiters_of_a_node_that_has_seen_only_the_start_of_a_swap_stay_in_their_database() {
+    for has_other_key in [false, true] {
+        let (mut net, _, key) = network();
+        net.elect(COORDINATOR, A);
+        let other =
+            has_other_key.then(|| key_in(&net.cluster, "k", COORDINATOR)).unwrap_or_default();
+        let waiting = net.send(C, &format!("BRPOP {key} {other} 0"));
+        net.advance(100);
+        net.delay(C, B, Lane::All);
+        let swapper = net.send(B, "SWAPDB 0 1");
+        net.advance(50);
+        assert!(net.cluster.nodes[C].workers[0].state.cx.swapping.is_pending());
+        net.isolate(C);
+        net.release(C, B, Lane::All);
+        assert_eq!(net.reply(swapper), "+OK|");
+        let writer = net.send(A, &format!("SELECT 1\r\nRPUSH {key} other"));
+        net.read_until(writer, ":1|");
+        // The leader of the keys is reachable before the one with the map.
+        net.reconnect(C, A);
+        net.advance(300);
+        net.reconnect(C, B);
+        net.advance(1_000);
+        net.check(A, &format!("RPUSH {key} own"), ":1|");
+        assert!(net.reply(waiting).ends_with("|own|"), "{has_other_key}");
+    }
 }
 
 #[test]
