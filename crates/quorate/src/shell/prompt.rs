@@ -73,14 +73,17 @@ fn has_secret(words: &[Vec<u8>]) -> bool {
             || word.contains("://") && word.contains('@')
     };
     // A pasted prompt, or redis-cli's repeat count, can precede the command.
-    let prefix = words.iter().take_while(|it| it.ends_with('>') || it.parse::<u64>().is_ok());
+    let is_prefix = |word: &str| word.ends_with('>') || word.parse::<u64>().is_ok();
+    let mut starts = (0..words.len().min(4)).filter(|at| *at == 0 || is_prefix(words[at - 1]));
     words.iter().any(is_pasted)
-        || matches!(
-            words[prefix.count()..],
-            ["auth" | "hello" | "migrate" | "replicaof" | "slaveof", ..]
-                | ["acl", "setuser", ..]
-                | ["config" | "sentinel", "set", ..]
-        )
+        || starts.any(|at| {
+            matches!(
+                words[at..],
+                ["auth" | "hello" | "migrate" | "replicaof" | "slaveof", _, ..]
+                    | ["acl", "setuser", ..]
+                    | ["config" | "sentinel", "set", ..]
+            )
+        })
 }
 
 fn help(client: &Client, topic: &[Vec<u8>]) -> Result<(), String> {
@@ -171,6 +174,7 @@ mod tests {
         for line in [
             "AUTH s",
             "127.0.0.1:6379> auth s",
+            "not connected> auth s>",
             "2 acl setuser u >s",
             "sudo /usr/bin/redis-cli -a s ping",
             "quorate serve --requirepass s",
