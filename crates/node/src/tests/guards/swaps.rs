@@ -57,7 +57,7 @@ fn the_waiters_of_a_node_that_has_seen_only_the_start_of_a_swap_stay_in_their_da
         let (mut net, _, key) = network();
         net.elect(COORDINATOR, A);
         let other =
-            has_other_key.then(|| key_in(&net.cluster, "k", COORDINATOR)).unwrap_or_default();
+            if has_other_key { key_in(&net.cluster, "k", COORDINATOR) } else { String::new() };
         let waiting = net.send(C, &format!("BRPOP {key} {other} 0"));
         net.advance(100);
         net.delay(C, B, Lane::All);
