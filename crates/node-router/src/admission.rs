@@ -179,10 +179,7 @@ pub fn serve(
     }
     let map = worker.replicas.shards.db.map();
     let fence = worker.cx.swapping.fence(map.database_of(shard), request.swaps_known);
-    if fence.is_some()
-        && matches!(&body, Body::Command(args)
-            if args.first() == AWAIT || worker.cx.commands.timeout_of(args).is_some())
-    {
+    if fence.is_some() && may_block(&worker.cx.commands, &body) {
         answer_ended_wait(worker, request, replies::error(SWAPPED));
         return Ok(());
     }
@@ -221,6 +218,10 @@ pub fn serve(
         carry_out_request(worker, request, proto, body);
     }
     Ok(())
+}
+
+fn may_block(commands: &Commands, body: &Body) -> bool {
+    matches!(body, Body::Command(args) if args.first() == AWAIT || commands.timeout_of(args).is_some())
 }
 
 /// Whether an earlier request of the same connection was returned, so that this one must not execute.

@@ -108,6 +108,8 @@ pub enum ErrorKind {
     BeingDeleted,
     /// `SWAPDB` failed, or is in the way.
     Swapping,
+    /// `SWAPDB` has ended a blocked request, which the client's node restarts.
+    SwappedWhileBlocked,
     /// An eventual replica accepts no writes at the moment.
     ReplicaRefusesWrites,
     /// A command over several shards may have reached only some.
@@ -128,7 +130,7 @@ pub enum ErrorKind {
 
 impl ErrorKind {
     /// Each kind, and how its text begins.
-    pub const PREFIXES: [(Self, &str); 12] = [
+    pub const PREFIXES: [(Self, &str); 13] = [
         (Self::ShuttingDown, "ERR The node is shutting down"),
         (Self::StoreFailed, "ERR the store failed"),
         (Self::TooManyClients, "ERR max number of clients reached"),
@@ -137,6 +139,7 @@ impl ErrorKind {
         (Self::BeingFounded, "TRYAGAIN the cluster is being founded"),
         (Self::BeingDeleted, "TRYAGAIN the space of this key is being deleted"),
         (Self::Swapping, "TRYAGAIN SWAPDB "),
+        (Self::SwappedWhileBlocked, "UNBLOCKED SWAPDB "),
         (Self::ReplicaRefusesWrites, "EVENTUAL The write was not executed"),
         (Self::PartialWrite, "UNKNOWN PARTIAL"),
         (Self::PartialFlush, "UNKNOWN FLUSH"),

@@ -35,7 +35,7 @@ const PRESENT_MS: Millis = 5;
 const PING_MS: Millis = 80;
 
 /// The round trip from which a node is pinged continuously.
-const FAR_MS: Millis = 20;
+const CONTINUOUS_FROM_MS: Millis = 20;
 
 /// Time to read an overdue answer, in case it was this worker that stalled. A return of pops that falls
 /// into a leadership transfer is retried at this interval.
@@ -66,7 +66,7 @@ impl Contact {
     fn deadline(&self) -> Option<Millis> {
         // At multiples of the interval, the pings of all shards share one turn and one packet.
         let next_ping = || (self.pinged_at + 1).next_multiple_of(self.interval_ms());
-        self.answer_due_at.or((self.round_trip_ms >= FAR_MS).then(next_ping))
+        self.answer_due_at.or((self.round_trip_ms >= CONTINUOUS_FROM_MS).then(next_ping))
     }
 
     /// Returns the time in which a ping is normally answered.

@@ -7,12 +7,12 @@ use quorate_base::Millis;
 use quorate_data::timeout;
 use quorate_node_context::command::Command;
 use quorate_node_context::stack::Stack;
-use quorate_node_context::swaps::SWAPPED;
 use quorate_node_executor::jobs::blocked::cancel;
 use quorate_protocol::blocking::with_position;
 use quorate_protocol::ids::{ConnId, ReplyId};
 use quorate_protocol::replies;
 use quorate_protocol::request::Args;
+use quorate_resp::ErrorKind;
 
 const INTERVAL_MS: Millis = 250;
 
@@ -67,8 +67,8 @@ pub(crate) fn on_reply(conn: &mut Conn, reply_id: ReplyId, reply: Vec<u8>) -> Ve
     let is_interrupted = || {
         is_swapped(conn) && replies::is_unblocked(&reply)
             || conn.blocking.as_ref().is_some_and(|it| it.number == conn.commands)
-                && reply.starts_with(b"-")
-                && reply == replies::error(SWAPPED)
+                && reply.strip_prefix(b"-").and_then(ErrorKind::of)
+                    == Some(ErrorKind::SwappedWhileBlocked)
     };
     if !(conn.is_parked_on(reply_id) && is_interrupted()) {
         return reply;
