@@ -21,9 +21,6 @@ const STUCK: &str = "TRYAGAIN SWAPDB of this database is still pending because t
 const FENCED: &str =
     "TRYAGAIN SWAPDB has given this database another number; the command was not executed";
 
-/// Ends a blocking command whose database has been swapped. Its client's worker then restarts it.
-pub const SWAPPED: &str = "UNBLOCKED SWAPDB has given this database another number";
-
 /// The swaps that a worker has heard of.
 #[derive(Debug, Default)]
 pub struct Swapping {

@@ -51,9 +51,7 @@ pub fn resume_quiescing(worker: &mut Stack<impl ControlHost>, is_paused: bool) -
             worker.replicas.shards.is_home(shard)
                 && (!worker.replicas.shards.is_serving(shard) || keys != Some(0))
         };
-        // A blocked command must stay at its worker, where its client would cancel it.
-        let is_spread = !worker.executor.jobs.is_empty()
-            || worker.replicas.shards.default_space().shards().skip(1).any(may_have_keys);
+        let is_spread = worker.replicas.shards.default_space().shards().skip(1).any(may_have_keys);
         worker.cx.turn.effects.push(Effect::Quiet { databases, is_spread });
     }
     !is_paused

@@ -34,7 +34,6 @@ use quorate_node_context::command::Command;
 use quorate_node_context::long_work;
 use quorate_node_context::residency::RuleCheck;
 use quorate_node_context::stack::Stack;
-use quorate_node_context::swaps::SWAPPED;
 use quorate_node_context::turn::Turn;
 use quorate_node_replica::archive::ARCHIVE;
 use quorate_node_replica::eventual::handler::CONFLICTS;
@@ -337,7 +336,7 @@ pub(crate) fn run_request<H: ExecutorHost>(
     let database = worker.replicas.shards.db.map().database_of(request.shard);
     let fence = worker.cx.swapping.fence(database, request.swaps_known);
     let cancelled = request.cancelled.map(|how| replies::cancelled(how, job.proto));
-    if let Some(reply) = cancelled.or_else(|| fence.map(|_| replies::error(SWAPPED))) {
+    if let Some(reply) = cancelled.or_else(|| fence.map(|_| replies::error(replies::RESTART))) {
         let keys = job.keys.clone();
         unregister(worker, &mut job);
         release_shards_of(worker, &job.shards, job.id);

@@ -14,7 +14,6 @@ use quorate_node_context::command::{Command, Commands};
 use quorate_node_context::long_work;
 use quorate_node_context::residency::RuleCheck;
 use quorate_node_context::stack::Stack;
-use quorate_node_context::swaps::SWAPPED;
 use quorate_node_executor::databases::key_names::RESERVED;
 use quorate_node_executor::databases::number_events;
 use quorate_node_executor::gateways::{cancel_requests, drop_requests_of, forget_gateway};
@@ -180,7 +179,7 @@ pub fn serve(
     let map = worker.replicas.shards.db.map();
     let fence = worker.cx.swapping.fence(map.database_of(shard), request.swaps_known);
     if fence.is_some() && may_block(&worker.cx.commands, &body) {
-        answer_ended_wait(worker, request, replies::error(SWAPPED));
+        answer_ended_wait(worker, request, replies::error(replies::RESTART));
         return Ok(());
     }
     let refusal = match map.meta() {

@@ -23,7 +23,6 @@ use quorate_node_context::context::Context;
 use quorate_node_context::long_work;
 use quorate_node_context::residency::RuleCheck;
 use quorate_node_context::stack::Stack;
-use quorate_node_context::swaps::SWAPPED;
 use quorate_node_executor::timeouts::REQUEST_MS;
 use quorate_node_replica::eventual::nearest::Target;
 use quorate_node_replica::handlers::eventual_view;
@@ -320,7 +319,7 @@ pub fn answered(worker: &mut Stack<impl RouterHost>, shard: ShardId, ticket: u64
         (&mut worker.router.shards[shard].gateway, worker.cx.swapping.swaps_known());
     if is_returned && gateway.ends_pipeline(ticket) && gateway.predates_swap(ticket, known) {
         // As a new request, it would pass the fence with the keys of its former database.
-        gateway.conclude(&mut worker.cx.turn, ticket, replies::error(SWAPPED));
+        gateway.conclude(&mut worker.cx.turn, ticket, replies::error(replies::RESTART));
         return worker.replicas.shards.mark_ready(shard);
     }
     // A shard that returns a request but keeps its keys may execute the rest of the pipeline.

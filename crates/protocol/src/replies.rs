@@ -16,6 +16,10 @@ pub const TOO_LONG: &str =
 
 pub const UNBLOCKED: &str = "UNBLOCKED client unblocked via CLIENT UNBLOCK";
 
+/// Ends a blocked request, so that its client's worker restarts the command. Only the clients of older
+/// releases see it.
+pub const RESTART: &str = "UNBLOCKED the keys have moved, as after SWAPDB; send the command again";
+
 /// The beginning of [`executed`].
 pub(super) const EXECUTED: &[u8] = b"*2\r\n$8\r\nEXECUTED\r\n";
 

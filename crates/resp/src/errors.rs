@@ -108,8 +108,8 @@ pub enum ErrorKind {
     BeingDeleted,
     /// `SWAPDB` failed, or is in the way.
     Swapping,
-    /// `SWAPDB` has ended a blocked request, which the client's node restarts.
-    SwappedWhileBlocked,
+    /// A blocked request has ended, and its client's worker must restart the command.
+    Restart,
     /// An eventual replica accepts no writes at the moment.
     ReplicaRefusesWrites,
     /// A command over several shards may have reached only some.
@@ -139,7 +139,7 @@ impl ErrorKind {
         (Self::BeingFounded, "TRYAGAIN the cluster is being founded"),
         (Self::BeingDeleted, "TRYAGAIN the space of this key is being deleted"),
         (Self::Swapping, "TRYAGAIN SWAPDB "),
-        (Self::SwappedWhileBlocked, "UNBLOCKED SWAPDB "),
+        (Self::Restart, "UNBLOCKED the keys have moved"),
         (Self::ReplicaRefusesWrites, "EVENTUAL The write was not executed"),
         (Self::PartialWrite, "UNKNOWN PARTIAL"),
         (Self::PartialFlush, "UNKNOWN FLUSH"),

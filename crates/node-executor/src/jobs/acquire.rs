@@ -23,7 +23,6 @@ use quorate_node_context::command::Command;
 use quorate_node_context::context::Context;
 use quorate_node_context::rights::{check_access_inside, refusal};
 use quorate_node_context::stack::Stack;
-use quorate_node_context::swaps::SWAPPED;
 use quorate_node_replica::archive::ARCHIVE;
 use quorate_node_replica::archive::answers::note_marker;
 use quorate_node_replica::handlers::{loader, maintainer};
@@ -181,7 +180,7 @@ pub(crate) fn run<H: ExecutorHost>(worker: &mut Stack<H>, mut job: Job) {
         release_shards(worker, &job);
         worker.executor.jobs.by_id.insert(id, Job { state: State::Blocked, ..job });
         if is_over || is_remote {
-            give_up(worker, id, (!is_over).then_some(SWAPPED));
+            give_up(worker, id, (!is_over).then_some(replies::RESTART));
         }
         return;
     }

@@ -21,8 +21,8 @@ use quorate_node_replica::shards::waiters::{Waiter, Waiters};
 use quorate_protocol::ids::{ConnId, JobId, home};
 use quorate_protocol::message::Message;
 use quorate_protocol::peer::answer::ShardAnswer;
-use quorate_protocol::request::{Args, Origin};
-use quorate_resp::{Proto, Reply};
+use quorate_protocol::request::Origin;
+use quorate_resp::Reply;
 
 /// Delay before retrying a timeout that fell into a leadership transfer.
 const GIVE_UP_AGAIN_MS: Millis = 20;
@@ -317,17 +317,13 @@ pub fn cut_off_jobs(worker: &mut Stack<impl ExecutorHost>, client: ConnId, cutof
     }
 }
 
-/// Ends all jobs without a reply, and returns the commands among them.
-pub fn take_commands(
-    worker: &mut Stack<impl HasExecutor>,
-) -> Vec<(JobId, Origin, Proto, (Command, Args))> {
-    let mut commands = Vec::new();
+/// Ends all jobs without a reply, and returns their origins, oldest first.
+pub fn take_all(worker: &mut Stack<impl HasExecutor>) -> Vec<(JobId, Origin)> {
+    let mut origins = Vec::new();
     for id in Vec::from_iter(worker.executor.jobs.by_id.keys().copied()) {
         let Some(mut job) = worker.executor.jobs.by_id.remove(&id) else { continue };
         unregister(worker, &mut job);
-        if let Work::Command { command, args } = job.work {
-            commands.push((id, job.origin, job.proto, (command, args)));
-        }
+        origins.push((id, job.origin));
     }
-    commands
+    origins
 }

@@ -47,8 +47,13 @@ pub fn tick(worker: &mut Stack<impl SessionHost>) {
 pub(crate) fn note_blocking(conn: &mut Conn, args: &[&[u8]]) {
     let (args, number, database) = (Args::new(args), conn.commands, conn.selected);
     let since = conn.arrival;
-    conn.blocking =
-        conn.held.is_none().then(|| Box::new(Blocking { args, number, since, database }));
+    if let Some(held) = &mut conn.held {
+        // Its timeout has been shortened, and its next dispatch would subtract the same time again.
+        (*held, conn.blocking) = (args, None);
+    } else {
+        conn.blocking =
+            Some(Box::new(Blocking { args, number, since, database, is_interrupted: false }));
+    }
 }
 
 /// Makes a blocked `XREAD` keep its ids when it is restarted, as in Redis.
@@ -67,8 +72,7 @@ pub(crate) fn on_reply(conn: &mut Conn, reply_id: ReplyId, reply: Vec<u8>) -> Ve
     let is_interrupted = || {
         is_swapped(conn) && replies::is_unblocked(&reply)
             || conn.blocking.as_ref().is_some_and(|it| it.number == conn.commands)
-                && reply.strip_prefix(b"-").and_then(ErrorKind::of)
-                    == Some(ErrorKind::SwappedWhileBlocked)
+                && reply.strip_prefix(b"-").and_then(ErrorKind::of) == Some(ErrorKind::Restart)
     };
     if !(conn.is_parked_on(reply_id) && is_interrupted()) {
         return reply;
@@ -79,10 +83,9 @@ pub(crate) fn on_reply(conn: &mut Conn, reply_id: ReplyId, reply: Vec<u8>) -> Ve
 
 fn is_swapped(conn: &Conn) -> bool {
     conn.parked.is_some()
-        && conn
-            .blocking
-            .as_ref()
-            .is_some_and(|it| it.number == conn.commands && it.database != conn.selected)
+        && conn.blocking.as_ref().is_some_and(|it| {
+            it.number == conn.commands && (it.is_interrupted || it.database != conn.selected)
+        })
 }
 
 /// A command that has not blocked yet is tried again in the next pass.
@@ -98,13 +101,15 @@ fn interrupt<H: SessionHost>(worker: &mut Stack<H>, id: ConnId) {
             cancel(worker, job);
         }
         Some(Parked::Reply(_)) => {
+            conn.blocking.iter_mut().for_each(|it| it.is_interrupted = true);
             H::unblock(worker, id);
         }
         _ => {}
     }
 }
 
-fn restart(conn: &mut Conn) {
-    let blocking = conn.blocking.take().expect("a swapped client has a blocking command");
+/// Makes a blocked client's command its next one, with what is left of its timeout.
+pub(crate) fn restart(conn: &mut Conn) {
+    let blocking = conn.blocking.take().expect("a blocked client has a blocking command");
     (conn.held, conn.arrival) = (Some(blocking.args), blocking.since);
 }

@@ -1,6 +1,7 @@
 //! The jobs of this worker's clients: parks a client, and executes its command once the shards are there.
 
 use crate::clients::lifecycle::put_back;
+use crate::clients::sweep;
 use crate::conn::{Conn, NEVER, Parked};
 use crate::host::{HasSessions, SessionHost};
 use crate::pipeline::{barriers, ordered};
@@ -10,7 +11,6 @@ use quorate_base::ShardId;
 use quorate_data::Spec;
 use quorate_data::command::flag;
 use quorate_data::commands::demand::Execution;
-use quorate_data::commands::in_database;
 use quorate_data::keyspace::fetching::Wait;
 use quorate_node_context::call::{Mode, keys_of, owned};
 use quorate_node_context::command::{Command, ServerEntry};
@@ -19,15 +19,15 @@ use quorate_node_context::stack::Stack;
 use quorate_node_executor::databases::shards_wanted;
 use quorate_node_executor::execute::{execute, note_server_call};
 use quorate_node_executor::jobs::acquire::{execute_command, is_on_loan, set_aside, start};
-use quorate_node_executor::jobs::blocked::{block_on_keys, take_commands};
+use quorate_node_executor::jobs::blocked::{block_on_keys, take_all};
 use quorate_node_executor::jobs::{Blocked, Job, Jobs, Work};
 use quorate_node_executor::script::cache::Retry;
 use quorate_node_executor::shard_list::ShardList;
 use quorate_node_replica::handlers::loader;
 use quorate_node_replica::repair::refuse_unserved;
 use quorate_protocol::ids::{ConnId, JobId};
+use quorate_protocol::replies;
 use quorate_protocol::request::{Args, Origin};
-use quorate_resp::Proto;
 
 /// Parks a client until `work` is done with all `shards`. They must not all be free: the job
 /// would run at once, while the caller still holds its client.
@@ -222,28 +222,26 @@ pub(crate) fn run_server_command<H: SessionHost>(
     note_server_call(&mut worker.cx, conn.id, spec, args, reply);
 }
 
-/// Cancels blocked commands. Those of this worker's clients are dispatched again; the others
-/// are returned for resubmission. Watched keys count as changed.
-pub fn end_waits(worker: &mut Stack<impl HasSessions>) -> Vec<(Origin, Proto, Args)> {
-    let mut waiting = Vec::new();
-    for (job, origin, proto, (command, args)) in take_commands(worker) {
-        match (origin, command) {
-            (Origin::Local(id), Command::Data(spec)) => {
+/// Has each blocked command restarted by its client's worker. Watched keys count as changed.
+pub fn restart_waits(worker: &mut Stack<impl HasSessions>) {
+    // The last one resumes first.
+    for (job, origin) in take_all(worker).into_iter().rev() {
+        match origin {
+            Origin::Local(id) => {
                 if let Some(client) = worker.sessions.clients.connected.get_mut(&id)
                     && client.conn.end_job(job)
                 {
-                    // Dispatch the command again in its original form.
-                    client.conn.held =
-                        Some(Args::new(&in_database::without(spec, &args.slices()).1));
+                    sweep::restart(&mut client.conn);
                     worker.sessions.clients.resumed.push(id);
                 }
             }
-            (Origin::Remote { .. }, _) => waiting.push((origin, proto, args)),
+            Origin::Remote { .. } => {
+                worker.cx.turn.replies.push((origin, replies::error(replies::RESTART)));
+            }
             _ => {}
         }
     }
     for client in worker.sessions.clients.connected.values_mut() {
         client.conn.watched.iter_mut().for_each(|watched| watched.token = NEVER);
     }
-    waiting
 }

@@ -344,6 +344,35 @@ fn clients_that_wait_resume_waiting_when_their_node_becomes_a_cluster() {
 }
 
 #[test]
+fn waits_in_an_empty_database_outlast_the_conversion_and_keep_their_timeouts() {
+    let mut node = Node::with_databases(2);
+    let mut block = |line: &str| {
+        [0, 1].map(|worker| {
+            let client = node.client_at(worker);
+            node.check(client, &format!("SELECT 1\r\nPING\r\n{line}\r\nPING"), "+OK|+PONG|");
+            client
+        })
+    };
+    let pops = block("BLPOP q 0");
+    let reads = block("XREAD BLOCK 0 STREAMS s $");
+    let timed = block("BLPOP other 60");
+    node.advance(30_000);
+    let mut cluster = Cluster::grown_from(node);
+    let writer = cluster.nodes[0].client();
+    for (line, reply) in [("SELECT 1", "+OK|"), ("RPUSH q e e", ":2|"), ("XADD s 1 f v", "$3|1-0|")]
+    {
+        assert_eq!(cluster.wait(0, writer, line, 2_000), reply);
+    }
+    cluster.advance(500);
+    let entry = "*1|*2|$1|s|*1|*2|$3|1-0|*2|$1|f|$1|v|+PONG|";
+    for (clients, reply) in [(pops, "*2|$1|q|$1|e|+PONG|"), (reads, entry), (timed, "")] {
+        assert_eq!(clients.map(|it| cluster.nodes[0].text(it)), [reply; 2]);
+    }
+    cluster.advance(30_000);
+    assert_eq!(timed.map(|it| cluster.nodes[0].text(it)), ["*-1|+PONG|"; 2]);
+}
+
+#[test]
 fn clients_do_not_reach_the_clusters_own_keys() {
     let mut cluster = grown(1);
     let client = cluster.nodes[0].client();

@@ -3,6 +3,7 @@
 use crate::testing::Node;
 use crate::tests::distributed_txn::cluster;
 use quorate_base::prng::Prng;
+use quorate_protocol::event::Event;
 
 /// How often commands have looked at the shards.
 fn executions(node: &Node) -> u64 {
@@ -120,6 +121,30 @@ fn a_waiter_takes_nothing_from_the_database_that_a_swap_has_given_to_others() {
             assert_eq!(node.text(consumer), reply, "{workers} {at} {then}");
         }
     }
+}
+
+#[test]
+fn a_swap_that_is_undone_during_the_restart_of_a_waiter_does_not_end_it() {
+    let mut node = Node::with_databases(2);
+    let (admin, consumer) = (node.client_at(0), node.client_at(0));
+    let key = node.key_at(1, "far");
+    node.check(consumer, &format!("BRPOP {key} 0"), "");
+    let mut prng = Prng::new(1);
+    for round in 0..50 {
+        node.feed(admin, b"SWAPDB 0 1\r\nSWAPDB 0 1\r\n");
+        for _ in 0..40 {
+            match prng.below(3) {
+                0 => node.sync(),
+                1 => node.turn(0, vec![Event::Tick]),
+                _ => _ = node.deliver(),
+            }
+        }
+        node.settle();
+        node.advance(300);
+        assert_eq!([admin, consumer].map(|it| node.text(it)), ["+OK|+OK|", ""], "{round}");
+    }
+    node.check(admin, &format!("RPUSH {key} e"), ":1|");
+    assert!(node.text(consumer).ends_with("|e|"));
 }
 
 /// Random pops and moves wait at all nodes, on lists of which some share a shard.

@@ -5,16 +5,10 @@ use quorate_cluster::config::Cluster;
 use quorate_node_admin::layers::WorkerState;
 use quorate_node_context::links::Links;
 use quorate_node_context::topology::Topology;
-use quorate_node_executor::shard_list::shards_of;
 use quorate_node_replica::eventual::handler::follow_replica_sets;
 use quorate_node_replica::hosting::lifecycle::{hosting, leave};
-use quorate_node_router::division::divide_command;
-use quorate_node_router::forwarding::on_client_request;
-use quorate_node_router::transactions::driver::transaction_request;
-use quorate_node_session::dispatch::jobs::end_waits;
+use quorate_node_session::dispatch::jobs::restart_waits;
 use quorate_node_session::notify::events::follow_level;
-use quorate_protocol::peer::message::Body;
-use quorate_protocol::replies;
 use std::sync::Arc;
 
 /// Makes this node the first of a cluster. All its workers must be quiescent.
@@ -22,7 +16,7 @@ pub(crate) fn on_convert(worker: &mut WorkerState, cluster: Cluster) {
     let Some(map) = &cluster.map else { return };
     assert!(!worker.cx.topology.in_cluster(), "only a standalone node is converted");
     let places = map.places();
-    let waiting = end_waits(worker);
+    restart_waits(worker);
     let mut config = (*worker.cx.config).clone();
     (config.map, config.spaces) = (places.clone(), map.space_settings());
     config.cluster = Some(cluster);
@@ -52,22 +46,6 @@ pub(crate) fn on_convert(worker: &mut WorkerState, cluster: Cluster) {
     }
     worker.sessions.on_converted(&worker.cx.config);
     follow_level(worker);
-    for (origin, proto, args) in waiting {
-        let keyed = worker.cx.commands.get(args.slices()[0]);
-        let Some(quorate_node_context::command::Command::Data(spec)) = keyed else { continue };
-        let mut shards = quorate_node_executor::shard_list::ShardList::new();
-        shards_of(worker, spec, &args.slices(), &mut shards);
-        // The keys of a forwarded command may span several shards of this worker.
-        match shards[..] {
-            [shard] => on_client_request(worker, shard, origin, proto, Body::Command(args)),
-            _ => match divide_command(worker, spec, &args.slices()) {
-                Ok(division) => transaction_request(worker, origin, proto, division),
-                Err(text) => {
-                    worker.cx.turn.replies.push((origin, replies::error(&text)));
-                }
-            },
-        }
-    }
     for (from, message) in early {
         on_message(worker, from, message);
     }
