@@ -25,7 +25,7 @@ struct Error(u8, String);
 
 pub(crate) fn plan(args: &PlanArgs) -> ExitCode {
     let asks_nothing = args.file.is_none() && args.at.is_empty() && args.needs.given().is_empty();
-    if asks_nothing && !(args.json || args.prove || args.html.is_some()) {
+    if asks_nothing && args.assume.is_empty() && !(args.json || args.prove || args.html.is_some()) {
         Cli::read(["quorate", "plan", "--help"]).expect_err("help ends parsing").exit();
     }
     match run(args) {

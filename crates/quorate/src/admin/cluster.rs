@@ -140,10 +140,10 @@ fn token(at: &At, expires: u64, region: Option<&str>) -> Result<String, String> 
             "note: the advertised address is on loopback, but other machines can still reach the \
              peer port unless --peer-listen restricts it"
         );
-        // Scripts may match this released sentence.
+        // Scripts may match the released beginning and end of this line.
         format!(
-            "The peer port is reachable only from this machine (see --advertise and \
-             --peer-listen of `quorate serve --help`). The token is valid for {time}:"
+            "The peer port is reachable only from this machine at its advertised address (see \
+             --advertise and --peer-listen of `quorate serve --help`). The token is valid for {time}:"
         )
     } else {
         format!("Run this on each new machine within {time}:")

@@ -64,3 +64,13 @@ fn the_residency_of_a_standalone_node_is_judged() {
         assert!(String::from_utf8_lossy(&output.stdout).contains(expected), "{output:?}");
     }
 }
+
+#[test]
+fn an_assumption_alone_asks_for_a_plan() {
+    for (assumption, code) in [("prices.core=20", 0), ("prices.core=-5", 2)] {
+        let mut command = crate::support::node::quorate();
+        let output = command.args(["plan", "--assume", assumption]).output().unwrap();
+        assert_eq!(output.status.code(), Some(code), "{output:?}");
+        assert!(!String::from_utf8_lossy(&output.stdout).contains("Usage:"), "{output:?}");
+    }
+}
