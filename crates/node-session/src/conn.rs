@@ -244,7 +244,7 @@ pub struct Multi {
     pub(crate) byzantine: Vec<Arc<Space>>,
 }
 
-/// A blocking command as the client sent it, for its restart.
+/// A blocking command as the client sent it, which `SWAPDB` restarts.
 #[derive(Debug)]
 pub struct Blocking {
     pub(crate) args: Args,
@@ -252,8 +252,6 @@ pub struct Blocking {
     pub(crate) number: u64,
     pub(crate) since: Millis,
     pub(crate) database: Selected,
-    /// Its end has been requested, so it must restart even if the swap is undone meanwhile.
-    pub(crate) is_interrupted: bool,
 }
 
 /// A watched key.

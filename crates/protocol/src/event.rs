@@ -307,8 +307,9 @@ pub enum Effect {
     Persist(Frame),
     /// Apply to a shard's table; answered by [`Event::Flushed`].
     Flush(Flush),
-    /// Send [`Event::Shutdown`] to every worker, at a client's request.
-    Shutdown,
+    /// Send [`Event::Shutdown`] to every worker, at the request of this client. Its connection should
+    /// stay open until the process exits, since scripts take its end for that of the server.
+    Shutdown { conn: ConnId },
     /// Send a message batch to a peer. It is dropped if the link is down.
     Peer {
         /// The peer.

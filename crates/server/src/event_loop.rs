@@ -126,6 +126,8 @@ struct Client {
     transport: RefCell<Transport>,
     unsent: RefCell<Unsent>,
     closing: Cell<bool>,
+    /// It has sent `SHUTDOWN`, so only the exit of the process closes its connection.
+    awaits_exit: Cell<bool>,
     /// The client's input has ended, but it may still read.
     ended: Cell<bool>,
     /// The Redis sync thread owns the connection until this resolves.
@@ -306,8 +308,10 @@ impl Shared {
             Effect::Send { conn, bytes } => self.send(conn, bytes),
             Effect::Close { conn } => {
                 let Some(client) = self.clients.borrow().get(&conn).map(Rc::clone) else { return };
-                let last = client.transport.borrow_mut().end();
-                self.transmit(conn, &client, last);
+                if !client.awaits_exit.get() {
+                    let last = client.transport.borrow_mut().end();
+                    self.transmit(conn, &client, last);
+                }
                 client.closing.set(true);
                 client.wake.notify_one();
             }
@@ -325,7 +329,14 @@ impl Shared {
                 }
             }
             Effect::Flush(flush) => self.ask_store(store::Request::Write(flush)),
-            Effect::Shutdown => self.outlets.stop.notify_one(),
+            Effect::Shutdown { conn } => {
+                if let Some(client) = self.clients.borrow().get(&conn) {
+                    client.awaits_exit.set(true);
+                    // Dropping the last reference would end the connection.
+                    std::mem::forget(Rc::clone(client));
+                }
+                self.outlets.stop.notify_one();
+            }
             Effect::Peer { to, bytes } => {
                 if let Some(&session) = self.sessions.borrow().get(&to) {
                     self.outlets.peers.send(to, session, bytes);
@@ -648,6 +659,7 @@ impl Shared {
             }),
             unsent: RefCell::default(),
             closing: Cell::new(false),
+            awaits_exit: Cell::new(false),
             ended: Cell::new(false),
             lent: Cell::new(None),
             wake: Notify::new(),

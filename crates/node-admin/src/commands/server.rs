@@ -140,7 +140,7 @@ fn shutdown(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
     } else if given("abort") {
         conn.error("ERR No shutdown in progress.");
     } else {
-        worker.cx.turn.effects.push(Effect::Shutdown);
+        worker.cx.turn.effects.push(Effect::Shutdown { conn: conn.id });
         conn.parked = Some(Parked::Closing);
     }
 }

@@ -274,6 +274,10 @@ fn signals_and_shutdown_stop_in_order() {
             None => {
                 client.queue(&["SHUTDOWN"]);
                 client.flush().expect("it listens");
+                assert!(client.read().is_err(), "there is no reply");
+                // Scripts copy the directory or start the node again right away.
+                let lock = File::open(data.path().join("LOCK")).expect("it stays");
+                lock.try_lock().expect("the connection ends only after the directory is free");
             }
         }
         let exit = node.wait();

@@ -112,7 +112,7 @@ impl ManualCluster {
         match effect {
             Effect::Shard(event) => self.note(node, Happened::Shard(event)),
             Effect::Notice(text) | Effect::Warning(text) => self.note(node, Happened::Notice(text)),
-            Effect::Shutdown => self.kill(node),
+            Effect::Shutdown { .. } => self.kill(node),
             Effect::Observe { job } => {
                 let outside = Box::new(self.seen(node).unwrap_or_default());
                 self.world.deliver(node, worker, Input::Observed(job, outside));

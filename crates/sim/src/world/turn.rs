@@ -203,7 +203,7 @@ impl World {
             // Only a manual cluster handles these.
             Effect::Notice(_)
             | Effect::Warning(_)
-            | Effect::Shutdown
+            | Effect::Shutdown { .. }
             | Effect::Observe { .. }
             | Effect::RoundTrip { .. }
             | Effect::Control { .. }
