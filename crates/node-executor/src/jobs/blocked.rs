@@ -196,9 +196,11 @@ pub fn release_waiter(worker: &mut Stack<impl HasExecutor>, release: Release) {
     }
     if let Some(next) = next {
         wake_anywhere(worker, next);
-        // As in Redis, one key's queue is served before the waiters that other keys have woken.
+        // As in Redis, a key's queue is served before those of other keys while it has elements.
+        let has_elements =
+            worker.replicas.shards.db.loaded(key).is_some_and(|it| it.coll().is_some());
         let runnable = &mut worker.executor.jobs.runnable;
-        if runnable.back().is_some_and(|job| next == (worker.cx.id, *job)) {
+        if has_elements && runnable.back().is_some_and(|job| next == (worker.cx.id, *job)) {
             runnable.rotate_right(1);
         }
     }

@@ -97,6 +97,24 @@ fn a_later_waiter_that_another_key_wakes_does_not_overtake() {
 }
 
 #[test]
+fn the_next_waiter_of_an_emptied_key_does_not_overtake_at_another_key() {
+    for (second, pushes) in [
+        ("BLPOP {t}a 0", "MULTI\r\nRPUSH {t}a 1\r\nRPUSH {t}b e\r\nEXEC"),
+        ("BLMOVE {t}a {t}b LEFT LEFT 0", "RPUSH {t}a e"),
+    ] {
+        let mut node = Node::new(1);
+        let [first, _, last] = ["BLPOP {t}b 0", second, "BLPOP {t}a {t}b 0"].map(|line| {
+            let client = node.client();
+            node.check(client, line, "");
+            client
+        });
+        let producer = node.client();
+        node.run(producer, pushes);
+        assert_eq!([first, last].map(|it| node.text(it)), ["*2|$4|{t}b|$1|e|", ""], "{second}");
+    }
+}
+
+#[test]
 fn renaming_a_stream_ends_the_wait_of_its_consumers() {
     let mut node = Node::new(1);
     let [admin, consumer] = [(); 2].map(|()| node.client());
