@@ -116,6 +116,7 @@ pub fn cancel_requests(
             Cancel::Gone => cancel(worker, job),
             Cancel::TimeOut => give_up(worker, job, None),
             Cancel::Error => give_up(worker, job, Some(replies::UNBLOCKED)),
+            Cancel::Restart => give_up(worker, job, Some(replies::RESTART)),
         }
     }
 }

@@ -336,7 +336,13 @@ pub fn answered(worker: &mut Stack<impl RouterHost>, shard: ShardId, ticket: u64
         widen_request(worker, shard, ticket, keys);
     } else {
         let reply = explain_unblocking(worker, shard, ticket, &reply).unwrap_or(reply);
-        worker.router.shards[shard].gateway.on_answer(&mut worker.cx.turn, shard, ticket, reply);
+        let gateway = &mut worker.router.shards[shard].gateway;
+        gateway.on_answer(
+            &mut worker.cx.turn,
+            shard,
+            ticket,
+            gateway.apply_cancellation(ticket, reply),
+        );
         if !has_unsent {
             return keep_timing_requests(worker, shard);
         }

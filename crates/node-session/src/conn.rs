@@ -244,7 +244,7 @@ pub struct Multi {
     pub(crate) byzantine: Vec<Arc<Space>>,
 }
 
-/// A blocking command as the client sent it, which `SWAPDB` restarts.
+/// A blocking command as the client sent it, for its restart.
 #[derive(Debug)]
 pub struct Blocking {
     pub(crate) args: Args,

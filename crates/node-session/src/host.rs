@@ -23,8 +23,8 @@ pub trait SessionHost: HasSessions + ControlHost {
     /// Puts a question to all workers of the node, and replies with their answers.
     fn ask(worker: &mut Stack<Self>, conn: &mut Conn, question: &Question);
 
-    /// Interrupts a client's blocked command with an error, at whichever worker it waits.
-    fn unblock(worker: &mut Stack<Self>, conn: ConnId);
+    /// Ends a client's blocked command for its restart, at whichever worker it waits.
+    fn restart_blocked(worker: &mut Stack<Self>, conn: ConnId);
 
     /// Returns the ranges of slots that a client's slot map assigns to a node.
     fn slots_of(worker: &Stack<Self>, conn: &Conn, node: NodeId) -> Vec<(u16, u16)>;

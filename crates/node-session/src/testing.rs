@@ -23,7 +23,7 @@ impl SessionHost for Recorder<Replicas, Executor, Router, Control, Sessions> {
         events {
             run_command(&mut Conn, &ServerEntry, &[&[u8]]);
             ask(&mut Conn, &Question);
-            unblock(ConnId);
+            restart_blocked(ConnId);
             set_on_node(Vec<(String, String)>);
             on_settings_changed(&SharedSettings);
             on_authority_changed(Authority);

@@ -7,7 +7,7 @@ use crate::ids::{ConnId, JobId, WorkerId};
 use crate::marker::Marker;
 use crate::peer::feed::Gap;
 use crate::peer::feed::order::OrderMessage;
-use crate::peer::message::Body;
+use crate::peer::message::{Body, Cancel};
 use crate::peer::placement::{Order, Report};
 use crate::peer::stale::Shown;
 use crate::plan::Division;
@@ -490,8 +490,8 @@ pub enum Question {
     ClientList(ClientFilter),
     /// CLIENT KILL; true means the old form, which names one address.
     ClientKill(ClientFilter, bool),
-    /// CLIENT UNBLOCK of a client; true means with an error.
-    Unblock(ConnId, bool),
+    /// Ends a client's blocked command, as CLIENT UNBLOCK does.
+    Unblock(ConnId, Cancel),
     /// CLIENT PAUSE for this many milliseconds; true means all commands.
     Pause(Millis, bool),
     /// CLIENT UNPAUSE.

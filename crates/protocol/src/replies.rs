@@ -45,7 +45,13 @@ pub fn cancelled(how: Cancel, proto: Proto) -> Vec<u8> {
     match how {
         Cancel::Gone | Cancel::TimeOut => nil(proto),
         Cancel::Error => error(UNBLOCKED),
+        Cancel::Restart => error(RESTART),
     }
+}
+
+/// Whether this reply is [`RESTART`].
+pub fn is_restart(reply: &[u8]) -> bool {
+    reply.strip_prefix(b"-").and_then(ErrorKind::of) == Some(ErrorKind::Restart)
 }
 
 /// Whether this is the reply to a request that was cancelled with [`Cancel::Error`].

@@ -74,9 +74,7 @@ pub(crate) fn answer(
             Answer::Status(Box::new(status))
         }
         Question::ClientKill(filter, _) => Answer::Count(kill_clients(worker, filter, asker)),
-        Question::Unblock(conn, with_error) => {
-            Answer::Count(unblock_client(worker, *conn, *with_error))
-        }
+        Question::Unblock(conn, how) => Answer::Count(unblock_client(worker, *conn, *how)),
         Question::Pause(ms, all) => {
             begin_pause(worker, *ms, *all);
             Answer::Count(1)

@@ -313,36 +313,32 @@ const UNBLOCK: ServerSpec =
     command("unblock", -3, ADMIN, unblock).doc("id [TIMEOUT|ERROR]", "Unblocks a blocked client.");
 
 fn unblock(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
-    let with_error = match &args[3..] {
-        [] => false,
-        [word] if is_word(word, "timeout") => false,
-        [word] if is_word(word, "error") => true,
+    let how = match &args[3..] {
+        [] => Cancel::TimeOut,
+        [word] if is_word(word, "timeout") => Cancel::TimeOut,
+        [word] if is_word(word, "error") => Cancel::Error,
         [_] => return conn.error("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR"),
         _ => return conn.error(&wrong_subcommand("CLIENT", args[1])),
     };
     match integer(args[2]) {
-        Some(id) => ask(worker, conn, &Question::Unblock(ConnId(id.max(0) as u64), with_error)),
+        Some(id) => ask(worker, conn, &Question::Unblock(ConnId(id.max(0) as u64), how)),
         None => conn.error("ERR value is not an integer or out of range"),
     }
 }
 
 /// Unblocks a client's command. Returns 1 if it was blocked on this worker, else 0.
-pub(crate) fn unblock_client(worker: &mut WorkerState, id: ConnId, with_error: bool) -> u64 {
+pub(crate) fn unblock_client(worker: &mut WorkerState, id: ConnId, how: Cancel) -> u64 {
     let is_its = |client| client == id;
-    u64::from(end_waits_of(worker, is_its, with_error))
+    u64::from(end_waits_of(worker, is_its, how))
 }
 
 /// Unblocks all clients with an error.
 pub(crate) fn unblock_clients(worker: &mut WorkerState) {
-    end_waits_of(worker, |_| true, true);
+    end_waits_of(worker, |_| true, Cancel::Error);
 }
 
 /// Unblocks the matching clients. Returns whether any was blocked.
-fn end_waits_of(
-    worker: &mut WorkerState,
-    which: impl Fn(ConnId) -> bool,
-    with_error: bool,
-) -> bool {
+fn end_waits_of(worker: &mut WorkerState, which: impl Fn(ConnId) -> bool, how: Cancel) -> bool {
     let is_its = |origin: &Origin| match origin {
         Origin::Local(conn) | Origin::Reply { conn, .. } | Origin::Remote { conn, .. } => {
             which(*conn)
@@ -354,16 +350,18 @@ fn end_waits_of(
     };
     let requests = blocked_requests(worker, is_its);
     for &(shard, ticket) in &requests {
-        let how = if with_error { Cancel::Error } else { Cancel::TimeOut };
         cancel_request(worker, shard, ticket, Cancellation::unblock(how));
     }
-    let error = with_error.then(|| replies::error(replies::UNBLOCKED));
+    let error = match how {
+        Cancel::Gone | Cancel::TimeOut => None,
+        Cancel::Error => Some(replies::UNBLOCKED),
+        Cancel::Restart => Some(replies::RESTART),
+    };
     let waits = |what: &TransactionRequest| {
         what.limits.is_some() && what.origin.client().is_some_and(&which)
     };
-    let ended = end_transactions(worker, waits, error.as_deref());
+    let ended = end_transactions(worker, waits, error.map(replies::error).as_deref());
     let blocked = worker.executor.jobs.blocked(is_its);
-    let error = with_error.then_some(replies::UNBLOCKED);
     blocked.iter().for_each(|job| give_up(worker, *job, error));
     !requests.is_empty() || ended || !blocked.is_empty()
 }

@@ -11,6 +11,7 @@ use quorate_node_session::conn::Conn;
 use quorate_node_session::host::SessionHost;
 use quorate_protocol::ids::ConnId;
 use quorate_protocol::message::Question;
+use quorate_protocol::peer::message::Cancel;
 
 impl SessionHost for AllLayers {
     fn run_command(worker: &mut WorkerState, conn: &mut Conn, entry: &ServerEntry, args: &[&[u8]]) {
@@ -21,8 +22,8 @@ impl SessionHost for AllLayers {
         ask::ask(worker, conn, question);
     }
 
-    fn unblock(worker: &mut WorkerState, conn: ConnId) {
-        let question = Question::Unblock(conn, true);
+    fn restart_blocked(worker: &mut WorkerState, conn: ConnId) {
+        let question = Question::Unblock(conn, Cancel::Restart);
         worker.cx.turn.broadcast_question(&worker.cx.topology, &question);
         answer(worker, &question, None);
     }

@@ -11,6 +11,7 @@ use quorate_node_replica::eventual::nearest::Target;
 use quorate_protocol::blocking::Cancellation;
 use quorate_protocol::peer::message::Cancel;
 use quorate_protocol::replies;
+use quorate_resp::ErrorCode;
 
 impl Gateway {
     /// Records a cancellation. Returns where the request was last sent, which may not be the
@@ -19,6 +20,9 @@ impl Gateway {
         let request = self.requests.get_mut(&ticket)?;
         request.deadline.get_or_insert(now + REQUEST_MS);
         let known = self.cancelled.entry(ticket).or_insert(new);
+        if known.how == Cancel::Restart {
+            known.how = new.how;
+        }
         known.keeps_attempt &= new.keeps_attempt;
         known.cutoff = known.cutoff.min(new.cutoff);
         request.at
@@ -28,6 +32,17 @@ impl Gateway {
     #[inline]
     pub(crate) fn cancelled_as(&self, ticket: u64) -> Option<Cancel> {
         self.cancelled.get(&ticket).map(|cancellation| cancellation.how)
+    }
+
+    /// Replaces a leader's `UNBLOCKED` by the reply of the cancellation, which it may not have known.
+    #[inline]
+    pub(crate) fn apply_cancellation(&self, ticket: u64, reply: Vec<u8>) -> Vec<u8> {
+        match self.cancelled_as(ticket) {
+            Some(how) if ErrorCode::Unblocked.matches(&reply) => {
+                replies::cancelled(how, self.requests[&ticket].proto)
+            }
+            _ => reply,
+        }
     }
 
     /// Answers the cancelled requests that must not be sent in this round.

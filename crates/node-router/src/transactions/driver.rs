@@ -617,7 +617,10 @@ pub(crate) fn continue_transaction(
             Next::Answer(reply) => {
                 worker.router.transactions.lines.free.extend(transaction.line);
                 let origin = transaction.what.origin;
-                worker.cx.turn.replies.push((origin, reply));
+                // A leader's request for a restart must not undo `CLIENT UNBLOCK`.
+                let interruption =
+                    transaction.what.interruption.filter(|_| replies::is_restart(&reply));
+                worker.cx.turn.replies.push((origin, interruption.unwrap_or(reply)));
                 // Starting the next one here could recurse through a long pipeline of expired
                 // requests.
                 return worker.router.transactions.note_end(origin);

@@ -222,7 +222,9 @@ pub fn end_transactions(
         what.until = 0;
         what.limit(WaitLimits::expire);
         let nil = || replies::nil(what.proto);
-        what.interruption = Some(reply.map_or_else(nil, <[u8]>::to_vec));
+        if what.interruption.is_none() || !reply.is_some_and(replies::is_restart) {
+            what.interruption = Some(reply.map_or_else(nil, <[u8]>::to_vec));
+        }
     });
     found
 }

@@ -12,7 +12,6 @@ use quorate_protocol::blocking::with_position;
 use quorate_protocol::ids::{ConnId, ReplyId};
 use quorate_protocol::replies;
 use quorate_protocol::request::Args;
-use quorate_resp::ErrorKind;
 
 const INTERVAL_MS: Millis = 250;
 
@@ -51,8 +50,7 @@ pub(crate) fn note_blocking(conn: &mut Conn, args: &[&[u8]]) {
         // Its timeout has been shortened, and its next dispatch would subtract the same time again.
         (*held, conn.blocking) = (args, None);
     } else {
-        conn.blocking =
-            Some(Box::new(Blocking { args, number, since, database, is_interrupted: false }));
+        conn.blocking = Some(Box::new(Blocking { args, number, since, database }));
     }
 }
 
@@ -69,12 +67,8 @@ pub(crate) fn on_position(clients: &mut Clients, id: ConnId, ids: &[u8]) {
 /// Restarts a command that `reply` has interrupted. Returns what the client gets instead.
 #[inline]
 pub(crate) fn on_reply(conn: &mut Conn, reply_id: ReplyId, reply: Vec<u8>) -> Vec<u8> {
-    let is_interrupted = || {
-        is_swapped(conn) && replies::is_unblocked(&reply)
-            || conn.blocking.as_ref().is_some_and(|it| it.number == conn.commands)
-                && reply.strip_prefix(b"-").and_then(ErrorKind::of) == Some(ErrorKind::Restart)
-    };
-    if !(conn.is_parked_on(reply_id) && is_interrupted()) {
+    let is_blocking = || conn.blocking.as_ref().is_some_and(|it| it.number == conn.commands);
+    if !(conn.is_parked_on(reply_id) && is_blocking() && replies::is_restart(&reply)) {
         return reply;
     }
     restart(conn);
@@ -83,9 +77,10 @@ pub(crate) fn on_reply(conn: &mut Conn, reply_id: ReplyId, reply: Vec<u8>) -> Ve
 
 fn is_swapped(conn: &Conn) -> bool {
     conn.parked.is_some()
-        && conn.blocking.as_ref().is_some_and(|it| {
-            it.number == conn.commands && (it.is_interrupted || it.database != conn.selected)
-        })
+        && conn
+            .blocking
+            .as_ref()
+            .is_some_and(|it| it.number == conn.commands && it.database != conn.selected)
 }
 
 /// A command that has not blocked yet is tried again in the next pass.
@@ -100,10 +95,7 @@ fn interrupt<H: SessionHost>(worker: &mut Stack<H>, id: ConnId) {
             worker.sessions.clients.resumed.push(id);
             cancel(worker, job);
         }
-        Some(Parked::Reply(_)) => {
-            conn.blocking.iter_mut().for_each(|it| it.is_interrupted = true);
-            H::unblock(worker, id);
-        }
+        Some(Parked::Reply(_)) => H::restart_blocked(worker, id),
         _ => {}
     }
 }

@@ -182,3 +182,34 @@ fn a_swap_is_aborted_if_an_absent_node_has_the_only_replica_of_a_new_shard() {
     let reply = cluster.wait(leader, client, "SWAPDB 0 1", 10_000);
     assert!(reply.starts_with("-TRYAGAIN SWAPDB was not executed"), "{reply}");
 }
+
+#[test]
+fn a_client_that_is_unblocked_right_after_a_swap_does_not_restart() {
+    let (mut cluster, mut prng) = (filled(2), Prng::new(1));
+    let mut unblocked = 0;
+    for round in 0..24 {
+        let at = round % 3;
+        let (admin, waiter) = (client_in(&mut cluster, at, 0), client_in(&mut cluster, at, 0));
+        let id = cluster.run(at, waiter, "CLIENT ID");
+        let keys = ["q", "q r s t"][prng.below(2) as usize];
+        let (how, expected) = [("TIMEOUT", "*-1|"), ("ERROR", "-UNBLOCKED client")][round % 2];
+        assert_eq!(cluster.wait(at, waiter, &format!("BLPOP {keys} 0"), 100), "");
+        let lines =
+            format!("SWAPDB 0 1\r\nCLIENT UNBLOCK {} {how}\r\n", id.trim_matches([':', '|']));
+        cluster.nodes[at].feed(admin, lines.as_bytes());
+        for _ in 0..200 {
+            if prng.below(4) == 0 || !cluster.deliver_one() {
+                cluster.advance_one_hop();
+            }
+        }
+        cluster.advance(1_000);
+        let [said, got] = [admin, waiter].map(|it| cluster.nodes[at].text(it));
+        match &*said {
+            "+OK|:1|" => assert!(got.starts_with(expected), "{round}: {got}"),
+            _ => assert_eq!([&*said, &*got], ["+OK|:0|", ""], "{round}"),
+        }
+        unblocked += usize::from(!got.is_empty());
+        cluster.nodes[at].disconnect(waiter);
+    }
+    assert!(unblocked > 0);
+}

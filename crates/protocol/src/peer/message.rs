@@ -316,6 +316,8 @@ pub enum Cancel {
     TimeOut,
     /// With the error of CLIENT UNBLOCK.
     Error,
+    /// So that the client's worker restarts the command. Peers receive it as `Error`.
+    Restart,
 }
 
 /// A piece of a snapshot.
@@ -389,7 +391,7 @@ impl PeerMessage {
                 out.push(match how {
                     Cancel::Gone => 0,
                     Cancel::TimeOut => 1,
-                    Cancel::Error => 2,
+                    Cancel::Error | Cancel::Restart => 2,
                 });
             }
             Self::Publish { sharded, channel, payload } => {
