@@ -10,8 +10,10 @@ pub mod loan;
 
 use crate::output::Output;
 use quorate_base::{Millis, ShardId};
+use quorate_data::command::flag;
 use quorate_data::command::{Block, OnTimeout};
 use quorate_node_context::command::Command;
+use quorate_node_context::databases::Selected;
 use quorate_protocol::ids::{ConnId, JobId, Owner, WorkerId};
 use quorate_protocol::message::{Answer, Question};
 use quorate_protocol::request::{Args, Origin, PendingRequest};
@@ -76,7 +78,7 @@ impl Jobs {
             claimed: false,
             retried: false,
             keys: Vec::new(),
-            database_number: 0,
+            database: None,
             deadline: None,
             on_timeout: OnTimeout::Null,
             since: None,
@@ -240,8 +242,8 @@ pub struct Job {
     pub(crate) retried: bool,
     /// Its keys, while it is registered as a waiter.
     pub(crate) keys: Vec<Vec<u8>>,
-    /// The number that their database had when it blocked.
-    pub(crate) database_number: u8,
+    /// The database of a command that may block, with the number that its client selected.
+    pub(crate) database: Option<Selected>,
     pub(crate) deadline: Option<Millis>,
     pub(crate) on_timeout: OnTimeout,
     /// When it began to wait for shards or values, which counts towards its timeout.
@@ -269,6 +271,13 @@ impl Job {
 
     pub fn shards(&self) -> &[ShardId] {
         &self.shards
+    }
+
+    /// Makes a blocking command restart if `SWAPDB` renumbers its database before its first attempt.
+    pub fn in_database(self, selected: Selected) -> Self {
+        let may_block =
+            matches!(self.work, Work::Command { command, .. } if command.is(flag::BLOCKING));
+        Self { database: may_block.then_some(selected), ..self }
     }
 
     /// Makes the job's loan include all shards of the database in which its client's pipeline continues.

@@ -63,7 +63,7 @@ pub fn follow_functions<H: SessionHost>(worker: &mut Stack<H>, known: &Known) {
     worker.cx.functions.known.version = known.version;
     worker.cx.functions.wide.clear();
     crate::byzantine::spaces::follow_reservations(worker);
-    crate::users::revocations::drain(worker);
+    crate::draining::drain(worker);
 }
 
 pub fn broadcast_definitions(worker: &mut Stack<impl SessionHost>, known: &Known) {
@@ -237,7 +237,14 @@ pub(crate) fn send_change(worker: &mut Stack<impl SessionHost>, conn: &mut Conn,
         conn.forwarded.push(worker_id);
     }
     // Send a message even to this worker, so that the result takes the same path.
-    let forwarded = Forwarded { conn: conn.id, reply_id, args, proto: Proto::Resp2, user: None };
+    let forwarded = Forwarded {
+        conn: conn.id,
+        reply_id,
+        args,
+        proto: Proto::Resp2,
+        user: None,
+        database: None,
+    };
     worker.cx.turn.send(worker_id, Message::Forward(forwarded));
 }
 

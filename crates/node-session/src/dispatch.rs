@@ -502,7 +502,8 @@ fn forward(
     // A trusted client that has not logged in is free whatever the default user may do.
     let has_user = conn.logged_in || !matches!(conn.access, Access::Free);
     let user = (command.is(flag::BLOCKING) && has_user).then(|| conn.user[..].into());
-    let forwarded = Forwarded { conn: conn.id, reply_id, args, proto: conn.proto, user };
+    let database = command.is(flag::BLOCKING).then_some(conn.selected.number);
+    let forwarded = Forwarded { conn: conn.id, reply_id, args, proto: conn.proto, user, database };
     worker.cx.turn.send(worker_id, Message::Forward(forwarded));
 }
 

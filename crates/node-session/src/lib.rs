@@ -24,6 +24,7 @@ pub mod conn;
 pub mod databases;
 pub mod definitions;
 pub mod dispatch;
+pub mod draining;
 pub mod handlers;
 pub mod hello;
 pub mod host;

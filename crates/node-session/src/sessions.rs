@@ -4,13 +4,13 @@ use crate::clients::Clients;
 use crate::clients::outage::Outage;
 use crate::databases::DatabaseUse;
 use crate::databases::swap::SwapProgress;
+use crate::draining::Drains;
 use crate::notify::Notifications;
 use crate::notify::subscribers::Surveys;
 use crate::routing::staleness::Announcements;
 use crate::tokens::TokenWaits;
 use crate::users::confirmations::Confirmations;
 use crate::users::fetch::UserFetch;
-use crate::users::revocations::Revocations;
 use crate::wait::ReplicaWaits;
 use quorate_base::Millis;
 use quorate_base::ids::NodeId;
@@ -32,7 +32,7 @@ pub struct Sessions {
     /// When to route the returned requests of clients again.
     pub(crate) pipeline_retries: BTreeSet<(Millis, ConnId)>,
     pub(crate) user_fetch: UserFetch,
-    pub(crate) revocations: Revocations,
+    pub(crate) drains: Drains,
     /// The last change of the users that this node has seen; kept by worker 0.
     pub user_change: Option<Confirmations>,
     /// Scratch buffer for key names with their database prefix.
@@ -54,7 +54,7 @@ impl Sessions {
             pipeline_retries: BTreeSet::new(),
             user_fetch: UserFetch::new(&cx.config),
             user_change: None,
-            revocations: Revocations::default(),
+            drains: Drains::default(),
             announcements: Announcements::default(),
             outage: Outage::default(),
             names: Vec::new(),
@@ -69,7 +69,7 @@ impl Sessions {
             self.swaps.deadline(&cx.swapping),
             self.pipeline_retries.first().map(|&(at, _)| at),
             self.surveys.deadline(),
-            self.revocations.deadline(),
+            self.drains.deadline(),
             self.waits.deadline(),
             self.tokens.deadline(),
             self.outage.deadline(),

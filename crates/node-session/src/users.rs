@@ -5,5 +5,4 @@ pub mod denials;
 pub mod fetch;
 pub mod handler;
 pub mod pending_reads;
-pub mod revocations;
 pub mod rights;

@@ -433,6 +433,8 @@ pub struct Forwarded {
     pub proto: Proto,
     /// The user of a blocking command, whose rights may change while it waits.
     pub user: Option<Box<[u8]>>,
+    /// The number of the database that the client of a blocking command has selected.
+    pub database: Option<u8>,
 }
 
 /// A request for the replicas of a shard.

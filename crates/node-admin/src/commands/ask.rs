@@ -10,8 +10,8 @@ use quorate_node_session::clients::interruptions::Asker;
 use quorate_node_session::clients::lifecycle::put_back;
 use quorate_node_session::conn::{Conn, Parked};
 use quorate_node_session::definitions::follow_functions;
+use quorate_node_session::draining;
 use quorate_node_session::transaction::questions;
-use quorate_node_session::users::revocations;
 use quorate_protocol::event::Effect;
 use quorate_protocol::ids::NO_CONN;
 use quorate_protocol::ids::{JobId, WorkerId};
@@ -149,11 +149,11 @@ pub fn end_interruptions(worker: &mut WorkerState) {
 }
 
 /// Whether the answer would count keys too soon after a restart, while replicas still wait to
-/// learn which journal entries are committed, or confirm a revocation that commands have yet to observe.
+/// learn which journal entries are committed, or confirm a change that commands have yet to observe.
 fn is_too_early(worker: &mut WorkerState, question: &Question) -> bool {
     if let Question::Functions { known, .. } = question {
         follow_functions(worker, known);
-        return revocations::drain(worker) < known.version;
+        return draining::drain(worker) < known.version;
     }
     let is_behind = |local: &Shard| {
         let replica = local.replica.as_ref().filter(|replica| replica.is_here());

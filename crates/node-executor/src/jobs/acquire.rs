@@ -21,6 +21,7 @@ use quorate_base::ShardId;
 use quorate_node_context::call::{Mode, keys_of, owned};
 use quorate_node_context::command::Command;
 use quorate_node_context::context::Context;
+use quorate_node_context::databases::Selected;
 use quorate_node_context::rights::{check_access_inside, refusal};
 use quorate_node_context::stack::Stack;
 use quorate_node_replica::archive::ARCHIVE;
@@ -370,15 +371,20 @@ pub fn on_forward(
     if forwarded.args.first() == ARCHIVE {
         return on_archive_forward(worker, worker_id, forwarded);
     }
-    let Forwarded { conn, reply_id, args, proto, user } = forwarded;
+    let Forwarded { conn, reply_id, args, proto, user, database } = forwarded;
     let slices = args.slices();
     let Some(command @ Command::Data(spec)) = worker.cx.commands.get(slices[0]) else { return };
     let mut shards = ShardList::new();
     shards_of(worker, spec, &slices, &mut shards);
     drop(slices);
     let origin = Origin::Remote { worker: worker_id, conn, reply_id };
+    let database = database.zip(shards.first()).map(|(number, shard)| Selected {
+        number,
+        inside: worker.replicas.shards.db.map().database_of(*shard),
+    });
     let job = Job {
         user,
+        database,
         ..worker.executor.jobs.new_job(origin, proto, Work::Command { command, args }, &shards)
     };
     let is_free = shards.iter().all(|&shard| worker.replicas.shards.is_free(shard));

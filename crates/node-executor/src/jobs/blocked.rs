@@ -49,7 +49,8 @@ pub fn block_on_keys(
             worker.executor.jobs.deadlines.insert((deadline, job.id));
         }
         job.keys = keys;
-        job.database_number = database_number(&worker.cx, &job);
+        let current = |key: &Vec<u8>| worker.cx.databases.database_inside(database::split(key).0);
+        job.database = job.database.or_else(|| job.keys.first().map(current));
         for key in awaited_keys(&job) {
             let shard = shard_of_waiter(&worker.replicas.shards, &job, key);
             let local = &mut worker.replicas.shards[shard];
@@ -86,15 +87,10 @@ pub(crate) fn awaited_keys(job: &Job) -> &[Vec<u8>] {
     if is_move { &job.keys[..job.keys.len().min(1)] } else { &job.keys }
 }
 
-/// Returns the number by which clients now know the database of a blocked job's keys.
-fn database_number(cx: &Context, job: &Job) -> u8 {
-    job.keys.first().map_or(0, |key| cx.databases.numbers.number_of(database::split(key).0))
-}
-
-/// Whether a blocked job's keys now belong to another database than its client's. It must take nothing
+/// Whether a job's keys now belong to another database than its client's. It must take nothing
 /// until the client's worker restarts it.
 pub(crate) fn is_swapped(cx: &Context, job: &Job) -> bool {
-    !job.keys.is_empty() && job.database_number != database_number(cx, job)
+    job.database.is_some_and(|it| cx.databases.numbers.inside(it.number) != it.inside)
 }
 
 /// Retries a standalone node's blocked jobs after a swap, which may have undone an earlier one.

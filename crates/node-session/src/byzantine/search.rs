@@ -131,8 +131,14 @@ pub(crate) fn scan(
             &args,
         );
     } else {
-        let forwarded =
-            Forwarded { conn, reply_id, args: Args::new(&args), proto: Proto::Resp2, user: None };
+        let forwarded = Forwarded {
+            conn,
+            reply_id,
+            args: Args::new(&args),
+            proto: Proto::Resp2,
+            user: None,
+            database: None,
+        };
         worker.cx.turn.send(worker.cx.id, Message::Forward(forwarded));
     }
 }

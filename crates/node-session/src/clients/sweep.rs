@@ -15,6 +15,9 @@ use quorate_protocol::request::Args;
 
 const INTERVAL_MS: Millis = 250;
 
+/// The interval while a standalone node's `SWAPDB` waits for restarts.
+const SWAP_INTERVAL_MS: Millis = 5;
+
 pub fn tick(worker: &mut Stack<impl SessionHost>) {
     let (now, timeout_ms) = (worker.cx.turn.now.mono, worker.cx.settings.idle_timeout_s * 1_000);
     if worker.sessions.clients.sweep_at.take_if(|at| *at <= now).is_none() {
@@ -31,8 +34,10 @@ pub fn tick(worker: &mut Stack<impl SessionHost>) {
             idle.push(conn.id);
         }
     }
+    let is_awaited = !swapped.is_empty() && !worker.cx.topology.in_cluster();
+    let interval_ms = if is_awaited { SWAP_INTERVAL_MS } else { INTERVAL_MS };
     worker.sessions.clients.sweep_at =
-        (timeout_ms > 0 || !swapped.is_empty()).then_some(now + INTERVAL_MS);
+        (timeout_ms > 0 || !swapped.is_empty()).then_some(now + interval_ms);
     idle.sort_unstable();
     idle.into_iter().for_each(|conn| crate::clients::departure::disconnect(worker, conn));
     // The last one resumes first.
@@ -75,7 +80,8 @@ pub(crate) fn on_reply(conn: &mut Conn, reply_id: ReplyId, reply: Vec<u8>) -> Ve
     Vec::new()
 }
 
-fn is_swapped(conn: &Conn) -> bool {
+/// Whether a client is blocked in a database that no longer has the number that it selected.
+pub(crate) fn is_swapped(conn: &Conn) -> bool {
     conn.parked.is_some()
         && conn
             .blocking

@@ -225,10 +225,16 @@ pub fn follow_numbers(worker: &mut Stack<impl SessionHost>, numbers: Numbers) {
     let before = std::mem::replace(&mut worker.cx.databases.numbers, numbers);
     number_events(worker, Some(numbers));
     if before != numbers {
+        let (now, version) = (worker.cx.turn.now.mono, worker.cx.functions.known.version);
         for client in worker.sessions.clients.connected.values_mut() {
             client.conn.follow_numbers(before, numbers);
+            // A cluster drains before it swaps.
+            if !worker.cx.topology.in_cluster() && !worker.sessions.waits.has_client(client.conn.id)
+            {
+                worker.sessions.drains.add(&client.conn, version, now);
+            }
         }
-        worker.sessions.clients.sweep_at = Some(worker.cx.turn.now.mono);
+        worker.sessions.clients.sweep_at = Some(now);
         wake_after_swap(worker);
         // Client-side caches are keyed by name only.
         forget_all(worker);

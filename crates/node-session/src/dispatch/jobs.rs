@@ -47,6 +47,7 @@ pub(crate) fn park(
         .executor
         .jobs
         .new_job(Origin::Local(conn.id), conn.proto, work, shards)
+        .in_database(conn.selected)
         .with_database_ahead(ahead);
     conn.parked = Some(Parked::Job(job.id()));
     if barriers::raise_barrier(&mut worker.cx, conn) {
@@ -66,7 +67,7 @@ pub(crate) fn park_aside(
 ) {
     let job = worker.executor.jobs.new_job(Origin::Local(conn.id), conn.proto, work, shards);
     conn.parked = Some(Parked::Job(job.id()));
-    set_aside(worker, job);
+    set_aside(worker, job.in_database(conn.selected));
 }
 
 /// Whether a client's command may use these shards at once.

@@ -34,7 +34,8 @@ pub fn ask_for_archive(
     if !conn.forwarded.contains(&worker_id) {
         conn.forwarded.push(worker_id);
     }
-    let forwarded = Forwarded { conn: conn.id, reply_id, args, proto: conn.proto, user: None };
+    let forwarded =
+        Forwarded { conn: conn.id, reply_id, args, proto: conn.proto, user: None, database: None };
     worker.cx.turn.send(worker_id, Message::Forward(forwarded));
 }
 

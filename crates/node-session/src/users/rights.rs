@@ -110,7 +110,7 @@ pub(crate) fn follow_users(worker: &mut Stack<impl SessionHost>, new: &Definitio
             && !worker.sessions.waits.has_client(id)
             && let Some(conn) = worker.sessions.clients.conn(id)
         {
-            worker.sessions.revocations.add(
+            worker.sessions.drains.add(
                 conn,
                 worker.cx.functions.known.version,
                 worker.cx.turn.now.mono,

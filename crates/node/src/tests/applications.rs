@@ -209,8 +209,9 @@ fn a_blocked_client_follows_its_database_number() {
         let (other, clients) = (node.client(), [0, 1, 2].map(|worker| node.client_at(worker)));
         node.run(other, "SELECT 1\r\nRPUSH a x x x");
         clients.into_iter().for_each(|client| node.check(client, line, ""));
-        node.check(other, "SWAPDB 0 1", "+OK|");
-        node.advance(10);
+        node.check(other, "SWAPDB 0 1\r\nSELECT 0\r\nLLEN a", "");
+        node.advance(20);
+        assert_eq!(node.text(other), "+OK|+OK|:0|", "the waiters are served first");
         assert_eq!(clients.map(|client| node.text(client)), ["*2|$1|a|$1|x|"; 3]);
 
         let mut cluster = cluster_of(3, 2);

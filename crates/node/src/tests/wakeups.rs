@@ -132,12 +132,49 @@ fn a_waiter_takes_nothing_from_the_database_that_a_swap_has_given_to_others() {
             let (producer, consumer) = (node.client_at(0), node.client_at(at));
             node.check(consumer, "SELECT 1", "+OK|");
             node.check(consumer, "BRPOP a 0", "");
-            node.run(producer, &format!("SWAPDB 0 1\r\nRPUSH a e\r\nLLEN a\r\n{then}"))
-                .strip_prefix("+OK|:1|:1|")
-                .expect("the element stays in database 0");
+            node.check(producer, &format!("SWAPDB 0 1\r\nRPUSH a e\r\nLLEN a\r\n{then}"), "");
             node.advance(300);
+            assert!(
+                node.text(producer).starts_with("+OK|:1|:1|"),
+                "the element stays in database 0"
+            );
             assert_eq!(node.text(consumer), reply, "{workers} {at} {then}");
         }
+    }
+}
+
+/// The commands are under way at other workers when the swap comes, and the pushes follow its reply.
+#[test]
+fn a_command_from_before_a_swap_takes_nothing_that_is_pushed_after_it() {
+    let mut prng = Prng::new(1);
+    let mut node = Node::with_databases(3);
+    let [admin, other] = [0, 1].map(|worker| node.client_at(worker));
+    node.check(other, "SELECT 1", "+OK|");
+    for round in 0..200 {
+        let consumer = node.client_at(round % 3);
+        node.check(consumer, "SELECT 1", "+OK|");
+        let [a, b] = ["a", "b"].map(|it| format!("{it}{round}"));
+        let blocks = prng.below(2) == 0;
+        let pop = if blocks { format!("BRPOP {a} 0") } else { format!("LMPOP 2 {a} {b} LEFT") };
+        let (mut pipeline, mut swapped) = (Some(format!("SET {b}x 1\r\n{pop}\r\n")), String::new());
+        node.feed(admin, b"SWAPDB 0 1\r\n");
+        while swapped.is_empty() {
+            match prng.below(8) {
+                0 => pipeline.take().into_iter().for_each(|it| node.feed(consumer, it.as_bytes())),
+                1 => node.sync(),
+                2 => node.turn_of(prng.below(3) as u16, vec![Event::Tick], 2),
+                _ => _ = node.deliver(),
+            }
+            swapped = node.text(admin);
+        }
+        assert_eq!(swapped, "+OK|");
+        if pipeline.is_none() {
+            node.check(admin, &format!("RPUSH {a} zero"), ":1|");
+            node.check(other, &format!("RPUSH {a} one"), ":1|");
+            let got = node.text(consumer);
+            assert!(got.ends_with("|one|") || !blocks && got.ends_with("*-1|"), "{round}: {got}");
+        }
+        node.disconnect(consumer);
     }
 }
 

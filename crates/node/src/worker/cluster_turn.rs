@@ -21,13 +21,13 @@ use quorate_node_router::transactions::driver::replan_if_due;
 use quorate_node_router::transactions::waiting::time_out_transactions;
 use quorate_node_session::clients::outage;
 use quorate_node_session::databases::swap::tick_swaps;
+use quorate_node_session::draining;
 use quorate_node_session::notify::events::publish_events;
 use quorate_node_session::notify::subscribers::handler::end_surveys;
 use quorate_node_session::notify::tracking::handler::tick_tracking;
 use quorate_node_session::notify::{feed, interest};
 use quorate_node_session::pipeline::ordered;
 use quorate_node_session::tokens::handler::tick_tokens;
-use quorate_node_session::users::revocations;
 use quorate_node_session::wait::handler::tick_waits;
 
 pub(crate) fn tick_replicas(worker: &mut WorkerState) {
@@ -45,7 +45,7 @@ pub(crate) fn tick_replicas(worker: &mut WorkerState) {
     end_surveys(worker);
     interest::tick(worker);
     quorate_node_admin::inquiries::tick(worker);
-    revocations::drain(worker);
+    draining::drain(worker);
     handler::tick(worker);
     tick_waits(worker);
     tick_tokens(worker);

@@ -1,25 +1,26 @@
-//! Delays the reply to a change of users until the commands that ran with the old rights have ended.
+//! Delays the reply to a change of users, or to a standalone node's `SWAPDB`, until earlier commands end.
 //!
-//! Rights are checked at the client's worker, but its command executes later at a shard's leader.
+//! A command gets its rights and its database at the client's worker, but may execute later and elsewhere.
 
 use crate::clients::Clients;
+use crate::clients::sweep::is_swapped;
 use crate::conn::{Conn, Parked};
 use crate::host::HasSessions;
 use quorate_base::Millis;
 use quorate_cluster::definitions::Version;
 use quorate_node_context::stack::Stack;
 use quorate_node_control::rollout::handler::confirm_through;
-use quorate_protocol::ids::{ConnId, ReplyId};
+use quorate_protocol::ids::{ConnId, JobId, ReplyId};
 
-/// How long a change of users waits for their commands; less than another node waits for this one.
+/// How long such a change waits for earlier commands; less than another node waits for this one.
 /// At the bound: it replies, and those commands may still execute.
 const DRAIN_MS: Millis = 900;
 
 const CHECK_MS: Millis = 5;
 
-/// A worker's clients that had commands under way when their user changed.
+/// A worker's clients that had commands under way at such a change.
 #[derive(Debug, Default)]
-pub(crate) struct Revocations {
+pub(crate) struct Drains {
     clients: Vec<Draining>,
     check_at: Millis,
 }
@@ -27,33 +28,34 @@ pub(crate) struct Revocations {
 #[derive(Debug)]
 struct Draining {
     client: ConnId,
-    /// The last definitions under which its commands were allowed.
+    /// The last definitions under which its commands were admitted.
     version: Version,
-    last_command: u64,
+    job: Option<JobId>,
     last_reply: Option<ReplyId>,
     until: Millis,
 }
 
 impl Draining {
     fn is_running(&self, conn: &Conn) -> bool {
-        let is_current = conn.commands == self.last_command;
         // A blocked command that is still allowed may wait indefinitely.
-        let stays_blocked = conn.is_blocking() && !conn.is_killed;
+        let stays_blocked = conn.is_blocking() && !conn.is_killed && !is_swapped(conn);
         match conn.output.first_owed() {
             Some(first) => {
                 Some(first) <= self.last_reply && !(stays_blocked && conn.is_parked_on(first))
             }
-            None => is_current && !stays_blocked && matches!(conn.parked, Some(Parked::Job(_))),
+            None => {
+                !stays_blocked && self.job.is_some_and(|job| conn.parked == Some(Parked::Job(job)))
+            }
         }
     }
 }
 
-impl Revocations {
+impl Drains {
     pub(crate) fn add(&mut self, conn: &Conn, version: Version, now: Millis) {
         let draining = Draining {
             client: conn.id,
             version,
-            last_command: conn.commands,
+            job: if let Some(Parked::Job(job)) = conn.parked { Some(job) } else { None },
             last_reply: conn.output.awaits(),
             until: now + DRAIN_MS,
         };
@@ -74,9 +76,9 @@ impl Revocations {
 
 /// Confirms to other nodes the definitions that all commands under way obey, and returns their version.
 pub fn drain(worker: &mut Stack<impl HasSessions>) -> Version {
-    let revocations = &mut worker.sessions.revocations;
-    revocations.drop_ended(&worker.sessions.clients, worker.cx.turn.now.mono);
-    let oldest = revocations.clients.first().map(|it| it.version);
+    let drains = &mut worker.sessions.drains;
+    drains.drop_ended(&worker.sessions.clients, worker.cx.turn.now.mono);
+    let oldest = drains.clients.first().map(|it| it.version);
     confirm_through(worker, oldest);
     oldest.unwrap_or(worker.cx.functions.known.version)
 }
