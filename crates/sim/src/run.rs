@@ -208,7 +208,8 @@ pub fn run_seed(seed: u64, options: &Options) -> Outcome {
             shape.kinds.retain(|kind| *kind != Kind::Clock);
         }
         "cold" => shape.knobs.memory_bytes = 12 << 10,
-        "lists" if options.far => shape.fit_growing_lists(),
+        "lists" if options.far => shape.fit_growing_collections(),
+        "sets" | "groups" if options.far && options.grows => shape.fit_growing_collections(),
         "feeds" => shape.fit_big_streams(),
         // After a jump of over 10 s an expired key may reappear, as `docs/durability.md` says.
         "expiry" => shape.kinds.retain(|kind| *kind != Kind::Clock),

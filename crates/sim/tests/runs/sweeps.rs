@@ -1030,6 +1030,8 @@ fn a_migration_between_far_regions_outpaces_growing_streams() {
     let options =
         Options { grows: true, reshapes: true, far: true, load, faults_us, ..Options::default() };
     assert_sound(&run_seed(774_830_857_316, &options));
+    // With pieces scaled down to 100 kB a second, its link was hardly faster than its clients.
+    assert_sound(&run_seed(225_800_063_063, &Options { faults_us: 5 * SECOND, ..options }));
 }
 
 #[test]
