@@ -89,6 +89,16 @@ fn run(args: &RestoreArgs) -> Result<(String, ExitCode), String> {
     }
     let limits = residency::Limits::of(&point)?;
     let notes = limits.check(args)?;
+    // clap waives a flag's need for `--into` if that conflicts with another given flag.
+    if args.into.is_none()
+        && [&args.prefix, &args.space, &args.rename].iter().any(|it| it.is_some())
+    {
+        if args.check {
+            eprintln!("quorate: --check counts all keys; --prefix, --space and --as need --into");
+        } else {
+            into::check_selects_all(&point, args)?;
+        }
+    }
     let what = describe(&point, now) + &notes;
     if let Some(path) = &args.rdb {
         let text = format!("{}: {what}", rdb::write(&point, path, args.drop_field_ttls)?);

@@ -64,13 +64,13 @@ pub(crate) struct RestoreArgs {
     /// Write keys to the running node or cluster at this client address
     #[arg(long, value_name = "HOST:PORT", requires = "which")]
     pub(crate) into: Option<String>,
-    /// Restore the keys with this prefix; '' for all
+    /// With --into: restore the keys with this prefix; '' for all
     #[arg(long, requires = "into", group = "which")]
     pub(crate) prefix: Option<String>,
-    /// Restore the keys of this space
+    /// With --into: restore the keys of this space
     #[arg(long, value_name = "NAME", requires = "into", group = "which")]
     pub(crate) space: Option<String>,
-    /// Replace the keys' prefix with this one
+    /// With --into: replace the keys' prefix with this one
     #[arg(long = "as", value_name = "PREFIX", requires = "into")]
     pub(crate) rename: Option<String>,
     /// Overwrite existing keys

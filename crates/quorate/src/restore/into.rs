@@ -25,6 +25,9 @@ const LEFT_OUT: u8 = 3;
 /// How long the target may take to answer that.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(20);
 
+const NEEDS_INTO: &str = "--prefix, --space and --as need --into, because --data and --rdb write the \
+                          whole backup; nothing was written";
+
 /// Selects and renames keys.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Wanted {
@@ -61,15 +64,7 @@ pub(super) fn copy_keys(
     };
     let source_rules = limits.rules(&numbers);
     let mut released = BTreeSet::new();
-    let rename = args.rename.as_ref().map(|prefix| prefix.clone().into_bytes());
-    let wanted = match &args.space {
-        Some(name) => Wanted::of_space(&spaces(&trial), name)?,
-        None => {
-            let prefix = args.prefix.clone().unwrap_or_default().into_bytes();
-            Wanted { prefix, ..Wanted::default() }
-        }
-    };
-    let wanted = Wanted { rename, ..wanted };
+    let wanted = Wanted::of(args, &trial)?;
     let databases: Vec<(u8, u8)> = match wanted.database {
         Some(database) => {
             let source = number_of(database, &client.ask(&ASK_NUMBERS)?);
@@ -115,6 +110,22 @@ pub(super) fn copy_keys(
     Ok((report.text(false).trim_end().to_owned(), code))
 }
 
+/// Fails if the selection would omit or rename a key, which only `--into` can do. Released scripts may
+/// pass one that changes nothing.
+pub(super) fn check_selects_all(point: &RestorePoint, args: &RestoreArgs) -> Result<(), String> {
+    let (trial, mut client) = Trial::start(point)?;
+    let (wanted, numbers) = (Wanted::of(args, &trial)?, client.ask(&ASK_NUMBERS)?);
+    for number in trial.databases(&mut client)? {
+        client.ask(&["SELECT", &number.to_string()])?;
+        // This waits until every shard serves.
+        client.count()?;
+        let is_other = wanted.database.is_some_and(|it| number_of(it, &numbers) != Some(number));
+        let is_affected = |key: &[u8]| is_other || !wanted.has(key) || wanted.name(key) != key;
+        walk(&mut client, b"*", &is_affected, &mut |_, _, _| Err(NEEDS_INTO.into()))?;
+    }
+    Ok(())
+}
+
 /// Names and prefixes of all spaces. The backup of a standalone node does not list those of databases.
 fn spaces(trial: &Trial) -> Vec<(String, Vec<u8>)> {
     let mut spaces = trial.restored.spaces.clone();
@@ -126,6 +137,17 @@ fn spaces(trial: &Trial) -> Vec<(String, Vec<u8>)> {
 }
 
 impl Wanted {
+    fn of(args: &RestoreArgs, trial: &Trial) -> Result<Self, String> {
+        let wanted = match &args.space {
+            Some(name) => Self::of_space(&spaces(trial), name)?,
+            None => Self {
+                prefix: args.prefix.clone().unwrap_or_default().into_bytes(),
+                ..Self::default()
+            },
+        };
+        Ok(Self { rename: args.rename.clone().map(String::into_bytes), ..wanted })
+    }
+
     /// Selects the keys of a space, excluding nested spaces.
     fn of_space(spaces: &[(String, Vec<u8>)], name: &str) -> Result<Self, String> {
         let found = spaces.iter().find(|(other, _)| other == name);

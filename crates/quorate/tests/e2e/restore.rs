@@ -50,6 +50,26 @@ fn a_restore_fails_without_room_for_the_journal() {
 }
 
 #[test]
+fn a_selection_is_not_ignored_without_into() {
+    let place = TempDir::new().expect("a temporary directory");
+    let dir = |name: &str| place.path().join(name);
+    let mut node = Node::start(&dir("original"), &[]);
+    assert_eq!(node.client().line("MSET app:a:1 1 app:b:1 2").text(), "OK");
+    node.kill();
+    let backup = Archived::new(&[&dir("original")], FIRST);
+    for flag in ["--rdb", "--data"] {
+        let target = dir(flag.trim_start_matches('-'));
+        for selection in ["--prefix app:a:", "--prefix app: --as old:", "--space database-1"] {
+            let args = [flag, path(&target)].into_iter().chain(selection.split(' '));
+            let (code, said) = restore(&backup, &Vec::from_iter(args));
+            assert!(code == 1 && said.contains("need --into") && !target.exists(), "{said}");
+        }
+        assert!(restored(&backup, &[flag, path(&target), "--prefix", "app:"]).contains("2 keys"));
+    }
+    assert!(restored(&backup, &["--check", "--prefix", "app:a:"]).contains("counts all keys"));
+}
+
+#[test]
 #[ignore = "long"]
 fn a_node_is_restored_to_a_point_in_time() {
     let place = TempDir::new().expect("a temporary directory");
