@@ -331,3 +331,12 @@ fn large_values_are_imported_in_parts_on_request() {
     assert_eq!(import(&target, &data.path().join("dump.rdb"), &["--replace", "--split"]).0, 0);
     assert!(from.line("PEXPIRETIME large") == to.line("PEXPIRETIME large"));
 }
+
+#[test]
+fn the_list_of_skipped_keys_does_not_overwrite_a_dump() {
+    let ((_data, node), (_dir, path)) = (node(), one_key());
+    let before = std::fs::read(&path).expect("our file");
+    let (code, text) = import(&node, &path, &["--list", path.to_str().expect("text")]);
+    assert!(code != 0 && text.contains("is an RDB file"), "{text}");
+    assert_eq!(std::fs::read(&path).expect("our file"), before);
+}
