@@ -21,6 +21,7 @@ use quorate_node_replica::shards::waiters::{Waiter, Waiters};
 use quorate_protocol::ids::{ConnId, JobId, home};
 use quorate_protocol::message::Message;
 use quorate_protocol::peer::answer::ShardAnswer;
+use quorate_protocol::replies;
 use quorate_protocol::request::Origin;
 use quorate_resp::Reply;
 
@@ -93,11 +94,15 @@ pub(crate) fn is_swapped(cx: &Context, job: &Job) -> bool {
     job.database.is_some_and(|it| cx.databases.numbers.inside(it.number) != it.inside)
 }
 
-/// Retries a standalone node's blocked jobs after a swap, which may have undone an earlier one.
-pub fn wake_after_swap(worker: &mut Stack<impl HasExecutor>) {
+/// Returns a standalone node's swapped jobs to the other workers that sent them. Retries those that are
+/// not swapped, since this swap may have undone an earlier one.
+pub fn wake_after_swap(worker: &mut Stack<impl ExecutorHost>) {
     for id in worker.executor.jobs.blocked(|it| !matches!(it, Origin::PendingRequest(_))) {
-        if !is_swapped(&worker.cx, &worker.executor.jobs.by_id[&id]) {
+        let job = &worker.executor.jobs.by_id[&id];
+        if !is_swapped(&worker.cx, job) {
             wake(worker, id);
+        } else if job.state == State::Blocked && matches!(job.origin, Origin::Remote { .. }) {
+            give_up(worker, id, Some(replies::RESTART));
         }
     }
 }

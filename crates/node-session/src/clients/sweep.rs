@@ -101,7 +101,8 @@ fn interrupt<H: SessionHost>(worker: &mut Stack<H>, id: ConnId) {
             worker.sessions.clients.resumed.push(id);
             cancel(worker, job);
         }
-        Some(Parked::Reply(_)) => H::restart_blocked(worker, id),
+        // On a standalone node, the worker that has the job returns it unasked.
+        Some(Parked::Reply(_)) if worker.cx.topology.in_cluster() => H::restart_blocked(worker, id),
         _ => {}
     }
 }

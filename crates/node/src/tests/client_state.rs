@@ -57,9 +57,9 @@ fn a_read_from_the_end_keeps_its_position_in_a_swapped_database() {
         let (reader, writer) = (node.client_at(worker), node.client());
         node.run(writer, "XADD s 1 f v\r\nSELECT 1\r\nXADD s 1 f v\r\nXADD s 2 f v");
         node.check(reader, "XREAD BLOCK 0 STREAMS s $", "");
-        node.run(writer, "SWAPDB 0 1");
+        let early = node.run(writer, "SWAPDB 0 1");
         node.advance(600);
-        assert_eq!(node.text(writer), "+OK|");
+        assert_eq!(early + &node.text(writer), "+OK|");
         assert_eq!(node.text(reader), "*1|*2|$1|s|*1|*2|$3|2-0|*2|$1|f|$1|v|");
     }
 }

@@ -132,10 +132,10 @@ fn a_waiter_takes_nothing_from_the_database_that_a_swap_has_given_to_others() {
             let (producer, consumer) = (node.client_at(0), node.client_at(at));
             node.check(consumer, "SELECT 1", "+OK|");
             node.check(consumer, "BRPOP a 0", "");
-            node.check(producer, &format!("SWAPDB 0 1\r\nRPUSH a e\r\nLLEN a\r\n{then}"), "");
+            let early = node.run(producer, &format!("SWAPDB 0 1\r\nRPUSH a e\r\nLLEN a\r\n{then}"));
             node.advance(300);
             assert!(
-                node.text(producer).starts_with("+OK|:1|:1|"),
+                (early + &node.text(producer)).starts_with("+OK|:1|:1|"),
                 "the element stays in database 0"
             );
             assert_eq!(node.text(consumer), reply, "{workers} {at} {then}");
@@ -175,6 +175,25 @@ fn a_command_from_before_a_swap_takes_nothing_that_is_pushed_after_it() {
             assert!(got.ends_with("|one|") || !blocks && got.ends_with("*-1|"), "{round}: {got}");
         }
         node.disconnect(consumer);
+    }
+}
+
+/// A question per waiter, each of which searches all of them, froze nodes with thousands.
+#[test]
+fn a_swap_costs_few_messages_per_waiter() {
+    let mut node = Node::with_databases(4);
+    let admin = node.client_at(0);
+    for n in 0..100 {
+        let client = node.client_at(0);
+        node.check(client, &format!("BRPOP q{n} 0"), "");
+    }
+    node.feed(admin, b"SWAPDB 0 1\r\n");
+    let mut messages = 0;
+    while node.text(admin).is_empty() {
+        node.sync();
+        (0..4).for_each(|worker| node.turn_of(worker, vec![Event::Tick], 2));
+        messages += (0..20).filter(|_| node.deliver()).count();
+        assert!(messages < 300, "a waiter needs its return and its new command");
     }
 }
 
