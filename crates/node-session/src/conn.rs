@@ -21,8 +21,10 @@ use quorate_data::timeout;
 use quorate_node_context::command::Command;
 use quorate_node_context::databases::Selected;
 use quorate_node_context::rights::Access;
+use quorate_node_context::turn::Turn;
 use quorate_node_executor::output::Output;
 use quorate_protocol::byzantine::Space;
+use quorate_protocol::event::Effect;
 use quorate_protocol::ids::{ConnId, JobId, NO_CONN, Owner, ReplyId, WorkerId};
 use quorate_protocol::message::TransactionRequest;
 use quorate_protocol::request::Args;
@@ -71,6 +73,8 @@ pub struct Conn {
     /// When the last input arrived or the last blocking command ended. The next one's timeout
     /// counts from here.
     pub(crate) arrival: Millis,
+    /// It is parked for the save of `SHUTDOWN SAVE`.
+    pub(crate) stops_node: bool,
     /// Set once the input has ended: from this time on, no blocking command executes.
     pub(crate) cutoff: Option<Millis>,
     /// The client executes no further command, and is disconnected after the replies that are under way.
@@ -292,6 +296,15 @@ impl Conn {
             && timeout::of(spec, &blocking.args.slices()).is_some()
     }
 
+    /// Stops the node for this client's `SHUTDOWN`, after the save that it may be waiting for.
+    pub fn stop_node(&mut self, turn: &mut Turn) {
+        self.stops_node = matches!(self.parked, Some(Parked::Reply(_)));
+        if !self.stops_node {
+            turn.effects.push(Effect::Shutdown { conn: self.id });
+            self.parked = Some(Parked::Closing);
+        }
+    }
+
     /// Makes the next command wait for the last pending reply.
     pub fn wait_for_last(&mut self) {
         self.parked = self.output.awaits().map(Parked::Soon);
@@ -328,6 +341,7 @@ impl Conn {
             parked: None,
             backlog: Backlog::default(),
             arrival: now,
+            stops_node: false,
             cutoff: None,
             is_killed: false,
             paused: false,

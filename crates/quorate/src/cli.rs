@@ -119,7 +119,7 @@ pub(crate) enum Command {
 }
 
 const STATUS_HELP: &str = "\
-Queries one node, then every node that it knows of, on their client ports. The output starts \
+Queries one node, which collects the statuses of all the others. The output starts \
 with the overall health and advice for each problem.
 
 Examples:

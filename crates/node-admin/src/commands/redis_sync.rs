@@ -146,7 +146,7 @@ fn bgsave(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
     }
 }
 
-fn save(cx: &mut Context, conn: &mut Conn, waits: bool) {
+pub(crate) fn save(cx: &mut Context, conn: &mut Conn, waits: bool) {
     if let Err(text) = check_all_keys(&cx.topology) {
         return conn.error(&text);
     }

@@ -1,15 +1,15 @@
 //! INFO, TIME, LOLWUT, SHUTDOWN, WAIT and WAITAOF.
 
+use crate::commands::redis_sync::save;
 use crate::commands::{ServerSpec, command};
 use crate::layers::WorkerState;
 use quorate_base::Prng;
 use quorate_cluster::config::Durability;
 use quorate_data::command::{Trait, flag};
 use quorate_data::parse::{integer, is_word};
-use quorate_node_session::conn::{Conn, Parked};
+use quorate_node_session::conn::Conn;
 use quorate_node_session::pipeline::barriers::waits_for_answers;
 use quorate_node_session::wait::Answer;
-use quorate_protocol::event::Effect;
 
 const ADMIN: u32 = flag::ADMIN | flag::NOSCRIPT;
 const QUICK: u32 = flag::LOADING | flag::STALE | flag::FAST;
@@ -128,8 +128,8 @@ const SHUTDOWN: ServerSpec = command(
 )
 .doc("[NOSAVE|SAVE] [NOW] [FORCE] [ABORT]", "Stops the server.");
 
-/// `SHUTDOWN [NOSAVE|SAVE] [NOW] [FORCE] [ABORT]`. Stopping always saves, and waits for nothing
-/// else; the client is closed without a reply.
+/// `SHUTDOWN [NOSAVE|SAVE] [NOW] [FORCE] [ABORT]`. Stopping always flushes, and `SAVE` first writes
+/// `dump.rdb`. The client gets no reply unless that fails.
 fn shutdown(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
     let given = |word: &str| args[1..].iter().any(|arg| is_word(arg, word));
     let known = ["nosave", "save", "now", "force", "abort"];
@@ -140,8 +140,10 @@ fn shutdown(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
     } else if given("abort") {
         conn.error("ERR No shutdown in progress.");
     } else {
-        worker.cx.turn.effects.push(Effect::Shutdown { conn: conn.id });
-        conn.parked = Some(Parked::Closing);
+        if given("save") {
+            save(&mut worker.cx, conn, true);
+        }
+        conn.stop_node(&mut worker.cx.turn);
     }
 }
 

@@ -94,7 +94,11 @@ pub fn on_reply(
     let has_failed = bytes.starts_with(b"-");
     let was_executed = bytes.starts_with(b"*") && !bytes.starts_with(b"*-1");
     let bytes = sweep::on_reply(conn, reply_id, bytes);
-    if departure::is_cancelled(conn, reply_id, &bytes) {
+    if conn.stops_node && conn.is_parked_on(reply_id) {
+        conn.output.fill(reply_id, if has_failed { bytes } else { Vec::new() });
+        conn.parked = None;
+        conn.stop_node(&mut worker.cx.turn);
+    } else if departure::is_cancelled(conn, reply_id, &bytes) {
         conn.parked = Some(Parked::Closing);
         conn.output.fill(reply_id, Vec::new());
     } else {

@@ -288,6 +288,22 @@ fn signals_and_shutdown_stop_in_order() {
     }
 }
 
+#[test]
+fn shutdown_save_writes_the_dump_or_says_why_not() {
+    let data = directory();
+    let dump = data.path().join("dump.rdb");
+    let mut node = Node::start(data.path(), &[]);
+    assert_eq!(node.client().line("SET key latest").text(), "OK");
+    assert!(node.client().try_call(&["SHUTDOWN", "SAVE"]).is_err(), "there is no reply");
+    assert!(String::from_utf8_lossy(&std::fs::read(&dump).expect("it exists")).contains("latest"));
+    assert!(node.wait().status.success());
+
+    node = node.restart();
+    std::fs::write(&dump, "another program's").expect("our directory");
+    assert!(node.client().line("SHUTDOWN SAVE").is_error());
+    assert!(node.wait().status.success());
+}
+
 /// Starts a node by a shell command that ends with what `$0` and its arguments stand for.
 fn start_by_shell(command: &str, data: &Path) -> (Process, Client) {
     let address = free_address();
