@@ -11,19 +11,21 @@ use std::collections::BTreeMap;
 /// which are not `paused` for it yet, must be from now on.
 pub fn resume_quiescing(worker: &mut Stack<impl ControlHost>, is_paused: bool) -> bool {
     let Some(quiescing) =
-        worker.control.quiescing.as_ref().filter(|quiescing| !quiescing.is_announced)
+        worker.control.quiescing.as_mut().filter(|quiescing| !quiescing.is_announced)
     else {
         return false;
     };
     if !is_paused {
-        // A shard that is not served never flushes again.
-        let lacks = |(shard, from): (&ShardId, &Index)| {
-            let keyspace = worker.replicas.shards.db.get(*shard);
-            worker.replicas.shards.is_serving(*shard)
-                && keyspace.is_none_or(|k| k.durable().applied < *from)
-        };
-        let lack: Vec<ShardId> =
-            quiescing.from.iter().filter(|known| lacks(*known)).map(|(s, _)| *s).collect();
+        let shards = &worker.replicas.shards;
+        quiescing.unflushed.retain(|shard, from| {
+            let (Some(local), Some(keyspace)) = (shards.get(*shard), shards.db.get(*shard)) else {
+                return true;
+            };
+            // A shard that is not served never flushes again.
+            shards.is_serving(*shard)
+                && keyspace.durable().applied < *from.get_or_insert(local.log.commit())
+        });
+        let lack = Vec::from_iter(quiescing.unflushed.keys().copied());
         if !lack.is_empty() {
             lack.into_iter().for_each(|shard| on_flush_wanted(worker, shard));
             return false;
@@ -62,8 +64,9 @@ pub fn resume_quiescing(worker: &mut Stack<impl ControlHost>, is_paused: bool) -
 /// are paused until nothing is in flight.
 #[derive(Debug, Default)]
 pub struct Quiescing {
-    /// Each shard's commit index when quiescing began.
-    pub(crate) from: BTreeMap<ShardId, Index>,
+    /// This worker's shards that have yet to flush up to their commit index of the moment when
+    /// quiescing began, or when they were next here if they were lent.
+    unflushed: BTreeMap<ShardId, Option<Index>>,
     /// Whether [`Effect::Quiet`] has been emitted.
     pub(crate) is_announced: bool,
 }
@@ -73,10 +76,10 @@ pub struct Quiescing {
 /// The node is about to become part of a cluster: see [`Quiescing`].
 pub fn on_quiesce(worker: &mut Stack<impl HasControl>) {
     worker.replicas.keep_entries();
-    let quiescing = worker.control.quiescing.get_or_insert_default();
+    let shards = &worker.replicas.shards;
+    let quiescing = worker.control.quiescing.get_or_insert_with(|| {
+        let own = shards.ids().filter(|shard| shards.is_home(*shard));
+        Quiescing { unflushed: own.map(|shard| (shard, None)).collect(), is_announced: false }
+    });
     quiescing.is_announced = false;
-    if quiescing.from.is_empty() {
-        let shards = worker.replicas.shards.iter();
-        quiescing.from = shards.map(|local| (local.id, local.log.commit())).collect();
-    }
 }

@@ -344,6 +344,19 @@ fn clients_that_wait_resume_waiting_when_their_node_becomes_a_cluster() {
 }
 
 #[test]
+fn a_conversion_that_begins_while_a_shard_is_lent_ends() {
+    for messages in 0..6 {
+        let mut node = Node::with_durability(3, SHARDS, Durability::Sync);
+        let (client, near, far) = (node.client_at(0), node.key_at(1, "a"), node.key_at(2, "b"));
+        node.feed(client, format!("MSET {near} 1 {far} 2\r\n").as_bytes());
+        (0..messages).for_each(|_| _ = node.deliver());
+        (0..3).for_each(|worker| node.turn(worker, vec![Event::Quiesce]));
+        let mut cluster = Cluster::grown_from(node);
+        assert_eq!(cluster.wait(0, client, &format!("GET {far}"), 1_000), "+OK|$1|2|");
+    }
+}
+
+#[test]
 fn waits_in_an_empty_database_outlast_the_conversion_and_keep_their_timeouts() {
     let mut node = Node::with_databases(2);
     let mut block = |line: &str| {
