@@ -33,6 +33,9 @@ use quorate_data::parse::glob;
 use quorate_data::rdb::{Item, RdbError, RdbReader};
 pub use report::Report;
 use source::Source;
+use std::fs::File;
+use std::io::Read as _;
+use std::path::Path;
 use std::process::ExitCode;
 use std::time::{SystemTime, UNIX_EPOCH};
 pub use writer::Writer;
@@ -44,8 +47,21 @@ const LEFT_OUT: u8 = 3;
 const NO_DATABASE: &str = "the database does not exist, or this user may not SELECT it (import \
      --into 0 merges all databases)";
 
+/// Whether `path` is the input, or another RDB file.
+fn is_dump(path: &Path, input: &Path) -> bool {
+    let mut start = [0; 7];
+    // Reading a pipe would block.
+    path.is_file()
+        && (path.canonicalize().ok() == input.canonicalize().ok()
+            || File::open(path).and_then(|mut it| it.read_exact(&mut start)).is_ok()
+                && (start.starts_with(b"REDIS0") || start == *b"VALKEY0"))
+}
+
 /// `quorate import`.
 pub fn import(args: &ImportArgs) -> ExitCode {
+    if let Some(list) = args.list.as_deref().filter(|list| is_dump(list, &args.file)) {
+        return output::fail(&format!("--list would overwrite the dump {}", list.display()));
+    }
     let mut report = match Report::new(args.list.as_deref()) {
         Ok(report) => report,
         Err(why) => return output::fail(&why),

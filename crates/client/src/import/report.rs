@@ -6,7 +6,7 @@ use super::parts::Commands;
 use crate::terminal::{age, bytes, count, short};
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::io::{BufWriter, Read as _, Write as _};
+use std::io::{BufWriter, Write as _};
 use std::path::Path;
 use std::time::Duration;
 
@@ -42,20 +42,9 @@ struct Left {
     names: Vec<String>,
 }
 
-fn is_rdb(path: &Path) -> bool {
-    let mut start = [0; 7];
-    // Reading a pipe would block.
-    path.is_file()
-        && File::open(path).and_then(|mut it| it.read_exact(&mut start)).is_ok()
-        && (start.starts_with(b"REDIS0") || start == *b"VALKEY0")
-}
-
 impl Report {
     /// Creates a report that also writes every skipped key to `list`.
     pub(super) fn new(list: Option<&Path>) -> Result<Self, String> {
-        if let Some(path) = list.filter(|path| is_rdb(path)) {
-            return Err(format!("--list would overwrite {}, which is an RDB file", path.display()));
-        }
         let list = list.map(|path| {
             File::create(path)
                 .map(BufWriter::new)

@@ -335,8 +335,12 @@ fn large_values_are_imported_in_parts_on_request() {
 #[test]
 fn the_list_of_skipped_keys_does_not_overwrite_a_dump() {
     let ((_data, node), (_dir, path)) = (node(), one_key());
-    let before = std::fs::read(&path).expect("our file");
-    let (code, text) = import(&node, &path, &["--list", path.to_str().expect("text")]);
-    assert!(code != 0 && text.contains("is an RDB file"), "{text}");
-    assert_eq!(std::fs::read(&path).expect("our file"), before);
+    let other = path.with_extension("gz");
+    std::fs::write(&other, "compressed").expect("our directory");
+    for list in [&path, &other] {
+        let before = std::fs::read(list).expect("our file");
+        let (code, text) = import(&node, &other, &["--list", list.to_str().expect("text")]);
+        assert!(code != 0 && text.contains("would overwrite the dump"), "{text}");
+        assert_eq!(std::fs::read(list).expect("our file"), before);
+    }
 }
