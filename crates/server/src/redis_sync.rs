@@ -150,6 +150,9 @@ impl RedisSyncThread {
             Request::SyncTask { client, task: SyncTask::Save { waits } } => {
                 self.save(client, waits);
             }
+            Request::SyncTask { client, task: SyncTask::LastSave } => {
+                self.state.next.get_or_insert_default().push(client);
+            }
             Request::Table(table) => self.on_table(table),
             Request::NoCut(why) => {
                 self.end_cut();

@@ -293,9 +293,16 @@ fn shutdown_save_writes_the_dump_or_says_why_not() {
     let data = directory();
     let dump = data.path().join("dump.rdb");
     let mut node = Node::start(data.path(), &[]);
-    assert_eq!(node.client().line("SET key latest").text(), "OK");
-    assert!(node.client().try_call(&["SHUTDOWN", "SAVE"]).is_err(), "there is no reply");
-    assert!(String::from_utf8_lossy(&std::fs::read(&dump).expect("it exists")).contains("latest"));
+    let (mut admin, mut writer) = (node.client(), node.client());
+    let writes = std::thread::spawn(move || {
+        (1..).take_while(|n| writer.try_call(&["SET", "key", &format!("<{n}>")]).is_ok()).last()
+    });
+    eventually("it writes", || (!admin.line("GET key").is_null()).then_some(()));
+    assert!(!admin.line("BGSAVE").is_error());
+    assert!(admin.try_call(&["SHUTDOWN", "SAVE"]).is_err(), "there is no reply");
+    let last = writes.join().expect("it ends").expect("it has written");
+    let file = std::fs::read(&dump).expect("it exists");
+    assert!(String::from_utf8_lossy(&file).contains(&format!("<{last}>")), "{last}");
     assert!(node.wait().status.success());
 
     node = node.restart();
