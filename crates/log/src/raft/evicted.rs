@@ -79,8 +79,9 @@ impl RaftLog {
         let Some(log_term) = self.known_term(after).filter(|_| count > 0) else { return false };
         let mut message = Message::default();
         message.set_msg_type(MessageType::MsgAppend);
-        (message.index, message.log_term) = (after, log_term);
+        (message.to, message.index, message.log_term) = (peer, after, log_term);
         (message.term, message.commit) = (self.raft.term, self.raft.raft_log.committed);
+        self.understate_commit(&mut message, after + count as Index);
         let mut bytes = wire::encode_append(&message, self.floor, &entries[..count]);
         wire::set_pace(&mut bytes, self.pace.own_ms);
         let is_durable = self.durable_term == self.raft.term;

@@ -5,14 +5,15 @@
 //! could need it to commit the very entry it waits for, and would deadlock.
 //!
 //! So a leader promotes only a learner that has acknowledged, in this term, an entry beyond its own
-//! commit index. In an idle group the leader periodically appends empty entries to find out.
+//! commit index. In an idle group the leader periodically appends empty entries to find out. In a
+//! busy one, a lagging learner may get only committed entries, so the leader understates its commit.
 //! Acknowledgements from before the last membership change are ignored: they may come from a
 //! replica that has since been removed.
 
 use super::{HEARTBEAT_MS, RaftLog};
 use crate::{Log, Members};
-use quorate_base::Millis;
 use quorate_base::ids::NodeId;
+use quorate_base::{Index, Millis};
 use raft::eraftpb::{Message, MessageType};
 use std::collections::BTreeSet;
 
@@ -61,6 +62,15 @@ impl RaftLog {
         peers.any(|(id, _)| !self.is_gone(*id) && !self.may_vote(*id))
     }
 
+    /// Keeps the `last` entry of an append uncommitted for a learner that has yet to qualify,
+    /// unless the learner needs that commit to recover.
+    pub(super) fn understate_commit(&self, append: &mut Message, last: Index) {
+        if append.get_msg_type() == MessageType::MsgAppend && !self.may_vote(append.to) {
+            let needed = self.marker_for(append.to).unwrap_or(0);
+            append.commit = append.commit.min(needed.max(last - 1));
+        }
+    }
+
     /// Appends a probe entry if a caught-up learner has yet to qualify.
     pub(super) fn ask_learners(&mut self) {
         let (last, now) = (self.last_index(), self.clock.unwrap_or(0));
@@ -83,15 +93,17 @@ mod tests {
     /// Advances 10 ms, delivering all messages and syncing all writes immediately.
     fn pass(logs: &mut [RaftLog; 2], now: &mut Millis) {
         *now += 10;
-        for at in 0..2 {
-            logs[at].tick(clocks(*now));
-            let mut out = Outputs::default();
-            logs[at].take(&mut out);
-            logs[at].persisted(out.seq);
-            logs[at].applied(out.commit);
-            for (_, bytes) in out.send_now.iter().chain(&out.send_durable) {
-                logs[1 - at].step(clocks(*now), at as NodeId + 1, bytes);
-            }
+        (0..2).for_each(|at| turn(logs, at, *now));
+    }
+
+    fn turn(logs: &mut [RaftLog; 2], at: usize, now: Millis) {
+        logs[at].tick(clocks(now));
+        let mut out = Outputs::default();
+        logs[at].take(&mut out);
+        logs[at].persisted(out.seq);
+        logs[at].applied(out.commit);
+        for (_, bytes) in out.send_now.iter().chain(&out.send_durable) {
+            logs[1 - at].step(clocks(now), at as NodeId + 1, bytes);
         }
     }
 
@@ -132,6 +144,22 @@ mod tests {
         assert!(!late.send_durable.is_empty());
         late.send_durable.iter().for_each(|(_, bytes)| logs[0].step(clocks(now), 2, bytes));
         assert!(!logs[0].may_vote(2));
+    }
+
+    #[test]
+    fn a_learner_that_gets_only_committed_entries_is_promoted() {
+        let (mut logs, mut now) = (leader_and_newcomer(), 0);
+        pass(&mut logs, &mut now);
+        assert!(matches!(logs[0].reconfigure(&members(&[1], &[2])), Ok(Some(_))));
+        for _ in 0..200 {
+            turn(&mut logs, 0, now);
+            // Each entry is committed while it waits for the reply to the previous append.
+            logs[0].raft.adjust_max_inflight_msgs(2, 1);
+            logs[0].propose(vec![9]).unwrap();
+            pass(&mut logs, &mut now);
+        }
+        assert!(!logs[1].is_lost());
+        assert!(matches!(logs[0].reconfigure(&members(&[1, 2], &[])), Ok(Some(_))));
     }
 
     #[test]

@@ -387,6 +387,11 @@ impl RaftLog {
         }
     }
 
+    /// Returns the barrier entry of a peer that forgot its votes, once it is appended.
+    pub(super) fn marker_for(&self, peer: NodeId) -> Option<Index> {
+        self.lost_peers.get(&peer)?.marker
+    }
+
     /// Appends the barrier entry for lost peers that forgot their votes.
     pub(super) fn append_markers(&mut self) {
         let wanted = |lost_peer: &LostPeer| lost_peer.wants_marker && lost_peer.marker.is_none();

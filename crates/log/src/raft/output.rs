@@ -130,6 +130,9 @@ impl RaftLog {
             self.mark_answer(&mut message);
             self.mark_request(&mut message);
             self.shorten_repeated_probe(&mut message);
+            if let Some(last) = message.entries.last().map(|entry| entry.index) {
+                self.understate_commit(&mut message, last);
+            }
             let Some(mut bytes) = wire::encode(&message, self.floor, self.raft.store()) else {
                 continue;
             };

@@ -1036,6 +1036,14 @@ fn a_migration_between_far_regions_outpaces_growing_streams() {
 
 #[test]
 #[ignore = "long"]
+fn a_far_learner_that_is_served_from_the_journal_is_promoted() {
+    let (load, faults_us) = (Some("scans"), 5 * SECOND);
+    let options = Options { grows: true, far: true, load, faults_us, ..Options::default() };
+    assert_sound(&run_seed(150_803_108_923, &options));
+}
+
+#[test]
+#[ignore = "long"]
 fn replicas_without_their_records_of_transactions_are_repaired() {
     let (load, faults_us) = (Some("sets"), 10 * SECOND);
     let options = Options { copies: true, far: true, load, faults_us, ..Options::default() };
