@@ -719,7 +719,7 @@ fn bit_rot_reaches_each_kind_of_repair() {
 fn a_snapshot_may_keep_the_log() {
     let (kinds, load) = (vec![Kind::Crash, Kind::Partition], Some("transfers"));
     let outcome = run_seed(
-        15,
+        321,
         &Options { grows: true, kinds, load, faults_us: 8 * SECOND, ..Options::default() },
     );
     assert_sound(&outcome);
