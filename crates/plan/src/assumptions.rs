@@ -7,6 +7,7 @@ use crate::latency::Latency;
 use crate::units::{self, Parsed};
 use crate::words::{distinct, suggest};
 use serde::Serialize;
+use std::collections::BTreeMap;
 
 /// A name, its default, its parser and its field.
 type Definition =
@@ -41,9 +42,10 @@ const DEFINITIONS: &[Definition] = &[
     ("machine.cluster_read_cpu", "43us", units::milliseconds, |it| &mut it.cluster_cpu.read_ms),
     ("machine.cluster_write_cpu", "45us", units::milliseconds, |it| &mut it.cluster_cpu.write_ms),
     ("machine.byzantine_cpu", "60us", units::milliseconds, |it| &mut it.byzantine_cpu_ms),
-    ("machine.read_cpu_per_mb", "0.7ms", units::milliseconds, |it| &mut it.cpu_per_mb.read_ms),
-    ("machine.write_cpu_per_mb", "8ms", units::milliseconds, |it| &mut it.cpu_per_mb.write_ms),
-    ("machine.peer_cpu_per_mb", "3.5ms", units::milliseconds, |it| &mut it.peer_cpu_ms_per_mb),
+    ("machine.read_cpu_per_mb", "0.7ms", units::milliseconds, |it| &mut it.standalone_cpu_per_mb.read_ms),
+    ("machine.write_cpu_per_mb", "8ms", units::milliseconds, |it| &mut it.standalone_cpu_per_mb.write_ms),
+    ("machine.cluster_read_cpu_per_mb", "4.2ms", units::milliseconds, |it| &mut it.cluster_cpu_per_mb.read_ms),
+    ("machine.cluster_write_cpu_per_mb", "15ms", units::milliseconds, |it| &mut it.cluster_cpu_per_mb.write_ms),
     ("machine.write_amplification", "3.2", ratio, |it| &mut it.write_amplification),
     ("machine.disk_per_second", "1gb", capacity, |it| &mut it.disk_gb_per_s),
     ("machine.disk_reads_per_second", "80k", whole, |it| &mut it.disk_reads_per_s),
@@ -51,6 +53,21 @@ const DEFINITIONS: &[Definition] = &[
     ("machine.memory_per_key", "2", units::bytes, |it| &mut it.memory_bytes_per_key),
     ("round_trips.same_zone", "0.2ms", units::milliseconds, |it| &mut it.same_zone_ms),
     ("round_trips.other_zone", "1.5ms", units::milliseconds, |it| &mut it.other_zone_ms),
+];
+
+/// Chooses the defaults of the CPU figures: `standard` or `fast`.
+const CPU: &str = "machine.cpu";
+
+/// The defaults that `machine.cpu=fast` replaces.
+const FAST_CPU: &[(&str, &str)] = &[
+    ("machine.read_cpu", "8us"),
+    ("machine.write_cpu", "11us"),
+    ("machine.cluster_read_cpu", "16us"),
+    ("machine.cluster_write_cpu", "18us"),
+    ("machine.read_cpu_per_mb", "0.2ms"),
+    ("machine.write_cpu_per_mb", "2.5ms"),
+    ("machine.cluster_read_cpu_per_mb", "1ms"),
+    ("machine.cluster_write_cpu_per_mb", "8.5ms"),
 ];
 
 /// The assumed figures.
@@ -80,9 +97,10 @@ pub struct Assumptions {
     /// A write costs this at each replica.
     pub(crate) cluster_cpu: Latency,
     pub(crate) byzantine_cpu_ms: f64,
-    pub(crate) cpu_per_mb: Latency,
-    /// What a cluster adds to that for a read; twice as much for a write, at each replica.
-    pub(crate) peer_cpu_ms_per_mb: f64,
+    /// What the size of the value adds to `standalone_cpu` and `cluster_cpu`.
+    pub(crate) standalone_cpu_per_mb: Latency,
+    pub(crate) cluster_cpu_per_mb: Latency,
+    has_fast_cpu: bool,
     /// Bytes written to disk per byte of keys and values.
     pub(crate) write_amplification: f64,
     pub(crate) disk_gb_per_s: f64,
@@ -95,8 +113,8 @@ pub struct Assumptions {
     /// The round trip between zones of a region.
     pub other_zone_ms: f64,
     pub(crate) geography: Geography,
-    /// The values as they were written, in the order of [`DEFINITIONS`].
-    texts: Vec<String>,
+    /// The replaced values as they were written, by name.
+    replaced: BTreeMap<&'static str, String>,
 }
 
 /// How often something fails, and for how long on average.
@@ -120,17 +138,42 @@ impl Assumptions {
     /// Returns the built-in figures.
     pub fn standard() -> Self {
         let mut all = Self::default();
-        for (_, default, parse, field) in DEFINITIONS {
-            *field(&mut all) = parse(default).expect("the defaults are valid");
-            all.texts.push((*default).into());
-        }
+        DEFINITIONS.iter().for_each(|it| all.apply_default(it));
         all
+    }
+
+    fn default_of(&self, (name, standard, ..): &Definition) -> &'static str {
+        let fast = FAST_CPU.iter().find(|it| self.has_fast_cpu && it.0 == *name);
+        fast.map_or(standard, |it| it.1)
+    }
+
+    fn apply_default(&mut self, definition: &Definition) {
+        let (_, _, parse, field) = definition;
+        *field(self) = parse(self.default_of(definition)).expect("the defaults are valid");
+    }
+
+    /// Figures that were replaced one by one stay.
+    fn set_cpu(&mut self, kind: &str) -> Result<(), String> {
+        self.has_fast_cpu = match &*kind.to_ascii_lowercase() {
+            "standard" => false,
+            "fast" => true,
+            _ => return Err(format!("invalid {CPU} '{kind}': expected standard or fast")),
+        };
+        for definition @ (name, ..) in DEFINITIONS {
+            if FAST_CPU.iter().any(|it| it.0 == *name) && !self.replaced.contains_key(name) {
+                self.apply_default(definition);
+            }
+        }
+        Ok(())
     }
 
     /// Replaces a figure other than a round trip between regions.
     pub fn set(&mut self, name: &str, value: &str) -> Result<(), String> {
-        let Some(at) = DEFINITIONS.iter().position(|it| it.0 == name) else {
-            let names = Vec::from_iter(DEFINITIONS.iter().map(|it| it.0));
+        if name == CPU {
+            return self.set_cpu(value);
+        }
+        let Some(&(name, _, parse, field)) = DEFINITIONS.iter().find(|it| it.0 == name) else {
+            let names = Vec::from_iter(DEFINITIONS.iter().map(|it| it.0).chain([CPU]));
             let hint = match name.starts_with("round_trips") {
                 true => {
                     "expected same_zone, other_zone or two regions, as in round_trips.berlin.paris"
@@ -140,10 +183,9 @@ impl Assumptions {
             };
             return Err(format!("'{name}' is not an assumption; {hint}"));
         };
-        let (_, _, parse, field) = DEFINITIONS[at];
         *field(self) =
             parse(value).map_err(|it| format!("invalid {name} '{value}': expected {it}"))?;
-        self.texts[at] = value.replace(' ', "");
+        self.replaced.insert(name, value.replace(' ', ""));
         Ok(())
     }
 
@@ -185,12 +227,20 @@ impl Assumptions {
 
     /// Lists every figure, and the round trips between these regions.
     pub(crate) fn list<'a>(&self, regions: impl Iterator<Item = &'a String>) -> Vec<Assumed> {
-        let texts = DEFINITIONS.iter().zip(&self.texts);
-        let mut all = Vec::from_iter(texts.map(|(it, text)| Assumed {
-            name: it.0.into(),
-            value: text.clone(),
+        let assumed = |name: &str, value: &str| Assumed {
+            name: name.into(),
+            value: value.into(),
             estimated: false,
+        };
+        let mut all = Vec::from_iter(DEFINITIONS.iter().map(|it| {
+            assumed(it.0, self.replaced.get(it.0).map_or(self.default_of(it), String::as_str))
         }));
+        // The report prints each table's names together.
+        let after_machine = all.partition_point(|it| !it.name.starts_with("round_trips."));
+        all.insert(
+            after_machine,
+            assumed(CPU, if self.has_fast_cpu { "fast" } else { "standard" }),
+        );
         let regions = distinct(regions);
         for (at, a) in regions.iter().enumerate() {
             all.extend(regions[at + 1..].iter().filter_map(|b| {

@@ -106,9 +106,9 @@ impl Load<'_> {
 
     fn demand_in(&self, region: &str, nodes: usize) -> Demand {
         let it = self.assumptions;
-        let (cpu, peer_ms_per_mb) = match self.nodes.values().sum::<usize>() {
-            1 => (it.standalone_cpu, 0.0),
-            _ => (it.cluster_cpu, it.peer_cpu_ms_per_mb),
+        let (cpu, per_mb) = match self.nodes.values().sum::<usize>() {
+            1 => (it.standalone_cpu, it.standalone_cpu_per_mb),
+            _ => (it.cluster_cpu, it.cluster_cpu_per_mb),
         };
         let (mut busy, mut data_gb, mut memory_gb, mut serial) = (0.0, 0.0, 0.0, 0.0_f64);
         let (mut network_gb, mut written_gb, mut all_reads, mut read_gb) = (0.0, 0.0, 0.0, 0.0);
@@ -116,9 +116,7 @@ impl Load<'_> {
             let request_gb = (needs.value_bytes + OVERHEAD_BYTES) / GB;
             let (pair_gb, value_mb) =
                 ((needs.value_bytes + KEY_BYTES) / GB, needs.value_bytes * 1_024.0 / GB);
-            let [read_ms, write_ms] =
-                [it.cpu_per_mb.read_ms, it.cpu_per_mb.write_ms + peer_ms_per_mb]
-                    .map(|ms| (ms + peer_ms_per_mb) * value_mb);
+            let (read_ms, write_ms) = (per_mb.read_ms * value_mb, per_mb.write_ms * value_mb);
             let Some(replicas) = layout.replicas.get(region) else { continue };
             if layout.settings.consistency == Consistency::Byzantine {
                 // It has no shards: one thread of every replica executes every request.

@@ -71,12 +71,24 @@ fn errors_name_the_line_the_value_and_what_is_expected() {
 fn every_shown_assumption_can_be_replaced_and_is_documented() {
     let manual = include_str!("../../../../docs/planning.md");
     for it in plan("users=paris,tokyo").assumed {
-        let value = format!("1{}", it.value);
+        let value = if it.name == "machine.cpu" { "fast".into() } else { format!("1{}", it.value) };
         let replaced = plan(&format!("users=paris,tokyo {}={value}", it.name)).assumed;
         assert!(replaced.iter().any(|new| new.name == it.name && new.value == value), "{it:?}");
         let name = it.name.split_once('.').unwrap().1;
         assert!(name.contains('.') || manual.contains(&format!("`{name}`")), "{name}");
     }
+}
+
+#[test]
+fn fast_cores_lower_the_cpu_figures_that_are_not_given() {
+    let busy = |more: &str| plan(&format!("reads=10k writes=0 {more}")).machines[0].peak.busy_cores;
+    assert!(busy("machine.cpu=fast") < 0.6 * busy("machine.cpu=standard"));
+    assert!((busy("machine.cpu=fast machine.cpu=standard") - busy("data=1gb")).abs() < 1e-9);
+    for line in ["machine.cpu=fast machine.read_cpu=1ms", "machine.read_cpu=1ms machine.cpu=fast"] {
+        assert!((busy(&format!("machine.cores_max=64 {line}")) - 10.0).abs() < 0.01, "{line}");
+    }
+    let error = Input::read(&sources("machine.cpu=3ghz")).unwrap_err();
+    assert!(error.contains("expected standard or fast"), "{error}");
 }
 
 #[test]

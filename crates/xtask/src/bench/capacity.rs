@@ -39,13 +39,23 @@ pub(crate) fn capacity(plan: &Plan<'_>) -> Outcome<Section> {
                 nodes.grow_to(count)?;
             }
             let requests = plan.scaled(requests).next_multiple_of(CLIENTS);
-            let [write, read] =
-                [predict(plan, count, bytes, true)?, predict(plan, count, bytes, false)?];
+            let planned = |is_write, cpu| predict(plan, count, bytes, is_write, cpu);
+            let [write, read] = [planned(true, "standard")?, planned(false, "standard")?];
+            let [fast_write, fast_read] = [planned(true, "fast")?, planned(false, "fast")?];
             let round = |round| {
                 let keys = round as u64 * requests..(round as u64 + 1) * requests;
                 let (set, get) =
                     (measure(&nodes, &keys, Some(bytes))?, measure(&nodes, &keys, None)?);
-                Ok(Some(vec![set[0], write[0], get[0], read[0], set[1], write[1]]))
+                Ok(Some(vec![
+                    set[0],
+                    write[0],
+                    fast_write[0],
+                    get[0],
+                    read[0],
+                    fast_read[0],
+                    set[1],
+                    write[1],
+                ]))
             };
             let rounds = (0..plan.runs).map(round).collect::<Outcome<_>>()?;
             cells.push(Cell {
@@ -56,13 +66,23 @@ pub(crate) fn capacity(plan: &Plan<'_>) -> Outcome<Section> {
             });
         }
     }
-    let names = ["CPU µs/SET", "planned", "CPU µs/GET", "planned", "disk bytes/SET", "planned"];
+    let names = [
+        "CPU µs/SET",
+        "standard",
+        "fast",
+        "CPU µs/GET",
+        "standard",
+        "fast",
+        "disk bytes/SET",
+        "planned",
+    ];
     Ok(Section {
         id: "capacity",
         title: "Capacity",
         method: format!(
             "{CLIENTS} clients store random values under new keys and read them, without pipelining. \
-             Figures are summed over the nodes, and stand beside those of `quorate plan`."
+             Figures are summed over the nodes, and stand beside those of `quorate plan` with each \
+             `machine.cpu`."
         ),
         metrics: names
             .map(|name| Metric { name, better: Better::Lower, decimals: 0, compared: false })
@@ -79,11 +99,18 @@ pub(crate) fn capacity(plan: &Plan<'_>) -> Outcome<Section> {
 }
 
 /// Returns the planner's CPU microseconds and disk bytes for one request per second.
-fn predict(plan: &Plan<'_>, nodes: usize, bytes: usize, is_write: bool) -> Outcome<[f64; 2]> {
+fn predict(
+    plan: &Plan<'_>,
+    nodes: usize,
+    bytes: usize,
+    is_write: bool,
+    cpu: &str,
+) -> Outcome<[f64; 2]> {
     let survives = if nodes > 1 { "node" } else { "nothing" };
     let (writes, reads) = (u8::from(is_write), u8::from(!is_write));
     let line = format!(
-        "plan --json --survive {survives} --value-size {bytes} --writes {writes} --reads {reads}"
+        "plan --json --survive {survives} --value-size {bytes} --writes {writes} --reads {reads} \
+         --assume machine.cpu={cpu}"
     );
     let output = Command::new(&plan.programs.subject.path)
         .args(line.split(' '))
