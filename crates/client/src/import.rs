@@ -32,7 +32,7 @@ pub use error::WriteError;
 use quorate_data::parse::glob;
 use quorate_data::rdb::{Item, RdbError, RdbReader};
 pub use report::Report;
-use source::Source;
+use source::{Source, is_stdin};
 use std::fs::File;
 use std::io::Read as _;
 use std::path::Path;
@@ -47,22 +47,31 @@ const LEFT_OUT: u8 = 3;
 const NO_DATABASE: &str = "the database does not exist, or this user may not SELECT it (import \
      --into 0 merges all databases)";
 
-/// Whether `path` is the input, or another RDB file.
-fn is_dump(path: &Path, input: &Path) -> bool {
-    let mut start = [0; 7];
+/// Whether `path` is the input, or any file that is not text, as no dump is, compressed or not.
+fn may_be_dump(path: &Path, input: &Path) -> bool {
+    let is_binary = |file: File| {
+        let mut start = Vec::new();
+        // A character that is cut off at the end has no `error_len`.
+        file.take(4_096).read_to_end(&mut start).is_ok()
+            && str::from_utf8(&start).is_err_and(|it| it.error_len().is_some())
+    };
     // Reading a pipe would block.
     path.is_file()
         && (path.canonicalize().ok() == input.canonicalize().ok()
-            || File::open(path).and_then(|mut it| it.read_exact(&mut start)).is_ok()
-                && (start.starts_with(b"REDIS0") || start == *b"VALKEY0"))
+            || File::open(path).is_ok_and(is_binary))
 }
 
 /// `quorate import`.
 pub fn import(args: &ImportArgs) -> ExitCode {
-    if let Some(list) = args.list.as_deref().filter(|list| is_dump(list, &args.file)) {
-        return output::fail(&format!("--list would overwrite the dump {}", list.display()));
+    if let Some(list) = args.list.as_deref().filter(|list| may_be_dump(list, &args.file)) {
+        return output::fail(&format!(
+            "--list would overwrite {}, which may be a dump",
+            list.display()
+        ));
     }
-    let mut report = match Report::new(args.list.as_deref()) {
+    // Without an input the import fails, and an earlier list stays.
+    let list = args.list.as_deref().filter(|_| is_stdin(&args.file) || args.file.exists());
+    let mut report = match Report::new(list) {
         Ok(report) => report,
         Err(why) => return output::fail(&why),
     };

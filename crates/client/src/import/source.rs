@@ -26,7 +26,7 @@ pub(super) struct Source {
     begin: Vec<u8>,
 }
 
-fn is_stdin(path: &Path) -> bool {
+pub(super) fn is_stdin(path: &Path) -> bool {
     path.as_os_str() == "-"
 }
 

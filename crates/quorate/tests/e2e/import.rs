@@ -337,10 +337,16 @@ fn the_list_of_skipped_keys_does_not_overwrite_a_dump() {
     let ((_data, node), (_dir, path)) = (node(), one_key());
     let other = path.with_extension("gz");
     std::fs::write(&other, "compressed").expect("our directory");
-    for list in [&path, &other] {
+    let gzip = path.with_extension("rdb.gz");
+    std::fs::write(&gzip, b"\x1f\x8b\x08\x00").expect("our directory");
+    for list in [&path, &other, &gzip] {
         let before = std::fs::read(list).expect("our file");
         let (code, text) = import(&node, &other, &["--list", list.to_str().expect("text")]);
-        assert!(code != 0 && text.contains("would overwrite the dump"), "{text}");
+        assert!(code != 0 && text.contains("which may be a dump"), "{text}");
         assert_eq!(std::fs::read(list).expect("our file"), before);
     }
+    let list = ["--list", other.to_str().expect("text")];
+    assert_ne!(import(&node, &path.with_extension("missing"), &list).0, 0);
+    assert_eq!(std::fs::read(&other).expect("our file"), b"compressed");
+    assert_eq!(import(&node, &path, &list).0, 0);
 }
