@@ -13,7 +13,6 @@ use quorate_node_context::command::Command;
 use quorate_node_context::stack::Stack;
 use quorate_node_router::fanout::fan_out_for;
 use quorate_node_router::rerouting::request_from_shard;
-use quorate_protocol::event::Effect;
 use quorate_protocol::ids::{ConnId, ReplyId};
 use quorate_protocol::message::{Forwarded, Message};
 use quorate_protocol::parts::page_of;
@@ -31,8 +30,9 @@ pub(crate) const SWAP_HIDES_KEYS: &str = "ERR SWAPDB would hide keys that have t
 const SWAP_HID_KEYS: &str = "ERR SWAPDB was executed, but hides keys with the prefix of a byzantine \
     space that were written meanwhile; repeat it to swap back, and rename or delete them";
 
-const SWAP_UNCHECKED: &str = "SWAPDB was executed, but the search for keys that were written \
-    meanwhile under the prefix of a byzantine space has failed; swapping back shows any such keys";
+const SWAP_UNCHECKED: &str = "ERR SWAPDB was executed, but may hide keys with the prefix of a \
+    byzantine space that were written meanwhile, since a shard failed during the search for them; \
+    repeat it only to swap back, which shows any such keys";
 
 /// Applies `change`, which swaps two database numbers, unless it would hide keys under the prefix
 /// of a byzantine space.
@@ -153,9 +153,8 @@ pub(crate) fn on_page(
     let reply_id = search.reply_id;
     let cursor = match (page_of(page), &search.goal) {
         (None, Goal::CheckSwap) => {
-            // The first search found nothing, and a client that retries an error would swap back.
-            worker.cx.turn.effects.push(Effect::Warning(SWAP_UNCHECKED.into()));
-            return finish(worker, (id, reply_id), search.goal);
+            // The shard's own error would say that the command was not executed.
+            return on_reply(worker, id, reply_id, replies::error(SWAP_UNCHECKED));
         }
         (Some((_, [_, ..])), Goal::CheckSwap) => {
             return on_reply(worker, id, reply_id, replies::error(SWAP_HID_KEYS));

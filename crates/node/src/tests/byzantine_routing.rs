@@ -240,8 +240,8 @@ fn a_swap_reports_a_key_that_was_written_during_its_search() {
 }
 
 #[test]
-fn a_swap_succeeds_if_only_its_second_search_fails() {
-    let warns = |hops| {
+fn a_swap_says_that_it_was_executed_if_its_second_search_fails() {
+    let reply = |hops| {
         let mut cluster = Cluster::grown_from(Node::with_databases(2));
         let at = cluster.join(0, 2);
         cluster.advance(3_000);
@@ -254,11 +254,10 @@ fn a_swap_succeeds_if_only_its_second_search_fails() {
         (0..hops).for_each(|_| cluster.advance_one_hop());
         cluster.crash(0);
         cluster.advance(15_000);
-        let node = &mut cluster.nodes[at];
-        node.logged
-            .iter()
-            .any(|it| it.1.starts_with("SWAPDB was executed"))
-            .then(|| node.text(admin))
+        cluster.nodes[at].text(admin)
     };
-    assert_eq!((0..20).find_map(warns).as_deref(), Some("+OK|"));
+    let replies = Vec::from_iter((0..20).map(reply));
+    let is_unchecked = |it: &String| it.starts_with("-ERR SWAPDB was executed, but may hide");
+    let first = replies.iter().position(is_unchecked).expect("no second search has failed");
+    assert!(replies[..first].iter().all(|it| it.starts_with('-')), "{replies:?}");
 }
