@@ -45,6 +45,8 @@ pub struct Clients {
     pub(crate) active: Vec<ConnId>,
     /// The `CLIENT PAUSE` in effect.
     pub pause: Option<Pause>,
+    /// Writes wait until the node has stopped, so that the file of `SHUTDOWN SAVE` lacks none.
+    pub(crate) holds_writes: bool,
     /// Clients that wait for a pause or for backpressure to end, in order of arrival.
     pub(crate) held: Vec<ConnId>,
     /// The `MONITOR` clients of all workers of this node.
@@ -69,6 +71,7 @@ impl Clients {
             yielded: Vec::new(),
             active: Vec::new(),
             pause: None,
+            holds_writes: false,
             held: Vec::new(),
             monitors: Vec::new(),
 

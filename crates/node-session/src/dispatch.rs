@@ -4,6 +4,7 @@ pub mod jobs;
 pub mod prefetch;
 
 use crate::byzantine;
+use crate::clients::Pause;
 use crate::clients::monitors::show_command;
 use crate::clients::sweep;
 use crate::clients::unread::waits_for_readers;
@@ -376,6 +377,7 @@ fn skips_checks(worker: &Stack<impl HasSessions>, conn: &Conn) -> bool {
         && !worker.cx.stopping
         && !lacks_free_space(&worker.cx, worker.cx.config.query_buffer_bytes_max)
         && worker.sessions.clients.pause.is_none()
+        && !worker.sessions.clients.holds_writes
         && !worker.sessions.notifications.outgoing.is_congested()
         && !worker.cx.swapping.holds_commands()
         && worker.cx.redis_sync.source().is_none()
@@ -605,11 +607,13 @@ pub(crate) fn is_paused_for(
     {
         return true;
     }
-    let Some(pause) = worker.sessions.clients.pause else { return false };
-    if conn.port == quorate_cluster::ports::Port::Sentinel {
+    let (pause, holds_writes) =
+        (worker.sessions.clients.pause, worker.sessions.clients.holds_writes);
+    if pause.is_none() && !holds_writes || conn.port == quorate_cluster::ports::Port::Sentinel {
         return false;
     }
-    if !pause.is_own() && (command.is(flag::NO_AUTH) || command.with_args(args).is(flag::IN_PAUSE))
+    if !pause.is_some_and(Pause::is_own)
+        && (command.is(flag::NO_AUTH) || command.with_args(args).is(flag::IN_PAUSE))
     {
         return false;
     }
@@ -617,7 +621,7 @@ pub(crate) fn is_paused_for(
         command.may_replicate() && !is_script_without_writes(worker, command, args)
     };
     let mut queued = conn.multi.iter().flat_map(|m| &m.queued);
-    pause.all
+    pause.is_some_and(|pause| pause.all)
         || writes(command, args)
         || command.is(flag::EXECUTES_QUEUED) && queued.any(|(c, args)| writes(*c, &args.slices()))
 }

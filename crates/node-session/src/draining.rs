@@ -1,4 +1,5 @@
-//! Delays the reply to a change of users, or to a standalone node's `SWAPDB`, until earlier commands end.
+//! Delays the reply to a change of users, and a standalone node's `SWAPDB` or last save, until earlier
+//! commands end.
 //!
 //! A command gets its rights and its database at the client's worker, but may execute later and elsewhere.
 
@@ -72,6 +73,20 @@ impl Drains {
             now < it.until && clients.conn(it.client).is_some_and(|conn| it.is_running(conn))
         });
     }
+}
+
+/// Holds all writes from now on. Returns whether earlier commands are still under way.
+pub fn hold_writes(worker: &mut Stack<impl HasSessions>) -> bool {
+    let (sessions, now) = (&mut worker.sessions, worker.cx.turn.now.mono);
+    if !std::mem::replace(&mut sessions.clients.holds_writes, true) {
+        let conns = sessions.clients.connected.values().map(|client| &client.conn);
+        // The client of `SHUTDOWN SAVE` waits for the save, and the saver for this answer.
+        for conn in conns.filter(|it| !it.stops_node && !it.is_trusted) {
+            sessions.drains.add(conn, worker.cx.functions.known.version, now);
+        }
+    }
+    drain(worker);
+    !worker.sessions.drains.clients.is_empty()
 }
 
 /// Confirms to other nodes the definitions that all commands under way obey, and returns their version.

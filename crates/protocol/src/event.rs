@@ -307,6 +307,9 @@ pub enum Effect {
     Persist(Frame),
     /// Apply to a shard's table; answered by [`Event::Flushed`].
     Flush(Flush),
+    /// Write `dump.rdb`, reply as to [`Effect::RedisSync`], and stop the node. No other stop may begin
+    /// meanwhile.
+    SaveAndStop { conn: ConnId, reply_id: ReplyId },
     /// Send [`Event::Shutdown`] to every worker, at the request of this client. Its connection should
     /// stay open until the process exits, since scripts take its end for that of the server.
     Shutdown { conn: ConnId },

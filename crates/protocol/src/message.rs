@@ -496,6 +496,8 @@ pub enum Question {
     Unblock(ConnId, Cancel),
     /// CLIENT PAUSE for this many milliseconds; true means all commands.
     Pause(Millis, bool),
+    /// Holds all writes until the node has stopped, once those under way have ended.
+    HoldWrites,
     /// CLIENT UNPAUSE.
     Unpause,
     /// CONFIG SET of names and values that were found valid.

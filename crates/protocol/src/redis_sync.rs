@@ -20,8 +20,6 @@ pub enum SyncTask {
         /// The reply waits until the file is complete.
         waits: bool,
     },
-    /// `SHUTDOWN SAVE`: like `SAVE`, but queued behind a running one.
-    LastSave,
 }
 
 /// A Redis server to follow.

@@ -13,13 +13,14 @@ use crate::input_batch::InputBatch;
 use crate::observed::Observed;
 use crate::peers::Outboxes;
 use crate::readers::Readers;
+use crate::redis_sync::last_save::StopGate;
 use crate::redis_sync::{self, Receiver};
 use crate::serve::Fatal;
 use crate::shard_events::{self, ShardEvents};
 use crate::unsent::Unsent;
 use crate::{journal, membership, queue, script_clock, store};
 use quorate_base::ids::NodeId;
-use quorate_node::{ConnId, Effect, Event, Frame, Worker, WorkerId, peer};
+use quorate_node::{ConnId, Effect, Event, Frame, ReplyId, Worker, WorkerId, peer};
 use quorate_protocol::shard_event::ShardEvent;
 use rustc_hash::FxHashMap;
 use std::cell::{Cell, RefCell};
@@ -85,6 +86,7 @@ pub(crate) struct Outlets {
     pub(crate) connected: Arc<AtomicUsize>,
     /// Asks the node to stop, as a signal does.
     pub(crate) stop: Arc<Notify>,
+    pub(crate) stop_gate: StopGate,
     /// The client TLS configuration, if enabled.
     pub(crate) shown: Option<Arc<ClientAcceptor>>,
     /// Which workers have stopped. All keep running until the last one stops, since it may depend
@@ -384,6 +386,7 @@ impl Shared {
                 let client = membership::Client { worker: self.id, conn, reply_id };
                 self.ask_redis_sync(redis_sync::Request::SyncTask { client, task });
             }
+            Effect::SaveAndStop { conn, reply_id } => self.save_and_stop(conn, reply_id),
             Effect::Cut(table) => self.ask_redis_sync(redis_sync::Request::Table(table)),
             Effect::Unfollow => self.ask_redis_sync(redis_sync::Request::Unfollow),
             Effect::NoCut(why) => self.ask_redis_sync(redis_sync::Request::NoCut(why)),
@@ -424,6 +427,17 @@ impl Shared {
     fn ask_store(&self, request: store::Request) {
         if self.outlets.store.send(request).is_err() {
             self.outlets.fatal.stop("the store thread has exited");
+        }
+    }
+
+    fn save_and_stop(&self, conn: ConnId, reply_id: ReplyId) {
+        if let Some(last) = self.outlets.stop_gate.begin_save(&self.outlets.stop) {
+            let client = membership::Client { worker: self.id, conn, reply_id };
+            self.ask_redis_sync(redis_sync::Request::LastSave(client, last));
+        } else {
+            let reply =
+                b"-ERR This save was not begun, since the node is already stopping\r\n".into();
+            self.outlets.inboxes.send(self.id, Input::Controlled { conn, reply_id, reply });
         }
     }
 

@@ -12,6 +12,7 @@
 
 mod apply;
 mod follow;
+pub(crate) mod last_save;
 mod save;
 mod send;
 mod target;
@@ -25,6 +26,7 @@ use crate::rdb_file::ExportCluster;
 use crate::serve::spawn;
 use follow::Follower;
 use follow::{Inheritance, cutover};
+use last_save::LastSave;
 use quorate_base::text::printable;
 use quorate_cluster::source_record::LEASE_MS;
 use quorate_node::{CutTable, SaveFacts, Source, SourceFacts, SyncTask};
@@ -51,6 +53,8 @@ const IN_FLIGHT: Duration = Duration::from_secs(5);
 pub(crate) enum Request {
     /// A client command.
     SyncTask { client: Client, task: SyncTask },
+    /// `SHUTDOWN SAVE`: like `SAVE`, but queued behind a running one.
+    LastSave(Client, LastSave),
     /// One table of the requested cut.
     Table(CutTable),
     /// The cut failed for this reason.
@@ -72,16 +76,20 @@ pub(crate) enum Request {
 /// The destination of the file being written.
 enum Purpose {
     /// Keep it as `dump.rdb`, then reply to these clients.
-    Keep(Vec<Client>),
+    Keep(Vec<Waiter>),
     /// Send it without keeping it.
     Send(Vec<Receiver>),
 }
+
+/// A client that waits for `dump.rdb`, and may stop the node afterwards.
+type Waiter = (Client, Option<LastSave>);
 
 /// A file being written.
 struct Writing {
     purpose: Purpose,
     begun: Instant,
-    tables: Vec<CutTable>,
+    /// The tables that have arrived, until the cut is complete.
+    tables: Option<Vec<CutTable>>,
 }
 
 pub(crate) struct RedisSyncThread {
@@ -106,7 +114,7 @@ pub(crate) struct State {
     save: SaveFacts,
     writing: Option<Writing>,
     /// A queued save and the clients that wait for it.
-    next: Option<Vec<Client>>,
+    next: Option<Vec<Waiter>>,
     waiting: Vec<Receiver>,
     /// Transfers in progress.
     sending: usize,
@@ -134,6 +142,7 @@ impl RedisSyncThread {
             }
             self.wipe();
             self.begin();
+            self.fail_cut_on_full_disk();
         }
     }
 
@@ -150,8 +159,8 @@ impl RedisSyncThread {
             Request::SyncTask { client, task: SyncTask::Save { waits } } => {
                 self.save(client, waits);
             }
-            Request::SyncTask { client, task: SyncTask::LastSave } => {
-                self.state.next.get_or_insert_default().push(client);
+            Request::LastSave(client, last) => {
+                self.state.next.get_or_insert_default().push((client, Some(last)));
             }
             Request::Table(table) => self.on_table(table),
             Request::NoCut(why) => {
@@ -206,7 +215,7 @@ impl RedisSyncThread {
         if is_saving || self.state.next.is_some() {
             return self.reply(client, Err("Background save already in progress".into()));
         }
-        let waiting = if waits { vec![client] } else { Vec::new() };
+        let waiting = if waits { vec![(client, None)] } else { Vec::new() };
         self.state.next = Some(waiting);
         self.state.save.begun_s = Some(now_s());
         self.report_save();
@@ -238,24 +247,48 @@ impl RedisSyncThread {
             None if self.state.waiting.is_empty() => return,
             None => Purpose::Send(std::mem::take(&mut self.state.waiting)),
         };
-        let (begun, tables) = (Instant::now(), Vec::new());
+        let is_last = matches!(&purpose, Purpose::Keep(all) if all.iter().any(|it| it.1.is_some()));
+        let (begun, tables) = (Instant::now(), Some(Vec::new()));
         self.state.writing = Some(Writing { purpose, begun, tables });
-        self.inboxes.send_all(|| Input::Cut(true));
+        let ready = save::check_free_space(&self.observed);
+        match ready.and_then(|()| if is_last { self.begin_last_save() } else { Ok(()) }) {
+            Ok(()) => self.inboxes.send_all(|| Input::Cut(true)),
+            Err(why) => self.on_written(Err(why)),
+        }
+    }
+
+    /// Returns once a standalone node has ended the writes that are under way, and holds all others.
+    fn begin_last_save(&mut self) -> Result<(), String> {
+        tracing::info!("SHUTDOWN SAVE: writing dump.rdb before the stop");
+        self.state.save.begun_s = Some(now_s());
+        self.report_save();
+        Trusted::connect(&self.inboxes)?.ask(&["REPLCONF", "HOLD-WRITES"]).map(drop)
+    }
+
+    /// A cut needs flushes, which wait for free space however long that takes.
+    fn fail_cut_on_full_disk(&mut self) {
+        if matches!(self.state.writing, Some(Writing { tables: Some(_), .. }))
+            && let Err(why) = save::check_free_space(&self.observed)
+        {
+            self.end_cut();
+            self.on_written(Err(why));
+        }
     }
 
     fn on_table(&mut self, table: CutTable) {
-        let Some(writing) = &mut self.state.writing else { return };
-        writing.tables.push(table);
-        if writing.tables.len() < self.shards {
+        let Some(Writing { tables: Some(tables), .. }) = &mut self.state.writing else { return };
+        tables.push(table);
+        if tables.len() < self.shards {
             return;
         }
-        let mut tables = std::mem::take(&mut writing.tables);
+        let mut tables = std::mem::take(tables);
         tables.sort_by_key(|table| (table.database, table.shard));
         self.write(save::Content::Tables(tables));
     }
 
     fn write(&mut self, content: save::Content) {
-        let Some(writing) = &self.state.writing else { return };
+        let Some(writing) = &mut self.state.writing else { return };
+        writing.tables = None;
         let keeps = matches!(writing.purpose, Purpose::Keep(_));
         self.end_cut();
         let file = save::File { dir: self.dir.clone(), keeps, content };
@@ -296,7 +329,15 @@ impl RedisSyncThread {
                 }
                 self.report_save();
                 let done = written.map(|_| "OK");
-                clients.into_iter().for_each(|client| self.reply(client, done.clone()));
+                for (client, last) in clients {
+                    let explain = |why| match last {
+                        Some(_) => format!("The node stops without a new dump.rdb: {why}"),
+                        None => why,
+                    };
+                    // The worker must get the reply before the stop.
+                    self.reply(client, done.clone().map_err(explain));
+                    drop(last);
+                }
             }
             Purpose::Send(receivers) => {
                 for receiver in receivers {

@@ -35,6 +35,7 @@ use crate::membership::MembershipThread;
 use crate::observed::Observed;
 use crate::rdb_file::ExportCluster;
 use crate::readers::Readers;
+use crate::redis_sync::last_save::StopGate;
 use crate::startup::Found;
 use crate::tls::Tls;
 use crate::watch::Watch;
@@ -258,6 +259,7 @@ struct Node {
     connected: Arc<AtomicUsize>,
     observed: Arc<Observed>,
     stop: Arc<Notify>,
+    stop_gate: StopGate,
     /// A journal file that was deleted from outside, so that no stop is clean.
     deleted: Arc<std::sync::OnceLock<std::path::PathBuf>>,
     journal: queue::Writer<journal::Request>,
@@ -343,6 +345,7 @@ impl Node {
             last_conn: Arc::new(AtomicU64::new(node_config.client_ids_from())),
             connected: Arc::default(),
             stop: Arc::default(),
+            stop_gate: StopGate::default(),
             shown: shown.clone(),
             stopped: (0..workers).map(|_| AtomicBool::new(false)).collect(),
         };
@@ -351,6 +354,7 @@ impl Node {
             connected: Arc::clone(&outlets.connected),
             observed: Arc::clone(&observed),
             stop: Arc::clone(&outlets.stop),
+            stop_gate: outlets.stop_gate.clone(),
             deleted: Arc::default(),
             journal: journal_sender.clone(),
             store: store_sender.clone(),
@@ -540,6 +544,7 @@ impl Node {
                 std::process::exit(130);
             }
         });
+        self.stop_gate.close();
         self.inboxes.send_all(|| Input::Shutdown);
         for thread in self.workers {
             let _ = thread.join();

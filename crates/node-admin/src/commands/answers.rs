@@ -97,6 +97,8 @@ pub(crate) fn answer(
             Answer::Count(1)
         }
         Question::CallsOf(node) => crate::forwarded_calls::take(&mut worker.cx, *node),
+        // `ask::is_too_early` has done it.
+        Question::HoldWrites => Answer::Count(1),
         Question::Unpause => {
             worker.sessions.clients.end_pause();
             Answer::Count(1)
@@ -236,7 +238,9 @@ pub(crate) fn conclude(
             conclude_tracking(worker, conn, options, sum(&answers));
         }
         Question::LoadScript(_)
+        | Question::Restart(_)
         | Question::Pause(..)
+        | Question::HoldWrites
         | Question::Unpause
         | Question::Share(_)
         | Question::StepDown

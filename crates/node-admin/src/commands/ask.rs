@@ -154,6 +154,8 @@ fn is_too_early(worker: &mut WorkerState, question: &Question) -> bool {
     if let Question::Functions { known, .. } = question {
         follow_functions(worker, known);
         return draining::drain(worker) < known.version;
+    } else if let Question::HoldWrites = question {
+        return draining::hold_writes(worker);
     }
     let is_behind = |local: &Shard| {
         let replica = local.replica.as_ref().filter(|replica| replica.is_here());

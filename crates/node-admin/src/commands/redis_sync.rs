@@ -32,7 +32,7 @@ pub(crate) const COMMANDS: &[ServerSpec] = &[
     ROLE,
     LASTSAVE,
     command("save", 1, ADMIN | flag::NO_ASYNC_LOADING | flag::NO_MULTI, |worker, conn, _| {
-        save(&mut worker.cx, conn, SyncTask::Save { waits: true });
+        save(&mut worker.cx, conn, true);
     })
     .doc("", "Writes an RDB file, and answers when it is complete."),
     command("bgsave", -1, ADMIN | flag::NO_ASYNC_LOADING | flag::NO_MULTI, bgsave)
@@ -140,19 +140,17 @@ fn lastsave(worker: &mut WorkerState, conn: &mut Conn, _: &[&[u8]]) {
 
 fn bgsave(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
     match &args[1..] {
-        [] => save(&mut worker.cx, conn, SyncTask::Save { waits: false }),
-        [word] if is_word(word, "schedule") => {
-            save(&mut worker.cx, conn, SyncTask::Save { waits: false });
-        }
+        [] => save(&mut worker.cx, conn, false),
+        [word] if is_word(word, "schedule") => save(&mut worker.cx, conn, false),
         _ => conn.error(SYNTAX),
     }
 }
 
-pub(crate) fn save(cx: &mut Context, conn: &mut Conn, task: SyncTask) {
+fn save(cx: &mut Context, conn: &mut Conn, waits: bool) {
     if let Err(text) = check_all_keys(&cx.topology) {
         return conn.error(&text);
     }
-    ask_runtime(cx, conn, task);
+    ask_runtime(cx, conn, SyncTask::Save { waits });
 }
 
 /// Passes the connection to the runtime, which sends the RDB file.

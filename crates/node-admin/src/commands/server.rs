@@ -1,19 +1,17 @@
 //! INFO, TIME, LOLWUT, SHUTDOWN, WAIT and WAITAOF.
 
-use crate::commands::answers::answer;
-use crate::commands::redis_sync::save;
 use crate::commands::{ServerSpec, command};
 use crate::layers::WorkerState;
-use quorate_base::Millis;
 use quorate_base::Prng;
 use quorate_cluster::config::Durability;
 use quorate_data::command::{Trait, flag};
 use quorate_data::parse::{integer, is_word};
-use quorate_node_session::conn::Conn;
+use quorate_node_context::context::Context;
+use quorate_node_context::residency::exports::check_all_keys;
+use quorate_node_session::conn::{Conn, Parked};
 use quorate_node_session::pipeline::barriers::waits_for_answers;
 use quorate_node_session::wait::Answer;
-use quorate_protocol::message::Question;
-use quorate_protocol::redis_sync::SyncTask;
+use quorate_protocol::event::Effect;
 
 const ADMIN: u32 = flag::ADMIN | flag::NOSCRIPT;
 const QUICK: u32 = flag::LOADING | flag::STALE | flag::FAST;
@@ -145,21 +143,19 @@ fn shutdown(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
         conn.error("ERR No shutdown in progress.");
     } else {
         if given("save") {
-            save_before_stop(worker, conn);
+            save_before_stop(&mut worker.cx, conn);
         }
         conn.stop_node(&mut worker.cx.turn);
     }
 }
 
-/// On a standalone node, the file has every acknowledged write. Other nodes of a cluster go on writing.
-fn save_before_stop(worker: &mut WorkerState, conn: &mut Conn) {
-    if !worker.cx.topology.in_cluster() {
-        // Each worker gets this before the request for its tables.
-        let pause = Question::Pause(Millis::MAX / 2, false);
-        worker.cx.turn.broadcast_question(&worker.cx.topology, &pause);
-        answer(worker, &pause, None);
+fn save_before_stop(cx: &mut Context, conn: &mut Conn) {
+    if let Err(text) = check_all_keys(&cx.topology) {
+        return conn.error(&format!("{text}. This node stops without a new dump.rdb"));
     }
-    save(&mut worker.cx, conn, SyncTask::LastSave);
+    let reply_id = conn.output.reserve(0);
+    conn.parked = Some(Parked::Reply(reply_id));
+    cx.turn.effects.push(Effect::SaveAndStop { conn: conn.id, reply_id });
 }
 
 // --- LOLWUT ----------------------------------------------------------------------------------

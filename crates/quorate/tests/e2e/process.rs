@@ -311,6 +311,41 @@ fn shutdown_save_writes_the_dump_or_says_why_not() {
     assert!(node.wait().status.success());
 }
 
+#[test]
+fn nothing_that_happens_during_shutdown_save_spoils_its_dump() {
+    for other in
+        ["SIGTERM", "SHUTDOWN", "CLIENT PAUSE 10", "CLIENT UNPAUSE", "CLIENT KILL TYPE normal"]
+    {
+        let data = directory();
+        let mut node = Node::start(data.path(), &["--workers", "2"]);
+        let [mut admin, mut second, mut writer] = [(); 3].map(|()| node.client());
+        let fill = "for i = 1, 20000 do redis.call('SET', '{a}' .. i, i) end";
+        assert!(admin.call(&["EVAL", fill, "1", "{a}"]).is_null());
+        assert_eq!(writer.line("SET key <0>").text(), "OK");
+        let writes = std::thread::spawn(move || {
+            (0..).take_while(|n| writer.try_call(&["SET", "key", &format!("<{n}>")]).is_ok()).last()
+        });
+        admin.queue(&["SHUTDOWN", "SAVE"]);
+        admin.flush().expect("it listens");
+        let is_dump = |it: std::fs::DirEntry| it.file_name().to_string_lossy().contains("dump.rdb");
+        let files = || std::fs::read_dir(data.path()).expect("our directory").flatten();
+        eventually("the save has begun", || files().any(is_dump).then_some(()));
+        if other == "SIGTERM" {
+            node.signal(Signal::TERM);
+        } else {
+            // The node may have stopped already.
+            let _ = second.try_call(&Vec::from_iter(other.split(' ')));
+        }
+        let exit = node.wait();
+        assert!(exit.status.success() && admin.read().is_err(), "{other}: {exit:?}");
+        let last = writes.join().expect("it ends").unwrap_or(0);
+        let file = std::fs::read(data.path().join("dump.rdb")).expect(other);
+        let has = |n| String::from_utf8_lossy(&file).contains(&format!("<{n}>"));
+        // A killed writer misses its last reply.
+        assert!(has(last) || has(last + 1), "{other}: {last}");
+    }
+}
+
 /// Starts a node by a shell command that ends with what `$0` and its arguments stand for.
 fn start_by_shell(command: &str, data: &Path) -> (Process, Client) {
     let address = free_address();
@@ -448,6 +483,21 @@ fn deleting_keys_frees_a_full_disk() {
     assert_eq!(client.line("DBSIZE").number(), Some(1));
     assert_eq!(client.line("GET more").bytes(), b"1");
     assert!(node.terminate().status.success());
+}
+
+#[test]
+#[ignore = "needs root"]
+fn saves_fail_on_a_full_disk_and_the_last_one_stops_the_node() {
+    let disk = SmallDisk::mount(512);
+    let mut node = Node::start(&disk.path().join("data"), &[]);
+    let mut client = node.client();
+    assert_eq!(client.call(&["SET", "key", &"v".repeat(1 << 20)]).bytes(), b"OK");
+    disk.fill(0);
+    for (line, words) in [("SAVE", "nearly full"), ("SHUTDOWN SAVE", "stops without a new dump")] {
+        let reply = client.line(line);
+        assert!(reply.is_error() && reply.text().contains(words), "{reply:?}");
+    }
+    node.wait();
 }
 
 #[test]

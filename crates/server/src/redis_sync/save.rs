@@ -63,13 +63,17 @@ impl Host for Saver {
     }
 
     fn check_free_space(&self) -> Result<(), String> {
-        if self.observed.free_bytes().is_some_and(|free| free < ROOM_BYTES_MIN) {
-            return Err(
-                "the disk is nearly full, and the remaining space is reserved for writes".into()
-            );
-        }
-        Ok(())
+        check_free_space(&self.observed)
     }
+}
+
+pub(super) fn check_free_space(observed: &Observed) -> Result<(), String> {
+    if observed.free_bytes().is_some_and(|free| free < ROOM_BYTES_MIN) {
+        return Err(
+            "the disk is nearly full, and the remaining space is reserved for writes".into()
+        );
+    }
+    Ok(())
 }
 
 /// Removes the scratch directory of an interrupted export.

@@ -124,6 +124,7 @@ impl ManualCluster {
             }
             Effect::Control { conn, reply_id, .. }
             | Effect::Survey { conn, reply_id, .. }
+            | Effect::SaveAndStop { conn, reply_id }
             | Effect::RedisSync { conn, reply_id, .. } => {
                 let reply = NOT_HERE.to_vec();
                 self.world.deliver(node, worker, Input::Controlled { conn, reply_id, reply });

@@ -209,6 +209,7 @@ impl World {
             | Effect::Control { .. }
             | Effect::Survey { .. }
             | Effect::RedisSync { .. }
+            | Effect::SaveAndStop { .. }
             | Effect::Replicate { .. } => self.cue(Cue::Effect { node, worker, effect }),
             Effect::Byzantine { conn, reply_id, task } => {
                 self.on_byzantine_task(node, (worker, conn, reply_id), *task);

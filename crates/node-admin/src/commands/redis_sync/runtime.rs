@@ -1,5 +1,7 @@
-//! The options of `REPLCONF` with which the runtime follows a source. Only trusted connections have them.
+//! The options of `REPLCONF` with which the runtime follows a source and saves. Only trusted
+//! connections have them.
 
+use crate::commands::ask::ask;
 use crate::layers::WorkerState;
 use quorate_cluster::Feature;
 use quorate_cluster::definitions::Change;
@@ -9,6 +11,7 @@ use quorate_node_executor::jobs::archive::source_record;
 use quorate_node_replica::archive::number;
 use quorate_node_session::conn::Conn;
 use quorate_node_session::definitions::submit_definitions;
+use quorate_protocol::message::Question;
 use std::collections::BTreeSet;
 
 const WELL_FORMED: &str = "the runtime has encoded it";
@@ -18,6 +21,9 @@ pub(super) fn replconf(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]
     let holder = cx.redis_sync.authority().server.as_ref().map(|it| it.node);
     match args {
         [b"DATABASES"] => databases(worker, conn),
+        // A cluster's other nodes would go on writing.
+        [b"HOLD-WRITES"] if cx.topology.in_cluster() => conn.reply().ok(),
+        [b"HOLD-WRITES"] => ask(worker, conn, &Question::HoldWrites),
         [b"SOURCE"] => {
             let mut reply = conn.reply();
             reply.array(2);
