@@ -15,6 +15,8 @@ pub struct Admin {
     pub(crate) figures: crate::shared_figures::SharedFigures,
     pub(crate) early_questions: EarlyQuestions,
     pub(crate) shared_settings: crate::shared_settings::SharedSettings,
+    /// How many `CLIENT UNBLOCK`s this worker has asked.
+    pub(crate) unblock_count: u64,
     pub(crate) unblocked: crate::commands::slowlog::Unblocked,
     /// The node that sentinels last named under each name.
     pub(crate) masters: std::collections::BTreeMap<String, quorate_base::ids::NodeId>,

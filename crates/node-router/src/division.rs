@@ -228,5 +228,5 @@ pub fn forget_client(
     forget_requests_of(worker, &is_its);
     worker.router.unroutable.retain(|(.., (origin, ..))| !is_its(origin));
     // Nobody gets this reply.
-    end_transactions(worker, |what| is_its(&what.origin), Some(&[]));
+    end_transactions(worker, |what| is_its(&what.origin), &[]);
 }

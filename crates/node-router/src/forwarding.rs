@@ -618,7 +618,7 @@ pub fn end_forbidden_requests(worker: &mut Stack<impl RouterHost>, map: &KnownMa
         end_transactions(
             worker,
             |what| what.origin == *origin && what.limits.is_some(),
-            Some(&replies::error(text)),
+            &replies::error(text),
         );
     }
     requests.is_empty() && transactions.is_empty()

@@ -14,6 +14,7 @@ pub mod replies;
 pub mod settings;
 pub mod sweep;
 pub mod timed;
+pub mod unblocking;
 pub mod unread;
 
 use crate::byzantine;
@@ -97,6 +98,10 @@ impl Clients {
         self.connected.get(&command.client).is_some_and(|it| it.conn.is_ending(command.command))
     }
 
+    fn was_unblocked(&self, command: Interrupted) -> bool {
+        self.conn(command.client).is_some_and(|conn| conn.unblocking.has_ended(command.command))
+    }
+
     #[inline]
     pub fn interruption_deadline(&self, now: Millis) -> Option<Millis> {
         self.interruptions.deadline(now, |command| self.is_pending(command))
@@ -105,7 +110,11 @@ impl Clients {
     /// Removes the answers whose interrupted commands have ended, or are late.
     pub fn take_due_answers(&mut self, now: Millis) -> Vec<(Asker, Answer)> {
         let mut interruptions = std::mem::take(&mut self.interruptions);
-        let due = interruptions.take_due(now, |command| self.is_pending(command));
+        let due = interruptions.take_due(
+            now,
+            |command| self.is_pending(command),
+            |command| self.was_unblocked(command),
+        );
         self.interruptions = interruptions;
         due
     }

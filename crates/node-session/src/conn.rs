@@ -4,6 +4,7 @@ use crate::byzantine;
 use crate::clients::backlog::Backlog;
 use crate::clients::memory::Charges;
 use crate::clients::timed::Timed;
+use crate::clients::unblocking::Unblocking;
 use crate::clients::unread::UNREAD_BYTES_MAX;
 use crate::notify::tracking::ClientTracking;
 use crate::pipeline::Pipeline;
@@ -107,6 +108,7 @@ pub struct Conn {
     pub(crate) pipeline: Pipeline,
     /// The command that may be blocked.
     pub(crate) blocking: Option<Box<Blocking>>,
+    pub(crate) unblocking: Unblocking,
     /// Overrides `cluster-split-answers`.
     pub splits_answers: Option<bool>,
     /// The shards that the session token covers.
@@ -362,6 +364,7 @@ impl Conn {
             in_flight: InFlight::default(),
             pipeline: Pipeline::default(),
             blocking: None,
+            unblocking: Unblocking::default(),
             splits_answers: None,
             used_shards: Default::default(),
             forwarded: Vec::new(),

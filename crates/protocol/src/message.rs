@@ -492,8 +492,10 @@ pub enum Question {
     ClientList(ClientFilter),
     /// CLIENT KILL; true means the old form, which names one address.
     ClientKill(ClientFilter, bool),
-    /// Ends a client's blocked command, as CLIENT UNBLOCK does.
-    Unblock(ConnId, Cancel),
+    /// CLIENT UNBLOCK.
+    Unblock(Unblock),
+    /// Ends a client's blocked command, so that its worker restarts it.
+    Restart(ConnId),
     /// CLIENT PAUSE for this many milliseconds; true means all commands.
     Pause(Millis, bool),
     /// Holds all writes until the node has stopped, once those under way have ended.
@@ -594,6 +596,15 @@ impl Question {
                 | Self::Memory { .. }
         )
     }
+}
+
+/// A `CLIENT UNBLOCK`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Unblock {
+    pub client: ConnId,
+    pub how: Cancel,
+    /// The asking worker, and its count of such commands. A repeated question only gets the outcome.
+    pub id: (WorkerId, u64),
 }
 
 /// A worker's subscribers to keyspace events, by client address.

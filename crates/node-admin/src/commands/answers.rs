@@ -1,6 +1,8 @@
 //! Each worker's answer to a node-wide question, and the merging of answers into one reply.
 
-use crate::commands::client::{begin_pause, kill_clients, matches_filter, unblock_client};
+use crate::commands::client::{
+    begin_pause, kill_clients, matches_filter, restart_client, unblock_client,
+};
 use crate::commands::config::apply_settings;
 use crate::commands::info::info;
 use crate::commands::latency;
@@ -74,7 +76,11 @@ pub(crate) fn answer(
             Answer::Status(Box::new(status))
         }
         Question::ClientKill(filter, _) => Answer::Count(kill_clients(worker, filter, asker)),
-        Question::Unblock(conn, how) => Answer::Count(unblock_client(worker, *conn, *how)),
+        Question::Unblock(unblock) => Answer::Count(unblock_client(worker, *unblock)),
+        Question::Restart(conn) => {
+            restart_client(worker, *conn);
+            Answer::Count(1)
+        }
         Question::Pause(ms, all) => {
             begin_pause(worker, *ms, *all);
             Answer::Count(1)

@@ -41,14 +41,16 @@ impl EarlyQuestions {
 /// script cannot wait for the others, so it gets only this one's answer, unless the question is postponed
 /// or has [recent answers](crate::shared_figures).
 pub(crate) fn ask(worker: &mut WorkerState, conn: &mut Conn, question: &Question) {
-    let may_postpone =
-        worker.cx.config.workers > 1 && conn.id != NO_CONN && !worker.cx.functions.is_staging();
-    if conn.in_exec
-        && may_postpone
-        && !conn.output.is_muted()
-        && conn.questions.postpone(question, conn.proto)
-    {
-        return;
+    let may_postpone = conn.id != NO_CONN && !worker.cx.functions.is_staging();
+    if conn.in_exec && may_postpone && !conn.output.is_muted() {
+        if let Question::Unblock(_) = question {
+            // It takes effect now, and its outcome is known later.
+            worker.cx.turn.broadcast_question(&worker.cx.topology, question);
+            answer(worker, question, Some(conn));
+            return conn.questions.postpone(question, conn.proto);
+        } else if worker.cx.config.workers > 1 && conn.questions.may_postpone(question) {
+            return conn.questions.postpone(question, conn.proto);
+        }
     }
     if conn.in_exec
         && matches!(question, Question::Info(_))
@@ -65,14 +67,17 @@ pub(crate) fn ask(worker: &mut WorkerState, conn: &mut Conn, question: &Question
     // The runtime is queried like one more worker.
     let runtime =
         matches!(question, Question::Status | Question::Info(_) | Question::Memory { .. });
-    if worker.cx.config.workers == 1 && !runtime && !waits && commands.is_empty() || conn.in_exec {
+    // A postponed answer belongs into its transaction's reply, which only `on_answer` continues.
+    let is_delayed =
+        !commands.is_empty() || worker.cx.config.workers == 1 && conn.questions.are_due();
+    if worker.cx.config.workers == 1 && !runtime && !waits && !is_delayed || conn.in_exec {
         if question.changes() {
             worker.cx.turn.broadcast_question(&worker.cx.topology, question);
         }
         return conclude(worker, conn, question, own.into_iter().collect());
     }
     let others = usize::from(worker.cx.config.workers) - 1 + usize::from(runtime);
-    let delayed = own.take_if(|_| !commands.is_empty());
+    let delayed = own.take_if(|_| is_delayed);
     let missing = others + usize::from(own.is_none());
     let answers = own.into_iter().collect();
     let job = worker.executor.jobs.begin_asking(

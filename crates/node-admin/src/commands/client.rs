@@ -13,12 +13,12 @@ use quorate_node_router::forwarding::{blocked_requests, cancel_request};
 use quorate_node_router::transactions::waiting::end_transactions;
 use quorate_node_session::clients::description::client_line;
 use quorate_node_session::clients::interruptions::Interrupted;
-use quorate_node_session::clients::{Pause, departure};
+use quorate_node_session::clients::{Pause, departure, unblocking};
 use quorate_node_session::conn::{Conn, ReplyMode};
 use quorate_node_session::hello::{BAD_NAME, is_printable};
 use quorate_protocol::blocking::Cancellation;
 use quorate_protocol::ids::ConnId;
-use quorate_protocol::message::{ClientFilter, Question, TransactionRequest};
+use quorate_protocol::message::{ClientFilter, Question, TransactionRequest, Unblock};
 use quorate_protocol::peer::message::Cancel;
 use quorate_protocol::replies;
 use quorate_protocol::request::Origin;
@@ -273,15 +273,20 @@ fn add_kill_filter(
 /// Returns the current commands of this worker's clients that `question` kills or unblocks.
 pub(crate) fn interrupted_by(worker: &WorkerState, question: &Question) -> Vec<Interrupted> {
     let (now, clients) = (worker.cx.turn.now.mono, &worker.sessions.clients.connected);
-    let affected = match question {
-        Question::ClientKill(filter, _) => Vec::from_iter(
-            clients.values().filter(|it| matches_filter(filter, &it.conn, false, now)),
-        ),
-        Question::Unblock(id, _) => Vec::from_iter(clients.get(id)),
+    match question {
+        Question::ClientKill(filter, _) => {
+            let conns = clients.values().map(|client| &client.conn);
+            let killed = conns.filter(|conn| matches_filter(filter, conn, false, now));
+            killed
+                .map(|it| Interrupted { client: it.id, command: it.commands, is_unblocked: false })
+                .collect()
+        }
+        Question::Unblock(unblock) => Vec::from_iter(clients.get(&unblock.client).map(|it| {
+            let command = unblocking::command_of(&it.conn, *unblock);
+            Interrupted { client: unblock.client, command, is_unblocked: true }
+        })),
         _ => Vec::new(),
-    };
-    let conns = affected.into_iter().map(|client| &client.conn);
-    conns.map(|conn| Interrupted { client: conn.id, command: conn.commands }).collect()
+    }
 }
 
 /// Closes this worker's matching clients. The returned count includes the asker, which is
@@ -320,25 +325,41 @@ fn unblock(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
         [_] => return conn.error("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR"),
         _ => return conn.error(&wrong_subcommand("CLIENT", args[1])),
     };
-    match integer(args[2]) {
-        Some(id) => ask(worker, conn, &Question::Unblock(ConnId(id.max(0) as u64), how)),
-        None => conn.error("ERR value is not an integer or out of range"),
-    }
+    let Some(client) = integer(args[2]).map(|id| ConnId(id.max(0) as u64)) else {
+        return conn.error("ERR value is not an integer or out of range");
+    };
+    worker.admin.unblock_count += 1;
+    let id = (worker.cx.id, worker.admin.unblock_count);
+    ask(worker, conn, &Question::Unblock(Unblock { client, how, id }));
 }
 
-/// Unblocks a client's command. Returns 1 if it was blocked on this worker, else 0.
-pub(crate) fn unblock_client(worker: &mut WorkerState, id: ConnId, how: Cancel) -> u64 {
-    let is_its = |client| client == id;
-    u64::from(end_waits_of(worker, is_its, how))
+/// Begins to unblock a client. Returns 1 if it is blocked and belongs to this worker, else 0.
+pub(crate) fn unblock_client(worker: &mut WorkerState, unblock: Unblock) -> u64 {
+    if worker.sessions.clients.connected.contains_key(&unblock.client) {
+        return unblocking::begin(worker, unblock).into();
+    }
+    // A transaction's later push must not reach the client before its worker has interrupted it.
+    restart_client(worker, unblock.client);
+    0
+}
+
+/// Ends this worker's part of a client's blocking command, for its restart.
+pub(crate) fn restart_client(worker: &mut WorkerState, id: ConnId) {
+    end_waits_of(worker, |client| client == id, Cancel::Restart, replies::RESTART);
 }
 
 /// Unblocks all clients with an error.
 pub(crate) fn unblock_clients(worker: &mut WorkerState) {
-    end_waits_of(worker, |_| true, Cancel::Error);
+    end_waits_of(worker, |_| true, Cancel::Error, replies::UNBLOCKED);
 }
 
-/// Unblocks the matching clients. Returns whether any was blocked.
-fn end_waits_of(worker: &mut WorkerState, which: impl Fn(ConnId) -> bool, how: Cancel) -> bool {
+/// Ends the blocking commands of the matching clients with `error`, the reply for `how`.
+fn end_waits_of(
+    worker: &mut WorkerState,
+    which: impl Fn(ConnId) -> bool,
+    how: Cancel,
+    error: &str,
+) {
     let is_its = |origin: &Origin| match origin {
         Origin::Local(conn) | Origin::Reply { conn, .. } | Origin::Remote { conn, .. } => {
             which(*conn)
@@ -348,22 +369,16 @@ fn end_waits_of(worker: &mut WorkerState, which: impl Fn(ConnId) -> bool, how: C
         | Origin::Runtime(_)
         | Origin::InternalRequest { .. } => false,
     };
-    let requests = blocked_requests(worker, is_its);
-    for &(shard, ticket) in &requests {
+    for (shard, ticket) in blocked_requests(worker, is_its) {
         cancel_request(worker, shard, ticket, Cancellation::unblock(how));
     }
-    let error = match how {
-        Cancel::Gone | Cancel::TimeOut => None,
-        Cancel::Error => Some(replies::UNBLOCKED),
-        Cancel::Restart => Some(replies::RESTART),
-    };
     let waits = |what: &TransactionRequest| {
         what.limits.is_some() && what.origin.client().is_some_and(&which)
     };
-    let ended = end_transactions(worker, waits, error.map(replies::error).as_deref());
-    let blocked = worker.executor.jobs.blocked(is_its);
-    blocked.iter().for_each(|job| give_up(worker, *job, error));
-    !requests.is_empty() || ended || !blocked.is_empty()
+    end_transactions(worker, waits, &replies::error(error));
+    for job in worker.executor.jobs.blocked(is_its) {
+        give_up(worker, job, Some(error));
+    }
 }
 
 // --- PAUSE -----------------------------------------------------------------------------------

@@ -11,7 +11,6 @@ use quorate_node_session::conn::Conn;
 use quorate_node_session::host::SessionHost;
 use quorate_protocol::ids::ConnId;
 use quorate_protocol::message::Question;
-use quorate_protocol::peer::message::Cancel;
 
 impl SessionHost for AllLayers {
     fn run_command(worker: &mut WorkerState, conn: &mut Conn, entry: &ServerEntry, args: &[&[u8]]) {
@@ -23,7 +22,7 @@ impl SessionHost for AllLayers {
     }
 
     fn restart_blocked(worker: &mut WorkerState, conn: ConnId) {
-        let question = Question::Unblock(conn, Cancel::Restart);
+        let question = Question::Restart(conn);
         worker.cx.turn.broadcast_question(&worker.cx.topology, &question);
         answer(worker, &question, None);
     }

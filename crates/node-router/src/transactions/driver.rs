@@ -617,7 +617,7 @@ pub(crate) fn continue_transaction(
             Next::Answer(reply) => {
                 worker.router.transactions.lines.free.extend(transaction.line);
                 let origin = transaction.what.origin;
-                // A leader's request for a restart must not undo `CLIENT UNBLOCK`.
+                // A leader's request for a restart must not undo another interruption.
                 let interruption =
                     transaction.what.interruption.filter(|_| replies::is_restart(&reply));
                 worker.cx.turn.replies.push((origin, interruption.unwrap_or(reply)));

@@ -209,24 +209,19 @@ pub fn forget_internal_request(
     forget_requests_at(worker, shard, |of| *of == origin);
 }
 
-/// Ends the matching transactions with `reply` or nil, and returns whether a client's matched.
-/// One whose decision is under way may still commit.
+/// Ends the matching transactions with `reply`. One whose decision is under way may still commit.
 pub fn end_transactions(
     worker: &mut Stack<impl RouterHost>,
     which: impl Fn(&TransactionRequest) -> bool,
-    reply: Option<&[u8]>,
-) -> bool {
-    let mut found = false;
+    reply: &[u8],
+) {
     restrict_transactions(worker, which, |what| {
-        found |= what.origin.reply_id().is_some();
         what.until = 0;
         what.limit(WaitLimits::expire);
-        let nil = || replies::nil(what.proto);
-        if what.interruption.is_none() || !reply.is_some_and(replies::is_restart) {
-            what.interruption = Some(reply.map_or_else(nil, <[u8]>::to_vec));
+        if what.interruption.is_none() || !replies::is_restart(reply) {
+            what.interruption = Some(reply.to_vec());
         }
     });
-    found
 }
 
 /// Cancels the blocking command of a client that has left.

@@ -1,8 +1,8 @@
 //! Decodes a client's input, and dispatches its commands until it must wait.
 
-use crate::clients::departure;
 use crate::clients::lifecycle::put_back;
 use crate::clients::long_input::is_long;
+use crate::clients::{departure, unblocking};
 use crate::conn::{BACKLOG_BYTES_MAX, Client, Parked};
 use crate::dispatch::prefetch::warm;
 use crate::dispatch::{on_request, prefetch, silence};
@@ -98,6 +98,7 @@ pub(crate) fn feed(worker: &mut Stack<impl SessionHost>, client: &mut Client, mu
 /// Executes the input that a client sent while it was parked.
 pub fn resume(worker: &mut Stack<impl SessionHost>, id: ConnId) {
     let Some(mut client) = worker.sessions.clients.connected.remove(&id) else { return };
+    unblocking::answer_held(&mut client.conn);
     let answered = client.conn.parked.is_none() && client.conn.held.is_none();
     let blocks = |it: command::Command| it.is(flag::BLOCKING) || it.has(Trait::Waits);
     if answered && client.conn.last.is_some_and(blocks) {

@@ -13,9 +13,13 @@ use quorate_protocol::peer::inquiry::InquiryMessage;
 use quorate_protocol::peer::message::PeerMessage;
 use std::collections::VecDeque;
 
-/// How long the commands of a killed or unblocked client may take to end; less than another node waits.
-/// At the bound: a killed client is disconnected, and `CLIENT KILL` or `CLIENT UNBLOCK` replies.
-const INTERRUPTION_MS: Millis = 900;
+/// How long the commands of a killed client may take to end; less than another node waits.
+/// At the bound: the client is disconnected, and `CLIENT KILL` replies.
+const KILL_MS: Millis = 900;
+
+/// How long an unblocked command may take to end; more than a request waits for its leader.
+/// At the bound: `CLIENT UNBLOCK` replies 0.
+const UNBLOCK_MS: Millis = 30_000;
 
 /// The worker of another node that has asked.
 #[derive(Clone, Copy, Debug)]
@@ -41,6 +45,8 @@ pub struct Interrupted {
     pub client: ConnId,
     /// Its number among the client's commands.
     pub command: u64,
+    /// `CLIENT UNBLOCK` has ended it, and not `CLIENT KILL`.
+    pub is_unblocked: bool,
 }
 
 /// An answer, and the commands that it waits for.
@@ -68,11 +74,12 @@ pub struct Interruptions {
 
 impl Interruptions {
     pub(crate) fn on_killed(&mut self, now: Millis, client: ConnId) {
-        self.killed.push_back((now + INTERRUPTION_MS, client));
+        self.killed.push_back((now + KILL_MS, client));
     }
 
     pub fn delay(&mut self, now: Millis, asker: Asker, answer: Answer, commands: Vec<Interrupted>) {
-        self.delayed.push(DelayedAnswer { asker, answer, commands, until: now + INTERRUPTION_MS });
+        let wait_ms = if commands.iter().any(|it| it.is_unblocked) { UNBLOCK_MS } else { KILL_MS };
+        self.delayed.push(DelayedAnswer { asker, answer, commands, until: now + wait_ms });
     }
 
     #[inline]
@@ -94,9 +101,14 @@ impl Interruptions {
         &mut self,
         now: Millis,
         is_pending: impl Fn(Interrupted) -> bool,
+        was_unblocked: impl Fn(Interrupted) -> bool,
     ) -> Vec<(Asker, Answer)> {
         let due = self.delayed.extract_if(.., |delayed| delayed.due_at(now, &is_pending) <= now);
-        due.map(|delayed| (delayed.asker, delayed.answer)).collect()
+        let answer = |DelayedAnswer { asker, answer, commands, .. }| {
+            let was_late = commands.into_iter().any(|it| it.is_unblocked && !was_unblocked(it));
+            (asker, if was_late { Answer::Count(0) } else { answer })
+        };
+        due.map(answer).collect()
     }
 }
 

@@ -1,4 +1,5 @@
-//! Periodic passes over the clients: closes idle ones, and moves blocked ones after `SWAPDB`.
+//! Periodic passes over the clients: closes idle ones, and interrupts blocked ones after `SWAPDB`
+//! or `CLIENT UNBLOCK`.
 
 use crate::clients::Clients;
 use crate::conn::{Blocking, Conn, Parked};
@@ -15,17 +16,18 @@ use quorate_protocol::request::Args;
 
 const INTERVAL_MS: Millis = 250;
 
-/// The interval while a standalone node's `SWAPDB` waits for restarts.
-const SWAP_INTERVAL_MS: Millis = 5;
+/// The interval while a standalone node's `SWAPDB` or `CLIENT UNBLOCK` waits for restarts.
+const RESTART_INTERVAL_MS: Millis = 5;
 
 pub fn tick(worker: &mut Stack<impl SessionHost>) {
     let (now, timeout_ms) = (worker.cx.turn.now.mono, worker.cx.settings.idle_timeout_s * 1_000);
     if worker.sessions.clients.sweep_at.take_if(|at| *at <= now).is_none() {
         return;
     }
-    let (mut idle, mut swapped) = (Vec::new(), Vec::new());
+    let (mut idle, mut interrupted) = (Vec::new(), Vec::new());
     for conn in worker.sessions.clients.connected.values_mut().map(|client| &mut client.conn) {
-        swapped.extend(is_swapped(conn).then_some(conn.id));
+        let is_unblocked = conn.unblocking.is_wanted(conn.commands) && conn.is_blocking();
+        interrupted.extend((is_swapped(conn) || is_unblocked).then_some(conn.id));
         if timeout_ms == 0 || conn.is_trusted || conn.is_monitor || conn.subscription_count() > 0 {
             continue;
         } else if conn.parked.is_some() || !conn.output.is_empty() || conn.unsent > 0 {
@@ -34,17 +36,17 @@ pub fn tick(worker: &mut Stack<impl SessionHost>) {
             idle.push(conn.id);
         }
     }
-    let is_awaited = !swapped.is_empty() && !worker.cx.topology.in_cluster();
-    let interval_ms = if is_awaited { SWAP_INTERVAL_MS } else { INTERVAL_MS };
+    let is_awaited = !interrupted.is_empty() && !worker.cx.topology.in_cluster();
+    let interval_ms = if is_awaited { RESTART_INTERVAL_MS } else { INTERVAL_MS };
     worker.sessions.clients.sweep_at =
-        (timeout_ms > 0 || !swapped.is_empty()).then_some(now + interval_ms);
+        (timeout_ms > 0 || !interrupted.is_empty()).then_some(now + interval_ms);
     idle.sort_unstable();
     idle.into_iter().for_each(|conn| crate::clients::departure::disconnect(worker, conn));
     // The last one resumes first.
-    swapped.sort_unstable_by_key(|id| {
+    interrupted.sort_unstable_by_key(|id| {
         (worker.sessions.clients.connected[id].conn.blocking.as_ref().map(|it| it.since), *id)
     });
-    swapped.into_iter().rev().for_each(|id| interrupt(worker, id));
+    interrupted.into_iter().rev().for_each(|id| interrupt(worker, id));
 }
 
 /// Remembers a command that has parked its client and may block.
@@ -89,6 +91,14 @@ pub(crate) fn is_swapped(conn: &Conn) -> bool {
             .is_some_and(|it| it.number == conn.commands && it.database != conn.selected)
 }
 
+/// Interrupts a client's blocking command now, and again soon in case it has not blocked yet.
+pub(crate) fn interrupt_soon(worker: &mut Stack<impl SessionHost>, id: ConnId) {
+    let soon = worker.cx.turn.now.mono + RESTART_INTERVAL_MS;
+    let sweep_at = &mut worker.sessions.clients.sweep_at;
+    *sweep_at = Some(sweep_at.map_or(soon, |at| at.min(soon)));
+    interrupt(worker, id);
+}
+
 /// A command that has not blocked yet is tried again in the next pass.
 fn interrupt<H: SessionHost>(worker: &mut Stack<H>, id: ConnId) {
     let Some(conn) = worker.sessions.clients.connected.get_mut(&id).map(|it| &mut it.conn) else {
@@ -101,7 +111,10 @@ fn interrupt<H: SessionHost>(worker: &mut Stack<H>, id: ConnId) {
             worker.sessions.clients.resumed.push(id);
             cancel(worker, job);
         }
-        // On a standalone node, the worker that has the job returns it unasked.
+        Some(Parked::Reply(_) | Parked::Soon(_)) if conn.unblocking.is_wanted(conn.commands) => {
+            H::restart_blocked(worker, id);
+        }
+        // After a standalone node's swap, the worker that has the job returns it unasked.
         Some(Parked::Reply(_)) if worker.cx.topology.in_cluster() => H::restart_blocked(worker, id),
         _ => {}
     }
@@ -111,4 +124,5 @@ fn interrupt<H: SessionHost>(worker: &mut Stack<H>, id: ConnId) {
 pub(crate) fn restart(conn: &mut Conn) {
     let blocking = conn.blocking.take().expect("a blocked client has a blocking command");
     (conn.held, conn.arrival) = (Some(blocking.args), blocking.since);
+    conn.unblocking.on_restart(blocking.number);
 }

@@ -20,13 +20,15 @@ pub struct Questions {
 }
 
 impl Questions {
-    /// Postpones a question that only reads, or that resets what a postponed one reads.
-    pub fn postpone(&mut self, question: &Question, proto: Proto) -> bool {
+    /// Whether a question only reads, or resets what a postponed one reads.
+    pub fn may_postpone(&self, question: &Question) -> bool {
         use Question::{ForgetDenials, ForgetSlow, ForgetSpikes, ResetStats};
         let resets = matches!(question, ForgetDenials | ForgetSlow | ForgetSpikes(_) | ResetStats);
-        let waits = !question.changes() || resets && !self.postponed.is_empty();
-        self.postponed.extend(waits.then(|| (question.clone(), proto, None)));
-        waits
+        !question.changes() || resets && !self.postponed.is_empty()
+    }
+
+    pub fn postpone(&mut self, question: &Question, proto: Proto) {
+        self.postponed.push((question.clone(), proto, None));
     }
 
     /// Records the length of the reply after a command.
@@ -48,7 +50,7 @@ impl Questions {
     }
 
     #[inline]
-    pub(crate) fn are_due(&self) -> bool {
+    pub fn are_due(&self) -> bool {
         !self.due.is_empty()
     }
 }

@@ -9,8 +9,10 @@ use quorate_data::parse::integer;
 use quorate_node_context::stack::Stack;
 use quorate_node_replica::meter::origins::COPIES;
 use quorate_node_router::rerouting::request_from_shard;
+use quorate_protocol::ids::ConnId;
 use quorate_protocol::parts::{bulks, members_of};
-use quorate_protocol::peer::message::Body;
+use quorate_protocol::peer::message::{Body, Cancel};
+use quorate_protocol::replies;
 use quorate_protocol::request::{Args, Origin};
 use quorate_resp::{Proto, Reply};
 
@@ -102,6 +104,20 @@ fn settle_wait(worker: &mut Stack<impl SessionHost>, number: u64) {
     let (conn, reply_id) = (wait.conn, wait.reply_id);
     worker.sessions.waits.running.remove(&number);
     on_reply(worker, conn, reply_id, out);
+}
+
+/// Ends a client's wait for `CLIENT UNBLOCK`.
+pub(crate) fn end_wait(worker: &mut Stack<impl SessionHost>, id: ConnId, how: Cancel) {
+    let waits = &mut worker.sessions.waits.running;
+    let Some((&number, wait)) = waits.iter_mut().find(|(_, wait)| wait.conn == id) else { return };
+    if how == Cancel::Error {
+        let reply_id = wait.reply_id;
+        waits.remove(&number);
+        on_reply(worker, id, reply_id, replies::error(replies::UNBLOCKED));
+    } else {
+        wait.until = Some(0);
+        settle_wait(worker, number);
+    }
 }
 
 pub fn tick_waits(worker: &mut Stack<impl SessionHost>) {

@@ -83,17 +83,21 @@ impl Scene {
         self.node().advance(ms);
     }
 
-    fn leave(&mut self, client: ConnId, exit: Exit) {
+    /// Returns the client that has killed or unblocked this one.
+    fn leave(&mut self, client: ConnId, exit: Exit) -> ConnId {
         let admin = self.node().client();
         match exit {
             Exit::Close => self.node().end(client),
             Exit::Reset => self.node().disconnect(client),
             Exit::Kill => _ = self.node().run(admin, &format!("CLIENT KILL ID {client}")),
-            Exit::Unblock => _ = self.node().run(admin, &format!("CLIENT UNBLOCK {client}")),
+            Exit::Unblock => {
+                self.node().feed(admin, format!("CLIENT UNBLOCK {client}\r\n").as_bytes());
+            }
             Exit::Timeout => {}
         }
         self.node().settle();
         self.stall(0);
+        admin
     }
 
     /// Locks a key from a node that then crashes, so that it stays locked for over a second.
@@ -128,7 +132,7 @@ fn consumed_after_exits(scene: &mut Scene, pop: (&str, &str, &str), exit: Exit) 
         let client = scene.send(line, if exit == Exit::Timeout { 50 } else { 0 });
         scene.stall(110);
         let is_complete = (0..consumed.len()).any(|_| !scene.cluster.deliver_one());
-        scene.leave(client, exit);
+        let admin = scene.leave(client, exit);
         scene.cluster.advance(20);
         let (reply, has_consumed) = (scene.node().text(client), scene.ask(read) != before);
         let case = format!("{line}, {exit:?} after {} batches: {reply}", consumed.len());
@@ -136,6 +140,8 @@ fn consumed_after_exits(scene: &mut Scene, pop: (&str, &str, &str), exit: Exit) 
             Exit::Close | Exit::Kill => assert_eq!(!reply.is_empty(), has_consumed, "{case}"),
             Exit::Unblock => {
                 assert!(!reply.is_empty() && (reply != "*-1|") == has_consumed, "{case}");
+                let count = scene.node().text(admin);
+                assert_eq!(count, if has_consumed { ":0|" } else { ":1|" }, "{case}");
             }
             Exit::Timeout => assert!(has_consumed && reply != "*-1|", "{case}"),
             Exit::Reset => {}
@@ -164,6 +170,94 @@ fn check_exits(workers: WorkerId, shards: [ShardId; 2], pops: &[(&str, &str, &st
 #[test]
 fn a_pop_that_is_under_way_stops_when_its_client_closes() {
     check_exits(2, [0, 1], &POPS[..4], Exit::Close);
+}
+
+#[test]
+fn unblock_replies_0_for_a_client_whose_element_is_under_way() {
+    check_exits(2, [0, 1], &POPS[..4], Exit::Unblock);
+}
+
+#[test]
+fn unblock_in_a_transaction_tells_whether_the_client_got_its_push() {
+    for workers in [1, 2] {
+        for (key, count, reply) in [("{b}", ":0|", "|x|"), ("{a}", ":1|", "*-1|")] {
+            let mut scene = Scene::new(workers, [0, 1]);
+            let client = scene.send("BLPOP {b} 0", 0);
+            scene.cluster.advance(200);
+            let lines = format!("MULTI\r\nRPUSH {key} x\r\nCLIENT UNBLOCK {client}\r\nEXEC");
+            let admin = scene.send(&lines, 0);
+            scene.cluster.advance(200);
+            assert_eq!(scene.node().text(admin), format!("+OK|+QUEUED|+QUEUED|*2|:1|{count}"));
+            assert!(scene.node().text(client).ends_with(reply), "{workers} {key}");
+        }
+    }
+}
+
+#[test]
+fn unblock_ends_one_command_of_a_pipeline_in_any_order_of_the_workers_messages() {
+    for homes in (0..3).flat_map(|first| (0..3).map(move |second| [first, second])) {
+        for (client_at, admin_at) in [(0, 0), (0, 1), (1, 0), (2, 0)] {
+            for waits in [false, true] {
+                let mut node = Node::new(3);
+                let [first, second] = homes.map(|home| node.key_at(home, "k"));
+                let (client, admin) = (node.client_at(client_at), node.client_at(admin_at));
+                node.feed(client, format!("BLPOP {first} 0\r\nBLPOP {second} 0\r\n").as_bytes());
+                if waits {
+                    node.settle();
+                }
+                node.feed(admin, format!("CLIENT UNBLOCK {client}\r\n").as_bytes());
+                node.settle();
+                node.advance(10);
+                let case = format!("{homes:?} {client_at} {admin_at} {waits}");
+                assert_eq!([node.text(admin), node.text(client)], [":1|", "*-1|"], "{case}");
+                node.check(admin, &format!("RPUSH {second} x"), ":1|");
+                assert!(node.text(client).ends_with("|x|"), "{case}");
+            }
+        }
+    }
+}
+
+#[test]
+fn unblock_in_a_standalone_transaction_precedes_its_push_and_is_counted_once() {
+    for (workers, home, client_at) in [(1, 0, 0), (2, 0, 1), (2, 1, 0), (2, 1, 1), (3, 1, 2)] {
+        let mut node = Node::new(workers);
+        let (key, other) = (node.key_at(home, "k"), node.key_at(0, "other"));
+        let (client, admin) = (node.client_at(client_at), node.client_at(0));
+        node.check(client, &format!("BLPOP {key} 0\r\nBLPOP {other} 0"), "");
+        let lines = format!("MULTI\r\nCLIENT UNBLOCK {client}\r\nRPUSH {key} x\r\nEXEC");
+        let begun = node.run(admin, &lines);
+        node.advance(1);
+        assert_eq!(begun + &node.text(admin), "+OK|+QUEUED|+QUEUED|*2|:1|:1|");
+        node.advance(300);
+        assert_eq!(node.text(client), "*-1|", "{workers} {home} {client_at}");
+        node.check(admin, &format!("LLEN {key}"), ":1|");
+    }
+}
+
+#[test]
+fn a_transaction_may_unblock_thousands_of_clients() {
+    let mut node = Node::new(1);
+    let admin = node.client();
+    let mut reply =
+        node.run(admin, &format!("MULTI\r\n{}EXEC", "CLIENT UNBLOCK 99\r\n".repeat(5_000)));
+    for _ in 0..5_000 {
+        node.advance(0);
+        reply += &node.text(admin);
+    }
+    assert!(reply.ends_with(&format!("*5000|{}", ":0|".repeat(5_000))));
+}
+
+#[test]
+fn unblock_ends_a_wait_for_replicas() {
+    for (how, reply) in [("TIMEOUT", ":2|"), ("ERROR", "-UNBLOCKED client unblocked")] {
+        let mut scene = Scene::new(2, [0, 1]);
+        let client = scene.send("SET {b} x\r\nWAIT 5 0", 0);
+        scene.cluster.advance(500);
+        assert_eq!(scene.node().text(client), "+OK|");
+        assert_eq!(scene.ask(&format!("CLIENT UNBLOCK {client} {how}")), ":1|");
+        assert!(scene.node().text(client).starts_with(reply));
+        assert_eq!(scene.ask(&format!("CLIENT UNBLOCK {client} {how}")), ":0|");
+    }
 }
 
 #[test]
