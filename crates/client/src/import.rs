@@ -53,7 +53,8 @@ fn may_be_dump(path: &Path, input: &Path) -> bool {
         let mut start = Vec::new();
         // A character that is cut off at the end has no `error_len`.
         file.take(4_096).read_to_end(&mut start).is_ok()
-            && str::from_utf8(&start).is_err_and(|it| it.error_len().is_some())
+            && (start.contains(&0)
+                || str::from_utf8(&start).is_err_and(|it| it.error_len().is_some()))
     };
     // Reading a pipe would block.
     path.is_file()

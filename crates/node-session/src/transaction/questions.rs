@@ -20,15 +20,13 @@ pub struct Questions {
 }
 
 impl Questions {
-    /// Whether a question only reads, or resets what a postponed one reads.
-    pub fn may_postpone(&self, question: &Question) -> bool {
+    /// Postpones a question that only reads, or that resets what a postponed one reads.
+    pub fn postpone(&mut self, question: &Question, proto: Proto) -> bool {
         use Question::{ForgetDenials, ForgetSlow, ForgetSpikes, ResetStats};
         let resets = matches!(question, ForgetDenials | ForgetSlow | ForgetSpikes(_) | ResetStats);
-        !question.changes() || resets && !self.postponed.is_empty()
-    }
-
-    pub fn postpone(&mut self, question: &Question, proto: Proto) {
-        self.postponed.push((question.clone(), proto, None));
+        let waits = !question.changes() || resets && !self.postponed.is_empty();
+        self.postponed.extend(waits.then(|| (question.clone(), proto, None)));
+        waits
     }
 
     /// Records the length of the reply after a command.
@@ -50,7 +48,7 @@ impl Questions {
     }
 
     #[inline]
-    pub fn are_due(&self) -> bool {
+    pub(crate) fn are_due(&self) -> bool {
         !self.due.is_empty()
     }
 }
