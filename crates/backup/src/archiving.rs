@@ -46,7 +46,8 @@ const RESTART_WAIT: Duration = Duration::from_secs(30);
 /// `create` fails if no node is reachable for this long.
 const AWAY_MAX: Duration = Duration::from_secs(120);
 
-/// Persistent errors are reported at this interval. `create` fails after `TROUBLE_MAX`.
+/// Persistent errors are reported at this interval. `create` fails after `TROUBLE_MAX`,
+/// and the export of a stopping node after one interval.
 const TROUBLE: Duration = Duration::from_secs(20);
 const TROUBLE_MAX: Duration = Duration::from_secs(300);
 
@@ -547,7 +548,9 @@ impl Archiving<'_> {
         let now = Instant::now();
         self.last_error = Some(error.to_owned());
         let (since, reported) = *self.trouble.get_or_insert((now, now));
-        if now.duration_since(since) > TROUBLE_MAX && !self.plan.follows {
+        let is_stopping = matches!(self.plan.caller, Caller::Node(host) if host.is_stopping());
+        let limit = if is_stopping { TROUBLE } else { TROUBLE_MAX };
+        if now.duration_since(since) > limit && !self.plan.follows {
             self.fatal = Some(error.to_owned().into());
             return Err(error.to_owned());
         }

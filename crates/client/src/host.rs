@@ -9,4 +9,7 @@ pub trait Host: Sync {
 
     /// Fails if the node's disk has too little free space.
     fn check_free_space(&self) -> Result<(), String>;
+
+    /// Whether the node's stop waits for this backup.
+    fn is_stopping(&self) -> bool;
 }

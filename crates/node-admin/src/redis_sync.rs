@@ -152,16 +152,19 @@ pub fn on_saving(cx: &mut Context, facts: SaveFacts) {
 }
 
 /// Starts or ends a cut. Worker 0 takes it.
-pub fn on_cut(worker: &mut WorkerState, on: bool) {
-    worker.cx.redis_sync.cuts = on;
-    if !on {
-        maintainer(worker).flush_more();
-    } else if worker.cx.id == 0 && worker.cx.topology.in_cluster() {
+pub fn on_cut(worker: &mut WorkerState, number: Option<u64>) {
+    worker.cx.redis_sync.cuts = number.is_some();
+    let Some(number) = number else { return maintainer(worker).flush_more() };
+    if worker.cx.id == 0 && worker.cx.topology.in_cluster() {
         worker.cx.turn.effects.push(Effect::CutByBackup);
     } else if worker.cx.id == 0 {
         let shards: Vec<ShardId> = worker.replicas.shards.db.map().user_shards().collect();
-        let job =
-            worker.executor.jobs.new_job(Origin::Runtime(0), Proto::Resp2, Work::Cut, &shards);
+        let job = worker.executor.jobs.new_job(
+            Origin::Runtime(0),
+            Proto::Resp2,
+            Work::Cut(number),
+            &shards,
+        );
         start(worker, job);
     }
 }

@@ -194,8 +194,8 @@ pub enum Work {
     Exec,
     /// Watches keys for the client.
     Watch(Args),
-    /// Begins the flushes that an RDB file shows.
-    Cut,
+    /// Begins the flushes that an RDB file shows, for the cut with this number.
+    Cut(u64),
     /// Answers an archiver.
     Archive(Args),
     /// Opens the worker's loan (`loan.rs`).

@@ -366,12 +366,12 @@ pub fn on_flushed(worker: &mut Stack<impl ReplicaHost>, shard: ShardId, mark: Ch
         worker.replicas.maintenance.flushed_late.push((shard, mark));
         return;
     };
-    let is_cut = std::mem::take(&mut local.is_cut);
+    let cut = local.cut.take();
     worker.replicas.shards.db.shard(shard).flushed(mark);
     worker.replicas.maintenance.hurry |= worker.replicas.shards.db.shard(shard).has_garbage();
     worker.replicas.maintenance.flushes -= 1;
-    if is_cut {
-        hand_out_table(worker, shard);
+    if let Some(cut) = cut {
+        hand_out_table(worker, shard, cut);
     }
 
     repair_after_flush(worker, shard);
@@ -571,7 +571,7 @@ impl Maintainer<'_> {
 
     /// Takes over a flush that another worker's job began, when the shard is returned.
     pub fn take_over_flush(&mut self, shard: ShardId) {
-        let is_cut = self.shards.get(shard).is_some_and(|local| local.is_cut);
+        let is_cut = self.shards.get(shard).is_some_and(|local| local.cut.is_some());
         if is_cut
             && self.shards.db.shard(shard).is_building_flush()
             && !self.maintenance.cutting.contains(&shard)
@@ -614,10 +614,10 @@ impl Maintainer<'_> {
             self.maintenance.cutting.retain(|other| *other != shard);
             self.maintenance.flushes -= 1;
             self.shards.db.shard(shard).abort_flush();
-            if std::mem::take(&mut self.shards[shard].is_cut) {
+            if let Some(number) = self.shards[shard].cut.take() {
                 // The RDB writer is waiting for this table.
                 let why = format!("the flush of shard {shard} was abandoned");
-                self.turn.effects.push(Effect::NoCut(why));
+                self.turn.effects.push(Effect::NoCut(number, why));
             }
         }
     }
@@ -771,9 +771,9 @@ impl FlushView<'_> {
 }
 
 /// Gives the runtime a snapshot of a table that is exactly at the cut.
-pub fn hand_out_table(worker: &mut Stack<impl HasReplicas>, shard: ShardId) {
+pub fn hand_out_table(worker: &mut Stack<impl HasReplicas>, shard: ShardId, cut: u64) {
     let inside = worker.replicas.shards.db.map().database_of(shard);
     let database = worker.cx.databases.database_inside(inside).number;
     let table = worker.replicas.shards.db.shard(shard).table_snapshot();
-    worker.cx.turn.effects.push(Effect::Cut(CutTable { shard, database, inside, table }));
+    worker.cx.turn.effects.push(Effect::Cut(CutTable { cut, shard, database, inside, table }));
 }

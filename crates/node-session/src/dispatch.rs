@@ -618,10 +618,12 @@ pub(crate) fn is_paused_for(
         return false;
     }
     let writes = |command: Command, args: &[&[u8]]| {
-        command.may_replicate() && !is_script_without_writes(worker, command, args)
+        (command.may_replicate() || command.with_args(args).may_replicate())
+            && !is_script_without_writes(worker, command, args)
     };
     let mut queued = conn.multi.iter().flat_map(|m| &m.queued);
-    pause.is_some_and(|pause| pause.all)
+    // The runtime reads on, so that a pause holds neither a save nor the stop that waits for it.
+    pause.is_some_and(|pause| pause.all && (pause.is_own() || !conn.is_trusted))
         || writes(command, args)
         || command.is(flag::EXECUTES_QUEUED) && queued.any(|(c, args)| writes(*c, &args.slices()))
 }

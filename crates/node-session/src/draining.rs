@@ -9,6 +9,7 @@ use crate::conn::{Conn, Parked};
 use crate::host::HasSessions;
 use quorate_base::Millis;
 use quorate_cluster::definitions::Version;
+use quorate_data::command::flag;
 use quorate_node_context::stack::Stack;
 use quorate_node_control::rollout::handler::confirm_through;
 use quorate_protocol::ids::{ConnId, JobId, ReplyId};
@@ -17,6 +18,10 @@ use quorate_protocol::ids::{ConnId, JobId, ReplyId};
 /// At the bound: it replies, and those commands may still execute.
 const DRAIN_MS: Millis = 900;
 
+/// How long the save of `SHUTDOWN SAVE` waits for earlier commands.
+/// At the bound: the save fails.
+const SAVE_DRAIN_MS: Millis = 60_000;
+
 const CHECK_MS: Millis = 5;
 
 /// A worker's clients that had commands under way at such a change.
@@ -24,6 +29,8 @@ const CHECK_MS: Millis = 5;
 pub(crate) struct Drains {
     clients: Vec<Draining>,
     check_at: Millis,
+    /// A command has outlasted the wait of the last save.
+    has_failed_save: bool,
 }
 
 #[derive(Debug)]
@@ -34,12 +41,16 @@ struct Draining {
     job: Option<JobId>,
     last_reply: Option<ReplyId>,
     until: Millis,
+    is_for_save: bool,
 }
 
 impl Draining {
     fn is_running(&self, conn: &Conn) -> bool {
         // A blocked command that is still allowed may wait indefinitely.
         let stays_blocked = conn.is_blocking() && !conn.is_killed && !is_swapped(conn);
+        // Commands such as `SAVE` and `SHUTDOWN SAVE` itself may wait for the save.
+        let stays_blocked =
+            stays_blocked || self.is_for_save && conn.last.is_some_and(|it| it.is(flag::ADMIN));
         match conn.output.first_owed() {
             Some(first) => {
                 Some(first) <= self.last_reply && !(stays_blocked && conn.is_parked_on(first))
@@ -53,12 +64,17 @@ impl Draining {
 
 impl Drains {
     pub(crate) fn add(&mut self, conn: &Conn, version: Version, now: Millis) {
+        self.add_until(conn, version, now + DRAIN_MS, false);
+    }
+
+    fn add_until(&mut self, conn: &Conn, version: Version, until: Millis, is_for_save: bool) {
         let draining = Draining {
             client: conn.id,
             version,
             job: if let Some(Parked::Job(job)) = conn.parked { Some(job) } else { None },
             last_reply: conn.output.awaits(),
-            until: now + DRAIN_MS,
+            until,
+            is_for_save,
         };
         self.clients.extend(Some(draining).filter(|it| it.is_running(conn)));
     }
@@ -70,7 +86,9 @@ impl Drains {
     fn drop_ended(&mut self, clients: &Clients, now: Millis) {
         self.check_at = now + CHECK_MS;
         self.clients.retain(|it| {
-            now < it.until && clients.conn(it.client).is_some_and(|conn| it.is_running(conn))
+            let is_running = clients.conn(it.client).is_some_and(|conn| it.is_running(conn));
+            self.has_failed_save |= is_running && it.is_for_save && now >= it.until;
+            is_running && now < it.until
         });
     }
 }
@@ -80,13 +98,16 @@ pub fn hold_writes(worker: &mut Stack<impl HasSessions>) -> bool {
     let (sessions, now) = (&mut worker.sessions, worker.cx.turn.now.mono);
     if !std::mem::replace(&mut sessions.clients.holds_writes, true) {
         let conns = sessions.clients.connected.values().map(|client| &client.conn);
-        // The client of `SHUTDOWN SAVE` waits for the save, and the saver for this answer.
-        for conn in conns.filter(|it| !it.stops_node && !it.is_trusted) {
-            sessions.drains.add(conn, worker.cx.functions.known.version, now);
-        }
+        let version = worker.cx.functions.known.version;
+        conns.for_each(|conn| sessions.drains.add_until(conn, version, now + SAVE_DRAIN_MS, true));
     }
     drain(worker);
     !worker.sessions.drains.clients.is_empty()
+}
+
+/// Whether [`hold_writes`] has given up on a command that is still under way.
+pub fn has_outlasted_hold(worker: &Stack<impl HasSessions>) -> bool {
+    worker.sessions.drains.has_failed_save
 }
 
 /// Confirms to other nodes the definitions that all commands under way obey, and returns their version.

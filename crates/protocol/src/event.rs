@@ -48,8 +48,9 @@ pub enum Event<'a> {
     /// an [`Effect::Cut`] for each shard with user keys, [`Effect::NoCut`] or
     /// [`Effect::CutByBackup`].
     Cut {
-        /// True to request, false to cancel.
-        on: bool,
+        /// The number of the requested cut, or `None` to cancel. The answers to a cancelled cut may
+        /// still arrive, so they carry its number.
+        number: Option<u64>,
     },
     /// A client sent bytes.
     Received {
@@ -380,8 +381,8 @@ pub enum Effect {
     Unfollow,
     /// The table of a shard, see [`Event::Cut`].
     Cut(CutTable),
-    /// The cut failed for this reason.
-    NoCut(String),
+    /// The cut with this number failed for this reason.
+    NoCut(u64, String),
     /// This node is in a cluster, where only a backup provides a consistent cut.
     CutByBackup,
     /// Take over a client's connection, and send it all data as an RDB file.

@@ -125,6 +125,8 @@ pub struct SaveFacts {
 
 /// A shard's table as of a consistent cut.
 pub struct CutTable {
+    /// The number of the cut.
+    pub cut: u64,
     /// The shard.
     pub shard: ShardId,
     /// The database of its keys, as clients number it.

@@ -389,7 +389,7 @@ impl Shared {
             Effect::SaveAndStop { conn, reply_id } => self.save_and_stop(conn, reply_id),
             Effect::Cut(table) => self.ask_redis_sync(redis_sync::Request::Table(table)),
             Effect::Unfollow => self.ask_redis_sync(redis_sync::Request::Unfollow),
-            Effect::NoCut(why) => self.ask_redis_sync(redis_sync::Request::NoCut(why)),
+            Effect::NoCut(cut, why) => self.ask_redis_sync(redis_sync::Request::NoCut(cut, why)),
             Effect::CutByBackup => self.ask_redis_sync(redis_sync::Request::CutByBackup),
             Effect::Replicate { conn, names } => self.lend(conn, names),
             Effect::Observe { job } => {
@@ -542,7 +542,7 @@ impl Shared {
             }
             Input::Following(source) => self.step(Event::Following(source)),
             Input::Saving(facts) => self.step(Event::Saving(facts)),
-            Input::Cut(on) => self.step(Event::Cut { on }),
+            Input::Cut(number) => self.step(Event::Cut { number }),
             Input::Message { from, message } => self.step(Event::Message { from, message }),
             Input::Persisted(ticket) => {
                 self.frames_in_flight.set(self.frames_in_flight.get() - 1);

@@ -32,8 +32,8 @@ pub(crate) enum Input {
     Following(Option<Box<SourceFacts>>),
     /// The state of the RDB save.
     Saving(SaveFacts),
-    /// Starts or ends a consistent cut of all tables.
-    Cut(bool),
+    /// Starts the consistent cut of all tables that has this number, or ends it.
+    Cut(Option<u64>),
     Message {
         from: WorkerId,
         message: Box<Message>,

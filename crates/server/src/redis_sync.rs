@@ -34,6 +34,7 @@ use quorate_resp::Value;
 pub(crate) use send::Receiver;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{self, RecvTimeoutError, Sender};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use target::Target;
@@ -57,8 +58,8 @@ pub(crate) enum Request {
     LastSave(Client, LastSave),
     /// One table of the requested cut.
     Table(CutTable),
-    /// The cut failed for this reason.
-    NoCut(String),
+    /// The cut with this number failed for this reason.
+    NoCut(u64, String),
     /// This node lacks some shards, so the file must come from a backup.
     CutByBackup,
     /// The cluster has stopped following, or follows through another node.
@@ -113,6 +114,8 @@ pub(crate) struct RedisSyncThread {
 pub(crate) struct State {
     save: SaveFacts,
     writing: Option<Writing>,
+    /// The number of the last cut.
+    cut: u64,
     /// A queued save and the clients that wait for it.
     next: Option<Vec<Waiter>>,
     waiting: Vec<Receiver>,
@@ -120,6 +123,8 @@ pub(crate) struct State {
     sending: usize,
     follower: Option<Follower>,
     must_wipe: bool,
+    /// Set by `SHUTDOWN SAVE`, also for a save that is already running.
+    is_stopping: Arc<AtomicBool>,
 }
 
 impl RedisSyncThread {
@@ -160,10 +165,15 @@ impl RedisSyncThread {
                 self.save(client, waits);
             }
             Request::LastSave(client, last) => {
+                self.state.is_stopping.store(true, Ordering::Relaxed);
                 self.state.next.get_or_insert_default().push((client, Some(last)));
             }
+            // A failed cut's flushes go on.
+            Request::Table(CutTable { cut, .. }) | Request::NoCut(cut, _)
+                if cut != self.state.cut => {}
+            Request::NoCut(..) | Request::CutByBackup if !self.is_cutting() => {}
             Request::Table(table) => self.on_table(table),
-            Request::NoCut(why) => {
+            Request::NoCut(_, why) => {
                 self.end_cut();
                 self.on_written(Err(why));
             }
@@ -250,9 +260,10 @@ impl RedisSyncThread {
         let is_last = matches!(&purpose, Purpose::Keep(all) if all.iter().any(|it| it.1.is_some()));
         let (begun, tables) = (Instant::now(), Some(Vec::new()));
         self.state.writing = Some(Writing { purpose, begun, tables });
+        self.state.cut += 1;
         let ready = save::check_free_space(&self.observed);
         match ready.and_then(|()| if is_last { self.begin_last_save() } else { Ok(()) }) {
-            Ok(()) => self.inboxes.send_all(|| Input::Cut(true)),
+            Ok(()) => self.inboxes.send_all(|| Input::Cut(Some(self.state.cut))),
             Err(why) => self.on_written(Err(why)),
         }
     }
@@ -265,9 +276,13 @@ impl RedisSyncThread {
         Trusted::connect(&self.inboxes)?.ask(&["REPLCONF", "HOLD-WRITES"]).map(drop)
     }
 
+    fn is_cutting(&self) -> bool {
+        matches!(self.state.writing, Some(Writing { tables: Some(_), .. }))
+    }
+
     /// A cut needs flushes, which wait for free space however long that takes.
     fn fail_cut_on_full_disk(&mut self) {
-        if matches!(self.state.writing, Some(Writing { tables: Some(_), .. }))
+        if self.is_cutting()
             && let Err(why) = save::check_free_space(&self.observed)
         {
             self.end_cut();
@@ -296,6 +311,7 @@ impl RedisSyncThread {
             inboxes: self.inboxes.clone(),
             observed: Arc::clone(&self.observed),
             export_cluster: self.export_cluster,
+            is_stopping: Arc::clone(&self.state.is_stopping),
         };
         let sender = self.sender.clone();
         let spawned = spawn("save".into(), move || {
@@ -308,7 +324,7 @@ impl RedisSyncThread {
     }
 
     fn end_cut(&self) {
-        self.inboxes.send_all(|| Input::Cut(false));
+        self.inboxes.send_all(|| Input::Cut(None));
     }
 
     fn on_written(&mut self, written: Result<save::Written, String>) {

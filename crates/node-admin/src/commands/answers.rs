@@ -25,6 +25,7 @@ use quorate_node_session::clients::description::client_line;
 use quorate_node_session::clients::monitors::set_monitor;
 use quorate_node_session::conn::{Conn, NEVER, Parked};
 use quorate_node_session::definitions::follow_functions;
+use quorate_node_session::draining::has_outlasted_hold;
 use quorate_node_session::handlers::{authenticator, notifier};
 use quorate_protocol::calls::CallCounts;
 use quorate_protocol::ids::NO_CONN;
@@ -103,8 +104,8 @@ pub(crate) fn answer(
             Answer::Count(1)
         }
         Question::CallsOf(node) => crate::forwarded_calls::take(&mut worker.cx, *node),
-        // `ask::is_too_early` has done it.
-        Question::HoldWrites => Answer::Count(1),
+        // `ask::is_too_early` has begun the hold, and waited.
+        Question::HoldWrites => Answer::Count(has_outlasted_hold(worker).into()),
         Question::Unpause => {
             worker.sessions.clients.end_pause();
             Answer::Count(1)
@@ -237,6 +238,9 @@ pub(crate) fn conclude(
         Question::FlushScripts => {
             shared_settings::share(worker, &[(SCRIPT_FLUSH.into(), String::new())]);
             inquiries::reply(worker, conn, &[FLUSH], Total::Ok);
+        }
+        Question::HoldWrites if sum(&answers) > 0 => {
+            conn.error("ERR commands that began earlier have not ended within a minute");
         }
         Question::ConfigSet(values) => conclude_config_set(worker, conn, values),
         Question::Track { options, .. } => {

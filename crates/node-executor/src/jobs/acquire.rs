@@ -159,8 +159,8 @@ pub(crate) fn run<H: ExecutorHost>(worker: &mut Stack<H>, mut job: Job) {
     if let Origin::PendingRequest(request) = job.origin {
         return run_request(worker, job, request);
     }
-    if matches!(job.work, Work::Cut) {
-        return cut_tables(worker, job);
+    if let Work::Cut(number) = job.work {
+        return cut_tables(worker, job, number);
     }
     if let Work::Archive(question) = &job.work {
         run_archive(worker, job.origin, job.shards[0], question);

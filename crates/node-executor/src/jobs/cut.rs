@@ -12,10 +12,10 @@ use quorate_node_replica::standalone::propose_changes;
 use quorate_protocol::event::Effect;
 
 /// Begins a flush of every shard in one turn, if none is under way. `job` holds them all.
-pub(crate) fn cut_tables(worker: &mut Stack<impl ExecutorHost>, job: Job) {
+pub(crate) fn cut_tables(worker: &mut Stack<impl ExecutorHost>, job: Job, number: u64) {
     if let Some(refusal) = refuse_unserved(worker, &job.shards) {
         let why = String::from_utf8_lossy(&refusal).trim().trim_start_matches("-ERR ").to_owned();
-        worker.cx.turn.effects.push(Effect::NoCut(why));
+        worker.cx.turn.effects.push(Effect::NoCut(number, why));
         return release_shards_of(worker, &job.shards, job.id);
     }
     // The cut includes everything executed so far, and nothing later.
@@ -34,10 +34,10 @@ pub(crate) fn cut_tables(worker: &mut Stack<impl ExecutorHost>, job: Job) {
         let (index, term) = local.applied();
         let keyspace = worker.replicas.shards.db.shard(shard);
         if keyspace.durable().applied == index {
-            hand_out_table(worker, shard);
+            hand_out_table(worker, shard, number);
             continue;
         }
-        local.is_cut = true;
+        local.cut = Some(number);
         keyspace.begin_flush(index, term);
         if worker.replicas.shards.is_home(shard) {
             maintainer(worker).resume_flush(shard);

@@ -31,8 +31,8 @@ pub struct Shard {
     /// A prepared flush that waits until its index is committed.
     pub flush: Option<Flush>,
 
-    /// Export the table for an RDB file after the flush.
-    pub is_cut: bool,
+    /// Export the table for an RDB file after the flush, for the cut with this number.
+    pub cut: Option<u64>,
     /// In a cluster: this node's replica of it.
     pub replica: Option<Box<Replica>>,
     pub damage: Damage,
@@ -64,7 +64,7 @@ impl Shard {
             blocked: HashMap::new(),
             flush: None,
 
-            is_cut: false,
+            cut: None,
             replica: None,
             damage: Damage::default(),
             comparisons: Comparisons::default(),

@@ -189,6 +189,18 @@ fn names_are_checked() {
 }
 
 #[test]
+fn a_pause_of_writes_holds_changes_of_functions() {
+    let mut node = Node::new(2);
+    let (admin, client) = (node.client(), node.client());
+    node.check(admin, "CLIENT PAUSE 1000 WRITE", "+OK|");
+    node.check(client, "FUNCTION LIST", "*0|");
+    node.check(client, "FUNCTION FLUSH", "");
+    node.check(admin, "CLIENT UNPAUSE", "+OK|");
+    node.advance(10);
+    assert_eq!(node.text(client), "+OK|");
+}
+
+#[test]
 fn a_blocked_client_is_unblocked_wherever_it_waits() {
     for workers in [1, 2, 4] {
         let mut node = Node::new(workers);

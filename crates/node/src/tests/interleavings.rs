@@ -565,7 +565,7 @@ fn an_rdb_file_of_a_cluster_does_not_wait_for_a_table_of_this_node() {
     // Unreplicated entries are not written to the table.
     node.feed(clients[leader], format!("SET {key} 1\r\n").as_bytes());
     node.logged.clear();
-    node.turn(0, vec![Event::Cut { on: true }]);
+    node.turn(0, vec![Event::Cut { number: Some(1) }]);
     assert_eq!(node.logged, [(0, "cut by backup".to_owned())]);
     node.turn(
         0,

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 
 fn cut(node: &mut Node, on: bool) {
     for worker in 0..node.workers.len() as u16 {
-        node.turn(worker, vec![Event::Cut { on }]);
+        node.turn(worker, vec![Event::Cut { number: on.then_some(1) }]);
     }
 }
 
@@ -91,6 +91,29 @@ fn the_runtime_keeps_its_rights_when_users_change() {
     node.turn(0, vec![Event::Trusted { conn: outside }]);
     node.check(client, "ACL SETUSER default resetpass >secret", "+OK|");
     node.check(outside, "SET a 1", "+OK|");
+}
+
+#[test]
+fn the_last_save_waits_for_slow_writes_or_fails() {
+    for (delay_ms, reply) in [(5_000, "+OK|"), (61_000, "-ERR commands that began earlier")] {
+        let mut node = Node::new(2);
+        let [writer, admin, saver] = [0; 3].map(|at| node.client_at(at));
+        node.turn(0, vec![Event::Trusted { conn: saver }]);
+        node.manual_sync = true;
+        let key = node.key_at(1, "k");
+        node.check(writer, &format!("INCR {key}"), "");
+        node.check(admin, "SHUTDOWN SAVE", "");
+        node.check(saver, "REPLCONF HOLD-WRITES", "");
+        node.check(writer, &format!("INCR {key}"), "");
+        node.advance(delay_ms);
+        let early = node.text(saver);
+        assert_eq!(early.is_empty(), reply == "+OK|", "{early}");
+        node.manual_sync = false;
+        node.settle();
+        node.advance(100);
+        assert!((early + &node.text(saver)).starts_with(reply));
+        assert_eq!(node.text(writer), ":1|");
+    }
 }
 
 #[test]

@@ -251,6 +251,30 @@ fn a_backup_without_an_eventual_replica_is_stored_and_fails() {
 
 #[test]
 #[ignore = "long"]
+fn shutdown_save_ends_although_the_majority_is_lost_during_its_export() {
+    let place = Place::new();
+    let mut first = place.start("a", ONE_WORKER);
+    let mut others = ["b", "c"].map(|name| place.join(name, &token(&first, ""), ONE_WORKER));
+    wait_until_healthy(&first);
+    let (mut client, value) = (first.client(), "x".repeat(1 << 20));
+    for n in 0..50 {
+        assert_eq!(client.call(&["SET", &n.to_string(), &value]).text(), "OK");
+    }
+    client.queue(&["SHUTDOWN", "SAVE"]);
+    client.flush().expect("it listens");
+    let directory = place.data("a");
+    let has_file = |name| directory.join(name).exists();
+    eventually("the export has begun", || {
+        (has_file("rdb.tmp") || has_file("dump.rdb")).then_some(())
+    });
+    others.iter_mut().for_each(|node| drop(node.kill()));
+    let has_failed = client.read().is_ok_and(|it| it.text().contains("stops without a new dump"));
+    first.wait();
+    assert_ne!(has_failed, has_file("dump.rdb"));
+}
+
+#[test]
+#[ignore = "long"]
 fn an_archiver_continues_from_the_journal() {
     let place = Place::new();
     let node = place.start("a", &["--workers", "1", "--memory", "16mb"]);

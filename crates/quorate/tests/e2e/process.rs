@@ -314,13 +314,15 @@ fn shutdown_save_writes_the_dump_or_says_why_not() {
 #[test]
 fn nothing_that_happens_during_shutdown_save_spoils_its_dump() {
     for other in
-        ["SIGTERM", "SHUTDOWN", "CLIENT PAUSE 10", "CLIENT UNPAUSE", "CLIENT KILL TYPE normal"]
+        ["SIGTERM", "SHUTDOWN", "CLIENT PAUSE 3600000", "CLIENT UNPAUSE", "CLIENT KILL TYPE normal"]
     {
         let data = directory();
         let mut node = Node::start(data.path(), &["--workers", "2"]);
         let [mut admin, mut second, mut writer] = [(); 3].map(|()| node.client());
-        let fill = "for i = 1, 20000 do redis.call('SET', '{a}' .. i, i) end";
-        assert!(admin.call(&["EVAL", fill, "1", "{a}"]).is_null());
+        let fill = "for i = 1, 500 do redis.call('SET', KEYS[1] .. i, i) end";
+        for n in 0..40 {
+            assert!(admin.call(&["EVAL", fill, "1", &format!("{{{n}}}")]).is_null());
+        }
         assert_eq!(writer.line("SET key <0>").text(), "OK");
         let writes = std::thread::spawn(move || {
             (0..).take_while(|n| writer.try_call(&["SET", "key", &format!("<{n}>")]).is_ok()).last()
@@ -483,6 +485,34 @@ fn deleting_keys_frees_a_full_disk() {
     assert_eq!(client.line("DBSIZE").number(), Some(1));
     assert_eq!(client.line("GET more").bytes(), b"1");
     assert!(node.terminate().status.success());
+}
+
+#[test]
+#[ignore = "needs root"]
+fn the_tables_of_a_failed_save_stay_out_of_the_next() {
+    let disk = SmallDisk::mount(400);
+    let data = disk.path().join("data");
+    let node = Node::start(&data, &["--workers", "2"]);
+    let (mut client, mut random) = (node.client(), quorate_base::Prng::new(1));
+    for round in 1..=3 {
+        for (database, bytes) in [(0, 5), (1, 500_000), (2, 5)] {
+            assert_eq!(client.line(&format!("SELECT {database}")).text(), "OK");
+            for n in 0..8 {
+                let value =
+                    String::from_iter((0..bytes).map(|_| (b'0' + random.below(64) as u8) as char));
+                assert_eq!(client.call(&["SET", &format!("{round}:{n}"), &value]).text(), "OK");
+            }
+        }
+        let ballast = disk.fill(3 << 20);
+        assert!(client.line("SAVE").is_error());
+        std::fs::remove_file(ballast).expect("our file");
+        eventually("a save succeeds", || (!client.line("SAVE").is_error()).then_some(()));
+        let mut check = quorate();
+        check.args(["import", "--check", "--json"]).arg(data.join("dump.rdb"));
+        let report = check.output().expect("the binary runs").stdout;
+        let report: serde_json::Value = serde_json::from_slice(&report).expect("JSON");
+        assert_eq!(report["keys"], 24 * round, "{report}");
+    }
 }
 
 #[test]

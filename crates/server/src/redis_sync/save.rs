@@ -16,6 +16,7 @@ use std::io::Write as _;
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 /// The scratch directory for a cluster's export.
@@ -55,6 +56,7 @@ pub(super) struct Saver {
     pub(super) inboxes: Inboxes,
     pub(super) observed: Arc<Observed>,
     pub(super) export_cluster: ExportCluster,
+    pub(super) is_stopping: Arc<AtomicBool>,
 }
 
 impl Host for Saver {
@@ -64,6 +66,10 @@ impl Host for Saver {
 
     fn check_free_space(&self) -> Result<(), String> {
         check_free_space(&self.observed)
+    }
+
+    fn is_stopping(&self) -> bool {
+        self.is_stopping.load(Ordering::Relaxed)
     }
 }
 
@@ -194,7 +200,7 @@ mod tests {
         }
         let table = MemoryTable::default();
         table.apply(&h.db.shard(0).flush_now(h.index - 1, 1));
-        vec![CutTable { shard: 0, database: 0, inside: 0, table: Box::new(table) }]
+        vec![CutTable { cut: 1, shard: 0, database: 0, inside: 0, table: Box::new(table) }]
     }
 
     /// A host with a fixed result for the disk space check.
@@ -207,6 +213,10 @@ mod tests {
 
         fn check_free_space(&self) -> Result<(), String> {
             self.0.clone()
+        }
+
+        fn is_stopping(&self) -> bool {
+            false
         }
     }
 

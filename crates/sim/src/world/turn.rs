@@ -229,7 +229,7 @@ impl World {
             | Effect::UsesDatabases
             | Effect::StaticLevel(_)
             | Effect::Cut(_)
-            | Effect::NoCut(_)
+            | Effect::NoCut(..)
             | Effect::CutByBackup
             | Effect::Unfollow => {}
             Effect::Log { .. } => {}
