@@ -30,6 +30,7 @@ use quorate_cluster::config::Config;
 use quorate_cluster::ports::Port;
 use quorate_protocol::ids::{ConnId, JobId, WorkerId};
 use quorate_protocol::message::Answer;
+use quorate_protocol::message::UnblockId;
 use quorate_protocol::request::Args;
 use rustc_hash::FxBuildHasher;
 use std::collections::HashMap;
@@ -54,6 +55,7 @@ pub struct Clients {
     pub monitors: Vec<(WorkerId, ConnId)>,
 
     pub interruptions: Interruptions,
+    unblocked: unblocking::Successes,
     pub(crate) long_input: LongInput,
     pub unread: Unread,
     pub memory: ClientMemory,
@@ -77,6 +79,7 @@ impl Clients {
             monitors: Vec::new(),
 
             interruptions: Interruptions::default(),
+            unblocked: unblocking::Successes::default(),
             long_input: LongInput::default(),
             unread: Unread::new(config),
             memory: ClientMemory::new(worker, config),
@@ -95,11 +98,17 @@ impl Clients {
 
     /// Whether an interrupted command has yet to end.
     pub fn is_pending(&self, command: Interrupted) -> bool {
-        self.connected.get(&command.client).is_some_and(|it| it.conn.is_ending(command.command))
+        match command {
+            Interrupted::Killed(client) => self.conn(client).is_some_and(|it| it.is_killed),
+            Interrupted::Unblocked(client, id) => {
+                self.conn(client).and_then(Conn::pending_unblock) == Some(id)
+            }
+        }
     }
 
-    fn was_unblocked(&self, command: Interrupted) -> bool {
-        self.conn(command.client).is_some_and(|conn| conn.unblocking.has_ended(command.command))
+    /// Whether a `CLIENT UNBLOCK` has ended its client's command, or is ending it. Only one call sees a success.
+    pub fn take_unblocked(&mut self, client: ConnId, id: UnblockId) -> bool {
+        self.unblocked.take(id) || self.is_pending(Interrupted::Unblocked(client, id))
     }
 
     #[inline]
@@ -110,12 +119,9 @@ impl Clients {
     /// Removes the answers whose interrupted commands have ended, or are late.
     pub fn take_due_answers(&mut self, now: Millis) -> Vec<(Asker, Answer)> {
         let mut interruptions = std::mem::take(&mut self.interruptions);
-        let due = interruptions.take_due(
-            now,
-            |command| self.is_pending(command),
-            |command| self.was_unblocked(command),
-        );
-        self.interruptions = interruptions;
+        let mut successes = std::mem::take(&mut self.unblocked);
+        let due = interruptions.take_due(now, |command| self.is_pending(command), &mut successes);
+        (self.interruptions, self.unblocked) = (interruptions, successes);
         due
     }
 

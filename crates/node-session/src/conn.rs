@@ -108,7 +108,7 @@ pub struct Conn {
     pub(crate) pipeline: Pipeline,
     /// The command that may be blocked.
     pub(crate) blocking: Option<Box<Blocking>>,
-    pub(crate) unblocking: Unblocking,
+    pub(crate) unblocking: Option<Unblocking>,
     /// Overrides `cluster-split-answers`.
     pub splits_answers: Option<bool>,
     /// The shards that the session token covers.
@@ -283,11 +283,6 @@ impl Conn {
         matches!(self.parked, Some(Parked::Reply(at) | Parked::Soon(at)) if at == reply_id)
     }
 
-    /// Whether the interrupted command with this number still blocks, or the client awaits its disconnection.
-    pub(crate) fn is_ending(&self, command: u64) -> bool {
-        self.is_killed || self.commands == command && self.is_blocking()
-    }
-
     /// Whether the client waits for a blocking command that has been dispatched.
     pub(crate) fn is_blocking(&self) -> bool {
         let (Some(blocking), Some(Command::Data(spec))) = (&self.blocking, self.last) else {
@@ -364,7 +359,7 @@ impl Conn {
             in_flight: InFlight::default(),
             pipeline: Pipeline::default(),
             blocking: None,
-            unblocking: Unblocking::default(),
+            unblocking: None,
             splits_answers: None,
             used_shards: Default::default(),
             forwarded: Vec::new(),

@@ -492,8 +492,16 @@ pub enum Question {
     ClientList(ClientFilter),
     /// CLIENT KILL; true means the old form, which names one address.
     ClientKill(ClientFilter, bool),
-    /// CLIENT UNBLOCK.
-    Unblock(Unblock),
+    /// Begins a CLIENT UNBLOCK.
+    Unblock {
+        client: ConnId,
+        id: UnblockId,
+        how: Cancel,
+        /// Its transaction goes on without waiting for it.
+        is_in_transaction: bool,
+    },
+    /// Whether that has ended the client's command.
+    Unblocked(ConnId, UnblockId),
     /// Ends a client's blocked command, so that its worker restarts it.
     Restart(ConnId),
     /// CLIENT PAUSE for this many milliseconds; true means all commands.
@@ -585,6 +593,7 @@ impl Question {
             self,
             Self::Info(_)
                 | Self::ClientList(_)
+                | Self::Unblocked(..)
                 | Self::Latency(_)
                 | Self::SlowLog(_)
                 | Self::SlowLogLen
@@ -598,14 +607,9 @@ impl Question {
     }
 }
 
-/// A `CLIENT UNBLOCK`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Unblock {
-    pub client: ConnId,
-    pub how: Cancel,
-    /// The asking worker, and its count of such commands. A repeated question only gets the outcome.
-    pub id: (WorkerId, u64),
-}
+/// Identifies a `CLIENT UNBLOCK` by its worker, and that worker's count of them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct UnblockId(pub WorkerId, pub u64);
 
 /// A worker's subscribers to keyspace events, by client address.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

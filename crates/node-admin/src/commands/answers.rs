@@ -1,8 +1,6 @@
 //! Each worker's answer to a node-wide question, and the merging of answers into one reply.
 
-use crate::commands::client::{
-    begin_pause, kill_clients, matches_filter, restart_client, unblock_client,
-};
+use crate::commands::client::{begin_pause, kill_clients, matches_filter, restart_client};
 use crate::commands::config::apply_settings;
 use crate::commands::info::info;
 use crate::commands::latency;
@@ -23,6 +21,7 @@ use quorate_node_executor::script::script_limits;
 use quorate_node_session::byzantine::search;
 use quorate_node_session::clients::description::client_line;
 use quorate_node_session::clients::monitors::set_monitor;
+use quorate_node_session::clients::unblocking;
 use quorate_node_session::conn::{Conn, NEVER, Parked};
 use quorate_node_session::definitions::follow_functions;
 use quorate_node_session::draining::has_outlasted_hold;
@@ -77,7 +76,18 @@ pub(crate) fn answer(
             Answer::Status(Box::new(status))
         }
         Question::ClientKill(filter, _) => Answer::Count(kill_clients(worker, filter, asker)),
-        Question::Unblock(unblock) => Answer::Count(unblock_client(worker, *unblock)),
+        &Question::Unblock { client, id, how, is_in_transaction } => {
+            if worker.sessions.clients.conn(client).is_some() {
+                unblocking::begin(worker, client, id, how);
+            } else if is_in_transaction {
+                // The transaction's later push must not reach the client before its worker has acted.
+                restart_client(worker, client);
+            }
+            Answer::Count(1)
+        }
+        Question::Unblocked(client, id) => {
+            Answer::Count(worker.sessions.clients.take_unblocked(*client, *id).into())
+        }
         Question::Restart(conn) => {
             restart_client(worker, *conn);
             Answer::Count(1)
@@ -226,7 +236,7 @@ pub(crate) fn conclude(
                 conn.parked = Some(Parked::Closing);
             }
         }
-        Question::Unblock(..) => conn.reply().int(sum(&answers) as i64),
+        Question::Unblocked(..) => conn.reply().int(sum(&answers) as i64),
         Question::Functions { reply, .. } => {
             let is_checked = search::is_swap_unchecked(conn);
             conclude_change(&mut worker.cx, conn, if is_checked { b"" } else { reply });
@@ -248,6 +258,7 @@ pub(crate) fn conclude(
             conclude_tracking(worker, conn, options, sum(&answers));
         }
         Question::LoadScript(_)
+        | Question::Unblock { .. }
         | Question::Restart(_)
         | Question::Pause(..)
         | Question::HoldWrites

@@ -41,16 +41,14 @@ impl EarlyQuestions {
 /// script cannot wait for the others, so it gets only this one's answer, unless the question is postponed
 /// or has [recent answers](crate::shared_figures).
 pub(crate) fn ask(worker: &mut WorkerState, conn: &mut Conn, question: &Question) {
-    let may_postpone = conn.id != NO_CONN && !worker.cx.functions.is_staging();
-    if conn.in_exec && may_postpone && !conn.output.is_muted() {
-        if let Question::Unblock(_) = question {
-            // It takes effect now, and its outcome is known later.
-            worker.cx.turn.broadcast_question(&worker.cx.topology, question);
-            answer(worker, question, Some(conn));
-            return conn.questions.postpone(question, conn.proto);
-        } else if worker.cx.config.workers > 1 && conn.questions.may_postpone(question) {
-            return conn.questions.postpone(question, conn.proto);
-        }
+    let must_wait = worker.cx.config.workers > 1 || matches!(question, Question::Unblocked(..));
+    let may_postpone = must_wait && conn.id != NO_CONN && !worker.cx.functions.is_staging();
+    if conn.in_exec
+        && may_postpone
+        && !conn.output.is_muted()
+        && conn.questions.postpone(question, conn.proto)
+    {
+        return;
     }
     if conn.in_exec
         && matches!(question, Question::Info(_))

@@ -1,5 +1,6 @@
 //! CLIENT.
 
+use crate::commands::answers::answer;
 use crate::commands::ask::ask;
 use crate::commands::tracking::{CACHING, GETREDIR, TRACKING, TRACKINGINFO};
 use crate::commands::{ServerSpec, command, container, run_sub, wrong_subcommand};
@@ -13,12 +14,12 @@ use quorate_node_router::forwarding::{blocked_requests, cancel_request};
 use quorate_node_router::transactions::waiting::end_transactions;
 use quorate_node_session::clients::description::client_line;
 use quorate_node_session::clients::interruptions::Interrupted;
-use quorate_node_session::clients::{Pause, departure, unblocking};
+use quorate_node_session::clients::{Pause, departure};
 use quorate_node_session::conn::{Conn, ReplyMode};
 use quorate_node_session::hello::{BAD_NAME, is_printable};
 use quorate_protocol::blocking::Cancellation;
 use quorate_protocol::ids::ConnId;
-use quorate_protocol::message::{ClientFilter, Question, TransactionRequest, Unblock};
+use quorate_protocol::message::{ClientFilter, Question, TransactionRequest, UnblockId};
 use quorate_protocol::peer::message::Cancel;
 use quorate_protocol::replies;
 use quorate_protocol::request::Origin;
@@ -277,14 +278,9 @@ pub(crate) fn interrupted_by(worker: &WorkerState, question: &Question) -> Vec<I
         Question::ClientKill(filter, _) => {
             let conns = clients.values().map(|client| &client.conn);
             let killed = conns.filter(|conn| matches_filter(filter, conn, false, now));
-            killed
-                .map(|it| Interrupted { client: it.id, command: it.commands, is_unblocked: false })
-                .collect()
+            killed.map(|conn| Interrupted::Killed(conn.id)).collect()
         }
-        Question::Unblock(unblock) => Vec::from_iter(clients.get(&unblock.client).map(|it| {
-            let command = unblocking::command_of(&it.conn, *unblock);
-            Interrupted { client: unblock.client, command, is_unblocked: true }
-        })),
+        Question::Unblocked(client, id) => vec![Interrupted::Unblocked(*client, *id)],
         _ => Vec::new(),
     }
 }
@@ -328,19 +324,22 @@ fn unblock(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
     let Some(client) = integer(args[2]).map(|id| ConnId(id.max(0) as u64)) else {
         return conn.error("ERR value is not an integer or out of range");
     };
-    worker.admin.unblock_count += 1;
-    let id = (worker.cx.id, worker.admin.unblock_count);
-    ask(worker, conn, &Question::Unblock(Unblock { client, how, id }));
-}
-
-/// Begins to unblock a client. Returns 1 if it is blocked and belongs to this worker, else 0.
-pub(crate) fn unblock_client(worker: &mut WorkerState, unblock: Unblock) -> u64 {
-    if worker.sessions.clients.connected.contains_key(&unblock.client) {
-        return unblocking::begin(worker, unblock).into();
+    let is_alone = worker.cx.config.workers == 1 && !worker.cx.topology.in_cluster();
+    if worker.cx.functions.is_staging() && !is_alone {
+        // Such a transaction's reply cannot wait for the outcome.
+        return conn.error(
+            "ERR CLIENT UNBLOCK is not available in a transaction that changes users, functions or persistent settings",
+        );
+    } else if conn.in_exec && !conn.questions.note_unblock(client) {
+        // The client's worker does not wait for the transaction, and may have begun its next command.
+        return conn.reply().int(0);
     }
-    // A transaction's later push must not reach the client before its worker has interrupted it.
-    restart_client(worker, unblock.client);
-    0
+    worker.admin.unblock_count += 1;
+    let id = UnblockId(worker.cx.id, worker.admin.unblock_count);
+    let begin = Question::Unblock { client, id, how, is_in_transaction: conn.in_exec };
+    worker.cx.turn.broadcast_question(&worker.cx.topology, &begin);
+    answer(worker, &begin, Some(conn));
+    ask(worker, conn, &Question::Unblocked(client, id));
 }
 
 /// Ends this worker's part of a client's blocking command, for its restart.

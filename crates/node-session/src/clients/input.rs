@@ -98,7 +98,11 @@ pub(crate) fn feed(worker: &mut Stack<impl SessionHost>, client: &mut Client, mu
 /// Executes the input that a client sent while it was parked.
 pub fn resume(worker: &mut Stack<impl SessionHost>, id: ConnId) {
     let Some(mut client) = worker.sessions.clients.connected.remove(&id) else { return };
-    unblocking::answer_held(&mut client.conn);
+    unblocking::answer_held(
+        &mut client.conn,
+        &mut worker.sessions.clients.unblocked,
+        worker.cx.turn.now.mono,
+    );
     let answered = client.conn.parked.is_none() && client.conn.held.is_none();
     let blocks = |it: command::Command| it.is(flag::BLOCKING) || it.has(Trait::Waits);
     if answered && client.conn.last.is_some_and(blocks) {

@@ -3,11 +3,12 @@
 //! A pop can wait at another worker or node, which learns of a cancellation later. An element that it
 //! has taken must reach its client, and one that is pushed after the answer must stay in its list.
 
+use crate::clients::unblocking::{Successes, UNBLOCK_MS};
 use quorate_base::Millis;
 use quorate_base::ids::NodeId;
 use quorate_node_context::links::Links;
 use quorate_protocol::ids::{ConnId, JobId, WorkerId};
-use quorate_protocol::message::Answer;
+use quorate_protocol::message::{Answer, UnblockId};
 use quorate_protocol::peer::Address;
 use quorate_protocol::peer::inquiry::InquiryMessage;
 use quorate_protocol::peer::message::PeerMessage;
@@ -16,10 +17,6 @@ use std::collections::VecDeque;
 /// How long the commands of a killed client may take to end; less than another node waits.
 /// At the bound: the client is disconnected, and `CLIENT KILL` replies.
 const KILL_MS: Millis = 900;
-
-/// How long an unblocked command may take to end; more than a request waits for its leader.
-/// At the bound: `CLIENT UNBLOCK` replies 0.
-const UNBLOCK_MS: Millis = 30_000;
 
 /// The worker of another node that has asked.
 #[derive(Clone, Copy, Debug)]
@@ -39,14 +36,13 @@ pub enum Asker {
     Node(Inquirer),
 }
 
-/// A client's command that has been told to end.
+/// What an answer waits for.
 #[derive(Clone, Copy, Debug)]
-pub struct Interrupted {
-    pub client: ConnId,
-    /// Its number among the client's commands.
-    pub command: u64,
-    /// `CLIENT UNBLOCK` has ended it, and not `CLIENT KILL`.
-    pub is_unblocked: bool,
+pub enum Interrupted {
+    /// The disconnection of a killed client.
+    Killed(ConnId),
+    /// The end of a client's blocking command, which also decides the answer.
+    Unblocked(ConnId, UnblockId),
 }
 
 /// An answer, and the commands that it waits for.
@@ -78,7 +74,8 @@ impl Interruptions {
     }
 
     pub fn delay(&mut self, now: Millis, asker: Asker, answer: Answer, commands: Vec<Interrupted>) {
-        let wait_ms = if commands.iter().any(|it| it.is_unblocked) { UNBLOCK_MS } else { KILL_MS };
+        let is_unblock = matches!(commands[..], [Interrupted::Unblocked(..)]);
+        let wait_ms = if is_unblock { UNBLOCK_MS } else { KILL_MS };
         self.delayed.push(DelayedAnswer { asker, answer, commands, until: now + wait_ms });
     }
 
@@ -101,12 +98,12 @@ impl Interruptions {
         &mut self,
         now: Millis,
         is_pending: impl Fn(Interrupted) -> bool,
-        was_unblocked: impl Fn(Interrupted) -> bool,
+        successes: &mut Successes,
     ) -> Vec<(Asker, Answer)> {
         let due = self.delayed.extract_if(.., |delayed| delayed.due_at(now, &is_pending) <= now);
-        let answer = |DelayedAnswer { asker, answer, commands, .. }| {
-            let was_late = commands.into_iter().any(|it| it.is_unblocked && !was_unblocked(it));
-            (asker, if was_late { Answer::Count(0) } else { answer })
+        let answer = |DelayedAnswer { asker, answer, commands, .. }| match commands[..] {
+            [Interrupted::Unblocked(_, id)] => (asker, Answer::Count(successes.take(id).into())),
+            _ => (asker, answer),
         };
         due.map(answer).collect()
     }

@@ -26,7 +26,7 @@ pub fn tick(worker: &mut Stack<impl SessionHost>) {
     }
     let (mut idle, mut interrupted) = (Vec::new(), Vec::new());
     for conn in worker.sessions.clients.connected.values_mut().map(|client| &mut client.conn) {
-        let is_unblocked = conn.unblocking.is_wanted(conn.commands) && conn.is_blocking();
+        let is_unblocked = conn.pending_unblock().is_some();
         interrupted.extend((is_swapped(conn) || is_unblocked).then_some(conn.id));
         if timeout_ms == 0 || conn.is_trusted || conn.is_monitor || conn.subscription_count() > 0 {
             continue;
@@ -111,7 +111,7 @@ fn interrupt<H: SessionHost>(worker: &mut Stack<H>, id: ConnId) {
             worker.sessions.clients.resumed.push(id);
             cancel(worker, job);
         }
-        Some(Parked::Reply(_) | Parked::Soon(_)) if conn.unblocking.is_wanted(conn.commands) => {
+        Some(Parked::Reply(_) | Parked::Soon(_)) if conn.pending_unblock().is_some() => {
             H::restart_blocked(worker, id);
         }
         // After a standalone node's swap, the worker that has the job returns it unasked.
@@ -124,5 +124,4 @@ fn interrupt<H: SessionHost>(worker: &mut Stack<H>, id: ConnId) {
 pub(crate) fn restart(conn: &mut Conn) {
     let blocking = conn.blocking.take().expect("a blocked client has a blocking command");
     (conn.held, conn.arrival) = (Some(blocking.args), blocking.since);
-    conn.unblocking.on_restart(blocking.number);
 }

@@ -2,84 +2,81 @@
 //!
 //! The command is interrupted as for a restart (`sweep.rs`), wherever it waits, and its client gets the
 //! cancellation's reply instead of the restart. So only this worker decides whether a client was
-//! unblocked, and a late interruption cannot end a later command.
+//! unblocked, and a late interruption cannot end a later command. The outcome is a question of its own,
+//! since a transaction cannot wait for it.
 
 use crate::clients::sweep;
 use crate::conn::Conn;
 use crate::host::SessionHost;
 use crate::wait::handler::end_wait;
+use quorate_base::Millis;
 use quorate_node_context::stack::Stack;
-use quorate_protocol::ids::WorkerId;
-use quorate_protocol::message::Unblock;
+use quorate_protocol::ids::ConnId;
+use quorate_protocol::message::UnblockId;
 use quorate_protocol::peer::message::Cancel;
 use quorate_protocol::replies;
+use std::collections::BTreeMap;
 
-/// A client's last `CLIENT UNBLOCK`.
-#[derive(Debug, Default)]
+/// How long an unblocked command may take to end, and its outcome is kept; more than a request waits for its leader.
+/// At the bound: `CLIENT UNBLOCK` replies 0.
+pub(crate) const UNBLOCK_MS: Millis = 30_000;
+
+/// A `CLIENT UNBLOCK` that has found its client blocked.
+#[derive(Clone, Copy, Debug)]
 pub(crate) struct Unblocking {
-    id: (WorkerId, u64),
+    id: UnblockId,
     /// The number of the blocking command among the client's commands.
     command: u64,
-    /// How to answer that command, until it is answered.
-    how: Option<Cancel>,
-    /// The command was interrupted before it got an element or timed out.
-    was_in_time: bool,
+    how: Cancel,
 }
 
-impl Unblocking {
-    /// Whether the command with this number is to be unblocked.
-    pub(crate) fn is_wanted(&self, command: u64) -> bool {
-        self.command == command && self.how.is_some()
+/// The `CLIENT UNBLOCK`s that have ended a command, until their outcome is asked for or expires.
+#[derive(Debug, Default)]
+pub(crate) struct Successes(BTreeMap<UnblockId, Millis>);
+
+impl Successes {
+    fn add(&mut self, id: UnblockId, now: Millis) {
+        if self.0.len().is_power_of_two() {
+            self.0.retain(|_, until| now < *until);
+        }
+        self.0.insert(id, now + UNBLOCK_MS);
     }
 
-    pub(crate) fn on_restart(&mut self, command: u64) {
-        self.was_in_time |= self.is_wanted(command);
-    }
-
-    pub(crate) fn has_ended(&self, command: u64) -> bool {
-        self.command == command && self.was_in_time
+    pub(crate) fn take(&mut self, id: UnblockId) -> bool {
+        self.0.remove(&id).is_some()
     }
 }
 
-/// Begins to unblock a client. Returns false if it is not blocked, or not at this worker.
-pub fn begin(worker: &mut Stack<impl SessionHost>, Unblock { client, how, id }: Unblock) -> bool {
+impl Conn {
+    /// Returns the `CLIENT UNBLOCK` that is ending the current command.
+    pub(crate) fn pending_unblock(&self) -> Option<UnblockId> {
+        let current = self.unblocking.filter(|it| it.command == self.commands)?;
+        (self.is_blocking() || self.held.is_some()).then_some(current.id)
+    }
+}
+
+/// Begins to unblock a client of this worker, if it is blocked.
+pub fn begin(worker: &mut Stack<impl SessionHost>, client: ConnId, id: UnblockId, how: Cancel) {
     let Some(conn) = worker.sessions.clients.connected.get_mut(&client).map(|it| &mut it.conn)
     else {
-        return false;
+        return;
     };
-    let is_pending = conn.is_blocking() && conn.unblocking.is_wanted(conn.commands);
-    if conn.unblocking.id == id {
-        return is_pending || conn.unblocking.was_in_time;
-    } else if is_pending {
-        return false;
-    }
-    let (command, is_blocking) = (conn.commands, conn.is_blocking());
-    if is_blocking {
-        conn.unblocking = Unblocking { id, command, how: Some(how), was_in_time: false };
+    if conn.is_blocking() && conn.pending_unblock().is_none() {
+        conn.unblocking = Some(Unblocking { id, command: conn.commands, how });
         sweep::interrupt_soon(worker, client);
-    } else if worker.sessions.waits.has_client(client) {
-        conn.unblocking = Unblocking { id, command, how: None, was_in_time: true };
-        end_wait(worker, client, how);
-    } else {
-        return false;
+    } else if end_wait(worker, client, how) {
+        worker.sessions.clients.unblocked.add(id, worker.cx.turn.now.mono);
     }
-    true
 }
 
-/// Returns the number of the command that `unblock` ends.
-pub fn command_of(conn: &Conn, unblock: Unblock) -> u64 {
-    if conn.unblocking.id == unblock.id { conn.unblocking.command } else { conn.commands }
-}
-
-/// Answers a command that awaits its restart, if its client was unblocked.
+/// Answers a command that awaits its restart, if its client is being unblocked.
 #[inline]
-pub(crate) fn answer_held(conn: &mut Conn) {
-    if conn.held.is_some()
-        && conn.unblocking.has_ended(conn.commands)
-        && let Some(how) = conn.unblocking.how.take()
-    {
-        let reply = replies::cancelled(how, conn.proto);
+pub(crate) fn answer_held(conn: &mut Conn, successes: &mut Successes, now: Millis) {
+    let is_held = conn.held.is_some();
+    if let Some(it) = conn.unblocking.take_if(|it| is_held && it.command == conn.commands) {
+        let reply = replies::cancelled(it.how, conn.proto);
         conn.held = None;
         conn.reply().raw(&reply);
+        successes.add(it.id, now);
     }
 }

@@ -6,10 +6,10 @@
 use crate::conn::{Conn, Parked};
 use crate::host::SessionHost;
 use quorate_node_context::stack::Stack;
-use quorate_protocol::ids::ReplyId;
+use quorate_protocol::ids::{ConnId, ReplyId};
 use quorate_protocol::message::Question;
 use quorate_resp::Proto;
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
 #[derive(Debug, Default)]
 pub struct Questions {
@@ -17,6 +17,8 @@ pub struct Questions {
     postponed: Vec<(Question, Proto, Option<usize>)>,
     /// Those of the executed one, each with the piece that follows its answer.
     due: VecDeque<(Question, Proto, Vec<u8>)>,
+    /// The clients that the running transaction has unblocked.
+    unblocked: BTreeSet<ConnId>,
 }
 
 impl Questions {
@@ -29,6 +31,11 @@ impl Questions {
         waits
     }
 
+    /// Records that the running transaction unblocks a client. Returns false if it has done so before.
+    pub fn note_unblock(&mut self, client: ConnId) -> bool {
+        self.unblocked.insert(client)
+    }
+
     /// Records the length of the reply after a command.
     pub(crate) fn note_offset(&mut self, offset: usize) {
         if let Some((_, _, last)) = self.postponed.last_mut() {
@@ -38,6 +45,7 @@ impl Questions {
 
     /// Takes everything after the first postponed answer out of a transaction's reply.
     pub(crate) fn cut(&mut self, reply: &mut Vec<u8>) {
+        self.unblocked.clear();
         for (question, proto, offset) in self.postponed.drain(..).rev() {
             self.due.push_front((
                 question,
@@ -48,7 +56,7 @@ impl Questions {
     }
 
     #[inline]
-    pub(crate) fn are_due(&self) -> bool {
+    pub fn are_due(&self) -> bool {
         !self.due.is_empty()
     }
 }

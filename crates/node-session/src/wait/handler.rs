@@ -106,10 +106,12 @@ fn settle_wait(worker: &mut Stack<impl SessionHost>, number: u64) {
     on_reply(worker, conn, reply_id, out);
 }
 
-/// Ends a client's wait for `CLIENT UNBLOCK`.
-pub(crate) fn end_wait(worker: &mut Stack<impl SessionHost>, id: ConnId, how: Cancel) {
+/// Ends a client's wait for `CLIENT UNBLOCK`. Returns whether it had one.
+pub(crate) fn end_wait(worker: &mut Stack<impl SessionHost>, id: ConnId, how: Cancel) -> bool {
     let waits = &mut worker.sessions.waits.running;
-    let Some((&number, wait)) = waits.iter_mut().find(|(_, wait)| wait.conn == id) else { return };
+    let Some((&number, wait)) = waits.iter_mut().find(|(_, wait)| wait.conn == id) else {
+        return false;
+    };
     if how == Cancel::Error {
         let reply_id = wait.reply_id;
         waits.remove(&number);
@@ -118,6 +120,7 @@ pub(crate) fn end_wait(worker: &mut Stack<impl SessionHost>, id: ConnId, how: Ca
         wait.until = Some(0);
         settle_wait(worker, number);
     }
+    true
 }
 
 pub fn tick_waits(worker: &mut Stack<impl SessionHost>) {

@@ -235,11 +235,46 @@ fn unblock_in_a_standalone_transaction_precedes_its_push_and_is_counted_once() {
 }
 
 #[test]
+fn each_unblock_counts_exactly_the_command_that_it_ends() {
+    let twice = "MULTI\r\nCLIENT UNBLOCK #\r\nCLIENT UNBLOCK #\r\nEXEC";
+    for (workers, home, client_at) in [(1, 0, 0), (2, 0, 1), (2, 1, 0), (2, 1, 1), (3, 1, 2)] {
+        for (next, lines, counts, replies) in [
+            ("BLPOP k 0", twice, "*2|:1|:0|", "*-1|"),
+            ("QUIT", "CLIENT UNBLOCK #", ":1|", "*-1|+OK|"),
+        ] {
+            let mut node = Node::new(workers);
+            let key = node.key_at(home, "k");
+            let (client, admin) = (node.client_at(client_at), node.client_at(0));
+            node.check(client, &format!("BLPOP {key} 0\r\n{next}"), "");
+            let begun = node.run(admin, &lines.replace('#', &client.to_string()));
+            (0..3).for_each(|_| node.advance(100));
+            let said = begun + &node.text(admin);
+            assert!(said.ends_with(counts), "{workers} {home} {client_at}: {said}");
+            assert_eq!(node.text(client), replies);
+        }
+    }
+}
+
+#[test]
+fn unblock_is_refused_in_a_transaction_that_cannot_wait_for_its_outcome() {
+    for (workers, said, got) in [(1, ":1|", "*-1|"), (2, "persistent settings|", "")] {
+        let mut node = Node::new(workers);
+        let (client, admin) = (node.client(), node.client());
+        node.check(client, "BLPOP k 0", "");
+        let lines = format!("MULTI\r\nACL SETUSER bob on\r\nCLIENT UNBLOCK {client}\r\nEXEC");
+        let begun = node.run(admin, &lines);
+        node.advance(100);
+        assert!((begun + &node.text(admin)).ends_with(said), "{workers}");
+        assert_eq!(node.text(client), got);
+    }
+}
+
+#[test]
 fn a_transaction_may_unblock_thousands_of_clients() {
     let mut node = Node::new(1);
     let admin = node.client();
-    let mut reply =
-        node.run(admin, &format!("MULTI\r\n{}EXEC", "CLIENT UNBLOCK 99\r\n".repeat(5_000)));
+    let lines = String::from_iter((10..5_010).map(|id| format!("CLIENT UNBLOCK {id}\r\n")));
+    let mut reply = node.run(admin, &format!("MULTI\r\n{lines}EXEC"));
     for _ in 0..5_000 {
         node.advance(0);
         reply += &node.text(admin);
