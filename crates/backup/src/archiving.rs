@@ -402,6 +402,8 @@ impl Archiving<'_> {
         let mut records = Vec::new();
         self.archiver.on_answer(now(), &ask, answer.as_deref(), &mut records);
         if let (Some(Record::Table { .. }), Some(answer)) = (records.first(), &answer) {
+            // An outage after this progress is a new one.
+            self.trouble = None;
             self.pace.on_piece(requested_at, answer.len(), self.archiver.progress().is_busy);
         }
         if !records.is_empty() {
