@@ -412,11 +412,11 @@ fn check(
     if conn.one_slot && !is_in_slot(&mut None, command, args) {
         return Err(CROSS_SLOT.into());
     }
-    if worker.cx.redis_sync.source().is_some() && !conn.is_trusted && writes(conn, command) {
+    if worker.cx.redis_sync.source().is_some() && !conn.is_trusted && writes(conn, command, args) {
         return Err(READ_ONLY.into());
     }
     if let Some((authority, until)) = conn.source_lease
-        && writes(conn, command)
+        && writes(conn, command, args)
         && (authority != worker.cx.redis_sync.authority().number
             || worker.cx.turn.now.mono >= until)
     {
@@ -565,13 +565,15 @@ pub(crate) fn queue(
 }
 
 /// Whether a command may write, including the queued commands for EXEC.
-fn writes(conn: &Conn, command: Command) -> bool {
-    let writes = |command: Command| {
-        command.is(flag::WRITE) || command.is(flag::SCRIPT) && !command.is(flag::READONLY)
+fn writes(conn: &Conn, command: Command, args: &[&[u8]]) -> bool {
+    let writes = |command: Command, args: &[&[u8]]| {
+        (command.flags() | command.with_args(args).flags()) & flag::WRITE != 0
+            || command.is(flag::SCRIPT) && !command.is(flag::READONLY)
     };
     let queued = conn.multi.iter().flat_map(|multi| &multi.queued);
-    writes(command)
-        || command.is(flag::EXECUTES_QUEUED) && { queued }.any(|(command, _)| writes(*command))
+    writes(command, args)
+        || command.is(flag::EXECUTES_QUEUED) && { queued }
+            .any(|(it, args)| writes(*it, &args.slices()))
 }
 
 /// Builds Redis' unknown-command error, which quotes the first arguments.

@@ -129,6 +129,9 @@ fn only_its_source_changes_what_a_follower_has() {
     node.check(client, "EXEC", &format!("-EXECABORT Transaction discarded because of: {refused}"));
     node.check(client, "SET a 1", &format!("-{refused}"));
     node.check(client, "EVAL \"return 1\" 0", &format!("-{refused}"));
+    node.check(client, "FUNCTION FLUSH", &format!("-{refused}"));
+    node.check(client, "FUNCTION LIST", "*0|");
+    node.check(source, "FUNCTION FLUSH", "+OK|");
     node.check(client, "EVAL_RO \"return 1\" 0", ":1|");
     // Keys expire only when the source deletes them.
     node.check(source, "SET a 1 PX 5", "+OK|");
