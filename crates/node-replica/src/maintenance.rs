@@ -36,8 +36,10 @@ use quorate_node_context::turn::Turn;
 use quorate_protocol::event::{Effect, PatchRead};
 use quorate_protocol::ids::{WorkerId, home};
 use quorate_protocol::message::Message;
+use quorate_protocol::redis_sync::Cut;
 use quorate_protocol::redis_sync::CutTable;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
 
 /// How often maintenance runs while there is something for it to do.
 const INTERVAL_MS: Millis = 100;
@@ -614,10 +616,10 @@ impl Maintainer<'_> {
             self.maintenance.cutting.retain(|other| *other != shard);
             self.maintenance.flushes -= 1;
             self.shards.db.shard(shard).abort_flush();
-            if let Some(number) = self.shards[shard].cut.take() {
+            if let Some(cut) = self.shards[shard].cut.take() {
                 // The RDB writer is waiting for this table.
                 let why = format!("the flush of shard {shard} was abandoned");
-                self.turn.effects.push(Effect::NoCut(number, why));
+                self.turn.effects.push(Effect::NoCut(cut.number, why));
             }
         }
     }
@@ -771,9 +773,9 @@ impl FlushView<'_> {
 }
 
 /// Gives the runtime a snapshot of a table that is exactly at the cut.
-pub fn hand_out_table(worker: &mut Stack<impl HasReplicas>, shard: ShardId, cut: u64) {
+pub fn hand_out_table(worker: &mut Stack<impl HasReplicas>, shard: ShardId, cut: Arc<Cut>) {
     let inside = worker.replicas.shards.db.map().database_of(shard);
-    let database = worker.cx.databases.database_inside(inside).number;
+    let database = cut.definitions.numbers().number_of(inside);
     let table = worker.replicas.shards.db.shard(shard).table_snapshot();
     worker.cx.turn.effects.push(Effect::Cut(CutTable { cut, shard, database, inside, table }));
 }

@@ -17,7 +17,7 @@ use crate::users::pending_reads::PendingReads;
 use crate::wait::Written;
 use quorate_base::Millis;
 use quorate_cluster::ports::Port;
-use quorate_data::command::Trait;
+use quorate_data::command::{Trait, flag};
 use quorate_data::timeout;
 use quorate_node_context::command::Command;
 use quorate_node_context::databases::Selected;
@@ -281,6 +281,17 @@ impl Conn {
     #[inline]
     pub(crate) fn is_parked_on(&self, reply_id: ReplyId) -> bool {
         matches!(self.parked, Some(Parked::Reply(at) | Parked::Soon(at)) if at == reply_id)
+    }
+
+    /// Whether the client's last command may write.
+    pub(crate) fn is_in_write(&self) -> bool {
+        self.last.is_some_and(|last| {
+            let sub = self.last_sub.filter(|(container, _)| *container == last.name());
+            let sub = sub.and_then(|(_, name)| last.sub_named(name.as_bytes()));
+            last.may_replicate()
+                || last.is(flag::EXECUTES_QUEUED)
+                || sub.is_some_and(Command::may_replicate)
+        })
     }
 
     /// Whether the client waits for a blocking command that has been dispatched.

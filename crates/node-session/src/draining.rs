@@ -9,7 +9,6 @@ use crate::conn::{Conn, Parked};
 use crate::host::HasSessions;
 use quorate_base::Millis;
 use quorate_cluster::definitions::Version;
-use quorate_data::command::flag;
 use quorate_node_context::stack::Stack;
 use quorate_node_control::rollout::handler::confirm_through;
 use quorate_protocol::ids::{ConnId, JobId, ReplyId};
@@ -48,9 +47,8 @@ impl Draining {
     fn is_running(&self, conn: &Conn) -> bool {
         // A blocked command that is still allowed may wait indefinitely.
         let stays_blocked = conn.is_blocking() && !conn.is_killed && !is_swapped(conn);
-        // Commands such as `SAVE` and `SHUTDOWN SAVE` itself may wait for the save.
-        let stays_blocked =
-            stays_blocked || self.is_for_save && conn.last.is_some_and(|it| it.is(flag::ADMIN));
+        // A save waits only for writes, since other commands may wait for it. Blocked ones are restarted.
+        let stays_blocked = if self.is_for_save { !conn.is_in_write() } else { stays_blocked };
         match conn.output.first_owed() {
             Some(first) => {
                 Some(first) <= self.last_reply && !(stays_blocked && conn.is_parked_on(first))
@@ -100,6 +98,7 @@ pub fn hold_writes(worker: &mut Stack<impl HasSessions>) -> bool {
         let conns = sessions.clients.connected.values().map(|client| &client.conn);
         let version = worker.cx.functions.known.version;
         conns.for_each(|conn| sessions.drains.add_until(conn, version, now + SAVE_DRAIN_MS, true));
+        sessions.clients.sweep_at = Some(now);
     }
     drain(worker);
     !worker.sessions.drains.clients.is_empty()

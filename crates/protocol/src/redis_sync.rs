@@ -2,8 +2,10 @@
 //! files.
 
 use quorate_base::ShardId;
+use quorate_cluster::definitions::Definitions;
 use quorate_cluster::source_record::{SourceRecord, address_of};
 use quorate_data::table::Table;
+use std::sync::Arc;
 
 /// A Redis sync task that the runtime executes for a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -123,10 +125,17 @@ pub struct SaveFacts {
     pub replicas: usize,
 }
 
+/// What all tables of a consistent cut have in common.
+#[derive(Debug, Default)]
+pub struct Cut {
+    pub number: u64,
+    /// The libraries and the numbers of the databases at that moment.
+    pub definitions: Definitions,
+}
+
 /// A shard's table as of a consistent cut.
 pub struct CutTable {
-    /// The number of the cut.
-    pub cut: u64,
+    pub cut: Arc<Cut>,
     /// The shard.
     pub shard: ShardId,
     /// The database of its keys, as clients number it.

@@ -28,7 +28,7 @@ use follow::Follower;
 use follow::{Inheritance, cutover};
 use last_save::LastSave;
 use quorate_base::text::printable;
-use quorate_cluster::source_record::LEASE_MS;
+use quorate_cluster::source_record::{LEASE_MS, SourceRecord};
 use quorate_node::{CutTable, SaveFacts, Source, SourceFacts, SyncTask};
 use quorate_resp::Value;
 pub(crate) use send::Receiver;
@@ -91,6 +91,7 @@ struct Writing {
     begun: Instant,
     /// The tables that have arrived, until the cut is complete.
     tables: Option<Vec<CutTable>>,
+    earlier_source: Option<SourceRecord>,
 }
 
 pub(crate) struct RedisSyncThread {
@@ -169,8 +170,8 @@ impl RedisSyncThread {
                 self.state.next.get_or_insert_default().push((client, Some(last)));
             }
             // A failed cut's flushes go on.
-            Request::Table(CutTable { cut, .. }) | Request::NoCut(cut, _)
-                if cut != self.state.cut => {}
+            Request::Table(table) if table.cut.number != self.state.cut => {}
+            Request::NoCut(cut, _) if cut != self.state.cut => {}
             Request::NoCut(..) | Request::CutByBackup if !self.is_cutting() => {}
             Request::Table(table) => self.on_table(table),
             Request::NoCut(_, why) => {
@@ -259,13 +260,24 @@ impl RedisSyncThread {
         };
         let is_last = matches!(&purpose, Purpose::Keep(all) if all.iter().any(|it| it.1.is_some()));
         let (begun, tables) = (Instant::now(), Some(Vec::new()));
-        self.state.writing = Some(Writing { purpose, begun, tables });
+        self.state.writing = Some(Writing { purpose, begun, tables, earlier_source: None });
         self.state.cut += 1;
-        let ready = save::check_free_space(&self.observed);
-        match ready.and_then(|()| if is_last { self.begin_last_save() } else { Ok(()) }) {
+        match self.prepare_cut(is_last) {
             Ok(()) => self.inboxes.send_all(|| Input::Cut(Some(self.state.cut))),
             Err(why) => self.on_written(Err(why)),
         }
+    }
+
+    fn prepare_cut(&mut self, is_last: bool) -> Result<(), String> {
+        save::check_free_space(&self.observed)?;
+        if is_last {
+            self.begin_last_save()?;
+        }
+        if let (Some(_), Some(writing)) = (&self.state.follower, &mut self.state.writing) {
+            let source = target::source(&mut Trusted::connect(&self.inboxes)?)?;
+            writing.earlier_source = Some(source.record);
+        }
+        Ok(())
     }
 
     /// Returns once a standalone node has ended the writes that are under way, and holds all others.
@@ -305,8 +317,9 @@ impl RedisSyncThread {
         let Some(writing) = &mut self.state.writing else { return };
         writing.tables = None;
         let keeps = matches!(writing.purpose, Purpose::Keep(_));
+        let earlier_source = writing.earlier_source.take();
         self.end_cut();
-        let file = save::File { dir: self.dir.clone(), keeps, content };
+        let file = save::File { dir: self.dir.clone(), keeps, content, earlier_source };
         let saver = save::Saver {
             inboxes: self.inboxes.clone(),
             observed: Arc::clone(&self.observed),
@@ -346,8 +359,11 @@ impl RedisSyncThread {
                 self.report_save();
                 let done = written.map(|_| "OK");
                 for (client, last) in clients {
-                    let explain = |why| match last {
-                        Some(_) => format!("The node stops without a new dump.rdb: {why}"),
+                    let explain = |why: String| match last {
+                        Some(_) => {
+                            let why = why.trim_start_matches("ERR ");
+                            format!("The node stops without a new dump.rdb: {why}")
+                        }
                         None => why,
                     };
                     // The worker must get the reply before the stop.

@@ -13,7 +13,9 @@ use quorate_data::keyspace::effects::ReplayError;
 use quorate_data::keyspace::replay_reads::is_bookkeeping;
 use quorate_data::table::Flush;
 use quorate_log::{Body, Committed, Entry, Log, Outputs, Record};
+use quorate_protocol::redis_sync::Cut;
 use std::collections::HashMap;
+use std::sync::Arc;
 
 /// One shard's log and waiting lists. It moves between workers together with its [`Keyspace`].
 pub struct Shard {
@@ -31,8 +33,8 @@ pub struct Shard {
     /// A prepared flush that waits until its index is committed.
     pub flush: Option<Flush>,
 
-    /// Export the table for an RDB file after the flush, for the cut with this number.
-    pub cut: Option<u64>,
+    /// Export the table for an RDB file after the flush, for this cut.
+    pub cut: Option<Arc<Cut>>,
     /// In a cluster: this node's replica of it.
     pub replica: Option<Box<Replica>>,
     pub damage: Damage,

@@ -1,5 +1,5 @@
-//! Periodic passes over the clients: closes idle ones, and interrupts blocked ones after `SWAPDB`
-//! or `CLIENT UNBLOCK`.
+//! Periodic passes over the clients: closes idle ones, and interrupts blocked ones for `SWAPDB`,
+//! `CLIENT UNBLOCK` or `SHUTDOWN SAVE`.
 
 use crate::clients::Clients;
 use crate::conn::{Blocking, Conn, Parked};
@@ -16,7 +16,7 @@ use quorate_protocol::request::Args;
 
 const INTERVAL_MS: Millis = 250;
 
-/// The interval while a standalone node's `SWAPDB` or `CLIENT UNBLOCK` waits for restarts.
+/// The interval while such a command waits for restarts on a standalone node.
 const RESTART_INTERVAL_MS: Millis = 5;
 
 pub fn tick(worker: &mut Stack<impl SessionHost>) {
@@ -25,9 +25,9 @@ pub fn tick(worker: &mut Stack<impl SessionHost>) {
         return;
     }
     let (mut idle, mut interrupted) = (Vec::new(), Vec::new());
+    let holds_writes = worker.sessions.clients.holds_writes;
     for conn in worker.sessions.clients.connected.values_mut().map(|client| &mut client.conn) {
-        let is_unblocked = conn.pending_unblock().is_some();
-        interrupted.extend((is_swapped(conn) || is_unblocked).then_some(conn.id));
+        interrupted.extend((is_swapped(conn) || must_end(conn, holds_writes)).then_some(conn.id));
         if timeout_ms == 0 || conn.is_trusted || conn.is_monitor || conn.subscription_count() > 0 {
             continue;
         } else if conn.parked.is_some() || !conn.output.is_empty() || conn.unsent > 0 {
@@ -91,6 +91,11 @@ pub(crate) fn is_swapped(conn: &Conn) -> bool {
             .is_some_and(|it| it.number == conn.commands && it.database != conn.selected)
 }
 
+/// Whether `CLIENT UNBLOCK` or the last save waits for the end of a client's blocking command.
+fn must_end(conn: &Conn, holds_writes: bool) -> bool {
+    conn.pending_unblock().is_some() || holds_writes && conn.is_blocking() && conn.is_in_write()
+}
+
 /// Interrupts a client's blocking command now, and again soon in case it has not blocked yet.
 pub(crate) fn interrupt_soon(worker: &mut Stack<impl SessionHost>, id: ConnId) {
     let soon = worker.cx.turn.now.mono + RESTART_INTERVAL_MS;
@@ -101,6 +106,7 @@ pub(crate) fn interrupt_soon(worker: &mut Stack<impl SessionHost>, id: ConnId) {
 
 /// A command that has not blocked yet is tried again in the next pass.
 fn interrupt<H: SessionHost>(worker: &mut Stack<H>, id: ConnId) {
+    let holds_writes = worker.sessions.clients.holds_writes;
     let Some(conn) = worker.sessions.clients.connected.get_mut(&id).map(|it| &mut it.conn) else {
         return;
     };
@@ -111,7 +117,7 @@ fn interrupt<H: SessionHost>(worker: &mut Stack<H>, id: ConnId) {
             worker.sessions.clients.resumed.push(id);
             cancel(worker, job);
         }
-        Some(Parked::Reply(_) | Parked::Soon(_)) if conn.pending_unblock().is_some() => {
+        Some(Parked::Reply(_) | Parked::Soon(_)) if must_end(conn, holds_writes) => {
             H::restart_blocked(worker, id);
         }
         // After a standalone node's swap, the worker that has the job returns it unasked.

@@ -94,6 +94,46 @@ fn the_runtime_keeps_its_rights_when_users_change() {
 }
 
 #[test]
+fn a_cut_has_the_database_numbers_and_libraries_of_its_moment() {
+    let mut node = Node::with_databases(2);
+    let client = node.client();
+    let library = "#!lua name=lib\nredis.register_function('f', function() end)";
+    assert_eq!(node.ask(client, &["FUNCTION", "LOAD", library]), "$3|lib|");
+    node.check(client, "SET a 0\r\nSELECT 1\r\nSET a 1", "+OK|+OK|+OK|");
+    // The flushes of these writes wait for the journal, and so end after the swap.
+    node.manual_sync = true;
+    let writers = [node.client(), node.client()];
+    node.run(writers[0], "SET b 0");
+    cut(&mut node, true);
+    node.settle();
+    node.run(writers[1], "SWAPDB 0 1");
+    node.run(client, "FUNCTION FLUSH");
+    node.manual_sync = false;
+    node.settle();
+    node.advance(1_000);
+    assert_eq!([node.text(writers[1]), node.text(client)], ["+OK|", "+OK|"]);
+    assert_eq!(node.cuts.len(), node.config.map.user_shards().count());
+    for table in &node.cuts {
+        assert_eq!((table.database, table.cut.definitions.libraries.0.len()), (table.inside, 1));
+    }
+}
+
+#[test]
+fn the_last_save_restarts_pops_and_waits_only_for_writes() {
+    let mut node = Node::new(2);
+    let [popper, reader, admin, saver] = [0; 4].map(|at| node.client_at(at));
+    node.turn(0, vec![Event::Trusted { conn: saver }]);
+    let key = node.key_at(1, "k");
+    node.check(popper, &format!("BLPOP {key} 0"), "");
+    node.check(reader, &format!("XREAD BLOCK 0 STREAMS {key} $"), "");
+    node.check(admin, "QUORATE CLUSTER TOKEN", "");
+    node.check(saver, "REPLCONF HOLD-WRITES", "");
+    node.advance(100);
+    assert_eq!([node.text(saver), node.text(popper)], ["+OK|", ""]);
+    assert!(node.run(saver, "INFO clients").contains("|blocked_clients:1|"));
+}
+
+#[test]
 fn the_last_save_waits_for_slow_writes_or_fails() {
     for (delay_ms, reply) in [(5_000, "+OK|"), (61_000, "-ERR commands that began earlier")] {
         let mut node = Node::new(2);

@@ -7,10 +7,9 @@ use crate::observed::Observed;
 use crate::rdb_file::{self, DUMP_NAME, ExportCluster, Sink};
 use crate::rdb_file::{Exported, Options};
 use quorate_client::host::Host;
-use quorate_data::commands::read_libraries;
+use quorate_cluster::source_record::SourceRecord;
 use quorate_data::keyspace::export::each_key;
 use quorate_node::{CutTable, DISK_RESERVE_BYTES};
-use quorate_resp::Value;
 use std::fs;
 use std::io::Write as _;
 use std::net::TcpStream;
@@ -34,6 +33,8 @@ pub(super) struct File {
     /// Keep the file as `dump.rdb`.
     pub(super) keeps: bool,
     pub(super) content: Content,
+    /// The state of the replication from Redis before the cut, if the node follows one.
+    pub(super) earlier_source: Option<SourceRecord>,
 }
 
 /// Where the keys of a file come from.
@@ -100,10 +101,11 @@ impl File {
             drops_field_ttls: setting(&mut node, "rdb-field-ttls")? == "drop",
             allows_incomplete: setting(&mut node, "rdb-allow-incomplete")? == "yes",
         };
-        options.admit(target::source(&mut node)?.record.unfinished_sync().as_slice())?;
+        let source = target::source(&mut node)?.record;
+        options.admit(unfinished_sync(self.earlier_source.as_ref(), source).as_slice())?;
         let unfinished = rdb_file::unfinished(&path);
         let written = self.write_to(&unfinished, saver, |sink| match &self.content {
-            Content::Tables(tables) => of_tables(tables, &libraries(&mut node)?, options, sink),
+            Content::Tables(tables) => of_tables(tables, options, sink),
             Content::Cluster => {
                 remove_scratch(&self.dir);
                 (saver.export_cluster)(saver, &self.dir.join(SCRATCH_NAME), options, sink)
@@ -147,15 +149,22 @@ impl File {
     }
 }
 
+/// Describes a full sync that may have been under way at a cut between these two states.
+fn unfinished_sync(before: Option<&SourceRecord>, after: SourceRecord) -> Option<String> {
+    let has_synced = before.is_some_and(|it| it.is_partial || it.sync_began != after.sync_began);
+    SourceRecord { is_partial: after.is_partial || has_synced, ..after }.unfinished_sync()
+}
+
 fn of_tables(
     tables: &[CutTable],
-    libraries: &[Vec<u8>],
     options: Options,
     sink: &mut Sink<'_>,
 ) -> Result<Exported, String> {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let mut writer = rdb_file::writer(now.as_secs(), options);
-    libraries.iter().for_each(|code| writer.library(code));
+    let libraries =
+        tables.first().into_iter().flat_map(|it| it.cut.definitions.libraries.0.values());
+    libraries.for_each(|library| writer.library(&library.code));
     let (mut keys, mut last) = (0, None);
     for cut in tables {
         if last.replace(cut.database) != Some(cut.database) {
@@ -179,14 +188,6 @@ fn of_tables(
     Exported::finish(writer, keys, sink)
 }
 
-/// Returns the source code of all function libraries.
-fn libraries(node: &mut Trusted) -> Result<Vec<Vec<u8>>, String> {
-    match node.ask(&["FUNCTION", "DUMP"])? {
-        Value::Bulk(payload) => read_libraries(&payload).map_err(|error| error.to_string()),
-        _ => Err("unexpected reply to FUNCTION DUMP".into()),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -200,7 +201,13 @@ mod tests {
         }
         let table = MemoryTable::default();
         table.apply(&h.db.shard(0).flush_now(h.index - 1, 1));
-        vec![CutTable { cut: 1, shard: 0, database: 0, inside: 0, table: Box::new(table) }]
+        vec![CutTable {
+            cut: Arc::default(),
+            shard: 0,
+            database: 0,
+            inside: 0,
+            table: Box::new(table),
+        }]
     }
 
     /// A host with a fixed result for the disk space check.
@@ -221,10 +228,13 @@ mod tests {
     }
 
     fn write(path: &Path, disk: &Disk) -> Result<Written, String> {
-        let file = File { dir: PathBuf::new(), keeps: true, content: Content::Tables(Vec::new()) };
-        file.write_to(path, disk, |sink| {
-            of_tables(&cut(), &[b"code".to_vec()], Options::default(), sink)
-        })
+        let file = File {
+            dir: PathBuf::new(),
+            keeps: true,
+            content: Content::Tables(Vec::new()),
+            earlier_source: None,
+        };
+        file.write_to(path, disk, |sink| of_tables(&cut(), Options::default(), sink))
     }
 
     #[test]
@@ -246,6 +256,21 @@ mod tests {
             }
         }
         assert_eq!(keys, 100);
+    }
+
+    #[test]
+    fn a_sync_that_has_ended_since_the_cut_was_unfinished_for_it() {
+        let record = |is_partial, sync_began| SourceRecord {
+            is_partial,
+            sync_began,
+            ..SourceRecord::default()
+        };
+        for (before, is_unfinished) in [((true, 2), true), ((false, 1), true), ((false, 2), false)]
+        {
+            let found = unfinished_sync(Some(&record(before.0, before.1)), record(false, 2));
+            assert_eq!(found.is_some(), is_unfinished, "{before:?}");
+        }
+        assert!(unfinished_sync(None, record(true, 2)).is_some());
     }
 
     #[test]
