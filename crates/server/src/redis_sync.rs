@@ -154,6 +154,12 @@ impl RedisSyncThread {
 
     fn take(&mut self, request: Request) {
         match request {
+            // Ending a link would wait for its writes, which the last save holds.
+            Request::SyncTask { client, task: SyncTask::Follow(_) | SyncTask::Unfollow { .. } }
+                if self.state.is_stopping.load(Ordering::Relaxed) =>
+            {
+                self.reply(client, Err("The node is stopping after SHUTDOWN SAVE".into()));
+            }
             Request::SyncTask { client, task: SyncTask::Follow(source) } => {
                 let reply = self.follow(source);
                 self.reply(client, reply);

@@ -530,15 +530,19 @@ impl Node {
     }
 
     /// Accepts clients until asked to stop, then shuts down cleanly.
-    fn wait(mut self, listener: Listeners, stop: StopSignal) -> Result<(), ServeError> {
+    fn wait(mut self, listener: Listeners, mut stop: StopSignal) -> Result<(), ServeError> {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()
             .map_err(ServeError::Thread)?;
-        let name = runtime.block_on(self.accept_until_stop(listener, stop));
+        let name = runtime.block_on(self.accept_until_stop(listener, &mut stop));
         let name = name.map_err(ServeError::Thread)?;
-        tracing::info!("{name}: shutting down (send another signal to exit immediately)");
+        tracing::info!("{name}: shutting down (a second signal exits immediately)");
         std::thread::spawn(move || {
+            // After `SHUTDOWN`, the first signal asks only for what is already under way.
+            if !stop.is_terminated() {
+                let _ = runtime.block_on(stop);
+            }
             if runtime.block_on(signal(false)).is_ok() {
                 eprintln!("quorate: shutdown interrupted; acknowledged writes are in the journal");
                 std::process::exit(130);
@@ -569,14 +573,14 @@ impl Node {
     async fn accept_until_stop(
         &self,
         listeners: Listeners,
-        mut signal: StopSignal,
+        signal: &mut StopSignal,
     ) -> std::io::Result<&'static str> {
         let mut acceptors = listeners.acceptors()?;
         let (mut next, mut refused, mut warned_at) = (0, 0, None);
         loop {
             let accepted = tokio::select! {
                 accepted = listeners::accept(&mut acceptors) => accepted,
-                name = &mut signal => return name.map_err(std::io::Error::other),
+                name = &mut *signal => return name.map_err(std::io::Error::other),
                 () = self.stop.notified() => return Ok("SHUTDOWN"),
             };
             match accepted {

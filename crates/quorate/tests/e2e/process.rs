@@ -312,10 +312,32 @@ fn shutdown_save_writes_the_dump_or_says_why_not() {
 }
 
 #[test]
+fn replicaof_is_refused_after_shutdown_save() {
+    let data = directory();
+    let mut node = Node::start(data.path(), &[]);
+    let (mut admin, mut second, value) = (node.client(), node.client(), "x".repeat(1 << 20));
+    for n in 0..50 {
+        assert_eq!(admin.call(&["SET", &n.to_string(), &value]).text(), "OK");
+    }
+    admin.queue(&["SHUTDOWN", "SAVE"]);
+    admin.flush().expect("it listens");
+    eventually("the save has begun", || node.stderr().contains("writing dump.rdb").then_some(()));
+    let reply = second.try_call(&["REPLICAOF", "127.0.0.1", "1", "REPLACE"]);
+    // The node may have stopped already.
+    assert!(reply.iter().all(|it| it.text().contains("is stopping")), "{reply:?}");
+    assert!(node.wait().status.success() && data.path().join("dump.rdb").exists());
+}
+
+#[test]
 fn nothing_that_happens_during_shutdown_save_spoils_its_dump() {
-    for other in
-        ["SIGTERM", "SHUTDOWN", "CLIENT PAUSE 3600000", "CLIENT UNPAUSE", "CLIENT KILL TYPE normal"]
-    {
+    for other in [
+        "SIGTERM",
+        "SHUTDOWN",
+        "SHUTDOWN, SIGTERM",
+        "CLIENT PAUSE 3600000",
+        "CLIENT UNPAUSE",
+        "CLIENT KILL TYPE normal",
+    ] {
         let data = directory();
         let mut node = Node::start(data.path(), &["--workers", "2"]);
         let [mut admin, mut second, mut writer] = [(); 3].map(|()| node.client());
@@ -333,6 +355,11 @@ fn nothing_that_happens_during_shutdown_save_spoils_its_dump() {
         let files = || std::fs::read_dir(data.path()).expect("our directory").flatten();
         eventually("the save has begun", || files().any(is_dump).then_some(()));
         if other == "SIGTERM" {
+            node.signal(Signal::TERM);
+        } else if other == "SHUTDOWN, SIGTERM" {
+            second.queue(&["SHUTDOWN"]);
+            let _ = second.flush();
+            eventually("it stops", || node.stderr().contains("shutting down").then_some(()));
             node.signal(Signal::TERM);
         } else {
             // The node may have stopped already.
