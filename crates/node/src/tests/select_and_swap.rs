@@ -1,4 +1,5 @@
-use crate::testing::Node;
+use crate::testing::{Node, definitions_version};
+use quorate_protocol::event::Event;
 
 #[test]
 fn each_database_has_keys_of_its_own() {
@@ -193,4 +194,27 @@ fn swapped_databases_have_each_others_numbers() {
     node.check(client, "GET k", "$4|zero|");
     node.check(client, "SELECT 2", "+OK|");
     node.check(client, "DBSIZE", ":0|");
+}
+
+#[test]
+fn changes_of_definitions_in_one_turn_have_different_versions() {
+    let mut node = Node::with_databases(3);
+    let clients = [0, 1, 2].map(|at| node.client_at(at));
+    node.check(clients[0], "SET k zero\r\nSWAPDB 2 3", "+OK|+OK|");
+    let before = definitions_version(&node.workers[0]);
+    for (client, line) in clients.into_iter().zip(["SWAPDB 0 1", "SWAPDB 0 1", "ACL SETUSER u"]) {
+        node.feed(client, format!("{line}\r\n").as_bytes());
+    }
+    let home = node.mail[0].1;
+    let changes = node.mail.drain(..).map(|(from, _, message)| Event::Message { from, message });
+    let changes = changes.collect();
+    node.turn(home, changes);
+    node.settle();
+    node.advance(100);
+    // A worker ignores a version that it already has.
+    assert!(node.workers.iter().all(|worker| definitions_version(worker) == before + 3));
+    for client in clients {
+        assert_eq!(node.text(client), "+OK|");
+        node.check(client, "GET k\r\nACL USERS", "$4|zero|*2|$7|default|$1|u|");
+    }
 }
