@@ -567,7 +567,11 @@ pub(crate) fn queue(
 /// Whether a command may write, including the queued commands for EXEC.
 fn writes(conn: &Conn, command: Command, args: &[&[u8]]) -> bool {
     let writes = |command: Command, args: &[&[u8]]| {
-        (command.flags() | command.with_args(args).flags()) & flag::WRITE != 0
+        let sub = command.with_args(args);
+        // Releases let a follower's clients add libraries, which cannot displace the source's.
+        let only_adds = sub.is(flag::DENYOOM) && args.len() == 3;
+        command.is(flag::WRITE)
+            || sub.is(flag::WRITE) && !only_adds
             || command.is(flag::SCRIPT) && !command.is(flag::READONLY)
     };
     let queued = conn.multi.iter().flat_map(|multi| &multi.queued);

@@ -171,6 +171,9 @@ fn only_its_source_changes_what_a_follower_has() {
     node.check(client, "EVAL \"return 1\" 0", &format!("-{refused}"));
     node.check(client, "FUNCTION FLUSH", &format!("-{refused}"));
     node.check(client, "FUNCTION LIST", "*0|");
+    let code = "#!lua name=own\nredis.register_function('f', function() end)";
+    assert_eq!(node.ask(client, &["FUNCTION", "LOAD", code]), "$3|own|");
+    assert!(node.ask(client, &["FUNCTION", "LOAD", "REPLACE", code]).ends_with(refused));
     node.check(source, "FUNCTION FLUSH", "+OK|");
     node.check(client, "EVAL_RO \"return 1\" 0", ":1|");
     // Keys expire only when the source deletes them.
