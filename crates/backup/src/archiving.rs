@@ -46,8 +46,7 @@ const RESTART_WAIT: Duration = Duration::from_secs(30);
 /// `create` fails if no node is reachable for this long.
 const AWAY_MAX: Duration = Duration::from_secs(120);
 
-/// Persistent errors are reported at this interval. `create` fails after `TROUBLE_MAX`,
-/// and the export of a stopping node after one interval.
+/// Persistent errors are reported at this interval. `create` fails after `TROUBLE_MAX`.
 const TROUBLE: Duration = Duration::from_secs(20);
 const TROUBLE_MAX: Duration = Duration::from_secs(300);
 
@@ -113,6 +112,12 @@ impl Plan<'_> {
             Caller::Command(..) => eprintln!("quorate: {text}"),
             Caller::Node(_) => tracing::info!("the RDB export is delayed: {text}"),
         }
+    }
+
+    /// Returns how long an outage may last: `usual`, or less if a node's stop waits for this export.
+    fn outage_limit(&self, usual: Duration) -> Duration {
+        let is_stopping = matches!(self.caller, Caller::Node(host) if host.is_stopping());
+        if is_stopping { TROUBLE } else { usual }
     }
 
     /// Names the spaces that `follow` leaves out. `create` does so in its summary.
@@ -550,9 +555,7 @@ impl Archiving<'_> {
         let now = Instant::now();
         self.last_error = Some(error.to_owned());
         let (since, reported) = *self.trouble.get_or_insert((now, now));
-        let is_stopping = matches!(self.plan.caller, Caller::Node(host) if host.is_stopping());
-        let limit = if is_stopping { TROUBLE } else { TROUBLE_MAX };
-        if now.duration_since(since) > limit && !self.plan.follows {
+        if now.duration_since(since) > self.plan.outage_limit(TROUBLE_MAX) && !self.plan.follows {
             self.fatal = Some(error.to_owned().into());
             return Err(error.to_owned());
         }
@@ -714,7 +717,7 @@ impl Archiving<'_> {
             }
             Err(why) => why,
         };
-        if self.away_since.is_some_and(|since| since.elapsed() > AWAY_MAX) {
+        if self.away_since.is_some_and(|since| since.elapsed() > self.plan.outage_limit(AWAY_MAX)) {
             if !self.plan.follows {
                 return Err(why.into());
             }
