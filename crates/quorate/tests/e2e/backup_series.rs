@@ -250,27 +250,25 @@ fn a_backup_without_an_eventual_replica_is_stored_and_fails() {
 }
 
 #[test]
+#[cfg(target_os = "linux")]
 #[ignore = "long"]
 fn shutdown_save_ends_although_the_majority_is_lost_during_its_export() {
     let place = Place::new();
     let mut first = place.start("a", ONE_WORKER);
     let mut others = ["b", "c"].map(|name| place.join(name, &token(&first, ""), ONE_WORKER));
     wait_until_healthy(&first);
-    let (mut client, value) = (first.client(), "x".repeat(1 << 20));
-    for n in 0..50 {
-        assert_eq!(client.call(&["SET", &n.to_string(), &value]).text(), "OK");
-    }
+    let export = crate::support::preload::HeldOpen::at(&mut first, "rdb.tmp/");
+    wait_until_healthy(&first);
+    let mut client = first.client();
+    assert_eq!(client.line("SET key 1").text(), "OK");
     client.queue(&["SHUTDOWN", "SAVE"]);
     client.flush().expect("it listens");
-    let directory = place.data("a");
-    let has_file = |name| directory.join(name).exists();
-    eventually("the export has begun", || {
-        (has_file("rdb.tmp") || has_file("dump.rdb")).then_some(())
-    });
+    export.wait();
     others.iter_mut().for_each(|node| drop(node.kill()));
+    export.release();
     let has_failed = client.read().is_ok_and(|it| it.text().contains("stops without a new dump"));
     first.wait();
-    assert_ne!(has_failed, has_file("dump.rdb"));
+    assert_ne!(has_failed, place.data("a").join("dump.rdb").exists());
 }
 
 #[test]

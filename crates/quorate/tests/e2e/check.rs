@@ -547,10 +547,8 @@ fn a_new_shard_takes_no_write_before_its_map_is_stored() {
     let place = crate::support::members::Place::new();
     let mut node = place.start("a", &["--shards", "1"]);
     crate::support::members::token(&node, "");
-    let (library, switch) = (place.data("slow_map.so"), place.data("slow"));
-    let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/e2e/support/slow_map.c");
-    let mut cc = std::process::Command::new("cc");
-    assert!(cc.args(["-shared", "-fPIC", source, "-o"]).arg(&library).status().unwrap().success());
+    let library = crate::support::preload::compile("slow_map", &place.data(""));
+    let switch = place.data("slow");
     node.launch.env = vec![("LD_PRELOAD", library), ("SLOW_MAP", switch.clone())];
     node.terminate();
     node.start_again();

@@ -312,23 +312,23 @@ fn shutdown_save_writes_the_dump_or_says_why_not() {
 }
 
 #[test]
+#[cfg(target_os = "linux")]
 fn replicaof_is_refused_after_shutdown_save() {
     let data = directory();
     let mut node = Node::start(data.path(), &[]);
-    let (mut admin, mut second, value) = (node.client(), node.client(), "x".repeat(1 << 20));
-    for n in 0..50 {
-        assert_eq!(admin.call(&["SET", &n.to_string(), &value]).text(), "OK");
-    }
+    let save = crate::support::preload::HeldOpen::at(&mut node, "dump.rdb.quorate-tmp");
+    let (mut admin, mut second) = (node.client(), node.client());
     admin.queue(&["SHUTDOWN", "SAVE"]);
     admin.flush().expect("it listens");
-    eventually("the save has begun", || node.stderr().contains("writing dump.rdb").then_some(()));
-    let reply = second.try_call(&["REPLICAOF", "127.0.0.1", "1", "REPLACE"]);
-    // The node may have stopped already.
-    assert!(reply.iter().all(|it| it.text().contains("is stopping")), "{reply:?}");
+    save.wait();
+    let reply = second.line("REPLICAOF 127.0.0.1 1 REPLACE");
+    assert!(reply.text().contains("is stopping"), "{reply:?}");
+    save.release();
     assert!(node.wait().status.success() && data.path().join("dump.rdb").exists());
 }
 
 #[test]
+#[cfg(target_os = "linux")]
 fn nothing_that_happens_during_shutdown_save_spoils_its_dump() {
     for other in [
         "SIGTERM",
@@ -340,31 +340,32 @@ fn nothing_that_happens_during_shutdown_save_spoils_its_dump() {
     ] {
         let data = directory();
         let mut node = Node::start(data.path(), &["--workers", "2"]);
+        let save = crate::support::preload::HeldOpen::at(&mut node, "dump.rdb.quorate-tmp");
         let [mut admin, mut second, mut writer] = [(); 3].map(|()| node.client());
-        let fill = "for i = 1, 500 do redis.call('SET', KEYS[1] .. i, i) end";
-        for n in 0..40 {
-            assert!(admin.call(&["EVAL", fill, "1", &format!("{{{n}}}")]).is_null());
-        }
         assert_eq!(writer.line("SET key <0>").text(), "OK");
         let writes = std::thread::spawn(move || {
             (0..).take_while(|n| writer.try_call(&["SET", "key", &format!("<{n}>")]).is_ok()).last()
         });
         admin.queue(&["SHUTDOWN", "SAVE"]);
         admin.flush().expect("it listens");
-        let is_dump = |it: std::fs::DirEntry| it.file_name().to_string_lossy().contains("dump.rdb");
-        let files = || std::fs::read_dir(data.path()).expect("our directory").flatten();
-        eventually("the save has begun", || files().any(is_dump).then_some(()));
-        if other == "SIGTERM" {
-            node.signal(Signal::TERM);
-        } else if other == "SHUTDOWN, SIGTERM" {
-            second.queue(&["SHUTDOWN"]);
-            let _ = second.flush();
-            eventually("it stops", || node.stderr().contains("shutting down").then_some(()));
-            node.signal(Signal::TERM);
-        } else {
-            // The node may have stopped already.
-            let _ = second.try_call(&Vec::from_iter(other.split(' ')));
+        save.wait();
+        // The log also has the stop before the restart.
+        let stops = || node.stderr().matches("shutting down").count();
+        let earlier = stops();
+        for step in other.split(", ") {
+            match step {
+                "SIGTERM" => node.signal(Signal::TERM),
+                "SHUTDOWN" => {
+                    second.queue(&[step]);
+                    second.flush().expect("it listens");
+                }
+                _ => assert!(!second.line(step).is_error(), "{step}"),
+            }
+            if !step.starts_with("CLIENT") {
+                eventually("it begins to stop", || (stops() > earlier).then_some(()));
+            }
         }
+        save.release();
         let exit = node.wait();
         assert!(exit.status.success() && admin.read().is_err(), "{other}: {exit:?}");
         let last = writes.join().expect("it ends").unwrap_or(0);

@@ -18,6 +18,8 @@ pub(crate) mod members;
 pub(crate) mod network;
 pub(crate) mod node;
 pub(crate) mod nodes;
+#[cfg(target_os = "linux")]
+pub(crate) mod preload;
 
 pub(crate) mod redis;
 mod released;

@@ -71,10 +71,8 @@ fn one_node_reports_on_all_and_counts_replicas_not_members() {
 fn a_hung_disk_is_noticed_without_any_write() {
     let place = Place::new();
     let ([first, _second, mut third], http) = cluster(&place);
-    let (library, switch) = (place.data("hung_disk.so"), place.data("hung"));
-    let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/e2e/support/hung_disk.c");
-    let mut cc = std::process::Command::new("cc");
-    assert!(cc.args(["-shared", "-fPIC", source, "-o"]).arg(&library).status().unwrap().success());
+    let library = crate::support::preload::compile("hung_disk", &place.data(""));
+    let switch = place.data("hung");
     third.launch.env = vec![("LD_PRELOAD", library), ("HUNG_DISK", switch.clone())];
     third.terminate();
     third.start_again();

@@ -4,7 +4,6 @@ use std::fs;
 use std::ops::Range;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use tempfile::TempDir;
 
 pub(crate) struct BadSectors(TempDir);
@@ -12,16 +11,13 @@ pub(crate) struct BadSectors(TempDir);
 impl BadSectors {
     pub(crate) fn new() -> Self {
         let directory = TempDir::new().expect("a temporary directory");
-        let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/e2e/support/bad_sectors.c");
-        let mut cc = Command::new("cc");
-        cc.args(["-shared", "-fPIC", source, "-o"]).arg(directory.path().join("library.so"));
-        assert!(cc.status().expect("a C compiler").success());
+        super::preload::compile("bad_sectors", directory.path());
         Self(directory)
     }
 
     /// Returns the environment of a process that is to see the errors.
     pub(crate) fn env(&self) -> Vec<(&'static str, PathBuf)> {
-        vec![("LD_PRELOAD", self.0.path().join("library.so")), ("BAD_SECTORS", self.list())]
+        vec![("LD_PRELOAD", self.0.path().join("bad_sectors.so")), ("BAD_SECTORS", self.list())]
     }
 
     /// Makes these bytes of a file the only unreadable ones, also if the file is renamed.
