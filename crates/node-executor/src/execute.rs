@@ -7,6 +7,7 @@ use crate::output::Output;
 use crate::participant::definitions::CHANGE;
 use crate::script::run_script;
 use crate::space_rules::check_mergeable;
+use quorate_base::mutation::{self, Mutation};
 use quorate_base::{Index, ShardId};
 use quorate_cluster::Feature;
 use quorate_data::command::{Block, flag};
@@ -43,7 +44,10 @@ pub fn execute(
     shards: &[ShardId],
     mode: Mode,
 ) -> Option<Block> {
-    if spec.is(flag::INTERNAL) && args[0] == CHANGE.name.as_bytes() {
+    if spec.is(flag::INTERNAL)
+        && args[0] == CHANGE.name.as_bytes()
+        && !mutation::active(Mutation::ShareVersion)
+    {
         // The log index is the version of the definitions, so two changes must not share an entry.
         begin_next_turn(worker);
     }

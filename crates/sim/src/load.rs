@@ -42,6 +42,7 @@ pub(crate) mod residency;
 mod scans;
 pub(crate) mod stale;
 mod subscribers;
+mod swaps;
 #[cfg(test)]
 mod tests;
 pub(crate) mod undos;
@@ -251,7 +252,7 @@ impl Default for Options {
 }
 
 /// The names that [`by_name`] knows.
-pub const NAMES: [&str; 27] = [
+pub const NAMES: [&str; 28] = [
     "registers",
     "counters",
     "lists",
@@ -279,6 +280,7 @@ pub const NAMES: [&str; 27] = [
     "pipelines",
     "deadlines",
     "subscribers",
+    "swaps",
 ];
 
 /// The loads whose final reads depend on the time.
@@ -331,6 +333,7 @@ fn play<P: players::Play + 'static>(play: P, options: &Options) -> Box<dyn Load>
 /// | `pipelines` | pipelines of commands, transactions and scripts on common keys | strictly serializable, each connection in the order sent |
 /// | `deadlines` | transactions and scripts on keys or fields with one expiry | all are live or none |
 /// | `subscribers` | PUBLISH, also in scripts; writes with keyspace events | a subscriber gets each, or is disconnected |
+/// | `swaps` | concurrent SWAPDB; EXISTS of a marker | all connections find it in the right database |
 /// | `departures` | blocking pops whose clients time out, close or reset | nothing is popped after a nil or a departure |
 /// | `undos` | SADD SREM, and XADD or HSETEX, which block moves into eventual spaces | acknowledged additions and removals survive the undo |
 /// | `cold` | scripts on undeclared keys, and KEYS, with little memory | scripts apply once and whole, aborted ones not at all; listings are current |
@@ -368,6 +371,7 @@ pub fn by_name(name: &str, options: Options) -> Option<Box<dyn Load>> {
         "pipelines" => play(pipelines::Pipelines::new(options), &options),
         "deadlines" => play(deadlines::Deadlines::default(), &options),
         "subscribers" => Box::new(subscribers::Subscribers::default()),
+        "swaps" => play(swaps::Swaps::default(), &options),
         "jobs" => play(jobs::Jobs::new(options), &options),
         "groups" => play(groups::Groups::new(options), &options),
         "scans" => play(scans::Scans::new(options), &options),

@@ -22,6 +22,7 @@ fn served() -> impl Iterator<Item = &'static str> {
             "pipelines",
             "deadlines",
             "subscribers",
+            "swaps",
         ]
         .contains(name)
     })

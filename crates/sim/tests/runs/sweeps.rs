@@ -393,6 +393,15 @@ fn reads_of_several_big_streams_skip_and_repeat_nothing() {
 
 #[test]
 #[ignore = "long"]
+fn all_connections_agree_on_the_databases_after_concurrent_swaps() {
+    let options = Options { load: Some("swaps"), faults_us: 5 * SECOND, ..Options::default() };
+    for seed in 0..6 {
+        assert_sound(&run_seed(seed, &options));
+    }
+}
+
+#[test]
+#[ignore = "long"]
 fn nothing_is_popped_after_a_timeout_or_a_departure() {
     let options =
         Options { load: Some("departures"), faults_us: 10 * SECOND, ..Options::default() };
