@@ -16,6 +16,7 @@
 //!          12 │ change with a varint length …        a transaction's changes, all or none
 //!          13 │ 1, 2, 3 …                            the same, and a loaded library gets a serial number: more settings
 //!          14 │ setting │ value                       the same as 5, and the new value gets a serial number: more settings
+//!          15 │ 1, 2, 3 …                            the same as 13, unless it alters a library of the followed server: more settings
 //! server   node │ port │ host                        numbers are varints
 //! ```
 
@@ -45,6 +46,10 @@ const OF_NUMBERED_USERS: u8 = 11;
 const ALL: u8 = 12;
 const OF_NUMBERED_LIBRARIES: u8 = 13;
 const OF_NUMBERED_SETTINGS: u8 = 14;
+const OF_LOCAL_LIBRARIES: u8 = 15;
+
+const SOURCE_LIBRARY: &str =
+    "READONLY the libraries of the followed server cannot be changed before the cutover";
 
 const RENUMBERED: &str = "TRYAGAIN another SWAPDB has renumbered this database during the search \
     for keys with a byzantine prefix; nothing was swapped";
@@ -76,6 +81,9 @@ const USER_NUMBER: &[u8] = b"user-number ";
 
 /// The same for loads of libraries.
 const LIBRARY_NUMBER: &[u8] = b"library-number ";
+
+/// With a library's name appended, the setting that says that a follower's client has added it.
+const LOCAL_LIBRARY: &[u8] = b"local-library ";
 
 /// With a setting's name appended, the setting that holds its [`value_number`].
 const VALUE_NUMBER: &[u8] = b"value-number ";
@@ -178,6 +186,8 @@ pub enum Change {
     Libraries(libraries::Change),
     /// The same, and a loaded library gets a [number](Definitions::library_number).
     NumberedLibraries(libraries::Change),
+    /// The same for a follower's client. It fails if it would alter a library of the source.
+    LocalLibraries(libraries::Change),
     Users(users::Change),
     /// The same, and a new user gets a [number](Definitions::user_number).
     NumberedUsers(users::Change),
@@ -239,11 +249,30 @@ impl Definitions {
         put_varint(&mut number, self.library_number(b"").unwrap_or(0) + 1);
         let (libraries, settings) = (&self.libraries.0, Arc::make_mut(&mut self.settings));
         let is_kept = |name: &[u8]| name.is_empty() || libraries.contains_key(name);
-        settings.retain(|setting, _| setting.strip_prefix(LIBRARY_NUMBER).is_none_or(is_kept));
+        for prefix in [LIBRARY_NUMBER, LOCAL_LIBRARY] {
+            settings.retain(|setting, _| setting.strip_prefix(prefix).is_none_or(is_kept));
+        }
         for name in loaded {
+            settings.remove(&[LOCAL_LIBRARY, &name].concat());
             settings.insert([LIBRARY_NUMBER, &name].concat(), number.clone());
             settings.insert(LIBRARY_NUMBER.to_vec(), number.clone());
         }
+        Ok(())
+    }
+
+    fn change_local_libraries(&mut self, change: libraries::Change) -> Result<(), ErrorReply> {
+        let mut next = self.clone();
+        next.change_numbered_libraries(change)?;
+        let mut local = next.libraries.0.clone();
+        for (name, library) in &self.libraries.0 {
+            let is_local = self.settings.contains_key(&[LOCAL_LIBRARY, name].concat());
+            if !is_local && local.remove(name).as_ref() != Some(library) {
+                return Err(SOURCE_LIBRARY.into());
+            }
+        }
+        let marks = local.keys().map(|name| ([LOCAL_LIBRARY, name].concat(), vec![1]));
+        Arc::make_mut(&mut next.settings).extend(marks);
+        *self = next;
         Ok(())
     }
 
@@ -374,6 +403,7 @@ impl Change {
             Self::NumberedLibraries(change) => {
                 [vec![OF_NUMBERED_LIBRARIES], change.encode()].concat()
             }
+            Self::LocalLibraries(change) => [vec![OF_LOCAL_LIBRARIES], change.encode()].concat(),
             Self::Users(change) => [vec![OF_USERS], change.encode()].concat(),
             Self::NumberedUsers(change) => [vec![OF_NUMBERED_USERS], change.encode()].concat(),
             Self::All(changes) => {
@@ -428,6 +458,9 @@ impl Change {
             [OF_NUMBERED_LIBRARIES, rest @ ..] => {
                 libraries::Change::decode(rest).map(Self::NumberedLibraries)
             }
+            [OF_LOCAL_LIBRARIES, rest @ ..] => {
+                libraries::Change::decode(rest).map(Self::LocalLibraries)
+            }
             [ALL, rest @ ..] => {
                 let mut reader = Reader::new(rest);
                 let each =
@@ -453,9 +486,13 @@ impl Change {
             Some(&SWAP) => Feature::Databases.level(),
             Some(&(BEGIN_SWAP | END_SWAPS)) => Feature::PausedSwap.level(),
             Some(&CHECKED_SWAP) => Feature::CheckedSwap.level(),
-            Some(&(OF_NUMBERED_USERS | OF_NUMBERED_LIBRARIES | OF_NUMBERED_SETTINGS | ALL)) => {
-                Feature::Coordinators.level()
-            }
+            Some(
+                &(OF_NUMBERED_USERS
+                | OF_NUMBERED_LIBRARIES
+                | OF_NUMBERED_SETTINGS
+                | OF_LOCAL_LIBRARIES
+                | ALL),
+            ) => Feature::Coordinators.level(),
             Some(&FOLLOW) => Feature::RedisSource.level(),
             Some(&OF_USERS) => match users::Change::decode(&bytes[1..]) {
                 Some(change) if change.has_action_rule() => Feature::ActionRules.level(),
@@ -471,6 +508,7 @@ impl Change {
         match self {
             Self::Libraries(change) => change.apply(Arc::make_mut(&mut definitions.libraries)),
             Self::NumberedLibraries(change) => definitions.change_numbered_libraries(change),
+            Self::LocalLibraries(change) => definitions.change_local_libraries(change),
             Self::Users(change) => definitions.change_users(change, false),
             Self::NumberedUsers(change) => definitions.change_users(change, true),
             Self::All(changes) => {
@@ -553,7 +591,9 @@ impl Change {
         let mut out = Vec::new();
         let mut reply = Reply::new(&mut out, Proto::Resp2);
         match self {
-            Self::Libraries(change) | Self::NumberedLibraries(change) => change.reply(&mut reply),
+            Self::Libraries(change)
+            | Self::NumberedLibraries(change)
+            | Self::LocalLibraries(change) => change.reply(&mut reply),
             Self::Users(users::Change::Set(..))
             | Self::NumberedUsers(users::Change::Set(..))
             | Self::All(_)

@@ -57,7 +57,10 @@ impl Functions {
 
     /// Like [`Self::replace_definitions`], without work for each user.
     pub(crate) fn change_in_place(&mut self, change: Change) -> Result<(), ErrorReply> {
-        if matches!(change, Change::Libraries(_) | Change::NumberedLibraries(_)) {
+        if matches!(
+            change,
+            Change::Libraries(_) | Change::NumberedLibraries(_) | Change::LocalLibraries(_)
+        ) {
             let mut next = self.known.definitions.clone();
             change.apply(&mut next)?;
             self.replace_definitions(next);

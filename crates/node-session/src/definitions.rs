@@ -178,9 +178,20 @@ pub fn change_functions(
     conn: &mut Conn,
     change: libraries::Change,
 ) {
-    let change = match worker.cx.topology.all_have(&worker.cx.links, Feature::Coordinators) {
-        true => Change::NumberedLibraries(change),
-        false => Change::Libraries(change),
+    let is_local = worker.cx.redis_sync.source().is_some() && !conn.is_trusted;
+    let has_numbers = worker.cx.topology.all_have(&worker.cx.links, Feature::Coordinators);
+    let change = match (has_numbers, is_local) {
+        (true, true) => Change::LocalLibraries(change),
+        (true, false) => Change::NumberedLibraries(change),
+        (false, true) => {
+            // Older nodes cannot make this check when the change commits.
+            let mut known = worker.cx.functions.known.definitions.clone();
+            if let Err(text) = Change::LocalLibraries(change.clone()).apply(&mut known) {
+                return conn.error(&text);
+            }
+            Change::Libraries(change)
+        }
+        (false, false) => Change::Libraries(change),
     };
     submit_definitions(worker, conn, &change);
 }
@@ -192,6 +203,7 @@ pub fn submit_definitions(worker: &mut Stack<impl SessionHost>, conn: &mut Conn,
             change,
             Change::Libraries(_)
                 | Change::NumberedLibraries(_)
+                | Change::LocalLibraries(_)
                 | Change::Users(_)
                 | Change::NumberedUsers(_)
                 | Change::Setting(..)

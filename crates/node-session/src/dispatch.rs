@@ -412,11 +412,16 @@ fn check(
     if conn.one_slot && !is_in_slot(&mut None, command, args) {
         return Err(CROSS_SLOT.into());
     }
-    if worker.cx.redis_sync.source().is_some() && !conn.is_trusted && writes(conn, command, args) {
+    if worker.cx.redis_sync.source().is_some()
+        && !conn.is_trusted
+        && executes(conn, command, args, |it, _| may_write_keys(it))
+    {
         return Err(READ_ONLY.into());
     }
     if let Some((authority, until)) = conn.source_lease
-        && writes(conn, command, args)
+        && executes(conn, command, args, |it, args| {
+            may_write_keys(it) || it.with_args(args).is(flag::WRITE)
+        })
         && (authority != worker.cx.redis_sync.authority().number
             || worker.cx.turn.now.mono >= until)
     {
@@ -564,20 +569,20 @@ pub(crate) fn queue(
     }
 }
 
-/// Whether a command may write, including the queued commands for EXEC.
-fn writes(conn: &Conn, command: Command, args: &[&[u8]]) -> bool {
-    let writes = |command: Command, args: &[&[u8]]| {
-        let sub = command.with_args(args);
-        // Releases let a follower's clients add libraries, which cannot displace the source's.
-        let only_adds = sub.is(flag::DENYOOM) && args.len() == 3;
-        command.is(flag::WRITE)
-            || sub.is(flag::WRITE) && !only_adds
-            || command.is(flag::SCRIPT) && !command.is(flag::READONLY)
-    };
-    let queued = conn.multi.iter().flat_map(|multi| &multi.queued);
-    writes(command, args)
-        || command.is(flag::EXECUTES_QUEUED) && { queued }
-            .any(|(it, args)| writes(*it, &args.slices()))
+/// Whether a command passes `test`, or for EXEC one of the queued commands.
+fn executes(
+    conn: &Conn,
+    command: Command,
+    args: &[&[u8]],
+    test: impl Fn(Command, &[&[u8]]) -> bool,
+) -> bool {
+    let mut queued = conn.multi.iter().flat_map(|multi| &multi.queued);
+    test(command, args)
+        || command.is(flag::EXECUTES_QUEUED) && queued.any(|(it, args)| test(*it, &args.slices()))
+}
+
+fn may_write_keys(command: Command) -> bool {
+    command.is(flag::WRITE) || command.is(flag::SCRIPT) && !command.is(flag::READONLY)
 }
 
 /// Builds Redis' unknown-command error, which quotes the first arguments.

@@ -157,6 +157,45 @@ fn the_last_save_waits_for_slow_writes_or_fails() {
 }
 
 #[test]
+fn a_followers_clients_change_their_own_libraries_but_not_the_sources() {
+    let mut node = Node::new(2);
+    let (client, source) = (node.client(), node.client());
+    node.turn(node.worker_of(source), vec![Event::Trusted { conn: source }]);
+    follow(&mut node, Some(&SourceFacts { host: "old".into(), port: 6379, ..Default::default() }));
+    let load = |node: &mut Node, conn, name: &str, result: u8| {
+        let code = format!(
+            "#!lua name={name}\nredis.register_function{{function_name = '{name}', \
+             flags = {{'no-writes'}}, callback = function() return {result} end}}"
+        );
+        node.ask(conn, &["FUNCTION", "LOAD", "REPLACE", &code])
+    };
+    let refused =
+        "-READONLY the libraries of the followed server cannot be changed before the cutover|";
+    node.check(client, "FUNCTION FLUSH", "+OK|");
+    assert_eq!(load(&mut node, source, "old", 1), "$3|old|");
+    for result in [1, 2] {
+        assert_eq!(load(&mut node, client, "own", result), "$3|own|");
+        node.check(client, "FCALL_RO own 0", &format!(":{result}|"));
+    }
+    // Loading the same code again does not make the library the client's.
+    assert_eq!(load(&mut node, client, "old", 1), "$3|old|");
+    assert_eq!(load(&mut node, client, "old", 2), refused);
+    node.check(client, "FUNCTION DELETE old", refused);
+    node.check(client, "FUNCTION FLUSH", refused);
+    node.check(client, "MULTI", "+OK|");
+    node.check(client, "FUNCTION DELETE old", "+QUEUED|");
+    node.check(client, "FUNCTION DELETE own", "+QUEUED|");
+    node.check(client, "EXEC", &format!("*2|{refused}+OK|"));
+    node.check(client, "FCALL_RO old 0", ":1|");
+    // The source takes over a name.
+    assert_eq!(load(&mut node, client, "own", 3), "$3|own|");
+    assert_eq!(load(&mut node, source, "own", 4), "$3|own|");
+    node.check(client, "FUNCTION DELETE own", refused);
+    follow(&mut node, None);
+    node.check(client, "FUNCTION FLUSH", "+OK|");
+}
+
+#[test]
 fn only_its_source_changes_what_a_follower_has() {
     let mut node = Node::new(2);
     let (client, source) = (node.client(), node.client());
@@ -169,12 +208,6 @@ fn only_its_source_changes_what_a_follower_has() {
     node.check(client, "EXEC", &format!("-EXECABORT Transaction discarded because of: {refused}"));
     node.check(client, "SET a 1", &format!("-{refused}"));
     node.check(client, "EVAL \"return 1\" 0", &format!("-{refused}"));
-    node.check(client, "FUNCTION FLUSH", &format!("-{refused}"));
-    node.check(client, "FUNCTION LIST", "*0|");
-    let code = "#!lua name=own\nredis.register_function('f', function() end)";
-    assert_eq!(node.ask(client, &["FUNCTION", "LOAD", code]), "$3|own|");
-    assert!(node.ask(client, &["FUNCTION", "LOAD", "REPLACE", code]).ends_with(refused));
-    node.check(source, "FUNCTION FLUSH", "+OK|");
     node.check(client, "EVAL_RO \"return 1\" 0", ":1|");
     // Keys expire only when the source deletes them.
     node.check(source, "SET a 1 PX 5", "+OK|");

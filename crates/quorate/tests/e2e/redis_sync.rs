@@ -106,6 +106,15 @@ fn a_cluster_follows_a_real_redis() {
     let mut client = nodes[2].client();
     catch_up(&mut source, &mut client);
     assert!(client.line("SET mine 1").text().starts_with("READONLY"));
+    // Clients may change their own libraries, but not the source's.
+    let library = |name: &str| {
+        format!("#!lua name={name}\nredis.register_function('{name}', function() return 1 end)")
+    };
+    assert_eq!(source.call(&["FUNCTION", "LOAD", &library("theirs")]).bytes(), b"theirs");
+    catch_up(&mut source, &mut client);
+    assert_eq!(client.call(&["FUNCTION", "LOAD", "REPLACE", &library("own")]).bytes(), b"own");
+    assert!(client.line("FUNCTION FLUSH").text().starts_with("READONLY"));
+    assert_eq!(nodes[0].client().line("FUNCTION DELETE own").bytes(), b"OK");
     // Transactions over several shards, and keys whose expiry changes.
     for n in 0..300 {
         for line in ["MULTI", "INCR a", "INCR b", "SELECT 5", "INCR c", "EXEC", "SELECT 0"] {
