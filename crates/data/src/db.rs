@@ -77,6 +77,8 @@ pub struct Db {
     /// Sequence number of the last keyspace event.
     pub(crate) last_event: u64,
     insertions: u64,
+    /// Whether the next command must get a new log entry.
+    ends_entry: bool,
 }
 
 impl Db {
@@ -98,6 +100,7 @@ impl Db {
             author: None,
             reading: false,
             last_event: 0,
+            ends_entry: false,
             insertions: 0,
         }
     }
@@ -153,6 +156,17 @@ impl Db {
             self.iter_mut().for_each(|keyspace| keyspace.interest().change_for(author));
         }
         std::mem::replace(&mut self.author, author)
+    }
+
+    /// Asks for a new log entry before the next command.
+    pub fn end_entry(&mut self) {
+        self.ends_entry = true;
+    }
+
+    /// Whether [`Db::end_entry`] has been called since the last call of this.
+    #[inline]
+    pub fn take_entry_end(&mut self) -> bool {
+        std::mem::take(&mut self.ends_entry)
     }
 
     /// Returns the client set by [`Db::change_for`].

@@ -4,10 +4,8 @@
 use crate::host::{ExecutorHost, HasExecutor};
 use crate::jobs::blocked::wake_waiters;
 use crate::output::Output;
-use crate::participant::definitions::CHANGE;
 use crate::script::run_script;
 use crate::space_rules::check_mergeable;
-use quorate_base::mutation::{self, Mutation};
 use quorate_base::{Index, ShardId};
 use quorate_cluster::Feature;
 use quorate_data::command::{Block, flag};
@@ -22,7 +20,7 @@ use quorate_node_context::context::Context;
 use quorate_node_context::databases::Selected;
 use quorate_node_context::metrics::calls::Called;
 use quorate_node_context::stack::Stack;
-use quorate_node_replica::log_outputs::{begin_next_turn, bound_turn};
+use quorate_node_replica::log_outputs::bound_turn;
 use quorate_node_replica::shards::{Shards, Trace};
 use quorate_protocol::calls::Caller;
 use quorate_protocol::ids::{ConnId, NO_CONN};
@@ -44,13 +42,6 @@ pub fn execute(
     shards: &[ShardId],
     mode: Mode,
 ) -> Option<Block> {
-    if spec.is(flag::INTERNAL)
-        && args[0] == CHANGE.name.as_bytes()
-        && !mutation::active(Mutation::ShareVersion)
-    {
-        // The log index is the version of the definitions, so two changes must not share an entry.
-        begin_next_turn(worker);
-    }
     bound_turn(worker);
     let (start, mut dependencies) = (output.mark(), Dependencies::new());
     let call = Call { spec, args, shards, proto, now: worker.cx.turn.now.wall, mode };

@@ -387,8 +387,8 @@ pub fn on_persisted<H: ReplicaHost>(worker: &mut Stack<H>, ticket: u64) {
     }
 }
 
-/// Begins another turn if this one has changed so much that its frame would grow too long, or if its
-/// time is out of date.
+/// Begins another turn if this one has changed so much that its frame would grow too long, if its
+/// time is out of date, or if a command has asked for that.
 #[inline]
 pub fn bound_turn(worker: &mut Stack<impl ReplicaHost>) {
     if worker.cx.turn.dirtied_bytes > worker.cx.config.limits.unflushed_bytes / 8
@@ -397,6 +397,7 @@ pub fn bound_turn(worker: &mut Stack<impl ReplicaHost>) {
         worker.replicas.maintenance.hurry();
     }
     if worker.cx.turn.catch_up()
+        || worker.replicas.shards.db.take_entry_end()
         || worker.cx.turn.changed_bytes >= worker.cx.config.limits.turn_bytes
     {
         begin_next_turn(worker);

@@ -33,6 +33,7 @@ mod groups;
 mod jobs;
 mod keyed;
 mod kinds;
+mod libraries;
 mod mixed;
 mod model;
 mod pipelines;
@@ -42,7 +43,6 @@ pub(crate) mod residency;
 mod scans;
 pub(crate) mod stale;
 mod subscribers;
-mod swaps;
 #[cfg(test)]
 mod tests;
 pub(crate) mod undos;
@@ -280,7 +280,7 @@ pub const NAMES: [&str; 28] = [
     "pipelines",
     "deadlines",
     "subscribers",
-    "swaps",
+    "libraries",
 ];
 
 /// The loads whose final reads depend on the time.
@@ -333,7 +333,7 @@ fn play<P: players::Play + 'static>(play: P, options: &Options) -> Box<dyn Load>
 /// | `pipelines` | pipelines of commands, transactions and scripts on common keys | strictly serializable, each connection in the order sent |
 /// | `deadlines` | transactions and scripts on keys or fields with one expiry | all are live or none |
 /// | `subscribers` | PUBLISH, also in scripts; writes with keyspace events | a subscriber gets each, or is disconnected |
-/// | `swaps` | concurrent SWAPDB; EXISTS of a marker | all connections find it in the right database |
+/// | `libraries` | FUNCTION LOAD REPLACE, then FUNCTION LIST | each client finds the code that it has loaded |
 /// | `departures` | blocking pops whose clients time out, close or reset | nothing is popped after a nil or a departure |
 /// | `undos` | SADD SREM, and XADD or HSETEX, which block moves into eventual spaces | acknowledged additions and removals survive the undo |
 /// | `cold` | scripts on undeclared keys, and KEYS, with little memory | scripts apply once and whole, aborted ones not at all; listings are current |
@@ -371,7 +371,7 @@ pub fn by_name(name: &str, options: Options) -> Option<Box<dyn Load>> {
         "pipelines" => play(pipelines::Pipelines::new(options), &options),
         "deadlines" => play(deadlines::Deadlines::default(), &options),
         "subscribers" => Box::new(subscribers::Subscribers::default()),
-        "swaps" => play(swaps::Swaps::default(), &options),
+        "libraries" => play(libraries::Libraries::default(), &options),
         "jobs" => play(jobs::Jobs::new(options), &options),
         "groups" => play(groups::Groups::new(options), &options),
         "scans" => play(scans::Scans::new(options), &options),

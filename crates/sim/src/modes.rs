@@ -8,7 +8,7 @@ use crate::{EventualLoad, Options, load};
 use std::fmt;
 
 /// Databases, users, spaces and residency rules need a cluster that nodes can join.
-const GROWING_LOADS: [&str; 4] = ["equivalence", "residency", "swaps", "undos"];
+const GROWING_LOADS: [&str; 3] = ["equivalence", "residency", "undos"];
 
 type Switch = fn(&mut Options) -> &mut bool;
 

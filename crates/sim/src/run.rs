@@ -207,8 +207,6 @@ pub fn run_seed(seed: u64, options: &Options) -> Outcome {
             shape.level = quorate_cluster::LEVEL;
             shape.kinds.retain(|kind| *kind != Kind::Clock);
         }
-        // Older feature levels reply before all nodes know of a swap, and cluster clients cannot swap.
-        "swaps" => (shape.level, shape.follows) = (quorate_cluster::LEVEL, false),
         "cold" => shape.knobs.memory_bytes = 12 << 10,
         "lists" if options.far => shape.fit_growing_collections(),
         "sets" | "groups" if options.far && options.grows => shape.fit_growing_collections(),
@@ -314,7 +312,7 @@ fn draw_load(seed: u64, shape: &Shape, options: &Options) -> &'static str {
         "pipelines",
         "deadlines",
         "subscribers",
-        "swaps",
+        "libraries",
     ];
     let drawable = load::NAMES.into_iter().filter(|name| !apart.contains(name));
     let names: Vec<&str> = drawable.filter(fits).collect();

@@ -13,6 +13,7 @@
 use crate::host::ExecutorHost;
 use quorate_base::ShardId;
 use quorate_base::codec::Reader;
+use quorate_base::mutation::{self, Mutation};
 use quorate_cluster::definitions::{Definitions, Known, SWAP_BEGUN};
 use quorate_cluster::swaps::SwapOutcome;
 use quorate_cluster::{Change, ClusterMap, MAP_KEY, definitions};
@@ -196,6 +197,10 @@ pub(crate) fn change_definitions(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<()
     let (index, bytes) = keyspace.metadata();
     ctx.reply
         .raw(&NewDefinitions { version: (0, index), reply: &reply, definitions: bytes }.encode());
+    if !mutation::active(Mutation::ShareVersion) {
+        // The log index is the version of the definitions, so two changes must not share an entry.
+        ctx.db.end_entry();
+    }
     Ok(())
 }
 

@@ -454,3 +454,34 @@ fn a_revocation_does_not_wait_for_a_client_in_wait() {
     assert_eq!(cluster.run(0, user, "AUTH u x\r\nSET k 1\r\nWAIT 3 0"), "+OK|+OK|");
     assert_eq!(cluster.wait(0, admin, "ACL SETUSER u +get", 100), "+OK|");
 }
+
+#[test]
+fn simultaneous_changes_in_a_static_cluster_reach_every_node() {
+    let mut cluster = Cluster::new(3, 1, 2);
+    cluster.elect();
+    let names = ["one", "two"];
+    for at in 0..3 {
+        let load = |name| {
+            let function = format!("redis.register_function('{name}', function() return {at} end)");
+            format!("FUNCTION LOAD REPLACE \"#!lua name={name}\\n{function}\"\r\n")
+        };
+        let (node, lines) = (&mut cluster.nodes[at], names.map(load));
+        let clients = names.map(|_| node.client());
+        let inputs = clients.iter().zip(&lines);
+        let inputs = inputs.map(|(&conn, line)| Event::Received { conn, bytes: line.as_bytes() });
+        node.turn(0, inputs.collect());
+        cluster.advance(2_000);
+        for (client, name) in clients.into_iter().zip(names) {
+            assert_eq!(cluster.nodes[at].text(client), format!("$3|{name}|"));
+            for other in 0..3 {
+                let reader = cluster.nodes[other].client();
+                let listed = cluster.run(
+                    other,
+                    reader,
+                    &format!("FUNCTION LIST LIBRARYNAME {name} WITHCODE"),
+                );
+                assert!(listed.contains(&format!("return {at} end")), "node {other}: {listed}");
+            }
+        }
+    }
+}

@@ -32,7 +32,7 @@ node), stale (reads with bounded staleness), residency (marked data under changi
 rules, on 6 or 7 nodes), jobs (stored and queued in one pipeline), cold (scripts and KEYS on disk), \
 feeds (reads of several big streams), departures (consumers that time out or leave), undos \
 (blocked moves into eventual spaces are undone), deadlines (keys that expire together), \
-swaps (concurrent SWAPDB), pipelines (concurrent pipelines, compared with one \
+libraries (concurrent FUNCTION LOAD), pipelines (concurrent pipelines, compared with one \
 sequential server).
 
 Examples:

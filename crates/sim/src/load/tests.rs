@@ -22,7 +22,7 @@ fn served() -> impl Iterator<Item = &'static str> {
             "pipelines",
             "deadlines",
             "subscribers",
-            "swaps",
+            "libraries",
         ]
         .contains(name)
     })

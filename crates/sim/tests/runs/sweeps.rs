@@ -393,10 +393,11 @@ fn reads_of_several_big_streams_skip_and_repeat_nothing() {
 
 #[test]
 #[ignore = "long"]
-fn all_connections_agree_on_the_databases_after_concurrent_swaps() {
-    let options = Options { load: Some("swaps"), faults_us: 5 * SECOND, ..Options::default() };
-    for seed in 0..6 {
-        assert_sound(&run_seed(seed, &options));
+fn concurrent_changes_of_the_definitions_all_take_effect() {
+    let options = Options { load: Some("libraries"), faults_us: 5 * SECOND, ..Options::default() };
+    for seed in 0..9 {
+        let (nodes, grows) = (Some(if seed < 3 { 1 } else { 3 }), seed >= 6);
+        assert_sound(&run_seed(seed, &Options { nodes, grows, ..options.clone() }));
     }
 }
 

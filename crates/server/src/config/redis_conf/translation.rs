@@ -99,7 +99,7 @@ pub(in crate::config) fn translate(
     if directives
         .all
         .iter()
-        .any(|it| it.line.is_some() || ["dir", "dbfilename"].contains(&&*it.name))
+        .any(|it| it.line.is_some() || ["dir", "dbfilename", "appendonly"].contains(&&*it.name))
     {
         let files = [
             ("appenddirname", "appendonlydir"),
