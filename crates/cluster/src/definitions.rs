@@ -243,7 +243,7 @@ impl Definitions {
     }
 
     fn change_numbered_libraries(&mut self, change: libraries::Change) -> Result<(), ErrorReply> {
-        let loaded = change.loaded_names(&self.libraries);
+        let (brought, loaded) = (change.names(), change.loaded_names(&self.libraries));
         change.apply(Arc::make_mut(&mut self.libraries))?;
         let mut number = Vec::new();
         put_varint(&mut number, self.library_number(b"").unwrap_or(0) + 1);
@@ -252,8 +252,8 @@ impl Definitions {
         for prefix in [LIBRARY_NUMBER, LOCAL_LIBRARY] {
             settings.retain(|setting, _| setting.strip_prefix(prefix).is_none_or(is_kept));
         }
+        brought.iter().for_each(|name| _ = settings.remove(&[LOCAL_LIBRARY, name].concat()));
         for name in loaded {
-            settings.remove(&[LOCAL_LIBRARY, &name].concat());
             settings.insert([LIBRARY_NUMBER, &name].concat(), number.clone());
             settings.insert(LIBRARY_NUMBER.to_vec(), number.clone());
         }

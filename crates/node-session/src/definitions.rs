@@ -45,6 +45,9 @@ use quorate_resp::{ErrorReply, Proto};
 use quorate_script::header::flag_of;
 use quorate_script::{Registered, header};
 
+const ONLY_ADDITIONS: &str =
+    "READONLY a following cluster can only add libraries before all nodes are upgraded";
+
 /// Installs these definitions if they are newer.
 pub fn follow_functions<H: SessionHost>(worker: &mut Stack<H>, known: &Known) {
     if known.version <= worker.cx.functions.known.version {
@@ -180,17 +183,17 @@ pub fn change_functions(
 ) {
     let is_local = worker.cx.redis_sync.source().is_some() && !conn.is_trusted;
     let has_numbers = worker.cx.topology.all_have(&worker.cx.links, Feature::Coordinators);
-    let change = match (has_numbers, is_local) {
-        (true, true) => Change::LocalLibraries(change),
-        (true, false) => Change::NumberedLibraries(change),
-        (false, true) => {
-            // Older nodes cannot make this check when the change commits.
-            let mut known = worker.cx.functions.known.definitions.clone();
-            if let Err(text) = Change::LocalLibraries(change.clone()).apply(&mut known) {
-                return conn.error(&text);
-            }
-            Change::Libraries(change)
+    let change = match (is_local, has_numbers) {
+        // A standalone node logs only the result, which older releases can read.
+        (true, _) if has_numbers || !worker.cx.topology.in_cluster() => {
+            Change::LocalLibraries(change)
         }
+        // Older nodes cannot tell the source's libraries from those of clients.
+        (true, _) => match change.without_replacing() {
+            Some(addition) => Change::Libraries(addition),
+            None => return conn.error(ONLY_ADDITIONS),
+        },
+        (false, true) => Change::NumberedLibraries(change),
         (false, false) => Change::Libraries(change),
     };
     submit_definitions(worker, conn, &change);

@@ -1,5 +1,6 @@
 //! A cluster follows a Redis server.
 
+use crate::testing::Node;
 use crate::testing::cluster::Cluster;
 use crate::tests::layout::{check, cluster_of};
 use quorate_protocol::event::Event;
@@ -128,4 +129,36 @@ fn a_link_writes_only_under_its_lease() {
     cluster.advance(500);
     expect(&mut cluster, source, "INCR n", ENDED);
     assert!(renew(&mut cluster).starts_with("-READONLY"));
+}
+
+fn load(name: &str, result: u8) -> String {
+    let function = format!("redis.register_function('{name}', function() return {result} end)");
+    format!("FUNCTION LOAD REPLACE \"#!lua name={name}\\n{function}\"")
+}
+
+#[test]
+fn a_node_that_has_not_heard_of_the_source_cannot_delete_its_libraries() {
+    let mut cluster = cluster_of(3, 1);
+    (0..2).for_each(|from| cluster.delay(from, 2, 400));
+    for line in ["REPLICAOF old 6379".into(), load("old", 1)] {
+        let source = trusted_client(&mut cluster, 0);
+        cluster.run(0, source, &line);
+        cluster.advance(50);
+    }
+    let client = (2, cluster.nodes[2].client());
+    expect(&mut cluster, client, "FUNCTION FLUSH", REFUSED);
+    cluster.advance(2_000);
+    assert!(cluster.wait(2, client.1, "FUNCTION LIST", 1_000).contains("|old|"));
+}
+
+#[test]
+fn below_level_17_the_clients_of_a_following_cluster_can_only_add_libraries() {
+    let mut cluster = Cluster::grown_at(Node::new(1), 16);
+    let (source, client) = ((0, trusted_client(&mut cluster, 0)), (0, cluster.nodes[0].client()));
+    expect(&mut cluster, source, "REPLICAOF old 6379", "+OK|");
+    expect(&mut cluster, source, &load("old", 1), "$3|old|");
+    expect(&mut cluster, client, &load("own", 1), "$3|own|");
+    expect(&mut cluster, client, &load("old", 1), "$3|old|");
+    expect(&mut cluster, client, &load("old", 2), "-ERR Library 'old' already exists|");
+    assert!(cluster.wait(0, client.1, "FUNCTION FLUSH", 1_000).starts_with("-READONLY"));
 }

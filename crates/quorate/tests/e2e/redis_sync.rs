@@ -110,7 +110,9 @@ fn a_cluster_follows_a_real_redis() {
     let library = |name: &str| {
         format!("#!lua name={name}\nredis.register_function('{name}', function() return 1 end)")
     };
-    assert_eq!(source.call(&["FUNCTION", "LOAD", &library("theirs")]).bytes(), b"theirs");
+    for server in [&mut client, &mut source] {
+        assert_eq!(server.call(&["FUNCTION", "LOAD", &library("theirs")]).bytes(), b"theirs");
+    }
     catch_up(&mut source, &mut client);
     assert_eq!(client.call(&["FUNCTION", "LOAD", "REPLACE", &library("own")]).bytes(), b"own");
     assert!(client.line("FUNCTION FLUSH").text().starts_with("READONLY"));
