@@ -78,7 +78,7 @@ impl RaftLog {
         let has_all = |id: &NodeId, matched| matched == last && !self.may_vote(*id);
         if !waits && self.raft.prs().iter().any(|(id, peer)| has_all(id, peer.matched)) {
             self.vouching.asked_at = Some(now);
-            self.append(Vec::new());
+            self.submit(Vec::new());
         }
     }
 }
@@ -160,6 +160,22 @@ mod tests {
         }
         assert!(!logs[1].is_lost());
         assert!(matches!(logs[0].reconfigure(&members(&[1, 2], &[])), Ok(Some(_))));
+    }
+
+    #[test]
+    fn a_replica_is_added_and_promoted_while_split_payloads_keep_arriving() {
+        let (mut logs, mut now) = (leader_and_newcomer(), 0);
+        pass(&mut logs, &mut now);
+        for wanted in [members(&[1], &[2]), members(&[1, 2], &[])] {
+            for _ in 0..500 {
+                while logs[0].waiting.entries() < 100 {
+                    logs[0].propose_in_pieces(vec![9; 400], 10).unwrap();
+                }
+                logs[0].reconfigure(&wanted).unwrap();
+                pass(&mut logs, &mut now);
+            }
+            assert_eq!(logs[0].members(), wanted);
+        }
     }
 
     #[test]

@@ -387,7 +387,7 @@ impl RaftLog {
         }
     }
 
-    /// Returns the barrier entry of a peer that forgot its votes, once it is appended.
+    /// Returns the barrier entry of a peer that forgot its votes, once it has an index.
     pub(super) fn marker_for(&self, peer: NodeId) -> Option<Index> {
         self.lost_peers.get(&peer)?.marker
     }
@@ -397,7 +397,7 @@ impl RaftLog {
         let wanted = |lost_peer: &LostPeer| lost_peer.wants_marker && lost_peer.marker.is_none();
         if self.lost_peers.values().any(wanted) {
             self.reached.mark(RarePath::MarkerAppended);
-            let index = self.append(Vec::new());
+            let index = self.submit(Vec::new());
             for lost_peer in self.lost_peers.values_mut().filter(|lost_peer| wanted(lost_peer)) {
                 lost_peer.marker = Some(index);
             }

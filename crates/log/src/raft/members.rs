@@ -214,15 +214,17 @@ fn sorted(ids: &[NodeId]) -> Vec<NodeId> {
 impl RaftLog {
     /// Whether a membership change is uncommitted or in its joint phase.
     pub(super) fn change_in_progress(&self) -> bool {
-        self.conf.is_joint() || self.raft.store().first_change().is_some()
+        self.conf.is_joint() || self.has_uncommitted_change()
+    }
+
+    fn has_uncommitted_change(&self) -> bool {
+        self.raft.store().first_change().is_some() || self.waiting.has_change()
     }
 
     /// Proposes a change towards `members`. Returns `None` if none is allowed yet.
     pub(super) fn change_members(&mut self, members: &Members) -> Option<Index> {
         assert!(!members.voters.is_empty(), "a group needs at least one voter");
-        let is_early = self.change_in_progress()
-            || !self.waiting.is_empty()
-            || !self.raft.commit_to_current_term();
+        let is_early = self.change_in_progress() || !self.raft.commit_to_current_term();
         if is_early || !self.may_all_vote(members) {
             return None;
         }
@@ -230,16 +232,16 @@ impl RaftLog {
         if conf == self.conf {
             return Some(self.conf_index);
         }
-        Some(self.append(conf.to_entry()))
+        Some(self.submit(conf.to_entry()))
     }
 
     /// Ends a joint configuration as soon as it has been committed.
     pub(super) fn leave_joint(&mut self) {
         if self.conf.is_joint()
-            && self.raft.store().first_change().is_none()
+            && !self.has_uncommitted_change()
             && self.raft.commit_to_current_term()
         {
-            self.append(self.conf.left().to_entry());
+            self.submit(self.conf.left().to_entry());
         }
     }
 

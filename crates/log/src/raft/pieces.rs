@@ -8,11 +8,12 @@
 //! Outside this module a split payload has the index of its first piece and is committed with its
 //! last. The other pieces are delivered as empty entries. All indexes are reserved at proposal, but
 //! pieces are appended as earlier ones commit, [`UNDER_WAY_MAX`] at a time. Meanwhile later
-//! proposals queue behind them, and the log appends no internal entries.
+//! proposals and internal entries queue behind them.
 //!
 //! If the leader fails before the last piece is committed, the next term's opening entry follows an
 //! incomplete payload. All its pieces are then delivered as empty entries.
 
+use super::members::is_change;
 use super::{INFLIGHT_MESSAGES_MAX, RaftLog};
 use crate::Log;
 use quorate_base::Index;
@@ -86,6 +87,11 @@ impl Waiting {
         self.entries
     }
 
+    /// Whether a membership change is queued.
+    pub(super) fn has_change(&self) -> bool {
+        self.proposals.iter().any(|it| it.piece_bytes.is_none() && is_change(&it.payload))
+    }
+
     /// Drops the proposals when leadership ends.
     pub(super) fn clear(&mut self) {
         self.proposals.clear();
@@ -134,6 +140,12 @@ pub(super) fn joined<'a>(payloads: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
 }
 
 impl RaftLog {
+    /// Appends an entry, or queues it behind a split payload. Returns its index.
+    #[inline]
+    pub(super) fn submit(&mut self, payload: Vec<u8>) -> Index {
+        if self.waiting.is_empty() { self.append(payload) } else { self.enqueue(payload, None) }
+    }
+
     /// Queues a proposal and returns its reserved index.
     pub(super) fn enqueue(&mut self, payload: Vec<u8>, piece_bytes: Option<usize>) -> Index {
         let index = self.next_index();

@@ -401,6 +401,14 @@ fn concurrent_changes_of_the_definitions_all_take_effect() {
     }
 }
 
+/// The meta group always had split entries queued, and so never gained a replica.
+#[test]
+#[ignore = "long"]
+fn members_change_under_a_constant_load_of_long_entries() {
+    let (load, faults_us) = (Some("libraries"), 5 * SECOND);
+    assert_sound(&run_seed(2, &Options { grows: true, load, faults_us, ..Options::default() }));
+}
+
 #[test]
 #[ignore = "long"]
 fn nothing_is_popped_after_a_timeout_or_a_departure() {
