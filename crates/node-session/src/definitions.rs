@@ -24,6 +24,7 @@ use crate::databases::handler::follow_numbers;
 use crate::databases::swap::follow_swaps;
 use crate::host::{HasSessions, SessionHost};
 use crate::routing::{ask_meta, ask_shard};
+use crate::transaction::definition_changes::reply_when_known;
 use crate::users::rights::follow_users;
 use quorate_base::mutation::Mutation;
 use quorate_base::{ShardId, mutation};
@@ -40,6 +41,7 @@ use quorate_node_executor::writable::check_writable;
 use quorate_protocol::ids::{ConnId, ReplyId, home};
 use quorate_protocol::message::{Forwarded, Message, Question};
 use quorate_protocol::peer::message::Body;
+use quorate_protocol::replies;
 use quorate_protocol::request::Args;
 use quorate_resp::{ErrorReply, Proto};
 use quorate_script::header::flag_of;
@@ -104,6 +106,16 @@ pub fn follow_map_functions(
     }
 }
 
+/// Sends a reply that follows from this worker's definitions. On a standalone node, these can include a
+/// transaction that is not durable yet.
+pub fn reply_when_durable(worker: &mut Stack<impl SessionHost>, conn: &mut Conn, reply: Vec<u8>) {
+    if worker.cx.topology.in_cluster() || conn.in_exec {
+        conn.reply().raw(&reply);
+    } else {
+        reply_when_known(worker, conn, reply);
+    }
+}
+
 /// Builds the stored form of a library from its code.
 fn read_library(
     worker: &mut Stack<impl HasSessions>,
@@ -144,7 +156,8 @@ pub fn load_library(
         && worker.cx.functions.known.definitions.libraries.0.contains_key(&name)
     {
         let name = String::from_utf8_lossy(&name).into_owned();
-        return conn.error(&format!("ERR Library '{name}' already exists"));
+        let reply = replies::error(&format!("ERR Library '{name}' already exists"));
+        return reply_when_durable(worker, conn, reply);
     }
     match read_library(worker, code) {
         Ok(library) => {

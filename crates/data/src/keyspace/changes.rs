@@ -229,6 +229,8 @@ impl Keyspace {
         }
         self.purge(place, key);
         let Some(entry) = self.index.get(place, key).filter(|e| !e.is_tomb()) else {
+            // Like a read, the reply depends on the change that removed the key.
+            self.peek(place, key);
             return Ok(false);
         };
         let dead = generation(entry);

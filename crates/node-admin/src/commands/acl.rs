@@ -14,7 +14,7 @@ use quorate_node_context::command::categories::CATEGORIES;
 use quorate_node_context::command::{Command, Commands};
 use quorate_node_context::rights::{Access, check_access};
 use quorate_node_session::conn::{Conn, Parked};
-use quorate_node_session::definitions::submit_definitions;
+use quorate_node_session::definitions::{reply_when_durable, submit_definitions};
 use quorate_protocol::event::{Control, Effect};
 use quorate_resp::{ErrorReply, Reply, error_reply};
 
@@ -271,7 +271,7 @@ fn remove(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
     names.dedup();
     names.retain(|name| users.get(name).is_some());
     if names.is_empty() {
-        return conn.reply().int(0);
+        return reply_when_durable(worker, conn, b":0\r\n".to_vec());
     }
     log_request(&mut worker.cx, conn, args);
     submit_definitions(worker, conn, &definitions::Change::Users(Change::Remove(names)));

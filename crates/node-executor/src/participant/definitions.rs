@@ -189,6 +189,8 @@ pub(crate) fn change_definitions(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<()
     let newer = Error::text(UNREADABLE);
     let shard = ctx.db.map().place(args[1]).shard;
     let keyspace = ctx.db.shard(shard);
+    // Even if nothing changes, the reply depends on earlier changes, which may not be durable yet.
+    keyspace.observe_all();
     let mut definitions = Definitions::decode(keyspace.metadata().1).ok_or(newer.clone())?;
     let change = definitions::Change::decode(args[2]).ok_or(newer)?;
     let reply = change.reply();

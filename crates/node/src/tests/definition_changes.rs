@@ -485,3 +485,33 @@ fn simultaneous_changes_in_a_static_cluster_reach_every_node() {
         }
     }
 }
+
+#[test]
+fn a_command_that_changes_nothing_waits_until_what_it_found_is_durable() {
+    let library = load("", "one");
+    let in_transaction = |line: &str| format!("MULTI\r\n{line}\r\nEXEC");
+    for (first, second, reply) in [
+        ("DEL k".into(), "DEL k", ":0|"),
+        ("FLUSHALL".into(), "UNLINK k", ":0|"),
+        ("DEL k".into(), "SUNIONSTORE k {k}empty", ":0|"),
+        ("ACL SETUSER u off".into(), "ACL SETUSER u off", "+OK|"),
+        (in_transaction("ACL DELUSER u"), "ACL DELUSER u", ":0|"),
+        (in_transaction(&library), &library, "-ERR Library 'lib' already exists|"),
+    ] {
+        for workers in [1, 2] {
+            let mut node = Node::new(workers);
+            let (one, other) = (node.client(), node.client());
+            node.check(one, "SET k 1\r\nACL SETUSER u on", "+OK|+OK|");
+            node.manual_sync = true;
+            node.feed(one, format!("{first}\r\n").as_bytes());
+            node.settle();
+            assert_eq!(node.text(one).replace("+OK|+QUEUED|", ""), "", "{first}");
+            node.check(other, second, "");
+            node.manual_sync = false;
+            node.sync();
+            node.advance(100);
+            assert_eq!(node.text(other), reply, "{second}");
+            assert_ne!(node.text(one), "", "{first}");
+        }
+    }
+}
