@@ -95,6 +95,7 @@ pub(crate) fn follow_authority(worker: &mut WorkerState, authority: Authority) {
     if worker.cx.id == 0 && is_here(&worker.cx.redis_sync.authority) && !is_here(&authority) {
         worker.cx.turn.effects.push(Effect::Unfollow);
     }
+    worker.cx.turn.broadcast(&worker.cx.topology, &|| Message::Authority(authority.number));
     worker.cx.redis_sync.authority = authority;
     if let (0, false, Some(server)) = (
         worker.cx.id,

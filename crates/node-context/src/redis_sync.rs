@@ -6,8 +6,8 @@
 //!
 //! In a cluster, one node holds the connection and routes the commands like any client's. Following
 //! is a cluster setting ([`Authority`]), so all nodes reject client writes and keep expired keys
-//! until the source deletes them. Requests carry their gateway's version of that setting, which
-//! fences off stale writers, and a lease stops a node that is cut off.
+//! until the source deletes them. Requests carry the version of that setting under which their
+//! client's worker accepted them, which fences off stale writers. A lease stops a node that is cut off.
 //! If the connected node stops, the cluster stays read-only until the
 //! next REPLICAOF, which the log and the status report.
 //!
@@ -16,7 +16,10 @@
 //! that flush completes (`node-admin/src/redis_sync.rs`).
 
 use quorate_cluster::definitions::Authority;
+use quorate_protocol::ids::WorkerId;
 use quorate_protocol::redis_sync::{SaveFacts, SourceFacts};
+use quorate_protocol::request::Origin;
+use std::collections::BTreeMap;
 
 /// The state of `REPLICAOF` and `BGSAVE`.
 #[derive(Debug, Default)]
@@ -29,6 +32,9 @@ pub struct RedisSync {
     pub save: SaveFacts,
     /// A cut is pending or in progress, which holds back other flushes.
     pub cuts: bool,
+    /// The number of the authority that each other worker has announced. Messages between two workers
+    /// keep their order, so it is the one under which that worker accepted its current request.
+    announced: BTreeMap<WorkerId, u64>,
 }
 
 impl RedisSync {
@@ -42,6 +48,25 @@ impl RedisSync {
     #[inline]
     pub fn authority(&self) -> &Authority {
         &self.authority
+    }
+
+    pub fn note_announced(&mut self, worker: WorkerId, number: u64) {
+        self.announced.insert(worker, number);
+    }
+
+    /// Returns the number of the authority under which a request was accepted. `own` is this worker.
+    #[inline]
+    pub fn authority_of(&self, origin: Origin, own: WorkerId) -> u64 {
+        match origin {
+            Origin::Remote { worker, .. }
+            | Origin::Gather { worker, .. }
+            | Origin::InternalRequest { worker, .. }
+                if worker != own =>
+            {
+                self.announced.get(&worker).copied().unwrap_or(0)
+            }
+            _ => self.authority.number,
+        }
     }
 
     /// Returns the state of the RDB save.

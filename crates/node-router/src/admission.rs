@@ -152,7 +152,7 @@ pub fn serve(
         return Ok(());
     }
     if request.authority != worker.cx.redis_sync.authority().number
-        && (worker.cx.commands.changes_data(&body) || changes_libraries(&body))
+        && (worker.cx.commands.changes_data(&body) || changes_followed(&body))
     {
         if request.authority > worker.cx.redis_sync.authority().number {
             // This node is behind the gateway and will catch up.
@@ -388,10 +388,19 @@ pub(crate) fn is_about_keys(commands: &Commands, body: &Body) -> bool {
     }
 }
 
-/// Whether a request to the meta group may alter any library, even one of a followed server.
-fn changes_libraries(body: &Body) -> bool {
-    use quorate_cluster::definitions::Change::{self, Libraries, NumberedLibraries};
+/// Whether a request to the meta group may alter the databases or libraries of a followed server.
+fn changes_followed(body: &Body) -> bool {
+    use quorate_cluster::definitions::Change;
     let Body::Change(change) = body else { return false };
     let quorate_cluster::Change::Functions(bytes) = &**change else { return false };
-    matches!(Change::decode(bytes), Some(Libraries(_) | NumberedLibraries(_)))
+    matches!(
+        Change::decode(bytes),
+        Some(
+            Change::Libraries(_)
+                | Change::NumberedLibraries(_)
+                | Change::SwapDatabases(..)
+                | Change::BeginSwap(..)
+                | Change::CheckedSwap { .. }
+        )
+    )
 }

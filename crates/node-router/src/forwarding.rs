@@ -525,7 +525,10 @@ pub(crate) fn enqueue(
         Origin::InternalRequest { internal: InternalRequest::Batch { clients, .. }, .. } => {
             (clients.authority, clients.swaps_known)
         }
-        _ => (worker.cx.redis_sync.authority().number, worker.cx.swapping.swaps_known()),
+        _ => (
+            worker.cx.redis_sync.authority_of(origin, worker.cx.id),
+            worker.cx.swapping.swaps_known(),
+        ),
     };
     let space = origin.client().and_then(|_| worker.replicas.shards.db.map().space_of_shard(shard));
     let space = space.map(|space| space.id);

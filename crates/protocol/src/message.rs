@@ -269,6 +269,8 @@ pub enum Message {
     },
     /// Newer function libraries, users and settings.
     Functions(Known),
+    /// The sender accepts its clients' writes under the authority of this number from now on.
+    Authority(u64),
     /// The status of the Redis server that the cluster follows through this node.
     Source(NodeId, Box<SourceFacts>),
     /// Changes in the sender's shards, for client-side caching.

@@ -5,6 +5,7 @@ use crate::testing::cluster::Cluster;
 use crate::tests::layout::{check, cluster_of};
 use quorate_protocol::event::Event;
 use quorate_protocol::ids::ConnId;
+use quorate_protocol::message::Message;
 use quorate_protocol::redis_sync::SourceFacts;
 
 const REFUSED: &str = "-READONLY You can't write against a read only replica.|";
@@ -145,10 +146,36 @@ fn a_node_that_has_not_heard_of_the_source_cannot_delete_its_libraries() {
         cluster.run(0, source, &line);
         cluster.advance(50);
     }
-    let client = (2, cluster.nodes[2].client());
+    let (client, other) = ((2, cluster.nodes[2].client()), cluster.nodes[2].client());
+    cluster.run(2, other, "SWAPDB 0 1");
     expect(&mut cluster, client, "FUNCTION FLUSH", REFUSED);
     cluster.advance(2_000);
+    assert_eq!(cluster.nodes[2].text(other), REFUSED);
     assert!(cluster.wait(2, client.1, "FUNCTION LIST", 1_000).contains("|old|"));
+}
+
+#[test]
+fn a_worker_that_has_not_heard_of_the_source_cannot_write_through_one_that_has() {
+    let mut cluster = cluster_of(3, 2);
+    let clients = [0, 1].map(|worker| [(); 8].map(|()| cluster.nodes[2].client_at(worker)));
+    (0..2).for_each(|from| cluster.delay(from, 2, 400));
+    let source = trusted_client(&mut cluster, 0);
+    cluster.run(0, source, "REPLICAOF old 6379");
+    cluster.advance(50);
+    // The writes are on their way between the workers while these learn of the source.
+    for (key, client) in clients.concat().into_iter().enumerate() {
+        cluster.nodes[2].feed(client, format!("SET {key} 1\r\n").as_bytes());
+    }
+    assert!(!cluster.nodes[2].mail.is_empty());
+    let known = cluster.nodes[0].workers[0].state.cx.functions.known.clone();
+    for worker in [0, 1] {
+        let message = Box::new(Message::Functions(known.clone()));
+        cluster.nodes[2].turn(worker, vec![Event::Message { from: 1 - worker, message }]);
+    }
+    cluster.advance(3_000);
+    for client in clients.concat() {
+        assert_eq!(cluster.nodes[2].text(client), REFUSED);
+    }
 }
 
 #[test]

@@ -147,6 +147,7 @@ pub(crate) fn on_message(worker: &mut WorkerState, from: WorkerId, message: Mess
         Message::Started => worker.sessions.on_worker_started(&worker.cx),
         Message::UsersFetched => on_fetched(&mut worker.sessions),
         Message::Functions(known) => follow_functions(worker, &known),
+        Message::Authority(number) => worker.cx.redis_sync.note_announced(from, number),
         Message::Source(node, facts) => on_source(worker, node, &facts),
         Message::Changed(changes) => on_changes(worker, changes),
         Message::Listening { from, worker: of, listening } => {

@@ -164,6 +164,15 @@ fn a_cluster_follows_a_real_redis() {
     eventually("the other node has heard of it", || {
         (client.line("INCR b").number() == Some(301)).then_some(())
     });
+    // The workers of a restarted node agree on who may write.
+    nodes[2].terminate();
+    nodes[2].start_again();
+    let mut clients = [(); 4].map(|()| nodes[2].client());
+    for (key, at) in (0..40).zip((0..4).cycle()) {
+        eventually("it writes", || {
+            (clients[at].line(&format!("SET {key} 1")).text() == "OK").then_some(())
+        });
+    }
 }
 
 #[test]
