@@ -13,6 +13,7 @@ use quorate_node_context::rights::Access;
 use quorate_node_executor::jobs::Work;
 use quorate_node_executor::jobs::acquire::start;
 use quorate_node_replica::handlers::maintainer;
+use quorate_node_session::routing::distributed::fence_pending;
 use quorate_node_session::sessions::Sessions;
 use quorate_protocol::event::Effect;
 use quorate_protocol::ids::ConnId;
@@ -145,6 +146,7 @@ fn set_source(worker: &mut WorkerState, source: Option<Box<SourceFacts>>) {
     }
     if follows && !followed {
         unblock_clients(worker);
+        fence_pending(worker);
     }
 }
 

@@ -160,6 +160,8 @@ pub struct Conn {
     pub is_trusted: bool,
     /// On a link to a Redis source: the authority under which it may write, and until when.
     pub source_lease: Option<(u64, quorate_base::Millis)>,
+    /// The last request that was accepted before the node began to follow Redis, and still pending then.
+    pub(crate) last_before_following: Option<ReplyId>,
     /// Where an archiver has said that its backup is.
     pub backup_region: Option<Box<str>>,
     /// The client has sent `MONITOR`.
@@ -403,6 +405,7 @@ impl Conn {
             staleness: Staleness::default(),
             is_trusted: false,
             source_lease: None,
+            last_before_following: None,
             backup_region: None,
             is_monitor: false,
             no_evict: false,

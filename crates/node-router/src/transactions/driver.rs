@@ -20,7 +20,7 @@ use crate::transactions::read_set_rounds::{Outcome, execute_together};
 use crate::transactions::resharded::Parted;
 use crate::transactions::resharded::handler::resume_resharded;
 use crate::transactions::script_batches::{ScriptQueues, begin_next_in, enter_line};
-use crate::transactions::waiting::{await_change, report_blocked, withdraw_requests};
+use crate::transactions::waiting::{await_change, fence, report_blocked, withdraw_requests};
 use quorate_base::codec::{Reader, put_varint};
 use quorate_base::rare::RarePath;
 use quorate_base::{Millis, ShardId};
@@ -504,7 +504,14 @@ pub fn submit_transaction(worker: &mut Stack<impl RouterHost>, mut what: Transac
 }
 
 /// Accepts a transaction whose coordinator's home is this worker.
-pub fn on_transaction(worker: &mut Stack<impl RouterHost>, what: TransactionRequest) {
+pub fn on_transaction(worker: &mut Stack<impl RouterHost>, mut what: TransactionRequest) {
+    let sync = &worker.cx.redis_sync;
+    if sync.source().is_some()
+        && sync.authority_of(what.origin, worker.cx.id) < sync.authority().number
+    {
+        // Its steps would carry this worker's newer authority.
+        fence(&mut what);
+    }
     if what.division.coordinator() as usize >= worker.replicas.shards.id_count() {
         return keep_early(worker, Message::Transaction(Box::new(what)));
     }
@@ -519,6 +526,7 @@ pub(crate) fn is_for_coordinator(cx: &Context, what: &TransactionRequest) -> boo
     let division = &what.division;
     what.origin.reply_id().is_some()
         && what.limits.is_none()
+        && what.interruption.is_none()
         && division.watching.is_empty()
         && division.whole.as_ref().is_none_or(|whole| !whole.is_alone)
         && choice::may_coordinate(cx, &Vec::from_iter(division.parts.keys().copied()))

@@ -36,6 +36,7 @@ use quorate_node_context::stack::Stack;
 use quorate_node_executor::locks::admission::AWAIT;
 use quorate_node_executor::participant::answers::tokens_of;
 use quorate_node_executor::read_set::Again;
+use quorate_node_executor::writable::READ_ONLY;
 use quorate_node_executor::writable::STOPPING;
 use quorate_protocol::blocking::WaitLimits;
 use quorate_protocol::ids::{ConnId, WorkerId, home};
@@ -215,13 +216,30 @@ pub fn end_transactions(
     which: impl Fn(&TransactionRequest) -> bool,
     reply: &[u8],
 ) {
-    restrict_transactions(worker, which, |what| {
-        what.until = 0;
-        what.limit(WaitLimits::expire);
-        if what.interruption.is_none() || !replies::is_restart(reply) {
-            what.interruption = Some(reply.to_vec());
-        }
-    });
+    restrict_transactions(worker, which, |what| interrupt(what, reply));
+}
+
+/// Ends a transaction that was accepted before the cluster followed Redis, if it may write or block.
+pub fn fence(what: &mut TransactionRequest) {
+    if what.limits.is_some() {
+        interrupt(what, &replies::error(replies::UNBLOCKED));
+    } else if what.division.writes {
+        interrupt(what, &replies::error(READ_ONLY));
+    }
+}
+
+/// Applies [`fence`] to the transactions of this worker.
+pub fn fence_transactions(worker: &mut Stack<impl RouterHost>) {
+    restrict_transactions(worker, |what| what.origin.client().is_some(), fence);
+}
+
+/// Makes a transaction end with `reply` instead of starting another attempt.
+fn interrupt(what: &mut TransactionRequest, reply: &[u8]) {
+    what.until = 0;
+    what.limit(WaitLimits::expire);
+    if what.interruption.is_none() || !replies::is_restart(reply) {
+        what.interruption = Some(reply.to_vec());
+    }
 }
 
 /// Cancels the blocking command of a client that has left.

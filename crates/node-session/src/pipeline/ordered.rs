@@ -34,6 +34,7 @@ use quorate_node_executor::participant::definitions;
 use quorate_node_executor::read_set::listings::{needs_whole_keyspace, omit_eventual};
 use quorate_node_executor::shard_list::ShardList;
 use quorate_node_executor::timeouts::{REQUEST_MS, extra_timeout_ms};
+use quorate_node_executor::writable::READ_ONLY;
 use quorate_node_router::coordinator::choice::{
     hot_coordinator, is_placed_alike, local_coordinator, may_coordinate, may_hand_over,
     note_contended, own_coordinator, shares_rule, usual_coordinator,
@@ -490,6 +491,13 @@ fn send_unsent(worker: &mut Stack<impl SessionHost>, conn: &mut Conn) -> Option<
     // Unordered requests that a migration has parted may lie in between.
     let has_gaps = conn.output.owed() > conn.pipeline.len();
     while let Some((reply_id, mut request)) = conn.pipeline.pop_unsent() {
+        if Some(reply_id) <= conn.last_before_following
+            && worker.cx.commands.changes_data(&request.body)
+        {
+            let origin = Origin::Reply { conn: conn.id, reply_id };
+            worker.cx.turn.replies.push((origin, replies::error(READ_ONLY)));
+            continue;
+        }
         let shards = shards_of(worker, &request.body);
         let target = match conn.pipeline.target() {
             Some(_) if has_gaps || matches!(request.body, Body::Stale(_)) => None,

@@ -13,6 +13,7 @@ use quorate_node_router::coordinator::choice;
 use quorate_node_router::division::{CROSS_SLOT, forget_client};
 use quorate_node_router::handlers::driver;
 use quorate_node_router::transactions::driver::submit_transaction;
+use quorate_node_router::transactions::waiting::{fence, fence_transactions};
 use quorate_protocol::ids::{ConnId, ReplyId, WorkerId, home};
 use quorate_protocol::message::Message;
 use quorate_protocol::plan::Division;
@@ -55,6 +56,16 @@ pub(crate) fn begin_after_earlier(
         conn.deferred = Some(Box::new(what));
     } else {
         submit_transaction(worker, what);
+    }
+}
+
+/// Fences the writes that this worker has accepted but not sent, when it begins to follow Redis.
+pub fn fence_pending(worker: &mut Stack<impl SessionHost>) {
+    fence_transactions(worker);
+    for client in worker.sessions.clients.connected.values_mut() {
+        let conn = &mut client.conn;
+        conn.last_before_following = conn.output.awaits();
+        conn.deferred.as_deref_mut().into_iter().for_each(fence);
     }
 }
 

@@ -164,7 +164,8 @@ fn a_worker_that_has_not_heard_of_the_source_cannot_write_through_one_that_has()
     cluster.advance(50);
     // The writes are on their way between the workers while these learn of the source.
     for (key, client) in clients.concat().into_iter().enumerate() {
-        cluster.nodes[2].feed(client, format!("SET {key} 1\r\n").as_bytes());
+        let line = if key % 2 == 0 { format!("SET {key} 1") } else { format!("BLPOP {key} a b 1") };
+        cluster.nodes[2].feed(client, format!("{line}\r\n").as_bytes());
     }
     assert!(!cluster.nodes[2].mail.is_empty());
     let known = cluster.nodes[0].workers[0].state.cx.functions.known.clone();
@@ -173,8 +174,9 @@ fn a_worker_that_has_not_heard_of_the_source_cannot_write_through_one_that_has()
         cluster.nodes[2].turn(worker, vec![Event::Message { from: 1 - worker, message }]);
     }
     cluster.advance(3_000);
-    for client in clients.concat() {
-        assert_eq!(cluster.nodes[2].text(client), REFUSED);
+    for (key, client) in clients.concat().into_iter().enumerate() {
+        let reply = cluster.nodes[2].text(client);
+        assert!(reply == REFUSED || key % 2 == 1 && reply.starts_with("-UNBLOCKED"), "{reply}");
     }
 }
 
