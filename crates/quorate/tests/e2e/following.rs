@@ -227,6 +227,41 @@ fn all_primaries_of_a_redis_cluster_are_followed_until_slots_move() {
     ok(&mut client, "REPLICAOF NO ONE FORCE; SET mine 1");
 }
 
+#[test]
+#[ignore = "needs redis-server"]
+fn a_full_sync_of_one_primary_deletes_only_the_libraries_that_it_has_lost() {
+    let (servers, place) = (redis_cluster(), Place::new());
+    let mut sources = servers.each_ref().map(Redis::client);
+    let load = |source: &mut Client, name: &str| {
+        let code = format!("#!lua name={name}\nredis.register_function('{name}', function() end)");
+        assert_eq!(source.call(&["FUNCTION", "LOAD", &code]).text(), name);
+    };
+    let count = |client: &mut Client| client.line("FUNCTION LIST").items().len();
+    load(&mut sources[0], "copied");
+    load(&mut sources[0], "kept");
+    load(&mut sources[1], "elsewhere");
+    let node = place.start("a", &["--workers", "1"]);
+    let mut client = node.client();
+    ok(&mut client, &format!("REPLICAOF 127.0.0.1 {}", servers[0].address.port()));
+    eventually("the snapshots arrive", || (count(&mut client) == 3).then_some(()));
+    load(&mut sources[0], "streamed");
+    eventually("the stream arrives", || (count(&mut client) == 4).then_some(()));
+
+    let overrun = format!("SET b {};", "x".repeat(20_000)).repeat(10);
+    ok(
+        &mut sources[0],
+        &format!(
+            "CONFIG SET repl-backlog-size 16384; MULTI; CLIENT KILL TYPE replica; {overrun} \
+             FUNCTION DELETE copied; FUNCTION DELETE streamed; EXEC"
+        ),
+    );
+    eventually("two are deleted", || (count(&mut client) == 2).then_some(()));
+    for name in ["kept", "elsewhere"] {
+        assert_eq!(client.line(&format!("FUNCTION LIST LIBRARYNAME {name}")).items().len(), 1);
+    }
+    assert_eq!(info(&mut sources[0], "sync_full"), "2");
+}
+
 fn redis_cluster() -> [Redis; 2] {
     let buses = [(); 2].map(|()| free_address().port().to_string());
     let servers = buses.each_ref().map(|bus| {

@@ -9,6 +9,7 @@
 //! redis_sync/follow/commands.rs    transactions and databases in the command stream
 //! redis_sync/follow/translate.rs   commands that need rewriting
 //! redis_sync/follow/topology.rs    the primaries of a Redis Cluster
+//! redis_sync/follow/libraries.rs   the libraries of one of them
 //! redis_sync/follow/progress.rs    shared state, and reports to the workers and the source
 //! redis_sync/follow/recorder.rs    stores that state
 //! redis_sync/follow/cutover.rs     compares it with the source
@@ -17,6 +18,7 @@
 mod channel;
 mod commands;
 pub(super) mod cutover;
+mod libraries;
 mod login;
 mod progress;
 mod recorder;

@@ -21,6 +21,8 @@ pub(super) enum Step {
     LeaveOut(Vec<u8>, &'static str),
     /// Delete the keys of this primary's slots, in one database or in all.
     ClearSlots(Option<u64>),
+    /// A `FUNCTION` command of a Redis Cluster's primary, which the next step applies.
+    NoteLibraries(Vec<u8>),
     Acknowledge,
     Stop(&'static str),
 }
@@ -67,6 +69,7 @@ impl Interpreter {
             b"flushall" if self.from_cluster => self.steps.push(Step::ClearSlots(None)),
             b"flushdb" if self.from_cluster => self.steps.push(Step::ClearSlots(Some(database))),
             b"function" if self.from_cluster => {
+                self.steps.push(Step::NoteLibraries(bytes.to_vec()));
                 self.apply(&replacing_libraries(&args).unwrap_or(args));
             }
             _ => match translate(&name, &args) {

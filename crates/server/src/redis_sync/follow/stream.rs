@@ -1,6 +1,7 @@
 //! One replication link: the handshake, the full sync, the command stream, and reconnecting.
 
 use super::commands::{Interpreter, NO_DATABASE, Position, Step, database_number};
+use super::libraries::Libraries;
 use super::progress::{Data, Link, Shared};
 use super::server::{Server, refusal};
 use super::topology::Topology;
@@ -8,7 +9,7 @@ use crate::redis_sync::apply::Lease;
 use crate::redis_sync::apply::{Applier, Command};
 use crate::redis_sync::now_ms;
 use crate::redis_sync::now_s;
-use crate::redis_sync::target::{Target, databases, items};
+use crate::redis_sync::target::{Target, databases, items, words};
 use crate::redis_sync::trusted::Trusted;
 use quorate_client::rdb::{
     EOF_MARK_BYTES, MEMBER_EXPIRY_FIELD, MODULE_DATA, STORED_BYTES_MAX, put_restore,
@@ -38,6 +39,7 @@ pub(super) struct Stream {
     node: Applier,
     /// `None` if a full sync is needed.
     position: Option<Position>,
+    libraries: Libraries,
 }
 
 impl Stream {
@@ -45,7 +47,15 @@ impl Stream {
         let node = applier(&shared, index)?;
         let cluster = shared.state().topology.clone();
         let position = shared.state().links[index].position;
-        Ok(Self { shared, index, address, cluster, node, position })
+        Ok(Self {
+            shared,
+            index,
+            address,
+            cluster,
+            node,
+            position,
+            libraries: Libraries::default(),
+        })
     }
 
     /// Follows until it is stopped, or until it discovers that the source is a Redis Cluster.
@@ -189,6 +199,7 @@ impl Stream {
         }
         // The old data goes only now that the source has a snapshot ready.
         self.clear()?;
+        self.libraries.begin_full_sync();
         let mut reader = RdbReader::new(STORED_BYTES_MAX);
         reader.feed(&server.rest());
         let mut position = Position { offset, database: 0 };
@@ -210,7 +221,11 @@ impl Stream {
             }
             rest.drain(..EOF_MARK_BYTES);
         }
+        for name in self.libraries.lost() {
+            self.node.push(Command::new(0, &[b"FUNCTION", b"DELETE", &name]))?;
+        }
         self.node.drain()?;
+        self.libraries.end_full_sync();
         self.node.begin_at(offset);
         Ok((position, rest))
     }
@@ -224,6 +239,9 @@ impl Stream {
             Item::About(..) | Item::End => {}
             Item::ModuleData(name) => queue.leave_out(name.as_bytes(), MODULE_DATA),
             Item::Library(code) => {
+                if self.cluster.is_some() {
+                    self.libraries.note_code(&code);
+                }
                 self.node.push(Command::new(0, &[b"FUNCTION", b"LOAD", b"REPLACE", &code]))?;
             }
             Item::Key { database, name, expiry, idle_seconds, value } => {
@@ -329,6 +347,7 @@ impl Stream {
             Step::Apply(command) => self.node.push(command)?,
             Step::LeaveOut(about, why) => self.node.queue().leave_out(&about, why),
             Step::ClearSlots(database) => self.clear_slots(database)?,
+            Step::NoteLibraries(command) => self.libraries.note_command(&words(&command)),
             Step::Acknowledge => self.link(|link| link.wants_ack = true),
             Step::Stop(why) => return Err(self.fail(why)),
         }
