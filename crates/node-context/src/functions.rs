@@ -6,7 +6,7 @@ pub mod staging;
 use crate::functions::instances::{ExecutionId, Instances};
 use crate::functions::staging::Staging;
 use crate::rights::Rights;
-use quorate_cluster::definitions::{Change, Definitions, Known};
+use quorate_cluster::definitions::{Change, Definitions, Known, Version};
 use quorate_protocol::ids::WorkerId;
 use quorate_resp::ErrorReply;
 use quorate_script::{Engine, Limits, Registered, Script, header};
@@ -20,6 +20,8 @@ pub const KEY: &[u8] = b"";
 #[derive(Debug, Default)]
 pub struct Functions {
     pub known: Known,
+    /// The last version that this worker has sent from its shard to the others.
+    broadcast: Version,
     /// The libraries that the engine has compiled, by name.
     loaded: BTreeMap<Vec<u8>, Loaded>,
     /// The number of the last execution on a read set.
@@ -40,6 +42,15 @@ pub struct Loaded {
 }
 
 impl Functions {
+    /// Whether a shard's stored definitions may be news to the node's workers.
+    pub fn needs_broadcast(&self, stored: Version) -> bool {
+        stored >= self.known.version && stored > self.broadcast
+    }
+
+    pub fn note_broadcast(&mut self, version: Version) {
+        self.broadcast = version;
+    }
+
     /// Replaces the definitions, and drops what was compiled from the old ones. Returns those.
     pub fn replace_definitions(&mut self, new: Definitions) -> Definitions {
         let old = std::mem::replace(&mut self.known.definitions, new);

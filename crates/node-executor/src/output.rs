@@ -62,7 +62,7 @@ enum Chunk {
     Remote {
         request_bytes: usize,
         /// Push messages, which are sent without waiting for this reply.
-        before: Vec<u8>,
+        before: Segment,
         reply: Option<Vec<u8>>,
         muted: bool,
     },
@@ -104,14 +104,7 @@ impl Output {
     /// barrier, which the caller must register with the shard.
     #[inline]
     pub(crate) fn hold(&mut self, start: usize, shard: ShardId, index: Index) -> bool {
-        if let Some(last) = self.tail.barriers.back()
-            && (last.shard, last.index) == (shard, index)
-        {
-            return false;
-        }
-        let start = self.tail.gone + start;
-        self.tail.barriers.push_back(Barrier { start, shard, index });
-        true
+        self.tail.hold(start, shard, index)
     }
 
     /// Begins a reply that [`Output::unmute`] keeps or drops, and that does not leave before.
@@ -164,7 +157,7 @@ impl Output {
         let reply_id = self.id_at(self.queue.len());
         self.owed += 1;
         self.owed_bytes += request_bytes;
-        let (before, muted) = (Vec::new(), self.muted);
+        let (before, muted) = (Segment::default(), self.muted);
         self.queue.push_back(Chunk::Remote { request_bytes, before, reply: None, muted });
         reply_id
     }
@@ -240,17 +233,25 @@ impl Output {
         self.open.take_if(|_| is_last);
     }
 
-    /// Writes a push message just before the given reply if that is pending, otherwise at the end.
-    pub fn write_before(&mut self, reply_id: ReplyId, write: impl FnOnce(&mut Vec<u8>)) {
-        let written = match self.chunk(reply_id) {
-            Some(Chunk::Remote { before, reply: None, .. }) => {
-                let start = before.len();
-                write(before);
-                before.len() - start
-            }
-            _ => return write(self.buffer()),
+    /// Writes a push message just before the given reply if that is pending, otherwise at the end. It is
+    /// held until the entries in `after` commit, which the caller must register with their shards.
+    pub fn push(
+        &mut self,
+        reply_id: Option<ReplyId>,
+        after: &[(ShardId, Index)],
+        write: impl FnOnce(&mut Vec<u8>),
+    ) {
+        let (segment, is_queued) = match reply_id.and_then(|it| self.chunk(it)) {
+            Some(Chunk::Remote { before, reply: None, .. }) => (before, true),
+            _ => (&mut self.tail, false),
         };
-        self.queued_bytes += written;
+        let start = segment.bytes.len();
+        write(&mut segment.bytes);
+        for &(shard, index) in after {
+            segment.hold(start, shard, index);
+        }
+        let written = segment.bytes.len() - start;
+        self.queued_bytes += if is_queued { written } else { 0 };
     }
 
     /// True if nothing is held back and nothing waits to be taken.
@@ -270,7 +271,7 @@ impl Output {
         };
         let all = self.queue.iter().all(|chunk| match chunk {
             Chunk::Local(segment) => is_free(segment),
-            Chunk::Remote { reply, .. } => reply.is_some(),
+            Chunk::Remote { before, reply, .. } => is_free(before) && reply.is_some(),
             Chunk::Checkpoint => true,
         });
         (all && !self.muted && is_free(&self.tail)).then(|| self.take(committed))
@@ -294,7 +295,9 @@ impl Output {
         while let Some(chunk) = self.queue.front_mut() {
             match chunk {
                 Chunk::Remote { before, reply, .. } => {
-                    append(out, before);
+                    if !before.release(out, committed) {
+                        return false;
+                    }
                     let Some(reply) = reply else { return false };
                     append(out, reply);
                     if self.open == Some(ReplyId(self.first)) {
@@ -316,6 +319,17 @@ impl Output {
 }
 
 impl Segment {
+    #[inline]
+    fn hold(&mut self, start: usize, shard: ShardId, index: Index) -> bool {
+        if let Some(last) = self.barriers.back()
+            && (last.shard, last.index) == (shard, index)
+        {
+            return false;
+        }
+        self.barriers.push_back(Barrier { start: self.gone + start, shard, index });
+        true
+    }
+
     /// Moves sendable bytes to `out`. Returns true if none remain.
     fn release(&mut self, out: &mut Vec<u8>, committed: &impl Fn(ShardId) -> Index) -> bool {
         while let Some(barrier) = self.barriers.front() {
@@ -421,14 +435,15 @@ mod tests {
         let earlier = output.reserve(1);
         let blocked = output.reserve(1);
         let message = |text: &'static [u8]| move |out: &mut Vec<u8>| out.extend_from_slice(text);
-        output.write_before(blocked, message(b"<1>"));
+        output.push(Some(blocked), &[], message(b"<1>"));
         assert_eq!(output.take(|_| 0), b"", "replies before it come first");
         output.fill(earlier, b"a".to_vec());
         assert_eq!(output.take(|_| 0), b"a<1>");
-        output.write_before(blocked, message(b"<2>"));
-        assert_eq!(output.take(|_| 0), b"<2>");
+        output.push(Some(blocked), &[(3, 1)], message(b"<2>"));
+        assert_eq!(output.take(|_| 0), b"");
+        assert_eq!(output.take(|_| 1), b"<2>");
         output.fill(blocked, b"b".to_vec());
-        output.write_before(blocked, message(b"<3>"));
+        output.push(Some(blocked), &[], message(b"<3>"));
         assert_eq!(output.take(|_| 0), b"b<3>");
         assert!(output.is_empty());
     }

@@ -82,7 +82,7 @@ pub fn commit<H: ReplicaHost>(worker: &mut Stack<H>, shard: ShardId) {
 }
 
 /// Takes a shard's commit index, also if another worker holds the shard.
-pub(crate) fn advance_commit<H: ReplicaHost>(worker: &mut Stack<H>, shard: ShardId, index: Index) {
+pub fn advance_commit<H: ReplicaHost>(worker: &mut Stack<H>, shard: ShardId, index: Index) {
     let commit = &mut worker.replicas.shards.commits[shard];
     *commit = index.max(*commit);
     H::on_committed(worker, shard);

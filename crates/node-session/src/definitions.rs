@@ -32,6 +32,7 @@ use quorate_cluster::definitions::{Change, Definitions, Known, SWAP_BEGUN};
 use quorate_cluster::libraries::{Function, Libraries, Library, Policy};
 use quorate_cluster::{Feature, libraries};
 use quorate_node_context::command::Command;
+use quorate_node_context::context::Context;
 use quorate_node_context::functions::KEY;
 use quorate_node_context::stack::Stack;
 use quorate_node_control::rollout::{Sequel, handler};
@@ -51,10 +52,22 @@ const ONLY_ADDITIONS: &str =
     "READONLY a following cluster can only add libraries before all nodes are upgraded";
 
 /// Installs these definitions if they are newer.
-pub fn follow_functions<H: SessionHost>(worker: &mut Stack<H>, known: &Known) {
-    if known.version <= worker.cx.functions.known.version {
-        return;
+pub fn follow_functions(worker: &mut Stack<impl SessionHost>, known: &Known) {
+    if known.version > worker.cx.functions.known.version {
+        install(worker, known);
     }
+}
+
+/// Installs the definitions that a shard has stored. An older leader gives all changes in one log entry the
+/// same version, so its answer may have brought only the first of them.
+pub fn follow_stored_functions(worker: &mut Stack<impl SessionHost>, stored: &Known) {
+    let known = &worker.cx.functions.known;
+    if stored.version >= known.version && stored != known {
+        install(worker, stored);
+    }
+}
+
+fn install<H: SessionHost>(worker: &mut Stack<H>, known: &Known) {
     assert!(!worker.cx.functions.is_staging(), "staging ends within its step");
     if known.definitions.users != worker.cx.functions.known.definitions.users {
         crate::users::handler::on_changed(worker, known.version);
@@ -73,9 +86,12 @@ pub fn follow_functions<H: SessionHost>(worker: &mut Stack<H>, known: &Known) {
 
 pub fn broadcast_definitions(worker: &mut Stack<impl SessionHost>, known: &Known) {
     follow_functions(worker, known);
-    let own = worker.cx.id;
-    for worker_id in (0..worker.cx.config.workers).filter(|worker_id| *worker_id != own) {
-        worker.cx.turn.send(worker_id, Message::Functions(known.clone()));
+    send_to_others(&mut worker.cx, || Message::Functions(known.clone()));
+}
+
+fn send_to_others(cx: &mut Context, message: impl Fn() -> Message) {
+    for worker_id in (0..cx.config.workers).filter(|worker_id| *worker_id != cx.id) {
+        cx.turn.send(worker_id, message());
     }
 }
 
@@ -84,7 +100,7 @@ pub fn check_functions(worker: &mut Stack<impl SessionHost>, shard: ShardId) {
     let Some(keyspace) = worker.replicas.shards.db.get(shard) else { return };
     let (index, bytes) = keyspace.metadata();
     if index == 0
-        || (0, index) <= worker.cx.functions.known.version
+        || !worker.cx.functions.needs_broadcast((0, index))
         || index > worker.replicas.shards.commit_index(shard)
     {
         return;
@@ -93,7 +109,10 @@ pub fn check_functions(worker: &mut Stack<impl SessionHost>, shard: ShardId) {
         // Written by a newer release. Safe to ignore, since a static cluster has no users.
         return;
     }
-    broadcast_definitions(worker, &Known::read((0, index), bytes));
+    let stored = Known::read((0, index), bytes);
+    worker.cx.functions.note_broadcast(stored.version);
+    follow_stored_functions(worker, &stored);
+    send_to_others(&mut worker.cx, || Message::StoredFunctions(stored.clone()));
 }
 
 /// Installs the definitions from a cluster map.

@@ -1,6 +1,7 @@
 //! Messages that clients receive without a request: pub/sub, keyspace events and the invalidations of
 //! client-side caching.
 
+pub mod awaited_commits;
 mod early_events;
 pub mod events;
 pub mod feed;
@@ -34,6 +35,7 @@ pub struct Notifications {
     pub(crate) outgoing: feed::outgoing::Outgoing,
     pub(crate) incoming: feed::incoming::Incoming,
     pub(crate) holding: feed::holding::Holding,
+    awaited_commits: awaited_commits::AwaitedCommits,
     early_events: early_events::EarlyEvents,
     /// Which shards of the default space this node led when the cluster port last had subscribers.
     pub(crate) led_shards: Option<Vec<bool>>,

@@ -15,7 +15,7 @@ use crate::redis_sync::SourceFacts;
 use crate::replies;
 use crate::request::{Args, InternalRequest, Origin};
 use quorate_base::ids::NodeId;
-use quorate_base::{Millis, ShardId, SpaceId};
+use quorate_base::{Index, Millis, ShardId, SpaceId};
 use quorate_cluster::ClusterMap;
 use quorate_cluster::definitions::{Known, Version};
 use quorate_cluster::known::MigrationEpoch;
@@ -177,7 +177,11 @@ pub enum Message {
         payload: Vec<u8>,
         /// Which subscribers get it.
         audience: Audience,
+        /// The log entries that must commit first. A [`Message::Committed`] follows for each.
+        after: Vec<(ShardId, Index)>,
     },
+    /// A standalone shard has committed this entry.
+    Committed(ShardId, Index),
     /// The bytes of memory that the sender's clients use; see `node-session/src/clients/memory.rs`.
     ClientMemory(usize),
     /// The bytes of memory that the sender's data uses; see `node-replica/src/maintenance/budget.rs`.
@@ -269,6 +273,8 @@ pub enum Message {
     },
     /// Newer function libraries, users and settings.
     Functions(Known),
+    /// Those that the sender's replica has stored.
+    StoredFunctions(Known),
     /// The sender accepts its clients' writes under the authority of this number from now on.
     Authority(u64),
     /// The status of the Redis server that the cluster follows through this node.

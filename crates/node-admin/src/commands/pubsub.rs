@@ -10,6 +10,7 @@ use quorate_data::parse::is_word;
 use quorate_node_context::message_order::Publisher;
 use quorate_node_session::conn::Conn;
 use quorate_node_session::handlers::notifier;
+use quorate_node_session::notify::awaited_commits::uncommitted_entries;
 use quorate_node_session::notify::feed;
 use quorate_node_session::notify::pubsub::is_forged;
 use quorate_node_session::notify::subscribers::Shape;
@@ -129,7 +130,11 @@ fn publish(worker: &mut WorkerState, conn: &mut Conn, sharded: bool, args: &[&[u
     feed::charge(worker, conn, channel.len() + payload.len());
     let publisher = if conn.id == NO_CONN { Publisher::Request } else { Publisher::Client };
     let sources = || database.iter().chain(&args[3..]).map(|it| it.to_vec()).collect();
-    feed::publish_message(worker, publisher, (sharded, channel, payload), sources);
+    // An open unit may yet be rolled back, and its entry would then never commit.
+    let follows_unit = (conn.in_exec || conn.id == NO_CONN) && !worker.executor.unit.is_open();
+    let after = follows_unit.then(|| uncommitted_entries(&worker.cx, &worker.replicas.shards));
+    let after = after.as_deref().unwrap_or_default();
+    feed::publish_message(worker, publisher, (sharded, channel, payload), sources, after);
 }
 
 pub(crate) fn pubsub(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {

@@ -83,7 +83,7 @@ pub fn show_line(worker: &mut Stack<impl SessionHost>, id: ConnId, line: &[u8]) 
     if conn.unsent + conn.output.len() > SUBSCRIBER_BYTES_MAX {
         return cut_off(worker, id, "that exceeds the limit for a MONITOR client");
     }
-    write_message_to(conn, |out| out.extend_from_slice(line));
+    write_message_to(conn, &[], |out| out.extend_from_slice(line));
     worker.sessions.clients.activate(id);
 }
 

@@ -31,6 +31,8 @@ pub fn publish_events(worker: &mut Stack<impl SessionHost>) {
     {
         show_early_events(worker);
     }
+    let awaited = &mut worker.sessions.notifications.awaited_commits;
+    awaited.announce(&worker.replicas.shards, &mut worker.cx.turn);
     feed::flush(worker);
 }
 
@@ -135,10 +137,20 @@ pub fn show_events(
         let database =
             database.unwrap_or_else(|| worker.cx.databases.database_inside(inside).number);
         if tag != Some(b'E') {
-            publish_here(worker, false, &channel("keyspace", database, key), event, audience);
+            publish_here(
+                worker,
+                (false, &channel("keyspace", database, key), event),
+                audience,
+                &[],
+            );
         }
         if tag != Some(b'K') {
-            publish_here(worker, false, &channel("keyevent", database, event), key, audience);
+            publish_here(
+                worker,
+                (false, &channel("keyevent", database, event), key),
+                audience,
+                &[],
+            );
         }
     }
 }

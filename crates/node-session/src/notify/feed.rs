@@ -25,8 +25,8 @@ use crate::notify::events::show_events;
 use crate::notify::pubsub::publish_here;
 use crate::notify::sentinel_events;
 use crate::notify::tracking::handler::on_redirected;
-use quorate_base::Millis;
 use quorate_base::ids::NodeId;
+use quorate_base::{Index, Millis, ShardId};
 use quorate_cluster::Feature;
 use quorate_cluster::ports::Port;
 use quorate_cluster::status::ProcessAbout;
@@ -62,6 +62,7 @@ pub fn publish_message(
     publisher: Publisher,
     (sharded, channel, payload): (bool, &[u8], &[u8]),
     sources: impl Fn() -> Vec<Vec<u8>>,
+    after: &[(ShardId, Index)],
 ) {
     let item = || Item::Message {
         sharded,
@@ -87,7 +88,7 @@ pub fn publish_message(
     if worker.sessions.notifications.pubsub.concerned(sharded, channel).next().is_some()
         && !holding::hold(worker, position, true, || (Arc::new(item()), audience))
     {
-        publish_here(worker, sharded, channel, payload, Audience::ALL);
+        publish_here(worker, (sharded, channel, payload), Audience::ALL, after);
     }
 }
 
@@ -223,7 +224,7 @@ pub fn on_item(worker: &mut Stack<impl SessionHost>, from: NodeId, numbered: &Nu
 fn deliver(worker: &mut Stack<impl SessionHost>, item: &Item, audience: Audience) {
     match item {
         Item::Message { sharded, channel, payload, .. } => {
-            publish_here(worker, *sharded, channel, payload, audience);
+            publish_here(worker, (*sharded, channel, payload), audience, &[]);
         }
         Item::Events(events) => show_events(worker, events, audience),
         other => unreachable!("{other:?} is not for subscribers"),

@@ -13,13 +13,14 @@ use crate::host::SessionHost;
 use crate::notify::{Notifier, sentinel_events};
 use crate::ports::SENTINEL_SUBSCRIPTIONS_MAX;
 use crate::sessions::Sessions;
-use quorate_base::Millis;
+use quorate_base::{Index, Millis, ShardId};
 use quorate_cluster::config::Config;
 use quorate_cluster::ports::Port;
 use quorate_data::parse::glob;
 use quorate_node_context::residency::RuleCheck;
 use quorate_node_context::stack::Stack;
-use quorate_protocol::ids::{ConnId, WorkerId};
+use quorate_node_replica::shards::Shards;
+use quorate_protocol::ids::{ConnId, Owner, WorkerId};
 use quorate_protocol::message::Audience;
 use quorate_protocol::message::{Kind, Message, Registration};
 use quorate_resp::Reply;
@@ -43,6 +44,8 @@ pub struct Published {
     pattern: Option<Vec<u8>>,
     channel: Vec<u8>,
     payload: Vec<u8>,
+    /// The log entries that must commit first.
+    after: Vec<(ShardId, Index)>,
 }
 
 #[derive(Debug, Default)]
@@ -182,31 +185,31 @@ pub fn is_forged(sessions: &Sessions, sharded: bool, channel: &[u8], payload: &[
     !sharded && sentinel_events::is_event(channel, payload, &sessions.clients.settings.master_name)
 }
 
-/// Publishes to the subscribers of this node only.
+/// Publishes to the subscribers of this node only, who get the message once the entries in `after` commit.
 pub fn publish_here(
     worker: &mut Stack<impl SessionHost>,
-    sharded: bool,
-    channel: &[u8],
-    payload: &[u8],
+    (sharded, channel, payload): (bool, &[u8], &[u8]),
     audience: Audience,
+    after: &[(ShardId, Index)],
 ) {
     let concerned = worker.sessions.notifications.pubsub.concerned(sharded, channel);
     let workers: BTreeSet<WorkerId> =
         concerned.flat_map(|(_, s)| s.elsewhere.keys().copied()).collect();
-    deliver(worker, sharded, channel, payload, audience);
+    deliver(worker, (sharded, channel, payload), audience, after);
     for worker_id in workers {
-        let (channel, payload) = (channel.to_vec(), payload.to_vec());
-        worker.cx.turn.send(worker_id, Message::Publish { sharded, channel, payload, audience });
+        worker.sessions.notifications.awaited_commits.add(worker_id, after);
+        let (channel, payload, after) = (channel.to_vec(), payload.to_vec(), after.to_vec());
+        let message = Message::Publish { sharded, channel, payload, audience, after };
+        worker.cx.turn.send(worker_id, message);
     }
 }
 
 /// Sends a message to the subscribers of this worker.
 pub fn deliver(
     worker: &mut Stack<impl SessionHost>,
-    sharded: bool,
-    channel: &[u8],
-    payload: &[u8],
+    (sharded, channel, payload): (bool, &[u8], &[u8]),
     audience: Audience,
+    after: &[(ShardId, Index)],
 ) {
     // Older releases pass on whatever their clients publish.
     if is_forged(&worker.sessions, sharded, channel, payload) {
@@ -237,7 +240,7 @@ pub fn deliver(
     }
     for (id, pattern) in receivers {
         let (channel, payload) = (channel.to_vec(), payload.to_vec());
-        let message = Published { sharded, pattern, channel, payload };
+        let message = Published { sharded, pattern, channel, payload, after: after.to_vec() };
         // A client is not in the map while it executes.
         let Some(client) = worker.sessions.clients.connected.get_mut(&id) else {
             worker.sessions.notifications.pubsub.held.push((id, message));
@@ -255,7 +258,7 @@ pub fn deliver(
         } else if conn.is_subscriber_full() {
             cut_off(worker, id, "that exceeds the limit for a subscriber");
         } else {
-            push_message(conn, &message);
+            push_message(&mut worker.replicas.shards, conn, message);
             worker.sessions.clients.activate(id);
         }
     }
@@ -272,7 +275,9 @@ impl Notifier<'_> {
             let exact = channels.contains(channel).then_some(None);
             for pattern in Vec::from_iter(exact.into_iter().chain(patterns.cloned().map(Some))) {
                 let (channel, payload) = (channel.to_vec(), payload.to_vec());
-                push_message(conn, &Published { sharded: false, pattern, channel, payload });
+                let message =
+                    Published { sharded: false, pattern, channel, payload, after: Vec::new() };
+                push_message(self.shards, conn, message);
             }
             self.clients.activate(id);
         }
@@ -359,7 +364,7 @@ impl Notifier<'_> {
         if !self.notifications.pubsub.held.is_empty() {
             let id = conn.id;
             for (_, message) in self.notifications.pubsub.held.extract_if(.., |(to, _)| *to == id) {
-                push_message(conn, &message);
+                push_message(self.shards, conn, message);
             }
         }
     }
@@ -380,19 +385,26 @@ fn confirm(conn: &mut Conn, what: &[u8], kind: Kind, name: Option<&[u8]>) {
     reply.int(count as i64);
 }
 
-fn push_message(conn: &mut Conn, message: &Published) {
+fn push_message(shards: &mut Shards, conn: &mut Conn, mut message: Published) {
+    message.after.retain(|&(shard, index)| index > shards.commit_index(shard));
+    for &(shard, index) in &message.after {
+        shards.await_commit(shard, index, Owner::Conn(conn.id));
+    }
     let proto = conn.proto;
-    write_message_to(conn, |out| write_message(Reply::new(out, proto), message));
+    write_message_to(conn, &message.after, |out| write_message(Reply::new(out, proto), &message));
 }
 
 /// Writes a push message ahead of a blocked command's reply, as Redis does.
-pub(crate) fn write_message_to(conn: &mut Conn, write: impl FnOnce(&mut Vec<u8>)) {
-    match conn.parked {
-        Some(Parked::Reply(reply_id) | Parked::Soon(reply_id)) => {
-            conn.output.write_before(reply_id, write);
-        }
-        _ => write(conn.output.buffer()),
-    }
+pub(crate) fn write_message_to(
+    conn: &mut Conn,
+    after: &[(ShardId, Index)],
+    write: impl FnOnce(&mut Vec<u8>),
+) {
+    let blocked = match conn.parked {
+        Some(Parked::Reply(reply_id) | Parked::Soon(reply_id)) => Some(reply_id),
+        _ => None,
+    };
+    conn.output.push(blocked, after, write);
 }
 
 fn write_message(mut reply: Reply<'_>, message: &Published) {

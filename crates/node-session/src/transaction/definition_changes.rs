@@ -103,9 +103,9 @@ pub(crate) fn end(worker: &mut Stack<impl SessionHost>, is_committed: bool) {
         store(worker.replicas.shards.db.shard(shard), &definitions);
         let version = (0, worker.replicas.shards.db.shard(shard).metadata().0);
         broadcast_definitions(worker, &Known { version, definitions });
+        publish_deferred(worker);
         // The next change needs a higher version.
         begin_next_turn(worker);
-        publish_deferred(worker);
     }
 }
 

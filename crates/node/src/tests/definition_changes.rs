@@ -9,6 +9,7 @@ use crate::tests::layout::{check, cluster_of};
 use quorate_cluster::LEVEL;
 use quorate_cluster::config::Durability;
 use quorate_protocol::event::Event;
+use quorate_protocol::message::Message;
 
 const WAIT_MS: u64 = 20_000;
 
@@ -513,5 +514,30 @@ fn a_command_that_changes_nothing_waits_until_what_it_found_is_durable() {
             assert_eq!(node.text(other), reply, "{second}");
             assert_ne!(node.text(one), "", "{first}");
         }
+    }
+}
+
+#[test]
+fn stored_definitions_replace_an_older_leader_s_answer_of_the_same_version() {
+    let mut cluster = Cluster::new(3, 2, 1);
+    let leader = cluster.leader(0).unwrap();
+    let (follower, client) = ((leader + 1) % 3, cluster.nodes[leader].client());
+    let known =
+        |cluster: &Cluster| cluster.nodes[leader].workers[0].state.cx.functions.known.clone();
+    assert_eq!(cluster.wait(leader, client, &load("", "one"), WAIT_MS), "$3|lib|");
+    let mut answer = known(&cluster);
+    cluster.isolate(follower, true);
+    assert_eq!(cluster.wait(leader, client, &load("REPLACE", "two"), WAIT_MS), "$3|lib|");
+    answer.version = known(&cluster).version;
+    for worker in [0, 1] {
+        let message = Box::new(Message::Functions(answer.clone()));
+        cluster.nodes[follower].turn(worker, vec![Event::Message { from: 1 - worker, message }]);
+    }
+    cluster.isolate(follower, false);
+    cluster.advance(3_000);
+    for worker in [0, 1] {
+        let reader = cluster.nodes[follower].client_at(worker);
+        let listed = cluster.run(follower, reader, "FUNCTION LIST WITHCODE");
+        assert!(listed.contains("return 'two'"), "worker {worker}: {listed}");
     }
 }

@@ -1,5 +1,6 @@
 //! A connection's messages arrive in order, whichever node publishes each.
 
+use crate::testing::Node;
 use crate::testing::cluster::Cluster;
 use quorate_base::Prng;
 use quorate_protocol::event::Event;
@@ -205,5 +206,38 @@ fn a_publishing_read_whose_reply_is_lost_on_a_full_disk_is_neither_repeated_nor_
         let reply = cluster.nodes[gateway].text(client);
         assert!(reply.starts_with("-UNKNOWN PUBLISH "), "{reply}");
         assert_eq!(payloads(&mut cluster, far, subscriber), ["once"]);
+    }
+}
+
+#[test]
+fn a_standalone_node_delivers_a_unit_s_messages_in_order_once_its_writes_are_durable() {
+    let script = "EVAL \"redis.call('INCR', KEYS[1]) redis.call('PUBLISH', 'news', 'first')\" 1 A";
+    let units = [
+        script,
+        "MULTI\r\nINCR A\r\nPUBLISH news first\r\nEXEC",
+        "MULTI\r\nPUBLISH news first\r\nINCR A\r\nINCR B\r\nEXEC",
+        "MULTI\r\nPUBLISH news first\r\nACL SETUSER someone on\r\nEXEC",
+    ];
+    for (unit, publisher_at) in units.into_iter().flat_map(|it| [(it, 0), (it, 1)]) {
+        let mut node = Node::with_shards(2, 4);
+        let subscribers = [0, 1, 0, 1].map(|worker| node.client_at(worker));
+        for (n, subscriber) in subscribers.into_iter().enumerate() {
+            node.run(subscriber, "HELLO 3\r\nSUBSCRIBE news");
+            if n >= 2 {
+                node.run(subscriber, "BLPOP empty 0");
+            }
+        }
+        let (a, b) = (node.key_at(0, "a"), node.key_at(1, "b"));
+        let unit = unit.replace(" A", &format!(" {a}")).replace(" B", &format!(" {b}"));
+        let (publisher, other) = (node.client_at(publisher_at), node.client_at(0));
+        node.manual_sync = true;
+        node.run(publisher, &unit);
+        node.run(other, "PUBLISH news second");
+        assert_eq!(subscribers.map(|it| node.text(it)), ["", "", "", ""], "{unit}");
+        node.manual_sync = false;
+        node.sync();
+        node.settle();
+        let both = ">3|$7|message|$4|news|$5|first|>3|$7|message|$4|news|$6|second|";
+        assert_eq!(subscribers.map(|it| node.text(it)), [both; 4], "{unit}");
     }
 }

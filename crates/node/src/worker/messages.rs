@@ -18,6 +18,7 @@ use quorate_node_executor::jobs::blocked::{release_waiter, wake};
 use quorate_node_executor::jobs::loading;
 use quorate_node_replica::archive::answers::on_backup_marker;
 use quorate_node_replica::shards::lending::Release;
+use quorate_node_replica::standalone::advance_commit;
 use quorate_node_router::division::forget_client;
 use quorate_node_router::eventual::sessions::note_session_part;
 use quorate_node_router::forwarding::{
@@ -34,7 +35,7 @@ use quorate_node_session::clients::departure;
 use quorate_node_session::clients::monitors::show_line;
 use quorate_node_session::clients::replies::{on_reply, on_shard_reply};
 use quorate_node_session::databases::swap;
-use quorate_node_session::definitions::follow_functions;
+use quorate_node_session::definitions::{follow_functions, follow_stored_functions};
 use quorate_node_session::handlers::notifier;
 use quorate_node_session::notify::feed;
 use quorate_node_session::notify::pubsub::deliver;
@@ -105,9 +106,10 @@ pub(crate) fn on_message(worker: &mut WorkerState, from: WorkerId, message: Mess
         Message::Registered(registration) => {
             worker.sessions.notifications.pubsub.register(from, registration);
         }
-        Message::Publish { sharded, channel, payload, audience } => {
-            deliver(worker, sharded, &channel, &payload, audience);
+        Message::Publish { sharded, channel, payload, audience, after } => {
+            deliver(worker, (sharded, &channel, &payload), audience, &after);
         }
+        Message::Committed(shard, index) => advance_commit(worker, shard, index),
         Message::DataMemory(bytes) => {
             worker.replicas.maintenance.budget.on_report(from, bytes);
             worker.replicas.maintenance.hurry();
@@ -147,6 +149,7 @@ pub(crate) fn on_message(worker: &mut WorkerState, from: WorkerId, message: Mess
         Message::Started => worker.sessions.on_worker_started(&worker.cx),
         Message::UsersFetched => on_fetched(&mut worker.sessions),
         Message::Functions(known) => follow_functions(worker, &known),
+        Message::StoredFunctions(known) => follow_stored_functions(worker, &known),
         Message::Authority(number) => worker.cx.redis_sync.note_announced(from, number),
         Message::Source(node, facts) => on_source(worker, node, &facts),
         Message::Changed(changes) => on_changes(worker, changes),

@@ -159,7 +159,7 @@ pub(crate) fn on_disk_free(worker: &mut WorkerState, bytes: u64) {
 fn on_worker_message(worker: &mut WorkerState, from: NodeId, message: PeerMessage) {
     match message {
         PeerMessage::Publish { sharded, channel, payload } => {
-            publish_here(worker, sharded, &channel, &payload, Audience::ALL);
+            publish_here(worker, (sharded, &channel, &payload), Audience::ALL, &[]);
         }
         PeerMessage::Events(events) => {
             show_events(worker, &events, Audience { is_foreign: true, ..Audience::ALL });

@@ -709,7 +709,7 @@ fn broadcasts(
 fn write_behind(conn: &mut Conn, write: impl Fn(&mut Reply<'_>)) {
     let proto = conn.proto;
     if let Some(Parked::Reply(reply_id)) = conn.parked {
-        conn.output.write_before(reply_id, |out| write(&mut Reply::new(out, proto)));
+        conn.output.push(Some(reply_id), &[], |out| write(&mut Reply::new(out, proto)));
     }
     write(&mut Reply::new(conn.output.buffer(), proto));
 }
