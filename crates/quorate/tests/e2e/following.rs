@@ -229,7 +229,7 @@ fn all_primaries_of_a_redis_cluster_are_followed_until_slots_move() {
 
 #[test]
 #[ignore = "needs redis-server"]
-fn a_full_sync_of_one_primary_deletes_only_the_libraries_that_it_has_lost() {
+fn a_full_sync_of_one_primary_deletes_only_the_libraries_that_no_primary_has() {
     let (servers, place) = (redis_cluster(), Place::new());
     let mut sources = servers.each_ref().map(Redis::client);
     let load = |source: &mut Client, name: &str| {
@@ -239,6 +239,7 @@ fn a_full_sync_of_one_primary_deletes_only_the_libraries_that_it_has_lost() {
     let count = |client: &mut Client| client.line("FUNCTION LIST").items().len();
     load(&mut sources[0], "copied");
     load(&mut sources[0], "kept");
+    load(&mut sources[0], "elsewhere");
     load(&mut sources[1], "elsewhere");
     let node = place.start("a", &["--workers", "1"]);
     let mut client = node.client();
@@ -252,7 +253,7 @@ fn a_full_sync_of_one_primary_deletes_only_the_libraries_that_it_has_lost() {
         &mut sources[0],
         &format!(
             "CONFIG SET repl-backlog-size 16384; MULTI; CLIENT KILL TYPE replica; {overrun} \
-             FUNCTION DELETE copied; FUNCTION DELETE streamed; EXEC"
+             FUNCTION DELETE copied; FUNCTION DELETE streamed; FUNCTION DELETE elsewhere; EXEC"
         ),
     );
     eventually("two are deleted", || (count(&mut client) == 2).then_some(()));

@@ -1,6 +1,7 @@
 //! The libraries that one primary of a Redis Cluster has.
 //!
-//! Primaries can have different libraries, so a full sync of one may delete only those that it has lost.
+//! Primaries can have different libraries, so a full sync of one deletes only those that it has lost and no
+//! other has.
 
 use quorate_data::commands::read_libraries;
 use quorate_data::parse::is_word;
@@ -10,44 +11,37 @@ use std::collections::BTreeSet;
 #[derive(Default)]
 pub(super) struct Libraries {
     names: BTreeSet<Vec<u8>>,
-    /// Those that no snapshot has confirmed since a full sync began.
-    unconfirmed: BTreeSet<Vec<u8>>,
 }
 
 impl Libraries {
+    pub(super) fn contains(&self, name: &[u8]) -> bool {
+        self.names.contains(name)
+    }
+
     /// Notes a `FUNCTION` command of the primary's stream.
     pub(super) fn note_command(&mut self, args: &[&[u8]]) {
         match *args {
-            [_, sub, .., code] if is_word(sub, "load") => self.note_code(code),
+            [_, sub, .., code] if is_word(sub, "load") => self.add(code),
             [_, sub, name] if is_word(sub, "delete") => drop(self.names.remove(name)),
             [_, sub, ..] if is_word(sub, "flush") => self.names.clear(),
             [_, sub, payload, ref policy @ ..] if is_word(sub, "restore") => {
                 if policy.iter().any(|it| is_word(it, "flush")) {
                     self.names.clear();
                 }
-                read_libraries(payload).iter().flatten().for_each(|code| self.note_code(code));
+                read_libraries(payload).iter().flatten().for_each(|code| self.add(code));
             }
             _ => {}
         }
     }
 
-    pub(super) fn note_code(&mut self, code: &[u8]) {
-        if let Ok((name, _)) = library_header(code) {
-            self.unconfirmed.remove(&name);
-            self.names.insert(name);
-        }
+    /// Notes the libraries of a snapshot. Returns the names of the previous ones.
+    pub(super) fn replace(&mut self, codes: &[Vec<u8>]) -> BTreeSet<Vec<u8>> {
+        let previous = std::mem::take(&mut self.names);
+        codes.iter().for_each(|code| self.add(code));
+        previous
     }
 
-    pub(super) fn begin_full_sync(&mut self) {
-        self.unconfirmed.append(&mut self.names);
-    }
-
-    /// Returns the libraries that the snapshot lacks.
-    pub(super) fn lost(&self) -> Vec<Vec<u8>> {
-        self.unconfirmed.iter().cloned().collect()
-    }
-
-    pub(super) fn end_full_sync(&mut self) {
-        self.unconfirmed.clear();
+    fn add(&mut self, code: &[u8]) {
+        self.names.extend(library_header(code).ok().map(|(name, _)| name));
     }
 }

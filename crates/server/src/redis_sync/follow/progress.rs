@@ -2,6 +2,7 @@
 
 use super::channel::Channel;
 use super::commands::Position;
+use super::libraries::Libraries;
 use super::login::Login;
 use super::recorder::Recorder;
 use super::topology::Topology;
@@ -59,6 +60,7 @@ pub(super) struct Link {
     pub(super) position: Option<Position>,
     pub(super) queue: Arc<Queue>,
     pub(super) data: Data,
+    pub(super) libraries: Libraries,
     pub(super) is_up: bool,
     pub(super) is_syncing: bool,
     /// The source waits for an acknowledgement.

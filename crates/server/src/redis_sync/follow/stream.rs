@@ -1,7 +1,6 @@
 //! One replication link: the handshake, the full sync, the command stream, and reconnecting.
 
 use super::commands::{Interpreter, NO_DATABASE, Position, Step, database_number};
-use super::libraries::Libraries;
 use super::progress::{Data, Link, Shared};
 use super::server::{Server, refusal};
 use super::topology::Topology;
@@ -17,6 +16,7 @@ use quorate_client::rdb::{
 use quorate_data::database::DATABASES;
 use quorate_data::rdb::{Item, RdbReader};
 use quorate_resp::{ReplyDecoder, Value};
+use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,7 +39,8 @@ pub(super) struct Stream {
     node: Applier,
     /// `None` if a full sync is needed.
     position: Option<Position>,
-    libraries: Libraries,
+    /// The libraries that a full sync has yet to delete.
+    lost_libraries: BTreeSet<Vec<u8>>,
 }
 
 impl Stream {
@@ -54,7 +55,7 @@ impl Stream {
             cluster,
             node,
             position,
-            libraries: Libraries::default(),
+            lost_libraries: BTreeSet::new(),
         })
     }
 
@@ -199,10 +200,9 @@ impl Stream {
         }
         // The old data goes only now that the source has a snapshot ready.
         self.clear()?;
-        self.libraries.begin_full_sync();
         let mut reader = RdbReader::new(STORED_BYTES_MAX);
         reader.feed(&server.rest());
-        let mut position = Position { offset, database: 0 };
+        let (mut position, mut libraries) = (Position { offset, database: 0 }, Vec::new());
         loop {
             match reader.next_item().map_err(|error| error.to_string())? {
                 None => reader.feed(server.read()?),
@@ -210,6 +210,9 @@ impl Stream {
                 // A replica forwards its primary's stream without a leading SELECT.
                 Some(Item::About(name, value)) if *name == *b"repl-stream-db" => {
                     position.database = database_number(&value).unwrap_or(0);
+                }
+                Some(Item::Library(code)) if self.cluster.is_some() => {
+                    libraries.push(code.to_vec());
                 }
                 Some(item) => self.load(item)?,
             }
@@ -221,13 +224,29 @@ impl Stream {
             }
             rest.drain(..EOF_MARK_BYTES);
         }
-        for name in self.libraries.lost() {
-            self.node.push(Command::new(0, &[b"FUNCTION", b"DELETE", &name]))?;
-        }
+        self.replace_libraries(&libraries)?;
         self.node.drain()?;
-        self.libraries.end_full_sync();
+        self.lost_libraries.clear();
         self.node.begin_at(offset);
         Ok((position, rest))
+    }
+
+    /// Applies the libraries of one primary of a Redis Cluster. Deletions go first, since a new library may
+    /// have taken over the functions of a lost one.
+    fn replace_libraries(&mut self, codes: &[Vec<u8>]) -> Result<(), String> {
+        let mut state = self.shared.state();
+        self.lost_libraries.extend(state.links[self.index].libraries.replace(codes));
+        self.lost_libraries
+            .retain(|name| !state.links.iter().any(|it| it.libraries.contains(name)));
+        drop(state);
+        for name in &self.lost_libraries {
+            self.node.push(Command::new(0, &[b"FUNCTION", b"DELETE", name]))?;
+        }
+        codes.iter().try_for_each(|code| self.load_library(code))
+    }
+
+    fn load_library(&mut self, code: &[u8]) -> Result<(), String> {
+        self.node.push(Command::new(0, &[b"FUNCTION", b"LOAD", b"REPLACE", code]))
     }
 
     fn load(&mut self, item: Item<'_>) -> Result<(), String> {
@@ -238,12 +257,7 @@ impl Stream {
             }
             Item::About(..) | Item::End => {}
             Item::ModuleData(name) => queue.leave_out(name.as_bytes(), MODULE_DATA),
-            Item::Library(code) => {
-                if self.cluster.is_some() {
-                    self.libraries.note_code(&code);
-                }
-                self.node.push(Command::new(0, &[b"FUNCTION", b"LOAD", b"REPLACE", &code]))?;
-            }
+            Item::Library(code) => self.load_library(&code)?,
             Item::Key { database, name, expiry, idle_seconds, value } => {
                 if database >= DATABASES.into() {
                     queue.leave_out(name, NO_DATABASE);
@@ -347,7 +361,9 @@ impl Stream {
             Step::Apply(command) => self.node.push(command)?,
             Step::LeaveOut(about, why) => self.node.queue().leave_out(&about, why),
             Step::ClearSlots(database) => self.clear_slots(database)?,
-            Step::NoteLibraries(command) => self.libraries.note_command(&words(&command)),
+            Step::NoteLibraries(command) => {
+                self.link(|link| link.libraries.note_command(&words(&command)));
+            }
             Step::Acknowledge => self.link(|link| link.wants_ack = true),
             Step::Stop(why) => return Err(self.fail(why)),
         }
