@@ -81,6 +81,10 @@ impl AtomicUnit {
         self.undone = self.undone.max(runs);
     }
 
+    pub fn messages(&self) -> &[Args] {
+        &self.messages
+    }
+
     pub fn take_messages(&mut self) -> Vec<Args> {
         std::mem::take(&mut self.messages)
     }
@@ -117,7 +121,7 @@ pub fn commit_unit(worker: &mut Stack<impl ExecutorHost>) {
     publish_deferred(worker);
 }
 
-/// Publishes the unit's messages so far. Staged definitions may revoke a subscriber, so these go first.
+/// Publishes the closed unit's messages. Staged definitions may revoke a subscriber, so these go first.
 pub fn publish_deferred(worker: &mut Stack<impl ExecutorHost>) {
     if !worker.executor.unit.messages.is_empty() && !worker.cx.functions.is_staging() {
         let messages = worker.executor.unit.take_messages();

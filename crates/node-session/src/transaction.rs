@@ -6,6 +6,7 @@
 
 pub mod definition_changes;
 pub mod local_commands;
+mod own_messages;
 pub mod questions;
 
 use crate::byzantine;
@@ -16,6 +17,7 @@ use crate::host::{HasSessions, SessionHost};
 use crate::notify::tracking::handler::{changes_tracking, note_queued_read};
 use crate::routing::redirects::is_in_slot;
 use crate::routing::{exec_replicated, watch_replicated};
+use crate::transaction::own_messages::OwnMessages;
 use quorate_base::ShardId;
 use quorate_data::command::{Channels, flag};
 use quorate_data::{Error, Spec, database};
@@ -24,9 +26,7 @@ use quorate_node_context::command::Command;
 use quorate_node_context::functions::KEY;
 use quorate_node_context::rights::{Access, check_access_inside};
 use quorate_node_context::stack::Stack;
-use quorate_node_executor::atomic_unit::{
-    abort_text, commit_unit, publish_at_commit, publish_deferred,
-};
+use quorate_node_executor::atomic_unit::{abort_text, publish_at_commit};
 use quorate_node_executor::databases::key_names;
 use quorate_node_executor::execute::{Dependencies, execute_in_unit, hold_reply};
 use quorate_node_executor::handlers::space_rules;
@@ -271,7 +271,7 @@ fn run_queued(
     if last.is_some() {
         worker.executor.unit.begin();
     }
-    let mut may_track_now = false;
+    let (mut may_track_now, mut own_messages) = (false, OwnMessages::default());
     for (at, (command, args)) in queued.iter().enumerate() {
         let args = args.slices();
         may_track_now |= changes_tracking(*command);
@@ -298,16 +298,18 @@ fn run_queued(
             }
             Command::Server(spec) => {
                 use Channels::{Subscribed, SubscribedPatterns, Unsubscribed};
-                if matches!(spec.channels, Subscribed | SubscribedPatterns | Unsubscribed) {
-                    // A message goes to the subscribers that its reply has counted.
-                    publish_deferred(worker);
+                // Staged definitions may revoke a subscription, so they come before all messages.
+                if matches!(spec.channels, Subscribed | SubscribedPatterns | Unsubscribed)
+                    && !worker.cx.functions.is_staging()
+                {
+                    own_messages.collect(worker, conn.id);
                 }
                 run_server_command(worker, conn, spec, &args);
                 conn.questions.note_offset(conn.output.mark());
             }
         }
         if last == Some(at) {
-            commit_unit(worker);
+            std::mem::take(&mut own_messages).commit(worker, conn.id);
             hold_reply(&mut worker.replicas.shards, &mut conn.output, start, &dependencies);
         }
     }

@@ -130,8 +130,7 @@ fn publish(worker: &mut WorkerState, conn: &mut Conn, sharded: bool, args: &[&[u
     feed::charge(worker, conn, channel.len() + payload.len());
     let publisher = if conn.id == NO_CONN { Publisher::Request } else { Publisher::Client };
     let sources = || database.iter().chain(&args[3..]).map(|it| it.to_vec()).collect();
-    // An open unit may yet be rolled back, and its entry would then never commit.
-    let follows_unit = (conn.in_exec || conn.id == NO_CONN) && !worker.executor.unit.is_open();
+    let follows_unit = conn.in_exec || conn.id == NO_CONN;
     let after = follows_unit.then(|| uncommitted_entries(&worker.cx, &worker.replicas.shards));
     let after = after.as_deref().unwrap_or_default();
     feed::publish_message(worker, publisher, (sharded, channel, payload), sources, after);

@@ -158,6 +158,34 @@ impl PubSub {
         by_name.into_iter().chain(patterns)
     }
 
+    /// Returns the copies of a message that one of this worker's clients would get.
+    pub(crate) fn copies_for(
+        &self,
+        client: ConnId,
+        (sharded, channel, payload): (bool, &[u8], &[u8]),
+    ) -> impl Iterator<Item = Published> {
+        let subscriptions = self.concerned(sharded, channel);
+        let own = subscriptions.filter(move |(_, all)| all.here.iter().any(|it| it.0 == client));
+        own.map(move |(pattern, _)| Published {
+            sharded,
+            pattern: pattern.map(<[u8]>::to_vec),
+            channel: channel.to_vec(),
+            payload: payload.to_vec(),
+            after: Vec::new(),
+        })
+    }
+
+    /// Replaces the messages that an executing client gets after its reply.
+    pub(crate) fn replace_held(&mut self, client: ConnId, messages: Vec<Published>) {
+        self.held.retain(|(to, _)| *to != client);
+        self.held.extend(messages.into_iter().map(|message| (client, message)));
+    }
+
+    /// Takes those messages.
+    pub(crate) fn take_held(&mut self, client: ConnId) -> Vec<Published> {
+        self.held.extract_if(.., |(to, _)| *to == client).map(|(_, message)| message).collect()
+    }
+
     /// How many clients of this node would get a message.
     pub fn receivers(&self, sharded: bool, channel: &[u8]) -> i64 {
         self.concerned(sharded, channel).map(|(_, subscribers)| subscribers.count() as i64).sum()
@@ -362,8 +390,7 @@ impl Notifier<'_> {
     #[inline]
     pub(crate) fn deliver_held_messages(&mut self, conn: &mut Conn) {
         if !self.notifications.pubsub.held.is_empty() {
-            let id = conn.id;
-            for (_, message) in self.notifications.pubsub.held.extract_if(.., |(to, _)| *to == id) {
+            for message in self.notifications.pubsub.take_held(conn.id) {
                 push_message(self.shards, conn, message);
             }
         }

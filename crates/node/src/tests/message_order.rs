@@ -216,6 +216,7 @@ fn a_standalone_node_delivers_a_unit_s_messages_in_order_once_its_writes_are_dur
         script,
         "MULTI\r\nINCR A\r\nPUBLISH news first\r\nEXEC",
         "MULTI\r\nPUBLISH news first\r\nINCR A\r\nINCR B\r\nEXEC",
+        "MULTI\r\nPUBLISH news first\r\nSUBSCRIBE news\r\nINCR A\r\nEXEC",
         "MULTI\r\nPUBLISH news first\r\nACL SETUSER someone on\r\nEXEC",
     ];
     for (unit, publisher_at) in units.into_iter().flat_map(|it| [(it, 0), (it, 1)]) {
