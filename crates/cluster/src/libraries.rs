@@ -160,17 +160,6 @@ impl Change {
         })
     }
 
-    /// Returns a load that fails rather than alter an existing library, or `None` for a deletion.
-    pub fn without_replacing(self) -> Option<Self> {
-        let Self::Load(policy, new) = self else { return None };
-        let policy = match policy {
-            Policy::Load | Policy::LoadAgain | Policy::LoadReplace => Policy::LoadAgain,
-            Policy::Append | Policy::Replace => Policy::Append,
-            Policy::Flush => return None,
-        };
-        Some(Self::Load(policy, new))
-    }
-
     /// Returns the libraries that the change brings, also those that exist already.
     pub(crate) fn names(&self) -> Vec<Vec<u8>> {
         self.loaded_names(&Libraries::default())

@@ -48,9 +48,6 @@ use quorate_resp::{ErrorReply, Proto};
 use quorate_script::header::flag_of;
 use quorate_script::{Registered, header};
 
-const ONLY_ADDITIONS: &str =
-    "READONLY a following cluster can only add libraries before all nodes are upgraded";
-
 /// Installs these definitions if they are newer.
 pub fn follow_functions(worker: &mut Stack<impl SessionHost>, known: &Known) {
     if known.version > worker.cx.functions.known.version {
@@ -220,13 +217,9 @@ pub fn change_functions(
         (true, _) if has_numbers || !worker.cx.topology.in_cluster() => {
             Change::LocalLibraries(change)
         }
-        // Older nodes cannot tell the source's libraries from those of clients.
-        (true, _) => match change.without_replacing() {
-            Some(addition) => Change::Libraries(addition),
-            None => return conn.error(ONLY_ADDITIONS),
-        },
-        (false, true) => Change::NumberedLibraries(change),
-        (false, false) => Change::Libraries(change),
+        (_, true) => Change::NumberedLibraries(change),
+        // Older nodes cannot tell a source's libraries from those of clients, so the cutover checks them.
+        (_, false) => Change::Libraries(change),
     };
     submit_definitions(worker, conn, &change);
 }

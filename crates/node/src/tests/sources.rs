@@ -1,6 +1,5 @@
 //! A cluster follows a Redis server.
 
-use crate::testing::Node;
 use crate::testing::cluster::Cluster;
 use crate::tests::layout::{check, cluster_of};
 use quorate_protocol::event::Event;
@@ -178,16 +177,4 @@ fn a_worker_that_has_not_heard_of_the_source_cannot_write_through_one_that_has()
         let reply = cluster.nodes[2].text(client);
         assert!(reply == REFUSED || key % 2 == 1 && reply.starts_with("-UNBLOCKED"), "{reply}");
     }
-}
-
-#[test]
-fn below_level_17_the_clients_of_a_following_cluster_can_only_add_libraries() {
-    let mut cluster = Cluster::grown_at(Node::new(1), 16);
-    let (source, client) = ((0, trusted_client(&mut cluster, 0)), (0, cluster.nodes[0].client()));
-    expect(&mut cluster, source, "REPLICAOF old 6379", "+OK|");
-    expect(&mut cluster, source, &load("old", 1), "$3|old|");
-    expect(&mut cluster, client, &load("own", 1), "$3|own|");
-    expect(&mut cluster, client, &load("old", 1), "$3|old|");
-    expect(&mut cluster, client, &load("old", 2), "-ERR Library 'old' already exists|");
-    assert!(cluster.wait(0, client.1, "FUNCTION FLUSH", 1_000).starts_with("-READONLY"));
 }

@@ -9,7 +9,7 @@
 //! redis_sync/follow/commands.rs    transactions and databases in the command stream
 //! redis_sync/follow/translate.rs   commands that need rewriting
 //! redis_sync/follow/topology.rs    the primaries of a Redis Cluster
-//! redis_sync/follow/libraries.rs   the libraries of one of them
+//! redis_sync/follow/libraries.rs   the libraries of a primary
 //! redis_sync/follow/progress.rs    shared state, and reports to the workers and the source
 //! redis_sync/follow/recorder.rs    stores that state
 //! redis_sync/follow/cutover.rs     compares it with the source
@@ -27,9 +27,12 @@ mod stream;
 mod topology;
 mod translate;
 
+use super::target::library_codes;
+use super::trusted::Trusted;
 use crate::inbox::Inboxes;
 use crate::serve::spawn;
 use cutover::Probe;
+use libraries::Libraries;
 use progress::{Link, Shared};
 use quorate_cluster::source_record::{SourceRecord, address_of};
 use quorate_node::Source;
@@ -145,7 +148,19 @@ impl Follower {
         cutover::catch_up(&self.shared.inboxes, || Ok(self.shared.record()))?;
         self.shared.stop();
         // The commands that were still queued may have failed.
-        self.missing().map_or(Ok(()), Err).inspect_err(|why| self.shared.fail(why))
+        let outcome = self.missing().map_or_else(|| self.check_libraries(), Err);
+        outcome.inspect_err(|why| self.shared.fail(why))
+    }
+
+    /// Fails if a client has altered a library of the source.
+    fn check_libraries(&self) -> Result<(), String> {
+        let here = Libraries::of(library_codes(&mut Trusted::connect(&self.shared.inboxes)?)?);
+        let state = self.shared.state();
+        let primaries = Vec::from_iter(state.links.iter().map(|link| &link.libraries));
+        here.find_altered(&primaries).map_or(Ok(()), |name| {
+            let name = String::from_utf8_lossy(name);
+            Err(format!("a client has deleted or replaced the source's library '{name}'"))
+        })
     }
 }
 

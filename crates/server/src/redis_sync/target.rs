@@ -143,6 +143,15 @@ pub(super) fn count_contents(node: &mut Trusted) -> Result<(i64, usize), String>
     Ok((keys, items(&node.ask(&["FUNCTION", "LIST"])?).len()))
 }
 
+/// The code of every function library.
+pub(super) fn library_codes(node: &mut Trusted) -> Result<Vec<Vec<u8>>, String> {
+    let libraries = node.ask(&["FUNCTION", "LIST", "WITHCODE"])?;
+    Ok(items(&libraries)
+        .iter()
+        .filter_map(|it| Some(field(it, "library_code")?.to_vec()))
+        .collect())
+}
+
 /// What the node knows of its source.
 pub(super) struct KnownSource {
     pub(super) record: SourceRecord,

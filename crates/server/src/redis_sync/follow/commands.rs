@@ -21,7 +21,7 @@ pub(super) enum Step {
     LeaveOut(Vec<u8>, &'static str),
     /// Delete the keys of this primary's slots, in one database or in all.
     ClearSlots(Option<u64>),
-    /// A `FUNCTION` command of a Redis Cluster's primary, which the next step applies.
+    /// A `FUNCTION` command, which the next step applies.
     NoteLibraries(Vec<u8>),
     Acknowledge,
     Stop(&'static str),
@@ -68,9 +68,10 @@ impl Interpreter {
             }
             b"flushall" if self.from_cluster => self.steps.push(Step::ClearSlots(None)),
             b"flushdb" if self.from_cluster => self.steps.push(Step::ClearSlots(Some(database))),
-            b"function" if self.from_cluster => {
+            b"function" => {
                 self.steps.push(Step::NoteLibraries(bytes.to_vec()));
-                self.apply(&replacing_libraries(&args).unwrap_or(args));
+                let repeatable = replacing_libraries(&args).filter(|_| self.from_cluster);
+                self.apply(&repeatable.unwrap_or(args));
             }
             _ => match translate(&name, &args) {
                 Some(commands) => commands.iter().for_each(|words| self.apply(words)),

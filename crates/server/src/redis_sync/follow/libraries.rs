@@ -1,32 +1,44 @@
-//! The libraries that one primary of a Redis Cluster has.
+//! The libraries that one primary has.
 //!
-//! Primaries can have different libraries, so a full sync of one deletes only those that it has lost and no
-//! other has.
+//! Primaries of a Redis Cluster can have different libraries, so a full sync of one deletes only those that
+//! it has lost and no other has. Below level 17 clients can alter any library, so a cutover compares them.
 
 use quorate_data::commands::read_libraries;
 use quorate_data::parse::is_word;
 use quorate_node::library_header;
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
+use std::hash::{DefaultHasher, Hasher as _};
 
 #[derive(Default)]
 pub(super) struct Libraries {
-    names: BTreeSet<Vec<u8>>,
+    /// A hash of the code, by name.
+    codes: BTreeMap<Vec<u8>, u64>,
 }
 
 impl Libraries {
+    pub(super) fn of(codes: impl IntoIterator<Item = impl AsRef<[u8]>>) -> Self {
+        let mut all = Self::default();
+        codes.into_iter().for_each(|code| all.add(code.as_ref()));
+        all
+    }
+
     pub(super) fn contains(&self, name: &[u8]) -> bool {
-        self.names.contains(name)
+        self.codes.contains_key(name)
+    }
+
+    pub(super) fn into_names(self) -> impl Iterator<Item = Vec<u8>> {
+        self.codes.into_keys()
     }
 
     /// Notes a `FUNCTION` command of the primary's stream.
     pub(super) fn note_command(&mut self, args: &[&[u8]]) {
         match *args {
             [_, sub, .., code] if is_word(sub, "load") => self.add(code),
-            [_, sub, name] if is_word(sub, "delete") => drop(self.names.remove(name)),
-            [_, sub, ..] if is_word(sub, "flush") => self.names.clear(),
+            [_, sub, name] if is_word(sub, "delete") => drop(self.codes.remove(name)),
+            [_, sub, ..] if is_word(sub, "flush") => self.codes.clear(),
             [_, sub, payload, ref policy @ ..] if is_word(sub, "restore") => {
                 if policy.iter().any(|it| is_word(it, "flush")) {
-                    self.names.clear();
+                    self.codes.clear();
                 }
                 read_libraries(payload).iter().flatten().for_each(|code| self.add(code));
             }
@@ -34,14 +46,41 @@ impl Libraries {
         }
     }
 
-    /// Notes the libraries of a snapshot. Returns the names of the previous ones.
-    pub(super) fn replace(&mut self, codes: &[Vec<u8>]) -> BTreeSet<Vec<u8>> {
-        let previous = std::mem::take(&mut self.names);
-        codes.iter().for_each(|code| self.add(code));
-        previous
+    pub(super) fn add(&mut self, code: &[u8]) {
+        let mut hasher = DefaultHasher::new();
+        hasher.write(code);
+        self.codes.extend(library_header(code).ok().map(|(name, _)| (name, hasher.finish())));
     }
 
-    fn add(&mut self, code: &[u8]) {
-        self.names.extend(library_header(code).ok().map(|(name, _)| name));
+    /// Returns a library that every primary has, and that is not here with the code of any of them. A
+    /// library that some primary lacks may have been deleted by that primary.
+    pub(super) fn find_altered<'a>(&self, primaries: &[&'a Self]) -> Option<&'a [u8]> {
+        let mut names = primaries.first()?.codes.keys().map(Vec::as_slice);
+        names.find(|name| {
+            primaries
+                .iter()
+                .all(|it| it.contains(name) && it.codes.get(*name) != self.codes.get(*name))
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn libraries(all: &[(&str, u8)]) -> Libraries {
+        Libraries::of(
+            all.iter().map(|(name, result)| format!("#!lua name={name}\nreturn {result}")),
+        )
+    }
+
+    #[test]
+    fn a_library_is_altered_only_if_no_primary_explains_its_state() {
+        let (first, second) = (libraries(&[("a", 1), ("b", 1)]), libraries(&[("a", 2)]));
+        let altered = |here| libraries(here).find_altered(&[&first, &second]);
+        assert_eq!(altered(&[("a", 1), ("own", 1)]), None);
+        assert_eq!(altered(&[("a", 2)]), None);
+        assert_eq!(altered(&[("a", 3), ("b", 1)]), Some(&b"a"[..]));
+        assert_eq!(altered(&[]), Some(&b"a"[..]));
     }
 }

@@ -1,6 +1,7 @@
 //! One replication link: the handshake, the full sync, the command stream, and reconnecting.
 
 use super::commands::{Interpreter, NO_DATABASE, Position, Step, database_number};
+use super::libraries::Libraries;
 use super::progress::{Data, Link, Shared};
 use super::server::{Server, refusal};
 use super::topology::Topology;
@@ -224,7 +225,9 @@ impl Stream {
             }
             rest.drain(..EOF_MARK_BYTES);
         }
-        self.replace_libraries(&libraries)?;
+        if self.cluster.is_some() {
+            self.replace_libraries(&libraries)?;
+        }
         self.node.drain()?;
         self.lost_libraries.clear();
         self.node.begin_at(offset);
@@ -235,7 +238,9 @@ impl Stream {
     /// have taken over the functions of a lost one.
     fn replace_libraries(&mut self, codes: &[Vec<u8>]) -> Result<(), String> {
         let mut state = self.shared.state();
-        self.lost_libraries.extend(state.links[self.index].libraries.replace(codes));
+        let previous =
+            std::mem::replace(&mut state.links[self.index].libraries, Libraries::of(codes));
+        self.lost_libraries.extend(previous.into_names());
         self.lost_libraries
             .retain(|name| !state.links.iter().any(|it| it.libraries.contains(name)));
         drop(state);
@@ -257,7 +262,10 @@ impl Stream {
             }
             Item::About(..) | Item::End => {}
             Item::ModuleData(name) => queue.leave_out(name.as_bytes(), MODULE_DATA),
-            Item::Library(code) => self.load_library(&code)?,
+            Item::Library(code) => {
+                self.link(|link| link.libraries.add(&code));
+                self.load_library(&code)?;
+            }
             Item::Key { database, name, expiry, idle_seconds, value } => {
                 if database >= DATABASES.into() {
                     queue.leave_out(name, NO_DATABASE);
@@ -298,6 +306,7 @@ impl Stream {
         }
         self.node.push(Command::new(0, &[b"FLUSHALL"]))?;
         self.node.push(Command::new(0, &[b"FUNCTION", b"FLUSH"]))?;
+        self.link(|link| link.libraries = Libraries::default());
         self.node.drain()?;
         *is_flushed = self.cluster.is_some();
         Ok(())
