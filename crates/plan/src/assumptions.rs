@@ -1,6 +1,7 @@
 //! What the planner assumes about failures, prices, machines and distances. `docs/planning.md` has
 //! the meaning and source of each figure.
 
+use crate::calibration::{self, CpuSample};
 use crate::cluster::Node;
 use crate::geography::Geography;
 use crate::latency::Latency;
@@ -55,21 +56,6 @@ const DEFINITIONS: &[Definition] = &[
     ("round_trips.other_zone", "1.5ms", units::milliseconds, |it| &mut it.other_zone_ms),
 ];
 
-/// Chooses the defaults of the CPU figures: `standard` or `fast`.
-const CPU: &str = "machine.cpu";
-
-/// The defaults that `machine.cpu=fast` replaces.
-const FAST_CPU: &[(&str, &str)] = &[
-    ("machine.read_cpu", "8us"),
-    ("machine.write_cpu", "11us"),
-    ("machine.cluster_read_cpu", "16us"),
-    ("machine.cluster_write_cpu", "18us"),
-    ("machine.read_cpu_per_mb", "0.2ms"),
-    ("machine.write_cpu_per_mb", "2.5ms"),
-    ("machine.cluster_read_cpu_per_mb", "1ms"),
-    ("machine.cluster_write_cpu_per_mb", "8.5ms"),
-];
-
 /// The assumed figures.
 #[derive(Clone, Debug, Default)]
 pub struct Assumptions {
@@ -100,7 +86,6 @@ pub struct Assumptions {
     /// What the size of the value adds to `standalone_cpu` and `cluster_cpu`.
     pub(crate) standalone_cpu_per_mb: Latency,
     pub(crate) cluster_cpu_per_mb: Latency,
-    has_fast_cpu: bool,
     /// Bytes written to disk per byte of keys and values.
     pub(crate) write_amplification: f64,
     pub(crate) disk_gb_per_s: f64,
@@ -138,42 +123,30 @@ impl Assumptions {
     /// Returns the built-in figures.
     pub fn standard() -> Self {
         let mut all = Self::default();
-        DEFINITIONS.iter().for_each(|it| all.apply_default(it));
+        for (_, default, parse, field) in DEFINITIONS {
+            *field(&mut all) = parse(default).expect("the defaults are valid");
+        }
         all
     }
 
-    fn default_of(&self, (name, standard, ..): &Definition) -> &'static str {
-        let fast = FAST_CPU.iter().find(|it| self.has_fast_cpu && it.0 == *name);
-        fast.map_or(standard, |it| it.1)
-    }
-
-    fn apply_default(&mut self, definition: &Definition) {
-        let (_, _, parse, field) = definition;
-        *field(self) = parse(self.default_of(definition)).expect("the defaults are valid");
-    }
-
-    /// Figures that were replaced one by one stay.
-    fn set_cpu(&mut self, kind: &str) -> Result<(), String> {
-        self.has_fast_cpu = match &*kind.to_ascii_lowercase() {
-            "standard" => false,
-            "fast" => true,
-            _ => return Err(format!("invalid {CPU} '{kind}': expected standard or fast")),
-        };
-        for definition @ (name, ..) in DEFINITIONS {
-            if FAST_CPU.iter().any(|it| it.0 == *name) && !self.replaced.contains_key(name) {
-                self.apply_default(definition);
+    /// Fits the CPU figures to measurements. Figures that the user has replaced stay.
+    pub(crate) fn calibrate(&mut self, samples: &[CpuSample]) {
+        for (name, value) in calibration::fit(samples) {
+            if !self.replaced.contains_key(name.as_str()) {
+                self.set(&name, &value).expect("a fitted figure is valid");
             }
         }
-        Ok(())
+    }
+
+    /// Whether the CPU figures of reads and writes are all built in.
+    pub(crate) fn has_default_cpu(&self) -> bool {
+        !self.replaced.keys().any(|name| name.contains("read_cpu") || name.contains("write_cpu"))
     }
 
     /// Replaces a figure other than a round trip between regions.
     pub fn set(&mut self, name: &str, value: &str) -> Result<(), String> {
-        if name == CPU {
-            return self.set_cpu(value);
-        }
         let Some(&(name, _, parse, field)) = DEFINITIONS.iter().find(|it| it.0 == name) else {
-            let names = Vec::from_iter(DEFINITIONS.iter().map(|it| it.0).chain([CPU]));
+            let names = Vec::from_iter(DEFINITIONS.iter().map(|it| it.0));
             let hint = match name.starts_with("round_trips") {
                 true => {
                     "expected same_zone, other_zone or two regions, as in round_trips.berlin.paris"
@@ -232,14 +205,10 @@ impl Assumptions {
             value: value.into(),
             estimated: false,
         };
-        let mut all = Vec::from_iter(DEFINITIONS.iter().map(|it| {
-            assumed(it.0, self.replaced.get(it.0).map_or(self.default_of(it), String::as_str))
-        }));
-        // The report prints each table's names together.
-        let after_machine = all.partition_point(|it| !it.name.starts_with("round_trips."));
-        all.insert(
-            after_machine,
-            assumed(CPU, if self.has_fast_cpu { "fast" } else { "standard" }),
+        let mut all = Vec::from_iter(
+            DEFINITIONS
+                .iter()
+                .map(|it| assumed(it.0, self.replaced.get(it.0).map_or(it.1, String::as_str))),
         );
         let regions = distinct(regions);
         for (at, a) in regions.iter().enumerate() {

@@ -146,11 +146,16 @@ impl Report {
             |of: fn(&Usage) -> f64| self.machines.iter().map(|it| of(&it.peak)).fold(0.0, f64::max);
         let peak = format!(
             "At the peak, a machine has up to {} busy cores, {}/s of disk writes, {} disk reads/s \
-             and {}/s of traffic. These are estimates: test your own load.",
+             and {}/s of traffic. These are estimates: test your own load.{}",
             number(most(|it| it.busy_cores)),
             size(most(|it| it.disk_write_gb_per_s)),
             number(most(|it| it.disk_reads_per_s)),
-            size(most(|it| it.network_gb_per_s))
+            size(most(|it| it.network_gb_per_s)),
+            if self.assumptions.has_default_cpu() {
+                " They assume 2 GHz cloud cores; --measure uses those of this machine."
+            } else {
+                ""
+            }
         );
         vec![table(titles, rows), Block::Text(cost), Block::Text(peak)]
     }

@@ -4,6 +4,7 @@
 mod file;
 
 use crate::assumptions::Assumptions;
+use crate::calibration::CpuSample;
 use crate::cluster::{Cluster, Node};
 use crate::geography::{self, Geography};
 use crate::needs::{DEFAULT, Needs, identifier};
@@ -132,6 +133,11 @@ impl Input {
             input.spaces[at] = needs;
         }
         Ok(input)
+    }
+
+    /// Fits the CPU figures that the user has not given. Each topology needs samples of two sizes or more.
+    pub fn calibrate(&mut self, samples: &[CpuSample]) {
+        self.assumptions.calibrate(samples);
     }
 
     fn new(sources: &Sources, entries: &Entries, assumptions: Assumptions) -> Result<Self, String> {

@@ -21,6 +21,7 @@
 
 mod assumptions;
 mod availability;
+mod calibration;
 mod capacity;
 mod checks;
 mod cluster;
@@ -46,6 +47,7 @@ mod units;
 mod words;
 
 pub use assumptions::Assumptions;
+pub use calibration::CpuSample;
 pub use cluster::{Cluster, Consistency, Group, Node, Settings, Space};
 pub use commands::space_commands;
 pub use failures::{Domain, Failure};

@@ -1,5 +1,6 @@
 //! `quorate dev`: runs three nodes on loopback as child processes.
 
+use crate::scratch::serve_command;
 use clap::Args;
 use quorate_client::address::CLIENT_PORT;
 use quorate_client::args::{At, seconds_flag};
@@ -158,10 +159,9 @@ impl Cluster {
         for (n, peer) in (0..NODES).zip(&peers) {
             let name = format!("n{}", n + 1);
             let data = args.data.join(&name);
-            let mut command = Command::new(std::env::current_exe()?);
+            let mut command = serve_command(&std::env::current_exe()?);
             command
                 .args([
-                    "serve",
                     "--stop-with-parent",
                     "--name",
                     &name,
@@ -176,12 +176,6 @@ impl Cluster {
                 .arg(&secret)
                 .arg("--data")
                 .arg(&data)
-                .env_clear()
-                .envs(
-                    std::env::vars_os().filter(|it| {
-                        !it.0.to_string_lossy().to_uppercase().starts_with("QUORATE_")
-                    }),
-                )
                 .stdin(Stdio::null())
                 // Ctrl-C must not reach it too, since a second signal interrupts its shutdown.
                 .process_group(0);

@@ -1,5 +1,7 @@
 //! `quorate plan`: reads the input, asks the planner and prints its report.
 
+mod measure;
+
 use crate::cli::{Cli, PlanArgs};
 use crate::tty;
 use quorate_base::text::{decode_file, printable};
@@ -25,7 +27,8 @@ struct Error(u8, String);
 
 pub(crate) fn plan(args: &PlanArgs) -> ExitCode {
     let asks_nothing = args.file.is_none() && args.at.is_empty() && args.needs.given().is_empty();
-    if asks_nothing && args.assume.is_empty() && !(args.json || args.prove || args.html.is_some()) {
+    let has_option = args.json || args.prove || args.measure || args.html.is_some();
+    if asks_nothing && args.assume.is_empty() && !has_option {
         Cli::read(["quorate", "plan", "--help"]).expect_err("help ends parsing").exit();
     }
     match run(args) {
@@ -44,7 +47,12 @@ fn run(args: &PlanArgs) -> Result<bool, Error> {
     let file = args.file.as_deref().map(read).transpose().map_err(invalid)?;
     let sources = Sources { file, flags: args.needs.given(), assume: args.assume.clone() };
     let mut report = if args.at.is_empty() {
-        quorate_plan::plan(&Input::read(&sources).map_err(invalid)?)
+        let mut input = Input::read(&sources).map_err(invalid)?;
+        if args.measure {
+            let failed = |why| Error(1, format!("cannot measure this machine: {why}"));
+            input.calibrate(&measure::cpu_samples().map_err(failed)?);
+        }
+        quorate_plan::plan(&input)
     } else {
         let survey = survey(&At { nodes: args.at.clone(), secured: args.secured.clone() })?;
         let cluster = survey.model();

@@ -71,7 +71,7 @@ fn errors_name_the_line_the_value_and_what_is_expected() {
 fn every_shown_assumption_can_be_replaced_and_is_documented() {
     let manual = include_str!("../../../../docs/planning.md");
     for it in plan("users=paris,tokyo").assumed {
-        let value = if it.name == "machine.cpu" { "fast".into() } else { format!("1{}", it.value) };
+        let value = format!("1{}", it.value);
         let replaced = plan(&format!("users=paris,tokyo {}={value}", it.name)).assumed;
         assert!(replaced.iter().any(|new| new.name == it.name && new.value == value), "{it:?}");
         let name = it.name.split_once('.').unwrap().1;
@@ -80,15 +80,30 @@ fn every_shown_assumption_can_be_replaced_and_is_documented() {
 }
 
 #[test]
-fn fast_cores_lower_the_cpu_figures_that_are_not_given() {
-    let busy = |more: &str| plan(&format!("reads=10k writes=0 {more}")).machines[0].peak.busy_cores;
-    assert!(busy("machine.cpu=fast") < 0.6 * busy("machine.cpu=standard"));
-    assert!((busy("machine.cpu=fast machine.cpu=standard") - busy("data=1gb")).abs() < 1e-9);
-    for line in ["machine.cpu=fast machine.read_cpu=1ms", "machine.read_cpu=1ms machine.cpu=fast"] {
-        assert!((busy(&format!("machine.cores_max=64 {line}")) - 10.0).abs() < 0.01, "{line}");
-    }
-    let error = Input::read(&sources("machine.cpu=3ghz")).unwrap_err();
-    assert!(error.contains("expected standard or fast"), "{error}");
+fn measurements_replace_the_cpu_figures_that_are_not_given() {
+    let sample = |(in_cluster, value_bytes, read_us, write_us)| crate::CpuSample {
+        in_cluster,
+        value_bytes,
+        read_us,
+        write_us,
+    };
+    // A standalone node lies on a line. In the cluster, noise makes larger reads cheaper.
+    let samples = [
+        (false, 0, 10.0, 20.0),
+        (false, 1 << 19, 110.0, 1_020.0),
+        (false, 1 << 20, 210.0, 2_020.0),
+        (true, 0, 31.0, 40.0),
+        (true, 1 << 20, 29.0, 40.0),
+    ];
+    let mut input = Input::read(&sources("reads=10k writes=0 machine.write_cpu=7us")).unwrap();
+    input.calibrate(&samples.map(sample));
+    let report = crate::plan(&input);
+    let cpu = report.assumed.iter().filter(|it| it.name.contains("_cpu"));
+    assert_eq!(
+        Vec::from_iter(cpu.map(|it| it.value.as_str())),
+        ["10us", "7us", "30us", "40us", "60us", "0.20ms", "2.00ms", "0.00ms", "0.00ms"]
+    );
+    assert!((report.machines[0].peak.busy_cores - 0.1).abs() < 0.001);
 }
 
 #[test]

@@ -15,6 +15,7 @@ Examples:
   quorate plan --users frankfurt --downtime 99.99% --loss 0 --prove
   quorate plan --users paris,tokyo --read-within 5ms --stale 2s
   quorate plan --users paris,tokyo --write-within 5ms --merge
+  quorate plan --writes 50k --measure       # for machines like this one
   quorate plan shop.toml --html plan.html   # several spaces
   quorate plan --at host1:6379              # judge a running cluster
 
@@ -34,6 +35,9 @@ pub(crate) struct PlanArgs {
     /// Build the plan in the simulator, and compare its measurements with the predictions
     #[arg(long, conflicts_with = "at")]
     pub(crate) prove: bool,
+    /// Measure the CPU time of requests on this machine for a minute, and plan with that
+    #[arg(long, conflicts_with = "at")]
+    pub(crate) measure: bool,
     /// Replace an assumption, such as prices.core=20; repeat for more
     #[arg(long, value_name = "NAME=VALUE")]
     pub(crate) assume: Vec<String>,

@@ -1,7 +1,8 @@
 //! Exports a backup as an RDB file for Redis 7 and later.
 
-use super::trial::{Client, Scratch, Trial};
+use super::trial::{Client, Trial};
 use super::walk::walk;
+use crate::scratch::Scratch;
 use quorate_backup::restore::{RestorePoint, Source};
 use quorate_client::host::Host;
 use quorate_client::output;

@@ -27,6 +27,8 @@ const DRAIN: Duration = Duration::from_secs(3);
 pub(crate) fn capacity(plan: &Plan<'_>) -> Outcome<Section> {
     let program = &plan.programs.subject;
     let mut cells = Vec::new();
+    plan.progress("capacity", "quorate plan --measure");
+    let measured = measured_assumptions(plan)?;
     for (count, place) in [(1, "one node"), (3, "three nodes")] {
         for (bytes, requests) in SIZES {
             let work = format!("{bytes} B, {place}");
@@ -39,20 +41,20 @@ pub(crate) fn capacity(plan: &Plan<'_>) -> Outcome<Section> {
                 nodes.grow_to(count)?;
             }
             let requests = plan.scaled(requests).next_multiple_of(CLIENTS);
-            let planned = |is_write, cpu| predict(plan, count, bytes, is_write, cpu);
-            let [write, read] = [planned(true, "standard")?, planned(false, "standard")?];
-            let [fast_write, fast_read] = [planned(true, "fast")?, planned(false, "fast")?];
+            let planned = |is_write, flags| predict(plan, count, bytes, is_write, flags);
+            let [write, read] = [planned(true, "")?, planned(false, "")?];
+            let [own_write, own_read] = [planned(true, &measured)?, planned(false, &measured)?];
             let round = |round| {
                 let keys = round as u64 * requests..(round as u64 + 1) * requests;
                 let (set, get) =
                     (measure(&nodes, &keys, Some(bytes))?, measure(&nodes, &keys, None)?);
                 Ok(Some(vec![
                     set[0],
+                    own_write[0],
                     write[0],
-                    fast_write[0],
                     get[0],
+                    own_read[0],
                     read[0],
-                    fast_read[0],
                     set[1],
                     write[1],
                 ]))
@@ -68,11 +70,11 @@ pub(crate) fn capacity(plan: &Plan<'_>) -> Outcome<Section> {
     }
     let names = [
         "CPU µs/SET",
-        "standard",
-        "fast",
+        "planned",
+        "by default",
         "CPU µs/GET",
-        "standard",
-        "fast",
+        "planned",
+        "by default",
         "disk bytes/SET",
         "planned",
     ];
@@ -81,8 +83,8 @@ pub(crate) fn capacity(plan: &Plan<'_>) -> Outcome<Section> {
         title: "Capacity",
         method: format!(
             "{CLIENTS} clients store random values under new keys and read them, without pipelining. \
-             Figures are summed over the nodes, and stand beside those of `quorate plan` with each \
-             `machine.cpu`."
+             Figures are summed over the nodes, and stand beside those of `quorate plan`: after one earlier \
+             `--measure`, and by default."
         ),
         metrics: names
             .map(|name| Metric { name, better: Better::Lower, decimals: 0, compared: false })
@@ -98,26 +100,42 @@ pub(crate) fn capacity(plan: &Plan<'_>) -> Outcome<Section> {
     })
 }
 
+/// Runs `quorate plan --json` with these further flags.
+fn report(plan: &Plan<'_>, flags: &str) -> Outcome<serde_json::Value> {
+    let output = Command::new(&plan.programs.subject.path)
+        .args(["plan", "--json"])
+        .args(flags.split_whitespace())
+        .env("TMPDIR", plan.run_directory)
+        .output()
+        .map_err(|e| e.to_string())?;
+    serde_json::from_slice(&output.stdout).map_err(|e| format!("plan {flags}: {e}"))
+}
+
+/// Returns the flags that repeat the CPU figures of `--measure`.
+fn measured_assumptions(plan: &Plan<'_>) -> Outcome<String> {
+    let report = report(plan, "--measure")?;
+    let all = report["assumptions"].as_array().ok_or(format!("plan --measure: {report}"))?;
+    let pairs = all.iter().filter_map(|it| it["name"].as_str().zip(it["value"].as_str()));
+    let flags = pairs
+        .filter(|it| it.0.contains("_cpu"))
+        .map(|(name, value)| format!("--assume {name}={value}"));
+    Ok(Vec::from_iter(flags).join(" "))
+}
+
 /// Returns the planner's CPU microseconds and disk bytes for one request per second.
 fn predict(
     plan: &Plan<'_>,
     nodes: usize,
     bytes: usize,
     is_write: bool,
-    cpu: &str,
+    flags: &str,
 ) -> Outcome<[f64; 2]> {
     let survives = if nodes > 1 { "node" } else { "nothing" };
     let (writes, reads) = (u8::from(is_write), u8::from(!is_write));
     let line = format!(
-        "plan --json --survive {survives} --value-size {bytes} --writes {writes} --reads {reads} \
-         --assume machine.cpu={cpu}"
+        "--survive {survives} --value-size {bytes} --writes {writes} --reads {reads} {flags}"
     );
-    let output = Command::new(&plan.programs.subject.path)
-        .args(line.split(' '))
-        .output()
-        .map_err(|e| e.to_string())?;
-    let report: serde_json::Value =
-        serde_json::from_slice(&output.stdout).map_err(|e| format!("{line}: {e}"))?;
+    let report = report(plan, &line)?;
     // The planner divides reads among the nodes that survive.
     let nodes = if is_write { nodes } else { (nodes - 1).max(1) } as f64;
     let figure = |name| {

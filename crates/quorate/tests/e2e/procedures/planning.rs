@@ -4,6 +4,7 @@ use super::machine::Machine;
 use super::pages::blocks;
 use crate::support::alone;
 use crate::support::network::Network;
+use crate::support::node::quorate;
 use serde_json::Value;
 
 #[test]
@@ -19,6 +20,7 @@ fn the_planner_explains_itself_and_its_exit_code_is_its_verdict() {
         ("--users paris --loss soon", 2, "--loss: invalid loss 'soon': expected a duration"),
         ("--users paris --html no/such.html", 2, "cannot write"),
         ("--at 6379", 1, "cannot ask"),
+        ("--measure --loss soon", 2, "invalid loss"),
     ] {
         let error = machine.attempt(&format!("quorate plan {flags}")).unwrap_err();
         assert!(
@@ -26,6 +28,31 @@ fn the_planner_explains_itself_and_its_exit_code_is_its_verdict() {
             "{error}"
         );
     }
+}
+
+#[test]
+#[ignore = "long"]
+fn a_measurement_gives_figures_that_repeat_its_plan_and_leaves_no_files() {
+    let (_alone, temporary) = (alone(), tempfile::TempDir::new().unwrap());
+    let plan = |flags: &str| {
+        let mut command = quorate();
+        command
+            .env("TMPDIR", temporary.path())
+            .envs([("QUORATE_USER", "other"), ("QUORATE_PASSWORD", "other")]);
+        let output =
+            command.args(["plan", "--json"]).args(flags.split_whitespace()).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        serde_json::from_slice::<Value>(&output.stdout).unwrap()
+    };
+    let (default, measured) = (plan(""), plan("--measure"));
+    let pairs = measured["assumptions"].as_array().unwrap().iter();
+    let changed = pairs.filter(|it| !default["assumptions"].as_array().unwrap().contains(it));
+    let flags = Vec::from_iter(
+        changed.map(|it| format!("--assume {}={}", it["name"], it["value"]).replace('"', "")),
+    );
+    assert!(!flags.is_empty() && flags.iter().all(|it| it.contains("_cpu")), "{flags:?}");
+    assert_eq!(plan(&flags.join(" ")), measured);
+    assert_eq!(std::fs::read_dir(temporary.path()).unwrap().count(), 0);
 }
 
 #[test]

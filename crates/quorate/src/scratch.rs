@@ -1,0 +1,139 @@
+//! The directories, ports and processes of the nodes that a subcommand starts for itself.
+
+use quorate_client::os::{random, signal};
+use std::fs::{DirBuilder, File};
+use std::future::poll_fn;
+use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, ExitStatus};
+use std::sync::Mutex;
+use std::task::Poll;
+use std::time::Duration;
+
+const RETRY_PAUSE: Duration = Duration::from_millis(20);
+
+/// The time that writers get to notice that their directory is gone.
+const WRITERS_PAUSE: Duration = Duration::from_millis(500);
+
+/// Attempts to remove a directory that is still being written.
+/// At the bound: it is left behind.
+const REMOVALS_MAX: usize = 50;
+
+/// A child process that is killed on drop.
+pub(crate) struct Process(Child);
+
+/// A directory that is removed on drop.
+pub(crate) struct Scratch(PathBuf);
+
+impl Scratch {
+    /// Creates a directory under `TMPDIR`, which a stop signal removes too.
+    pub(crate) fn temporary(purpose: &str) -> Result<Self, String> {
+        let number = random().map_err(|error| format!("cannot get a random number: {error}"))?;
+        let path = std::env::temp_dir().join(format!("quorate-{purpose}-{number:016x}"));
+        remove_on_signal(path.clone())
+            .map_err(|error| format!("cannot install signal handlers: {error}"))?;
+        Self::create(path)
+    }
+
+    /// Creates a directory that only the current user can read.
+    pub(crate) fn create(path: PathBuf) -> Result<Self, String> {
+        DirBuilder::new()
+            .mode(0o700)
+            .create(&path)
+            .map_err(|error| format!("cannot create {}: {error}", path.display()))?;
+        Ok(Self(path))
+    }
+
+    pub(crate) fn path(&self) -> &Path {
+        &self.0
+    }
+}
+
+impl Process {
+    pub(crate) fn spawn(command: &mut Command) -> std::io::Result<Self> {
+        command.spawn().map(Self)
+    }
+
+    /// Returns how it has ended, or `None` while it runs.
+    pub(crate) fn exit_status(&mut self) -> std::io::Result<Option<ExitStatus>> {
+        self.0.try_wait()
+    }
+}
+
+/// Returns `quorate serve` without the user's `QUORATE_` variables.
+pub(crate) fn serve_command(program: &Path) -> Command {
+    let mut command = Command::new(program);
+    for (name, _) in std::env::vars_os() {
+        if name.to_string_lossy().to_uppercase().starts_with("QUORATE_") {
+            command.env_remove(name);
+        }
+    }
+    command.arg("serve");
+    command
+}
+
+/// Returns distinct loopback addresses that were free a moment ago.
+pub(crate) fn free_addresses<const N: usize>() -> std::io::Result<[SocketAddr; N]> {
+    let (mut addresses, mut held) = ([(Ipv4Addr::LOCALHOST, 0).into(); N], Vec::new());
+    for address in &mut addresses {
+        let listener = TcpListener::bind(*address)?;
+        *address = listener.local_addr()?;
+        held.push(listener);
+    }
+    Ok(addresses)
+}
+
+/// Held from a signal until the program ends.
+static STOPPING: Mutex<()> = Mutex::new(());
+
+/// Removes a directory and exits when a stop signal arrives.
+fn remove_on_signal(path: PathBuf) -> std::io::Result<()> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let mut stopped = Box::pin(signal(true));
+    // The first poll installs the signal handlers.
+    let first = runtime.block_on(poll_fn(|context| Poll::Ready(stopped.as_mut().poll(context))));
+    if let Poll::Ready(done) = first {
+        return done.map(drop);
+    }
+    std::thread::spawn(move || {
+        if runtime.block_on(stopped).is_err() {
+            return;
+        }
+        let _stopping = STOPPING.lock();
+        remove_while_in_use(&path);
+        std::process::exit(130);
+    });
+    Ok(())
+}
+
+/// Removes a directory that this program or its nodes may still be writing. Both create
+/// missing parent directories, so a file takes the directory's place until they have failed.
+fn remove_while_in_use(path: &Path) {
+    for _ in 0..REMOVALS_MAX {
+        let _ = std::fs::remove_dir_all(path);
+        if File::create_new(path).is_ok() {
+            std::thread::sleep(WRITERS_PAUSE);
+            let _ = std::fs::remove_file(path);
+            return;
+        }
+        std::thread::sleep(RETRY_PAUSE);
+    }
+}
+
+impl Drop for Scratch {
+    fn drop(&mut self) {
+        // After a signal, block until exit instead of reporting errors caused by the removal.
+        let _stopping = STOPPING.lock();
+        // Best effort: the directory is temporary.
+        let _ = std::fs::remove_dir_all(&self.0);
+    }
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        // The data is discarded, so no clean shutdown is needed.
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
