@@ -464,7 +464,13 @@ impl RedisSyncThread {
             Some(follower) => follower.finish().err(),
             None if force => Some(known.record.missing).filter(|it| !it.is_empty()),
             None => {
-                cutover::catch_up(&self.inboxes, || Ok(target::source(&mut node)?.record)).err()
+                match cutover::catch_up(&self.inboxes, || Ok(target::source(&mut node)?.record)) {
+                    // The clients of a restarted standalone node may have changed anything.
+                    Ok(Some(source)) if Target::query(&mut node)?.in_cluster => {
+                        source.check_libraries(&self.inboxes).err()
+                    }
+                    outcome => outcome.err(),
+                }
             }
         };
         match missing.as_deref().map(printable) {

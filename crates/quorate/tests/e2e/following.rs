@@ -261,6 +261,13 @@ fn a_full_sync_of_one_primary_deletes_only_the_libraries_that_no_primary_has() {
         assert_eq!(client.line(&format!("FUNCTION LIST LIBRARYNAME {name}")).items().len(), 1);
     }
     assert_eq!(info(&mut sources[0], "sync_full"), "2");
+
+    // The deletion applies globally, although the other primary still has the library.
+    load(&mut sources[1], "kept");
+    ok(&mut sources[1], "FUNCTION DELETE kept");
+    assert_incomplete(&mut client, "library 'kept'");
+    ok(&mut sources[0], "FUNCTION DELETE kept");
+    ok(&mut client, "REPLICAOF NO ONE");
 }
 
 fn redis_cluster() -> [Redis; 2] {

@@ -109,21 +109,25 @@ fn below_level_17_a_cutover_notices_that_a_client_altered_a_library_of_the_sourc
         assert_eq!(reply.bytes(), name.as_bytes(), "{reply:?}");
     };
     load(&mut source, "copied", 1);
-    for (deleted, replaced) in [("copied", "own"), ("own", "streamed"), ("own", "own")] {
-        let follow = format!("REPLICAOF 127.0.0.1 {} REPLACE", redis.address.port());
-        assert_eq!(holder.line(&follow).bytes(), b"OK");
-        catch_up(&mut source, &mut holder);
-        load(&mut source, "streamed", 1);
-        catch_up(&mut source, &mut holder);
-        load(&mut client, "own", 1);
+    let follow = format!("REPLICAOF 127.0.0.1 {}", redis.address.port());
+    assert_eq!(holder.line(&follow).bytes(), b"OK");
+    catch_up(&mut source, &mut holder);
+    load(&mut source, "streamed", 1);
+    catch_up(&mut source, &mut holder);
+    load(&mut client, "own", 1);
+    for (deleted, replaced, name) in [("copied", "own", "copied"), ("own", "streamed", "streamed")]
+    {
         load(&mut client, replaced, 2);
         assert_eq!(client.call(&["FUNCTION", "DELETE", deleted]).bytes(), b"OK");
-        let cutover = holder.line("REPLICAOF NO ONE").text();
-        match [deleted, replaced].into_iter().find(|name| *name != "own") {
-            Some(name) => assert!(cutover.contains(&format!("library '{name}'")), "{cutover}"),
-            None => assert_eq!(cutover, "OK"),
+        for node in [&mut holder, &mut client] {
+            let cutover = node.line("REPLICAOF NO ONE").text();
+            assert!(cutover.contains(&format!("library '{name}'")), "{cutover}");
         }
+        // The links are still up, so the source can repair it.
+        load(&mut source, name, 1);
+        catch_up(&mut source, &mut holder);
     }
+    assert_eq!(client.line("REPLICAOF NO ONE").bytes(), b"OK");
 }
 
 #[test]

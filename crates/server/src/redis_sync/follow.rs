@@ -27,12 +27,9 @@ mod stream;
 mod topology;
 mod translate;
 
-use super::target::library_codes;
-use super::trusted::Trusted;
 use crate::inbox::Inboxes;
 use crate::serve::spawn;
 use cutover::Probe;
-use libraries::Libraries;
 use progress::{Link, Shared};
 use quorate_cluster::source_record::{SourceRecord, address_of};
 use quorate_node::Source;
@@ -146,21 +143,12 @@ impl Follower {
             self.shared.fail(&change);
         }
         cutover::catch_up(&self.shared.inboxes, || Ok(self.shared.record()))?;
+        cutover::check_libraries(&self.shared.inboxes, || {
+            Some(self.shared.state().links.iter().map(|it| it.libraries.clone()).collect())
+        })?;
         self.shared.stop();
         // The commands that were still queued may have failed.
-        let outcome = self.missing().map_or_else(|| self.check_libraries(), Err);
-        outcome.inspect_err(|why| self.shared.fail(why))
-    }
-
-    /// Fails if a client has altered a library of the source.
-    fn check_libraries(&self) -> Result<(), String> {
-        let here = Libraries::of(library_codes(&mut Trusted::connect(&self.shared.inboxes)?)?);
-        let state = self.shared.state();
-        let primaries = Vec::from_iter(state.links.iter().map(|link| &link.libraries));
-        here.find_altered(&primaries).map_or(Ok(()), |name| {
-            let name = String::from_utf8_lossy(name);
-            Err(format!("a client has deleted or replaced the source's library '{name}'"))
-        })
+        self.missing().map_or(Ok(()), Err).inspect_err(|why| self.shared.fail(why))
     }
 }
 

@@ -143,13 +143,11 @@ pub(super) fn count_contents(node: &mut Trusted) -> Result<(i64, usize), String>
     Ok((keys, items(&node.ask(&["FUNCTION", "LIST"])?).len()))
 }
 
-/// The code of every function library.
-pub(super) fn library_codes(node: &mut Trusted) -> Result<Vec<Vec<u8>>, String> {
-    let libraries = node.ask(&["FUNCTION", "LIST", "WITHCODE"])?;
-    Ok(items(&libraries)
-        .iter()
-        .filter_map(|it| Some(field(it, "library_code")?.to_vec()))
-        .collect())
+pub(super) const LIST_LIBRARIES: [&str; 3] = ["FUNCTION", "LIST", "WITHCODE"];
+
+/// The code of every library in a reply to [`LIST_LIBRARIES`].
+pub(super) fn library_codes(reply: &Value) -> impl Iterator<Item = &[u8]> {
+    items(reply).iter().filter_map(|it| field(it, "library_code"))
 }
 
 /// What the node knows of its source.

@@ -1,9 +1,12 @@
 //! Compares the data here with the source's, before a cutover or after a failover.
 
+use super::libraries::Libraries;
 use super::login::Login;
 use super::server::{Server, in_parallel, refusal};
 use crate::inbox::Inboxes;
 use crate::redis_sync::now_s;
+use crate::redis_sync::target::{LIST_LIBRARIES, library_codes};
+use crate::redis_sync::trusted::Trusted;
 use quorate_cluster::source_record::{PrimaryFacts, SourceRecord, address_of};
 use quorate_resp::Value;
 use std::time::{Duration, Instant};
@@ -21,6 +24,11 @@ const IDLE_WAIT: Duration = Duration::from_millis(500);
 /// How long a cutover waits for the writes that the source has at its start.
 /// At the bound: it fails.
 pub(super) const CATCH_UP_MAX: Duration = Duration::from_secs(10);
+
+/// The pause between comparisons of the libraries, and their number: a change may be on its way.
+/// At the bound: the cutover fails.
+const LIBRARIES_PAUSE: Duration = Duration::from_millis(200);
+const COMPARISONS_MAX: usize = 10;
 
 pub(super) const POLL_PAUSE: Duration = Duration::from_millis(20);
 
@@ -122,11 +130,57 @@ impl Probe {
     }
 }
 
+/// The primaries of a source, which have all answered a probe.
+pub(in crate::redis_sync) struct Reachable {
+    addresses: Vec<String>,
+    login: Login,
+}
+
+impl Reachable {
+    /// Compares the libraries at a node that has not seen the replication stream.
+    pub(in crate::redis_sync) fn check_libraries(&self, inboxes: &Inboxes) -> Result<(), String> {
+        let ask = |address: &str| {
+            let mut server = Server::connect(address, &self.login, PROBE_TIMEOUT).ok()?;
+            let reply = server.log_in(&self.login).and_then(|()| server.call(&LIST_LIBRARIES));
+            reply
+                .ok()
+                .filter(|it| !matches!(it, Value::Error(_)))
+                .map(|it| Libraries::of(library_codes(&it)))
+        };
+        check_libraries(inboxes, || {
+            let all = in_parallel(self.addresses.iter().map(String::as_str), ask);
+            all.into_iter().collect::<Option<_>>().or_else(|| {
+                tracing::warn!("libraries are unchecked, since the source does not list them");
+                None
+            })
+        })
+    }
+}
+
+/// Fails unless this node has the libraries of the `primaries`, if those are known.
+pub(super) fn check_libraries(
+    inboxes: &Inboxes,
+    primaries: impl Fn() -> Option<Vec<Libraries>>,
+) -> Result<(), String> {
+    let (mut node, mut name) = (Trusted::connect(inboxes)?, String::new());
+    for _ in 0..COMPARISONS_MAX {
+        let Some(primaries) = primaries() else { return Ok(()) };
+        let here = Libraries::of(library_codes(&node.ask(&LIST_LIBRARIES)?));
+        let Some(missing) = here.find_missing(&primaries) else { return Ok(()) };
+        name = String::from_utf8_lossy(missing).into_owned();
+        std::thread::sleep(LIBRARIES_PAUSE);
+    }
+    Err(format!(
+        "the source's library '{name}' is missing or has other code; load it again at the source \
+         with FUNCTION LOAD REPLACE"
+    ))
+}
+
 /// Waits until `current` has what the source has now. Otherwise returns what is missing.
 pub(in crate::redis_sync) fn catch_up(
     inboxes: &Inboxes,
     mut current: impl FnMut() -> Result<SourceRecord, String>,
-) -> Result<(), String> {
+) -> Result<Option<Reachable>, String> {
     let mut complete =
         || current().and_then(|it| if it.missing.is_empty() { Ok(it) } else { Err(it.missing) });
     let first = complete()?;
@@ -136,7 +190,7 @@ pub(in crate::redis_sync) fn catch_up(
                 "the cutover is unchecked: no data is known to have arrived from {address}"
             );
         }
-        return Ok(());
+        return Ok(None);
     }
     let login = Login::query(inboxes, first.uses_tls)?;
     // A bad certificate file must not pass for an unreachable source.
@@ -167,7 +221,9 @@ pub(in crate::redis_sync) fn catch_up(
                      {age_s} s ago"
                 );
             }
-            return Ok(());
+            let addresses = record.links.iter().map(|it| it.address.clone()).collect();
+            let is_reachable = !probes.iter().any(|it| matches!(it, Probe::Unreachable));
+            return Ok(is_reachable.then_some(Reachable { addresses, login }));
         };
         // A link may be reconnecting.
         if begun.elapsed()

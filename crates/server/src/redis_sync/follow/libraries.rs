@@ -1,7 +1,8 @@
 //! The libraries that one primary has.
 //!
 //! Primaries of a Redis Cluster can have different libraries, so a full sync of one deletes only those that
-//! it has lost and no other has. Below level 17 clients can alter any library, so a cutover compares them.
+//! it has lost and no other has. One primary can still undo another's library here, and below level 17 so
+//! can a client. A cutover therefore compares them.
 
 use quorate_data::commands::read_libraries;
 use quorate_data::parse::is_word;
@@ -9,7 +10,7 @@ use quorate_node::library_header;
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hasher as _};
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct Libraries {
     /// A hash of the code, by name.
     codes: BTreeMap<Vec<u8>, u64>,
@@ -52,15 +53,13 @@ impl Libraries {
         self.codes.extend(library_header(code).ok().map(|(name, _)| (name, hasher.finish())));
     }
 
-    /// Returns a library that every primary has, and that is not here with the code of any of them. A
-    /// library that some primary lacks may have been deleted by that primary.
-    pub(super) fn find_altered<'a>(&self, primaries: &[&'a Self]) -> Option<&'a [u8]> {
-        let mut names = primaries.first()?.codes.keys().map(Vec::as_slice);
-        names.find(|name| {
-            primaries
-                .iter()
-                .all(|it| it.contains(name) && it.codes.get(*name) != self.codes.get(*name))
-        })
+    /// Returns a library that some primary has, and that is not here with the code of any primary.
+    pub(super) fn find_missing<'a>(&self, primaries: &'a [Self]) -> Option<&'a [u8]> {
+        let is_here = |name: &[u8]| {
+            self.contains(name)
+                && primaries.iter().any(|it| it.codes.get(name) == self.codes.get(name))
+        };
+        primaries.iter().flat_map(|it| it.codes.keys()).map(Vec::as_slice).find(|it| !is_here(it))
     }
 }
 
@@ -75,12 +74,13 @@ mod tests {
     }
 
     #[test]
-    fn a_library_is_altered_only_if_no_primary_explains_its_state() {
-        let (first, second) = (libraries(&[("a", 1), ("b", 1)]), libraries(&[("a", 2)]));
-        let altered = |here| libraries(here).find_altered(&[&first, &second]);
-        assert_eq!(altered(&[("a", 1), ("own", 1)]), None);
-        assert_eq!(altered(&[("a", 2)]), None);
-        assert_eq!(altered(&[("a", 3), ("b", 1)]), Some(&b"a"[..]));
-        assert_eq!(altered(&[]), Some(&b"a"[..]));
+    fn each_library_needs_the_code_of_some_primary() {
+        let primaries = [libraries(&[("a", 1)]), libraries(&[("a", 2), ("b", 1)])];
+        let missing = |here| libraries(here).find_missing(&primaries);
+        assert_eq!(missing(&[("a", 1), ("b", 1), ("own", 1)]), None);
+        assert_eq!(missing(&[("a", 2), ("b", 1)]), None);
+        assert_eq!(missing(&[("a", 3), ("b", 1)]), Some(&b"a"[..]));
+        assert_eq!(missing(&[("a", 1), ("b", 2)]), Some(&b"b"[..]));
+        assert_eq!(missing(&[("a", 1)]), Some(&b"b"[..]));
     }
 }
