@@ -1,6 +1,7 @@
 //! Parses the shebang line of a script (`#!lua flags=no-writes,…`) or library (`#!lua name=…`).
 
 pub use quorate_base::script_flags::{Flags, flag_of};
+use quorate_resp::split_words;
 
 /// Returns a script's flags and the offset of its code, or an error reply.
 pub fn script(body: &[u8]) -> Result<(Flags, usize), String> {
@@ -10,8 +11,10 @@ pub fn script(body: &[u8]) -> Result<(Flags, usize), String> {
     let Some(end) = body.iter().position(|&b| b == b'\n') else {
         return Err("ERR Invalid script shebang".into());
     };
-    let mut parts = body[..end].split(|&b| b == b' ');
-    let engine = parts.next().unwrap_or_default();
+    let words = split_words(&body[..end]).unwrap_or_default();
+    let Some((engine, parts)) = words.split_first() else {
+        return Err("ERR Invalid engine in script shebang".into());
+    };
     if engine != b"#!lua" {
         let engine = String::from_utf8_lossy(engine);
         return Err(format!("ERR Unexpected engine in script shebang: {engine}"));
@@ -43,18 +46,17 @@ pub fn library(body: &[u8]) -> Result<(Vec<u8>, usize), String> {
             "ERR Missing library metadata".into()
         });
     };
-    let mut parts = body[..end].split(|&b| b == b' ');
-    let engine = parts.next().unwrap_or_default();
+    let words = split_words(&body[..end]).unwrap_or_default();
+    let Some((engine, parts)) = words.split_first() else {
+        return Err("ERR Invalid library metadata".into());
+    };
     let engine = engine.strip_prefix(b"#!").unwrap_or_default();
     let mut name = None;
-    for part in parts.filter(|part| !part.is_empty()) {
-        let Some(value) = part.strip_prefix(b"name=") else {
+    for part in parts {
+        let pair = part.split_at_checked("name=".len());
+        let Some((_, value)) = pair.filter(|it| it.0.eq_ignore_ascii_case(b"name=")) else {
             let part = String::from_utf8_lossy(part);
             return Err(format!("ERR Invalid metadata value given: {part}"));
-        };
-        let value = match value {
-            [b'"', inner @ .., b'"'] | [b'\'', inner @ .., b'\''] => inner,
-            _ => value,
         };
         if name.replace(value.to_vec()).is_some() {
             return Err("ERR Invalid metadata value, name argument was given multiple times".into());
@@ -71,4 +73,21 @@ pub fn library(body: &[u8]) -> Result<(Vec<u8>, usize), String> {
         return Err(format!("ERR Engine '{}' not found", String::from_utf8_lossy(engine)));
     }
     Ok((name, end))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_shebang_is_split_into_words_as_in_redis() {
+        for line in [" name=a\r", "\tNAME=a ", " name=\"a\"", " 'name=a'"] {
+            let code = format!("#!lua{line}\nreturn");
+            assert_eq!(library(code.as_bytes()), Ok((b"a".to_vec(), 5 + line.len())), "{line}");
+        }
+        let flags = |line: &str| script(format!("#!lua{line}\nreturn").as_bytes()).map(|it| it.0);
+        assert_eq!(flags("\r"), Ok(Flags::default()));
+        assert_eq!(flags("  flags='no-writes'\r"), Ok(flags(" flags=no-writes").unwrap()));
+        assert_eq!(flags(" flags='"), Err("ERR Invalid engine in script shebang".into()));
+    }
 }

@@ -68,6 +68,12 @@ return 5
 #!lua flags=no-writes
 
 error('x')
+--- shebang with a tab and quotes
+#!lua	flags="no-writes"
+return 5
+--- shebang with an open quote
+#!lua flags='
+return 5
 --- shebang name
 #!lua name=mylib
 return 5
