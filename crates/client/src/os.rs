@@ -31,6 +31,19 @@ pub async fn signal(hangup_counts: bool) -> std::io::Result<&'static str> {
     })
 }
 
+/// Whether SIGHUP is ignored, as under `nohup`. A handler would undo that, so this returns true if
+/// it is unknown.
+pub fn is_hangup_ignored() -> bool {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    ignores_hangup(&status).unwrap_or(true)
+}
+
+/// Parses the `SigIgn` mask of `/proc/self/status`, whose lowest bit is SIGHUP.
+fn ignores_hangup(status: &str) -> Option<bool> {
+    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"))?;
+    Some(u64::from_str_radix(mask.trim(), 16).ok()? & 1 == 1)
+}
+
 /// Sets `stop` at a stop signal. The second signal ends the process at once.
 pub fn stop_on_signal(stop: Arc<AtomicBool>) -> std::io::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;

@@ -1,13 +1,14 @@
 //! The directories, ports and processes of the nodes that a subcommand starts for itself.
 
-use quorate_client::os::{random, signal};
+use quorate_client::os::{is_hangup_ignored, random, signal};
+use rustix::process::{Pid, Signal, kill_process};
 use std::fs::{DirBuilder, File};
 use std::future::poll_fn;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus};
-use std::sync::Mutex;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::task::Poll;
 use std::time::Duration;
 
@@ -52,7 +53,10 @@ impl Scratch {
 
 impl Process {
     pub(crate) fn spawn(command: &mut Command) -> std::io::Result<Self> {
-        command.spawn().map(Self)
+        let mut cleanup = cleanup();
+        let child = command.spawn()?;
+        cleanup.processes.push(Pid::from_child(&child));
+        Ok(Self(child))
     }
 
     /// Returns how it has ended, or `None` while it runs.
@@ -69,7 +73,7 @@ pub(crate) fn serve_command(program: &Path) -> Command {
             command.env_remove(name);
         }
     }
-    command.arg("serve");
+    command.args(["serve", "--parent", &std::process::id().to_string()]);
     command
 }
 
@@ -84,13 +88,29 @@ pub(crate) fn free_addresses<const N: usize>() -> std::io::Result<[SocketAddr; N
     Ok(addresses)
 }
 
-/// Held from a signal until the program ends.
-static STOPPING: Mutex<()> = Mutex::new(());
+/// What a stop signal discards beside the temporary directory.
+struct Cleanup {
+    processes: Vec<Pid>,
+    files: Vec<PathBuf>,
+}
+
+/// The lock is held from a signal until the program ends. Other threads thus wait for the exit instead of
+/// reporting the errors that the cleanup causes.
+fn cleanup() -> MutexGuard<'static, Cleanup> {
+    static CLEANUP: Mutex<Cleanup> =
+        Mutex::new(Cleanup { processes: Vec::new(), files: Vec::new() });
+    CLEANUP.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Makes the signal that removes a temporary directory remove this file too.
+pub(crate) fn discard_on_signal(file: PathBuf) {
+    cleanup().files.push(file);
+}
 
 /// Removes a directory and exits when a stop signal arrives.
 fn remove_on_signal(path: PathBuf) -> std::io::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let mut stopped = Box::pin(signal(true));
+    let mut stopped = Box::pin(signal(!is_hangup_ignored()));
     // The first poll installs the signal handlers.
     let first = runtime.block_on(poll_fn(|context| Poll::Ready(stopped.as_mut().poll(context))));
     if let Poll::Ready(done) = first {
@@ -100,15 +120,17 @@ fn remove_on_signal(path: PathBuf) -> std::io::Result<()> {
         if runtime.block_on(stopped).is_err() {
             return;
         }
-        let _stopping = STOPPING.lock();
+        let cleanup = cleanup();
+        cleanup.processes.iter().for_each(|it| _ = kill_process(*it, Signal::KILL));
+        cleanup.files.iter().for_each(|it| _ = std::fs::remove_file(it));
         remove_while_in_use(&path);
         std::process::exit(130);
     });
     Ok(())
 }
 
-/// Removes a directory that this program or its nodes may still be writing. Both create
-/// missing parent directories, so a file takes the directory's place until they have failed.
+/// Removes a directory that this program may still be writing. It creates missing parent
+/// directories, so a file takes the directory's place until its writers have failed.
 fn remove_while_in_use(path: &Path) {
     for _ in 0..REMOVALS_MAX {
         let _ = std::fs::remove_dir_all(path);
@@ -123,8 +145,7 @@ fn remove_while_in_use(path: &Path) {
 
 impl Drop for Scratch {
     fn drop(&mut self) {
-        // After a signal, block until exit instead of reporting errors caused by the removal.
-        let _stopping = STOPPING.lock();
+        let _cleanup = cleanup();
         // Best effort: the directory is temporary.
         let _ = std::fs::remove_dir_all(&self.0);
     }
@@ -134,6 +155,7 @@ impl Drop for Process {
     fn drop(&mut self) {
         // The data is discarded, so no clean shutdown is needed.
         let _ = self.0.kill();
+        cleanup().processes.retain(|it| *it != Pid::from_child(&self.0));
         let _ = self.0.wait();
     }
 }

@@ -159,6 +159,10 @@ pub struct ServeArgs {
     #[arg(long, hide = true)]
     pub(crate) stop_with_parent: bool,
 
+    /// The id of the parent process, which may have ended before this one could ask for it
+    #[arg(long, hide = true)]
+    pub(crate) parent: Option<u32>,
+
     /// Give the default user this password, if it has none or this setting has changed. Other users of the machine can
     /// see flags: prefer --requirepass-file or QUORATE_REQUIREPASS
     #[arg(long, value_name = "PASSWORD", value_parser = clap::builder::NonEmptyStringValueParser::new())]

@@ -46,7 +46,7 @@ use crate::{
 };
 use quorate_base::text::printable;
 use quorate_client::args::Durability;
-use quorate_client::os::{random, signal};
+use quorate_client::os::{is_hangup_ignored, random, signal};
 use quorate_cluster::config::{
     About, LOAD_PAIRS, LONG_BYTES, PIECE_BYTES, Proof, RETAINED_BYTES_MAX, Space,
 };
@@ -127,10 +127,10 @@ fn run(args: &ServeArgs, export_cluster: ExportCluster) -> Result<(), ServeError
     if config.trust_local {
         tracing::warn!("--trust-local: clients on this machine need no password");
     }
-    let parent = args.for_parent.then(end_with_parent).transpose()?;
+    let parent = args.for_parent.then(|| end_with_parent(args.parent)).transpose()?;
     if args.stop_with_parent {
         use rustix::process::{Signal, getpid, kill_process};
-        after_parent(|| _ = kill_process(getpid(), Signal::TERM))?;
+        after_parent(args.parent, || _ = kill_process(getpid(), Signal::TERM))?;
     }
     let started = Instant::now();
     allow_files();
@@ -182,18 +182,18 @@ fn run(args: &ServeArgs, export_cluster: ExportCluster) -> Result<(), ServeError
 }
 
 /// Makes this process exit with its parent. Returns the connection to the parent.
-fn end_with_parent() -> Result<std::net::TcpStream, ServeError> {
+fn end_with_parent(parent: Option<u32>) -> Result<std::net::TcpStream, ServeError> {
     use std::os::fd::AsFd as _;
     let socket = std::io::stdin().as_fd().try_clone_to_owned().map_err(ServeError::Thread)?;
     let socket = std::net::TcpStream::from(socket);
     socket.set_nonblocking(true).map_err(ServeError::Thread)?;
-    after_parent(|| std::process::exit(0))?;
+    after_parent(parent, || std::process::exit(0))?;
     Ok(socket)
 }
 
-fn after_parent(action: fn()) -> Result<(), ServeError> {
+fn after_parent(parent: Option<u32>, action: fn()) -> Result<(), ServeError> {
     use std::os::unix::process::parent_id;
-    let parent = parent_id();
+    let parent = parent.unwrap_or_else(parent_id);
     let watch = move || {
         while parent_id() == parent {
             std::thread::sleep(PARENT_PAUSE);
@@ -735,19 +735,6 @@ pub(crate) fn spawn(
 ) -> Result<JoinHandle<()>, ServeError> {
     let thread = std::thread::Builder::new().name(name).stack_size(STACK_BYTES);
     thread.spawn(run).map_err(ServeError::Thread)
-}
-
-/// Whether SIGHUP is ignored, as under `nohup`. A handler would undo that, so this returns true if
-/// it is unknown.
-fn is_hangup_ignored() -> bool {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    ignores_hangup(&status).unwrap_or(true)
-}
-
-/// Parses the `SigIgn` mask of `/proc/self/status`, whose lowest bit is SIGHUP.
-fn ignores_hangup(status: &str) -> Option<bool> {
-    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"))?;
-    Some(u64::from_str_radix(mask.trim(), 16).ok()? & 1 == 1)
 }
 
 /// Raises the limit on open files as far as the clients may need and the system allows.

@@ -47,10 +47,11 @@ pub(super) fn cpu_samples() -> Result<Vec<CpuSample>, String> {
         eprintln!("Measuring {name} in {}", scratch.path().display());
         let dir = scratch.path().join(count.to_string());
         let failed = |error: io::Error| format!("{name}: {error}");
-        let nodes = Nodes::start(&dir, count).map_err(failed)?;
+        let mut nodes = Nodes::start(&dir, count).map_err(failed)?;
         for (value_bytes, writes) in SIZES {
             let load = Load { hasher: &hasher, noise: &noise, value_bytes, writes };
-            samples.push(nodes.sample(&load).map_err(failed)?);
+            let sample = nodes.sample(&load);
+            samples.push(nodes.check_running().and(sample).map_err(failed)?);
         }
         drop(nodes);
         fs::remove_dir_all(dir).map_err(failed)?;
@@ -120,6 +121,10 @@ fn call(client: &mut Client, args: &[&[u8]]) -> io::Result<Value> {
     }
 }
 
+fn last_line(log: &Path) -> String {
+    fs::read_to_string(log).unwrap_or_default().lines().last().unwrap_or_default().to_owned()
+}
+
 /// Nodes that are killed on drop.
 struct Nodes {
     addresses: Vec<SocketAddr>,
@@ -168,13 +173,7 @@ impl Nodes {
         let at = At { nodes: self.addresses.iter().map(SocketAddr::to_string).collect(), secured };
         let began = Instant::now();
         while began.elapsed() < TIMEOUT {
-            for (process, log) in &mut self.processes {
-                if let Some(status) = process.exit_status()? {
-                    let log = fs::read_to_string(log)?;
-                    let why = log.lines().last().unwrap_or_default();
-                    return Err(io::Error::other(format!("a node has ended ({status}): {why}")));
-                }
-            }
+            self.check_running()?;
             let survey = Survey::take(&at);
             let is_formed = at.nodes.len() == 1 || survey.members().len() == at.nodes.len();
             if is_formed && survey.answers().next().is_some() && problems(&survey).is_empty() {
@@ -183,7 +182,18 @@ impl Nodes {
             }
             std::thread::sleep(POLL_INTERVAL);
         }
-        Err(io::Error::other(format!("not healthy after {} s", TIMEOUT.as_secs())))
+        let why = last_line(&self.processes[0].1);
+        Err(io::Error::other(format!("not healthy after {} s: {why}", TIMEOUT.as_secs())))
+    }
+
+    fn check_running(&mut self) -> io::Result<()> {
+        for (process, log) in &mut self.processes {
+            if let Some(status) = process.exit_status()? {
+                let why = last_line(log);
+                return Err(io::Error::other(format!("a node has ended ({status}): {why}")));
+            }
+        }
+        Ok(())
     }
 
     fn sample(&self, load: &Load<'_>) -> io::Result<CpuSample> {

@@ -2,7 +2,7 @@
 
 use super::trial::{Client, Trial};
 use super::walk::walk;
-use crate::scratch::Scratch;
+use crate::scratch::{Scratch, discard_on_signal};
 use quorate_backup::restore::{RestorePoint, Source};
 use quorate_client::host::Host;
 use quorate_client::output;
@@ -31,6 +31,7 @@ pub(super) fn write(
     // Replace an existing file only with a complete one.
     let unfinished = rdb_file::unfinished(path);
     let mut file = rdb_file::create(&unfinished).map_err(failed)?;
+    discard_on_signal(unfinished.clone());
     let written = Trial::start(point).and_then(|trial| {
         let exported =
             export(point, trial, options, &mut |piece| file.write_all(piece).map_err(failed))?;

@@ -424,6 +424,19 @@ fn a_subcommand_fails_if_its_output_is_lost_but_not_if_its_reader_has_left() {
 }
 
 #[test]
+fn a_temporary_node_stops_if_its_parent_has_ended_before_it_began() {
+    let (data, address) = (directory(), free_address().to_string());
+    let other = (std::process::id() + 1).to_string();
+    let mut child = quorate()
+        .args(["serve", "--stop-with-parent", "--parent", &other, "--listen", &address, "--data"])
+        .arg(data.path())
+        .start()
+        .expect("the binary runs");
+    let status = eventually("it ends", || child.try_wait().expect("a child of ours"));
+    assert!(status.code().is_none_or(|code| code == 0), "{status}");
+}
+
+#[test]
 fn a_node_under_nohup_ignores_sighup() {
     let data = directory();
     // As nohup does.

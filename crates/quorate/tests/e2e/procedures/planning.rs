@@ -2,9 +2,11 @@
 
 use super::machine::Machine;
 use super::pages::blocks;
-use crate::support::alone;
 use crate::support::network::Network;
 use crate::support::node::quorate;
+use crate::support::{alone, eventually};
+use quorate_rig::Start as _;
+use rustix::process::Signal;
 use serde_json::Value;
 
 #[test]
@@ -53,6 +55,23 @@ fn a_measurement_gives_figures_that_repeat_its_plan_and_leaves_no_files() {
     assert!(!flags.is_empty() && flags.iter().all(|it| it.contains("_cpu")), "{flags:?}");
     assert_eq!(plan(&flags.join(" ")), measured);
     assert_eq!(std::fs::read_dir(temporary.path()).unwrap().count(), 0);
+}
+
+#[test]
+fn a_measurement_under_nohup_outlives_sighup_and_leaves_no_files_at_sigterm() {
+    let temporary = tempfile::TempDir::new().unwrap();
+    let mut command = std::process::Command::new("sh");
+    command.args(["-c", "trap '' HUP; exec \"$0\" plan --measure", env!("CARGO_BIN_EXE_quorate")]);
+    let mut child = command.env("TMPDIR", temporary.path()).start().unwrap();
+    let scratch =
+        || std::fs::read_dir(temporary.path()).unwrap().next().map(|it| it.unwrap().path());
+    let dir = eventually("it begins", scratch);
+    child.signal(Signal::HUP).unwrap();
+    let log = || std::fs::read_to_string(dir.join("1/n0.log")).unwrap_or_default();
+    eventually("its node starts", || log().contains("127.0.0.1").then_some(()));
+    child.signal(Signal::TERM).unwrap();
+    assert_eq!(child.wait().unwrap().code(), Some(130));
+    assert_eq!(scratch(), None);
 }
 
 #[test]
