@@ -3,7 +3,8 @@
 //! Evictions are deletions that all replicas merge, so two replicas that evict the same excess remove up
 //! to twice as much. Hence one *evictor* acts for all replicas that it reaches, and says so in periodic
 //! reports. When these stop, the others take over in the order of their ids. An evictor yields to one with
-//! a lower id.
+//! a lower id. A new one claims the role a round trip before it evicts: by then a rival has either yielded,
+//! or its evictions have arrived.
 //!
 //! Each side of a partition evicts as much as it writes, so the merged cache is still full. But in
 //! a backlog, writes precede the evictions that freed space for them, so no replica evicts while
@@ -35,6 +36,8 @@ const CATCH_UP_GAP_MS: Millis = 10_000;
 #[derive(Debug, Default)]
 pub(crate) struct CacheRole {
     pub(crate) evicts: bool,
+    /// When it began to claim the role in its reports.
+    claimed_at: Option<Millis>,
     /// When it last yielded, or began to listen.
     waiting_since: Option<Millis>,
     next_report: Millis,
@@ -50,12 +53,22 @@ impl CacheRole {
     /// Leaves eviction to the replica at another node, or to none.
     pub(crate) fn step_down(&mut self, now: Millis, evictor: Option<NodeId>) {
         (self.evicts, self.waiting_since) = (false, Some(now));
-        self.evictor = evictor;
+        (self.claimed_at, self.evictor) = (None, evictor);
     }
 
     /// Whether a replica with `rank` others before it has waited long enough for an evictor.
     pub(crate) fn may_take_over(&mut self, now: Millis, rank: usize) -> bool {
         now >= *self.waiting_since.get_or_insert(now) + TAKEOVER_MS + STAGGER_MS * rank as Millis
+    }
+
+    /// Claims the role, and assumes it at the report that is closest to the end of a round trip.
+    pub(crate) fn claim(&mut self, now: Millis, round_trip_ms: Millis) {
+        self.evicts |= now + REPORT_MS / 2 >= *self.claimed_at.get_or_insert(now) + round_trip_ms;
+    }
+
+    /// Whether it evicts or is about to.
+    pub(crate) fn has_claimed(&self) -> bool {
+        self.claimed_at.is_some()
     }
 
     /// Whether this replica's catching up suspends eviction now.
@@ -89,6 +102,19 @@ impl CacheRole {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_claim_precedes_eviction_by_a_round_trip() {
+        let (mut near, mut far) = (CacheRole::default(), CacheRole::default());
+        near.claim(0, 2);
+        assert!(near.evicts);
+        far.claim(0, 400);
+        far.step_down(100, Some(1));
+        for now in [1_000, 1_200, 1_400] {
+            far.claim(now, 400);
+            assert_eq!((far.has_claimed(), far.evicts), (true, now == 1_400));
+        }
+    }
 
     #[test]
     fn a_flapping_link_suspends_eviction_only_up_to_the_bound() {

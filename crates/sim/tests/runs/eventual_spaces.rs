@@ -82,6 +82,13 @@ fn a_catch_up_still_suspends_eviction_after_a_short_fault_of_its_node() {
 
 #[test]
 #[ignore = "long"]
+fn far_replicas_do_not_both_evict_the_excess_of_a_partition() {
+    let options = Options { load: Some("cache"), far: true, faults_us: 5 * SECOND, ..options() };
+    run_sound(213_387_676_841, &Options { grows: true, ..options });
+}
+
+#[test]
+#[ignore = "long"]
 fn a_cache_evicts_the_keys_of_a_migration_that_ends_with_the_run() {
     run_sound(718_796_738_892, &Options { load: None, faults_us: 10 * SECOND, ..options() });
 }

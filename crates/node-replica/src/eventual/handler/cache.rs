@@ -79,7 +79,7 @@ impl Replicator<'_> {
         let reads = keyspace.take_reads(limit.applies() && limit.eviction.depends_on_reads());
         let suspends = self.update_role(shard, limit.applies());
         let Some(own) = self.shards.local_replica(shard) else { return };
-        let evicts = own.cache.evicts && !self.eventual_view().is_disk_stalled();
+        let evicts = own.cache.has_claimed() && !self.eventual_view().is_disk_stalled();
         if !evicts && !suspends && reads.is_empty() {
             return;
         }
@@ -108,7 +108,8 @@ impl Replicator<'_> {
             linked.iter().all(|peer| !peer.owes_backlog(&own.durable) && peer.inflow.is_drained());
         // With a full disk a replica merges nothing, and does not see the cache grow.
         let is_stalled = !self.shards.is_open(shard) || self.disk.is_full && !linked.is_empty();
-        let now = self.turn.now.mono;
+        let round_trips = linked.iter().filter_map(|peer| self.links.round_trip_ms(peer.node));
+        let (now, round_trip_ms) = (self.turn.now.mono, round_trips.max().unwrap_or(0));
         let can_sync = !self.eventual_view().is_disk_stalled();
         let Some(role) = self.shards.local_replica_mut(shard).map(|own| &mut own.cache) else {
             return false;
@@ -119,7 +120,7 @@ impl Replicator<'_> {
         if !is_cache || is_stalled || suspends {
             role.step_down(now, None);
         } else if role.may_take_over(now, rank) && can_sync {
-            role.evicts = true;
+            role.claim(now, round_trip_ms);
         }
         if role.evicts != was_evictor {
             self.sizes.on_role_change();
