@@ -486,6 +486,10 @@ impl RedisSyncThread {
         let is_elsewhere = target::source(&mut node)?.is_elsewhere;
         if let Err(why) = node.ask(&["REPLICAOF", "NO", "ONE"]) {
             if Target::query(&mut node)?.in_cluster {
+                tracing::warn!(
+                    "the cutover has failed, and replication does not resume; repeat it, or start \
+                     over with REPLICAOF host port REPLACE: {why}"
+                );
                 return Err(why);
             }
             // Only writes can free a full disk.

@@ -266,7 +266,14 @@ fn a_full_sync_of_one_primary_deletes_only_the_libraries_that_no_primary_has() {
     load(&mut sources[1], "kept");
     ok(&mut sources[1], "FUNCTION DELETE kept");
     assert_incomplete(&mut client, "library 'kept'");
+    // Like all missing data, it is reported to the other nodes and stored.
+    eventually("it is reported", || {
+        info(&mut client, "quorate_incomplete").contains("library 'kept'").then_some(())
+    });
     ok(&mut sources[0], "FUNCTION DELETE kept");
+    eventually("it is whole", || {
+        (!client.line("INFO replication").text().contains("library")).then_some(())
+    });
     ok(&mut client, "REPLICAOF NO ONE");
 }
 

@@ -5,6 +5,7 @@ use crate::redis_sync::{catch_up, info};
 use crate::support::certificates::certificates;
 use crate::support::members::{Place, joined, run, wait_until_healthy};
 use crate::support::{Redis, alone, eventually, free_address};
+use rustix::process::Signal;
 
 const ONE_WORKER: &[&str] = &["--workers", "1"];
 
@@ -215,4 +216,27 @@ fn a_replica_that_lags_does_not_pass_for_its_primary() {
     assert_incomplete(&mut chained, "has no link to its primary");
     ok(&mut middle, "REPLICAOF NO ONE");
     assert!(direct.line(&replicaof(replica.address)).text().contains("To delete them"));
+}
+
+#[test]
+#[ignore = "needs redis-server"]
+fn one_that_finds_no_majority_reports_the_closed_link_and_can_be_repeated() {
+    let (redis, place) = (Redis::start_args(&FAST), Place::new());
+    let nodes = joined(&place, ONE_WORKER);
+    let (mut source, mut client) = (redis.client(), nodes[0].client());
+    ok(&mut client, &replicaof(redis.address));
+    catch_up(&mut source, &mut client);
+    nodes[1..].iter().for_each(|node| node.signal(Signal::STOP));
+    eventually("the majority is gone", || client.line("GET k").is_error().then_some(()));
+    let refusal = client.line("REPLICAOF NO ONE");
+    nodes[1..].iter().for_each(|node| node.signal(Signal::CONT));
+    assert!(refusal.is_error(), "{refusal:?}");
+    eventually("the source has no replica", || {
+        (info(&mut source, "connected_slaves") == "0").then_some(())
+    });
+    eventually("no link is reported", || {
+        (!client.line("INFO replication").text().contains("master_link_status:up")).then_some(())
+    });
+    eventually("it succeeds", || (!client.line("REPLICAOF NO ONE").is_error()).then_some(()));
+    eventually("writes work", || (!client.line("SET mine 1").is_error()).then_some(()));
 }

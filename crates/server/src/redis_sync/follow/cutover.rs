@@ -162,18 +162,17 @@ pub(super) fn check_libraries(
     inboxes: &Inboxes,
     primaries: impl Fn() -> Option<Vec<Libraries>>,
 ) -> Result<(), String> {
-    let (mut node, mut name) = (Trusted::connect(inboxes)?, String::new());
+    let (mut node, mut outcome) = (Trusted::connect(inboxes)?, Ok(()));
     for _ in 0..COMPARISONS_MAX {
         let Some(primaries) = primaries() else { return Ok(()) };
-        let here = Libraries::of(library_codes(&node.ask(&LIST_LIBRARIES)?));
-        let Some(missing) = here.find_missing(&primaries) else { return Ok(()) };
-        name = String::from_utf8_lossy(missing).into_owned();
+        outcome = Libraries::of(library_codes(&node.ask(&LIST_LIBRARIES)?))
+            .check(&Vec::from_iter(&primaries));
+        if outcome.is_ok() {
+            break;
+        }
         std::thread::sleep(LIBRARIES_PAUSE);
     }
-    Err(format!(
-        "the source's library '{name}' is missing or has other code; load it again at the source \
-         with FUNCTION LOAD REPLACE"
-    ))
+    outcome
 }
 
 /// Waits until `current` has what the source has now. Otherwise returns what is missing.

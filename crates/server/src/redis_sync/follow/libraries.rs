@@ -1,8 +1,8 @@
 //! The libraries that one primary has.
 //!
 //! Primaries of a Redis Cluster can have different libraries, so a full sync of one deletes only those that
-//! it has lost and no other has. One primary can still undo another's library here, and below level 17 so
-//! can a client. A cutover therefore compares them.
+//! it has lost and no other has. One primary can still undo another's library here, which counts as missing
+//! data. Below level 17 so can a client, which only the cutover notices.
 
 use quorate_data::commands::read_libraries;
 use quorate_data::parse::is_word;
@@ -35,7 +35,7 @@ impl Libraries {
     pub(super) fn note_command(&mut self, args: &[&[u8]]) {
         match *args {
             [_, sub, .., code] if is_word(sub, "load") => self.add(code),
-            [_, sub, name] if is_word(sub, "delete") => drop(self.codes.remove(name)),
+            [_, sub, name] if is_word(sub, "delete") => self.remove(name),
             [_, sub, ..] if is_word(sub, "flush") => self.codes.clear(),
             [_, sub, payload, ref policy @ ..] if is_word(sub, "restore") => {
                 if policy.iter().any(|it| is_word(it, "flush")) {
@@ -47,19 +47,30 @@ impl Libraries {
         }
     }
 
+    pub(super) fn remove(&mut self, name: &[u8]) {
+        self.codes.remove(name);
+    }
+
     pub(super) fn add(&mut self, code: &[u8]) {
         let mut hasher = DefaultHasher::new();
         hasher.write(code);
         self.codes.extend(library_header(code).ok().map(|(name, _)| (name, hasher.finish())));
     }
 
-    /// Returns a library that some primary has, and that is not here with the code of any primary.
-    pub(super) fn find_missing<'a>(&self, primaries: &'a [Self]) -> Option<&'a [u8]> {
+    /// Fails if some primary has a library that is not among these with the code of any primary.
+    pub(super) fn check(&self, primaries: &[&Self]) -> Result<(), String> {
         let is_here = |name: &[u8]| {
             self.contains(name)
                 && primaries.iter().any(|it| it.codes.get(name) == self.codes.get(name))
         };
-        primaries.iter().flat_map(|it| it.codes.keys()).map(Vec::as_slice).find(|it| !is_here(it))
+        let missing = primaries.iter().flat_map(|it| it.codes.keys()).find(|it| !is_here(it));
+        missing.map_or(Ok(()), |name| {
+            Err(format!(
+                "the source's library '{}' is missing or has other code; at the source, finish any \
+                 change that only some primaries have, or else load the library again",
+                String::from_utf8_lossy(name)
+            ))
+        })
     }
 }
 
@@ -76,11 +87,11 @@ mod tests {
     #[test]
     fn each_library_needs_the_code_of_some_primary() {
         let primaries = [libraries(&[("a", 1)]), libraries(&[("a", 2), ("b", 1)])];
-        let missing = |here| libraries(here).find_missing(&primaries);
-        assert_eq!(missing(&[("a", 1), ("b", 1), ("own", 1)]), None);
-        assert_eq!(missing(&[("a", 2), ("b", 1)]), None);
-        assert_eq!(missing(&[("a", 3), ("b", 1)]), Some(&b"a"[..]));
-        assert_eq!(missing(&[("a", 1), ("b", 2)]), Some(&b"b"[..]));
-        assert_eq!(missing(&[("a", 1)]), Some(&b"b"[..]));
+        let check = |here| libraries(here).check(&primaries.each_ref());
+        assert_eq!(check(&[("a", 1), ("b", 1), ("own", 1)]), Ok(()));
+        assert_eq!(check(&[("a", 2), ("b", 1)]), Ok(()));
+        assert!(check(&[("a", 3), ("b", 1)]).unwrap_err().contains("'a'"));
+        assert!(check(&[("a", 1), ("b", 2)]).unwrap_err().contains("'b'"));
+        assert!(check(&[("a", 1)]).unwrap_err().contains("'b'"));
     }
 }

@@ -38,6 +38,8 @@ pub(super) struct State {
     /// One for each primary.
     pub(super) links: Vec<Link>,
     pub(super) topology: Option<Arc<Topology>>,
+    /// The libraries that result from the commands of all primaries of a Redis Cluster.
+    pub(super) libraries: Libraries,
     /// What was here before this follower began, until it replaces the data.
     pub(super) inherited: SourceRecord,
     pub(super) sync_began: Millis,
@@ -210,7 +212,10 @@ impl Shared {
                 self.changed.wait_timeout_while(self.state(), REPORT_PAUSE, |it| !it.is_closed);
             let (mut state, _) = waited.expect(UNPOISONED);
             if state.is_closed {
-                return;
+                drop(state);
+                // The change that ends following may yet fail, and the links are down all the same.
+                let facts = self.facts();
+                return self.inboxes.send_all(|| Input::Following(Some(Box::new(facts.clone()))));
             }
             let is_due = acked.elapsed() >= ACK_PAUSE;
             if is_due {
@@ -255,8 +260,13 @@ impl State {
             Some(format!("a command could not be applied: {why}"))
         } else if self.are_all(Data::Untouched) && !self.has_connected {
             Some(self.inherited.missing.clone())
+        } else if !self.are_all(Data::Complete) {
+            Some("the full sync has not finished".into())
         } else {
-            (!self.are_all(Data::Complete)).then(|| "the full sync has not finished".into())
+            self.topology.as_ref()?;
+            self.libraries
+                .check(&Vec::from_iter(self.links.iter().map(|link| &link.libraries)))
+                .err()
         }
     }
 }

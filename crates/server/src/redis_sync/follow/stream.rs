@@ -243,6 +243,8 @@ impl Stream {
         self.lost_libraries.extend(previous.into_names());
         self.lost_libraries
             .retain(|name| !state.links.iter().any(|it| it.libraries.contains(name)));
+        self.lost_libraries.iter().for_each(|name| state.libraries.remove(name));
+        codes.iter().for_each(|code| state.libraries.add(code));
         drop(state);
         for name in &self.lost_libraries {
             self.node.push(Command::new(0, &[b"FUNCTION", b"DELETE", name]))?;
@@ -371,7 +373,9 @@ impl Stream {
             Step::LeaveOut(about, why) => self.node.queue().leave_out(&about, why),
             Step::ClearSlots(database) => self.clear_slots(database)?,
             Step::NoteLibraries(command) => {
-                self.link(|link| link.libraries.note_command(&words(&command)));
+                let (args, mut state) = (words(&command), self.shared.state());
+                state.links[self.index].libraries.note_command(&args);
+                state.libraries.note_command(&args);
             }
             Step::Acknowledge => self.link(|link| link.wants_ack = true),
             Step::Stop(why) => return Err(self.fail(why)),
