@@ -39,6 +39,7 @@ impl Scratch {
 
     /// Creates a directory that only the current user can read.
     pub(crate) fn create(path: PathBuf) -> Result<Self, String> {
+        let _cleanup = cleanup();
         DirBuilder::new()
             .mode(0o700)
             .create(&path)
@@ -63,6 +64,13 @@ impl Process {
     pub(crate) fn exit_status(&mut self) -> std::io::Result<Option<ExitStatus>> {
         self.0.try_wait()
     }
+}
+
+/// Returns the path of this program, also after an upgrade has replaced its file.
+pub(crate) fn own_program() -> std::io::Result<PathBuf> {
+    let path = std::env::current_exe()?;
+    // Linux appends " (deleted)" to the path of a replaced file.
+    Ok(if path.exists() { path } else { "/proc/self/exe".into() })
 }
 
 /// Returns `quorate serve` without the user's `QUORATE_` variables.
@@ -123,7 +131,9 @@ fn remove_on_signal(path: PathBuf) -> std::io::Result<()> {
         let cleanup = cleanup();
         cleanup.processes.iter().for_each(|it| _ = kill_process(*it, Signal::KILL));
         cleanup.files.iter().for_each(|it| _ = std::fs::remove_file(it));
-        remove_while_in_use(&path);
+        if path.exists() {
+            remove_while_in_use(&path);
+        }
         std::process::exit(130);
     });
     Ok(())

@@ -2,7 +2,7 @@
 //! users of the machine cannot read the data through it.
 
 use super::{Watch, restore_to, show_progress, spaces_file};
-use crate::scratch::{Process, Scratch, free_addresses, serve_command};
+use crate::scratch::{Process, Scratch, free_addresses, own_program, serve_command};
 use quorate_backup::restore::RestorePoint;
 use quorate_client::dial::socket_pair;
 use quorate_client::residency::Destination;
@@ -13,6 +13,7 @@ use quorate_server::{Restored, Restoring};
 use std::fs::File;
 use std::net::TcpStream;
 use std::os::fd::OwnedFd;
+use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -55,6 +56,8 @@ fn serve(scratch: &Scratch, program: &Path) -> std::io::Result<(Process, Client)
     let (stream, theirs) = socket_pair()?;
     stream.set_read_timeout(Some(TIMEOUT))?;
     command.stdin(OwnedFd::from(theirs)).stdout(log.try_clone()?).stderr(log);
+    // A signal to the parent's group must not end the `SHUTDOWN SAVE` that it waits for.
+    command.process_group(0);
     let client = Client(Connection::bounded(stream, ANSWER_BYTES_MAX));
     Ok((Process::spawn(&mut command)?, client))
 }
@@ -78,7 +81,7 @@ impl Trial {
         point: &RestorePoint,
         watch: &mut Watch<'_>,
     ) -> Result<(Self, Client), String> {
-        let program = std::env::current_exe()
+        let program = own_program()
             .map_err(|error| format!("cannot locate the quorate executable: {error}"))?;
         let restoring =
             Restoring::begin(&scratch.path().join("data")).map_err(|error| error.to_string())?;

@@ -2,7 +2,7 @@
 
 use crate::support::disk::SmallDisk;
 use crate::support::members::{Place, run, token, wait_until_healthy};
-use crate::support::node::{quorate, run_to_end};
+use crate::support::node::{Launch, quorate, run_to_end};
 use crate::support::{Client, Node, Redis, eventually, free_address};
 use quorate_base::Prng;
 use quorate_rig::Signal;
@@ -305,4 +305,19 @@ fn a_restore_that_was_killed_is_not_served_and_can_be_repeated() {
     assert_not_served(&data);
     assert!(restore(&url, &data).output().expect("the binary runs").status.success());
     assert_eq!(place.start("restored", &[]).client().line("DBSIZE").number(), Some(100));
+}
+
+#[test]
+fn a_cluster_saves_after_its_binary_was_replaced() {
+    let (place, bin) =
+        (Place::new(), tempfile::TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).unwrap());
+    let peers = free_address().to_string();
+    let mut launch = Launch::new(&place.data("a"), &["--workers", "1", "--peer-listen", &peers]);
+    let program = bin.path().join("quorate");
+    std::fs::hard_link(std::mem::replace(&mut launch.program, program.clone()), &program).unwrap();
+    let node = Node::launch(free_address(), launch);
+    token(&node, "");
+    wait_until_healthy(&node);
+    std::fs::remove_file(program).unwrap();
+    assert_eq!(node.client().line("SAVE").text(), "OK");
 }
