@@ -25,10 +25,10 @@ const IDLE_WAIT: Duration = Duration::from_millis(500);
 /// At the bound: it fails.
 pub(super) const CATCH_UP_MAX: Duration = Duration::from_secs(10);
 
-/// The pause between comparisons of the libraries, and their number: a change may be on its way.
-/// At the bound: the cutover fails.
-const LIBRARIES_PAUSE: Duration = Duration::from_millis(200);
+/// How often a cutover compares the libraries, since a change may be on its way.
+/// At the bound: it fails.
 const COMPARISONS_MAX: usize = 10;
+const COMPARISON_PAUSE: Duration = Duration::from_millis(200);
 
 pub(super) const POLL_PAUSE: Duration = Duration::from_millis(20);
 
@@ -170,7 +170,7 @@ pub(super) fn check_libraries(
         if outcome.is_ok() {
             break;
         }
-        std::thread::sleep(LIBRARIES_PAUSE);
+        std::thread::sleep(COMPARISON_PAUSE);
     }
     outcome
 }
