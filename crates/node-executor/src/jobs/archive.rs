@@ -5,6 +5,7 @@ use crate::jobs::Work;
 use crate::jobs::acquire::start;
 use quorate_archive::{About, STORE_FAILED};
 use quorate_base::{Index, ShardId};
+use quorate_cluster::change::BEING_FOUNDED;
 use quorate_cluster::definitions::Definitions;
 use quorate_cluster::source_record::SourceRecord;
 use quorate_node_context::call::Done;
@@ -73,7 +74,12 @@ pub(crate) fn answer_archiver(
     let args = args.slices();
     let numbers: Vec<u64> = args[2..].iter().map_while(|arg| number(arg)).collect();
     let (answer, observed) = match (args[1], &numbers[..]) {
-        (b"about", _) => about_cluster(worker, shard),
+        (b"about", _) => match about_cluster(worker, shard) {
+            (Some(about), observed) => (about, observed),
+            (None, observed) => {
+                return Done { reply: replies::error(BEING_FOUNDED), changed: false, observed };
+            }
+        },
         (b"log", &[_, archiver]) => (Ok(log_answer(worker, shard, archiver, None).encode()), 0),
         (b"log", &[_, archiver, after, term]) => {
             (Ok(log_answer(worker, shard, archiver, Some((after, term))).encode()), 0)
@@ -113,17 +119,17 @@ pub(crate) fn answer_archiver(
     Done { reply, changed: false, observed }
 }
 
-/// Describes the cluster from the map at the meta group's leader.
-pub(crate) fn about_cluster<H: ExecutorHost>(
+/// Describes the cluster from the map at the meta group's leader, or returns `None` before the first map.
+fn about_cluster<H: ExecutorHost>(
     worker: &mut Stack<H>,
     meta: ShardId,
-) -> (Result<Vec<u8>, String>, Index) {
+) -> (Option<Result<Vec<u8>, String>>, Index) {
     worker.replicas.shards.touch(&mut worker.cx.turn, meta);
     let map = H::read_map(worker);
     let observed = worker.replicas.shards.db.shard(meta).observed();
-    let about = map.map_err(String::from).and_then(|map| {
-        let map = map.ok_or("the cluster has no map yet")?;
-        Ok(About {
+    let about = map.transpose().map(|map| {
+        let map = map?;
+        let about = About {
             cluster: map.id,
             name: map.name.clone(),
             seed: map.seed,
@@ -136,9 +142,10 @@ pub(crate) fn about_cluster<H: ExecutorHost>(
             map: map.encode(),
             byzantine: map.reserved.keys().cloned().collect(),
             ..about_source(&worker.cx, &Definitions::decode(&map.functions.1).unwrap_or_default())
-        })
+        };
+        Ok(about.encode())
     });
-    (about.map(|about| about.encode()), observed)
+    (about, observed)
 }
 
 /// Returns the stored record. A cluster that cannot store one yet relies on the holder's last report.

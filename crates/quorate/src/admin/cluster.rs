@@ -19,8 +19,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-/// Sends a command, retrying while the cluster initialises, so that a script can continue right
-/// after `quorate cluster init`.
+/// Sends a command, retrying while the cluster initialises.
 fn try_ask(at: &At, args: &[&str]) -> Result<Value, RequestError> {
     let deadline = Instant::now() + TIMEOUT;
     loop {
@@ -52,10 +51,7 @@ pub(crate) fn cluster(args: &ClusterArgs) -> ExitCode {
             });
         }
         ClusterVerb::Token { expires, region } => token(at, *expires, region.as_deref()),
-        ClusterVerb::Init { name: None } => ask(at, &["QUORATE", "CLUSTER", "INIT"]).map(founded),
-        ClusterVerb::Init { name: Some(name) } => {
-            ask(at, &["QUORATE", "CLUSTER", "INIT", "NAME", name]).map(founded)
-        }
+        ClusterVerb::Init { name } => init(at, name.as_deref()),
         ClusterVerb::RotateCa(args) => crate::admin::rotate_ca::rotate(at, args),
         ClusterVerb::Explain { shard } => {
             ask(at, &["QUORATE", "CLUSTER", "EXPLAIN", &shard.to_string()]).map(text)
@@ -98,8 +94,13 @@ pub(crate) fn node(args: &NodeArgs) -> ExitCode {
     })
 }
 
-fn founded(_: Value) -> String {
-    "created a one-node cluster; use `quorate cluster token` to add nodes".into()
+fn init(at: &At, name: Option<&str>) -> Result<String, String> {
+    let mut words = vec!["QUORATE", "CLUSTER", "INIT"];
+    words.extend(name.into_iter().flat_map(|name| ["NAME", name]));
+    ask(at, &words)?;
+    // Waits for the first map, which a script's next command may need. The user may lack this command.
+    let _ = ask(at, &["QUORATE", "ARCHIVE", "ABOUT"]);
+    Ok("created a one-node cluster; use `quorate cluster token` to add nodes".into())
 }
 
 fn text(value: Value) -> String {

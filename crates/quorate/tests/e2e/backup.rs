@@ -321,3 +321,12 @@ fn a_cluster_saves_after_its_binary_was_replaced() {
     std::fs::remove_file(program).unwrap();
     assert_eq!(node.client().line("SAVE").text(), "OK");
 }
+
+#[test]
+fn a_save_works_right_after_cluster_init() {
+    let place = Place::new();
+    let node = filled(&place);
+    let mut client = node.client();
+    assert!(run(&node, &["cluster", "init"]).status.success());
+    assert_eq!(client.line("SAVE").text(), "OK");
+}
