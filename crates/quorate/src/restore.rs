@@ -123,22 +123,25 @@ fn run(args: &RestoreArgs) -> Result<(String, ExitCode), String> {
             into::copy_keys(&point, &limits, address, args)
         }
         // clap's required group leaves only `--check`.
-        (None, None) => Ok((try_out(&point)? + &notes, ExitCode::SUCCESS)),
+        (None, None) => Ok((try_out(&[point])? + &notes, ExitCode::SUCCESS)),
     }
 }
 
 /// Test-restores the latest backup of each cluster in a repository, and returns a summary.
 pub(crate) fn try_last(place: &Place) -> Result<String, String> {
-    let moments = Source::open(place, None)?.last()?;
-    let found: Result<Vec<String>, String> = moments.iter().map(try_out).collect();
-    Ok(found?.join("\n"))
+    try_out(&Source::open(place, None)?.last()?)
 }
 
-fn try_out(point: &RestorePoint) -> Result<String, String> {
-    let keys = trial::try_out(point)?;
-    output::fields(json!({ "keys": keys }));
-    let keys = count(keys as usize, "key");
-    Ok(format!("a node restored from the backup serves {keys}: {}", describe(point, now())))
+fn try_out(points: &[RestorePoint]) -> Result<String, String> {
+    let (mut lines, mut total) = (Vec::new(), 0);
+    for point in points {
+        let keys = trial::try_out(point)?;
+        total += keys;
+        let (keys, what) = (count(keys as usize, "key"), describe(point, now()));
+        lines.push(format!("a node restored from the backup serves {keys}: {what}"));
+    }
+    output::fields(json!({ "keys": total }));
+    Ok(lines.join("\n"))
 }
 
 /// Describes a restore point's origin, time and age.

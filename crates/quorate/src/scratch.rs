@@ -32,8 +32,13 @@ impl Scratch {
     pub(crate) fn temporary(purpose: &str) -> Result<Self, String> {
         let number = random().map_err(|error| format!("cannot get a random number: {error}"))?;
         let path = std::env::temp_dir().join(format!("quorate-{purpose}-{number:016x}"));
-        remove_on_signal(path.clone())
-            .map_err(|error| format!("cannot install signal handlers: {error}"))?;
+        let mut cleanup = cleanup();
+        if cleanup.directories.is_empty() {
+            clean_up_on_signal()
+                .map_err(|error| format!("cannot install signal handlers: {error}"))?;
+        }
+        cleanup.directories.push(path.clone());
+        drop(cleanup);
         Self::create(path)
     }
 
@@ -96,8 +101,10 @@ pub(crate) fn free_addresses<const N: usize>() -> std::io::Result<[SocketAddr; N
     Ok(addresses)
 }
 
-/// What a stop signal discards beside the temporary directory.
+/// What a stop signal discards.
 struct Cleanup {
+    /// Every temporary directory so far. The first installs the signal handlers.
+    directories: Vec<PathBuf>,
     processes: Vec<Pid>,
     files: Vec<PathBuf>,
 }
@@ -106,7 +113,7 @@ struct Cleanup {
 /// reporting the errors that the cleanup causes.
 fn cleanup() -> MutexGuard<'static, Cleanup> {
     static CLEANUP: Mutex<Cleanup> =
-        Mutex::new(Cleanup { processes: Vec::new(), files: Vec::new() });
+        Mutex::new(Cleanup { directories: Vec::new(), processes: Vec::new(), files: Vec::new() });
     CLEANUP.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -115,8 +122,8 @@ pub(crate) fn discard_on_signal(file: PathBuf) {
     cleanup().files.push(file);
 }
 
-/// Removes a directory and exits when a stop signal arrives.
-fn remove_on_signal(path: PathBuf) -> std::io::Result<()> {
+/// Discards everything in [`Cleanup`] and exits when a stop signal arrives.
+fn clean_up_on_signal() -> std::io::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let mut stopped = Box::pin(signal(!is_hangup_ignored()));
     // The first poll installs the signal handlers.
@@ -131,9 +138,7 @@ fn remove_on_signal(path: PathBuf) -> std::io::Result<()> {
         let cleanup = cleanup();
         cleanup.processes.iter().for_each(|it| _ = kill_process(*it, Signal::KILL));
         cleanup.files.iter().for_each(|it| _ = std::fs::remove_file(it));
-        if path.exists() {
-            remove_while_in_use(&path);
-        }
+        cleanup.directories.iter().filter(|it| it.exists()).for_each(|it| remove_while_in_use(it));
         std::process::exit(130);
     });
     Ok(())

@@ -330,3 +330,30 @@ fn a_save_works_right_after_cluster_init() {
     assert!(run(&node, &["cluster", "init"]).status.success());
     assert_eq!(client.line("SAVE").text(), "OK");
 }
+
+#[test]
+fn a_deep_verification_of_two_clusters_counts_both_and_leaves_no_data_at_sigterm() {
+    let place = Place::new();
+    let (url, temporary) = (place.data("backup"), tempfile::TempDir::new().unwrap());
+    let node = filled(&place);
+    let back_up = || run(&node, &["backup", "create", url.to_str().unwrap()]).status.success();
+    assert!(back_up());
+    // The node gets a new cluster id.
+    assert!(run(&node, &["cluster", "init"]).status.success());
+    assert!(back_up());
+    let mut verify = quorate();
+    verify.args(["backup", "verify", "--deep", "--json"]).arg(&url).env("TMPDIR", temporary.path());
+    let report: serde_json::Value =
+        serde_json::from_slice(&verify.output().unwrap().stdout).unwrap();
+    assert_eq!(report["keys"], 200);
+
+    let scratch =
+        || std::fs::read_dir(temporary.path()).unwrap().next().map(|it| it.unwrap().path());
+    for _ in 0..3 {
+        let mut child = verify.stdout(Stdio::null()).start().unwrap();
+        let first = eventually("the first restore begins", scratch);
+        eventually("the second begins", || scratch().filter(|it| *it != first));
+        child.signal(Signal::TERM).unwrap();
+        assert_eq!((child.wait().unwrap().code(), scratch()), (Some(130), None));
+    }
+}
