@@ -125,9 +125,8 @@ fn a_promoted_replica_is_followed_without_a_full_sync() {
     assert_incomplete(&mut client, "2 keys or commands");
 }
 
-#[test]
-#[ignore = "needs redis-server"]
-fn a_failover_in_a_redis_cluster_is_followed() {
+/// Two primaries, and a replica of the second.
+fn redis_cluster_with_replica() -> ([Redis; 2], Redis) {
     let (servers, bus) = (redis_cluster(), free_address().port().to_string());
     let replica = Redis::start_args(
         &[&FAST[..], &["--cluster-enabled", "yes", "--cluster-port", &bus]].concat(),
@@ -155,6 +154,14 @@ fn a_failover_in_a_redis_cluster_is_followed() {
         (!promoted.line(&format!("CLUSTER REPLICATE {id}")).is_error()).then_some(())
     });
     catch_up(&mut sources[1], &mut promoted);
+    (servers, replica)
+}
+
+#[test]
+#[ignore = "needs redis-server"]
+fn a_failover_in_a_redis_cluster_is_followed() {
+    let (servers, replica) = redis_cluster_with_replica();
+    let (mut sources, mut promoted) = (servers.each_ref().map(Redis::client), replica.client());
     let place = Place::new();
     let node = place.start("a", ONE_WORKER);
     let mut client = node.client();
@@ -170,6 +177,27 @@ fn a_failover_in_a_redis_cluster_is_followed() {
     assert_union(&mut sources, &mut client);
     assert_eq!(info(&mut sources[1], "sync_full"), "0");
     ok(&mut client, "REPLICAOF NO ONE");
+}
+
+#[test]
+#[ignore = "needs redis-server"]
+fn a_promoted_replica_with_writes_prevents_it_at_a_node_without_the_links() {
+    let (_turn, (servers, replica), place) = (alone(), redis_cluster_with_replica(), Place::new());
+    let (mut sources, mut promoted) = (servers.each_ref().map(Redis::client), replica.client());
+    let nodes = joined(&place, ONE_WORKER);
+    wait_until_healthy(&nodes[0]);
+    let mut client = nodes[0].client();
+    ok(&mut nodes[2].client(), &replicaof(servers[0].address));
+    assert_union(&mut sources, &mut client);
+    nodes[2].signal(Signal::KILL);
+    eventually("the others serve", || client.line("DBSIZE").number());
+    // The surviving primary then hears of the promotion only by its own next ping.
+    ok(&mut promoted, &format!("CLUSTER FORGET {}", sources[0].line("CLUSTER MYID").text()));
+    let [_survivor, failed] = servers;
+    drop(failed);
+    ok(&mut promoted, "CONFIG SET cluster-require-full-coverage no; CLUSTER FAILOVER TAKEOVER");
+    eventually("it serves", || promoted.line("INCR a").number());
+    assert_incomplete(&mut client, &format!("{} has taken over", replica.address));
 }
 
 #[test]

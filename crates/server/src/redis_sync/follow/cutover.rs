@@ -3,6 +3,7 @@
 use super::libraries::Libraries;
 use super::login::Login;
 use super::server::{Server, in_parallel, refusal};
+use super::topology::find_successors;
 use crate::inbox::Inboxes;
 use crate::redis_sync::now_s;
 use crate::redis_sync::target::{LIST_LIBRARIES, library_codes};
@@ -76,9 +77,14 @@ impl Probe {
 
     /// Whether the server has all that was applied up to an offset of this history.
     pub(super) fn contains(&self, id: &str, offset: u64) -> bool {
-        let forked_at = || self.field("second_repl_offset")?.parse::<u64>().ok()?.checked_sub(1);
-        let end = if self.field("master_replid") == Some(id) { self.offset() } else { forked_at() };
+        let end =
+            if self.field("master_replid") == Some(id) { self.offset() } else { self.forked_at() };
         self.continues(id) && end >= Some(offset)
+    }
+
+    /// The offset at which the server was promoted.
+    fn forked_at(&self) -> Option<u64> {
+        self.field("second_repl_offset")?.parse::<u64>().ok()?.checked_sub(1)
     }
 
     fn is_conclusive(&self) -> bool {
@@ -98,6 +104,14 @@ impl Probe {
     /// Includes what a replica has received but not yet applied.
     fn offset(&self) -> Option<u64> {
         self.field("slave_read_repl_offset").or(self.field("master_repl_offset"))?.parse().ok()
+    }
+
+    /// Says what a link may lack while it still leads to the predecessor of this server at `address`.
+    fn lack_as_successor(&self, address: &str, link: &PrimaryFacts) -> Option<String> {
+        let is_level = [self.forked_at(), self.offset()] == [Some(link.offset); 2];
+        (!is_level).then(|| {
+            format!("{address} has taken over from {}, and no link to it is known", link.address)
+        })
     }
 
     /// Says what a link lacks, or may lack. `id` is its replication id, if that is known.
@@ -175,6 +189,25 @@ pub(super) fn check_libraries(
     outcome
 }
 
+/// Probes the current primary of each link. Also returns its address, if it has taken over from the
+/// link's in a Redis Cluster.
+fn probe_primaries(
+    links: &[PrimaryFacts],
+    login: &Login,
+) -> Result<(Vec<Probe>, Vec<Option<String>>), String> {
+    let followed = Vec::from_iter(links.iter().map(|it| it.address.as_str()));
+    let mut probes = in_parallel(followed.iter().copied(), |it| Probe::of_primary(it, login));
+    let mut successors =
+        find_successors(&followed, |at| !matches!(probes[at], Probe::Unreachable), login)?;
+    for (probe, successor) in probes.iter_mut().zip(&mut successors) {
+        match successor.as_ref().map(|address| Probe::of(address, login)) {
+            None | Some(Probe::Unreachable) => *successor = None,
+            Some(answer) => *probe = answer,
+        }
+    }
+    Ok((probes, successors))
+}
+
 /// Waits until `current` has what the source has now. Otherwise returns what is missing.
 pub(in crate::redis_sync) fn catch_up(
     inboxes: &Inboxes,
@@ -194,9 +227,7 @@ pub(in crate::redis_sync) fn catch_up(
     let login = Login::query(inboxes, first.uses_tls)?;
     // A bad certificate file must not pass for an unreachable source.
     quorate_client::connection::tls(&login.tls, "localhost:0")?;
-    let probes = in_parallel(first.links.iter().map(|it| it.address.as_str()), |it| {
-        Probe::of_primary(it, &login)
-    });
+    let (probes, successors) = probe_primaries(&first.links, &login)?;
     let begun = Instant::now();
     let mut active = (first.links, begun);
     loop {
@@ -207,8 +238,12 @@ pub(in crate::redis_sync) fn catch_up(
         let is_idle = active.1.elapsed() >= IDLE_WAIT;
         let id = (record.links.len() == 1).then_some(record.id.as_str());
         let pairs = || probes.iter().zip(&record.links);
-        let Some((why, link)) = pairs().find_map(|(probe, link)| {
-            Some((probe.lack(link, id, record.is_behind || link.is_up && !is_idle)?, link))
+        let Some((why, link)) = pairs().zip(&successors).find_map(|((probe, link), successor)| {
+            let why = match successor.as_ref().filter(|it| **it != link.address) {
+                Some(address) => probe.lack_as_successor(address, link),
+                None => probe.lack(link, id, record.is_behind || link.is_up && !is_idle),
+            };
+            Some((why?, link))
         }) else {
             for (_, PrimaryFacts { address, offset, .. }) in
                 pairs().filter(|it| !it.0.is_conclusive())

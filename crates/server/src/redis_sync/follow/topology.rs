@@ -7,6 +7,7 @@ use quorate_base::slot::slot_of;
 use quorate_cluster::source_record::address_of;
 use quorate_resp::ErrorCode;
 use quorate_resp::Value;
+use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
@@ -23,6 +24,8 @@ const POLL_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) struct Topology {
     /// Those that own slots, in the order of their slots.
     pub(super) primaries: Vec<Primary>,
+    /// The addresses of the other nodes that it does not know to have failed.
+    peers: Vec<String>,
     /// The node is importing or exporting a slot. Other nodes do not report that.
     is_migrating: bool,
 }
@@ -85,13 +88,15 @@ impl Topology {
                 "the Redis Cluster has {count} primaries with slots: expected 1 to {PRIMARIES_MAX}"
             ));
         }
-        self.poll(None, login).into_iter().try_for_each(|view| self.clone().merge(view?.as_ref()))
+        poll(self.addresses(), login)
+            .into_iter()
+            .try_for_each(|view| self.clone().merge(view?.as_ref()))
     }
 
     /// Returns it with the failovers that `seed` or any reachable primary reports, or fails with another change.
     pub(super) fn refreshed(&self, seed: &str, login: &Login) -> Result<Self, String> {
         let mut next = self.clone();
-        for view in self.poll(Some(seed), login).into_iter().flatten() {
+        for view in poll(self.addresses().chain([seed]), login).into_iter().flatten() {
             next.merge(view.as_ref())?;
         }
         Ok(next)
@@ -113,22 +118,13 @@ impl Topology {
         Ok(())
     }
 
-    /// Asks all primaries in parallel, so that unreachable ones cost one timeout together.
-    fn poll(&self, seed: Option<&str>, login: &Login) -> Vec<Result<Option<Self>, String>> {
-        let ask = |address: &str| {
-            let mut server = Server::connect(address, login, POLL_TIMEOUT)?;
-            server.log_in(login)?;
-            Self::query(&mut server)
-        };
-        let addresses = self.primaries.iter().map(|it| it.address.as_str()).chain(seed);
-        in_parallel(addresses, |address| {
-            ask(address).map_err(|why| format!("primary {address}: {why}"))
-        })
+    fn addresses(&self) -> impl Iterator<Item = &str> {
+        self.primaries.iter().map(|it| it.address.as_str())
     }
 
     /// Lines are `id ip:port@bus,hostname flags primary ping pong epoch link slot…`.
     fn parse(text: &str, queried: &str, uses_tls: bool) -> Option<Self> {
-        let mut topology = Self { primaries: Vec::new(), is_migrating: false };
+        let mut topology = Self { primaries: Vec::new(), peers: Vec::new(), is_migrating: false };
         for line in text.lines() {
             let words: Vec<&str> = line.split_ascii_whitespace().collect();
             let [id, address, flags, _, _, _, epoch, _, ref ranges @ ..] = words[..] else {
@@ -143,10 +139,8 @@ impl Topology {
                     slots.push(first.parse().ok()?..=last.parse().ok()?);
                 }
             }
-            if slots.is_empty() {
-                continue;
-            }
-            let is_myself = flags.split(',').any(|flag| flag == "myself");
+            let has_flag = |name| flags.split(',').any(|flag| flag == name);
+            let is_myself = has_flag("myself");
             // Certificates name hosts.
             let name = address.split(',').nth(1).filter(|name| uses_tls && !name.is_empty());
             let address = match address.split(['@', ',']).next()?.rsplit_once(':')? {
@@ -154,6 +148,12 @@ impl Topology {
                 ("", _) if is_myself => queried.to_owned(),
                 (host, port) => address_of(name.unwrap_or(host), port.parse().ok()?),
             };
+            if !["myself", "fail", "noaddr"].into_iter().any(has_flag) {
+                topology.peers.push(address.clone());
+            }
+            if slots.is_empty() {
+                continue;
+            }
             topology.primaries.push(Primary {
                 address,
                 id: id.into(),
@@ -167,6 +167,53 @@ impl Topology {
     }
 }
 
+/// Returns the address of the node that has taken over from each of the `followed` primaries, if any.
+/// It asks those that `can_answer` and all nodes that they list, because at first only the promoted
+/// replica knows of a failover. Fails if slots move.
+pub(super) fn find_successors(
+    followed: &[&str],
+    can_answer: impl Fn(usize) -> bool,
+    login: &Login,
+) -> Result<Vec<Option<String>>, String> {
+    let asked = (0..followed.len()).filter(|at| can_answer(*at)).map(|at| followed[at]);
+    let views = Vec::from_iter(poll(asked, login).into_iter().flatten().flatten());
+    let Some(mut current) = views.iter().max_by_key(|it| it.primaries.len()).cloned() else {
+        return Ok(vec![None; followed.len()]);
+    };
+    if current.primaries.len() != followed.len() {
+        return Err(CHANGED.into());
+    }
+    let peers = BTreeSet::from_iter(views.iter().flat_map(|it| &it.peers).map(String::as_str));
+    let others = Vec::from_iter(peers.into_iter().filter(|it| !followed.contains(it)));
+    let others = others.chunks(PRIMARIES_MAX).flat_map(|it| poll(it.iter().copied(), login));
+    // A replica's view may be outdated.
+    let promoted =
+        others.flatten().flatten().filter(|it| it.primaries.iter().any(|it| it.is_myself));
+    views.iter().cloned().chain(promoted).try_for_each(|view| current.merge(Some(&view)))?;
+    let successor = |(primary, address): (Primary, &&str)| {
+        // Nodes can know one primary by different addresses.
+        let is_followed =
+            primary.address == *address || views.iter().any(|view| primary.is_author_of(view));
+        (!is_followed).then_some(primary.address)
+    };
+    Ok(current.primaries.into_iter().zip(followed).map(successor).collect())
+}
+
+/// Asks nodes in parallel, so that unreachable ones cost one timeout together.
+fn poll<'a>(
+    addresses: impl Iterator<Item = &'a str>,
+    login: &Login,
+) -> Vec<Result<Option<Topology>, String>> {
+    let ask = |address: &str| {
+        let mut server = Server::connect(address, login, POLL_TIMEOUT)?;
+        server.log_in(login)?;
+        Topology::query(&mut server)
+    };
+    in_parallel(addresses, |address| {
+        ask(address).map_err(|why| format!("primary {address}: {why}"))
+    })
+}
+
 pub(super) const MIGRATING: &str = "the Redis Cluster is migrating slots";
 pub(super) const CHANGED: &str = "the slots of the Redis Cluster have changed";
 
@@ -176,13 +223,15 @@ mod tests {
 
     const NODES: &str = "b ::1:7001@17001,name master - 0 0 2 connected 100-16383\n\
         a :7000@17000 myself,master - 0 0 1 connected 0-98 99\n\
-        c 127.0.0.1:7002@17002 slave a 0 0 1 connected\n";
+        c 127.0.0.1:7002@17002 slave a 0 0 1 connected\n\
+        e :0@0 slave,noaddr a 0 0 1 disconnected\n";
 
     #[test]
     fn only_moving_slots_stop_replication() {
         let first = Topology::parse(NODES, "seed:1", false).unwrap();
         let addresses: Vec<_> = first.primaries.iter().map(|it| it.address.as_str()).collect();
         assert_eq!(addresses, ["seed:1", "[::1]:7001"]);
+        assert_eq!(first.peers, ["[::1]:7001", "127.0.0.1:7002"]);
         for (old, new, want) in [
             ("c 127", "d 127", None),
             ("b ::1", "d ::1", None),
