@@ -464,7 +464,10 @@ impl RedisSyncThread {
             Some(follower) => follower.finish().err(),
             None if force => Some(known.record.missing).filter(|it| !it.is_empty()),
             None => {
-                match cutover::catch_up(&self.inboxes, || Ok(target::source(&mut node)?.record)) {
+                let seeds = Vec::from_iter(target::source_address(&mut node)?);
+                match cutover::catch_up(&self.inboxes, &seeds, || {
+                    Ok(target::source(&mut node)?.record)
+                }) {
                     // The clients of a restarted standalone node may have changed anything.
                     Ok(Some(source)) if Target::query(&mut node)?.in_cluster => {
                         source.check_libraries(&self.inboxes).err()

@@ -3,7 +3,7 @@
 use super::apply::sort_ties;
 use super::trusted::Trusted;
 use quorate_base::slot::slot_of;
-use quorate_cluster::source_record::SourceRecord;
+use quorate_cluster::source_record::{SourceRecord, address_of};
 use quorate_data::Spec;
 use quorate_data::command::{KeyPositions, Split};
 use quorate_data::commands::all;
@@ -164,6 +164,16 @@ pub(super) fn source(node: &mut Trusted) -> Result<KnownSource, String> {
         return Ok(KnownSource { record, is_elsewhere: *elsewhere == 1 });
     }
     Err("the node did not describe its source".into())
+}
+
+/// The address that `REPLICAOF` named, while the node is a replica.
+pub(super) fn source_address(node: &mut Trusted) -> Result<Option<String>, String> {
+    Ok(match items(&node.ask(&["ROLE"])?) {
+        [_, Value::Bulk(host), Value::Int(port), ..] => {
+            Some(address_of(&String::from_utf8_lossy(host), *port as u16))
+        }
+        _ => None,
+    })
 }
 
 /// The databases that have shards.

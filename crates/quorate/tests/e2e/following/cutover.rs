@@ -181,6 +181,33 @@ fn a_failover_in_a_redis_cluster_is_followed() {
 
 #[test]
 #[ignore = "needs redis-server"]
+fn a_promoted_replica_with_another_history_is_found_when_no_primary_answers() {
+    let ((servers, replica), place) = (redis_cluster_with_replica(), Place::new());
+    let (mut sources, mut promoted) = (servers.each_ref().map(Redis::client), replica.client());
+    let node = place.start("a", ONE_WORKER);
+    let mut client = node.client();
+    ok(&mut client, &replicaof(servers[0].address));
+    ok(&mut sources[1], "SET a 1");
+    assert_union(&mut sources, &mut client);
+    catch_up(&mut sources[1], &mut promoted);
+    ok(
+        &mut promoted,
+        "CONFIG SET masterauth wrong repl-diskless-sync-delay 3600 \
+         cluster-require-full-coverage no; CLIENT KILL TYPE master",
+    );
+    // As long as the promoted replica's write and its SELECT.
+    ok(&mut sources[1], &format!("SET a {}", "x".repeat(33)));
+    assert_union(&mut sources, &mut client);
+    let offset = info(&mut sources[1], "master_repl_offset");
+    drop(servers);
+    ok(&mut promoted, "CLUSTER FAILOVER TAKEOVER");
+    eventually("it serves", || (!promoted.line("SET a 0123456789").is_error()).then_some(()));
+    assert_eq!(info(&mut promoted, "master_repl_offset"), offset);
+    assert_incomplete(&mut client, &format!("{} has taken over", replica.address));
+}
+
+#[test]
+#[ignore = "needs redis-server"]
 fn a_promoted_replica_with_writes_prevents_it_at_a_node_without_the_links() {
     let (_turn, (servers, replica), place) = (alone(), redis_cluster_with_replica(), Place::new());
     let (mut sources, mut promoted) = (servers.each_ref().map(Redis::client), replica.client());

@@ -123,7 +123,7 @@ impl Probe {
     ) -> Option<String> {
         // Without a backlog, writes do not advance the offset.
         let is_comparable = self.field("repl_backlog_active") != Some("0")
-            && id.is_none_or(|id| self.continues(id));
+            && id.is_none_or(|id| self.contains(id, *offset));
         let why = match (self, self.offset()) {
             (Self::CutOff(why), _) => {
                 format!("has no link to its primary, which does not state its offset ({why})")
@@ -193,12 +193,13 @@ pub(super) fn check_libraries(
 /// link's in a Redis Cluster.
 fn probe_primaries(
     links: &[PrimaryFacts],
+    seeds: &[String],
     login: &Login,
 ) -> Result<(Vec<Probe>, Vec<Option<String>>), String> {
     let followed = Vec::from_iter(links.iter().map(|it| it.address.as_str()));
     let mut probes = in_parallel(followed.iter().copied(), |it| Probe::of_primary(it, login));
     let mut successors =
-        find_successors(&followed, |at| !matches!(probes[at], Probe::Unreachable), login)?;
+        find_successors(&followed, |at| !matches!(probes[at], Probe::Unreachable), seeds, login)?;
     for (probe, successor) in probes.iter_mut().zip(&mut successors) {
         match successor.as_ref().map(|address| Probe::of(address, login)) {
             None | Some(Probe::Unreachable) => *successor = None,
@@ -208,9 +209,11 @@ fn probe_primaries(
     Ok((probes, successors))
 }
 
-/// Waits until `current` has what the source has now. Otherwise returns what is missing.
+/// Waits until `current` has what the source has now. Otherwise returns what is missing. The `seeds` are
+/// other addresses of the source, in case none of its followed primaries answers.
 pub(in crate::redis_sync) fn catch_up(
     inboxes: &Inboxes,
+    seeds: &[String],
     mut current: impl FnMut() -> Result<SourceRecord, String>,
 ) -> Result<Option<Reachable>, String> {
     let mut complete =
@@ -227,7 +230,7 @@ pub(in crate::redis_sync) fn catch_up(
     let login = Login::query(inboxes, first.uses_tls)?;
     // A bad certificate file must not pass for an unreachable source.
     quorate_client::connection::tls(&login.tls, "localhost:0")?;
-    let (probes, successors) = probe_primaries(&first.links, &login)?;
+    let (probes, successors) = probe_primaries(&first.links, seeds, &login)?;
     let begun = Instant::now();
     let mut active = (first.links, begun);
     loop {

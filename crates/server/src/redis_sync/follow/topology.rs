@@ -24,8 +24,10 @@ const POLL_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) struct Topology {
     /// Those that own slots, in the order of their slots.
     pub(super) primaries: Vec<Primary>,
+    /// The ids of all nodes.
+    ids: BTreeSet<String>,
     /// The addresses of the other nodes that it does not know to have failed.
-    peers: Vec<String>,
+    peers: BTreeSet<String>,
     /// The node is importing or exporting a slot. Other nodes do not report that.
     is_migrating: bool,
 }
@@ -93,13 +95,46 @@ impl Topology {
             .try_for_each(|view| self.clone().merge(view?.as_ref()))
     }
 
-    /// Returns it with the failovers that `seed` or any reachable primary reports, or fails with another change.
+    /// Returns it with the failovers that `seed` or any reachable primary reports, or fails with another
+    /// change. If none of them answers, it asks the replicas.
     pub(super) fn refreshed(&self, seed: &str, login: &Login) -> Result<Self, String> {
         let mut next = self.clone();
-        for view in poll(self.addresses().chain([seed]), login).into_iter().flatten() {
-            next.merge(view.as_ref())?;
+        let asked = Vec::from_iter(self.addresses().chain([seed]));
+        let answers = Vec::from_iter(poll(asked.iter().copied(), login).into_iter().flatten());
+        answers.iter().try_for_each(|view| next.merge(view.as_ref()))?;
+        if answers.is_empty() {
+            next.merge_promotions(&asked, login)?;
+        } else {
+            next.take_members(answers.iter().flatten());
         }
         Ok(next)
+    }
+
+    /// Replaces the known nodes with those that the `views` list.
+    fn take_members<'a>(&mut self, views: impl Iterator<Item = &'a Self> + Clone) {
+        self.ids = views.clone().flat_map(|it| &it.ids).cloned().collect();
+        self.peers = views.flat_map(|it| &it.peers).cloned().collect();
+    }
+
+    /// Merges the views of the peers that were not `asked` yet, and consider themselves primaries.
+    fn merge_promotions(&mut self, asked: &[&str], login: &Login) -> Result<(), String> {
+        let peers = self.peers.clone();
+        let peers =
+            Vec::from_iter(peers.iter().map(String::as_str).filter(|it| !asked.contains(it)));
+        let views = peers.chunks(PRIMARIES_MAX).flat_map(|it| poll(it.iter().copied(), login));
+        for view in views.flatten().flatten() {
+            if self.is_promotion(&view) {
+                self.merge(Some(&view))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether a primary of this cluster gave the view. A node that was reset keeps its own id, and may
+    /// serve another cluster.
+    fn is_promotion(&self, view: &Self) -> bool {
+        let author = view.primaries.iter().find(|it| it.is_myself);
+        author.is_some_and(|author| view.ids.intersection(&self.ids).any(|id| *id != author.id))
     }
 
     /// Takes over the newer primaries of a view. During a failover a view may lack some.
@@ -118,13 +153,18 @@ impl Topology {
         Ok(())
     }
 
-    fn addresses(&self) -> impl Iterator<Item = &str> {
+    pub(super) fn addresses(&self) -> impl Iterator<Item = &str> {
         self.primaries.iter().map(|it| it.address.as_str())
     }
 
     /// Lines are `id ip:port@bus,hostname flags primary ping pong epoch link slot…`.
     fn parse(text: &str, queried: &str, uses_tls: bool) -> Option<Self> {
-        let mut topology = Self { primaries: Vec::new(), peers: Vec::new(), is_migrating: false };
+        let mut topology = Self {
+            primaries: Vec::new(),
+            ids: BTreeSet::new(),
+            peers: BTreeSet::new(),
+            is_migrating: false,
+        };
         for line in text.lines() {
             let words: Vec<&str> = line.split_ascii_whitespace().collect();
             let [id, address, flags, _, _, _, epoch, _, ref ranges @ ..] = words[..] else {
@@ -149,8 +189,9 @@ impl Topology {
                 (host, port) => address_of(name.unwrap_or(host), port.parse().ok()?),
             };
             if !["myself", "fail", "noaddr"].into_iter().any(has_flag) {
-                topology.peers.push(address.clone());
+                topology.peers.insert(address.clone());
             }
+            topology.ids.insert(id.into());
             if slots.is_empty() {
                 continue;
             }
@@ -168,32 +209,34 @@ impl Topology {
 }
 
 /// Returns the address of the node that has taken over from each of the `followed` primaries, if any.
-/// It asks those that `can_answer` and all nodes that they list, because at first only the promoted
-/// replica knows of a failover. Fails if slots move.
+/// It asks those that `can_answer`, or else the `seeds`, and then all nodes that they list, because at
+/// first only the promoted replica knows of a failover. Fails if slots move.
 pub(super) fn find_successors(
     followed: &[&str],
     can_answer: impl Fn(usize) -> bool,
+    seeds: &[String],
     login: &Login,
 ) -> Result<Vec<Option<String>>, String> {
-    let asked = (0..followed.len()).filter(|at| can_answer(*at)).map(|at| followed[at]);
-    let views = Vec::from_iter(poll(asked, login).into_iter().flatten().flatten());
+    let ask = |addresses: Vec<&str>| {
+        Vec::from_iter(poll(addresses.into_iter(), login).into_iter().flatten().flatten())
+    };
+    let own =
+        ask((0..followed.len()).filter(|at| can_answer(*at)).map(|at| followed[at]).collect());
+    let seeds = seeds.iter().map(String::as_str).filter(|it| !followed.contains(it));
+    let views = if own.is_empty() { &ask(seeds.collect()) } else { &own };
     let Some(mut current) = views.iter().max_by_key(|it| it.primaries.len()).cloned() else {
         return Ok(vec![None; followed.len()]);
     };
     if current.primaries.len() != followed.len() {
         return Err(CHANGED.into());
     }
-    let peers = BTreeSet::from_iter(views.iter().flat_map(|it| &it.peers).map(String::as_str));
-    let others = Vec::from_iter(peers.into_iter().filter(|it| !followed.contains(it)));
-    let others = others.chunks(PRIMARIES_MAX).flat_map(|it| poll(it.iter().copied(), login));
-    // A replica's view may be outdated.
-    let promoted =
-        others.flatten().flatten().filter(|it| it.primaries.iter().any(|it| it.is_myself));
-    views.iter().cloned().chain(promoted).try_for_each(|view| current.merge(Some(&view)))?;
+    views.iter().try_for_each(|view| current.merge(Some(view)))?;
+    current.take_members(views.iter());
+    current.merge_promotions(followed, login)?;
     let successor = |(primary, address): (Primary, &&str)| {
         // Nodes can know one primary by different addresses.
         let is_followed =
-            primary.address == *address || views.iter().any(|view| primary.is_author_of(view));
+            primary.address == *address || own.iter().any(|view| primary.is_author_of(view));
         (!is_followed).then_some(primary.address)
     };
     Ok(current.primaries.into_iter().zip(followed).map(successor).collect())
@@ -227,11 +270,25 @@ mod tests {
         e :0@0 slave,noaddr a 0 0 1 disconnected\n";
 
     #[test]
+    fn only_a_member_can_report_its_promotion() {
+        let known = Topology::parse(NODES, "seed:1", false).unwrap();
+        let promoted = "c 127.0.0.1:7002@17002 myself,master - 0 0 3 connected 0-99\n";
+        for (view, want) in [
+            (format!("{promoted}a :0@0 master,fail - 0 0 1 disconnected"), true),
+            (format!("{promoted}z ::1:8000@18000 master - 0 0 4 connected 100-16383"), false),
+            (NODES.replace("a :7000@17000 myself,", "a ::1:7000@17000 "), false),
+        ] {
+            let view = Topology::parse(&view, "other:1", false).unwrap();
+            assert_eq!(known.is_promotion(&view), want, "{view:?}");
+        }
+    }
+
+    #[test]
     fn only_moving_slots_stop_replication() {
         let first = Topology::parse(NODES, "seed:1", false).unwrap();
         let addresses: Vec<_> = first.primaries.iter().map(|it| it.address.as_str()).collect();
         assert_eq!(addresses, ["seed:1", "[::1]:7001"]);
-        assert_eq!(first.peers, ["[::1]:7001", "127.0.0.1:7002"]);
+        assert_eq!(Vec::from_iter(&first.peers), ["127.0.0.1:7002", "[::1]:7001"]);
         for (old, new, want) in [
             ("c 127", "d 127", None),
             ("b ::1", "d ::1", None),
