@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! record   format = 1 │ authority │ heard │ sync began │ flags (1 partial, 2 TLS, 4 behind) │ id │ missing │ link …
-//! link     address │ offset │ up
+//! link     address │ offset │ up │ id
 //! ```
 //!
 //! Numbers are varints, and texts have a varint length.
@@ -51,6 +51,8 @@ pub struct PrimaryFacts {
     pub is_up: bool,
     /// The replication offset that has been applied.
     pub offset: u64,
+    /// The replication id that the offset belongs to; empty if it is unknown, as in a node's report.
+    pub id: String,
 }
 
 impl SourceRecord {
@@ -75,6 +77,7 @@ impl SourceRecord {
             put_bytes(&mut out, link.address.as_bytes());
             put_varint(&mut out, link.offset);
             put_varint(&mut out, link.is_up.into());
+            put_bytes(&mut out, link.id.as_bytes());
         }
         out
     }
@@ -92,6 +95,7 @@ impl SourceRecord {
                 address: text(reader)?,
                 offset: reader.varint()?,
                 is_up: reader.varint()? == 1,
+                id: text(reader)?,
             });
         }
         Some(Self {

@@ -84,8 +84,12 @@ impl SourceFacts {
             address: address_of(&self.host, self.port),
             is_up: self.is_up,
             offset: self.offset,
+            id: self.id.clone(),
         };
-        let links = if self.primaries.is_empty() { vec![only] } else { self.primaries.clone() };
+        let mut links = if self.primaries.is_empty() { vec![only] } else { self.primaries.clone() };
+        for (link, stored) in links.iter_mut().zip(&record.links).filter(|it| it.0.id.is_empty()) {
+            link.id.clone_from(&stored.id);
+        }
         SourceRecord {
             is_behind: self.is_behind,
             heard_s: self.heard_s,

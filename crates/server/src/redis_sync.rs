@@ -464,8 +464,8 @@ impl RedisSyncThread {
             Some(follower) => follower.finish().err(),
             None if force => Some(known.record.missing).filter(|it| !it.is_empty()),
             None => {
-                let seeds = Vec::from_iter(target::source_address(&mut node)?);
-                match cutover::catch_up(&self.inboxes, &seeds, || {
+                let seed = target::source_address(&mut node)?;
+                match cutover::catch_up(&self.inboxes, seed.as_deref(), || {
                     Ok(target::source(&mut node)?.record)
                 }) {
                     // The clients of a restarted standalone node may have changed anything.

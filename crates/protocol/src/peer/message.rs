@@ -1043,7 +1043,7 @@ fn source_facts(reader: &mut Reader<'_>) -> Option<SourceFacts> {
     facts.incomplete = text(reader)?;
     for _ in 0..reader.varint()? {
         let (address, is_up, offset) = (text(reader)?, flag(reader)?, reader.varint()?);
-        facts.primaries.push(PrimaryFacts { address, is_up, offset });
+        facts.primaries.push(PrimaryFacts { address, is_up, offset, id: String::new() });
     }
     facts.is_behind = !reader.is_empty() && flag(reader).filter(|it| *it)?;
     facts.has_details().then_some(facts)

@@ -85,7 +85,12 @@ fn others() -> Vec<PeerMessage> {
         heard_s: 2,
         left_out: 3,
         incomplete: "why".into(),
-        primaries: vec![PrimaryFacts { address: "b:2".into(), is_up: true, offset: 4 }],
+        primaries: vec![PrimaryFacts {
+            address: "b:2".into(),
+            is_up: true,
+            offset: 4,
+            id: String::new(),
+        }],
         ..SourceFacts::default()
     };
     let words = Args::new(&[b"CLIENT", b"LIST"]);

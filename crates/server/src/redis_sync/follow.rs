@@ -142,9 +142,7 @@ impl Follower {
         if let Err(change) = check_topology(&self.shared) {
             self.shared.fail(&change);
         }
-        let topology = self.shared.state().topology.clone();
-        let seeds = Vec::from_iter(topology.iter().flat_map(|it| it.addresses()).map(String::from));
-        cutover::catch_up(&self.shared.inboxes, &seeds, || Ok(self.shared.record()))?;
+        cutover::catch_up(&self.shared.inboxes, None, || Ok(self.shared.record()))?;
         cutover::check_libraries(&self.shared.inboxes, || {
             Some(self.shared.state().links.iter().map(|it| it.libraries.clone()).collect())
         })?;

@@ -195,15 +195,14 @@ fn a_promoted_replica_with_another_history_is_found_when_no_primary_answers() {
         "CONFIG SET masterauth wrong repl-diskless-sync-delay 3600 \
          cluster-require-full-coverage no; CLIENT KILL TYPE master",
     );
-    // As long as the promoted replica's write and its SELECT.
-    ok(&mut sources[1], &format!("SET a {}", "x".repeat(33)));
+    ok(&mut sources[1], "SET a 2");
     assert_union(&mut sources, &mut client);
     let offset = info(&mut sources[1], "master_repl_offset");
     drop(servers);
     ok(&mut promoted, "CLUSTER FAILOVER TAKEOVER");
-    eventually("it serves", || (!promoted.line("SET a 0123456789").is_error()).then_some(()));
+    eventually("it serves", || (!promoted.line("SET a 3").is_error()).then_some(()));
     assert_eq!(info(&mut promoted, "master_repl_offset"), offset);
-    assert_incomplete(&mut client, &format!("{} has taken over", replica.address));
+    assert_incomplete(&mut client, &format!("{} has another replication history", replica.address));
 }
 
 #[test]
@@ -224,7 +223,7 @@ fn a_promoted_replica_with_writes_prevents_it_at_a_node_without_the_links() {
     drop(failed);
     ok(&mut promoted, "CONFIG SET cluster-require-full-coverage no; CLUSTER FAILOVER TAKEOVER");
     eventually("it serves", || promoted.line("INCR a").number());
-    assert_incomplete(&mut client, &format!("{} has taken over", replica.address));
+    assert_incomplete(&mut client, &format!("{} is at offset", replica.address));
 }
 
 #[test]

@@ -77,14 +77,13 @@ impl Probe {
 
     /// Whether the server has all that was applied up to an offset of this history.
     pub(super) fn contains(&self, id: &str, offset: u64) -> bool {
-        let end =
-            if self.field("master_replid") == Some(id) { self.offset() } else { self.forked_at() };
+        let forked_at = || self.field("second_repl_offset")?.parse::<u64>().ok()?.checked_sub(1);
+        let end = if self.field("master_replid") == Some(id) { self.offset() } else { forked_at() };
         self.continues(id) && end >= Some(offset)
     }
 
-    /// The offset at which the server was promoted.
-    fn forked_at(&self) -> Option<u64> {
-        self.field("second_repl_offset")?.parse::<u64>().ok()?.checked_sub(1)
+    fn has_answered(&self) -> bool {
+        !matches!(self, Self::Unreachable)
     }
 
     fn is_conclusive(&self) -> bool {
@@ -106,24 +105,19 @@ impl Probe {
         self.field("slave_read_repl_offset").or(self.field("master_repl_offset"))?.parse().ok()
     }
 
-    /// Says what a link may lack while it still leads to the predecessor of this server at `address`.
-    fn lack_as_successor(&self, address: &str, link: &PrimaryFacts) -> Option<String> {
-        let is_level = [self.forked_at(), self.offset()] == [Some(link.offset); 2];
-        (!is_level).then(|| {
-            format!("{address} has taken over from {}, and no link to it is known", link.address)
-        })
-    }
-
-    /// Says what a link lacks, or may lack. `id` is its replication id, if that is known.
+    /// Says what a link lacks, or may lack, of this server at `address`.
     fn lack(
         &self,
-        PrimaryFacts { address, is_up, offset }: &PrimaryFacts,
-        id: Option<&str>,
+        address: &str,
+        PrimaryFacts { is_up, offset, id, .. }: &PrimaryFacts,
         is_behind: bool,
     ) -> Option<String> {
+        let has_diverged = !id.is_empty()
+            && self
+                .field("master_replid")
+                .is_some_and(|own| own != id && !self.contains(id, *offset));
         // Without a backlog, writes do not advance the offset.
-        let is_comparable = self.field("repl_backlog_active") != Some("0")
-            && id.is_none_or(|id| self.contains(id, *offset));
+        let is_comparable = self.field("repl_backlog_active") != Some("0") && !has_diverged;
         let why = match (self, self.offset()) {
             (Self::CutOff(why), _) => {
                 format!("has no link to its primary, which does not state its offset ({why})")
@@ -132,7 +126,9 @@ impl Probe {
                 "does not state its offset, and its writes were still being applied".into()
             }
             (Self::Unreachable, _) => return None,
-            (_, theirs) if *is_up && theirs.is_none_or(|it| it <= *offset) => return None,
+            (_, theirs) if *is_up && !has_diverged && theirs.is_none_or(|it| it <= *offset) => {
+                return None;
+            }
             (_, Some(theirs)) if is_comparable && theirs == *offset => return None,
             (_, Some(theirs)) if is_comparable => {
                 format!("is at offset {theirs}, but only {offset} is known to be applied")
@@ -189,31 +185,30 @@ pub(super) fn check_libraries(
     outcome
 }
 
-/// Probes the current primary of each link. Also returns its address, if it has taken over from the
-/// link's in a Redis Cluster.
+/// Probes the current primary of each link, and returns its address too. In a Redis Cluster, the link
+/// may not have moved to it yet.
 fn probe_primaries(
     links: &[PrimaryFacts],
-    seeds: &[String],
+    seed: Option<&str>,
     login: &Login,
-) -> Result<(Vec<Probe>, Vec<Option<String>>), String> {
+) -> Result<Vec<(String, Probe)>, String> {
     let followed = Vec::from_iter(links.iter().map(|it| it.address.as_str()));
-    let mut probes = in_parallel(followed.iter().copied(), |it| Probe::of_primary(it, login));
-    let mut successors =
-        find_successors(&followed, |at| !matches!(probes[at], Probe::Unreachable), seeds, login)?;
-    for (probe, successor) in probes.iter_mut().zip(&mut successors) {
-        match successor.as_ref().map(|address| Probe::of(address, login)) {
-            None | Some(Probe::Unreachable) => *successor = None,
-            Some(answer) => *probe = answer,
+    let probe = |address: &str| (address.to_owned(), Probe::of_primary(address, login));
+    let mut probes = in_parallel(followed.iter().copied(), probe);
+    let successors = find_successors(&followed, |at| probes[at].1.has_answered(), seed, login)?;
+    for (own, successor) in probes.iter_mut().zip(successors) {
+        if let Some(answer) = successor.as_deref().map(probe).filter(|it| it.1.has_answered()) {
+            *own = answer;
         }
     }
-    Ok((probes, successors))
+    Ok(probes)
 }
 
-/// Waits until `current` has what the source has now. Otherwise returns what is missing. The `seeds` are
-/// other addresses of the source, in case none of its followed primaries answers.
+/// Waits until `current` has what the source has now. Otherwise returns what is missing. The `seed` is
+/// asked if none of the followed primaries answers.
 pub(in crate::redis_sync) fn catch_up(
     inboxes: &Inboxes,
-    seeds: &[String],
+    seed: Option<&str>,
     mut current: impl FnMut() -> Result<SourceRecord, String>,
 ) -> Result<Option<Reachable>, String> {
     let mut complete =
@@ -230,7 +225,7 @@ pub(in crate::redis_sync) fn catch_up(
     let login = Login::query(inboxes, first.uses_tls)?;
     // A bad certificate file must not pass for an unreachable source.
     quorate_client::connection::tls(&login.tls, "localhost:0")?;
-    let (probes, successors) = probe_primaries(&first.links, seeds, &login)?;
+    let probes = probe_primaries(&first.links, seed, &login)?;
     let begun = Instant::now();
     let mut active = (first.links, begun);
     loop {
@@ -239,17 +234,12 @@ pub(in crate::redis_sync) fn catch_up(
             active = (record.links.clone(), Instant::now());
         }
         let is_idle = active.1.elapsed() >= IDLE_WAIT;
-        let id = (record.links.len() == 1).then_some(record.id.as_str());
         let pairs = || probes.iter().zip(&record.links);
-        let Some((why, link)) = pairs().zip(&successors).find_map(|((probe, link), successor)| {
-            let why = match successor.as_ref().filter(|it| **it != link.address) {
-                Some(address) => probe.lack_as_successor(address, link),
-                None => probe.lack(link, id, record.is_behind || link.is_up && !is_idle),
-            };
-            Some((why?, link))
+        let Some((why, link)) = pairs().find_map(|((address, probe), link)| {
+            Some((probe.lack(address, link, record.is_behind || link.is_up && !is_idle)?, link))
         }) else {
-            for (_, PrimaryFacts { address, offset, .. }) in
-                pairs().filter(|it| !it.0.is_conclusive())
+            for ((address, _), PrimaryFacts { offset, .. }) in
+                pairs().filter(|((_, probe), _)| !probe.is_conclusive())
             {
                 let age_s = now_s().saturating_sub(record.heard_s);
                 tracing::warn!(
@@ -258,8 +248,8 @@ pub(in crate::redis_sync) fn catch_up(
                      {age_s} s ago"
                 );
             }
-            let addresses = record.links.iter().map(|it| it.address.clone()).collect();
-            let is_reachable = !probes.iter().any(|it| matches!(it, Probe::Unreachable));
+            let addresses = probes.iter().map(|(address, _)| address.clone()).collect();
+            let is_reachable = probes.iter().all(|(_, probe)| probe.has_answered());
             return Ok(is_reachable.then_some(Reachable { addresses, login }));
         };
         // A link may be reconnecting.

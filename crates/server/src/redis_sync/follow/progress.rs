@@ -68,8 +68,6 @@ pub(super) struct Link {
     /// The source waits for an acknowledgement.
     pub(super) wants_ack: bool,
     pub(super) id: String,
-    /// The server that the offset refers to. After a failover, its successor may have another history.
-    pub(super) synced_with: Option<String>,
     pub(super) heard_s: u64,
 }
 
@@ -199,9 +197,13 @@ impl Shared {
             facts.offset = facts.offset.saturating_add(offset);
             facts.left_out += left_out;
             if let Some(topology) = &state.topology {
-                let address =
-                    link.synced_with.as_ref().unwrap_or(&topology.primaries[at].address).clone();
-                facts.primaries.push(PrimaryFacts { address, is_up: link.is_up, offset });
+                let address = topology.primaries[at].address.clone();
+                facts.primaries.push(PrimaryFacts {
+                    address,
+                    is_up: link.is_up,
+                    offset,
+                    id: link.id.clone(),
+                });
             }
         }
         facts

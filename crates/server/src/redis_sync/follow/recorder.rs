@@ -30,6 +30,7 @@ impl Recorder {
                 it.is_partial,
                 it.sync_began,
                 it.links.iter().all(|link| link.is_up),
+                Vec::from_iter(it.links.iter().map(|link| link.id.clone())),
             )
         };
         let begun = Instant::now();

@@ -123,7 +123,6 @@ impl Stream {
             (link.is_up, link.is_syncing, link.data) = (true, false, Data::Complete);
             // After a diskless sync the source streams only once it has an acknowledgement.
             (link.heard_s, link.wants_ack) = (now_s(), true);
-            link.synced_with = Some(self.address.clone());
         });
         tracing::info!(
             offset = position.offset,

@@ -153,7 +153,7 @@ impl Topology {
         Ok(())
     }
 
-    pub(super) fn addresses(&self) -> impl Iterator<Item = &str> {
+    fn addresses(&self) -> impl Iterator<Item = &str> {
         self.primaries.iter().map(|it| it.address.as_str())
     }
 
@@ -209,12 +209,12 @@ impl Topology {
 }
 
 /// Returns the address of the node that has taken over from each of the `followed` primaries, if any.
-/// It asks those that `can_answer`, or else the `seeds`, and then all nodes that they list, because at
+/// It asks those that `can_answer`, or else the `seed`, and then all nodes that they list, because at
 /// first only the promoted replica knows of a failover. Fails if slots move.
 pub(super) fn find_successors(
     followed: &[&str],
     can_answer: impl Fn(usize) -> bool,
-    seeds: &[String],
+    seed: Option<&str>,
     login: &Login,
 ) -> Result<Vec<Option<String>>, String> {
     let ask = |addresses: Vec<&str>| {
@@ -222,8 +222,8 @@ pub(super) fn find_successors(
     };
     let own =
         ask((0..followed.len()).filter(|at| can_answer(*at)).map(|at| followed[at]).collect());
-    let seeds = seeds.iter().map(String::as_str).filter(|it| !followed.contains(it));
-    let views = if own.is_empty() { &ask(seeds.collect()) } else { &own };
+    let seed = seed.filter(|it| !followed.contains(it));
+    let views = if own.is_empty() { &ask(Vec::from_iter(seed)) } else { &own };
     let Some(mut current) = views.iter().max_by_key(|it| it.primaries.len()).cloned() else {
         return Ok(vec![None; followed.len()]);
     };
