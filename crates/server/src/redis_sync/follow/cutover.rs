@@ -261,3 +261,34 @@ pub(in crate::redis_sync) fn catch_up(
         std::thread::sleep(POLL_PAUSE);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_offsets_of_one_history_are_compared() {
+        // The link has applied history `a` up to 100.
+        for (id, parent, forked_at, offset, is_level) in [
+            ("a", "none", -2, 100, true),
+            ("a", "none", -2, 101, false),
+            ("b", "a", 100, 100, true),
+            ("b", "a", 100, 101, false),
+            ("b", "a", 80, 100, false),
+            ("b", "a", 80, 90, false),
+            ("b", "none", -2, 100, false),
+        ] {
+            let info = format!(
+                "master_replid:{id}\nmaster_replid2:{parent}\nsecond_repl_offset:{}\n\
+                 master_repl_offset:{offset}",
+                forked_at + 1
+            );
+            for is_up in [true, false] {
+                let link =
+                    PrimaryFacts { is_up, offset: 100, id: "a".into(), ..Default::default() };
+                let lack = Probe::Info(info.clone()).lack("source", &link, false);
+                assert_eq!(lack.is_none(), is_level, "{info}\n{lack:?}");
+            }
+        }
+    }
+}
