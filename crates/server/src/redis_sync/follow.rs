@@ -142,7 +142,8 @@ impl Follower {
         if let Err(change) = check_topology(&self.shared) {
             self.shared.fail(&change);
         }
-        cutover::catch_up(&self.shared.inboxes, None, || Ok(self.shared.record()))?;
+        let seed = address_of(&self.shared.source.host, self.shared.source.port);
+        cutover::catch_up(&self.shared.inboxes, Some(&seed), || Ok(self.shared.record()))?;
         cutover::check_libraries(&self.shared.inboxes, || {
             Some(self.shared.state().links.iter().map(|it| it.libraries.clone()).collect())
         })?;
@@ -180,7 +181,7 @@ fn follow_cluster(shared: &Arc<Shared>, topology: Topology) -> Result<(), String
     Ok(())
 }
 
-/// Moves the links of primaries that have failed over. Fails if slots move.
+/// Moves the links of primaries that have failed over or have a new address. Fails if slots move.
 fn check_topology(shared: &Shared) -> Result<(), String> {
     let Some(old) = shared.state().topology.clone() else { return Ok(()) };
     let Ok(login) = shared.login() else { return Ok(()) };

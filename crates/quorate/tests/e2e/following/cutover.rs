@@ -252,6 +252,41 @@ fn a_job_queue_arrives_in_a_cluster_and_any_node_waits_for_its_end() {
 
 #[test]
 #[ignore = "needs redis-server"]
+fn a_primary_of_a_redis_cluster_is_followed_to_a_new_address() {
+    let ((servers, _replica), place) = (redis_cluster_with_replica(), Place::new());
+    let mut sources = servers.each_ref().map(Redis::client);
+    let node = place.start("a", ONE_WORKER);
+    let mut client = node.client();
+    ok(&mut client, &replicaof(servers[0].address));
+    assert_union(&mut sources, &mut client);
+    let port = free_address().port();
+    ok(&mut sources[1], &format!("CONFIG SET port {port}; CLIENT KILL TYPE replica; INCR a"));
+    assert_union(&mut sources, &mut client);
+    ok(&mut client, "REPLICAOF NO ONE");
+}
+
+#[test]
+#[ignore = "needs redis-server"]
+fn the_primary_at_the_top_of_a_chain_is_asked_whatever_its_history() {
+    let (chain, place) = ([(); 3].map(|()| Redis::start_args(&FAST)), Place::new());
+    let node = place.start("a", ONE_WORKER);
+    let ([mut primary, mut middle, mut last], mut client) =
+        (chain.each_ref().map(Redis::client), node.client());
+    for (replica, of) in [&mut middle, &mut last, &mut client].into_iter().zip(&chain) {
+        ok(replica, &replicaof(of.address));
+        catch_up(&mut primary, replica);
+    }
+    ok(&mut middle, "CONFIG SET masterauth wrong; CLIENT KILL TYPE master");
+    ok(&mut primary, "SET only 1");
+    assert_incomplete(&mut client, "is at offset");
+    // Redis takes a new replication id when it frees its backlog.
+    ok(&mut primary, "CONFIG SET repl-backlog-ttl 1");
+    eventually("it is freed", || (info(&mut primary, "repl_backlog_active") == "0").then_some(()));
+    assert_incomplete(&mut client, "which has another replication history");
+}
+
+#[test]
+#[ignore = "needs redis-server"]
 fn a_replica_that_lags_does_not_pass_for_its_primary() {
     let ([primary, replica], place) = ([(); 2].map(|()| Redis::start_args(&FAST)), Place::new());
     let nodes = ["a", "b"].map(|name| place.start(name, ONE_WORKER));

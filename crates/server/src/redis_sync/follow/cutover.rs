@@ -16,6 +16,10 @@ use std::time::{Duration, Instant};
 /// At the bound: it counts as unreachable.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// Replicas between a source and its primary.
+/// At the bound: the cutover compares with the last one, and logs that it is unchecked.
+const CHAIN_MAX: usize = 16;
+
 /// How long a cutover waits for a link that may be reconnecting.
 const RECONNECT_WAIT: Duration = Duration::from_secs(2);
 
@@ -38,7 +42,7 @@ pub(super) enum Probe {
     Info(String),
     /// It runs, but does not say.
     Refused(String),
-    /// It is a replica without a link to its primary, which runs but does not say.
+    /// It is a replica without a link to this primary, which runs but cannot be compared with it.
     CutOff(String),
     Unreachable,
 }
@@ -57,22 +61,31 @@ impl Probe {
         }
     }
 
-    /// If the server is a replica, asks its primary, which may be ahead.
+    /// If the server is a replica, asks the primary at the top of its chain, which may be ahead.
     fn of_primary(address: &str, login: &Login) -> Self {
-        let own = Self::of(address, login);
-        let Some((host, Ok(port))) =
-            own.field("master_host").zip(own.field("master_port").map(str::parse))
-        else {
-            return own;
-        };
-        let primary = Self::of(&address_of(host, port), login);
-        match primary {
-            _ if own.field("master_replid").is_some_and(|id| primary.continues(id)) => primary,
-            Self::Refused(why) if own.field("master_link_status") == Some("down") => {
-                Self::CutOff(why)
+        let mut own = Self::of(address, login);
+        for _ in 0..CHAIN_MAX {
+            let Some((host, Ok(port))) =
+                own.field("master_host").zip(own.field("master_port").map(str::parse))
+            else {
+                break;
+            };
+            let address = address_of(host, port);
+            let primary = Self::of(&address, login);
+            if own.field("master_replid").is_some_and(|id| primary.continues(id)) {
+                own = primary;
+                continue;
             }
-            _ => own,
+            let why = match primary {
+                // The address may lead elsewhere from here.
+                _ if own.field("master_link_status") != Some("down") => break,
+                Self::Refused(why) => format!("does not state its offset ({why})"),
+                Self::Info(_) => "has another replication history now".into(),
+                Self::CutOff(_) | Self::Unreachable => break,
+            };
+            return Self::CutOff(format!("{address}, which {why}"));
         }
+        own
     }
 
     /// Whether the server has all that was applied up to an offset of this history.
@@ -106,12 +119,10 @@ impl Probe {
     }
 
     /// Says what a link lacks, or may lack, of this server at `address`.
-    fn lack(
-        &self,
-        address: &str,
-        PrimaryFacts { is_up, offset, id, .. }: &PrimaryFacts,
-        is_behind: bool,
-    ) -> Option<String> {
+    fn lack(&self, address: &str, link: &PrimaryFacts, is_behind: bool) -> Option<String> {
+        // A link to the server's predecessor may still be up.
+        let (is_up, PrimaryFacts { offset, id, .. }) =
+            (link.is_up && link.address == address, link);
         let has_diverged = !id.is_empty()
             && self
                 .field("master_replid")
@@ -119,14 +130,12 @@ impl Probe {
         // Without a backlog, writes do not advance the offset.
         let is_comparable = self.field("repl_backlog_active") != Some("0") && !has_diverged;
         let why = match (self, self.offset()) {
-            (Self::CutOff(why), _) => {
-                format!("has no link to its primary, which does not state its offset ({why})")
-            }
+            (Self::CutOff(primary), _) => format!("has no link to its primary {primary}"),
             (_, None) if is_behind => {
                 "does not state its offset, and its writes were still being applied".into()
             }
             (Self::Unreachable, _) => return None,
-            (_, theirs) if *is_up && !has_diverged && theirs.is_none_or(|it| it <= *offset) => {
+            (_, theirs) if is_up && !has_diverged && theirs.is_none_or(|it| it <= *offset) => {
                 return None;
             }
             (_, Some(theirs)) if is_comparable && theirs == *offset => return None,
@@ -136,7 +145,7 @@ impl Probe {
             (Self::Refused(why), _) => format!("answers, but not with its offset ({why})"),
             _ => "has another replication history now".into(),
         };
-        Some(format!("{address} {why}{}", if *is_up { "" } else { ", and the link is down" }))
+        Some(format!("{address} {why}{}", if is_up { "" } else { ", and the link is down" }))
     }
 }
 
@@ -266,6 +275,17 @@ pub(in crate::redis_sync) fn catch_up(
 mod tests {
     use super::*;
 
+    fn link() -> PrimaryFacts {
+        PrimaryFacts { address: "source".into(), is_up: true, offset: 100, id: "a".into() }
+    }
+
+    #[test]
+    fn a_link_vouches_only_for_its_own_server() {
+        let probe = Probe::Refused("NOPERM".into());
+        assert_eq!(probe.lack("source", &link(), false), None);
+        assert!(probe.lack("successor", &link(), false).unwrap().contains("the link is down"));
+    }
+
     #[test]
     fn only_offsets_of_one_history_are_compared() {
         // The link has applied history `a` up to 100.
@@ -284,8 +304,7 @@ mod tests {
                 forked_at + 1
             );
             for is_up in [true, false] {
-                let link =
-                    PrimaryFacts { is_up, offset: 100, id: "a".into(), ..Default::default() };
+                let link = PrimaryFacts { is_up, ..link() };
                 let lack = Probe::Info(info.clone()).lack("source", &link, false);
                 assert_eq!(lack.is_none(), is_level, "{info}\n{lack:?}");
             }

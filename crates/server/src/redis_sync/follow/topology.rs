@@ -24,6 +24,8 @@ const POLL_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) struct Topology {
     /// Those that own slots, in the order of their slots.
     pub(super) primaries: Vec<Primary>,
+    /// The id of the node whose view it is.
+    author: String,
     /// The ids of all nodes.
     ids: BTreeSet<String>,
     /// The addresses of the other nodes that it does not know to have failed.
@@ -39,8 +41,6 @@ pub(super) struct Primary {
     /// Rises with each failover.
     epoch: u64,
     slots: Vec<RangeInclusive<u16>>,
-    /// The view is that of this primary.
-    is_myself: bool,
 }
 
 impl Primary {
@@ -51,7 +51,7 @@ impl Primary {
 
     /// Whether `view` came from this primary, and not from another node that now has its address.
     pub(super) fn is_author_of(&self, view: &Topology) -> bool {
-        view.primaries.iter().any(|primary| primary.is_myself && primary.id == self.id)
+        view.author == self.id && view.is_from_primary()
     }
 }
 
@@ -95,46 +95,74 @@ impl Topology {
             .try_for_each(|view| self.clone().merge(view?.as_ref()))
     }
 
-    /// Returns it with the failovers that `seed` or any reachable primary reports, or fails with another
-    /// change. If none of them answers, it asks the replicas.
+    /// Returns it with the failovers and new addresses that `seed` or any reachable primary reports, or
+    /// fails with another change. If none of them answers, it asks the replicas.
     pub(super) fn refreshed(&self, seed: &str, login: &Login) -> Result<Self, String> {
         let mut next = self.clone();
         let asked = Vec::from_iter(self.addresses().chain([seed]));
-        let answers = Vec::from_iter(poll(asked.iter().copied(), login).into_iter().flatten());
-        answers.iter().try_for_each(|view| next.merge(view.as_ref()))?;
-        if answers.is_empty() {
-            next.merge_promotions(&asked, login)?;
-        } else {
-            next.take_members(answers.iter().flatten());
+        let (mut views, mut settled) = (Vec::new(), BTreeSet::new());
+        for (at, answer) in poll(asked.iter().copied(), login).into_iter().enumerate() {
+            let Ok(view) = answer else { continue };
+            let view = view.ok_or(CHANGED)?;
+            next.merge(Some(&view))?;
+            settled.extend(
+                self.primaries.get(at).filter(|it| it.is_author_of(&view)).map(|it| it.id.clone()),
+            );
+            views.push(view);
         }
+        if views.is_empty() {
+            views = next.ask_peers(&asked, login)?;
+        } else {
+            next.take_members(&views);
+        }
+        next.relocate(&views, &settled, login);
         Ok(next)
     }
 
     /// Replaces the known nodes with those that the `views` list.
-    fn take_members<'a>(&mut self, views: impl Iterator<Item = &'a Self> + Clone) {
-        self.ids = views.clone().flat_map(|it| &it.ids).cloned().collect();
-        self.peers = views.flat_map(|it| &it.peers).cloned().collect();
+    fn take_members(&mut self, views: &[Self]) {
+        self.ids = views.iter().flat_map(|it| &it.ids).cloned().collect();
+        self.peers = views.iter().flat_map(|it| &it.peers).cloned().collect();
     }
 
-    /// Merges the views of the peers that were not `asked` yet, and consider themselves primaries.
-    fn merge_promotions(&mut self, asked: &[&str], login: &Login) -> Result<(), String> {
-        let peers = self.peers.clone();
-        let peers =
-            Vec::from_iter(peers.iter().map(String::as_str).filter(|it| !asked.contains(it)));
-        let views = peers.chunks(PRIMARIES_MAX).flat_map(|it| poll(it.iter().copied(), login));
-        for view in views.flatten().flatten() {
-            if self.is_promotion(&view) {
-                self.merge(Some(&view))?;
+    /// Returns the views of the members that were not `asked` yet. It merges those of primaries, since a
+    /// replica's may be outdated.
+    fn ask_peers(&mut self, asked: &[&str], login: &Login) -> Result<Vec<Self>, String> {
+        let peers = self.peers.iter().map(String::as_str).filter(|it| !asked.contains(it));
+        let peers = Vec::from_iter(peers);
+        let answers = peers.chunks(PRIMARIES_MAX).flat_map(|it| poll(it.iter().copied(), login));
+        let views =
+            Vec::from_iter(answers.flatten().flatten().filter(|it| self.is_from_member(it)));
+        for view in views.iter().filter(|view| view.is_from_primary()) {
+            self.merge(Some(view))?;
+        }
+        Ok(views)
+    }
+
+    fn is_from_primary(&self) -> bool {
+        self.primaries.iter().any(|it| it.id == self.author)
+    }
+
+    /// Whether a node of this cluster gave the view. One that was reset keeps its own id, and may serve
+    /// another cluster.
+    fn is_from_member(&self, view: &Self) -> bool {
+        view.ids.intersection(&self.ids).any(|id| *id != view.author)
+    }
+
+    /// Gives each primary whose id is not `settled` another address from the `views`, if it answers there.
+    /// A node that restarts elsewhere keeps its id and epoch, so the views alone do not say which is newer.
+    fn relocate(&mut self, views: &[Self], settled: &BTreeSet<String>, login: &Login) {
+        for primary in self.primaries.iter_mut().filter(|it| !settled.contains(&it.id)) {
+            let listed = views.iter().flat_map(|view| &view.primaries);
+            let moved = listed.filter(|it| it.id == primary.id && it.address != primary.address);
+            let addresses = BTreeSet::from_iter(moved.map(|it| it.address.as_str()));
+            let mut answers = addresses.iter().zip(poll(addresses.iter().copied(), login));
+            let found =
+                answers.find(|it| matches!(&it.1, Ok(Some(view)) if primary.is_author_of(view)));
+            if let Some((address, _)) = found {
+                primary.address = (*address).to_owned();
             }
         }
-        Ok(())
-    }
-
-    /// Whether a primary of this cluster gave the view. A node that was reset keeps its own id, and may
-    /// serve another cluster.
-    fn is_promotion(&self, view: &Self) -> bool {
-        let author = view.primaries.iter().find(|it| it.is_myself);
-        author.is_some_and(|author| view.ids.intersection(&self.ids).any(|id| *id != author.id))
     }
 
     /// Takes over the newer primaries of a view. During a failover a view may lack some.
@@ -161,6 +189,7 @@ impl Topology {
     fn parse(text: &str, queried: &str, uses_tls: bool) -> Option<Self> {
         let mut topology = Self {
             primaries: Vec::new(),
+            author: String::new(),
             ids: BTreeSet::new(),
             peers: BTreeSet::new(),
             is_migrating: false,
@@ -192,6 +221,9 @@ impl Topology {
                 topology.peers.insert(address.clone());
             }
             topology.ids.insert(id.into());
+            if is_myself {
+                topology.author = id.into();
+            }
             if slots.is_empty() {
                 continue;
             }
@@ -200,7 +232,6 @@ impl Topology {
                 id: id.into(),
                 epoch: epoch.parse().ok()?,
                 slots,
-                is_myself,
             });
         }
         topology.primaries.sort_by_key(|primary| *primary.slots[0].start());
@@ -208,7 +239,7 @@ impl Topology {
     }
 }
 
-/// Returns the address of the node that has taken over from each of the `followed` primaries, if any.
+/// Returns the new address or the successor of each of the `followed` primaries, if it has one.
 /// It asks those that `can_answer`, or else the `seed`, and then all nodes that they list, because at
 /// first only the promoted replica knows of a failover. Fails if slots move.
 pub(super) fn find_successors(
@@ -217,13 +248,14 @@ pub(super) fn find_successors(
     seed: Option<&str>,
     login: &Login,
 ) -> Result<Vec<Option<String>>, String> {
-    let ask = |addresses: Vec<&str>| {
-        Vec::from_iter(poll(addresses.into_iter(), login).into_iter().flatten().flatten())
-    };
-    let own =
-        ask((0..followed.len()).filter(|at| can_answer(*at)).map(|at| followed[at]).collect());
-    let seed = seed.filter(|it| !followed.contains(it));
-    let views = if own.is_empty() { &ask(Vec::from_iter(seed)) } else { &own };
+    let asked = Vec::from_iter((0..followed.len()).filter(|at| can_answer(*at)));
+    let answers = asked.iter().zip(poll(asked.iter().map(|at| followed[*at]), login));
+    let (links, mut views): (Vec<usize>, Vec<Topology>) =
+        answers.filter_map(|(at, view)| Some((*at, view.ok()??))).unzip();
+    if views.is_empty() {
+        let seed = seed.filter(|it| !followed.contains(it));
+        views.extend(poll(seed.into_iter(), login).into_iter().flatten().flatten());
+    }
     let Some(mut current) = views.iter().max_by_key(|it| it.primaries.len()).cloned() else {
         return Ok(vec![None; followed.len()]);
     };
@@ -231,13 +263,16 @@ pub(super) fn find_successors(
         return Err(CHANGED.into());
     }
     views.iter().try_for_each(|view| current.merge(Some(view)))?;
-    current.take_members(views.iter());
-    current.merge_promotions(followed, login)?;
+    current.take_members(&views);
+    views.extend(current.ask_peers(followed, login)?);
+    // Nodes can know one primary by different addresses.
+    let own = links.iter().map(|at| &current.primaries[*at]).zip(&views);
+    let settled = BTreeSet::from_iter(
+        own.filter(|(it, view)| it.is_author_of(view)).map(|it| it.0.id.clone()),
+    );
+    current.relocate(&views, &settled, login);
     let successor = |(primary, address): (Primary, &&str)| {
-        // Nodes can know one primary by different addresses.
-        let is_followed =
-            primary.address == *address || own.iter().any(|view| primary.is_author_of(view));
-        (!is_followed).then_some(primary.address)
+        (primary.address != *address && !settled.contains(&primary.id)).then_some(primary.address)
     };
     Ok(current.primaries.into_iter().zip(followed).map(successor).collect())
 }
@@ -270,16 +305,16 @@ mod tests {
         e :0@0 slave,noaddr a 0 0 1 disconnected\n";
 
     #[test]
-    fn only_a_member_can_report_its_promotion() {
+    fn a_node_that_was_reset_is_no_member() {
         let known = Topology::parse(NODES, "seed:1", false).unwrap();
         let promoted = "c 127.0.0.1:7002@17002 myself,master - 0 0 3 connected 0-99\n";
         for (view, want) in [
             (format!("{promoted}a :0@0 master,fail - 0 0 1 disconnected"), true),
             (format!("{promoted}z ::1:8000@18000 master - 0 0 4 connected 100-16383"), false),
-            (NODES.replace("a :7000@17000 myself,", "a ::1:7000@17000 "), false),
+            (promoted.to_owned(), false),
         ] {
             let view = Topology::parse(&view, "other:1", false).unwrap();
-            assert_eq!(known.is_promotion(&view), want, "{view:?}");
+            assert_eq!(known.is_from_member(&view), want, "{view:?}");
         }
     }
 
