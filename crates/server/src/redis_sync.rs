@@ -50,6 +50,10 @@ const SIGN: Duration = Duration::from_secs(5);
 /// How long a node retries a write, which an eventual replica may accept without knowing of a cutover.
 const IN_FLIGHT: Duration = Duration::from_secs(5);
 
+/// How long a cutover waits for another node's first record after its `REPLICAOF`.
+/// At the bound: that node counts as failed, and the cutover checks the previous record.
+const FIRST_RECORD_WAIT: Duration = Duration::from_secs(5);
+
 /// A request to the Redis sync thread.
 pub(crate) enum Request {
     /// A client command.
@@ -464,6 +468,7 @@ impl RedisSyncThread {
             Some(follower) => follower.finish().err(),
             None if force => Some(known.record.missing).filter(|it| !it.is_empty()),
             None => {
+                await_first_record(&mut node)?;
                 let seed = target::source_address(&mut node)?;
                 match cutover::catch_up(&self.inboxes, seed.as_deref(), || {
                     Ok(target::source(&mut node)?.record)
@@ -504,6 +509,17 @@ impl RedisSyncThread {
         }
         Ok("OK")
     }
+}
+
+/// Waits until the node that holds the links has described the source of the last `REPLICAOF`.
+fn await_first_record(node: &mut Trusted) -> Result<(), String> {
+    let begun = Instant::now();
+    while begun.elapsed() < FIRST_RECORD_WAIT
+        && target::source(node).map(|it| it.is_elsewhere && it.is_outdated)?
+    {
+        std::thread::sleep(cutover::POLL_PAUSE);
+    }
+    Ok(())
 }
 
 /// Waits until the node that held the links can no longer write, even if it is cut off.

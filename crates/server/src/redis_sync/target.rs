@@ -155,13 +155,20 @@ pub(super) struct KnownSource {
     pub(super) record: SourceRecord,
     /// Another node holds the links.
     pub(super) is_elsewhere: bool,
+    /// The record is from before the last `REPLICAOF`.
+    pub(super) is_outdated: bool,
 }
 
 pub(super) fn source(node: &mut Trusted) -> Result<KnownSource, String> {
-    if let [Value::Int(elsewhere), Value::Bulk(record)] = items(&node.ask(&["REPLCONF", "SOURCE"])?)
+    if let [Value::Int(elsewhere), Value::Int(outdated), Value::Bulk(record)] =
+        items(&node.ask(&["REPLCONF", "SOURCE"])?)
         && let Some(record) = SourceRecord::decode(record)
     {
-        return Ok(KnownSource { record, is_elsewhere: *elsewhere == 1 });
+        return Ok(KnownSource {
+            record,
+            is_elsewhere: *elsewhere == 1,
+            is_outdated: *outdated == 1,
+        });
     }
     Err("the node did not describe its source".into())
 }

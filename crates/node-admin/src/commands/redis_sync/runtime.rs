@@ -25,10 +25,12 @@ pub(super) fn replconf(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]
         [b"HOLD-WRITES"] if cx.topology.in_cluster() => conn.reply().ok(),
         [b"HOLD-WRITES"] => ask(worker, conn, &Question::HoldWrites),
         [b"SOURCE"] => {
-            let mut reply = conn.reply();
-            reply.array(2);
+            let (mut reply, record) = (conn.reply(), source(cx));
+            let is_stored = cx.topology.has(Feature::TransferRecords);
+            reply.array(3);
             reply.int(holder.is_some_and(|node| node != cx.links.node).into());
-            reply.bulk(&source(cx).encode());
+            reply.int((is_stored && record.authority != authority).into());
+            reply.bulk(&record.encode());
         }
         _ if cx.topology.in_cluster() && holder != Some(cx.links.node) => conn.error(SUPERSEDED),
         [b"RECORD", _]

@@ -287,6 +287,18 @@ fn the_primary_at_the_top_of_a_chain_is_asked_whatever_its_history() {
 
 #[test]
 #[ignore = "needs redis-server"]
+fn right_after_replicaof_another_node_checks_the_new_source() {
+    let (_turn, redis, place) = (alone(), Redis::start(), Place::new());
+    let nodes = joined(&place, ONE_WORKER);
+    wait_until_healthy(&nodes[0]);
+    ok(&mut redis.client(), "CONFIG SET repl-diskless-sync-delay 3600; SET only 1");
+    let mut other = nodes[0].client();
+    ok(&mut nodes[2].client(), &replicaof(redis.address));
+    assert_incomplete(&mut other, "full sync");
+}
+
+#[test]
+#[ignore = "needs redis-server"]
 fn a_replica_that_lags_does_not_pass_for_its_primary() {
     let ([primary, replica], place) = ([(); 2].map(|()| Redis::start_args(&FAST)), Place::new());
     let nodes = ["a", "b"].map(|name| place.start(name, ONE_WORKER));

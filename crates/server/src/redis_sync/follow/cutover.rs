@@ -35,7 +35,7 @@ pub(super) const CATCH_UP_MAX: Duration = Duration::from_secs(10);
 const COMPARISONS_MAX: usize = 10;
 const COMPARISON_PAUSE: Duration = Duration::from_millis(200);
 
-pub(super) const POLL_PAUSE: Duration = Duration::from_millis(20);
+pub(in crate::redis_sync) const POLL_PAUSE: Duration = Duration::from_millis(20);
 
 /// A source's answer to `INFO replication`.
 pub(super) enum Probe {

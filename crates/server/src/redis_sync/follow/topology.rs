@@ -103,12 +103,16 @@ impl Topology {
         let (mut views, mut settled) = (Vec::new(), BTreeSet::new());
         for (at, answer) in poll(asked.iter().copied(), login).into_iter().enumerate() {
             let Ok(view) = answer else { continue };
-            let view = view.ok_or(CHANGED)?;
-            next.merge(Some(&view))?;
-            settled.extend(
-                self.primaries.get(at).filter(|it| it.is_author_of(&view)).map(|it| it.id.clone()),
-            );
-            views.push(view);
+            let primary = self.primaries.get(at);
+            let is_member = view.as_ref().is_some_and(|it| self.is_from_member(it));
+            // The seed's address may have been given to another server.
+            if is_member || primary.is_some() {
+                next.merge(view.as_ref())?;
+            }
+            if let Some(view) = view.filter(|_| is_member) {
+                settled.extend(primary.filter(|it| it.is_author_of(&view)).map(|it| it.id.clone()));
+                views.push(view);
+            }
         }
         if views.is_empty() {
             views = next.ask_peers(&asked, login)?;
@@ -147,6 +151,7 @@ impl Topology {
     /// another cluster.
     fn is_from_member(&self, view: &Self) -> bool {
         view.ids.intersection(&self.ids).any(|id| *id != view.author)
+            || self.primaries.iter().any(|it| it.is_author_of(view))
     }
 
     /// Gives each primary whose id is not `settled` another address from the `views`, if it answers there.
