@@ -13,6 +13,7 @@
 mod apply;
 mod follow;
 pub(crate) mod last_save;
+mod recorded;
 mod save;
 mod send;
 mod target;
@@ -24,8 +25,7 @@ use crate::membership::Client;
 use crate::observed::Observed;
 use crate::rdb_file::ExportCluster;
 use crate::serve::spawn;
-use follow::Follower;
-use follow::{Inheritance, cutover};
+use follow::{Follower, Inheritance};
 use last_save::LastSave;
 use quorate_base::text::printable;
 use quorate_cluster::source_record::{LEASE_MS, SourceRecord};
@@ -49,10 +49,6 @@ const SIGN: Duration = Duration::from_secs(5);
 
 /// How long a node retries a write, which an eventual replica may accept without knowing of a cutover.
 const IN_FLIGHT: Duration = Duration::from_secs(5);
-
-/// How long a cutover waits for another node's first record after its `REPLICAOF`.
-/// At the bound: that node counts as failed, and the cutover checks the previous record.
-const FIRST_RECORD_WAIT: Duration = Duration::from_secs(5);
 
 /// A request to the Redis sync thread.
 pub(crate) enum Request {
@@ -467,19 +463,7 @@ impl RedisSyncThread {
             Some(follower) if force => follower.missing(),
             Some(follower) => follower.finish().err(),
             None if force => Some(known.record.missing).filter(|it| !it.is_empty()),
-            None => {
-                await_first_record(&mut node)?;
-                let seed = target::source_address(&mut node)?;
-                match cutover::catch_up(&self.inboxes, seed.as_deref(), || {
-                    Ok(target::source(&mut node)?.record)
-                }) {
-                    // The clients of a restarted standalone node may have changed anything.
-                    Ok(Some(source)) if Target::query(&mut node)?.in_cluster => {
-                        source.check_libraries(&self.inboxes).err()
-                    }
-                    outcome => outcome.err(),
-                }
-            }
+            None => recorded::missing(&self.inboxes, &mut node)?,
         };
         match missing.as_deref().map(printable) {
             Some(why) if force => tracing::warn!("following was ended by force: {why}"),
@@ -509,17 +493,6 @@ impl RedisSyncThread {
         }
         Ok("OK")
     }
-}
-
-/// Waits until the node that holds the links has described the source of the last `REPLICAOF`.
-fn await_first_record(node: &mut Trusted) -> Result<(), String> {
-    let begun = Instant::now();
-    while begun.elapsed() < FIRST_RECORD_WAIT
-        && target::source(node).map(|it| it.is_elsewhere && it.is_outdated)?
-    {
-        std::thread::sleep(cutover::POLL_PAUSE);
-    }
-    Ok(())
 }
 
 /// Waits until the node that held the links can no longer write, even if it is cut off.

@@ -2,7 +2,10 @@
 
 use super::apply::sort_ties;
 use super::trusted::Trusted;
+use quorate_archive::About;
 use quorate_base::slot::slot_of;
+use quorate_cluster::ClusterMap;
+use quorate_cluster::definitions::Definitions;
 use quorate_cluster::source_record::{SourceRecord, address_of};
 use quorate_data::Spec;
 use quorate_data::command::{KeyPositions, Split};
@@ -155,22 +158,33 @@ pub(super) struct KnownSource {
     pub(super) record: SourceRecord,
     /// Another node holds the links.
     pub(super) is_elsewhere: bool,
-    /// The record is from before the last `REPLICAOF`.
+    /// The number of the last `REPLICAOF` that the node knows of.
+    pub(super) authority: u64,
+    /// The record is from before that one.
     pub(super) is_outdated: bool,
 }
 
 pub(super) fn source(node: &mut Trusted) -> Result<KnownSource, String> {
-    if let [Value::Int(elsewhere), Value::Int(outdated), Value::Bulk(record)] =
-        items(&node.ask(&["REPLCONF", "SOURCE"])?)
+    let reply = node.ask(&["REPLCONF", "SOURCE"])?;
+    if let [Value::Int(elsewhere), Value::Int(authority), Value::Int(outdated), Value::Bulk(record)] =
+        items(&reply)
         && let Some(record) = SourceRecord::decode(record)
     {
         return Ok(KnownSource {
             record,
             is_elsewhere: *elsewhere == 1,
+            authority: *authority as u64,
             is_outdated: *outdated == 1,
         });
     }
     Err("the node did not describe its source".into())
+}
+
+/// Reads a cluster's definitions at the meta group's leader. Returns `None` without a readable map.
+pub(super) fn current_definitions(node: &mut Trusted) -> Result<Option<Definitions>, String> {
+    let Value::Bulk(about) = node.ask(&["QUORATE", "ARCHIVE", "ABOUT"])? else { return Ok(None) };
+    let map = About::decode(&about).and_then(|about| ClusterMap::decode(&about.map));
+    Ok(map.and_then(|map| Definitions::decode(&map.functions.1)))
 }
 
 /// The address that `REPLICAOF` named, while the node is a replica.

@@ -27,8 +27,9 @@ pub(super) fn replconf(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]
         [b"SOURCE"] => {
             let (mut reply, record) = (conn.reply(), source(cx));
             let is_stored = cx.topology.has(Feature::TransferRecords);
-            reply.array(3);
+            reply.array(4);
             reply.int(holder.is_some_and(|node| node != cx.links.node).into());
+            reply.int(authority as i64);
             reply.int((is_stored && record.authority != authority).into());
             reply.bulk(&record.encode());
         }

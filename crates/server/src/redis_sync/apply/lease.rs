@@ -3,10 +3,8 @@
 //! The worker checks it at each write, by its own clock. It starts before the meta group confirms that
 //! this node holds the links, so it has ended once that much time has passed after a cutover.
 
+use crate::redis_sync::target::current_definitions;
 use crate::redis_sync::trusted::Trusted;
-use quorate_archive::About;
-use quorate_cluster::ClusterMap;
-use quorate_cluster::definitions::Definitions;
 use quorate_cluster::source_record::LEASE_MS;
 use quorate_resp::Value;
 use std::time::{Duration, Instant};
@@ -25,19 +23,12 @@ impl Lease {
             return Ok(());
         }
         let (since, clock) = (Instant::now(), node.ask(&["REPLCONF", "CLOCK"])?);
-        let (Value::Int(clock), Some(authority)) =
-            (clock, authority(&node.ask(&["QUORATE", "ARCHIVE", "ABOUT"])?))
-        else {
+        let (Value::Int(clock), Some(definitions)) = (clock, current_definitions(node)?) else {
             return Err("the cluster map is unreadable".into());
         };
+        let authority = definitions.authority().number;
         node.ask(&["REPLCONF", "LEASE", &authority.to_string(), &clock.to_string()])?;
         self.since = Some(since);
         Ok(())
     }
-}
-
-fn authority(about: &Value) -> Option<u64> {
-    let Value::Bulk(about) = about else { return None };
-    let map = ClusterMap::decode(&About::decode(about)?.map)?;
-    Some(Definitions::decode(&map.functions.1)?.authority().number)
 }
