@@ -156,6 +156,8 @@ features! {
     ReplicaComparison = 17,
     /// Eventual replicas compare all elements of large collections.
     ElementDigests = 17,
+    /// An eventual replica reads its table before a stalled migration leaves it as the only one.
+    CheckedRetirement = 17,
     /// A shard's only replica can overwrite keys that it cannot read.
     OverwriteLostKeys = 17,
     /// A node answers a ping that is addressed to a shard.

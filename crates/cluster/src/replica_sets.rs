@@ -118,6 +118,12 @@ impl ReplicaSet {
         self.nodes(EventualState::Retired).next().is_some()
     }
 
+    /// Whether only this replica and one other have the shard's data.
+    pub fn is_one_of_two(&self, id: ReplicaId) -> bool {
+        self.get(id).is_some_and(|it| it.state.writes())
+            && self.all.iter().filter(|it| it.state.writes()).count() == 2
+    }
+
     pub(super) fn next_id(&self) -> Result<ReplicaId, ErrorReply> {
         let used_up = || {
             error_reply!("ERR a shard can have at most {REPLICA_ID_MAX} replicas over its lifetime")

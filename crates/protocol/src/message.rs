@@ -24,6 +24,7 @@ use quorate_cluster::stats::spikes::Spikes;
 use quorate_cluster::stats::{Rates, Stats};
 use quorate_cluster::status::PeerAbout;
 use quorate_data::Keyspace;
+use quorate_data::eventual::ReplicaId;
 use quorate_data::watchers::Changes;
 use quorate_resp::Proto;
 use std::any::Any;
@@ -99,6 +100,8 @@ pub enum Message {
     Reaches(u64),
     /// This eventual shard failed over to a replica that lacks writes which its clients have seen.
     SessionsLost(ShardId),
+    /// This unreachable replica stalls a migration, and this node's replica of the shard is to retire it.
+    Stalls(ShardId, ReplicaId),
     /// A part of a transaction was forwarded to an eventual shard.
     PartForwarded {
         /// The transaction's number at the worker that drives it.

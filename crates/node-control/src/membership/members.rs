@@ -147,9 +147,10 @@ pub fn tick_dynamic<H: ControlHost>(worker: &mut Stack<H>) {
     }
     dynamic.next = now + LOOK_MS;
     if let Some(map) = worker.cx.topology.cluster_map() {
-        for change in dynamic.seals.tick(&worker.replicas.shards.db, map, &worker.cx.links, now) {
+        for retirement in dynamic.seals.tick(&worker.replicas.shards.db, map, &worker.cx.links, now)
+        {
             if is_in_majority(worker) {
-                submit_change(worker, change);
+                retirement.carry_out(worker);
             }
         }
     }

@@ -1,16 +1,24 @@
 //! Retires the unreachable eventual replicas that keep a migrating range from being served.
 //!
 //! A sealed range waits for every replica of its source and target. Any replica of the source acts, since
-//! the primary may be the one that is cut off.
+//! the primary may be the one that is cut off. But one that would be left alone decides itself, after it has
+//! read its table.
 
+use crate::host::ControlHost;
 use quorate_base::{Millis, ShardId};
-use quorate_cluster::Change;
 use quorate_cluster::known::KnownMap;
-use quorate_cluster::replica_sets::{EventualState, ReplicaSetChange};
+use quorate_cluster::replica_sets::{EventualState, Listed, ReplicaSetChange};
+use quorate_cluster::{Change, Feature};
 use quorate_data::Db;
+use quorate_data::eventual::ReplicaId;
 use quorate_data::keyspace::slot_ownership::Role;
 use quorate_node_context::links::Links;
+use quorate_node_context::stack::Stack;
 use quorate_node_replica::eventual::handler::migration::SEAL_MS_MAX;
+use quorate_node_replica::eventual::handler::streams::retire_safely;
+use quorate_node_router::rerouting::submit_change;
+use quorate_protocol::message::Message;
+use quorate_protocol::peer::eventual::EventualMessage;
 use std::collections::BTreeMap;
 
 /// How long a range stays sealed for an unreachable eventual replica.
@@ -32,7 +40,7 @@ impl StalledSeals {
         map: &KnownMap,
         links: &Links,
         now: Millis,
-    ) -> Vec<Change> {
+    ) -> Vec<Retirement> {
         let (before, mut changes) = (std::mem::take(&mut self.0), Vec::new());
         for keyspace in db.iter() {
             for share in keyspace.ownership().shares.iter().filter(|it| {
@@ -51,16 +59,44 @@ impl StalledSeals {
     }
 }
 
-fn retirement(map: &KnownMap, links: &Links, shard: ShardId) -> Option<Change> {
+/// An unreachable replica, and the one that is to adopt its writes.
+pub(super) struct Retirement {
+    shard: ShardId,
+    epoch: u64,
+    absent: ReplicaId,
+    heir: Listed,
+    leaves_one: bool,
+}
+
+impl Retirement {
+    pub(super) fn carry_out(self, worker: &mut Stack<impl ControlHost>) {
+        let Self { shard, epoch, absent, heir, leaves_one } = self;
+        let cx = &mut worker.cx;
+        if leaves_one && heir.node == cx.links.node {
+            cx.turn.broadcast(&cx.topology, &|| Message::Stalls(shard, absent));
+            retire_safely(worker, shard, absent);
+        } else if leaves_one && cx.topology.has(Feature::CheckedRetirement) {
+            cx.links.post_to_replica(heir.node, shard, EventualMessage::Stalls(absent));
+        } else {
+            let change = ReplicaSetChange::Retire(absent, heir.name.id);
+            submit_change(worker, Change::ReplicaSet { shard, epoch, change });
+        }
+    }
+}
+
+fn retirement(map: &KnownMap, links: &Links, shard: ShardId) -> Option<Retirement> {
     let replicas = map.copies.get(&shard)?;
     let is_up = |node| node == links.node || links.is_up(node);
     let absent =
         replicas.all.iter().find(|it| it.state != EventualState::Retired && !is_up(it.node))?;
     let heir =
         replicas.all.iter().find(|it| it.state == EventualState::Serving && is_up(it.node))?;
-    Some(Change::ReplicaSet {
+    let (epoch, absent) = (replicas.epoch, absent.name.id);
+    Some(Retirement {
         shard,
-        epoch: replicas.epoch,
-        change: ReplicaSetChange::Retire(absent.name.id, heir.name.id),
+        epoch,
+        absent,
+        heir: *heir,
+        leaves_one: replicas.is_one_of_two(absent),
     })
 }

@@ -4,6 +4,8 @@
 //! (`repair/merging.rs`). A peer that lacks one is *stranded* unless a third replica relays it.
 //! It is retired, so its own writes are adopted and its successor starts from this replica's table.
 //! That table is read once before, and the last retired peer keeps its own until a successor is complete.
+//!
+//! The only other replica waits for the same reading if it is an *obstacle* to a migration or fills the backlog.
 
 use quorate_base::Millis;
 use quorate_data::eventual::{ReplicaId, VersionVector};
@@ -12,6 +14,9 @@ use std::collections::BTreeMap;
 /// How long a linked replica may get none of the batches that it lacks and this backlog has dropped.
 /// At the bound: it is replaced by a copy of this replica.
 const STRANDED_MS_MAX: Millis = 5_000;
+
+/// How long a replica counts as an obstacle after the last report of that.
+const OBSTACLE_MS: Millis = 1_000;
 
 /// How long the result of reading the table counts.
 const CHECK_AGAIN_MS: Millis = 10_000;
@@ -23,6 +28,8 @@ const REPORT_AGAIN_MS: Millis = 60_000;
 pub(crate) struct Stranded {
     /// What each such replica has of the dropped batches, and since when.
     peers: BTreeMap<ReplicaId, (VersionVector, Millis)>,
+    /// The obstacle, and when it was last reported.
+    obstacle: Option<(ReplicaId, Millis)>,
     table: TableCheck,
     reported_at: Option<Millis>,
 }
@@ -47,6 +54,10 @@ pub(crate) enum Remedy {
 }
 
 impl Stranded {
+    pub(crate) fn add_obstacle(&mut self, now: Millis, id: ReplicaId) {
+        self.obstacle = Some((id, now));
+    }
+
     /// Takes the peers that lack dropped batches, each with what it has of those.
     pub(crate) fn observe(
         &mut self,
@@ -66,14 +77,15 @@ impl Stranded {
             self.reported_at = if is_due { Some(now) } else { self.reported_at };
             return if is_due { Remedy::AskOperator } else { Remedy::Wait };
         }
+        let obstacle = self.obstacle.filter(|(_, at)| now < at + OBSTACLE_MS).map(|(id, _)| id);
         match self.table {
             // A successor may have copied another stranded replica, and must not pass that on.
             TableCheck::PassedAt(at) if now < at + CHECK_AGAIN_MS => {
-                self.peers.keys().next().map_or(Remedy::Wait, |id| Remedy::Retire(*id))
+                self.peers.keys().next().copied().or(obstacle).map_or(Remedy::Wait, Remedy::Retire)
             }
             TableCheck::FailedAt(at) if now < at + CHECK_AGAIN_MS => Remedy::Wait,
             TableCheck::Running => Remedy::Wait,
-            _ if !is_overdue => Remedy::Wait,
+            _ if !is_overdue && obstacle.is_none() => Remedy::Wait,
             _ => {
                 self.table = TableCheck::Running;
                 Remedy::ReadTable

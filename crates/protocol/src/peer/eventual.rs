@@ -92,6 +92,8 @@ pub enum EventualMessage {
         same: bool,
     },
     Cache(Box<CacheReport>),
+    /// This unreachable replica stalls a migration, and the receiver is to retire it.
+    Stalls(ReplicaId),
 }
 
 /// What a replica of a cache reports to the others; see `node-replica/src/eventual/cache.rs`.
@@ -176,6 +178,7 @@ impl EventualMessage {
             Self::Compared { copy, check, same } => {
                 head(11, &[(*copy).into(), *check, (*same).into()]);
             }
+            Self::Stalls(copy) => head(13, &[(*copy).into()]),
             Self::Cache(report) => {
                 let CacheReport { copy, evicts, suspends, forward_to, reads } = &**report;
                 head(
@@ -241,6 +244,7 @@ impl EventualMessage {
                 check: reader.varint()?,
                 digest: Box::new(ElementDigest::decode(reader)?),
             },
+            13 => Self::Stalls(copy(reader)?),
             16 => Self::Cache(Box::new(CacheReport {
                 copy: copy(reader)?,
                 evicts: reader.u8()? != 0,

@@ -89,6 +89,14 @@ fn far_replicas_do_not_both_evict_the_excess_of_a_partition() {
 
 #[test]
 #[ignore = "long"]
+fn a_stalled_migration_does_not_leave_a_damaged_replica_alone() {
+    let options =
+        Options { load: Some("collections"), far: true, faults_us: 5 * SECOND, ..options() };
+    run_sound(358_054_981_593, &Options { grows: true, reshapes: true, ..options });
+}
+
+#[test]
+#[ignore = "long"]
 fn a_cache_evicts_the_keys_of_a_migration_that_ends_with_the_run() {
     run_sound(718_796_738_892, &Options { load: None, faults_us: 10 * SECOND, ..options() });
 }

@@ -277,11 +277,24 @@ fn retire_laggard(worker: &mut Stack<impl ReplicaHost>, shard: ShardId) {
         }
     }
     if let Some((_, id)) = last {
-        retire(worker, shard, id);
+        retire_safely(worker, shard, id);
     }
 }
 
-/// Takes one step towards retiring a stranded peer.
+/// Retires a replica that is in the way, for as long as the caller repeats this. If this one would be
+/// left alone, it reads its table first: a retired replica can repair nothing.
+pub fn retire_safely(worker: &mut Stack<impl ReplicaHost>, shard: ShardId, id: ReplicaId) {
+    let Some(eventual) = worker.replicas.shards.eventual(shard) else { return };
+    if !eventual.copies.is_one_of_two(id) {
+        return retire(worker, shard, id);
+    }
+    if let Some(own) = worker.replicas.shards.local_replica_mut(shard) {
+        own.stranded.add_obstacle(worker.cx.turn.now.mono, id);
+        retire_stranded(worker, shard);
+    }
+}
+
+/// Takes one step towards retiring a peer that is stranded, or an obstacle.
 fn retire_stranded(worker: &mut Stack<impl ReplicaHost>, shard: ShardId) {
     let may_retire = worker.replicas.shards.listed(shard).is_some_and(|it| it.state.writes());
     let peers = if may_retire { eventual_view(worker).stranded_peers(shard) } else { Vec::new() };
