@@ -458,12 +458,26 @@ impl RedisSyncThread {
 
     fn stop_following(&mut self, force: bool) -> Result<&'static str, String> {
         let mut node = Trusted::connect(&self.inboxes)?;
+        let current = match recorded::await_last_replicaof(&mut node) {
+            Err(why) if !force && target::source_address(&mut node)?.is_some() => return Err(why),
+            outcome => outcome.unwrap_or_default(),
+        };
         let known = target::source(&mut node)?;
+        if known.is_elsewhere {
+            self.state.follower = None;
+        } else if self.state.follower.is_none()
+            && known.record == SourceRecord::default()
+            && Target::query(&mut node)?.in_cluster
+            && target::source_address(&mut node)?.is_none()
+        {
+            // The cluster follows nothing.
+            return Ok("OK");
+        }
         let missing = match &self.state.follower {
             Some(follower) if force => follower.missing(),
             Some(follower) => follower.finish().err(),
             None if force => Some(known.record.missing).filter(|it| !it.is_empty()),
-            None => recorded::missing(&self.inboxes, &mut node)?,
+            None => recorded::missing(&self.inboxes, &mut node, current)?,
         };
         match missing.as_deref().map(printable) {
             Some(why) if force => tracing::warn!("following was ended by force: {why}"),

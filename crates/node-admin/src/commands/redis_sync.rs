@@ -60,12 +60,14 @@ fn replicaof(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
         _ => return conn.error(SYNTAX),
     };
     if ends {
-        return match worker.cx.redis_sync.source() {
-            _ if conn.is_trusted => set_authority(worker, conn, None),
-            None if worker.cx.functions.known.definitions.source_record().is_none() => {
-                conn.reply().ok();
-            }
-            _ => ask_runtime(&mut worker.cx, conn, SyncTask::Unfollow { force }),
+        // A member may not have heard of the last REPLICAOF, so its runtime asks the meta group.
+        let may_follow = worker.cx.topology.is_dynamic()
+            || worker.cx.redis_sync.source().is_some()
+            || worker.cx.functions.known.definitions.source_record().is_some();
+        return match (conn.is_trusted, may_follow) {
+            (true, _) => set_authority(worker, conn, None),
+            (false, true) => ask_runtime(&mut worker.cx, conn, SyncTask::Unfollow { force }),
+            (false, false) => conn.reply().ok(),
         };
     }
     let port = integer(args[2]).and_then(|port| u16::try_from(port).ok()).filter(|port| *port > 0);

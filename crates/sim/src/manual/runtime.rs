@@ -7,6 +7,7 @@ use crate::queue::{MILLISECOND, Micros, SECOND};
 use quorate_base::ids::NodeId;
 use quorate_cluster::LEVEL;
 use quorate_cluster::status::{LinkFacts, NodeStatus, RuntimeFacts};
+use quorate_node::SyncTask;
 use quorate_node::peer::ping;
 use quorate_node::{Effect, Histogram, WorkerId};
 use quorate_protocol::peer_session::{LinkError, SILENCE_MS};
@@ -121,6 +122,10 @@ impl ManualCluster {
                 let now_us = self.world.machines[node].clock.read(self.now()).mono_us;
                 let link = &mut self.observer.nodes[node].links[peer as usize - 1];
                 link.round_trip_us = Some(now_us.saturating_sub(stamp));
+            }
+            Effect::RedisSync { conn, reply_id, task: SyncTask::Unfollow { .. } } => {
+                let reply = b"+OK\r\n".to_vec();
+                self.world.deliver(node, worker, Input::Controlled { conn, reply_id, reply });
             }
             Effect::Control { conn, reply_id, .. }
             | Effect::Survey { conn, reply_id, .. }

@@ -299,6 +299,35 @@ fn right_after_replicaof_another_node_checks_the_new_source() {
 
 #[test]
 #[ignore = "needs redis-server"]
+fn a_node_that_was_away_checks_the_last_replicaof() {
+    let (_turn, [old, new], place) =
+        (alone(), [(); 2].map(|()| Redis::start_args(&FAST)), Place::new());
+    let nodes = joined(&place, ONE_WORKER);
+    wait_until_healthy(&nodes[0]);
+    ok(&mut new.client(), "CONFIG SET repl-diskless-sync-delay 3600; SET only 1");
+    let (mut away, mut other) = (nodes[2].client(), nodes[1].client());
+    for has_followed in [false, true] {
+        if has_followed {
+            ok(&mut away, &format!("{} REPLACE", replicaof(old.address)));
+            catch_up(&mut old.client(), &mut away);
+        }
+        nodes[2].signal(Signal::STOP);
+        let follow = format!("{} REPLACE", replicaof(new.address));
+        eventually("another node follows", || (!other.line(&follow).is_error()).then_some(()));
+        eventually("it has connected", || {
+            (!info(&mut other, "quorate_incomplete").is_empty()).then_some(())
+        });
+        away.queue(&["REPLICAOF", "NO", "ONE"]);
+        away.flush().unwrap();
+        nodes[2].signal(Signal::CONT);
+        let reply = away.read().unwrap();
+        assert!(reply.is_error(), "{reply:?}");
+        eventually("it has returned", || away.line("DBSIZE").number());
+    }
+}
+
+#[test]
+#[ignore = "needs redis-server"]
 fn a_replica_that_lags_does_not_pass_for_its_primary() {
     let ([primary, replica], place) = ([(); 2].map(|()| Redis::start_args(&FAST)), Place::new());
     let nodes = ["a", "b"].map(|name| place.start(name, ONE_WORKER));
@@ -321,7 +350,7 @@ fn a_replica_that_lags_does_not_pass_for_its_primary() {
 
 #[test]
 #[ignore = "needs redis-server"]
-fn one_that_finds_no_majority_reports_the_closed_link_and_can_be_repeated() {
+fn one_that_finds_no_majority_keeps_the_link_unless_forced_and_can_be_repeated() {
     let (redis, place) = (Redis::start_args(&FAST), Place::new());
     let nodes = joined(&place, ONE_WORKER);
     let (mut source, mut client) = (redis.client(), nodes[0].client());
@@ -329,7 +358,8 @@ fn one_that_finds_no_majority_reports_the_closed_link_and_can_be_repeated() {
     catch_up(&mut source, &mut client);
     nodes[1..].iter().for_each(|node| node.signal(Signal::STOP));
     eventually("the majority is gone", || client.line("GET k").is_error().then_some(()));
-    let refusal = client.line("REPLICAOF NO ONE");
+    assert!(client.line("REPLICAOF NO ONE").text().contains("NOQUORUM"));
+    let refusal = client.line("REPLICAOF NO ONE FORCE");
     nodes[1..].iter().for_each(|node| node.signal(Signal::CONT));
     assert!(refusal.is_error(), "{refusal:?}");
     eventually("the source has no replica", || {
