@@ -477,7 +477,7 @@ impl RedisSyncThread {
             Some(follower) if force => follower.missing(),
             Some(follower) => follower.finish().err(),
             None if force => Some(known.record.missing).filter(|it| !it.is_empty()),
-            None => recorded::missing(&self.inboxes, &mut node, current)?,
+            None => recorded::missing(&self.inboxes, &mut node, current.as_ref())?,
         };
         match missing.as_deref().map(printable) {
             Some(why) if force => tracing::warn!("following was ended by force: {why}"),
@@ -489,6 +489,9 @@ impl RedisSyncThread {
             None => {}
         }
         self.state.follower = None;
+        if !force {
+            recorded::confirm_last_replicaof(&mut node, known.authority)?;
+        }
         let is_elsewhere = target::source(&mut node)?.is_elsewhere;
         if let Err(why) = node.ask(&["REPLICAOF", "NO", "ONE"]) {
             if Target::query(&mut node)?.in_cluster {

@@ -31,10 +31,10 @@ pub(super) fn await_last_replicaof(node: &mut Trusted) -> Result<Option<SourceRe
 pub(super) fn missing(
     inboxes: &Inboxes,
     node: &mut Trusted,
-    stored: Option<SourceRecord>,
+    stored: Option<&SourceRecord>,
 ) -> Result<Option<String>, String> {
     let (in_cluster, seed) = (Target::query(node)?.in_cluster, source_address(node)?);
-    if let Some(record) = stored.as_ref().filter(|it| it.is_partial && !it.missing.is_empty()) {
+    if let Some(record) = stored.filter(|it| it.is_partial && !it.missing.is_empty()) {
         return Ok(Some(record.missing.clone()));
     }
     // The first record follows the reply to REPLICAOF.
@@ -50,6 +50,17 @@ pub(super) fn missing(
         Ok(Some(primaries)) if in_cluster => primaries.check_libraries(inboxes).err(),
         outcome => outcome.err(),
     })
+}
+
+/// Fails if another `REPLICAOF` has followed the `checked` one, since a check can take seconds.
+pub(super) fn confirm_last_replicaof(node: &mut Trusted, checked: u64) -> Result<(), String> {
+    await_last_replicaof(node)?;
+    let has_changed = source(node)?.authority != checked;
+    // After a concurrent cutover, there is nothing left to end.
+    if has_changed && source_address(node)?.is_some() {
+        return Err("Another REPLICAOF has changed the source during the check".into());
+    }
+    Ok(())
 }
 
 /// Returns whether the condition was met in time.

@@ -328,6 +328,26 @@ fn a_node_that_was_away_checks_the_last_replicaof() {
 
 #[test]
 #[ignore = "needs redis-server"]
+fn one_that_a_new_replicaof_overtakes_does_not_end_that() {
+    let (_turn, [old, new], place) =
+        (alone(), [(); 2].map(|()| Redis::start_args(&FAST)), Place::new());
+    let nodes = joined(&place, ONE_WORKER);
+    wait_until_healthy(&nodes[0]);
+    ok(&mut new.client(), "CONFIG SET repl-diskless-sync-delay 3600");
+    let (mut holder, mut other) = (nodes[2].client(), nodes[1].client());
+    ok(&mut holder, &replicaof(old.address));
+    catch_up(&mut old.client(), &mut holder);
+    // The check waits for this source until it times out.
+    ok(&mut old.client(), "CLIENT PAUSE 60000");
+    holder.queue(&["REPLICAOF", "NO", "ONE"]);
+    holder.flush().unwrap();
+    ok(&mut other, &format!("{} REPLACE", replicaof(new.address)));
+    holder.read().unwrap();
+    assert!(other.line("SET mine 1").text().starts_with("READONLY"));
+}
+
+#[test]
+#[ignore = "needs redis-server"]
 fn a_replica_that_lags_does_not_pass_for_its_primary() {
     let ([primary, replica], place) = ([(); 2].map(|()| Redis::start_args(&FAST)), Place::new());
     let nodes = ["a", "b"].map(|name| place.start(name, ONE_WORKER));
