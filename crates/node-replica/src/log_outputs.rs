@@ -326,7 +326,7 @@ fn lose_leadership<H: ReplicaHost>(worker: &mut Stack<H>, shard: ShardId) {
     } else {
         replica.reported_index = replica.applied_index;
         let memory = replica.applied_index;
-        local.log.replay_after(memory);
+        local.replay_after(memory);
     }
 }
 
@@ -348,7 +348,7 @@ pub(crate) fn rebuild(worker: &mut Stack<impl ReplicaHost>, shard: ShardId) {
     let memory = reopen(&mut worker.replicas.shards, shard);
     let loaded = worker.replicas.shards.db.shard(shard).load_requests();
     let local = &mut worker.replicas.shards[shard];
-    local.log.replay_after(memory);
+    local.replay_after(memory);
     let replica = local.replica.as_mut().expect("shards of a cluster have replicas");
     (replica.applied_index, replica.reported_index, replica.phase) =
         (memory, memory, Phase::Serving);

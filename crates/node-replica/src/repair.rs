@@ -184,7 +184,7 @@ pub(crate) fn suspend<H: ReplicaHost>(worker: &mut Stack<H>, shard: ShardId, pha
 fn restart_eventual<H: ReplicaHost>(worker: &mut Stack<H>, shard: ShardId) {
     let durable = reopen(&mut worker.replicas.shards, shard);
     let (local, mut outputs) = (&mut worker.replicas.shards.logs[shard], Outputs::default());
-    local.log.replay_after(durable);
+    local.replay_after(durable);
     local.log.take(&mut outputs);
     assert!(outputs.persist.is_empty(), "shard {shard} restarts with unwritten entries");
     let started = Replica::start(local, worker.replicas.shards.db.shard(shard), &mut outputs);

@@ -28,7 +28,7 @@ pub(crate) fn committed(
         return;
     }
     let mut waiting = std::mem::take(&mut replica.unapplied);
-    // After a rebuild, a snapshot or a lost leadership, the log delivers what follows memory again.
+    // After a snapshot, the log delivers what follows memory again.
     let is_next = |entry: &Entry| entry.index == replica.applied_index + 1;
     if !waiting.entries.front().is_some_and(is_next) || delivered.first().is_some_and(is_next) {
         waiting = Unapplied::default();

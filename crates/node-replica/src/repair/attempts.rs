@@ -369,7 +369,7 @@ fn resume_replay(shards: &mut Shards, shard: ShardId) {
     let (memory, can_replay) =
         (replica.applied_index, matches!(replica.phase, Phase::Serving | Phase::Incomplete));
     if can_replay && shards.kind(shard) == SpaceKind::Strong {
-        shards[shard].log.replay_after(memory);
+        shards[shard].replay_after(memory);
     }
     shards.mark_ready(shard);
 }

@@ -2,6 +2,7 @@
 
 use crate::archive::Archived;
 use crate::replication::replica::Replica;
+use crate::replication::unapplied::Unapplied;
 use crate::shards::comparison::Comparisons;
 use crate::shards::damage::Damage;
 use crate::shards::waiters::Waiters;
@@ -130,6 +131,15 @@ impl Shard {
     /// for it, because its log may have dropped that entry.
     pub(crate) fn applied_index(&self) -> Index {
         self.replica.as_ref().map_or_else(|| self.log.last_index(), |replica| replica.applied_index)
+    }
+
+    /// Has the log deliver the entries after `index` again. Those that still wait here would be applied
+    /// before that.
+    pub(crate) fn replay_after(&mut self, index: Index) {
+        self.log.replay_after(index);
+        if let Some(replica) = &mut self.replica {
+            replica.unapplied = Unapplied::default();
+        }
     }
 }
 

@@ -568,6 +568,14 @@ fn a_pop_that_a_former_leader_has_executed_is_not_nil() {
     assert_sound(&run_seed(11, &Options { grows: true, reshapes: true, ..options }));
 }
 
+/// The replica applied an entry that had waited for the disk, before the log had delivered it again.
+#[test]
+#[ignore = "long"]
+fn a_replay_from_an_earlier_index_drops_the_waiting_entries() {
+    let options = Options { load: Some("cold"), faults_us: 5 * SECOND, ..Options::default() };
+    assert_sound(&run_seed(1_066_382_136_716, &options));
+}
+
 #[test]
 #[ignore = "long"]
 fn a_replica_is_deleted_only_once_the_leader_has_saved_its_removal() {
