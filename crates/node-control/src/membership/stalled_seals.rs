@@ -15,7 +15,7 @@ use quorate_data::keyspace::slot_ownership::Role;
 use quorate_node_context::links::Links;
 use quorate_node_context::stack::Stack;
 use quorate_node_replica::eventual::handler::migration::SEAL_MS_MAX;
-use quorate_node_replica::eventual::handler::streams::retire_safely;
+use quorate_node_replica::eventual::handler::streams::retire_for_migration;
 use quorate_node_router::rerouting::submit_change;
 use quorate_protocol::message::Message;
 use quorate_protocol::peer::eventual::EventualMessage;
@@ -74,7 +74,7 @@ impl Retirement {
         let cx = &mut worker.cx;
         if leaves_one && heir.node == cx.links.node {
             cx.turn.broadcast(&cx.topology, &|| Message::Stalls(shard, absent));
-            retire_safely(worker, shard, absent);
+            retire_for_migration(worker, shard, absent);
         } else if leaves_one && cx.topology.has(Feature::CheckedRetirement) {
             cx.links.post_to_replica(heir.node, shard, EventualMessage::Stalls(absent));
         } else {

@@ -28,8 +28,8 @@ const REPORT_AGAIN_MS: Millis = 60_000;
 pub(crate) struct Stranded {
     /// What each such replica has of the dropped batches, and since when.
     peers: BTreeMap<ReplicaId, (VersionVector, Millis)>,
-    /// The obstacle, and when it was last reported.
-    obstacle: Option<(ReplicaId, Millis)>,
+    /// The obstacle, its cause, and when it was last reported.
+    obstacle: Option<(ReplicaId, Cause, Millis)>,
     table: TableCheck,
     reported_at: Option<Millis>,
 }
@@ -43,6 +43,15 @@ enum TableCheck {
     PassedAt(Millis),
 }
 
+/// Why a replica is retired.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Cause {
+    /// The backlog cannot bring it up to date.
+    Backlog,
+    /// A sealed range waits for it.
+    Migration,
+}
+
 /// What the replica does about its stranded peers.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Remedy {
@@ -50,12 +59,12 @@ pub(crate) enum Remedy {
     ReadTable,
     /// The table cannot be copied.
     AskOperator,
-    Retire(ReplicaId),
+    Retire(ReplicaId, Cause),
 }
 
 impl Stranded {
-    pub(crate) fn add_obstacle(&mut self, now: Millis, id: ReplicaId) {
-        self.obstacle = Some((id, now));
+    pub(crate) fn add_obstacle(&mut self, now: Millis, id: ReplicaId, cause: Cause) {
+        self.obstacle = Some((id, cause, now));
     }
 
     /// Takes the peers that lack dropped batches, each with what it has of those.
@@ -77,11 +86,13 @@ impl Stranded {
             self.reported_at = if is_due { Some(now) } else { self.reported_at };
             return if is_due { Remedy::AskOperator } else { Remedy::Wait };
         }
-        let obstacle = self.obstacle.filter(|(_, at)| now < at + OBSTACLE_MS).map(|(id, _)| id);
+        let obstacle =
+            self.obstacle.filter(|(.., at)| now < at + OBSTACLE_MS).map(|it| (it.0, it.1));
         match self.table {
             // A successor may have copied another stranded replica, and must not pass that on.
             TableCheck::PassedAt(at) if now < at + CHECK_AGAIN_MS => {
-                self.peers.keys().next().copied().or(obstacle).map_or(Remedy::Wait, Remedy::Retire)
+                let stranded = self.peers.keys().next().map(|id| (*id, Cause::Backlog));
+                stranded.or(obstacle).map_or(Remedy::Wait, |(id, cause)| Remedy::Retire(id, cause))
             }
             TableCheck::FailedAt(at) if now < at + CHECK_AGAIN_MS => Remedy::Wait,
             TableCheck::Running => Remedy::Wait,

@@ -6,7 +6,7 @@ use quorate_node_admin::layers::WorkerState;
 use quorate_node_replica::eventual::handler::cache::on_cache_report;
 use quorate_node_replica::eventual::handler::hosting::{on_offer, on_offer_answered};
 use quorate_node_replica::eventual::handler::scrub::on_compare;
-use quorate_node_replica::eventual::handler::streams::{merge_waiting, retire_safely};
+use quorate_node_replica::eventual::handler::streams::{merge_waiting, retire_for_migration};
 use quorate_node_replica::eventual::scrub::Question;
 use quorate_node_replica::handlers::replicator;
 use quorate_node_router::eventual::migration::on_peer_delivery;
@@ -60,7 +60,7 @@ pub(crate) fn on_eventual_message(
             worker.cx.turn.replies.extend(origin.map(|origin| (origin, reply)));
         }
         EventualMessage::Cache(report) => on_cache_report(worker, shard, *report),
-        EventualMessage::Stalls(copy) => retire_safely(worker, shard, copy),
+        EventualMessage::Stalls(copy) => retire_for_migration(worker, shard, copy),
         EventualMessage::Compare { copy, check, digests } => {
             on_compare(worker, shard, (copy, check, Question::Keys(digests)));
         }

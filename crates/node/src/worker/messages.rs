@@ -17,7 +17,7 @@ use quorate_node_executor::jobs::acquire::{on_borrow, on_forward, on_gone, on_le
 use quorate_node_executor::jobs::blocked::{release_waiter, wake};
 use quorate_node_executor::jobs::loading;
 use quorate_node_replica::archive::answers::on_backup_marker;
-use quorate_node_replica::eventual::handler::streams::retire_safely;
+use quorate_node_replica::eventual::handler::streams::retire_for_migration;
 use quorate_node_replica::shards::lending::Release;
 use quorate_node_replica::standalone::advance_commit;
 use quorate_node_router::division::forget_client;
@@ -153,7 +153,7 @@ pub(crate) fn on_message(worker: &mut WorkerState, from: WorkerId, message: Mess
         Message::StoredFunctions(known) => follow_stored_functions(worker, &known),
         Message::Authority(number) => worker.cx.redis_sync.note_announced(from, number),
         Message::Source(node, facts) => on_source(worker, node, &facts),
-        Message::Stalls(shard, copy) => retire_safely(worker, shard, copy),
+        Message::Stalls(shard, copy) => retire_for_migration(worker, shard, copy),
         Message::Changed(changes) => on_changes(worker, changes),
         Message::Listening { from, worker: of, listening } => {
             notifier(worker).on_listening(from, of, listening);

@@ -97,6 +97,12 @@ fn a_stalled_migration_does_not_leave_a_damaged_replica_alone() {
 
 #[test]
 #[ignore = "long"]
+fn a_replica_that_stalls_a_migration_is_not_reported_as_behind() {
+    run_sound(1_066_513_136_714, &Options { grows: true, faults_us: 5 * SECOND, ..options() });
+}
+
+#[test]
+#[ignore = "long"]
 fn a_cache_evicts_the_keys_of_a_migration_that_ends_with_the_run() {
     run_sound(718_796_738_892, &Options { load: None, faults_us: 10 * SECOND, ..options() });
 }

@@ -3,7 +3,7 @@
 use crate::eventual::handler::hosting::{ask_meta_for, check_epoch};
 use crate::eventual::handler::scrub::compare;
 use crate::eventual::handler::{EventualView, Replicator};
-use crate::eventual::stranded::Remedy;
+use crate::eventual::stranded::{Cause, Remedy};
 use crate::eventual::streams::{BATCHES_BYTES, Peer};
 use crate::handlers::{eventual_view, loader, maintainer, proposer, replicator};
 use crate::host::{HasReplicas, ReplicaHost};
@@ -162,9 +162,9 @@ fn next_batch(
                     .inflow
                     .note_early(now);
             }
-            Ok(Arrival::Forked(author)) => retire(worker, shard, author),
+            Ok(Arrival::Forked(author)) => retire(worker, shard, author, Cause::Backlog),
             // No replica creates a malformed batch, so the sender's table may be corrupt.
-            Err(_) => retire(worker, shard, from),
+            Err(_) => retire(worker, shard, from, Cause::Backlog),
         }
     }
     None
@@ -277,19 +277,29 @@ fn retire_laggard(worker: &mut Stack<impl ReplicaHost>, shard: ShardId) {
         }
     }
     if let Some((_, id)) = last {
-        retire_safely(worker, shard, id);
+        retire_safely(worker, shard, id, Cause::Backlog);
     }
+}
+
+/// Retires an unreachable replica that a sealed range waits for.
+pub fn retire_for_migration(worker: &mut Stack<impl ReplicaHost>, shard: ShardId, id: ReplicaId) {
+    retire_safely(worker, shard, id, Cause::Migration);
 }
 
 /// Retires a replica that is in the way, for as long as the caller repeats this. If this one would be
 /// left alone, it reads its table first: a retired replica can repair nothing.
-pub fn retire_safely(worker: &mut Stack<impl ReplicaHost>, shard: ShardId, id: ReplicaId) {
+fn retire_safely(
+    worker: &mut Stack<impl ReplicaHost>,
+    shard: ShardId,
+    id: ReplicaId,
+    cause: Cause,
+) {
     let Some(eventual) = worker.replicas.shards.eventual(shard) else { return };
     if !eventual.copies.is_one_of_two(id) {
-        return retire(worker, shard, id);
+        return retire(worker, shard, id, cause);
     }
     if let Some(own) = worker.replicas.shards.local_replica_mut(shard) {
-        own.stranded.add_obstacle(worker.cx.turn.now.mono, id);
+        own.stranded.add_obstacle(worker.cx.turn.now.mono, id, cause);
         retire_stranded(worker, shard);
     }
 }
@@ -307,15 +317,18 @@ fn retire_stranded(worker: &mut Stack<impl ReplicaHost>, shard: ShardId) {
                 "shard {shard} has writes that its other replicas can get only with a copy of this table, \
                  which is damaged. If no replica can repair it, stop the others and run: quorate recover"
             ))),
-            Remedy::Retire(id) => retire(worker, shard, id),
+            Remedy::Retire(id, cause) => retire(worker, shard, id, cause),
         }
 }
 
 /// Asks the meta group to retire a replica.
-fn retire(worker: &mut Stack<impl ReplicaHost>, shard: ShardId, id: ReplicaId) {
+fn retire(worker: &mut Stack<impl ReplicaHost>, shard: ShardId, id: ReplicaId, cause: Cause) {
     let Some(own) = worker.replicas.shards.local_replica(shard) else { return };
     let (me, node) = (own.id, own.streams.get(id).map(|peer| peer.node));
-    if node.is_some() && ask_meta_for(worker, shard, ReplicaSetChange::Retire(id, me)) {
+    if node.is_some()
+        && ask_meta_for(worker, shard, ReplicaSetChange::Retire(id, me))
+        && cause == Cause::Backlog
+    {
         worker.cx.turn.report_shard_event(shard, ShardEventKind::ReplicaRetired, node);
     }
 }
