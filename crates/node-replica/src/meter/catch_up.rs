@@ -1,7 +1,8 @@
 //! Decides whether a follower has caught up.
 //!
 //! A far follower of a busy shard always lacks the entries of a round trip, however many those
-//! are. So its lag is measured in time, at the rate at which the log grows.
+//! are. So its lag is measured in time, at the rate at which the log grows. One that has every committed
+//! entry keeps up with the quorum, however many entries queue at the leader.
 
 use crate::shards::shard::Shard;
 use quorate_base::ids::NodeId;
@@ -40,12 +41,14 @@ impl LogRate {
 
 /// Returns the followers that are nearly caught up and able to vote.
 pub fn near(local: &mut Shard, links: &Links, now: Millis) -> Vec<NodeId> {
-    let last = local.log.last_index();
+    let (last, commit) = (local.log.last_index(), local.log.commit());
     let per_second = local.replica.as_mut().map_or(0, |it| it.meter.log_rate.update(last, now));
     let is_near = |follower: &Follower| {
         let lag_ms = LAG_MS + 2 * links.round_trip_ms(follower.node).unwrap_or(0);
         let entries = BURST_ENTRIES.max(per_second * lag_ms / 1_000);
-        follower.can_vote && follower.matched > 0 && follower.matched + entries >= last
+        follower.can_vote
+            && follower.matched > 0
+            && follower.matched >= commit.min(last.saturating_sub(entries))
     };
     local.log.followers().into_iter().filter(is_near).map(|follower| follower.node).collect()
 }

@@ -578,6 +578,13 @@ fn a_replay_from_an_earlier_index_drops_the_waiting_entries() {
 
 #[test]
 #[ignore = "long"]
+fn a_learner_is_promoted_although_entries_always_queue_at_the_leader() {
+    let options = Options { load: Some("libraries"), faults_us: 5 * SECOND, ..Options::default() };
+    assert_sound(&run_seed(69_500_802_921, &Options { grows: true, ..options }));
+}
+
+#[test]
+#[ignore = "long"]
 fn a_replica_is_deleted_only_once_the_leader_has_saved_its_removal() {
     let options = Options { load: Some("outcomes"), faults_us: 10 * SECOND, ..Options::default() };
     assert_sound(&run_seed(161_710_240_407, &Options { grows: true, reshapes: true, ..options }));
