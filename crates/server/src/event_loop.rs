@@ -576,13 +576,13 @@ impl Shared {
             Input::TurnedAway(by) => self.step(Event::TurnedAway { by }),
             Input::ReserveUsed(used) => self.step(Event::ReserveUsed { used }),
             Input::Throttled(on) => self.step(Event::Throttled { on }),
-            Input::Status(told) => {
+            Input::Status(reply_to) => {
                 let worker = self.worker.borrow();
                 // The caller may have timed out.
-                let _ = told.send((worker.config(), worker.status(self.clock.now())));
+                let _ = reply_to.send((worker.config(), worker.status(self.clock.now())));
             }
-            Input::Admission(who, told) => {
-                let _ = told.send(self.worker.borrow_mut().admission(who.as_ref()));
+            Input::Admission(who, reply_to) => {
+                let _ = reply_to.send(self.worker.borrow_mut().admission(who.as_ref()));
             }
             Input::TableOpened { shard, table } => self.step(Event::TableOpened { shard, table }),
             Input::ReadAheadResult(stretch) => self.step(Event::ReadAheadResult(stretch)),

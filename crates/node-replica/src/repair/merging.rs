@@ -184,13 +184,13 @@ pub(crate) fn merge_when_idle(worker: &mut Stack<impl ReplicaHost>, shard: Shard
     let last = worker.replicas.shards[shard].log.last_index() + replayed.batches.len() as Index;
     let is_lasting = has_lasted(worker, shard);
     let has_gaps = worker.replicas.shards.merged(shard).backlog().has_gaps();
-    let has_asked_all = has_asked_all(worker, shard);
+    let has_polled_all = has_polled_all(worker, shard);
     let (patches, has_skipped) = merge_excerpts(
         &mut worker.replicas.shards,
         shard,
         excerpt,
         last,
-        is_lasting && has_asked_all,
+        is_lasting && has_polled_all,
     );
     // The peer's keys lack the lost batches, so they must not replace keys that lack only their history.
     if (has_skipped || has_gaps_to_hand_on(worker, shard))
@@ -223,7 +223,7 @@ pub(crate) fn merge_when_idle(worker: &mut Stack<impl ReplicaHost>, shard: Shard
     log_batches(&mut worker.replicas.shards, shard, replayed.batches);
     let has_only_gaps =
         has_gaps && places_in(repair(&mut worker.replicas.shards, shard).unreadable()).is_empty();
-    if is_lasting && has_asked_all {
+    if is_lasting && has_polled_all {
         forgo_histories(&mut worker.replicas.shards, shard);
     }
     let may_be_empty = is_lasting && (!has_gaps || has_only_gaps);
@@ -242,7 +242,7 @@ pub(crate) fn merge_when_idle(worker: &mut Stack<impl ReplicaHost>, shard: Shard
     } else if elements.is_some_and(|elements| flush_elements(worker, shard, &elements)) {
         return;
     } else if after.0 == before.0 && (after.1 == before.1 || !is_cut) {
-        return give_up(worker, shard, is_intact && (has_asked_all || !has_gaps));
+        return give_up(worker, shard, is_intact && (has_polled_all || !has_gaps));
     }
     let now = worker.cx.turn.now.mono;
     repair(&mut worker.replicas.shards, shard).start_over(now);
@@ -405,7 +405,7 @@ fn has_lasted(worker: &mut Stack<impl HasReplicas>, shard: ShardId) -> bool {
 
 /// Whether every replica with data has had its turn to supply. One that is away may have the batches of a
 /// gap, or writes whose merge needs a history.
-fn has_asked_all(worker: &mut Stack<impl HasReplicas>, shard: ShardId) -> bool {
+fn has_polled_all(worker: &mut Stack<impl HasReplicas>, shard: ShardId) -> bool {
     let (links, now) = (&worker.cx.links, worker.cx.turn.now.mono);
     let are_all_linked = worker.replicas.shards.eventual_ref(shard).copies.all.iter().all(|it| {
         it.node == links.node || links.is_up(it.node) || it.state == EventualState::Joining

@@ -40,7 +40,7 @@ pub(crate) struct Holding {
     /// The answers of other workers and of senders.
     reported: Positions,
     /// The awaited positions, and when to ask for them again.
-    asked: BTreeMap<Position, Millis>,
+    retry_at: BTreeMap<Position, Millis>,
     askers: BTreeSet<(WorkerId, Position)>,
 }
 
@@ -54,7 +54,7 @@ struct Held {
 
 impl Holding {
     pub(crate) fn deadline(&self) -> Option<Millis> {
-        self.asked.values().copied().min()
+        self.retry_at.values().copied().min()
     }
 
     /// Handles [`Item::After`].
@@ -142,13 +142,13 @@ fn ask(worker: &mut Stack<impl HasSessions>) {
     let awaited = holding.queues.values().flat_map(|queue| queue[0].predecessors.iter());
     let awaited = awaited.chain(holding.askers.iter().map(|(_, position)| *position));
     let awaited = BTreeSet::from_iter(awaited.filter(|it| delivered(worker, *it) < it.number));
-    let (cx, asked) = (&mut worker.cx, &mut worker.sessions.notifications.holding.asked);
-    asked.retain(|position, again_at| now < *again_at && awaited.contains(position));
+    let (cx, retry_at) = (&mut worker.cx, &mut worker.sessions.notifications.holding.retry_at);
+    retry_at.retain(|position, again_at| now < *again_at && awaited.contains(position));
     for position in awaited {
-        if asked.contains_key(&position) {
+        if retry_at.contains_key(&position) {
             continue;
         }
-        asked.insert(position, now + ASK_AGAIN_MS);
+        retry_at.insert(position, now + ASK_AGAIN_MS);
         let (feed, question) = (position.feed, OrderMessage::one(OrderKind::Await, position));
         match deliverer(cx, feed) {
             other if other != cx.id => cx.turn.send(other, Message::FeedOrder(question)),

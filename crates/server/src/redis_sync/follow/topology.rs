@@ -99,9 +99,9 @@ impl Topology {
     /// fails with another change. If none of them answers, it asks the replicas.
     pub(super) fn refreshed(&self, seed: &str, login: &Login) -> Result<Self, String> {
         let mut next = self.clone();
-        let asked = Vec::from_iter(self.addresses().chain([seed]));
+        let polled = Vec::from_iter(self.addresses().chain([seed]));
         let (mut views, mut settled) = (Vec::new(), BTreeSet::new());
-        for (at, answer) in poll(asked.iter().copied(), login).into_iter().enumerate() {
+        for (at, answer) in poll(polled.iter().copied(), login).into_iter().enumerate() {
             let Ok(view) = answer else { continue };
             let primary = self.primaries.get(at);
             let is_member = view.as_ref().is_some_and(|it| self.is_from_member(it));
@@ -115,7 +115,7 @@ impl Topology {
             }
         }
         if views.is_empty() {
-            views = next.ask_peers(&asked, login)?;
+            views = next.ask_peers(&polled, login)?;
         } else {
             next.take_members(&views);
         }
@@ -131,8 +131,8 @@ impl Topology {
 
     /// Returns the views of the members that were not `asked` yet. It merges those of primaries, since a
     /// replica's may be outdated.
-    fn ask_peers(&mut self, asked: &[&str], login: &Login) -> Result<Vec<Self>, String> {
-        let peers = self.peers.iter().map(String::as_str).filter(|it| !asked.contains(it));
+    fn ask_peers(&mut self, polled: &[&str], login: &Login) -> Result<Vec<Self>, String> {
+        let peers = self.peers.iter().map(String::as_str).filter(|it| !polled.contains(it));
         let peers = Vec::from_iter(peers);
         let answers = peers.chunks(PRIMARIES_MAX).flat_map(|it| poll(it.iter().copied(), login));
         let views =
@@ -253,8 +253,8 @@ pub(super) fn find_successors(
     seed: Option<&str>,
     login: &Login,
 ) -> Result<Vec<Option<String>>, String> {
-    let asked = Vec::from_iter((0..followed.len()).filter(|at| can_answer(*at)));
-    let answers = asked.iter().zip(poll(asked.iter().map(|at| followed[*at]), login));
+    let polled = Vec::from_iter((0..followed.len()).filter(|at| can_answer(*at)));
+    let answers = polled.iter().zip(poll(polled.iter().map(|at| followed[*at]), login));
     let (links, mut views): (Vec<usize>, Vec<Topology>) =
         answers.filter_map(|(at, view)| Some((*at, view.ok()??))).unzip();
     if views.is_empty() {
