@@ -2,7 +2,8 @@
 
 use crate::testing::cluster::Cluster;
 use crate::tests::eventual::{
-    SHARD, at_once, cluster_at, cluster_with, config, everywhere, map, settle, until,
+    SHARD, at_once, cluster_at, cluster_with, config, everywhere, has_told, map, places, settle,
+    until,
 };
 use quorate_cluster::config::Config;
 use quorate_cluster::replica_sets::EventualState;
@@ -87,7 +88,7 @@ fn assert_repaired(cluster: &mut Cluster, replaced: u16) {
     });
     settle(cluster);
     assert_eq!(map(cluster).copies[&SHARD].last_id, 3 + replaced);
-    assert!(!super::eventual::has_told(cluster, ShardEventKind::ReplicaDiffers));
+    assert!(!has_told(cluster, ShardEventKind::ReplicaDiffers));
 }
 
 #[test]
@@ -360,7 +361,7 @@ fn a_wrong_element_of_a_large_collection_on_disk_is_found() {
             node.workers[0].state.replicas.shards.db.get(SHARD).unwrap().held_bytes()
         };
         assert!(it.nodes.iter().all(|node| held(node) < 4_500 * 10), "all of it was loaded");
-        super::eventual::has_told(it, ShardEventKind::ReplicaDiffers)
+        has_told(it, ShardEventKind::ReplicaDiffers)
     });
     until(&mut cluster, "replaced", |it| map(it).copies[&SHARD].last_id == 4);
     settle(&mut cluster);
@@ -783,12 +784,41 @@ fn a_retired_replica_hands_on_the_ttl_of_a_set_whose_value_was_replaced() {
     everywhere(&mut cluster, "EXPIRETIME e:n1", ":4000000000|");
 }
 
+#[test]
+fn a_full_backlog_retires_the_only_other_replica_unless_the_table_is_damaged() {
+    for is_damaged in [false, true] {
+        let config = Config { backlog_bytes: 20_000, memory_bytes_max: 1, ..config(1) };
+        let mut cluster = cluster_with(3, config, "SHARDS 1 REPLICAS 2");
+        let [survivor, away] = places(&cluster, SHARD, EventualState::Serving)[..] else {
+            panic!("the space has two replicas");
+        };
+        at_once(&mut cluster, survivor, "SET e:cold 1", "+OK|");
+        settle(&mut cluster);
+        flush(&mut cluster, survivor);
+        cluster.nodes[survivor].workers[0].state.replicas.shards.db.shard(SHARD).unload();
+        if is_damaged {
+            damage(&cluster, survivor, "e:cold");
+        }
+        cluster.isolate(away, true);
+        at_once(&mut cluster, survivor, &format!("SET e:filler {}", "x".repeat(25_000)), "+OK|");
+        cluster.advance(60_000);
+        assert_eq!(has_told(&cluster, ShardEventKind::ReplicaRetired), !is_damaged);
+        cluster.isolate(away, false);
+        until(&mut cluster, "repaired", |it| {
+            !it.nodes[survivor].tables[SHARD as usize].is_damaged()
+        });
+        settle(&mut cluster);
+        everywhere(&mut cluster, "GET e:cold", "$1|1|");
+        everywhere(&mut cluster, "STRLEN e:filler", ":25000|");
+    }
+}
+
 fn retire_first_and_reconnect(cluster: &mut Cluster) {
     for key in 0..100 {
         at_once(cluster, 1, &format!("SET e:k{key} {}", "x".repeat(500)), "+OK|");
         cluster.advance(50);
     }
-    assert_eq!(super::eventual::places(cluster, SHARD, EventualState::Retired), [0]);
+    assert_eq!(places(cluster, SHARD, EventualState::Retired), [0]);
     cluster.isolate(0, false);
     cluster.advance(60_000);
     settle(cluster);
@@ -1021,7 +1051,7 @@ fn a_batch_whose_timestamps_are_unreadable_is_not_adopted_in_part() {
         at_once(&mut cluster, 1, &format!("SET e:k{key} {}", "x".repeat(500)), "+OK|");
         cluster.advance(50);
     }
-    assert_eq!(super::eventual::places(&cluster, SHARD, EventualState::Retired), [2]);
+    assert_eq!(places(&cluster, SHARD, EventualState::Retired), [2]);
     flush(&mut cluster, 0);
     let place = cluster.nodes[0].config.map.place(b"e:b").hash;
     let name = quorate_base::hash::hash64(place, b"e:b").to_be_bytes();
@@ -1030,11 +1060,9 @@ fn a_batch_whose_timestamps_are_unreadable_is_not_adopted_in_part() {
         damage_range(&cluster, 0, KeyRange { to: [&from[..], &[0]].concat(), from });
     }
     cluster.isolate(2, false);
-    until(&mut cluster, "adopted", |it| {
-        super::eventual::has_told(it, ShardEventKind::WritesAdopted)
-    });
+    until(&mut cluster, "adopted", |it| has_told(it, ShardEventKind::WritesAdopted));
     settle(&mut cluster);
-    assert!(!super::eventual::has_told(&cluster, ShardEventKind::ReplicaDiffers));
+    assert!(!has_told(&cluster, ShardEventKind::ReplicaDiffers));
     everywhere(&mut cluster, "MGET e:a e:b", "*2|$1|1|$1|1|");
 }
 
@@ -1077,7 +1105,7 @@ fn a_sole_replica_starts_without_its_backlog_and_histories() {
 fn a_node_without_a_replica_leaves_one_that_stays_damaged() {
     let config = Config { flush_bytes: 1 << 20, ..config(1) };
     let mut cluster = cluster_with(3, config, "SHARDS 1 REPLICAS 2");
-    let holders = super::eventual::places(&cluster, SHARD, EventualState::Serving);
+    let holders = places(&cluster, SHARD, EventualState::Serving);
     let gateway = NODES.into_iter().find(|at| !holders.contains(at)).unwrap();
     assert_eq!(super::eventual::ask(&mut cluster, gateway, "SET e:k 1"), "+OK|");
     settle(&mut cluster);
