@@ -17,6 +17,7 @@
 //!          13 │ 1, 2, 3 …                            the same, and a loaded library gets a serial number: more settings
 //!          14 │ setting │ value                       the same as 5, and the new value gets a serial number: more settings
 //!          15 │ 1, 2, 3 …                            the same as 13, unless it alters a library of the followed server: more settings
+//!          16 │ authority varint                    the same as 7 without a server, unless a later 7 has named one
 //! server   node │ port │ host                        numbers are varints
 //! ```
 
@@ -47,6 +48,7 @@ const ALL: u8 = 12;
 const OF_NUMBERED_LIBRARIES: u8 = 13;
 const OF_NUMBERED_SETTINGS: u8 = 14;
 const OF_LOCAL_LIBRARIES: u8 = 15;
+const CUTOVER: u8 = 16;
 
 const SOURCE_LIBRARY: &str =
     "READONLY the libraries of the followed server cannot be changed before the cutover";
@@ -105,6 +107,17 @@ pub struct Authority {
     pub number: u64,
     /// The Redis server that the cluster follows, or `None` if clients write.
     pub server: Option<Server>,
+}
+
+impl Authority {
+    /// Fails if the cluster follows a server under another number than the `checked` one.
+    pub fn check_cutover(&self, checked: u64) -> Result<(), ErrorReply> {
+        // After a concurrent cutover, there is nothing left to end.
+        if self.number != checked && self.server.is_some() {
+            return Err("ERR Another REPLICAOF has changed the source during the check".into());
+        }
+        Ok(())
+    }
 }
 
 /// A Redis server that a cluster follows.
@@ -214,6 +227,10 @@ pub enum Change {
     },
     /// Starts following a Redis server, or stops.
     Follow(Option<Server>),
+    /// Stops following, if the data was checked under the current [`Authority::number`].
+    Cutover {
+        checked: u64,
+    },
 }
 
 impl Definitions {
@@ -432,6 +449,11 @@ impl Change {
             Self::Follow(server) => {
                 [vec![FOLLOW], server.as_ref().map_or_else(Vec::new, Server::encode)].concat()
             }
+            Self::Cutover { checked } => {
+                let mut out = vec![CUTOVER];
+                put_varint(&mut out, *checked);
+                out
+            }
         }
     }
 
@@ -453,6 +475,7 @@ impl Change {
             }
             [FOLLOW] => Some(Self::Follow(None)),
             [FOLLOW, rest @ ..] => Server::decode(rest).map(|server| Self::Follow(Some(server))),
+            [CUTOVER, rest @ ..] => Some(Self::Cutover { checked: Reader::new(rest).varint()? }),
             [OF_USERS, rest @ ..] => users::Change::decode(rest).map(Self::Users),
             [OF_NUMBERED_USERS, rest @ ..] => users::Change::decode(rest).map(Self::NumberedUsers),
             [OF_NUMBERED_LIBRARIES, rest @ ..] => {
@@ -494,6 +517,7 @@ impl Change {
                 | ALL),
             ) => Feature::Coordinators.level(),
             Some(&FOLLOW) => Feature::RedisSource.level(),
+            Some(&CUTOVER) => Feature::TransferRecords.level(),
             Some(&OF_USERS) => match users::Change::decode(&bytes[1..]) {
                 Some(change) if change.has_action_rule() => Feature::ActionRules.level(),
                 Some(change) if change.sets_staleness() => Feature::Locality.level(),
@@ -583,6 +607,10 @@ impl Change {
                 }
                 Ok(())
             }
+            Self::Cutover { checked } => {
+                definitions.authority().check_cutover(checked)?;
+                Self::Follow(None).apply(definitions)
+            }
         }
     }
 
@@ -601,7 +629,8 @@ impl Change {
             | Self::NumberedSetting(..)
             | Self::SwapDatabases(..)
             | Self::EndSwaps { .. }
-            | Self::Follow(_) => reply.ok(),
+            | Self::Follow(_)
+            | Self::Cutover { .. } => reply.ok(),
             Self::BeginSwap(..) => reply.raw(SWAP_BEGUN),
             Self::CheckedSwap { swap, .. } => reply.raw(&swap.reply()),
             Self::Users(users::Change::Remove(names))
@@ -659,6 +688,20 @@ mod tests {
             assert_eq!(Change::decode(&bytes).unwrap().apply(&mut definitions), Ok(()));
             definitions = Definitions::decode(&definitions.encode()).unwrap();
             assert_eq!(definitions.authority(), Authority { number, server });
+        }
+    }
+
+    #[test]
+    fn a_cutover_ends_only_the_source_that_it_has_checked() {
+        let mut definitions = Definitions::default();
+        let server = Some(Server { node: 1, host: "old".into(), port: 6379 });
+        (0..2).for_each(|_| Change::Follow(server.clone()).apply(&mut definitions).unwrap());
+        // The last one has lost the race against another cutover.
+        for (checked, ends) in [(1, false), (2, true), (2, true)] {
+            let bytes = Change::Cutover { checked }.encode();
+            assert_eq!(Change::level(&bytes), 17);
+            assert_eq!(Change::decode(&bytes).unwrap().apply(&mut definitions).is_ok(), ends);
+            assert_eq!(definitions.authority().server.is_none(), ends);
         }
     }
 

@@ -217,7 +217,9 @@ impl RedisSyncThread {
     fn reply(&self, client: Client, reply: Result<&str, String>) {
         let reply = match reply {
             Ok(text) => format!("+{text}\r\n"),
-            Err(why) => format!("-ERR {}\r\n", why.replace(['\r', '\n'], " ")),
+            Err(why) => {
+                format!("-ERR {}\r\n", why.trim_start_matches("ERR ").replace(['\r', '\n'], " "))
+            }
         };
         let Client { worker, conn, reply_id } = client;
         let reply = reply.into_bytes();
@@ -442,7 +444,10 @@ impl RedisSyncThread {
                 report_source();
                 // Clients could write until now.
                 if was_writable && let Err(why) = check_empty(&mut node, &source) {
-                    node.ask(&["REPLICAOF", "NO", "ONE"])?;
+                    let current = target::source(&mut node)?;
+                    if !current.is_elsewhere {
+                        target::cut_over(&mut node, current.authority)?;
+                    }
                     return Err(why);
                 }
                 if known.is_elsewhere {
@@ -489,15 +494,17 @@ impl RedisSyncThread {
             None => {}
         }
         self.state.follower = None;
-        if !force {
-            recorded::confirm_last_replicaof(&mut node, known.authority)?;
-        }
-        let is_elsewhere = target::source(&mut node)?.is_elsewhere;
-        if let Err(why) = node.ask(&["REPLICAOF", "NO", "ONE"]) {
+        let is_elsewhere = known.is_elsewhere || target::source(&mut node)?.is_elsewhere;
+        let outcome = if force {
+            node.ask(&["REPLICAOF", "NO", "ONE"]).map(drop)
+        } else {
+            target::cut_over(&mut node, known.authority)
+        };
+        if let Err(why) = outcome {
             if Target::query(&mut node)?.in_cluster {
                 tracing::warn!(
-                    "the cutover has failed, and replication does not resume; repeat it, or start \
-                     over with REPLICAOF host port REPLACE: {why}"
+                    "the cutover has failed, and this node does not resume replication; repeat it, \
+                     or start over with REPLICAOF host port REPLACE: {why}"
                 );
                 return Err(why);
             }

@@ -52,17 +52,6 @@ pub(super) fn missing(
     })
 }
 
-/// Fails if another `REPLICAOF` has followed the `checked` one, since a check can take seconds.
-pub(super) fn confirm_last_replicaof(node: &mut Trusted, checked: u64) -> Result<(), String> {
-    await_last_replicaof(node)?;
-    let has_changed = source(node)?.authority != checked;
-    // After a concurrent cutover, there is nothing left to end.
-    if has_changed && source_address(node)?.is_some() {
-        return Err("Another REPLICAOF has changed the source during the check".into());
-    }
-    Ok(())
-}
-
 /// Returns whether the condition was met in time.
 fn wait_until(node: &mut Trusted, is_met: impl Fn(&KnownSource) -> bool) -> Result<bool, String> {
     let begun = Instant::now();

@@ -180,6 +180,11 @@ pub(super) fn source(node: &mut Trusted) -> Result<KnownSource, String> {
     Err("the node did not describe its source".into())
 }
 
+/// Stops following. Fails if another `REPLICAOF` has followed the `checked` one.
+pub(super) fn cut_over(node: &mut Trusted, checked: u64) -> Result<(), String> {
+    node.ask(&["REPLCONF", "CUTOVER", &checked.to_string()]).map(drop)
+}
+
 /// Reads a cluster's definitions at the meta group's leader. Returns `None` without a readable map.
 pub(super) fn current_definitions(node: &mut Trusted) -> Result<Option<Definitions>, String> {
     let Value::Bulk(about) = node.ask(&["QUORATE", "ARCHIVE", "ABOUT"])? else { return Ok(None) };

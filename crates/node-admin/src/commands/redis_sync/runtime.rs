@@ -33,6 +33,7 @@ pub(super) fn replconf(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]
             reply.int((is_stored && record.authority != authority).into());
             reply.bulk(&record.encode());
         }
+        [b"CUTOVER", checked] => cut_over(worker, conn, number(checked).expect(WELL_FORMED)),
         _ if cx.topology.in_cluster() && holder != Some(cx.links.node) => conn.error(SUPERSEDED),
         [b"RECORD", _]
             if cx.topology.in_cluster() && !cx.topology.has(Feature::TransferRecords) =>
@@ -55,6 +56,18 @@ pub(super) fn replconf(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]
             conn.reply().ok();
         }
         _ => conn.error(super::SYNTAX),
+    }
+}
+
+/// Stops following, unless another `REPLICAOF` has followed the `checked` one.
+fn cut_over(worker: &mut WorkerState, conn: &mut Conn, checked: u64) {
+    if worker.cx.topology.in_cluster() && worker.cx.topology.has(Feature::TransferRecords) {
+        return submit_definitions(worker, conn, &Change::Cutover { checked });
+    }
+    // An older meta group has no conditional change.
+    match worker.cx.redis_sync.authority().check_cutover(checked) {
+        Ok(()) => super::set_authority(worker, conn, None),
+        Err(text) => conn.error(&text),
     }
 }
 
