@@ -9,8 +9,8 @@ use crate::migration::cancel::Fence;
 use crate::migration::source::lock_drain::LockDrain;
 use crate::migration::source::pace::Pace;
 use crate::migration::source::{
-    AGAIN, DROP_KEYS_MAX, Draft, NOTICE_MS, OPENED, OutgoingMigration, ParkedRequest, READY,
-    REPEAT_MS, REST_MS, ROUNDS_MAX, TAKEN,
+    AGAIN, CLEARING, DROP_KEYS_MAX, Draft, NOTICE_MS, OPENED, OutgoingMigration, ParkedRequest,
+    READY, REPEAT_MS, REST_MS, ROUNDS_MAX, TAKEN,
 };
 use crate::migration::target::{KeyOwner, give_back, redirect_to_shard};
 use quorate_base::mutation::{Mutation, NodeGuard, active};
@@ -330,7 +330,12 @@ pub fn on_delivered(
     outgoing.waits = false;
     let (begun, migration) = (outgoing.begun, outgoing.migration.clone());
     match answer.map(|answer| (answer % 4, answer / 4)) {
-        Some((AGAIN, _)) if !begun => return migrator(worker).hurry(shard),
+        Some((AGAIN, _)) if !begun => {
+            if answer == Some(CLEARING) {
+                lift_earlier_seal(worker, shard, migration.id);
+            }
+            return migrator(worker).hurry(shard);
+        }
         Some((OPENED, keys)) => return finish_outgoing(worker, shard, &migration, keys),
         Some((taken @ (TAKEN | READY), _)) => outgoing.ready = taken == READY,
         // Another attempt has begun, or the outcome of this piece is unknown.
@@ -366,14 +371,19 @@ pub fn on_delivered(
             .interest()
             .begin_change_tracking(piece_bytes)
             .keeps_strings_whole = keeps_strings_whole;
-        if worker.replicas.shards.db.shard(shard).ownership().share(migration.id).is_some() {
-            worker.cx.turn.mark(RarePath::SealLifted);
-            migrator(worker).change_ownership(shard, |ownership| ownership.remove(migration.id));
-            serve_parked(worker, shard);
-            worker.executor.shards[shard].waiting.wake();
-        }
+        lift_earlier_seal(worker, shard, migration.id);
     }
     migrator(worker).hurry(shard);
+}
+
+/// Serves the keys again that an earlier attempt has sealed. The target must have recorded a later one.
+fn lift_earlier_seal(worker: &mut Stack<impl ExecutorHost>, shard: ShardId, id: u64) {
+    if worker.replicas.shards.db.shard(shard).ownership().share(id).is_some() {
+        worker.cx.turn.mark(RarePath::SealLifted);
+        migrator(worker).change_ownership(shard, |ownership| ownership.remove(id));
+        serve_parked(worker, shard);
+        worker.executor.shards[shard].waiting.wake();
+    }
 }
 
 /// Records that the target now serves the keys, and redirects the parked requests.

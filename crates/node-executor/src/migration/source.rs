@@ -27,7 +27,8 @@
 //! last piece only after that attempt's seal is committed, and only from the leader that proposed
 //! the seal, which has seen every change since the attempt began. A later leader that finds a seal
 //! does not know how far the attempt got, so it begins another. If the target replies that the keys
-//! are open, they are given. Otherwise the old attempt can never be opened, and the seal is lifted.
+//! are open, they are given. Otherwise the old attempt can never be opened, and the seal is lifted,
+//! without waiting for the deletion of the keys that it has sent.
 //! A deposed leader may begin attempts too; that costs time, but it cannot commit a seal.
 //!
 //! A replica that is recovered by force may have missed a seal, so it makes one before it serves.
@@ -81,6 +82,10 @@ pub(crate) const AGAIN: u64 = 0;
 pub(crate) const TAKEN: u64 = 1;
 pub(crate) const READY: u64 = 2;
 pub(crate) const OPENED: u64 = 3;
+
+/// [`AGAIN`] from a target that has recorded the attempt, and is deleting the keys of earlier ones.
+/// Older releases read it as `AGAIN`.
+pub(crate) const CLEARING: u64 = AGAIN + 4;
 
 /// A migration attempt that this node drives. A new leader starts its own.
 #[derive(Debug)]

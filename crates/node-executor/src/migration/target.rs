@@ -6,7 +6,7 @@ use crate::host::ExecutorHost;
 use crate::leader::{finish, hold_answer, hold_behind_all};
 use crate::locks::admission::wait_for_seal;
 use crate::migration::Migrator;
-use crate::migration::source::{AGAIN, OPENED, ParkedRequest, READY, TAKEN};
+use crate::migration::source::{AGAIN, CLEARING, OPENED, ParkedRequest, READY, TAKEN};
 use crate::shard_list::ShardList;
 use quorate_base::ids::NodeId;
 use quorate_base::mutation::{Mutation, NodeGuard, active};
@@ -264,7 +264,7 @@ impl Migrator<'_> {
             let (_, next) = self.shards.db.drop_some(shard, part, at, DROP_KEYS_MAX)?;
             if let Some(next) = next {
                 cursors.insert(*id, (*attempt, next));
-                return Ok(AGAIN);
+                return Ok(CLEARING);
             }
         }
         Ok(self.readiness(shard, delivery))

@@ -74,6 +74,30 @@ fn a_late_answer_to_an_earlier_attempt_does_not_lift_a_seal() {
 }
 
 #[test]
+fn a_seal_is_lifted_before_the_target_has_deleted_the_earlier_attempt() {
+    let (mut net, key) = network();
+    let others =
+        (0..2_000).map(|n| format!(" {} v", key_in(&net.cluster, &format!("{n}:"), SOURCE)));
+    let fill = format!("MSET{}", String::from_iter(others));
+    net.check(A, &fill, "+OK|");
+    begin_merge(&mut net);
+    net.run_until_sent(A, C, |message| matches!(piece(message), Some(Piece::Open { .. })));
+    net.delay(A, C, PIECES);
+    net.elect(SOURCE, B);
+    net.run_until_sent(B, C, |message| piece(message) == Some(&Piece::Begin));
+    net.run_until(|net| reached(&net.cluster, RarePath::SealLifted));
+    let target = net.cluster.nodes[C].workers[0].state.replicas.shards.db.shard(TARGET);
+    assert!(target.keys_held() > 1_000, "{}", target.keys_held());
+    // The earlier attempt's last piece arrives during the deletion.
+    net.delay(B, C, PIECES);
+    net.check(B, &format!("SET {key} new"), "+OK|");
+    net.release(A, C, PIECES);
+    net.release(B, C, PIECES);
+    assert_eq!(get_after_merge(&mut net, &key), "$3|new|");
+    net.check(B, "DBSIZE", ":2001|");
+}
+
+#[test]
 fn a_key_deleted_between_two_attempts_stays_deleted() {
     fn scenario() -> String {
         let (mut net, key) = network();
