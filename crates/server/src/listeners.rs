@@ -47,15 +47,14 @@ impl Listeners {
         let is_covered = |it: &SocketAddr| {
             it.is_ipv4() && addresses.contains(&(Ipv6Addr::UNSPECIFIED, it.port()).into())
         };
-        let bind = |&address| {
-            TcpListener::bind(address).map_err(|source| ServeError::Listen { address, source })
-        };
+        let bind =
+            |&address| bind_tcp(address).map_err(|source| ServeError::Listen { address, source });
         let mut tcp: Vec<_> =
             addresses.iter().filter(|it| !is_covered(it)).map(bind).collect::<Result<_, _>>()?;
         if config.listening.adds_ipv6_loopback {
             // Many containers have no IPv6.
             let ports = optional().chain([config.listen.port()]);
-            tcp.extend(ports.flat_map(|port| TcpListener::bind((Ipv6Addr::LOCALHOST, port))));
+            tcp.extend(ports.flat_map(|port| bind_tcp((Ipv6Addr::LOCALHOST, port).into())));
         }
         let unix = config.listening.unix_socket.as_ref().map(|(path, mode)| {
             bind_unix(path, *mode).map_err(|error| {
@@ -121,6 +120,13 @@ impl Acceptor {
     }
 }
 
+/// Listens with the system's largest backlog. A pool that connects at once overflows the default of 128.
+fn bind_tcp(address: SocketAddr) -> io::Result<TcpListener> {
+    let listener = TcpListener::bind(address)?;
+    rustix::net::listen(&listener, i32::MAX)?;
+    Ok(listener)
+}
+
 fn bind_unix(path: &Path, mode: u32) -> io::Result<(UnixListener, PathBuf)> {
     let path = std::path::absolute(path)?;
     if let Ok(found) = path.symlink_metadata() {
@@ -146,4 +152,18 @@ fn keep_alive(stream: &tokio::net::TcpStream) -> rustix::io::Result<()> {
     set_tcp_keepintvl(stream, KEEP_ALIVE / 3)?;
     set_tcp_keepcnt(stream, 3)?;
     set_socket_keepalive(stream, true)
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn connections_beyond_the_default_backlog_wait_to_be_accepted() {
+        let listener = bind_tcp(([127, 0, 0, 1], 0).into()).unwrap();
+        let address = listener.local_addr().unwrap();
+        let connect = |_| TcpStream::connect_timeout(&address, Duration::from_secs(30));
+        let clients = io::Result::<Vec<_>>::from_iter((0..200).map(connect));
+        assert_eq!(clients.unwrap().len(), 200);
+    }
 }

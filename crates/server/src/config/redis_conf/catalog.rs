@@ -22,7 +22,7 @@ const CATALOG: &[(&str, Treatment)] = &[
         "daemonize=no supervised=no logfile= pidfile= aclfile= unixsocket= \
          cluster-enabled=no syslog-enabled=no oom-score-adj=no locale-collate= tls-port=0 \
          min-*-to-write=0 enable-*=no databases=16 acl-pubsub-default=resetchannels \
-         tls-cluster=no",
+         tls-cluster=no tcp-keepalive=300",
         Unnecessary("Quorate's default"),
     ),
     (
@@ -97,6 +97,8 @@ const CATALOG: &[(&str, Treatment)] = &[
         Unsupported("the log goes to standard error"),
     ),
     ("databases", Unsupported("there are 16")),
+    ("tcp-backlog", Unnecessary("the backlog is the system's maximum")),
+    ("tcp-keepalive", Unsupported("probes begin after 300 s")),
     (
         "maxclients maxmemory-clients client-*-limit",
         Unsupported("these limits are fixed; CONFIG GET shows them"),
@@ -112,12 +114,12 @@ const CATALOG: &[(&str, Treatment)] = &[
         Unsupported("Quorate has no equivalent"),
     ),
     (
-        "active* lazy* lfu-* maxmemory-samples maxmemory-eviction-* hz dynamic-hz tcp-backlog \
+        "active* lazy* lfu-* maxmemory-samples maxmemory-eviction-* hz dynamic-hz \
          always-show-logo *proc-title* crash-* disable-thp jemalloc-* oom-score-adj-values \
          list-compress-depth latency-tracking* io-threads-* ignore-warnings sanitize-* \
          lua-replicate-commands max-new-* prefetch-* lookahead array-* vset-* key-memory-* \
          hide-user-data-from-log extended-redis-compatibility tls-session-* tls-dh-* \
-         tls-prefer-* tls-auto-reload-* tcp-keepalive",
+         tls-prefer-* tls-auto-reload-*",
         Unnecessary("tuning of Redis' internals"),
     ),
 ];
