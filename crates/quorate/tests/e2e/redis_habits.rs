@@ -57,16 +57,18 @@ fn directives_are_applied_and_listed() {
 
 #[test]
 fn redis_command_line_does_not_start_an_empty_node_beside_its_data() {
-    let place = Place::new();
-    fs::create_dir(place.data("appendonlydir")).unwrap();
-    let port = free_address().port().to_string();
-    let mut command = quorate();
-    command.current_dir(place.data("")).args(["serve", "--appendonly", "yes", "--port", &port]);
-    let log = File::create(place.data("log")).unwrap();
-    let mut node = command.stderr(log).start().expect("the binary runs");
-    let status = eventually("it ends", || node.try_wait().expect("a child of ours"));
-    let log = fs::read_to_string(place.data("log")).unwrap();
-    assert!(!status.success() && log.contains("Redis would load"), "{log}");
+    for (name, flags) in [("appendonlydir", &["--appendonly", "yes"][..]), ("dump.rdb", &[])] {
+        let place = Place::new();
+        fs::write(place.data(name), "").unwrap();
+        let port = free_address().port().to_string();
+        let mut command = quorate();
+        command.current_dir(place.data("")).args(["serve", "--port", &port]).args(flags);
+        let log = File::create(place.data("log")).unwrap();
+        let mut node = command.stderr(log).start().expect("the binary runs");
+        let status = eventually("it ends", || node.try_wait().expect("a child of ours"));
+        let log = fs::read_to_string(place.data("log")).unwrap();
+        assert!(!status.success() && log.contains("Redis would load"), "{log}");
+    }
 }
 
 #[test]

@@ -96,11 +96,8 @@ pub(in crate::config) fn translate(
     // Redis is protected by default, whatever it binds.
     result.is_protected |=
         directives.value("bind").is_some() && directives.value("protected-mode").is_none();
-    if directives
-        .all
-        .iter()
-        .any(|it| it.line.is_some() || ["dir", "dbfilename", "appendonly"].contains(&&*it.name))
-    {
+    // `--requirepass` is Quorate's own flag too, so it is no sign of a Redis command line.
+    if directives.all.iter().any(|it| it.line.is_some() || it.name != "requirepass") {
         let files = [
             ("appenddirname", "appendonlydir"),
             ("appendfilename", "appendonly.aof"),
