@@ -106,6 +106,12 @@ fn choose_port(args: &DevArgs) -> Result<u16, String> {
             args.data.display()
         ));
     }
+    if [port, port + TO_PEER_PORT].iter().any(|first| first.abs_diff(args.http) < NODES) {
+        return Err(format!(
+            "the nodes' ports overlap the dashboards', which begin at {}; choose another --port or --http",
+            args.http
+        ));
+    }
     let mut held = Vec::new();
     for (first, flag) in [(port, "--port"), (port + TO_PEER_PORT, "--port"), (args.http, "--http")]
     {
@@ -236,5 +242,19 @@ impl Node {
             self.start()?;
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn overlapping_ports_are_not_blamed_on_another_program() {
+        for port in [9_119, 9_123, 8_121] {
+            let args =
+                DevArgs { port: Some(port), http: 9_121, data: "missing".into(), restart_after: 0 };
+            assert!(choose_port(&args).unwrap_err().contains("overlap"));
+        }
     }
 }
