@@ -494,6 +494,10 @@ impl RedisSyncThread {
             None => {}
         }
         self.state.follower = None;
+        if !force {
+            // Below level 17, the cutover's condition is checked against this node's own view.
+            recorded::await_last_replicaof(&mut node)?;
+        }
         let is_elsewhere = known.is_elsewhere || target::source(&mut node)?.is_elsewhere;
         let outcome = if force {
             node.ask(&["REPLICAOF", "NO", "ONE"]).map(drop)
