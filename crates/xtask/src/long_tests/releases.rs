@@ -39,12 +39,23 @@ fn build_one(commit: &str, binary: &Path, target: &Path) -> Outcome<()> {
         cargo()
             .args(["build", "--locked", "--bin", "quorate", "--manifest-path"])
             .arg(source.join("Cargo.toml"))
+            .args(
+                optimised(commit)
+                    .iter()
+                    .map(|name| format!("--config=profile.dev.package.{name}.opt-level=1")),
+            )
             .env("CARGO_TARGET_DIR", target)
             .env("CARGO_PROFILE_DEV_DEBUG", "false")
             .env("CARGO_INCREMENTAL", "0"),
     )?;
     fs::rename(target.join("debug/quorate"), binary)
         .map_err(|error| format!("{}: {error}", binary.display()))
+}
+
+/// Returns the crates of a release to optimise. A test runs 1,300 shards on `8da1496`, whose links time out
+/// after 300 ms however busy the nodes are.
+fn optimised(commit: &str) -> &'static [&'static str] {
+    if commit.starts_with("8da1496") { &["quorate-log", "quorate-node"] } else { &[] }
 }
 
 /// Writes the files of a commit into `source`.
