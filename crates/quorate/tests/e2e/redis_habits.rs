@@ -33,7 +33,7 @@ fn directives_are_applied_and_listed() {
     let place = Place::new();
     fs::write(place.data("more.conf"), "notify-keyspace-events Ex\nmaxmemory 64mb\n").unwrap();
     let file = "port 1\r\nBIND 127.0.0.1 -::1\ninclude mo*.conf\nrequirepass \"a b\"\ndaemonize yes\nappendfsync no\n";
-    let flags = "--port=PORT --dir d --save 60 1 --maxmemory-policy allkeys-lru";
+    let flags = "--port=PORT --dir d --save 60 1 --maxmemory-policy allkeys-lru --tcp-keepalive 60";
     for users in ["user ann on >x ~* +get\nuser default on nopass ~* +@all", ""] {
         let (node, log) = serve(&place, &format!("{file}{users}"), flags);
         let (_node, mut client) = node.expect(&log);
@@ -48,7 +48,12 @@ fn directives_are_applied_and_listed() {
         ] {
             assert_eq!(client.call(&["CONFIG", "GET", name]).items()[1].text(), value);
         }
-        for words in [["applied", "port"], ["unnecessary", "save"], ["unsupported", "daemonize"]] {
+        for words in [
+            ["applied", "port"],
+            ["unnecessary", "save"],
+            ["unsupported", "daemonize"],
+            ["unsupported", "tcp-keepalive"],
+        ] {
             assert!(log.lines().any(|line| words.iter().all(|it| line.contains(it))), "{log}");
         }
         assert!(place.data("d/node.json").exists() && !log.contains("a b"));
