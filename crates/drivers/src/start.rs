@@ -8,7 +8,8 @@
 //! An incomplete replica starts as *lost* if its shard has others: it keeps what is usable, and
 //! does not lead until it has caught up, nor vote unless its votes are certain (`quorate_log`). If it is
 //! the only one, the node refuses to start. [`Start::salvaging`] plans a copy of the node instead, and
-//! leaves such replicas to its caller.
+//! leaves such replicas to its caller. The stored cluster map may not show yet that another eventual
+//! replica has finished joining, so a node that refuses tries again with a peer's map.
 //!
 //! If a table opens but a later read fails, the worker handles it (`quorate_node`).
 //!
@@ -49,7 +50,7 @@ pub enum StartError {
     #[error("{0}")]
     Store(#[from] StoreError),
     /// The only replica of a shard is incomplete.
-    #[error("shard {shard} cannot be recovered: {defect}, and no other node has it")]
+    #[error("shard {shard} cannot be recovered: {defect}, and no other node is known to have it")]
     Incomplete {
         /// The affected shard.
         shard: ShardId,
@@ -85,6 +86,7 @@ pub struct Start<'a> {
     /// In a salvage: the shards with damaged tables.
     damaged: Option<BTreeSet<ShardId>>,
     is_rolled_back: bool,
+    peer_map: Option<&'a ClusterMap>,
 }
 
 /// How a node will start.
@@ -116,6 +118,8 @@ pub struct SoleReplica {
     pub defect: Option<Defect>,
     /// Non-voting replicas may have what it has lost.
     pub has_learners: bool,
+    /// So may eventual replicas that were last known to be joining.
+    pub has_joining: bool,
 }
 
 /// The replicas of a node, ready for its workers.
@@ -159,12 +163,21 @@ pub fn only_replica(
 impl<'a> Start<'a> {
     /// Prepares a node's startup; `seed` is random.
     pub fn new(config: &'a Config, seed: u64) -> Self {
-        Self { config, prng: Prng::new(seed), damaged: None, is_rolled_back: false }
+        Self { config, prng: Prng::new(seed), damaged: None, is_rolled_back: false, peer_map: None }
     }
 
     /// Sets whether the directory is known to be older than what the node has acknowledged.
     pub fn rolled_back(self, is_rolled_back: bool) -> Self {
         Self { is_rolled_back, ..self }
+    }
+
+    /// Adds a peer's cluster map, which counts if it is newer than the stored one.
+    pub fn with_peer_map(self, peer_map: Option<&'a ClusterMap>) -> Self {
+        let own = self.config.cluster.as_ref().and_then(|cluster| cluster.map.as_ref());
+        let is_newer = |map: &&ClusterMap| {
+            own.is_some_and(|own| own.link_id() == map.link_id() && own.version < map.version)
+        };
+        Self { peer_map: peer_map.filter(is_newer), ..self }
     }
 
     /// Like [`Start::new`], but the plan fills a new journal, for a copy of the node. `damaged` are the
@@ -271,7 +284,8 @@ impl<'a> Start<'a> {
         {
             let has_learners = checked.as_ref().is_ok_and(|log| !log.members().learners.is_empty());
             let (entries, defect) = (records.entries, checked.err());
-            plan.sole.push(SoleReplica { shard, entries, defect, has_learners });
+            let has_joining = self.has_joining(shard);
+            plan.sole.push(SoleReplica { shard, entries, defect, has_learners, has_joining });
             return Ok(());
         }
         let log = match checked {
@@ -342,11 +356,20 @@ impl<'a> Start<'a> {
                 entries,
                 defect: Some(defect),
                 has_learners: false,
+                has_joining: self.has_joining(shard),
             });
         } else {
             return Err(StartError::Incomplete { shard, defect });
         }
         Ok(())
+    }
+
+    /// Whether the cluster map lists a joining replica of an eventual shard at another node.
+    fn has_joining(&self, shard: ShardId) -> bool {
+        self.config.cluster.as_ref().is_some_and(|cluster| {
+            let copies = cluster.map.as_ref().and_then(|map| map.copies.get(&shard));
+            copies.is_some_and(|it| it.nodes(EventualState::Joining).any(|at| at != cluster.node))
+        })
     }
 
     /// Whether this is a strong shard's log, and no other node votes in it.
@@ -395,9 +418,10 @@ impl<'a> Start<'a> {
         let space = map.spaces.iter().find(|space| space.places().shards().any(|it| it == shard));
         match (map.copies.get(&shard), space) {
             (Some(copies), _) => {
-                let has_data = [EventualState::Serving, EventualState::Leaving];
-                let mut holders = has_data.into_iter().flat_map(|state| copies.nodes(state));
-                holders.any(|node| node != cluster.node) || copies.at(cluster.node).is_none()
+                let newer = self.peer_map.and_then(|map| map.copies.get(&shard));
+                let mut listed = newer.into_iter().chain([copies]).flat_map(|it| &it.all);
+                listed.any(|it| it.state.writes() && it.node != cluster.node)
+                    || copies.at(cluster.node).is_none()
             }
             (None, Some(space)) => space.kind == SpaceKind::Eventual || space.replicas > 1,
             // The meta group, or a shard that is no longer in use.

@@ -4,7 +4,7 @@
 //! join    a new node presents a token's secret and receives its id, certificate and the map
 //! here    a node announces its peer address, and learns whether it was removed
 //! map     a node sends the cluster map to a peer whose map is out of date
-//! get map a rolled-back node asks for the current cluster map
+//! get map a rolled-back or damaged node asks for the current cluster map
 //! left    a removed node reports that it could not deliver all of its messages
 //!
 //! call, answer   length u32 │ kind u8 │ …, as below
@@ -17,6 +17,7 @@
 mod released;
 
 use crate::membership;
+use crate::tls::Tls;
 use crate::wire::Wire;
 use quorate_base::codec::{Reader, put_bytes, put_varint};
 use quorate_base::ids::NodeId;
@@ -252,6 +253,15 @@ fn checked_len(bytes: [u8; 4]) -> std::io::Result<usize> {
 
 fn malformed() -> std::io::Error {
     std::io::Error::new(std::io::ErrorKind::InvalidData, "invalid answer")
+}
+
+/// Asks the node at `address` for its cluster map.
+pub(crate) fn get_map(address: &str, tls: &Tls, node: NodeId) -> Option<Box<ClusterMap>> {
+    let (stream, call) = (connect(address).ok()?, Call::GetMap { node });
+    match tls.unless_changed(|| ask(stream, tls.call().ok()?, &call).ok())? {
+        Answer::Map(map) => Some(map),
+        _ => None,
+    }
 }
 
 // --- at the node that is called --------------------------------------------------------------

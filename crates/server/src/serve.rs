@@ -291,7 +291,7 @@ impl Node {
         // Recover in a temporary thread, so that the workers can reuse its memory. A live thread
         // would keep its heap to itself.
         let found = std::thread::scope(|scope| {
-            let read = || Found::read(dir, &node_config, memory.cache_bytes());
+            let read = || Found::read(dir, &node_config, memory.cache_bytes(), brought.as_ref());
             scope.spawn(read).join().expect("a panic ends the process")
         })?;
         let workers = node_config.workers;

@@ -3,9 +3,11 @@
 use crate::damage::{key_layout, rescue};
 use crate::datadir::DataDir;
 use crate::error::ServeError;
-use crate::{damage, declared_password, known, read_errors};
+use crate::tls::Tls;
+use crate::{call, damage, declared_password, known, read_errors};
 use quorate_base::ShardId;
 use quorate_client::os::random;
+use quorate_cluster::ClusterMap;
 use quorate_data::table::backlog_keys;
 use quorate_drivers::start::{Defect, Opened, Start, StartError};
 use quorate_storage::journal::{
@@ -37,10 +39,11 @@ impl Found {
         dir: &DataDir,
         config: &quorate_node::Config,
         cache_bytes: u64,
+        brought: Option<&Tls>,
     ) -> Result<Self, ServeError> {
         if known::is_rolled_back(&dir.path)? {
             declared_password::forget(&dir.path)?;
-            match Self::recover(dir, config, cache_bytes, true) {
+            match Self::recover(dir, config, cache_bytes, true, None) {
                 Ok(found) => return known::end_rollback(&dir.path).map(|()| found),
                 Err(ServeError::Damaged { why, .. }) => tracing::error!(
                     "this node cannot catch up: {why}. Start the node with its newest directory. \
@@ -50,7 +53,13 @@ impl Found {
                 Err(error) => return Err(error),
             }
         }
-        Self::recover(dir, config, cache_bytes, false)
+        let outcome = Self::recover(dir, config, cache_bytes, false, None);
+        if let Err(ServeError::Damaged { .. }) = outcome
+            && let Some(map) = newest_peer_map(dir, brought)
+        {
+            return Self::recover(dir, config, cache_bytes, false, Some(&map));
+        }
+        outcome
     }
 
     fn recover(
@@ -58,9 +67,11 @@ impl Found {
         config: &quorate_node::Config,
         cache_bytes: u64,
         is_rolled_back: bool,
+        peer_map: Option<&ClusterMap>,
     ) -> Result<Self, ServeError> {
         let seed = random().map_err(ServeError::Thread)?;
-        let mut start = Start::new(config, seed).rolled_back(is_rolled_back);
+        let mut start =
+            Start::new(config, seed).rolled_back(is_rolled_back).with_peer_map(peer_map);
         damage::finish(&dir.journal())?;
         let mut contents = read_journal(dir, start.has_peers())?;
         rescue::finish(&dir.store())?;
@@ -125,6 +136,15 @@ impl Found {
         replicas.is_intact &= dir.is_new || dir.identity.has_root() || !replicas.durable.is_empty();
         Ok(Self { store: Arc::new(store), journal, replicas, cut_bytes })
     }
+}
+
+/// Returns the newest cluster map of the members that answer.
+fn newest_peer_map(dir: &DataDir, brought: Option<&Tls>) -> Option<Box<ClusterMap>> {
+    let belongs = dir.belongs.as_ref()?;
+    let tls = brought.cloned().or_else(|| Tls::issued(&belongs.map, &belongs.pass).ok())?;
+    let peers = belongs.map.nodes.iter().filter(|(node, _)| **node != belongs.node);
+    let maps = peers.filter_map(|(_, peer)| call::get_map(&peer.peer_address, &tls, belongs.node));
+    maps.max_by_key(|map| map.version)
 }
 
 /// Opens a journal, which is created if missing, without regard to its root.

@@ -11,6 +11,7 @@ use quorate_base::ids::NodeId;
 use quorate_base::{Prng, ShardId};
 use quorate_cluster::status::RuntimeFacts;
 use quorate_cluster::{Change, ClusterMap};
+use quorate_data::keyspace::effects::ReplayError;
 use quorate_data::table::{Checkpoint, TableError};
 use quorate_drivers::membership::MembershipDriver;
 use quorate_drivers::start::{Plan, Start, StartError};
@@ -407,41 +408,45 @@ impl Machine {
         }
     }
 
-    /// Starts the node from its disks, and appends recovery notes to `found`.
+    /// Starts the node from its disks, and appends recovery notes to `found`. `peer_map` is what the node
+    /// would get from its peers if it asked. A refusal leaves the disks as they were.
     pub(crate) fn start(
         &mut self,
         now: Micros,
         shape: &Shape,
+        peer_map: Option<&ClusterMap>,
         found: &mut Vec<String>,
-    ) -> Result<(), String> {
+    ) -> Result<(), StartFailure> {
         assert!(self.process.is_none(), "node {} is already running", self.id());
         self.clock.restart(now);
         let mut config = shape.config(self.id(), self.map.as_ref());
         config.about.earlier_starts = [self.life.saturating_sub(1), self.life].map(u64::from);
         let config = Arc::new(config);
         let is_rolled_back = self.rollback.take_if(|it| *it == Rollback::Noticed).is_some();
-        let mut start = Start::new(&config, self.prng.next_u64()).rolled_back(is_rolled_back);
-        let mut unreadable = BTreeSet::new();
+        let start = Start::new(&config, self.prng.next_u64()).rolled_back(is_rolled_back);
+        let mut start = start.with_peer_map(peer_map);
+        let (mut unreadable, mut dropped) = (BTreeSet::new(), Vec::new());
         let mut contents = std::mem::take(&mut self.tables);
         contents.resize_with(config.map.shards() as usize, Content::default);
         for (shard, content) in (0..).zip(&mut contents) {
             if content.is_damaged() && self.notices_damage {
                 unreadable.insert(shard);
                 found.push(format!("the table of shard {shard} is corrupt and was dropped"));
-                *content = Content::default();
+                dropped.push((shard as usize, std::mem::take(content)));
             }
         }
         let tables = SimTables::open(contents);
         let plan = |journal: &mut Contents| start.plan(journal, &tables, &unreadable);
-        let (mut journal, plan) =
-            self.open_journal(shape, plan, found).map_err(|error| error.to_string())?;
+        let (mut journal, plan) = self.open_journal(shape, plan, found).inspect_err(|_| {
+            self.tables = tables.durable();
+            dropped.into_iter().for_each(|(shard, content)| self.tables[shard] = content);
+        })?;
         found.extend(plan.lost.iter().map(|(shard, why)| format!("shard {shard} is lost: {why}")));
-        let replicas =
-            start.open(plan, &mut journal, &tables).map_err(|error| error.to_string())?;
+        let replicas = start.open(plan, &mut journal, &tables)?;
         let mut slots = Vec::new();
         for (id, starts) in (0..shape.workers).zip(replicas.starts) {
             let worker = Worker::new(id, Arc::clone(&config), starts, self.prng.next_u64());
-            let worker = worker.map_err(|error| format!("worker {id} cannot replay: {error}"))?;
+            let worker = worker.map_err(StartFailure::Replay)?;
             let worker = worker.started_intact(replicas.is_intact);
             for replica in worker.replicas().iter().filter(|replica| !replica.serving) {
                 found.push(format!("the table of shard {} cannot be read", replica.shard));
@@ -499,7 +504,7 @@ impl Machine {
             self.damaged = false;
         }
         let mut contents = Contents::read(&mut disk, Expected::AnyRoot)?;
-        let plan = plan(&mut contents)?;
+        let plan = plan(&mut contents).inspect_err(|_| self.disk = disk.clone())?;
         let (mut journal, recovered) = if let Some(rot) = contents.damage() {
             found.push(format!("the journal was set aside: {rot}"));
             let mut successor = contents.successor(MemoryDisk::default(), options)?;
@@ -517,6 +522,18 @@ impl Machine {
             found.push(format!("a torn tail of {cut_bytes} bytes was truncated"));
         }
         Ok((journal, plan))
+    }
+}
+
+/// Why a node has not started.
+pub(crate) enum StartFailure {
+    Refused(StartError),
+    Replay(ReplayError),
+}
+
+impl From<StartError> for StartFailure {
+    fn from(error: StartError) -> Self {
+        Self::Refused(error)
     }
 }
 

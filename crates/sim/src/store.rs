@@ -145,6 +145,11 @@ impl SimTables {
     pub(crate) fn open(contents: Vec<Content>) -> Self {
         Self { tables: contents.into_iter().map(SimTable::open).collect(), full: false }
     }
+
+    /// Returns what the tables keep when the process ends.
+    pub(crate) fn durable(&self) -> Vec<Content> {
+        self.tables.iter().map(SimTable::durable).collect()
+    }
 }
 
 impl Tables for SimTables {

@@ -59,16 +59,17 @@ use crate::client::{Action, Clients, ToClient, ToNode};
 use crate::fault::Planned;
 use crate::journal;
 use crate::load::Load;
-use crate::machine::{End, Input, Machine};
+use crate::machine::{End, Input, Machine, StartFailure};
 use crate::manual::Cue;
 use crate::net::{Net, Packet};
-use crate::queue::{MILLISECOND, Micros, Queue};
+use crate::queue::{MILLISECOND, Micros, Queue, SECOND};
 use crate::shape::Shape;
 use crate::store;
 use crate::trace::{NoteKind, Trace};
 use quorate_base::rare::Reached;
 use quorate_cluster::LEVEL;
 use quorate_drivers::membership::MembershipDriver;
+use quorate_drivers::start::StartError;
 use quorate_node::{ConnId, WorkerId};
 use std::collections::BTreeMap;
 
@@ -431,17 +432,33 @@ impl World {
     fn start(&mut self, node: usize) {
         self.begin_start(node);
         let (now, life) = (self.now, self.machines[node].life);
+        let peer_map = self.machines[node].damaged.then(|| self.newest_peer_map(node)).flatten();
         let machine = &mut self.machines[node];
         machine.starting = false;
         machine.paused_until = 0;
         let mut found = Vec::new();
-        let started = machine.start(now, &self.shape, &mut found);
+        let started = machine.start(now, &self.shape, peer_map.as_ref(), &mut found);
         self.trace.add([now, node as u64, 1, u64::from(life)]);
         for what in found {
             self.trace.record(now, || NoteKind::Node { node, what });
         }
-        if let Err(error) = started {
-            return self.violate(format!("node {} failed to start: {error}", node + 1));
+        match started {
+            Ok(()) => {}
+            // A service manager repeats the start, which succeeds once a peer can be asked.
+            Err(StartFailure::Refused(StartError::Incomplete { shard, .. }))
+                if self.is_served_elsewhere(shard, node) =>
+            {
+                return self.plan_start(node, SECOND);
+            }
+            Err(StartFailure::Refused(error)) => {
+                return self.violate(format!("node {} failed to start: {error}", node + 1));
+            }
+            Err(StartFailure::Replay(error)) => {
+                return self.violate(format!(
+                    "node {} failed to start: it cannot replay: {error}",
+                    node + 1
+                ));
+            }
         }
         self.trace.record(now, || NoteKind::Running { node, runs: true });
         self.cue(Cue::Started { node });

@@ -1,7 +1,7 @@
 use super::*;
 use quorate_cluster::Space;
 use quorate_cluster::config::Cluster;
-use quorate_cluster::replica_sets::ReplicaSet;
+use quorate_cluster::replica_sets::{Listed, ReplicaSet};
 use quorate_data::table::{Flush, Table, TableOp};
 use quorate_data::testing::MemoryTable;
 use quorate_log::Entry;
@@ -183,6 +183,42 @@ fn a_member_does_not_give_up_the_only_replica_of_a_shard() {
     assert_eq!(refusal(&member(1, &[]), disk.clone()).0, 0);
     assert_eq!(refusal(&member(3, &[(1, ReplicaSet::of_first(1))]), disk.clone()).0, 1);
     assert_eq!(start(&member(3, &[]), &mut disk, &Empty::default(), &[]).unwrap().0.len(), 2);
+}
+
+#[test]
+fn a_joining_replica_counts_once_a_newer_map_shows_that_it_serves() {
+    let mut disk = written(|journal| append(journal, 0, entry(1)));
+    disk.replace(1, None);
+    let map = |version, state| {
+        let mut copies = ReplicaSet::of_first(1);
+        copies.all.push(Listed { node: 2, state, ..copies.all[0] });
+        let spaces = vec![Space { shards: 2, replicas: 3, ..Space::default() }];
+        ClusterMap {
+            version,
+            meta: 2,
+            spaces,
+            copies: [(1, copies)].into(),
+            ..ClusterMap::default()
+        }
+    };
+    let stored = Some(Box::new(map(7, EventualState::Joining)));
+    let config = config(Some(Cluster { map: stored, ..of_three() }));
+    let mut plan = |mut start: Start<'_>| {
+        let mut contents = Contents::read(&mut disk, Expected::Root).unwrap();
+        start.plan(&mut contents, &Empty::default(), &BTreeSet::new())
+    };
+    for (peer_map, starts) in [
+        (None, false),
+        (Some(map(8, EventualState::Joining)), false),
+        (Some(map(6, EventualState::Serving)), false),
+        (Some(ClusterMap { id: 9, ..map(8, EventualState::Serving) }), false),
+        (Some(map(8, EventualState::Serving)), true),
+    ] {
+        let start = Start::new(&config, 1).with_peer_map(peer_map.as_ref());
+        assert_eq!(plan(start).is_ok(), starts, "{peer_map:?}");
+    }
+    let sole = plan(Start::salvaging(&config, 1, BTreeSet::new())).unwrap().sole;
+    assert_eq!(Vec::from_iter(sole.iter().map(|it| (it.shard, it.has_joining))), [(1, true)]);
 }
 
 #[test]

@@ -60,6 +60,16 @@ pub(super) fn salvage(
         )
         .into());
     }
+    if let Some(SoleReplica { shard, .. }) =
+        plan.sole.iter().find(|it| it.has_joining && !may_replace)
+    {
+        return Err(format!(
+            "shard {shard} had a joining replica on another node, which may have writes that a salvage \
+             would lack. Start this node while the others run: it is rebuilt if that replica is \
+             complete. Otherwise add --replace-replicas"
+        )
+        .into());
+    }
 
     let (mut journal, _) = open_journal(&dir.journal(), dir.identity.journal)?;
     journal.prepare()?;

@@ -8,7 +8,7 @@
 //! the current one first. If that keeps it from catching up, it tries again with each newer map.
 
 use super::{CONNECT_TIMEOUT, HANDSHAKE_TIMEOUT, Shared};
-use crate::call::{self, Answer, Call};
+use crate::call::{self, Call};
 use crate::membership::Request;
 use crate::restart::restart;
 use crate::serve::Fatal;
@@ -84,18 +84,14 @@ pub(super) async fn settle(shared: Arc<Shared>) {
 /// version that the directory has afterwards, or `None` in a static cluster.
 async fn update_map(shared: &Shared, peers: &[NodeId]) -> Option<u64> {
     let (membership, tls) = (shared.own.calls.clone()?, shared.own.tls.clone()?);
-    let (get, mut places) = (Call::GetMap { node: shared.own.node }, Vec::new());
+    let (me, mut places) = (shared.own.node, Vec::new());
     for peer in peers {
         places.push((*peer, shared.roster.borrow().get(peer).cloned().unwrap_or_default()));
     }
     let update = move || {
-        let ask = |address: &String| {
-            let stream = call::connect(address).ok()?;
-            tls.unless_changed(|| call::ask(stream, tls.call().ok()?, &get).ok())
-        };
         let mut newest = 0;
         for (node, addresses) in places {
-            if let Some(Answer::Map(map)) = addresses.iter().find_map(ask) {
+            if let Some(map) = addresses.iter().find_map(|it| call::get_map(it, &tls, me)) {
                 newest = map.version.max(newest);
                 let (call, answer) = (Call::Map { node, map }, oneshot::channel().0);
                 membership.send(Request::Call { call, answer }).ok()?;

@@ -156,6 +156,13 @@ impl World {
         map.shards_in_use().into_iter().all(has_spare)
     }
 
+    /// Whether another node has a serving replica of an eventual shard.
+    pub(super) fn is_served_elsewhere(&self, shard: ShardId, node: usize) -> bool {
+        let copies = self.newest_map().and_then(|map| map.copies.get(&shard));
+        let id = self.machines[node].id();
+        copies.is_some_and(|it| it.nodes(EventualState::Serving).any(|at| at != id))
+    }
+
     /// Destroys a node, if every shard can survive that.
     fn lose_node(&mut self, map: &ClusterMap) {
         let holding = map.nodes.iter().filter(|(_, member)| holds_data(member));

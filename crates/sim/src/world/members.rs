@@ -104,6 +104,22 @@ impl World {
         self.drive_membership(node, |driver, now, notices| driver.on_map(now, map, notices));
     }
 
+    /// Returns the newest map of the nodes that would answer a call from `node`.
+    pub(super) fn newest_peer_map(&self, node: usize) -> Option<ClusterMap> {
+        let peers = (0..self.shape.nodes).filter(|peer| self.answers_calls(*peer, node));
+        peers
+            .filter_map(|peer| self.machines[peer].map.as_ref())
+            .max_by_key(|it| it.version)
+            .cloned()
+    }
+
+    pub(super) fn answers_calls(&self, peer: usize, caller: usize) -> bool {
+        let machine = &self.machines[peer];
+        machine.process.as_ref().is_some_and(|process| process.membership.is_some())
+            && machine.paused_until <= self.now
+            && !self.net.is_broken(caller, peer)
+    }
+
     /// Has every node announce its address to all running nodes, as it does to unlinked peers. This
     /// is how a node learns that it was removed while unreachable.
     pub(super) fn announce_addresses(&mut self) {

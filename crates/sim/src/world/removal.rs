@@ -45,12 +45,7 @@ impl World {
     fn report_lost_messages(&mut self, node: usize) -> bool {
         let map = self.machines[node].map.as_ref().filter(|it| it.has(Feature::NumberedMessages));
         let Some(cluster) = map.map(ClusterMap::link_id) else { return true };
-        let answers = |peer: &usize| {
-            let machine = &self.machines[*peer];
-            machine.process.as_ref().is_some_and(|process| process.membership.is_some())
-                && machine.paused_until <= self.now
-                && !self.net.is_broken(node, *peer)
-        };
+        let answers = |peer: &usize| self.answers_calls(*peer, node);
         let Some(peer) = (0..self.shape.nodes).find(answers) else { return false };
         *self.happened.entry("removed nodes that reported lost messages").or_default() += 1;
         self.drive_membership(peer, |driver, now, notices| {

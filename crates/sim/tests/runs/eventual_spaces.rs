@@ -227,3 +227,10 @@ fn a_backup_follows_a_shard_to_another_replica() {
     let options = Options { load: Some("clocks"), faults_us: 5 * SECOND, ..options() };
     run_sound(1_089_804_728_941, &Options { reshapes: true, ..options });
 }
+
+#[test]
+#[ignore = "long"]
+fn a_damaged_node_that_has_missed_the_end_of_a_join_starts() {
+    let options = Options { reshapes: true, faults_us: 5 * SECOND, ..options() };
+    run_sound(66_157_822_997, &options);
+}

@@ -2,7 +2,7 @@
 
 use crate::eventual::{wait_for_replicas, wait_for_value};
 use crate::support::journal::{self, BODY_AT};
-use crate::support::members::{Place, joined, output};
+use crate::support::members::{Place, joined, output, wait_for};
 use crate::support::nodes::ask;
 use crate::support::{Node, alone, eventually};
 use std::fs;
@@ -134,4 +134,35 @@ fn a_truncated_journal_costs_only_the_unreplicated_writes_that_it_lacks() {
             .for_each(|key| wait_for_value(node, key, "1"));
     }
     wait_for_replicas(&nodes[2], 3);
+}
+
+#[test]
+#[ignore = "long"]
+fn a_node_whose_map_lacks_the_second_replica_starts_without_its_table() {
+    let (_turn, place) = (alone(), Place::new());
+    let mut nodes = joined(&place, &["--workers", "1"]);
+    output(
+        &nodes[0],
+        "space create likes --prefix like: --shards 1 --consistency eventual --replicas 1",
+    );
+    wait_for(&nodes[0], "space show likes", "settled");
+    assert_eq!(ask(&mut nodes[0].client(), &["SET", "like:first", "1"]).text(), "OK");
+    let space: serde_json::Value =
+        serde_json::from_str(&output(&nodes[0], "space show likes --json")).unwrap();
+    let shard = space["space"]["slots"][0][2].to_string();
+    let replicas = output(&nodes[0], &format!("cluster explain {shard}"));
+    let at = NAMES.iter().position(|name| replicas.contains(&format!("on {name}: serving")));
+    let at = at.expect(&replicas);
+    let data = place.data(NAMES[at]);
+    let old_map = ["cluster.map", "root/cluster.map.1", "root/cluster.map.2"]
+        .map(|name| (data.join(name), fs::read(data.join(name)).unwrap()));
+
+    output(&nodes[0], "space alter likes --replicas 3");
+    nodes.iter().for_each(|node| wait_for_replicas(node, 3));
+    nodes[at].terminate();
+    old_map.iter().for_each(|(path, content)| fs::write(path, content).unwrap());
+    fs::remove_dir_all(data.join("store").join(shard)).unwrap();
+    nodes[at].start_again();
+    wait_for_value(&nodes[at], "like:first", "1");
+    wait_for_replicas(&nodes[at], 3);
 }
