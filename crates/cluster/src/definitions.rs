@@ -17,7 +17,7 @@
 //!          13 │ 1, 2, 3 …                            the same, and a loaded library gets a serial number: more settings
 //!          14 │ setting │ value                       the same as 5, and the new value gets a serial number: more settings
 //!          15 │ 1, 2, 3 …                            the same as 13, unless it alters a library of the followed server: more settings
-//!          16 │ authority varint                    the same as 7 without a server, unless a later 7 has named one
+//!          16 │ authority varint │ server, or nothing   the same as 7, unless another 7 has followed that one
 //! server   node │ port │ host                        numbers are varints
 //! ```
 
@@ -48,7 +48,7 @@ const ALL: u8 = 12;
 const OF_NUMBERED_LIBRARIES: u8 = 13;
 const OF_NUMBERED_SETTINGS: u8 = 14;
 const OF_LOCAL_LIBRARIES: u8 = 15;
-const CUTOVER: u8 = 16;
+const CHECKED_FOLLOW: u8 = 16;
 
 const SOURCE_LIBRARY: &str =
     "READONLY the libraries of the followed server cannot be changed before the cutover";
@@ -110,10 +110,9 @@ pub struct Authority {
 }
 
 impl Authority {
-    /// Fails if the cluster follows a server under another number than the `checked` one.
-    pub fn check_cutover(&self, checked: u64) -> Result<(), ErrorReply> {
-        // After a concurrent cutover, there is nothing left to end.
-        if self.number != checked && self.server.is_some() {
+    /// Fails if the source has changed since the `checked` number, other than to `next`.
+    pub fn check_change(&self, checked: u64, next: Option<&Server>) -> Result<(), ErrorReply> {
+        if self.number != checked && self.server.as_ref() != next {
             return Err("ERR Another REPLICAOF has changed the source during the check".into());
         }
         Ok(())
@@ -227,9 +226,10 @@ pub enum Change {
     },
     /// Starts following a Redis server, or stops.
     Follow(Option<Server>),
-    /// Stops following, if the data was checked under the current [`Authority::number`].
-    Cutover {
+    /// The same, if the data was checked under the current [`Authority::number`].
+    CheckedFollow {
         checked: u64,
+        server: Option<Server>,
     },
 }
 
@@ -449,9 +449,10 @@ impl Change {
             Self::Follow(server) => {
                 [vec![FOLLOW], server.as_ref().map_or_else(Vec::new, Server::encode)].concat()
             }
-            Self::Cutover { checked } => {
-                let mut out = vec![CUTOVER];
+            Self::CheckedFollow { checked, server } => {
+                let mut out = vec![CHECKED_FOLLOW];
                 put_varint(&mut out, *checked);
+                out.extend(server.iter().flat_map(Server::encode));
                 out
             }
         }
@@ -475,7 +476,13 @@ impl Change {
             }
             [FOLLOW] => Some(Self::Follow(None)),
             [FOLLOW, rest @ ..] => Server::decode(rest).map(|server| Self::Follow(Some(server))),
-            [CUTOVER, rest @ ..] => Some(Self::Cutover { checked: Reader::new(rest).varint()? }),
+            [CHECKED_FOLLOW, rest @ ..] => {
+                let mut reader = Reader::new(rest);
+                let checked = reader.varint()?;
+                let server =
+                    if reader.is_empty() { None } else { Some(Server::decode(reader.rest())?) };
+                Some(Self::CheckedFollow { checked, server })
+            }
             [OF_USERS, rest @ ..] => users::Change::decode(rest).map(Self::Users),
             [OF_NUMBERED_USERS, rest @ ..] => users::Change::decode(rest).map(Self::NumberedUsers),
             [OF_NUMBERED_LIBRARIES, rest @ ..] => {
@@ -517,7 +524,7 @@ impl Change {
                 | ALL),
             ) => Feature::Coordinators.level(),
             Some(&FOLLOW) => Feature::RedisSource.level(),
-            Some(&CUTOVER) => Feature::TransferRecords.level(),
+            Some(&CHECKED_FOLLOW) => Feature::TransferRecords.level(),
             Some(&OF_USERS) => match users::Change::decode(&bytes[1..]) {
                 Some(change) if change.has_action_rule() => Feature::ActionRules.level(),
                 Some(change) if change.sets_staleness() => Feature::Locality.level(),
@@ -607,9 +614,9 @@ impl Change {
                 }
                 Ok(())
             }
-            Self::Cutover { checked } => {
-                definitions.authority().check_cutover(checked)?;
-                Self::Follow(None).apply(definitions)
+            Self::CheckedFollow { checked, server } => {
+                definitions.authority().check_change(checked, server.as_ref())?;
+                Self::Follow(server).apply(definitions)
             }
         }
     }
@@ -630,7 +637,7 @@ impl Change {
             | Self::SwapDatabases(..)
             | Self::EndSwaps { .. }
             | Self::Follow(_)
-            | Self::Cutover { .. } => reply.ok(),
+            | Self::CheckedFollow { .. } => reply.ok(),
             Self::BeginSwap(..) => reply.raw(SWAP_BEGUN),
             Self::CheckedSwap { swap, .. } => reply.raw(&swap.reply()),
             Self::Users(users::Change::Remove(names))
@@ -692,16 +699,25 @@ mod tests {
     }
 
     #[test]
-    fn a_cutover_ends_only_the_source_that_it_has_checked() {
+    fn a_checked_change_of_the_source_fails_after_a_different_one() {
         let mut definitions = Definitions::default();
-        let server = Some(Server { node: 1, host: "old".into(), port: 6379 });
-        (0..2).for_each(|_| Change::Follow(server.clone()).apply(&mut definitions).unwrap());
-        // The last one has lost the race against another cutover.
-        for (checked, ends) in [(1, false), (2, true), (2, true)] {
-            let bytes = Change::Cutover { checked }.encode();
+        let [old, new] =
+            ["old", "new"].map(|it| Some(Server { node: 1, host: it.into(), port: 1 }));
+        for (checked, server, applies) in [
+            (0, &old, true),
+            (0, &None, false),
+            (0, &new, false),
+            (1, &None, true),
+            // A move to a successor must not undo the cutover, but a second cutover is harmless.
+            (1, &new, false),
+            (1, &None, true),
+            (3, &new, true),
+        ] {
+            let before = definitions.authority().server;
+            let bytes = Change::CheckedFollow { checked, server: server.clone() }.encode();
             assert_eq!(Change::level(&bytes), 17);
-            assert_eq!(Change::decode(&bytes).unwrap().apply(&mut definitions).is_ok(), ends);
-            assert_eq!(definitions.authority().server.is_none(), ends);
+            assert_eq!(Change::decode(&bytes).unwrap().apply(&mut definitions).is_ok(), applies);
+            assert_eq!(&definitions.authority().server, if applies { server } else { &before });
         }
     }
 

@@ -30,7 +30,6 @@ use last_save::LastSave;
 use quorate_base::text::printable;
 use quorate_cluster::source_record::{LEASE_MS, SourceRecord};
 use quorate_node::{CutTable, SaveFacts, Source, SourceFacts, SyncTask};
-use quorate_resp::Value;
 pub(crate) use send::Receiver;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -186,9 +185,8 @@ impl RedisSyncThread {
             }
             Request::CutByBackup => self.write(save::Content::Cluster),
             Request::Unfollow => {
-                // A later REPLICAOF may have overtaken this notice. Only the holder may read the clock.
-                let node = Trusted::connect(&self.inboxes);
-                if node.and_then(|mut it| it.ask(&["REPLCONF", "CLOCK"])).is_err() {
+                // A later REPLICAOF may have overtaken this notice.
+                if !Trusted::connect(&self.inboxes).is_ok_and(|mut it| target::is_holder(&mut it)) {
                     self.state.follower = None;
                 }
             }
@@ -420,14 +418,20 @@ impl RedisSyncThread {
             return Ok("OK Already connected to specified master");
         }
         let mut node = Trusted::connect(&self.inboxes)?;
+        if !source.replaces {
+            recorded::await_last_replicaof(&mut node)?;
+        }
+        // The checks below hold only under this authority, so the change depends on it.
+        let known = target::source(&mut node)?;
+        let is_holder = target::is_holder(&mut node);
         let continues = !source.replaces
+            && is_holder
             && self.state.follower.as_ref().is_some_and(|it| it.may_continue_at(&source));
         if !continues {
             check_empty(&mut node, &source)?;
         }
-        let known = target::source(&mut node)?;
         let was_writable =
-            target::items(&node.ask(&["ROLE"])?).first() == Some(&Value::bulk("master"));
+            !(is_holder || known.is_elsewhere) || target::source_address(&mut node)?.is_none();
         let inheritance = self
             .state
             .follower
@@ -439,22 +443,28 @@ impl RedisSyncThread {
             || self.inboxes.send_all(|| Input::Following(Some(Box::new(facts.clone()))));
         // The workers must know that this process follows before the cluster map names this node.
         report_source();
-        let follower =
-            node.ask(&["REPLICAOF", &source.host, &source.port.to_string()]).and_then(|_| {
-                report_source();
-                // Clients could write until now.
-                if was_writable && let Err(why) = check_empty(&mut node, &source) {
-                    let current = target::source(&mut node)?;
-                    if !current.is_elsewhere {
-                        target::cut_over(&mut node, current.authority)?;
-                    }
-                    return Err(why);
+        let (checked, port) = (known.authority.to_string(), source.port.to_string());
+        let outcome = if source.replaces {
+            node.ask(&["REPLICAOF", &source.host, &port])
+        } else {
+            node.ask(&["REPLCONF", "FOLLOW", &checked, &source.host, &port])
+        };
+        let follower = outcome.and_then(|_| {
+            report_source();
+            let current = target::source(&mut node)?;
+            // Clients could write until now.
+            if was_writable && let Err(why) = check_empty(&mut node, &source) {
+                if !current.is_elsewhere {
+                    target::cut_over(&mut node, current.authority)?;
                 }
-                if known.is_elsewhere {
-                    outwait_lease(&mut node);
-                }
-                Follower::start(source, &self.inboxes, (self.id.clone(), self.port), inheritance)
-            });
+                return Err(why);
+            }
+            // Another REPLICAOF in between may have had a holder of its own.
+            if known.is_elsewhere || current.authority > known.authority + 1 {
+                outwait_lease(&mut node);
+            }
+            Follower::start(source, &self.inboxes, (self.id.clone(), self.port), inheritance)
+        });
         let follower =
             follower.inspect_err(|_| self.inboxes.send_all(|| Input::Following(None)))?;
         self.state.follower = Some(follower);

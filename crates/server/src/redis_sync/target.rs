@@ -185,6 +185,12 @@ pub(super) fn cut_over(node: &mut Trusted, checked: u64) -> Result<(), String> {
     node.ask(&["REPLCONF", "CUTOVER", &checked.to_string()]).map(drop)
 }
 
+/// Whether the cluster has named this node to hold the links. A standalone node always may.
+pub(super) fn is_holder(node: &mut Trusted) -> bool {
+    // Only the holder may read the clock.
+    node.ask(&["REPLCONF", "CLOCK"]).is_ok()
+}
+
 /// Reads a cluster's definitions at the meta group's leader. Returns `None` without a readable map.
 pub(super) fn current_definitions(node: &mut Trusted) -> Result<Option<Definitions>, String> {
     let Value::Bulk(about) = node.ask(&["QUORATE", "ARCHIVE", "ABOUT"])? else { return Ok(None) };

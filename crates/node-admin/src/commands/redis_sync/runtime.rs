@@ -4,7 +4,7 @@
 use crate::commands::ask::ask;
 use crate::layers::WorkerState;
 use quorate_cluster::Feature;
-use quorate_cluster::definitions::Change;
+use quorate_cluster::definitions::{Change, Server};
 use quorate_cluster::source_record::{LEASE_MS, SUPERSEDED, SourceRecord};
 use quorate_node_context::context::Context;
 use quorate_node_executor::jobs::archive::source_record;
@@ -33,7 +33,15 @@ pub(super) fn replconf(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]
             reply.int((is_stored && record.authority != authority).into());
             reply.bulk(&record.encode());
         }
-        [b"CUTOVER", checked] => cut_over(worker, conn, number(checked).expect(WELL_FORMED)),
+        [b"CUTOVER", checked] => {
+            follow_checked(worker, conn, number(checked).expect(WELL_FORMED), None);
+        }
+        [b"FOLLOW", checked, host, port] => {
+            let host = String::from_utf8_lossy(host).into_owned();
+            let port = number(port).and_then(|it| it.try_into().ok()).expect(WELL_FORMED);
+            let server = Some(Server { node: cx.links.node, host, port });
+            follow_checked(worker, conn, number(checked).expect(WELL_FORMED), server);
+        }
         _ if cx.topology.in_cluster() && holder != Some(cx.links.node) => conn.error(SUPERSEDED),
         [b"RECORD", _]
             if cx.topology.in_cluster() && !cx.topology.has(Feature::TransferRecords) =>
@@ -59,14 +67,14 @@ pub(super) fn replconf(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]
     }
 }
 
-/// Stops following, unless another `REPLICAOF` has followed the `checked` one.
-fn cut_over(worker: &mut WorkerState, conn: &mut Conn, checked: u64) {
+/// Starts or stops following, unless another `REPLICAOF` has followed the `checked` one.
+fn follow_checked(worker: &mut WorkerState, conn: &mut Conn, checked: u64, server: Option<Server>) {
     if worker.cx.topology.in_cluster() && worker.cx.topology.has(Feature::TransferRecords) {
-        return submit_definitions(worker, conn, &Change::Cutover { checked });
+        return submit_definitions(worker, conn, &Change::CheckedFollow { checked, server });
     }
     // An older meta group has no conditional change.
-    match worker.cx.redis_sync.authority().check_cutover(checked) {
-        Ok(()) => super::set_authority(worker, conn, None),
+    match worker.cx.redis_sync.authority().check_change(checked, server.as_ref()) {
+        Ok(()) => super::set_authority(worker, conn, server),
         Err(text) => conn.error(&text),
     }
 }
