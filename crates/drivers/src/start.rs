@@ -118,8 +118,8 @@ pub struct SoleReplica {
     pub defect: Option<Defect>,
     /// Non-voting replicas may have what it has lost.
     pub has_learners: bool,
-    /// So may eventual replicas that were last known to be joining.
-    pub has_joining: bool,
+    /// The node of a joining eventual replica, which may have an earlier copy of this one.
+    pub joiner: Option<NodeId>,
 }
 
 /// The replicas of a node, ready for its workers.
@@ -284,8 +284,8 @@ impl<'a> Start<'a> {
         {
             let has_learners = checked.as_ref().is_ok_and(|log| !log.members().learners.is_empty());
             let (entries, defect) = (records.entries, checked.err());
-            let has_joining = self.has_joining(shard);
-            plan.sole.push(SoleReplica { shard, entries, defect, has_learners, has_joining });
+            let joiner = self.joiner(shard);
+            plan.sole.push(SoleReplica { shard, entries, defect, has_learners, joiner });
             return Ok(());
         }
         let log = match checked {
@@ -356,7 +356,7 @@ impl<'a> Start<'a> {
                 entries,
                 defect: Some(defect),
                 has_learners: false,
-                has_joining: self.has_joining(shard),
+                joiner: self.joiner(shard),
             });
         } else {
             return Err(StartError::Incomplete { shard, defect });
@@ -364,12 +364,14 @@ impl<'a> Start<'a> {
         Ok(())
     }
 
-    /// Whether the cluster map lists a joining replica of an eventual shard at another node.
-    fn has_joining(&self, shard: ShardId) -> bool {
-        self.config.cluster.as_ref().is_some_and(|cluster| {
-            let copies = cluster.map.as_ref().and_then(|map| map.copies.get(&shard));
-            copies.is_some_and(|it| it.nodes(EventualState::Joining).any(|at| at != cluster.node))
-        })
+    /// Returns the node of an eventual replica that the stored map lists as joining, unless it has been
+    /// removed since. One that was added later has got nothing from this node.
+    fn joiner(&self, shard: ShardId) -> Option<NodeId> {
+        let cluster = self.config.cluster.as_ref()?;
+        let stored = cluster.map.as_ref()?.copies.get(&shard)?;
+        let current = self.peer_map.map_or(Some(stored), |map| map.copies.get(&shard))?;
+        let mut joining = stored.all.iter().filter(|it| it.state == EventualState::Joining);
+        Some(joining.find(|it| it.node != cluster.node && current.get(it.name.id).is_some())?.node)
     }
 
     /// Whether this is a strong shard's log, and no other node votes in it.

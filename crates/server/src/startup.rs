@@ -139,12 +139,18 @@ impl Found {
 }
 
 /// Returns the newest cluster map of the members that answer.
-fn newest_peer_map(dir: &DataDir, brought: Option<&Tls>) -> Option<Box<ClusterMap>> {
+pub(crate) fn newest_peer_map(dir: &DataDir, brought: Option<&Tls>) -> Option<Box<ClusterMap>> {
     let belongs = dir.belongs.as_ref()?;
     let tls = brought.cloned().or_else(|| Tls::issued(&belongs.map, &belongs.pass).ok())?;
     let peers = belongs.map.nodes.iter().filter(|(node, _)| **node != belongs.node);
     let maps = peers.filter_map(|(_, peer)| call::get_map(&peer.peer_address, &tls, belongs.node));
-    maps.max_by_key(|map| map.version)
+    let newest = maps.max_by_key(|map| map.version);
+    if newest.is_none() && belongs.map.nodes.len() > 1 {
+        tracing::warn!(
+            "no other node answers, although one may have the damaged shard: start them first"
+        );
+    }
+    newest
 }
 
 /// Opens a journal, which is created if missing, without regard to its root.

@@ -4,7 +4,7 @@ use quorate_cluster::config::Cluster;
 use quorate_cluster::replica_sets::{Listed, ReplicaSet};
 use quorate_data::table::{Flush, Table, TableOp};
 use quorate_data::testing::MemoryTable;
-use quorate_log::Entry;
+use quorate_log::{Entry, ReplicaName};
 use quorate_node::{Durability, testing::Node};
 use quorate_storage::journal::{BLOCK_BYTES, Expected, MemoryDisk, Options, RootDetail};
 use std::cell::RefCell;
@@ -191,7 +191,7 @@ fn a_joining_replica_counts_once_a_newer_map_shows_that_it_serves() {
     disk.replace(1, None);
     let map = |version, state| {
         let mut copies = ReplicaSet::of_first(1);
-        copies.all.push(Listed { node: 2, state, ..copies.all[0] });
+        copies.all.push(Listed { name: ReplicaName { id: 2, life: 0 }, node: 2, state });
         let spaces = vec![Space { shards: 2, replicas: 3, ..Space::default() }];
         ClusterMap {
             version,
@@ -217,8 +217,18 @@ fn a_joining_replica_counts_once_a_newer_map_shows_that_it_serves() {
         let start = Start::new(&config, 1).with_peer_map(peer_map.as_ref());
         assert_eq!(plan(start).is_ok(), starts, "{peer_map:?}");
     }
-    let sole = plan(Start::salvaging(&config, 1, BTreeSet::new())).unwrap().sole;
-    assert_eq!(Vec::from_iter(sole.iter().map(|it| (it.shard, it.has_joining))), [(1, true)]);
+    let mut replaced = map(8, EventualState::Joining);
+    replaced.copies.get_mut(&1).unwrap().all[1].name.id = 3;
+    for (peer_map, joiners) in [
+        (None, &[Some(2)][..]),
+        (Some(map(8, EventualState::Joining)), &[Some(2)]),
+        (Some(replaced), &[None]),
+        (Some(map(8, EventualState::Serving)), &[]),
+    ] {
+        let start = Start::salvaging(&config, 1, BTreeSet::new()).with_peer_map(peer_map.as_ref());
+        let sole = plan(start).unwrap().sole;
+        assert_eq!(Vec::from_iter(sole.iter().map(|it| it.joiner)), joiners, "{peer_map:?}");
+    }
 }
 
 #[test]

@@ -11,14 +11,15 @@ use crate::config::Config;
 use crate::datadir::{DataDir, RESTORING, milliseconds_since_1970, read_identity, write_file};
 use crate::inspect::inspect;
 use crate::serve::node_config;
-use crate::startup::open_journal;
+use crate::startup::{newest_peer_map, open_journal};
 use crate::{damage, identity_files};
+use quorate_base::text::shell_quote;
 use quorate_base::{Index, ShardId, Term};
 use quorate_client::os::random;
 use quorate_cluster::{ClusterMap, MetaShard, SpaceKind};
 use quorate_data::table::Checkpoint;
 use quorate_drivers::salvage::Continuation;
-use quorate_drivers::start::{SoleReplica, Start, only_replica};
+use quorate_drivers::start::{Plan, SoleReplica, Start, only_replica};
 use quorate_storage::durable;
 use quorate_storage::journal::{ROOT_DIRECTORY, RootDetail};
 use quorate_storage::store::{Store, StoreOptions};
@@ -48,8 +49,17 @@ pub(super) fn salvage(
     let cluster = config.cluster.as_ref().expect("a member is in a cluster");
     let map = cluster.map.as_deref();
     let damaged = BTreeSet::from_iter(report.shards.iter().map(|found| found.shard));
-    let mut start = Start::salvaging(&config, random()?, damaged);
-    let mut plan = start.plan(&mut inspect(old)?.journal, store, unopened)?;
+    let plan_with = |peer_map: Option<&ClusterMap>| -> Result<Plan, Failure> {
+        let mut start =
+            Start::salvaging(&config, random()?, damaged.clone()).with_peer_map(peer_map);
+        Ok(start.plan(&mut inspect(old)?.journal, store, unopened)?)
+    };
+    let mut plan = plan_with(None)?;
+    let has_joiner = plan.sole.iter().any(|it| it.joiner.is_some());
+    let peer_map = has_joiner.then(|| newest_peer_map(&dir, None)).flatten();
+    if peer_map.is_some() {
+        plan = plan_with(peer_map.as_deref())?;
+    }
     if let Some(sole) = plan.sole.iter().find(|it| it.has_learners && !may_replace) {
         let shard = sole.shard;
         return Err(format!(
@@ -60,15 +70,29 @@ pub(super) fn salvage(
         )
         .into());
     }
-    if let Some(SoleReplica { shard, .. }) =
-        plan.sole.iter().find(|it| it.has_joining && !may_replace)
-    {
-        return Err(format!(
-            "shard {shard} had a joining replica on another node, which may have writes that a salvage \
-             would lack. Start this node while the others run: it is rebuilt if that replica is \
-             complete. Otherwise add --replace-replicas"
-        )
-        .into());
+    // Nothing here can overwrite a joining replica: its older copy would replace the salvaged one.
+    if let Some((shard, joiner)) = plan.sole.iter().find_map(|it| Some((it.shard, it.joiner?))) {
+        let joiner = map.and_then(|map| map.nodes.get(&joiner)).map_or("", |it| &it.name);
+        let advice = match (peer_map.is_some(), may_replace) {
+            (false, true) => None,
+            (false, false) => Some(
+                "No other node answers: start them, and try again. Add --replace-replicas only if \
+                 that replica is gone for good"
+                    .to_owned(),
+            ),
+            (true, _) => Some(format!(
+                "Remove it with `quorate node drain {0}`, and try again. Then run `quorate node \
+                 undrain {0}`",
+                shell_quote(joiner)
+            )),
+        };
+        if let Some(advice) = advice {
+            return Err(format!(
+                "shard {shard} has a joining replica on node {joiner}, whose older copy would replace \
+                 the salvaged writes. {advice}"
+            )
+            .into());
+        }
     }
 
     let (mut journal, _) = open_journal(&dir.journal(), dir.identity.journal)?;
