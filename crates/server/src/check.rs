@@ -58,7 +58,8 @@ pub struct CheckArgs {
     /// Copy everything that is intact to this new or empty directory
     #[arg(long, value_name = "NEW_DIR")]
     salvage: Option<PathBuf>,
-    /// Salvage a shard's only voter although that overwrites its non-voting replicas
+    /// Salvage a shard's only voter although that overwrites its non-voting replicas, or an eventual
+    /// replica whose joining peer is gone for good
     #[arg(long, requires = "salvage")]
     replace_replicas: bool,
     /// Print JSON, with all known names of lost keys

@@ -39,7 +39,7 @@ pub(crate) enum ServeError {
          restore` with the same --data", .0.display())]
     Restoring(PathBuf),
     #[error("the directory is not empty (found {}): a restore needs an empty or new one. \
-             Choose another with --data", .0.display())]
+             Choose another with --data, or with --salvage for a salvage", .0.display())]
     NotEmpty(PathBuf),
     #[error("the backup cannot be restored: {0}")]
     Backup(String),
