@@ -414,19 +414,18 @@ impl RedisSyncThread {
     // --- following ---------------------------------------------------------------------------
 
     fn follow(&mut self, source: Source) -> Result<&'static str, String> {
-        if self.state.follower.as_ref().is_some_and(|follower| follower.follows(&source)) {
-            return Ok("OK Already connected to specified master");
-        }
         let mut node = Trusted::connect(&self.inboxes)?;
-        if !source.replaces {
-            recorded::await_last_replicaof(&mut node)?;
-        }
+        recorded::await_last_replicaof(&mut node)?;
         // The checks below hold only under this authority, so the change depends on it.
         let known = target::source(&mut node)?;
         let is_holder = target::is_holder(&mut node);
-        let continues = !source.replaces
-            && is_holder
-            && self.state.follower.as_ref().is_some_and(|it| it.may_continue_at(&source));
+        // A former holder has its links until it hears of the change.
+        let current_links = self.state.follower.as_ref().filter(|_| is_holder);
+        if current_links.is_some_and(|it| it.follows(&source)) {
+            return Ok("OK Already connected to specified master");
+        }
+        let continues =
+            !source.replaces && current_links.is_some_and(|it| it.may_continue_at(&source));
         if !continues {
             check_empty(&mut node, &source)?;
         }

@@ -328,6 +328,27 @@ fn a_node_that_was_away_checks_the_last_replicaof() {
 
 #[test]
 #[ignore = "needs redis-server"]
+fn a_holder_that_has_missed_it_does_not_claim_to_be_connected() {
+    let (_turn, source, place) = (alone(), Redis::start_args(&FAST), Place::new());
+    let nodes = joined(&place, ONE_WORKER);
+    wait_until_healthy(&nodes[0]);
+    let (mut holder, mut other) = (nodes[2].client(), nodes[1].client());
+    ok(&mut holder, &replicaof(source.address));
+    catch_up(&mut source.client(), &mut holder);
+    assert!(holder.line(&replicaof(source.address)).text().contains("Already connected"));
+    nodes[2].signal(Signal::STOP);
+    for line in ["REPLICAOF NO ONE FORCE", "SET mine 1"] {
+        eventually(line, || (!other.line(line).is_error()).then_some(()));
+    }
+    holder.queue(&["REPLICAOF", "127.0.0.1", &source.address.port().to_string()]);
+    holder.flush().unwrap();
+    nodes[2].signal(Signal::CONT);
+    let reply = holder.read().unwrap();
+    assert!(reply.is_error(), "{reply:?}");
+}
+
+#[test]
+#[ignore = "needs redis-server"]
 fn one_that_a_new_replicaof_overtakes_does_not_end_that() {
     let (_turn, [old, new], place) =
         (alone(), [(); 2].map(|()| Redis::start_args(&FAST)), Place::new());
