@@ -6,6 +6,7 @@ use crate::error::ServeError;
 use crate::tls::Tls;
 use crate::{call, damage, declared_password, known, read_errors};
 use quorate_base::ShardId;
+use quorate_base::ids::NodeId;
 use quorate_client::os::random;
 use quorate_cluster::ClusterMap;
 use quorate_data::table::backlog_keys;
@@ -54,10 +55,14 @@ impl Found {
             }
         }
         let outcome = Self::recover(dir, config, cache_bytes, false, None);
-        if let Err(ServeError::Damaged { .. }) = outcome
-            && let Some(map) = newest_peer_map(dir, brought)
-        {
-            return Self::recover(dir, config, cache_bytes, false, Some(&map));
+        let has_peers = dir.belongs.as_ref().is_some_and(|own| own.map.nodes.len() > 1);
+        if has_peers && matches!(outcome, Err(ServeError::Damaged { .. })) {
+            if let Some(newest) = peer_maps(dir, brought).values().max_by_key(|map| map.version) {
+                return Self::recover(dir, config, cache_bytes, false, Some(newest));
+            }
+            tracing::warn!(
+                "no other node answers, although one may have the damaged shard: start them first"
+            );
         }
         outcome
     }
@@ -138,19 +143,13 @@ impl Found {
     }
 }
 
-/// Returns the newest cluster map of the members that answer.
-pub(crate) fn newest_peer_map(dir: &DataDir, brought: Option<&Tls>) -> Option<Box<ClusterMap>> {
-    let belongs = dir.belongs.as_ref()?;
-    let tls = brought.cloned().or_else(|| Tls::issued(&belongs.map, &belongs.pass).ok())?;
-    let peers = belongs.map.nodes.iter().filter(|(node, _)| **node != belongs.node);
-    let maps = peers.filter_map(|(_, peer)| call::get_map(&peer.peer_address, &tls, belongs.node));
-    let newest = maps.max_by_key(|map| map.version);
-    if newest.is_none() && belongs.map.nodes.len() > 1 {
-        tracing::warn!(
-            "no other node answers, although one may have the damaged shard: start them first"
-        );
-    }
-    newest
+/// Returns the cluster map of each other member that answers.
+pub(crate) fn peer_maps(dir: &DataDir, brought: Option<&Tls>) -> BTreeMap<NodeId, Box<ClusterMap>> {
+    let Some(own) = &dir.belongs else { return BTreeMap::new() };
+    let tls = brought.cloned().or_else(|| Tls::issued(&own.map, &own.pass).ok());
+    let peers = own.map.nodes.iter().filter(|(node, _)| **node != own.node);
+    let ask = |address| call::get_map(address, tls.as_ref()?, own.node);
+    peers.filter_map(|(node, peer)| Some((*node, ask(&peer.peer_address)?))).collect()
 }
 
 /// Opens a journal, which is created if missing, without regard to its root.

@@ -313,6 +313,50 @@ fn the_only_voter_of_two_nodes_is_repaired_from_the_replica_that_a_salvage_would
 
 #[test]
 #[ignore = "long"]
+fn an_eventual_replica_is_salvaged_only_after_its_joining_peer_is_removed() {
+    let place = members::Place::new();
+    let mut nodes = members::joined(&place, &["--workers", "1"]);
+    let create = "space create e --prefix e: --shards 1 --consistency eventual --replicas 1";
+    members::output(&nodes[0], create);
+    members::wait_for(&nodes[0], "space show e", "settled");
+    run(&mut nodes[0].client(), "SET e:key <value>");
+    let space = members::output(&nodes[0], "space show e --json");
+    let space: serde_json::Value = serde_json::from_str(&space).unwrap();
+    let explain = format!("cluster explain {}", space["space"]["slots"][0][2]);
+    let find = |node: &Node, state: &str| {
+        let replicas = members::output(node, &explain);
+        let has_state = |it: &(usize, &str)| replicas.contains(&format!("on {}: {state}", it.1));
+        ["a", "b", "c"].into_iter().enumerate().find(has_state)
+    };
+    let (at, holder) = find(&nodes[0], "serving").unwrap();
+    nodes[at].terminate();
+    damage_table(files_in(&place.data(holder)), "<value>");
+    nodes[at].start_again();
+    // The damage keeps the new replica from getting its table.
+    members::output(&nodes[at], "space alter e --replicas 2");
+    let (other, joiner) = eventually("a replica joins", || find(&nodes[at], "joining"));
+    nodes[at].terminate();
+
+    let salvage = |more: &[&str]| {
+        let mut command = quorate();
+        command.arg("check").arg(place.data(holder)).arg("--salvage").arg(place.data("new"));
+        command.args(more).output().expect("the binary runs")
+    };
+    let refused = salvage(&["--replace-replicas"]);
+    let drain = format!("node drain {joiner}");
+    assert!(String::from_utf8_lossy(&refused.stderr).contains(&drain), "{refused:?}");
+    nodes[other].terminate();
+    assert_eq!(salvage(&[]).status.code(), Some(1));
+    assert_eq!(salvage(&["--replace-replicas"]).status.code(), Some(3));
+    fs::remove_dir_all(place.data("new")).unwrap();
+
+    nodes[other].start_again();
+    members::wait_for(&nodes[other], &drain, "draining");
+    eventually("the salvage", || (salvage(&[]).status.code() == Some(3)).then_some(()));
+}
+
+#[test]
+#[ignore = "long"]
 fn the_only_voter_of_two_nodes_stops_after_a_rollback_and_recovery_keeps_the_later_writes() {
     let place = members::Place::new();
     let mut first = place.start("a", &["--workers", "1", "--shards", "1"]);

@@ -11,8 +11,9 @@ use crate::config::Config;
 use crate::datadir::{DataDir, RESTORING, milliseconds_since_1970, read_identity, write_file};
 use crate::inspect::inspect;
 use crate::serve::node_config;
-use crate::startup::{newest_peer_map, open_journal};
+use crate::startup::{open_journal, peer_maps};
 use crate::{damage, identity_files};
+use quorate_base::ids::NodeId;
 use quorate_base::text::shell_quote;
 use quorate_base::{Index, ShardId, Term};
 use quorate_client::os::random;
@@ -56,9 +57,9 @@ pub(super) fn salvage(
     };
     let mut plan = plan_with(None)?;
     let has_joiner = plan.sole.iter().any(|it| it.joiner.is_some());
-    let peer_map = has_joiner.then(|| newest_peer_map(&dir, None)).flatten();
-    if peer_map.is_some() {
-        plan = plan_with(peer_map.as_deref())?;
+    let answers = if has_joiner { peer_maps(&dir, None) } else { BTreeMap::new() };
+    if let Some(newest) = answers.values().max_by_key(|map| map.version) {
+        plan = plan_with(Some(newest))?;
     }
     if let Some(sole) = plan.sole.iter().find(|it| it.has_learners && !may_replace) {
         let shard = sole.shard;
@@ -71,28 +72,17 @@ pub(super) fn salvage(
         .into());
     }
     // Nothing here can overwrite a joining replica: its older copy would replace the salvaged one.
-    if let Some((shard, joiner)) = plan.sole.iter().find_map(|it| Some((it.shard, it.joiner?))) {
-        let joiner = map.and_then(|map| map.nodes.get(&joiner)).map_or("", |it| &it.name);
-        let advice = match (peer_map.is_some(), may_replace) {
-            (false, true) => None,
-            (false, false) => Some(
-                "No other node answers: start them, and try again. Add --replace-replicas only if \
-                 that replica is gone for good"
-                    .to_owned(),
-            ),
-            (true, _) => Some(format!(
-                "Remove it with `quorate node drain {0}`, and try again. Then run `quorate node \
-                 undrain {0}`",
-                shell_quote(joiner)
-            )),
-        };
-        if let Some(advice) = advice {
-            return Err(format!(
-                "shard {shard} has a joining replica on node {joiner}, whose older copy would replace \
-                 the salvaged writes. {advice}"
-            )
-            .into());
-        }
+    let may_return = |node: &NodeId| !may_replace || answers.contains_key(node);
+    let blocked = plan.sole.iter().find_map(|it| Some((it.shard, it.joiner.filter(may_return)?)));
+    if let Some((shard, joiner)) = blocked {
+        let name = shell_quote(map.and_then(|it| it.nodes.get(&joiner)).map_or("", |it| &it.name));
+        return Err(format!(
+            "shard {shard} has a joining replica on node {name}, whose older copy would replace the \
+             salvaged writes. While the other nodes run, remove it with `quorate node drain {name} --at \
+             OTHER_NODE`, try again after a few seconds, and then undrain that node. If they have no \
+             majority, stop node {name}, never start its directory again, and add --replace-replicas"
+        )
+        .into());
     }
 
     let (mut journal, _) = open_journal(&dir.journal(), dir.identity.journal)?;
