@@ -347,7 +347,9 @@ fn an_eventual_replica_is_salvaged_only_after_its_joining_peer_is_removed() {
     assert!(String::from_utf8_lossy(&refused.stderr).contains(&drain), "{refused:?}");
     nodes[other].terminate();
     assert_eq!(salvage(&[]).status.code(), Some(1));
-    assert_eq!(salvage(&["--replace-replicas"]).status.code(), Some(3));
+    let forced = salvage(&["--replace-replicas"]);
+    assert_eq!(forced.status.code(), Some(3));
+    assert!(String::from_utf8_lossy(&forced.stderr).contains("empty directory"), "{forced:?}");
     fs::remove_dir_all(place.data("new")).unwrap();
 
     nodes[other].start_again();

@@ -13,10 +13,10 @@ use crate::inspect::inspect;
 use crate::serve::node_config;
 use crate::startup::{open_journal, peer_maps};
 use crate::{damage, identity_files};
-use quorate_base::ids::NodeId;
 use quorate_base::text::shell_quote;
 use quorate_base::{Index, ShardId, Term};
 use quorate_client::os::random;
+use quorate_client::terminal::warn;
 use quorate_cluster::{ClusterMap, MetaShard, SpaceKind};
 use quorate_data::table::Checkpoint;
 use quorate_drivers::salvage::Continuation;
@@ -72,17 +72,21 @@ pub(super) fn salvage(
         .into());
     }
     // Nothing here can overwrite a joining replica: its older copy would replace the salvaged one.
-    let may_return = |node: &NodeId| !may_replace || answers.contains_key(node);
-    let blocked = plan.sole.iter().find_map(|it| Some((it.shard, it.joiner.filter(may_return)?)));
-    if let Some((shard, joiner)) = blocked {
+    for (shard, joiner) in plan.sole.iter().filter_map(|it| Some((it.shard, it.joiner?))) {
         let name = shell_quote(map.and_then(|it| it.nodes.get(&joiner)).map_or("", |it| &it.name));
-        return Err(format!(
+        let danger = format!(
             "shard {shard} has a joining replica on node {name}, whose older copy would replace the \
-             salvaged writes. While the other nodes run, remove it with `quorate node drain {name} --at \
-             OTHER_NODE`, try again after a few seconds, and then undrain that node. If they have no \
-             majority, stop node {name}, never start its directory again, and add --replace-replicas"
-        )
-        .into());
+             salvaged writes"
+        );
+        if !may_replace || answers.contains_key(&joiner) {
+            return Err(format!(
+                "{danger}. While the other nodes run, remove it with `quorate node drain {name} --at \
+                 OTHER_NODE`, try again after a few seconds, and then undrain that node. If they have no \
+                 majority, stop node {name}, never start its directory again, and add --replace-replicas"
+            )
+            .into());
+        }
+        warn(Err(format!("{danger}. Let node {name} join again only with an empty directory")));
     }
 
     let (mut journal, _) = open_journal(&dir.journal(), dir.identity.journal)?;
