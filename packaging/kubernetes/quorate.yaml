@@ -87,7 +87,7 @@ spec:
       containers:
         - name: quorate
           # Built from the Dockerfile; add your registry.
-          image: quorate:0.3.0
+          image: quorate:0.4.0
           # IPv4 and IPv6.
           args: [serve, --listen, "[::]:6379", --http, "[::]:9121"]
           env:

@@ -29,7 +29,7 @@ spec:
             fsGroupChangePolicy: OnRootMismatch
           containers:
             - name: quorate
-              image: quorate:0.3.0
+              image: quorate:0.4.0
               args: [backup, create, /backup, --keep, 7d]
               env:
                 - name: QUORATE_AT

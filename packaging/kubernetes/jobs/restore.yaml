@@ -25,7 +25,7 @@ spec:
         fsGroupChangePolicy: OnRootMismatch
       containers:
         - name: quorate
-          image: quorate:0.3.0
+          image: quorate:0.4.0
           args: [restore, /backup, --data, /data]
           volumeMounts:
             - { name: backup, mountPath: /backup }
