@@ -13,8 +13,8 @@ mod traits;
 
 pub use ctx::{Block, Ctx, OnTimeout, Wanted};
 pub use keys::{KeyPositions, KeyUse, Keys};
-pub use merging::Merging;
 pub(crate) use merging::has_option;
+pub use merging::{Destination, Merging};
 pub use traits::Trait;
 
 use crate::error::Error;

@@ -195,8 +195,8 @@ fn check(space: &Space, command: &str, merging: Option<Merging>) -> Result<(), E
     match merging {
         Some(Merging::NeedsAgreement) if !space.allows_unsafe => Err(error_reply!(
             "EVENTUAL This {} needs copies that agree, and space '{name}' is eventual: clients \
-             of two replicas could both succeed where only one should, or get the same element. \
-             Use a strong space, or accept the risk with `quorate space alter {} \
+             of two replicas could both succeed where only one should, get the same element, or \
+             overwrite each other's change. Use a strong space, or accept the risk with `quorate space alter {} \
              --unsafe-commands allow` (on a standalone node: unsafe_commands = \"allow\" in its \
              [[space]])",
             command(),

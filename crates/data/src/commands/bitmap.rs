@@ -1,7 +1,7 @@
 //! Bitmaps: strings seen as bits. Bit 0 is the highest bit of the first byte.
 
 use crate::command::demand::Demand;
-use crate::command::{Ctx, KeyUse, Keys, Spec};
+use crate::command::{Ctx, Destination, KeyUse, Keys, Spec};
 use crate::commands::demand::parts;
 use crate::commands::string::{clamped_range, inclusive_range};
 use crate::cost;
@@ -45,7 +45,7 @@ const BIT: Demand = Demand::Bytes(|args, len| {
 });
 
 const SETBIT: Spec = Spec::grow("setbit", 4, Keys::FIRST, setbit)
-    .merges_whole()
+    .needs_agreement()
     .demands(BIT)
     .doc("key offset value", "Sets or clears a bit of a string.");
 
@@ -218,7 +218,7 @@ enum Operation {
 }
 
 const BITOP: Spec = Spec::grow("bitop", -4, FROM_SECOND, bitop)
-    .merges_whole()
+    .stores_at(Destination::First)
     .uses_two(KeyUse::REPLACE, KeyUse::READ)
     .doc("AND|OR|XOR|NOT destination key...", "Combines strings bit by bit into another.");
 

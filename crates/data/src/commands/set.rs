@@ -6,7 +6,7 @@
 use super::sample;
 use crate::command::Halves;
 use crate::command::demand::Demand;
-use crate::command::{Ctx, KeyUse, Keys, Spec};
+use crate::command::{Ctx, Destination, KeyUse, Keys, Spec};
 use crate::commands::demand::parts;
 use crate::commands::element_scan::{self, Walk};
 use crate::cost;
@@ -362,7 +362,7 @@ fn sdiff(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 }
 
 const SINTERSTORE: Spec = Spec::grow("sinterstore", -3, Keys::EVERY, sinterstore)
-    .merges_whole()
+    .stores_at(Destination::First)
     .uses_two(KeyUse::UPDATE, KeyUse::READ)
     .demands(Demand::Intersection)
     .doc("destination key...", "Stores the intersection of sets.");
@@ -371,6 +371,7 @@ fn sinterstore(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     store(ctx, args, Operation::Inter, SINTERSTORE.name)
 }
 
+/// A union with its own destination only adds members, which merges.
 const SUNIONSTORE: Spec = Spec::grow("sunionstore", -3, Keys::EVERY, sunionstore)
     .merges_whole()
     .uses_two(KeyUse::REPLACE, KeyUse::READ)
@@ -381,7 +382,7 @@ fn sunionstore(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 }
 
 const SDIFFSTORE: Spec = Spec::grow("sdiffstore", -3, Keys::EVERY, sdiffstore)
-    .merges_whole()
+    .stores_at(Destination::First)
     .uses_two(KeyUse::REPLACE, KeyUse::READ)
     .demands(Demand::Difference)
     .doc("destination key...", "Stores the difference of sets.");

@@ -3,7 +3,7 @@
 use super::list;
 use crate::command::demand::Demand;
 use crate::command::demand::Reference;
-use crate::command::{Ctx, KeyPositions, KeyUse, Keys, Spec};
+use crate::command::{Ctx, Destination, KeyPositions, KeyUse, Keys, Spec};
 use crate::cost;
 use crate::db::Db;
 use crate::error::Error;
@@ -166,7 +166,7 @@ fn keys(args: &[&[u8]], out: &mut KeyPositions) -> bool {
 }
 
 const SORT: Spec = Spec::grow("sort", -2, Keys::first_and(keys), sort)
-    .merges_whole()
+    .stores_at(Destination::Last)
     .uses_two(KeyUse::READ, KeyUse::REPLACE)
     .categories(&["set", "sortedset", "list", "dangerous"])
     .demands(Demand::Referring(referred_keys))

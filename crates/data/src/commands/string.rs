@@ -586,7 +586,7 @@ fn incrbyfloat(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 // --- parts -----------------------------------------------------------------------------------
 
 const APPEND: Spec = Spec::grow("append", 3, Keys::FIRST, append)
-    .merges_whole()
+    .needs_agreement()
     .fast()
     .uses(KeyUse::INSERT)
     .demands(Demand::Bytes(|_, len| parts::bytes(len - 1..len)))
@@ -620,7 +620,7 @@ fn strlen(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 }
 
 const SETRANGE: Spec = Spec::grow("setrange", 4, Keys::FIRST, setrange)
-    .merges_whole()
+    .needs_agreement()
     .uses(KeyUse::UPDATE)
     .demands(Demand::Bytes(|args, len| {
         let offset = usize::try_from(int(args[2]).ok()?).ok()?;

@@ -255,6 +255,18 @@ fn a_blocked_client_is_served_by_a_push_at_another_replica() {
 }
 
 #[test]
+fn an_edit_of_a_string_is_refused_and_changes_nothing() {
+    let mut cluster = three();
+    check(&mut cluster, 0, "SET e:k a", "+OK|");
+    let script = "EVAL \"return redis.call('SETBIT', KEYS[1], 0, 1)\" 1 e:k";
+    for line in ["SETBIT e:k 0 1", "APPEND e:k b", "BITOP NOT e:k e:k", script] {
+        let refused = ask(&mut cluster, 0, line);
+        assert!(refused.starts_with("-EVENTUAL") && refused.contains("overwrite"), "{refused}");
+    }
+    everywhere(&mut cluster, "BITFIELD e:k GET u8 0", "*1|:97|");
+}
+
+#[test]
 fn what_needs_agreement_is_refused_with_the_reason() {
     let mut cluster = cluster_with(3, config(2), "SHARDS 2");
     let script = "EVAL \"return redis.call('SETNX', KEYS[1], 1)\" 1 e:lock";

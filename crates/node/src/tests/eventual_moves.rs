@@ -117,7 +117,8 @@ fn writes_to_a_value_that_is_sent_whole_do_not_stall_a_migration() {
         let writes =
             |value: &str| String::from_iter((0..4).map(|it| format!("{write} f:{it} {value}\r\n")));
         cluster.run(0, client, &writes(&"x".repeat(1_000)));
-        cluster.run(0, client, "QUORATE SPACE CREATE f PREFIX f: CONSISTENCY eventual SHARDS 1");
+        let options = "CONSISTENCY eventual SHARDS 1 UNSAFE-COMMANDS allow";
+        cluster.run(0, client, &format!("QUORATE SPACE CREATE f PREFIX f: {options}"));
         until(&mut cluster, "moving", |cluster| !map(cluster).moving.is_empty());
         let has_ended = (0..1_500).any(|_| {
             cluster.nodes[0].feed(client, writes("y").as_bytes());

@@ -769,7 +769,7 @@ fn a_retired_replica_hands_on_the_ttl_of_a_set_whose_value_was_replaced() {
     at_once(&mut cluster, 0, "SET e:n1 v EXAT 4000000000", "+OK|");
     flush(&mut cluster, 0);
     let old = cluster.nodes[0].tables[SHARD as usize].pairs();
-    at_once(&mut cluster, 0, "APPEND e:n0 w", ":2|");
+    at_once(&mut cluster, 0, "SET e:n0 vw KEEPTTL", "+OK|");
     at_once(&mut cluster, 0, "SET e:n1 w KEEPTTL", "+OK|");
     flush(&mut cluster, 0);
     cluster.crash(0);

@@ -1,7 +1,7 @@
 //! BITFIELD: integers of any width at any bit.
 
 use crate::command::demand::Demand;
-use crate::command::{Ctx, KeyUse, Keys, Spec};
+use crate::command::{Ctx, KeyUse, Keys, Spec, has_option};
 use crate::commands::bitmap::bit_offset;
 use crate::error::Error;
 use crate::keyspace::events::Classes;
@@ -47,6 +47,7 @@ const FIELDS: Demand = Demand::Bytes(|args, _| {
 
 pub(super) const BITFIELD: Spec = Spec::grow("bitfield", -2, Keys::FIRST, bitfield)
     .merges_whole()
+    .needs_agreement_if(|args| has_option(args, 2, "set") || has_option(args, 2, "incrby"))
     .uses_by_options(bitfield_use)
     .demands(FIELDS)
     .doc("key [operation]...", "Reads and changes integers of any width within a string.");

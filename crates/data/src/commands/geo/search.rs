@@ -4,7 +4,7 @@ use super::geohash::{Form, Point, Shape};
 use super::{distance_reply, point, point_reply, unit_m};
 use crate::command::demand::Demand;
 use crate::command::demand::Probe;
-use crate::command::{Ctx, KeyPositions, KeyUse, Keys, Spec};
+use crate::command::{Ctx, Destination, KeyPositions, KeyUse, Keys, Spec};
 use crate::commands::demand::parts;
 use crate::commands::zset::{self, Members};
 use crate::error::Error;
@@ -75,7 +75,7 @@ fn geosearch(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 
 pub(super) const GEOSEARCHSTORE: Spec =
     Spec::grow("geosearchstore", -8, Keys::FIRST_TWO, geosearchstore)
-        .merges_whole()
+        .stores_at(Destination::First)
         .uses_two(KeyUse::REPLACE, KeyUse::READ)
         .demands(Demand::Part(Kind::Zset, |it| demand(it, Command::SearchStore)))
         .doc(
@@ -108,7 +108,7 @@ fn storing_keys(args: &[&[u8]], out: &mut KeyPositions) -> bool {
 
 pub(super) const GEORADIUS: Spec =
     Spec::grow("georadius", -6, Keys::first_and(storing_keys), georadius)
-        .merges_whole()
+        .stores_at(Destination::Last)
         .uses_two(KeyUse::READ, KeyUse::REPLACE)
         .demands(Demand::Part(Kind::Zset, |it| demand(it, Command::Radius { may_store: true })))
         .doc(
@@ -133,7 +133,7 @@ fn georadius_ro(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 
 pub(super) const GEORADIUSBYMEMBER: Spec =
     Spec::grow("georadiusbymember", -5, Keys::first_and(storing_keys), georadiusbymember)
-        .merges_whole()
+        .stores_at(Destination::Last)
         .uses_two(KeyUse::READ, KeyUse::REPLACE)
         .demands(Demand::Part(Kind::Zset, |it| {
             demand(it, Command::RadiusByMember { may_store: true })

@@ -3,7 +3,7 @@
 use super::pairs_reply;
 use super::range::store;
 use crate::command::demand::Demand;
-use crate::command::{Ctx, KeyUse, Keys, Spec};
+use crate::command::{Ctx, Destination, KeyUse, Keys, Spec};
 use crate::cost;
 use crate::db::Db;
 use crate::error::Error;
@@ -340,7 +340,7 @@ fn store_result(
 
 pub(super) const ZUNIONSTORE: Spec =
     Spec::grow("zunionstore", -4, Keys::FIRST_AND_COUNTED, zunionstore)
-        .merges_whole()
+        .stores_at(Destination::First)
         .uses_two(KeyUse::REPLACE, KeyUse::READ)
         .doc(
             "destination numkeys key... [WEIGHTS weight...] [AGGREGATE SUM|MIN|MAX]",
@@ -353,7 +353,7 @@ fn zunionstore(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 
 pub(super) const ZINTERSTORE: Spec =
     Spec::grow("zinterstore", -4, Keys::FIRST_AND_COUNTED, zinterstore)
-        .merges_whole()
+        .stores_at(Destination::First)
         .uses_two(KeyUse::REPLACE, KeyUse::READ)
         .demands(Demand::Intersection)
         .doc(
@@ -367,7 +367,7 @@ fn zinterstore(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 
 pub(super) const ZDIFFSTORE: Spec =
     Spec::grow("zdiffstore", -4, Keys::FIRST_AND_COUNTED, zdiffstore)
-        .merges_whole()
+        .stores_at(Destination::First)
         .uses_two(KeyUse::REPLACE, KeyUse::READ)
         .demands(Demand::Difference)
         .doc("destination numkeys key...", "Stores the difference of sorted sets.");

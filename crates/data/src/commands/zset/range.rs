@@ -3,7 +3,7 @@
 use super::pairs_reply;
 use crate::command::demand::Demand;
 use crate::command::demand::Probe;
-use crate::command::{Ctx, KeyUse, Keys, Spec};
+use crate::command::{Ctx, Destination, KeyUse, Keys, Spec};
 use crate::commands::trim::Survivors;
 use crate::error::Error;
 use crate::keyspace::events::{Classes, Stored};
@@ -385,7 +385,7 @@ fn zrevrangebylex(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 }
 
 pub(super) const ZRANGESTORE: Spec = Spec::grow("zrangestore", -5, Keys::FIRST_TWO, zrangestore)
-    .merges_whole()
+    .stores_at(Destination::First)
     .uses_two(KeyUse::REPLACE, KeyUse::READ)
     .demands(Demand::Part(Kind::Zset, |it| read_demand(it, None, None)))
     .doc(

@@ -54,7 +54,9 @@ fn table() -> String {
         "\n**Need agreement:** {}; SET, ZADD and GEOADD with NX; SET with IFEQ and the like; \
          MSETEX with NX or XX; HSETEX with FNX; \
          COPY and RESTORE without \
-         REPLACE. Two clients could both succeed, or get the same element.\n\n**Not possible:** \
+         REPLACE; BITFIELD with SET or INCRBY; BITOP, SORT and the commands that store a result, except \
+         SUNIONSTORE, if the destination is also a source. Two clients could both succeed, get the \
+         same element, or overwrite each other's change.\n\n**Not possible:** \
          {}; HSETEX with a TTL; RESTORE of a stream or of field TTLs. \
          They need a total order of writes, or another space.",
         list(Merging::NeedsAgreement),

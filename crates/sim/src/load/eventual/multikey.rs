@@ -15,7 +15,8 @@ use quorate_base::Prng;
 use quorate_resp::Value as Reply;
 use std::collections::BTreeMap;
 
-const VALUE: &str = "value";
+const NUMBER: usize = 77;
+const VALUE: &str = "77";
 
 /// Flushes are rare, because each one that may have run excuses the loss of all earlier keys.
 const FLUSH_PPM: u64 = 4_000;
@@ -81,10 +82,10 @@ impl Multikey {
             requests.send(&command!["MULTI"], Tag::Queued);
             // The replies show a part that ran twice, out of order, or is put in the wrong place.
             for (nth, key) in keys.iter().enumerate() {
-                requests.send(&command!["APPEND", key, &VALUE[..=nth]], Tag::Queued);
+                requests.send(&command!["INCRBY", key, nth + 1], Tag::Queued);
             }
             for (nth, key) in keys.iter().enumerate() {
-                requests.send(&command!["APPEND", key, &VALUE[nth + 1..]], Tag::Queued);
+                requests.send(&command!["INCRBY", key, NUMBER - nth - 1], Tag::Queued);
             }
             requests.send(&command!["EXEC"], Tag::Create(row));
         } else {
@@ -245,11 +246,9 @@ impl Play for Multikey {
 
 /// Whether this is the right reply to the `MSET` or the transaction that creates this many keys.
 fn is_created(reply: &Reply, keys: usize) -> bool {
-    let lengths = (1..=keys).chain(std::iter::repeat_n(VALUE.len(), keys));
+    let sums = (1..=keys).chain(std::iter::repeat_n(NUMBER, keys));
     match reply {
-        Reply::Array(replies) => {
-            *replies == Vec::from_iter(lengths.map(|it| Reply::Int(it as i64)))
-        }
+        Reply::Array(replies) => *replies == Vec::from_iter(sums.map(|it| Reply::Int(it as i64))),
         reply => reply.is_simple("OK"),
     }
 }
