@@ -170,7 +170,8 @@ impl NewSize {
     fn of(self, space: &str, old: SizeLimit) -> Result<SizeLimit, ErrorReply> {
         let bytes = self.bytes.unwrap_or(old.bytes);
         let eviction = self.eviction.unwrap_or(old.eviction);
-        if eviction != Eviction::Never && bytes == 0 {
+        // `CONFIG SET` may have left a policy without a limit, which must not block other changes.
+        if self != Self::default() && eviction != Eviction::Never && bytes == 0 {
             return Err(error_reply!(
                 "ERR Space '{space}' needs a MAXSIZE before it can evict keys by {}",
                 eviction.name()

@@ -205,11 +205,12 @@ pub(crate) fn default_size(worker: &WorkerState) -> SizeLimit {
     SizeLimit { bytes: bytes.unwrap_or(size.bytes), eviction: eviction.unwrap_or(size.eviction) }
 }
 
-/// Returns the default space's size limit, or else the memory budget.
+/// Returns the default space's size limit, or else the memory budget. Beside a policy that evicts,
+/// the budget would pass for a limit, and become one if a tool wrote it back.
 pub(crate) fn maxmemory(worker: &WorkerState) -> u64 {
-    match default_size(worker).bytes {
-        0 => worker.cx.config.memory_bytes_max,
-        bytes => bytes,
+    match default_size(worker) {
+        SizeLimit { bytes: 0, eviction: Eviction::Never } => worker.cx.config.memory_bytes_max,
+        limit => limit.bytes,
     }
 }
 
@@ -485,13 +486,6 @@ fn pairs_of<'a>(args: &[&'a [u8]]) -> Vec<(String, &'a [u8])> {
 /// Changes settings whose values are valid.
 fn change(worker: &mut WorkerState, conn: &mut Conn, mut values: Vec<(String, String)>) {
     let size = new_size(&values);
-    // An eviction policy without a limit uses the node's memory budget.
-    if size.eviction.is_some_and(|policy| policy != Eviction::Never)
-        && size.bytes.is_none()
-        && default_size(worker).bytes == 0
-    {
-        values.push((MAXMEMORY.into(), worker.cx.config.memory_bytes_max.to_string()));
-    }
     if size != NewSize::default() && worker.cx.topology.cluster_map().is_some() {
         let others = Vec::from_iter(
             values.extract_if(.., |it| ![MAXMEMORY, MAXMEMORY_POLICY].contains(&&*it.0)),
@@ -503,7 +497,7 @@ fn change(worker: &mut WorkerState, conn: &mut Conn, mut values: Vec<(String, St
             );
         }
         set_on_node(worker, others);
-        let change = Change::SizeDefault(new_size(&values));
+        let change = Change::SizeDefault(size);
         if !worker.cx.functions.is_staging() {
             return ask_meta(worker, conn, change, true);
         }

@@ -145,11 +145,21 @@ fn without_a_policy_or_keys_that_may_go_everything_stays() {
 }
 
 #[test]
-fn a_policy_alone_takes_the_nodes_memory_for_its_size() {
+fn a_policy_alone_sets_no_limit_in_a_cluster() {
+    let mut cluster = cluster_of(3, 1);
+    check(&mut cluster, 2, "CONFIG SET maxmemory-policy allkeys-lru", "+OK|");
+    cluster.advance(1_000);
+    let size = cluster.nodes[0].map().unwrap().spaces[0].size;
+    assert_eq!((size.bytes, size.eviction.name()), (0, "allkeys-lru"));
+    check(&mut cluster, 0, "QUORATE SPACE ALTER default REPLICAS 3", ":0|");
+}
+
+#[test]
+fn a_policy_alone_counts_uses_and_sets_no_limit() {
     let mut node = Node::new(1);
     let client = node.client();
     node.check(client, "CONFIG SET maxmemory-policy allkeys-lfu", "+OK|");
-    node.check(client, "CONFIG GET maxmemory", "*2|$9|maxmemory|$10|1073741824|");
+    node.check(client, "CONFIG GET maxmemory", "*2|$9|maxmemory|$1|0|");
     node.advance(200);
     node.check(client, "SET k v", "+OK|");
     node.check(client, "OBJECT FREQ k", ":5|");

@@ -235,12 +235,7 @@ impl Translator<'_> {
             }
             ("maxmemory", _) => (if self.evicts() { "max_size" } else { "memory" }, word),
             ("maxmemory-policy", _) if self.has_limit() => ("eviction", word),
-            ("maxmemory-policy", "noeviction") => return unnecessary("there is no maxmemory"),
-            ("maxmemory-policy", _) => {
-                return Ok(Outcome::Unsupported(
-                    "without maxmemory; CONFIG SET takes both together".into(),
-                ));
-            }
+            ("maxmemory-policy", _) => return unnecessary("there is no maxmemory"),
             _ => return Err(format!("'{value}' is not a valid value")),
         };
         Ok(self.offer(directive, setting, value))
