@@ -3,6 +3,7 @@
 //! ```text
 //! URL/quorate-backup.json                              format, id, check of the key     repository/head.rs
 //! URL/region                                           its --region as text, if any
+//! URL/probe-<random>                                   briefly, before those two are written
 //! URL/<series>/                                        <UTC time>-<cluster>             repository/names.rs
 //!     table-<shard>-<copy>-<number>-<applied>-<log>[-end]
 //!     log-<number>[-<first cut>-<last cut>]
@@ -67,6 +68,7 @@ use names::{Name, SeriesName};
 use quorate_archive::{Cut, Record};
 use quorate_base::Millis;
 use quorate_base::codec::Reader;
+use quorate_base::hex::hex;
 use sealed::{Damage, Seal};
 use series::Object;
 use std::sync::Arc;
@@ -82,6 +84,14 @@ pub(crate) enum RepositoryError {
     Storage(#[from] StorageError),
     #[error("there is no backup at {0}")]
     Missing(String),
+    #[error(
+        "{0} has backups, but its header {name} is missing, and a new one could not decrypt them. \
+         If the storage has lost that object, restore it, or back up to a new location",
+        name = head::NAME
+    )]
+    Headless(String),
+    #[error("the storage at {0} contradicts itself: {1}. Check it and any proxy, then try again")]
+    Inconsistent(String, String),
     #[error("{0} is damaged: {1}")]
     Head(String, String),
     #[error("the backup at {0} has format {1}, which needs a later release of Quorate")]
@@ -147,6 +157,8 @@ pub(crate) struct Repository(Arc<Store>);
 struct Store {
     storage: Storage,
     seal: Seal,
+    /// The header that `seal` comes from.
+    head: Vec<u8>,
 }
 
 /// The path and size of an object.
@@ -172,12 +184,19 @@ impl Repository {
             .get(head::NAME)?
             .ok_or_else(|| RepositoryError::Missing(storage.to_string()))?;
         let seal = head::open(&storage.to_string(), &head, key)?;
-        Ok(Self(Arc::new(Store { storage, seal })))
+        Ok(Self(Arc::new(Store { storage, seal, head })))
     }
 
     fn create_at(storage: Storage, key: Option<&Key>) -> Result<Self> {
         if storage.get(head::NAME)?.is_none() {
-            storage.put_if_absent(head::NAME, &head::new(key))?;
+            // A writer stores the header before its series, so the series are listed first.
+            let has_series = storage.folders()?.iter().any(|it| SeriesName::parse(it).is_some());
+            if is_absent(&storage, head::NAME)? {
+                if has_series {
+                    return Err(RepositoryError::Headless(storage.to_string()));
+                }
+                storage.put_if_absent(head::NAME, &head::new(key))?;
+            }
         }
         Self::open_at(storage, key)
     }
@@ -200,7 +219,7 @@ impl Repository {
 
     /// Records the repository's region. Backups for two regions would displace each other.
     pub(crate) fn claim_region(&self, region: &str) -> Result<()> {
-        if self.region()?.is_none() {
+        if self.region()?.is_none() && is_absent(&self.0.storage, REGION)? {
             self.0.storage.put_if_absent(REGION, region.as_bytes())?;
         }
         match self.region()?.filter(|known| known != region) {
@@ -283,5 +302,27 @@ impl Store {
         let mut plain = Vec::new();
         records.iter().for_each(|record| record.encode(&mut plain));
         Ok(self.storage.put(path, &self.seal.seal(path, &plain))?)
+    }
+}
+
+/// Checks an object that a read did not find. A proxy may answer "not found" by mistake, and not
+/// every storage honours [`Storage::put_if_absent`]. So this relies only on a listing that proves
+/// to be current, by showing an object that was written just before.
+fn is_absent(storage: &Storage, name: &str) -> Result<bool> {
+    let probe = format!("probe-{}", hex(&sealed::random::<8>()));
+    storage.put_if_absent(&probe, b"Quorate tests the listing with this object.\n")?;
+    let listed = storage.top_objects();
+    // Nothing reads a probe that stays.
+    let _ = storage.delete(std::slice::from_ref(&probe));
+    let listed = listed?;
+    let inconsistent = |why| Err(RepositoryError::Inconsistent(storage.to_string(), why));
+    if storage.get(name)?.is_some() {
+        Ok(false)
+    } else if listed.iter().any(|it| it == name) {
+        inconsistent(format!("it lists {name}, but does not return it"))
+    } else if !listed.contains(&probe) {
+        inconsistent("it does not list an object that it has just stored".into())
+    } else {
+        Ok(true)
     }
 }

@@ -38,11 +38,18 @@ pub(super) fn new(key: Option<&Key>) -> Vec<u8> {
     encode(&Head { format: FIRST_FORMAT, id, key_check })
 }
 
-/// Raises a repository to the current format.
-pub(super) fn raise(storage: &Storage) -> Result<(), RepositoryError> {
+/// Raises a repository, whose header was `opened`, to the current format.
+pub(super) fn raise(storage: &Storage, opened: &[u8]) -> Result<(), RepositoryError> {
+    let parse = |text| {
+        serde_json::from_slice::<Head>(text)
+            .map_err(|error| RepositoryError::Head(format!("{storage}/{NAME}"), error.to_string()))
+    };
     let text = storage.get(NAME)?.ok_or_else(|| RepositoryError::Gone(storage.to_string()))?;
-    let head: Head = serde_json::from_slice(&text)
-        .map_err(|error| RepositoryError::Head(format!("{storage}/{NAME}"), error.to_string()))?;
+    let (head, opened) = (parse(&text)?, parse(opened)?);
+    if (&head.id, &head.key_check) != (&opened.id, &opened.key_check) {
+        let why = format!("{NAME} now belongs to another repository");
+        return Err(RepositoryError::Inconsistent(storage.to_string(), why));
+    }
     if head.format < FORMAT {
         storage.put(NAME, &encode(&Head { format: FORMAT, ..head }))?;
     }

@@ -78,6 +78,15 @@ impl Storage {
         }
     }
 
+    /// The names of the objects outside all folders.
+    pub(super) fn top_objects(&self) -> Result<Vec<String>> {
+        let objects = match self {
+            Self::Directory(directory) => directory.list("")?,
+            Self::Bucket(bucket) => bucket.top_objects()?,
+        };
+        Ok(objects.into_iter().map(|(name, _)| name).collect())
+    }
+
     /// Names and sizes of a folder's objects.
     pub(super) fn list(&self, folder: &str) -> Result<Vec<(String, u64)>> {
         match self {
@@ -110,7 +119,8 @@ impl Storage {
         }
     }
 
-    /// Writes an object outside all folders unless it exists. Of concurrent calls, one wins.
+    /// Writes an object outside all folders unless it exists. Of concurrent calls, one wins. A bucket
+    /// without conditional writes replaces the object.
     pub(super) fn put_if_absent(&self, name: &str, bytes: &[u8]) -> Result<()> {
         match self {
             Self::Directory(directory) => directory.put_if_absent(name, bytes),

@@ -206,7 +206,7 @@ impl Inner {
     /// Release 0.1.0 would restore field TTLs as fields. It rejects the map of a cluster that has any.
     fn raise_format_for(&self, Cut { about, .. }: &Cut) -> Result<()> {
         if about.meta.is_none() && about.release != "0.1.0" && !self.state().is_raised {
-            head::raise(&self.store.storage)?;
+            head::raise(&self.store.storage, &self.store.head)?;
             self.state().is_raised = true;
         }
         Ok(())
@@ -240,7 +240,7 @@ impl Inner {
             let has_generations =
                 |state: &ArchiverState| state.replicas.values().any(|it| it.generation > 0);
             if has_generations(&state) && !has_generations(&saved) {
-                head::raise(&self.store.storage)?;
+                head::raise(&self.store.storage, &self.store.head)?;
             }
             state.write(&self.store, self.series)?;
             *saved = state;

@@ -138,6 +138,10 @@ impl Bucket {
         Ok(self.list_all("", true)?.folders)
     }
 
+    pub(super) fn top_objects(&self) -> Result<Vec<(String, u64)>> {
+        Ok(self.list_all("", true)?.objects)
+    }
+
     pub(super) fn list(&self, folder: &str) -> Result<Vec<(String, u64)>> {
         Ok(self.list_all(&format!("{folder}/"), false)?.objects)
     }

@@ -21,6 +21,8 @@ enum Fate {
     Silent,
     Busy,
     Refused(u16, &'static str),
+    /// A read finds nothing, and a listing is empty.
+    Blind,
 }
 
 /// A storage with a bucket called "shop".
@@ -104,6 +106,7 @@ fn answer_all(
             }
             Fate::Busy => (503, refusal("SlowDown")),
             Fate::Refused(status, code) => (status, refusal(code)),
+            Fate::Blind if head.starts_with("GET") => answer(&head, body, &mut BTreeMap::new()),
             _ => answer(&head, body, &mut stored.lock().unwrap()),
         };
         let stream = reader.get_mut();
@@ -219,6 +222,34 @@ fn a_bucket_may_have_nothing_but_backups() {
     storage.delete(&paths).unwrap();
     storage.delete(&paths).unwrap();
     assert!(storage.folders().unwrap().is_empty());
+}
+
+/// The mock ignores conditions on writes.
+#[test]
+fn no_reply_makes_create_replace_the_header() {
+    use crate::repository::{Key, Repository, head};
+    let key = Key::parse(&"ab".repeat(32), "x").unwrap();
+    let create = |mock: &Mock| Repository::create_at(mock.storage("s3://shop"), Some(&key));
+    let first = Mock::start(|_| Fate::Fine);
+    create(&first).unwrap().begin(9, 1_000).unwrap();
+    let stored = first.objects.lock().unwrap().clone();
+    let fates: [(fn(u64) -> Fate, &str); 4] = [
+        (|nth| if nth == 1 { Fate::Refused(404, "") } else { Fate::Fine }, ""),
+        (|nth| if nth <= 4 { Fate::Blind } else { Fate::Fine }, ""),
+        (|nth| if nth == 4 { Fate::Fine } else { Fate::Blind }, "does not return it"),
+        (|_| Fate::Blind, "does not list"),
+    ];
+    for (fate, expected) in fates {
+        let mock = Mock::start(fate);
+        mock.objects.lock().unwrap().clone_from(&stored);
+        let error = create(&mock).err().map(|it| it.to_string()).unwrap_or_default();
+        assert!(error.contains(expected) && error.is_empty() == expected.is_empty(), "{error}");
+        assert_eq!(*mock.objects.lock().unwrap(), stored);
+    }
+
+    first.objects.lock().unwrap().remove(head::NAME);
+    assert!(create(&first).is_err_and(|it| it.to_string().contains("has backups")));
+    assert!(!first.objects.lock().unwrap().contains_key(head::NAME));
 }
 
 #[test]
