@@ -3,41 +3,32 @@
 //! ACLs and `SCAN` describe keys with globs, such as `user:*`. A prefix is compared byte by byte, so
 //! the same text selects none of the intended keys. `?` and `[` occur in real key names, and a glob
 //! for a set of keys rarely lacks a `*`, so only that counts.
+//!
+//! A prefix is checked where a user gives it. One that is stored counts as confirmed.
 
 use crate::text::printable;
 use std::fmt;
 
-/// A prefix that contains a `*`.
+/// A prefix that contains a `*` which nobody has confirmed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Wildcard {
     prefix: String,
+    confirmation: &'static str,
 }
 
-/// Fails if the prefix looks like a pattern. The caller decides between a refusal and a warning.
-pub fn check(prefix: &[u8]) -> Result<(), Wildcard> {
-    if !prefix.contains(&b'*') {
+/// Refuses a prefix that looks like a pattern, unless the user has confirmed that it `is_literal`.
+/// The error tells them to add `confirmation` for that.
+pub fn check(prefix: &[u8], is_literal: bool, confirmation: &'static str) -> Result<(), Wildcard> {
+    if is_literal || !prefix.contains(&b'*') {
         return Ok(());
     }
-    Err(Wildcard { prefix: String::from_utf8_lossy(prefix).into_owned() })
+    Err(Wildcard { prefix: String::from_utf8_lossy(prefix).into_owned(), confirmation })
 }
 
 impl Wildcard {
-    /// Whether the prefix ends with the `*`.
-    pub fn is_trailing(&self) -> bool {
-        self.prefix.ends_with('*')
-    }
-
     /// Returns the prefix that selects the same keys as the pattern, if there is one.
-    pub fn intended(&self) -> Option<&str> {
+    fn intended(&self) -> Option<&str> {
         Some(self.prefix.trim_end_matches('*')).filter(|it| !it.is_empty() && !it.contains('*'))
-    }
-
-    /// Returns the reason why a strict space cannot have this prefix.
-    pub fn refusal(&self) -> String {
-        format!(
-            "{self}. The rule would protect no other key; if the * is part of the key names, add \
-             --literal-prefix (LITERAL yes)"
-        )
     }
 }
 
@@ -48,27 +39,34 @@ impl fmt::Display for Wildcard {
             f,
             "the prefix '{prefix}' is not a pattern, and matches only keys with a literal *"
         )?;
-        match self.intended() {
-            Some(intended) => write!(f, " (did you mean '{}'?)", printable(intended)),
-            None => Ok(()),
+        if let Some(intended) = self.intended() {
+            write!(f, " (did you mean '{}'?)", printable(intended))?;
         }
+        write!(f, ". If the * is part of the key names, add {}", self.confirmation)
     }
 }
 
 impl std::error::Error for Wildcard {}
+
+impl From<Wildcard> for String {
+    fn from(wildcard: Wildcard) -> Self {
+        wildcard.to_string()
+    }
+}
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn a_star_in_any_position_is_reported() {
+    fn a_star_in_any_position_needs_confirmation() {
         for prefix in ["", "user:", "search?q=", "[eu]:", "{user}:"] {
-            assert_eq!(check(prefix.as_bytes()), Ok(()));
+            assert_eq!(check(prefix.as_bytes(), false, "it"), Ok(()));
         }
         for (prefix, intended) in [("user:*", Some("user:")), ("user:*:mail", None), ("*", None)] {
-            assert_eq!(check(prefix.as_bytes()).unwrap_err().intended(), intended);
+            assert_eq!(check(prefix.as_bytes(), false, "it").unwrap_err().intended(), intended);
+            assert_eq!(check(prefix.as_bytes(), true, "it"), Ok(()));
         }
-        assert!(!check(b"a\r\n*").unwrap_err().refusal().contains('\n'));
+        assert!(!check(b"a\r\n*", false, "it").unwrap_err().to_string().contains('\n'));
     }
 }

@@ -11,7 +11,6 @@
 //! locality.rs      voter and reader regions that lack their replicas
 //! residency.rs     residency rules that are stuck or violated
 //! migrations.rs    migrations that a key blocks
-//! prefixes.rs      prefixes that were written as patterns
 //! byzantine.rs     faulty replicas and pending charters of byzantine spaces
 //! eventual.rs      unreachable, lagging and retired eventual replicas; clock skew
 //! ```
@@ -21,7 +20,6 @@ mod eventual;
 mod locality;
 mod migrations;
 mod nodes;
-mod prefixes;
 mod reachability;
 mod replicas;
 mod residency;
@@ -202,7 +200,6 @@ pub fn problems(survey: &Survey) -> Vec<Problem> {
 pub fn warnings(survey: &Survey) -> Vec<Problem> {
     run(
         &[
-            ("prefix", prefixes::find),
             ("address", reachability::addresses),
             ("byzantine_rules", byzantine::find_advice),
             ("redis_replication", source::find_advice),

@@ -297,8 +297,6 @@ impl Change {
         let Some(old) = map else { return Err(BEING_FOUNDED.into()) };
         if old.level < self.level() {
             return Err(NOT_YET.into());
-        } else if old.has(Feature::LiteralPrefix) {
-            self.check_rule_prefix(old)?;
         }
         let mut new = old.clone();
         let mut answer = self.change(&mut new, now)?;

@@ -1,51 +1,11 @@
-//! Keeps residency rules off prefixes that were written as patterns.
-//!
-//! The node that receives a change checks it against its own map, which may not have the space yet.
-//! From [`crate::Feature::LiteralPrefix`] on, the operator's confirmation travels with the change and is
-//! stored, so the meta group checks again.
+//! Stores the operator's confirmation that a `*` in a prefix is part of the key names. The node that
+//! receives the command has checked it.
 
 use super::layout::AlteredSpace;
-use super::{Change, ClusterMap, Space};
+use super::{Change, ClusterMap};
 use crate::Feature;
-use quorate_base::prefix::{self, Wildcard};
-use quorate_resp::{ErrorReply, error_reply};
-
-impl Space {
-    /// Fails if the prefix looks like a pattern, unless the operator has confirmed it.
-    pub fn check_prefix(&self) -> Result<(), Wildcard> {
-        if self.has_literal_prefix { Ok(()) } else { prefix::check(&self.prefix) }
-    }
-}
 
 impl Change {
-    /// Rejects a change that sets or narrows a rule on an unconfirmed pattern. A rule that exists can
-    /// still be inherited, widened and lifted.
-    pub fn check_rule_prefix(&self, map: &ClusterMap) -> Result<(), ErrorReply> {
-        let (checked, previous, is_strict, regions) = match self {
-            _ if self.confirms_prefix() => return Ok(()),
-            Self::CreateSpace(new) => {
-                let parent = map.space_covering(&new.prefix);
-                (prefix::check(&new.prefix), parent, new.residency.is_strict, &new.regions[..])
-            }
-            Self::AlterSpace(altered) => {
-                let space = map.spaces.iter().find(|space| space.name == altered.name);
-                let regions = altered.regions.as_deref().unwrap_or_default();
-                (
-                    space.map_or(Ok(()), Space::check_prefix),
-                    space,
-                    altered.residency.is_strict,
-                    regions,
-                )
-            }
-            _ => return Ok(()),
-        };
-        let narrows = |it: &Space| it.residency.is_some() && !it.is_confined_to(regions);
-        if is_strict.unwrap_or(!regions.is_empty() && previous.is_some_and(narrows)) {
-            checked.map_err(|wildcard| error_reply!("ERR {}", wildcard.refusal()))?;
-        }
-        Ok(())
-    }
-
     /// Whether the operator has confirmed that a `*` in the prefix is part of the key names.
     pub(super) fn confirms_prefix(&self) -> bool {
         match self {

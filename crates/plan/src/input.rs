@@ -266,12 +266,6 @@ impl Input {
             return Err(format!(
                 "space '{name}' needs the regions of its application, as in users = [\"frankfurt\"]"
             ));
-        } else if let Err(wildcard) = quorate_base::prefix::check(prefix.as_bytes())
-            && !needs.only_in.is_empty()
-        {
-            return Err(format!(
-                "space '{name}': {wildcard}, so only_in would protect no other key"
-            ));
         } else if self.spaces.len() == SPACES_MAX {
             return Err(format!("a plan has at most {SPACES_MAX} spaces"));
         }

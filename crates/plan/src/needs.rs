@@ -122,10 +122,7 @@ impl Needs {
             "prefix" if !(1..=255).contains(&text.len()) || text.contains(char::is_control) => {
                 return Err("1 to 255 printable characters".into());
             }
-            "prefix"
-                if quorate_base::prefix::check(text.as_bytes())
-                    .is_err_and(|it| it.is_trailing()) =>
-            {
+            "prefix" if text.contains('*') => {
                 return Err("what the keys begin with, without '*'".into());
             }
             "prefix" => self.prefix = text.into(),

@@ -47,7 +47,6 @@ pub(crate) struct TestArgs {
 pub(crate) fn run(at: &At, args: &TestArgs) -> Result<ExitCode, String> {
     let rules = connection::rules(at)?;
     let space = find_space(&rules, &args.space)?;
-    warn(space.check_prefix());
     if space.name == args.space {
         warn(rules.check_number(space));
     }

@@ -122,6 +122,8 @@ pub struct Config {
 pub(crate) struct Space {
     pub(crate) name: String,
     pub(crate) prefix: String,
+    /// A `*` in the prefix is part of the key names.
+    pub(crate) has_literal_prefix: bool,
     pub(crate) durability: Durability,
     pub(crate) shards: u32,
     pub(crate) size: SizeLimit,
@@ -163,6 +165,9 @@ impl Space {
         }
         Ok(Self {
             prefix,
+            has_literal_prefix: values
+                .get("literal_prefix", "true or false", quorate_base::units::boolean)?
+                .unwrap_or_default(),
             kind,
             allows_unsafe: unsafe_commands == Some(UnsafeCommands::Allow),
             splits_transactions: split_transactions == Some(SplitTransactions::Allow),
@@ -461,16 +466,19 @@ impl Config {
             described::Description::read(&values, || peer_port.clone(), &mut config.warnings)?;
         config.check()?;
         config.warnings.extend(unused::warnings(&config, &values));
-        config.warn_of_wildcards();
         Ok(config)
     }
 
-    fn warn_of_wildcards(&mut self) {
-        for Space { name, prefix, .. } in &self.spaces {
-            if let Err(wildcard) = quorate_base::prefix::check(prefix.as_bytes()) {
-                self.warnings.push(format!("[[space]] '{name}': {wildcard}"));
-            }
-        }
+    /// Checks the prefixes that a new data directory is about to store.
+    pub(crate) fn check_prefixes(&self) -> Result<(), String> {
+        self.spaces.iter().try_for_each(|Space { name, prefix, has_literal_prefix, .. }| {
+            quorate_base::prefix::check(
+                prefix.as_bytes(),
+                *has_literal_prefix,
+                "literal_prefix = true",
+            )
+            .map_err(|why| format!("[[space]] '{name}': {why}"))
+        })
     }
 
     fn check(&self) -> Result<(), String> {
@@ -696,9 +704,13 @@ mod tests {
     }
 
     #[test]
-    fn a_prefix_that_looks_like_a_pattern_is_reported() {
-        let config = load("[[space]]\nname = \"a\"\nprefix = \"a:*\"", "HOME", "/").unwrap();
-        assert!(config.warnings.concat().contains("did you mean 'a:'"));
+    fn a_prefix_that_looks_like_a_pattern_needs_confirmation() {
+        let check = |more: &str| {
+            let file = format!("[[space]]\nname = \"a\"\nprefix = \"a:*\"\n{more}");
+            load(&file, "HOME", "/").unwrap().check_prefixes()
+        };
+        assert!(check("").unwrap_err().contains("did you mean 'a:'"));
+        assert_eq!(check("literal_prefix = true"), Ok(()));
     }
 
     #[test]

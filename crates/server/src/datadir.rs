@@ -296,6 +296,7 @@ impl Identity {
 
     fn create(dir: &Path, config: &Config) -> Result<Self, ServeError> {
         let file = |doing, source| ServeError::DataDir { doing, path: dir.join(NODE), source };
+        config.check_prefixes().map_err(ServeError::Config)?;
         // The previous node may have written an RDB file.
         if !dir.join(PREVIOUS).exists() {
             redis_files::check_first_start(dir)?;

@@ -71,6 +71,7 @@ mod tests {
             shards: 4,
             size: SizeLimit::default(),
             kind: SpaceKind::Strong,
+            has_literal_prefix: false,
             allows_unsafe: false,
             splits_transactions: false,
         };

@@ -44,8 +44,6 @@ pub struct Rule {
     pub not_wiped: Vec<String>,
     /// The nested spaces that the rule does not cover.
     pub exempt: Vec<String>,
-    /// Why the rule probably misses the keys that it was meant for.
-    pub warning: Option<String>,
 }
 
 /// A reason why a rule does not hold.
@@ -111,8 +109,7 @@ impl Rule {
         let left = |node| format!("node '{node}' left without being wiped: erase its disk");
         let exempt = self.exempt.iter().map(|it| format!("the nested space {it} is exempt"));
         let obstacles = self.waits_for.iter().map(|it| it.what.clone());
-        let warning = self.warning.iter().map(|it| format!("warning: {it}"));
-        obstacles.chain(self.not_wiped.iter().map(left)).chain(exempt).chain(warning).collect()
+        obstacles.chain(self.not_wiped.iter().map(left)).chain(exempt).collect()
     }
 
     pub(crate) fn has(&self, cause: Cause) -> bool {
@@ -131,7 +128,6 @@ fn rule(survey: &Survey, status: &RuleStatus, now: Millis) -> Rule {
         waits_for.push(Obstacle { cause: Cause::Migrations, node: None, what });
     }
     waits_for.extend(survey.members().iter().filter_map(|it| obstacle_at(survey, status, it.node)));
-    let space = survey.spaces().into_values().find(|it| it.name == status.space);
     Rule {
         space: status.space.clone(),
         regions: status.regions.clone(),
@@ -142,7 +138,6 @@ fn rule(survey: &Survey, status: &RuleStatus, now: Millis) -> Rule {
         waits_for,
         not_wiped: status.not_wiped.clone(),
         exempt: status.exempt.clone(),
-        warning: space.and_then(|it| it.check_prefix().err()).map(|it| it.to_string()),
     }
 }
 

@@ -10,7 +10,6 @@ use super::{
 use crate::histogram::Histogram;
 use crate::replica_sets::EventualState;
 use quorate_base::ids::NodeId;
-use quorate_base::prefix::{self, Wildcard};
 use quorate_base::{Index, Millis, ShardId, SpaceId, Term};
 use serde::{Deserialize, Serialize};
 
@@ -410,13 +409,6 @@ pub struct SpaceStatus {
     pub regions: Vec<String>,
     /// The operator has confirmed that a `*` in the prefix is part of the key names.
     pub literal_prefix: bool,
-}
-
-impl SpaceStatus {
-    /// Fails if the prefix looks like a pattern, unless the operator has confirmed it.
-    pub fn check_prefix(&self) -> Result<(), Wildcard> {
-        if self.literal_prefix { Ok(()) } else { prefix::check(self.prefix.as_bytes()) }
-    }
 }
 
 /// Requests of a node's own clients to the shards of a space, since the node started.

@@ -5,6 +5,7 @@ use crate::commands::config::size;
 use crate::commands::membership::log_request;
 use crate::layers::WorkerState;
 use quorate_base::SpaceId;
+use quorate_base::prefix;
 use quorate_base::text::shell_quote;
 use quorate_cluster::config::Durability;
 use quorate_cluster::known::KnownMap;
@@ -209,6 +210,9 @@ fn create(worker: &mut WorkerState, conn: &mut Conn, name: &[u8], options: Optio
     let Some(prefix) = options.prefix.clone() else {
         return conn.error("ERR A space needs a PREFIX, which selects its keys");
     };
+    if let Err(why) = prefix::check(&prefix, options.has_literal_prefix, "LITERAL yes") {
+        return conn.error(&format!("ERR {why}"));
+    }
     log_empty_regions(&mut worker.cx, &options);
     // `ANY` inherits the parent's regions, but must not silently inherit its rule.
     let parent = worker.cx.topology.cluster_map().and_then(|map| map.strict_space_of_key(&prefix));
@@ -338,9 +342,6 @@ fn undrop(worker: &mut WorkerState, conn: &mut Conn, name: &[u8], how: &[&[u8]])
 
 fn change(worker: &mut WorkerState, conn: &mut Conn, mut change: Change) {
     if let Some(map) = worker.cx.topology.cluster_map() {
-        if let Err(text) = change.check_rule_prefix(map) {
-            return conn.error(&text);
-        }
         change.omit_unknown_confirmation(map);
         // `ask_meta` refuses a change in a transaction.
         if !conn.in_exec

@@ -262,52 +262,19 @@ fn an_exempt_space_stays_usable_outside_a_strict_default_space() {
     );
 }
 
-const PATTERN: &str = "QUORATE SPACE CREATE people PREFIX user:* SHARDS 1 REGIONS eu";
-
-#[track_caller]
-fn assert_pattern_refused(cluster: &mut Cluster, line: &str) {
-    let reply = ask(cluster, INSIDE, line);
-    assert!(reply.starts_with("-ERR ") && reply.contains("LITERAL yes"), "{line}: {reply}");
-}
-
 #[test]
-fn a_rule_on_a_pattern_needs_confirmation() {
+fn a_prefix_with_a_star_needs_confirmation_once() {
     let mut cluster = two_regions();
-    assert_pattern_refused(&mut cluster, &format!("{PATTERN} STRICT yes"));
-    // The node receives the second command before its map has the space.
-    let client = cluster.nodes[INSIDE].client();
-    let pipeline = format!("{PATTERN}\r\nQUORATE SPACE ALTER people STRICT yes\r\n");
-    cluster.nodes[INSIDE].feed(client, pipeline.as_bytes());
-    cluster.advance(1_000);
-    let replies = cluster.nodes[INSIDE].text(client);
-    assert!(replies.starts_with(":1|-ERR the prefix 'user:*'"), "{replies}");
-
-    check(&mut cluster, INSIDE, "QUORATE SPACE ALTER people STRICT yes LITERAL yes", ":0|");
+    let create = "QUORATE SPACE CREATE people PREFIX user:* SHARDS 1";
+    for options in ["", " LITERAL no", " REGIONS eu STRICT yes"] {
+        let reply = ask(&mut cluster, INSIDE, &format!("{create}{options}"));
+        assert!(reply.starts_with("-ERR ") && reply.contains("LITERAL yes"), "{options}: {reply}");
+    }
+    check(&mut cluster, INSIDE, &format!("{create} REGIONS eu LITERAL yes"), ":1|");
+    check(&mut cluster, INSIDE, "QUORATE SPACE ALTER people STRICT yes", ":0|");
     await_rule(&mut cluster);
     assert_rejected(&mut cluster, OUTSIDE, "GET user:*1");
     assert!(ask(&mut cluster, INSIDE, "QUORATE SPACE SHOW people").ends_with("literal|$3|yes|"));
-    check(&mut cluster, INSIDE, "QUORATE SPACE ALTER people STRICT yes", ":0|");
-}
-
-#[test]
-fn a_rule_on_a_pattern_from_an_older_release_can_be_inherited_and_lifted() {
-    let node =
-        crate::testing::Node::with_durability(1, 1, quorate_cluster::config::Durability::Sync);
-    let mut cluster = Cluster::grown_at(node, 16);
-    join(&mut cluster, "eu");
-    cluster.advance(3_000);
-    let create = format!("{PATTERN},us STRICT yes");
-    assert_pattern_refused(&mut cluster, &create);
-    check(&mut cluster, INSIDE, &format!("{create} LITERAL yes"), ":1|");
-    await_rule(&mut cluster);
-    let map = cluster.nodes[INSIDE].map().unwrap();
-    assert!(map.level == 16 && !map.spaces[1].has_literal_prefix);
-
-    assert_pattern_refused(&mut cluster, "QUORATE SPACE ALTER people REGIONS eu");
-    assert_pattern_refused(&mut cluster, "QUORATE SPACE CREATE a PREFIX user:*a REGIONS eu");
-    check(&mut cluster, INSIDE, "QUORATE SPACE CREATE a PREFIX user:*a SHARDS 1", ":2|");
-    let reply = ask(&mut cluster, INSIDE, "QUORATE SPACE ALTER a STRICT no RELEASE yes");
-    assert!(!reply.starts_with("-ERR"), "{reply}");
 }
 
 #[test]

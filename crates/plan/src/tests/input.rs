@@ -33,7 +33,7 @@ fn errors_name_the_line_the_value_and_what_is_expected() {
         ("data = 20", "f.toml, line 2: invalid data '20': expected a size with a unit"),
         ("reads = 5.000", "cannot separate thousands"),
         ("prefix = 'user:*'", "without '*'"),
-        ("prefix = 'user:*:mail'\nonly_in = 'paris'", "is not a pattern"),
+        ("prefix = 'user:*:mail'", "without '*'"),
         ("round_trips.paris.frankfrt = '9ms'", "did you mean 'frankfurt'?"),
         (
             "only_in = 'paris'\n[[space]]\nname = 'a'\nprefix = 'a'\ndistrust = true",

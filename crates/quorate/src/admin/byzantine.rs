@@ -4,7 +4,8 @@
 //! create.rs  `create` and `key`, which draft a charter
 //! export.rs  verifies an export, and drafts what resumes it
 //! local.rs   `accept`, `forget` and `export`, which need the node's files
-//! review.rs  what `accept` shows of a charter
+//! review.rs  what `accept` checks and shows of a charter
+//! rights.rs  the rights in a draft
 //! show.rs    `show`, and the section of `quorate status`
 //! verify.rs  `verify`
 //! ```
@@ -13,6 +14,7 @@ mod create;
 mod export;
 mod local;
 mod review;
+mod rights;
 mod show;
 mod verify;
 
@@ -41,11 +43,11 @@ pub(super) fn run(at: &At, verb: &ByzantineVerb) -> Result<String, String> {
         ByzantineVerb::Key { name, member, address, gateway } => {
             create::key(at, name, (member.clone(), address.clone()), !gateway)
         }
-        ByzantineVerb::Accept { file, dry_run, export } => {
+        ByzantineVerb::Accept { file, dry_run, export, literal_prefix } => {
             let charter = charter_file::read(file)?;
-            local::check_rights(&charter)?;
             let current =
                 ask(at, &["CHARTER", &charter.name]).and_then(|text| charter_file::parse(&text));
+            review::check(current.as_ref().ok(), &charter, *literal_prefix)?;
             let review = review::describe(current.as_ref().map_err(String::as_str), &charter);
             let export =
                 export.as_deref().map(|path| export::read_origin(&charter, path)).transpose()?;

@@ -6,7 +6,7 @@ mod placement;
 use super::{byzantine, end};
 use crate::cli::byzantine::NewConsistency;
 use crate::cli::{SpaceArgs, SpaceOptions, SpaceVerb};
-use quorate_base::prefix::{self, Wildcard};
+use quorate_base::prefix;
 use quorate_base::text::{printable, shell_quote};
 use quorate_client::args::Durability;
 use quorate_client::connection::RequestError;
@@ -14,7 +14,7 @@ use quorate_client::connection::ask_any;
 use quorate_client::legacy;
 use quorate_client::output;
 use quorate_client::survey::Survey;
-use quorate_client::terminal::{Cell, cell, table, warn};
+use quorate_client::terminal::{Cell, cell, table};
 use quorate_cluster::elections::name_of;
 use quorate_cluster::residency::POSTPONED_REPLY;
 use quorate_cluster::status::MemberStatus;
@@ -59,7 +59,7 @@ pub(crate) fn space(args: &SpaceArgs) -> ExitCode {
             match given.find(|word| !applies.contains(&word.as_str())) {
                 Some(word) => Err(format!(
                     "--{} does not apply to a byzantine space, which takes --replicas, --regions, \
-                     --max-size, --gateways and --members",
+                     --max-size, --gateways, --writers and --members",
                     word.to_lowercase()
                 )),
                 None => byzantine::create(&args.at, (name, prefix), options, members),
@@ -71,16 +71,17 @@ pub(crate) fn space(args: &SpaceArgs) -> ExitCode {
             Err("--rules and --resume need --consistency byzantine".into())
         }
         SpaceVerb::Create { members, .. }
-            if !members.gateways.is_empty() || !members.members.is_empty() =>
+            if !members.gateways.is_empty()
+                || !members.writers.is_empty()
+                || !members.members.is_empty() =>
         {
-            Err("--gateways and --members need --consistency byzantine".into())
+            Err("--gateways, --writers and --members need --consistency byzantine".into())
         }
         SpaceVerb::List => ask(args, &["LIST"])
             .inspect(|spaces| output::fields(json!({ "spaces": spaces })))
             .map(|spaces| list(&spaces) + promised(args, &spaces)),
         SpaceVerb::Show { name } => {
             let space = ask(args, &["SHOW", name]).inspect(|it| {
-                warn(check_shown_prefix(it));
                 output::fields(json!({ "space": it }));
             });
             space.map(|space| match is_eventual(&space) {
@@ -162,29 +163,10 @@ fn alter(
     changed.and_then(|changed| conclude(args, name, options, changed))
 }
 
-/// Refuses a rule on a prefix that looks like a pattern, which older nodes would accept. Any other
-/// space with such a prefix gets a warning.
+/// Comes first, since a byzantine space is drafted without any node.
 fn check_prefix(args: &SpaceArgs) -> Result<(), String> {
-    let (checked, is_strict) = match &args.verb {
-        SpaceVerb::Create { prefix, options, .. } if !options.literal_prefix => {
-            (prefix::check(prefix.as_bytes()), options.strict)
-        }
-        SpaceVerb::Alter { name, options, .. } if options.strict && !options.literal_prefix => {
-            // The change itself reports an unknown space or an unreachable node.
-            (ask(args, &["SHOW", name]).map_or(Ok(()), |space| check_shown_prefix(&space)), true)
-        }
-        _ => return Ok(()),
-    };
-    match checked {
-        Err(wildcard) if is_strict => return Err(wildcard.refusal()),
-        checked => warn(checked),
-    }
-    Ok(())
-}
-
-fn check_shown_prefix(space: &Value) -> Result<(), Wildcard> {
-    let unconfirmed = space["prefix"].as_str().filter(|_| space["literal"] != "yes");
-    prefix::check(unconfirmed.unwrap_or_default().as_bytes())
+    let SpaceVerb::Create { prefix, options, .. } = &args.verb else { return Ok(()) };
+    Ok(prefix::check(prefix.as_bytes(), options.literal_prefix, "--literal-prefix")?)
 }
 
 /// Adds warnings to the report of a change, and waits for a residency rule that it has set.

@@ -17,9 +17,12 @@ pub(crate) enum NewConsistency {
 
 #[derive(Debug, Args)]
 pub(crate) struct MemberOptions {
-    /// Byzantine: the nodes whose clients may read and write, or `all` [default: the first of --at]
+    /// Byzantine: the nodes whose clients may read, append, and change keys under PREFIX + NODE + ':', or `all` [default: the first of --at]
     #[arg(long, value_name = "NODE,...", value_delimiter = ',')]
     pub(crate) gateways: Vec<String>,
+    /// Byzantine: the nodes whose clients may overwrite and delete every key, also those of other members, or `all`
+    #[arg(long, value_name = "NODE,...", value_delimiter = ',')]
+    pub(crate) writers: Vec<String>,
     /// Byzantine: take the members from files of `quorate space key`, and contact no node
     #[arg(long, value_name = "FILE", num_args = 1.., value_delimiter = ',', conflicts_with_all = ["replicas", "regions"])]
     pub(crate) members: Vec<PathBuf>,
@@ -60,6 +63,9 @@ pub(crate) enum ByzantineVerb {
         /// The export that the charter resumes, which its first replicas need
         #[arg(long, value_name = "FILE")]
         export: Option<PathBuf>,
+        /// Confirm that a * in a new prefix or right is part of the key names
+        #[arg(long)]
+        literal_prefix: bool,
     },
     /// Print the charter that a member of a byzantine space uses
     Charter {

@@ -73,6 +73,9 @@ pub(crate) struct RestoreArgs {
     /// With --into: replace the keys' prefix with this one
     #[arg(long = "as", value_name = "PREFIX", requires = "into")]
     pub(crate) rename: Option<String>,
+    /// Confirm that a * in --prefix or --as is part of the key names; a prefix is never a pattern
+    #[arg(long, requires = "into")]
+    pub(crate) literal_prefix: bool,
     /// Overwrite existing keys
     #[arg(long, requires = "into")]
     pub(crate) replace: bool,

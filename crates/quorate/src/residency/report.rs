@@ -29,7 +29,6 @@ struct Extent {
 
 pub(super) fn report(at: &At, as_html: bool, timeout_s: u64) -> Result<ExitCode, String> {
     let rules = Rules::ask(&mut Session::open(at, REPLY_TIMEOUT)?)?;
-    rules.map.rules().for_each(|(space, _)| warn(space.check_prefix()));
     if let Ok(Some(found)) = stranded_keys(at).inspect_err(|why| warn(Err(why))) {
         let forbidden = rules.map.forbidden_prefixes();
         let spaces =

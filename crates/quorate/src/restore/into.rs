@@ -11,7 +11,6 @@ use quorate_client::args::At;
 use quorate_client::connection::Session;
 use quorate_client::import::{Report, Writer};
 use quorate_client::output;
-use quorate_client::terminal::warn;
 use quorate_data::database;
 use quorate_resp::ErrorCode;
 use quorate_resp::Value;
@@ -46,13 +45,13 @@ pub(super) fn copy_keys(
     address: &str,
     args: &RestoreArgs,
 ) -> Result<(String, ExitCode), String> {
+    for given in args.prefix.iter().chain(&args.rename) {
+        quorate_base::prefix::check(given.as_bytes(), args.literal_prefix, "--literal-prefix")?;
+    }
     let at = At {
         nodes: address.split(',').map(str::to_owned).collect(),
         secured: args.secured.clone(),
     };
-    for prefix in args.prefix.iter().chain(&args.rename) {
-        warn(quorate_base::prefix::check(prefix.as_bytes()));
-    }
     let mut report = Report::default();
     // Connect first, so that a wrong address fails before a long restore.
     let mut writer = Writer::open(&at, true, (args.replace, false), &mut report)?;

@@ -95,9 +95,10 @@ const INEFFECTIVE_VARIABLES: [(&str, &str); 9] = [
 ];
 
 /// The keys of a `[[space]]`.
-const OF_SPACE: [&str; 9] = [
+const OF_SPACE: [&str; 10] = [
     "name",
     "prefix",
+    "literal_prefix",
     "durability",
     "shards",
     "max_size",

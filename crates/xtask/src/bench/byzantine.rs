@@ -83,6 +83,8 @@ pub(crate) fn byzantine(plan: &Plan<'_>) -> Outcome<Section> {
 fn create(plan: &Plan<'_>, nodes: &Nodes<'_>, prefix: &str) -> Outcome<()> {
     let (ports, file) = (nodes.ports(), plan.run_directory.join("charter.toml"));
     let words = ["space", "create", "bench", "--prefix", prefix, "--consistency", "byzantine"];
+    let writer = format!("127.0.0.1:{}", ports[0]);
+    let words = [&words[..], &["--writers", &writer]].concat();
     fs::write(&file, quorate(plan, ports[0], &words)?).map_err(|error| error.to_string())?;
     for port in ports {
         quorate(plan, port, &["space", "accept", &file.to_string_lossy()])?;

@@ -1,5 +1,6 @@
 //! Drafts a charter. Nothing is binding until the members' operators accept it.
 
+use super::rights::{self, Role};
 use super::{REPLY_TIMEOUT, only, parse_member, reserve, text_of};
 use crate::cli::SpaceOptions;
 use crate::cli::byzantine::MemberOptions;
@@ -84,12 +85,11 @@ pub(in crate::admin) fn create(
         inherited.extend(old.members.into_values().map(|it| (it.name, it.rights)));
     }
     if given.members.is_empty() {
-        add_nodes(&mut charter, at, options, (&given.gateways, &inherited))?;
+        add_nodes(&mut charter, at, options, (given, &inherited))?;
     } else {
         add_files(&mut charter, given, &inherited)?;
     }
     charter.rules = given.rules.unwrap_or(charter.rules);
-    warn(super::review::check_writers(&charter));
     let names = |is_wanted: fn(&&Member) -> bool| {
         let mut names = Vec::from_iter(
             charter.members.values().filter(is_wanted).map(|it| printable(&it.name)),
@@ -105,6 +105,12 @@ pub(in crate::admin) fn create(
         hex(&charter.fingerprint()),
         charter.origin.map_or("", |_| " --export EXPORT")
     );
+    for member in charter.members.values() {
+        for (_, prefix) in member.rights.iter().filter(|it| it.0 == Access::Write) {
+            let (name, prefix) = (printable(&member.name), charter_file::quoted(prefix));
+            eprintln!("note: {name} may overwrite and delete the keys that begin with {prefix}");
+        }
+    }
     let both = names(|it| it.is_replica() && !it.rights.is_empty());
     if !both.is_empty() {
         eprintln!(
@@ -151,23 +157,25 @@ fn add_files(
                 file.display()
             )));
         }
-        if parsed.iter().any(|it| !it.rights.is_empty()) {
-            warn(Err(format!("{} grants rights of its own", file.display())));
-        }
         members.extend(parsed);
     }
-    let named = select(&given.gateways, &Vec::from_iter(members.iter().map(|it| [&*it.name; 2])))?;
-    for (member, is_named) in members.iter_mut().zip(named) {
-        member.rights.extend(inherited.get(&member.name).cloned().unwrap_or_default());
-        if is_named
-            || given.gateways.is_empty()
-                && inherited.is_empty()
-                && !member.is_replica()
-                && member.rights.is_empty()
-        {
-            member.rights.push((Access::Write, charter.prefix.clone()));
+    let roles = roles(given, &Vec::from_iter(members.iter().map(|it| [&*it.name; 2])))?;
+    for (member, mut role) in members.iter_mut().zip(roles) {
+        if role != Role::Writer {
+            rights::check_claimed(&charter.prefix, member)?;
         }
+        member.rights.extend(inherited.get(&member.name).cloned().unwrap_or_default());
+        if role == Role::Other
+            && given.gateways.is_empty()
+            && inherited.is_empty()
+            && !member.is_replica()
+            && member.rights.is_empty()
+        {
+            role = Role::Gateway;
+        }
+        member.rights.extend(role.rights(&charter.prefix, &member.name));
     }
+    rights::check_apart(&charter.prefix, &members)?;
     charter.members = by_id(members)?;
     charter.check()?;
     if charter.members.values().all(|member| member.rights.is_empty()) {
@@ -184,7 +192,7 @@ fn add_nodes(
     charter: &mut Charter,
     at: &At,
     options: &SpaceOptions,
-    (gateways, inherited): (&[String], &Rights),
+    (given, inherited): (&MemberOptions, &Rights),
 ) -> Result<(), String> {
     let nodes = candidates(at)?;
     if let Some(node) = nodes.iter().find(|node| node.spaces.contains(&charter.name)) {
@@ -193,13 +201,14 @@ fn add_nodes(
             charter.name, node.client_address
         ));
     }
-    let mut writes =
-        select(gateways, &Vec::from_iter(nodes.iter().map(|it| [&*it.name, &it.client_address])))?;
+    let mut roles =
+        roles(given, &Vec::from_iter(nodes.iter().map(|it| [&*it.name, &it.client_address])))?;
     let rights_of = |node: &Candidate| inherited.get(&node.name).cloned().unwrap_or_default();
-    writes[0] |= gateways.is_empty() && nodes.iter().all(|node| rights_of(node).is_empty());
-    let is_gateway = Vec::from_iter(
-        nodes.iter().zip(&writes).map(|(node, writes)| *writes || !rights_of(node).is_empty()),
-    );
+    let has_rights = |(node, role): (_, &Role)| *role != Role::Other || !rights_of(node).is_empty();
+    if !nodes.iter().zip(&roles).any(has_rights) {
+        roles[0] = Role::Gateway;
+    }
+    let is_gateway = Vec::from_iter(nodes.iter().zip(&roles).map(has_rights));
     let replicas = choose_replicas(&nodes, &is_gateway, options)?;
     // Mistakes show before any key exists, since only its node's operator can delete that.
     charter.check_terms(replicas.len())?;
@@ -212,17 +221,30 @@ fn add_nodes(
             node.member(at, &charter.name, replicas.contains(&nth), &members)?;
         charter.rules = charter.rules.min(rules);
         member.rights = rights_of(node);
-        member.rights.extend(writes[nth].then(|| (Access::Write, charter.prefix.clone())));
+        member.rights.extend(roles[nth].rights(&charter.prefix, &member.name));
         members.push(member);
         charter.timeout_ms = charter.timeout_ms.max(TIMEOUT_ROUND_TRIPS * node.round_trip_ms);
     }
+    rights::check_apart(&charter.prefix, &members)?;
     charter.members = by_id(members)?;
     charter.check()
 }
 
+/// Returns the role that the options give each member.
+fn roles(given: &MemberOptions, members: &[[&str; 2]]) -> Result<Vec<Role>, String> {
+    let gateways = select("--gateways", &given.gateways, members)?;
+    let writers = select("--writers", &given.writers, members)?;
+    let role = |named| match named {
+        (_, true) => Role::Writer,
+        (true, false) => Role::Gateway,
+        (false, false) => Role::Other,
+    };
+    Ok(gateways.into_iter().zip(writers).map(role).collect())
+}
+
 /// Returns whether `wanted` names each member, by either of its names. An address that several
 /// members have, each on its own machine, names only the first.
-fn select(wanted: &[String], members: &[[&str; 2]]) -> Result<Vec<bool>, String> {
+fn select(option: &str, wanted: &[String], members: &[[&str; 2]]) -> Result<Vec<bool>, String> {
     let matches = |word: &String, names: &[&str; 2]| {
         word.eq_ignore_ascii_case("all")
             || members.iter().find(|it| it.contains(&word.trim())) == Some(names)
@@ -231,7 +253,7 @@ fn select(wanted: &[String], members: &[[&str; 2]]) -> Result<Vec<bool>, String>
         wanted.iter().find(|word| !members.iter().any(|names| matches(word, names)))
     {
         let all = Vec::from_iter(members.iter().map(|names| names[0])).join(", ");
-        return Err(format!("--gateways names '{unknown}', but the choices are: {all}"));
+        return Err(format!("{option} names '{unknown}', but the choices are: {all}"));
     }
     Ok(members.iter().map(|names| wanted.iter().any(|word| matches(word, names))).collect())
 }

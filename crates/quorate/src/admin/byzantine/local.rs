@@ -2,7 +2,6 @@
 
 use super::{REPLY_TIMEOUT, ask, has_ordinary_keys, parse_member, reserve};
 use quorate_base::hex::hex;
-use quorate_base::prefix;
 use quorate_byzantine::Charter;
 use quorate_client::args::At;
 use quorate_client::connection::ask_any;
@@ -71,28 +70,6 @@ pub(super) fn accept(at: &At, charter: &Charter, export: Option<&[u8]>) -> Resul
         "{role} {} accepted version {version} of '{name}', fingerprint {fingerprint}",
         member.name
     ))
-}
-
-/// Catches rights that are valid, but probably not what the operator meant.
-pub(super) fn check_rights(charter: &Charter) -> Result<(), String> {
-    let mut prefixes =
-        charter.members.values().flat_map(|it| &it.rights).map(|it| &it.1).peekable();
-    if prefixes.peek().is_none() {
-        eprintln!("warning: the charter gives no member a right to read or write");
-    }
-    warn(prefix::check(&charter.prefix));
-    for right in prefixes.filter(|right| **right != charter.prefix) {
-        match prefix::check(right) {
-            Err(wildcard) if wildcard.is_trailing() => {
-                return Err(format!(
-                    "rights are prefixes, not patterns: remove the * from '{}'",
-                    right.escape_ascii()
-                ));
-            }
-            checked => warn(checked),
-        }
-    }
-    Ok(())
 }
 
 pub(super) fn forget(at: &At, name: &str, is_confirmed: bool) -> Result<String, String> {

@@ -1,7 +1,8 @@
 //! Describes a charter as the program has parsed it, which its file may disguise.
 
 use quorate_base::hex::hex;
-use quorate_byzantine::{Access, Charter};
+use quorate_base::prefix;
+use quorate_byzantine::Charter;
 use quorate_server::byzantine::charter_file::quoted;
 
 /// Lists the terms of `next`, and marks those that differ from the node's `current` charter.
@@ -25,17 +26,28 @@ pub(super) fn describe(current: Result<&Charter, &str>, next: &Charter) -> Strin
     lines.join("\n")
 }
 
-/// Returns a warning if some member may overwrite every key.
-pub(super) fn check_writers(charter: &Charter) -> Result<(), String> {
-    let writers = charter.members.values().filter(|it| it.may(Access::Write, &charter.prefix));
-    let names = Vec::from_iter(writers.map(|it| quoted(it.name.as_bytes())));
-    if names.is_empty() {
-        return Ok(());
+/// Refuses prefixes that look like patterns, except those of the node's `current` charter.
+pub(super) fn check(
+    current: Option<&Charter>,
+    next: &Charter,
+    is_literal: bool,
+) -> Result<(), String> {
+    let check =
+        |prefix, is_stored| prefix::check(prefix, is_literal || is_stored, "--literal-prefix");
+    check(&next.prefix, current.is_some_and(|it| it.prefix == next.prefix))?;
+    for right in prefixes_of_rights(next) {
+        let is_stored = current.is_some_and(|it| prefixes_of_rights(it).any(|old| old == right));
+        let rest = right.strip_prefix(&next.prefix[..]).unwrap_or(right);
+        check(right, is_stored || !rest.contains(&b'*'))?;
     }
-    Err(format!(
-        "{} may overwrite or delete all keys, without the others. Between organisations, grant `append`, or `write` on a prefix for each",
-        names.join(" or ")
-    ))
+    if prefixes_of_rights(next).next().is_none() {
+        eprintln!("warning: the charter gives no member a right to read or write");
+    }
+    Ok(())
+}
+
+fn prefixes_of_rights(charter: &Charter) -> impl Iterator<Item = &[u8]> {
+    charter.members.values().flat_map(|it| &it.rights).map(|(_, prefix)| &prefix[..])
 }
 
 fn terms(charter: &Charter) -> Vec<String> {

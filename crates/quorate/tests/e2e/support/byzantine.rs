@@ -28,7 +28,7 @@ impl Ledger {
     pub(crate) fn create(&self, prefix: &str, address: impl Fn(usize) -> SocketAddr) {
         let keys = (0..=GATEWAY).map(|at| self.key(at, (at < GATEWAY).then(|| address(at))));
         self.write("members.toml", &Vec::from_iter(keys).join("\n"));
-        let options = "--consistency byzantine --members members.toml";
+        let options = "--consistency byzantine --members members.toml --writers m4";
         self.write(
             "v1.toml",
             &self.ok(&format!("space create ledger --prefix {prefix} {options}")),
