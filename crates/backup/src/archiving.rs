@@ -100,6 +100,8 @@ pub(crate) struct Plan<'a> {
     pub(crate) rate: Option<u64>,
     /// The retention period.
     pub(crate) keep_ms: Option<Millis>,
+    /// The spaces that a complete backup may lack.
+    pub(crate) without: &'a [String],
     /// Set to request a stop.
     pub(crate) stop: Arc<AtomicBool>,
 }
@@ -124,6 +126,9 @@ impl Plan<'_> {
     fn warn_of(&self, contents: &Contents) {
         if self.follows {
             contents.warnings().lines().skip(1).for_each(|line| self.say(&printable(line)));
+            for why in contents.shortfalls(self.without) {
+                self.say(&format!("restore points are incomplete: {}", printable(&why)));
+            }
         }
     }
 
@@ -525,7 +530,7 @@ impl Archiving<'_> {
         self.uploader.keep(records);
     }
 
-    /// Stores the writes that only other replicas have, and notes in the cut which ones it lacks.
+    /// Stores the writes that only other replicas have, and notes in the cut what it lacks.
     fn complete(&mut self, cut: &mut Cut) {
         self.trouble = None;
         let (plan, is_last) = (self.plan, !self.plan.follows || self.stopped.is_some());
@@ -541,6 +546,8 @@ impl Archiving<'_> {
         self.uploader
             .keep(self.collector.collect(plan.caller, cut, is_last, |text| plan.say(text)));
         cut.about.shortfalls.extend(self.collector.shortfalls());
+        let omissions = Contents::of(&cut.about).shortfalls(plan.without);
+        cut.about.shortfalls.extend(omissions);
     }
 
     /// Returns when the next piece of a table may be requested.

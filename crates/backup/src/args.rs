@@ -17,12 +17,12 @@ pub struct Place {
     #[arg(long, value_name = "FILE")]
     pub(crate) key_file: Option<PathBuf>,
 
-    /// Succeed although the backup may lack writes, such as those of an unreachable eventual replica
+    /// Succeed although the backup may lack data, such as the writes of an unreachable eventual replica
     #[arg(long)]
     pub(crate) allow_incomplete: bool,
 }
 
-/// The rate limit, retention and region of a backup.
+/// The rate limit, retention, region and omissions of a backup.
 #[derive(Debug, Args)]
 pub struct How {
     /// Maximum table bytes to read per second, such as 100mb [default: 32mb while serving clients,
@@ -32,10 +32,13 @@ pub struct How {
     /// Keep this period restorable, such as 7d, and delete this cluster's older backups
     #[arg(long, value_name = "TIME", value_parser = duration_flag)]
     pub keep: Option<Millis>,
-    /// Region of this machine and the repository; required with strict spaces, and leaves out those
-    /// that may not be there
+    /// Region of this machine and the repository; required with strict spaces
     #[arg(long, value_name = "NAME", value_parser = regions::parse_one)]
     pub region: Option<String>,
+    /// Leave out these spaces, which the backup cannot hold: byzantine ones, and strict ones that may
+    /// not be in --region. Any other omission makes it incomplete
+    #[arg(long, value_name = "SPACE,...", value_delimiter = ',')]
+    pub without: Vec<String>,
 }
 
 impl Place {

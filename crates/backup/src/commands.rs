@@ -36,6 +36,7 @@ pub fn create_for(host: &dyn Host, url: &str) -> Result<(), String> {
         every_ms,
         rate: None,
         keep_ms: None,
+        without: &[],
         stop,
     };
     archive(&plan).map(drop)
@@ -55,6 +56,7 @@ fn plan<'a>(at: &'a At, place: &'a Place, how: &'a How, follows: bool) -> Result
         every_ms,
         rate,
         keep_ms,
+        without: &how.without,
         stop,
     })
 }

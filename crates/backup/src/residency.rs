@@ -1,9 +1,10 @@
-//! The strict spaces that a backup holds and leaves out. A cut has the whole cluster map, but lists only
-//! the shards that are allowed in the backup's region.
+//! The spaces that a backup holds and leaves out. A cut has the whole cluster map, but lists only
+//! the shards that are allowed in the backup's region, and has no byzantine space.
 
 use crate::repository::{Repository, Series};
 use quorate_archive::About;
 use quorate_base::ShardId;
+use quorate_base::text::shell_quote;
 use quorate_cluster::{ClusterMap, Space};
 
 /// The spaces and shards of a cut.
@@ -50,6 +51,20 @@ impl Contents {
         self.left_out().map(|space| &space.name).chain(&self.byzantine).collect()
     }
 
+    /// Describes the omissions that make a backup incomplete: all that are not named in `without`.
+    pub(crate) fn shortfalls(&self, without: &[String]) -> Vec<String> {
+        let strict =
+            self.left_out().map(|space| (&space.name, "strict, and may not be in this region"));
+        let byzantine = self.byzantine.iter().map(|name| (name, "byzantine"));
+        let describe = |(name, why): (&String, &str)| {
+            let word = shell_quote(name);
+            format!(
+                "it lacks space '{name}', which is {why} (a backup with --without {word} leaves it out on purpose)"
+            )
+        };
+        strict.chain(byzantine).filter(|(name, _)| !without.contains(name)).map(describe).collect()
+    }
+
     /// Returns a line for each space that is left out. Each begins with a line break.
     pub fn warnings(&self) -> String {
         let line = |space: &Space| {
@@ -73,4 +88,25 @@ pub(crate) fn restrict(about: &mut About, region: &str) -> Result<(), String> {
         about.shards = map.shards_for_backup(region)?;
     }
     Ok(())
+}
+
+/// Refuses to leave out a space that the backup would hold. A name that no space has is allowed,
+/// since spaces come and go while a job repeats its command.
+pub(crate) fn check_without(
+    about: &About,
+    region: Option<&str>,
+    without: &[String],
+) -> Result<(), String> {
+    let map = ClusterMap::decode(&about.map).unwrap_or_default();
+    let is_allowed =
+        |space: &&Space| region.is_some_and(|it| !space.forbids(it)) || space.residency.is_none();
+    let listed = map.spaces.iter().filter(is_allowed).map(|space| &space.name);
+    match listed.chain(about.spaces.iter().map(|space| &space.name)).find(|it| without.contains(it))
+    {
+        Some(name) => Err(format!(
+            "--without cannot leave out space '{name}': it is for byzantine spaces, and for strict \
+             ones that may not be in --region"
+        )),
+        None => Ok(()),
+    }
 }

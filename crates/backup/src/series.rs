@@ -4,7 +4,7 @@ use crate::archiving::{Done, Ended, Plan, now, write_series};
 use crate::maintenance::maintain;
 use crate::other_replicas::current_shortfalls;
 use crate::repository::{Depth, Repository, RepositoryError, Writer};
-use crate::residency::Contents;
+use crate::residency::{self, Contents};
 use crate::running_archiver;
 
 /// New series that one `backup create` may need.
@@ -13,7 +13,9 @@ const RESTARTS_MAX: u32 = 3;
 
 /// Makes a backup, or continues one until it is stopped or fails permanently.
 pub(crate) fn archive(plan: &Plan<'_>) -> Result<Done, String> {
-    let mut cluster = plan.caller.about()?.cluster;
+    let about = plan.caller.about()?;
+    residency::check_without(&about, plan.caller.region(), plan.without)?;
+    let mut cluster = about.cluster;
     // Create the repository only after a node has responded.
     let repository =
         Repository::create(plan.url, plan.key.as_ref()).map_err(|error| error.to_string())?;
@@ -60,19 +62,14 @@ fn attempt(
         maintained.notes.iter().for_each(|text| plan.say(text));
         let cut = series.restorable().map_or(0, |(_, last)| last);
         let about = repository.last_cut(&series)?.about;
-        // An archiver of an older release records none.
+        let contents = Contents::of(&about);
+        // That archiver may leave out more than this command, and one of an older release records nothing.
         let shortfalls = if about.shortfalls.is_empty() {
-            current_shortfalls(plan.caller, &about)
+            [current_shortfalls(plan.caller, &about), contents.shortfalls(plan.without)].concat()
         } else {
             about.shortfalls.clone()
         };
-        return Ok(Done {
-            series: series.name(),
-            cut,
-            progress: None,
-            shortfalls,
-            contents: Contents::of(&about),
-        });
+        return Ok(Done { series: series.name(), cut, progress: None, shortfalls, contents });
     }
     let resumed = if is_full { None } else { resume(repository, cluster)? };
     let is_new = resumed.is_none();

@@ -121,9 +121,22 @@ fn space_line(space: &Space, options: &[SpaceOption]) -> String {
 
 /// A backup holds only the strict spaces that may be in its region, so it may take several.
 pub(crate) fn backups(cluster: &Cluster, mut spaces: Vec<&Space>) -> Vec<String> {
-    let follow = |suffix: &str| format!("quorate backup follow s3://BUCKET{suffix} --keep 7d");
+    let follow = |region: Option<&String>| {
+        let is_left_out = |it: &&Space| {
+            is_byzantine(it)
+                || it.settings.strict
+                    && region.is_some_and(|own| !it.settings.regions.contains(own))
+        };
+        let names = Vec::from_iter(cluster.spaces.iter().filter(is_left_out).map(|it| &*it.name));
+        let mut options =
+            region.map_or(String::new(), |it| format!("-{0} --region {0}", shell_quote(it)));
+        if !names.is_empty() {
+            options += &format!(" --without {}", shell_quote(&names.join(",")));
+        }
+        format!("quorate backup follow s3://BUCKET{options} --keep 7d")
+    };
     if !spaces.iter().any(|it| it.settings.strict) {
-        return spaces.first().map(|_| follow("")).into_iter().collect();
+        return spaces.first().map(|_| follow(None)).into_iter().collect();
     }
     spaces.retain(|it| it.settings.strict);
     let mut commands = Vec::new();
@@ -133,7 +146,7 @@ pub(crate) fn backups(cluster: &Cluster, mut spaces: Vec<&Space>) -> Vec<String>
             (left, cluster.nodes.iter().filter(|node| node.region == **region).count())
         })
     {
-        commands.push(follow(&format!("-{0} --region {0}", shell_quote(region))));
+        commands.push(follow(Some(region)));
         spaces.retain(|it| !it.settings.regions.contains(region));
     }
     commands

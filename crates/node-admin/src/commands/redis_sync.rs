@@ -3,7 +3,7 @@
 mod runtime;
 
 use crate::commands::membership::log_request;
-use crate::commands::{ServerSpec, command};
+use crate::commands::{ServerSpec, byzantine, command};
 use crate::layers::WorkerState;
 use quorate_cluster::definitions::{Change, Server};
 use quorate_cluster::replica_sets::EventualState;
@@ -15,6 +15,7 @@ use quorate_node_session::conn::{Conn, Parked};
 use quorate_node_session::definitions::submit_definitions;
 use quorate_protocol::event::Effect;
 use quorate_protocol::redis_sync::{Source, SyncTask};
+use quorate_resp::{ErrorReply, error_reply};
 
 const ADMIN: u32 = flag::ADMIN | flag::NOSCRIPT;
 const REPLICATION: u32 = ADMIN | flag::STALE | flag::NO_ASYNC_LOADING | flag::NO_MULTI;
@@ -32,14 +33,14 @@ pub(crate) const COMMANDS: &[ServerSpec] = &[
     ROLE,
     LASTSAVE,
     command("save", 1, ADMIN | flag::NO_ASYNC_LOADING | flag::NO_MULTI, |worker, conn, _| {
-        save(&mut worker.cx, conn, true);
+        save(worker, conn, true);
     })
     .doc("", "Writes an RDB file, and answers when it is complete."),
     command("bgsave", -1, ADMIN | flag::NO_ASYNC_LOADING | flag::NO_MULTI, bgsave)
         .doc("[SCHEDULE]", "Writes an RDB file in the background."),
-    command("sync", 1, REPLICATION, |worker, conn, _| replicate(&mut worker.cx, conn, false))
+    command("sync", 1, REPLICATION, |worker, conn, _| replicate(worker, conn, false))
         .doc("", "Returns all data as an RDB file."),
-    command("psync", -3, REPLICATION, |worker, conn, _| replicate(&mut worker.cx, conn, true))
+    command("psync", -3, REPLICATION, |worker, conn, _| replicate(worker, conn, true))
         .doc("id offset", "Returns all data as an RDB file."),
     command("replconf", -1, ADMIN | flag::LOADING | flag::STALE, replconf)
         .doc("(option value)...", "Accepts the options that precede SYNC or PSYNC."),
@@ -142,26 +143,40 @@ fn lastsave(worker: &mut WorkerState, conn: &mut Conn, _: &[&[u8]]) {
 
 fn bgsave(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
     match &args[1..] {
-        [] => save(&mut worker.cx, conn, false),
-        [word] if is_word(word, "schedule") => save(&mut worker.cx, conn, false),
+        [] => save(worker, conn, false),
+        [word] if is_word(word, "schedule") => save(worker, conn, false),
         _ => conn.error(SYNTAX),
     }
 }
 
-fn save(cx: &mut Context, conn: &mut Conn, waits: bool) {
-    if let Err(text) = check_all_keys(&cx.topology) {
+fn save(worker: &mut WorkerState, conn: &mut Conn, waits: bool) {
+    if let Err(text) = check_export(worker) {
         return conn.error(&text);
     }
-    ask_runtime(cx, conn, SyncTask::Save { waits });
+    ask_runtime(&mut worker.cx, conn, SyncTask::Save { waits });
 }
 
 /// Passes the connection to the runtime, which sends the RDB file.
-fn replicate(cx: &mut Context, conn: &mut Conn, names: bool) {
-    if let Err(text) = check_all_keys(&cx.topology) {
+fn replicate(worker: &mut WorkerState, conn: &mut Conn, names: bool) {
+    if let Err(text) = check_export(worker) {
         return conn.error(&text);
     }
-    cx.turn.effects.push(Effect::Replicate { conn: conn.id, names });
+    worker.cx.turn.effects.push(Effect::Replicate { conn: conn.id, names });
     conn.parked = Some(Parked::Closing);
+}
+
+/// Refuses an RDB file that this node may not write, or that would lack a space.
+pub(crate) fn check_export(worker: &WorkerState) -> Result<(), ErrorReply> {
+    check_all_keys(&worker.cx.topology)?;
+    let setting = worker.admin.accepted_settings.get("rdb-allow-incomplete");
+    match byzantine::spaces(&worker.sessions).first() {
+        Some(space) if setting.is_none_or(|it| it != "yes") => Err(error_reply!(
+            "BYZANTINE The RDB file would lack the byzantine space '{}', which needs `quorate space \
+             export`. CONFIG SET rdb-allow-incomplete yes accepts that",
+            space.name
+        )),
+        _ => Ok(()),
+    }
 }
 
 /// Accepts and ignores a replica's capabilities: it always gets the full data set.

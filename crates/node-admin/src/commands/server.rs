@@ -1,13 +1,12 @@
 //! INFO, TIME, LOLWUT, SHUTDOWN, WAIT and WAITAOF.
 
+use crate::commands::redis_sync::check_export;
 use crate::commands::{ServerSpec, command};
 use crate::layers::WorkerState;
 use quorate_base::Prng;
 use quorate_cluster::config::Durability;
 use quorate_data::command::{Trait, flag};
 use quorate_data::parse::{integer, is_word};
-use quorate_node_context::context::Context;
-use quorate_node_context::residency::exports::check_all_keys;
 use quorate_node_session::conn::{Conn, Parked};
 use quorate_node_session::pipeline::barriers::waits_for_answers;
 use quorate_node_session::wait::Answer;
@@ -143,19 +142,19 @@ fn shutdown(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
         conn.error("ERR No shutdown in progress.");
     } else {
         if given("save") {
-            save_before_stop(&mut worker.cx, conn);
+            save_before_stop(worker, conn);
         }
         conn.stop_node(&mut worker.cx.turn);
     }
 }
 
-fn save_before_stop(cx: &mut Context, conn: &mut Conn) {
-    if let Err(text) = check_all_keys(&cx.topology) {
+fn save_before_stop(worker: &mut WorkerState, conn: &mut Conn) {
+    if let Err(text) = check_export(worker) {
         return conn.error(&format!("{text}. This node stops without a new dump.rdb"));
     }
     let reply_id = conn.output.reserve(0);
     conn.parked = Some(Parked::Reply(reply_id));
-    cx.turn.effects.push(Effect::SaveAndStop { conn: conn.id, reply_id });
+    worker.cx.turn.effects.push(Effect::SaveAndStop { conn: conn.id, reply_id });
 }
 
 // --- LOLWUT ----------------------------------------------------------------------------------

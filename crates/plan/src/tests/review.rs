@@ -61,4 +61,12 @@ fn the_advised_backup_of_a_strict_space_names_its_region() {
     cluster.backup_age_s = None;
     let commands = Vec::from_iter(cluster.review(None).advice.into_iter().map(|it| it.command));
     assert_eq!(commands, ["quorate backup follow s3://BUCKET-a --region a --keep 7d"]);
+
+    let mut other = cluster.spaces[0].clone();
+    (other.name, other.settings.regions) = ("far".into(), vec!["b".into()]);
+    cluster.spaces.push(other);
+    assert_eq!(
+        crate::commands::backups(&cluster, vec![&cluster.spaces[0]]),
+        ["quorate backup follow s3://BUCKET-a --region a --without far --keep 7d"]
+    );
 }

@@ -33,7 +33,7 @@ fn a_cluster_gets_a_space_in_two_commands_and_ends_it() {
     it.fails("space create ledger --prefix taken: --consistency byzantine --at @0", "key");
     let create = "space create ledger --prefix l: --consistency byzantine --at @0";
     it.fails(&format!("{create} --regions eu --strict"), "--strict");
-    it.write("v1.toml", &it.ok(create));
+    it.write("v1.toml", &it.ok(&format!("{create} --writers @0")));
     eventually("the reservation", || other.line("GET l:a").is_error().then_some(()));
     check(&mut other, "SET l:a 1", "BYZANTINE This node has not accepted");
     it.ok("space accept v1.toml --at @0,@1,@2,@3");
@@ -52,8 +52,11 @@ fn a_cluster_gets_a_space_in_two_commands_and_ends_it() {
         }
     }
     assert_eq!(keys, ["l:a", "taken:1"]);
-    let (is_done, stdout, stderr) = it.run("backup create repository --at @1");
-    assert!(is_done && (stdout + &stderr).contains("NOT IN THIS BACKUP"), "{stderr}");
+    it.fails("backup create repository --at @1", "lacks space 'ledger'");
+    assert!(
+        it.ok("backup create repository --without ledger --at @1").contains("NOT IN THIS BACKUP")
+    );
+    check(&mut other, "SAVE", "BYZANTINE");
 
     eventually("the map to list the member", || {
         client.line("QUORATE NODE REMOVE m3").text().contains("byzantine").then_some(())
@@ -183,9 +186,64 @@ fn accept_reports_a_key_that_is_written_after_its_search() {
 }
 
 #[test]
+fn a_drafted_charter_lets_no_member_erase_anothers_entries() {
+    let place = Place::new();
+    let nodes = (0..6).map(|at| place.start(&format!("m{at}"), &[])).collect();
+    let it = Ledger { nodes, place };
+    let keys = Vec::from_iter((0..6).map(|at| it.key(at, (at < 4).then(free_address)))).join("\n");
+    let create = "space create ledger --consistency byzantine --members members.toml --prefix";
+    it.write("members.toml", &format!("{keys}\nwrite = [\"l:\"]"));
+    it.fails(&format!("{create} l:"), "grants itself");
+    it.write("members.toml", &keys);
+    it.fails(&format!("{create} l:*"), "--literal-prefix");
+    it.write("star.toml", &it.ok(&format!("{create} l:* --literal-prefix")));
+    it.fails("space accept star.toml --at @0", "--literal-prefix");
+    it.ok("space accept star.toml --dry-run --literal-prefix --at @0");
+
+    it.write("v1.toml", &it.ok(&format!("{create} l:")));
+    it.ok("space accept v1.toml --at @0,@1,@2,@3,@4,@5");
+    [4, 5].into_iter().for_each(|at| it.wait_for_states(at, "m0=ok m1=ok m2=ok m3=ok"));
+    let [mut one, mut other] = [4, 5].map(|at| it.nodes[at].client());
+    check(&mut one, "RPUSH l:log a", "1");
+    check(&mut one, "INCRBY l:m4:balance 7", "7");
+    for line in ["DEL l:log", "LTRIM l:log 1 0", "EXPIRE l:log 0", "SET l:m4:balance 0"] {
+        check(&mut other, line, "NOPERM");
+    }
+    check(&mut other, "RPUSH l:log b", "2");
+    check(&mut other, "GET l:m4:balance", "7");
+}
+
+#[test]
+fn a_backup_or_an_rdb_file_without_the_space_is_no_success() {
+    let it = Ledger::start("l:", &[]);
+    for line in [
+        "backup create b --at @0",
+        "backup create b --without other --at @0",
+        "backup verify b --at @0",
+        "restore b --check",
+    ] {
+        it.fails(line, "lacks space 'ledger'");
+    }
+    it.fails(
+        "backup create b --without ledger,default --at @0",
+        "cannot leave out space 'default'",
+    );
+    assert!(it.ok("backup create b --without ledger --at @0").contains("is complete"));
+    it.ok("backup verify b --at @0");
+    it.fails("restore b --into @0 --prefix a:*", "--literal-prefix");
+
+    let mut client = it.client();
+    for line in ["SAVE", "BGSAVE", "SYNC", "PSYNC ? -1"] {
+        check(&mut client, line, "BYZANTINE The RDB file would lack");
+    }
+    check(&mut client, "CONFIG SET rdb-allow-incomplete yes", "OK");
+    check(&mut client, "SAVE", "OK");
+}
+
+#[test]
 fn a_prefix_outlasts_forget_lost_files_and_a_restore() {
     let mut it = Ledger::start("l:", &[]);
-    it.ok("backup create repository --at @0");
+    it.ok("backup create repository --without ledger --at @0");
     it.ok("restore repository --data restored");
     it.nodes[0] = it.place.start("restored", &[]);
     it.ok("space forget ledger --yes --at @1");
@@ -237,7 +295,7 @@ fn a_new_charter_replaces_a_replica_and_grants_rights_under_load() {
     let (replica, auditor) = (it.key(5, Some(free_address())), it.key(6, None));
     let next = format!("{}\n{replica}\n{auditor}\nappend = [\"l:log\"]", kept.join("\n"));
     it.write("v2.toml", &next.replace("l:log", "l:log*"));
-    it.fails("space accept v2.toml --at @0", "not patterns");
+    it.fails("space accept v2.toml --at @0", "not a pattern");
     it.write("v2.toml", &next.replace("version = 2", "version = 1"));
     let warned = it.run("space accept v2.toml --dry-run --at @0").2;
     assert!(warned.contains("must have version = 2"), "{warned}");

@@ -96,10 +96,17 @@ fn each_region_backs_up_and_restores_its_own_spaces() {
     await_reply(&it.us, "SET plain 1", "OK");
     it.fails("backup create b-eu --at @eu", "--region");
     it.fails("backup create b-eu --region eu --at @us", "connect to node 'eu'");
-    it.ok("backup create b-eu --region eu --at @us,@eu", "NOT IN THIS BACKUP: space 'us'");
+    it.fails("backup create b-eu --region eu --at @us,@eu", "lacks space 'us'");
+    it.fails("backup create b-eu --region eu --without eu --at @eu", "cannot leave out");
+    it.ok(
+        "backup create b-eu --region eu --without us --at @us,@eu",
+        "NOT IN THIS BACKUP: space 'us'",
+    );
     it.fails("backup create b-eu --region us --at @us", "its own repository");
-    it.ok("backup create b-us --region us --at @us", "NOT IN THIS BACKUP: space 'eu'");
-    for line in ["backup create b-eu --at @eu", "backup verify b-eu", "restore b-eu --check"] {
+    it.ok("backup create b-us --region us --without eu --at @us", "NOT IN THIS BACKUP: space 'eu'");
+    for line in
+        ["backup create b-eu --without us --at @eu", "backup verify b-eu", "restore b-eu --check"]
+    {
         let json = it.ok(&format!("{line} --region eu --json"), "");
         let json = String::from_iter(json.split_whitespace());
         assert!(json.contains(r#""omitted_spaces":["us"]"#), "{line}: {json}");
@@ -152,8 +159,9 @@ fn a_new_rule_stops_or_narrows_a_running_backup() {
     assert!(!eventually("it stops", || plain.try_wait().unwrap()).success());
     it.await_log("us.log", "starting a new series");
     it.await_log("us.log", "NOT IN THIS BACKUP");
-    it.ok("backup create b-us --region us --at @us", "NOT IN THIS BACKUP");
-    it.ok("restore b-us --check", "serves 1 key");
+    it.await_log("us.log", "restore points are incomplete");
+    it.fails("backup create b-us --region us --without eu --at @us", "lacks space 'eu'");
+    it.ok("restore b-us --check --allow-incomplete", "serves 1 key");
     let old = format!("restore b-us --data old --series {}", first.split(' ').next().unwrap());
     it.fails(&format!("{old} --region us"), "RESIDENCY space 'eu'");
     it.ok(&format!("{old} --region eu"), "LATER RULE");
@@ -180,7 +188,8 @@ fn a_series_that_a_rule_ends_before_its_first_restore_point_is_deleted() {
         "space create early --prefix early: --regions eu --strict --shards 1 --at @eu",
         "enforced",
     );
-    let _us = it.spawn("backup create b --region us --rate 50kb --at @us", "us.log");
+    let _us =
+        it.spawn("backup create b --region us --without early,eu --rate 50kb --at @us", "us.log");
     let target = it.place.data("b").display().to_string();
     eventually("it archives", || {
         it.run("residency report --at @us").1.contains(&target).then_some(())
@@ -258,7 +267,10 @@ fn a_rule_on_the_default_space_survives_the_loss_of_the_meta_group() {
     it.ok("space alter default --regions eu --replicas 1 --strict --at @eu", "enforced");
     await_reply(&it.eu, "SET a secret", "OK");
     it.ok("residency test default --at @us", "passed");
-    it.ok("backup create b --region us --at @us", "NOT IN THIS BACKUP: space 'default'");
+    it.ok(
+        "backup create b --region us --without default --at @us",
+        "NOT IN THIS BACKUP: space 'default'",
+    );
     it.ok("restore b --check", "serves 0 keys");
     it.us.kill();
     let text = eventually("it recovers", || {
@@ -289,21 +301,15 @@ fn mistakes_that_would_leave_data_uncovered_are_rejected() {
 
 #[test]
 #[ignore = "long"]
-fn a_prefix_that_looks_like_a_pattern_is_refused_or_warned_of() {
-    const WARNING: &str = "warning: the prefix 'user:*' is not a pattern";
+fn a_prefix_that_looks_like_a_pattern_is_refused() {
     let (_turn, it) = (alone(), Regions::new());
     let create =
         "space create people --prefix user:* --regions eu --replicas 1 --shards 1 --at @eu";
+    it.fails(create, "did you mean 'user:'?");
     it.fails(&format!("{create} --strict"), "--literal-prefix");
-    it.ok(create, WARNING);
+    it.ok(&format!("{create} --literal-prefix"), "created");
     wait_until_healthy(&it.us);
-    it.ok("space show people --at @us", WARNING);
-    it.ok("status --at @us", "quorate space alter people --literal-prefix");
-    it.fails("space alter people --strict --at @eu", "did you mean 'user:'?");
-    it.ok("space alter people --strict --literal-prefix --at @eu", "enforced");
-    for line in ["space show people", "status", "residency show"] {
-        assert!(!it.run(&format!("{line} --at @eu")).1.contains("not a pattern"), "{line}");
-    }
+    it.ok("space alter people --strict --at @eu", "enforced");
 }
 
 #[test]
