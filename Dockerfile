@@ -1,5 +1,5 @@
 # docker build --tag quorate --build-arg QUORATE_BUILD_COMMIT=$(git rev-parse --short=10 HEAD) .
-# docker run --publish 127.0.0.1:6379:6379 --volume quorate:/data quorate
+# docker run --publish 127.0.0.1:6379:6379 --volume quorate:/data --env QUORATE_REQUIREPASS=PASSWORD quorate
 FROM rust:1-bookworm AS build
 WORKDIR /source
 COPY . .
@@ -20,6 +20,7 @@ VOLUME /data
 ENV QUORATE_DATA=/data QUORATE_LOG_FORMAT=json
 # Clients, peers, and HTTP (dashboard, metrics, health).
 EXPOSE 6379 7379 9121
-# The node listens on all container interfaces. Publish its ports only to trusted networks.
+# The node listens on all container interfaces. Without a password it refuses every client outside the
+# container, also the host's, unless QUORATE_PROTECTED_MODE=no is set.
 ENTRYPOINT ["quorate"]
 CMD ["serve", "--listen", "0.0.0.0:6379", "--http", "0.0.0.0:9121"]

@@ -3,13 +3,29 @@
 use crate::command::categories::with_categories;
 use crate::command::{Command, Commands, SINCE};
 use crate::functions::Functions;
-use quorate_cluster::users::{CommandRule, KeyPattern, Use, User};
+use quorate_cluster::users::{CommandRule, KeyPattern, Selector, Use, User, is_within};
 use quorate_data::command::{Channels, KeyPositions, flag};
 use quorate_data::commands::in_database;
 use quorate_protocol::request::Args;
 use quorate_resp::{ErrorReply, error_reply};
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
+
+/// The admin actions of `QUORATE` that neither reach a key nor change the cluster. Every other one, also
+/// one that is added later, needs rights to all keys.
+const DESCRIBING_ACTIONS: [&str; 10] = [
+    "quorate|byzantine|charter",
+    "quorate|byzantine|history",
+    "quorate|byzantine|member",
+    "quorate|cluster|explain",
+    "quorate|recover|list",
+    // The command that it carries is checked by itself.
+    "quorate|relay",
+    "quorate|residency|head",
+    "quorate|residency|read",
+    "quorate|space|list",
+    "quorate|space|show",
+];
 
 /// What a connection may do.
 #[derive(Clone, Debug)]
@@ -35,6 +51,8 @@ pub struct Rights {
 pub enum Denied {
     Command(String),
     Key(Vec<u8>),
+    /// This admin action needs rights to all keys.
+    AllKeys(String),
     Channel(Vec<u8>),
 }
 
@@ -46,6 +64,9 @@ impl Denied {
             Self::Command(name) => {
                 format!("User {user} has no permissions to run the '{name}' command")
             }
+            Self::AllKeys(name) => format!(
+                "User {user} has no permissions to access all keys (~*), which the '{name}' command needs"
+            ),
             Self::Key(key) if names => {
                 format!("User {user} has no permissions to access the '{}' key", show(key))
             }
@@ -108,18 +129,27 @@ impl Rights {
     /// that came closest to allowing it.
     fn check(&self, command: Command, args: &[&[u8]]) -> Result<(), Denied> {
         let mut name = command.name().trim_end_matches(SINCE).to_owned();
+        let mut entry = command;
         if command.is(flag::CONTAINER) && args.len() > 1 {
+            entry = command.with_args(args);
             name = format!("{name}|{}", String::from_utf8_lossy(args[1]).to_lowercase());
             if let Some(action) =
                 args.get(2).and_then(|it| command.sub_named(args[1])?.sub_named(it))
             {
-                name = format!("{name}|{}", action.name());
+                (name, entry) = (format!("{name}|{}", action.name()), action);
             }
         }
+        let needs_all_keys = entry.is(flag::ADMIN)
+            && is_within(&name, "quorate")
+            && !DESCRIBING_ACTIONS.contains(&&*name);
         let (uses, (channels, are_patterns)) = (uses(command, args), channels(command, args));
         let mut denied = Denied::Command(name.clone());
         for (selector, allowed) in self.user.selectors.iter().zip(&self.allowed) {
             if !allowed.contains(&name) {
+                continue;
+            }
+            if needs_all_keys && !may_administer(selector, &name) {
+                denied = Denied::AllKeys(name.clone());
                 continue;
             }
             if let Some(used) = uses.iter().find(|used| !selector.allows_key(used)) {
@@ -144,6 +174,14 @@ impl Rights {
                 && patterns.iter().all(|name| selector.allows_channel(name, true))
         })
     }
+}
+
+/// Whether a selector that allows an admin action may reach all keys through it: it has them anyway, or
+/// a rule names the action or its subcommand. Wider rules, such as `+@all`, were not written with it in mind.
+fn may_administer(selector: &Selector, action: &str) -> bool {
+    let names_it =
+        |rule: &CommandRule| rule.allow && rule.what.contains('|') && is_within(action, &rule.what);
+    selector.keys.iter().any(KeyPattern::is_all) || selector.commands.iter().any(names_it)
 }
 
 /// Checks a command against a connection's permissions.
@@ -204,6 +242,7 @@ impl Denied {
         match self {
             Self::Command(name) => ("command", name.as_bytes()),
             Self::Key(key) => ("key", key),
+            Self::AllKeys(_) => ("key", b"*"),
             Self::Channel(channel) => ("channel", channel),
         }
     }

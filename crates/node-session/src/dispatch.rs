@@ -12,7 +12,7 @@ use crate::conn::{Conn, Multi, Parked, ReplyMode};
 use crate::databases::handler::{await_database, execute_within, note_queued};
 use crate::databases::swap;
 use crate::dispatch::jobs::{execute_now, may_use, park, park_aside, run_server_command};
-use crate::handlers::notifier;
+use crate::handlers::{authenticator, notifier};
 use crate::host::{HasSessions, SessionHost};
 use crate::notify::tracking::handler::note_reads;
 use crate::pipeline::barriers::waits_for_answers;
@@ -23,6 +23,7 @@ use crate::routing::redirects::is_in_slot;
 use crate::routing::route_replicated;
 use crate::transaction::unwatch_all;
 use crate::users::denials::log_denied;
+use crate::users::rights::PROTECTED;
 use quorate_cluster::users::DEFAULT;
 use quorate_data::command::{Channels, flag};
 use quorate_data::{Error, Spec, timeout};
@@ -140,6 +141,11 @@ fn handle_as_user(
     command: Command,
     args: &[&[u8]],
 ) -> ControlFlow<()> {
+    if matches!(conn.access, Access::LoggedOut) && authenticator(&mut worker.cx).keeps_out(conn) {
+        refuse(worker, conn, PROTECTED.as_bytes());
+        conn.parked = Some(Parked::Closing);
+        return ControlFlow::Break(());
+    }
     let refused = match &conn.access {
         Access::LoggedOut if !command.is(flag::NO_AUTH) => {
             Some("NOAUTH Authentication required.".into())

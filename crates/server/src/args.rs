@@ -24,12 +24,13 @@ others. Clients can connect to any node, and peers use TLS.
 
 A static cluster has a fixed list of nodes, each with a replica of every shard:
 
-  quorate serve --node 1 --listen 0.0.0.0:6379 \\
+  quorate serve --node 1 \\
     --peers 1=host1:7379,2=host2:7379,3=host3:7379
 
 If one of its nodes loses its data directory, start that node once with --replace. Without \
 --peer-cert, --peer-key and --peer-ca, its peer traffic is neither encrypted nor authenticated, so \
-keep it on a private network.
+keep it on a private network. It has no passwords, so clients on other machines need \
+--protected-mode no, best with --tls-ca.
 
 Flags override environment variables (QUORATE_LISTEN, QUORATE_DATA, ...), which override the \
 --config file. Spaces in the file need a new data directory. See docs/configuration.md for all \
@@ -94,8 +95,8 @@ pub struct ServeArgs {
     #[arg(long, value_name = "ADDR:PORT", value_parser = config::address_flag)]
     pub(crate) http: Option<String>,
 
-    /// Require a user and password for GET /status, as for the dashboard
-    #[arg(long)]
+    /// Has no effect: /status always follows the dashboard's login
+    #[arg(long, hide = true)]
     pub(crate) protect_status: bool,
 
     /// The data directory, created if missing [default: ./quorate-data]
@@ -171,6 +172,11 @@ pub struct ServeArgs {
     /// Like --requirepass, with the password in a file
     #[arg(long, value_name = "FILE")]
     pub(crate) requirepass_file: Option<PathBuf>,
+
+    /// Refuse other machines while the default user has no password. With no, anyone who can reach
+    /// the node can read and change everything [default: yes]
+    #[arg(long, value_name = "yes|no", overrides_with = "protected_mode")]
+    pub(crate) protected_mode: Option<String>,
 
     /// Give local clients full access without a password, to reset a forgotten one
     #[arg(long)]

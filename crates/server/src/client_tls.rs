@@ -5,13 +5,14 @@
 //!
 //! The certificate and key are reloaded when their files change (`renewal.rs`).
 
-use crate::config::ClientTls;
+use crate::config::{ClientTls, PlainText};
 use crate::renewal::{Renewable, Renewed};
 use quorate_client::certificates::{self, TlsError, provider};
 use rustls::server::WebPkiClientVerifier;
 use rustls::{ServerConfig, ServerConnection, SupportedCipherSuite};
 use std::borrow::Cow;
 use std::io::{Read as _, Write as _};
+use std::net::IpAddr;
 use std::sync::{Arc, Once};
 use std::time::Duration;
 
@@ -24,7 +25,7 @@ const NO_TLS: [u8; 7] = [21, 3, 3, 0, 2, 2, 40];
 const TLS_ONLY: &[u8] =
     b"-ERR this node accepts only TLS connections: enable TLS, as in redis-cli --tls\r\n";
 
-/// Time for a client's handshake on a TLS-only node, so that it cannot crowd out others.
+/// Time for a client's handshake where it must use TLS, so that it cannot crowd out others.
 /// At the bound: the connection is closed.
 pub(crate) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -36,21 +37,25 @@ const RECORDS_SPARE: u64 = 1 << 16;
 
 /// The node's TLS configuration for clients.
 pub(crate) struct ClientAcceptor {
-    is_only: bool,
+    plain_text: PlainText,
     config: Arc<Renewed<ServerConfig>>,
 }
 
 impl ClientAcceptor {
     pub(crate) fn new(settings: ClientTls) -> Result<Self, TlsError> {
-        let ClientTls { cert, key, ca, only: is_only } = settings.clone();
+        let ClientTls { cert, key, ca, plain_text } = settings.clone();
         let files = [cert, key].into_iter().chain(ca).collect();
         let config = Renewed::new("clients", files, move || read(&settings))?;
-        Ok(Self { is_only, config: Arc::new(config) })
+        Ok(Self { plain_text, config: Arc::new(config) })
     }
 
-    /// Whether clients must speak TLS.
-    pub(crate) fn is_only(&self) -> bool {
-        self.is_only
+    /// Whether a client at this address must speak TLS.
+    pub(crate) fn is_required_of(&self, client: IpAddr) -> bool {
+        match self.plain_text {
+            PlainText::Refused => true,
+            PlainText::Local => !client.to_canonical().is_loopback(),
+            PlainText::Accepted => false,
+        }
     }
 
     /// Returns the current rustls configuration.
@@ -107,7 +112,9 @@ fn records_max(suite: SupportedCipherSuite) -> u64 {
 /// A client's transport: plain text or TLS.
 pub(crate) enum Transport {
     /// The client has sent nothing yet.
-    Undetected,
+    Undetected {
+        needs_tls: bool,
+    },
     Plain,
     Encrypted(Box<Encrypted>),
 }
@@ -152,7 +159,7 @@ impl Transport {
     /// Whether the transport is known and any handshake is complete.
     pub(crate) fn is_open(&self) -> bool {
         match self {
-            Self::Undetected => false,
+            Self::Undetected { .. } => false,
             Self::Plain => true,
             Self::Encrypted(sealed) => !sealed.connection.is_handshaking(),
         }
@@ -164,11 +171,11 @@ impl Transport {
         shown: Option<&ClientAcceptor>,
         bytes: &'a [u8],
     ) -> Decoded<'a> {
-        match self {
+        let needs_tls = match self {
             Self::Plain => return Decoded::plain(bytes),
             Self::Encrypted(sealed) => return sealed.open(bytes),
-            Self::Undetected => {}
-        }
+            Self::Undetected { needs_tls } => *needs_tls,
+        };
         match shown {
             Some(shown) if bytes[0] == HANDSHAKE => match shown.accept() {
                 Ok(mut sealed) => {
@@ -191,7 +198,7 @@ impl Transport {
                 });
                 Decoded::refused(Cow::Borrowed(&NO_TLS))
             }
-            Some(shown) if shown.is_only => Decoded::refused(Cow::Borrowed(TLS_ONLY)),
+            _ if needs_tls => Decoded::refused(Cow::Borrowed(TLS_ONLY)),
             _ => {
                 *self = Self::Plain;
                 Decoded::plain(bytes)
@@ -203,7 +210,7 @@ impl Transport {
     pub(crate) fn seal(&mut self, bytes: Vec<u8>) -> std::io::Result<Vec<u8>> {
         match self {
             Self::Encrypted(sealed) => sealed.seal(&bytes),
-            Self::Undetected | Self::Plain => Ok(bytes),
+            Self::Undetected { .. } | Self::Plain => Ok(bytes),
         }
     }
 

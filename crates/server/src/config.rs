@@ -14,7 +14,7 @@ mod unused;
 
 use crate::args::{LogFormat, Reads, ServeArgs};
 use clap::ValueEnum;
-pub(crate) use client_tls::{ClientTls, TlsSettings};
+pub(crate) use client_tls::{ClientTls, PlainText, TlsSettings};
 pub(crate) use cluster::Cluster;
 use cluster::ClusterSettings;
 use given::{Settings, Values};
@@ -63,8 +63,8 @@ pub struct Config {
     pub(crate) description: Option<described::Description>,
     /// The address for the dashboard, metrics and health checks, if enabled.
     pub http: Option<SocketAddr>,
-    /// `/status` needs a login.
-    pub(crate) protect_status: bool,
+    /// Other machines are refused while the default user has no password.
+    pub(crate) is_protected: bool,
     pub(crate) data: PathBuf,
     /// Durability of the default space.
     pub(crate) durability: Durability,
@@ -212,6 +212,7 @@ fn flags(args: &ServeArgs) -> Vec<(&'static str, Option<String>)> {
         ("listen", args.listen.clone()),
         ("http", args.http.clone()),
         ("protect_status", args.protect_status.then(|| "true".into())),
+        ("protected_mode", args.protected_mode.clone()),
         ("data", path(&args.data)),
         ("durability", args.durability.as_ref().and_then(name_of)),
         ("max_size", args.max_size.map(|bytes| bytes.to_string())),
@@ -250,7 +251,7 @@ fn flags(args: &ServeArgs) -> Vec<(&'static str, Option<String>)> {
         ("tls.cert", path(&args.tls.cert)),
         ("tls.key", path(&args.tls.key)),
         ("tls.ca", path(&args.tls.ca)),
-        ("tls.only", args.tls.only.then(|| "true".into())),
+        ("tls.only", args.tls.only.map(|only| only.to_string())),
     ]
 }
 
@@ -261,7 +262,7 @@ impl Default for Config {
             listening: Default::default(),
             description: None,
             http: None,
-            protect_status: false,
+            is_protected: true,
             data: PathBuf::from("quorate-data"),
             durability: Durability::Sync,
             size: SizeLimit::default(),
@@ -384,9 +385,9 @@ impl Config {
             listen: listening.addresses.first().copied().unwrap_or(default.listen),
             listening,
             description: None,
-            protect_status: values
-                .get("protect_status", "true or false", quorate_base::units::boolean)?
-                .unwrap_or(false),
+            is_protected: values
+                .get("protected_mode", "yes or no", units::boolean)?
+                .unwrap_or(true),
             http: values.get("http", ADDRESS, |text| address::to_listen(text, here))?,
             data: path("data")?.unwrap_or(default.data),
             durability: word(&values, "durability")?.unwrap_or(default.durability),
@@ -446,9 +447,7 @@ impl Config {
                 cert: path("tls.cert")?,
                 key: path("tls.key")?,
                 ca: path("tls.ca")?,
-                only: values
-                    .get("tls.only", "true or false", quorate_base::units::boolean)?
-                    .unwrap_or_default(),
+                only: values.get("tls.only", "true or false", units::boolean)?,
             },
             join: args.join.as_deref().map(join_address).transpose()?,
             token: args.token.as_deref().map(|token| environment::unquoted(token).to_owned()),
@@ -525,7 +524,7 @@ impl Config {
             return Err(
                 "requirepass needs users, which a static cluster (--peers) does not support. \
                  Form the cluster with --members or --join, or authenticate clients by certificate with \
-                 --tls-ca"
+                 --tls-ca and --protected-mode no"
                     .into(),
             );
         }
@@ -617,6 +616,7 @@ mod tests {
             ("QUORATE_LOG", "warn"),
             ("QUORATE_LOG_FORMAT", "json"),
             ("QUORATE_REQUIREPASS", "a"),
+            ("QUORATE_PROTECTED_MODE", "no"),
             ("QUORATE_NAME", "a"),
             ("QUORATE_REGION", "1"),
             ("QUORATE_ZONE", "1"),
@@ -714,12 +714,88 @@ mod tests {
     }
 
     #[test]
+    fn an_empty_password_or_certificate_stops_the_start() {
+        for (file, variable, text) in [
+            ("", "QUORATE_REQUIREPASS", ""),
+            ("", "QUORATE_REQUIREPASS", "\r"),
+            ("protected_mode = false", "QUORATE_REQUIREPASS_FILE", "\"\""),
+            ("", "QUORATE_SENTINEL_PASSWORD", ""),
+            ("", "QUORATE_TLS_CERT", ""),
+            ("[tls]\ncert = \"a\"\nkey = \"b\"", "QUORATE_TLS_CA", ""),
+            ("", "QUORATE_PEER_CERT", ""),
+            ("requirepass = \"\"", "PATH", ""),
+        ] {
+            let error = load(file, variable, text).unwrap_err();
+            assert!(error.contains("is empty"), "{file} {variable}: {error}");
+        }
+        assert!(load("requirepass = \"a\"", "QUORATE_REQUIREPASS_FILE", "").is_ok());
+        assert!(load("requirepass = 1_000", "PATH", "").unwrap_err().contains("quotes"));
+    }
+
+    #[test]
+    fn protected_mode_is_on_until_it_is_turned_off_by_name() {
+        for (file, variable, text, expected) in [
+            ("listen = \"0.0.0.0:7001\"", "PATH", "", true),
+            ("", "QUORATE_LISTEN", "0.0.0.0:7001", true),
+            ("protect_status = true", "QUORATE_PROTECTED_MODE", "", true),
+            ("protected_mode = false", "PATH", "", false),
+            ("protected_mode = false", "QUORATE_PROTECTED_MODE", "yes", true),
+            ("", "QUORATE_PROTECTED_MODE", "no", false),
+        ] {
+            assert_eq!(load(file, variable, text).unwrap().is_protected, expected, "{file} {text}");
+        }
+        assert!(load("", "QUORATE_PROTECTED_MODE", "maybe").is_err());
+        assert!(directives("bind *").unwrap().is_protected);
+        assert!(!directives("bind *\nprotected-mode no").unwrap().is_protected);
+    }
+
+    fn directives(lines: &str) -> Result<Config, String> {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("redis.conf");
+        std::fs::write(&path, lines).unwrap();
+        let variables = [("QUORATE_DURABILITY".to_owned(), "relaxed".to_owned())];
+        Config::from(&ServeArgs::default(), Settings::read(&[&path], &[], variables, [])?)
+    }
+
+    #[test]
+    fn a_directive_that_promises_something_holds_or_is_refused() {
+        for (name, holds, refused) in [
+            ("min-replicas-to-write", "0", "1"),
+            ("min-slaves-to-write", "0", "2"),
+            ("dbfilename", "dump.rdb", "orders.rdb"),
+            ("dir", "./", "unmounted/redis"),
+            ("appendfsync", "everysec", "always"),
+            ("replica-serve-stale-data", "yes", "no"),
+            ("slave-read-only", "yes", "no"),
+            ("databases", "16", "1"),
+            ("maxclients", "10000", "100"),
+            ("maxmemory-clients", "0", "5%"),
+            ("client-query-buffer-limit", "1073741824", "1mb"),
+            ("client-output-buffer-limit", "normal 0 0 0", "normal 1mb 0 0"),
+            ("client-output-buffer-limit", "pubsub 32mb 8mb 60 replica 1gb 0 0", "pubsub 1gb 0 0"),
+            ("locale-collate", "\"\"", "de_DE"),
+            ("bind-source-addr", "\"\"", "127.0.0.2"),
+            ("shutdown-on-sigterm", "nosave", "now save"),
+            ("cluster-announce-port", "0", "7000"),
+            ("cluster-announce-hostname", "\"\"", "db1"),
+            ("import-mode", "no", "yes"),
+        ] {
+            directives(&format!("{name} {holds}")).expect(name);
+            // A later line of another class does not replace a limit.
+            let lines = format!("{name} {refused}\nclient-output-buffer-limit replica 0 0 0");
+            let error = directives(&lines).unwrap_err();
+            assert!(error.contains(&format!("line 1: {name}: ")), "{error}");
+        }
+        let config = directives("cluster-announce-ip ::1\ncluster-announce-port 7000").unwrap();
+        assert_eq!(config.listening.announced.unwrap().1, Some(7000));
+    }
+
+    #[test]
     fn a_variable_that_does_not_protect_the_node_is_reported() {
         for (file, variable, text, expected) in [
             ("", "QUORATE_PASSWORD", "secret", Some("QUORATE_REQUIREPASS")),
             ("", "REDIS_PASSWORD", "secret", Some("QUORATE_REQUIREPASS")),
             ("", "QUORATE_TLS", "1", Some("QUORATE_TLS_CERT")),
-            ("", "QUORATE_REQUIREPASS", "", Some("is empty")),
             ("", "QUORATE_PASSWORD", "", None),
             ("requirepass = \"a\"", "QUORATE_PASSWORD", "a", None),
         ] {

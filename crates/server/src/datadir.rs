@@ -195,6 +195,11 @@ impl DataDir {
         Self { path, identity, belongs, is_new: false, _lock: lock }
     }
 
+    /// Whether its cluster map lists other nodes.
+    pub(crate) fn has_peers(&self) -> bool {
+        self.belongs.as_ref().is_some_and(|own| own.map.nodes.len() > 1)
+    }
+
     /// Whether a node has served with this directory.
     pub(crate) fn was_used(&self) -> bool {
         self.journal().exists() || self.store().exists()

@@ -2,13 +2,16 @@
 //!
 //! Users are stored with the data and shared by a cluster, and a restart with an old setting must not
 //! undo a change of password. So the setting replaces a password only if it differs from the setting
-//! that this node has recorded. Otherwise it only gives a password to a default user who has none.
+//! that this node has recorded, which may be that it had none. A member without a record cannot tell
+//! whether its setting is outdated, and leaves the cluster's password alone. A node without peers, such
+//! as a restored one, has no such doubt: its stored password may be of any age, so the setting applies.
 
 mod record;
 
 pub(crate) use record::forget;
 
-use crate::config::Password;
+use crate::config::{Config, Password};
+use crate::datadir::DataDir;
 use crate::error::ServeError;
 use crate::inbox::Inboxes;
 use crate::redis_sync::trusted::Trusted;
@@ -36,36 +39,53 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 enum Login {
     Nothing,
     ThisPassword,
+    /// This password or another, as during a gradual rotation.
+    Several,
     /// Another password, or the user is switched off.
     Other,
 }
 
+/// Gives a directory its first record, unless the node is a member with a setting of unknown age. Must
+/// precede the joining of any peer.
+pub(crate) fn prepare(config: &Config, dir: &DataDir) {
+    if config.password.is_none() || !dir.has_peers() {
+        record::begin(&dir.path);
+    }
+}
+
 /// Returns once the default user needs a password on every worker of this node.
-pub(crate) fn apply(password: &Password, dir: &Path, inboxes: &Inboxes) -> Result<(), ServeError> {
+pub(crate) fn apply(config: &Config, dir: &DataDir, inboxes: &Inboxes) -> Result<(), ServeError> {
+    let Some(password) = &config.password else { return Ok(()) };
     let failed = |why| ServeError::Config(format!("requirepass cannot be applied: {why}"));
-    let setting = record::compare(dir, password);
-    match (protect(password, inboxes).map_err(failed)?, setting) {
+    let setting = record::compare(&dir.path, password);
+    let is_first = matches!(setting, Setting::First | Setting::Unrecorded);
+    // A `user default` line has already replaced the stored passwords, perhaps by several.
+    let replaces_all = is_first && !dir.has_peers() && !config.redis.users.contains_key("default");
+    match (protect(password, replaces_all, inboxes).map_err(failed)?, setting) {
         (Login::Nothing, _) => tracing::info!("requirepass: the default user has a password now"),
-        (_, Setting::Changed) => return change(password, dir, inboxes),
-        (Login::ThisPassword, _) => {}
+        (Login::Several | Login::Other, _) if replaces_all => {
+            tracing::info!("requirepass replaces the stored password of the default user");
+        }
+        (_, Setting::First | Setting::Changed) => return change(password, &dir.path, inboxes),
+        (Login::ThisPassword | Login::Several, _) => {}
         (Login::Other, _) => tracing::warn!(
             "requirepass is ignored: the default user already has another password, or is off. \
              Change that with a new value of the setting, or CONFIG SET requirepass (docs/users.md)"
         ),
     }
     if setting != Setting::Unchanged {
-        record::save(dir, password);
+        record::save(&dir.path, password);
     }
     Ok(())
 }
 
-/// Gives the default user a password if it has none. Returns what it needed before.
-fn protect(password: &Password, inboxes: &Inboxes) -> Result<Login, String> {
+/// Gives the default user the password if it has none, or `replaces_all`. Returns what it needed before.
+fn protect(password: &Password, replaces_all: bool, inboxes: &Inboxes) -> Result<Login, String> {
     let mut node = Trusted::connect(inboxes)?;
     let deadline = Instant::now() + PASSWORD_TIMEOUT;
     let mut is_logged = false;
     loop {
-        match set_if_missing(password, &mut |words| node.ask(words)) {
+        match set_if_needed(password, replaces_all, &mut |words| node.ask(words)) {
             Err(why) if ErrorCode::of(&why).is_transient() && Instant::now() < deadline => {
                 if !std::mem::replace(&mut is_logged, true) {
                     tracing::info!("requirepass: clients wait until the cluster has the password");
@@ -105,12 +125,16 @@ fn change(password: &Password, dir: &Path, inboxes: &Inboxes) -> Result<(), Serv
 type Ask<'a> = dyn FnMut(&[&str]) -> Result<Value, String> + 'a;
 
 /// Returns what the default user needed before.
-fn set_if_missing(password: &Password, ask: &mut Ask<'_>) -> Result<Login, String> {
+fn set_if_needed(
+    password: &Password,
+    replaces_all: bool,
+    ask: &mut Ask<'_>,
+) -> Result<Login, String> {
     let mut found = login(password, ask)?;
     if found == Login::Nothing {
         found = current_login(password, ask)?;
     }
-    if found == Login::Nothing {
+    if found == Login::Nothing || replaces_all && found != Login::ThisPassword {
         set(password, ask)?;
     }
     Ok(found)
@@ -119,7 +143,7 @@ fn set_if_missing(password: &Password, ask: &mut Ask<'_>) -> Result<Login, Strin
 /// Leaves a user alone who has this password among others, as during a gradual rotation.
 fn replace(password: &Password, ask: &mut Ask<'_>) -> Result<(), String> {
     match current_login(password, ask)? {
-        Login::ThisPassword => Ok(()),
+        Login::ThisPassword | Login::Several => Ok(()),
         Login::Nothing | Login::Other => set(password, ask),
     }
 }
@@ -140,15 +164,15 @@ fn login(password: &Password, ask: &mut Ask<'_>) -> Result<Login, String> {
         return Err("ACL GETUSER does not describe the default user".into());
     };
     let is = |value: &Value, text: &str| matches!(value, Value::Bulk(it) if *it == text.as_bytes());
-    let lists = |name: &str, item: &str| {
-        fields.chunks_exact(2).any(|pair| {
-            is(&pair[0], name)
-                && matches!(&pair[1], Value::Array(items) if items.iter().any(|it| is(it, item)))
-        })
+    let list = |name: &str| match fields.chunks_exact(2).find(|pair| is(&pair[0], name)) {
+        Some([_, Value::Array(items)]) => &items[..],
+        _ => &[],
     };
-    Ok(match lists("flags", "on") {
-        true if lists("flags", "nopass") => Login::Nothing,
-        true if lists("passwords", &password.digest) => Login::ThisPassword,
+    let lists = |name: &str, item: &str| list(name).iter().any(|it| is(it, item));
+    Ok(match (lists("flags", "on"), lists("passwords", &password.digest)) {
+        (true, _) if lists("flags", "nopass") => Login::Nothing,
+        (true, true) if list("passwords").len() == 1 => Login::ThisPassword,
+        (true, true) => Login::Several,
         _ => Login::Other,
     })
 }

@@ -584,6 +584,9 @@ impl Shared {
             Input::Admission(who, reply_to) => {
                 let _ = reply_to.send(self.worker.borrow_mut().admission(who.as_ref()));
             }
+            Input::AdmitsOnlyLocal(reply_to) => {
+                let _ = reply_to.send(self.worker.borrow().admits_only_local());
+            }
             Input::TableOpened { shard, table } => self.step(Event::TableOpened { shard, table }),
             Input::ReadAheadResult(stretch) => self.step(Event::ReadAheadResult(stretch)),
             Input::Quiesce => self.step(Event::Quiesce),
@@ -638,13 +641,6 @@ impl Shared {
     }
 
     fn accept(self: &Rc<Self>, stream: std::net::TcpStream, is_trusted: bool) {
-        if self.worker.borrow().admits_only_local()
-            && stream.peer_addr().is_ok_and(|it| !it.ip().to_canonical().is_loopback())
-        {
-            let reply = b"-DENIED protected mode is on, and the default user has no password\r\n";
-            self.outlets.connected.fetch_sub(1, Ordering::Relaxed);
-            return drop(std::io::Write::write(&mut &stream, reply));
-        }
         let stream = match TcpStream::from_std(stream) {
             Ok(stream) => stream,
             Err(error) => {
@@ -663,13 +659,18 @@ impl Shared {
         };
         let conn = ConnId(self.outlets.last_conn.fetch_add(1, Ordering::Relaxed) + 1);
         let (peer, local) = (address(stream.peer_addr()), address(stream.local_addr()));
+        let needs_tls = !is_trusted
+            && unix.is_none()
+            && self.outlets.shown.as_ref().is_some_and(|shown| {
+                stream.peer_addr().map_or(true, |from| shown.is_required_of(from.ip()))
+            });
         let (reader, writer) = stream.into_split();
         let client = Rc::new(Client {
             writer,
             transport: RefCell::new(if is_trusted || unix.is_some() {
                 Transport::Plain
             } else {
-                Transport::Undetected
+                Transport::Undetected { needs_tls }
             }),
             unsent: RefCell::default(),
             closing: Cell::new(false),
@@ -682,8 +683,7 @@ impl Shared {
         self.step(Event::Connected { conn, peer, local });
         if is_trusted {
             self.step(Event::Trusted { conn });
-        } else if unix.is_none() && self.outlets.shown.as_ref().is_some_and(|shown| shown.is_only())
-        {
+        } else if needs_tls {
             tokio::task::spawn_local(cut_off_unless_open(Rc::clone(&client)));
         }
         tokio::task::spawn_local(Rc::clone(self).serve_client(conn, client, reader));

@@ -20,6 +20,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
+/// For probes and scrapers, which have no login.
 const OPEN_PATHS: [&str; 5] =
     ["/metrics", "/health", "/health/eventual", "/health/live", "/health/ready"];
 
@@ -38,13 +39,10 @@ pub(crate) async fn serve(
     listener: TcpListener,
     watch: Arc<Watch>,
     shown: Option<Arc<ClientAcceptor>>,
-    protects_status: bool,
 ) {
     let address = listener.local_addr().expect("a bound socket has an address");
-    let is_tls_only = shown.as_ref().is_some_and(|shown| shown.is_only());
-    let page = dashboard::Page::new(Arc::clone(&watch), address, is_tls_only);
-    let status = Router::new().route("/status", any(answer));
-    let status = if protects_status { dashboard::protect(&page, status) } else { status };
+    let page = dashboard::Page::new(Arc::clone(&watch), address, shown.clone());
+    let status = dashboard::protect(&page, Router::new().route("/status", any(answer)));
     let router = (OPEN_PATHS.iter().fold(status, |router, path| router.route(path, any(answer))))
         .with_state(Arc::new(Routes { watch, ready_ms: AtomicU64::new(0) }))
         .merge(dashboard::router(page))

@@ -1,8 +1,33 @@
-//! Startup warnings about local settings that the cluster overrides.
+//! Local settings that the cluster overrides.
+//!
+//! The cluster's spaces change online, so a setting that once held must not keep a member from restarting.
 
 use crate::config::Config;
+use crate::datadir::SpaceIdentity;
 use quorate_client::args::Durability;
 use quorate_cluster::ClusterMap;
+
+/// Refuses a `[[space]]` that has never held: the data directory was not created with it, and the
+/// cluster lacks it.
+pub(crate) fn check_added_spaces(
+    config: &Config,
+    original: &[SpaceIdentity],
+    map: &ClusterMap,
+) -> Result<(), String> {
+    for space in &config.spaces {
+        let wanted = (&space.name, space.prefix.as_bytes(), space.kind);
+        let original = original.iter().map(|it| (&it.name, it.prefix.as_bytes(), it.kind()));
+        let current = map.spaces.iter().map(|it| (&it.name, &it.prefix[..], it.kind));
+        if original.chain(current).all(|it| it != wanted) {
+            return Err(format!(
+                "[[space]] '{}': the cluster has no such space with this prefix and consistency, and a \
+                 member's file cannot add one. Remove it from the file, and use `quorate space`",
+                space.name
+            ));
+        }
+    }
+    Ok(())
+}
 
 /// Describes the size limit of the cluster's default space, unless it is the configured one.
 pub(crate) fn other_size(config: &Config, map: &ClusterMap) -> Option<String> {
@@ -94,6 +119,17 @@ mod tests {
             warnings[1].contains("'c'") && warnings[1].contains("no such space"),
             "{warnings:?}"
         );
+        let original = |name: &str| SpaceIdentity {
+            id: 1,
+            name: name.into(),
+            prefix: format!("{name}:"),
+            first_shard: 0,
+            shards: 4,
+            eventual: false,
+        };
+        assert!(check_added_spaces(&config, &[original("b")], &map).unwrap_err().contains("'c'"));
+        assert!(check_added_spaces(&config, &[original("c")], &map).unwrap_err().contains("'b'"));
+        assert_eq!(check_added_spaces(&config, &["b", "c"].map(original), &map), Ok(()));
         config.spaces[0].kind = SpaceKind::Eventual;
         assert!(settings(&config, Some(&map))[0].contains("another consistency"));
         config.spaces.clear();

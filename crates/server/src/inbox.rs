@@ -75,6 +75,8 @@ pub(crate) enum Input {
     Status(oneshot::Sender<(Arc<Config>, WorkerStatus)>),
     /// Asks whether these credentials, or none, give access to the dashboard.
     Admission(Option<Credentials>, oneshot::Sender<Admission>),
+    /// Asks whether protected mode keeps other machines out.
+    AdmitsOnlyLocal(oneshot::Sender<bool>),
     /// A requested empty table is open.
     TableOpened {
         shard: ShardId,

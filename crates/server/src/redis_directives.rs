@@ -37,21 +37,25 @@ pub(crate) fn apply(
             outcomes.entry(Outcome::Unsupported(why)).or_default().insert(name.into());
         }
     };
-    // A refused start must not have removed the stored password.
-    check_protection(config, users::declares_open(config))?;
     let node = &mut Trusted::connect(inboxes)?;
-    let (record, in_cluster) = (&mut Record::read(&dir.path), dir.belongs.is_some());
+    let record = &mut Record::read(&dir.path);
+    // What a restored node has stored may be of any age, and it has no peer that could know better.
+    let in_cluster = dir.belongs.is_some() && (dir.has_peers() || !record.is_new());
     for (name, value) in &config.redis.settings {
-        let result = match &**name {
-            EVENTS => set_events(node, value, record, in_cluster),
-            _ => ask(node, &["CONFIG", "SET", name, value]).map(drop),
-        };
-        match result {
-            Ok(()) => {}
-            Err(why) if ErrorCode::of(&why).is_transient() || name.starts_with("tls-") => {
-                return Err(format!("cannot apply {name}: {why}"));
+        let failed = |why| format!("cannot apply {name}: {why}");
+        if name == EVENTS {
+            if let Some(why) = set_events(node, value, record, in_cluster).map_err(failed)? {
+                reject(name, why);
             }
-            Err(why) => reject(name, why),
+            continue;
+        }
+        match ask(node, &["CONFIG", "SET", name, value]) {
+            Ok(_) => {}
+            // Other versions of Redis have further thresholds, which would only choose an encoding.
+            Err(why) if name.contains("-max-listpack-") || name.contains("-max-ziplist-") => {
+                reject(name, why);
+            }
+            Err(why) => return Err(failed(why)),
         }
     }
     if let Some(why) =
@@ -77,7 +81,6 @@ pub(crate) fn apply(
     if config.redis.has_file || record.names().next().is_some() {
         record.save()?;
     }
-    check_protection(config, *is_open)?;
     for (outcome, names) in outcomes.iter().filter(|it| !it.1.is_empty()) {
         match outcome {
             Outcome::Unsupported(_) => tracing::warn!("{}", outcome.describe(names)),
@@ -87,24 +90,14 @@ pub(crate) fn apply(
     Ok(())
 }
 
-fn check_protection(config: &Config, is_open: bool) -> Result<(), String> {
-    let exposed = config.listening.addresses.iter().find(|it| !it.ip().is_loopback());
-    match exposed.filter(|_| config.redis.is_protected && is_open && config.password.is_none()) {
-        Some(address) => Err(format!(
-            "protected-mode is on, but {address} would admit other machines without a password; \
-             set requirepass, bind 127.0.0.1, or set protected-mode to no"
-        )),
-        None => Ok(()),
-    }
-}
-
-/// As with users, a member's line replaces the cluster's value only if it was changed.
+/// As with users, a member's line replaces the cluster's value only if it was changed. Returns why
+/// the line is not in effect, if it is not.
 fn set_events(
     node: &mut Trusted,
     value: &str,
     record: &mut Record,
     in_cluster: bool,
-) -> Result<(), String> {
+) -> Result<Option<String>, String> {
     if in_cluster && !record.has(EVENTS, &letters(value)) {
         catch_up(node)?;
     }
@@ -113,11 +106,11 @@ fn set_events(
         if record.is_new() { current.is_empty() } else { !record.has(EVENTS, &letters(value)) };
     record.insert(EVENTS, &letters(value));
     if letters(&current) == letters(value) {
-        Ok(())
+        Ok(None)
     } else if in_cluster && !is_changed {
-        Err(format!("the cluster has '{current}'; change the line, or use CONFIG SET"))
+        Ok(Some(format!("the cluster has '{current}'; change the line, or use CONFIG SET")))
     } else {
-        ask(node, &["CONFIG", "SET", EVENTS, value]).map(drop)
+        ask(node, &["CONFIG", "SET", EVENTS, value]).map(|_| None)
     }
 }
 

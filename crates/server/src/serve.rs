@@ -163,6 +163,10 @@ fn run(args: &ServeArgs, export_cluster: ExportCluster) -> Result<(), ServeError
     if dir.identity.cluster.is_some() || dir.belongs.is_some() {
         let map = dir.belongs.as_ref().map(|belongs| &belongs.map);
         crate::clock_source::check(config.reads);
+        map.map_or(Ok(()), |map| {
+            ignored_settings::check_added_spaces(&config, &dir.identity.spaces, map)
+        })
+        .map_err(ServeError::Config)?;
         ignored_settings::settings(&config, map).iter().for_each(|text| tracing::warn!("{text}"));
     }
     let config = Arc::new(config);
@@ -294,6 +298,7 @@ impl Node {
             let read = || Found::read(dir, &node_config, memory.cache_bytes(), brought.as_ref());
             scope.spawn(read).join().expect("a panic ends the process")
         })?;
+        declared_password::prepare(config, dir);
         let workers = node_config.workers;
         let clock = Clock::start();
         let (inboxes, receivers) = Inboxes::new(workers);
@@ -444,17 +449,15 @@ impl Node {
         // Set the password before serving the dashboard, which has the same users.
         redis_directives::apply(config, dir, &node.inboxes, &mut node.is_open)
             .map_err(ServeError::Config)?;
-        if let Some(password) = &config.password {
-            declared_password::apply(password, &dir.path, &node.inboxes)?;
-            node.is_open = false;
-        }
+        declared_password::apply(config, dir, &node.inboxes)?;
+        node.is_open &= config.password.is_none();
 
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()
             .map_err(ServeError::Thread)?;
         if let Some(listener) = http {
-            runtime.spawn(http::serve(listener, Arc::clone(&watch), shown, config.protect_status));
+            runtime.spawn(http::serve(listener, Arc::clone(&watch), shown));
         }
         // Never joined.
         spawn("http".into(), move || {
@@ -696,7 +699,7 @@ fn about(config: &Config, dir: &DataDir) -> Result<About, ServeError> {
     }
     run_id.truncate(40);
     Ok(About {
-        is_protected: config.redis.is_protected,
+        is_protected: config.is_protected,
         version: env!("CARGO_PKG_VERSION").into(),
         pid: std::process::id(),
         port: config.listen.port(),

@@ -55,8 +55,7 @@ impl Found {
             }
         }
         let outcome = Self::recover(dir, config, cache_bytes, false, None);
-        let has_peers = dir.belongs.as_ref().is_some_and(|own| own.map.nodes.len() > 1);
-        if has_peers && matches!(outcome, Err(ServeError::Damaged { .. })) {
+        if dir.has_peers() && matches!(outcome, Err(ServeError::Damaged { .. })) {
             if let Some(newest) = peer_maps(dir, brought).values().max_by_key(|map| map.version) {
                 return Self::recover(dir, config, cache_bytes, false, Some(newest));
             }

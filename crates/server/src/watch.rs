@@ -288,6 +288,14 @@ impl Watch {
         }
     }
 
+    /// Whether protected mode keeps other machines out, by the users that the node has so far.
+    pub(crate) async fn admits_only_local(&self) -> Result<bool, String> {
+        let (sender, receiver) = oneshot::channel();
+        self.around.inboxes.send(0, Input::AdmitsOnlyLocal(sender));
+        let answer = timeout(ANSWER_TIMEOUT, receiver).await.ok().and_then(Result::ok);
+        answer.ok_or_else(|| "worker 0 does not answer".into())
+    }
+
     /// The cluster as this node sees it.
     pub(crate) async fn view(&self) -> Result<Arc<View>, String> {
         let Views { observer, last } = &mut *self.views.lock().await;

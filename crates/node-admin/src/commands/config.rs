@@ -32,6 +32,7 @@ use quorate_node_session::definitions::submit_definitions;
 use quorate_node_session::handlers::notifier;
 use quorate_node_session::routing::ask_meta;
 use quorate_node_session::users::denials::DENIALS_MAX;
+use quorate_node_session::users::rights::admit_remote_clients;
 use quorate_protocol::message::Question;
 use std::sync::Arc;
 
@@ -224,6 +225,9 @@ pub(crate) fn apply_settings(worker: &mut WorkerState, values: &[(String, String
             worker.admin.accepted_settings.insert(setting.name, value.clone());
         } else if name == APPENDFSYNC {
             worker.admin.accepted_settings.insert(APPENDFSYNC, value.clone());
+        } else if name == PROTECTED_MODE {
+            Arc::make_mut(&mut worker.cx.config).about.is_protected = value == "yes";
+            admit_remote_clients(worker);
         }
     }
     worker.sessions.notifications.tracking.on_limit_changed();
@@ -244,6 +248,8 @@ pub(crate) fn apply_settings(worker: &mut WorkerState, values: &[(String, String
 const RDB_FILE: &str = "dump.rdb";
 
 const APPENDFSYNC: &str = "appendfsync";
+
+const PROTECTED_MODE: &str = "protected-mode";
 
 /// A cluster-wide, persistent setting.
 const NOTIFY: &str = "notify-keyspace-events";
@@ -289,6 +295,10 @@ fn why_fixed(name: &str) -> &'static str {
         "min-replicas-to-write" | "min-slaves-to-write" => {
             "the write quorum follows from the space's number of replicas"
         }
+        "replica-read-only" | "slave-read-only" => "a node that follows Redis refuses writes",
+        "replica-serve-stale-data" | "slave-serve-stale-data" => {
+            "a node that follows Redis serves reads while its link is down"
+        }
         _ => "can't set immutable config",
     }
 }
@@ -323,7 +333,7 @@ fn fixed(worker: &WorkerState) -> Vec<(&'static str, String)> {
         ("min-slaves-to-write", text("0")),
         (NOTIFY, event_classes(shared).letters()),
         ("port", config.about.port.to_string()),
-        ("protected-mode", text(if config.about.is_protected { "yes" } else { "no" })),
+        (PROTECTED_MODE, text(if config.about.is_protected { "yes" } else { "no" })),
         (
             "replicaof",
             worker
@@ -332,7 +342,11 @@ fn fixed(worker: &WorkerState) -> Vec<(&'static str, String)> {
                 .source()
                 .map_or(String::new(), |s| format!("{} {}", s.host, s.port)),
         ),
+        ("replica-read-only", text("yes")),
+        ("replica-serve-stale-data", text("yes")),
         ("requirepass", String::new()),
+        ("slave-read-only", text("yes")),
+        ("slave-serve-stale-data", text("yes")),
         ("unixsocket", config.about.unix_socket.clone()),
         (BY_ADDRESS, text(if dedupes_by_address(shared) { "yes" } else { "no" })),
     ];
@@ -554,6 +568,10 @@ pub(crate) fn valid(
             setting.parse(text)
         } else if name == APPENDFSYNC {
             appendfsync(worker, text)
+        } else if name == PROTECTED_MODE {
+            accepted::one_of(&["yes", "no"], text).ok_or("argument must be 'yes' or 'no'".into())
+        } else if name == "requirepass" {
+            Err("set it in a command of its own".into())
         } else if name == NOTIFY {
             notify(text)
         } else if name == "pipeline-order"

@@ -29,6 +29,21 @@ pub(crate) fn is_local(address: &str) -> bool {
         || host.trim_start_matches("::ffff:").starts_with("127.")
 }
 
+/// The reply to a client that protected mode keeps out.
+pub(crate) const PROTECTED: &str = "DENIED Quorate is running in protected mode: the default user has no \
+     password, so only clients on the node's own machine may connect. Set a password, with \
+     --requirepass-file FILE, QUORATE_REQUIREPASS or, from that machine, CONFIG SET requirepass. \
+     To let in anyone who can reach this port, start the node with --protected-mode no";
+
+/// Lets in the clients that protected mode has kept logged out, after it is turned off.
+pub fn admit_remote_clients(worker: &mut Stack<impl HasSessions>) {
+    for client in worker.sessions.clients.connected.values_mut() {
+        if matches!(client.conn.access, Access::LoggedOut) && !client.conn.logged_in {
+            authenticator(&mut worker.cx).log_out(&mut client.conn);
+        }
+    }
+}
+
 /// Checks whether these credentials, or an anonymous client, may run `QUORATE STATUS`.
 pub fn admission(
     worker: &mut Stack<impl HasSessions>,
@@ -154,10 +169,18 @@ impl Authenticator<'_> {
         self.functions.known.definitions.users.get(name).is_some_and(|user| user.accepts(password))
     }
 
+    /// Whether protected mode keeps a client out that has not logged in.
+    pub(crate) fn keeps_out(&self, conn: &Conn) -> bool {
+        self.config.about.is_protected
+            && !conn.is_trusted
+            && !is_local(&conn.peer)
+            && self.accepts(DEFAULT, b"")
+    }
+
     /// Resets a connection to the default user, which may require a login.
     pub fn log_out(&mut self, conn: &mut Conn) {
         if conn.port == Port::Sentinel {
-            let is_open = self.config.about.sentinel_password.is_none();
+            let is_open = self.config.about.sentinel_password.is_none() && !self.keeps_out(conn);
             conn.access = if is_open { Access::Free } else { Access::LoggedOut };
             return;
         }
@@ -169,7 +192,8 @@ impl Authenticator<'_> {
             return;
         }
         conn.user = DEFAULT.to_vec();
-        conn.access = match user.filter(|user| user.enabled && user.any_password) {
+        let is_open = |user: &Arc<User>| user.enabled && user.any_password && !self.keeps_out(conn);
+        conn.access = match user.filter(is_open) {
             Some(user) => self.functions.access_of(self.commands, &user),
             None => Access::LoggedOut,
         };
@@ -179,6 +203,10 @@ impl Authenticator<'_> {
     /// closed.
     pub fn renew_access(&mut self, conn: &mut Conn) -> bool {
         if conn.port == Port::Sentinel {
+            // Whether protected mode keeps it out depends on the users.
+            if matches!(conn.access, Access::LoggedOut) {
+                self.log_out(conn);
+            }
             return true;
         }
         let before = conn.access.clone();

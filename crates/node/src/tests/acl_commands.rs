@@ -314,7 +314,7 @@ fn actions_and_sentinel_subcommands_have_their_own_entries() {
         ("+@all -quorate|byzantine -sentinel", "--+++--"),
         ("+@all -quorate", "-----++"),
     ] {
-        node.check(admin, &format!("ACL SETUSER u reset on nopass {rules}"), "+OK|");
+        node.check(admin, &format!("ACL SETUSER u reset on nopass ~* {rules}"), "+OK|");
         let client = node.client();
         node.check(client, "AUTH u x", "+OK|");
         let sign = |line| if node.run(client, line).starts_with("-NOPERM") { '-' } else { '+' };
@@ -325,4 +325,36 @@ fn actions_and_sentinel_subcommands_have_their_own_entries() {
         assert!(reply.contains("Unknown command or category"), "{rule}: {reply}");
     }
     assert!(node.run(admin, "QUORATE SPACE foo").starts_with("-ERR QUORATE SPACE has LIST"));
+}
+
+#[test]
+fn an_action_that_reaches_all_keys_needs_them_or_a_rule_that_names_it() {
+    const LINES: [&str; 7] = [
+        "QUORATE ARCHIVE ABOUT",
+        "QUORATE CLUSTER TOKEN",
+        "QUORATE SPACE DROP x DELETE",
+        "QUORATE RECOVER 1",
+        "QUORATE CONFLICTS x",
+        "QUORATE SPACE LIST",
+        "QUORATE BYZANTINE OMIT",
+    ];
+    let mut node = Node::new(1);
+    let admin = node.client();
+    for (rules, expected) in [
+        ("~* +@all -acl", "+++++++"),
+        ("~shop:* +@all", "-----++"),
+        ("%R~* +@all", "-----++"),
+        ("~shop:* +quorate", "-----++"),
+        // One selector must have both.
+        ("~shop:* +@all (~* +get)", "-----++"),
+        ("~shop:* +@all +quorate|archive +quorate|space|drop", "+-+--++"),
+    ] {
+        node.check(admin, &format!("ACL SETUSER u reset on nopass {rules}"), "+OK|");
+        let client = node.client();
+        node.check(client, "AUTH u x", "+OK|");
+        let sign = |line| if node.run(client, line).starts_with("-NOPERM") { '-' } else { '+' };
+        assert_eq!(String::from_iter(LINES.map(sign)), expected, "{rules}");
+    }
+    let reply = node.run(admin, "ACL DRYRUN u QUORATE CLUSTER TOKEN");
+    assert!(reply.contains("all keys (~*), which the 'quorate|cluster|token' command"), "{reply}");
 }

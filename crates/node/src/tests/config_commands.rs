@@ -66,6 +66,12 @@ fn what_has_no_meaning_here_is_accepted_and_shown() {
         ("appendonly", "maybe", "argument must be 'yes' or 'no'"),
         ("save", "900", "Invalid save parameters"),
         ("appendfsync", "x", "argument(s) must be one of the following: everysec, always, no"),
+        ("requirepass", "\"\"", "set it in a command of its own"),
+        (
+            "replica-serve-stale-data",
+            "no",
+            "a node that follows Redis serves reads while its link is down",
+        ),
         ("maxmemory", "lots", "argument must be a memory value"),
     ] {
         let want = format!("{failed} '{name}') - {why}|");

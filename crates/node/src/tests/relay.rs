@@ -32,6 +32,7 @@ fn a_relay_grants_no_command() {
         assert!(reply.starts_with("-ERR QUORATE RELAY expects"), "{reply}");
     }
     check(&mut cluster, 0, "ACL SETUSER u on >pw +quorate|relay +quorate|recover|list", "+OK|");
+    check(&mut cluster, 0, "ACL SETUSER shop on >pw ~shop:* +@all", "+OK|");
     check(&mut cluster, 0, "ACL SETUSER default off", "+OK|");
     let client = cluster.nodes[0].client();
     for (line, start) in [
@@ -40,6 +41,9 @@ fn a_relay_grants_no_command() {
         ("QUORATE RELAY 2 RECOVER LIST", "*"),
         ("QUORATE RELAY 2 RECOVER 0", "-NOPERM"),
         ("QUORATE RELAY 1 NODE FORGET 2", "-NOPERM"),
+        ("AUTH shop pw", "+OK"),
+        ("QUORATE RELAY 2 RECOVER LIST", "*"),
+        ("QUORATE RELAY 2 ARCHIVE UNSHARED 0", "-NOPERM"),
     ] {
         let reply = cluster.wait(0, client, line, 1_000);
         assert!(reply.starts_with(start), "{line}: {reply}");

@@ -73,7 +73,10 @@ fn a_session_lasts_while_its_user_could_ask_for_the_status() {
     assert_eq!(site.look(""), 200);
     site.node.client().line("ACL SETUSER default resetpass >root");
     eventually("a login is wanted", || (site.look("") == 401).then_some(()));
-    assert_eq!(["/metrics", "/status", "/health"].map(|path| get(site.http, path).0), [200; 3]);
+    assert_eq!(
+        ["/metrics", "/status", "/health"].map(|path| get(site.http, path).0),
+        [200, 401, 200]
+    );
     assert_eq!(site.look(&site.session("", "root")), 200);
 
     let mut admin = site.node.client();
@@ -113,6 +116,7 @@ fn other_sites_get_nothing_through_a_browser() {
     let foreign = "Host: rebound.example\r\n";
     assert_eq!([site.look(foreign), site.log_in(foreign, "default", "").0], [403; 2]);
     assert_eq!(site.look(&format!("Host: {}\r\n", site.http)), 200);
+    assert_eq!([foreign, ""].map(|host| site.ask("GET /status", host, "").0), [403, 200]);
     for (header, expected) in [
         ("Origin: http://other.example", 403),
         ("Origin: null", 403),

@@ -33,6 +33,7 @@ mod map_repair;
 mod partial_partition;
 mod procedures;
 mod process;
+mod protection;
 mod recover_regions;
 mod redis_habits;
 mod redis_sync;

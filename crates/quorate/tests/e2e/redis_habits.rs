@@ -1,6 +1,6 @@
 //! `quorate serve` with a `redis.conf` and Redis' flags.
 
-use crate::support::members::{Place, token};
+use crate::support::members::{Place, run, token};
 use crate::support::node::{answers, quorate};
 use crate::support::{Client, TIMEOUT, certificates, eventually, free_address};
 use quorate_rig::{Process, Start as _};
@@ -32,6 +32,7 @@ fn serve(place: &Place, file: &str, flags: &str) -> (Option<(Process, Client)>, 
 fn directives_are_applied_and_listed() {
     let place = Place::new();
     fs::write(place.data("more.conf"), "notify-keyspace-events Ex\nmaxmemory 64mb\n").unwrap();
+    fs::create_dir(place.data("d")).unwrap();
     let file = "port 1\r\nBIND 127.0.0.1 -::1\ninclude mo*.conf\nrequirepass \"a b\"\ndaemonize yes\nappendfsync no\n";
     let flags = "--port=PORT --dir d --save 60 1 --maxmemory-policy allkeys-lru --tcp-keepalive 60";
     for users in ["user ann on >x ~* +get\nuser default on nopass ~* +@all", ""] {
@@ -90,8 +91,10 @@ fn no_restriction_and_no_data_is_silently_ignored() {
         ("include redis.conf", "cycle"),
         ("tls-port 6380", "needs `port 0`"),
         ("user ann on +nonsense", "the user 'ann' is invalid"),
-        ("bind *", "protected-mode"),
-        ("dbfilename redis.conf", "Redis would load"),
+        ("appendfilename redis.conf", "Redis would load"),
+        ("dir unmounted/redis", "line 2: dir: there is no directory"),
+        ("proto-max-bulk-len 1gb", "cannot apply proto-max-bulk-len"),
+        ("notify-keyspace-events Q", "cannot apply notify-keyspace-events"),
     ] {
         let (node, log) = serve(&Place::new(), &format!("port PORT\n{line}"), "");
         assert!(
@@ -121,6 +124,7 @@ fn tls_replication_takes_its_files_from_the_same_directives_as_in_redis() {
         (own, ["d/ca", "d/c", "d/k"]),
     ] {
         let place = Place::new();
+        fs::create_dir(place.data("d")).unwrap();
         let (node, log) = serve(&place, &format!("{file}{more}"), "");
         let (_node, mut client) = node.expect(&log);
         let found = ["tls-replication-ca-file", "tls-client-cert-file", "tls-client-key-file"]
@@ -177,7 +181,7 @@ fn the_default_user_follows_its_line() {
     for (lines, accepted, refused) in [
         ("user default off\nuser zoe on >z alldbs +@all -debug", "zoe z", "a"),
         ("user default on >a +@all -@dangerous", "a", "zoe z"),
-        ("requirepass b\nproto-max-bulk-len 1gb\nmaxmemory 1mb", "b", "a"),
+        ("requirepass b\nlist-max-ziplist-entries 512\nmaxmemory 1mb", "b", "a"),
     ] {
         let (node, log) = serve(&place, lines, "--port PORT");
         let (_node, mut client) = node.expect(&log);
@@ -251,29 +255,10 @@ fn a_member_neither_opens_its_cluster_nor_hides_its_size_limit() {
 }
 
 #[test]
-#[ignore = "needs root"]
-fn protected_mode_outlasts_the_password() {
-    use crate::support::network::{Network, within};
-    let network = Network::of(1);
-    let machine = network.places().remove(0);
-    within(machine.namespace.as_ref().unwrap(), || {
-        let place = Place::new();
-        let (node, log) = serve(&place, "bind *\nport PORT\nrequirepass a", "");
-        let (_node, mut local) = node.expect(&log);
-        local.line("AUTH a");
-        let port: u16 = local.line("CONFIG GET port").items()[1].text().parse().unwrap();
-        let remote = || Client::connect((machine.peer.ip(), port).into(), TIMEOUT).unwrap();
-        assert_eq!(remote().line("AUTH a").text(), "OK");
-        local.call(&["CONFIG", "SET", "requirepass", ""]);
-        assert!(remote().read().unwrap().text().starts_with("DENIED"));
-    });
-}
-
-#[test]
 fn users_survive_a_refused_start_but_not_an_emptied_acl_file() {
     let place = Place::new();
     assert!(serve(&place, "requirepass a\nuser app on >p", "--port PORT").0.is_some());
-    for lines in ["bind 0.0.0.0\nuser default on nopass +@all", "user app off\nuser other on +gett"]
+    for lines in ["dbfilename a\nuser default on nopass +@all", "user app off\nuser other on +gett"]
     {
         assert!(serve(&place, lines, "--port PORT").0.is_none(), "{lines}");
     }
@@ -290,18 +275,23 @@ fn users_survive_a_refused_start_but_not_an_emptied_acl_file() {
 }
 
 #[test]
-fn a_deny_list_for_redis_also_denies_quorate() {
-    let place = Place::new();
-    let lines = "user a on >p +@all -acl\nuser b on >p (+@all -acl +quorate|outcome)\nuser c on >p +@all -acl +quorate\nuser d on >p +@all";
-    let (node, log) = serve(&place, lines, "--port PORT");
+fn the_lines_of_a_restored_cluster_replace_the_users_of_its_backup() {
+    let (place, backup) =
+        (Place::new(), |place: &Place| place.data("backup").display().to_string());
+    let first = place.start("a", &["--shards", "1"]);
+    token(&first, "");
+    assert_eq!(first.client().line("ACL SETUSER app on >leaked ~* +@all").text(), "OK");
+    assert!(run(&first, &["backup", "create", &backup(&place)]).status.success());
+    let mut restore = quorate();
+    restore.args(["restore", &backup(&place), "--data"]).arg(place.data("quorate-data"));
+    assert!(restore.output().unwrap().status.success());
+    let flags = format!("--port PORT --peer-listen {}", free_address());
+    let (node, log) = serve(&place, "user app on >new ~* +@all", &flags);
     let (_node, mut client) = node.expect(&log);
-    let denied = ["a", "b", "c", "d"].map(|user| {
-        client.line(&format!("AUTH {user} p"));
-        assert!(!client.line("QUORATE OUTCOME x").text().starts_with("NOPERM"));
-        client.line("QUORATE SPACE LIST").is_error()
-    });
-    assert_eq!(denied, [true, true, false, false]);
-    assert!(log.contains("user a, user b") && !log.contains("unsupported"), "{log}");
+    assert_eq!(
+        ["AUTH app leaked", "AUTH app new"].map(|it| client.line(it).is_error()),
+        [true, false]
+    );
 }
 
 #[test]

@@ -53,10 +53,12 @@ fn requirepass_sets_the_first_password_and_undoes_no_later_one() {
 #[ignore = "long"]
 fn requirepass_protects_a_cluster_and_never_replaces_its_password() {
     let place = Place::new();
-    let first = place.start("a", &[]);
+    let mut first = place.start("a", &[]);
     let token = token(&first, "");
     let mut away = place.join("b", &token, &["--stateless"]);
     away.terminate();
+    // Without its record, as after an upgrade, it cannot tell that a setting is new.
+    fs::remove_file(place.data("b").join("password.hash")).unwrap();
     let second = place.join("c", &token, &["--requirepass", "first"]);
     assert!(needs_password(&second));
     eventually("the first node has the password", || needs_password(&first).then_some(()));
@@ -68,10 +70,40 @@ fn requirepass_protects_a_cluster_and_never_replaces_its_password() {
         assert!(needs_password(node) && accepts(node, "first"));
         assert!(node.stderr().contains("requirepass is ignored"));
     }
+    first.terminate();
+    first.launch.args.extend(["--requirepass".into(), "added".into()]);
+    first.start_again();
+    eventually("an added setting applies", || accepts(&second, "added").then_some(()));
 }
 
 #[test]
-fn a_changed_requirepass_applies_once_and_only_after_a_recorded_one() {
+fn requirepass_replaces_every_password_of_a_backup() {
+    for is_cluster in [false, true] {
+        let place = Place::new();
+        let node = place.start("a", &["--shards", "1"]);
+        if is_cluster {
+            token(&node, "");
+        }
+        assert_eq!(node.client().line("ACL SETUSER default >leaked >next").text(), "OK");
+        let (at, backup) = (node.address.to_string(), place.data("backup"));
+        let mut create = quorate();
+        create
+            .args(["backup", "create", "--at", &at])
+            .arg(&backup)
+            .env("QUORATE_PASSWORD", "leaked");
+        assert!(create.output().unwrap().status.success());
+        for password in ["next", "other"] {
+            let mut restore = quorate();
+            restore.arg("restore").arg(&backup).arg("--data").arg(place.data(password));
+            assert!(restore.output().unwrap().status.success());
+            let restored = place.start(password, &["--requirepass", password]);
+            assert!(accepts(&restored, password) && !accepts(&restored, "leaked"), "{password}");
+        }
+    }
+}
+
+#[test]
+fn a_changed_requirepass_applies_once() {
     let place = Place::new();
     let mut node = place.start("a", &["--requirepass", "first"]);
     restart_with(&mut node, "second");
@@ -85,9 +117,9 @@ fn a_changed_requirepass_applies_once_and_only_after_a_recorded_one() {
     }
     fs::remove_file(place.data("a").join("password.hash")).unwrap();
     restart_with(&mut node, "first");
-    assert!(!accepts(&node, "first"));
+    assert!(accepts(&node, "first") && !accepts(&node, "manual"));
     restart_with(&mut node, "last");
-    assert!(accepts(&node, "last") && !accepts(&node, "manual"));
+    assert!(accepts(&node, "last") && !accepts(&node, "first"));
 }
 
 #[test]
@@ -226,6 +258,8 @@ fn empty_variables_are_unset_and_a_tilde_is_the_home_directory() {
     serve.env("QUORATE_DATA", "~/data\r").env("HOME", place.data("home"));
     let said = String::from_utf8(serve.output().unwrap().stderr).unwrap();
     assert!(said.contains("home/data/appendonlydir contains Redis data"), "{said}");
+    let said = String::from_utf8(serve.env("QUORATE_REQUIREPASS", "").output().unwrap().stderr);
+    assert!(said.unwrap().contains("QUORATE_REQUIREPASS: requirepass is empty"));
 
     let node = Node::start(&place.data("a"), &[]);
     let mut list = quorate();

@@ -92,10 +92,9 @@ fn a_hung_disk_is_noticed_without_any_write() {
 }
 
 #[test]
-fn the_status_route_can_require_a_login() {
+fn the_status_route_needs_the_login() {
     let (place, http) = (Place::new(), free_address());
-    let _node = place
-        .start("a", &["--http", &http.to_string(), "--protect-status", "--requirepass", "secret"]);
+    let _node = place.start("a", &["--http", &http.to_string(), "--requirepass", "secret"]);
     assert_eq!(
         ["/status", "/health/ready", "/metrics"].map(|path| get(http, path).0),
         [401, 200, 200]

@@ -14,9 +14,11 @@ use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
 /// Each setting: its name in the file with its table, its flag if it has one, and its variable.
-const SETTINGS: [(&str, &str, &str); 45] = [
+const SETTINGS: [(&str, &str, &str); 46] = [
     ("listen", "--listen", "QUORATE_LISTEN"),
     ("http", "--http", "QUORATE_HTTP"),
+    ("protected_mode", "--protected-mode", "QUORATE_PROTECTED_MODE"),
+    // Without effect, but found in existing files.
     ("protect_status", "--protect-status", "QUORATE_PROTECT_STATUS"),
     ("data", "--data", "QUORATE_DATA"),
     ("durability", "--durability", "QUORATE_DURABILITY"),
@@ -61,6 +63,16 @@ const SETTINGS: [(&str, &str, &str); 45] = [
     ("sentinel_password", "--sentinel-password", "QUORATE_SENTINEL_PASSWORD"),
     ("cluster_port", "--cluster-port", "QUORATE_LISTEN_CLUSTER"),
     ("cluster.links", "--links", "QUORATE_LINKS"),
+];
+
+/// The settings that protect a node, each with its alternatives. An empty value is probably a variable
+/// that was never filled in, so it does not count as unset.
+const PROTECTING: [&[&str]; 5] = [
+    &["requirepass", "requirepass_file"],
+    &["sentinel_password"],
+    &["tls.cert"],
+    &["tls.ca"],
+    &["cluster.peer_cert"],
 ];
 
 const PREFIX: &str = "QUORATE_";
@@ -152,7 +164,11 @@ impl fmt::Display for Place {
 
 /// Raw values by setting name.
 #[derive(Debug, Default)]
-pub(super) struct Values(BTreeMap<&'static str, Given>);
+pub(super) struct Values {
+    given: BTreeMap<&'static str, Given>,
+    /// Where a setting was named without a value.
+    empty: BTreeMap<&'static str, Place>,
+}
 
 impl Values {
     /// Parses a setting; `None` if it is unset or empty. If `parse` fails, the error quotes
@@ -163,7 +179,7 @@ impl Values {
         expected: &str,
         parse: impl FnOnce(&str) -> Option<T>,
     ) -> Result<Option<T>, String> {
-        let Some(Given { text, place }) = self.0.get(setting) else { return Ok(None) };
+        let Some(Given { text, place }) = self.given.get(setting) else { return Ok(None) };
         let name = setting.rsplit('.').next().unwrap_or(setting);
         match parse(text.trim()) {
             Some(value) => Ok(Some(value)),
@@ -173,7 +189,7 @@ impl Values {
 
     /// Returns a setting's raw text.
     pub(super) fn text(&self, setting: &'static str) -> Option<String> {
-        self.0.get(setting).map(|given| given.text.clone())
+        self.given.get(setting).map(|given| given.text.clone())
     }
 
     /// Sets a value, or returns the source that takes precedence.
@@ -183,24 +199,41 @@ impl Values {
         text: String,
         place: Place,
     ) -> Result<(), Place> {
-        if let Some(given) =
-            self.0.get(setting).filter(|it| it.place.precedence() > place.precedence())
-        {
-            return Err(given.place.clone());
+        if self.overrides(setting, &place) {
+            return Err(self.given[setting].place.clone());
         }
         self.give(setting, text, place);
         Ok(())
     }
 
+    /// Whether a setting comes from a source that takes precedence over `place`.
+    pub(super) fn overrides(&self, setting: &'static str, place: &Place) -> bool {
+        self.given.get(setting).is_some_and(|it| it.place.precedence() > place.precedence())
+    }
+
     pub(super) fn has_directive(&self, setting: &'static str) -> bool {
-        self.0
+        self.given
             .get(setting)
             .is_some_and(|it| matches!(it.place, Place::RedisFlag(_) | Place::RedisLine(_)))
     }
 
     fn give(&mut self, setting: &'static str, text: String, place: Place) {
-        if !text.is_empty() {
-            self.0.insert(setting, Given { text, place });
+        if text.is_empty() {
+            self.empty.insert(setting, place);
+        } else {
+            self.given.insert(setting, Given { text, place });
+        }
+    }
+
+    /// Fails if a protection is missing only because its value is empty.
+    fn check_empty(&self) -> Result<(), String> {
+        let is_missing = |names: &&&[&str]| names.iter().all(|it| !self.given.contains_key(it));
+        let mut missing = PROTECTING.iter().filter(is_missing).copied().flatten();
+        match missing.find_map(|name| self.empty.get_key_value(name)) {
+            Some((name, place)) => Err(format!(
+                "{place}: {name} is empty, so it would not protect this node; give it a value, or remove it"
+            )),
+            None => Ok(()),
         }
     }
 }
@@ -247,11 +280,13 @@ impl Settings {
             settings.read_variable(variable, text);
         }
         for (setting, text) in flags {
+            let Some(text) = text else { continue };
             let (_, flag, _) =
                 SETTINGS.iter().find(|(name, ..)| *name == setting).expect("a setting");
-            settings.values.give(setting, text.unwrap_or_default(), Place::Flag(flag));
+            settings.values.give(setting, text, Place::Flag(flag));
         }
         settings.redis = translate(&directives, &mut settings.values)?;
+        settings.values.check_empty()?;
         for (variable, text) in &variables {
             settings.warnings.extend(settings.false_protection(variable, text));
         }
@@ -263,13 +298,10 @@ impl Settings {
         // `QUORATE_REQUIREPASS` stands for its `_FILE` too.
         let is_given = |wanted: &str| {
             let mut settings = SETTINGS.iter().filter(|(.., name)| name.starts_with(wanted));
-            settings.any(|(setting, ..)| self.values.0.contains_key(setting))
+            settings.any(|(setting, ..)| self.values.given.contains_key(setting))
         };
         if unquoted(text).is_empty() {
-            let is_password =
-                matches!(variable, "QUORATE_REQUIREPASS" | "QUORATE_REQUIREPASS_FILE");
-            return (is_password && !is_given("QUORATE_REQUIREPASS"))
-                .then(|| format!("{variable} is empty, so it sets no password"));
+            return None;
         }
         let (_, wanted) = INEFFECTIVE_VARIABLES.iter().find(|(name, _)| *name == variable)?;
         (!is_given(wanted)).then(|| {
@@ -369,9 +401,7 @@ impl Settings {
         let text = text_of_value(&at, setting, value)?;
         let is_secret = ["requirepass", "sentinel_password", "cluster.secret"].contains(&setting);
         if is_secret && !value.get_ref().is_str() && text.len() != value.span().len() {
-            self.warnings.push(format!(
-                "{at}: {name} has no quotes, so it is read as a number, without its underscores"
-            ));
+            return Err(format!("{at}: {name} needs quotes, or it is read as a number"));
         }
         self.values.give(setting, text, at);
         Ok(())

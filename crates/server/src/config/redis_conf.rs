@@ -36,8 +36,10 @@ pub fn take_redis_flags(words: &mut Vec<OsString>) -> Vec<Vec<String>> {
         let word = word.to_string_lossy();
         if let Some(flag) = word.strip_prefix("--") {
             let parts = Vec::from_iter(flag.splitn(2, ['=', ' ']).map(str::to_owned));
-            is_taking = is_directive(&parts[0])
-                && own.get_arguments().all(|it| it.get_long() != Some(&parts[0]));
+            let is_own = own.get_arguments().any(|it| it.get_long() == Some(&parts[0]));
+            // Only Redis takes a flag and its value as one word with a space.
+            let has_space = flag[parts[0].len()..].starts_with(' ');
+            is_taking = is_directive(&parts[0]) && (!is_own || has_space);
             flags.extend(is_taking.then_some(parts));
         } else if let Some(flag) = flags.last_mut().filter(|_| is_taking) {
             flag.push(word.into());

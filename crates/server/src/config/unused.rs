@@ -7,11 +7,8 @@ use quorate_data::eviction::Eviction;
 use std::path::Path;
 
 /// Settings, each with the one that it depends on.
-const DEPENDENT: [(&str, &str); 3] = [
-    ("unixsocketperm", "unixsocket"),
-    ("sentinel_password", "sentinel_port"),
-    ("protect_status", "http"),
-];
+const DEPENDENT: [(&str, &str); 2] =
+    [("unixsocketperm", "unixsocket"), ("sentinel_password", "sentinel_port")];
 
 pub(super) fn warnings(config: &Config, values: &Values) -> Vec<String> {
     let mut warnings = Vec::new();
@@ -19,6 +16,11 @@ pub(super) fn warnings(config: &Config, values: &Values) -> Vec<String> {
         if values.text(setting).is_some() && values.text(needed).is_none() {
             warnings.push(format!("{setting} has no effect without {needed}"));
         }
+    }
+    if values.text("protect_status").is_some() {
+        warnings.push(
+            "protect_status has no effect: /status always follows the dashboard's login".into(),
+        );
     }
     for (name, size) in
         config.spaces.iter().map(|it| (&*it.name, it.size)).chain([("default", config.size)])

@@ -4,6 +4,8 @@
 //! salt 32 │ HMAC-SHA-256(salt, the password's digest) 32 │ SHA-256 of both 32
 //! ```
 //!
+//! The digest is empty if the node has only run without the setting.
+//!
 //! A damaged record counts as none. Otherwise it would pass for a change, and bring an old password back.
 
 use crate::config::Password;
@@ -19,10 +21,14 @@ const FILE: &str = "password.hash";
 
 const FIELD_BYTES: usize = 32;
 
+const NO_PASSWORD: Password = Password { digest: String::new() };
+
 /// How the setting relates to the record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Setting {
     Unrecorded,
+    /// The node had no such setting before.
+    First,
     Unchanged,
     Changed,
 }
@@ -34,8 +40,17 @@ pub(super) fn compare(dir: &Path, password: &Password) -> Setting {
         Setting::Unrecorded
     } else if record == encode(&record[..FIELD_BYTES], password) {
         Setting::Unchanged
+    } else if record == encode(&record[..FIELD_BYTES], &NO_PASSWORD) {
+        Setting::First
     } else {
         Setting::Changed
+    }
+}
+
+/// Records that the node has had no setting so far, unless it has a record.
+pub(super) fn begin(dir: &Path) {
+    if compare(dir, &NO_PASSWORD) == Setting::Unrecorded {
+        save(dir, &NO_PASSWORD);
     }
 }
 
@@ -81,7 +96,11 @@ mod tests {
             save(dir, &old);
             fs::read(dir.join(FILE)).unwrap()
         };
+        begin(dir);
+        assert_eq!(compare(dir, &old), Setting::First);
         let record = saved();
+        begin(dir);
+        assert_eq!(compare(dir, &old), Setting::Unchanged);
         assert_ne!(record, saved());
         assert_eq!(
             [compare(dir, &old), compare(dir, &new)],

@@ -4,11 +4,12 @@
 //! which every request checks again. It therefore ends as soon as its user is removed or disabled,
 //! or loses the password or the permission.
 
+use crate::client_tls::ClientAcceptor;
 use crate::watch::{Watch, locked};
 use axum::extract::{DefaultBodyLimit, Request, State};
 use axum::http::header::{AUTHORIZATION, COOKIE, HOST, RETRY_AFTER, SET_COOKIE, WWW_AUTHENTICATE};
 use axum::http::{HeaderMap, StatusCode};
-use axum::middleware::{Next, from_fn, from_fn_with_state};
+use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::{get, post};
 use axum::{Extension, Json, Router};
@@ -24,12 +25,15 @@ use std::sync::{Arc, Mutex};
 /// At the bound: HTTP 413.
 const LOGIN_BYTES_MAX: usize = 4 << 10;
 
+const PROTECTED: &str = "This node is in protected mode: the default user has no password, so only its \
+     own machine may see this. Set a password, or start the node with --protected-mode no.\n";
+
 /// The state of the routes that need a login.
 pub(super) struct Page {
     watch: Arc<Watch>,
     address: SocketAddr,
-    /// Plain HTTP is redirected to `https://`, or refused.
-    is_tls_only: bool,
+    /// Where clients must use TLS, plain HTTP is redirected to `https://`, or refused.
+    tls: Option<Arc<ClientAcceptor>>,
     sessions: Mutex<Sessions>,
     /// Held during a check, so that concurrent logins with the right password do not count as failures.
     attempts: tokio::sync::Mutex<Attempts>,
@@ -54,14 +58,13 @@ type Refusal = (StatusCode, String);
 
 /// Builds the routes.
 pub(super) fn router(page: Arc<Page>) -> Router {
-    let is_tls_only = page.is_tls_only;
     let api = Router::new()
         .route("/api/cluster", get(cluster))
         .route("/api/login", post(log_in).layer(DefaultBodyLimit::max(LOGIN_BYTES_MAX)))
         .route("/api/logout", post(log_out))
-        .with_state(page);
-    let site = quorate_dashboard::site(&[], api);
-    if is_tls_only { site.layer(from_fn(insist_on_tls)) } else { site }
+        .route_layer(from_fn_with_state(Arc::clone(&page), guard_open_node))
+        .with_state(Arc::clone(&page));
+    quorate_dashboard::site(&[], api).layer(from_fn_with_state(page, insist_on_tls))
 }
 
 /// Limits `routes` to the dashboard's users, who log in with HTTP basic authentication.
@@ -69,8 +72,39 @@ pub(super) fn protect<S: Clone + Send + Sync + 'static>(
     page: &Arc<Page>,
     routes: Router<S>,
 ) -> Router<S> {
-    let routes = routes.route_layer(from_fn_with_state(Arc::clone(page), require_login));
-    if page.is_tls_only { routes.route_layer(from_fn(insist_on_tls)) } else { routes }
+    routes
+        .route_layer(from_fn_with_state(Arc::clone(page), require_login))
+        .route_layer(from_fn_with_state(Arc::clone(page), guard_open_node))
+        .route_layer(from_fn_with_state(Arc::clone(page), insist_on_tls))
+}
+
+/// Keeps a node without a password to its own machine: from other machines in protected mode, and from
+/// other sites in this machine's browser. A login makes no difference, since any password would do.
+async fn guard_open_node(
+    State(page): State<Arc<Page>>,
+    Extension(caller): Extension<Caller>,
+    request: Request,
+    next: Next,
+) -> Result<Response, Refusal> {
+    let is_remote = !caller.address.to_canonical().is_loopback();
+    // Browsers always name a host.
+    let headers = request.headers();
+    let foreign_host =
+        quorate_dashboard::is_local(headers).err().filter(|_| headers.contains_key(HOST));
+    if is_remote || foreign_host.is_some() {
+        // This also waits until a starting node has the users.
+        let is_open = page.admits(None).await?;
+        let admits_only_local = page.watch.admits_only_local().await.map_err(unavailable)?;
+        if is_remote && admits_only_local {
+            return Err((StatusCode::FORBIDDEN, PROTECTED.into()));
+        }
+        if let Some((code, text)) = foreign_host
+            && (admits_only_local || is_open && page.address.ip().is_loopback())
+        {
+            return Err((code, text.into()));
+        }
+    }
+    Ok(next.run(request).await)
 }
 
 async fn require_login(
@@ -81,7 +115,13 @@ async fn require_login(
 ) -> Response {
     let refusal = match basic_login(request.headers()) {
         Some(login) => page.authenticate(caller, &login).await.err(),
-        None => Some((StatusCode::UNAUTHORIZED, "Log in to see the status.\n").into_response()),
+        None => match page.admits(None).await {
+            Ok(true) => None,
+            Ok(false) => {
+                Some((StatusCode::UNAUTHORIZED, "Log in to see the status.\n").into_response())
+            }
+            Err(refusal) => return refusal.into_response(),
+        },
     };
     match refusal {
         Some(refusal) => ([(WWW_AUTHENTICATE, "Basic realm=\"Quorate\"")], refusal).into_response(),
@@ -97,11 +137,12 @@ fn basic_login(headers: &HeaderMap) -> Option<Login> {
 }
 
 async fn insist_on_tls(
+    State(page): State<Arc<Page>>,
     Extension(caller): Extension<Caller>,
     request: Request,
     next: Next,
 ) -> Response {
-    if caller.has_tls {
+    if caller.has_tls || page.tls.as_ref().is_none_or(|tls| !tls.is_required_of(caller.address)) {
         return next.run(request).await;
     }
     match request.headers().get(HOST).and_then(|host| host.to_str().ok()) {
@@ -121,12 +162,9 @@ async fn cluster(
     let token = page.token(caller, &headers);
     let resume = |token| locked(&page.sessions).resume(page.watch.now_ms(), token);
     let who = token.and_then(resume);
-    if page.watch.admission(who.clone()).await.map_err(unavailable)? != Admission::Admitted {
+    if !page.admits(who.clone()).await? {
         token.inspect(|token| locked(&page.sessions).end(token));
         return Err((StatusCode::UNAUTHORIZED, "Log in to see this cluster.\n".into()));
-    }
-    if who.is_none() && page.address.ip().is_loopback() {
-        quorate_dashboard::is_local(&headers).map_err(|(code, text)| (code, text.into()))?;
     }
     let view = page.watch.view().await.map_err(unavailable)?;
     Ok(Json(ViewResponse { user: who.as_ref().map(Credentials::user), view: &view })
@@ -143,12 +181,6 @@ async fn log_in(
         Ok(who) => who,
         Err(refusal) => return Ok(refusal),
     };
-    // Otherwise a login as a passwordless user would bypass the `Host` check.
-    if page.address.ip().is_loopback()
-        && page.watch.admission(None).await.map_err(unavailable)? == Admission::Admitted
-    {
-        quorate_dashboard::is_local(&headers).map_err(|(code, text)| (code, text.into()))?;
-    }
     let random = generate::<[u8; 32]>(&SystemRandom::new());
     let random = random.map_err(|_| unavailable("cannot generate a session token".into()))?;
     let token: String = random.expose().iter().map(|byte| format!("{byte:02x}")).collect();
@@ -173,14 +205,23 @@ fn unavailable(why: String) -> Refusal {
 }
 
 impl Page {
-    pub(super) fn new(watch: Arc<Watch>, address: SocketAddr, is_tls_only: bool) -> Arc<Self> {
+    pub(super) fn new(
+        watch: Arc<Watch>,
+        address: SocketAddr,
+        tls: Option<Arc<ClientAcceptor>>,
+    ) -> Arc<Self> {
         Arc::new(Self {
             watch,
             address,
-            is_tls_only,
+            tls,
             sessions: Mutex::default(),
             attempts: tokio::sync::Mutex::default(),
         })
+    }
+
+    /// Whether `who`, or else a client without a login, may see the status.
+    async fn admits(&self, who: Option<Credentials>) -> Result<bool, Refusal> {
+        Ok(self.watch.admission(who).await.map_err(unavailable)? == Admission::Admitted)
     }
 
     /// Checks a password and the user's right to see the status, and limits the rate of attempts.

@@ -160,11 +160,6 @@ fn not_in_effect(
         .collect())
 }
 
-/// Whether the default user's line lets clients in without a password.
-pub(super) fn declares_open(config: &Config) -> bool {
-    config.redis.users.get(DEFAULT).is_some_and(admits_all)
-}
-
 /// Whether clients need no password.
 pub(super) fn is_open(node: &mut Trusted) -> Result<bool, String> {
     let facts = texts(&ask(node, &["ACL", "GETUSER", DEFAULT])?);

@@ -1,7 +1,7 @@
 //! The banner and the warnings that a node prints when it is ready.
 
 use crate::cluster_identity::ClusterMembership;
-use crate::config::{Cluster, Config};
+use crate::config::{Cluster, Config, PlainText};
 use crate::datadir::DataDir;
 use crate::membership;
 use crate::serve::Node;
@@ -18,7 +18,7 @@ pub(super) fn announce(config: &Config, dir: &DataDir, node: &Node, started: Ins
     let needs_certificate = tls.as_ref().is_some_and(|it| it.ca.is_some());
     let tls_options = match tls {
         Some(_) if needs_certificate => " --tls --cacert CA.pem --cert CLIENT.pem --key CLIENT.key",
-        Some(tls) if tls.only => " --tls --cacert CA.pem",
+        Some(tls) if tls.plain_text == PlainText::Refused => " --tls --cacert CA.pem",
         _ => "",
     };
     let mut out = std::io::stdout().lock();
@@ -52,8 +52,8 @@ pub(super) fn announce(config: &Config, dir: &DataDir, node: &Node, started: Ins
     );
     tracing::info!(listen = %config.listen, data = %dir.path.display(), memory = %node.memory,
         keys = node.keys, cut_bytes = node.cut_bytes, "ready");
-    let exposed = |address: &SocketAddr| exposure(*address, node.is_open, needs_certificate);
-    for warning in config.listening.addresses.iter().filter_map(exposed) {
+    let exposed = |address: &SocketAddr| exposure(*address, config.is_protected, needs_certificate);
+    for warning in config.listening.addresses.iter().filter(|_| node.is_open).filter_map(exposed) {
         tracing::warn!("{warning}");
     }
 }
@@ -71,15 +71,24 @@ fn introduce_http(config: &Config) -> String {
     )
 }
 
-/// Returns a warning if other machines can connect without a password or a certificate.
-fn exposure(listen: SocketAddr, is_open: bool, needs_certificate: bool) -> Option<String> {
-    (is_open && !needs_certificate && !listen.ip().is_loopback()).then(|| {
-        format!(
-            "anyone who can reach {listen} can read and change everything: no password is set. \
-             Set one with --requirepass-file FILE or ACL SETUSER default resetpass '>PASSWORD' \
-             (docs/users.md), or listen on 127.0.0.1"
-        )
-    })
+/// Returns the warning for an address of a node without a password.
+fn exposure(listen: SocketAddr, is_protected: bool, needs_certificate: bool) -> Option<String> {
+    if listen.ip().is_loopback() {
+        None
+    } else if is_protected {
+        Some(format!(
+            "protected mode: {listen} refuses other machines, because no password is set. Set one \
+             with --requirepass-file FILE (docs/users.md), or accept the risk with --protected-mode no"
+        ))
+    } else {
+        (!needs_certificate).then(|| {
+            format!(
+                "anyone who can reach {listen} can read and change everything: no password is set. \
+                 Set one with --requirepass-file FILE or ACL SETUSER default resetpass '>PASSWORD' \
+                 (docs/users.md), or listen on 127.0.0.1"
+            )
+        })
+    }
 }
 
 /// Formats the banner's lines for a static cluster.
@@ -129,12 +138,12 @@ mod tests {
 
     #[test]
     fn a_node_that_everybody_can_use_says_so() {
-        let warned_at = |listen: &str, is_open| exposure(listen.parse().unwrap(), is_open, false);
-        assert!(warned_at("0.0.0.0:6379", true).unwrap().contains("0.0.0.0:6379"));
-        assert!(warned_at("192.0.2.1:6379", true).is_some());
-        assert_eq!(warned_at("0.0.0.0:6379", false), None);
-        assert_eq!(warned_at("127.0.0.1:6379", true), None);
-        assert_eq!(exposure("0.0.0.0:6379".parse().unwrap(), true, true), None);
+        let warned_at =
+            |listen: &str, is_protected| exposure(listen.parse().unwrap(), is_protected, false);
+        assert!(warned_at("0.0.0.0:6379", false).unwrap().contains("can reach 0.0.0.0:6379"));
+        assert!(warned_at("192.0.2.1:6379", true).unwrap().contains("refuses other machines"));
+        assert_eq!([warned_at("127.0.0.1:6379", true), warned_at("[::1]:1", false)], [None, None]);
+        assert_eq!(exposure("0.0.0.0:6379".parse().unwrap(), false, true), None);
     }
 
     #[test]

@@ -114,8 +114,6 @@ pub(crate) const ACCEPTED: &[Accepted] = &[
     number("repl-timeout", "60", 1, INT_MAX),
     switch("replica-lazy-flush", "no").alias("slave-lazy-flush"),
     number("replica-priority", "100", 0, INT_MAX).alias("slave-priority"),
-    switch("replica-read-only", "yes").alias("slave-read-only"),
-    switch("replica-serve-stale-data", "yes").alias("slave-serve-stale-data"),
     accepted("sanitize-dump-payload", "no", Kind::Word(&["no", "yes", "clients"])),
     // Every write is journaled, which is stronger than any interval.
     accepted("save", "", Kind::Save),

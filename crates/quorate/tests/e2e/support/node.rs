@@ -74,6 +74,11 @@ pub(crate) fn without_settings(command: &mut Command) -> &mut Command {
     command.env("QUORATE_SHARDS", "16")
 }
 
+/// Returns the variable that lets the tests in. To a node in a network namespace they are another machine.
+pub(crate) fn open_to_tests(namespace: Option<&str>) -> Option<(&'static str, &'static str)> {
+    namespace.map(|_| ("QUORATE_PROTECTED_MODE", "no"))
+}
+
 /// Returns whether a node answers, even if only to demand a password or TLS.
 pub(crate) fn answers(address: SocketAddr) -> bool {
     let pong = Client::connect(address, TIMEOUT).and_then(|mut client| client.try_call(&["PING"]));
@@ -106,6 +111,7 @@ impl Launch {
             .arg("--data")
             .arg(&self.data)
             .args(&self.args)
+            .envs(open_to_tests(self.namespace.as_deref()))
             .envs(self.env.clone())
             .stdin(std::process::Stdio::null())
             .stdout(file("stdout"))

@@ -201,6 +201,7 @@ impl Cluster {
             .args([Path::new("--data"), &self.data(at)])
             .args(&self.args)
             .args(args)
+            .envs(node::open_to_tests(member.place.namespace.as_deref()))
             .stdin(Stdio::null())
             .stdout(output())
             .stderr(output())

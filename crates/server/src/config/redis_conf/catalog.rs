@@ -1,4 +1,7 @@
 //! What each directive of Redis and Valkey means for Quorate.
+//!
+//! A directive that promises something about access, data, limits or what clients are told holds, or is
+//! refused. Only those may be ignored that tune Redis, or whose absence shows at the first use.
 
 use quorate_data::parse::glob;
 
@@ -9,8 +12,9 @@ pub(super) enum Treatment {
     /// `CONFIG SET` takes it as it is.
     AtRunTime,
     Unnecessary(&'static str),
+    /// It is ignored with a warning.
     Unsupported(&'static str),
-    /// Ignoring it would give clients more access than Redis does.
+    /// Ignoring it would silently break its promise.
     Refused(&'static str),
 }
 
@@ -22,7 +26,10 @@ const CATALOG: &[(&str, Treatment)] = &[
         "daemonize=no supervised=no logfile= pidfile= aclfile= unixsocket= \
          cluster-enabled=no syslog-enabled=no oom-score-adj=no locale-collate= tls-port=0 \
          min-*-to-write=0 enable-*=no databases=16 acl-pubsub-default=resetchannels \
-         tls-cluster=no tcp-keepalive=300",
+         tls-cluster=no tcp-keepalive=300 maxclients=10000 maxmemory-clients=0 \
+         locale-collate=C locale-collate=POSIX bind-source-addr= socket-mark-id=0 import-mode=no \
+         shutdown-on-*=default shutdown-on-*=nosave *-read-only=yes *-serve-stale-data=yes \
+         *-announce-*=0 *-announce-*=",
         Unnecessary("Quorate's default"),
     ),
     (
@@ -34,7 +41,9 @@ const CATALOG: &[(&str, Treatment)] = &[
          include maxmemory maxmemory-policy loglevel io-threads availability-zone appendfsync \
          appendonly save tls-port tls-cert-file tls-key-file tls-ca-cert-file tls-auth-clients \
          tls-client-cert-file tls-client-key-file \
-         tls-protocols tls-cluster replica-announce-ip cluster-announce-ip acl-pubsub-default",
+         tls-protocols tls-cluster replica-announce-ip replica-announce-port cluster-announce-ip \
+         cluster-announce-port acl-pubsub-default client-output-buffer-limit \
+         client-query-buffer-limit",
         Translated,
     ),
     (
@@ -72,14 +81,32 @@ const CATALOG: &[(&str, Treatment)] = &[
     ),
     (
         "aof?* auto-aof-* appendfilename appenddirname no-appendfsync-on-rewrite rdb* \
-         dbfilename=dump.rdb stop-writes-on-bgsave-error",
+         dbfilename=dump.rdb dbfilename= stop-writes-on-bgsave-error",
         Unnecessary(JOURNALED),
     ),
-    ("dbfilename", Unsupported("SAVE writes dump.rdb")),
     (
-        "cluster-enabled cluster-announce-* *-announce-* min-*-to-write",
-        Unsupported("see docs/clusters.md for forming a cluster, whose writes wait for a majority"),
+        "dbfilename",
+        Refused(
+            "SAVE writes dump.rdb in the data directory. If Redis has data in this file, import it (docs/migrating.md)",
+        ),
     ),
+    (
+        "min-*-to-write",
+        Refused(
+            "a cluster's writes wait for a majority of their replicas, and a standalone node has none (docs/clusters.md)",
+        ),
+    ),
+    (
+        "*-read-only *-serve-stale-data",
+        Refused(
+            "a node that follows Redis refuses writes, and serves reads while its link is down",
+        ),
+    ),
+    (
+        "cluster-enabled cluster-announce-bus-port cluster-announce-human-nodename",
+        Unsupported("see docs/clusters.md for forming a cluster"),
+    ),
+    ("*-announce-*", Refused("give the address that clients are told with --announce HOST:PORT")),
     (
         "cluster-config-* cluster-node-* cluster-replica-* cluster-slave-* cluster-allow-* \
          cluster-migration-* cluster-require-* cluster-link-* cluster-preferred-* cluster-port \
@@ -96,21 +123,27 @@ const CATALOG: &[(&str, Treatment)] = &[
         "logfile syslog-* log-format log-timestamp-format",
         Unsupported("the log goes to standard error"),
     ),
-    ("databases", Unsupported("there are 16")),
+    ("databases", Refused("there are always 16")),
     ("tcp-backlog", Unnecessary("the backlog is the system's maximum")),
     ("tcp-keepalive", Unsupported("probes begin after 300 s")),
+    ("maxclients maxmemory-clients", Refused(FIXED_LIMIT)),
+    ("locale-collate", Refused("strings are always compared by their bytes")),
     (
-        "maxclients maxmemory-clients client-*-limit",
-        Unsupported("these limits are fixed; CONFIG GET shows them"),
+        "bind-source-addr socket-mark-id",
+        Refused("the system chooses the address and route of outgoing connections"),
+    ),
+    ("import-mode", Refused("keys expire and are evicted during an import too")),
+    (
+        "shutdown-on-*",
+        Refused("a signal always stops the node cleanly, and only SHUTDOWN SAVE writes dump.rdb"),
     ),
     (
         "lua-time-limit busy-reply-threshold",
         Unsupported("scripts have other limits (docs/scripting.md)"),
     ),
     (
-        "loadmodule enable-* locale-collate bind-source-addr socket-mark-id \
-         commandlog-* slowlog-entry-* stream-idmp-* rdma-* mptcp gopher-enabled import-mode \
-         shutdown-* hash-seed",
+        "loadmodule enable-* commandlog-* slowlog-entry-* stream-idmp-* rdma-* mptcp \
+         gopher-enabled shutdown-* hash-seed",
         Unsupported("Quorate has no equivalent"),
     ),
     (
@@ -126,6 +159,8 @@ const CATALOG: &[(&str, Treatment)] = &[
 
 pub(super) const JOURNALED: &str =
     "every write is journaled, and only `durability` decides when it is synced";
+
+pub(super) const FIXED_LIMIT: &str = "this limit is fixed, and CONFIG GET shows it";
 
 pub(super) fn treatment(name: &str, value: &str) -> Option<Treatment> {
     let matches = |pattern: &str| {

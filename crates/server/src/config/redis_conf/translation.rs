@@ -1,13 +1,14 @@
 //! Turns Redis directives into settings, and into commands for the started node.
 
-use super::catalog::{JOURNALED, Treatment, treatment};
+use super::catalog::{FIXED_LIMIT, JOURNALED, Treatment, treatment};
 use super::{Directive, Directives};
 use crate::config::given::{Place, Values, text_of};
 use crate::config::{listening, memory};
+use crate::serve::QUERY_BUFFER_BYTES_MAX;
 use quorate_base::units;
 use quorate_client::address::{Address, CLIENT_PORT};
 use quorate_cluster::users::User;
-use quorate_node::{deny_administration, parse_user};
+use quorate_node::{SUBSCRIBER_BYTES_MAX, parse_user};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::UdpSocket;
@@ -45,7 +46,6 @@ pub(crate) struct Translation {
     /// For `CONFIG SET`.
     pub(crate) settings: Vec<(String, String)>,
     pub(crate) users: BTreeMap<String, User>,
-    pub(crate) is_protected: bool,
     pub(crate) has_file: bool,
     /// Where Redis would load its data from.
     pub(crate) data_files: Vec<PathBuf>,
@@ -67,8 +67,9 @@ pub(in crate::config) fn translate(
     let mut errors = Vec::new();
     for (at, directive) in directives.all.iter().enumerate() {
         let name = &directive.name;
-        let accumulates =
-            ["user", "include", "rename-command"].contains(&&**name) || directive.error.is_some();
+        let accumulates = ["user", "include", "rename-command", "client-output-buffer-limit"]
+            .contains(&&**name)
+            || directive.error.is_some();
         if !accumulates && directives.all[at + 1..].iter().any(|it| it.name == *name) {
             continue;
         }
@@ -93,9 +94,6 @@ pub(in crate::config) fn translate(
         ));
     }
     result.has_file |= directives.has_file;
-    // Redis is protected by default, whatever it binds.
-    result.is_protected |=
-        directives.value("bind").is_some() && directives.value("protected-mode").is_none();
     // `--requirepass` is Quorate's own flag too, so it is no sign of a Redis command line.
     if directives.all.iter().any(|it| it.line.is_some() || it.name != "requirepass") {
         let files = [
@@ -118,6 +116,24 @@ fn data_directory(dir: &Path) -> PathBuf {
         it.join("LOCK").exists() && it.join("journal").exists()
     });
     if !is_used(dir) && (dir == Path::new(".") || is_used(&inner)) { inner } else { dir.into() }
+}
+
+/// Whether these classes have the limits of Redis' stock file. Those of replicas do not matter, since
+/// no replica's output is buffered.
+fn are_stock_output_limits(text: &str) -> bool {
+    Vec::from_iter(text.split_whitespace()).chunks(4).all(|class| match class {
+        ["replica" | "slave", _, _, _] => true,
+        ["normal", limits @ ..] => limits == ["0"; 3],
+        ["pubsub", hard, _, _] => units::size(hard) == Some(SUBSCRIBER_BYTES_MAX as u64),
+        _ => false,
+    })
+}
+
+fn place(directive: &Directive) -> Place {
+    directive
+        .line
+        .clone()
+        .map_or_else(|| Place::RedisFlag(directive.name.clone()), Place::RedisLine)
 }
 
 struct Translator<'a> {
@@ -185,9 +201,17 @@ impl Translator<'_> {
                 self.result.has_file = true;
                 return self.add_acl_file(path.as_ref());
             }
-            ("protected-mode", "yes" | "no") => {
-                self.result.is_protected = word == "yes";
-                return Ok(APPLIED);
+            ("protected-mode", "yes" | "no") => ("protected_mode", word),
+            ("client-output-buffer-limit", _) if are_stock_output_limits(&word) => {
+                return unnecessary("Quorate's default");
+            }
+            ("client-query-buffer-limit", _)
+                if units::size(value) == Some(QUERY_BUFFER_BYTES_MAX as u64) =>
+            {
+                return unnecessary("Quorate's default");
+            }
+            ("client-output-buffer-limit" | "client-query-buffer-limit", _) => {
+                return Err(format!("unsupported; {FIXED_LIMIT}"));
             }
             ("appendfsync", "always")
                 if self
@@ -195,7 +219,7 @@ impl Translator<'_> {
                     .text("durability")
                     .is_some_and(|it| it.eq_ignore_ascii_case("relaxed")) =>
             {
-                return Ok(Outcome::Unsupported("durability is set to relaxed".into()));
+                return Err("`always` contradicts durability = relaxed; remove one of them".into());
             }
             ("appendfsync", "always" | "everysec" | "no") | ("appendonly", "yes" | "no") => {
                 return unnecessary(JOURNALED);
@@ -213,6 +237,13 @@ impl Translator<'_> {
             (name, _) if name.starts_with("tls-") => {
                 return self.translate_tls(directive, value, has_tls);
             }
+            // It may be below a mount point whose volume is absent.
+            ("dir", _)
+                if !Path::new(value).is_dir()
+                    && !self.values.overrides("data", &place(directive)) =>
+            {
+                return Err(format!("there is no directory {value}; mount or create it"));
+            }
             ("dir", _) => ("data", data_directory(value.as_ref()).display().to_string()),
             ("unixsocket", _) => ("unixsocket", path),
             ("unixsocketperm", "0") => return unnecessary("the default is 700"),
@@ -225,7 +256,12 @@ impl Translator<'_> {
             ("loglevel", _) => ("log", word),
             ("io-threads", _) => ("workers", word),
             ("availability-zone", _) => ("zone", value.into()),
-            ("replica-announce-ip" | "cluster-announce-ip", _) => ("announce", value.into()),
+            ("cluster-announce-ip" | "cluster-announce-port", _) => {
+                ("announce", self.announced("cluster")?)
+            }
+            ("replica-announce-ip" | "replica-announce-port", _) => {
+                ("announce", self.announced("replica")?)
+            }
             ("maxmemory", _) if units::size(value) == Some(0) => ("max_size", word),
             ("maxmemory", _)
                 if !self.evicts()
@@ -322,11 +358,7 @@ impl Translator<'_> {
             }
             _ => "",
         };
-        let place = directive
-            .line
-            .clone()
-            .map_or_else(|| Place::RedisFlag(directive.name.clone()), Place::RedisLine);
-        match self.values.offer(setting, value, place) {
+        match self.values.offer(setting, value, place(directive)) {
             Ok(()) => Outcome::Applied(note.into()),
             Err(other) => Outcome::Unnecessary(format!("overridden by {other}")),
         }
@@ -345,6 +377,18 @@ impl Translator<'_> {
             "tls-client-key-file" => Some("tls-client-key-file"),
             _ => None,
         }
+    }
+
+    /// Returns `announce` from the two directives of a `kind`, which is `cluster` or `replica`.
+    fn announced(&self, kind: &str) -> Result<String, String> {
+        let value = |part| self.directives.value(&format!("{kind}-announce-{part}"));
+        let host = value("ip").filter(|it| !it.is_empty());
+        let host = host.ok_or_else(|| format!("it needs {kind}-announce-ip"))?;
+        Ok(match value("port").filter(|it| *it != "0") {
+            Some(port) if host.contains(':') => format!("[{host}]:{port}"),
+            Some(port) => format!("{host}:{port}"),
+            None => host.into(),
+        })
     }
 
     fn evicts(&self) -> bool {
@@ -418,16 +462,8 @@ impl Translator<'_> {
         // Valkey writes `alldbs`, which every user has here.
         let channels = self.directives.value("acl-pubsub-default").into_iter();
         let rules = channels.chain(rules.iter().map(String::as_str)).filter(|it| *it != "alldbs");
-        let mut user = parse_user(name.as_bytes(), &Vec::from_iter(rules.map(str::as_bytes)))
+        let user = parse_user(name.as_bytes(), &Vec::from_iter(rules.map(str::as_bytes)))
             .map_err(|why| format!("the user '{name}' is invalid: {why}"))?;
-        if deny_administration(&mut user) {
-            let note = Outcome::Applied(
-                "without QUORATE's admin actions, since their rules deny ACL SETUSER; see \
-                 docs/configuration.md"
-                    .into(),
-            );
-            self.result.outcomes.entry(note).or_default().insert(format!("user {name}"));
-        }
         match self.result.users.insert(name.clone(), user) {
             Some(_) => Err(format!("the user '{name}' is defined twice")),
             None => Ok(APPLIED),
