@@ -97,11 +97,11 @@ spec:
               value: "6381"
             - name: QUORATE_LISTEN_SENTINEL
               value: "26379"
+            # Every pod: change this list together with `replicas`.
             - name: QUORATE_MEMBERS
               value: quorate-0.quorate-nodes,quorate-1.quorate-nodes,quorate-2.quorate-nodes
             - name: QUORATE_CLUSTER_SECRET
               valueFrom: { secretKeyRef: { name: quorate, key: cluster-secret } }
-            # Unlike an empty variable, an empty file stops the node.
             - name: QUORATE_REQUIREPASS_FILE
               value: /etc/quorate/password
             # For `kubectl exec`.

@@ -32,6 +32,7 @@ impl Kubernetes {
         let number = |word: &str| word.trim_start_matches("quorate-").parse().expect("a number");
         match Vec::from_iter(line.split(' '))[1..] {
             ["apply", "-f", "packaging/kubernetes"] => {
+                self.set = last_object("kubernetes/quorate.yaml");
                 self.scale(number(&self.set["spec"]["replicas"].to_string()));
             }
             ["apply", "-f", file] if file.contains("/jobs/") => self.run_job(file),
@@ -39,12 +40,8 @@ impl Kubernetes {
             ["rollout", "status", "statefulset", "quorate"] => {
                 (0..self.replicas).for_each(|at| self.wait_until_ready(at));
             }
-            ["rollout", "restart", "statefulset", "quorate"] => {
-                for at in (0..self.replicas).rev() {
-                    self.delete_pod(at);
-                    self.wait_until_ready(at);
-                }
-            }
+            ["rollout", "restart", "statefulset", "quorate"] => self.restart(),
+            ["set", "env", "statefulset/quorate", assignment] => self.set_variable(assignment),
             ["delete", "pvc", claim, "--wait=false"] => self.deleted_claim = Some(claim.into()),
             ["delete", "pod", pod] => self.delete_pod(number(pod)),
             ["exec", pod, "--", ref words @ ..] => {
@@ -88,6 +85,24 @@ impl Kubernetes {
         (replicas..self.replicas).for_each(|at| self.engine.stop(at));
         (self.replicas..replicas).for_each(|at| self.start(at));
         self.replicas = replicas;
+    }
+
+    fn restart(&mut self) {
+        for at in (0..self.replicas).rev() {
+            self.delete_pod(at);
+            self.wait_until_ready(at);
+        }
+    }
+
+    fn set_variable(&mut self, assignment: &str) {
+        let (name, value) = assignment.split_once('=').expect("NAME=VALUE");
+        let all = self.set["spec"]["template"]["spec"]["containers"][0]["env"].as_array_mut();
+        let variable = all.into_iter().flatten().find(|it| it["name"] == name);
+        let variable = variable.expect("the manifest has this variable");
+        if variable["value"] != value {
+            variable["value"] = value.into();
+            self.restart();
+        }
     }
 
     fn delete_pod(&mut self, at: usize) {

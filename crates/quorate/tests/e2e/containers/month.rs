@@ -54,6 +54,7 @@ fn a_month_of_operations_loses_no_acknowledged_write() {
     operator.cluster.kubectl("kubectl scale statefulset quorate --replicas 0");
     (0..PODS_MAX)
         .for_each(|at| operator.cluster.engine.replace_volume(&format!("data-quorate-{at}")));
+    operator.cluster.secret["password"] = "not that of the backup".into();
     operator.follow("Found a set from a backup");
     // Readiness says that the restored pod is no longer needed.
     operator.cluster.engine.kill(0);
