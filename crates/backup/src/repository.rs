@@ -188,14 +188,12 @@ impl Repository {
     }
 
     fn create_at(storage: Storage, key: Option<&Key>) -> Result<Self> {
-        if storage.get(head::NAME)?.is_none() {
-            // A writer stores the header before its series, so the series are listed first.
-            let has_series = storage.folders()?.iter().any(|it| SeriesName::parse(it).is_some());
-            if is_absent(&storage, head::NAME)? {
-                if has_series {
-                    return Err(RepositoryError::Headless(storage.to_string()));
-                }
+        if storage.get(head::NAME)?.is_none() && is_absent(&storage, head::NAME)? {
+            if !storage.folders()?.iter().any(|it| SeriesName::parse(it).is_some()) {
                 storage.put_if_absent(head::NAME, &head::new(key))?;
+            } else if storage.get(head::NAME)?.is_none() {
+                // Nor has another archiver created the repository just now.
+                return Err(RepositoryError::Headless(storage.to_string()));
             }
         }
         Self::open_at(storage, key)

@@ -235,8 +235,8 @@ fn no_reply_makes_create_replace_the_header() {
     let stored = first.objects.lock().unwrap().clone();
     let fates: [(fn(u64) -> Fate, &str); 4] = [
         (|nth| if nth == 1 { Fate::Refused(404, "") } else { Fate::Fine }, ""),
-        (|nth| if nth <= 4 { Fate::Blind } else { Fate::Fine }, ""),
-        (|nth| if nth == 4 { Fate::Fine } else { Fate::Blind }, "does not return it"),
+        (|nth| if nth <= 3 { Fate::Blind } else { Fate::Fine }, ""),
+        (|nth| if nth == 3 { Fate::Fine } else { Fate::Blind }, "does not return it"),
         (|_| Fate::Blind, "does not list"),
     ];
     for (fate, expected) in fates {
