@@ -44,6 +44,8 @@ pub const NOT_YET: &str = "ERR this is not available before all nodes are upgrad
 pub enum Change {
     /// Installs the first map.
     Found(Box<ClusterMap>),
+    /// Ends the hold on writes of a new cluster, which has its voters; see `founding.rs`.
+    EndFounding,
     /// Admits a new node, and replies with its id.
     Admit {
         /// The hash of the token that the node presented.
@@ -322,6 +324,7 @@ impl Change {
     fn change(&self, map: &mut ClusterMap, now: Millis) -> Result<i64, ErrorReply> {
         match self {
             Self::Found(_) | Self::Ledger(_) => {}
+            Self::EndFounding => map.founding_nodes = 0,
             Self::Reserve(name, prefix) => map.reserve(name, prefix)?,
             Self::Unreserve(name) => drop(map.reserved.remove(name)),
             Self::SetByzantineMember(node, is_member) => {

@@ -127,6 +127,9 @@ impl ClusterMap {
             put_varint(&mut bytes, *migration);
             put(&mut out, 30, &bytes);
         }
+        if self.founding_nodes > 0 {
+            put_number(&mut out, 35, self.founding_nodes.into());
+        }
         if self.functions.0 > 0 {
             let mut bytes = Vec::new();
             put_varint(&mut bytes, self.functions.0);
@@ -195,6 +198,7 @@ impl ClusterMap {
                     let stage = super::undo::CancelStage::from_number(reader.u8()?)?;
                     map.cancelling.insert(reader.varint()?, stage);
                 }
+                35 => map.founding_nodes = number(bytes)?,
                 40 => {
                     let mut reader = Reader::new(bytes);
                     map.functions = (reader.varint()?, reader.rest().to_vec());
@@ -341,6 +345,7 @@ impl Space {
         if self.has_literal_prefix {
             put_number(out, 25, 1);
         }
+        self.relocation.iter().for_each(|rule| put(out, 26, &rule.encode()));
         put_others(out, &self.other);
     }
 
@@ -385,6 +390,7 @@ impl Space {
                 }
                 24 => space.residency = Some(Rule::decode(&mut Reader::new(bytes))?),
                 25 => space.has_literal_prefix = number::<u64>(bytes)? != 0,
+                26 => space.relocation = Some(Rule::decode(&mut Reader::new(bytes))?),
                 _ => space.other.push((field, bytes.to_vec())),
             }
         }

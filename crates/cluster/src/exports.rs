@@ -64,7 +64,14 @@ impl ClusterMap {
                     self.founders.entry(shard).and_modify(|founder| *founder = node - 1);
                 }
             }
-            space.residency.iter_mut().for_each(|rule| rule.confirmed.clear());
+            if space.residency.is_none()
+                && !regions::allows(&space.regions, &self.nodes[&node].region)
+            {
+                // Its files are wiped once nodes inside have joined.
+                space.relocation = Some(Default::default());
+            }
+            let rules = space.residency.iter_mut().chain(&mut space.relocation);
+            rules.for_each(|rule| rule.confirmed.clear());
         }
     }
 

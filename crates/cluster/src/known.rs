@@ -63,7 +63,7 @@ impl KnownMap {
     }
 
     /// Returns the space of a key, by its internal name.
-    pub(crate) fn space_of_key(&self, key: &[u8]) -> Option<&Space> {
+    pub fn space_of_key(&self, key: &[u8]) -> Option<&Space> {
         self.space(self.places.space_of(key).id)
     }
 

@@ -24,6 +24,7 @@ pub mod config;
 pub mod definitions;
 pub mod elections;
 mod exports;
+mod founding;
 pub mod histogram;
 mod kind;
 pub mod known;
@@ -138,6 +139,8 @@ pub struct ClusterMap {
     pub reserved: BTreeMap<String, Vec<u8>>,
     /// The nodes that are members of a byzantine space, as they report themselves.
     pub byzantine_members: BTreeSet<NodeId>,
+    /// The data nodes that a new cluster's list names, until it has their voters; see `founding.rs`.
+    pub founding_nodes: u32,
     /// Fields of later releases.
     pub other: Vec<(u64, Vec<u8>)>,
 }
@@ -208,6 +211,8 @@ pub struct Space {
     pub regions: Vec<String>,
     /// Set if the space is strict: its data reaches no node outside those regions.
     pub residency: Option<residency::Rule>,
+    /// Set while nodes outside the regions of a space that is not strict may still store its values.
+    pub relocation: Option<residency::Rule>,
     /// Where its leaders and replicas are within those regions.
     pub locality: Locality,
     /// If its leaders follow requests: the region that each shard's come from, where known.
@@ -283,6 +288,7 @@ impl ClusterMap {
         }
         self.id = id;
         self.name = format!("{}-{name}", self.name);
+        self.founding_nodes = 0;
         self.tokens.clear();
         for member in self.nodes.values_mut() {
             member.peer_address.clear();
@@ -297,6 +303,7 @@ impl ClusterMap {
         self.version += 1;
         self.last_node = node;
         self.nodes = BTreeMap::from([(node, own)]);
+        self.founding_nodes = 0;
         self.give_shards_to(node);
         self.tokens.clear();
         self

@@ -43,6 +43,15 @@ impl KnownMap {
         self.settings_of(shard).map_or(&[], |space| &space.regions)
     }
 
+    /// Whether the log of `shard` may hold a reply with values of `source`. Equal regions do not suffice,
+    /// because those of `shard` can be widened later.
+    pub fn may_record(&self, shard: ShardId, source: ShardId) -> bool {
+        let space_of = |shard| self.settings_of(shard).map(|space| space.id);
+        // A strict space shares transactions only under its own rule, and is wiped before a release.
+        self.settings_of(source).is_none_or(|it| it.regions.is_empty() || it.residency.is_some())
+            || space_of(source) == space_of(shard)
+    }
+
     /// The regions that a shard's voters must be in; empty if they may be anywhere.
     pub fn voter_regions_of(&self, shard: ShardId) -> &[String] {
         self.settings_of(shard).map_or(&[], Space::voter_regions)

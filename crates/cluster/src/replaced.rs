@@ -1,8 +1,9 @@
 //! A node that lost its data directory returns as a new member, with its old name and address.
 //!
 //! The old member has forgotten its votes, so it cannot be reused. It is renamed and drained, and the
-//! meta group's leader removes it once its replicas are rebuilt. If its directory returns before that, it
-//! replaces its successor in turn.
+//! meta group's leader removes it once its replicas are rebuilt. Its eventual replicas may have writes
+//! that no other has, so with those it stays until an operator removes it. If its directory returns
+//! before the removal, it replaces its successor in turn.
 
 use super::{ClusterMap, Member};
 use crate::Feature;
@@ -56,8 +57,8 @@ impl ClusterMap {
         })
     }
 
-    /// Whether the removal of a replaced member may give up its eventual replicas. A shard's last one is never
-    /// retired, and only an operator may give that up, unless it is a cache.
+    /// Whether an operator's removal of a replaced member may give up its eventual replicas. A shard's last
+    /// one is never retired, and only a recovery may give that up, unless it is a cache.
     pub fn is_dispensable(&self, node: NodeId) -> bool {
         let is_cache = |shard| {
             let id = self.places().space_of_shard(shard).map(|it| it.id);
@@ -71,9 +72,10 @@ impl ClusterMap {
             })
     }
 
-    /// Returns the members that have been replaced.
+    /// Returns the replaced members that the cluster may remove by itself: those without eventual replicas.
     pub fn lost(&self) -> impl Iterator<Item = &Member> {
-        self.nodes.iter().filter(|it| self.is_lost(*it.0)).map(|it| it.1)
+        let is_done = |node: NodeId| self.is_lost(node) && self.copies_on(node) == 0;
+        self.nodes.iter().filter(move |it| is_done(*it.0)).map(|it| it.1)
     }
 }
 

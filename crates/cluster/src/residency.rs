@@ -3,11 +3,12 @@
 //! A new or narrowed rule passes through the [`Stage`]s. Every node confirms a stage before the next
 //! begins, because any node could otherwise undo another's work: by committing a transaction under an
 //! old map, or by sending old log entries to a node that has wiped its disk. Widening an enforced rule
-//! takes one step.
+//! takes one step. A space that only has regions uses the same stages (`relocation.rs`).
 
 mod codec;
 mod databases;
 mod lookup;
+mod relocation;
 mod restored;
 #[cfg(test)]
 mod tests;
@@ -103,6 +104,25 @@ impl Rule {
     fn begin(&mut self, stage: Stage) {
         (self.stage, self.round, self.confirmed) = (stage, 0, BTreeSet::new());
     }
+
+    /// Starts the next stage if all nodes have confirmed this one. Returns whether it did.
+    fn advance(&mut self, old: &ClusterMap, new: &ClusterMap, now: Millis) -> bool {
+        // Its source may not be purged yet, and its node may have confirmed already.
+        if self.stage == Stage::Wiping && adds_eventual_replica(old, new) {
+            self.begin(Stage::Wiping);
+        }
+        let awaited = new.awaited_by(self).count();
+        let is_complete = awaited == 0
+            || ResidencyBug::ConfirmByMajority.is_active() && awaited < self.confirmed.len();
+        let advances = is_complete && self.stage != Stage::Enforced;
+        if advances {
+            self.begin(self.stage.next());
+        }
+        if self.round == 0 {
+            (self.round, self.since_ms) = (old.version + 1, now);
+        }
+        advances
+    }
 }
 
 impl Space {
@@ -141,7 +161,9 @@ impl ResidencyChange {
     pub(super) fn apply(&self, map: &mut ClusterMap) -> Result<i64, ErrorReply> {
         match self {
             Self::Confirm { node, stage, round } => {
-                for rule in map.spaces.iter_mut().filter_map(|space| space.residency.as_mut()) {
+                let spaces = map.spaces.iter_mut();
+                for rule in spaces.filter_map(|it| it.residency.as_mut().or(it.relocation.as_mut()))
+                {
                     if (rule.stage, rule.round) == (*stage, *round) {
                         rule.confirmed.insert(*node);
                     }
@@ -168,6 +190,18 @@ impl ClusterMap {
     /// Returns the strict spaces and their rules.
     pub fn rules(&self) -> impl Iterator<Item = (&Space, &Rule)> {
         self.spaces.iter().filter_map(|space| Some((space, space.residency.as_ref()?)))
+    }
+
+    /// Returns the spaces that pass through the stages, or have: the strict ones, and those that relocate.
+    pub fn confinements(&self) -> impl Iterator<Item = (&Space, &Rule)> {
+        self.spaces
+            .iter()
+            .filter_map(|it| Some((it, it.residency.as_ref().or(it.relocation.as_ref())?)))
+    }
+
+    /// Returns a space whose values `node` may not store, strict or not.
+    pub fn stored_elsewhere(&self, node: NodeId) -> Option<&Space> {
+        self.spaces.iter().find(|it| !it.regions.is_empty() && !self.is_inside(&it.regions, node))
     }
 
     /// Whether `node` is a member in one of `regions`.
@@ -382,23 +416,12 @@ pub(super) fn advance(
                 rule.not_wiped.insert(member.name.clone());
             }
         }
-        // Its source may not be purged yet, and its node may have confirmed already.
-        if rule.stage == Stage::Wiping && adds_eventual_replica(old, new) {
-            rule.begin(Stage::Wiping);
-        }
-        let awaited = new.awaited_by(&rule).count();
-        let is_complete = awaited == 0
-            || ResidencyBug::ConfirmByMajority.is_active() && awaited < rule.confirmed.len();
-        if is_complete && rule.stage != Stage::Enforced {
-            rule.begin(rule.stage.next());
+        if rule.advance(old, new, now) {
             rule.fence.clone_from(&space.regions);
-        }
-        if rule.round == 0 {
-            (rule.round, rule.since_ms) = (old.version + 1, now);
         }
         new.spaces[at].residency = Some(rule);
     }
-    Ok(())
+    relocation::advance(old, new, now)
 }
 
 fn adds_eventual_replica(old: &ClusterMap, new: &ClusterMap) -> bool {

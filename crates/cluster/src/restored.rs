@@ -60,6 +60,7 @@ impl ClusterMap {
         self.nodes = [(self.last_node, own)].into();
         self.tokens.clear();
         self.secrets.clear();
+        self.founding_nodes = 0;
         self.ca = CaState::default();
         self.give_shards_to(self.last_node);
         self.restore_rules(self.last_node);

@@ -322,6 +322,7 @@ fn cluster(map: &ClusterMap) -> ClusterStatus {
         name: map.name.clone(),
         version: map.version,
         level: map.level,
+        founding_nodes: map.founding_nodes,
         shards: shards.saturating_sub(map.founders.len()),
         nodes: map.nodes.iter().map(node).collect(),
         moves: map.moving.iter().map(migration).collect(),

@@ -198,6 +198,17 @@ impl Topology {
         (0..self.workers).filter(|worker| *worker != self.worker)
     }
 
+    /// Whether the cluster is new, and holds writes until it has its voters.
+    #[inline]
+    pub fn is_founding(&self) -> bool {
+        self.cluster_map().is_some_and(|map| map.is_founding())
+    }
+
+    /// Whether a majority of this many voters is also one of those that a strong shard should have.
+    pub fn commits_safely(&self, shard: ShardId, voters: usize) -> bool {
+        self.voters_wanted(shard).is_some_and(|wanted| voters / 2 >= wanted / 2)
+    }
+
     pub fn voters_wanted(&self, shard: ShardId) -> Option<usize> {
         let map = self.cluster_map()?;
         let space = map.space_of(shard)?;

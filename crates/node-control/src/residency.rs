@@ -1,4 +1,4 @@
-//! Keeps the data of strict spaces inside their regions.
+//! Keeps the data of strict spaces inside their regions, and that of any space with regions off other disks.
 //!
 //! | where | job |
 //! |---|---|
@@ -6,6 +6,7 @@
 //! | `node-context/src/links/fence.rs` | filters every message between nodes |
 //! | `node-context/src/residency.rs` | rejects requests that would break a rule |
 //! | `node-context/src/residency/exports.rs` | does the same for backups, RDB files and `REPLICAOF` |
+//! | `node-executor/src/participant/records.rs` | keeps replies out of the logs of other spaces |
 //! | `stages.rs` | does this node's part of each stage, and confirms it |
 //! | `purge.rs` | removes a space's residue from replicas |
 //! | `wipe.rs` | has the runtime remove it from files |

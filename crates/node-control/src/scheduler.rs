@@ -41,7 +41,7 @@ use quorate_base::mutation::NodeGuard;
 use quorate_base::{Millis, ShardId};
 use quorate_cluster::config::Config;
 use quorate_cluster::known::KnownMap;
-use quorate_cluster::replica_sets::Listed;
+use quorate_cluster::replica_sets::{EventualState, Listed};
 use quorate_cluster::status::{PlacementStatus, ReplicaSetStatus, StuckCause, StuckStatus};
 use quorate_cluster::{Change, ClusterMap, Feature, SpaceKind};
 use quorate_log::Members;
@@ -151,7 +151,18 @@ impl Moving {
         2 * nodes.iter().filter(|node| may_vote(**node)).count() >= members.voters.len()
     }
 
-    /// Whether clients wait for a new database, and no report is missing. If each new leader waited for
+    /// Whether a new cluster has the voters that its list allows, given those of the meta group.
+    fn completes_founding(&self, map: &KnownMap, meta_voters: usize) -> bool {
+        let copies = |shard| match map.copies.get(&shard) {
+            _ if shard == map.meta => meta_voters,
+            Some(set) => set.nodes(EventualState::Serving).count(),
+            None => self.reports.get(&shard).map_or(0, |it| settled_voters(&it.members)),
+        };
+        let mut shards = map.shards_in_use().into_iter();
+        shards.all(|shard| map.has_founding_copies(map.settings_of(shard), copies(shard)))
+    }
+
+    /// Whether clients wait for a new cluster or database, and no report is missing. If each new leader waited for
     /// [`GATHER_MS`], a few drains in a row would outlast their timeout.
     fn may_plan_early(&self, map: &ClusterMap) -> bool {
         let is_known = |shard: ShardId| {
@@ -159,7 +170,7 @@ impl Moving {
                 || map.founders.contains_key(&shard)
                 || self.reports.contains_key(&shard)
         };
-        map.spaces.iter().any(|space| space.preparing)
+        (map.is_founding() || map.spaces.iter().any(|space| space.preparing))
             && map.shards_in_use().into_iter().all(is_known)
     }
 
@@ -239,6 +250,11 @@ impl Moving {
 fn all(members: &Members) -> impl Iterator<Item = NodeId> + '_ {
     let Members { voters, learners, outgoing } = members;
     voters.iter().chain(learners).chain(outgoing).copied()
+}
+
+/// Counts the voters, unless they are being changed.
+fn settled_voters(members: &Members) -> usize {
+    if members.outgoing.is_empty() { members.voters.len() } else { 0 }
 }
 
 /// Whether `report` shows that the step has taken effect.
@@ -395,8 +411,13 @@ pub(crate) fn plan_moves(worker: &mut Stack<impl ControlHost>, meta: ShardId) {
     if worker.cx.topology.dynamic_map().version == 0 || is_gathering || now < moving.next {
         return;
     }
-    (moving.next, moving.soon) = (now + PLAN_MS, None);
     let map = Arc::clone(worker.cx.topology.dynamic_map());
+    // Nothing announces a new node or the meta group's progress, and clients wait for both.
+    let pause_ms = if map.is_founding() { SOON_MS } else { PLAN_MS };
+    (moving.next, moving.soon) = (now + pause_ms, None);
+    let ends_founding = map.is_founding()
+        && moving
+            .completes_founding(&map, settled_voters(&worker.replicas.shards[meta].log.members()));
     moving.give_up_steps(&map, now);
     for (&shard, report) in &moving.reports {
         moving.calm.note(&map, shard, (report.bytes, report.load), now);
@@ -432,7 +453,8 @@ pub(crate) fn plan_moves(worker: &mut Stack<impl ControlHost>, meta: ShardId) {
         state.shards.iter().filter_map(|it| it.usage).map(|it| it.workers).fold(1, u16::max);
     let mut homes =
         moving.costs.idlest_workers(workers, home(map.next_shard(), workers)).into_iter();
-    let changes = moving.plan_eventual(&map, &state, &limits(&map));
+    let mut changes = moving.plan_eventual(&map, &state, &limits(&map));
+    changes.extend(ends_founding.then_some(Change::EndFounding));
     if let Some(order) = moving.resize_eventual(&map, &limits(&map), (now, window)) {
         send_order(worker, order, now);
     }

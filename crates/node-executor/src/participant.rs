@@ -2,6 +2,7 @@
 
 pub mod answers;
 pub mod definitions;
+pub mod records;
 pub mod recovery;
 
 use crate::atomic_unit::{abort_text, commit_unit};

@@ -43,16 +43,27 @@ pub(crate) fn resend(
     request_elsewhere(worker, to, request);
 }
 
-/// Retries or times out requests for unknown shards. Runs periodically and on each new map.
+/// Whether a request to the meta group must wait until a new cluster has its voters. It waits here, because
+/// a leader's refusal would also block the later requests of this gateway, such as joins.
+fn awaits_voters(worker: &Stack<impl HasRouter>, origin: Origin, body: &Body) -> bool {
+    matches!(body, Body::Change(change) if change.is_write())
+        && !matches!(origin, Origin::InternalRequest { internal: InternalRequest::FetchUsers, .. })
+        && worker.cx.topology.is_founding()
+}
+
+/// Retries or times out requests that wait for a newer map. Runs periodically and on each new layout.
 pub fn retry_unroutable(worker: &mut Stack<impl RouterHost>) {
     let (now, known) = (worker.cx.turn.now.mono, worker.replicas.shards.id_count());
     for (until, to, request) in std::mem::take(&mut worker.router.unroutable) {
-        if (to as usize) < known {
+        let is_held = awaits_voters(worker, request.0, &request.2);
+        if (to as usize) < known && !is_held {
             request_elsewhere(worker, to, request);
         } else if until <= now {
-            let reply = quorate_protocol::replies::no_quorum(
-                "the cluster map with its shard did not arrive in time",
-            );
+            let reply = quorate_protocol::replies::no_quorum(if is_held {
+                "the new cluster does not have its voters yet"
+            } else {
+                "the cluster map with its shard did not arrive in time"
+            });
             worker.cx.turn.replies.push((request.0, reply));
         } else {
             worker.router.unroutable.push((until, to, request));
@@ -91,7 +102,10 @@ pub fn request_from_shard(
     body: Body,
 ) {
     let worker_id: WorkerId = home(shard, worker.cx.config.workers);
-    if worker_id == worker.cx.id {
+    if awaits_voters(worker, origin, &body) {
+        let request = (origin.seen_from(worker_id, worker.cx.id), proto, body);
+        worker.router.unroutable.push((worker.cx.turn.now.mono + REQUEST_MS, shard, request));
+    } else if worker_id == worker.cx.id {
         on_client_request(worker, shard, origin, proto, body);
     } else {
         let requested = Requested { shard, origin, proto, body };

@@ -35,11 +35,10 @@ use quorate_node_router::coordinator::choice;
 use quorate_node_router::division::{
     check_pairs, divide_command, divide_exec, request_bytes, shards_of_keys,
 };
-use quorate_node_router::forwarding::on_client_request;
 use quorate_node_router::handlers::{driver, stale_reader};
+use quorate_node_router::rerouting::request_from_shard;
 use quorate_node_router::stale_reads::execution;
 use quorate_protocol::ids::home;
-use quorate_protocol::message::{Message, Requested};
 use quorate_protocol::peer::message::Body;
 use quorate_protocol::plan::Division;
 use quorate_protocol::replies;
@@ -153,14 +152,8 @@ pub fn ask_shard(
     if !conn.forwarded.contains(&worker_id) {
         conn.forwarded.push(worker_id);
     }
-    let (id, proto) = (conn.id, conn.proto);
-    if worker_id == worker.cx.id {
-        on_client_request(worker, shard, Origin::Reply { conn: id, reply_id }, proto, body);
-    } else {
-        let origin = Origin::Remote { worker: worker.cx.id, conn: id, reply_id };
-        let requested = Requested { shard, origin, proto, body };
-        worker.cx.turn.send(worker_id, Message::Request(Box::new(requested)));
-    }
+    let origin = Origin::Reply { conn: conn.id, reply_id }.seen_from(worker.cx.id, worker_id);
+    request_from_shard(worker, shard, origin, conn.proto, body);
 }
 
 /// Executes WATCH by fetching the keys' version tokens while the client waits.

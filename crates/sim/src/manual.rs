@@ -97,6 +97,20 @@ pub(crate) enum Cue {
 impl ManualCluster {
     /// Starts the nodes, and returns when they have formed their cluster and placed its replicas.
     pub fn new(setup: &Setup) -> Result<Self, String> {
+        let mut cluster = Self::with_founder(setup, 1)?;
+        for _ in 1..cluster.nodes() - setup.spare {
+            cluster.join()?;
+        }
+        cluster.settle()?;
+        cluster.events.clear();
+        if setup.story {
+            cluster.world.trace = Trace::with_story();
+        }
+        Ok(cluster)
+    }
+
+    /// Starts only the first node, as if `--members` had this many. The caller joins the others.
+    pub fn with_founder(setup: &Setup, listed: usize) -> Result<Self, String> {
         let shape = setup.shape()?;
         let nodes = shape.nodes;
         let mut world =
@@ -104,6 +118,7 @@ impl ManualCluster {
         world.cues = Some(Vec::new());
         world.net.drop_at_cuts();
         world.machines[0].map = setup.first_map(&world.shape);
+        world.machines[0].map.iter_mut().for_each(|map| map.await_nodes(listed));
         world.plan_start(0, 0);
         let mut cluster = Self {
             world,
@@ -115,14 +130,6 @@ impl ManualCluster {
             tap: None,
         };
         cluster.set_time(setup.time_us);
-        for _ in 1..nodes - setup.spare {
-            cluster.join()?;
-        }
-        cluster.settle()?;
-        cluster.events.clear();
-        if setup.story {
-            cluster.world.trace = Trace::with_story();
-        }
         Ok(cluster)
     }
 

@@ -50,7 +50,17 @@ pub(super) fn processes(survey: &Survey, found: &mut Vec<Problem>) {
 pub(super) fn missing_members(survey: &Survey, found: &mut Vec<Problem>) {
     let listed = survey.answers().map(|facts| facts.listed_members).max().unwrap_or(0);
     let nodes = survey.members().len();
-    if nodes < listed {
+    if let Some(map) = survey.map().filter(|map| map.founding_nodes > 0) {
+        let joined = map.nodes.iter().filter(|it| !it.gateway).count();
+        let what = format!(
+            "the new cluster holds writes until it has its voters: {joined} of {} data nodes have \
+             joined",
+            map.founding_nodes
+        );
+        let advice =
+            "this takes seconds; if it lasts, start the nodes in --members and check their logs";
+        found.push(Problem::new(Down, &[], what, advice));
+    } else if nodes < listed {
         let what = format!("the cluster has only {nodes} of the {listed} nodes in --members");
         let advice = "start the others and check their logs, or shorten the list on every node";
         found.push(Problem::new(Degraded, &[], what, advice));

@@ -28,7 +28,21 @@ pub(super) fn silent_nodes(survey: &Survey, found: &mut Vec<Problem>) {
 
 /// Reports the progress of an automatic replacement.
 fn replaced(survey: &Survey, node: NodeId) -> Option<Problem> {
-    let successor = survey.member(node)?.successor()?;
+    let member = survey.member(node)?;
+    let successor = member.successor()?;
+    if survey.awaits_only_volume(node) {
+        let what = format!(
+            "the former volume of {successor} (node {node}) may have eventual writes that no other \
+             node has"
+        );
+        let advice = format!(
+            "restart {successor} with that volume to merge them; only if it is permanently lost, \
+             give them up"
+        );
+        let problem =
+            Problem::new(Degraded, &[node], what, advice).lasting(survey.absence_ms(node));
+        return Some(problem.run(format!("quorate node remove {}", shell_quote(&member.name))));
+    }
     let left = survey.copies_on(node).map_or("its replicas".into(), |it| count(it, "replica"));
     let what = format!(
         "{successor} is replacing node {node}, which lost its data: {left} left to rebuild"

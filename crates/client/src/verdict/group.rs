@@ -4,6 +4,7 @@ use super::{DISK_STALL_MS, Serves};
 use crate::survey::{Led, Survey, SurveyedNode};
 use quorate_base::ids::NodeId;
 use quorate_cluster::Feature;
+use quorate_cluster::replica_sets::EventualState;
 use quorate_cluster::status::{EventualStatus, NodeStatus, ReplicaState, Work};
 
 /// The replicas of a shard or of the cluster map, without readers.
@@ -127,6 +128,21 @@ impl Led<'_> {
 }
 
 impl Survey {
+    /// Whether the replicas of a replaced member are rebuilt, and it stays only for the unreplicated writes
+    /// of its eventual ones.
+    pub fn awaits_only_volume(&self, node: NodeId) -> bool {
+        let mut retired =
+            self.eventual_shards().iter().flat_map(|it| it.nodes(EventualState::Retired));
+        let is_rebuilt = |led: &Led<'_>| {
+            !led.voters(self).contains(&node)
+                && (!led.is_under_replicated() || led.is_growing_target(self))
+        };
+        retired.any(|it| it == node)
+            && self.verdict().iter().all(|space| space.unreported_shards == 0)
+            && self.shards().iter().all(is_rebuilt)
+            && self.meta_group().is_some_and(|it| !it.voters.contains(&node))
+    }
+
     /// Whether all members answer, and none has a replica of the cluster map. Older releases do not say.
     pub fn lacks_meta_group(&self) -> bool {
         let has_none = |node: NodeId| {

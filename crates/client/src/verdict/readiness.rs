@@ -118,7 +118,8 @@ pub fn ready(status: &NodeStatus, survey: &Survey) -> Vec<String> {
         reasons.push(format!("node {} has not reported its replicas yet", peer.node));
     }
     let name = member.map(|it| it.name.as_str());
-    for lost in survey.members().iter().filter(|it| name.is_some() && it.successor() == name) {
+    let replaced = survey.members().iter().filter(|it| name.is_some() && it.successor() == name);
+    for lost in replaced.filter(|it| !survey.awaits_only_volume(it.node)) {
         reasons.push(format!(
             "the replicas of {}, which this node replaces, are not rebuilt yet",
             lost.name
@@ -233,7 +234,9 @@ fn of_process(status: &NodeStatus) -> impl Iterator<Item = String> {
     let stopping = status.stopping.then(|| "the node is shutting down".into());
     let rejected =
         status.turned_away.then(|| "the cluster has rejected this process: see its log".into());
-    [stopping, rejected, stalled_disk(status)].into_iter().flatten()
+    let founding = status.cluster.as_ref().filter(|map| map.founding_nodes > 0);
+    let founding = founding.map(|_| "the new cluster holds writes until it has its voters".into());
+    [stopping, rejected, founding, stalled_disk(status)].into_iter().flatten()
 }
 
 fn stalled_disk(status: &NodeStatus) -> Option<String> {

@@ -62,6 +62,7 @@ wire_tags! {
         Undo = 71,
         OfShardsMin = 72,
         AlignShardId = 73,
+        EndFounding = 80,
     }
 }
 
@@ -71,6 +72,7 @@ impl Change {
         self.tag().put(out);
         match self {
             Self::Found(map) => put_bytes(out, &map.encode()),
+            Self::EndFounding => {}
             Self::Admit { hash, candidate, newer_than } => {
                 put_bytes(out, hash);
                 put_member(out, candidate);
@@ -193,6 +195,7 @@ impl Change {
             Self::SizeDefault(..) => Tag::SizeDefault,
             Self::UseDatabase(..) => Tag::UseDatabase,
             Self::DatabaseReady(..) => Tag::DatabaseReady,
+            Self::EndFounding => Tag::EndFounding,
             Self::DropSpace(..) => Tag::DropSpace,
             Self::DiscardSpace(..) => Tag::DiscardSpace,
             Self::Split { .. } => Tag::Split,
@@ -318,6 +321,7 @@ impl Change {
             Tag::Forget => Self::Forget { node: text(reader)? },
             Tag::UseDatabase => Self::UseDatabase(database(reader)?),
             Tag::DatabaseReady => Self::DatabaseReady(database(reader)?),
+            Tag::EndFounding => Self::EndFounding,
             Tag::BecomeDrill => Self::BecomeDrill { id: reader.varint()?, name: text(reader)? },
             Tag::SizeDefault => Self::SizeDefault(NewSize::decode(reader)?),
             Tag::ReplicaSet => Self::ReplicaSet {

@@ -192,6 +192,8 @@ pub struct ClusterStatus {
     pub version: u64,
     /// The cluster's feature level.
     pub level: u32,
+    /// While a new cluster holds writes, the data nodes in its `--members`; otherwise 0.
+    pub founding_nodes: u32,
     /// The known number of voters in the meta group.
     pub voters: usize,
     /// How many shards there are.

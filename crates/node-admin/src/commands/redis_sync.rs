@@ -10,7 +10,7 @@ use quorate_cluster::replica_sets::EventualState;
 use quorate_data::command::flag;
 use quorate_data::parse::{integer, is_word};
 use quorate_node_context::context::Context;
-use quorate_node_context::residency::exports::check_all_keys;
+use quorate_node_context::residency::exports::{check_all_keys, check_follower};
 use quorate_node_session::conn::{Conn, Parked};
 use quorate_node_session::definitions::submit_definitions;
 use quorate_protocol::event::Effect;
@@ -75,7 +75,7 @@ fn replicaof(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
     let (Ok(host), Some(port)) = (std::str::from_utf8(args[1]), port) else {
         return conn.error("ERR Invalid master port");
     };
-    if let Err(text) = check_all_keys(&worker.cx.topology) {
+    if let Err(text) = check_follower(&worker.cx.topology) {
         return conn.error(&text);
     }
     if conn.is_trusted {

@@ -427,7 +427,7 @@ fn describe(cx: &Context, conn: &mut Conn, id: SpaceId, whole: bool) {
     text("maxsize", settings.size.bytes.to_string().as_bytes());
     text("eviction", settings.size.eviction.name().as_bytes());
     text("regions", space.map_or(String::new(), |space| space.regions.join(",")).as_bytes());
-    text("state", state(map, places, space.is_some_and(|space| space.leaving)).as_bytes());
+    text("state", state(map, places, space).as_bytes());
     reply.bulk(b"replicas");
     let static_nodes = cx.config.cluster.as_ref().map_or(1, |cluster| cluster.nodes.len() as i64);
     reply.int(space.map_or(static_nodes, |space| i64::from(space.replicas)));
@@ -469,11 +469,16 @@ fn describe(cx: &Context, conn: &mut Conn, id: SpaceId, whole: bool) {
 }
 
 /// Returns a space's migration state.
-fn state(map: Option<&KnownMap>, places: &SpaceShards, leaving: bool) -> &'static str {
+fn state(
+    map: Option<&KnownMap>,
+    places: &SpaceShards,
+    space: Option<&quorate_cluster::Space>,
+) -> &'static str {
     let moving = map.is_some_and(|map| places.shards().any(|shard| map.is_moving(shard)));
-    match (leaving, moving) {
-        (true, _) => "leaving",
-        (false, true) => "moving",
-        (false, false) => "settled",
+    match space.and_then(|space| space.relocation.as_ref()) {
+        _ if space.is_some_and(|space| space.leaving) => "leaving",
+        _ if moving => "moving",
+        Some(relocation) => relocation.stage.name(),
+        None => "settled",
     }
 }

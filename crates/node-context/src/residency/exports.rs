@@ -9,8 +9,14 @@ use quorate_cluster::ClusterMap;
 use quorate_cluster::residency::outside;
 use quorate_resp::{ErrorReply, error_reply};
 
-/// Checks that this node may handle the keys of all spaces.
+/// Checks that this node may write the keys of all spaces to a file.
 pub fn check_all_keys(topology: &Topology) -> Result<(), ErrorReply> {
+    let Some(map) = topology.cluster_map() else { return Ok(()) };
+    map.stored_elsewhere(topology.node()).map_or(Ok(()), |space| Err(outside(map, space)))
+}
+
+/// Checks that the keys of all spaces may pass through this node's memory.
+pub fn check_follower(topology: &Topology) -> Result<(), ErrorReply> {
     let Some(map) = topology.cluster_map() else { return Ok(()) };
     map.any_excluding(topology.node()).map_or(Ok(()), |space| Err(outside(map, space)))
 }
@@ -22,11 +28,11 @@ pub fn check_archiver(
     shard: Option<ShardId>,
 ) -> Result<(), ErrorReply> {
     let Some(map) = topology.cluster_map() else { return Ok(()) };
-    let Some((strict, _)) = map.rules().next() else { return Ok(()) };
     if is_runtime {
         // The runtime is writing an RDB file.
         return check_all_keys(topology);
     }
+    let Some((strict, _)) = map.rules().next() else { return Ok(()) };
     let Some(region) = region else {
         return Err(error_reply!(
             "RESIDENCY {}; say where the archiver and its repository are with its option \

@@ -90,13 +90,13 @@ pub fn on_may_found(worker: &mut Stack<impl HasControl>, shard: ShardId, reply: 
     }
 }
 
-/// On the leader of a new database's first shard: declares the database ready once a majority
-/// of the wanted replicas exists.
+/// On the leader of a new database's first shard: declares the database ready once its commits
+/// take a majority of the wanted replicas.
 pub(crate) fn tick_database(worker: &mut Stack<impl ControlHost>, shard: ShardId) {
     let Some(map) = worker.cx.topology.cluster_map() else { return };
     let Some(space) = map.space_of(shard).filter(|space| space.preparing) else { return };
     let voters = worker.replicas.shards[shard].log.members().voters.len();
-    let is_safe = worker.cx.topology.voters_wanted(shard).is_some_and(|wanted| voters > wanted / 2);
+    let is_safe = worker.cx.topology.commits_safely(shard, voters);
     if is_safe && map.is_founded(shard) && worker.replicas.shards.is_primary(shard) {
         submit_change(worker, Change::DatabaseReady(space.database()));
     }

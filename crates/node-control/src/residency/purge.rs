@@ -1,4 +1,4 @@
-//! Removes from a worker's replicas what they still hold of keys that now belong to a strict space.
+//! Removes from a worker's replicas what they still hold of keys that now belong to a space with regions.
 //!
 //! Each shard gets a *purge entry*, after which its state has no such residue. A replica is clean once
 //! its table includes that entry and its log has nothing older. Any shard may have recorded the reply of
@@ -94,7 +94,7 @@ fn is_joining(map: &KnownMap, shard: ShardId, node: NodeId) -> bool {
 /// Identifies the newest round that needs a purge. Its time is included because a restored cluster
 /// keeps its tables, but may repeat map versions.
 fn newest_id(map: &KnownMap) -> Option<u64> {
-    let rules = map.rules().map(|(_, rule)| rule);
+    let rules = map.confinements().map(|(_, rule)| rule);
     let purging = rules.filter(|rule| matches!(rule.stage, Stage::Purging | Stage::Wiping));
     purging.max_by_key(|rule| rule.round).map(|rule| (rule.since_ms << 20) ^ rule.round)
 }
@@ -176,11 +176,11 @@ impl ReplicaPurge {
         }
         let upto = *self.deleted_by.get_or_insert(worker.replicas.shards[shard].log.last_index());
         let others = map
-            .rules()
+            .confinements()
             .filter(|(space, rule)| rule.stage != Stage::Moving && !space.places().has(shard));
         let others = Vec::from_iter(others.map(|(space, _)| &space.name));
         let is_foreign =
-            |key: &[u8]| map.strict_space_of_key(key).is_some_and(|it| others.contains(&&it.name));
+            |key: &[u8]| map.space_of_key(key).is_some_and(|it| others.contains(&&it.name));
         if worker.replicas.shards.db.shard(shard).purge_eventual(upto, is_foreign) {
             replicator(worker).make_batch(shard, Keyspace::acknowledge);
             self.entry = Some(worker.replicas.shards[shard].log.last_index());

@@ -26,7 +26,7 @@ const RETRY_MS: Millis = 2_000;
 /// Advances the rounds that wait for this node. Runs periodically.
 pub(crate) fn tick(worker: &mut Stack<impl ControlHost>) {
     let Some(map) = worker.cx.topology.shared_map() else { return };
-    let rules = map.rules().map(|(_, rule)| rule);
+    let rules = map.confinements().map(|(_, rule)| rule);
     let pending =
         rules.filter(|rule| map.awaited_by(rule).any(|node| node == worker.cx.links.node));
     let rounds: BTreeSet<Round> = pending.map(|rule| (rule.stage, rule.round)).collect();
@@ -70,7 +70,8 @@ fn work<H: ControlHost>(worker: &mut Stack<H>, map: &KnownMap, round: Round) -> 
         Stage::Enforced => true,
     };
     // Memory is cleared a second time, because other nodes may have sent data until they confirmed.
-    if is_done && round.0 != Stage::Wiping {
+    let is_strict = map.rules().any(|(_, rule)| (rule.stage, rule.round) == round);
+    if is_done && is_strict && round.0 != Stage::Wiping {
         H::on_space_restricted(worker);
     }
     is_done
@@ -124,7 +125,7 @@ pub fn on_searched(worker: &mut Stack<impl HasControl>, round: u64, reply: &[u8]
 /// Whether all keys are in the shards of the round's spaces, and this worker has no forbidden replica.
 fn has_moved(worker: &Stack<impl HasControl>, map: &KnownMap, round: Round) -> bool {
     let node = worker.cx.links.node;
-    map.rules().filter(|(_, rule)| (rule.stage, rule.round) == round).all(|(space, _)| {
+    map.confinements().filter(|(_, rule)| (rule.stage, rule.round) == round).all(|(space, _)| {
         let places = space.places();
         let is_hosted = |shard| {
             let replica =

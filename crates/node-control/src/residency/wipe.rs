@@ -16,7 +16,7 @@ pub(crate) fn request(worker: &mut Stack<impl HasControl>, round: Round) {
     if worker.control.residency.wiping.is_some() {
         return;
     }
-    let mut rules = map.rules().filter(|(_, rule)| (rule.stage, rule.round) == round);
+    let mut rules = map.confinements().filter(|(_, rule)| (rule.stage, rule.round) == round);
     let is_outside = rules.any(|(space, _)| !map.is_inside(&space.regions, worker.cx.links.node));
     let wipe = if is_outside && round.0 == Stage::Wiping { Wipe::AllFiles } else { Wipe::Journal };
     worker.control.residency.wiping = Some(round);

@@ -146,7 +146,7 @@ fn shard(
         may_merge: moving.calm.may_merge(shard, now, load_window),
         under_way: moving.steps.get(&shard).map(|(order, _)| order.action),
         migrating: map.is_migration_source(shard),
-        awaited: space.preparing,
+        awaited: space.preparing || map.is_founding(),
         was_rebalanced: moving.rebalanced.get(&shard).is_some_and(|wary| !wary.is_over(now)),
     })
 }

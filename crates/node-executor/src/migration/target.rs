@@ -55,6 +55,13 @@ pub fn serve_or_redirect(
 ) -> Result<bool, Refusal> {
     let shard = request.shard;
     let Some(map) = worker.cx.topology.cluster_map() else { return Ok(true) };
+    if map.is_founding()
+        && (matches!(body, Body::Prepare { .. } | Body::Decide { .. })
+            || worker.cx.commands.changes_data(body))
+    {
+        // The gateway retries the write, as if the shard had no quorum.
+        return Err(Refusal::NotLeader);
+    }
     let ownership =
         worker.replicas.shards.db.get(shard).expect("log and data stay together").ownership();
     if map.last_migration == 0 && ownership.is_plain() && ownership.floor == 0 {
@@ -271,6 +278,7 @@ impl Migrator<'_> {
     }
 
     /// Returns `READY` if the target is as well replicated as the source, or as its regions allow.
+    /// Keys from another space also wait until writes get the majority that their new space asks for.
     fn readiness(&self, shard: ShardId, delivery: &Delivery) -> u64 {
         let map = self.topology.cluster_map();
         let request =
@@ -291,7 +299,14 @@ impl Migrator<'_> {
         let founded = map.is_some_and(|map| map.is_founded(shard));
         let voters = self.shards.keepers(shard).len() as u64;
         let enough = voters >= delivery.voters.min(wanted as u64);
-        if founded && enough { READY } else { TAKEN }
+        let space_of = |shard| map.and_then(|map| map.settings_of(shard)).map(|it| it.id);
+        let is_safe = match self.topology.kind(shard) {
+            SpaceKind::Strong if space_of(shard) != space_of(delivery.from) => {
+                self.topology.commits_safely(shard, voters as usize)
+            }
+            SpaceKind::Strong | SpaceKind::Eventual => true,
+        };
+        if founded && enough && is_safe { READY } else { TAKEN }
     }
 
     // --- key ownership -----------------------------------------------------------------------

@@ -7,6 +7,7 @@ use quorate_data::database;
 use quorate_node_context::context::Context;
 use quorate_node_context::residency::RuleCheck;
 use quorate_node_context::stack::Stack;
+use quorate_node_executor::participant::records::may_record;
 use quorate_node_executor::shard_list::ShardList;
 use quorate_node_replica::hosting::lifecycle::reaches_quorum;
 use quorate_protocol::peer::message::Body;
@@ -57,7 +58,7 @@ pub fn local_coordinator(worker: &Stack<impl HasRouter>, shards: &[ShardId]) -> 
 }
 
 /// Chooses among a request's shards: one under the residency rule of its keys, with the most replicas,
-/// and if possible led by this node.
+/// and if possible one that may record the reply and is led by this node.
 #[inline]
 pub fn own_coordinator(worker: &Stack<impl HasRouter>, body: &Body, shards: &[ShardId]) -> ShardId {
     match shards {
@@ -82,6 +83,11 @@ pub fn own_coordinator(worker: &Stack<impl HasRouter>, body: &Body, shards: &[Sh
             }
             let most = allowed.iter().map(|shard| replicas_of(&worker.cx, *shard)).max();
             allowed.retain(|shard| Some(replicas_of(&worker.cx, *shard)) == most);
+            let records =
+                |shard: ShardId| may_record(&worker.cx.topology, shard, shards.iter().copied());
+            if allowed.iter().any(|shard| records(*shard)) {
+                allowed.retain(|shard| records(*shard));
+            }
             let (node, shards) = (worker.cx.links.node, &allowed[..]);
             let local = shards.iter().filter(|shard| route_to(worker, **shard) == Some(node));
             let nearest = local.min_by_key(|shard| !worker.replicas.shards.is_home(**shard));

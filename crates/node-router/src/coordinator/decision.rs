@@ -15,6 +15,7 @@ use quorate_node_context::stack::Stack;
 use quorate_node_executor::atomic_unit::{abort_text, commit_unit};
 use quorate_node_executor::handlers::participant;
 use quorate_node_executor::leader::{finish, hold_answer, hold_changed, run_commands};
+use quorate_node_executor::participant::records;
 use quorate_node_replica::log_outputs::bound_turn;
 use quorate_protocol::peer::Address;
 use quorate_protocol::peer::message::PeerMessage;
@@ -47,6 +48,7 @@ pub(crate) fn decide(worker: &mut Stack<impl RouterHost>, batch: &mut Batch) -> 
         worker.replicas.shards.db.shard(shard).decide(batch.id.request, participants);
         participant(worker).expect_settled(shard, batch.id.request);
     }
+    let may_record = may_record(worker, batch);
     report_positions(worker, batch);
     let (changed, has_read_set) =
         (std::mem::take(&mut batch.changed), batch.division.whole.is_some());
@@ -59,7 +61,7 @@ pub(crate) fn decide(worker: &mut Stack<impl RouterHost>, batch: &mut Batch) -> 
             member.class.access = Access::Held;
             return Disposition::Retry;
         }
-        Disposition::Done { reply, is_write }
+        Disposition::Done { reply, is_write, may_record }
     });
     if !changed.is_empty() {
         worker.cx.turn.mark(RarePath::MultiShardReadRetried);
@@ -80,12 +82,27 @@ pub(crate) fn answer(
     member: &Member,
     reply: Vec<u8>,
     is_write: bool,
+    may_record: bool,
 ) {
     match member.request.name {
-        Some(_) => finish(worker, member.request, Done { reply, changed: true, observed: 0 }),
+        Some(_) => {
+            let mut request = member.request;
+            if !may_record {
+                records::record_without(worker, &mut request, &reply);
+            }
+            finish(worker, request, Done { reply, changed: true, observed: 0 });
+        }
         None if is_write => hold_changed(worker, member.request, reply),
         None => hold_answer(worker, member.request, 0, 0, reply),
     }
+}
+
+/// Whether the regions of all that the batch has seen allow this shard to log the replies.
+fn may_record(worker: &Stack<impl HasRouter>, batch: &Batch) -> bool {
+    let lists = batch.division.whole.as_ref().is_some_and(|whole| !whole.listings.is_empty());
+    let listed = lists.then(|| worker.replicas.shards.db.map().user_shards());
+    let sources = batch.shown.keys().copied().chain(listed.into_iter().flatten());
+    records::may_record(&worker.cx.topology, batch.id.coordinator, sources)
 }
 
 /// Checks that this shard may record the batch.

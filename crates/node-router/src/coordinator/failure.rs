@@ -63,6 +63,8 @@ pub(crate) enum Disposition {
     Done {
         reply: Vec<u8>,
         is_write: bool,
+        /// The coordinator's log may hold the reply.
+        may_record: bool,
     },
     BrokenWatch,
     Refused(Vec<u8>),
@@ -212,8 +214,8 @@ pub(crate) fn sort_out(
                 delayed.extend(sender);
                 retried.push(member);
             }
-            Disposition::Done { reply, is_write } => {
-                decision::answer(worker, &member, reply, is_write);
+            Disposition::Done { reply, is_write, may_record } => {
+                decision::answer(worker, &member, reply, is_write, may_record);
             }
             Disposition::BrokenWatch
                 if request.name.is_some_and(|(id, _)| {

@@ -145,7 +145,12 @@ fn altering_the_default_space_alters_the_databases() {
     let mut cluster = cluster_in(&["eu", "us", "ap"]);
     alter(&mut cluster, "STALE 500");
     cluster.change(0, Change::UseDatabase(1));
-    check(&mut cluster, 0, "QUORATE SPACE ALTER database-1 REGIONS eu,us READERS us", ":0|");
+    check(
+        &mut cluster,
+        0,
+        "QUORATE SPACE ALTER database-1 REGIONS eu,us REPLICAS 1 READERS us",
+        ":0|",
+    );
     alter(&mut cluster, "STALE OFF LEADERS eu");
     let refusal = ask(&mut cluster, 0, "QUORATE SPACE ALTER default LEADERS ap");
     assert!(refusal.contains("database-1"), "{refusal}");

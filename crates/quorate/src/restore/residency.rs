@@ -52,6 +52,14 @@ impl Limits {
                     &format!("\nwarning: {}, but the file carries no rule", space.describe_rule());
             }
         } else if args.data.is_some() {
+            if let Some(name) = restored.map.spaces_elsewhere(destination.region()).first()
+                && !destination.release
+            {
+                return Err(format!(
+                    "RESIDENCY space '{name}' may be stored only in its regions: restore there and \
+                     say so with --region, or let its data leave with --release"
+                ));
+            }
             for (space, _) in restored.map.rules() {
                 if destination.releases(space) {
                     notes += &format!("\nRELEASED: space '{}' is no longer strict", space.name);

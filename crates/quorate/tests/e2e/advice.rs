@@ -96,10 +96,9 @@ fn advice_resolves_a_client_pause_and_a_stuck_placement() {
     }
     succeed(&run(&first, &["space", "create", "people", "--prefix", "user:"]));
     page_with(&first, "● healthy: 3 nodes, 17 shards");
-    succeed(&run(&first, &["space", "alter", "people", "--regions", "us"]));
-    let page = page_with(&first, "space people has data on nodes 1 and 2, outside its regions");
-    assert!(page.contains("add a node with --region us"), "{page}");
-    succeed(&follow(&page, "quorate space alter people --regions any"));
+    let refusal = run(&first, &["space", "alter", "people", "--regions", "us"]);
+    assert!(String::from_utf8_lossy(&refusal.stderr).contains("--replicas 1"), "{refusal:?}");
+    succeed(&run(&first, &["space", "alter", "people", "--regions", "us", "--replicas", "1"]));
     wait_until_healthy(&first);
 }
 

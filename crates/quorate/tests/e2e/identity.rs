@@ -79,6 +79,17 @@ fn settle(nodes: &[Node]) {
     wait_until_healthy(&nodes[0]);
 }
 
+/// Follows the advice of `status` until no replaced member is left.
+fn give_up_volume(node: &Node) {
+    eventually("the replaced member is removed", || {
+        let page = String::from_utf8(run(node, &["status"]).stdout).ok()?;
+        if let Some((_, rest)) = page.split_once("quorate node remove ") {
+            run(node, &["node", "remove", rest.split_whitespace().next()?]);
+        }
+        page.contains("healthy: 3 nodes").then_some(())
+    });
+}
+
 fn expect(node: &Node, line: &str, reply: &str) {
     eventually(line, || {
         let mut client = Client::connect(node.address, TIMEOUT).ok()?;
@@ -225,7 +236,7 @@ fn a_removed_node_joins_again_on_its_old_volume_but_not_by_itself() {
 
 #[test]
 #[ignore = "long"]
-fn unreplicated_writes_can_be_read_after_a_start_without_the_volume() {
+fn unreplicated_writes_can_be_read_after_an_operator_has_given_them_up() {
     let (_turn, set) = (alone(), Set::new());
     let mut nodes = set.start();
     output(&nodes[0], "space create likes --prefix like: --consistency eventual --shards 1");
@@ -235,12 +246,14 @@ fn unreplicated_writes_can_be_read_after_a_start_without_the_volume() {
     nodes[2].kill();
     std::fs::rename(set.data(2), set.data(3)).unwrap();
     nodes.iter_mut().for_each(Node::start_again);
+    give_up_volume(&nodes[0]);
     settle(&nodes);
     nodes[2].terminate();
     std::fs::remove_dir_all(set.data(2)).unwrap();
     std::fs::rename(set.data(3), set.data(2)).unwrap();
     nodes[2].start_again();
     assert!(nodes[2].stderr().contains("eventual writes that the cluster lacks"));
+    give_up_volume(&nodes[0]);
     settle(&nodes);
     copy(&set.data(2).join("previous-node"), &set.place.data("old"));
     assert!(quorate().arg("drill").arg(set.place.data("old")).output().unwrap().status.success());
@@ -273,6 +286,7 @@ fn a_returning_volume_takes_its_place_back_with_all_its_data() {
     nodes[2].start_again();
     expect(&nodes[0], "GET one:k", "v");
     expect(&nodes[0], "GET like:k", "alone");
+    give_up_volume(&nodes[0]);
     settle(&nodes);
     assert!(!output(&nodes[0], "node list").contains("-lost-"));
 }
@@ -302,6 +316,8 @@ fn an_eventual_shard_waits_for_its_only_volume_even_at_another_address() {
     std::fs::rename(set.data(3), set.data(2)).unwrap();
     (set.peers[2], set.members[2]) = (set.peers[3], set.peers[3]);
     nodes[2] = set.spawn(2);
+    expect(&nodes[0], "GET one:k", "v");
+    give_up_volume(&nodes[0]);
     settle(&nodes);
     assert_eq!(nodes[0].client().line("GET one:k").text(), "v");
 }
@@ -334,6 +350,20 @@ fn empty_nodes_that_wait_for_a_majority_do_not_block_its_recovery() {
     let recovery = run(&nodes[0], &["recover", "--yes"]);
     assert!(recovery.status.success(), "{recovery:?}");
     settle(&nodes);
+}
+
+#[test]
+#[ignore = "long"]
+fn an_unlisted_member_prevents_a_second_founding() {
+    let (_turn, set) = (alone(), Set::new());
+    let mut nodes = set.start();
+    let unlisted = set.spawn(3);
+    expect(&unlisted, "GET settled", "1");
+    nodes.iter_mut().for_each(|node| drop(node.kill()));
+    (0..3).for_each(|at| std::fs::remove_dir_all(set.data(at)).unwrap());
+    for node in [0, 1, 2].map(|at| set.spawn(at)).iter() {
+        node.wait_for_refusal("node 4 of their cluster still runs");
+    }
 }
 
 #[test]

@@ -323,9 +323,9 @@ fn a_cluster_is_restored_as_a_new_cluster() {
     nodes.iter_mut().for_each(|node| drop(node.kill()));
     let data = ["a", "b", "c"].map(|name| place.data(name));
     let backup = Archived::new(&data.each_ref().map(|dir| &**dir), FIRST);
-    let said = restored(&backup, &["--data", path(&place.data("new"))]);
+    let said = restored(&backup, &["--data", path(&place.data("new")), "--region", "eu"]);
     assert!(said.contains("the cluster 'quorate' as of"), "{said}");
-    assert!(said.contains("quorate cluster token") && said.contains("Space 'people'"), "{said}");
+    assert!(said.contains("quorate cluster token"), "{said}");
 
     // The original and the restored cluster run independently.
     nodes.iter_mut().for_each(Node::start_again);

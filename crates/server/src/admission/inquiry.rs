@@ -163,7 +163,7 @@ impl Inquirer {
     fn listed(&self, description: &Description, address: &str) -> Listed {
         let if_ours = match description.probe_as(address, Some(self.node)) {
             Ok((directory, _)) if directory == self.directory => return Listed::ThisNode,
-            Ok((_, ProbeState::Empty(_))) => return Listed::Empty,
+            Ok((_, ProbeState::Empty { .. })) => return Listed::Empty,
             Ok((_, ProbeState::Of { cluster, .. })) if cluster != self.cluster => {
                 return Listed::Foreign;
             }

@@ -135,8 +135,9 @@ fn form(
 ) -> Result<ClusterMembership, ServeError> {
     let description = config.description.clone().expect("there is no --join");
     let has_identity = !config.name.is_empty() && !config.advertise.is_empty();
+    let facts = (has_identity, config.stateless);
     let (step, entry) =
-        discovery::discover(&description, listener, dir.identity.node, has_identity, lobby)?;
+        discovery::discover(&description, listener, dir.identity.node, facts, lobby)?;
     if let Some(entry) = entry {
         if config.name.is_empty() {
             config.name = description.name_of(&entry);
@@ -153,10 +154,10 @@ fn form(
             lobby.publish(&asking);
             ask(config, dir, brought, &address, Some(&super::hex(&token)), lobby)
         }
-        Step::Found if config.stateless => Err(ServeError::Config(
+        Step::Found { .. } if config.stateless => Err(ServeError::Config(
             "a gateway cannot found a cluster: list only data nodes in --members".into(),
         )),
-        Step::Found => {
+        Step::Found { data_nodes } => {
             tracing::info!("all listed nodes are empty: founding the cluster");
             let own = config.member(dir.identity.node, None, None).map_err(ServeError::Config)?;
             let node = crate::serve::node_config(config, &config.memory(), dir)?;
@@ -165,6 +166,7 @@ fn form(
             if config.shards.is_none() {
                 belongs.map.minimize_default_space(false);
             }
+            belongs.map.await_nodes(data_nodes);
             Ok(belongs)
         }
     }

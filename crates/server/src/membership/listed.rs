@@ -1,6 +1,8 @@
-//! Stops a running member whose `--members` turn out to belong mostly to other clusters.
+//! Probes the nodes in `--members` while a running member lacks links.
+//!
+//! That keeps listed nodes that are all empty from founding a second cluster (`discovery.rs`), and stops
+//! this member if they turn out to belong mostly to other clusters.
 
-use super::probe::PROBE_TIMEOUT;
 use crate::admission::inquiry::Inquirer;
 use crate::admission::rules::{Evidence, Listed};
 use crate::config::described::Description;
@@ -9,9 +11,16 @@ use crate::peers::Roster;
 use crate::restart::restart;
 use std::time::{Duration, Instant};
 
-const ROUND_PAUSE: Duration = Duration::from_secs(1);
+const ROUND_PAUSE: Duration = Duration::from_millis(500);
 
-/// Asks the listed members while this node has fewer links than the list implies.
+/// How long a round waits for answers.
+/// At the bound: the others count as unreachable in this round.
+const ROUND_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The longest time between two probes of a member that lacks links.
+pub(super) const PROBE_INTERVAL_MAX: Duration = ROUND_PAUSE.saturating_add(ROUND_TIMEOUT);
+
+/// Asks the listed members while this node has fewer links than the list or the cluster map implies.
 pub(super) fn watch(
     description: &Description,
     inquirer: &Inquirer,
@@ -22,17 +31,14 @@ pub(super) fn watch(
     loop {
         std::thread::sleep(ROUND_PAUSE);
         let links = observed.ever_linked().into_iter().filter(|it| observed.is_linked(*it)).count();
-        if links + 1 >= unknown.len() {
+        let nodes = roster.borrow().len();
+        if links + 1 >= unknown.len().max(nodes) {
             continue;
         }
-        let mut evidence = Evidence {
-            nodes: roster.borrow().len(),
-            listed: unknown.clone(),
-            ..Evidence::default()
-        };
-        let deadline = Instant::now() + PROBE_TIMEOUT;
+        let mut evidence = Evidence { nodes, listed: unknown.clone(), ..Evidence::default() };
+        let deadline = Instant::now() + ROUND_TIMEOUT;
         evidence.note_listed(&inquirer.ask_listed(description).until(deadline));
-        if let Some(doubt) = evidence.minority() {
+        if let Some(doubt) = evidence.minority().filter(|_| links + 1 < unknown.len()) {
             // The new process waits until that is resolved.
             restart(&doubt.to_string());
         }

@@ -38,8 +38,8 @@ pub(crate) const PROBE_BYTES: usize = MAGIC.len() + SECRET_BYTES + TAG_BYTES;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum ProbeState {
-    /// With a digest of its list of members.
-    Empty(Vec<u8>),
+    /// A node without a cluster, with a digest of its list of members.
+    Empty { list: Vec<u8>, is_gateway: bool },
     /// A member whose cluster has no token for the secret yet.
     Member,
     /// A member that admits nodes, with the fingerprint of its authority.
@@ -78,7 +78,7 @@ impl Description {
         }
         let (directory, rest) = answer.split_first_chunk().expect("its length is fixed");
         let standing = match (rest[0], rest[1..=DETAIL_BYTES].to_vec()) {
-            (0, digest) => ProbeState::Empty(digest),
+            (state @ (0 | 4), list) => ProbeState::Empty { list, is_gateway: state == 4 },
             (2, fingerprint) => ProbeState::Admitting(fingerprint),
             (3, detail) => ProbeState::Of {
                 cluster: u64::from_le_bytes(*detail.first_chunk().expect("its length is fixed")),
@@ -90,9 +90,9 @@ impl Description {
         Ok((u64::from_le_bytes(*directory), standing))
     }
 
-    /// Returns the standing of an empty node with this description.
-    pub(super) fn empty(&self) -> ProbeState {
-        ProbeState::Empty(tls::hash(self.members.join(",").as_bytes())[..DETAIL_BYTES].to_vec())
+    /// Returns the digest by which empty nodes compare their lists.
+    pub(super) fn digest(&self) -> Vec<u8> {
+        tls::hash(self.members.join(",").as_bytes())[..DETAIL_BYTES].to_vec()
     }
 
     /// Returns the secret of the join token, which is sent only over TLS.
@@ -126,7 +126,7 @@ pub(crate) fn answer(
         return vec![0; ANSWER_BYTES];
     };
     let (state, detail) = match standing(description) {
-        ProbeState::Empty(digest) => (0, digest),
+        ProbeState::Empty { list, is_gateway } => (if is_gateway { 4 } else { 0 }, list),
         ProbeState::Member => (1, vec![0; DETAIL_BYTES]),
         ProbeState::Admitting(fingerprint) => (2, fingerprint),
         ProbeState::Of { cluster, is_running, has_removed_asker } => {

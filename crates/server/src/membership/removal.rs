@@ -42,7 +42,7 @@ impl MembershipThread {
             tracing::warn!("{UNREPORTED}");
         }
         let mut belongs = member.belongs(map);
-        let was_replaced = belongs.map.lost().any(|it| it.directory == self.identity.node);
+        let was_replaced = belongs.map.is_lost(belongs.node);
         belongs.map.nodes.remove(&belongs.node);
         let removed = format!("this node was removed from the cluster '{}'", belongs.map.name);
         // If this fails, the peers report the removal again on the next start.

@@ -21,6 +21,9 @@ pub(crate) const MARKED: [(&str, &str); 4] =
 
 pub(crate) const DATABASE: u8 = 2;
 
+/// Precedes the mark in a value. A space that is not strict confines only its values.
+pub(crate) const VALUE_TAG: char = '=';
+
 /// A key without a rule, which transactions increment.
 const COUNTER: &str = "plain";
 
@@ -86,6 +89,7 @@ impl Residency {
         }
         let [key, other] = [(); 2].map(|()| format!("{prefix}{mark}{}", prng.below(8)));
         let (list, pattern) = (format!("{key}list"), format!("{prefix}{mark}*"));
+        let value = format!("{VALUE_TAG}{mark}");
         let counts = if uses_database { Tag::Other } else { Tag::Counts };
         let counting = |command| {
             (vec![command!["MULTI"], command, command!["INCR", COUNTER], command!["EXEC"]], counts)
@@ -101,9 +105,9 @@ impl Residency {
                 COUNTER,
                 String::from_iter(key.chars().rev())
             ]],
-            4 => vec![command!["RPUSH", list, mark], command!["BLPOP", "empty", list, "0.05"]],
+            4 => vec![command!["RPUSH", list, value], command!["BLPOP", "empty", list, "0.05"]],
             5 => vec![command!["BLPOP", list, "0.05"], command!["DEL", list]],
-            6 => vec![command!["MGET", key, COUNTER], command!["MSET", key, mark, other, mark]],
+            6 => vec![command!["MGET", key, COUNTER], command!["MSET", key, value, other, value]],
             7 => vec![command!["WATCH", key, COUNTER], command!["UNWATCH"]],
             8 => vec![command!["KEYS", one(prng, &["*", &pattern])], command!["RANDOMKEY"]],
             9 => {
@@ -121,10 +125,11 @@ impl Residency {
                 vec![command!["SELECT", 1], command!["GET", key], command!["SELECT", 0]]
             }
             16 => vec![command!["QUORATE", "STALE", 2_000], command!["GET", key]],
-            17 => vec![command!["SET", key, mark, "PX", 300]],
+            17 => vec![command!["SET", key, value, "PX", 300]],
             19 => {
                 let (prefix, mark) = one(prng, marked);
-                let write = command!["SET", format!("{prefix}{mark}0"), mark];
+                let write =
+                    command!["SET", format!("{prefix}{mark}0"), format!("{VALUE_TAG}{mark}")];
                 vec![command!["MULTI"], command!["GET", key], write, command!["EXEC"]]
             }
             20 => vec![command!["EVAL", one(prng, &[PUBLISH_VALUE, PUBLISH_KEY]), 1, key]],
@@ -142,8 +147,8 @@ impl Residency {
                 self.subscribed.insert(client);
                 vec![command!["SUBSCRIBE", format!("{key}unused")]]
             }
-            18 => vec![command!["GETSET", key, mark]],
-            _ => vec![command!["SET", key, format!("{mark}{client}")], command!["GET", other]],
+            18 => vec![command!["GETSET", key, value]],
+            _ => vec![command!["SET", key, format!("{value}{client}")], command!["GET", other]],
         };
         (commands, Tag::Other)
     }

@@ -67,6 +67,15 @@ impl ManualCluster {
         Ok(node)
     }
 
+    /// Starts a stopped node again without its disk. The next spare node plays that process, and its number
+    /// is returned. To bring the disk back, stop that one and start `node`.
+    pub fn start_without_disk(&mut self, node: usize) -> Result<usize, String> {
+        assert!(!self.condition(node).runs, "only a stopped node can lose its disk");
+        let successor = self.join()?;
+        self.world.shape.sites[successor] = self.world.shape.sites[node].clone();
+        Ok(successor)
+    }
+
     /// Creates a space with these arguments of `QUORATE SPACE CREATE`, and settles.
     pub fn create_space(&mut self, args: &[&str]) -> Result<(), String> {
         self.change_space("CREATE", args)
@@ -206,6 +215,10 @@ impl ManualCluster {
             return Some(format!("{} has not joined", self.name(node)));
         } else if !map.moving.is_empty() || !map.founders.is_empty() {
             return Some("a migration is in progress".into());
+        } else if map.is_founding() {
+            return Some("it holds writes".into());
+        } else if let Some(space) = map.spaces.iter().find(|it| it.relocation.is_some()) {
+            return Some(format!("space {} is being wiped from other regions", space.name));
         }
         let views: Vec<_> = (0..self.nodes()).flat_map(|node| self.replicas(node)).collect();
         map.shards_in_use().into_iter().find_map(|shard| {

@@ -32,7 +32,7 @@ impl ManualCluster {
     }
 
     /// Whether `mark` is in a node's journal files or tables.
-    pub(crate) fn stores(&self, node: usize, mark: &str) -> bool {
+    pub fn stores(&self, node: usize, mark: &str) -> bool {
         self.world.machines[node].find_on_disk(mark.as_bytes()).is_some()
     }
 }

@@ -2,11 +2,12 @@
 //!
 //! The operator creates, alters and drops spaces over the marked prefixes. Once the cluster map calls a
 //! rule enforced, the witness searches all bytes that are sent to an outside node, and that node's disk,
-//! for the prefix's mark. It knows nothing of messages or file formats.
+//! for the prefix's mark. For a space that only has regions, it searches those disks for the values. It
+//! knows nothing of messages or file formats.
 
 use super::World;
 use crate::chance::{one, ppm};
-use crate::load::residency::{DATABASE, MARKED};
+use crate::load::residency::{DATABASE, MARKED, VALUE_TAG};
 use crate::shape::RULE_NODES;
 use quorate_base::ids::NodeId;
 use quorate_base::prng::Prng;
@@ -21,6 +22,8 @@ pub(super) struct Promises {
     map_version: u64,
     /// For each of [`MARKED`], the regions that it is confined to.
     regions: [Option<Vec<String>>; MARKED.len()],
+    /// For those in a settled space that is not strict, the regions that may store their values.
+    stored_in: [Option<Vec<String>>; MARKED.len()],
     /// The states that the marked spaces have gone through, for reports.
     history: Vec<String>,
 }
@@ -53,6 +56,18 @@ impl World {
             regions.dedup();
             Some(regions)
         });
+        let stored_in = MARKED.map(|(prefix, _)| {
+            let space = space_of(map, prefix);
+            let is_settled =
+                space.residency.is_none() && space.relocation.is_none() && !space.leaving;
+            (is_settled && !space.regions.is_empty()).then(|| space.regions.clone())
+        });
+        if stored_in != self.promises.stored_in {
+            self.search_disks();
+            self.promises.stored_in = stored_in;
+            self.search_disks();
+            *self.happened.entry("changes of the regions that store a space").or_default() += 1;
+        }
         if regions != self.promises.regions {
             self.search_disks();
             self.promises.regions = regions;
@@ -79,7 +94,10 @@ impl World {
         for node in (0..self.shape.nodes).filter(|_| self.shape.has_rules).collect::<Vec<_>>() {
             let is_member =
                 self.newest_map().is_some_and(|map| map.nodes.contains_key(&(node as NodeId + 1)));
-            for (prefix, mark) in self.forbidden_at(node).into_iter().filter(|_| is_member) {
+            let marks = self.forbidden_at(node).into_iter().map(|(it, mark)| (it, mark.to_owned()));
+            let values = self.excluding(node, &self.promises.stored_in).into_iter();
+            let values = values.map(|(it, mark)| (it, format!("{VALUE_TAG}{mark}")));
+            for (prefix, mark) in marks.chain(values).filter(|_| is_member) {
                 if let Some(place) = self.machines[node].find_on_disk(mark.as_bytes()) {
                     return self.report_leak(&format!(
                         "node {} has data of {prefix} in {place}",
@@ -98,8 +116,17 @@ impl World {
     }
 
     fn forbidden_at(&self, node: usize) -> Vec<(&'static str, &'static str)> {
+        self.excluding(node, &self.promises.regions)
+    }
+
+    /// Returns those of [`MARKED`] whose regions do not include the node's.
+    fn excluding(
+        &self,
+        node: usize,
+        regions: &[Option<Vec<String>>],
+    ) -> Vec<(&'static str, &'static str)> {
         let excludes = |regions: &Vec<String>| !regions.contains(&region(self.shape.regions[node]));
-        let all = MARKED.into_iter().zip(&self.promises.regions);
+        let all = MARKED.into_iter().zip(regions);
         all.filter(|(_, regions)| regions.as_ref().is_some_and(excludes))
             .map(|(it, _)| it)
             .collect()
@@ -126,7 +153,7 @@ pub(super) fn unenforced(map: &ClusterMap) -> Option<String> {
     if map.rules().next().is_none() {
         return Some("no space is strict".into());
     }
-    let (space, rule) = map.rules().find(|(space, _)| !space.is_enforced())?;
+    let (space, rule) = map.confinements().find(|(space, _)| !space.is_enforced())?;
     let awaited = Vec::from_iter(map.awaited_by(rule));
     Some(format!(
         "{} in {:?} is still {:?}, waiting for nodes {awaited:?}",
@@ -183,7 +210,7 @@ fn space_of<'a>(map: &'a ClusterMap, key: &str) -> &'a Space {
 }
 
 fn describe(space: &Space) -> String {
-    let stage = space.residency.as_ref().map(|rule| rule.stage);
+    let stage = [&space.residency, &space.relocation].map(|it| it.as_ref().map(|rule| rule.stage));
     let shards = Vec::from_iter(space.places().shards());
     let leaving = if space.leaving { " leaving" } else { "" };
     format!("{} {shards:?} {} {stage:?}{leaving}", space.kind.name(), space.regions.join(","))

@@ -1,6 +1,7 @@
 //! Whole runs of the simulator.
 
 mod byzantine;
+mod copies;
 mod eventual_spaces;
 mod far;
 mod lab;

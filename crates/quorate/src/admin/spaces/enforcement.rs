@@ -1,4 +1,4 @@
-//! Checks a new residency rule, and waits until it is enforced.
+//! Checks a new residency rule, and waits until a space has the regions and replicas that were asked for.
 
 use super::{SETTLING_PAUSE, SETTLING_TIMEOUT, TIMEOUT, ask, field};
 use crate::cli::{SpaceArgs, SpaceOptions, SpaceVerb};
@@ -76,7 +76,7 @@ pub(in crate::admin) fn has_keys(session: &mut Session, prefix: &[u8]) -> Result
     }
 }
 
-/// Returns `report` if the space is not strict. Otherwise prints it, and returns once the rule holds.
+/// Returns once the space's rule holds, or else its regions and replicas do. Prints `report` if that takes time.
 pub(super) fn wait(
     args: &SpaceArgs,
     name: &str,
@@ -105,7 +105,7 @@ pub(super) fn wait(
                     stage => eprintln!("{stage}; `quorate residency show` says what it waits for"),
                 }
             }
-            Some(_) if shown.is_empty() => return Ok(report),
+            Some(space) if shown.is_empty() => return settle(args, name, &space, report),
             None if shown.is_empty() && !options.strict && start.elapsed() > MAP_TIMEOUT => {
                 return Ok(report);
             }
@@ -117,6 +117,40 @@ pub(super) fn wait(
         "space '{name}' is not enforced yet; the cluster continues, and `quorate residency show` says \
          what it waits for"
     ))
+}
+
+/// Waits for a space that is not strict, if its keys are meanwhile stored outside its regions, or with
+/// fewer replicas than it has asked for.
+fn settle(args: &SpaceArgs, name: &str, space: &Value, report: String) -> Result<String, String> {
+    let regions = field(space, "regions");
+    if space["state"] == "settled" || regions.is_empty() && !outgrows_parent(args, space) {
+        return Ok(report);
+    }
+    println!("{report}");
+    let start = Instant::now();
+    while start.elapsed() < SETTLING_TIMEOUT {
+        if ask(args, &["SHOW", name]).is_ok_and(|space| space["state"] == "settled") {
+            return Ok(match regions.as_str() {
+                "" => "settled: its keys have their replicas".into(),
+                _ => format!("settled: its values are stored only in {regions}"),
+            });
+        }
+        sleep(SETTLING_PAUSE);
+    }
+    Err(format!(
+        "space '{name}' has not settled yet; the cluster continues, and `quorate status` shows the nodes \
+         that it waits for"
+    ))
+}
+
+/// Whether a new space has more replicas than the one that serves its keys until they have migrated.
+fn outgrows_parent(args: &SpaceArgs, space: &Value) -> bool {
+    let SpaceVerb::Create { prefix, .. } = &args.verb else { return false };
+    let Ok(Value::Array(all)) = ask(args, &["LIST"]) else { return true };
+    let encloses = |own: &str| own.len() < prefix.len() && prefix.starts_with(own);
+    let around = all.iter().filter(|it| it["prefix"].as_str().is_some_and(encloses));
+    let parent = around.max_by_key(|it| it["prefix"].as_str().map(str::len));
+    parent.is_some_and(|it| it["replicas"].as_u64() < space["replicas"].as_u64())
 }
 
 /// Whether the node's description of the space includes the change. Its reply can precede its new map.
