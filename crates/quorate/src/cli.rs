@@ -230,6 +230,9 @@ pub(crate) struct RotateCaArgs {
     /// How long to wait: seconds, or a duration such as 5m. A started rotation continues afterwards
     #[arg(long, value_name = "TIME", default_value_t = 60, value_parser = seconds_flag)]
     pub(crate) timeout: u64,
+    /// With --members: confirm that the cluster secret is new or has not leaked, so that it may go on admitting nodes
+    #[arg(long)]
+    pub(crate) keep_secret: bool,
 }
 
 /// What `quorate cluster set` changes.

@@ -7,6 +7,7 @@ use quorate_client::args::At;
 use quorate_client::connection::RequestError;
 use quorate_client::connection::ask_any;
 use quorate_client::legacy;
+use quorate_client::survey::Survey;
 use serde::Deserialize;
 use std::time::{Duration, Instant};
 
@@ -28,9 +29,12 @@ struct Status {
     waiting: Vec<String>,
     /// The nodes that the asked node has no link with.
     unreachable: Vec<String>,
+    /// Whether the asked node has a cluster secret: `yes` or `no`.
+    secret: String,
 }
 
-/// Succeeds only once no node accepts the old authority.
+/// Succeeds only once no node accepts the old authority, or a cluster secret that the user has not
+/// vouched for.
 pub(crate) fn rotate(at: &At, args: &RotateCaArgs) -> Result<String, String> {
     let (started, timeout) = (Instant::now(), Duration::from_secs(args.timeout));
     let is_late = || started.elapsed() >= timeout;
@@ -43,6 +47,14 @@ pub(crate) fn rotate(at: &At, args: &RotateCaArgs) -> Result<String, String> {
             "the rotation was not started, because it needs every node. Unreachable: {}.\n{}",
             quoted(&status.unreachable),
             advice(at)
+        ));
+    }
+    if !args.keep_secret && has_secret(at, &status) {
+        return Err(format!(
+            "the cluster secret of --members would still admit any machine that knows it, and give \
+             it the new key. Restart the nodes one by one with a new secret. Then, or if the secret \
+             cannot have leaked, run:\n  quorate cluster rotate-ca --keep-secret{}",
+            at.flags()
         ));
     }
     let generation = if status.is_rotating() {
@@ -66,12 +78,16 @@ pub(crate) fn rotate(at: &At, args: &RotateCaArgs) -> Result<String, String> {
     Ok(format!(
         "The cluster has a new certificate authority, {}. The old key and all earlier join \
          tokens are now invalid.\nNodes that joined earlier are still members. Check that you \
-         know them all: quorate node list{}\nIf the nodes use --members, their cluster secret still \
-         admits new nodes. To lock out a machine that knows it, restart every node with a new \
-         secret, then rotate again.",
+         know them all: quorate node list{}",
         status.fingerprint,
         at.flags()
     ))
+}
+
+/// One node with a secret is enough to admit others. The asked node answers for itself even to a
+/// user who may not survey the cluster.
+fn has_secret(at: &At, status: &Status) -> bool {
+    status.secret == "yes" || Survey::take(at).answers().any(|facts| facts.listed_members > 0)
 }
 
 /// Asks for the status until it `is_done` or time is up, and prints each new phase.

@@ -222,7 +222,10 @@ fn a_removed_node_joins_again_on_its_old_volume_but_not_by_itself() {
             pod.wait_for_refusal("was removed");
             assert!(pod.terminate().status.success());
         } else if rotates {
-            assert!(output(&nodes[0], "cluster rotate-ca").contains("cluster secret still admits"));
+            let refused = run(&nodes[0], &["cluster", "rotate-ca"]);
+            let why = String::from_utf8_lossy(&refused.stderr);
+            assert!(!refused.status.success() && why.contains("would still admit"), "{why}");
+            assert!(output(&nodes[0], "cluster rotate-ca --keep-secret").contains("now invalid"));
         }
         let mut subscriber = subscribe(&nodes[1]);
         pod.start_again();

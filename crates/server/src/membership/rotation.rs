@@ -46,7 +46,8 @@ impl MembershipThread {
         }
         let is_reachable =
             |node| node == member.driver.node() || self.around.observed.is_linked(node);
-        self.reply(client, status(member.driver.map(), is_reachable, proto));
+        let has_secret = self.config.description.is_some();
+        self.reply(client, status(member.driver.map(), is_reachable, has_secret, proto));
     }
 
     /// Confirms the current phase. Its map and certificate are on disk and in use by the time the
@@ -72,7 +73,12 @@ pub(super) fn log_phase(map: &ClusterMap) {
     }
 }
 
-fn status(map: &ClusterMap, is_reachable: impl Fn(NodeId) -> bool, proto: Proto) -> Vec<u8> {
+fn status(
+    map: &ClusterMap,
+    is_reachable: impl Fn(NodeId) -> bool,
+    has_secret: bool,
+    proto: Proto,
+) -> Vec<u8> {
     let names = |is_listed: &dyn Fn(NodeId) -> bool| -> Vec<&str> {
         let listed = map.nodes.iter().filter(|(node, _)| is_listed(**node));
         listed.map(|(_, member)| member.name.as_str()).collect()
@@ -80,7 +86,7 @@ fn status(map: &ClusterMap, is_reachable: impl Fn(NodeId) -> bool, proto: Proto)
     let fingerprint = Authority::from_secrets(&map.secrets).map(|signer| signer.fingerprint());
     let mut out = Vec::new();
     let mut reply = Reply::new(&mut out, proto);
-    reply.map(5);
+    reply.map(6);
     reply.bulk(b"generation");
     reply.int(map.ca.generation as i64);
     reply.bulk(b"phase");
@@ -95,5 +101,7 @@ fn status(map: &ClusterMap, is_reachable: impl Fn(NodeId) -> bool, proto: Proto)
         reply.array(names.len());
         names.iter().for_each(|name| reply.bulk(name.as_bytes()));
     }
+    reply.bulk(b"secret");
+    reply.bulk(if has_secret { b"yes" } else { b"no" });
     out
 }
