@@ -130,7 +130,7 @@ impl ClusterMap {
         if self.founding_nodes > 0 {
             put_number(&mut out, 35, self.founding_nodes.into());
         }
-        if self.functions.0 > 0 {
+        if self.functions.0 > 0 || !self.functions.1.is_empty() {
             let mut bytes = Vec::new();
             put_varint(&mut bytes, self.functions.0);
             bytes.extend_from_slice(&self.functions.1);

@@ -21,11 +21,11 @@
 //! server   node │ port │ host                        numbers are varints
 //! ```
 
-use crate::Feature;
 use crate::libraries::{self, Libraries};
 use crate::source_record::SourceRecord;
 use crate::swaps::Swaps;
 use crate::users::{self, Users};
+use crate::{ClusterMap, Feature};
 use quorate_base::codec::{Reader, put_bytes, put_varint};
 use quorate_base::ids::NodeId;
 use quorate_base::{Millis, SpaceId};
@@ -62,6 +62,10 @@ pub const SWAP_BEGUN: &[u8] = b"+BEGUN\r\n";
 /// Cluster-wide settings by name, in `CONFIG SET` syntax. An unset or empty setting falls back to
 /// each node's configuration.
 pub type SharedSettings = BTreeMap<Vec<u8>, Vec<u8>>;
+
+/// The setting that says which kind of server the main port claims to be: `standalone` or `cluster`.
+/// Without it, that follows from whether the node is in a cluster.
+pub const MAIN_PORT_MODE: &str = "main-port-mode";
 
 /// The setting that holds the database numbering, one byte per database.
 const NUMBERS: &[u8] = b"databases";
@@ -231,6 +235,27 @@ pub enum Change {
         checked: u64,
         server: Option<Server>,
     },
+}
+
+impl ClusterMap {
+    /// Makes the main ports of a cluster that is about to be founded stay those of a standalone Redis.
+    /// Applications may have chosen their key names or their client by that.
+    pub fn keep_standalone_mode(&mut self) {
+        assert_eq!(self.version, 0, "the map of a founded cluster changes only through its log");
+        let settings = [(MAIN_PORT_MODE.into(), b"standalone".to_vec())].into();
+        self.functions.1 =
+            Definitions { settings: Arc::new(settings), ..Default::default() }.encode();
+    }
+
+    /// Returns `own` with the settings that they lack and that this map brings, if it has yet to be founded.
+    pub fn founding_definitions(&self, own: &Definitions) -> Definitions {
+        let mut all = own.clone();
+        let brought = (self.version == 0).then(|| Definitions::decode(&self.functions.1)).flatten();
+        for (name, value) in brought.iter().flat_map(|it| it.settings.iter()) {
+            Arc::make_mut(&mut all.settings).entry(name.clone()).or_insert_with(|| value.clone());
+        }
+        all
+    }
 }
 
 impl Definitions {

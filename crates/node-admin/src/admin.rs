@@ -15,6 +15,7 @@ pub struct Admin {
     pub(crate) figures: crate::shared_figures::SharedFigures,
     pub(crate) early_questions: EarlyQuestions,
     pub(crate) shared_settings: crate::shared_settings::SharedSettings,
+    pub(crate) last_pause: crate::commands::pause::LastPause,
     /// How many `CLIENT UNBLOCK`s this worker has asked.
     pub(crate) unblock_count: u64,
     pub(crate) unblocked: crate::commands::slowlog::Unblocked,

@@ -19,6 +19,7 @@ pub mod ledger;
 pub mod membership;
 pub mod memory;
 pub mod monitor;
+pub mod pause;
 pub mod pubsub;
 pub mod quorate;
 pub mod redis_sync;

@@ -2,10 +2,12 @@
 
 use crate::host::{ControlHost, HasControl};
 use quorate_base::{Index, ShardId};
+use quorate_node_context::command::Command;
+use quorate_node_context::context::Context;
 use quorate_node_context::stack::Stack;
 use quorate_node_replica::maintenance::on_flush_wanted;
 use quorate_protocol::event::Effect;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Advances quiescing, and notifies the runtime once nothing is in flight. Returns true if the clients,
 /// which are not `paused` for it yet, must be from now on.
@@ -47,7 +49,10 @@ pub fn resume_quiescing(worker: &mut Stack<impl ControlHost>, is_paused: bool) -
         let used = worker.replicas.shards.db.iter().filter(|keyspace| keyspace.keys_held() > 0);
         let databases =
             used.map(|keyspace| worker.replicas.shards.db.map().database_of(keyspace.shard()));
-        let databases = databases.filter(|database| *database > 0).collect();
+        let mut databases = BTreeSet::from_iter(databases);
+        if !databases.is_empty() || has_used_keys(&worker.cx) {
+            databases.insert(0);
+        }
         let may_have_keys = |shard: ShardId| {
             let keys = worker.replicas.shards.db.get(shard).map(quorate_data::Keyspace::keys_held);
             worker.replicas.shards.is_home(shard)
@@ -57,6 +62,13 @@ pub fn resume_quiescing(worker: &mut Stack<impl ControlHost>, is_paused: bool) -
         worker.cx.turn.effects.push(Effect::Quiet { databases, is_spread });
     }
     !is_paused
+}
+
+/// Whether this worker has executed a command with keys.
+fn has_used_keys(cx: &Context) -> bool {
+    let called = cx.metrics.calls.counts.commands.iter().filter(|it| it.calls > 0);
+    let mut commands = called.filter_map(|it| cx.commands.of_client(it.name.as_bytes()));
+    commands.any(|it| matches!(it, Command::Data(spec) if spec.has_keys()))
 }
 
 /// The state of a standalone node that is about to found a cluster. From now on its logs retain

@@ -180,6 +180,13 @@ impl Output {
         self.queue.iter().position(is_owed).map(|at| self.id_at(at))
     }
 
+    /// Returns the id of the first pending reply that follows `reply_id`.
+    pub fn first_owed_after(&self, reply_id: ReplyId) -> Option<ReplyId> {
+        let skipped = (reply_id.0 + 1).saturating_sub(self.id_at(0).0) as usize;
+        let is_owed = |chunk: &Chunk| matches!(chunk, Chunk::Remote { reply: None, .. });
+        self.queue.iter().skip(skipped).position(is_owed).map(|at| self.id_at(skipped + at))
+    }
+
     /// Returns the number of pending replies.
     pub fn owed(&self) -> usize {
         self.owed

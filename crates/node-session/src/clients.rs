@@ -24,10 +24,10 @@ use crate::clients::memory::ClientMemory;
 use crate::clients::settings::ClientSettings;
 use crate::clients::unread::Unread;
 use crate::conn::{Client, Conn, Parked};
+use crate::routing::discovery::Seeds;
 use crate::users::denials::DenialLog;
 use quorate_base::Millis;
 use quorate_cluster::config::Config;
-use quorate_cluster::ports::Port;
 use quorate_protocol::ids::{ConnId, JobId, WorkerId};
 use quorate_protocol::message::Answer;
 use quorate_protocol::message::UnblockId;
@@ -64,6 +64,7 @@ pub struct Clients {
     /// When to look for idle clients, and for blocked ones whose database was swapped.
     pub sweep_at: Option<Millis>,
     pub byzantine: byzantine::spaces::Spaces,
+    pub seeds: Seeds,
 }
 
 impl Clients {
@@ -87,6 +88,7 @@ impl Clients {
             settings: ClientSettings::new(&Default::default()),
             sweep_at: (config.idle_timeout_s > 0).then_some(0),
             byzantine: Default::default(),
+            seeds: Seeds::default(),
         }
     }
 
@@ -102,6 +104,9 @@ impl Clients {
             Interrupted::Killed(client) => self.conn(client).is_some_and(|it| it.is_killed),
             Interrupted::Unblocked(client, id) => {
                 self.conn(client).and_then(Conn::pending_unblock) == Some(id)
+            }
+            Interrupted::Paused(client, last) => {
+                self.conn(client).is_some_and(|it| it.may_write_through(last))
             }
         }
     }
@@ -123,19 +128,6 @@ impl Clients {
         let due = interruptions.take_due(now, |command| self.is_pending(command), &mut successes);
         (self.interruptions, self.unblocked) = (interruptions, successes);
         due
-    }
-
-    /// Whether `conn` is told only this node's share of keys and subscribers.
-    pub(crate) fn splits_answers(&self, conn: &Conn) -> bool {
-        conn.splits_answers.unwrap_or(match conn.port {
-            Port::Main => self.settings.splits_answers && !conn.is_trusted,
-            port => port == Port::Cluster,
-        })
-    }
-
-    /// Whether `PUBLISH`, `CLIENT LIST` and `CLIENT KILL` cover all nodes for `conn`.
-    pub fn covers_all_nodes(&self, conn: &Conn) -> bool {
-        conn.port == Port::Standalone || conn.port == Port::Main && self.settings.covers_all_nodes
     }
 
     /// Returns the matching clients, in a repeatable order.

@@ -109,8 +109,6 @@ pub struct Conn {
     /// The command that may be blocked.
     pub(crate) blocking: Option<Box<Blocking>>,
     pub(crate) unblocking: Option<Unblocking>,
-    /// Overrides `cluster-split-answers`.
-    pub splits_answers: Option<bool>,
     /// The shards that the session token covers.
     pub(crate) used_shards: crate::tokens::UsedShards,
     /// Workers to which commands were forwarded.
@@ -188,7 +186,7 @@ pub struct Conn {
 /// Which commands get `MOVED` if another node leads their shard (`routing/redirects.rs`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Redirects {
-    /// All commands are forwarded: the client is not known to be cluster-aware.
+    /// All commands are forwarded, as on every port but the cluster port.
     #[default]
     Never,
     /// For commands that may write; it chose this node for its reads (`READONLY`).
@@ -285,6 +283,19 @@ impl Conn {
         matches!(self.parked, Some(Parked::Reply(at) | Parked::Soon(at)) if at == reply_id)
     }
 
+    /// Whether it is told only of this node's clients and share of the keys, as by a node of Redis Cluster.
+    pub fn sees_one_node(&self) -> bool {
+        self.port == Port::Cluster
+    }
+
+    /// Whether a request up to `last` is under way and may write. A blocked one needs another write first.
+    pub(crate) fn may_write_through(&self, last: ReplyId) -> bool {
+        self.output.first_owed().is_some_and(|first| {
+            let is_current = self.is_parked_on(first) && self.held.is_none();
+            first <= last && !(is_current && (self.is_blocking() || !self.is_in_write()))
+        })
+    }
+
     /// Whether the client's last command may write.
     pub(crate) fn is_in_write(&self) -> bool {
         self.last.is_some_and(|last| {
@@ -373,7 +384,6 @@ impl Conn {
             pipeline: Pipeline::default(),
             blocking: None,
             unblocking: None,
-            splits_answers: None,
             used_shards: Default::default(),
             forwarded: Vec::new(),
             last: None,

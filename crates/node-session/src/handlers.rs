@@ -18,7 +18,6 @@ pub fn notifier(worker: &mut Stack<impl HasSessions>) -> Notifier<'_> {
         clients: &mut worker.sessions.clients,
         notifications: &mut worker.sessions.notifications,
         events: &mut worker.cx.events,
-        routes: worker.router.routes(),
         surveys: &mut worker.sessions.surveys,
     }
 }

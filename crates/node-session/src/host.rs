@@ -7,7 +7,7 @@ use quorate_cluster::definitions::{Authority, SharedSettings};
 use quorate_node_context::command::ServerEntry;
 use quorate_node_context::stack::{Layers, Stack};
 use quorate_node_control::host::{ControlHost, HasControl};
-use quorate_protocol::ids::ConnId;
+use quorate_protocol::ids::{ConnId, ReplyId};
 use quorate_protocol::message::Question;
 
 /// Gives a function the sessions and the layers below them. Such a function never calls upward.
@@ -22,6 +22,14 @@ pub trait SessionHost: HasSessions + ControlHost {
 
     /// Puts a question to all workers of the node, and replies with their answers.
     fn ask(worker: &mut Stack<Self>, conn: &mut Conn, question: &Question);
+
+    /// Answers the `PUBLISH` that has reserved `reply_id`, with the receivers on all nodes that `conn` sees.
+    fn reply_with_receivers(
+        worker: &mut Stack<Self>,
+        conn: &Conn,
+        reply_id: ReplyId,
+        args: &[&[u8]],
+    );
 
     /// Ends a client's blocked command for its restart, at whichever worker it waits.
     fn restart_blocked(worker: &mut Stack<Self>, conn: ConnId);

@@ -6,7 +6,6 @@ mod early_events;
 pub mod events;
 pub mod feed;
 pub mod interest;
-pub mod listeners;
 pub mod pubsub;
 pub mod sentinel_events;
 pub mod subscribers;
@@ -14,7 +13,6 @@ pub mod tracking;
 
 use crate::clients::Clients;
 use crate::notify::subscribers::Surveys;
-use quorate_base::ShardId;
 use quorate_cluster::config::Config;
 use quorate_node_context::events::Events;
 use quorate_node_context::links::Links;
@@ -22,15 +20,12 @@ use quorate_node_context::topology::Topology;
 use quorate_node_context::turn::Turn;
 use quorate_node_replica::shards::Shards;
 use quorate_protocol::ids::WorkerId;
-use quorate_protocol::message::Route;
-use std::collections::BTreeMap;
 
 /// The subscriptions of a worker's clients, and the notifications that wait to be sent.
 #[derive(Default)]
 pub struct Notifications {
     pub pubsub: pubsub::PubSub,
     pub tracking: tracking::Tracking,
-    pub listeners: listeners::Listeners,
     pub(crate) interest: interest::Interest,
     pub(crate) outgoing: feed::outgoing::Outgoing,
     pub(crate) incoming: feed::incoming::Incoming,
@@ -52,6 +47,5 @@ pub struct Notifier<'a> {
     pub(crate) clients: &'a mut Clients,
     pub(crate) notifications: &'a mut Notifications,
     pub(crate) events: &'a mut Events,
-    pub(crate) routes: &'a BTreeMap<ShardId, Route>,
     pub(crate) surveys: &'a mut Surveys,
 }

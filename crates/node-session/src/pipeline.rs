@@ -27,6 +27,8 @@ pub struct Pipeline {
     unsent: BTreeMap<ReplyId, Unsent>,
     /// `PUBLISH` commands that wait for the earlier replies.
     messages: VecDeque<(ReplyId, Args)>,
+    /// The last of them that was published. No request up to it is under way, but some may lack their count.
+    published: ReplyId,
     /// The last request that has, or may have, executed.
     executed: ReplyId,
     stall: Option<Stall>,
@@ -211,7 +213,13 @@ impl Pipeline {
 
     /// Takes the message with this reply id.
     pub(crate) fn pop_message(&mut self, reply_id: ReplyId) -> Option<Args> {
-        self.messages.pop_front_if(|(first, _)| *first == reply_id).map(|(_, args)| args)
+        let (_, args) = self.messages.pop_front_if(|(first, _)| *first == reply_id)?;
+        self.published = reply_id;
+        Some(args)
+    }
+
+    pub(crate) fn published(&self) -> ReplyId {
+        self.published
     }
 
     /// Decides on the unsent request `reply_id`, whose turn has come. Each gets at least one attempt.

@@ -11,7 +11,7 @@ use quorate_node_control::control::Control;
 use quorate_node_executor::executor::Executor;
 use quorate_node_replica::replicas::Replicas;
 use quorate_node_router::router::Router;
-use quorate_protocol::ids::ConnId;
+use quorate_protocol::ids::{ConnId, ReplyId};
 use quorate_protocol::message::Question;
 
 impl SessionHost for Recorder<Replicas, Executor, Router, Control, Sessions> {
@@ -23,6 +23,7 @@ impl SessionHost for Recorder<Replicas, Executor, Router, Control, Sessions> {
         events {
             run_command(&mut Conn, &ServerEntry, &[&[u8]]);
             ask(&mut Conn, &Question);
+            reply_with_receivers(&Conn, ReplyId, &[&[u8]]);
             restart_blocked(ConnId);
             set_on_node(Vec<(String, String)>);
             on_settings_changed(&SharedSettings);

@@ -51,6 +51,7 @@ mod loading;
 mod local_commands;
 mod locality;
 mod long;
+mod main_port;
 mod map_repair;
 mod memory_commands;
 mod message_order;

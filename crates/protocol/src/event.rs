@@ -394,7 +394,7 @@ pub enum Effect {
     },
     /// This worker is paused with nothing in flight; see [`Event::Quiesce`].
     Quiet {
-        /// The databases other than 0 that have keys on this worker.
+        /// The databases that have keys on this worker, and 0 if it has served any key.
         databases: BTreeSet<u8>,
         /// It may have keys or blocked commands in the default space, outside its first shard.
         is_spread: bool,

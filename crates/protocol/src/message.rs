@@ -28,7 +28,7 @@ use quorate_data::eventual::ReplicaId;
 use quorate_data::watchers::Changes;
 use quorate_resp::Proto;
 use std::any::Any;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// A message from one worker to another.
@@ -293,15 +293,6 @@ pub enum Message {
         /// The invalidated keys.
         what: Forget,
     },
-    /// A worker's subscribers to keyspace events.
-    Listening {
-        /// Its node.
-        from: NodeId,
-        /// The worker.
-        worker: WorkerId,
-        /// The subscribers.
-        listening: Listening,
-    },
     /// This client's redirect target has disconnected.
     RedirectGone(ConnId),
     /// A worker of another node subscribes to invalidations, or unsubscribes with ticket 0.
@@ -374,7 +365,6 @@ impl Message {
                 | Self::StageDone { .. }
                 | Self::Route { .. }
                 | Self::Track { .. }
-                | Self::Listening { .. }
                 | Self::About { .. }
                 | Self::MetaLeader(_)
                 | Self::Report(_)
@@ -515,12 +505,10 @@ pub enum Question {
     Unblocked(ConnId, UnblockId),
     /// Ends a client's blocked command, so that its worker restarts it.
     Restart(ConnId),
-    /// CLIENT PAUSE for this many milliseconds; true means all commands.
-    Pause(Millis, bool),
+    /// Begins or ends a pause. The answer counts the workers whose earlier writes have not ended.
+    Pause(PauseOrder),
     /// Holds all writes until the node has stopped, once those under way have ended.
     HoldWrites,
-    /// CLIENT UNPAUSE.
-    Unpause,
     /// CONFIG SET of names and values that were found valid.
     ConfigSet(Vec<(String, String)>),
     /// CONFIG RESETSTAT.
@@ -595,6 +583,8 @@ pub enum Question {
     RedirectTargetLeft(NodeId, ConnId),
     /// Takes the counts of the commands of this node's clients.
     CallsOf(NodeId),
+    /// Clients at these addresses have read the slot map, at that node if it is known.
+    MapReaders(Vec<Vec<u8>>, Option<NodeId>),
 }
 
 impl Question {
@@ -618,17 +608,19 @@ impl Question {
     }
 }
 
-/// Identifies a `CLIENT UNBLOCK` by its worker, and that worker's count of them.
+/// Identifies a `CLIENT UNBLOCK` by its node and worker, and that worker's count of them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct UnblockId(pub WorkerId, pub u64);
+pub struct UnblockId(pub NodeId, pub WorkerId, pub u64);
 
-/// A worker's subscribers to keyspace events, by client address.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Listening {
-    /// Subscriber counts by address and subscription.
-    pub subscriptions: BTreeMap<Vec<u8>, BTreeMap<Vec<u8>, u32>>,
-    /// Addresses from which a client has requested the cluster's topology.
-    pub readers: BTreeSet<Vec<u8>>,
+/// A `CLIENT PAUSE` or `CLIENT UNPAUSE`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct PauseOrder {
+    /// Higher than that of every order that its node knew.
+    pub stamp: u64,
+    /// How long the pause lasts from now on; `None` ends it.
+    pub ms: Option<Millis>,
+    /// All commands wait, not only those that may write.
+    pub all: bool,
 }
 
 /// The options of CLIENT TRACKING ON.
@@ -674,20 +666,14 @@ pub struct Audience {
     pub subscribed_by: Millis,
     /// Its sender had filtered it out before learning of a subscription.
     pub was_skipped: bool,
-    /// It is another node's keyspace event, which may be deduplicated.
-    pub is_foreign: bool,
     /// It is a keyspace event that cluster clients get from another node.
     pub skips_cluster_port: bool,
 }
 
 impl Audience {
     /// Every subscriber.
-    pub const ALL: Self = Self {
-        subscribed_by: Millis::MAX,
-        was_skipped: false,
-        is_foreign: false,
-        skips_cluster_port: false,
-    };
+    pub const ALL: Self =
+        Self { subscribed_by: Millis::MAX, was_skipped: false, skips_cluster_port: false };
 }
 
 /// The filter of CLIENT LIST and CLIENT KILL. A client must match every field that is set.

@@ -169,7 +169,7 @@ struct Founding {
     /// Workers that have quiesced in the current round.
     quiet: u16,
     is_second: bool,
-    /// The databases other than 0 that have keys.
+    /// The databases that have keys, and 0 if any key was served.
     databases: BTreeSet<u8>,
     /// The default space uses more than its first shard.
     is_spread: bool,
@@ -467,10 +467,18 @@ impl MembershipThread {
     }
 
     fn convert(&mut self, founding: Founding) -> Result<(), ServeError> {
-        let Founding { name, listener, own, databases, is_spread, waiting, .. } = founding;
+        let Founding { name, listener, own, mut databases, is_spread, waiting, .. } = founding;
+        let has_served_keys = databases.remove(&0);
         let mut belongs = first_membership(&self.started_as, name, own.clone(), &databases)?;
         if self.config.shards.is_none() && self.identity.has_usual_shards() {
             belongs.map.minimize_default_space(is_spread);
+        }
+        if has_served_keys {
+            tracing::info!(
+                "the main port keeps presenting a standalone Redis, unless CONFIG SET \
+                 main-port-mode says otherwise; Redis Cluster clients can use --cluster-port"
+            );
+            belongs.map.keep_standalone_mode();
         }
         let map = belongs.map.clone();
         write_map(&belongs, &self.dir).map_err(|source| ServeError::DataDir {

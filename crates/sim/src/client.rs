@@ -55,8 +55,6 @@ struct Client {
     wake: u64,
     /// The latest arrival time in each direction.
     last_us: [Micros; 2],
-    /// The client has opted in to redirects and awaits the reply.
-    greets: bool,
     /// The target of the last redirect.
     next: Option<usize>,
 }
@@ -81,8 +79,6 @@ pub(crate) struct Clients {
     last_wake: u64,
     one_way_us: Micros,
     think_us: Micros,
-    /// Clients follow `MOVED` redirects.
-    follow: bool,
     pub(crate) moved: u64,
     /// Clients of an eventual or strict space roam; otherwise they would all stay with the first node.
     moves_ppm: u64,
@@ -111,7 +107,6 @@ impl Clients {
             patience_us: between(prng, SECOND, 15 * SECOND),
             wake: 0,
             last_us: [0; 2],
-            greets: false,
             next: None,
         };
         Self {
@@ -123,7 +118,6 @@ impl Clients {
             last_wake: 0,
             one_way_us: shape.knobs.client_us,
             think_us: shape.knobs.think_us,
-            follow: shape.follows,
             moved: 0,
             moves_ppm: if shape.eventual.is_some() || shape.has_rules { MOVES_PPM } else { 0 },
             first_node: shape.byzantine.as_ref().map_or(0, |plan| plan.first_gateway),
@@ -251,9 +245,8 @@ impl Clients {
 
     /// Returns when and how a client gives up waiting for its replies.
     fn exit(&self, client: usize) -> Exit {
-        let Client { patience_us, greets, .. } = self.all[client];
-        let chosen = self.load.exit(client).filter(|_| !greets);
-        chosen.unwrap_or(Exit { after_us: patience_us, is_reset: true })
+        let after_us = self.all[client].patience_us;
+        self.load.exit(client).unwrap_or(Exit { after_us, is_reset: true })
     }
 
     /// Closes the connection and schedules a reconnect.
@@ -267,7 +260,7 @@ impl Clients {
     fn broken(&mut self, client: usize, now: Micros) -> Vec<Action> {
         let was_open = self.all[client].state == State::Open;
         let state = &mut self.all[client];
-        (state.state, state.open_requests, state.greets) = (State::Away, 0, false);
+        (state.state, state.open_requests) = (State::Away, 0);
         if was_open {
             match &mut self.finale {
                 Some(finale) if client + 1 == self.all.len() => finale.disconnected(),
@@ -292,15 +285,6 @@ impl Clients {
         match what {
             ToClient::Accepted => {
                 self.all[client].state = State::Open;
-                if self.follow {
-                    let state = &mut self.all[client];
-                    (state.greets, state.open_requests, state.sent_at) = (true, 1, now);
-                    let greeting = ToNode::Bytes(b"READWRITE\r\n".to_vec());
-                    return vec![
-                        self.send(client, now, greeting),
-                        self.wake_at(client, now + SECOND),
-                    ];
-                }
                 let at = now + self.prng.below(self.think_us + 1);
                 vec![self.wake_at(client, at)]
             }
@@ -312,9 +296,8 @@ impl Clients {
                 let state = &mut self.all[client];
                 state.open_requests = state.open_requests.saturating_sub(replies);
                 state.next = moved_to(&bytes).filter(|_| state.open_requests == 0);
-                let (greets, goes) = (std::mem::take(&mut state.greets), state.next.is_some());
+                let goes = state.next.is_some();
                 match &mut self.finale {
-                    _ if greets => {}
                     Some(finale) if client + 1 == self.all.len() => {
                         // A malformed reply surfaces as a timeout of the final reads.
                         let _ = finale.reply(now, &bytes);

@@ -215,6 +215,9 @@ pub fn run_seed(seed: u64, options: &Options) -> Outcome {
         "expiry" => shape.kinds.retain(|kind| *kind != Kind::Clock),
         _ => {}
     }
+    // The cluster port shows a node's share of database 0, and of its events.
+    shape.follows &=
+        !matches!(draw_load(seed, &shape, options), "scans" | "cold" | "stale" | "subscribers");
     let mut faults = schedule(seed, &shape, options.faults_us);
     if !options.eventual && draw_load(seed, &shape, options) == "stale" {
         load::stale::add_stalls(seed, &shape, options.faults_us, &mut faults);

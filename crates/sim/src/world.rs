@@ -692,7 +692,7 @@ impl World {
                 process.next_worker = (worker + 1) % workers;
                 process.conns.insert(conn, (client, worker));
                 self.send_to_client(client, conn, ToClient::Accepted, now);
-                (worker, Input::Connected(conn, client, self.shape.site_address(node)))
+                (worker, Input::Connected(conn, client, self.shape.client_target(node)))
             }
             ToNode::Bytes(bytes) => {
                 let Some((_, worker)) = process.conns.get(&conn) else {

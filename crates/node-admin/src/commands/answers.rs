@@ -1,11 +1,11 @@
 //! Each worker's answer to a node-wide question, and the merging of answers into one reply.
 
-use crate::commands::client::{begin_pause, kill_clients, matches_filter, restart_client};
+use crate::commands::client::{kill_clients, matches_filter, restart_client};
 use crate::commands::config::apply_settings;
 use crate::commands::info::info;
-use crate::commands::latency;
 use crate::commands::quorate::replica_lines;
 use crate::commands::tracking::conclude_tracking;
+use crate::commands::{latency, pause};
 use crate::inquiries;
 use crate::inquiries::Total;
 use crate::layers::WorkerState;
@@ -92,8 +92,12 @@ pub(crate) fn answer(
             restart_client(worker, *conn);
             Answer::Count(1)
         }
-        Question::Pause(ms, all) => {
-            begin_pause(worker, *ms, *all);
+        Question::Pause(order) => {
+            pause::obey(worker, *order);
+            Answer::Count(0)
+        }
+        Question::MapReaders(addresses, seed) => {
+            addresses.iter().for_each(|it| _ = worker.sessions.clients.seeds.note(it, *seed));
             Answer::Count(1)
         }
         Question::Share(settings) => {
@@ -116,10 +120,6 @@ pub(crate) fn answer(
         Question::CallsOf(node) => crate::forwarded_calls::take(&mut worker.cx, *node),
         // `ask::is_too_early` has begun the hold, and waited.
         Question::HoldWrites => Answer::Count(has_outlasted_hold(worker).into()),
-        Question::Unpause => {
-            worker.sessions.clients.end_pause();
-            Answer::Count(1)
-        }
         Question::ConfigSet(values) => {
             apply_settings(worker, values);
             Answer::Count(1)
@@ -230,13 +230,13 @@ pub(crate) fn conclude(
             inquiries::reply(worker, conn, &[LIST, &filter.encode()], Total::Lines(text));
         }
         Question::ClientKill(filter, old_form) => {
-            let total = if *old_form { Total::Found } else { Total::Count };
-            inquiries::reply(worker, conn, &[KILL, &filter.encode()], total(sum(&answers)));
-            if matches_filter(filter, conn, true, worker.cx.turn.now.mono) {
-                conn.parked = Some(Parked::Closing);
-            }
+            conclude_kill(worker, conn, filter, *old_form, sum(&answers));
         }
-        Question::Unblocked(..) => conn.reply().int(sum(&answers) as i64),
+        Question::Unblocked(client, id) => match sum(&answers) {
+            0 => inquiries::reply_unblocked(worker, conn, *client, *id),
+            count => conn.reply().int(count as i64),
+        },
+        Question::Pause(order) => pause::conclude(worker, conn, *order, sum(&answers) > 0),
         Question::Functions { reply, .. } => {
             let is_checked = search::is_swap_unchecked(conn);
             conclude_change(&mut worker.cx, conn, if is_checked { b"" } else { reply });
@@ -260,9 +260,8 @@ pub(crate) fn conclude(
         Question::LoadScript(_)
         | Question::Unblock { .. }
         | Question::Restart(_)
-        | Question::Pause(..)
+        | Question::MapReaders(..)
         | Question::HoldWrites
-        | Question::Unpause
         | Question::Share(_)
         | Question::StepDown
         | Question::RedirectTarget(_)
@@ -271,6 +270,27 @@ pub(crate) fn conclude(
         | Question::ForgetSlow
         | Question::ForgetDenials
         | Question::ResetStats => conn.reply().ok(),
+    }
+}
+
+/// Asks the other nodes, unless the command names one client that was `killed` here.
+fn conclude_kill(
+    worker: &mut WorkerState,
+    conn: &mut Conn,
+    filter: &ClientFilter,
+    is_old_form: bool,
+    killed: u64,
+) {
+    if killed > 0 && is_old_form {
+        conn.reply().ok();
+    } else if killed > 0 && filter.ids.is_some() {
+        conn.reply().int(killed as i64);
+    } else {
+        let total = if is_old_form { Total::Found(killed) } else { Total::Count(killed) };
+        inquiries::reply_before_next(worker, conn, &[KILL, &filter.encode()], total);
+    }
+    if matches_filter(filter, conn, true, worker.cx.turn.now.mono) {
+        conn.parked = Some(Parked::Closing);
     }
 }
 

@@ -393,7 +393,6 @@ mod tests {
             ("quorate|recover", admin),
             ("quorate|relay", admin),
             ("quorate|residency", admin),
-            ("quorate|scope", &["slow", "connection"]),
             ("sentinel", &["slow", "connection"]),
             ("sentinel|failover", &["admin", "slow", "dangerous", "connection"]),
             ("quorate|seen", &["slow", "connection"]),

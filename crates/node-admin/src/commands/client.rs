@@ -2,19 +2,20 @@
 
 use crate::commands::answers::answer;
 use crate::commands::ask::ask;
+use crate::commands::pause::{self, PAUSE, UNPAUSE};
 use crate::commands::tracking::{CACHING, GETREDIR, TRACKING, TRACKINGINFO};
 use crate::commands::{ServerSpec, command, container, run_sub, wrong_subcommand};
+use crate::inquiries;
 use crate::layers::WorkerState;
-use quorate_base::Millis;
 use quorate_cluster::users::Users;
 use quorate_data::command::{Spec, Trait, flag};
 use quorate_data::parse::{integer, is_word};
 use quorate_node_executor::jobs::blocked::give_up;
 use quorate_node_router::forwarding::{blocked_requests, cancel_request};
 use quorate_node_router::transactions::waiting::end_transactions;
+use quorate_node_session::clients::departure;
 use quorate_node_session::clients::description::client_line;
 use quorate_node_session::clients::interruptions::Interrupted;
-use quorate_node_session::clients::{Pause, departure};
 use quorate_node_session::conn::{Conn, ReplyMode};
 use quorate_node_session::hello::{BAD_NAME, is_printable};
 use quorate_protocol::blocking::Cancellation;
@@ -34,7 +35,7 @@ const CLIENT: ServerSpec =
         .doc("", "Client connections.");
 
 const ANY: u32 = flag::NOSCRIPT | flag::LOADING | flag::STALE;
-const ADMIN: u32 = ANY | flag::ADMIN;
+pub(super) const ADMIN: u32 = ANY | flag::ADMIN;
 
 const SUBS: &[ServerSpec] = &[
     CACHING,
@@ -60,10 +61,7 @@ const SUBS: &[ServerSpec] = &[
     TRACKING,
     TRACKINGINFO,
     UNBLOCK,
-    command("unpause", 2, ADMIN | flag::IN_PAUSE, |worker, conn, _| {
-        ask(worker, conn, &Question::Unpause);
-    })
-    .doc("", "Ends a pause."),
+    UNPAUSE,
 ];
 
 pub(crate) const SYNTAX: &str = "ERR syntax error";
@@ -271,7 +269,7 @@ fn add_kill_filter(
     Ok(())
 }
 
-/// Returns the current commands of this worker's clients that `question` kills or unblocks.
+/// Returns the current commands of this worker's clients that `question` kills, unblocks or pauses.
 pub(crate) fn interrupted_by(worker: &WorkerState, question: &Question) -> Vec<Interrupted> {
     let (now, clients) = (worker.cx.turn.now.mono, &worker.sessions.clients.connected);
     match question {
@@ -281,6 +279,7 @@ pub(crate) fn interrupted_by(worker: &WorkerState, question: &Question) -> Vec<I
             killed.map(|conn| Interrupted::Killed(conn.id)).collect()
         }
         Question::Unblocked(client, id) => vec![Interrupted::Unblocked(*client, *id)],
+        Question::Pause(order) if order.ms.is_some() => pause::writes_under_way(worker),
         _ => Vec::new(),
     }
 }
@@ -335,10 +334,11 @@ fn unblock(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
         return conn.reply().int(0);
     }
     worker.admin.unblock_count += 1;
-    let id = UnblockId(worker.cx.id, worker.admin.unblock_count);
+    let id = UnblockId(worker.cx.links.node, worker.cx.id, worker.admin.unblock_count);
     let begin = Question::Unblock { client, id, how, is_in_transaction: conn.in_exec };
     worker.cx.turn.broadcast_question(&worker.cx.topology, &begin);
     answer(worker, &begin, Some(conn));
+    inquiries::begin_unblock(worker, conn, client, id, how);
     ask(worker, conn, &Question::Unblocked(client, id));
 }
 
@@ -378,38 +378,6 @@ fn end_waits_of(
     for job in worker.executor.jobs.blocked(is_its) {
         give_up(worker, job, Some(error));
     }
-}
-
-// --- PAUSE -----------------------------------------------------------------------------------
-
-const PAUSE: ServerSpec = command("pause", -3, ADMIN, pause)
-    .doc("timeout [WRITE|ALL]", "Suspends commands for a time in milliseconds.");
-
-pub(crate) fn pause(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
-    let all = match &args[3..] {
-        [] => true,
-        [word] if is_word(word, "all") => true,
-        [word] if is_word(word, "write") => false,
-        [_] => return conn.error("ERR CLIENT PAUSE mode must be WRITE or ALL"),
-        _ => return conn.error(&wrong_subcommand("CLIENT", args[1])),
-    };
-    match integer(args[2]) {
-        None => conn.error("ERR timeout is not an integer or out of range"),
-        Some(ms) if ms < 0 => conn.error("ERR timeout is negative"),
-        Some(ms) => ask(worker, conn, &Question::Pause(ms as u64, all)),
-    }
-}
-
-/// Begins a pause, or makes a running one longer and stricter.
-pub(crate) fn begin_pause(worker: &mut WorkerState, ms: Millis, all: bool) {
-    let now = worker.cx.turn.now;
-    let new = Pause { since: now.wall, until: now.mono.saturating_add(ms), all };
-    let running = worker.sessions.clients.pause.unwrap_or(new);
-    worker.sessions.clients.pause = Some(Pause {
-        since: running.since,
-        until: new.until.max(running.until),
-        all: all || running.all,
-    });
 }
 
 fn help(_: &mut WorkerState, conn: &mut Conn, _: &[&[u8]]) {

@@ -1,15 +1,16 @@
-//! CLUSTER, READONLY, READWRITE and ASKING: Redis Cluster emulation, for clients that route to a
-//! key's leader themselves.
+//! CLUSTER, READONLY, READWRITE and ASKING: Redis Cluster emulation.
 //!
 //! A Redis Cluster node is either a master or the replica of one master. Here each shard has its
-//! own leader, so a node may be both. It is shown as a master if it leads a shard of the default
-//! space, else as a replica of the leader of its first shard. Slots without a known leader are
-//! shown as this node's, which forwards their requests or waits for a leader.
+//! own leader, so a node may be both. The cluster port shows it as a master if it leads a shard of the
+//! default space, else as a replica of the leader of its first shard. The main port is one server: the
+//! leader of the first shard is the master of all slots, and nobody is redirected. Slots without a known
+//! leader are shown as this node's, which forwards their requests or waits for a leader.
 //!
 //! These commands never change the cluster; `QUORATE` does.
 
 use crate::commands::info::is_cluster;
 use crate::commands::{ServerSpec, command, container, run_sub};
+use crate::inquiries;
 use crate::layers::WorkerState;
 use quorate_base::ids::NodeId;
 use quorate_base::limits::SLOTS;
@@ -22,10 +23,11 @@ use quorate_node_context::context::Context;
 use quorate_node_router::routes::is_in_majority;
 use quorate_node_router::routes::route_to;
 use quorate_node_session::conn::{Conn, Redirects};
-use quorate_node_session::handlers::notifier;
 use quorate_node_session::routing::discovery;
 use quorate_node_session::routing::fanout::ask_slot;
 use quorate_node_session::routing::redirects::client_address;
+use quorate_protocol::message::Question;
+use quorate_protocol::peer::inquiry::{EARLIER_READERS, READERS};
 use quorate_resp::Reply;
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -42,7 +44,7 @@ pub(crate) const COMMANDS: &[ServerSpec] = &[
         set_redirects(&mut worker.cx, conn, Redirects::All);
     })
     .categories(&["connection"])
-    .doc("", "Enables redirects for this connection."),
+    .doc("", "Enables the cluster port's redirects for this connection."),
     command("readonly", 1, ANY | flag::FAST, |worker, conn, _| {
         conn.staleness.is_readonly = is_cluster(&worker.cx, conn.port);
         set_redirects(&mut worker.cx, conn, Redirects::Writes);
@@ -125,29 +127,41 @@ fn unsupported(_: &mut WorkerState, conn: &mut Conn, _: &[&[u8]]) {
     conn.error(UNSUPPORTED);
 }
 
-/// Records that the client understands redirects.
+/// Chooses which commands the cluster port redirects.
 fn set_redirects(cx: &mut Context, conn: &mut Conn, redirects: Redirects) {
     if !is_cluster(cx, conn.port) {
         return conn.error(DISABLED);
     }
-    if conn.selected.number == 0 {
+    if conn.port == Port::Cluster {
         conn.redirects = redirects;
     }
     conn.reply().ok();
 }
 
-/// Enables redirects for a client that reads the slot map. Returns false if it should ask another node.
+/// Tells all workers and nodes of a new reader of the slot map, since a later residency rule must know
+/// where it started. Returns false if the client should ask another node.
 fn admit_map_reader(worker: &mut WorkerState, conn: &mut Conn) -> bool {
-    notifier(worker).note_map_reader(&conn.peer);
+    let (address, cx) = (discovery::address_of(conn), &mut worker.cx);
+    if worker.sessions.clients.seeds.note(address, None) {
+        cx.turn.broadcast_question(&cx.topology, &Question::MapReaders(vec![address.into()], None));
+        for node in Vec::from_iter(cx.links.reachable()) {
+            inquiries::ask(cx, node, 0, &[READERS, address]);
+        }
+    }
     if conn.port != Port::Main && !is_in_majority(worker) {
         conn.error("CLUSTERDOWN This node cannot reach a majority; ask another one");
         return false;
     }
-    // The slots are those of database 0.
-    if conn.redirects == Redirects::Never && conn.selected.number == 0 {
-        conn.redirects = Redirects::All;
-    }
     true
+}
+
+/// Tells a newly linked node who has read a slot map so far.
+pub(crate) fn send_map_readers(worker: &mut WorkerState, node: NodeId) {
+    let addresses = worker.sessions.clients.seeds.addresses();
+    let words = Vec::from_iter([EARLIER_READERS].into_iter().chain(addresses));
+    if words.len() > 1 {
+        inquiries::ask(&mut worker.cx, node, 0, &words);
+    }
 }
 
 // --- the cluster as Redis would see it -------------------------------------------------------
@@ -196,7 +210,8 @@ fn cluster_view(worker: &WorkerState, conn: &Conn) -> BTreeMap<NodeId, NodeView>
     while first < SLOTS {
         let shard = space.shard_at(first);
         let end = (worker.replicas.shards.db.map().places(shard).end >> HASH_BITS) as u16;
-        let leader = discovery::master(&worker.cx, viewpoint, shard, route_to(worker, shard));
+        let deciding = discovery::deciding_shard(worker, conn, first);
+        let leader = discovery::master(&worker.cx, viewpoint, deciding, route_to(worker, deciding));
         let leader = leader.filter(|leader| all.get(leader).is_some_and(|l| l.address.is_some()));
         let leader = leader.unwrap_or(own);
         let slots = &mut all.entry(leader).or_default().slots;
@@ -216,9 +231,8 @@ fn cluster_view(worker: &WorkerState, conn: &Conn) -> BTreeMap<NodeId, NodeView>
             let route = worker.router.routes().get(&shard);
             route.is_some_and(|r| r.replicas.is_empty() || r.replicas.contains(node))
         };
-        // Clients subscribe at every master, and a node without slots sends all keyspace events.
-        let any = copies.first().filter(|_| conn.port == Port::Cluster);
-        seen.master = copies.iter().find(has_replica).or(any).map(|&(_, leader)| leader);
+        // Clients add up every master, even one without slots.
+        seen.master = copies.iter().find(has_replica).or(copies.first()).map(|&(_, leader)| leader);
     }
     all
 }

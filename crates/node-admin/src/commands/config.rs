@@ -14,6 +14,7 @@ use quorate_base::limits::VALUE_BYTES_MAX;
 use quorate_cluster::config::{Config, Durability, SizeLimit};
 use quorate_cluster::definitions::SharedSettings;
 use quorate_cluster::layout::NewSize;
+use quorate_cluster::ports::Port;
 use quorate_cluster::users::DEFAULT;
 use quorate_cluster::{Change, Feature, definitions};
 use quorate_data::command::{Spec, Trait, flag};
@@ -196,7 +197,6 @@ pub(crate) fn follow_settings(worker: &mut WorkerState, settings: &SharedSetting
     worker.sessions.clients.settings = ClientSettings::new(settings);
     let number = definitions::value_number(settings, NOTIFY.as_bytes());
     notifier(worker).set_events(event_classes(settings), number);
-    worker.sessions.notifications.listeners.by_address = dedupes_by_address(settings);
 }
 
 /// Returns the size limit of the default space.
@@ -253,10 +253,6 @@ const PROTECTED_MODE: &str = "protected-mode";
 
 /// A cluster-wide, persistent setting.
 const NOTIFY: &str = "notify-keyspace-events";
-
-/// Whether keyspace events follow the rule of `node-session/src/notify/listeners.rs`. Also cluster-wide and
-/// persistent.
-const BY_ADDRESS: &str = "notify-dedupe-by-address";
 
 /// The size limit and eviction policy of the default space.
 const MAXMEMORY: &str = "maxmemory";
@@ -348,7 +344,6 @@ fn fixed(worker: &WorkerState) -> Vec<(&'static str, String)> {
         ("slave-read-only", text("yes")),
         ("slave-serve-stale-data", text("yes")),
         ("unixsocket", config.about.unix_socket.clone()),
-        (BY_ADDRESS, text(if dedupes_by_address(shared) { "yes" } else { "no" })),
     ];
     let settings = &worker.cx.functions.known.definitions.settings;
     all.extend(
@@ -371,10 +366,6 @@ fn event_classes(settings: &SharedSettings) -> Classes {
     settings.get(NOTIFY.as_bytes()).and_then(|letters| Classes::parse(letters)).unwrap_or_default()
 }
 
-fn dedupes_by_address(settings: &SharedSettings) -> bool {
-    settings.get(BY_ADDRESS.as_bytes()).is_some_and(|it| it == b"yes")
-}
-
 /// Formats `client-output-buffer-limit`.
 fn output_limits(config: &Config) -> String {
     let (normal, pubsub) = (config.unread_bytes_max, SUBSCRIBER_BYTES_MAX);
@@ -388,10 +379,16 @@ fn get(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
     let patterns: Vec<Vec<u8>> = args[2..].iter().map(|p| p.to_ascii_lowercase()).collect();
     let wanted = |name: &str| patterns.iter().any(|p| glob(p, name.as_bytes()));
     let mut found = fixed(worker);
-    let is_cluster = crate::commands::info::is_cluster(&worker.cx, conn.port);
+    let claims_cluster = |port| crate::commands::info::is_cluster(&worker.cx, port);
     for (name, value) in &mut found {
         match (*name, worker.cx.config.about.ports.number(conn.port)) {
-            ("cluster-enabled", _) => *value = if is_cluster { "yes" } else { "no" }.into(),
+            // The runtime needs the real topology.
+            ("cluster-enabled", _) if !conn.is_trusted => {
+                *value = if claims_cluster(conn.port) { "yes" } else { "no" }.into();
+            }
+            (definitions::MAIN_PORT_MODE, _) if !claims_cluster(Port::Main) => {
+                *value = "standalone".into();
+            }
             ("port", Some(port)) => *value = port.to_string(),
             _ => {}
         }
@@ -487,9 +484,7 @@ fn can_order_pipelines(cx: &Context) -> bool {
 
 /// Whether a setting is stored with the users and functions.
 fn is_shared(name: &str) -> bool {
-    [NOTIFY, BY_ADDRESS].contains(&name)
-        || CHOICES.iter().any(|it| it.0 == name)
-        || limits::Setting::find(name).is_some()
+    name == NOTIFY || CHOICES.iter().any(|it| it.0 == name) || limits::Setting::find(name).is_some()
 }
 
 fn pairs_of<'a>(args: &[&'a [u8]]) -> Vec<(String, &'a [u8])> {
@@ -583,8 +578,6 @@ pub(crate) fn valid(
             settings::parse(words, text)
         } else if let Some(limit) = limits::Setting::find(name) {
             limit.parse(text).map(|value| value.to_string())
-        } else if name == BY_ADDRESS {
-            accepted::one_of(&["yes", "no"], text).ok_or("argument must be 'yes' or 'no'".into())
         } else if [MAXMEMORY, MAXMEMORY_POLICY].contains(&&**name) {
             size_setting(name, text)
         } else if fixed

@@ -191,7 +191,6 @@ fn reset(worker: &mut WorkerState, conn: &mut Conn, _: &[&[u8]]) {
     conn.byzantine = Default::default();
     conn.reply_mode = ReplyMode::On;
     (conn.no_evict, conn.no_touch, conn.one_slot) = (false, false, false);
-    conn.splits_answers = None;
     conn.redirects = Redirects::of(conn.port);
     (conn.staleness.own, conn.staleness.is_readonly) = (None, false);
     authenticator(&mut worker.cx).log_out(conn);

@@ -7,6 +7,7 @@ use crate::commands::redis_sync::last_save_s;
 use crate::layers::WorkerState;
 use quorate_base::text::{printable, printable_field};
 use quorate_cluster::config::Durability;
+use quorate_cluster::definitions::MAIN_PORT_MODE;
 use quorate_cluster::ports::Port;
 use quorate_cluster::stats::{Rates, Stats};
 use quorate_cluster::status::{Fallback, RuntimeFacts, StaleReadsStatus};
@@ -113,7 +114,12 @@ pub(crate) fn redis_mode(cx: &Context, port: Port) -> &'static str {
 
 /// Whether the clients of a port see a Redis Cluster.
 pub(crate) fn is_cluster(cx: &Context, port: Port) -> bool {
-    port == Port::Cluster || port == Port::Main && cx.topology.in_cluster()
+    let (own, map) = (&cx.functions.known.definitions, cx.topology.cluster_map());
+    let is_chosen = || {
+        let all = map.map_or_else(|| own.clone(), |map| map.founding_definitions(own));
+        all.settings.get(MAIN_PORT_MODE.as_bytes()).map(|mode| mode == b"cluster")
+    };
+    port == Port::Cluster || port == Port::Main && is_chosen().unwrap_or(cx.topology.in_cluster())
 }
 
 /// Returns the durability of the default space.
@@ -138,6 +144,7 @@ fn server(worker: &WorkerState, facts: &Facts<'_>, out: &mut String) {
     line(out, "process_supervised", "no");
     line(out, "run_id", &about.run_id);
     line(out, "tcp_port", about.ports.number(facts.port).unwrap_or(about.port));
+    line(out, "quorate_port", format!("{:?}", facts.port).to_lowercase());
     line(out, "server_time_usec", worker.cx.turn.now.wall_us);
     line(out, "uptime_in_seconds", uptime);
     line(out, "uptime_in_days", uptime / 86_400);

@@ -12,9 +12,9 @@ use quorate_node_session::conn::Conn;
 use quorate_node_session::handlers::notifier;
 use quorate_node_session::notify::awaited_commits::uncommitted_entries;
 use quorate_node_session::notify::feed;
-use quorate_node_session::notify::pubsub::is_forged;
+use quorate_node_session::notify::pubsub::{count_receivers, is_forged};
 use quorate_node_session::notify::subscribers::Shape;
-use quorate_protocol::ids::NO_CONN;
+use quorate_protocol::ids::{NO_CONN, ReplyId};
 use quorate_protocol::message::{Kind, SubscriberQuery};
 use quorate_protocol::peer::inquiry::{RECEIVERS, SHARD_RECEIVERS};
 
@@ -134,6 +134,22 @@ fn publish(worker: &mut WorkerState, conn: &mut Conn, sharded: bool, args: &[&[u
     let after = follows_unit.then(|| uncommitted_entries(&worker.cx, &worker.replicas.shards));
     let after = after.as_deref().unwrap_or_default();
     feed::publish_message(worker, publisher, (sharded, channel, payload), sources, after);
+}
+
+/// Answers a `PUBLISH` that a pipeline has held back, and is about to execute.
+pub(crate) fn reply_with_receivers(
+    worker: &mut WorkerState,
+    conn: &Conn,
+    reply_id: ReplyId,
+    args: &[&[u8]],
+) {
+    let total = Total::Count(count_receivers(&worker.sessions, false, args) as u64);
+    let words = [RECEIVERS, args[1]];
+    let nodes = match is_forged(&worker.sessions, false, args[1], args[2]) {
+        true => Vec::new(),
+        false => inquiries::addressees(worker, conn, &words, &total),
+    };
+    inquiries::begin(worker, (conn, reply_id), &nodes, &words, total);
 }
 
 pub(crate) fn pubsub(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {

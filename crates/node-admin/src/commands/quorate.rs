@@ -80,7 +80,6 @@ const SUBS: &[ServerSpec] = &[
         "action [arg...]",
         "Reads the residency ledger, asks nodes for statements, or records a backup target.",
     ),
-    SCOPE,
     command("seen", 2, LATER, make_token).categories(&["connection"]).doc(
         "",
         "Returns a token for QUORATE AFTER that covers this connection's reads and \
@@ -113,18 +112,6 @@ fn status(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
         }
         _ => conn.error("ERR wrong number of arguments for 'quorate|status' command"),
     }
-}
-
-const SCOPE: ServerSpec = command("scope", 3, ANY, scope)
-    .categories(&["connection"])
-    .doc("CLUSTER|NODE", "Sets what DBSIZE, KEYS, SCAN and PUBSUB cover, for this connection.");
-
-fn scope(_: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
-    if !is_word(args[2], "cluster") && !is_word(args[2], "node") {
-        return conn.error("ERR The scope must be CLUSTER or NODE");
-    }
-    conn.splits_answers = Some(is_word(args[2], "node"));
-    conn.reply().ok();
 }
 
 const CROSSSLOT: ServerSpec =
@@ -210,25 +197,6 @@ fn show_help(_: &mut WorkerState, conn: &mut Conn, _: &[&[u8]]) {
             "Reject (as Redis Cluster does) or allow cross-slot commands on this connection.",
         ),
         ("NODE DRAIN|UNDRAIN|REMOVE <node>", "Drain a node, cancel a drain, or remove a node."),
-        ("SCOPE CLUSTER|NODE", "Set what DBSIZE, KEYS, SCAN and PUBSUB cover on this connection."),
-        ("NODE FORGET <node>", "Remove a permanently lost node and give up its replicas."),
-        ("OUTCOME <id>", "Report whether a command that returned UNKNOWN <id> was executed."),
-        (
-            "RECEIPT <command> [<arg> ...]",
-            "Return a byzantine space's reply with a signed receipt.",
-        ),
-        (
-            "RECOVER LIST|<shard> [EMPTY] [FORCE]",
-            "Restart a shard that has permanently lost its quorum; see quorate recover.",
-        ),
-        (
-            "RELAY <node id> [<subcommand> ...]",
-            "Pass an administrative command to another node; for internal use.",
-        ),
-        (
-            "RESIDENCY HEAD | READ <index> | ATTEST | BACKUP <region> <location>",
-            "Read the residency ledger, ask nodes for statements, or record a backup target.",
-        ),
         ("SEEN", "Return a token for this connection's reads and writes in eventual spaces."),
         ("SHARDS", "List this node's replicas: shard, leader, term, commit index, state."),
         (

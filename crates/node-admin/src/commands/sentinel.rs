@@ -55,10 +55,12 @@ const SUBS: &[ServerSpec] = &[
     command("primaries", 2, ANY, sentinel)
         .doc("", "Returns a list that describes the node to use."),
     command("primary", 3, ANY, sentinel).doc("name", "Describes the node to use."),
-    command("replicas", 3, ANY, sentinel).doc("name", "Describes the other nodes of this region."),
+    command("replicas", 3, ANY, sentinel)
+        .doc("name", "Returns an empty list: every node is a master."),
     command("sentinels", 3, ANY, sentinel)
         .doc("name", "Describes the other nodes of this region as sentinels."),
-    command("slaves", 3, ANY, sentinel).doc("name", "Describes the other nodes of this region."),
+    command("slaves", 3, ANY, sentinel)
+        .doc("name", "Returns an empty list: every node is a master."),
 ];
 
 const HELP: &[(&str, &str)] = &[
@@ -68,7 +70,7 @@ const HELP: &[(&str, &str)] = &[
     ("MASTER <name>", "Describe that node."),
     ("MASTERS", "Return a list with that description."),
     ("MYID", "Return this node's id."),
-    ("REPLICAS <name>", "Describe the other nodes of this region."),
+    ("REPLICAS <name>", "Return an empty list: every node is a master."),
     ("SENTINELS <name>", "Describe the other nodes of this region as sentinels."),
 ];
 
@@ -84,8 +86,6 @@ struct View {
     name: String,
     nodes: Vec<Peer>,
     has_quorum: bool,
-    /// Clients refuse a replica that says it is a master, so the Sentinel port lists none.
-    lists_replicas: bool,
 }
 
 struct Peer {
@@ -121,9 +121,8 @@ fn sentinel(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
         ("get-master-addr-by-name", _) => reply.null_array(),
         (_, None) => reply.error(b"ERR No such master with that name"),
         ("master", Some(view)) => view.describe(&mut reply, "master", master),
-        ("replicas" | "slaves", Some(view)) => {
-            view.list(&mut reply, "slave", |it| view.lists_replicas && it.id != master.id);
-        }
+        // Every node's role is `master`, and clients refuse a replica that says so.
+        ("replicas" | "slaves", Some(_)) => reply.array(0),
         ("sentinels", Some(view)) => {
             view.list(&mut reply, "sentinel", |it| it.id != own && it.sentinel_port.is_some());
         }
@@ -329,14 +328,16 @@ impl View {
         let mut near = Vec::from_iter(cx.links.reachable().chain([cx.links.node]));
         near.retain(|id| cx.topology.distance(*id) != Distance::OtherRegion);
         near.sort_unstable_by_key(|id| (Reverse(byzantine_access(worker, *id)), rank(*id), *id));
-        let lists_replicas = conn.port == Port::Main;
         let nodes = near.into_iter().filter_map(|id| {
             let (host, port) = data_address(worker, id, conn, conn.port)?;
-            let sentinel_port =
-                if lists_replicas { Some(port) } else { ports_of(cx, id).number(Port::Sentinel) };
+            let sentinel_port = if conn.port == Port::Main {
+                Some(port)
+            } else {
+                ports_of(cx, id).number(Port::Sentinel)
+            };
             Some(Peer { id, host, port, sentinel_port })
         });
-        Self { name: name.into(), nodes: nodes.collect(), has_quorum, lists_replicas }
+        Self { name: name.into(), nodes: nodes.collect(), has_quorum }
     }
 
     fn list(&self, reply: &mut Reply<'_>, role: &str, includes: impl Fn(&Peer) -> bool) {
@@ -346,7 +347,6 @@ impl View {
     }
 
     fn describe(&self, reply: &mut Reply<'_>, role: &str, node: &Peer) {
-        let (master, others) = (&self.nodes[0], (self.nodes.len() - 1).to_string());
         let port = node.sentinel_port.filter(|_| role == "sentinel").unwrap_or(node.port);
         let name =
             if role == "master" { self.name.clone() } else { format!("{}:{port}", node.host) };
@@ -357,21 +357,14 @@ impl View {
             ("runid", run_id(node.id)),
             ("flags", if self.has_quorum { role.into() } else { format!("s_down,{role}") }),
         ];
-        match role {
-            "master" => fields.extend([
+        if role == "master" {
+            fields.extend([
                 ("role-reported", role.into()),
                 ("config-epoch", "0".into()),
-                ("num-slaves", if self.lists_replicas { others.clone() } else { "0".into() }),
-                ("num-other-sentinels", others),
+                ("num-slaves", "0".into()),
+                ("num-other-sentinels", (self.nodes.len() - 1).to_string()),
                 ("quorum", (self.nodes.len() / 2 + 1).to_string()),
-            ]),
-            "slave" => fields.extend([
-                ("master-link-status", "ok".into()),
-                ("master-host", master.host.clone()),
-                ("master-port", master.port.to_string()),
-                ("slave-priority", "100".into()),
-            ]),
-            _ => {}
+            ]);
         }
         reply.map(fields.len());
         for (name, value) in fields {

@@ -1,7 +1,7 @@
 //! Gives the session layer the server commands.
 
 use crate::commands::answers::answer;
-use crate::commands::{ask, cluster, config, table};
+use crate::commands::{ask, cluster, config, pubsub, table};
 use crate::layers::{AllLayers, WorkerState};
 use crate::redis_sync::follow_authority;
 use quorate_base::ids::NodeId;
@@ -9,7 +9,7 @@ use quorate_cluster::definitions::{Authority, SharedSettings};
 use quorate_node_context::command::ServerEntry;
 use quorate_node_session::conn::Conn;
 use quorate_node_session::host::SessionHost;
-use quorate_protocol::ids::ConnId;
+use quorate_protocol::ids::{ConnId, ReplyId};
 use quorate_protocol::message::Question;
 
 impl SessionHost for AllLayers {
@@ -19,6 +19,15 @@ impl SessionHost for AllLayers {
 
     fn ask(worker: &mut WorkerState, conn: &mut Conn, question: &Question) {
         ask::ask(worker, conn, question);
+    }
+
+    fn reply_with_receivers(
+        worker: &mut WorkerState,
+        conn: &Conn,
+        reply_id: ReplyId,
+        args: &[&[u8]],
+    ) {
+        pubsub::reply_with_receivers(worker, conn, reply_id, args);
     }
 
     fn restart_blocked(worker: &mut WorkerState, conn: ConnId) {

@@ -231,8 +231,9 @@ fn found_cluster(worker: &mut Stack<impl ControlHost>, meta: ShardId) {
     dynamic.founding = true;
     let mut first =
         ClusterMap { version: 1, ..ClusterMap::clone(worker.cx.topology.dynamic_map()) };
-    let definitions = &worker.cx.functions.known.definitions;
-    if *definitions != Definitions::default() {
+    let own = &worker.cx.functions.known.definitions;
+    let definitions = worker.cx.topology.dynamic_map().founding_definitions(own);
+    if definitions != Definitions::default() {
         first.functions = (1, definitions.encode());
     }
     on_change(worker, FOUNDING, Box::new(Change::Found(Box::new(first))));

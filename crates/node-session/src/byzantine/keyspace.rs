@@ -121,7 +121,7 @@ fn list(
 
 /// For a client that adds up all primaries, only the first gateway among them lists a space.
 fn is_own_share<H: SessionHost>(worker: &Stack<H>, conn: &Conn, space: &Space) -> bool {
-    if conn.multi.is_some() || !worker.sessions.clients.splits_answers(conn) {
+    if conn.multi.is_some() || !conn.sees_one_node() {
         return true;
     }
     let links = &worker.cx.links;

@@ -1,4 +1,4 @@
-//! Clients that are being killed or unblocked, and the answers that wait for them.
+//! Clients that are being killed, unblocked or paused, and the answers that wait for them.
 //!
 //! A pop can wait at another worker or node, which learns of a cancellation later. An element that it
 //! has taken must reach its client, and one that is pushed after the answer must stay in its list.
@@ -7,7 +7,7 @@ use crate::clients::unblocking::{Successes, UNBLOCK_MS};
 use quorate_base::Millis;
 use quorate_base::ids::NodeId;
 use quorate_node_context::links::Links;
-use quorate_protocol::ids::{ConnId, JobId, WorkerId};
+use quorate_protocol::ids::{ConnId, JobId, ReplyId, WorkerId};
 use quorate_protocol::message::{Answer, UnblockId};
 use quorate_protocol::peer::Address;
 use quorate_protocol::peer::inquiry::InquiryMessage;
@@ -17,6 +17,10 @@ use std::collections::VecDeque;
 /// How long the commands of a killed client may take to end; less than another node waits.
 /// At the bound: the client is disconnected, and `CLIENT KILL` replies.
 const KILL_MS: Millis = 900;
+
+/// How long the writes that are under way at a `CLIENT PAUSE` may take to end.
+/// At the bound: it replies with an error, and the pause stays.
+pub const PAUSE_MS: Millis = 3_000;
 
 /// The worker of another node that has asked.
 #[derive(Clone, Copy, Debug)]
@@ -43,6 +47,8 @@ pub enum Interrupted {
     Killed(ConnId),
     /// The end of a client's blocking command, which also decides the answer.
     Unblocked(ConnId, UnblockId),
+    /// The end of a paused client's writes up to this reply, which also decides the answer.
+    Paused(ConnId, ReplyId),
 }
 
 /// An answer, and the commands that it waits for.
@@ -74,8 +80,11 @@ impl Interruptions {
     }
 
     pub fn delay(&mut self, now: Millis, asker: Asker, answer: Answer, commands: Vec<Interrupted>) {
-        let is_unblock = matches!(commands[..], [Interrupted::Unblocked(..)]);
-        let wait_ms = if is_unblock { UNBLOCK_MS } else { KILL_MS };
+        let wait_ms = match commands[..] {
+            [Interrupted::Unblocked(..)] => UNBLOCK_MS,
+            [Interrupted::Paused(..), ..] => PAUSE_MS,
+            _ => KILL_MS,
+        };
         self.delayed.push(DelayedAnswer { asker, answer, commands, until: now + wait_ms });
     }
 
@@ -103,6 +112,9 @@ impl Interruptions {
         let due = self.delayed.extract_if(.., |delayed| delayed.due_at(now, &is_pending) <= now);
         let answer = |DelayedAnswer { asker, answer, commands, .. }| match commands[..] {
             [Interrupted::Unblocked(_, id)] => (asker, Answer::Count(successes.take(id).into())),
+            [Interrupted::Paused(..), ..] => {
+                (asker, Answer::Count(commands.iter().copied().any(&is_pending).into()))
+            }
             _ => (asker, answer),
         };
         due.map(answer).collect()

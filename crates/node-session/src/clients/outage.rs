@@ -14,6 +14,7 @@ use quorate_node_context::stack::Stack;
 use quorate_node_router::routes::{can_serve, is_in_majority};
 use quorate_protocol::event::Effect;
 use quorate_protocol::ids::ConnId;
+use quorate_protocol::peer::feed::Gap;
 use std::collections::BTreeMap;
 
 const CHECK_MS: Millis = 500;
@@ -105,11 +106,15 @@ pub fn is_unserved(worker: &Stack<impl HasSessions>, conn: &Conn) -> bool {
     };
     let mut shards =
         conn.routed_shards.all().iter().filter_map(|it| outage.shards.get_key_value(it)).peekable();
-    if conn.is_trusted
-        || conn.uses_byzantine
-        || conn.is_killed
-        || conn.parked == Some(Parked::Closing)
-    {
+    // It hears nothing from the other nodes, whatever this one still serves.
+    let is_deaf = !worker.sessions.clients.settings.ignores_gaps
+        && feed::may_miss(conn, Gap::Anything)
+        && has_lasted(outage.in_minority_since.map(|it| it.max(conn.subscribed_at)), UNSERVED_MS);
+    if conn.is_trusted || conn.is_killed || conn.parked == Some(Parked::Closing) {
+        false
+    } else if is_deaf {
+        true
+    } else if conn.uses_byzantine {
         false
     } else if shards.peek().is_some() {
         shards.all(|(shard, since)| {
@@ -117,7 +122,7 @@ pub fn is_unserved(worker: &Stack<impl HasSessions>, conn: &Conn) -> bool {
             has_lasted(*since, UNSERVED_MS.max(stale_ms.unwrap_or(0)))
         })
     } else {
-        // Messages belong to no space, so their clients may return to a node that serves any.
+        // Messages belong to no space, so their publishers may return to a node that serves any.
         (conn.works_without_keys || conn.subscription_count() > 0)
             && has_lasted(outage.in_minority_since, UNSERVED_MS)
             && (Some(conn.created) <= outage.in_minority_since

@@ -1,12 +1,11 @@
 //! The persistent, cluster-wide settings for how clients see a cluster.
 
-use quorate_cluster::definitions::SharedSettings;
+use quorate_cluster::definitions::{MAIN_PORT_MODE, SharedSettings};
 
 /// Each setting with its values, the default first. With only a default, any word is valid.
-pub const CHOICES: [(&str, &[&str]); 5] = [
+pub const CHOICES: [(&str, &[&str]); 4] = [
     ("pipeline-order", &["strong", "signals", "per-key", "full"]),
-    ("cluster-split-answers", &["no", "yes"]),
-    ("cluster-wide-clients", &["no", "yes"]),
+    (MAIN_PORT_MODE, &["cluster", "standalone"]),
     ("sentinel-master-name", &["mymaster"]),
     ("subscriber-gaps", &["disconnect", "ignore"]),
 ];
@@ -25,10 +24,6 @@ pub enum PipelineOrder {
 #[derive(Debug)]
 pub struct ClientSettings {
     pub order: PipelineOrder,
-    /// Each node reports only its share of the keys and subscribers.
-    pub(crate) splits_answers: bool,
-    /// `PUBLISH`, `CLIENT LIST` and `CLIENT KILL` cover all nodes.
-    pub covers_all_nodes: bool,
     pub master_name: String,
     /// Subscribers stay connected although they may have missed messages.
     pub(crate) ignores_gaps: bool,
@@ -36,25 +31,19 @@ pub struct ClientSettings {
 
 impl ClientSettings {
     pub fn new(settings: &SharedSettings) -> Self {
-        let [order, splits, covers, master_name, gaps] = values(settings).map(|(_, value)| value);
+        let [order, _, master_name, gaps] = values(settings).map(|(_, value)| value);
         let order = match &*order {
             "per-key" => PipelineOrder::PerKey,
             "full" => PipelineOrder::Full,
             "signals" => PipelineOrder::Signals,
             _ => PipelineOrder::Strong,
         };
-        Self {
-            order,
-            splits_answers: splits == "yes",
-            covers_all_nodes: covers == "yes",
-            ignores_gaps: gaps == "ignore",
-            master_name,
-        }
+        Self { order, ignores_gaps: gaps == "ignore", master_name }
     }
 }
 
 /// Returns each name with its current value.
-pub fn values(settings: &SharedSettings) -> [(&'static str, String); 5] {
+pub fn values(settings: &SharedSettings) -> [(&'static str, String); 4] {
     CHOICES.map(|(name, words)| {
         let value = settings.get(name.as_bytes()).map_or(words[0].as_bytes(), Vec::as_slice);
         (name, String::from_utf8_lossy(value).into_owned())

@@ -19,7 +19,7 @@ use std::collections::BTreeMap;
 
 /// How long an unblocked command may take to end, and its outcome is kept; more than a request waits for its leader.
 /// At the bound: `CLIENT UNBLOCK` replies 0.
-pub(crate) const UNBLOCK_MS: Millis = 30_000;
+pub const UNBLOCK_MS: Millis = 30_000;
 
 /// A `CLIENT UNBLOCK` that has found its client blocked.
 #[derive(Clone, Copy, Debug)]

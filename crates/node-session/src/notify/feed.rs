@@ -205,7 +205,7 @@ pub fn on_item(worker: &mut Stack<impl SessionHost>, from: NodeId, numbered: &Nu
         Item::Events(_) => {
             // All events have one topic, so the filter can tell whether they are wanted.
             notifier(worker).on_unwanted(from, numbered.item.bytes());
-            accept(worker, false, Audience { is_foreign: true, ..audience });
+            accept(worker, false, audience);
         }
         Item::After(positions) => worker.sessions.notifications.holding.require(feed, positions),
         Item::Gap(gap) => on_remote_gap(worker, from, *gap, numbered.age_ms),
@@ -309,7 +309,7 @@ pub(crate) fn disconnect(
     ids.into_iter().for_each(|id| _ = departure::close_after_replies(worker, id));
 }
 
-fn may_miss(conn: &Conn, gap: Gap) -> bool {
+pub(crate) fn may_miss(conn: &Conn, gap: Gap) -> bool {
     const EVENTS: &[u8] = b"__key";
     let [channels, patterns, sharded] = &conn.subscriptions;
     let may_match_events = |pattern: &Vec<u8>| {

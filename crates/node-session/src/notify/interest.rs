@@ -1,7 +1,9 @@
 //! Tells publishing nodes what this worker's clients subscribe to.
 //!
-//! A link starts out carrying every message. If it carries many that nobody wants, each worker announces its
-//! topics, and the peer filters its feeds. A subscription with a new topic lifts the filter for a while, and is
+//! A link starts out carrying every message. If it carries many that nobody wants, or a publisher waits to
+//! count nobody, each worker announces its topics, and the peer filters its feeds.
+//!
+//! A subscription with a new topic lifts the filter for a while, and is
 //! confirmed once all workers of that peer know. Applications that subscribe for each request thus pay no
 //! round trips. Many libraries do not await the confirmation, so the peer also sends what it has skipped
 //! meanwhile. It reports its clock while it skips, so that an announcement can say since when.
@@ -138,8 +140,15 @@ impl Notifier<'_> {
         }
         let before = std::mem::replace(total, *total + bytes);
         if (before..*total).contains(&UNWANTED_BYTES.min(self.config.long_bytes)) {
-            self.turn.broadcast(self.topology, &|| Message::Unwanted(from));
-            self.start_filtering(from);
+            self.ask_to_filter(from);
+        }
+    }
+
+    /// Has all workers announce their topics to `node`, unless they do so already.
+    pub fn ask_to_filter(&mut self, node: NodeId) {
+        if !self.notifications.interest.peers.contains_key(&node) {
+            self.turn.broadcast(self.topology, &|| Message::Unwanted(node));
+            self.start_filtering(node);
         }
     }
 

@@ -8,7 +8,6 @@
 use crate::clients::memory;
 use crate::clients::unread::cut_off;
 use crate::conn::{Conn, Parked};
-use crate::handlers::notifier;
 use crate::host::SessionHost;
 use crate::notify::{Notifier, sentinel_events};
 use crate::ports::SENTINEL_SUBSCRIPTIONS_MAX;
@@ -252,20 +251,6 @@ pub fn deliver(
             .filter(|it| !audience.was_skipped || it.1 <= audience.subscribed_by);
         receivers.extend(due.map(|&(conn, _)| (conn, pattern.clone())));
     }
-    if audience.is_foreign {
-        let notifier = notifier(worker);
-        receivers.retain(|(id, pattern)| {
-            let (kind, name) = match pattern {
-                Some(pattern) => (Kind::Pattern, pattern.as_slice()),
-                None => (Kind::Channel, channel),
-            };
-            let client = notifier.clients.connected.get(id);
-            !client.is_some_and(|client| {
-                client.conn.port == Port::Main
-                    && notifier.hears_elsewhere(&client.conn.peer, kind, name)
-            })
-        });
-    }
     for (id, pattern) in receivers {
         let (channel, payload) = (channel.to_vec(), payload.to_vec());
         let message = Published { sharded, pattern, channel, payload, after: after.to_vec() };
@@ -380,9 +365,6 @@ impl Notifier<'_> {
                 subscribes.then_some(self.turn.now.mono),
             );
             self.turn.broadcast(self.topology, &|| Message::Registered(registration.clone()));
-        }
-        if conn.port == Port::Main {
-            self.note_listener(&conn.peer, kind, name, subscribes);
         }
     }
 

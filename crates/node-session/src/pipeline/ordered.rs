@@ -23,7 +23,7 @@ use crate::pipeline::{Gathering, Route, Target, Turn, Unsent};
 use crate::sessions::Sessions;
 use quorate_base::mutation::Mutation;
 use quorate_base::rare::RarePath;
-use quorate_base::{Index, ShardId, mutation};
+use quorate_base::{ShardId, mutation};
 use quorate_data::command::{Channels, KeyPositions, Trait, flag};
 use quorate_data::{Spec, database, timeout};
 use quorate_node_context::command::{Command, ServerEntry};
@@ -107,7 +107,7 @@ pub(crate) fn admission(
         Command::Data(_) => false,
         Command::Server(spec) if spec.is(flag::EXECUTES_QUEUED) => can_order_exec(worker, conn),
         Command::Server(spec) if spec.has(Trait::Independent) => return Admission::Proceed,
-        Command::Server(spec) => is_busy && can_publish_later(&worker.sessions, conn, spec),
+        Command::Server(spec) => is_busy && can_publish_later(spec),
     };
     if is_busy && conn.pipeline.has_messages() && may_publish(conn, command) {
         Admission::Wait
@@ -157,11 +157,9 @@ fn can_order_exec(worker: &Stack<impl HasSessions>, conn: &Conn) -> bool {
             }))
 }
 
-fn can_publish_later(sessions: &Sessions, conn: &Conn, spec: &ServerEntry) -> bool {
-    // The other forms may redirect, or ask other nodes for their subscribers.
-    spec.channels == Channels::Published
-        && !spec.has_keys()
-        && !sessions.clients.covers_all_nodes(conn)
+fn can_publish_later(spec: &ServerEntry) -> bool {
+    // The sharded form may redirect.
+    spec.channels == Channels::Published && !spec.has_keys()
 }
 
 /// Holds a `PUBLISH` until the earlier commands are answered, without holding the later ones.
@@ -443,16 +441,14 @@ pub fn tick(worker: &mut Stack<impl SessionHost>) {
 
 /// Continues a pipeline with the message or the unsent requests whose turn has come.
 pub(crate) fn advance(worker: &mut Stack<impl SessionHost>, id: ConnId) {
+    while publish_next(worker, id) {}
     let Some(conn) = worker.sessions.clients.connected.get_mut(&id).map(|client| &mut client.conn)
     else {
         return;
     };
-    let Some(reply_id) = conn.output.first_owed() else { return };
+    let Some(reply_id) = conn.output.first_owed_after(conn.pipeline.published()) else { return };
     let origin = Origin::Reply { conn: id, reply_id };
-    if let Some(args) = conn.pipeline.pop_message(reply_id) {
-        let reply = publish(worker, id, &args);
-        return worker.cx.turn.replies.push((origin, reply));
-    } else if conn.pipeline.target().is_some()
+    if conn.pipeline.target().is_some()
         || conn.pipeline.attempt.is_some()
         || conn.pipeline.first_unsent() != Some(reply_id)
     {
@@ -475,14 +471,24 @@ pub(crate) fn advance(worker: &mut Stack<impl SessionHost>, id: ConnId) {
     worker.cx.turn.replies.push((origin, replies::error(refusal)));
 }
 
-fn publish(worker: &mut Stack<impl SessionHost>, client: ConnId, args: &Args) -> Vec<u8> {
+/// Publishes a held message if its turn has come. Only its reply waits for the other nodes' counts.
+fn publish_next<H: SessionHost>(worker: &mut Stack<H>, client: ConnId) -> bool {
+    let Some(conn) = worker.sessions.clients.connected.get_mut(&client).map(|it| &mut it.conn)
+    else {
+        return false;
+    };
+    let Some(reply_id) = conn.output.first_owed_after(conn.pipeline.published()) else {
+        return false;
+    };
+    let Some(args) = conn.pipeline.pop_message(reply_id) else { return false };
     let Some(Command::Server(spec)) = worker.cx.commands.get(args.first()) else {
         unreachable!("it is PUBLISH")
     };
-    let mut conn = Conn::new(client, String::new(), String::new(), worker.cx.turn.now.mono);
-    conn.in_exec = true;
-    run_server_command(worker, &mut conn, spec, &args.slices());
-    conn.output.take(|_| Index::MAX)
+    let mut stand_in = Conn::new(client, String::new(), String::new(), worker.cx.turn.now.mono);
+    (stand_in.in_exec, stand_in.port, stand_in.selected) = (true, conn.port, conn.selected);
+    H::reply_with_receivers(worker, &stand_in, reply_id, &args.slices());
+    run_server_command(worker, &mut stand_in, spec, &args.slices());
+    true
 }
 
 /// Sends the oldest unsent request and those that can follow it. Returns the oldest instead if no leader

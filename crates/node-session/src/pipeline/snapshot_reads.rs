@@ -77,7 +77,7 @@ pub(super) fn begin(worker: &mut Stack<impl SessionHost>, conn: &mut Conn, is_re
     let Body::Stale(read) = &request.body else { return };
     if !matches!(request.route, super::Route::Snapshot(_))
         || conn.pipeline.attempt.is_some()
-        || conn.output.first_owed() != Some(reply_id)
+        || conn.output.first_owed_after(conn.pipeline.published()) != Some(reply_id)
     {
         return;
     }

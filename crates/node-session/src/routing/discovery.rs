@@ -9,7 +9,6 @@
 use super::redirects::client_address;
 use crate::conn::Conn;
 use crate::host::HasSessions;
-use crate::notify::listeners::handler::address_of;
 use quorate_base::ShardId;
 use quorate_base::ids::NodeId;
 use quorate_base::slot::slot_of;
@@ -30,11 +29,23 @@ const SEEDS_MAX: usize = 100_000;
 pub struct Seeds(BTreeMap<Vec<u8>, Option<NodeId>>);
 
 impl Seeds {
-    pub(crate) fn note(&mut self, address: &[u8], seed: Option<NodeId>) {
-        if self.0.len() < SEEDS_MAX && !self.0.contains_key(address) {
+    /// Returns whether the address is new.
+    pub fn note(&mut self, address: &[u8], seed: Option<NodeId>) -> bool {
+        let is_new = self.0.len() < SEEDS_MAX && !self.0.contains_key(address);
+        if is_new {
             self.0.insert(address.to_vec(), seed);
         }
+        is_new
     }
+
+    pub fn addresses(&self) -> impl Iterator<Item = &[u8]> {
+        self.0.keys().map(Vec::as_slice)
+    }
+}
+
+/// Returns a client's address without its port.
+pub fn address_of(conn: &Conn) -> &[u8] {
+    conn.peer.rsplit_once(':').map_or(&*conn.peer, |(address, _)| address).as_bytes()
 }
 
 /// How a connection is told that its key belongs inside.
@@ -54,7 +65,7 @@ pub fn viewpoint(worker: &Stack<impl HasSessions>, conn: &Conn) -> NodeId {
 
 /// Returns the node at which the client started, if a later rule includes that one and excludes this one.
 pub(crate) fn inside_seed(worker: &Stack<impl HasSessions>, conn: &Conn) -> Option<NodeId> {
-    let seed = (*worker.sessions.notifications.listeners.seeds.0.get(address_of(&conn.peer))?)?;
+    let seed = (*worker.sessions.clients.seeds.0.get(address_of(conn))?)?;
     worker
         .cx
         .topology
@@ -78,13 +89,19 @@ pub(crate) fn lead_back(
         return None;
     }
     let slot = slot_of(keys_of(spec, args).first()?);
-    let shard = worker.replicas.shards.default_space().shard_at(slot);
+    let shard = deciding_shard(worker, conn, slot);
     let (host, port) = client_address(
         &worker.cx,
         master(&worker.cx, seed, shard, route_to(worker, shard))?,
         conn,
     )?;
     Some(error_reply!("MOVED {slot} {host}:{port}"))
+}
+
+/// Returns the shard whose leader a client sees as the master of `slot`. The main port is one server, so
+/// its map has one master, which forwards.
+pub fn deciding_shard(worker: &Stack<impl HasSessions>, conn: &Conn, slot: u16) -> ShardId {
+    worker.replicas.shards.default_space().shard_at(if conn.sees_one_node() { slot } else { 0 })
 }
 
 /// Whether the slot map of `viewpoint` may include `node`.

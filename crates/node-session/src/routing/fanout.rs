@@ -76,8 +76,8 @@ pub fn begin_gather<H: SessionHost>(
     conn.parked = Some(Parked::Soon(reply_id));
     let counts = matches!(scope, Scope::Matching(0) | Scope::Place(0, _))
         || (scope, how) == (Scope::Database(0), How::Sum);
-    let share = (counts && worker.sessions.clients.splits_answers(conn))
-        .then(|| H::slots_of(worker, conn, worker.cx.links.node));
+    let share =
+        (counts && conn.sees_one_node()).then(|| H::slots_of(worker, conn, worker.cx.links.node));
     let whole =
         FanOutCommand::new(worker, Origin::Reply { conn: conn.id, reply_id }, how, scope, command);
     send_parts(worker, FanOutCommand { proto: conn.proto, share, then, ..whole });

@@ -1,4 +1,4 @@
-//! `MOVED` redirects for cluster-aware clients.
+//! `MOVED` redirects on the cluster port, and the addresses that clients are told.
 
 use crate::conn::{Conn, Redirects};
 use crate::host::HasSessions;

@@ -115,34 +115,6 @@ fn a_loaded_script_reaches_every_node_and_outlasts_other_scripts() {
 }
 
 #[test]
-fn split_answers_add_up_and_clients_can_be_counted_on_all_nodes() {
-    let mut cluster = cluster_of(3, 2);
-    cluster.advance(10_000);
-    fill(&mut cluster, 40);
-    let subscriber = cluster.nodes[2].client_at(1);
-    cluster.run(2, subscriber, "SUBSCRIBE k");
-    check(&mut cluster, 0, "PUBLISH k m", ":0|");
-    check(&mut cluster, 0, "CONFIG SET cluster-wide-clients yes", "+OK|");
-    check(&mut cluster, 0, "PUBLISH k m", ":1|");
-    assert_eq!(run(&mut cluster, 0, "CLIENT LIST TYPE pubsub").matches("sub=1").count(), 1);
-    for (value, times) in [("no", 3), ("yes", 1)] {
-        check(&mut cluster, 0, &format!("CONFIG SET cluster-split-answers {value}"), "+OK|");
-        let mut everywhere = |line| String::from_iter((0..3).map(|at| run(&mut cluster, at, line)));
-        assert_eq!(everywhere("KEYS *").matches("|k").count(), 40 * times);
-        assert_eq!(everywhere("SCAN 0 COUNT 99").matches("|k").count(), 40 * times);
-        assert_eq!(everywhere("PUBSUB NUMSUB k").matches(":1").count(), times);
-        assert_eq!(
-            everywhere("DBSIZE").split([':', '|']).flat_map(str::parse::<usize>).sum::<usize>(),
-            40 * times
-        );
-    }
-    check(&mut cluster, 1, "QUORATE SCOPE CLUSTER\r\nDBSIZE", "+OK|:40|");
-    check(&mut cluster, 0, "CLIENT KILL TYPE pubsub MAXAGE 99", ":0|");
-    check(&mut cluster, 0, "CLIENT KILL TYPE pubsub", ":1|");
-    assert!(cluster.nodes[2].is_closed(subscriber));
-}
-
-#[test]
 fn sentinels_name_another_node_when_the_master_is_cut_off() {
     let mut cluster = cluster_of(3, 2);
     let (ask, subscriber) =
@@ -172,7 +144,7 @@ fn no_way_of_publishing_forges_a_sentinel_event() {
         ("+switch-master", "mymaster a 1 b 2", 0),
         ("+switch-master", "hello", 0),
         ("+sdown", "master mymaster a 1", 0),
-        ("+sdown", "hello", 4),
+        ("+sdown", "hello", 8),
     ] {
         let publish = format!("PUBLISH {channel} '{text}'");
         let script = format!("EVAL \"return redis.call('PUBLISH','{channel}','{text}')\"");

@@ -1,5 +1,6 @@
 use crate::testing::Node;
 use crate::testing::cluster::Cluster;
+use crate::tests::ports;
 use quorate_protocol::byzantine::{Request, Space, Task};
 use quorate_protocol::event::Event;
 use quorate_protocol::ids::ConnId;
@@ -160,7 +161,6 @@ fn a_cluster_does_not_reserve_a_prefix_that_has_keys() {
     let at = cluster.join(0, 2);
     cluster.advance(3_000);
     let client = cluster.nodes[at].client_at(1);
-    assert_eq!(cluster.run(at, client, "QUORATE SCOPE NODE"), "+OK|");
     check_reserve(|line| cluster.wait(at, client, line, 10_000), ":0|");
     assert!(cluster.wait(at, client, "GET h[r]*1", 1_000).starts_with("-BYZANTINE"));
 
@@ -185,7 +185,7 @@ fn a_cluster_does_not_reserve_a_prefix_that_has_keys() {
 
 #[test]
 fn sentinels_name_a_gateway_and_one_primary_lists_the_space() {
-    let mut cluster = Cluster::new(3, 1, 6);
+    let mut cluster = Cluster::with(3, &ports::config_with(1, 6));
     cluster.advance(10_000);
     let clients = [0, 1, 2].map(|at| cluster.nodes[at].client());
     let ask = "SENTINEL get-master-addr-by-name mymaster";
@@ -208,8 +208,8 @@ fn sentinels_name_a_gateway_and_one_primary_lists_the_space() {
     assert!(cluster.run(0, clients[0], "SENTINEL FAILOVER mymaster").starts_with("-NOGOODSLAVE"));
     for line in ["SCAN 0", "KEYS l:*"] {
         let diverted = [0, 1, 2].map(|at| {
-            let client = cluster.nodes[at].client();
-            cluster.run(at, client, &format!("QUORATE SCOPE NODE\r\n{line}"));
+            let client = cluster.nodes[at].client_on(0, ports::CLUSTER);
+            cluster.run(at, client, line);
             cluster.nodes[at].byzantine.pop().is_some()
         });
         assert_eq!(diverted, [false, true, false], "{line}");

@@ -2,18 +2,19 @@
 
 use crate::testing::Node;
 use crate::testing::cluster::Cluster;
+use crate::tests::ports::{CLUSTER, config_with};
 use quorate_base::Prng;
 use quorate_base::slot::slot_of;
 use quorate_protocol::ids::ConnId;
 
 const SHARDS: u32 = 4;
 
-/// Three nodes with a leader for each shard, and a client at each.
+/// Three nodes with a leader for each shard, and a client at each one's cluster port.
 fn three() -> (Cluster, [ConnId; 3]) {
-    let mut cluster = Cluster::new(3, 2, SHARDS);
+    let mut cluster = Cluster::with(3, &config_with(2, SHARDS));
     cluster.elect();
     cluster.advance(100);
-    let clients = [0, 1, 2].map(|at| cluster.nodes[at].client());
+    let clients = [0, 1, 2].map(|at| cluster.nodes[at].client_on(0, CLUSTER));
     (cluster, clients)
 }
 
@@ -28,7 +29,7 @@ fn follow(
     loop {
         let text = cluster.wait(at, clients[at], line, 10_000);
         let Some(to) = text.strip_prefix("-MOVED ") else { return text };
-        let node = to.split_once(" host").unwrap().1.trim_end_matches(":6379|");
+        let node = to.split_once(" host").unwrap().1.trim_end_matches(&format!(":{CLUSTER}|"));
         at = node.parse::<usize>().unwrap() - 1;
         *seen += 1;
     }
@@ -128,18 +129,19 @@ fn slots_and_shards_have_redis_shapes() {
 }
 
 #[test]
-fn only_cluster_aware_clients_are_redirected() {
+fn only_the_cluster_port_redirects() {
     let (mut cluster, clients) = three();
     let names: Vec<String> = (0..20).map(|n| format!("k{n}")).collect();
-    for (at, &client) in clients.iter().enumerate() {
-        for name in &names {
-            assert_eq!(cluster.wait(at, client, &format!("SET {name} v"), 1_000), "+OK|");
+    for at in 0..3 {
+        let client = cluster.nodes[at].client();
+        for greeting in ["PING", "CLUSTER SLOTS", "ASKING", "READONLY", "READWRITE"] {
+            cluster.run(at, client, greeting);
+            for name in &names {
+                assert_eq!(cluster.wait(at, client, &format!("SET {name} v"), 1_000), "+OK|");
+            }
         }
     }
     let mut redirected = 0;
-    for (at, &client) in clients.iter().enumerate() {
-        cluster.run(at, client, "CLUSTER SLOTS");
-    }
     for name in &names {
         for at in 0..3 {
             let mut seen = 0;
@@ -159,7 +161,7 @@ fn only_cluster_aware_clients_are_redirected() {
     }
     // READONLY disables redirects for reads.
     for (line, get, set) in
-        [("READONLY", false, true), ("READWRITE", true, true), ("RESET", false, false)]
+        [("READONLY", false, true), ("READWRITE", true, true), ("RESET", true, true)]
     {
         let at = (cluster
             .leader(cluster.nodes[0].workers[0].state.replicas.shards.db.map().place(b"k1").shard)
@@ -177,8 +179,8 @@ fn only_cluster_aware_clients_are_redirected() {
 #[test]
 fn crossslot_errors_are_opt_in() {
     const REFUSED: &str = "-CROSSSLOT Keys in request don't hash to the same slot|";
-    let (mut cluster, clients) = three();
-    let client = clients[0];
+    let (mut cluster, _) = three();
+    let client = cluster.nodes[0].client();
     let slots: Vec<u16> = ["a", "b", "{a}b"].map(|key| slot_of(key.as_bytes())).into();
     assert!(slots[0] != slots[1] && slots[0] == slots[2]);
     let across = [
@@ -234,7 +236,7 @@ fn redirects_lead_to_an_answer_whatever_happens() {
             if prng.below(4) == 0 {
                 if let Some(at) = away.take() {
                     cluster.restart(at);
-                    clients[at] = cluster.nodes[at].client();
+                    clients[at] = cluster.nodes[at].client_on(0, CLUSTER);
                 } else {
                     let at = prng.below(3) as usize;
                     cluster.crash(at);
@@ -246,14 +248,11 @@ fn redirects_lead_to_an_answer_whatever_happens() {
             if away == Some(at) {
                 at = (at + 1) % 3;
             }
-            for node in (0..3).filter(|node| away != Some(*node)) {
-                cluster.run(node, clients[node], "ASKING");
-            }
             let mut seen = 0;
             let line = format!("SET k{} {step}", prng.below(50));
             let text = follow(&mut cluster, &clients, at, &line, &mut seen);
             assert!(
-                text == "+OK|" || text.contains("UNKNOWN") || text.contains("NOQUORUM"),
+                text == "+OK|" || text.contains("UNKNOWN") || text.contains("CLUSTERDOWN"),
                 "{text}"
             );
             assert!(seen <= 3, "seed {seed}, step {step}: {seen} redirects");
@@ -263,7 +262,8 @@ fn redirects_lead_to_an_answer_whatever_happens() {
 
 #[test]
 fn keys_of_a_slot_are_counted_and_named_wherever_they_lie() {
-    let (mut cluster, clients) = three();
+    let (mut cluster, _) = three();
+    let clients = [0, 1, 2].map(|at| cluster.nodes[at].client());
     for n in 0..30 {
         cluster.wait(n % 3, clients[n % 3], &format!("SET {{tag}}{n} v"), 1_000);
         cluster.wait(n % 3, clients[n % 3], &format!("SET other{n} v"), 1_000);

@@ -233,10 +233,9 @@ fn a_single_node_brings_the_databases_that_it_uses_into_its_cluster() {
 }
 
 #[test]
-fn clients_that_know_slots_have_database_0_alone() {
-    let mut cluster = cluster_of(3, 1);
-    let client = cluster.nodes[0].client();
-    cluster.run(0, client, "CLUSTER SLOTS");
+fn clients_of_the_cluster_port_have_database_0_alone() {
+    let mut cluster = Cluster::grown_from(Node::with_config(super::ports::config_with(1, 4)));
+    let client = cluster.nodes[0].client_on(0, super::ports::CLUSTER);
     for (line, reply) in [
         ("SELECT 1", "-ERR SELECT is not allowed in cluster mode|"),
         ("SELECT 0", "+OK|"),

@@ -44,10 +44,15 @@ fn a_slow_link_lets_no_message_overtake_one_of_its_connection() {
         let mut steps = [(gateway, "PUBLISH news plain", "plain"), (leader, &*script, "script")];
         steps.rotate_left(usize::from(script_is_first));
         cluster.delay(steps[0].0, far, 80);
-        for (_, line, _) in steps {
-            assert_eq!(cluster.wait(gateway, client, line, 40), ":0|", "no publisher waits");
-        }
+        let mut replies = String::from_iter(steps.map(|it| {
+            let early = cluster.run(gateway, client, it.1);
+            cluster.advance(20);
+            early + &cluster.nodes[gateway].text(client)
+        }));
+        assert_eq!(replies.is_empty(), !script_is_first, "only a count waits for the slow link");
         cluster.advance(300);
+        replies += &cluster.nodes[gateway].text(client);
+        assert_eq!(replies, if script_is_first { ":0|:1|" } else { ":1|:0|" });
         assert_eq!(payloads(&mut cluster, far, subscriber), steps.map(|it| it.2));
     }
 }

@@ -501,50 +501,6 @@ fn the_setting_waits_until_all_nodes_know_it() {
     assert!(reply.contains("before all nodes are upgraded"), "{reply}");
 }
 
-/// A Redis Cluster client subscribes on every node, and each node reports only its own keys.
-#[test]
-fn a_subscriber_at_every_node_gets_each_event_once_only_if_the_setting_says_so() {
-    let (mut cluster, listeners) = cluster_with_listeners();
-    let client = cluster.nodes[2].client();
-    cluster.wait(2, client, "CLUSTER SLOTS", 1_000);
-    cluster.advance(100);
-    let write = |cluster: &mut Cluster, round: u32| -> Vec<String> {
-        let writer = cluster.nodes[0].client();
-        let keys = (0..12).map(|n| format!("{round}:{n}"));
-        let mut expected: Vec<String> = keys.map(|key| format!("set {key}")).collect();
-        for event in &expected {
-            let line = format!("{} v", event.to_uppercase());
-            assert_eq!(cluster.wait(0, writer, &line, 1_000), "+OK|");
-        }
-        cluster.advance(500);
-        expected.sort_unstable();
-        expected
-    };
-    let expected = write(&mut cluster, 0);
-    for (at, &listener) in listeners.iter().enumerate() {
-        assert_eq!(told_sorted(&mut cluster, at, listener), expected, "node {at}");
-    }
-    let set = cluster.wait(2, client, "CONFIG SET notify-dedupe-by-address yes", 1_000);
-    assert_eq!(set, "+OK|");
-    cluster.advance(100);
-    let expected = write(&mut cluster, 1);
-    let mut all = Vec::new();
-    for (at, &listener) in listeners.iter().enumerate() {
-        let told = told_sorted(&mut cluster, at, listener);
-        assert!(told.len() < 12, "node {at}: {told:?}");
-        all.extend(told);
-    }
-    all.sort_unstable();
-    assert_eq!(all, expected);
-    // With one of them gone, the others receive all events again.
-    cluster.nodes[0].disconnect(listeners[0]);
-    cluster.advance(100);
-    let expected = write(&mut cluster, 2);
-    for at in [1, 2] {
-        assert_eq!(told_sorted(&mut cluster, at, listeners[at]), expected, "node {at}");
-    }
-}
-
 #[test]
 fn keys_that_a_command_creates_in_another_shard_were_not_missed() {
     let mut cluster = layout::cluster_of(3, 1);

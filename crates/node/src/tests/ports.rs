@@ -8,12 +8,17 @@ use quorate_cluster::config::{Config, Durability};
 use quorate_cluster::ports::Ports;
 use quorate_protocol::event::Event;
 
-const STANDALONE: u16 = 7001;
+pub(super) const STANDALONE: u16 = 7001;
 const SENTINEL: u16 = 7002;
-const CLUSTER: u16 = 7003;
+pub(super) const CLUSTER: u16 = 7003;
 
 fn config() -> Config {
-    let mut config = Node::config(2, 3, Durability::Sync);
+    config_with(2, 3)
+}
+
+/// Returns the configuration of a node with all ports.
+pub(super) fn config_with(workers: u16, shards: u32) -> Config {
+    let mut config = Node::config(workers, shards, Durability::Sync);
     config.about.ports = Ports([STANDALONE, SENTINEL, CLUSTER]);
     config
 }
@@ -46,6 +51,9 @@ fn each_port_has_one_identity_with_one_node_or_three() {
         (SENTINEL, "ROLE", "*2|$8|sentinel|*1|$8|mymaster|"),
         (SENTINEL, "SENTINEL GET-MASTER-ADDR-BY-NAME mymaster", "|7001|"),
         (SENTINEL, "SENTINEL REPLICAS mymaster", "*0|"),
+        (6379, "SENTINEL REPLICAS mymaster", "*0|"),
+        (6379, "SENTINEL MASTER mymaster", "|num-slaves|$1|0|"),
+        (CLUSTER, "INFO", "quorate_port:cluster"),
         (CLUSTER, "HELLO", "|cluster|"),
         (CLUSTER, "CLUSTER SLOTS", "|:7003|"),
         (CLUSTER, "CLUSTER INFO", "cluster_state:ok"),

@@ -18,6 +18,14 @@ fn publish(cluster: &mut Cluster, at: usize, text: &str) {
     assert!(cluster.run(at, client, &format!("PUBLISH news {text}")).starts_with(':'));
 }
 
+/// Publishes over a slow link, whose count takes its time.
+fn begin_publish(cluster: &mut Cluster, at: usize, text: &str) -> ConnId {
+    let client = cluster.nodes[at].client_at(1);
+    cluster.nodes[at].feed(client, format!("PUBLISH news {text}\r\n").as_bytes());
+    cluster.settle();
+    client
+}
+
 fn payloads(cluster: &mut Cluster, at: usize, client: ConnId) -> String {
     assert!(!cluster.nodes[at].is_closed(client));
     Vec::from_iter(cluster.nodes[at].text(client).split('|').skip(6).step_by(7)).join(" ")
@@ -243,10 +251,11 @@ fn a_subscription_is_confirmed_once_its_messages_are_sure_to_arrive() {
             assert_eq!(clients.map(|it| cluster.nodes[0].is_closed(it)), [breaks; 3]);
             let clients =
                 clients.map(|it| if breaks { subscribe(&mut cluster, 0, "news") } else { it });
-            publish(&mut cluster, 1, "first");
+            let publisher = begin_publish(&mut cluster, 1, "first");
             cluster.cut(0, 1, breaks);
             cluster.cut(0, 1, false);
             cluster.advance(300);
+            assert_eq!(cluster.nodes[1].text(publisher), if breaks { ":0|" } else { ":3|" });
             assert_eq!(clients.map(|it| payloads(&mut cluster, 0, it)), ["first"; 3]);
         }
     }
@@ -272,14 +281,14 @@ fn a_subscription_need_not_be_awaited() {
         if is_filtered {
             reached(&mut cluster, 1, "news");
             assert!(reached(&mut cluster, 1, "news").is_empty());
+            publish(&mut cluster, 1, "early");
         }
-        publish(&mut cluster, 1, "early");
         cluster.advance(20);
         cluster.delay(0, 1, 100);
         let clients = [old, cluster.nodes[0].client_at(0)];
         let mut texts = clients.map(|it| cluster.run(0, it, "SUBSCRIBE news"));
         for text in ["first", "second"] {
-            publish(&mut cluster, 1, text);
+            begin_publish(&mut cluster, 1, text);
             cluster.advance(300);
         }
         for (text, client) in texts.iter_mut().zip(clients) {

@@ -155,9 +155,6 @@ pub(crate) fn on_message(worker: &mut WorkerState, from: WorkerId, message: Mess
         Message::Source(node, facts) => on_source(worker, node, &facts),
         Message::Stalls(shard, copy) => retire_for_migration(worker, shard, copy),
         Message::Changed(changes) => on_changes(worker, changes),
-        Message::Listening { from, worker: of, listening } => {
-            notifier(worker).on_listening(from, of, listening);
-        }
         Message::Invalidated { to, of, what } => {
             send_redirected_invalidation(worker, to, of, &what);
         }

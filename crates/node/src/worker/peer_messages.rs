@@ -59,7 +59,6 @@ pub(crate) fn on_peer_up(worker: &mut WorkerState, node: NodeId) {
     feed::on_peer_up(worker, node);
     membership(worker).send_map(node);
     track_link(worker, node, true);
-    notifier(worker).announce_listeners_to(node);
     send_source(&mut worker.cx, node);
     inquiries::on_peer_up(worker, node);
     sentinel::announce(worker);
@@ -124,7 +123,6 @@ pub(crate) fn on_peer_down(worker: &mut WorkerState, node: NodeId) {
     }
     handler::release_replies(worker);
     track_link(worker, node, false);
-    notifier(worker).forget_listeners(node);
     worker.replicas.maintenance.sizes.on_peer_down(node);
     on_follower_gone(worker, node);
 }
@@ -162,7 +160,7 @@ fn on_worker_message(worker: &mut WorkerState, from: NodeId, message: PeerMessag
             publish_here(worker, (sharded, &channel, &payload), Audience::ALL, &[]);
         }
         PeerMessage::Events(events) => {
-            show_events(worker, &events, Audience { is_foreign: true, ..Audience::ALL });
+            show_events(worker, &events, Audience::ALL);
         }
         PeerMessage::Feed(numbered) => feed::on_item(worker, from, &numbered),
         PeerMessage::FeedClock(time) => notifier(worker).on_feed_clock(from, time),
@@ -171,9 +169,6 @@ fn on_worker_message(worker: &mut WorkerState, from: NodeId, message: PeerMessag
             interest::on_confirmed(worker, from, (ticket, has_gap), (by, of));
         }
         PeerMessage::FeedReceived(number) => feed::on_received(worker, from, number),
-        PeerMessage::Listening { worker: worker_id, listening } => {
-            notifier(worker).on_listening(from, worker_id, listening);
-        }
         PeerMessage::Track { ticket, worker: worker_id } => {
             notifier(worker).on_track(from, worker_id, ticket);
         }
@@ -334,7 +329,6 @@ fn on_shard_message(worker: &mut WorkerState, from: NodeId, shard: ShardId, mess
         | PeerMessage::Changed { .. }
         | PeerMessage::ChangedOwn(_)
         | PeerMessage::UnnamedReads(_)
-        | PeerMessage::Listening { .. }
         | PeerMessage::Subscribers { .. }
         | PeerMessage::Subscribed { .. }
         | PeerMessage::Inquiry(_)

@@ -10,7 +10,7 @@
 
 use super::message::{args, put_args};
 use crate::ids::{ConnId, WorkerId};
-use crate::message::ClientFilter;
+use crate::message::{ClientFilter, PauseOrder};
 use crate::request::Args;
 use quorate_base::ShardId;
 use quorate_base::codec::{Reader, put_bytes, put_varint};
@@ -22,6 +22,17 @@ pub const SHARD_RECEIVERS: &[u8] = b"shard-receivers";
 /// Followed by a client filter.
 pub const LIST: &[u8] = b"list";
 pub const KILL: &[u8] = b"kill";
+/// Followed by a client id, the sender's worker and its count of `CLIENT UNBLOCK`s: begins one that ends
+/// like a timeout or with an error, or asks for its outcome.
+pub const UNBLOCK: &[u8] = b"unblock";
+pub const UNBLOCK_WITH_ERROR: &[u8] = b"unblock-with-error";
+pub const UNBLOCKED: &[u8] = b"unblocked";
+/// Followed by a pause order: a client's, or the sender's latest one on a new link.
+pub const PAUSE: &[u8] = b"pause";
+pub const LAST_PAUSE: &[u8] = b"last-pause";
+/// Followed by client addresses that have just read the sender's slot map, or read one before the link came up.
+pub const READERS: &[u8] = b"readers";
+pub const EARLIER_READERS: &[u8] = b"earlier-readers";
 /// Followed by a script's source.
 pub const LOAD: &[u8] = b"load";
 pub const FLUSH: &[u8] = b"flush";
@@ -158,6 +169,20 @@ impl InquiryMessage {
         let &Self::Ask { ticket, worker, ref words } = self else { return None };
         let is_secret = matches!(words.slices()[..], [RECEIVERS | SHARD_RECEIVERS, channel] if !permits(channel));
         is_secret.then(|| Self::Ask { ticket, worker, words: Args::new(&[RECEIVERS]) })
+    }
+}
+
+impl PauseOrder {
+    /// Returns `all u8 │ stamp │ milliseconds, or nothing`.
+    pub fn encode(self) -> Vec<u8> {
+        let mut out = vec![self.all.into()];
+        [self.stamp].into_iter().chain(self.ms).for_each(|it| put_varint(&mut out, it));
+        out
+    }
+
+    pub fn decode(bytes: &[u8]) -> Option<Self> {
+        let mut reader = Reader::new(bytes);
+        Some(Self { all: reader.u8()? == 1, stamp: reader.varint()?, ms: reader.varint() })
     }
 }
 

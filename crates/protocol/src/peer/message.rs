@@ -29,7 +29,6 @@
 //! 30 to 32 are not for workers: see `process_identity.rs`
 //! 33 TRACK    ticket │ worker: subscribes to invalidations; ticket 0 unsubscribes
 //! 34 TRACKED  ticket │ by │ of: worker `by` of `of` confirms     35 CHANGED  all u8 │ key …
-//! 36 LISTENING  worker │ count │ reader … │ ( address │ subscription │ number ) …: see `node-session/src/notify/listeners.rs`
 //! 37 MARKER   time │ backed up │ verified: for every worker, see `node-replica/src/archive.rs`
 //! 38 OWN      ( client │ key ) …: like CHANGED, but not for the client that wrote the key
 //! 39 SOURCE    up u8 │ syncing u8 │ offset │ heard │ left out │ id: see `redis_sync.rs`. From level 14 on
@@ -75,7 +74,7 @@ use super::topics::Topics;
 use crate::ids::{ConnId, WorkerId};
 use crate::marker::Marker;
 use crate::message::{
-    Kind, Listening, ShardSizes, Sizes, SubscriberCounts, SubscriberQuery, SwapReady, UnnamedReads,
+    Kind, ShardSizes, Sizes, SubscriberCounts, SubscriberQuery, SwapReady, UnnamedReads,
 };
 use crate::peer::comparison::ComparisonMessage;
 use crate::peer::delegation::GatherId;
@@ -256,11 +255,6 @@ pub enum PeerMessage {
     /// The status of the Redis server that the cluster follows through the sender, without its
     /// address.
     Source(Box<SourceFacts>),
-    /// The keyspace event subscribers of one of the sender's workers.
-    Listening {
-        worker: WorkerId,
-        listening: Listening,
-    },
     /// An archiver has issued a marker.
     Marker(Marker),
     /// About an eventual shard.
@@ -650,19 +644,6 @@ impl PeerMessage {
                     put_bytes(out, key);
                 }
             }
-            Self::Listening { worker, listening } => {
-                Tag::Listening.put(out);
-                put_varint(out, u64::from(*worker));
-                put_varint(out, listening.readers.len() as u64);
-                listening.readers.iter().for_each(|address| put_bytes(out, address));
-                for (address, names) in &listening.subscriptions {
-                    for (name, count) in names {
-                        put_bytes(out, address);
-                        put_bytes(out, name);
-                        put_varint(out, u64::from(*count));
-                    }
-                }
-            }
             Self::Source(facts) => {
                 out.extend([Tag::Source as u8, u8::from(facts.is_up), u8::from(facts.is_syncing)]);
                 for number in [facts.offset, facts.heard_s, facts.left_out] {
@@ -927,19 +908,6 @@ impl PeerMessage {
                     own.push((ConnId(reader.varint()?), reader.bytes()?.to_vec()));
                 }
                 Self::ChangedOwn(own)
-            }
-            Tag::Listening => {
-                let worker = WorkerId::try_from(reader.varint()?).ok()?;
-                let mut listening = Listening::default();
-                for _ in 0..reader.varint()? {
-                    listening.readers.insert(reader.bytes()?.to_vec());
-                }
-                while !reader.is_empty() {
-                    let names = listening.subscriptions.entry(reader.bytes()?.to_vec());
-                    let name = reader.bytes()?.to_vec();
-                    names.or_default().insert(name, reader.varint()?.try_into().ok()?);
-                }
-                Self::Listening { worker, listening }
             }
             // The links handle these, and no worker sees them.
             Tag::Introduction

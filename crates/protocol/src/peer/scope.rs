@@ -119,14 +119,6 @@ impl PeerMessage {
             Self::Inquiry(message) => message
                 .redacted(channel)
                 .map_or(Scope::Control, |it| Scope::filtered(Self::Inquiry(it))),
-            Self::Listening { worker, listening } => {
-                let mut listening = listening.clone();
-                for names in listening.subscriptions.values_mut() {
-                    // The first byte is the kind of subscription.
-                    names.retain(|name, _| channel(name.get(1..).unwrap_or_default()));
-                }
-                Scope::filtered(Self::Listening { worker: *worker, listening })
-            }
 
             // Every node needs the map's prefixes, functions and ACL patterns. The message in a piece is
             // checked before it is split, and again after it is reassembled.

@@ -39,7 +39,6 @@ wire_tags! {
         Track = 33,
         Tracked = 34,
         Changed = 35,
-        Listening = 36,
         Marker = 37,
         ChangedOwn = 38,
         Source = 39,

@@ -16,8 +16,6 @@ pub(super) fn walk(
     is_wanted: &dyn Fn(&[u8]) -> bool,
     visit: &mut Visit<'_>,
 ) -> Result<(), String> {
-    // An older node refuses this, and lists all keys anyway.
-    client.ask(&["QUORATE", "SCOPE", "CLUSTER"])?;
     let mut cursor = b"0".to_vec();
     loop {
         let request: [&[u8]; 6] = [b"SCAN", &cursor, b"MATCH", pattern, b"COUNT", KEYS.as_bytes()];

@@ -1,12 +1,11 @@
-//! The shell's connection. After a failure, the next command reconnects with the same login, database,
-//! name and scope.
+//! The shell's connection. After a failure, the next command reconnects with the same login, database
+//! and name.
 
 use super::replies::{self, Format};
 use quorate_client::args::At;
 use quorate_client::connection::Session;
 use quorate_client::login::Login;
 use quorate_resp::{ErrorCode, Value, write_request};
-use std::collections::BTreeMap;
 use std::io::Write as _;
 use std::net::{Shutdown, TcpStream};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -24,8 +23,8 @@ pub(super) struct Client {
     at: At,
     session: Option<Session>,
     database: u32,
-    /// The last `CLIENT SETNAME` and `QUORATE SCOPE`, by command name.
-    settings: BTreeMap<String, Vec<Vec<u8>>>,
+    /// The last name that the connection was given.
+    name: Option<Vec<u8>>,
     format: Format,
     transaction: Option<Transaction>,
     /// The connection has broken during `WATCH` or `MULTI`, so the next commands would run unprotected.
@@ -49,7 +48,7 @@ impl Client {
             at,
             session: None,
             database,
-            settings: BTreeMap::new(),
+            name: None,
             format,
             transaction: None,
             has_lost_transaction: false,
@@ -117,11 +116,11 @@ impl Client {
                     .receive()?
                     .map_err(|why| format!("cannot select database {}: {why}", self.database))?;
             }
-            for (name, words) in &self.settings {
+            if let Some(name) = &self.name {
                 let mut request = Vec::new();
-                write_request(&mut request, words);
+                write_request(&mut request, &[&b"CLIENT"[..], b"SETNAME", name]);
                 session.send(&request)?;
-                session.receive()?.map_err(|why| format!("cannot repeat {name}: {why}"))?;
+                session.receive()?.map_err(|why| format!("cannot repeat CLIENT SETNAME: {why}"))?;
             }
             *self.socket.lock().expect("the lock is not poisoned") = session.socket();
             self.session = Some(session);
@@ -240,24 +239,20 @@ impl Client {
             ("reset", _) => {
                 (self.transaction, self.is_watching, self.database) = (None, false, 0);
                 self.at.secured.login = None;
-                self.settings.clear();
+                self.name = None;
             }
             (_, Some(queued)) => queued.push(words.to_vec()),
             ("multi", _) => self.transaction = Some(Vec::new()),
             (name @ ("watch" | "unwatch"), _) => self.is_watching = name == "watch",
             ("select", _) => self.database = name_of(&words[1..]).parse().unwrap_or(self.database),
-            (name @ ("client" | "quorate"), _)
-                if words.len() == 3 && ["setname", "scope"].contains(&&*name_of(&words[1..])) =>
-            {
-                let name = format!("{name} {}", name_of(&words[1..])).to_uppercase();
-                self.settings.insert(name, words.to_vec());
+            ("client", _) if words.len() == 3 && name_of(&words[1..]) == "setname" => {
+                self.name = Some(words[2].clone());
             }
             (name, _) => {
                 self.at.secured.login = login_of(words).or(self.at.secured.login.take());
                 let is_name = |pair: &&[Vec<u8>]| name == "hello" && name_of(pair) == "setname";
                 if let Some(pair) = words.windows(2).rfind(is_name) {
-                    self.settings
-                        .insert("CLIENT SETNAME".into(), [&[b"CLIENT".to_vec()], pair].concat());
+                    self.name = Some(pair[1].clone());
                 }
             }
         }

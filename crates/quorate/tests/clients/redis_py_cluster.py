@@ -34,6 +34,7 @@ def commands(r):
             pipe.set(f"p{n}", n)
         assert all(pipe.execute())
     assert [r.get(f"p{n}") for n in range(100)] == [str(n) for n in range(100)]
+    assert sorted(r.scan_iter("p*")) == sorted(f"p{n}" for n in range(100))
     assert r.eval("return redis.call('INCR', KEYS[1])", 1, "scripted") == 1
     for n in range(100):
         r.delete(f"p{n}")

@@ -89,7 +89,8 @@ fn advice_resolves_a_client_pause_and_a_stuck_placement() {
         waits.queue(&["SET", "k", mode]);
         waits.flush().expect("the socket takes it");
         let page = page_with(&first, "1 client waiting");
-        assert!(page.starts_with("✖ down: node 2 is blocking all "), "{page}");
+        assert!(page.starts_with("✖ down: "), "{page}");
+        assert!((1..=3).all(|it| page.contains(&format!("node {it} is blocking all "))), "{page}");
         follow(&page, "redis-cli");
         assert_eq!(waits.read().expect("a reply").bytes(), b"OK");
         wait_until_healthy(&first);

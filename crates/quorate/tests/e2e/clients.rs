@@ -2,7 +2,7 @@
 
 use crate::support::members::{Place, joined, run, token, wait_until_healthy};
 use crate::support::nodes::leads;
-use crate::support::{Node, TIMEOUT, alone, eventually};
+use crate::support::{Node, TIMEOUT, alone, eventually, free_address};
 use quorate_rig::{Process, Start as _};
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::SocketAddr;
@@ -187,16 +187,20 @@ fn redis_cli(port: u16, args: &[&str], input: &str) -> String {
 #[ignore = "needs redis-cli and redis-benchmark"]
 fn redis_cli_and_redis_benchmark_know_the_cluster() {
     let (_turn, place) = (alone(), Place::new());
-    let nodes = joined(&place, &["--workers", "2"]);
-    let ports: Vec<u16> = nodes.iter().map(|node| node.address.port()).collect();
+    let ports = [(); 3].map(|()| free_address().port());
+    let texts = ports.map(|port| port.to_string());
+    let args = |at: usize| ["--workers", "2", "--cluster-port", &texts[at]];
+    let first = place.start("a", &args(0));
+    let token = token(&first, "");
+    let _others = [("b", 1), ("c", 2)].map(|(name, at)| place.join(name, &token, &args(at)));
+    wait_until_healthy(&first);
     let keys: Vec<String> = (0..20).map(|n| format!("k{n}")).collect();
     let lines = |verb: &str, end: &str| {
         keys.iter().map(|key| format!("{verb} {key}{end}\n")).collect::<String>()
     };
-    // A client that has not requested the slot map is never redirected.
-    let said = redis_cli(ports[0], &[], &lines("SET", " v"));
-    assert_eq!(said, "OK\n".repeat(keys.len()));
-    // A cluster-aware client is redirected.
+    // The main port redirects nobody.
+    let said = redis_cli(first.address.port(), &[], &format!("ASKING\n{}", lines("SET", " v")));
+    assert_eq!(said, "OK\n".repeat(1 + keys.len()));
     for port in &ports {
         let input = format!("ASKING\n{}", lines("GET", ""));
         let said = redis_cli(*port, &["-c"], &input);

@@ -37,6 +37,9 @@ fn an_empty_node_founds_a_cluster_of_one_shard() {
     assert_shards(&second, 1, 1);
     assert_eq!(second.client().line("GET l").text(), "2");
     assert_eq!(second.client().line("ACL USERS").items().len(), 2);
+    // The first node had served a key as a standalone Redis.
+    assert!(second.client().line("CLUSTER SLOTS").text().contains("cluster support disabled"));
+    assert_eq!(second.client().line("CONFIG SET main-port-mode cluster").text(), "OK");
     let slots = second.client().line("CLUSTER SLOTS");
     let [range] = slots.items() else { panic!("{slots:?}") };
     assert_eq!(range.items().len(), 2 + 3, "a master and two replicas: {slots:?}");

@@ -1,4 +1,4 @@
-//! The slot map, as cluster-aware clients learn it.
+//! Which node leads which slot.
 
 use std::io::{Error, Result};
 
@@ -13,26 +13,41 @@ use super::client::Client;
 pub(crate) struct Leaders(Vec<usize>);
 
 impl Leaders {
-    /// Asks the first of the nodes at these ports (`CLUSTER SLOTS`).
+    /// Asks the nodes at these ports which shards they lead. Their slot map would name one master.
     pub(crate) fn ask(ports: &[u16]) -> Result<Self> {
-        let reply = Client::connect(ports[0])?.ask(&["CLUSTER", "SLOTS"])?;
-        let strange = || Error::other(format!("CLUSTER SLOTS answered {reply:?}"));
-        let mut leaders = vec![None; usize::from(SLOTS)];
-        let Value::Array(ranges) = &reply else { return Err(strange()) };
-        for range in ranges {
-            let Value::Array(range) = range else { return Err(strange()) };
-            let [Value::Int(first), Value::Int(last), Value::Array(leader), ..] = &range[..] else {
-                return Err(strange());
-            };
-            let Some(Value::Int(port)) = leader.get(1) else { return Err(strange()) };
-            let node = ports.iter().position(|own| i64::from(*own) == *port).ok_or_else(strange)?;
-            (*first..=*last).for_each(|slot| leaders[slot as usize] = Some(node));
+        let mut led = Vec::new();
+        for port in ports {
+            led.push(Client::connect(*port)?.ask(&["QUORATE", "SHARDS"])?);
         }
-        leaders.into_iter().collect::<Option<_>>().map(Self).ok_or_else(strange)
+        let space = Client::connect(ports[0])?.ask(&["QUORATE", "SPACE", "SHOW", "default"])?;
+        Self::from_replies(&space, &led)
+            .ok_or_else(|| Error::other(format!("some slot of {space:?} has no leader in {led:?}")))
+    }
+
+    fn from_replies(space: &Value, led: &[Value]) -> Option<Self> {
+        let field = items(space).chunks_exact(2).find(|pair| pair[0] == Value::bulk("slots"))?;
+        let mut leaders = vec![None; usize::from(SLOTS)];
+        for range in items(&field[1]) {
+            let [Value::Int(first), Value::Int(last), Value::Int(shard)] = items(range) else {
+                return None;
+            };
+            let start = format!("shard={shard} ");
+            let leads = |line: &Value| {
+                matches!(line, Value::Bulk(line)
+                    if line.starts_with(start.as_bytes()) && line.ends_with(b"state=leader"))
+            };
+            let node = led.iter().position(|lines| items(lines).iter().any(leads))?;
+            leaders.get_mut(*first as usize..=*last as usize)?.fill(Some(node));
+        }
+        leaders.into_iter().collect::<Option<_>>().map(Self)
     }
 
     /// Returns the index of the node that leads `key`.
     pub(crate) fn of(&self, key: &[u8]) -> usize {
         self.0[usize::from(slot_of(key))]
     }
+}
+
+fn items(value: &Value) -> &[Value] {
+    if let Value::Array(items) = value { items } else { &[] }
 }

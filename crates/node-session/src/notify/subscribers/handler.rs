@@ -86,7 +86,7 @@ impl Notifier<'_> {
                     || self.links.fence.admits_database(*node, conn.selected.inside))
         };
         let missing: BTreeSet<NodeId> = self.links.reachable().filter(knows).collect();
-        if missing.is_empty() || conn.in_exec || self.clients.splits_answers(conn) {
+        if missing.is_empty() || conn.in_exec || conn.sees_one_node() {
             return write(conn.reply(), &query, shape, &found);
         }
         let reply_id = conn.output.reserve(0);

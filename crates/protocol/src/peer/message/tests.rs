@@ -153,13 +153,6 @@ pub(in crate::peer) fn samples() -> Vec<PeerMessage> {
         }),
         PeerMessage::UnnamedReads(UnnamedReads { keys: vec![b"k".to_vec()], may_be_stale: true }),
         PeerMessage::ChangedOwn(vec![(ConnId(300), b"k".to_vec())]),
-        PeerMessage::Listening {
-            worker: 3,
-            listening: Listening {
-                subscriptions: [(b"a".to_vec(), [(b"s".to_vec(), 300)].into())].into(),
-                readers: [b"a".to_vec()].into(),
-            },
-        },
         PeerMessage::Report(Box::new(Report {
             shard: 9,
             leader: 2,
@@ -208,9 +201,6 @@ fn messages_round_trip_and_a_truncated_one_is_rejected() {
                 Some(PeerMessage::Sizes { sizes, .. }) => sizes.len() < 2,
                 Some(PeerMessage::Changed { keys, .. }) => keys.is_empty(),
                 Some(PeerMessage::ChangedOwn(own)) => own.is_empty(),
-                Some(PeerMessage::Listening { listening, .. }) => {
-                    listening.subscriptions.is_empty()
-                }
                 _ => false,
             };
             assert!(cut.is_none() || shorter, "{message:?} truncated at {len}");

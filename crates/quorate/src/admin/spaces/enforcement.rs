@@ -43,6 +43,7 @@ pub(super) fn check_databases(args: &SpaceArgs) -> Result<(), String> {
     };
     for space in unruled().filter(|space| space.database() > 0) {
         let Some(number) = rules.number_of(space.database()) else { continue };
+        require_all_keys(&mut session)?;
         let is_selected = call(&mut session, &["SELECT", &number.to_string()])?.is_simple("OK");
         if is_selected && has_keys(&mut session, prefix)? {
             return Err(format!(
@@ -55,9 +56,19 @@ pub(super) fn check_databases(args: &SpaceArgs) -> Result<(), String> {
     Ok(())
 }
 
+/// Refuses the cluster port, which shows only the node's share of database 0.
+fn require_all_keys(session: &mut Session) -> Result<(), String> {
+    match call(session, &["INFO", "server"])? {
+        Reply::Bulk(info) if String::from_utf8_lossy(&info).contains("quorate_port:cluster") => {
+            Err("cannot check for existing keys at the cluster port; use the main port".into())
+        }
+        _ => Ok(()),
+    }
+}
+
 /// Scans the selected database. A user who may not do that can still set the rule.
 pub(in crate::admin) fn has_keys(session: &mut Session, prefix: &[u8]) -> Result<bool, String> {
-    call(session, &[&b"QUORATE"[..], b"SCOPE", b"CLUSTER"])?;
+    require_all_keys(session)?;
     let (pattern, mut cursor) = (prefix_pattern(prefix), b"0".to_vec());
     loop {
         let scan: [&[u8]; 6] = [b"SCAN", &cursor, b"MATCH", &pattern, b"COUNT", b"10000"];

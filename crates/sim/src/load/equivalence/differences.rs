@@ -37,8 +37,8 @@ pub(super) const DIFFERENCES: &[Difference] = &[
         kind: Kind::Refusal(&["both connections must go to the same node"]),
     },
     Difference {
-        text: "Commands about the server, its clients and the scripts that `EVAL` has cached describe \
-               the node that is asked. By default `PUBLISH` counts only that node's subscribers, and `WAIT` counts replicas.",
+        text: "Commands about the server and the scripts that `EVAL` has cached describe the node that is asked. \
+               In a script or transaction, `PUBLISH` counts one node's subscribers. `WAIT` counts replicas.",
         kind: Kind::Local(
             "info role lastsave latency slowlog acl|log client|id client|info client|list \
              memory|stats memory|doctor memory|malloc-stats memory|usage function|stats \
