@@ -196,7 +196,7 @@ fn a_series_that_a_rule_ends_before_its_first_restore_point_is_deleted() {
     });
     it.confine("eu", "strong");
     it.await_log("us.log", "which had no restore point yet");
-    it.await_log("us.log", "is complete");
+    it.await_log("us.log", "is complete as of");
     it.ok("backup verify b --deep --region us --at @us", "serves 1 key");
 }
 
