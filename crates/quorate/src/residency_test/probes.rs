@@ -290,6 +290,9 @@ fn judge_sighting(has_seen: Result<bool, String>) -> Result<Outcome, String> {
     match has_seen {
         Ok(true) => Ok(Outcome::Leak("the mark arrived".into())),
         Ok(false) => Ok(Outcome::Held("no mark".into())),
+        Err(error) if error.contains("cluster support disabled") => {
+            Ok(Outcome::Held("does not apply: the port presents a standalone Redis".into()))
+        }
         Err(error) => judge_error(error),
     }
 }
