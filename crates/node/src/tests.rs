@@ -63,6 +63,7 @@ mod outcomes;
 mod partial;
 mod pipelines;
 mod ports;
+mod protected_mode;
 mod purges;
 mod rdb_cuts;
 mod read_sets;

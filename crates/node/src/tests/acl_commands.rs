@@ -338,8 +338,6 @@ fn an_action_that_reaches_all_keys_needs_them_or_a_rule_that_names_it() {
         "QUORATE SPACE LIST",
         "QUORATE BYZANTINE OMIT",
     ];
-    let mut node = Node::new(1);
-    let admin = node.client();
     for (rules, expected) in [
         ("~* +@all -acl", "+++++++"),
         ("~shop:* +@all", "-----++"),
@@ -347,14 +345,20 @@ fn an_action_that_reaches_all_keys_needs_them_or_a_rule_that_names_it() {
         ("~shop:* +quorate", "-----++"),
         // One selector must have both.
         ("~shop:* +@all (~* +get)", "-----++"),
-        ("~shop:* +@all +quorate|archive +quorate|space|drop", "+-+--++"),
+        ("~shop:* +@all (+quorate|archive +quorate|space|drop)", "+-+--++"),
     ] {
-        node.check(admin, &format!("ACL SETUSER u reset on nopass {rules}"), "+OK|");
-        let client = node.client();
-        node.check(client, "AUTH u x", "+OK|");
-        let sign = |line| if node.run(client, line).starts_with("-NOPERM") { '-' } else { '+' };
+        let mut node = Node::new(1);
+        let admin = node.client();
+        node.check(admin, &format!("ACL SETUSER u on nopass {rules}"), "+OK|");
+        // A connection each, since an action that stays unanswered would hold up the next.
+        let sign = |line| {
+            let client = node.client();
+            node.check(client, "AUTH u x", "+OK|");
+            let reply = node.run(client, line);
+            let is_denied = reply.starts_with("-NOPERM");
+            assert_eq!(reply.contains("all keys (~*)"), is_denied, "{reply}");
+            if is_denied { '-' } else { '+' }
+        };
         assert_eq!(String::from_iter(LINES.map(sign)), expected, "{rules}");
     }
-    let reply = node.run(admin, "ACL DRYRUN u QUORATE CLUSTER TOKEN");
-    assert!(reply.contains("all keys (~*), which the 'quorate|cluster|token' command"), "{reply}");
 }
