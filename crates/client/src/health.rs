@@ -178,7 +178,7 @@ const CHECKS: &[Check] = &[
     ("lag", stalls::lag),
     ("locality", locality::find),
     ("residency", residency::find),
-    ("clock", eventual::clocks),
+    ("clock", nodes::clocks),
     ("eventual", eventual::find),
     ("migration_blocked", migrations::find),
     ("migration_stalled", stalls::migrations),

@@ -45,6 +45,8 @@ pub struct WorkerStatus {
     pub started: Time,
     /// When this report was made.
     pub now: Time,
+    /// See [`NodeStatus::clock_ahead_ms`].
+    pub clock_ahead_ms: i64,
     /// Counters since startup or `CONFIG RESETSTAT`, and gauges.
     pub stats: Stats,
     /// Recent rates.
@@ -124,6 +126,8 @@ pub struct PeerAbout {
     pub disk_free_bytes: Option<u64>,
     /// Its feature level, see [`LEVEL`](crate::LEVEL); 0 for older releases.
     pub level: u32,
+    /// The cluster's time when it sent this, if it has seen a majority of clocks agree.
+    pub agreed_time: Option<Millis>,
     /// Empty below level 17.
     pub process: ProcessAbout,
     /// The byzantine spaces whose keys it may all list.
@@ -233,6 +237,7 @@ impl NodeStatus {
             data_dir: about.data_dir.clone(),
             workers: config.workers.into(),
             time_ms: all.now.wall,
+            clock_ahead_ms: all.clock_ahead_ms,
             uptime_ms: all.now.mono.saturating_sub(all.started.mono),
             started_ms: all.started.wall,
             stopping: all.stopping,

@@ -170,7 +170,7 @@ fn strong(show: &Show) -> String {
                  adds latency."
             ),
             (None, Some((Action::SkewClock { .. }, _))) => {
-                "Available everywhere. Writes are ordered by the log, not by clocks.".into()
+                "Available everywhere. Writes are ordered by the log, and the other clocks outvote this one.".into()
             }
             (None, Some(_)) => format!("Available everywhere. {name} is the leader."),
         },

@@ -33,6 +33,7 @@ pub fn status(worker: &WorkerState, now: Time) -> WorkerStatus {
     WorkerStatus {
         started: worker.cx.metrics.started,
         now,
+        clock_ahead_ms: worker.cx.clock.ahead_ms(),
         stats: stats_now(worker, None),
         rates: worker.cx.metrics.recent.rates(now.mono, &worker.cx.metrics.stats),
         traffic: worker.cx.turn.traffic.clone(),

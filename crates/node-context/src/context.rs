@@ -1,5 +1,6 @@
 //! What all layers of a worker share.
 
+use crate::agreed_clock::AgreedClock;
 use crate::command::Commands;
 use crate::databases::Databases;
 use crate::disk::Disk;
@@ -27,6 +28,7 @@ pub struct Context {
     pub settings: Settings,
     pub commands: Arc<Commands>,
     pub turn: Turn,
+    pub clock: AgreedClock,
     pub topology: Topology,
     pub links: Links,
     pub disk: Disk,
@@ -41,6 +43,8 @@ pub struct Context {
     pub internal_requests: VecDeque<Requested>,
     /// The meta group's leader, in a dynamic cluster.
     pub meta_leader: Option<NodeId>,
+    /// It has been reported that this process has met a majority of the voters.
+    pub has_met_majority: bool,
     /// The node is shutting down.
     pub stopping: bool,
 }
@@ -57,6 +61,7 @@ impl Context {
             },
             commands,
             turn: Turn::new(seed),
+            clock: AgreedClock::default(),
             topology: Topology::new(id, &config),
             links: Links::new(id, &config),
             disk: Disk::default(),
@@ -69,6 +74,7 @@ impl Context {
             message_order: MessageOrder::default(),
             internal_requests: VecDeque::new(),
             meta_leader: None,
+            has_met_majority: false,
             stopping: false,
             config,
         }

@@ -3,6 +3,7 @@
 //!
 //! ```text
 //! turn.rs        time, randomness and the effects of the current turn
+//! agreed_clock.rs  the median of the nodes' wall clocks
 //! topology.rs    the cluster map, the feature level, distances between nodes
 //! links.rs       links to other nodes, and their outgoing messages
 //! command.rs     the command table; call.rs runs a data command
@@ -19,6 +20,7 @@
 
 #![expect(missing_docs, reason = "only the node's crates use it")]
 
+pub mod agreed_clock;
 pub mod call;
 pub mod command;
 pub mod context;

@@ -18,7 +18,7 @@ pub fn config(workers: WorkerId, shards: u32, durability: Durability) -> Config 
         cluster: None,
         memory_bytes_max: 1 << 30,
         flush_bytes: 1 << 20,
-        reads: Proof::Lease,
+        reads: Proof::default(),
         query_buffer_bytes_max: 1 << 30,
         idle_timeout_s: 0,
         unread_bytes_max: 1 << 30,

@@ -28,9 +28,10 @@ pub struct Turn {
     pub number: u64,
     /// The turn has received an event.
     pub begun: bool,
-    /// Moves within a turn only after slow commands. Between turns it goes back only when the wall clock is corrected.
+    /// With the agreed wall time (`agreed_clock.rs`). It moves within a turn only after slow commands, and
+    /// goes back only when that time is corrected.
     pub now: Time,
-    /// The latest clock reading. Logs use it because `now` may predate the arrival of their
+    /// The latest reading of this node's own clocks. Logs use it because `now` may predate the arrival of their
     /// messages.
     pub latest: Time,
     /// The first and the last reading of the script clock since `now` was set.

@@ -53,11 +53,6 @@ impl Control {
         Self { dynamic: map.map(|_| Box::new(MembershipState::new())), ..Self::default() }
     }
 
-    /// Whether the node has just started or resumed, so that its links may still come up.
-    pub fn is_waking(&self, now: Millis) -> bool {
-        self.slowness.is_waking(now)
-    }
-
     /// Keeps the message of a worker that has completed the conversion to a cluster before this one.
     pub fn keep_early(&mut self, from: WorkerId, message: Message) {
         self.early.push((from, message));

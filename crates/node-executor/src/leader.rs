@@ -1,7 +1,7 @@
 //! At the leader: requests execute immediately, and their replies wait for the commit.
 //!
-//! A write waits until its entry commits. A read waits until leadership is confirmed, by a lease or
-//! a round of messages, and until the entries that it observed commit.
+//! A write waits until its entry commits. A read waits until leadership is confirmed, by a majority
+//! or a lease, and until the entries that it observed commit.
 
 pub mod queries;
 
@@ -304,7 +304,8 @@ fn serve_command<H: ExecutorHost>(
         // `QUORATE OUTCOME` must not call an aborted script executed.
         return refuse_part(worker, request, done.reply);
     }
-    let Ok(Some(block)) = result else { return finish(worker, request, done) };
+    let block = result.ok().flatten().filter(|_| !has_lost_place(&request, &done));
+    let Some(block) = block else { return finish(worker, request, done) };
     if done.changed {
         // Earlier waiters on the key see the change first.
         wake_waiters(worker, request.shard);
@@ -318,7 +319,7 @@ fn serve_command<H: ExecutorHost>(
         finish(worker, request, Done { reply: position, ..done });
     }
     let job = worker.executor.jobs.new_job(
-        Origin::PendingRequest(request),
+        Origin::PendingRequest(request.blocked()),
         proto,
         work,
         &[request.shard],
@@ -545,7 +546,9 @@ fn report_outcome(worker: &mut Stack<impl HasExecutor>, shard: ShardId, id: Requ
 /// Records a request as executed, and holds its reply until it is safe to send.
 pub fn finish(worker: &mut Stack<impl ExecutorHost>, request: PendingRequest, done: Done) {
     let shard = request.shard;
+    let is_misplaced = has_lost_place(&request, &done);
     let Done { reply, mut changed, observed } = done;
+    let reply = if is_misplaced { replies::error(replies::PLACE_LOST) } else { reply };
     if let Some((id, floor)) = request.name {
         // Record no-op writes too: a retry after later commands of the connection could have an
         // effect.
@@ -553,7 +556,7 @@ pub fn finish(worker: &mut Stack<impl ExecutorHost>, request: PendingRequest, do
         changed = true;
     }
     if !changed {
-        let read = if NodeGuard::ReadBarrier.is_on() {
+        let read = if NodeGuard::ReadBarrier.is_on() && !request.is_confirmed {
             worker.replicas.shards.read_barrier(shard)
         } else {
             0
@@ -565,6 +568,11 @@ pub fn finish(worker: &mut Stack<impl ExecutorHost>, request: PendingRequest, do
     }
     hold_changed(worker, request, reply);
     wake_waiters(worker, shard);
+}
+
+/// Whether a delayed read from `$` has found a stream that changed while it was on its way.
+fn has_lost_place(request: &PendingRequest, done: &Done) -> bool {
+    request.unchanged_since.is_some_and(|index| done.observed > index)
 }
 
 /// Holds a reply until the current batch commits. If the batch is empty, the reply waits like a

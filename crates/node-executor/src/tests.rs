@@ -27,6 +27,8 @@ fn request(id: Option<RequestId>) -> PendingRequest {
         swaps_known: 0,
         sequence: None,
         on_behalf_of: None,
+        unchanged_since: None,
+        is_confirmed: false,
         cancelled: None,
     }
 }

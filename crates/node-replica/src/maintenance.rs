@@ -249,7 +249,13 @@ fn may_expire(worker: &Stack<impl HasReplicas>, is_paused: bool) -> bool {
     let has_space = !worker.cx.disk.is_full
         || !worker.cx.disk.reserve_used && !worker.replicas.journal.is_behind();
     let is_own = worker.cx.redis_sync.source().is_none();
-    has_space && is_own && !worker.cx.disk.throttled && !is_paused && !worker.cx.stopping
+    let knows_time = !worker.cx.clock.is_unchecked();
+    has_space
+        && is_own
+        && knows_time
+        && !worker.cx.disk.throttled
+        && !is_paused
+        && !worker.cx.stopping
 }
 
 /// Removes the keys and hash fields that have expired.

@@ -63,7 +63,14 @@ pub fn on_request_of(
         return worker.cx.links.post_in_order(node, Address::Shard(shard), message);
     }
 
-    let pending = PendingRequest::new(shard, ReplyTo::Peer { node, link, ticket }, node, &request);
+    let is_confirmed = worker
+        .replicas
+        .shards
+        .get(shard)
+        .is_some_and(|it| it.log.is_confirmed_by(node, request.term));
+    let reply_to = ReplyTo::Peer { node, link, ticket };
+    let pending =
+        PendingRequest { is_confirmed, ..PendingRequest::new(shard, reply_to, node, &request) };
     let served = match script_digests::expand(worker, &mut request) {
         true => serve_sent(worker, pending, request),
         // The next round brings the text.

@@ -189,7 +189,7 @@ pub fn pump_requests(worker: &mut Stack<impl RouterHost>, shard: ShardId) {
     let gateway = &mut worker.router.shards[shard].gateway;
     let target = gateway.aim(&mut worker.cx.turn, leader);
     gateway.end_cancelled(&mut worker.cx.turn, shard);
-    let Some(target) = target else { return refuse_without_quorum(worker, shard) };
+    let Some(target) = target else { return refuse_if_stopping(worker, shard) };
     long_work::expect(&worker.cx.config, gateway.bytes_to_resend() / long_work::VALUE_BYTES);
     // Local execution can re-enter the gateway, so take one request at a time.
     while let Some(request) = worker.router.shards[shard].gateway.next(&mut worker.cx.turn, target)
@@ -236,6 +236,10 @@ fn send_request<H: RouterHost>(
             request.author = request.author.filter(|_| {
                 !worker.cx.topology.has_older(&worker.cx.links, Feature::RequestAuthors)
             });
+            let log = &worker.replicas.shards[shard].log;
+            if request.name.is_none() && worker.replicas.shards.hosts(shard) && !log.is_lost() {
+                request.term = log.term();
+            }
             script_digests::abbreviate(worker, shard, &mut request);
             worker.cx.message_order.send_before_request(&mut worker.cx.links, node, shard);
             worker.cx.links.post_in_order(
@@ -247,22 +251,13 @@ fn send_request<H: RouterHost>(
     }
 }
 
-/// Fails requests immediately if no majority is reachable, unless links are still being
-/// established.
-pub fn refuse_without_quorum<H: RouterHost>(worker: &mut Stack<H>, shard: ShardId) {
-    let has_replica =
-        worker.replicas.shards.get(shard).is_some_and(|local| local.replica.is_some());
-    let may_come = reaches_quorum(worker, shard) || H::is_waking(worker);
-    if has_replica && !may_come {
-        let lacks = match worker.replicas.shards.kind(shard) {
-            SpaceKind::Strong => "majority",
-            SpaceKind::Eventual => "replica of this shard",
-        };
-        worker.router.shards[shard].gateway.refuse_unsent(
-            &mut worker.cx.turn,
-            lacks,
-            worker.cx.stopping,
-        );
+/// Fails the requests for an unreachable shard if the node is stopping, since they would delay that.
+pub fn refuse_if_stopping(worker: &mut Stack<impl HasRouter>, shard: ShardId) {
+    if worker.cx.stopping
+        && worker.replicas.shards.get(shard).is_some_and(|local| local.replica.is_some())
+        && !reaches_quorum(worker, shard)
+    {
+        worker.router.shards[shard].gateway.refuse_unsent(&mut worker.cx.turn);
     }
 }
 
@@ -546,6 +541,7 @@ pub(crate) fn enqueue(
         spec,
         space,
         ordering,
+        committed: worker.replicas.shards.commit_index(shard),
     };
     let gateway = &mut worker.router.shards[shard].gateway;
     gateway.set_distance(worker.cx.links.farthest_ms());

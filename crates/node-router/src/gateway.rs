@@ -12,7 +12,8 @@
 //! another attempt outstanding gets `UNKNOWN` instead.
 //!
 //! Each write has a request id (`quorate_data::requests`), so it executes at most once. Ids belong
-//! to a session, which a log entry opens before the first write. On timeout, a request that was
+//! to a session, which a log entry opens before the first write. Every request waits for a leader
+//! until its timeout, also without a majority. Then a request that was
 //! never sent gets `NOQUORUM` and will never execute. A write that was sent gets `UNKNOWN`, and its
 //! session is abandoned so that the shard retains the outcome.
 //!
@@ -44,7 +45,7 @@ use crate::gateway::sessions::Sessions;
 use quorate_base::ids::NodeId;
 use quorate_base::mutation::{Mutation, active};
 use quorate_base::rare::RarePath;
-use quorate_base::{Millis, ShardId, SpaceId};
+use quorate_base::{Index, Millis, ShardId, SpaceId};
 use quorate_data::requests::RequestId;
 use quorate_data::{Spec, timeout};
 use quorate_node_context::turn::Turn;
@@ -56,8 +57,8 @@ use quorate_protocol::ids::ConnId;
 use quorate_protocol::message::{Ordering, Returned};
 use quorate_protocol::peer::answer::{OFFER_MS, ShardAnswer};
 use quorate_protocol::peer::message::{Body, Place, Refusal, Request, STEPPED_DOWN, Sequence};
-use quorate_protocol::replies::{error, is_transient_rejection, no_quorum, unknown};
-use quorate_protocol::request::{Args, InternalRequest, Origin};
+use quorate_protocol::replies::{PLACE_LOST, error, is_transient_rejection, no_quorum, unknown};
+use quorate_protocol::request::{InternalRequest, Origin};
 use quorate_resp::Proto;
 use std::collections::{BTreeMap, VecDeque};
 
@@ -116,8 +117,8 @@ pub struct Gateway {
     lacks_positions: bool,
 }
 
-/// How long after its arrival an `XREAD … $` without a reported position may be sent again.
-/// At the bound: it ends with `UNBLOCKED`, since it would skip the entries of that time.
+/// How long after its arrival an `XREAD … $` without a reported position is sent as it is.
+/// At the bound: it gets `UNBLOCKED` if its streams have changed, since it would skip those entries.
 const POSITION_MS: Millis = 250;
 
 /// A request that has come in.
@@ -140,6 +141,8 @@ pub(crate) struct NewRequest {
     /// The space in whose traffic it counts, if it is a client's.
     pub(crate) space: Option<SpaceId>,
     pub(crate) ordering: Option<Ordering>,
+    /// The shard's commit index, as far as this node knows it.
+    pub(crate) committed: Index,
 }
 
 /// The ticket and target of a blocked request to cancel at its leader.
@@ -158,6 +161,7 @@ struct Pending {
     place: Option<Place>,
     is_guest: bool,
     came_us: u64,
+    committed_at_arrival: Index,
     id: Option<RequestId>,
     authority: u64,
     swaps_known: u64,
@@ -212,6 +216,7 @@ impl Gateway {
             spec,
             space,
             ordering,
+            committed,
         } = new;
         let place = ordering.map(|ordering| self.place_of(origin, ordering));
         if place == Some(Place::Recalled) {
@@ -252,6 +257,7 @@ impl Gateway {
             place,
             is_guest: ordering.is_some_and(|ordering| ordering.is_guest),
             came_us: turn.now.mono_us,
+            committed_at_arrival: committed,
             id,
             authority,
             swaps_known,
@@ -341,11 +347,13 @@ impl Gateway {
                 self.conclude(turn, ticket, overtaken());
                 continue;
             }
-            let is_late = turn.now.mono > request.came_us / 1_000 + POSITION_MS;
-            if (self.lacks_positions || is_late) && request.awaits_position() {
-                self.conclude(turn, ticket, place_lost());
+            if self.lacks_positions && request.awaits_position() {
+                self.conclude(turn, ticket, error(PLACE_LOST));
                 continue;
             }
+            let is_late = turn.now.mono > request.came_us / 1_000 + POSITION_MS;
+            let unchanged_since =
+                (is_late && request.is_from_now()).then_some(request.committed_at_arrival);
             (request.sent, request.at) = (request.sent + 1, Some(target));
             request.under_way += 1;
             if request.blocks {
@@ -377,6 +385,8 @@ impl Gateway {
                 on_behalf_of,
                 has_digests: false,
                 later_writes,
+                term: 0,
+                unchanged_since,
                 proto,
                 body,
             });
@@ -404,6 +414,8 @@ impl Gateway {
             on_behalf_of: None,
             has_digests: false,
             later_writes: Vec::new(),
+            term: 0,
+            unchanged_since: None,
             proto,
             body,
         }
@@ -630,16 +642,13 @@ impl Gateway {
         }
     }
 
-    /// Fails reads and unsent requests because the shard is unreachable. Those of blocking commands wait
-    /// for a leader until their deadline, since job queues' workers exit on an error.
-    pub(crate) fn refuse_unsent(&mut self, turn: &mut Turn, lacks: &str, is_stopping: bool) {
-        let hopeless = |request: &Pending| {
-            (!request.was_sent() || !(request.writes || request.blocks))
-                && (is_stopping || !request.awaits_quorum())
-        };
+    /// Fails reads and unsent requests, because the node stops and the shard is unreachable.
+    pub(crate) fn refuse_unsent(&mut self, turn: &mut Turn) {
+        let hopeless =
+            |request: &Pending| !request.was_sent() || !(request.writes || request.blocks);
         for ticket in self.tickets(hopeless) {
             turn.mark(RarePath::NoQuorum);
-            self.refuse(turn, ticket, &format!("this node cannot reach a {lacks}"));
+            self.refuse(turn, ticket, "this node is stopping, and cannot reach this shard");
         }
     }
 
@@ -868,13 +877,15 @@ impl Pending {
         self.origin.reply_id().is_some() && timeout::of(spec, &command.slices()).is_some()
     }
 
-    fn awaits_quorum(&self) -> bool {
+    /// Whether this is a stream read from `$`, or a part of one.
+    fn is_from_now(&self) -> bool {
         match (self.origin, &self.body, self.spec) {
-            (Origin::InternalRequest { internal, .. }, ..) => matches!(
-                internal,
-                InternalRequest::Awaited { .. } | InternalRequest::BlockingRead { .. }
-            ),
-            (_, Body::Command(command), Some(spec)) if self.blocks => may_start_late(spec, command),
+            (Origin::InternalRequest { internal, .. }, ..) => {
+                matches!(internal, InternalRequest::ReadFromNow { .. })
+            }
+            (_, Body::Command(command), Some(spec)) => {
+                timeout::is_from_now(spec, &command.slices())
+            }
             _ => false,
         }
     }
@@ -885,8 +896,7 @@ impl Pending {
 
     /// Whether this is a blocked stream read from `$`, whose position only its leader knows.
     fn awaits_position(&self) -> bool {
-        let (Body::Command(command), Some(spec)) = (&self.body, self.spec) else { return false };
-        self.waits_at_leader() && timeout::is_from_now(spec, &command.slices())
+        self.waits_at_leader() && self.is_from_now()
     }
 
     /// Subtracts the time already waited from a blocking command's timeout before it is resent.
@@ -900,12 +910,6 @@ impl Pending {
     }
 }
 
-/// Whether a command is prepared to wait, and misses nothing meanwhile, as a read from `$` would.
-pub(crate) fn may_start_late(spec: &Spec, command: &Args) -> bool {
-    let args = command.slices();
-    timeout::of(spec, &args).is_some() && !timeout::is_from_now(spec, &args)
-}
-
 /// Whether two requests are of one client.
 pub(crate) fn is_same_client(a: Origin, b: Origin) -> bool {
     match (a, b) {
@@ -916,13 +920,6 @@ pub(crate) fn is_same_client(a: Origin, b: Origin) -> bool {
         ) => (a_worker, a) == (b_worker, b),
         _ => false,
     }
-}
-
-fn place_lost() -> Vec<u8> {
-    error(
-        "UNBLOCKED the shard's leader changed, and entries may have been added meanwhile: \
-         continue from the last ID that you received, not from $",
-    )
 }
 
 fn publication_unknown() -> Vec<u8> {

@@ -15,9 +15,6 @@ impl<L: HasExecutor + Layers<Router = Router>> HasRouter for L {}
 
 /// The layers above the router. A call may execute commands, and so re-enter this layer.
 pub trait RouterHost: HasRouter + ExecutorHost {
-    /// Whether the node has just started or resumed, so that its links may still come up.
-    fn is_waking(worker: &Stack<Self>) -> bool;
-
     /// Whether a client is connected and still lacks this reply.
     fn is_reply_owed(worker: &Stack<Self>, conn: ConnId, reply_id: ReplyId) -> bool;
 

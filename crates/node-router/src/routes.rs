@@ -62,6 +62,14 @@ pub fn is_in_majority(worker: &Stack<impl HasRouter>) -> bool {
             || 2 * default.shards().filter(reaches).count() > default.count() as usize)
 }
 
+/// Whether this node has links with a majority of the voters of the cluster map, or of a static cluster.
+pub fn reaches_map_voters(worker: &Stack<impl HasRouter>) -> bool {
+    match worker.cx.topology.cluster_map() {
+        Some(map) => reaches_voters(worker, map.meta),
+        None => worker.cx.links.has_quorum(),
+    }
+}
+
 /// Whether this node reaches a majority of a strong shard's voters, or a replica of an eventual one.
 pub fn can_serve(worker: &Stack<impl HasRouter>, shard: ShardId) -> bool {
     let links = &worker.cx.links;

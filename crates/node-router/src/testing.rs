@@ -14,7 +14,6 @@ use quorate_protocol::ids::{ConnId, ReplyId};
 impl<C, S> RouterHost for Recorder<Replicas, Executor, Router, C, S> {
     record_calls! {
         questions {
-            is_waking() -> bool = false;
             is_reply_owed(ConnId, ReplyId) -> bool = true;
             last_answered(ConnId) -> Option<ReplyId> = None;
         }

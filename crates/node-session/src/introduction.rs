@@ -39,6 +39,7 @@ pub fn describe(worker: &Stack<impl HasSessions>) -> PeerAbout {
         version: about.version.clone(),
         disk_free_bytes: cx.disk.free_bytes,
         level: LEVEL,
+        agreed_time: cx.clock.is_agreed().then_some(cx.turn.now.wall),
         listed_spaces: spaces.scannable(b"").map(|it| it.name.clone()).collect(),
         process: ProcessAbout {
             started_us: cx.metrics.started.wall_us,

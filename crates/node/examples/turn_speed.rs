@@ -34,7 +34,7 @@ fn main() {
         cluster: None,
         memory_bytes_max: 8 << 30,
         flush_bytes: 4 << 20,
-        reads: Proof::Lease,
+        reads: Proof::default(),
         query_buffer_bytes_max: 1 << 30,
         idle_timeout_s: 0,
         unread_bytes_max: 1 << 30,

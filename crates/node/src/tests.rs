@@ -67,6 +67,7 @@ mod protected_mode;
 mod purges;
 mod rdb_cuts;
 mod read_sets;
+mod reads;
 mod regions;
 mod relay;
 mod remote_keys;

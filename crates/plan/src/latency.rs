@@ -1,6 +1,4 @@
 //! How long a request for one key takes on a lightly loaded cluster, and how long a failover takes.
-//!
-//! Reads are taken to be frequent enough to keep their leases, so they wait for no quorum.
 
 use crate::assumptions::Assumptions;
 use crate::cluster::{Cluster, Consistency, Group, Space};
@@ -134,9 +132,12 @@ impl Timing<'_> {
                         >= STALE_ROUND_TRIPS
                             * self.round_trip_ms(nearest, leader).max(from_gateway(leader))
                 };
-                let source =
-                    if self.space.settings.stale_ms.is_some_and(covers) { nearest } else { leader };
-                (from_gateway(source), from_gateway(leader) + self.commit_ms(group, leader))
+                let read_ms = if self.space.settings.stale_ms.is_some_and(covers) {
+                    from_gateway(nearest)
+                } else {
+                    from_gateway(leader) + self.confirm_ms(group, gateway, leader)
+                };
+                (read_ms, from_gateway(leader) + self.commit_ms(group, leader))
             }
             Consistency::Eventual => {
                 (from_gateway(nearest), from_gateway(nearest) + self.assumptions.sync_ms)
@@ -146,10 +147,21 @@ impl Timing<'_> {
         Latency { read_ms, write_ms }
     }
 
-    /// The round trip to the farthest voter of the nearest quorum, and its sync.
+    /// How long a leader takes to confirm a read. A voter that forwards one counts towards the quorum.
+    fn confirm_ms(&self, group: &Group, gateway: usize, leader: usize) -> f64 {
+        let is_confirmed =
+            group.needed <= 2 && gateway != leader && group.voters.contains(&gateway);
+        if is_confirmed { 0.0 } else { self.quorum_ms(group, leader) }
+    }
+
     fn commit_ms(&self, group: &Group, leader: usize) -> f64 {
+        self.quorum_ms(group, leader) + self.assumptions.sync_ms
+    }
+
+    /// The round trip to the farthest voter of the nearest quorum.
+    fn quorum_ms(&self, group: &Group, leader: usize) -> f64 {
         let round_trips = self.voters(group).into_iter().map(|it| self.round_trip_ms(leader, it));
-        nth_smallest(round_trips, group.needed) + self.assumptions.sync_ms
+        nth_smallest(round_trips, group.needed)
     }
 
     /// The request, a proposal, two rounds of votes and f+1 answers. Proposals and votes are synced.

@@ -148,6 +148,13 @@ pub enum Event<'a> {
         /// The round trip without queueing.
         round_trip_ms: quorate_base::Millis,
     },
+    /// A peer's wall clock was read. Sent to every worker.
+    PeerClock {
+        /// The peer.
+        node: NodeId,
+        /// What its clock showed, and when.
+        reading: crate::peer_session::ClockReading,
+    },
     /// A peer rejected a link because it knows another process of this node; see
     /// [`crate::process_identity`]. This holds until [`Event::PeerUp`]. Sent to every worker.
     TurnedAway {
@@ -402,8 +409,8 @@ pub enum Effect {
     /// Mark a standalone node's directory before the first write to a database other than 0,
     /// because older releases would drop those keys.
     UsesDatabases,
-    /// Every node of this static cluster has announced this feature level.
-    StaticLevel(u32),
+    /// This process has met a majority of the voters, which therefore run this release.
+    MajorityMet,
     /// Store this newer cluster map on disk, and maintain links to its nodes.
     Map(Arc<ClusterMap>),
     /// The answer to [`Event::Change`].

@@ -25,8 +25,6 @@ pub mod inquiry;
 pub mod message;
 pub mod placement;
 pub mod proof;
-#[cfg(test)]
-mod released;
 pub mod repair;
 pub mod scope;
 pub mod stale;

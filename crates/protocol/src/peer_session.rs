@@ -41,14 +41,17 @@ use flow::Flow;
 pub use flow::QUEUED_BYTES_MAX;
 pub use keepalive::keepalive_request;
 use keepalive::{End, Keepalive};
-use quorate_base::Millis;
 use quorate_base::hash::hash64;
 use quorate_base::ids::NodeId;
 use quorate_base::mutation::{Mutation, NodeGuard, active};
+use quorate_base::{Millis, Time};
 use quorate_log::raft::ROUND_TRIP_MS_MAX;
 
 /// The link protocol version, which must match on both sides.
-pub const LINK_VERSION: u32 = 1;
+pub const LINK_VERSION: u32 = 2;
+/// What to do about a peer of another release.
+pub const UPGRADE_ADVICE: &str = "Different releases cannot work together: stop all nodes, install \
+     the same release on each, and start them again (docs/upgrades.md)";
 /// The keepalive interval of an idle link.
 pub const KEEPALIVE_MS: Millis = 50;
 /// A session between near nodes ends after receiving nothing for this long.
@@ -107,6 +110,19 @@ pub enum LinkEvent {
     MessageBatch(Vec<u8>),
     /// The round trip to the peer, when it is first measured and whenever it changes.
     RoundTrip(Millis),
+    /// A reading of the peer's wall clock. The first precedes the answers to this side's messages.
+    Clock(ClockReading),
+}
+
+/// A peer's wall clock, read between two times of this node's monotonic clock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ClockReading {
+    /// What the peer's clock showed.
+    pub wall: Millis,
+    /// When the probe left.
+    pub asked_at: Millis,
+    /// When its answer arrived.
+    pub answered_at: Millis,
 }
 
 /// Why a session ended. All errors but [`LinkError::Silent`] are caused by the peer or the network.
@@ -139,6 +155,8 @@ pub enum LinkError {
         ours: u32,
         /// The peer's version.
         theirs: u32,
+        /// The id that the peer claims.
+        node: NodeId,
     },
     /// The other end is not the node that was expected.
     Node {
@@ -182,11 +200,10 @@ impl std::fmt::Display for LinkError {
                 "the peer belongs to another cluster ({theirs:016x}, this one is {ours:016x}): \
                  all nodes need the same cluster name, node ids and spaces"
             ),
-            Self::Version { ours, theirs } => write!(
-                f,
-                "the peer speaks version {theirs} of the link protocol and this node version \
-                 {ours}: run the same release on all nodes"
-            ),
+            Self::Version { ours, theirs, .. } => {
+                let release = if theirs < ours { "an older" } else { "a newer" };
+                write!(f, "the peer runs {release} release. {UPGRADE_ADVICE}")
+            }
             Self::Node { expected: Some(expected), found } => write!(
                 f,
                 "expected node {expected}, but reached node {found}: check the peer addresses"
@@ -299,10 +316,15 @@ impl Link {
         out
     }
 
-    /// Starts measuring the round trip. An older peer takes a probe for a message batch, so this must
-    /// follow the exchange of process identities.
+    /// Starts measuring the round trip. Call this after the exchange of process identities.
     pub fn start_probing(&mut self, now: Millis) {
         self.flow.start(now, self.handshake_ms);
+    }
+
+    /// Takes a reading of this node's clocks, for the peer's probes. Call this before [`Link::received`],
+    /// and before [`Link::tick`].
+    pub fn note_clocks(&mut self, now: Time) {
+        self.flow.note_clocks(now);
     }
 
     /// Consumes the next bytes of the stream, split anywhere, and appends the decoded events to
@@ -497,19 +519,20 @@ impl Link {
             out.push(LinkEvent::Up(peer.node));
         }
         if !body.is_empty() && !self.take_keepalive(now, End::Peer, &body) {
-            out.extend(self.flow.receive(now, body)?);
+            self.flow.receive(now, body, out)?;
         }
         Ok(())
     }
 
     fn on_hello(&mut self, now: Millis, body: &[u8]) -> Result<(), LinkError> {
-        // Every version of the hello starts with the version number.
-        if body.len() < 4 {
+        // Every version of the hello starts with the version, the cluster and the node.
+        if body.len() < 20 {
             return Err(LinkError::Malformed);
         }
         let (me, version) = (self.me, u32_at(body, 0));
         if version != me.version {
-            return Err(LinkError::Version { ours: me.version, theirs: version });
+            let node = u64_at(body, 12);
+            return Err(LinkError::Version { ours: me.version, theirs: version, node });
         }
         if body.len() != HELLO_BYTES {
             return Err(LinkError::Malformed);

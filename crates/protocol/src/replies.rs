@@ -65,6 +65,10 @@ pub fn code_of(error: &[u8]) -> String {
     code.unwrap_or_default().escape_ascii().to_string()
 }
 
+/// A stream read from `$` was delayed, and would skip the entries of that time.
+pub const PLACE_LOST: &str = "UNBLOCKED this read was delayed, and entries may have been added \
+     meanwhile: continue from the last ID that you received, not from $";
+
 /// `NOQUORUM`: the request was not executed.
 pub fn no_quorum(why: &str) -> Vec<u8> {
     error(&format!("NOQUORUM {why}; the command was not executed"))

@@ -144,8 +144,8 @@ impl Origin {
 pub enum InternalRequest {
     /// A part of a distributed transaction that the worker drives for `client`.
     Part { transaction: u64, shard: ShardId, client: Option<ConnId> },
-    /// A part that belongs to a blocking command and consumes nothing.
-    BlockingRead { transaction: u64, shard: ShardId },
+    /// A part of a stream read from `$`.
+    ReadFromNow { transaction: u64, shard: ShardId },
     /// A part of a batch that the worker coordinates.
     Batch { batch: BatchId, shard: ShardId, clients: BatchClients },
     /// A command over all keys, for such a batch.
@@ -214,9 +214,12 @@ pub struct PendingRequest {
     pub authority: u64,
     /// How many `SWAPDB`s the gateway knew of when it accepted the request; see `node-session/src/databases/swap.rs`.
     pub swaps_known: u64,
-    /// See [`Request`](crate::peer::message::Request) for these two.
+    /// See [`Request`](crate::peer::message::Request) for these three.
     pub sequence: Option<Sequence>,
     pub on_behalf_of: Option<NodeId>,
+    pub unchanged_since: Option<quorate_base::Index>,
+    /// The gateway's node and the leader are a majority, so a read needs no barrier.
+    pub is_confirmed: bool,
     /// A cancellation that arrived during a leadership transfer, when it could not be answered. If
     /// the transfer fails, the request is answered accordingly instead of executing.
     pub cancelled: Option<Cancel>,
@@ -235,8 +238,16 @@ impl PendingRequest {
             swaps_known,
             sequence,
             on_behalf_of,
+            unchanged_since: request.unchanged_since,
+            is_confirmed: false,
             cancelled: None,
         }
+    }
+
+    /// Returns the request as it is after it has blocked: its reply then tells of a later time.
+    #[must_use]
+    pub fn blocked(self) -> Self {
+        Self { unchanged_since: None, is_confirmed: false, ..self }
     }
 
     /// Returns the connection in whose order the request must take effect, if any.

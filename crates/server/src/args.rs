@@ -125,7 +125,7 @@ pub struct ServeArgs {
     #[arg(long, value_name = "N", value_parser = config::shards_flag)]
     pub(crate) shards: Option<String>,
 
-    /// How a leader confirms its leadership before it serves a read [default: lease]
+    /// How a leader confirms its leadership before it serves a read [default: majority]
     #[arg(long, value_enum, help_heading = "Cluster")]
     pub(crate) reads: Option<Reads>,
 
@@ -246,9 +246,8 @@ pub struct ServeArgs {
     #[arg(long, value_name = "NAME", help_heading = "Cluster")]
     pub(crate) cluster: Option<String>,
 
-    /// Cap the feature level, so that the cluster can still roll back to an older release; see
-    /// docs/upgrades.md [default: the highest supported]
-    #[arg(long, value_name = "N", value_parser = config::level_flag, help_heading = "Cluster")]
+    /// Refused, with the upgrade step
+    #[arg(long, value_name = "N", hide = true)]
     pub(crate) level: Option<String>,
 
     /// Window over which shard load is measured; tests shorten it to merge shards sooner
@@ -293,10 +292,10 @@ pub struct ServeArgs {
 /// See [`ServeArgs::reads`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Reads {
-    /// Use a lease: needs no messages, but relies on clock rates
-    Lease,
-    /// Ask a majority: costs a round trip, but is safe on virtual machines that get paused
+    /// Ask a majority, which relies on no clock
     Majority,
+    /// Use a lease: saves a round trip, but reads can be stale after a virtual machine was paused
+    Lease,
 }
 
 /// See [`ServeArgs::log_format`].

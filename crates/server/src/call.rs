@@ -13,9 +13,6 @@
 //! Calls and links share a port. The TLS handshake selects between them (`tls.rs`), so calls are
 //! never in plain text.
 
-#[cfg(test)]
-mod released;
-
 use crate::membership;
 use crate::tls::Tls;
 use crate::wire::Wire;

@@ -26,8 +26,8 @@ use quorate_base::units;
 use quorate_client::address::{self, Address, CLIENT_PORT, LOOPBACK};
 use quorate_client::args::{Consistency, Durability, MAX_SIZE, SplitTransactions, UnsafeCommands};
 use quorate_client::environment;
+use quorate_cluster::SpaceKind;
 use quorate_cluster::config::{BACKLOG_BYTES, LOAD_WINDOW_MS, SizeLimit};
-use quorate_cluster::{Feature, LEVEL, SpaceKind};
 use quorate_data::eviction::Eviction;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -93,8 +93,6 @@ pub struct Config {
     pub(crate) zone: String,
     /// `HOST` or `HOST:PORT` at which peers reach this node; empty to detect it.
     pub(crate) advertise: String,
-    /// The feature level that this node announces.
-    pub(crate) level: u32,
     cluster_settings: ClusterSettings,
     tls_settings: TlsSettings,
     /// The peer address to join a cluster through.
@@ -267,7 +265,7 @@ impl Default for Config {
             durability: Durability::Sync,
             size: SizeLimit::default(),
             shards: None,
-            reads: Reads::Lease,
+            reads: Reads::Majority,
             workers: 0,
             memory: None,
             journal: 1 << 30,
@@ -279,7 +277,6 @@ impl Default for Config {
             region: String::new(),
             zone: String::new(),
             advertise: String::new(),
-            level: LEVEL,
             cluster_settings: ClusterSettings::default(),
             tls_settings: TlsSettings::default(),
             join: None,
@@ -317,10 +314,6 @@ fn join_address(text: &str) -> Result<String, String> {
     Ok(address.or(LOOPBACK, CLIENT_PORT + PEER_PORT_OFFSET))
 }
 
-fn level(text: &str) -> Option<u32> {
-    text.parse().ok().filter(|level| (1..=LEVEL).contains(level))
-}
-
 /// Validates an address flag. Flag values stay text, to be merged with the other sources later.
 pub(crate) fn address_flag(text: &str) -> Result<String, String> {
     let address = address::to_listen(text, Ipv4Addr::LOCALHOST.into());
@@ -341,11 +334,6 @@ pub fn eviction_flag(text: &str) -> Result<String, String> {
     policy
         .map(|policy| policy.name().to_owned())
         .ok_or_else(|| format!("expected {}", eviction_names()))
-}
-
-pub(crate) fn level_flag(text: &str) -> Result<String, String> {
-    let expected = || format!("expected a number from 1 to {LEVEL}");
-    level(text).map(|_| text.to_owned()).ok_or_else(expected)
 }
 
 pub(crate) fn node_flag(text: &str) -> Result<String, String> {
@@ -380,6 +368,13 @@ impl Config {
         let size = |setting, min: u64, expected| {
             values.get(setting, expected, |text| units::size_at_least(text, min))
         };
+        if values.text("level").is_some() {
+            return Err(
+                "remove the setting `level` (--level, QUORATE_LEVEL): it cannot keep a rollback \
+                 possible, because all nodes are now upgraded at once. See docs/upgrades.md"
+                    .into(),
+            );
+        }
         let listening = listening::Listening::read(&values)?;
         let mut config = Self {
             listen: listening.addresses.first().copied().unwrap_or(default.listen),
@@ -425,9 +420,6 @@ impl Config {
             region: values.text("region").unwrap_or_default(),
             zone: values.text("zone").unwrap_or_default(),
             advertise: values.text("advertise").unwrap_or_default(),
-            level: values
-                .get("level", &format!("a number from 1 to {LEVEL}"), level)?
-                .unwrap_or(default.level),
             cluster_settings: ClusterSettings {
                 name: values.text("cluster.name").unwrap_or_default(),
                 node: values
@@ -542,12 +534,6 @@ impl Config {
                  strong spaces. Start one node without --node and --peers, and run `quorate \
                  cluster token` to add the others"
             )),
-            Some(name) if self.level < Feature::EventualSpaces.level() => Err(format!(
-                "space '{name}' is eventual, which needs level {level}, but the \
-                 setting `level` is {}. Remove or raise it",
-                self.level,
-                level = Feature::EventualSpaces.level()
-            )),
             _ => Ok(()),
         }
     }
@@ -621,7 +607,6 @@ mod tests {
             ("QUORATE_REGION", "1"),
             ("QUORATE_ZONE", "1"),
             ("QUORATE_ADVERTISE", "db1"),
-            ("QUORATE_LEVEL", "3"),
             ("QUORATE_PEER_LISTEN", "7003"),
         ] {
             assert!(page.contains(variable), "{variable} is not documented");
@@ -659,7 +644,6 @@ mod tests {
             (format!("{strong}{allow}"), "line 1: space 'a' is strong"),
             ("consistency = \"eventual\"".into(), "the default space is always strong"),
             (format!("{fixed}{eventual}"), "a static cluster"),
-            (format!("level = 11\n{eventual}"), "needs level 12"),
             ("backlog = \"1 KiB\"".into(), "at least 1 MiB"),
         ] {
             let error = load(&file, "PATH", "").unwrap_err();
@@ -684,7 +668,7 @@ mod tests {
                 "line 1: invalid shards '0': expected a number from 1 to 16384, or auto",
             ),
             ("name = 7", "line 1: invalid name '7'"),
-            ("level = 0", "expected a number from 1 to"),
+            ("level = 17", "docs/upgrades.md"),
         ] {
             let error = load(file, "PATH", "").unwrap_err();
             assert!(error.contains(expected), "{error}");

@@ -42,13 +42,16 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-/// The newest format of the data directory: `root/` exists. Older releases would not update it.
-pub(crate) const ROOT_FORMAT: u32 = 3;
+/// The format of the data directory from release 0.4 on, whose cluster map older releases would misread.
+const FORMAT: u32 = 4;
+
+/// `root/` exists.
+const ROOT_FORMAT: u32 = 3;
 
 /// Tables may hold long values in chunks.
-pub(crate) const CHUNKS_FORMAT: u32 = 2;
+const CHUNKS_FORMAT: u32 = 2;
 
-/// The format that all releases read. A directory keeps a format while the node may be rolled back.
+/// The format of a directory until its journal has a root.
 const FIRST_FORMAT: u32 = 1;
 
 /// Shards per database other than 0 on a standalone node. They are numbered after the spaces'
@@ -266,8 +269,8 @@ impl Identity {
         let path = dir.join(NODE);
         let identity: Self = serde_json::from_slice(&bytes)
             .map_err(|e| ServeError::Identity { path: path.clone(), reason: e.to_string() })?;
-        if !(FIRST_FORMAT..=ROOT_FORMAT).contains(&identity.format) {
-            return Err(ServeError::Format { path, found: identity.format, known: ROOT_FORMAT });
+        if !(FIRST_FORMAT..=FORMAT).contains(&identity.format) {
+            return Err(ServeError::Format { path, found: identity.format, known: FORMAT });
         }
         Ok(Some(identity))
     }
@@ -290,12 +293,15 @@ impl Identity {
         self.format >= CHUNKS_FORMAT
     }
 
-    /// Durably records at least this format, so that older releases reject the directory.
-    pub(crate) fn raise_format(&mut self, dir: &Path, format: u32) -> std::io::Result<()> {
-        if self.format < format {
-            Self { format, ..self.clone() }.save(dir)?;
-            self.format = format;
-        }
+    /// Whether the directory has this release's format.
+    pub(crate) fn is_converted(&self) -> bool {
+        self.format == FORMAT
+    }
+
+    /// Durably records this release's format, so that older releases reject the directory.
+    pub(crate) fn convert(&mut self, dir: &Path) -> std::io::Result<()> {
+        Self { format: FORMAT, ..self.clone() }.save(dir)?;
+        self.format = FORMAT;
         Ok(())
     }
 

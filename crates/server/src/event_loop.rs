@@ -366,7 +366,7 @@ impl Shared {
             // The read-ahead thread runs until the process exits.
             Effect::ReadAhead(ahead) => self.outlets.reader.submit(self.id, ahead),
             Effect::UsesDatabases => self.ask_membership(membership::Request::UsesDatabases),
-            Effect::StaticLevel(level) => self.ask_membership(membership::Request::Level(level)),
+            Effect::MajorityMet => self.ask_membership(membership::Request::MajorityMet),
             Effect::Quiet { databases, is_spread } => {
                 self.ask_membership(membership::Request::Quiet { databases, is_spread });
             }
@@ -558,6 +558,7 @@ impl Shared {
                 self.sessions.borrow_mut().insert(node, session);
                 self.step(Event::PeerUp { node });
             }
+            Input::PeerClock { node, reading } => self.step(Event::PeerClock { node, reading }),
             Input::PeerDistance { node, round_trip_ms } => {
                 self.step(Event::PeerDistance { node, round_trip_ms });
             }

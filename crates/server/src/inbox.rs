@@ -56,6 +56,10 @@ pub(crate) enum Input {
         node: NodeId,
         round_trip_ms: Millis,
     },
+    PeerClock {
+        node: NodeId,
+        reading: quorate_protocol::peer_session::ClockReading,
+    },
     /// A peer has rejected this process.
     TurnedAway(NodeId),
     /// A removed node could not deliver all of its messages.

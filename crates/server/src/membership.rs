@@ -44,7 +44,7 @@ use crate::admission::inquiry::Inquirer;
 use crate::call::{Answer, Call};
 use crate::cluster_identity::ClusterMembership;
 use crate::config::Config;
-use crate::datadir::{CHUNKS_FORMAT, Drill, Identity, ROOT_FORMAT};
+use crate::datadir::{Drill, Identity};
 use crate::error::ServeError;
 use crate::identity_files;
 use crate::inbox::Input;
@@ -54,7 +54,7 @@ use crate::peers::{Links, Own, Places, RuntimeHandles};
 use crate::serve::{Fatal, spawn};
 use crate::tls::{self, Authority, NodeCredentials, Tls};
 use quorate_cluster::config;
-use quorate_cluster::{ClusterMap, Feature, Member};
+use quorate_cluster::{ClusterMap, Member};
 use quorate_drivers::Micros;
 use quorate_drivers::membership::{self, Copy, FOUNDER, MembershipDriver, Notice, first_map};
 use quorate_node::{ConnId, Control, WorkerId, home};
@@ -89,8 +89,8 @@ pub(crate) enum Request {
     Quiet { databases: BTreeSet<u8>, is_spread: bool },
     /// A database other than 0 is now in use.
     UsesDatabases,
-    /// Every node of the static cluster has this feature level.
-    Level(u32),
+    /// A majority of the voters run this release.
+    MajorityMet,
     /// The byzantine spaces that the node is now a member of.
     HostsByzantine(Vec<String>),
     /// There is a newer cluster map.
@@ -134,6 +134,8 @@ pub(crate) struct MembershipThread {
     /// The tables that wait for a newer stored map, at most one for each shard.
     unopened: Vec<(ShardId, StoreSender)>,
     sender: Sender<Request>,
+    /// The upgrade can no longer be undone, so the directory may take this release's format.
+    may_convert: bool,
     fatal: Fatal,
     state: State,
     /// The origin of the driver's time.
@@ -222,14 +224,15 @@ impl MembershipThread {
             requests,
             unopened: Vec::new(),
             sender,
+            may_convert: false,
             fatal: Fatal,
             state: State::Alone,
             started: Instant::now(),
         };
-        let has_static_peers =
-            thread.identity.cluster.as_ref().is_some_and(|it| it.nodes.len() > 1);
-        let own_level = if has_static_peers { 0 } else { thread.config.level };
-        thread.note_level(start.as_ref().map_or(own_level, |it| it.belongs.map.level));
+        let has_peers = thread.identity.cluster.as_ref().is_some_and(|it| it.nodes.len() > 1)
+            || start.as_ref().is_some_and(|it| it.belongs.map.nodes.len() > 1);
+        thread.may_convert = !has_peers;
+        thread.convert_directory();
         let links = start.map(|start| thread.belong(start)).transpose()?;
         thread.allow_tunnels();
         Ok((thread, links))
@@ -268,7 +271,10 @@ impl MembershipThread {
             Request::Control { client, control } => self.on_control(client, control),
             Request::Quiet { databases, is_spread } => self.on_quiet(databases, is_spread),
             Request::UsesDatabases => self.note_databases(),
-            Request::Level(level) => self.note_level(level),
+            Request::MajorityMet => {
+                self.may_convert = true;
+                self.convert_directory();
+            }
             Request::HostsByzantine(names) => self.note_byzantine(names),
             Request::Map(map) => {
                 self.on_map(&map);
@@ -309,39 +315,28 @@ impl MembershipThread {
         }
     }
 
-    /// Switches to the current format of the directory once `level` rules out a rollback.
-    fn note_level(&mut self, level: u32) {
-        if let Err(error) = self.raise_format(level) {
-            tracing::warn!(%error, "cannot raise the format of the data directory");
+    /// Gives the directory this release's format, if it may have it. A full disk postpones that.
+    fn convert_directory(&mut self) {
+        // The format demands the journal's root. The identity files' copies come after it, since
+        // they must not outlast a rollback.
+        if self.may_convert && !self.identity.is_converted() && self.keep_root() {
+            let converted = self.identity.convert(&self.dir);
+            if let Err(error) = converted.and_then(|()| identity_files::repair(&self.dir)) {
+                tracing::warn!(%error, "cannot raise the format of the data directory");
+            }
         }
-        self.allow_tunnels();
+        if self.identity.has_chunks() {
+            self.store.allow_chunks();
+        }
     }
 
     fn allow_tunnels(&self) {
         self.around.tunnel_policy.send_replace(match &self.state {
             _ if self.config.listening.has_only_direct_links => Policy::None,
             State::Member(member) => Policy::Of(Box::new(member.driver.map().clone())),
-            // The format shows that all nodes have had the level, even if one is unreachable now.
-            _ if self.identity.cluster.is_some() && self.identity.has_root() => Policy::Any,
+            _ if self.identity.cluster.is_some() => Policy::Any,
             _ => Policy::None,
         });
-    }
-
-    fn raise_format(&mut self, level: u32) -> std::io::Result<()> {
-        // The format demands the journal's root. The identity files' copies come after it, since
-        // they must not outlast a rollback.
-        if level >= Feature::DirectoryRoot.level() && !self.identity.has_root() && self.keep_root()
-        {
-            self.identity.raise_format(&self.dir, ROOT_FORMAT)?;
-            identity_files::repair(&self.dir)?;
-        }
-        if level >= Feature::ChunkedValues.level() {
-            self.identity.raise_format(&self.dir, CHUNKS_FORMAT)?;
-        }
-        if self.identity.has_chunks() {
-            self.store.allow_chunks();
-        }
-        Ok(())
     }
 
     /// Makes the journal keep a root. Returns false if the disk is full.
@@ -420,7 +415,6 @@ impl MembershipThread {
             _ => CLUSTER_NAME.to_owned(),
         };
         tracing::info!("becoming the first node of the cluster '{name}'");
-        crate::clock_source::check(self.config.reads);
         let waiting = vec![(client, control)];
         let (quiet, is_second, is_spread) = (0, false, false);
         let databases = BTreeSet::new();
@@ -726,7 +720,8 @@ impl MembershipThread {
             region::stop(&why);
         }
         self.drive(|driver, now, notices| driver.on_map(now, map.clone(), notices));
-        self.note_level(map.level);
+        self.convert_directory();
+        self.allow_tunnels();
     }
 
     fn on_call(&mut self, call: Call, answer: oneshot::Sender<Answer>) {

@@ -37,7 +37,9 @@ use quorate_base::{Millis, Prng};
 use quorate_client::dial::{self, Name};
 use quorate_client::os::random;
 use quorate_protocol::peer_session::QUEUED_BYTES_MAX;
-use quorate_protocol::peer_session::{Hello, Incarnation, LINK_VERSION, MESSAGE_BATCH_BYTES_MAX};
+use quorate_protocol::peer_session::{
+    Hello, Incarnation, LINK_VERSION, LinkError, MESSAGE_BATCH_BYTES_MAX,
+};
 use quorate_protocol::process_identity::{Process, TurnedAway};
 use session::{Broken, Session};
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
@@ -433,7 +435,12 @@ impl Shared {
         }
         let mut session = Session::new(&self, wire, Err(stranger), through);
         let broken = session.run().await;
-        let peer = session.peer();
+        let peer = match broken {
+            Broken::Link(LinkError::Version { node, .. }) => {
+                Some(node).filter(|it| self.is_listed(*it))
+            }
+            _ => session.peer(),
+        };
         if session.end(&broken) {
             return;
         }
@@ -587,7 +594,7 @@ mod tests {
             Self { inbox: receivers.remove(0), outboxes, observed, _dir: dir }
         }
 
-        /// Returns the next input, skipping pings and round trips.
+        /// Returns the next input, skipping pings and measurements.
         fn next(&mut self) -> Input {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
             let timeout = Duration::from_secs(60);
@@ -596,7 +603,9 @@ mod tests {
                 loop {
                     let next = tokio::time::timeout(timeout, self.inbox.recv());
                     let input = next.await.unwrap().unwrap();
-                    if !asks(&input) && !matches!(input, Input::PeerDistance { .. }) {
+                    if !asks(&input)
+                        && !matches!(input, Input::PeerDistance { .. } | Input::PeerClock { .. })
+                    {
                         return input;
                     }
                 }

@@ -162,7 +162,6 @@ fn run(args: &ServeArgs, export_cluster: ExportCluster) -> Result<(), ServeError
     lobby.end_wait();
     if dir.identity.cluster.is_some() || dir.belongs.is_some() {
         let map = dir.belongs.as_ref().map(|belongs| &belongs.map);
-        crate::clock_source::check(config.reads);
         map.map_or(Ok(()), |map| {
             ignored_settings::check_added_spaces(&config, &dir.identity.spaces, map)
         })
@@ -677,7 +676,7 @@ pub(crate) fn node_config(
         sign_of_life: Some(crate::script_clock::pulse),
         worker_clock: Some(crate::config::cpu::worker_clock(config.worker_count())),
         trust_local: config.trust_local,
-        level: config.level,
+        level: quorate_cluster::LEVEL,
         may_roll_back: !dir.identity.has_chunks() && (!dir.is_new || dir.identity.replaced_at > 0),
         load_window_ms: config.load_window_ms,
         comparison_ms: Some(quorate_cluster::config::COMPARISON_MS),

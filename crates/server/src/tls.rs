@@ -25,6 +25,7 @@ use quorate_base::codec::{Reader, put_bytes};
 use quorate_base::ids::NodeId;
 use quorate_client::certificates::{self, TlsError, provider};
 use quorate_cluster::ClusterMap;
+use quorate_protocol::peer_session::UPGRADE_ADVICE;
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, KeyUsagePurpose,
     PKCS_ED25519, PublicKeyData, SignatureAlgorithm,
@@ -36,15 +37,15 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer, Serve
 use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
 use rustls::version::TLS13;
 use rustls::{
-    CertificateError, ClientConfig, ClientConnection, Connection, DigitallySignedStruct, Error,
-    RootCertStore, ServerConfig, ServerConnection, SignatureScheme,
+    AlertDescription, CertificateError, ClientConfig, ClientConnection, Connection,
+    DigitallySignedStruct, Error, RootCertStore, ServerConfig, ServerConnection, SignatureScheme,
 };
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// The ALPN protocol names.
+/// The ALPN protocol names. That of calls has their version; a link's is in its hello.
 const LINK: &[u8] = b"quorate-link/1";
-const CALL: &[u8] = b"quorate-call/1";
+const CALL: &[u8] = b"quorate-call/2";
 
 /// Bytes of the CA fingerprint in a token; enough to resist second preimages.
 pub(crate) const FINGERPRINT_BYTES: usize = 16;
@@ -306,6 +307,25 @@ impl PeerConfigs {
         // Any node may be called.
         let (link, call) = (client(LINK, are_named)?, client(CALL, false)?);
         Ok(Self { server: Arc::new(server), link, call })
+    }
+}
+
+/// Whether a handshake has failed because the two ends have no protocol in common.
+pub(crate) fn is_other_release(error: &std::io::Error) -> bool {
+    matches!(
+        error.get_ref().and_then(|inner| inner.downcast_ref()),
+        Some(
+            Error::NoApplicationProtocol
+                | Error::AlertReceived(AlertDescription::NoApplicationProtocol)
+        )
+    )
+}
+
+/// Describes the failure of a connection with a peer.
+pub(crate) fn explain(error: &std::io::Error) -> String {
+    match is_other_release(error) {
+        true => format!("the peer runs another release. {UPGRADE_ADVICE}"),
+        false => error.to_string(),
     }
 }
 

@@ -6,14 +6,11 @@
 use crate::chance::{between, magnitude, one, part, ppm};
 use crate::fault::{Fault, Kind, Planned};
 use crate::long_partitions::SETUP_US;
-use crate::queue::{MILLISECOND, Micros, SECOND};
-use crate::{Options, Shape};
-use quorate_base::Prng;
+use crate::queue::{Micros, SECOND};
+use crate::{Options, Shape, wrong_clocks};
 use quorate_cluster::config::BACKLOG_BYTES;
 use quorate_cluster::{Feature, LEVEL};
 use quorate_data::eviction::Eviction;
-
-const HOUR: Micros = 3_600 * SECOND;
 
 const WARM_UP_US: Micros = 6 * SECOND;
 
@@ -162,6 +159,9 @@ impl EventualLoad {
             Fault::TimePasses { .. } | Fault::TimersRunOut { .. } => self != Self::Clocks,
             _ => true,
         });
+        if matches!(self, Self::Prolonged | Self::Clocks) {
+            wrong_clocks::count_sleeps(planned);
+        }
         let prng = &mut part(seed, 75);
         if shape.kinds.contains(&Kind::Rot) {
             // The first one that finds every shard replicated takes effect.
@@ -190,20 +190,7 @@ impl EventualLoad {
         }
         let steps = self == Self::Clocks || self == Self::Merges && ppm(prng, 300_000);
         if steps && shape.kinds.contains(&Kind::Clock) {
-            planned.extend(draw_clock_steps(prng, shape, end));
+            planned.extend(wrong_clocks::draw_steps(prng, shape, SETUP_US, end));
         }
     }
-}
-
-/// Draws repeated steps of one node's clock.
-fn draw_clock_steps(prng: &mut Prng, shape: &Shape, end: Micros) -> Vec<Planned> {
-    let (node, mut steps) = (prng.below(shape.nodes as u64) as usize, Vec::new());
-    let mut at = SETUP_US + prng.below(SECOND);
-    while at < end {
-        let by_us = magnitude(prng, HOUR, 48 * HOUR) as i64 * one(prng, &[1, 1, -1]);
-        let for_us = magnitude(prng, 100 * MILLISECOND, 2 * SECOND);
-        steps.push(Planned { at, fault: Fault::ClockStep { node, by_us, for_us } });
-        at += for_us + between(prng, SECOND / 2, 2 * SECOND);
-    }
-    steps
 }

@@ -125,6 +125,8 @@ pub enum Fault {
         /// The monotonic clock stops, as in a paused virtual machine. Otherwise only timers stop,
         /// as in a system suspend.
         uncounted: bool,
+        /// The wall clock stops too, so that nothing shows the pause.
+        is_hidden: bool,
     },
     /// Packets from the first to the second node of each pair do not arrive.
     Cut {
@@ -518,7 +520,9 @@ pub(crate) fn draw(prng: &mut Prng, kind: Kind, shape: &Shape) -> Fault {
             }
         },
         Kind::Pause => Fault::Pause { node, for_us },
-        Kind::Sleep => Fault::Sleep { node, for_us, uncounted: prng.below(2) == 0 },
+        Kind::Sleep => {
+            Fault::Sleep { node, for_us, uncounted: prng.below(2) == 0, is_hidden: false }
+        }
         Kind::Targeted | Kind::Partial => unreachable!("these are several faults in a row"),
         Kind::Partition => draw_partition(prng, shape, for_us),
         Kind::Network => draw_network(prng, shape, for_us),

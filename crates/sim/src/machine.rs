@@ -60,6 +60,7 @@ pub(crate) enum Input {
     PeerUp(NodeId, u64),
     PeerDown(NodeId),
     PeerDistance(NodeId, quorate_base::Millis),
+    PeerClock(NodeId, quorate_protocol::peer_session::ClockReading),
     Peer(NodeId, Vec<u8>),
     Tick,
     Shutdown,

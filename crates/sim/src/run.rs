@@ -9,8 +9,10 @@ use crate::queue::{Micros, SECOND};
 use crate::shape::{RULE_NODES, Shape};
 use crate::trace::{Story, Trace};
 use crate::world::World;
+use crate::wrong_clocks;
 use quorate_base::rare::Reached;
 use quorate_log::ElectionRule;
+use quorate_log::Proof;
 use quorate_node::WorkerId;
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -49,6 +51,8 @@ pub struct Options {
     pub short_turns: bool,
     /// How shards elect their leaders.
     pub elections: Option<ElectionRule>,
+    /// How leaders confirm reads.
+    pub reads: Option<Proof>,
     /// The workload, one of [`Options::loads`].
     pub load: Option<&'static str>,
     /// How often a failing run is repeated with fewer faults.
@@ -77,6 +81,7 @@ impl Default for Options {
             far: false,
             short_turns: false,
             elections: None,
+            reads: None,
             load: None,
             shrink_max: 60,
             records_story: false,
@@ -211,16 +216,21 @@ pub fn run_seed(seed: u64, options: &Options) -> Outcome {
         "lists" if options.far => shape.fit_growing_collections(),
         "sets" | "groups" if options.far && options.grows => shape.fit_growing_collections(),
         "feeds" => shape.fit_big_streams(),
-        // After a jump of over 10 s an expired key may reappear, as `docs/durability.md` says.
-        "expiry" => shape.kinds.retain(|kind| *kind != Kind::Clock),
         _ => {}
     }
     // The cluster port shows a node's share of database 0, and of its events.
     shape.follows &=
         !matches!(draw_load(seed, &shape, options), "scans" | "cold" | "stale" | "subscribers");
     let mut faults = schedule(seed, &shape, options.faults_us);
-    if !options.eventual && draw_load(seed, &shape, options) == "stale" {
-        load::stale::add_stalls(seed, &shape, options.faults_us, &mut faults);
+    match draw_load(seed, &shape, options) {
+        _ if options.eventual => {}
+        "stale" => load::stale::add_stalls(seed, &shape, options.faults_us, &mut faults),
+        _ if options.byzantine => {}
+        "expiry" => wrong_clocks::fit_faults(seed, &shape, options.faults_us, &mut faults),
+        "registers" | "counters" | "lists" | "spans" if shape.reads == Proof::Majority => {
+            wrong_clocks::hide_sleeps(&mut faults);
+        }
+        _ => {}
     }
     shape.byzantine.iter().for_each(|plan| plan.fit_faults(&mut faults));
     let focus = options.focus.or_else(|| faults.iter().map(|it| it.at).max()).unwrap_or(0);
@@ -294,8 +304,6 @@ fn draw_load(seed: u64, shape: &Shape, options: &Options) -> &'static str {
     if let Some(plan) = &shape.byzantine {
         return plan.load;
     }
-    // With clock jumps the error is unbounded, so a key could expire at any time.
-    let fits = |name: &&str| *name != "expiry" || !shape.kinds.contains(&Kind::Clock);
     let apart = [
         "spans",
         "together",
@@ -318,7 +326,7 @@ fn draw_load(seed: u64, shape: &Shape, options: &Options) -> &'static str {
         "libraries",
     ];
     let drawable = load::NAMES.into_iter().filter(|name| !apart.contains(name));
-    let names: Vec<&str> = drawable.filter(fits).collect();
+    let names: Vec<&str> = drawable.collect();
     let drawn = match one(&mut part(seed, 5), &names) {
         // Separate generators, so that adding a load does not change unrelated seeds.
         "transfers" if part(seed, 9).below(2) == 0 => "spans",

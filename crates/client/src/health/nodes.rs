@@ -67,6 +67,21 @@ pub(super) fn missing_members(survey: &Survey, found: &mut Vec<Problem>) {
     }
 }
 
+/// Reports the nodes whose wall clock the others have outvoted.
+pub(super) fn clocks(survey: &Survey, found: &mut Vec<Problem>) {
+    for facts in survey.answers().filter(|facts| facts.clock_ahead_ms != 0) {
+        let what = format!(
+            "the clock of {} is {} {} the cluster's time",
+            called(&[facts.node]),
+            age(facts.clock_ahead_ms.unsigned_abs()),
+            if facts.clock_ahead_ms > 0 { "ahead of" } else { "behind" }
+        );
+        let advice = "synchronise the clocks with NTP; TTLs stay right while most clocks are";
+        found.push(Problem::new(Degraded, &[facts.node], what, advice));
+    }
+    super::eventual::clocks(survey, found);
+}
+
 pub(super) fn disks(survey: &Survey, found: &mut Vec<Problem>) {
     survey.answers().for_each(|facts| of_disk(facts, found));
 }

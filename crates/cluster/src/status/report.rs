@@ -34,7 +34,7 @@ pub struct NodeStatus {
     pub data_dir: String,
     /// How many workers it has.
     pub workers: u64,
-    /// Its wall clock.
+    /// The time by which its keys expire.
     pub time_ms: Millis,
     /// How long it has been running.
     pub uptime_ms: Millis,
@@ -96,6 +96,8 @@ pub struct NodeStatus {
     pub transfers: super::TransferStatus,
     /// The `region` setting of a standalone node; empty in a cluster.
     pub standalone_region: String,
+    /// How far its wall clock is ahead of the cluster's time, or behind it if negative; 0 if they agree.
+    pub clock_ahead_ms: i64,
 }
 
 /// A pass of the scrub, which verifies all table files.

@@ -26,8 +26,8 @@
 //! The clock must also count time spent suspended. `Time::mono` does, except in a virtual machine
 //! paused by its host. The wall clock is often corrected on resume, so a lease must hold by *both*
 //! clocks. A step of the wall clock costs only one round of messages. A follower that undercounts
-//! merely keeps its promise longer. A pause of both clocks is undetectable; where that can happen,
-//! use [`Proof::Majority`](crate::Proof::Majority).
+//! merely keeps its promise longer. A pause of both clocks is undetectable, which is why leases are
+//! not the default.
 //!
 //! A leadership transfer overrides the promise, possibly much later, so a leader that starts one
 //! has no lease for the rest of its term. A restarted replica cannot know its last promise, so it

@@ -106,6 +106,13 @@ impl Conf {
         self.votes(id) || self.learners.contains(&id)
     }
 
+    /// Whether two nodes are a majority of the voters, and of the outgoing ones.
+    pub(super) fn is_quorum_of_two(&self, a: NodeId, b: NodeId) -> bool {
+        let is_majority =
+            |of: &[NodeId]| 2 * of.iter().filter(|id| [a, b].contains(id)).count() > of.len();
+        is_majority(&self.voters) && (self.outgoing.is_empty() || is_majority(&self.outgoing))
+    }
+
     /// Whether `id` is the only member.
     pub(super) fn is_only(&self, id: NodeId) -> bool {
         self.voters == [id] && self.outgoing.is_empty() && self.learners.is_empty()

@@ -111,8 +111,25 @@ impl RaftLog {
         let mut message = Message::default();
         message.set_msg_type(MessageType::MsgReadIndex);
         message.set_entries(vec![entry].into());
-        self.reads.begin(question, self.now, self.pace_ms());
+        let asked = self.reads.begin(question, self.now, self.pace_ms());
         self.call(message);
+        if let Some(asked) = asked.filter(|_| leads) {
+            self.raft.msgs.retain(|it| *it.context != question || asked.contains(&it.to));
+        }
+    }
+
+    /// Confirms reads by this leader's appends. Call this before [`Self::write`]: the entries that the
+    /// journal has not been given have not been sent either.
+    pub(super) fn confirm_reads_by_appends(&mut self) {
+        if self.alone || self.leading.is_none() || !self.raft.commit_to_current_term() {
+            return;
+        }
+        let log = &self.raft.raft_log;
+        self.reads.on_committed(log.committed);
+        // A sole voter confirms reads at once.
+        if log.unstable.offset <= log.last_index() && !self.raft.prs().is_singleton() {
+            self.reads.wait_behind(log.unstable.offset, self.now.mono, self.pace_ms());
+        }
     }
 
     /// Encodes all outgoing messages and decides which must wait for the sync.

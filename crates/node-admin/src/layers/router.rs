@@ -14,10 +14,6 @@ use quorate_protocol::ids::{ConnId, ReplyId};
 use quorate_protocol::request::Origin;
 
 impl RouterHost for AllLayers {
-    fn is_waking(worker: &WorkerState) -> bool {
-        worker.control.is_waking(worker.cx.turn.now.mono)
-    }
-
     fn is_reply_owed(worker: &WorkerState, conn: ConnId, reply_id: ReplyId) -> bool {
         worker.sessions.clients.conn(conn).is_some_and(|conn| conn.output.is_owed(reply_id))
     }

@@ -95,6 +95,7 @@ fn recover(worker: &mut Stack<impl HasControl>, shard: ShardId, empty: bool) -> 
     let members: Vec<NodeId> = worker.replicas.shards.replica(shard).locations.all().collect();
     // Reachable replicas elect no leader if most of them have lost their votes.
     let is_stranded = worker.replicas.shards.hosts(shard)
+        && !worker.replicas.shards[shard].log.is_leader()
         && lacks_leader(&worker.cx, &worker.replicas.shards[shard]);
     if !members.is_empty() && reaches_quorum(worker, shard) && !is_stranded {
         return Err(format!("a majority of the replicas of shard {shard} is reachable"));

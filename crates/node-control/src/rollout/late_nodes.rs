@@ -152,6 +152,7 @@ impl LateNode {
 /// Whether some node has been unreachable since this worker last omitted events.
 fn may_owe_confirmation(cx: &Context) -> bool {
     let Some(omitted_until) = cx.events.omitted_until() else { return false };
-    let wall = cx.turn.latest.wall.saturating_sub(cx.turn.latest.mono - omitted_until);
+    let now = cx.clock.correct(cx.turn.latest);
+    let wall = now.wall.saturating_sub(now.mono - omitted_until);
     cx.links.status(0).iter().any(|peer| !peer.up && peer.since <= wall)
 }

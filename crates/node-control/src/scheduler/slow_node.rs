@@ -10,7 +10,6 @@ use quorate_base::rare::RarePath;
 use quorate_node_context::stack::Stack;
 use quorate_node_replica::handlers::proposer;
 use quorate_node_replica::log_outputs::drain;
-use quorate_node_router::forwarding::refuse_without_quorum;
 use quorate_node_router::long_entries::is_within_long_entry;
 use quorate_protocol::shard_event::ShardEventKind;
 
@@ -30,18 +29,12 @@ pub const RETRY_MS: Millis = 500;
 /// At the bound: the next retry continues.
 pub const TRANSFERS_MAX: usize = 128;
 
-/// After a start or a long stall, a worker waits this long for its links before it reports that
-/// there is no majority.
-const WAKING_MS: Millis = 1_000;
-
 /// A worker's slowness detector.
 #[derive(Debug, Default)]
 pub struct Slowness {
     /// When the next tick is due.
     wanted: Option<Millis>,
     late: u32,
-    /// The end of the grace period for links; see [`WAKING_MS`].
-    wakes_until: Option<Millis>,
     late_since: Millis,
     /// The time of the next transfer attempt, while the worker is slow.
     next: Option<Millis>,
@@ -52,20 +45,13 @@ impl Slowness {
     pub(crate) fn is_slow(&self) -> bool {
         self.next.is_some()
     }
-
-    pub fn is_waking(&self, now: Millis) -> bool {
-        self.wakes_until.is_some_and(|until| now < until)
-    }
 }
 
 pub(crate) fn slowness_deadline(worker: &Stack<impl HasControl>) -> Option<Millis> {
     let slow = worker.replicas.journal().late_at(SLOW_SYNC_MS);
     // The retries already cover a frame that is overdue.
     let slow = slow.filter(|at| *at > worker.cx.turn.now.mono);
-    [slow, worker.control.slowness.next, worker.control.slowness.wakes_until]
-        .into_iter()
-        .flatten()
-        .min()
+    slow.into_iter().chain(worker.control.slowness.next).min()
 }
 
 pub fn check_slowness(worker: &mut Stack<impl ControlHost>) {
@@ -73,9 +59,6 @@ pub fn check_slowness(worker: &mut Stack<impl ControlHost>) {
     // it.
     let (now, has_long_work) =
         (worker.cx.turn.now.mono, worker.cx.links.has_long_work(worker.cx.turn.now.mono));
-    if worker.control.slowness.wakes_until.take_if(|until| *until <= now).is_some() {
-        worker.replicas.shards.ids().for_each(|shard| refuse_without_quorum(worker, shard));
-    }
     let slowness = &mut worker.control.slowness;
     if now.saturating_sub(slowness.late_since) > FORGET_MS {
         (slowness.late, slowness.late_since) = (0, now);
@@ -136,19 +119,6 @@ impl Scheduler<'_> {
         let (now, slowness) = (self.turn.now.mono, &mut *self.slowness);
         if slowness.wanted.take().is_some_and(|at| now > at + LATE_TICK_MS) {
             slowness.late += u32::from(!has_long_work);
-            self.await_links(now);
-        }
-    }
-
-    /// Starts the grace period for links to come up.
-    pub fn await_links(&mut self, now: Millis) {
-        self.slowness.wakes_until = Some(now + WAKING_MS);
-    }
-
-    /// Starts the grace period if this turn took long, as a script may.
-    pub fn note_duration(&mut self, now: Millis) {
-        if now > self.turn.now.mono + LATE_TICK_MS {
-            self.await_links(now);
         }
     }
 

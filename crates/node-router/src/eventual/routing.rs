@@ -34,7 +34,7 @@ pub fn steer<H: RouterHost>(worker: &mut Stack<H>, shard: ShardId, is_time: bool
         eventual_view(worker).best_replica(shard),
         eventual_view(worker).current_replica_route(shard).is_some(),
     );
-    let (now, is_waking) = (worker.cx.turn.now.mono, H::is_waking(worker));
+    let now = worker.cx.turn.now.mono;
     let is_busy = is_there && worker.router.shards[shard].gateway.awaits_answers();
     let eventual = worker.replicas.shards.eventual_mut(shard);
     let current = eventual.nearest.current.and_then(|(id, _)| eventual.copies.get(id));
@@ -46,7 +46,7 @@ pub fn steer<H: RouterHost>(worker: &mut Stack<H>, shard: ShardId, is_time: bool
     }
     let step = eventual.nearest.steer(now, best, Old { stays, is_busy });
     // A shard that is being founded, or a local replica that is starting, is not lost.
-    let is_lost = best.is_none() && !eventual.copies.all.is_empty() && !is_waking;
+    let is_lost = best.is_none() && !eventual.copies.all.is_empty();
     if std::mem::replace(&mut eventual.nearest.is_lost, is_lost) != is_lost {
         let kind =
             if is_lost { ShardEventKind::ReplicasLost } else { ShardEventKind::ReplicaReached };

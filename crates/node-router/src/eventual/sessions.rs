@@ -21,7 +21,7 @@ pub fn note_session_request(worker: &mut Stack<impl RouterHost>, origin: Origin,
             worker: owner,
             internal:
                 InternalRequest::Part { transaction, .. }
-                | InternalRequest::BlockingRead { transaction, .. },
+                | InternalRequest::ReadFromNow { transaction, .. },
         } => {
             if owner == worker.cx.id {
                 note_session_part(worker, transaction, shard);

@@ -21,6 +21,7 @@ fn request(reply_id: u64, writes: bool, blocks: bool) -> NewRequest {
         spec: None,
         space: None,
         ordering: None,
+        committed: 0,
     }
 }
 

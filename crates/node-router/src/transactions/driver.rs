@@ -5,7 +5,7 @@ use crate::coordinator::choice;
 use crate::division::replan_division;
 use crate::eventual::sessions::note_session_request;
 use crate::forwarding::{on_client_request, on_named_request};
-use crate::gateway::{is_same_client, may_start_late};
+use crate::gateway::is_same_client;
 use crate::handlers::driver;
 use crate::host::RouterHost;
 use crate::rerouting::{keep_early, request_elsewhere};
@@ -985,11 +985,11 @@ impl Driver<'_> {
         body: Body,
     ) {
         let whole = what.limits.and(what.division.whole.as_ref());
-        let awaits_quorum = whole.and_then(|whole| whole.commands.first()).is_some_and(|args| {
-            matches!(self.commands.get(args.first()), Some(Command::Data(spec)) if may_start_late(spec, args))
+        let is_from_now = whole.and_then(|whole| whole.commands.first()).is_some_and(|args| {
+            matches!(self.commands.get(args.first()), Some(Command::Data(spec)) if quorate_data::timeout::is_from_now(spec, &args.slices()))
         });
-        let origin = self.internal(match awaits_quorum {
-            true => InternalRequest::BlockingRead { transaction: number, shard },
+        let origin = self.internal(match is_from_now {
+            true => InternalRequest::ReadFromNow { transaction: number, shard },
             false => InternalRequest::Part { transaction: number, shard, client: None },
         });
         self.internal_requests.push_back(Requested { shard, origin, proto: what.proto, body });

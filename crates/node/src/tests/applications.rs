@@ -231,7 +231,8 @@ fn a_node_that_lost_its_directory_takes_its_old_place() {
             cluster.join_as(0, 1, Member { directory: 7, name: name.into(), ..Cluster::member(3) });
         cluster.advance(30_000);
         let map = cluster.nodes[new].map().unwrap();
-        assert_eq!((map.nodes.len(), map.named(name)), (3, Some(4)));
+        // The old member stays listed, since its volume may have eventual writes.
+        assert_eq!((map.nodes.len(), map.named(name)), (4, Some(4)));
         assert!(map.copies_on(4) > 0);
         cluster.crash(0);
         cluster.advance(3_000);

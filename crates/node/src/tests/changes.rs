@@ -75,7 +75,8 @@ fn what_expires_when_it_is_looked_at_is_committed_whatever_the_command_answers()
         cluster.wait(leader, client, "DEL k", 3_000);
         assert_eq!(cluster.wait(leader, client, "SET k v PX 5", 3_000), "+OK|");
         // Maintenance would be first otherwise.
-        cluster.nodes[leader].now.wall += 10;
+        let now = cluster.nodes[leader].now.mono;
+        cluster.nodes[leader].pass(now + 10);
         let got = cluster.wait(leader, client, line, 3_000);
         assert!(got == reply || reply == "-" && got.starts_with('-'), "{line}: {got}");
     }

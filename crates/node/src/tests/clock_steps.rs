@@ -77,3 +77,39 @@ fn in_an_eventual_shard() {
         check_ttls_after_a_step(&mut cluster, 2, "e:k", restarts);
     }
 }
+
+#[test]
+fn one_wrong_clock_of_three_changes_no_ttl_and_is_reported() {
+    for (key, by_ms) in [("k", DAY_MS), ("k", -DAY_MS), ("e:k", DAY_MS), ("e:k", -DAY_MS)] {
+        let mut cluster = three();
+        let shard = cluster.nodes[0].workers[0].state.replicas.shards.db.map().place(b"k").shard;
+        let wrong = cluster.leader(shard).unwrap();
+        check(&mut cluster, wrong, &format!("SET {key} v EX 600"), "+OK|");
+        step_clock(&mut cluster.nodes[wrong], by_ms);
+        cluster.advance(3_000);
+        check(&mut cluster, wrong, &format!("TTL {key}"), ":597|");
+        check(&mut cluster, wrong, &format!("SET {key} v EX 60"), "+OK|");
+        for (at, node) in cluster.nodes.iter().enumerate() {
+            let ahead_ms = node.workers[0].status(node.now).clock_ahead_ms;
+            assert!((ahead_ms - if at == wrong { by_ms } else { 0 }).abs() < 20, "{ahead_ms}");
+        }
+        step_clock(&mut cluster.nodes[wrong], -by_ms);
+        cluster.advance(3_000);
+        check(&mut cluster, (wrong + 1) % 3, &format!("TTL {key}"), ":57|");
+    }
+}
+
+#[test]
+fn a_node_that_restarts_with_a_wrong_clock_takes_the_time_of_its_only_peer() {
+    for by_ms in [DAY_MS, -DAY_MS] {
+        let mut cluster = three();
+        check(&mut cluster, 0, "SET e:k v EX 600", "+OK|");
+        cluster.advance(1_000);
+        cluster.crash(1);
+        cluster.crash(2);
+        step_clock(&mut cluster.nodes[2], by_ms);
+        cluster.restart(2);
+        cluster.advance(2_000);
+        check(&mut cluster, 2, "TTL e:k", ":597|");
+    }
+}

@@ -8,12 +8,18 @@ use crate::tests::regions::until;
 use quorate_base::Millis;
 use quorate_base::rare::RarePath;
 use quorate_cluster::Feature;
+use quorate_cluster::config::{Config, Durability, Proof};
 
 const SHARDS: u32 = 8;
 const FARTHEST_MS: Millis = 320;
 
 fn far_cluster() -> Cluster {
-    let mut cluster = Cluster::new(3, 1, SHARDS);
+    far_cluster_with(Proof::Majority)
+}
+
+fn far_cluster_with(reads: Proof) -> Cluster {
+    let mut cluster =
+        Cluster::with(3, &Config { reads, ..Node::config(1, SHARDS, Durability::Sync) });
     cluster.advance(10_000);
     for (a, b, round_trip_ms) in [(0, 1, 160), (0, 2, 260), (1, 2, FARTHEST_MS)] {
         cluster.set_round_trip(a, b, round_trip_ms);
@@ -28,8 +34,8 @@ fn mset_over_all_shards(cluster: &Cluster) -> String {
 }
 
 #[test]
-fn only_the_first_read_at_a_leader_waits() {
-    let mut cluster = far_cluster();
+fn with_leases_only_the_first_read_at_a_leader_waits() {
+    let mut cluster = far_cluster_with(Proof::Lease);
     for shard in 0..3 {
         let (at, get) =
             (cluster.leader(shard).unwrap(), format!("GET {}", key_in(&cluster, "k", shard)));

@@ -207,7 +207,7 @@ fn a_publishing_read_whose_reply_is_lost_on_a_full_disk_is_neither_repeated_nor_
         } else {
             cluster.cut(far, gateway, true);
         }
-        cluster.advance(2_000);
+        cluster.advance(6_000);
         let reply = cluster.nodes[gateway].text(client);
         assert!(reply.starts_with("-UNKNOWN PUBLISH "), "{reply}");
         assert_eq!(payloads(&mut cluster, far, subscriber), ["once"]);

@@ -67,7 +67,7 @@ fn the_reply_includes_runtime_measurements() {
     let client = node.client();
     node.run(client, "SET k v");
     let reply = node.run(client, "QUORATE STATUS");
-    assert!(reply.starts_with("*76|$6|format|:1|$4|node|:0|"), "{reply}");
+    assert!(reply.starts_with("*78|$6|format|:1|$4|node|:0|"), "{reply}");
     assert_eq!(value(&reply, "free_bytes"), ":12345");
     assert_eq!(value(&reply, "bytes"), ":678");
     assert_eq!(value(&reply, "client_address"), "$14");
@@ -240,6 +240,7 @@ fn a_ping_comes_back_and_what_nobody_knows_is_dropped() {
 fn what_a_later_release_says_of_itself_is_skipped() {
     use quorate_protocol::peer::message::PeerMessage;
     let about = PeerAbout {
+        agreed_time: Some(7),
         client_address: "host:1".into(),
         version: "9".into(),
         disk_free_bytes: Some(1 << 40),
@@ -252,7 +253,7 @@ fn what_a_later_release_says_of_itself_is_skipped() {
         },
     };
     let mut bytes = PeerMessage::About(about.clone()).encode();
-    bytes.extend([7, 2, b'e', b'u']);
+    bytes.extend([99, 2, b'e', b'u']);
     assert_eq!(PeerMessage::decode(&bytes), Some(PeerMessage::About(about)));
     assert_eq!(PeerMessage::decode(&bytes[..bytes.len() - 1]), None);
 }

@@ -169,8 +169,8 @@ fn a_node_that_is_cut_off_lets_go_of_only_the_clients_that_it_cannot_serve() {
         [true, true, true, false, false, true]
     );
     let new = cluster.nodes[2].client();
-    assert!(cluster.wait(2, new, "GET k", 1_000).starts_with("-NOQUORUM"));
-    cluster.advance(1_000);
+    assert!(cluster.wait(2, new, "GET k", 6_000).starts_with("-NOQUORUM"));
+    let new = cluster.nodes[2].client();
     assert_eq!(cluster.run(2, new, "SENTINEL GET-MASTER-ADDR-BY-NAME mymaster"), "*-1|");
     assert!(cluster.run(2, new, "SENTINEL GET-MASTER-ADDR-BY-NAME likes").starts_with("*2|"));
 }

@@ -316,15 +316,6 @@ fn a_blocking_command_outlasts_a_brief_loss_of_the_majority() {
     for line in [format!("BRPOP {b} 2"), format!("BRPOP {a} {b} 2")] {
         cluster.isolate(2, true);
         assert_eq!(cluster.wait(2, clients[2], &line, 1_000), "", "{line}");
-        let reader = cluster.nodes[2].client();
-        for read in [
-            format!("XREAD STREAMS {a} 0"),
-            format!("XREAD BLOCK 0 STREAMS {a} $"),
-            format!("XREAD BLOCK 0 STREAMS {a} {b} $ $"),
-        ] {
-            let reply = cluster.run(2, reader, &read);
-            assert!(reply.starts_with("-NOQUORUM"), "{read} fails at once: {reply}");
-        }
         assert_eq!(cluster.wait(0, clients[0], &format!("RPUSH {b} x"), 3_000), ":1|");
         cluster.isolate(2, false);
         cluster.advance(2_000);
@@ -439,6 +430,69 @@ fn who_reads_from_the_end_of_a_stream_misses_no_entry_during_a_partition() {
     let reply = cluster.nodes[at].text(from_end);
     assert!(reply.contains("|1-1|"), "{reply}");
     assert!(cluster.nodes[at].text(from_id).contains("|1-1|"));
+}
+
+#[test]
+fn every_command_outlasts_a_cut_of_three_seconds() {
+    let (mut cluster, _) = cluster(1);
+    let (a, b) = (key_in(&cluster, "k", 0), key_in(&cluster, "k", SHARDS - 1));
+    let lines = [
+        format!("INCR {a}"),
+        format!("GET {b}"),
+        format!("MGET {a} {b}"),
+        format!("MULTI\r\nINCR {a}\r\nINCR {b}\r\nEXEC"),
+        format!("EVAL \"return redis.call('incr', KEYS[2])\" 2 {a} {b}"),
+        format!("WATCH {a} {b}"),
+        "DBSIZE".into(),
+        "SCAN 0".into(),
+    ];
+    for cut in [&[2][..], &[0, 1, 2]] {
+        cut.iter().for_each(|at| cluster.isolate(*at, true));
+        let clients = lines.each_ref().map(|line| {
+            let client = cluster.nodes[2].client();
+            cluster.nodes[2].feed(client, format!("{line}\r\nECHO done\r\n").as_bytes());
+            client
+        });
+        cluster.advance(3_000);
+        cut.iter().for_each(|at| cluster.isolate(*at, false));
+        cluster.advance(1_900);
+        for (line, client) in lines.iter().zip(clients) {
+            let reply = cluster.nodes[2].text(client);
+            let has_error = reply.split('|').any(|it| it.starts_with('-'));
+            assert!(reply.ends_with("|done|") && !has_error, "{line}: {reply}");
+        }
+    }
+}
+
+#[test]
+fn a_delayed_read_from_the_end_of_a_stream_waits_and_skips_no_entry() {
+    let (mut cluster, clients) = cluster(1);
+    let (a, b) = (key_in(&cluster, "s", 0), key_in(&cluster, "s", SHARDS - 1));
+    let add = |cluster: &mut Cluster| {
+        let reply = cluster.wait(0, clients[0], &format!("XADD {a} * f v"), 3_000);
+        assert!(reply.starts_with('$'), "{reply}");
+        reply
+    };
+    for streams in [format!("{a} $"), format!("{a} {b} $ $")] {
+        for is_added_meanwhile in [false, true] {
+            add(&mut cluster);
+            cluster.advance(200);
+            cluster.isolate(2, true);
+            let reader = cluster.nodes[2].client();
+            let read = format!("XREAD BLOCK 0 STREAMS {streams}");
+            assert_eq!(cluster.wait(2, reader, &read, 1_000), "", "{read}");
+            if is_added_meanwhile {
+                add(&mut cluster);
+            }
+            cluster.isolate(2, false);
+            cluster.advance(1_000);
+            let id = add(&mut cluster);
+            cluster.advance(200);
+            let reply = cluster.nodes[2].text(reader);
+            let expected = if is_added_meanwhile { "-UNBLOCKED" } else { &id };
+            assert!(reply.contains(expected), "{read}: {reply}");
+        }
+    }
 }
 
 #[test]

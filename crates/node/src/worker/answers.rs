@@ -28,7 +28,7 @@ pub(crate) fn on_internal_request(
 ) {
     match internal {
         InternalRequest::Part { transaction, shard, .. }
-        | InternalRequest::BlockingRead { transaction, shard } => {
+        | InternalRequest::ReadFromNow { transaction, shard } => {
             on_participant_answer(worker, transaction, shard, reply);
         }
         InternalRequest::Batch { batch, shard, .. } => {

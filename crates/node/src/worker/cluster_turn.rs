@@ -16,6 +16,7 @@ use quorate_node_replica::log_outputs::{
 };
 use quorate_node_router::coordinator;
 use quorate_node_router::forwarding::{pump_requests, time_out_requests};
+use quorate_node_router::routes::reaches_map_voters;
 use quorate_node_router::stale_reads::execution;
 use quorate_node_router::transactions::driver::replan_if_due;
 use quorate_node_router::transactions::waiting::time_out_transactions;
@@ -29,6 +30,7 @@ use quorate_node_session::notify::{feed, interest};
 use quorate_node_session::pipeline::ordered;
 use quorate_node_session::tokens::handler::tick_tokens;
 use quorate_node_session::wait::handler::tick_waits;
+use quorate_protocol::event::Effect;
 
 pub(crate) fn tick_replicas(worker: &mut WorkerState) {
     while let Some(shard) = tick_next(worker) {
@@ -88,8 +90,17 @@ pub(crate) fn settle_replicas(worker: &mut WorkerState) {
             if worker.cx.stopping {
                 feed::end(worker);
             }
+            report_majority(worker);
             return submit_replicas(worker);
         }
+    }
+}
+
+/// Tells the runtime once that the directory may take this release's format.
+fn report_majority(worker: &mut WorkerState) {
+    if worker.cx.id == 0 && !worker.cx.has_met_majority && reaches_map_voters(worker) {
+        worker.cx.has_met_majority = true;
+        worker.cx.turn.effects.push(Effect::MajorityMet);
     }
 }
 

@@ -391,19 +391,17 @@ pub(crate) fn note_long_scripts(worker: &mut WorkerState, now: Time) {
 
 /// Records a peer's details. All workers get them, since any of them may redirect to it.
 pub(crate) fn on_about(worker: &mut WorkerState, from: NodeId, about: PeerAbout) {
-    let before = worker.cx.topology.static_level(&worker.cx.links);
     let process = about.process;
     note_about(worker, from, about);
     feed::on_process(worker, from, &process);
-    let level = worker.cx.topology.static_level(&worker.cx.links);
-    if worker.cx.id == 0 && level > before && !worker.cx.topology.is_dynamic() {
-        worker.cx.turn.effects.push(Effect::StaticLevel(level));
-    }
 }
 
 pub(crate) fn note_about(worker: &mut WorkerState, node: NodeId, about: PeerAbout) {
     if node == worker.cx.links.node {
         worker.cx.links.rank = Some(about.process.rank);
+    }
+    if let Some(time) = about.agreed_time {
+        worker.cx.clock.on_agreed_time(time, worker.cx.turn.latest.mono);
     }
     let level = worker.cx.topology.static_level(&worker.cx.links);
     worker.cx.links.on_about(node, about);

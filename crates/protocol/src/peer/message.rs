@@ -427,6 +427,10 @@ impl PeerMessage {
                     put_varint(out, 5);
                     put_bytes(out, &encode_process(&about.process));
                 }
+                if let Some(time) = about.agreed_time {
+                    put_varint(out, 7);
+                    put_bytes(out, &time.to_le_bytes());
+                }
                 for name in &about.listed_spaces {
                     put_varint(out, 6);
                     put_bytes(out, name.as_bytes());
@@ -935,6 +939,7 @@ fn about(reader: &mut Reader<'_>) -> Option<PeerAbout> {
             3 => about.disk_free_bytes = Some(u64::from_le_bytes(value.try_into().ok()?)),
             4 => about.level = u32::from_le_bytes(value.try_into().ok()?),
             5 => about.process = process(&mut Reader::new(value))?,
+            7 => about.agreed_time = Some(u64::from_le_bytes(value.try_into().ok()?)),
             6 => about.listed_spaces.push(text()?),
             _ => {}
         }

@@ -5,20 +5,19 @@
 //! it. The window follows the delay, as in FAST TCP (Wei et al., 2006): it settles where queueing
 //! doubles the round trip. All other messages keep their order.
 //!
-//! Control frames look like a message for worker 0, which older releases ignore. They never acknowledge
-//! a probe, so they get no fragments.
+//! Probes also read the peer's wall clock. Control frames look like a message for worker 0.
 //!
 //! ```text
 //! 61 PROBE      answered at once, in order
-//! 62 ACK        everything before the oldest unanswered probe has arrived
+//! 62 ACK        wall clock u64; everything before the oldest unanswered probe has arrived
 //! 63 FRAGMENT   last u8 │ bytes of a message batch
 //! ```
 
-use super::{LinkError, LinkEvent, MESSAGE_BATCH_BYTES_MAX};
+use super::{ClockReading, LinkError, LinkEvent, MESSAGE_BATCH_BYTES_MAX};
 use crate::peer::Tag;
 use crate::peer::{self, Address};
-use quorate_base::Millis;
 use quorate_base::codec::Reader;
+use quorate_base::{Millis, Time};
 use quorate_log::raft::{FAR_MS, ROUND_TRIP_MS_MAX};
 use std::collections::VecDeque;
 
@@ -43,6 +42,9 @@ const FIRST_WINDOW_BYTES: u64 = 8 * STEP_BYTES;
 /// The window does not shrink while probes are answered within this time.
 const TARGET_MS_MIN: Millis = 100;
 
+/// A wall clock that moves this far against the monotonic one is compared with the peer's at once.
+const CLOCK_STEP_MS: Millis = 20;
+
 const PROBE: u8 = Tag::Probe as u8;
 const ACK: u8 = Tag::Ack as u8;
 const FRAGMENT: u8 = Tag::Fragment as u8;
@@ -54,7 +56,12 @@ pub(super) struct Flow {
     probe_at: Option<Millis>,
     keepalive_ms: Millis,
     probes: VecDeque<Probe>,
-    acks_due: usize,
+    /// The wall clock at the arrival of each unanswered probe.
+    acks_due: VecDeque<Millis>,
+    /// The last reading of this node's clocks.
+    clocks: Time,
+    /// When a reading of the peer's clock is next reported.
+    reading_at: Millis,
     /// The start and the shortest round trip of each recent interval.
     samples: VecDeque<(Millis, Millis)>,
     /// The round trip that was last reported.
@@ -104,13 +111,23 @@ impl Flow {
         self.probe_at = self.probe_at.min(Some(now + self.probe_interval_ms()));
     }
 
+    pub(super) fn note_clocks(&mut self, now: Time) {
+        let before = std::mem::replace(&mut self.clocks, now);
+        if (now.wall + before.mono).abs_diff(before.wall + now.mono) > CLOCK_STEP_MS {
+            (self.probe_at, self.reading_at) = (self.probe_at.min(Some(now.mono)), now.mono);
+        }
+    }
+
     pub(super) fn has_overflowed(&self) -> bool {
         self.has_overflowed
     }
 
     /// Returns when [`Flow::next_frame`] has something to send.
     pub(super) fn deadline(&self) -> Option<Millis> {
-        if self.acks_due > 0 || self.has_overflowed || !self.queue.is_empty() && self.fits(0) {
+        if !self.acks_due.is_empty()
+            || self.has_overflowed
+            || !self.queue.is_empty() && self.fits(0)
+        {
             return Some(0);
         }
         self.probe_at.filter(|_| self.probes.is_empty())
@@ -141,9 +158,8 @@ impl Flow {
 
     /// Returns the body of the next frame that is due.
     pub(super) fn next_frame(&mut self, now: Millis) -> Option<Vec<u8>> {
-        if self.acks_due > 0 {
-            self.acks_due -= 1;
-            return Some(control(&[ACK]));
+        if let Some(wall) = self.acks_due.pop_front() {
+            return Some(control(&[&[ACK][..], &wall.to_le_bytes()].concat()));
         }
         let is_time = self.probes.is_empty() && self.probe_at.is_some_and(|at| now >= at);
         if is_time || self.sent >= self.probed + STEP_BYTES {
@@ -186,16 +202,23 @@ impl Flow {
         &mut self,
         now: Millis,
         body: Vec<u8>,
-    ) -> Result<Option<LinkEvent>, LinkError> {
+        out: &mut Vec<LinkEvent>,
+    ) -> Result<(), LinkError> {
         let first = peer::next(&mut Reader::new(&body));
-        Ok(match first.filter(|(to, _)| *to == Address::Worker(0)).map(|(_, message)| message) {
-            Some([PROBE]) => {
-                self.acks_due += 1;
-                None
-            }
-            Some([ACK]) => {
-                let probe = self.probes.pop_front().ok_or(LinkError::Malformed)?;
-                self.on_ack(now, &probe).map(LinkEvent::RoundTrip)
+        match first.filter(|(to, _)| *to == Address::Worker(0)).map(|(_, message)| message) {
+            Some([PROBE]) => self.acks_due.push_back(self.clocks.wall),
+            Some([ACK, wall @ ..]) => {
+                let (Some(probe), Ok(wall)) = (self.probes.pop_front(), wall.try_into()) else {
+                    return Err(LinkError::Malformed);
+                };
+                // A busy far link has many probes.
+                if probe.at >= self.reading_at {
+                    self.reading_at = probe.at + PROBE_MS;
+                    let wall = Millis::from_le_bytes(wall);
+                    let reading = ClockReading { wall, asked_at: probe.at, answered_at: now };
+                    out.push(LinkEvent::Clock(reading));
+                }
+                out.extend(self.on_ack(now, &probe).map(LinkEvent::RoundTrip));
             }
             Some([FRAGMENT, is_last, bytes @ ..]) => {
                 let total = self.partial.len() + bytes.len();
@@ -203,10 +226,13 @@ impl Flow {
                     return Err(LinkError::TooLong { bytes: total as u64 });
                 }
                 self.partial.extend_from_slice(bytes);
-                (*is_last != 0).then(|| LinkEvent::MessageBatch(std::mem::take(&mut self.partial)))
+                if *is_last != 0 {
+                    out.push(LinkEvent::MessageBatch(std::mem::take(&mut self.partial)));
+                }
             }
-            _ => Some(LinkEvent::MessageBatch(body)),
-        })
+            _ => out.push(LinkEvent::MessageBatch(body)),
+        }
+        Ok(())
     }
 
     /// Adjusts the window. Returns the round trip if it has changed noticeably.

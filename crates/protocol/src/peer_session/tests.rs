@@ -176,8 +176,8 @@ fn strangers_are_turned_away_with_the_reason() {
     let them = hello(2, 3);
     assert_eq!(meet(Hello { cluster: 8, ..them }, None), LinkError::Cluster { ours: 7, theirs: 8 });
     assert_eq!(
-        meet(Hello { version: 2, ..them }, None),
-        LinkError::Version { ours: LINK_VERSION, theirs: 2 }
+        meet(Hello { version: 1, ..them }, None),
+        LinkError::Version { ours: LINK_VERSION, theirs: 1, node: 2 }
     );
     assert_eq!(meet(them, Some(3)), LinkError::Node { expected: Some(3), found: 2 });
     assert_eq!(meet(hello(1, 3), None), LinkError::Node { expected: None, found: 1 });

@@ -43,14 +43,12 @@ fn overwrite_and_upgrade(source: &str, length: i64) {
         assert!(ask(&mut client, &["ACL", "DELUSER", "app"]).text().contains("WRONGTYPE"));
     }
 
+    nodes.iter_mut().for_each(|node| assert!(node.terminate().status.success()));
     for node in &mut nodes {
-        let refused = run(node, &["cluster", "rotate-ca"]);
-        assert!(String::from_utf8_lossy(&refused.stderr).contains("upgrade"), "{refused:?}");
-        assert!(node.terminate().status.success());
         node.launch.program = Launch::new(&place.data(""), &[]).program;
         node.start_again();
-        wait_until_healthy(node);
     }
+    wait_until_healthy(&nodes[0]);
     // That takes a repaired map in which every node has recorded its new level.
     eventually("the authority can be rotated", || {
         run(&nodes[0], &["cluster", "rotate-ca"]).status.success().then_some(())

@@ -228,11 +228,14 @@ fn spaces_stay_as_the_data_was_written() {
 #[test]
 fn a_directory_that_lost_its_only_identity_is_refused() {
     let data = directory();
-    let mut node = Node::start(data.path(), &["--level", "16"]);
+    let mut node = Node::start(data.path(), &[]);
     assert_eq!(node.client().line("SET a 1").bytes(), b"OK");
     assert!(node.terminate().status.success());
+    // Directories of format 2 have no copies of their identity.
+    std::fs::remove_dir_all(data.path().join("root")).expect("a directory of ours");
     let identity = data.path().join("node.json");
     let text = std::fs::read_to_string(&identity).expect("a node writes its identity");
+    let text = text.replace("\"format\": 4", "\"format\": 2");
     std::fs::remove_file(&identity).expect("it was just there");
     refused(data.path(), &[], &["node.json", "restore"]);
     std::fs::write(&identity, &text[..text.len() / 2]).expect("a directory of ours");

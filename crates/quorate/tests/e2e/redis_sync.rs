@@ -93,45 +93,6 @@ fn a_real_redis_is_followed_and_left() {
 
 #[test]
 #[ignore = "needs redis-server"]
-fn below_level_17_a_cutover_notices_that_a_client_altered_a_library_of_the_source() {
-    let (redis, place) = (Redis::start(), Place::new());
-    let nodes = joined(&place, &["--workers", "1", "--level", "16"]);
-    let (mut source, mut holder, mut client) =
-        (redis.client(), nodes[0].client(), nodes[1].client());
-    let load = |server: &mut Client, name: &str, result: u8| {
-        let function = format!("redis.register_function('{name}', function() return {result} end)");
-        let reply = server.call(&[
-            "FUNCTION",
-            "LOAD",
-            "REPLACE",
-            &format!("#!lua name={name}\n{function}"),
-        ]);
-        assert_eq!(reply.bytes(), name.as_bytes(), "{reply:?}");
-    };
-    load(&mut source, "copied", 1);
-    let follow = format!("REPLICAOF 127.0.0.1 {}", redis.address.port());
-    assert_eq!(holder.line(&follow).bytes(), b"OK");
-    catch_up(&mut source, &mut holder);
-    load(&mut source, "streamed", 1);
-    catch_up(&mut source, &mut holder);
-    load(&mut client, "own", 1);
-    for (deleted, replaced, name) in [("copied", "own", "copied"), ("own", "streamed", "streamed")]
-    {
-        load(&mut client, replaced, 2);
-        assert_eq!(client.call(&["FUNCTION", "DELETE", deleted]).bytes(), b"OK");
-        for node in [&mut holder, &mut client] {
-            let cutover = node.line("REPLICAOF NO ONE").text();
-            assert!(cutover.contains(&format!("library '{name}'")), "{cutover}");
-        }
-        // The links are still up, so the source can repair it.
-        load(&mut source, name, 1);
-        catch_up(&mut source, &mut holder);
-    }
-    assert_eq!(client.line("REPLICAOF NO ONE").bytes(), b"OK");
-}
-
-#[test]
-#[ignore = "needs redis-server"]
 fn a_cluster_follows_a_real_redis() {
     let redis = Redis::start();
     let mut source = redis.client();

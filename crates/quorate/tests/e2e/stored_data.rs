@@ -41,6 +41,13 @@ fn data_of_release_c345f54_opens_whole() {
     check(Some(&released("c345f54")), Node::kill);
 }
 
+#[test]
+#[ignore = "needs the released binaries"]
+fn data_of_release_aa09bbe8_opens_whole() {
+    check(Some(&released("aa09bbe8")), Node::terminate);
+    check(Some(&released("aa09bbe8")), Node::kill);
+}
+
 /// Release 591f9c0 had no databases, so it stored these names like any other.
 #[test]
 #[ignore = "needs the released binaries"]

@@ -1,247 +1,179 @@
-//! Rolling upgrades under load.
-//!
-//! The older release is this build held back with `--level`, or the binary of a released commit.
+//! Upgrades from the releases: with all nodes stopped, and node by node by mistake.
 
-use crate::support::free_addresses;
 use crate::support::load::Load;
 use crate::support::members::{Place, token, wait_until_healthy};
 use crate::support::node::{Launch, run_to_end};
-use crate::support::nodes::{Cluster, ask};
-use crate::support::{Client, Node, Value, alone, eventually, released, seed};
+use crate::support::nodes::ask;
+use crate::support::{Node, alone, eventually, free_address, free_addresses, released, seed};
 use std::path::Path;
 
-/// Acknowledged writes between two events.
-const CALM_WRITES: u64 = 300;
+const FORMAT: u64 = 4;
 
-/// The feature level of the older release.
-const OLDER: [&str; 2] = ["--level", "1"];
-
-/// Commands of every release, most of which span shards. `#` varies the keys.
-const COMMON: [&str; 12] = [
-    "SET a# 1 EX 1000",
-    "MSET b# 1 c# 2",
-    "MGET a# b#",
-    "COPY b# d# REPLACE",
-    "RPUSH l# 1 2",
-    "BLPOP m# l# 1",
-    "SADD s# 1",
-    "SUNIONSTORE t# s# u#",
-    "EVAL return(redis.call('incr',KEYS[2])) 2 a# c#",
-    "SCAN 0",
-    "DBSIZE",
-    "PUBLISH channel #",
-];
-
-/// Writes keys that lie in several shards, which came with level 2.
-fn span(client: &mut Client) -> Value {
-    let pairs = (0..8).flat_map(|key| [format!("span:{key}"), "v".into()]);
-    client.call(&[vec!["MSET".to_owned()], pairs.collect()].concat())
+fn format_of(node: &Node) -> u64 {
+    let identity = std::fs::read(node.launch.data.join("node.json")).expect("an identity");
+    let identity: serde_json::Value = serde_json::from_slice(&identity).expect("JSON");
+    identity["format"].as_u64().expect("a format")
 }
 
-/// A node that runs one of two builds.
-struct Upgraded {
-    node: Node,
-    older: Launch,
-    newer: Launch,
+fn start(release: &Path, address: std::net::SocketAddr, data: &Path, args: &[&str]) -> Node {
+    let launch = Launch::new(data, &[&["--workers", "1"], args].concat());
+    Node::launch(address, Launch { program: release.into(), ..launch })
 }
 
-impl Upgraded {
-    /// Starts a node of the older release.
-    fn start(place: &Place, name: &str, join: &[&str], release: Option<&Path>) -> Self {
-        let ports = free_addresses(2);
-        let peer_listen = ports[1].to_string();
-        let args = ["--workers", "1", "--name", name, "--peer-listen", &peer_listen];
-        let newer = Launch::new(&place.data(name), &[&args, join].concat());
-        let mut older = newer.clone();
-        match release {
-            Some(program) => older.program = program.into(),
-            None => older.args.extend(OLDER.map(str::to_owned)),
-        }
-        Self { node: Node::launch(ports[0], older.clone()), older, newer }
-    }
-
-    /// Stops it, and starts the other build on its data.
-    fn replace(&mut self, is_newer: bool) {
-        let exit = self.node.terminate();
-        assert!(exit.status.success(), "{exit:?}");
-        self.node.launch = if is_newer { &self.newer } else { &self.older }.clone();
-        self.node.start_again();
-        wait_until_healthy(&self.node);
-    }
-}
-
-#[test]
-#[ignore = "long"]
-fn a_cluster_is_upgraded_node_by_node_and_may_go_back_until_the_last() {
-    upgrade(None);
-}
-
-#[test]
-#[ignore = "needs the released binaries"]
-fn a_cluster_is_upgraded_from_release_591f9c0() {
-    upgrade(Some(&released("591f9c0")));
-}
-
-#[test]
-#[ignore = "needs the released binaries"]
-fn a_cluster_is_upgraded_from_release_8da1496() {
-    upgrade(Some(&released("8da1496")));
-}
-
-#[test]
-#[ignore = "needs the released binaries"]
-fn a_cluster_is_upgraded_from_release_c345f54() {
-    upgrade(Some(&released("c345f54")));
-}
-
-fn upgrade(release: Option<&Path>) {
-    let (place, seed) = (Place::new(), seed());
-    let first = Upgraded::start(&place, "a", &[], release);
-    let token = token(&first.node, "");
-    let join = ["--join", &token.address, "--token", &token.token];
-    let [second, third] = ["b", "c"].map(|name| Upgraded::start(&place, name, &join, release));
-    let mut nodes = [first, second, third];
-    wait_until_healthy(&nodes[0].node);
-    let load = Load::start(&nodes.each_ref().map(|node| node.node.address), seed);
-    for (at, is_newer) in [(0, true), (1, true), (0, false), (0, true), (2, true)] {
-        if release.is_none() {
-            let reply = span(&mut nodes[at].node.client());
-            assert!(reply.text().contains("not before all nodes are upgraded"), "{reply:?}");
-        }
-        load.wait_for(CALM_WRITES);
-        load.take_gap_ms();
-        nodes[at].replace(is_newer);
-        load.wait_for(CALM_WRITES);
-        let build = if is_newer { "newer" } else { "older" };
-        println!("node {} has the {build} one, longest pause {} ms", at + 1, load.take_gap_ms());
-    }
-    eventually("all nodes can do what is new", || {
-        (span(&mut nodes[1].node.client()).bytes() == b"OK").then_some(())
-    });
-    let mut books = load.stop();
-    for node in &nodes {
-        books.check(&mut node.node.client());
-    }
-    if release.is_none() {
-        nodes[0].node.terminate();
-        let args: Vec<_> = nodes[0].older.args.iter().map(String::as_str).collect();
-        let exit = run_to_end(nodes[0].node.address, &place.data("a"), &args);
-        assert!(exit.stderr.contains("The level cannot be lowered"), "{exit:?}");
-    }
-}
-
-#[test]
-fn a_static_cluster_keeps_its_format_until_every_node_has_been_upgraded() {
-    let mut cluster = Cluster::start(&["--workers", "1", "--shards", "1", "--level", "16"]);
-    cluster.set_args(&["--workers", "1", "--shards", "1"]);
-    let format = |cluster: &Cluster, at: usize| {
-        let identity = std::fs::read(cluster.data(at).join("node.json")).expect("an identity");
-        serde_json::from_slice::<serde_json::Value>(&identity).expect("JSON")["format"].as_u64()
+fn joined(release: &Path, place: &Place) -> [Node; 3] {
+    let start = |name: &str, join: &[&str]| {
+        let peer_listen = free_address().to_string();
+        let args = [&["--name", name, "--peer-listen", &peer_listen], join].concat();
+        start(release, free_address(), &place.data(name), &args)
     };
-    let upgrade = |cluster: &mut Cluster, at: usize| {
-        cluster.terminate(at);
-        cluster.restart(at);
-        assert_eq!(ask(&mut cluster.client(at), &["SET", "a", "1"]).bytes(), b"OK");
-    };
-    // A node that has not announced its level may be an old one.
-    cluster.terminate(2);
-    upgrade(&mut cluster, 0);
-    upgrade(&mut cluster, 1);
-    assert!((0..2).all(|at| format(&cluster, at) < Some(3)));
-    cluster.restart(2);
-    eventually("all have the format", || {
-        (0..3).all(|at| format(&cluster, at) == Some(3)).then_some(())
-    });
+    let first = start("a", &[]);
+    let token = token(&first, "");
+    let [b, c] =
+        ["b", "c"].map(|it| start(it, &["--join", &token.address, "--token", &token.token]));
+    wait_until_healthy(&first);
+    [first, b, c]
 }
 
-#[test]
-#[ignore = "needs the released binaries"]
-fn a_static_cluster_is_upgraded_from_release_591f9c0() {
-    upgrade_static(&released("591f9c0"));
-}
-
-#[test]
-#[ignore = "needs the released binaries"]
-fn a_static_cluster_is_upgraded_from_release_8da1496() {
-    upgrade_static(&released("8da1496"));
-}
-
-#[test]
-#[ignore = "needs the released binaries"]
-fn a_static_cluster_is_upgraded_from_release_c345f54() {
-    upgrade_static(&released("c345f54"));
-}
-
-/// The old release can read neither an escaped key, nor the slow pace that so many shards would have.
-#[test]
-#[ignore = "needs the released binaries"]
-fn a_static_cluster_returns_to_8da1496_after_its_last_old_node_was_down() {
-    let (_turn, place, ports) = (alone(), Place::new(), free_addresses(6));
+fn fixed(release: &Path, place: &Place) -> [Node; 3] {
+    let ports = free_addresses(6);
     let peers = format!("1={},2={},3={}", ports[3], ports[4], ports[5]);
-    let file = place.data("quorate.toml");
-    std::fs::write(&file, "[[space]]\nname = 'many'\nprefix = 'many:'\nshards = 1300\n").unwrap();
-    let launch = |at: usize, is_old: bool| {
-        let (id, file) = ((at + 1).to_string(), file.to_str().unwrap());
-        let args = ["--workers", "1", "--node", &id, "--peers", &peers, "--config", file];
-        let mut launch = Launch::new(&place.data(&id), &args);
-        if is_old {
-            launch.program = released("8da1496");
-        }
-        launch
-    };
-    let write = |node: &Node, member: &str| {
-        eventually("a write succeeds", || {
-            (!node.client().line(&format!("SADD set {member}")).is_error()).then_some(())
-        });
-    };
-    let mut nodes = [0, 1, 2].map(|at| Node::launch(ports[at], launch(at, true)));
-    nodes.iter().for_each(|node| write(node, "first"));
-    assert_eq!(ask(&mut nodes[0].client(), &["SET", "\0db1y", "kept"]).bytes(), b"OK");
-    nodes[2].kill();
-    for (member, is_old) in [("upgraded", false), ("returned", true)] {
-        nodes[..2].iter_mut().for_each(|node| _ = node.kill());
-        for (at, node) in nodes[..2].iter_mut().enumerate() {
-            node.launch = launch(at, is_old);
-            node.start_again();
-        }
-        write(&nodes[0], member);
-        let escaped = ask(&mut nodes[0].client(), &["GET", "\0db1y"]);
-        assert!(
-            if is_old { escaped.bytes() == b"kept" } else { escaped.is_error() },
-            "{escaped:?}"
-        );
-    }
-    assert_eq!(ask(&mut nodes[1].client(), &["SCARD", "set"]).bytes(), b"3");
-}
-
-/// What all releases can do works through every node, at every stage.
-fn upgrade_static(release: &Path) {
-    let (place, ports) = (Place::new(), free_addresses(6));
-    let peers = format!("1={},2={},3={}", ports[3], ports[4], ports[5]);
-    let launch = |at: usize| {
+    [0, 1, 2].map(|at| {
         let id = (at + 1).to_string();
-        Launch::new(&place.data(&id), &["--workers", "1", "--node", &id, "--peers", &peers])
-    };
-    let mut nodes = [0, 1, 2].map(|at| {
-        let mut older = launch(at);
-        older.program = release.into();
-        Node::launch(ports[at], older)
-    });
-    for upgraded in 0..=3_usize {
-        if let Some(at) = upgraded.checked_sub(1) {
-            nodes[at].terminate();
-            nodes[at].launch = launch(at);
-            nodes[at].start_again();
+        start(release, ports[at], &place.data(&id), &["--node", &id, "--peers", &peers])
+    })
+}
+
+/// Starts a stopped node with a release, or with this build.
+fn start_as(node: &mut Node, release: Option<&Path>) {
+    let this = Launch::new(&node.launch.data, &[]).program;
+    node.launch.program = release.map_or(this, Path::to_owned);
+    node.start_again();
+}
+
+fn restart_as(node: &mut Node, release: Option<&Path>) {
+    assert!(node.terminate().status.success());
+    start_as(node, release);
+}
+
+/// Upgrades both kinds of cluster as the manual says, at first without their third node.
+fn upgrade(release: &Path) {
+    for cluster in [joined, fixed] {
+        let (_turn, place) = (alone(), Place::new());
+        let mut nodes = cluster(release, &place);
+        let load = Load::start(&nodes.each_ref().map(|node| node.address), seed());
+        load.wait_for(300);
+        let mut books = load.stop();
+        nodes.iter_mut().for_each(|node| assert!(node.terminate().status.success()));
+        nodes[..2].iter_mut().for_each(|node| start_as(node, None));
+        assert_eq!(ask(&mut nodes[0].client(), &["SET", "upgraded", "1"]).bytes(), b"OK");
+        start_as(&mut nodes[2], None);
+        wait_until_healthy(&nodes[2]);
+        for node in &nodes {
+            books.check(&mut node.client());
+            eventually("the new format", || (format_of(node) == FORMAT).then_some(()));
         }
-        for (at, node) in nodes.iter().enumerate() {
-            let mut client = node.client();
-            // Only the newer releases have it, and it adds to each request.
-            client.line("CLIENT TRACKING on NOLOOP");
-            for (key, line) in (0..8).flat_map(|key| COMMON.map(|line| (key, line))) {
-                let line = line.replace('#', &key.to_string());
-                let reply = ask(&mut client, &Vec::from_iter(line.split(' ')));
-                assert!(!reply.is_error(), "{upgraded} upgraded, {line} at {at}: {reply:?}");
-            }
+    }
+}
+
+#[test]
+#[ignore = "needs the released binaries"]
+fn clusters_are_upgraded_from_releases_591f9c0_8da1496_and_c345f54() {
+    ["591f9c0", "8da1496", "c345f54"].into_iter().for_each(|it| upgrade(&released(it)));
+}
+
+#[test]
+fn a_standalone_node_takes_the_new_format_at_once_and_refuses_to_be_held_back() {
+    let place = Place::new();
+    assert_eq!(format_of(&place.start("a", &[])), FORMAT);
+    let exit = run_to_end(free_address(), &place.data("a"), &["--level", "17"]);
+    assert!(!exit.status.success() && exit.stderr.contains("docs/upgrades.md"), "{exit:?}");
+}
+
+mod aa09bbe8 {
+    use super::*;
+    use crate::eventual::wait_for_value;
+    use crate::support::members::{run, wait_for};
+
+    const OLDER: &str = "the peer runs an older release";
+
+    fn write(node: &Node, member: &str) {
+        assert!(!ask(&mut node.client(), &["SADD", "members", member]).is_error());
+    }
+
+    #[test]
+    #[ignore = "needs the released binaries"]
+    fn clusters_are_upgraded() {
+        upgrade(&released("aa09bbe8"));
+    }
+
+    #[test]
+    #[ignore = "needs the released binaries"]
+    fn a_rolling_upgrade_can_be_undone_until_a_majority_has_met_and_loses_nothing() {
+        let old = released("aa09bbe8");
+        for cluster in [joined, fixed] {
+            let (_turn, place) = (alone(), Place::new());
+            let mut nodes = cluster(&old, &place);
+            write(&nodes[2], "before");
+            let format = format_of(&nodes[2]);
+
+            restart_as(&mut nodes[2], None);
+            write(&nodes[0], "beside one new node");
+            eventually("the reason", || nodes[2].stderr().contains(OLDER).then_some(()));
+            wait_for(&nodes[2], "status", OLDER);
+            assert!(nodes[2].client().line("SET k v").text().starts_with("NOQUORUM"));
+            assert_eq!(format_of(&nodes[2]), format);
+            restart_as(&mut nodes[2], Some(&old));
+            write(&nodes[2], "undone");
+
+            nodes[1..].iter_mut().for_each(|node| restart_as(node, None));
+            write(&nodes[2], "beside one old node");
+            eventually("the new format", || (format_of(&nodes[2]) == FORMAT).then_some(()));
+            restart_as(&mut nodes[0], None);
+            assert_eq!(ask(&mut nodes[0].client(), &["SCARD", "members"]).number(), Some(4));
+
+            nodes[2].kill();
+            let launch = Launch { program: old.clone(), ..nodes[2].launch.clone() };
+            let exit = Node::try_launch(nodes[2].address, launch).err().expect("a refusal");
+            assert!(exit.stderr.contains("format 4"), "{exit:?}");
         }
+    }
+
+    #[test]
+    #[ignore = "needs the released binaries"]
+    fn a_lone_survivor_serves_its_eventual_spaces_and_recovers() {
+        let (_turn, place) = (alone(), Place::new());
+        let mut nodes = joined(&released("aa09bbe8"), &place);
+        let create = "space create likes --prefix like: --consistency eventual --shards 1";
+        assert!(run(&nodes[0], &Vec::from_iter(create.split(' '))).status.success());
+        crate::eventual::wait_for_replicas(&nodes[0], 3);
+        write(&nodes[0], "before");
+        assert_eq!(ask(&mut nodes[0].client(), &["SET", "like:1", "1"]).bytes(), b"OK");
+        wait_for_value(&nodes[2], "like:1", "1");
+        wait_until_healthy(&nodes[0]);
+        nodes.iter_mut().for_each(|node| drop(node.kill()));
+
+        let survivor = &mut nodes[2];
+        start_as(survivor, None);
+        assert_eq!(ask(&mut survivor.client(), &["INCR", "like:1"]).number(), Some(2));
+        assert!(format_of(survivor) < FORMAT);
+        let recovered = run(survivor, &["recover", "--yes"]);
+        assert!(recovered.status.success(), "{recovered:?}");
+        write(survivor, "after");
+        assert_eq!(ask(&mut survivor.client(), &["SCARD", "members"]).number(), Some(2));
+        eventually("the new format", || (format_of(survivor) == FORMAT).then_some(()));
+    }
+
+    #[test]
+    #[ignore = "needs the released binaries"]
+    fn a_new_node_cannot_join_an_old_cluster() {
+        let place = Place::new();
+        let peer_listen = free_address().to_string();
+        let args = ["--peer-listen", &peer_listen];
+        let old = start(&released("aa09bbe8"), free_address(), &place.data("a"), &args);
+        let (token, peer_listen) = (token(&old, ""), free_address().to_string());
+        let join =
+            ["--join", &token.address, "--token", &token.token, "--peer-listen", &peer_listen];
+        let exit = run_to_end(free_address(), &place.data("b"), &join);
+        assert!(exit.stderr.contains("the peer runs another release"), "{exit:?}");
     }
 }

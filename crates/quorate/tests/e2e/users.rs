@@ -5,15 +5,6 @@ use crate::support::members::{Place, joined, wait_for, wait_until_healthy};
 use crate::support::nodes::ask;
 
 #[test]
-fn a_node_that_may_roll_back_refuses_rules_that_the_older_release_would_ignore() {
-    let data = tempfile::TempDir::new().unwrap();
-    let node = crate::support::Node::start(data.path(), &["--level", "16"]);
-    let reply = node.client().line("ACL SETUSER u on +@all -quorate|space|drop");
-    assert!(reply.is_error() && reply.text().contains("feature level 17"), "{reply:?}");
-    assert_eq!(node.client().line("ACL SETUSER u on +@all -quorate|space").text(), "OK");
-}
-
-#[test]
 #[ignore = "long"]
 fn a_node_that_missed_a_revocation_is_named_and_never_accepts_the_user() {
     let (_turn, place) = (alone(), Place::new());

@@ -37,6 +37,10 @@ const HANDSHAKES_MAX: usize = 64;
 /// At the bound: the connection is closed and dialled again.
 const SILENCE_MAX: Duration = Duration::from_secs(5);
 
+const OTHER_RELEASE: &str = "it runs another release, or serves another space. Members of different \
+     releases cannot link, so the space needs a quorum of one release: upgrade the others \
+     (docs/upgrades.md)";
+
 const LARGE_BYTES: usize = 16 << 10;
 const KEEPALIVE: Duration = Duration::from_secs(1);
 const REDIAL_PAUSE: Duration = Duration::from_millis(250);
@@ -189,6 +193,11 @@ impl Shared {
                     timeout(SILENCE_MAX, connect).await.unwrap_or(Err(ErrorKind::TimedOut.into()));
                 let kind = result.as_ref().err().map(io::Error::kind);
                 if let Some(error) = result.err().filter(|_| kind != logged) {
+                    // The protocol's name also has the space's id.
+                    let error = match crate::tls::is_other_release(&error) {
+                        true => OTHER_RELEASE.to_owned(),
+                        false => error.to_string(),
+                    };
                     tracing::warn!(
                         space = self.space,
                         address,

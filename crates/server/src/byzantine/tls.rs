@@ -41,7 +41,7 @@ pub(super) fn configure(
         .with_protocol_versions(&[&TLS13])?
         .with_client_cert_verifier(verifier)
         .with_cert_resolver(Arc::new(AlwaysResolvesServerRawPublicKeys::new(key)));
-    client.alpn_protocols = vec![format!("quorate-byzantine/1/{}", hex(&charter.space)).into()];
+    client.alpn_protocols = vec![format!("quorate-byzantine/2/{}", hex(&charter.space)).into()];
     server.alpn_protocols.clone_from(&client.alpn_protocols);
     (client.resumption, server.send_tls13_tickets) = (Resumption::disabled(), 0);
     Ok((Arc::new(client).into(), Arc::new(server).into()))

@@ -110,16 +110,6 @@ fn resume(
     {
         config.advertise.clone_from(&known.peer_address);
     }
-    if config.level < belongs.map.level {
-        return Err(ServeError::Cluster {
-            path: dir.path.clone(),
-            reason: format!(
-                "the cluster is at feature level {}, but this node supports only up to {}. The \
-                 level cannot be lowered: reinstall the newer release, or omit --level",
-                belongs.map.level, config.level
-            ),
-        });
-    }
     let admitted = admission::admit(config, (dir, &belongs), brought, &listener, lobby)?;
     let own = config.member(dir.identity.node, known, None).map_err(ServeError::Config)?;
     Ok(admitted.map(|admitted| Start { belongs, listener, own, admitted }))
@@ -234,6 +224,9 @@ fn ask(
                         .into(),
                 ));
             }
+            Err(error) if tls::is_other_release(&error) => {
+                return Err(failed(tls::explain(&error)));
+            }
             Err(error) if is_for_clients(address, &error) => {
                 return Err(failed(format!(
                     "that is a client port. Use the peer address, probably {}; `quorate cluster \
@@ -273,12 +266,8 @@ fn peer_address(address: &str) -> String {
 /// handshake.
 fn is_for_clients(address: &str, error: &std::io::Error) -> bool {
     let inner = error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>());
-    let is_refused = matches!(
-        inner,
-        Some(rustls::Error::AlertReceived(
-            AlertDescription::HandshakeFailure | AlertDescription::NoApplicationProtocol
-        ))
-    );
+    let is_refused =
+        matches!(inner, Some(rustls::Error::AlertReceived(AlertDescription::HandshakeFailure)));
     let says_nothing = error.kind() == ErrorKind::WouldBlock;
     is_refused || says_nothing || inner.is_some() && answers_clients(address).unwrap_or(false)
 }

@@ -40,7 +40,7 @@ const REMOVED_MS: Millis = 8_000;
 pub(super) enum Broken {
     #[error("{0}")]
     Link(#[from] LinkError),
-    #[error("{0}")]
+    #[error("{}", crate::tls::explain(.0))]
     Socket(#[from] std::io::Error),
     #[error("the connection attempt timed out")]
     NoAnswer,
@@ -62,7 +62,7 @@ pub(super) enum Broken {
     CannotNote(NodeId, std::io::Error),
     #[error("the peer reconnected")]
     Replaced,
-    #[error("invalid message batch: do all nodes run the same release?")]
+    #[error("the peer sent an invalid message batch")]
     Malformed,
     #[error("the peer was removed from the cluster")]
     Removed,
@@ -186,7 +186,7 @@ impl<'a> Session<'a> {
 
     /// Writes pending output, then waits for the next event.
     async fn turn(&mut self, mut timer: Pin<&mut Sleep>) -> Result<(), Broken> {
-        let now = self.now();
+        let now = self.read_clocks();
         // Do not count the peer's silence while this node was not reading.
         let deaf = self.shared.inboxes.peers_must_wait();
         if deaf || now > self.rests_until + LATE_MS {
@@ -265,14 +265,17 @@ impl<'a> Session<'a> {
     /// Reads up to [`READS_MAX`] times. Returns whether more input may be waiting.
     fn read(&mut self) -> Result<bool, Broken> {
         for _ in 0..READS_MAX {
-            let now = self.now();
             let bytes = match self.intake.read()? {
                 Some([]) if self.up.is_none() => return Err(Broken::TurnedAway),
                 Some([]) => return Err(Broken::Closed),
                 Some(bytes) => bytes,
                 None => return Ok(false),
             };
-            let received = self.line.borrow_mut().link.received(now, bytes, &mut self.events);
+            // A probe's answer must be read after the probe was sent.
+            let (now, mut line) = (self.shared.clock.now(), self.line.borrow_mut());
+            line.link.note_clocks(now);
+            let received = line.link.received(now.mono, bytes, &mut self.events);
+            drop(line);
             // Frames that preceded an error are valid.
             self.deliver()?;
             received?;
@@ -317,6 +320,10 @@ impl<'a> Session<'a> {
                     self.on_greeting(&message_batch)?;
                 }
                 LinkEvent::MessageBatch(message_batch) => self.on_message_batch(message_batch)?,
+                LinkEvent::Clock(reading) => {
+                    let node = self.peer().expect("a link that is up has a peer");
+                    self.shared.inboxes.send_all(|| Input::PeerClock { node, reading });
+                }
                 LinkEvent::RoundTrip(round_trip_ms) => {
                     let node = self.peer().expect("a link that is up has a peer");
                     self.shared.inboxes.send_all(|| Input::PeerDistance { node, round_trip_ms });
@@ -436,6 +443,13 @@ impl<'a> Session<'a> {
 
     fn line(&self) -> RefMut<'_, Line> {
         self.line.borrow_mut()
+    }
+
+    /// Passes both clocks to the link, and returns the monotonic one.
+    fn read_clocks(&self) -> Millis {
+        let now = self.shared.clock.now();
+        self.line().link.note_clocks(now);
+        now.mono
     }
 
     fn now(&self) -> Millis {

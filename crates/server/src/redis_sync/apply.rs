@@ -11,8 +11,6 @@ mod lease;
 pub(super) mod sort_ties;
 mod transactions;
 
-pub(super) use lease::Lease;
-
 use super::target::{Order, Target, words};
 use super::trusted::Trusted;
 use crate::serve::spawn;
@@ -165,7 +163,7 @@ impl Queue {
 }
 
 impl Applier {
-    pub(super) fn new(node: Trusted, target: Target, lease: Option<Lease>) -> Result<Self, String> {
+    pub(super) fn new(node: Trusted, target: Target, needs_lease: bool) -> Result<Self, String> {
         let target = Arc::new(target);
         let queue = Arc::<Queue>::default();
         let socket = node.connection.stream().try_clone().map_err(|error| error.to_string())?;
@@ -173,7 +171,7 @@ impl Applier {
             node,
             queue: Arc::clone(&queue),
             target: Arc::clone(&target),
-            lease,
+            needs_lease,
             selected: None,
             known: BTreeSet::new(),
         };
@@ -261,8 +259,7 @@ struct Rounds {
     node: Trusted,
     queue: Arc<Queue>,
     target: Arc<Target>,
-    /// `None` on a standalone node.
-    lease: Option<Lease>,
+    needs_lease: bool,
     /// The database of the connection, if that is certain.
     selected: Option<u64>,
     /// Databases selected before. A cluster may have to create one on first use.
@@ -451,7 +448,9 @@ impl Rounds {
         receive: impl FnOnce(&mut Self) -> Result<T, String>,
     ) -> Result<T, String> {
         let since = Instant::now();
-        while let Some(Err(why)) = self.lease.as_mut().map(|it| it.renew_if_due(&mut self.node)) {
+        while self.needs_lease
+            && let Err(why) = lease::renew(&mut self.node)
+        {
             if since.elapsed() >= TIMEOUT || !self.queue.pause() {
                 return Err(why);
             }

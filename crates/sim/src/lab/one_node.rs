@@ -118,7 +118,7 @@ fn serve(settings: &Settings) -> Result<Outcome, Error> {
         reads.slowest(),
         match nodes {
             1 => "",
-            _ => " A leader reads locally while it holds a lease, and otherwise asks a quorum.",
+            _ => " A majority confirms each read, but nothing waits for a disk.",
         }
     ));
 

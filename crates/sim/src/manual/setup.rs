@@ -136,7 +136,7 @@ impl Setup {
             workers: 1,
             shards: self.shards,
             relaxed: self.relaxed,
-            reads: Proof::Lease,
+            reads: Proof::default(),
             elections: self.elections,
             regions: (0..nodes).collect(),
             latency_us: self.nodes.iter().map(from).collect::<Result<_, String>>()?,

@@ -37,12 +37,12 @@ impl Trial<'_> {
     fn samples(&mut self, space: &Space, node: usize) -> Result<Vec<Latency>, String> {
         let (conn, mut samples) = (self.cluster.connect(0, node), Vec::new());
         for key in self.keys(space).into_values() {
-            // The first requests open a session and get a lease.
-            self.sample(conn, &key, false)?;
+            // The first requests open a session.
+            self.sample(conn, &key)?;
             if is_byzantine(space) {
                 samples = self.sample_each_leader(conn, &key, &space.groups[0].voters)?;
             } else {
-                samples.push(self.sample(conn, &key, true)?);
+                samples.push(self.sample(conn, &key)?);
             }
         }
         self.cluster.close(conn);
@@ -58,7 +58,7 @@ impl Trial<'_> {
         let mut by_leader = BTreeMap::new();
         for _ in 0..ROTATION_WAITS_MAX {
             let leader = self.cluster.byzantine_leader(replicas[0]);
-            let sample = self.sample(conn, key, false)?;
+            let sample = self.sample(conn, key)?;
             if leader.is_some() && leader == self.cluster.byzantine_leader(replicas[0]) {
                 by_leader.entry(leader).or_insert(sample);
             }
@@ -71,13 +71,9 @@ impl Trial<'_> {
     }
 
     /// Each pause lets a command's messages reach all replicas.
-    fn sample(&mut self, conn: Conn, key: &str, has_lease: bool) -> Result<Latency, String> {
+    fn sample(&mut self, conn: Conn, key: &str) -> Result<Latency, String> {
         let write_ms = self.time(conn, &["SET", key, "1"])?;
         self.cluster.run_for(2 * self.slowest_step_us());
-        // Under load, an earlier read has renewed the lease.
-        if has_lease {
-            self.time(conn, &["GET", key])?;
-        }
         let read_ms = self.time(conn, &["GET", key])?;
         self.cluster.run_for(2 * self.slowest_step_us());
         Ok(Latency { read_ms, write_ms })

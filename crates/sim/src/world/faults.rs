@@ -93,8 +93,15 @@ impl World {
             Fault::ClockJump { node, by_us } => {
                 *by_us > 0 || !self.machines[*node].clock.stood_still_lately(self.now)
             }
-            // Strong shards and lone replicas expire keys by one clock.
-            Fault::ClockStep { .. } => self.is_space_replicated(),
+            Fault::ClockStep { .. } => {
+                let is_replicated = match self.shape.eventual_load() {
+                    Some(_) => self.is_space_replicated(),
+                    None => self.operator.is_none() || self.is_replicated(),
+                };
+                let workers = self.machines.iter().filter_map(|it| it.process.as_ref());
+                is_replicated
+                    && workers.flat_map(|it| &it.slots).all(|it| it.worker.has_agreed_time())
+            }
             Fault::PowerLoss { nodes, .. } => nodes.iter().any(|node| runs(*node)),
             Fault::RotJournal { node, .. } => runs(*node) && self.may_damage(*node),
             Fault::RotStore { node, .. } => runs(*node) && self.may_damage(*node),
@@ -134,12 +141,15 @@ impl World {
                 machine.paused_until = machine.paused_until.max(now + for_us);
                 machine.asleep_since = None;
             }
-            Fault::Sleep { node, for_us, uncounted } => {
+            Fault::Sleep { node, for_us, uncounted, is_hidden } => {
                 let machine = &mut self.machines[node];
                 machine.paused_until = machine.paused_until.max(now + for_us);
                 machine.asleep_since = Some(now);
                 if uncounted {
                     machine.clock.stand_still(now, for_us);
+                }
+                if is_hidden {
+                    machine.clock.jump(now, -(for_us as i64));
                 }
             }
             Fault::Cut { pairs, for_us } => {

@@ -140,13 +140,18 @@ impl World {
     }
 
     fn on_frame(&mut self, node: usize, peer: usize, bytes: &[u8]) {
-        let now = self.machines[node].clock.read(self.now).mono;
+        let now = self.machines[node].clock.read(self.now);
         let Some(end) = self.net.end(node, peer) else { return };
         let mut events = Vec::new();
-        let result = end.link.received(now, bytes, &mut events);
+        end.link.note_clocks(now);
+        let result = end.link.received(now.mono, bytes, &mut events);
         for event in events {
             match event {
                 LinkEvent::Up(_) if self.clones.is_some() => self.greet(node, peer),
+                LinkEvent::Clock(reading) => {
+                    let id = self.id(peer);
+                    self.deliver_all(node, || Input::PeerClock(id, reading));
+                }
                 LinkEvent::RoundTrip(ms) => {
                     let id = self.id(peer);
                     self.deliver_all(node, || Input::PeerDistance(id, ms));
@@ -264,8 +269,10 @@ impl World {
         if self.net.carrier(node, peer).is_some_and(|it| !self.uses_tunnel([node, peer], it)) {
             return self.end_session(node, peer, true);
         }
-        let now = self.machines[node].clock.read(self.now).mono;
+        let clocks = self.machines[node].clock.read(self.now);
         let Some(end) = self.net.end(node, peer) else { return };
+        end.link.note_clocks(clocks);
+        let now = clocks.mono;
         if end.link.next_deadline() > now {
             return self.plan_link_tick(node, peer);
         }

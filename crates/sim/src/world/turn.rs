@@ -227,7 +227,7 @@ impl World {
             // Simulated nodes never convert from standalone to cluster.
             Effect::Quiet { .. }
             | Effect::UsesDatabases
-            | Effect::StaticLevel(_)
+            | Effect::MajorityMet
             | Effect::Cut(_)
             | Effect::NoCut(..)
             | Effect::CutByBackup
@@ -323,6 +323,7 @@ fn step(worker: &mut quorate_node::Worker, time: Time, input: Input, effects: &m
         Input::Throttled(on) => Event::Throttled { on },
         Input::PeerUp(node, _) => Event::PeerUp { node },
         Input::PeerDown(node) => Event::PeerDown { node },
+        Input::PeerClock(node, reading) => Event::PeerClock { node, reading },
         Input::PeerDistance(node, round_trip_ms) => Event::PeerDistance { node, round_trip_ms },
         Input::JournalRead(read, entries) => Event::JournalRead(read, entries),
         Input::Wiped => Event::Wiped,
@@ -363,6 +364,7 @@ fn trace_input(trace: &mut crate::trace::Trace, input: &Input) {
         Input::Throttled(on) => trace.add([15, u64::from(*on)]),
         Input::PeerUp(node, session) => trace.add([9, *node, *session]),
         Input::PeerDown(node) => trace.add([10, *node]),
+        Input::PeerClock(node, reading) => trace.add([60, *node, reading.wall]),
         Input::PeerDistance(node, ms) => trace.add([40, *node, *ms]),
         Input::Peer(node, bytes) => {
             trace.add([11, *node]);

@@ -70,12 +70,12 @@ pub(crate) fn cluster(plan: &Plan<'_>) -> Outcome<Section> {
     // etcd confirms each read with a majority, whereas leases rely on bounded clock drift.
     let sides =
         [products.len()].into_iter().chain(1..products.len()).map(|it| (it, Action::Get)).collect();
-    let name = work_name("GET", 64) + ", `--reads majority`";
+    let name = work_name("GET", 64) + ", `--reads lease`";
     works.push(Work { name, sides, clients: 64, shared: false, wanted: Vec::new() });
     let method = method(plan.scaled(KEYS), if plan.divide > 1 { QUICK_RUN } else { RUN });
     let systems = products.iter().copied().map(competitor).collect();
     let mut clusters = Vec::from_iter(products.iter().map(|it| (*it, None)));
-    clusters.push((products[0], Some("reads = 'majority'")));
+    clusters.push((products[0], Some("reads = 'lease'")));
     fill(plan, section("cluster", "Three nodes", method, systems), &clusters, &works)
 }
 
@@ -143,8 +143,8 @@ fn method(keys: u64, run: Duration) -> String {
          linearizable `Range`), clients spread over {NODES} nodes, {:.1} s per run. Quorate is a \
          static cluster, which has {RANGES} shards. *Shared \
          connections* means one connection per node, with Quorate's clients routing to the \
-         leader. Except in the last row, Quorate reads under a lease, which assumes bounded clock \
-         drift; etcd always asks a majority. CPU is summed over all nodes.",
+         leader. A majority confirms each read, as in etcd, except under the lease of the last \
+         row, which relies on clocks. CPU is summed over all nodes.",
         grouped(keys as f64, 0),
         run.as_secs_f64()
     )

@@ -187,7 +187,7 @@ fn notes(plan: &Plan<'_>) -> Vec<String> {
         format!(
             "etcd runs with `--pre-vote` and follows its tuning guide: the heartbeat interval is \
              the longest round trip, and the election timeout {ETCD_ELECTION_ROUND_TRIPS} times \
-             that. It confirms linearizable reads with a majority; Quorate uses leases."
+             that. Both confirm linearizable reads with a majority."
         ),
     ]
 }

@@ -9,10 +9,11 @@ use crate::bench::root;
 use crate::{Outcome, succeed};
 
 /// See "Backward compatibility" in `CONTRIBUTING.md`.
-const RELEASES: [&str; 3] = [
+const RELEASES: [&str; 4] = [
     "591f9c0b52abb55f0d94deb6537fc0b5fbc72a1a",
     "8da14966dc39db7b194e632f0c289cf1d19607ee",
     "c345f54a0e0bbfe6d2938a6966a297d0f04a8de7",
+    "aa09bbe827de05ec6df9de697274eb719923747d",
 ];
 
 /// Builds the releases that these tests need, unless they were built before. A test has the short
@@ -39,23 +40,12 @@ fn build_one(commit: &str, binary: &Path, target: &Path) -> Outcome<()> {
         cargo()
             .args(["build", "--locked", "--bin", "quorate", "--manifest-path"])
             .arg(source.join("Cargo.toml"))
-            .args(
-                optimised(commit)
-                    .iter()
-                    .map(|name| format!("--config=profile.dev.package.{name}.opt-level=1")),
-            )
             .env("CARGO_TARGET_DIR", target)
             .env("CARGO_PROFILE_DEV_DEBUG", "false")
             .env("CARGO_INCREMENTAL", "0"),
     )?;
     fs::rename(target.join("debug/quorate"), binary)
         .map_err(|error| format!("{}: {error}", binary.display()))
-}
-
-/// Returns the crates of a release to optimise. A test runs 1,300 shards on `8da1496`, whose links time out
-/// after 300 ms however busy the nodes are.
-fn optimised(commit: &str) -> &'static [&'static str] {
-    if commit.starts_with("8da1496") { &["quorate-log", "quorate-node"] } else { &[] }
 }
 
 /// Writes the files of a commit into `source`.

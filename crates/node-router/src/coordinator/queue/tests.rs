@@ -18,6 +18,8 @@ fn push(coordinator: &mut Coordinator, ticket: u64, client: u64, access: Access,
         swaps_known: 0,
         sequence: None,
         on_behalf_of: None,
+        unchanged_since: None,
+        is_confirmed: false,
         cancelled: None,
     };
     let class = Class {

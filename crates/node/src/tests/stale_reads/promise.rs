@@ -1,5 +1,6 @@
 //! Each scenario runs twice, and asserts both the correct result and the harm of a deliberate bug.
 
+use crate::tests::clock_steps::step_clock;
 use crate::tests::distributed_txn::key_in;
 use crate::tests::layout::{check, settle};
 use crate::tests::stale_reads::{dynamic_cluster, leader_and_follower, reader, static_regions};
@@ -147,8 +148,11 @@ fn a_key_that_was_seen_to_expire_does_not_return_at_a_slower_clock() {
         cluster.nodes[leader].manual_sync = true;
         let other = cluster.nodes[far].client();
         cluster.delay(far, leader, 0);
-        let clock = &mut cluster.nodes[leader].now;
-        (clock.wall, clock.wall_us) = (clock.wall + 5_000, clock.wall_us + 5_000_000);
+        // A majority of clocks moves on, and the reader's node sees only one of them.
+        let third = 3 - leader - far;
+        cluster.cut(far, third, true);
+        [leader, third].into_iter().for_each(|at| step_clock(&mut cluster.nodes[at], 5_000));
+        cluster.settle();
         cluster.nodes[far].manual_sync = true;
         assert_eq!(cluster.wait(far, other, "GET k", 1_000), "$-1|");
         cluster.nodes[leader].manual_sync = false;

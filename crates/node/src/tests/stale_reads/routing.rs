@@ -233,6 +233,7 @@ fn reads_become_local_again_after_a_recovery_that_lost_writes() {
     cluster.advance(5_000);
     check(&mut cluster, at, &format!("QUORATE RECOVER {shard}"), "+OK|");
     cluster.advance(3_000);
+    let client = reader(&mut cluster, at, "k", 2_000);
     assert!(is_local(&mut cluster, at, client, "GET k"));
 }
 

@@ -6,11 +6,9 @@ use crate::peer::delivery::Delivery;
 use crate::peer::stale::StaleRead;
 use crate::plan::{Part, Plan, Replies};
 use crate::request::Args;
-use quorate_base::Millis;
-use quorate_base::ShardId;
 use quorate_base::codec::{Reader, put_bytes, put_varint};
 use quorate_base::ids::NodeId;
-use quorate_base::wire_tags;
+use quorate_base::{Index, Millis, ShardId, Term, wire_tags};
 use quorate_cluster::Change;
 use quorate_data::prepared::TransactionId;
 use quorate_data::requests::RequestId;
@@ -38,6 +36,11 @@ pub struct Request {
     pub has_digests: bool,
     /// For a resent read, writes that followed it. It must fail if one of them has executed.
     pub later_writes: Vec<RequestId>,
+    /// For a read, the term of the sender's replica when the request left; 0 if it cannot vote.
+    pub term: Term,
+    /// For a read from `$` that has been delayed, an index that was committed when it arrived. It must
+    /// fail if its streams have changed since then.
+    pub unchanged_since: Option<Index>,
     pub proto: Proto,
     pub body: Body,
 }
@@ -177,6 +180,8 @@ impl Request {
             out.extend_from_slice(&id.session.to_le_bytes());
             put_varint(out, id.number);
         }
+        put_varint(out, self.term);
+        put_varint(out, self.unchanged_since.map_or(0, |index| index + 1));
         out.push(if self.proto == Proto::Resp3 { 3 } else { 2 });
         self.body.encode(out);
     }
@@ -210,6 +215,7 @@ impl Request {
         let later_writes = (0..count)
             .map(|_| Some(RequestId { session: reader.u64()?, number: reader.varint()? }))
             .collect::<Option<_>>()?;
+        let (term, unchanged_since) = (reader.varint()?, reader.varint()?.checked_sub(1));
         let proto = match reader.u8()? {
             2 => Proto::Resp2,
             3 => Proto::Resp3,
@@ -226,6 +232,8 @@ impl Request {
             on_behalf_of,
             has_digests: follows & 64 != 0,
             later_writes,
+            term,
+            unchanged_since,
             proto,
             body: body(reader)?,
         })

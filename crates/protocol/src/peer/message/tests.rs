@@ -25,6 +25,8 @@ pub(in crate::peer) fn samples() -> Vec<PeerMessage> {
             on_behalf_of: None,
             has_digests: false,
             later_writes: Vec::new(),
+            term: 0,
+            unchanged_since: None,
             ticket: 7,
             round: 2,
             name: Some((id, 299)),
@@ -240,6 +242,8 @@ fn the_requests_of_coordinators_round_trip() {
             on_behalf_of: Some(9),
             has_digests: true,
             later_writes: vec![RequestId { session: 3, number: 4 }],
+            term: 7,
+            unchanged_since: Some(0),
             body,
             ..plain
         })

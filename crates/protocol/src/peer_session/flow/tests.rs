@@ -70,6 +70,7 @@ impl Path {
             match event {
                 LinkEvent::Up(_) => self.ends[at].start_probing(now),
                 LinkEvent::MessageBatch(batch) => self.batches[at].push(batch),
+                LinkEvent::Clock(_) => {}
                 LinkEvent::RoundTrip(ms) => self.round_trips[at].push(ms),
             }
         }

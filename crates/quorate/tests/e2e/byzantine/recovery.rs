@@ -15,23 +15,21 @@ const AUDITED: &str = "the data equals that of other replicas";
 const TRANSFERRED: &str = "installed a snapshot";
 const DIVERGED: &str = "differs from the quorum's";
 
-/// Starts a space whose members all run release c345f54.
-fn released_ledger() -> Ledger {
+/// Starts a space whose members all run a release.
+fn released_ledger(commit: &str) -> Ledger {
     let place = Place::new();
     let nodes = (0..=GATEWAY).map(|at| {
         let (name, peer) = (format!("m{at}"), free_address().to_string());
         let launch = Launch::new(&place.data(&name), &["--name", &name, "--peer-listen", &peer]);
-        Node::launch(free_address(), Launch { program: released("c345f54"), ..launch })
+        Node::launch(free_address(), Launch { program: released(commit), ..launch })
     });
     let it = Ledger { nodes: nodes.collect(), place };
     it.create("l:", |_| free_address());
     it
 }
 
-/// Upgrades a node so that it can be rolled back.
 fn upgrade(node: &mut Node) {
     node.kill();
-    node.launch.args.extend(["--level".into(), "16".into()]);
     node.launch.program = Launch::new(&node.launch.data, &[]).program;
     node.start_again();
 }
@@ -107,7 +105,7 @@ fn a_scan_after_many_deletions_survives_restarts() {
 #[test]
 #[ignore = "needs the releases"]
 fn an_upgrade_from_c345f54_revives_a_space_that_a_scan_has_stopped() {
-    let mut it = released_ledger();
+    let mut it = released_ledger("c345f54");
     delete_many(&mut it.client());
     scan_and_write(&mut it.client());
     // These blocks make the earlier decisions durable.
@@ -129,7 +127,7 @@ fn an_upgrade_from_c345f54_revives_a_space_that_a_scan_has_stopped() {
 #[ignore = "needs the releases"]
 fn an_upgrade_from_c345f54_reads_back_the_blocks_that_its_transfers_cut_off() {
     const MARKER: &str = "l:before-the-scan";
-    let mut it = released_ledger();
+    let mut it = released_ledger("c345f54");
     delete_many(&mut it.client());
     check(&mut it.client(), &format!("EXISTS {MARKER}"), "0");
     scan_and_write(&mut it.client());
@@ -165,26 +163,24 @@ fn an_upgrade_from_c345f54_reads_back_the_blocks_that_its_transfers_cut_off() {
 
 #[test]
 #[ignore = "needs the releases"]
-fn replicas_beside_c345f54_serve_scans_and_roll_back() {
-    let mut it = released_ledger();
-    delete_many(&mut it.client());
-    // With two of each release, neither state hash has a quorum.
-    for at in 0..2 {
-        scan_and_write(&mut it.client());
-        upgrade(&mut it.nodes[at]);
-        wait_for_log(&it.nodes[at], ADOPTED);
-        scan_and_write(&mut it.client());
-        expect_all_data(&it);
-    }
-    checkpoint(&mut it.client());
-    it.nodes[..2].iter().for_each(|node| wait_for_log(node, AUDITED));
-    it.nodes[0].kill();
-    it.nodes[0].launch.program = released("c345f54");
-    it.nodes[0].start_again();
-    // Every quorum now needs the replica that was rolled back.
-    it.nodes[3].kill();
-    expect_all_data(&it);
-    assert!(it.nodes.iter().all(|node| !node.stderr().contains(DIVERGED)));
+fn members_leave_aa09bbe8_one_by_one_and_the_space_pauses_between_the_quorums() {
+    let mut it = released_ledger("aa09bbe8");
+    let write = |it: &Ledger, value: &str| {
+        eventually("a write", || {
+            (!it.client().call(&["SET", "l:k", value]).is_error()).then_some(())
+        });
+    };
+    upgrade(&mut it.nodes[0]);
+    wait_for_log(&it.nodes[0], "it runs another release");
+    write(&it, "old quorum");
+    upgrade(&mut it.nodes[1]);
+    assert!(it.client().line("GET l:k").is_error());
+    upgrade(&mut it.nodes[2]);
+    upgrade(&mut it.nodes[GATEWAY]);
+    eventually("the space", || (it.client().line("GET l:k").text() == "old quorum").then_some(()));
+    write(&it, "new quorum");
+    upgrade(&mut it.nodes[3]);
+    it.wait_for_states(GATEWAY, "m0=ok m1=ok m2=ok m3=ok");
 }
 
 #[test]

@@ -156,11 +156,6 @@ impl Cluster {
         self.restart_with(at, &[]);
     }
 
-    /// Replaces the arguments of later starts.
-    pub(crate) fn set_args(&mut self, args: &[&str]) {
-        self.args = args.iter().map(|&arg| arg.to_owned()).collect();
-    }
-
     /// Restarts a stopped node with extra arguments.
     pub(crate) fn restart_with(&mut self, at: usize, args: &[&str]) {
         self.spawn(at, args);

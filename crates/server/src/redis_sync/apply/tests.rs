@@ -7,7 +7,7 @@ fn pair(in_cluster: bool) -> (Applier, TcpStream) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let ours = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
     let (node, _) = listener.accept().unwrap();
-    (Applier::new(Trusted::with(ours), Target::new(in_cluster, Vec::new()), None).unwrap(), node)
+    (Applier::new(Trusted::with(ours), Target::new(in_cluster, Vec::new()), false).unwrap(), node)
 }
 
 fn command(line: &str, reached: u64) -> Command {

@@ -5,7 +5,6 @@ use super::libraries::Libraries;
 use super::progress::{Data, Link, Shared};
 use super::server::{Server, refusal};
 use super::topology::Topology;
-use crate::redis_sync::apply::Lease;
 use crate::redis_sync::apply::{Applier, Command};
 use crate::redis_sync::now_ms;
 use crate::redis_sync::now_s;
@@ -388,8 +387,8 @@ impl Stream {
 fn applier(shared: &Shared, index: usize) -> Result<Applier, String> {
     let mut node = Trusted::connect(&shared.inboxes)?;
     let target = Target::query(&mut node)?;
-    let lease = target.in_cluster.then(Lease::default);
-    let mut applier = Applier::new(node, target, lease)?;
+    let needs_lease = target.in_cluster;
+    let mut applier = Applier::new(node, target, needs_lease)?;
     applier.set_progress(shared.state().links[index].queue.progress());
     shared.state().links[index].queue = Arc::clone(applier.queue());
     Ok(applier)

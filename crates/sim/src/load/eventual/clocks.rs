@@ -1,5 +1,5 @@
 //! Keys with TTLs while one node's clock is hours ahead or behind for a moment. The wrong clock deletes
-//! no key, and once it is corrected it neither hides keys nor distorts new TTLs.
+//! no key, hides none and distorts no TTL, unless its node restarts with it and meets nobody.
 
 use super::PREFIX;
 use super::common::{classify, draw_recent, exists, final_strings, read_strings};
@@ -19,6 +19,9 @@ const VALUE: &str = "value";
 /// Longer than a run and shorter than any clock step.
 const TTL_MS: u64 = 30 * 60_000;
 
+/// How well a node reads the clocks of the others, on the slowest links.
+const ERROR_MS: u64 = 2_000;
+
 pub(in crate::load) enum Tag {
     Set { n: usize, sent_us: u64 },
     Expiry { n: usize, sent_us: u64 },
@@ -32,7 +35,7 @@ struct Key {
 
 /// The keys, each written once.
 pub(in crate::load) struct Clocks {
-    /// When a clock may be wrong.
+    /// When a node may be left with only its wrong clock.
     steps_us: Vec<RangeInclusive<u64>>,
     keys: Vec<Key>,
     /// The keys that each connection has written or read.
@@ -46,8 +49,13 @@ impl Clocks {
             Fault::ClockStep { for_us, .. } => Some(planned.at..=planned.at + for_us),
             _ => None,
         };
-        let (steps_us, (keys, tally)) =
-            (faults.iter().filter_map(step).collect(), Default::default());
+        let is_harmless = |planned: &Planned| {
+            use Fault::{ClockStep, Cut, Pause, SlowLoop};
+            matches!(planned.fault, ClockStep { .. } | Cut { .. } | Pause { .. } | SlowLoop { .. })
+        };
+        let may_restart = !faults.iter().all(is_harmless);
+        let steps_us = faults.iter().filter_map(step).filter(|_| may_restart).collect();
+        let (keys, tally) = Default::default();
         Self { steps_us, keys, sessions: vec![Vec::new(); clients], tally }
     }
 
@@ -88,8 +96,10 @@ impl Play for Clocks {
         match (tag, result) {
             (Tag::Set { n, sent_us }, Some(_)) if self.were_right(sent_us, now_us) => {
                 let expiry = |at_us| (EPOCH + at_us) / 1_000 + TTL_MS;
-                self.keys[n] =
-                    Key { written: fate, expiry_ms: Some(expiry(sent_us)..=expiry(now_us)) };
+                self.keys[n] = Key {
+                    written: fate,
+                    expiry_ms: Some(expiry(sent_us) - ERROR_MS..=expiry(now_us) + ERROR_MS),
+                };
                 self.sessions[client].push(n);
             }
             (Tag::Set { n, .. }, _) => self.keys[n].written = fate,

@@ -15,7 +15,7 @@ pub(super) const FAR: RoundTrips = [150, 250, 320];
 const LOSS_PER_MILLE: u64 = 5;
 /// The load under packet loss lasts this many times as long as a round of other scenarios.
 pub(super) const LOSS_FACTOR: u32 = 12;
-/// Long enough to open sessions and acquire leases.
+/// Long enough to open sessions.
 const WARM_UP: Duration = Duration::from_secs(2);
 const WRITERS: [(usize, Request); 3] = [(EU, Request::Set), (US, Request::Set), (AP, Request::Set)];
 const READERS: [(usize, Request); 3] =

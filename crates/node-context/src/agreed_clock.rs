@@ -1,0 +1,298 @@
+//! The time by which keys expire: the median of the nodes' wall clocks.
+//!
+//! Every clock is kept as an *offset* from this node's monotonic clock. A peer's offset is a range, as
+//! wide as the round trip that read it. This node's own clock is used as it is while it lies within the
+//! median of those ranges, so synchronised clocks keep their precision.
+//!
+//! | what is known | the time |
+//! |---|---|
+//! | a majority of all clocks agree | their median |
+//! | no majority agrees any more | the last agreed offset |
+//! | none has agreed since this process started | a peer's agreed time, or else the lower median of the known clocks, since a late clock deletes nothing |
+//!
+//! When a clock is seen to step, older readings of the others stop counting. Otherwise a clock that was
+//! wrong a moment ago and one that is wrong now would pass for a majority.
+
+use quorate_base::ids::NodeId;
+use quorate_base::{Millis, Time};
+use quorate_protocol::peer_session::ClockReading;
+use std::collections::BTreeMap;
+
+/// Clocks agree if they differ by no more than this.
+/// At the bound: they do not count as a majority.
+pub const AGREEMENT_MS: i64 = 500;
+
+/// The error of an offset that comes from rounding to milliseconds.
+const ROUNDING_MS: i64 = 2;
+
+/// What a worker knows of the nodes' clocks.
+#[derive(Debug, Default)]
+pub struct AgreedClock {
+    /// The size of the cluster, this node included.
+    nodes: usize,
+    /// The offset of this node's wall clock.
+    own: i64,
+    peers: BTreeMap<NodeId, Peer>,
+    /// When a clock was last seen to step.
+    stepped_at: Millis,
+    /// The offset that a majority last agreed on.
+    agreed: Option<i64>,
+    /// Where the offset of the time must lie; `None` if only the own clock is known.
+    bounds: Option<Offsets>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Peer {
+    offsets: Offsets,
+    /// No clock has stepped since it was read.
+    is_current: bool,
+}
+
+/// A range of offsets, both ends included.
+#[derive(Clone, Copy, Debug)]
+struct Offsets {
+    low: i64,
+    high: i64,
+}
+
+impl AgreedClock {
+    /// Takes a reading of this node's clocks, and returns it with the agreed wall time.
+    #[inline]
+    pub fn read(&mut self, now: Time, nodes: usize) -> Time {
+        let own = offset(now.wall, now.mono);
+        if nodes != self.nodes || (own - self.own).abs() >= ROUNDING_MS {
+            if (own - self.own).abs() > AGREEMENT_MS {
+                self.on_step(now.mono);
+            }
+            (self.own, self.nodes) = (own, nodes);
+            self.update();
+        }
+        self.correct(now)
+    }
+
+    /// Returns a reading of this node's clocks with the agreed wall time.
+    #[inline]
+    pub fn correct(&self, now: Time) -> Time {
+        let Some(Offsets { low, high }) = self.bounds else { return now };
+        let own = offset(now.wall, now.mono);
+        let by_us = (own.clamp(low, high) - own).saturating_mul(1_000);
+        Time::from_us(now.wall_us.saturating_add_signed(by_us), now.mono_us)
+    }
+
+    /// Takes a reading of a peer's wall clock.
+    pub fn on_reading(&mut self, node: NodeId, reading: ClockReading) {
+        let new = Offsets {
+            low: offset(reading.wall, reading.answered_at) - ROUNDING_MS,
+            high: offset(reading.wall, reading.asked_at) + ROUNDING_MS,
+        };
+        let is_current = reading.asked_at >= self.stepped_at;
+        let old = self.peers.get(&node).map(|peer| peer.offsets);
+        if old.or(self.agreed.map(Offsets::around)).is_some_and(|known| !known.agrees_with(new)) {
+            self.on_step(reading.answered_at);
+        }
+        // A probe that waited in a queue tells less than the earlier ones did.
+        let offsets = old.and_then(|old| old.intersection(new)).unwrap_or(new);
+        self.peers.insert(node, Peer { offsets, is_current });
+        self.update();
+    }
+
+    /// Takes the time that a peer has just reported as agreed.
+    pub fn on_agreed_time(&mut self, wall: Millis, now_mono: Millis) {
+        if self.agreed.is_none() {
+            let theirs = offset(wall, now_mono);
+            let is_own_right = (theirs - self.own).abs() <= AGREEMENT_MS;
+            self.agreed = Some(if is_own_right { self.own } else { theirs });
+            self.update();
+        }
+    }
+
+    pub fn on_peer_down(&mut self, node: NodeId) {
+        self.peers.remove(&node);
+        self.update();
+    }
+
+    /// Whether a majority has agreed on the time since this process started.
+    pub fn is_agreed(&self) -> bool {
+        self.agreed.is_some()
+    }
+
+    /// Whether the time rests on this node's clock alone, although there are others.
+    pub fn is_unchecked(&self) -> bool {
+        self.nodes > 1 && self.bounds.is_none()
+    }
+
+    /// Returns how far this node's wall clock is ahead of the time; 0 if they agree.
+    pub fn ahead_ms(&self) -> i64 {
+        let ahead_ms = self.own - self.bounded_own();
+        if ahead_ms.abs() > AGREEMENT_MS { ahead_ms } else { 0 }
+    }
+
+    fn bounded_own(&self) -> i64 {
+        self.bounds.map_or(self.own, |it| self.own.clamp(it.low, it.high))
+    }
+
+    fn on_step(&mut self, now: Millis) {
+        self.stepped_at = self.stepped_at.max(now);
+        self.peers.values_mut().for_each(|peer| peer.is_current = false);
+    }
+
+    fn update(&mut self) {
+        if self.nodes <= 1 {
+            (self.agreed, self.bounds) = (Some(self.own), None);
+            return;
+        }
+        let current = self.clocks(|peer| peer.is_current);
+        let is_supported = |it: &Offsets| {
+            let from_it = |other: &&Offsets| other.low <= it.low && other.agrees_with(*it);
+            2 * current.iter().filter(from_it).count() > self.nodes
+        };
+        if current.iter().any(is_supported) {
+            self.bounds = Some(median(&current, current.len() / 2));
+            self.agreed = Some(self.bounded_own());
+        } else if let Some(agreed) = self.agreed {
+            self.bounds = Some(Offsets::around(agreed));
+        } else if !self.peers.is_empty() {
+            let known = self.clocks(|_| true);
+            self.bounds = Some(median(&known, (known.len() - 1) / 2));
+        }
+    }
+
+    /// Returns the own clock and those of some peers.
+    fn clocks(&self, which: impl Fn(&Peer) -> bool) -> Vec<Offsets> {
+        let peers = self.peers.values().filter(|peer| which(peer)).map(|peer| peer.offsets);
+        peers.chain([Offsets::around(self.own)]).collect()
+    }
+}
+
+impl Offsets {
+    fn around(offset: i64) -> Self {
+        Self { low: offset - ROUNDING_MS, high: offset + ROUNDING_MS }
+    }
+
+    fn agrees_with(self, other: Self) -> bool {
+        self.low.max(other.low) - self.high.min(other.high) <= AGREEMENT_MS
+    }
+
+    fn intersection(self, other: Self) -> Option<Self> {
+        let (low, high) = (self.low.max(other.low), self.high.min(other.high));
+        (low <= high).then_some(Self { low, high })
+    }
+}
+
+/// Returns the range from the lower median of the low ends to the high end of this rank.
+fn median(clocks: &[Offsets], high_rank: usize) -> Offsets {
+    let ranked = |end: fn(&Offsets) -> i64, rank| {
+        *Vec::from_iter(clocks.iter().map(end)).select_nth_unstable(rank).1
+    };
+    Offsets {
+        low: ranked(|it| it.low, (clocks.len() - 1) / 2),
+        high: ranked(|it| it.high, high_rank),
+    }
+}
+
+fn offset(wall: Millis, mono: Millis) -> i64 {
+    // A peer can send any number, and sums of offsets must not overflow.
+    let bounded = |ms: Millis| ms.min(1 << 52) as i64;
+    bounded(wall) - bounded(mono)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const EPOCH: Millis = 1_700_000_000_000;
+    const HOUR: i64 = 3_600_000;
+
+    /// Node 1 of a cluster. Errors are relative to the true time.
+    struct Bench {
+        clock: AgreedClock,
+        nodes: usize,
+        mono: Millis,
+    }
+
+    impl Bench {
+        fn new(nodes: usize, own_error: i64, peer_errors: &[i64]) -> Self {
+            let mut bench = Self { clock: AgreedClock::default(), nodes, mono: 0 };
+            bench.error(own_error);
+            (2..).zip(peer_errors).for_each(|(node, error)| bench.probe(node, *error));
+            bench
+        }
+
+        fn wall(&self, error: i64) -> Millis {
+            (EPOCH + self.mono).saturating_add_signed(error)
+        }
+
+        /// Returns the error of the agreed time, given that of the own clock.
+        fn error(&mut self, own_error: i64) -> i64 {
+            self.mono += 100;
+            let now = Time::from_us(self.wall(own_error) * 1_000, self.mono * 1_000);
+            self.clock.read(now, self.nodes).wall as i64 - self.wall(0) as i64
+        }
+
+        fn probe(&mut self, node: NodeId, error: i64) {
+            self.mono += 10;
+            let (asked_at, answered_at) = (self.mono - 4, self.mono + 4);
+            self.clock
+                .on_reading(node, ClockReading { wall: self.wall(error), asked_at, answered_at });
+        }
+    }
+
+    #[test]
+    fn a_standalone_node_has_only_its_own_clock() {
+        let mut bench = Bench::new(1, 0, &[]);
+        assert_eq!((bench.error(HOUR), bench.clock.ahead_ms()), (HOUR, 0));
+    }
+
+    #[test]
+    fn a_clock_within_the_median_is_used_as_it_is() {
+        assert_eq!(Bench::new(3, 3, &[0, 0]).error(3), 3);
+        assert!((194..=206).contains(&Bench::new(3, 0, &[200, 300]).error(0)));
+    }
+
+    #[test]
+    fn a_minority_is_outvoted() {
+        for wrong in [HOUR, -HOUR] {
+            for (own, peers) in [(wrong, [wrong, 0, 0, 0]), (0, [wrong, wrong, 0, 0])] {
+                let mut bench = Bench::new(5, own, &peers);
+                assert!(bench.error(own).abs() < 10);
+                assert!((bench.clock.ahead_ms() - own).abs() < 10);
+            }
+        }
+    }
+
+    #[test]
+    fn without_a_majority_the_last_offset_stays() {
+        let mut bench = Bench::new(3, 0, &[0, 0]);
+        bench.clock.on_peer_down(3);
+        assert!(bench.error(HOUR).abs() < 10);
+        bench.probe(2, 0);
+        assert!(bench.error(HOUR).abs() < 10);
+        bench.clock.on_peer_down(2);
+        assert!(bench.error(-HOUR).abs() < 10);
+    }
+
+    #[test]
+    fn clocks_that_are_wrong_in_turn_are_no_majority() {
+        let mut bench = Bench::new(3, 0, &[HOUR, 0]);
+        bench.probe(3, HOUR);
+        assert_eq!(bench.error(0), 0, "node 2 may have been corrected");
+        assert!(bench.error(HOUR).abs() < 10, "and node 3 too");
+    }
+
+    #[test]
+    fn a_majority_moves_the_time() {
+        let mut bench = Bench::new(3, 0, &[0, 0]);
+        [2, 3, 2].into_iter().for_each(|node| bench.probe(node, HOUR));
+        assert!((bench.error(0) - HOUR).abs() < 10);
+    }
+
+    #[test]
+    fn a_restarted_node_takes_the_earlier_clock_until_it_hears_the_agreed_time() {
+        assert!(Bench::new(3, HOUR, &[]).clock.is_unchecked());
+        assert!(Bench::new(3, HOUR, &[0]).error(HOUR).abs() < 10);
+        let mut bench = Bench::new(3, -HOUR, &[0]);
+        assert_eq!(bench.error(-HOUR), -HOUR);
+        bench.clock.on_agreed_time(bench.wall(0), bench.mono);
+        assert!(bench.error(-HOUR).abs() < 10);
+    }
+}
