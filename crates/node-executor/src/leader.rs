@@ -175,7 +175,8 @@ fn serve_body<H: ExecutorHost>(
             finish(worker, request, done);
         }
         Body::Decide { part, plan, replies, .. } => {
-            match decide(worker, request, proto, &part, &plan, replies) {
+            let mut request = request;
+            match decide(worker, &mut request, proto, &part, &plan, replies) {
                 Ok(done) => finish(worker, request, done),
                 Err(why) => refuse_part(worker, request, why),
             }

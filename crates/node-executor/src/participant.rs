@@ -291,7 +291,7 @@ fn check_part(
 /// Executes the coordinator's part and commits the transaction, or returns why it aborts.
 pub(crate) fn decide(
     worker: &mut Stack<impl ExecutorHost>,
-    request: PendingRequest,
+    request: &mut PendingRequest,
     proto: Proto,
     part: &Part,
     plan: &Plan,
@@ -342,8 +342,12 @@ pub(crate) fn decide(
     let others: Vec<ShardId> = replies.keys().copied().collect();
     replies.insert(shard, own);
     let reply = plan.compose(&replies, proto);
-    commit_with_reply(worker, request, &reply).map_err(aborted)?;
+    commit_with_reply(worker, *request, &reply).map_err(aborted)?;
+    let may_record = records::may_record(&worker.cx.topology, shard, others.iter().copied());
     worker.replicas.shards.db.shard(shard).decide(id, others);
+    if !may_record {
+        records::record_without(worker, request, &reply);
+    }
     participant(worker).expect_settled(shard, id);
     Ok(Done { reply, changed: true, observed: done.observed })
 }

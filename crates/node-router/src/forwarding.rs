@@ -157,6 +157,10 @@ fn facts_of(cx: &Context, body: &Body) -> (u32, Option<&'static Spec>) {
 /// Chooses the node that receives this gateway's requests for `shard`: the leader of a strong
 /// shard, or the current replica of an eventual one. Returns `None` if that node is unreachable.
 fn choose_target(worker: &Stack<impl HasRouter>, shard: ShardId) -> Option<Target> {
+    if worker.cx.topology.is_founding() && worker.replicas.shards.db.map().meta() != Some(shard) {
+        // A new cluster has no quorum until it has its voters.
+        return None;
+    }
     match worker.replicas.shards.kind(shard) {
         SpaceKind::Strong if worker.replicas.shards.may_execute(shard) && !worker.cx.stopping => {
             // A local leader can commit only while it reaches a majority.

@@ -466,7 +466,7 @@ pub(crate) struct SpaceOptions {
     /// Confirm that the keys of a strict space may leave its regions
     #[arg(long)]
     pub(crate) release: bool,
-    /// Do not wait until a strict space is enforced
+    /// Do not wait until the space has its replicas, and its regions are enforced
     #[arg(long)]
     pub(crate) no_wait: bool,
     /// Confirm that a * in the prefix is part of the key names; a prefix is never a pattern

@@ -593,7 +593,7 @@ mod tests {
             ("QUORATE_HTTP", "localhost:7002"),
             ("QUORATE_DATA", "here"),
             ("QUORATE_DURABILITY", "relaxed"),
-            ("QUORATE_READS", "majority"),
+            ("QUORATE_READS", "lease"),
             ("QUORATE_SHARDS", "8"),
             ("QUORATE_WORKERS", "3"),
             ("QUORATE_MEMORY", "2147483648"),

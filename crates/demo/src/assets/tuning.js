@@ -55,5 +55,5 @@ function explain({ leaders, stale_ms: staleMs, is_changing: isChanging, error },
     return 'The leader moves to a region that is twice as busy for 30 s. Add load with your own client.';
   }
   if (staleMs) return `Reads are at most ${staleMs / 1000} s stale. The values shown come from transactions, which still go to the leader.`;
-  return 'Every read and write travels to the leader.';
+  return 'Every read and write travels to the leader, and waits for a majority.';
 }

@@ -33,7 +33,7 @@ use quorate_node_replica::hosting::lifecycle::{check_reachability, hosting, tick
 use quorate_node_replica::maintenance::eviction::on_limits_changed;
 use quorate_node_replica::meter::origins;
 use quorate_node_router::fanout::restart_gathers;
-use quorate_node_router::forwarding::on_client_request;
+use quorate_node_router::forwarding::{on_client_request, pump_requests};
 use quorate_node_router::rerouting::{retry_early, retry_unroutable, submit_change};
 use quorate_node_router::routes::is_in_majority;
 use quorate_node_router::transactions::driver::replan_transactions;
@@ -304,6 +304,13 @@ pub fn follow_map<H: ControlHost>(worker: &mut Stack<H>, map: &Arc<ClusterMap>) 
     worker.cx.links.link(map.nodes.keys().copied().collect());
     if (&old.spaces, &old.moving) != (&map.spaces, &map.moving) {
         follow_places(worker, map);
+    }
+    if old.is_founding() && !map.is_founding() {
+        for shard in worker.replicas.shards.ids() {
+            if worker.replicas.shards.get(shard).is_some() {
+                pump_requests(worker, shard);
+            }
+        }
     }
     if old.copies != map.copies {
         follow_replica_sets(worker);

@@ -55,13 +55,6 @@ pub fn serve_or_redirect(
 ) -> Result<bool, Refusal> {
     let shard = request.shard;
     let Some(map) = worker.cx.topology.cluster_map() else { return Ok(true) };
-    if map.is_founding()
-        && (matches!(body, Body::Prepare { .. } | Body::Decide { .. })
-            || worker.cx.commands.changes_data(body))
-    {
-        // The gateway retries the write, as if the shard had no quorum.
-        return Err(Refusal::NotLeader);
-    }
     let ownership =
         worker.replicas.shards.db.get(shard).expect("log and data stay together").ownership();
     if map.last_migration == 0 && ownership.is_plain() && ownership.floor == 0 {

@@ -723,10 +723,6 @@ fn prepare(
     if let Some(meta) = worker.replicas.shards.db.map().meta()
         && let Some(lock) = definitions::extract(&mut batch.at_decision)
     {
-        if worker.cx.topology.is_founding() {
-            // A refused part would block this node's other requests to the meta group, such as joins.
-            return Step::Abort(Failure::Conflict);
-        }
         parts.insert(meta, Part { watched: Vec::new(), commands: vec![lock] });
     }
     batch.begin_stage(Stage::Preparing, worker.cx.turn.now.mono);

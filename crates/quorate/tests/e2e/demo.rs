@@ -248,7 +248,9 @@ fn only_its_own_page_changes_it_and_only_by_post() {
     let kill = r#"{"do": "kill", "node": "fra-1"}"#;
     assert_eq!(demo.request("GET /api/demo/act", "", kill).0, 405);
     assert_eq!(demo.request("POST /api/demo/act", "Origin: http://other.test\r\n", kill).0, 403);
-    assert_eq!(http::get(demo.http, "/api/demo").0, 403, "by a name that is not this machine's");
+    let foreign = b"GET /api/demo HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n";
+    let answer = http::rest(http::send(demo.http, foreign));
+    assert!(answer.starts_with("HTTP/1.1 403"), "by a name that is not this machine's: {answer}");
     let (code, why) = demo.request("POST /api/demo/act", "", r#"{"do": "kill", "node": "x"}"#);
     assert!(code == 422 && why.contains("\"x\" is not one of fra-1"), "{code} {why}");
     assert_eq!(demo.get("/api/demo")["verdict"]["level"], "well");

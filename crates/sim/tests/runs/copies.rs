@@ -61,7 +61,7 @@ fn a_listed_cluster_holds_writes_until_it_has_its_voters() {
     cluster.run_for(3 * SECOND);
     for (node, line) in [(0, "SET k v"), (1, "MSET a 1 b 2 c 3"), (0, "ACL SETUSER ann on")] {
         let reply = ask(&mut cluster, node, line);
-        assert!(is_error(&reply, "NOQUORUM") || is_error(&reply, "UNKNOWN"), "{line}: {reply:?}");
+        assert!(is_error(&reply, "NOQUORUM"), "{line}: {reply:?}");
     }
     let found = problems(&survey(&cluster, 0));
     assert_eq!(health(&found), Health::Down);

@@ -277,7 +277,7 @@ fn each_latency_setting_removes_a_round_trip_at_a_cost() {
     for report in reports("latency", &plain()) {
         for (heading, distances) in [
             ("Alice writes", [180.0, 90.0, 0.0, 0.0]),
-            ("Alice reads", [90.0, 0.0, 0.0, 0.0]),
+            ("Alice reads", [90.0, 90.0, 0.0, 0.0]),
             ("Bob writes", [240.0, 320.0, 230.0, 230.0]),
             ("Bob reads", [150.0, 230.0, 230.0, 0.0]),
         ] {

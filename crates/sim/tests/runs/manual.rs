@@ -74,7 +74,8 @@ fn a_status_shows_distances_disks_and_clocks() {
     cluster.ask(0, &["INCR", "n"]);
     cluster.run_for(SECOND);
     let (slow, well) = (cluster.status(0).expect("it runs"), cluster.status(1).expect("it runs"));
-    assert_eq!(slow.time_ms - well.time_ms, 60_000);
+    assert!(slow.time_ms.abs_diff(well.time_ms) < 100, "the other clocks outvote it");
+    assert!(slow.clock_ahead_ms.abs_diff(60_000) < 100 && well.clock_ahead_ms == 0);
     assert!(slow.journal.recent_sync_latency.and_then(|it| it.p50_us) >= Some(50_000));
     let round_trip_us = well.peers[1].round_trip_us.expect("it is linked");
     assert!((40_000..45_000).contains(&round_trip_us), "{round_trip_us}");

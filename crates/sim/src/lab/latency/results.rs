@@ -159,17 +159,19 @@ fn cost(stages: &[Measured], bound: Micros) -> String {
         format!("from {} to {}", before.latency(client, kind), after.latency(client, kind))
     };
     let of_leaders = format!(
-        "`--leaders` took Alice's reads {}, and Bob's {}. Without `{HOME}`, Bob waited {} to \
+        "`--leaders` took Alice's writes {}, and Bob's {}. Without `{HOME}`, Bob waited {} to \
          write; with the defaults, {}.",
-        change(defaults, leaders, ALICE, READS),
-        change(defaults, leaders, BOB, READS),
+        change(defaults, leaders, ALICE, WRITES),
+        change(defaults, leaders, BOB, WRITES),
         leaders.bob_waits(),
         defaults.bob_waits()
     );
     let of_voters = format!(
-        "`--voters` took Alice's writes {}, but the space now depends on one region: without it, \
-         Bob was served {} writes, and if it is destroyed, the readers may lack the last writes.",
+        "`--voters` took Alice's writes {}, and her reads, which a majority confirms too, {}. But \
+         the space now depends on one region: without it, Bob was served {} writes, and if it is \
+         destroyed, the readers may lack the last writes.",
         change(leaders, voters, ALICE, WRITES),
+        change(leaders, voters, ALICE, READS),
         voters.share(BOB, WRITES)
     );
     let reads = change(voters, stale, BOB, READS);
