@@ -26,7 +26,7 @@ pub(super) const PAUSE: ServerSpec = command("pause", -3, ADMIN, pause)
 
 pub(super) const UNPAUSE: ServerSpec =
     command("unpause", 2, ADMIN | flag::IN_PAUSE, |worker, conn, _| {
-        give(worker, conn, None, false)
+        give(worker, conn, None, false);
     })
     .doc("", "Ends a pause.");
 

@@ -90,7 +90,7 @@ fn a_leader_whose_clocks_hide_a_pause_serves_no_stale_read() {
     let client = cluster.nodes[paused].client();
     assert_eq!(cluster.run(paused, client, "GET k"), "$3|old|");
     during_hidden_pause(&mut cluster, paused, |it| {
-        check(it, (paused + 1) % 3, "SET k new", "+OK|")
+        check(it, (paused + 1) % 3, "SET k new", "+OK|");
     });
     assert_eq!(cluster.nodes[paused].run(client, "GET k"), "");
     cluster.up[paused] = true;

@@ -86,9 +86,10 @@ fn lose_the_founders_disk(seeds: Range<u64>) {
     for seed in seeds {
         println!("seed {seed}");
         let mut prng = Prng::new(seed);
-        let mut cluster = ManualCluster::with_founder(&setup(seed, &["eu"; 4], 1), 3).unwrap();
+        let mut cluster = ManualCluster::with_founder(&setup(seed, &["eu"; 4], 1), 3)
+            .expect("the setup is sound");
         for _ in 0..2 {
-            cluster.join().unwrap();
+            cluster.join().expect("a node joins");
             cluster.run_for(prng.below(300 * MILLISECOND));
             if prng.below(3) == 0 {
                 cluster.power_off(0);
@@ -100,7 +101,7 @@ fn lose_the_founders_disk(seeds: Range<u64>) {
             assert!(writes.next().is_some(), "no write was acknowledged");
         }
         cluster.power_off(0);
-        let successor = cluster.start_without_disk(0).unwrap();
+        let successor = cluster.start_without_disk(0).expect("it starts");
         assert!(cluster.wait_for(60 * SECOND, |it| it.status(successor).is_some()));
         expect_soon(&mut cluster, successor, "GET schema", &Value::bulk("1"));
     }
@@ -113,19 +114,19 @@ fn the_first_write_survives_the_founders_disk() {
 
 /// Node 2 has acknowledged a write alone, and has run without its disk for a while. Returns the problem.
 fn with_absent_volume(seed: u64) -> (ManualCluster, Problem) {
-    let mut cluster = ManualCluster::new(&setup(seed, &["eu"; 4], 1)).unwrap();
+    let mut cluster = ManualCluster::new(&setup(seed, &["eu"; 4], 1)).expect("the setup is sound");
     let carts = ["carts", "PREFIX", "cart:", "CONSISTENCY", "eventual", "SHARDS", "1"];
-    cluster.create_space(&carts).unwrap();
+    cluster.create_space(&carts).expect("the space is created");
     assert_eq!(ask(&mut cluster, 2, "SADD cart:1 first"), Value::Int(1));
     cluster.partition(&[2]);
     cluster.run_for(2 * SECOND);
     assert_eq!(ask(&mut cluster, 2, "SADD cart:1 alone"), Value::Int(1));
     cluster.power_off(2);
     cluster.heal_links();
-    let successor = cluster.start_without_disk(2).unwrap();
+    let successor = cluster.start_without_disk(2).expect("it starts");
     cluster.run_for(25 * SECOND + Prng::new(seed).below(10 * SECOND));
     let survey = survey(&cluster, successor);
-    assert_eq!(readiness::ready(&cluster.status(successor).unwrap(), &survey), [""; 0]);
+    assert_eq!(readiness::ready(&cluster.status(successor).expect("it runs"), &survey), [""; 0]);
     let [problem] = &problems(&survey)[..] else { panic!("{:?}", problems(&survey)) };
     (cluster, problem.clone())
 }
@@ -184,17 +185,22 @@ fn use_everywhere(cluster: &mut ManualCluster) {
 fn keep_values_in_their_regions(seeds: Range<u64>) {
     for seed in seeds {
         println!("seed {seed}");
-        let mut cluster = ManualCluster::new(&setup(seed, &["eu", "eu", "eu", "us"], 0)).unwrap();
+        let mut cluster = ManualCluster::new(&setup(seed, &["eu", "eu", "eu", "us"], 0))
+            .expect("the setup is sound");
         let replicas = ["3", "1"][seed as usize / 2 % 2];
         use_everywhere(&mut cluster);
         assert!(cluster.stores(3, SECRET));
         let people = ["people", "PREFIX", "user:", "SHARDS", "2", "REPLICAS", replicas];
         if seed % 3 == 0 {
-            cluster.create_space(&people).unwrap();
+            cluster.create_space(&people).expect("the space is created");
             use_everywhere(&mut cluster);
-            cluster.change_space("ALTER", &["people", "REGIONS", "eu"]).unwrap();
+            cluster
+                .change_space("ALTER", &["people", "REGIONS", "eu"])
+                .expect("the space is altered");
         } else {
-            cluster.create_space(&[&people[..], &["REGIONS", "eu"]].concat()).unwrap();
+            cluster
+                .create_space(&[&people[..], &["REGIONS", "eu"]].concat())
+                .expect("the space is created");
         }
         assert!(!cluster.stores(3, SECRET), "earlier values are wiped");
         use_everywhere(&mut cluster);

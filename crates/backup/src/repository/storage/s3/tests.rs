@@ -233,7 +233,8 @@ fn no_reply_makes_create_replace_the_header() {
     let first = Mock::start(|_| Fate::Fine);
     create(&first).unwrap().begin(9, 1_000).unwrap();
     let stored = first.objects.lock().unwrap().clone();
-    let fates: [(fn(u64) -> Fate, &str); 4] = [
+    type Fates = fn(u64) -> Fate;
+    let fates: [(Fates, &str); 4] = [
         (|nth| if nth == 1 { Fate::Refused(404, "") } else { Fate::Fine }, ""),
         (|nth| if nth <= 3 { Fate::Blind } else { Fate::Fine }, ""),
         (|nth| if nth == 3 { Fate::Fine } else { Fate::Blind }, "does not return it"),
