@@ -67,9 +67,10 @@ pub(super) fn missing_members(survey: &Survey, found: &mut Vec<Problem>) {
     }
 }
 
-/// Reports the nodes whose wall clock the others have outvoted.
+/// Reports the nodes whose wall clock is further off than a pause or a slow NTP step explains.
 pub(super) fn clocks(survey: &Survey, found: &mut Vec<Problem>) {
-    for facts in survey.answers().filter(|facts| facts.clock_ahead_ms != 0) {
+    const TOLERATED_MS: u64 = 10_000;
+    for facts in survey.answers().filter(|it| it.clock_ahead_ms.unsigned_abs() > TOLERATED_MS) {
         let what = format!(
             "the clock of {} is {} {} the cluster's time",
             called(&[facts.node]),

@@ -207,7 +207,7 @@ fn nodes(survey: &Survey, width: usize) -> Vec<Line> {
             }
         };
         let leads = led.iter().filter(|led| led.leader == Some(facts.node)).count();
-        let reads = if facts.reads == "majority" { ", reads ask a majority" } else { "" };
+        let reads = if facts.reads == "lease" { ", reads under a lease" } else { "" };
         let sync = facts.journal.recent_sync_latency.as_ref().and_then(|l| l.p99_us);
         row.extend([
             cell(address),

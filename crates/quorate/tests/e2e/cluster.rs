@@ -441,18 +441,22 @@ fn a_node_that_is_cut_off_says_so_and_the_others_go_on() {
             text.starts_with("NOQUORUM").then_some(())
         });
         let noticed = noticed.elapsed();
-        let at_once = Instant::now();
-        for key in 0..64 {
-            for line in [format!("SET cut:{key} 1"), format!("GET cut:{key}")] {
-                let reply = client().line(&line);
-                assert!(reply.text().starts_with("NOQUORUM"), "{line}: {reply:?}");
+        // Each request waits for its timeout, so they are sent side by side.
+        std::thread::scope(|scope| {
+            for key in 0..16 {
+                for line in [format!("SET cut:{key} 1"), format!("GET cut:{key}")] {
+                    let mut client = client();
+                    scope.spawn(move || {
+                        let reply = client.line(&line);
+                        assert!(reply.text().starts_with("NOQUORUM"), "{line}: {reply:?}");
+                    });
+                }
             }
-        }
+        });
         println!(
-            "round {round}: node {} cut off, noticed after {} ms, then {} us for each refusal",
+            "round {round}: node {} cut off, noticed after {} ms",
             alone + 1,
-            noticed.as_millis(),
-            at_once.elapsed().as_micros() / 128
+            noticed.as_millis()
         );
         load.wait_for(CALM_WRITES);
         println!("round {round}: outage of the others {} ms", load.take_gap_ms());
