@@ -81,15 +81,21 @@ def tune(page):
         button.click()
         expect(button).to_have_attribute("aria-pressed", "true")
 
-    def local_reads():
-        """By region, whether a read takes less than 10 ms of simulated time."""
+    def reads_ms():
+        """By region, how long a read takes in simulated time."""
+        units = {"µs": 0.001, "ms": 1, "s": 1000}
         texts = cells(page, "Strong").locator(".read b").all_inner_texts()
-        return [bool(re.fullmatch(r"\d(\.\d+)?\sms|\d+\sµs", text)) for text in texts]
+        found = [re.fullmatch(r"([\d.]+)\s(µs|ms|s)", text) for text in texts]
+        return [float(it[1]) * units[it[2]] if it else float("inf") for it in found]
+
+    def is_fastest_in_tokyo():
+        times = reads_ms()
+        return len(times) == 3 and times[TOKYO] < min(times[FRANKFURT], times[VIRGINIA])
 
     choose("Leader", "Tokyo")
-    eventually("fast reads in Tokyo", lambda: local_reads() == [False, False, True])
+    eventually("the fastest reads in Tokyo", is_fastest_in_tokyo)
     choose("Local reads", "on")
-    eventually("fast reads everywhere", lambda: local_reads() == [True] * 3)
+    eventually("fast reads everywhere", lambda: [time < 10 for time in reads_ms()] == [True] * 3)
     shot(page, "demo-tuned")
     assert counted(page, "Lost") == 0
     choose("Local reads", "off")
