@@ -254,6 +254,10 @@ fn silent(
             "specify another node with --at, or start one with `quorate serve`",
         );
     }
+    // Without an address the node was never asked, so only its peers know what is wrong.
+    let mut of_peers = survey.answers().filter_map(|it| survey.link(it.node, node));
+    let broken = of_peers.find(|link| !link.up).filter(|_| surveyed.address.is_none());
+    let why = broken.and_then(|link| link.reason.as_ref()).unwrap_or(why);
     let what = format!("{}{address} does not answer: {why}", called(own));
     unreachable_member(survey, surveyed, &what)
 }
