@@ -398,10 +398,13 @@ fn one_that_finds_no_majority_keeps_the_link_unless_forced_and_can_be_repeated()
     ok(&mut client, &replicaof(redis.address));
     catch_up(&mut source, &mut client);
     nodes[1..].iter().for_each(|node| node.signal(Signal::STOP));
-    eventually("the majority is gone", || client.line("GET k").is_error().then_some(()));
-    assert!(client.line("REPLICAOF NO ONE").text().contains("NOQUORUM"));
-    let refusal = client.line("REPLICAOF NO ONE FORCE");
+    // The node disconnects a client that it has not served for five seconds.
+    let ask = |line| nodes[0].client().line(line);
+    eventually("the majority is gone", || ask("GET k").is_error().then_some(()));
+    assert!(ask("REPLICAOF NO ONE").text().contains("NOQUORUM"));
+    let refusal = ask("REPLICAOF NO ONE FORCE");
     nodes[1..].iter().for_each(|node| node.signal(Signal::CONT));
+    let mut client = nodes[0].client();
     assert!(refusal.is_error(), "{refusal:?}");
     eventually("the source has no replica", || {
         (info(&mut source, "connected_slaves") == "0").then_some(())
