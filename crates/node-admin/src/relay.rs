@@ -13,6 +13,7 @@ use quorate_base::{Millis, ShardId};
 use quorate_cluster::Feature;
 use quorate_cluster::change::NOT_YET;
 use quorate_cluster::residency::outside;
+use quorate_cluster::users::DEFAULT;
 use quorate_data::parse::is_word;
 use quorate_node_context::context::Context;
 use quorate_node_context::rights::Access;
@@ -167,6 +168,9 @@ pub(crate) fn on_relay(worker: &mut WorkerState, caller: Inquirer, command: Rela
     if let Some(error) = error {
         return answer(&mut worker.cx, caller, None, format!("-{error}\r\n").into());
     }
+    // Protected mode is for the caller's node to apply, which knows where the client is.
+    let is_open = users.get(DEFAULT).is_some_and(|it| it.enabled && it.any_password);
+    let user = command.user.or_else(|| (is_open && !command.is_trusted).then(|| DEFAULT.to_vec()));
     relays.last += 1;
     let (id, until) = (ConnId(FIRST_GUEST + relays.last), worker.cx.turn.now.mono + RELAY_MS);
     relays.guests.insert(id, Guest { caller, shard: shard_of(&words), until });
@@ -174,7 +178,7 @@ pub(crate) fn on_relay(worker: &mut WorkerState, caller: Inquirer, command: Rela
     let conn = &mut worker.sessions.clients.connected.get_mut(&id).expect("it has connected").conn;
     conn.proto = command.proto;
     conn.backup_region = (!command.region.is_empty()).then(|| command.region.as_str().into());
-    if let Some(user) = command.user {
+    if let Some(user) = user {
         (conn.user, conn.logged_in) = (user, true);
         authenticator(&mut worker.cx).renew_access(conn);
     } else if command.is_trusted {
