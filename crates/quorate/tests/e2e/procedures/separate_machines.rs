@@ -28,7 +28,7 @@ fn the_cluster_of_the_readme_is_administered_through_one_node() {
     machines[1].repeat("quorate space show carts", |said| !said.contains("moving"));
     machines[1].repeat("quorate status", |_| true);
     machines[3].run("redis-cli set cart:1 full");
-    let said = machines[1].run("quorate backup create saved 2>&1");
+    let said = machines[1].run("quorate backup create saved --without ledger 2>&1");
     assert!(!said.contains("does not answer"), "{said}");
 }
 
