@@ -85,8 +85,11 @@ fn a_third_node_carries_a_broken_link_unless_a_residency_rule_excludes_it() {
         "far",
     );
     wait_until_healthy(&nodes[0]);
+    wait_for(&nodes[0], "space show default", "leaders by region: america 16");
     network.part(1, ISLAND);
     eventually("the node is not ready", || {
+        // An idle shard sleeps, and then elects the node that has both links.
+        publisher.line("INCR busy");
         let (code, _, body) = health(ISLAND, "default");
         (code == 503 && body.contains("no reachable leader")).then_some(())
     });
