@@ -23,7 +23,7 @@ fn spellings_are_equal() {
 #[test]
 fn spaces_inherit_requirements_but_not_concessions() {
     let [default, people, _] = &file(SHOP).unwrap().spaces[..] else { panic!() };
-    assert_eq!((people.survive, people.read_within_ms), (default.survive, Some(5.0)));
+    assert_eq!((people.survive, people.read_within_ms), (default.survive, Some(20.0)));
     assert_eq!((default.stale_ms, people.stale_ms), (Some(5_000), None));
 }
 
