@@ -26,7 +26,7 @@ macro_rules! features {
     };
 }
 
-// Maps store levels, and `--level` accepts each, so these numbers never change.
+// Maps store levels, so these numbers never change.
 features! {
     /// Commands and transactions may span several shards.
     DistributedTransactions = 2,
