@@ -2,7 +2,7 @@
 
 use jiff::civil::{DateTime, Time};
 use jiff::tz::TimeZone;
-use jiff::{Timestamp, ToSpan as _, Zoned};
+use jiff::{Timestamp, ToSpan as _, ZonedDateTime};
 use quorate_base::Millis;
 use quorate_base::units::{DurationError, duration_ms};
 
@@ -51,12 +51,12 @@ fn parse_in(text: &str, now: Millis, zone: &TimeZone) -> Option<Millis> {
     if let Ok(timestamp) = text.parse::<Timestamp>() {
         return millis(timestamp);
     }
-    let here = |time: DateTime| millis(time.to_zoned(zone.clone()).ok()?.timestamp());
+    let here = |time: DateTime| millis(time.to_zoned_datetime(zone.clone()).ok()?.timestamp());
     if let Ok(time) = text.parse::<DateTime>() {
         return here(time);
     }
     let time = text.parse::<Time>().ok()?;
-    let today = timestamp(now)?.to_zoned(zone.clone()).date();
+    let today = timestamp(now)?.to_zoned_datetime(zone.clone()).date();
     let at = here(today.to_datetime(time))?;
     if at <= now { Some(at) } else { here(today.checked_sub(1.day()).ok()?.to_datetime(time)) }
 }
@@ -88,8 +88,11 @@ fn since_1970(text: &str) -> Option<Millis> {
 
 /// Formats a time in the local zone, in whole seconds.
 pub fn show(time: Millis) -> String {
-    let zoned = timestamp(time).map(|time| time.to_zoned(TimeZone::system()));
-    zoned.map_or_else(|| time.to_string(), |time: Zoned| time.strftime("%F %T %:z").to_string())
+    let zoned = timestamp(time).map(|time| time.to_zoned_datetime(TimeZone::system()));
+    zoned.map_or_else(
+        || time.to_string(),
+        |time: ZonedDateTime| time.strftime("%F %T %:z").to_string(),
+    )
 }
 
 fn timestamp(time: Millis) -> Option<Timestamp> {
