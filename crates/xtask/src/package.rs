@@ -29,8 +29,8 @@ pub(crate) struct PackageArgs {
     /// The binary to package, for example from `cargo xtask release` [default: build one]
     #[arg(long)]
     binary: Option<PathBuf>,
-    /// The package's Maintainer field
-    #[arg(long, default_value = "Quorate <packages@localhost>")]
+    /// The package's Maintainer field; give `NAME <ADDRESS>` if you publish it
+    #[arg(long, default_value = "Quorate")]
     maintainer: String,
 }
 
