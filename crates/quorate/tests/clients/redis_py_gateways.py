@@ -29,7 +29,7 @@ logging.disable()
 
 WRITERS = 4
 # Executes a command, or gives the reply that it had when it came first: as users are told to do it.
-PAGE = Path(__file__).parents[4] / "docs/exactly-once.md"
+PAGE = Path(__file__).parents[4] / "docs/guarantees.md"
 ONCE = re.search(r'ONCE = """(.*?)"""', PAGE.read_text(), re.DOTALL).group(1)
 
 mine, errors, numbers, ended = threading.local(), Counter(), itertools.count(1), threading.Event()

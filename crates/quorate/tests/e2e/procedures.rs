@@ -172,7 +172,8 @@ mod follow {
         let [serve, test, set, get] = lines(start);
         assert_eq!(test, "cargo test --workspace", "the first tier, which `.ci/run` runs");
         // The binary is already built.
-        let [serve, set, get] = &[serve, set, get].map(|it| fill(it, "cargo run --", "quorate"));
+        let [serve, set, get] =
+            &[serve, set, get].map(|it| fill(it, "cargo run --release --", "quorate"));
         let mut machine = Machine::new("");
         machine.run(serve);
         assert_eq!(machine.run(set), "OK");

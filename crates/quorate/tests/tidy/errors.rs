@@ -22,7 +22,7 @@ fn every_kind_of_error_is_still_sent_with_its_words() {
         "server",
     ] {
         let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(sender).join("src");
-        super::bounds::sources(&dir, &mut files);
+        files.extend(super::documents::files(&dir, ".rs"));
     }
     files.retain(|path| !path.iter().any(|it| it == "testing" || it == "tests.rs"));
     let text = String::from_iter(files.iter().map(|it| std::fs::read_to_string(it).unwrap()));

@@ -1,7 +1,6 @@
-//! Checks of the repository itself: layers, bounds, documents and dependencies. They read source
+//! Checks of the repository itself: layers, documents and dependencies. They read source
 //! files and start no node.
 
-mod bounds;
 mod documents;
 mod errors;
 mod layering;

@@ -29,7 +29,7 @@ pub(super) const EXPERIMENT: Experiment = Experiment {
     play,
 };
 
-/// The script of `docs/exactly-once.md`, for `INCR`.
+/// The script of `docs/guarantees.md`, for `INCR`.
 const ONCE: &str = "local kept = redis.call('GET', KEYS[1]) if kept then return tonumber(kept) end \
                     local reply = redis.call('INCR', KEYS[2]) \
                     redis.call('SET', KEYS[1], reply, 'EX', 600) return reply";

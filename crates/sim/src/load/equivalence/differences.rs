@@ -33,7 +33,7 @@ pub(super) const DIFFERENCES: &[Difference] = &[
         kind: Kind::Refusal(&["Command not allowed inside a transaction"]),
     },
     Difference {
-        text: "In a transaction or below level 17, `CLIENT TRACKING … REDIRECT` takes only a client of the same node.",
+        text: "In a transaction, `CLIENT TRACKING … REDIRECT` takes only a client of the same node.",
         kind: Kind::Refusal(&["both connections must go to the same node"]),
     },
     Difference {
@@ -59,10 +59,6 @@ pub(super) const DIFFERENCES: &[Difference] = &[
         text: "`CONFIG SET` of encodings, size limits and `slowlog-log-slower-than` applies to all nodes, \
                until all have stopped. The kept settings apply to all too, and `maxmemory` reaches the \
                others a moment after `OK`. The rest, such as `timeout`, apply to one node.",
-        kind: Kind::NotDrawn,
-    },
-    Difference {
-        text: "A `HELLO` inside `MULTI` may leave the replies about keys in the wrong protocol below level 17.",
         kind: Kind::NotDrawn,
     },
     Difference {
