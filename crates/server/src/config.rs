@@ -4,6 +4,8 @@ mod client_tls;
 mod cluster;
 pub(crate) mod cpu;
 pub(crate) mod described;
+#[cfg(test)]
+mod documented;
 mod given;
 pub(crate) mod listening;
 mod member;

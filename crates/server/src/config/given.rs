@@ -14,7 +14,7 @@ use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
 /// Each setting: its name in the file with its table, its flag if it has one, and its variable.
-const SETTINGS: [(&str, &str, &str); 46] = [
+pub(super) const SETTINGS: [(&str, &str, &str); 46] = [
     ("listen", "--listen", "QUORATE_LISTEN"),
     ("http", "--http", "QUORATE_HTTP"),
     ("protected_mode", "--protected-mode", "QUORATE_PROTECTED_MODE"),
@@ -107,7 +107,7 @@ const INEFFECTIVE_VARIABLES: [(&str, &str); 9] = [
 ];
 
 /// The keys of a `[[space]]`.
-const OF_SPACE: [&str; 10] = [
+pub(super) const OF_SPACE: [&str; 10] = [
     "name",
     "prefix",
     "literal_prefix",
