@@ -12,6 +12,10 @@ use raft::StateRole;
 use raft::eraftpb::{Entry as EngineEntry, Message, MessageType};
 use std::sync::Arc;
 
+/// The room for unwritten entries that a shard's engine keeps between writes.
+/// At the bound: the rest is freed.
+pub(super) const UNSTABLE_ROOM_MAX: usize = 128;
+
 impl RaftLog {
     /// Hands new state and entries to the journal.
     pub(super) fn write(&mut self, out: &mut Outputs) {
@@ -53,6 +57,8 @@ impl RaftLog {
             }
             if new <= last {
                 self.raft.raft_log.stable_entries(last, last_term);
+                // The engine would keep the room of its largest batch for good.
+                self.raft.raft_log.unstable.entries.shrink_to(UNSTABLE_ROOM_MAX);
             }
             end = Some((last, last_term));
         }

@@ -91,6 +91,42 @@ fn a_single_voter_leads_at_once_and_commits_what_is_durable() {
 }
 
 #[test]
+fn a_large_batch_leaves_no_large_buffer() {
+    let mut log = alone(Restored::default());
+    for _ in 0..1_000 {
+        log.propose(b"a".to_vec()).unwrap();
+    }
+    assert_eq!(entries(&take(&mut log).persist).len(), 1_001);
+    assert!(log.raft.raft_log.unstable.entries.capacity() <= output::UNSTABLE_ROOM_MAX);
+}
+
+#[test]
+fn a_delayed_rejection_does_not_move_a_probe_behind_what_was_acknowledged() {
+    let mut group = guards::Group::of(3);
+    group.elect(0, &[0, 1]);
+    group.logs[0].propose(b"a".to_vec()).unwrap();
+    group.replicate(0, &[0, 1]);
+    let leader = &mut group.logs[0];
+    let probed = leader.propose(b"b".to_vec()).unwrap();
+    // As `resume_after_snapshot` leaves it.
+    let peer = leader.raft.mut_prs().get_mut(2).unwrap();
+    assert_eq!(peer.matched, probed - 1);
+    peer.become_probe();
+    peer.next_idx = probed + 1;
+    let mut next_after = |hint| {
+        let mut rejection = Message::default();
+        rejection.set_msg_type(MessageType::MsgAppendResponse);
+        (rejection.term, rejection.index) = (leader.term(), probed);
+        (rejection.reject, rejection.reject_hint) = (true, hint);
+        let bytes = wire::encode(&rejection, 0, leader.raft.store()).unwrap();
+        leader.step(clocks(guards::NOW), 2, &bytes);
+        leader.raft.prs().get(2).unwrap().next_idx
+    };
+    assert_eq!(next_after(0), probed + 1);
+    assert_eq!(next_after(probed - 1), probed);
+}
+
+#[test]
 fn a_single_voter_comes_back_from_every_prefix() {
     let mut journal = Vec::new();
     let mut log = alone(Restored::default());
