@@ -2,6 +2,7 @@
 //! setting and command. Bounds and error messages belong to the caller.
 
 use crate::Millis;
+use jiff::{Span, SpanRelativeTo};
 use std::fmt;
 
 /// One second, as the unit of a bare number.
@@ -9,10 +10,6 @@ pub const SECOND_MS: Millis = 1_000;
 
 const MICROSECOND_NS: u128 = 1_000;
 const MILLISECOND_NS: u128 = 1_000_000;
-const SECOND_NS: u128 = 1_000_000_000;
-const MINUTE_NS: u128 = 60 * SECOND_NS;
-const HOUR_NS: u128 = 60 * MINUTE_NS;
-const DAY_NS: u128 = 24 * HOUR_NS;
 
 /// Digits after the decimal point.
 const FRACTION_DIGITS_MAX: usize = 9;
@@ -95,57 +92,30 @@ pub fn duration_us(text: &str) -> Result<u64, DurationError> {
 }
 
 fn duration_ns(text: &str) -> Result<u128, DurationError> {
-    let text = unsigned(text);
-    if let Some(iso) = text.to_ascii_lowercase().strip_prefix("pt") {
-        return sum_of_terms_ns(iso);
-    }
-    match text.split(':').collect::<Vec<_>>()[..] {
-        [hours, minutes, seconds] => sum_of_terms_ns(&format!("{hours}h{minutes}m{seconds}s")),
-        _ => sum_of_terms_ns(text),
-    }
-}
-
-fn sum_of_terms_ns(mut text: &str) -> Result<u128, DurationError> {
-    let mut total_ns: u128 = 0;
-    loop {
-        let (number, rest) = split_while(text, |c| !c.is_alphabetic());
-        let (unit, rest) = split_while(rest, char::is_alphabetic);
-        let unit_ns = unit_ns(unit)?;
-        let term_ns = scale(&with_decimal_point(number.trim_end()), unit_ns);
-        total_ns = term_ns.and_then(|ns| ns.checked_add(total_ns)).ok_or(DurationError::Invalid)?;
-        if rest.is_empty() {
-            return Ok(total_ns);
-        }
-        text = rest.strip_prefix(',').unwrap_or(rest).trim_start();
-    }
-}
-
-fn unit_ns(unit: &str) -> Result<u128, DurationError> {
-    if unit == "M" {
+    let text = unsigned(text).replace('_', "").replace(char::is_whitespace, " ");
+    if !text.starts_with(['P', 'p']) && text.split(|c: char| !c.is_alphabetic()).any(|it| it == "M")
+    {
         return Err(DurationError::AmbiguousUnit);
     }
-    Ok(match unit.to_ascii_lowercase().as_str() {
-        "ns" | "nsec" | "nsecs" | "nano" | "nanos" | "nanosecond" | "nanoseconds" => 1,
-        "us" | "usec" | "usecs" | "µs" | "µsec" | "µsecs" | "micro" | "micros" | "microsecond"
-        | "microseconds" => MICROSECOND_NS,
-        "ms" | "msec" | "msecs" | "milli" | "millis" | "millisecond" | "milliseconds" => {
-            MILLISECOND_NS
+    // The comma of `1,000s` may separate thousands.
+    if text.split(',').skip(1).any(|rest| split_while(rest, |c| c.is_ascii_digit()).0.len() == 3) {
+        return Err(DurationError::Invalid);
+    }
+    let text = text.to_ascii_lowercase();
+    let ns = match split_while(&text, |c| !c.is_alphabetic()) {
+        // `jiff` has no fractions of days or weeks.
+        (number, unit) if unit.chars().all(char::is_alphabetic) && !unit.is_empty() => {
+            span_ns(&format!("1{unit}")).and_then(|ns| scale(&number.trim().replace(',', "."), ns))
         }
-        "s" | "sec" | "secs" | "second" | "seconds" => SECOND_NS,
-        "m" | "min" | "mins" | "minute" | "minutes" => MINUTE_NS,
-        "h" | "hr" | "hrs" | "hour" | "hours" => HOUR_NS,
-        "d" | "day" | "days" => DAY_NS,
-        "w" | "week" | "weeks" => 7 * DAY_NS,
-        _ => return Err(DurationError::Invalid),
-    })
+        _ => span_ns(&text),
+    };
+    ns.ok_or(DurationError::Invalid)
 }
 
-/// Replaces a decimal comma. `1,000` stays, and so is refused: its comma may separate thousands.
-fn with_decimal_point(number: &str) -> String {
-    match number.split_once(',') {
-        Some((whole, fraction)) if fraction.len() != 3 => format!("{whole}.{fraction}"),
-        _ => number.to_owned(),
-    }
+/// Months and years have no fixed length, and so are refused.
+fn span_ns(text: &str) -> Option<u128> {
+    let duration = text.parse::<Span>().ok()?.to_duration(SpanRelativeTo::days_are_24_hours());
+    duration.ok()?.as_nanos().try_into().ok()
 }
 
 /// A decimal number times `factor`, rounded down. Underscores may group its digits.
@@ -230,11 +200,18 @@ mod tests {
             ("PT1H30M", Ok(5_400_000)),
             ("1.5h", Ok(5_400_000)),
             ("1,5h", Ok(5_400_000)),
+            ("1.5 days", Ok(129_600_000)),
+            ("1d 12h", Ok(129_600_000)),
+            ("2w", Ok(1_209_600_000)),
+            ("1_000\u{a0}ms", Ok(1_000)),
             ("1 week", Ok(604_800_000)),
             ("1M", Err(AmbiguousUnit)),
             ("1h30M", Err(AmbiguousUnit)),
             ("1 month", Err(Invalid)),
             ("1,000d", Err(Invalid)),
+            ("1,000s", Err(Invalid)),
+            ("1h ago", Err(Invalid)),
+            ("P1M", Err(Invalid)),
             ("7", Err(Invalid)),
             ("1h30", Err(Invalid)),
             ("1:30", Err(Invalid)),

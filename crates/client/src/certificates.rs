@@ -1,5 +1,6 @@
 //! Loads certificates and keys from PEM files, and selects the TLS crypto provider.
 
+use crate::text_file::{self, Content, TextError};
 use quorate_base::Millis;
 use rustls::client::verify_server_cert_signed_by_trust_anchor;
 use rustls::crypto::{self, CryptoProvider};
@@ -11,6 +12,12 @@ use rustls::{CertificateError, Error, RootCertStore};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
+use x509_cert::certificate::{CertificateInner, Raw};
+use x509_cert::der::Decode as _;
+
+/// The size of a PEM file.
+/// At the bound: an error.
+const FILE_BYTES_MAX: u64 = 64 << 20;
 
 /// An error in setting up TLS.
 #[derive(Debug, thiserror::Error)]
@@ -24,7 +31,13 @@ pub enum TlsError {
     /// No verifier can be built from the CA certificates.
     #[error("{0}")]
     Verifier(#[from] rustls::server::VerifierBuilderError),
-    /// The named PEM input is unreadable or malformed.
+    /// The named file gives no text.
+    #[error("{0} cannot be read: {1}")]
+    Text(String, TextError),
+    /// The named file lacks this kind of item.
+    #[error("{0} has no {1} in PEM format, which begins with a line -----BEGIN")]
+    NoItem(String, &'static str),
+    /// The named PEM input is malformed.
     #[error("{0} cannot be read: {1}")]
     File(String, pem::Error),
     /// A certificate and a key cannot be used together.
@@ -70,10 +83,21 @@ pub fn provider() -> Arc<CryptoProvider> {
 
 /// Loads a non-empty certificate chain.
 pub fn chain(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    let failed = |error| TlsError::File(path.display().to_string(), error);
-    let all = CertificateDer::pem_file_iter(path).map_err(failed)?;
-    let all: Vec<_> = all.collect::<Result<_, _>>().map_err(failed)?;
-    if all.is_empty() { Err(failed(pem::Error::NoItemsFound)) } else { Ok(all) }
+    let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text(path)?.as_bytes()).collect();
+    all.and_then(|all| if all.is_empty() { Err(pem::Error::NoItemsFound) } else { Ok(all) })
+        .map_err(|error| malformed(path, "certificate", error))
+}
+
+fn text(path: &Path) -> Result<String, TlsError> {
+    text_file::read(path, FILE_BYTES_MAX, Content::Ascii)
+        .map_err(|error| TlsError::Text(path.display().to_string(), error))
+}
+
+fn malformed(path: &Path, wanted: &'static str, error: pem::Error) -> TlsError {
+    match error {
+        pem::Error::NoItemsFound => TlsError::NoItem(path.display().to_string(), wanted),
+        error => TlsError::File(path.display().to_string(), error),
+    }
 }
 
 /// Loads the chain that this endpoint presents, rejecting an X.509 version 1 leaf.
@@ -109,17 +133,10 @@ pub fn validity(chain: &[CertificateDer<'_>]) -> Option<Validity> {
 }
 
 fn validity_of(certificate: &CertificateDer<'_>) -> Option<Validity> {
-    let certificate = ParsedCertificate::try_from(certificate).ok()?;
-    let ms = |time: UnixTime| time.as_secs().saturating_mul(1_000);
-    // Verification checks the time before the issuer, so its errors reveal both bounds.
-    let from = match judge(&certificate, 0) {
-        Some(CertificateError::NotValidYetContext { not_before, .. }) => ms(not_before),
-        _ => 0,
-    };
-    let until = match judge(&certificate, u64::MAX) {
-        Some(CertificateError::ExpiredContext { not_after, .. }) => ms(not_after),
-        _ => Millis::MAX,
-    };
+    let certificate = CertificateInner::<Raw>::from_der(certificate).ok()?;
+    let validity = certificate.tbs_certificate().validity();
+    let [from, until] =
+        [validity.not_before, validity.not_after].map(|it| it.to_unix_duration().as_secs() * 1_000);
     Some(Validity { from, until })
 }
 
@@ -168,8 +185,8 @@ pub fn check_purposes(
 
 /// Loads a private key.
 pub fn key(path: &Path) -> Result<PrivateKeyDer<'static>, TlsError> {
-    PrivateKeyDer::from_pem_file(path)
-        .map_err(|error| TlsError::File(path.display().to_string(), error))
+    PrivateKeyDer::from_pem_slice(text(path)?.as_bytes())
+        .map_err(|error| malformed(path, "unencrypted private key", error))
 }
 
 /// Loads one or more CA certificates.
@@ -215,6 +232,19 @@ Zj8G\n\
         assert!(own_chain(&path).unwrap_err().to_string().contains("X.509 version 1"));
         // A version 1 CA certificate is accepted.
         assert!(!authorities(&path).unwrap().is_empty());
+    }
+
+    #[test]
+    fn pem_files_may_come_from_windows() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let windows = format!("\u{feff}{VERSION_1}").replace('\n', "\r\n").repeat(2);
+        let wide = Vec::from_iter(windows.encode_utf16().flat_map(u16::to_le_bytes));
+        for bytes in [[b"name: \xE9\n", windows.as_bytes()].concat(), wide] {
+            std::fs::write(&file, bytes).unwrap();
+            assert_eq!(chain(file.path()).unwrap().len(), 2);
+        }
+        let error = key(file.path()).unwrap_err().to_string();
+        assert!(error.contains("has no unencrypted private key"), "{error}");
     }
 
     #[test]

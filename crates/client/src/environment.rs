@@ -23,6 +23,13 @@ pub fn without_line_end(text: &str) -> &str {
     text.trim_end_matches(['\r', '\n'])
 }
 
+/// Decodes a part of a URL. Returns `None` if a `%` starts no escape, or the result is not UTF-8.
+pub fn percent_decoded(text: &str) -> Option<String> {
+    let decoded = percent_encoding::percent_decode_str(text).decode_utf8().ok()?;
+    // The library keeps a stray `%`. Each escape is two bytes longer than its byte.
+    (decoded.len() + 2 * text.matches('%').count() == text.len()).then(|| decoded.into_owned())
+}
+
 /// Unquotes a path and expands a leading `~`. A path that exists as written is unchanged, because
 /// an earlier release may have put data there.
 pub fn path(written: PathBuf) -> Result<PathBuf, String> {

@@ -31,7 +31,8 @@ impl Login {
             url.split_once("://").and_then(|(scheme, rest)| Some((scheme, rest.rsplit_once('@')?)));
         let Some((scheme, (login, host))) = parts else { return Ok((url.into(), None)) };
         let (user, password) = login.split_once(':').unwrap_or(("", login));
-        let decode = |text| percent_decode(text).ok_or("write a % in a URL's login as %25");
+        let decode =
+            |text| environment::percent_decoded(text).ok_or("write a % in a URL's login as %25");
         Ok((format!("{scheme}://{host}"), Some(Self::new(Some(decode(user)?), decode(password)?))))
     }
 
@@ -51,15 +52,4 @@ impl Login {
     pub(crate) fn words(&self) -> [&str; 3] {
         ["AUTH", &self.user, &self.password]
     }
-}
-
-fn percent_decode(text: &str) -> Option<String> {
-    let mut parts = text.split('%');
-    let mut bytes = parts.next()?.as_bytes().to_vec();
-    for part in parts {
-        let (digits, rest) = part.split_at_checked(2)?;
-        bytes.push(u8::from_str_radix(digits, 16).ok()?);
-        bytes.extend(rest.as_bytes());
-    }
-    String::from_utf8(bytes).ok()
 }

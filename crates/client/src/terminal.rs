@@ -1,6 +1,7 @@
 //! Terminal output: colours, tables, wrapping and number formats.
 
 use std::fmt::Write as _;
+use unicode_width::UnicodeWidthStr as _;
 
 /// The style of a span of text.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -53,7 +54,7 @@ impl Line {
     /// Wraps the line at `width` with a hanging indent. A wrapped line has its first span's style.
     pub fn wrapped(self, width: usize) -> Vec<Self> {
         let text = self.show(false, usize::MAX);
-        if chars(&text) <= width {
+        if width_of(&text) <= width {
             return vec![self];
         }
         let style = self.0[0].0;
@@ -67,15 +68,21 @@ impl Line {
     }
 
     fn width(&self) -> usize {
-        self.0.iter().map(|(_, text)| chars(text)).sum()
+        self.0.iter().map(|(_, text)| width_of(text)).sum()
     }
 
     /// Renders the line, truncated to `width`.
     pub fn show(&self, colours: bool, width: usize) -> String {
         let (mut out, mut left) = (String::new(), width);
         for (style, text) in &self.0 {
-            let text: String = text.chars().map(plain).take(left).collect();
-            left -= text.chars().count();
+            let mut text: String = text.chars().map(plain).collect();
+            let wanted = width_of(&text);
+            if wanted > left {
+                let ends = text.char_indices().map(|(at, _)| at);
+                let end = ends.take_while(|at| width_of(&text[..*at]) <= left).last();
+                text.truncate(end.unwrap_or(0));
+            }
+            left = left.saturating_sub(wanted);
             match style.code() {
                 code if colours && !code.is_empty() && !text.is_empty() => {
                     let _ = write!(out, "{code}{text}\x1b[0m");
@@ -106,15 +113,15 @@ pub fn cell(text: impl ToString) -> Cell {
 pub fn table(titles: &[&str], rows: Vec<Vec<Cell>>) -> Vec<Line> {
     let bare = |title: &str| title.trim_start_matches('>').to_owned();
     let width = |at: usize| {
-        let cells = rows.iter().filter_map(|row| row.get(at)).map(|(_, text)| chars(text));
-        cells.chain([chars(&bare(titles[at]))]).max().unwrap_or(0)
+        let cells = rows.iter().filter_map(|row| row.get(at)).map(|(_, text)| width_of(text));
+        cells.chain([width_of(&bare(titles[at]))]).max().unwrap_or(0)
     };
     let widths: Vec<usize> = (0..titles.len()).map(width).collect();
     let head = titles.iter().map(|title| (Style::Dim, bare(title))).collect();
     let line = |row: Vec<Cell>| {
         let mut line = Line::default();
         for (at, (style, text)) in row.into_iter().enumerate() {
-            let space = " ".repeat(widths[at].saturating_sub(chars(&text)));
+            let space = " ".repeat(widths[at].saturating_sub(width_of(&text)));
             let (before, after) =
                 if titles[at].starts_with('>') { (space.as_str(), "") } else { ("", &*space) };
             let gap = if at == 0 { "" } else { "  " };
@@ -168,15 +175,18 @@ pub fn wrap(text: &str, width: usize) -> Vec<String> {
     let mut lines: Vec<String> = Vec::new();
     for word in text.split_whitespace() {
         match lines.last_mut() {
-            Some(line) if chars(line.as_str()) + chars(word) < width => line.extend([" ", word]),
+            Some(line) if width_of(line.as_str()) + width_of(word) < width => {
+                line.extend([" ", word])
+            }
             _ => lines.push(word.to_owned()),
         }
     }
     lines
 }
 
-fn chars(text: &str) -> usize {
-    text.chars().count()
+/// The width of a text in a terminal.
+fn width_of(text: &str) -> usize {
+    text.width()
 }
 
 /// `1 shard`, `2 shards`, `2 copies`, `2 keys`.
@@ -269,6 +279,15 @@ mod tests {
         assert_eq!(shown, ["NAME   N", "a      7", "bcd   10"]);
         assert_eq!(lines[1].show(true, 80), "a      \x1b[31m7\x1b[0m");
         assert_eq!(lines[2].show(true, 3), "bcd");
+    }
+
+    #[test]
+    fn wide_characters_take_two_columns() {
+        let rows = vec![vec![cell("東京"), cell(1)], vec![cell("e\u{301}"), cell(2)]];
+        let lines = table(&["A", "B"], rows);
+        let shown: Vec<String> = lines.iter().map(|line| line.show(false, 80)).collect();
+        assert_eq!(shown, ["A     B", "東京  1", "e\u{301}     2"]);
+        assert_eq!(lines[1].show(false, 3), "東");
     }
 
     #[test]

@@ -14,6 +14,7 @@
 
 use crate::staleness::Setting;
 use quorate_base::codec::{Reader, put_bytes, put_varint};
+use quorate_base::hex::hex;
 use quorate_data::parse::glob;
 use quorate_resp::{ErrorReply, error_reply};
 use ring::digest::SHA256;
@@ -124,7 +125,7 @@ impl Credentials {
 /// The SHA-256 of a password in hexadecimal digits.
 pub fn digest(password: &[u8]) -> String {
     let digest = ring::digest::digest(&SHA256, password);
-    digest.as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
+    hex(digest.as_ref())
 }
 
 /// Whether the ACL entry `name` is `outer`, or one of its subcommands or actions.

@@ -5,6 +5,7 @@
 //! therefore depend on the names and order of all fields: a new field must be omitted when unset.
 
 use crate::{Backup, Cluster, Erasure, KnownCopy, Node, Rule, Signed, State};
+use quorate_base::hex::hex;
 use quorate_base::ids::NodeId;
 use quorate_base::{Millis, SpaceId};
 use ring::digest::{SHA256, digest};
@@ -109,14 +110,4 @@ pub fn first_retained(length: u64) -> u64 {
 
 pub(crate) fn json(value: &impl Serialize) -> Vec<u8> {
     serde_json::to_vec(value).expect("the ledger's types have no maps and no custom serializers")
-}
-
-pub(crate) fn hex(bytes: &[u8]) -> String {
-    let digits = bytes.iter().flat_map(|byte| [byte >> 4, byte & 15]);
-    digits.filter_map(|digit| char::from_digit(digit.into(), 16)).collect()
-}
-
-pub(crate) fn from_hex(text: &str) -> Option<Vec<u8>> {
-    let byte = |at| u8::from_str_radix(text.get(at..at + 2)?, 16).ok();
-    (0..text.len()).step_by(2).map(byte).collect()
 }

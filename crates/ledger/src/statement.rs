@@ -1,6 +1,7 @@
 //! Statements of nodes, and their Ed25519 signatures.
 
-use crate::record::{from_hex, hex, json};
+use crate::record::json;
+use quorate_base::hex::{hex, unhex};
 use quorate_base::ids::NodeId;
 use quorate_base::{Millis, SpaceId};
 use ring::signature::{ED25519, Ed25519KeyPair, KeyPair as _, UnparsedPublicKey};
@@ -78,7 +79,7 @@ impl Signed {
     }
 
     pub(crate) fn is_authentic(&self) -> bool {
-        from_hex(&self.key).zip(from_hex(&self.signature)).is_some_and(|(key, signature)| {
+        unhex(&self.key).zip(unhex(&self.signature)).is_some_and(|(key, signature)| {
             UnparsedPublicKey::new(&ED25519, key)
                 .verify(&message(&self.content), &signature)
                 .is_ok()

@@ -11,12 +11,12 @@
 pub mod handler;
 
 use quorate_base::codec::{Reader, put_varint};
+use quorate_base::hex::hex;
 use quorate_base::{Millis, ShardId};
 use quorate_data::eventual::VersionVector;
 use quorate_node_executor::leader::queries::Applied;
 use quorate_protocol::ids::{ConnId, ReplyId};
 use std::collections::BTreeMap;
-use std::fmt::Write as _;
 use std::ops::Range;
 
 /// The ids of token waits, disjoint from those of other multi-shard commands.
@@ -37,10 +37,7 @@ impl Token {
             put_varint(&mut bytes, u64::from(*shard));
             context.encode(&mut bytes);
         }
-        bytes.iter().fold("q".to_owned(), |mut text, byte| {
-            write!(text, "{byte:02x}").expect("writing to a String cannot fail");
-            text
-        })
+        format!("q{}", hex(&bytes))
     }
 
     pub fn parse(text: &[u8]) -> Option<Self> {

@@ -9,6 +9,7 @@
 //! signing key from the cluster map.
 
 use quorate_base::ShardId;
+use quorate_base::hex::hex;
 use quorate_cluster::{ClusterMap, Feature};
 use quorate_data::requests::RequestId;
 use ring::hmac;
@@ -59,7 +60,7 @@ impl RequestIds {
         let Some(key) = &self.key else { return String::new() };
         let message = [u64::from(shard), id.session, id.number].map(u64::to_le_bytes).concat();
         let tag = hmac::sign(key, &message);
-        tag.as_ref()[..SIGNATURE_BYTES].iter().map(|byte| format!("{byte:02x}")).collect()
+        hex(&tag.as_ref()[..SIGNATURE_BYTES])
     }
 }
 

@@ -4,14 +4,14 @@ mod measure;
 
 use crate::cli::{Cli, PlanArgs};
 use crate::tty;
-use quorate_base::text::{decode_file, printable};
+use quorate_base::text::printable;
 use quorate_client::args::At;
 use quorate_client::output;
 use quorate_client::survey::Survey;
 use quorate_client::terminal::{self, Line, Style};
+use quorate_client::text_file::{self, Content};
 use quorate_plan::document::{Block, Cell};
 use quorate_plan::{Input, Level, Report, Sources};
-use std::io::Read as _;
 use std::path::Path;
 use std::process::ExitCode;
 
@@ -87,21 +87,16 @@ fn run(args: &PlanArgs) -> Result<bool, Error> {
 
 /// Returns a file's name and text.
 fn read(path: &Path) -> Result<(String, String), String> {
-    let (name, mut bytes) = (path.display().to_string(), Vec::new());
-    let read = std::fs::File::open(path)
-        .and_then(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut bytes));
-    let hint = if path.extension().is_none() {
-        "; regions are separated by commas, without spaces"
-    } else {
-        ""
-    };
-    if read.map_err(|error| format!("cannot read the file {name}: {error}{hint}"))? as u64
-        == FILE_BYTES_MAX
-    {
-        return Err(format!("{name} is larger than 1 MiB; expected a TOML file of needs"));
+    let name = path.display().to_string();
+    let text = text_file::read(path, FILE_BYTES_MAX, Content::Text).map_err(|error| {
+        let may_be_region = error.is_missing() && path.extension().is_none();
+        let hint =
+            if may_be_region { "; regions are separated by commas, without spaces" } else { "" };
+        format!("cannot read the file {name}: {error}{hint}")
+    })?;
+    if text.trim().is_empty() {
+        return Err(format!("{name} is empty; expected a TOML file of needs"));
     }
-    let text = decode_file(&bytes)
-        .ok_or_else(|| format!("{name} is not valid UTF-8; save it in that encoding"))?;
     Ok((name, text))
 }
 

@@ -1,15 +1,14 @@
 //! `quorate residency verify`: checks a report without a cluster.
 
 use super::{html, text};
-use quorate_base::text::{decode_file, printable};
+use quorate_base::text::printable;
 use quorate_client::args::seconds_flag;
 use quorate_client::output;
 use quorate_client::terminal::count;
+use quorate_client::text_file::{Content, read_or_stdin};
 use quorate_cluster::regions;
 use quorate_ledger::{Expected, FORMAT, Report};
 use serde_json::json;
-use std::fs::File;
-use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -38,8 +37,9 @@ impl ExpectedArgs {
     fn resolve(&self) -> Result<Expected, String> {
         let now_ms = jiff::Timestamp::now().as_millisecond().unsigned_abs();
         let keys = self.keys.as_ref().map(|file| {
-            let keys =
-                read(file).map_err(|error| error.to_string()).and_then(|bytes| parse_keys(&bytes));
+            // Names and comments may have another encoding, and a report's hashes cover its text.
+            let text = read_or_stdin(file, REPORT_BYTES_MAX, Content::Ascii);
+            let keys = text.map_err(|error| error.to_string()).and_then(|text| parse_keys(&text));
             keys.map_err(|why| format!("cannot read the keys in {}: {why}", file.display()))
         });
         Ok(Expected {
@@ -59,13 +59,10 @@ fn rule_flag(text: &str) -> Result<(String, Vec<String>), &'static str> {
     if names.is_empty() { Err(FORM) } else { Ok((space.trim().into(), names)) }
 }
 
-fn parse_keys(bytes: &[u8]) -> Result<Vec<String>, String> {
-    // Only names and comments can be in another encoding.
-    let text = decode_file(bytes)
-        .map_or_else(|| String::from_utf8_lossy(bytes).into_owned(), |it| it[..].to_owned());
+fn parse_keys(text: &str) -> Result<Vec<String>, String> {
     let mut keys = Vec::new();
     if text.contains("\"records\"") || text.contains("\"hash\"") || text.contains("</") {
-        let report = parse(bytes)?;
+        let report = parse(text)?;
         report.verify(&report.head)?;
         keys.extend(
             report
@@ -102,9 +99,10 @@ pub(super) fn hash_flag(text: &str) -> Result<String, &'static str> {
 
 pub(super) fn verify(file: &Path, head: &str, expected: &ExpectedArgs) -> Result<ExitCode, String> {
     let expected = expected.resolve()?;
-    let bytes = read(file).map_err(|error| format!("cannot read {}: {error}", file.display()))?;
+    let text = read_or_stdin(file, REPORT_BYTES_MAX, Content::Text)
+        .map_err(|error| format!("cannot read {}: {error}", file.display()))?;
     let failed = |why| format!("{} does NOT verify: {why}", file.display());
-    let report = parse(&bytes).map_err(failed)?;
+    let report = parse(&text).map_err(failed)?;
     let kept = report.verify(head).map_err(failed)?;
     println!("intact up to your head: record {}, of {}", kept.index, text::time(kept.time_ms));
     let later = report.records.iter().filter(|it| it.index > kept.index).count();
@@ -142,19 +140,8 @@ pub(super) fn verify(file: &Path, head: &str, expected: &ExpectedArgs) -> Result
     })
 }
 
-fn read(file: &Path) -> io::Result<Vec<u8>> {
-    let source: Box<dyn Read> =
-        if file == Path::new("-") { Box::new(io::stdin()) } else { Box::new(File::open(file)?) };
-    let mut bytes = Vec::new();
-    if source.take(REPORT_BYTES_MAX + 1).read_to_end(&mut bytes)? as u64 > REPORT_BYTES_MAX {
-        return Err(io::Error::other(format!("a report has at most {REPORT_BYTES_MAX} bytes")));
-    }
-    Ok(bytes)
-}
-
-fn parse(bytes: &[u8]) -> Result<Report, String> {
-    let text = decode_file(bytes).ok_or("it is neither UTF-8 nor UTF-16 text")?;
-    let text = text.trim_start_matches('\u{feff}').trim();
+fn parse(text: &str) -> Result<Report, String> {
+    let text = text.trim();
     if !text.starts_with('<') {
         return Report::from_json(text);
     }
@@ -187,6 +174,10 @@ mod tests {
 
     #[test]
     fn encodings_and_json_layout_do_not_matter() {
+        let read = |mut bytes: &[u8]| {
+            let text = quorate_client::text_file::read_from(&mut bytes, 1 << 20, Content::Text);
+            parse(&text.map_err(|error| error.to_string())?)
+        };
         let report = report();
         let sorted = serde_json::to_value(&report).unwrap().to_string();
         for text in [report.to_json(), html::page(&report), sorted] {
@@ -194,8 +185,8 @@ mod tests {
             let little = windows.encode_utf16().flat_map(u16::to_le_bytes).collect();
             let big = windows.encode_utf16().flat_map(u16::to_be_bytes).collect();
             for bytes in [text.into_bytes(), windows.into_bytes(), little, big] {
-                assert_eq!(parse(&bytes).as_ref(), Ok(&report));
-                assert!(parse(&bytes[..bytes.len() - 9]).is_err());
+                assert_eq!(read(&bytes).as_ref(), Ok(&report));
+                assert!(read(&bytes[..bytes.len() - 9]).is_err());
             }
         }
     }
@@ -218,8 +209,8 @@ mod tests {
     #[test]
     fn pinned_keys_may_have_names_quotes_and_comments() {
         let text = format!("\u{feff}eu1,\"{}\"\r\n# {}\r\n", "AB".repeat(32), "cd".repeat(32));
-        assert_eq!(parse_keys(text.as_bytes()), Ok(vec!["ab".repeat(32)]));
-        assert!(parse_keys(b"abcd").is_err());
+        assert_eq!(parse_keys(&text), Ok(vec!["ab".repeat(32)]));
+        assert!(parse_keys("abcd").is_err());
     }
 
     #[test]
@@ -227,7 +218,7 @@ mod tests {
         let page = html::page(&report());
         assert!(page.is_ascii() && !page.contains("<img"));
         for edited in [page.replace("only in eu", "only in ch"), format!("{page}<p>approved")] {
-            assert!(parse(edited.as_bytes()).unwrap_err().contains("differs from its ledger"));
+            assert!(parse(&edited).unwrap_err().contains("differs from its ledger"));
         }
     }
 }

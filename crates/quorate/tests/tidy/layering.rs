@@ -34,7 +34,12 @@ struct Policy {
 
 /// Every crate of the workspace, bottom up.
 const POLICIES: &[Policy] = &[
-    Policy { name: "base", inner: &[], outer: &["crc", "xxhash-rust"], rules: Rules::Pure },
+    Policy {
+        name: "base",
+        inner: &[],
+        outer: &["crc", "hex", "jiff", "xxhash-rust"],
+        rules: Rules::Pure,
+    },
     Policy { name: "resp", inner: &["base"], outer: &["serde", "smallvec"], rules: Rules::Pure },
     Policy { name: "rig", inner: &["base"], outer: &["rustix"], rules: Rules::Anything },
     Policy { name: "log", inner: &["base"], outer: &["raft", "slog"], rules: Rules::Pure },
@@ -251,6 +256,8 @@ const POLICIES: &[Policy] = &[
         inner: &["base", "resp", "connection", "log", "data", "cluster", "plan"],
         outer: &[
             "clap",
+            "encoding_rs",
+            "percent-encoding",
             "rcgen",
             "rustls",
             "rustls-native-certs",
@@ -258,6 +265,8 @@ const POLICIES: &[Policy] = &[
             "serde_json",
             "thiserror",
             "tokio",
+            "unicode-width",
+            "x509-cert",
         ],
         rules: Rules::Anything,
     },
@@ -305,11 +314,16 @@ const POLICIES: &[Policy] = &[
         name: "backup",
         inner: &["base", "resp", "data", "archive", "cluster", "storage", "client"],
         outer: &[
+            "async-trait",
             "base64",
             "clap",
+            "http-body-util",
+            "idna_adapter",
             "jiff",
             "lz4_flex",
             "md5",
+            "object_store",
+            "quick-xml",
             "ring",
             "rustls-native-certs",
             "serde",

@@ -2,15 +2,14 @@
 //! and rights do not affect its fingerprint.
 
 use quorate_base::hex::{hex, unhex};
-use quorate_base::text::decode_file;
 use quorate_base::units::{duration_ms, size};
 use quorate_byzantine::origin::Origin;
 use quorate_byzantine::{Access, Charter, Member, MemberId, Profile, PublicKey};
 use quorate_client::address::Address;
+use quorate_client::text_file::{self, Content};
 use quorate_cluster::reserved::check_name;
 use serde::Deserialize;
 use std::collections::BTreeMap;
-use std::io::Read as _;
 use std::path::Path;
 
 /// The length of a charter or receipt file.
@@ -22,7 +21,9 @@ const FILE_BYTES_MAX: u64 = 64 << 20;
 struct CharterTable {
     name: String,
     id: String,
+    #[serde(deserialize_with = "number")]
     version: u32,
+    #[serde(deserialize_with = "number")]
     rules: u32,
     prefix: String,
     timeout: toml::Value,
@@ -67,22 +68,23 @@ enum Prefixes {
     Many(Vec<String>),
 }
 
+/// A number may have quotes, as in the other TOML files.
+fn number<'de, D: serde::Deserializer<'de>>(source: D) -> Result<u32, D::Error> {
+    let number = scalar(&toml::Value::deserialize(source)?).trim().parse();
+    number.map_err(|_| serde::de::Error::custom("expected a whole number"))
+}
+
+fn scalar(value: &toml::Value) -> String {
+    value.as_integer().map_or(value.as_str().unwrap_or_default().into(), |it| it.to_string())
+}
+
 /// Reads a text file, or standard input for `-`.
 pub fn read_text(path: &Path) -> Result<String, String> {
-    let mut bytes = Vec::new();
-    let read = if path == "-" {
-        std::io::stdin().take(FILE_BYTES_MAX).read_to_end(&mut bytes)
-    } else {
-        std::fs::File::open(path).and_then(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut bytes))
-    };
+    let text = text_file::read_or_stdin(path, FILE_BYTES_MAX, Content::Text);
     let path = path.display();
-    if read.map_err(|error| format!("cannot read {path}: {error}"))? as u64 == FILE_BYTES_MAX {
-        return Err(format!("{path} is too large"));
-    }
-    let text = decode_file(&bytes).filter(|text| !text.contains('\0'));
-    let text = text.ok_or_else(|| format!("{path} is not UTF-8 text; save it in that encoding"))?;
+    let text = text.map_err(|error| format!("cannot read {path}: {error}"))?;
     // Pasted members may bring their own byte order marks and line endings.
-    let text = text.replace('\u{feff}', "").replace("\r\n", "\n").replace('\r', "\n");
+    let text = text.replace('\u{feff}', "").replace('\r', "\n");
     if text.trim().is_empty() { Err(format!("{path} is empty")) } else { Ok(text) }
 }
 
@@ -96,9 +98,6 @@ pub fn read(path: &Path) -> Result<Charter, String> {
 pub fn parse(text: &str) -> Result<Charter, String> {
     let file: CharterTable = toml::from_str(text).map_err(|it| it.to_string().trim().to_owned())?;
     check_name(&file.name)?;
-    let scalar = |value: &toml::Value| {
-        value.as_integer().map_or(value.as_str().unwrap_or_default().into(), |it| it.to_string())
-    };
     let bytes_max = size(&scalar(&file.max_size)).filter(|bytes| i64::try_from(*bytes).is_ok());
     let origin = file
         .resumes

@@ -5,8 +5,9 @@
 
 use super::redis_conf::translation::{Translation, translate};
 use super::redis_conf::{self, Directives};
-use quorate_base::text::{decode_file, toml_hint};
+use quorate_base::text::toml_hint;
 use quorate_client::environment::{unquoted, without_line_end};
+use quorate_client::text_file::{self, Content};
 use std::collections::BTreeMap;
 use std::fmt;
 use std::path::Path;
@@ -408,7 +409,11 @@ impl Settings {
     }
 }
 
-/// Reads a text file, accepting the byte order marks and UTF-16 that Windows editors write.
+/// The size of a configuration or ACL file.
+/// At the bound: the node does not start.
+const FILE_BYTES_MAX: u64 = 64 << 20;
+
+/// Reads a configuration or ACL file.
 pub(super) fn text_of(path: &Path) -> Result<String, String> {
     let file = path.display();
     if path.is_dir() {
@@ -416,16 +421,15 @@ pub(super) fn text_of(path: &Path) -> Result<String, String> {
             "--config: {file} is a directory; expected a file, such as quorate.toml"
         ));
     }
-    let bytes = std::fs::read(path).map_err(|error| match error.kind() {
-        std::io::ErrorKind::NotFound => {
+    text_file::read(path, FILE_BYTES_MAX, Content::Text).map_err(|error| {
+        if error.is_missing() {
             format!(
                 "there is no configuration file {file}; give its path to --config, or leave it out"
             )
+        } else {
+            format!("cannot read the configuration file {file}: {error}")
         }
-        _ => format!("cannot read the configuration file {file}: {error}"),
-    })?;
-    decode_file(&bytes)
-        .ok_or_else(|| format!("{file} is not valid UTF-8; save it in that encoding"))
+    })
 }
 
 /// Converts a TOML value to text, so that quotes around numbers are optional.

@@ -1,9 +1,9 @@
 //! The declared password of the default user: `requirepass` and `requirepass_file`.
 
 use super::given::Values;
-use quorate_client::environment::{self, without_line_end};
+use quorate_client::environment;
+use quorate_client::text_file::{self, Content};
 use std::fmt;
-use std::io::Read as _;
 use std::path::Path;
 
 /// Size of a password file.
@@ -42,8 +42,7 @@ impl Password {
     }
 
     fn new(password: &str) -> Self {
-        let digest = ring::digest::digest(&ring::digest::SHA256, password.as_bytes());
-        Self { digest: digest.as_ref().iter().map(|byte| format!("{byte:02x}")).collect() }
+        Self { digest: quorate_cluster::users::digest(password.as_bytes()) }
     }
 
     fn from_file(path: &Path, warnings: &mut Vec<String>) -> Result<Self, String> {
@@ -58,18 +57,21 @@ pub(super) fn read_line(
     warnings: &mut Vec<String>,
 ) -> Result<String, String> {
     let invalid = |why: &str| format!("cannot read the {what} from {}: {why}", path.display());
-    let mut text = String::new();
-    std::fs::File::open(path)
-        .and_then(|file| file.take(PASSWORD_FILE_BYTES_MAX + 1).read_to_string(&mut text))
+    let text = text_file::read(path, PASSWORD_FILE_BYTES_MAX, Content::Secret)
         .map_err(|error| invalid(&error.to_string()))?;
-    let password = without_line_end(text.trim_start_matches('\u{feff}'));
-    if text.len() as u64 > PASSWORD_FILE_BYTES_MAX {
-        Err(invalid(&format!("the file has more than {PASSWORD_FILE_BYTES_MAX} bytes")))
+    let (password, rest) = text.split_once(['\r', '\n']).unwrap_or((&text, ""));
+    if !rest.trim().is_empty() {
+        Err(invalid("the file has more than one line"))
     } else if password.is_empty() {
         Err(invalid("the file is empty"))
-    } else if password.contains(['\r', '\n']) {
-        Err(invalid("the file has more than one line"))
     } else {
+        if password.contains('\0') {
+            warnings.push(format!(
+                "the {what} in {} has zero bytes, which count as part of it; if the file is UTF-16, \
+                 save it as UTF-8",
+                path.display()
+            ));
+        }
         if password.trim() != password {
             warnings.push(format!(
                 "the {what} in {} begins or ends with white space, which counts as part of it",
@@ -97,9 +99,12 @@ mod tests {
             std::fs::write(&path, text).unwrap();
             Password::from_file(&path, &mut Vec::new())
         };
-        for text in [" 'a b'", " 'a b'\n", "\u{feff} 'a b'\r\n"] {
+        for text in [" 'a b'", " 'a b'\n", "\u{feff} 'a b'\r\n", " 'a b'\n  \n"] {
             assert_eq!(read(text), Ok(Password::new(" 'a b'")), "{text:?}");
         }
+        assert_eq!(read("a\0b\n"), Ok(Password::new("a\0b")));
+        std::fs::write(&path, b"\xFF\xFE\xE9\0\r\0\n\0").unwrap();
+        assert_eq!(Password::from_file(&path, &mut Vec::new()), Ok(Password::new("é")));
         for (text, why) in [("\n", "empty"), ("a\nb", "one line"), (&"a".repeat(5_000), "4096")] {
             assert!(read(text).unwrap_err().contains(why), "{why}");
         }

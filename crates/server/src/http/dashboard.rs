@@ -14,6 +14,7 @@ use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::{get, post};
 use axum::{Extension, Json, Router};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
+use quorate_base::hex::hex;
 use quorate_dashboard::{Attempts, Caller, Sessions, View};
 use quorate_node::{Admission, Credentials};
 use ring::rand::{SystemRandom, generate};
@@ -183,7 +184,7 @@ async fn log_in(
     };
     let random = generate::<[u8; 32]>(&SystemRandom::new());
     let random = random.map_err(|_| unavailable("cannot generate a session token".into()))?;
-    let token: String = random.expose().iter().map(|byte| format!("{byte:02x}")).collect();
+    let token = hex(&random.expose());
     let mut sessions = locked(&page.sessions);
     page.token(caller, &headers).inspect(|old| sessions.end(old));
     sessions.begin(page.watch.now_ms(), &token, who);
