@@ -2,11 +2,16 @@
 
 use super::RepositoryError;
 use quorate_base::hex::unhex;
+use quorate_client::text_file::{self, Content};
 use ring::hmac;
 use std::path::Path;
 
 /// The environment variable that holds the key if no file is given.
 const VARIABLE: &str = "QUORATE_BACKUP_KEY";
+
+/// The size of a key file.
+/// At the bound: an error.
+const FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// An encryption key. It is never printed or stored.
 pub struct Key([u8; 32]);
@@ -16,11 +21,10 @@ impl Key {
     pub(crate) fn find(file: Option<&Path>) -> Result<Option<Self>, RepositoryError> {
         if let Some(path) = file {
             let shown = path.display().to_string();
-            // Invalid UTF-8 is reported as an invalid key.
-            let text = std::fs::read(path).map_err(|error| {
+            let text = text_file::read(path, FILE_BYTES_MAX, Content::Ascii).map_err(|error| {
                 RepositoryError::Key(format!("{shown} cannot be read: {error}"))
             })?;
-            return Self::parse(&String::from_utf8_lossy(&text), &shown).map(Some);
+            return Self::parse(&text, &shown).map(Some);
         }
         let text = quorate_client::environment::variable(VARIABLE);
         if text.is_none() && std::env::var_os(VARIABLE).is_some() {
@@ -31,7 +35,7 @@ impl Key {
 
     /// Parses a key. `place` names its source in errors.
     pub(crate) fn parse(text: &str, place: &str) -> Result<Self, RepositoryError> {
-        // Editors may add a byte order mark and line endings.
+        // A variable may have been filled from a file with a byte order mark.
         let digits = text.trim_start_matches('\u{feff}').trim();
         let key = unhex(digits).and_then(|bytes| bytes.try_into().ok());
         key.map(Self).ok_or_else(|| {

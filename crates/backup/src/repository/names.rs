@@ -1,5 +1,8 @@
 //! Names of series and objects. Names that do not parse are foreign and ignored.
 
+use jiff::Timestamp;
+use jiff::civil::DateTime;
+use jiff::tz::Offset;
 use quorate_base::{Index, Millis, ShardId};
 use std::fmt::{Display, Formatter, Result};
 
@@ -21,7 +24,7 @@ pub(super) enum Name {
     State,
 }
 
-const DAY_SECONDS: u64 = 24 * 60 * 60;
+const SERIES_TIME: &str = "%Y%m%dT%H%M%SZ";
 
 impl SeriesName {
     pub(super) fn new(now: Millis, cluster: u64) -> Self {
@@ -35,12 +38,9 @@ impl SeriesName {
 
     pub(super) fn parse(text: &str) -> Option<Self> {
         let (time, cluster) = text.split_once('-')?;
-        let digits = time.strip_suffix('Z')?.replacen('T', "", 1);
-        let part = |from, to| digits.get(from..to)?.parse::<u64>().ok();
-        let days = days(part(0, 4)?, part(4, 6)?, part(6, 8)?)?;
-        let seconds = (part(8, 10)? * 60 + part(10, 12)?) * 60 + part(12, 14)?;
+        let time = Offset::UTC.to_timestamp(DateTime::strptime(SERIES_TIME, time).ok()?).ok()?;
         let name = Self {
-            began: (days * DAY_SECONDS + seconds) * 1000,
+            began: time.as_millisecond().try_into().ok()?,
             cluster: u64::from_str_radix(cluster, 16).ok()?,
         };
         (name.to_string() == text).then_some(name)
@@ -53,9 +53,7 @@ impl SeriesName {
 
 impl Display for SeriesName {
     fn fmt(&self, f: &mut Formatter<'_>) -> Result {
-        let (year, month, day, [hour, minute, second]) = civil(self.began);
-        let cluster = self.cluster;
-        write!(f, "{year:04}{month:02}{day:02}T{hour:02}{minute:02}{second:02}Z-{cluster:016x}")
+        write!(f, "{}-{:016x}", timestamp(self.began).strftime(SERIES_TIME), self.cluster)
     }
 }
 
@@ -107,36 +105,13 @@ impl Display for Name {
 
 /// `2026-12-24 20:11:30 UTC`.
 pub(super) fn time_text(time: Millis) -> String {
-    let (year, month, day, [hour, minute, second]) = civil(time);
-    format!("{year:04}-{month:02}-{day:02} {hour:02}:{minute:02}:{second:02} UTC")
+    timestamp(time).strftime("%Y-%m-%d %H:%M:%S UTC").to_string()
 }
 
-/// Year, month, day, and the time of the day.
-pub(super) fn civil(time: Millis) -> (u64, u64, u64, [u64; 3]) {
-    let (days, seconds) = (time / 1000 / DAY_SECONDS, time / 1000 % DAY_SECONDS);
-    // Years that begin in March, in eras of 400 years (Howard Hinnant, "chrono-Compatible Low-Level
-    // Date Algorithms").
-    let shifted = days + 719_468;
-    let (era, day) = (shifted / 146_097, shifted % 146_097);
-    let year = (day - day / 1460 + day / 36_524 - day / 146_096) / 365;
-    let day = day - (365 * year + year / 4 - year / 100);
-    let month = (5 * day + 2) / 153;
-    let day = day - (153 * month + 2) / 5 + 1;
-    let month = if month < 10 { month + 3 } else { month - 9 };
-    let year = era * 400 + year + u64::from(month <= 2);
-    (year, month, day, [seconds / 3600, seconds / 60 % 60, seconds % 60])
-}
-
-/// Returns the days since the Unix epoch.
-fn days(year: u64, month: u64, day: u64) -> Option<u64> {
-    if !(1..=12).contains(&month) || !(1..=31).contains(&day) {
-        return None;
-    }
-    let year = year.checked_sub(u64::from(month <= 2))?;
-    let (era, of_era) = (year / 400, year % 400);
-    let of_year = (153 * (if month > 2 { month - 3 } else { month + 9 }) + 2) / 5 + day - 1;
-    let of_era = of_era * 365 + of_era / 4 - of_era / 100 + of_year;
-    (era * 146_097 + of_era).checked_sub(719_468)
+/// Saturates in the year 9999.
+fn timestamp(time: Millis) -> Timestamp {
+    let time = time.try_into().ok().and_then(|ms| Timestamp::from_millisecond(ms).ok());
+    time.unwrap_or(Timestamp::MAX)
 }
 
 #[cfg(test)]

@@ -49,9 +49,8 @@ impl Storage {
     fn parse_with(url: &str, variable: &dyn Fn(&str) -> Option<String>) -> Result<Self> {
         let wrong = |why| StorageError::Url(url.to_owned(), why);
         let path = match environment::unquoted(url).split_once("://") {
-            Some(("file", path)) if path.starts_with('/') => {
-                unescape(path).ok_or(wrong("expected two hexadecimal digits after %"))?
-            }
+            Some(("file", path)) if path.starts_with('/') => environment::percent_decoded(path)
+                .ok_or(wrong("expected two hexadecimal digits after %"))?,
             Some(("file", _)) => return Err(wrong("a file URL has three slashes: file:///path")),
             Some(("s3", place)) => {
                 let bucket = Bucket::new(place, variable);
@@ -82,7 +81,7 @@ impl Storage {
     pub(super) fn top_objects(&self) -> Result<Vec<String>> {
         let objects = match self {
             Self::Directory(directory) => directory.list("")?,
-            Self::Bucket(bucket) => bucket.top_objects()?,
+            Self::Bucket(bucket) => bucket.list("")?,
         };
         Ok(objects.into_iter().map(|(name, _)| name).collect())
     }
@@ -153,18 +152,6 @@ impl Display for Storage {
             Self::Bucket(bucket) => bucket.fmt(f),
         }
     }
-}
-
-/// Decodes percent-encoding.
-fn unescape(text: &str) -> Option<String> {
-    let mut parts = text.split('%');
-    let mut bytes = parts.next()?.as_bytes().to_vec();
-    for part in parts {
-        let digits = part.get(..2).filter(|digits| !digits.starts_with('+'))?;
-        bytes.push(u8::from_str_radix(digits, 16).ok()?);
-        bytes.extend(&part.as_bytes()[2..]);
-    }
-    String::from_utf8(bytes).ok()
 }
 
 #[cfg(test)]

@@ -3,11 +3,13 @@
 use super::super::Storage;
 use super::*;
 use crate::repository::tests::check_every_cut;
+use object_store::aws::{AwsAuthorizer, AwsCredential};
 use std::collections::BTreeMap;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
+use std::time::Duration;
 
 /// How the mock treats a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -110,7 +112,7 @@ fn answer_all(
             _ => answer(&head, body, &mut stored.lock().unwrap()),
         };
         let stream = reader.get_mut();
-        write!(stream, "HTTP/1.1 {status} X\r\nContent-Length: {}\r\n\r\n", text.len())?;
+        write!(stream, "HTTP/1.1 {status} X\r\nETag: 1\r\nContent-Length: {}\r\n\r\n", text.len())?;
         match fate {
             Fate::Cut => {
                 stream.write_all(&text[..text.len() / 2])?;
@@ -161,7 +163,7 @@ fn list(query: &str, stored: &BTreeMap<String, Vec<u8>>) -> String {
     let value = |name: &str| {
         let mut parts = query.split('&').filter_map(|part| part.split_once('='));
         let value = parts.find(|(found, _)| *found == name).map(|(_, value)| value);
-        super::super::unescape(value.unwrap_or_default()).unwrap()
+        quorate_client::environment::percent_decoded(value.unwrap_or_default()).unwrap()
     };
     let (prefix, after) = (value("prefix"), value("continuation-token"));
     let is_deep = value("delimiter").is_empty();
@@ -182,7 +184,8 @@ fn list(query: &str, stored: &BTreeMap<String, Vec<u8>>) -> String {
     for (name, bytes) in page {
         text += &match bytes {
             Some(bytes) => {
-                format!("<Contents><Key>{name}</Key><Size>{bytes}</Size></Contents>")
+                let time = "<LastModified>2026-12-24T20:00:00Z</LastModified>";
+                format!("<Contents><Key>{name}</Key><Size>{bytes}</Size>{time}</Contents>")
             }
             None => format!("<CommonPrefixes><Prefix>{name}</Prefix></CommonPrefixes>"),
         };
@@ -254,6 +257,24 @@ fn no_reply_makes_create_replace_the_header() {
 }
 
 #[test]
+fn every_request_outlasts_transient_failures() {
+    let mock = Mock::start(|request| match request % 4 {
+        1 => Fate::Busy,
+        2 => Fate::Refused(400, "RequestTimeout"),
+        3 => Fate::Cut,
+        _ => Fate::Fine,
+    });
+    let storage = mock.storage("s3://shop/a");
+    let names = ["f/1", "f/2", "f/3", "f/4"].map(str::to_owned);
+    names.iter().for_each(|name| storage.put(name, b"text").unwrap());
+    mock.objects.lock().unwrap().insert("a/f/".into(), Vec::new());
+    assert_eq!(storage.get("f/1").unwrap().unwrap(), b"text");
+    assert_eq!(storage.folders().unwrap(), ["f"]);
+    storage.delete(&names[..1]).unwrap();
+    assert_eq!(storage.list("f").unwrap(), ["2", "3", "4"].map(|name| (name.to_owned(), 4)));
+}
+
+#[test]
 fn errors_name_the_cause() {
     let said = |fate: fn(u64) -> Fate, url: &str| {
         Mock::start(fate).storage(url).put("log", b"1").unwrap_err().to_string()
@@ -291,6 +312,7 @@ fn settings_are_checked_before_anything_is_sent() {
     for (said, expected) in [
         (wrong("s3://", &[]), "invalid bucket name: expected s3://bucket/prefix"),
         (wrong("s3://a b/c", &[]), "invalid bucket name: expected s3://bucket/prefix"),
+        (wrong("s3://shop/a//b", &[]), "a prefix cannot contain //"),
         (wrong("s3://shop", &[]), "AWS_ACCESS_KEY_ID is not set"),
         (wrong("s3://shop", &[id]), "AWS_SECRET_ACCESS_KEY is not set"),
         (wrong("s3://shop", &[id, ("AWS_SECRET_ACCESS_KEY", " ")]), "SECRET_ACCESS_KEY is not set"),
@@ -298,28 +320,6 @@ fn settings_are_checked_before_anything_is_sent() {
     ] {
         assert!(said.contains(expected), "{said}");
     }
-}
-
-#[test]
-fn buckets_have_their_usual_addresses() {
-    let address = |url: &str, region: &'static str, endpoint: &'static str| {
-        let variable = |name: &str| match name {
-            "AWS_REGION" => Some(region.to_owned()),
-            "AWS_ENDPOINT_URL_S3" => Some(endpoint.to_owned()),
-            "AWS_S3_ADDRESSING_STYLE" => url.contains("virtual").then(|| "virtual".to_owned()),
-            _ => Some("x".to_owned()),
-        };
-        let Ok(Storage::Bucket(bucket)) = Storage::parse_with(url, &variable) else { panic!() };
-        format!("{}{}{}", bucket.origin, bucket.root, bucket.prefix)
-    };
-    for (url, region, endpoint, expected) in [
-        ("s3://shop/a/", "", "https://s3.example:443/", "https://s3.example/shop/a/"),
-        ("s3://shop/virtual", "", "https://s3.example", "https://shop.s3.example/virtual/"),
-        ("s3://shop", "", "http://localhost:9000/x", "http://localhost:9000/x/shop/"),
-    ] {
-        assert_eq!(address(url, region, endpoint), expected);
-    }
-    assert_eq!(amazon("s3", "cn-north-1"), "https://s3.cn-north-1.amazonaws.com.cn");
 }
 
 /// SeaweedFS with a bucket called "shop". It checks signatures.
@@ -356,15 +356,23 @@ impl Seaweed {
         let server = server.expect("this test needs weed, the server of SeaweedFS");
         let endpoint = format!("http://127.0.0.1:{}", ports[6]);
         let mut started = Self { server, endpoint, ports, _dir: dir };
-        let Storage::Bucket(bucket) = started.storage("s3://shop") else { panic!() };
         // It refuses until it has started.
-        while bucket.send_once(&Method::PUT, "", &[], &[], &[]).is_err() {
+        while !started.create_bucket() {
             if started.server.try_wait().unwrap().is_some() {
                 return None;
             }
             std::thread::sleep(Duration::from_millis(50));
         }
         Some(started)
+    }
+
+    fn create_bucket(&self) -> bool {
+        let url = format!("{}/shop", self.endpoint);
+        let mut request = ureq::http::Request::put(&url).body(Vec::new().into()).unwrap();
+        let key = AwsCredential { key_id: "key".into(), secret_key: "secret".into(), token: None };
+        AwsAuthorizer::new(&key, "s3", "us-east-1").try_authorize(&mut request, None).unwrap();
+        let transport = Transport::to_storage(&url, &Settings::new(&|_| None)).unwrap();
+        transport.send(request.map(|_| &b""[..])).is_ok()
     }
 
     fn storage(&self, url: &str) -> Storage {
