@@ -21,7 +21,6 @@ use quorate_client::connection::Session;
 use quorate_client::os::random;
 use quorate_client::terminal::{age, bytes, count};
 use quorate_cluster::ClusterMap;
-use quorate_cluster::Feature;
 use quorate_cluster::ledger::UNKNOWN_REGION;
 use quorate_resp::ErrorCode;
 use quorate_resp::{Value, write_request};
@@ -439,11 +438,10 @@ impl Archiving<'_> {
     }
 
     /// Tells a cluster without rules of the target, so that a later rule counts it as a copy. The backup does not
-    /// depend on this: its user may lack the right, and older releases the command.
+    /// depend on this: its user may lack the right.
     fn announce(&mut self, about: &About) {
         if let Caller::Command(_, region) = self.plan.caller
             && let Some(map) = ClusterMap::decode(&about.map)
-            && map.has(Feature::KnownCopies)
             && map.rules().next().is_none()
         {
             self.is_announced = true;
@@ -499,7 +497,7 @@ impl Archiving<'_> {
 
     /// Tells the ledger of each series of this data that has a space which is now left out.
     fn record_older_series(&self, seed: u64, new: &Contents) -> Result<(), String> {
-        if new.left_out().next().is_none() || !new.map.has(Feature::KnownCopies) {
+        if new.left_out().next().is_none() {
             return Ok(());
         }
         let all = self.repository.series().map_err(|error| error.to_string())?;

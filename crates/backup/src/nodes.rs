@@ -8,7 +8,6 @@ use quorate_base::Millis;
 use quorate_client::args::At;
 use quorate_client::connection::Session;
 use quorate_client::host::Host;
-use quorate_client::legacy;
 use quorate_resp::{ErrorCode, Value, write_request};
 use std::time::Duration;
 
@@ -134,7 +133,6 @@ fn record(caller: Caller<'_>, [verb, what, place]: [&str; 3]) -> Result<(), Stri
 
 /// Tells a node where the backup is, for the rest of the connection.
 pub(crate) fn declare_region(session: &mut Session, region: Option<&str>) -> Result<(), String> {
-    // Older releases reply with an error, and have no strict spaces.
     region.map_or(Ok(()), |it| call(session, &["QUORATE", "ARCHIVE", "REGION", it]).map(drop))
 }
 
@@ -145,10 +143,6 @@ fn knows(session: &mut Session, marker: Millis) -> Result<bool, String> {
     }
     match call(session, &["QUORATE", "ARCHIVE", "HISTORY"])? {
         Value::Bulk(bytes) => Ok(History::decode(&bytes).is_some_and(|it| it.contains(marker))),
-        // Nodes of release 8da1496 know only the newest marker, and only until they all restart.
-        Value::Error(error) if legacy::usage_of("ARCHIVE", &error).is_some() => {
-            Ok(send_marker(session, 0)? > marker)
-        }
         other => Err(unexpected(other)),
     }
 }
@@ -186,9 +180,6 @@ pub(crate) fn about(session: &mut Session) -> Result<About, String> {
     match call(session, &Ask::About.command(0))? {
         Value::Bulk(bytes) => {
             About::decode(&bytes).ok_or_else(|| "malformed reply from the node".into())
-        }
-        Value::Error(error) if legacy::lacks_group(&error) => {
-            Err("the node's release does not support backups: upgrade it first".into())
         }
         other => Err(unexpected(other)),
     }

@@ -9,7 +9,6 @@ use quorate_base::ids::NodeId;
 use quorate_client::args::At;
 use quorate_client::connection::Session;
 use quorate_client::route::Route;
-use quorate_cluster::Feature;
 use quorate_cluster::replica_sets::{EventualState, Listed, ReplicaSet};
 use quorate_cluster::{ClusterMap, Member};
 use quorate_data::eventual::VersionVector;
@@ -119,14 +118,6 @@ impl Collector {
         say: impl Fn(&str),
     ) -> Vec<Record> {
         let Some(map) = archived_map(about) else { return Vec::new() };
-        if matches!(caller, Caller::Node(_)) && !map.has(Feature::Relay) {
-            if map.copies.values().any(|it| it.all.len() > 1) {
-                tracing::warn!(
-                    "until the upgrade ends, the export has only the eventual writes that reached one replica of each shard",
-                );
-            }
-            return Vec::new();
-        }
         let mut nodes = std::mem::take(&mut self.nodes);
         let answers: Vec<_> = std::thread::scope(|scope| {
             let mut threads = Vec::new();

@@ -175,11 +175,6 @@ impl Monitor {
             .collect()
     }
 
-    pub(crate) fn is_old_release(&self, id: MemberId) -> bool {
-        let peer = self.peer(id);
-        peer.heard_at.is_some() && peer.heartbeat.process == 0
-    }
-
     /// Returns the succession of `charter` that a replica has signed.
     pub(crate) fn approved(&self, charter: &Charter, id: MemberId) -> Option<Digest> {
         let heartbeat = self.peer(id).heartbeat;

@@ -210,16 +210,6 @@ impl Participant {
     /// Checks that the operator may accept `next`.
     pub fn check_charter(&self, next: &Charter) -> Result<(), String> {
         self.accepted.check_same_space(next)?;
-        if next.has_rules_2()
-            && !self.accepted.has_rules_2()
-            && self.monitor.charter_version(&self.charter()) < next.version
-            && let Some(old) = next.replicas().find(|id| self.monitor.is_old_release(*id))
-        {
-            return Err(format!(
-                "replica {} runs release 0.2.0, which lacks rules = 2; upgrade or remove it first",
-                next.members[&old].name
-            ));
-        }
         let reported = self.monitor.charter_version(&self.charter());
         let Some(current) = self.machine().map(StateMachine::charter) else {
             // An older charter would make retired keys trusted again.

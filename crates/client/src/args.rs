@@ -185,7 +185,7 @@ pub fn switch_flag(text: &str) -> Result<bool, std::convert::Infallible> {
     Ok(units::boolean(environment::unquoted(text)) != Some(false))
 }
 
-/// Validates a region list on the client, because older nodes read an empty list as "any".
+/// Validates a region list .
 pub fn regions_flag(text: &str) -> Result<String, &'static str> {
     regions::parse(text).map(|names| if names.is_empty() { "any".into() } else { names.join(",") })
 }

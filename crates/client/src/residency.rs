@@ -118,7 +118,7 @@ pub fn stranded_keys(at: &At) -> Result<Option<String>, String> {
     };
     match error.reply().map(ErrorCode::of) {
         Some(ErrorCode::Residency) => Ok(Some(error.to_string())),
-        // An older release, or no ledger.
+        // There is no ledger.
         Some(ErrorCode::Err) => Ok(None),
         _ => Err(format!("other databases were not searched for strict keys: {error}")),
     }

@@ -75,7 +75,7 @@ impl SurveyedNode {
 
 impl Survey {
     /// Asks the first node of `at` that answers for the statuses of all. The others' client ports are tried
-    /// only if they do not answer it, as in a partition or in an older release.
+    /// only if they do not answer it, as in a partition .
     pub fn take(at: &At) -> Self {
         let first = at.nodes.iter().map(|address| ask(at, 0, Some(address.clone())));
         let mut failed = Vec::new();

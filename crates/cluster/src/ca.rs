@@ -17,7 +17,7 @@
 //! field 22   generation │ [ phase u8 │ other authority: bytes │ confirmed node … ]
 //! ```
 //!
-//! A map without this field, as every map below [`crate::Feature::CaRotation`], has generation 0 and no rotation.
+//! A map without this field has generation 0 and no rotation.
 
 #[cfg(test)]
 mod tests;

@@ -10,10 +10,8 @@ use super::replica_sets::ReplicaSetChange;
 use super::residency::{self, Disposal, NewResidency, ResidencyChange};
 use super::undo::UndoChange;
 use super::{ClusterMap, Member, Token};
-use crate::Feature;
 use crate::definitions;
 use crate::definitions::Definitions;
-use crate::users::is_action_rule;
 use quorate_base::ids::NodeId;
 use quorate_base::text::shell_quote;
 use quorate_base::{Millis, ShardId};
@@ -35,10 +33,6 @@ pub const BEING_FOUNDED: &str = "TRYAGAIN the cluster is being founded";
 /// The start of the reply to a change that arrives while the meta group has lost the map.
 pub const BEING_REPAIRED: &str = "TRYAGAIN the cluster map is being repaired";
 
-/// The reply to a change that needs a higher feature level.
-pub const NOT_YET: &str = "ERR this is not available before all nodes are upgraded; `quorate node list` shows each \
-     node's release";
-
 /// A change to the cluster map. It takes effect when the meta group commits it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
@@ -54,7 +48,7 @@ pub enum Change {
         candidate: Box<Candidate>,
         /// The candidate has no id up to this one. If a later node was removed, that may have been the
         /// candidate, and a delayed request must not bring it back.
-        newer_than: Option<NodeId>,
+        newer_than: NodeId,
     },
     /// Updates the entry of a node that has started, possibly with new addresses or another
     /// release.
@@ -238,51 +232,6 @@ impl Change {
         (residency != NewResidency::default()).then_some(residency)
     }
 
-    fn shards_min(&self) -> Option<u32> {
-        if let Self::AlterSpace(altered) = self { altered.shards } else { None }
-    }
-
-    /// Returns the feature level that the change requires.
-    pub fn level(&self) -> u32 {
-        match self {
-            Self::Ca(_) => Feature::CaRotation.level(),
-            Self::AlignShardId { .. } => Feature::ShardCosts.level(),
-            Self::Undo(_) => Feature::UndoMigration.level(),
-            Self::Reserve(..) | Self::Unreserve(_) | Self::SetByzantineMember(..) => {
-                Feature::ByzantineSpaces.level()
-            }
-            Self::Ledger(LedgerRequest::Copy(_) | LedgerRequest::Erased(_)) => {
-                Feature::KnownCopies.level()
-            }
-            Self::Ledger(_) => Feature::Residency.level(),
-            Self::AddToken { region, .. } if !region.is_empty() => Feature::Residency.level(),
-            Self::SetOrigin { .. } => Feature::Locality.level(),
-            Self::DiscardSpace(_) => Feature::DiscardSpace.level(),
-            Self::ReplicaSet { .. } => Feature::EventualSpaces.level(),
-            Self::Residency(_) => Feature::Residency.level(),
-            _ if self.shards_min().is_some() => Feature::ShardsMin.level(),
-            _ if self.confirms_prefix() => Feature::LiteralPrefix.level(),
-            _ if self.residency().is_some() => Feature::Residency.level(),
-            _ if self.locality().is_some() => Feature::Locality.level(),
-            _ if self.consistency().is_some_and(|it| it.splits_transactions.is_some()) => {
-                Feature::SplitTransactions.level()
-            }
-            _ if self.consistency().is_some() => Feature::EventualSpaces.level(),
-            _ if self.size().is_some() => Feature::SizeLimits.level(),
-            _ if self.elections().is_some() => Feature::PaxosElections.level(),
-            Self::CreateSpace(_)
-            | Self::AlterSpace(_)
-            | Self::DropSpace(_)
-            | Self::Split { .. }
-            | Self::Merge { .. }
-            | Self::SetShardBytes(_)
-            | Self::SetShardLoad(_) => Feature::ReadSets.level(),
-            Self::Functions(change) => definitions::Change::level(change),
-            Self::UseDatabase(_) | Self::DatabaseReady(_) => Feature::Databases.level(),
-            _ => 1,
-        }
-    }
-
     /// Applies the change to `map` at Unix time `now` and returns the reply. An error leaves the
     /// map unchanged.
     pub fn apply(&self, map: &mut Option<ClusterMap>, now: Millis) -> Result<i64, ErrorReply> {
@@ -297,9 +246,6 @@ impl Change {
             };
         }
         let Some(old) = map else { return Err(BEING_FOUNDED.into()) };
-        if old.level < self.level() {
-            return Err(NOT_YET.into());
-        }
         let mut new = old.clone();
         let mut answer = self.change(&mut new, now)?;
         if let Some(instead) = residency::isolate_released(old, &new) {
@@ -311,9 +257,7 @@ impl Change {
         ca::advance(&mut new);
         residency::advance(old, &mut new, now)?;
         new.tokens.retain(|token| token.expires > now);
-        // The level never decreases, because its formats may already be on disk.
-        let all_can = new.nodes.values().map(|member| member.level).min().unwrap_or(0);
-        new.level = new.level.max(all_can);
+        new.level = crate::LEVEL;
         if new != *old {
             new.version += 1;
             *old = new;
@@ -458,7 +402,7 @@ fn admit(
     map: &mut ClusterMap,
     hash: &[u8],
     candidate: &Candidate,
-    newer_than: Option<NodeId>,
+    newer_than: NodeId,
     now: Millis,
 ) -> Result<i64, ErrorReply> {
     let Some(token) = map.tokens.iter().find(|it| it.hash == hash && it.expires > now) else {
@@ -468,8 +412,6 @@ fn admit(
                 .into(),
         );
     };
-    let mut candidate = candidate.clone();
-    let (newer_than, candidate) = (candidate.take_fence().or(newer_than), &candidate);
     check(candidate)?;
     if !token.region.is_empty() && token.region != candidate.region {
         return Err(error_reply!(
@@ -493,7 +435,7 @@ fn admit(
         _ if map.nodes.len() >= NODES_MAX => {
             return Err(error_reply!("ERR a cluster has at most {NODES_MAX} nodes"));
         }
-        _ if newer_than.is_some_and(|node| has_removed_after(map, node)) => {
+        _ if has_removed_after(map, newer_than) => {
             return Err(
                 "ERR a node was removed while this request to join was pending; try again".into()
             );
@@ -503,20 +445,6 @@ fn admit(
             map.last_node
         }
     };
-    check_level(map, candidate)?;
-    // A standalone node may have had such rules before it founded a cluster of a lower level.
-    if candidate.level < Feature::ActionRules.level()
-        && let Some(definitions) = Definitions::decode(&map.functions.1)
-        && let Some(user) =
-            definitions.users.iter().find(|user| user.rules().iter().any(|it| is_action_rule(it)))
-    {
-        return Err(error_reply!(
-            "ERR the ACL rules of user '{}' need feature level {level}; install a \
-             newer release on this machine",
-            user.name.escape_ascii(),
-            level = Feature::ActionRules.level()
-        ));
-    }
     replaced.into_iter().for_each(|old| map.mark_lost(old));
     map.nodes.insert(node, candidate.clone());
     Ok(node as i64)
@@ -528,7 +456,6 @@ fn has_removed_after(map: &ClusterMap, node: NodeId) -> bool {
 
 fn introduce(map: &mut ClusterMap, node: NodeId, now: &Candidate) -> Result<(), ErrorReply> {
     check(now)?;
-    check_level(map, now)?;
     if let Some(successor) = map.successor(node, now) {
         let draining = map.nodes[&successor].draining;
         map.nodes.entry(node).and_modify(|member| member.draining = draining);
@@ -542,19 +469,6 @@ fn introduce(map: &mut ClusterMap, node: NodeId, now: &Candidate) -> Result<(), 
     };
     let (weight, draining, other) = (member.weight, member.draining, member.other.clone());
     *member = Member { weight, draining, other, ..now.clone() };
-    Ok(())
-}
-
-/// Rejects a node below the cluster's feature level: rolling back is possible only until all nodes
-/// are upgraded.
-fn check_level(map: &ClusterMap, candidate: &Candidate) -> Result<(), ErrorReply> {
-    if candidate.level < map.level {
-        return Err(error_reply!(
-            "ERR this cluster uses features that release {} does not support; install a newer \
-             release on this machine",
-            candidate.version
-        ));
-    }
     Ok(())
 }
 

@@ -8,7 +8,6 @@ use super::residency::Rule;
 use super::{ClusterMap, Member, Space, SpaceKind, Token, elections};
 use crate::config::{Durability, SizeLimit};
 use quorate_base::codec::{Reader, put_bytes, put_varint};
-use quorate_base::ids::NodeId;
 use quorate_data::eviction::Eviction;
 use quorate_data::place::{Migration, Part};
 use quorate_log::ElectionRule;
@@ -217,20 +216,7 @@ impl ClusterMap {
     }
 }
 
-/// The field of a candidate that stands in for `newer_than` below [`crate::Feature::FencedJoin`].
-const FENCE_FIELD: u64 = 100;
-
 impl Member {
-    /// Gives a candidate the `newer_than` of its admission, in a form that older releases ignore.
-    pub fn set_fence(&mut self, newer_than: NodeId) {
-        self.other.push((FENCE_FIELD, newer_than.to_le_bytes().into()));
-    }
-
-    pub(super) fn take_fence(&mut self) -> Option<NodeId> {
-        let (_, bytes) = self.other.pop_if(|(field, _)| *field == FENCE_FIELD)?;
-        Reader::new(&bytes).u64()
-    }
-
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
         let texts = [
             &self.name,
@@ -243,7 +229,6 @@ impl Member {
         for (field, text) in (1..).zip(texts) {
             put(out, field, text.as_bytes());
         }
-        put_number(out, 7, u64::from(self.level));
         put_number(out, 8, self.directory);
         put_number(out, 9, u64::from(self.weight));
         put_number(out, 10, u64::from(self.draining));
@@ -272,7 +257,8 @@ impl Member {
                 4 => member.region = text(bytes)?,
                 5 => member.zone = text(bytes)?,
                 6 => member.version = text(bytes)?,
-                7 => member.level = number(bytes)?,
+                // Stored maps may have the level of each member.
+                7 => {}
                 8 => member.directory = number(bytes)?,
                 9 => member.weight = number(bytes)?,
                 10 => member.draining = number::<u64>(bytes)? != 0,

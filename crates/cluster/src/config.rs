@@ -48,11 +48,9 @@ pub struct Config {
     pub worker_clock: Option<WorkerClock>,
     /// Gives local connections full access without authentication, to recover from a lost password.
     pub trust_local: bool,
-    /// The highest feature level to use, which keeps a rollback possible. In a cluster, the map's
-    /// level is at most this.
-    pub level: u32,
-    /// Whether the node has run before, and its directory still has the format of the oldest releases.
-    pub may_roll_back: bool,
+    /// Makes the client's node drive every transaction. Only tests set it, because few requests take
+    /// that path by themselves.
+    pub drives_transactions: bool,
     /// The window for measuring shard load; see [`LOAD_WINDOW_MS`].
     pub load_window_ms: Millis,
     /// See [`COMPARISON_MS`]. With `None`, strong replicas are never compared.

@@ -21,11 +21,11 @@
 //! server   node │ port │ host                        numbers are varints
 //! ```
 
+use crate::ClusterMap;
 use crate::libraries::{self, Libraries};
 use crate::source_record::SourceRecord;
 use crate::swaps::Swaps;
 use crate::users::{self, Users};
-use crate::{ClusterMap, Feature};
 use quorate_base::codec::{Reader, put_bytes, put_varint};
 use quorate_base::ids::NodeId;
 use quorate_base::{Millis, SpaceId};
@@ -534,31 +534,6 @@ impl Change {
         }
     }
 
-    /// Returns the feature level that an encoded change requires.
-    pub fn level(bytes: &[u8]) -> u32 {
-        match bytes.first() {
-            Some(&OF_SETTINGS) => Feature::KeyspaceEvents.level(),
-            Some(&SWAP) => Feature::Databases.level(),
-            Some(&(BEGIN_SWAP | END_SWAPS)) => Feature::PausedSwap.level(),
-            Some(&CHECKED_SWAP) => Feature::CheckedSwap.level(),
-            Some(
-                &(OF_NUMBERED_USERS
-                | OF_NUMBERED_LIBRARIES
-                | OF_NUMBERED_SETTINGS
-                | OF_LOCAL_LIBRARIES
-                | ALL),
-            ) => Feature::Coordinators.level(),
-            Some(&FOLLOW) => Feature::RedisSource.level(),
-            Some(&CHECKED_FOLLOW) => Feature::TransferRecords.level(),
-            Some(&OF_USERS) => match users::Change::decode(&bytes[1..]) {
-                Some(change) if change.has_action_rule() => Feature::ActionRules.level(),
-                Some(change) if change.sets_staleness() => Feature::Locality.level(),
-                _ => Feature::Users.level(),
-            },
-            _ => Feature::ReadSets.level(),
-        }
-    }
-
     /// Applies the change. On failure, returns Redis' error text and changes nothing.
     pub fn apply(self, definitions: &mut Definitions) -> Result<(), ErrorReply> {
         match self {
@@ -716,7 +691,6 @@ mod tests {
         let server = Server { node: 300, host: "old".into(), port: 6379 };
         for (number, server) in [(1, Some(server.clone())), (2, None), (3, Some(server))] {
             let bytes = Change::Follow(server.clone()).encode();
-            assert_eq!(Change::level(&bytes), Feature::RedisSource.level());
             assert_eq!(Change::decode(&bytes).unwrap().apply(&mut definitions), Ok(()));
             definitions = Definitions::decode(&definitions.encode()).unwrap();
             assert_eq!(definitions.authority(), Authority { number, server });
@@ -740,7 +714,6 @@ mod tests {
         ] {
             let before = definitions.authority().server;
             let bytes = Change::CheckedFollow { checked, server: server.clone() }.encode();
-            assert_eq!(Change::level(&bytes), 17);
             assert_eq!(Change::decode(&bytes).unwrap().apply(&mut definitions).is_ok(), applies);
             assert_eq!(&definitions.authority().server, if applies { server } else { &before });
         }
@@ -753,13 +726,12 @@ mod tests {
         let set = |value: &[u8]| Change::Setting(b"setting".to_vec(), value.to_vec());
         for change in [set(b"value"), set(b"")] {
             assert_eq!(Change::decode(&change.encode()), Some(change.clone()));
-            assert_eq!(Change::level(&change.encode()), Feature::KeyspaceEvents.level());
         }
         assert_eq!(set(b"value").apply(&mut definitions), Ok(()));
         let bytes = definitions.encode();
         assert_eq!(bytes[0], WITH_SETTINGS);
         assert_eq!(Definitions::decode(&bytes), Some(definitions.clone()));
-        // Without settings the layout is the one that older nodes read.
+        // Without settings the layout is the shorter one.
         assert_eq!(set(b"").apply(&mut definitions), Ok(()));
         assert_eq!((definitions.encode(), definitions.clone()), (oldest, Definitions::default()));
         let mut with_users = vec![WITH_USERS];

@@ -1,6 +1,5 @@
 //! The user-visible names of election rules, and their numbers in the cluster map.
 
-use crate::Feature;
 use quorate_log::ElectionRule;
 
 const RULES: [(ElectionRule, &str, u8); 2] =
@@ -27,13 +26,6 @@ pub(super) fn numbered(number: u8) -> Option<ElectionRule> {
     RULES.into_iter().find(|(.., one)| *one == number).map(|(rule, ..)| rule)
 }
 
-/// Returns the meta group's rule at this feature level. The group must tolerate partial partitions,
+/// The meta group's rule. The group must tolerate partial partitions,
 /// because replica moves and space changes depend on it.
-pub(crate) fn of_meta_group(level: u32) -> ElectionRule {
-    at_level(ElectionRule::Paxos, level)
-}
-
-/// Returns `wanted` if the feature level supports it, and Raft otherwise.
-pub fn at_level(wanted: ElectionRule, level: u32) -> ElectionRule {
-    if level >= Feature::PaxosElections.level() { wanted } else { ElectionRule::Raft }
-}
+pub(crate) const OF_META_GROUP: ElectionRule = ElectionRule::Paxos;

@@ -75,7 +75,7 @@ impl KnownMap {
     /// Returns the shard's election rule.
     pub fn elections_of(&self, shard: ShardId) -> ElectionRule {
         if shard == self.meta {
-            return elections::of_meta_group(self.level);
+            return elections::OF_META_GROUP;
         }
         self.space_of(shard).map_or(ElectionRule::Raft, |space| space.elections)
     }

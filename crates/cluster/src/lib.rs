@@ -31,12 +31,9 @@ pub mod known;
 pub mod layout;
 pub mod ledger;
 pub mod libraries;
-mod literal;
 pub mod locality;
 pub mod ports;
 pub mod regions;
-#[cfg(test)]
-mod released;
 pub mod replaced;
 pub mod replica_sets;
 pub mod reserved;
@@ -55,7 +52,6 @@ pub mod undo;
 pub mod users;
 
 pub use change::{Candidate, Change};
-pub use quorate_base::feature::{Feature, LEVEL};
 
 use crate::config::{Durability, SizeLimit};
 use ca::CaState;
@@ -69,6 +65,10 @@ use quorate_log::ElectionRule;
 use replica_sets::ReplicaSet;
 pub use restored::MetaShard;
 use std::collections::{BTreeMap, BTreeSet};
+
+/// Marks the maps that this release writes, so that a later one can tell what it meets. Nothing
+/// depends on a lower value.
+pub const LEVEL: u32 = 18;
 
 /// The key of the map, in the shard of the meta group.
 pub const MAP_KEY: &[u8] = b"\0quorate:map";
@@ -92,7 +92,7 @@ pub struct ClusterMap {
     pub seed: u64,
     /// The shard of the meta group.
     pub meta: ShardId,
-    /// The feature level that every node supports; see [`LEVEL`]. It never decreases.
+    /// The [`LEVEL`] of the release that has last changed the map.
     pub level: u32,
     /// The last node id assigned. Ids are never reused.
     pub last_node: NodeId,
@@ -160,8 +160,6 @@ pub struct Member {
     pub zone: String,
     /// Its release.
     pub version: String,
-    /// Its feature level; see [`LEVEL`].
-    pub level: u32,
     /// The identity of its data directory.
     pub directory: u64,
     /// Its share of data relative to other nodes; 0 for a gateway, which holds none.
@@ -235,12 +233,6 @@ pub struct Token {
 }
 
 impl ClusterMap {
-    /// Whether every node supports `feature`.
-    #[inline]
-    pub fn has(&self, feature: Feature) -> bool {
-        self.level >= feature.level()
-    }
-
     /// Returns the mapping from keys to shards.
     pub fn places(&self) -> SpaceMap {
         let spaces = self.spaces.iter().map(Space::places).collect();

@@ -6,7 +6,6 @@
 //! before the removal, it replaces its successor in turn.
 
 use super::{ClusterMap, Member};
-use crate::Feature;
 use crate::replica_sets::EventualState;
 use quorate_base::ids::NodeId;
 
@@ -25,14 +24,13 @@ impl ClusterMap {
         let is_derived = name == address || address.split(['.', ':']).next() == Some(name);
         let at_address = self.nodes.iter().rfind(|it| is_derived && it.1.peer_address == *address);
         let old = self.named(name).or(at_address.map(|it| *it.0))?;
-        (is_new && self.has(Feature::NodeReplacement) && self.nodes[&old].peer_address == *address)
-            .then_some(old)
+        (is_new && self.nodes[&old].peer_address == *address).then_some(old)
     }
 
     /// Returns the member whose place the replaced `node` claims back by describing itself as `now`.
     pub fn successor(&self, node: NodeId, now: &Member) -> Option<NodeId> {
         let at_address = self.nodes.iter().rfind(|it| it.1.peer_address == now.peer_address);
-        let is_returning = self.has(Feature::NodeReturn) && self.is_lost(node);
+        let is_returning = self.is_lost(node);
         self.named(&now.name)
             .or(at_address.map(|it| *it.0))
             .filter(|it| is_returning && *it != node)
@@ -44,9 +42,8 @@ impl ClusterMap {
         let kept = old.name.char_indices().take_while(|it| it.0 < KEPT_NAME_BYTES).map(|it| it.1);
         old.name = String::from_iter(kept) + &suffix(node);
         (old.peer_address, old.client_address, old.draining) = (String::new(), String::new(), true);
-        let may_return = self.has(Feature::NodeReturn);
         for copies in self.copies.values_mut() {
-            if may_return { copies.retire_at(node) } else { copies.forget(node) }
+            copies.retire_at(node);
         }
     }
 

@@ -4,7 +4,6 @@
 //! cluster can split it later.
 
 use super::{ClusterMap, SpaceKind};
-use crate::Feature;
 use quorate_resp::{ErrorReply, error_reply};
 
 /// The initial shards of a space that load will not split: an eventual one, or any in a cluster whose
@@ -57,6 +56,6 @@ impl ClusterMap {
     }
 
     fn can_split(&self) -> bool {
-        self.has(Feature::ReadSets) && (self.shard_bytes_max > 0 || self.shard_load_max > 0)
+        self.shard_bytes_max > 0 || self.shard_load_max > 0
     }
 }

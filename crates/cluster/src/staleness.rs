@@ -76,6 +76,5 @@ fallbacks! {
     Migrating, "migrating", "A key was moving to another shard, or the cluster map had just changed.";
     Loading, "loading", "A large value had to be loaded from disk first.";
     Ineligible, "ineligible", "The read is tracked or watched, or its command needs the leader.";
-    Upgrading, "upgrading", "Not all nodes support bounded reads yet.";
     Changing, "changing", "A key had changed too recently for a snapshot of several shards.";
 }

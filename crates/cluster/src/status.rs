@@ -122,13 +122,11 @@ pub struct PeerAbout {
     pub client_address: String,
     /// The version of Quorate.
     pub version: String,
-    /// Free disk space; older releases omit it.
+    /// Free disk space, once it is measured.
     pub disk_free_bytes: Option<u64>,
-    /// Its feature level, see [`LEVEL`](crate::LEVEL); 0 for older releases.
-    pub level: u32,
     /// The cluster's time when it sent this, if it has seen a majority of clocks agree.
     pub agreed_time: Option<Millis>,
-    /// Empty below level 17.
+    /// Its running process.
     pub process: ProcessAbout,
     /// The byzantine spaces whose keys it may all list.
     pub listed_spaces: Vec<String>,
@@ -311,7 +309,7 @@ fn cluster(map: &ClusterMap) -> ClusterStatus {
         address: member.peer_address.clone(),
         client_address: member.client_address.clone(),
         version: member.version.clone(),
-        level: member.level,
+        level: map.level,
         gateway: member.weight == 0,
         draining: member.draining,
     };

@@ -1,7 +1,6 @@
 use super::known::KnownMap;
 use super::layout::{AlteredSpace, NewConsistency, NewSize, NewSpace};
 use super::*;
-use crate::Feature;
 use quorate_base::limits::SLOTS;
 use quorate_log::ElectionRule;
 use quorate_resp::ErrorReply;
@@ -23,7 +22,7 @@ fn map() -> ClusterMap {
         name: "here".into(),
         seed: 5,
         meta: 8,
-        level: 1,
+        level: LEVEL,
         last_node: 1,
         spaces: vec![space(0, "default", "", 0), space(1, "carts", "cart:", 4)],
         tokens: vec![Token { hash: vec![1; 32], expires: 1_000, ..Token::default() }],
@@ -46,7 +45,6 @@ fn candidate(name: &str, directory: u64) -> Member {
     Member {
         name: name.into(),
         peer_address: format!("{name}.example:7000"),
-        level: 1,
         directory,
         weight: 100,
         version: "1".into(),
@@ -72,7 +70,7 @@ fn admit(name: &str, directory: u64) -> Change {
     Change::Admit {
         hash: vec![1; 32],
         candidate: Box::new(candidate(name, directory)),
-        newer_than: None,
+        newer_than: u64::MAX,
     }
 }
 
@@ -111,7 +109,7 @@ fn a_token_admits_nodes_until_it_expires_and_one_node_once() {
     let wrong = Change::Admit {
         hash: vec![2; 32],
         candidate: Box::new(candidate("d", 14)),
-        newer_than: None,
+        newer_than: u64::MAX,
     };
     assert!(apply(&mut state, &wrong, 5).is_err());
 }
@@ -143,39 +141,18 @@ fn a_node_is_drained_before_it_is_removed_and_the_last_one_stays() {
 }
 
 #[test]
-fn the_level_is_that_of_the_least_node_and_newcomers_must_reach_it() {
-    let mut state = Some(map());
-    let newer = Change::Introduce {
-        node: 1,
-        candidate: Box::new(Member {
-            level: 3,
-            peer_address: "new:1".into(),
-            ..candidate("a", 11)
-        }),
-    };
-    apply(&mut state, &newer, 5).unwrap();
-    assert_eq!(state.as_ref().unwrap().level, 3);
-    assert_eq!(state.as_ref().unwrap().nodes[&1].peer_address, "new:1");
-    assert!(apply(&mut state, &admit("b", 12), 5).unwrap_err().contains("install a newer"));
+fn a_map_of_a_lower_level_takes_any_change_and_then_has_the_current_one() {
+    let mut state = Some(ClusterMap { level: 7, ..map() });
+    assert_eq!(apply(&mut state, &Change::UseDatabase(1), 5).map(drop), Ok(()));
+    assert_eq!(state.unwrap().level, LEVEL);
 }
 
 #[test]
-fn a_node_may_go_back_to_an_older_release_until_all_have_the_newer_one() {
+fn an_introduction_updates_the_address() {
     let mut state = Some(map());
-    apply(&mut state, &admit("b", 12), 5).unwrap();
-    let run = |node, name: &str, directory, level| Change::Introduce {
-        node,
-        candidate: Box::new(Member { level, ..candidate(name, directory) }),
-    };
-    apply(&mut state, &run(1, "a", 11, 2), 5).unwrap();
-    assert_eq!(state.as_ref().unwrap().level, 1);
-    apply(&mut state, &run(1, "a", 11, 1), 5).unwrap();
-    apply(&mut state, &run(1, "a", 11, 2), 5).unwrap();
-    apply(&mut state, &run(2, "b", 12, 2), 5).unwrap();
-    assert_eq!(state.as_ref().unwrap().level, 2);
-    let back = apply(&mut state, &run(2, "b", 12, 1), 5).unwrap_err();
-    assert!(back.contains("install a newer"), "{back}");
-    assert_eq!(state.as_ref().unwrap().level, 2);
+    let candidate = Box::new(Member { peer_address: "new:1".into(), ..candidate("a", 11) });
+    apply(&mut state, &Change::Introduce { node: 1, candidate }, 5).unwrap();
+    assert_eq!(state.as_ref().unwrap().nodes[&1].peer_address, "new:1");
 }
 
 #[test]
@@ -202,7 +179,7 @@ fn at_rest(state: &mut Option<ClusterMap>) -> ClusterMap {
 
 #[test]
 fn a_space_gets_the_keys_with_its_prefix_and_gives_them_back() {
-    let mut state = Some(ClusterMap { level: LEVEL, ..map() });
+    let mut state = Some(map());
     for (change, error) in [
         (new_space("carts", "x", 4), "already exists"),
         (new_space("x", "cart:", 4), "has this prefix"),
@@ -248,7 +225,7 @@ fn a_space_gets_the_keys_with_its_prefix_and_gives_them_back() {
 
 #[test]
 fn the_settings_of_a_space_can_be_altered() {
-    let mut state = Some(ClusterMap { level: LEVEL, ..map() });
+    let mut state = Some(map());
     let alter = |replicas, regions: Option<&[&str]>| {
         let regions = regions.map(|names| names.iter().map(|name| (*name).to_owned()).collect());
         let (name, durability) = ("carts".into(), Some(Durability::Sync));
@@ -274,19 +251,15 @@ fn the_settings_of_a_space_can_be_altered() {
 }
 
 #[test]
-fn a_space_elects_by_the_rule_of_paxos_once_all_nodes_know_it() {
+fn a_space_elects_by_the_rule_of_paxos_if_it_asks_for_it() {
     let rule = |elections| {
         let name = "carts".into();
         Change::AlterSpace(Box::new(AlteredSpace { name, elections, ..AlteredSpace::default() }))
     };
-    let mut old = Some(ClusterMap { level: Feature::PaxosElections.level() - 1, ..map() });
-    assert_eq!(apply(&mut old, &rule(Some(ElectionRule::Paxos)), 5), Err(change::NOT_YET.into()));
-    assert_eq!(apply(&mut old, &rule(None), 5), Ok(0), "older nodes read this");
     let known = |map: &Option<ClusterMap>| KnownMap::new(Arc::new(map.clone().unwrap()));
     let (carts, meta) = (map().spaces[1].first, map().meta);
-    assert_eq!(known(&old).elections_of(meta), ElectionRule::Raft);
 
-    let mut state = Some(ClusterMap { level: LEVEL, ..map() });
+    let mut state = Some(map());
     assert_eq!(known(&state).elections_of(meta), ElectionRule::Paxos);
     assert_eq!(known(&state).elections_of(carts), ElectionRule::Raft);
     apply(&mut state, &rule(Some(ElectionRule::Paxos)), 5).unwrap();
@@ -302,7 +275,7 @@ fn a_space_elects_by_the_rule_of_paxos_once_all_nodes_know_it() {
 
 #[test]
 fn a_shard_that_is_split_before_it_is_founded_can_be_founded_elsewhere() {
-    let mut state = Some(ClusterMap { level: LEVEL, ..map() });
+    let mut state = Some(map());
     apply(&mut state, &Change::UseDatabase(1), 5).unwrap();
     let shard = *state.as_ref().unwrap().founders.keys().next().unwrap();
     apply(&mut state, &Change::Split { shard, at: 5_000, founder: 1 }, 5).unwrap();
@@ -313,7 +286,7 @@ fn a_shard_that_is_split_before_it_is_founded_can_be_founded_elsewhere() {
 
 #[test]
 fn a_shard_is_in_one_split_or_merge_at_a_time() {
-    let mut state = Some(ClusterMap { level: LEVEL, ..map() });
+    let mut state = Some(map());
     let split = |shard, at| Change::Split { shard, at, founder: 1 };
     assert!(apply(&mut state, &split(1, 4_096), 5).is_err(), "nothing would be left");
     assert!(apply(&mut state, &split(8, 4_096), 5).is_err(), "the meta group's");
@@ -338,7 +311,7 @@ fn a_shard_is_in_one_split_or_merge_at_a_time() {
 
 #[test]
 fn what_is_known_of_each_shard_is_what_the_map_says() {
-    let mut state = Some(ClusterMap { level: LEVEL, ..map() });
+    let mut state = Some(map());
     let check = |state: &Option<ClusterMap>| {
         let map = state.clone().unwrap();
         let known = KnownMap::new(Arc::new(map.clone()));
@@ -384,16 +357,8 @@ fn what_is_known_of_each_shard_is_what_the_map_says() {
 /// Found by seed 205174509103 of `--grow`, and for older levels by 197439123709 of `--far --grow`.
 #[test]
 fn a_delayed_request_to_join_does_not_bring_a_removed_node_back() {
-    [false, true].into_iter().for_each(join_twice_and_after_removal);
-}
-
-fn join_twice_and_after_removal(has_old_level: bool) {
-    let request = |before| {
-        let (mut candidate, mut bytes) = (Box::new(candidate("c", 13)), Vec::new());
-        if has_old_level {
-            candidate.set_fence(before);
-        }
-        let newer_than = (!has_old_level).then_some(before);
+    let request = |newer_than| {
+        let (candidate, mut bytes) = (Box::new(candidate("c", 13)), Vec::new());
         Change::Admit { hash: vec![1; 32], candidate, newer_than }.encode(&mut bytes);
         Change::decode(&mut quorate_base::codec::Reader::new(&bytes)).unwrap()
     };

@@ -1,6 +1,6 @@
 //! Which nodes may carry the link between two others that cannot reach each other.
 
-use crate::{ClusterMap, Feature};
+use crate::ClusterMap;
 use quorate_base::ids::NodeId;
 
 impl ClusterMap {
@@ -9,8 +9,7 @@ impl ClusterMap {
         let admits = |regions: &Vec<String>| {
             self.is_inside(regions, through) || !ends.iter().all(|it| self.is_inside(regions, *it))
         };
-        self.has(Feature::Tunnels)
-            && ends.iter().chain([&through]).all(|it| self.nodes.contains_key(it))
+        ends.iter().chain([&through]).all(|it| self.nodes.contains_key(it))
             && self.rules().all(|(space, rule)| admits(&space.regions) && admits(&rule.fence))
     }
 }

@@ -15,7 +15,6 @@
 
 use super::residency::needs_release;
 use super::{ClusterMap, Space, SpaceKind, layout};
-use crate::Feature;
 use quorate_base::codec::{Reader, put_bytes, put_varint};
 use quorate_base::wire_tags;
 use quorate_data::place::Migration;
@@ -124,8 +123,7 @@ impl ClusterMap {
         let is_involved = |shard| sources.has(shard) || targets.has(shard);
         let all = self.moving.iter().filter(|it| is_involved(it.from) || is_involved(it.to));
         let all = Vec::from_iter(all);
-        let may_cancel = self.has(Feature::UndoMigration)
-            && (from.kind, to.kind) == (SpaceKind::Strong, SpaceKind::Eventual)
+        let may_cancel = (from.kind, to.kind) == (SpaceKind::Strong, SpaceKind::Eventual)
             && !all.is_empty()
             && all.iter().all(|it| sources.has(it.from) && targets.has(it.to));
         for migration in all.into_iter().filter(|_| may_cancel) {

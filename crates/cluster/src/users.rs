@@ -133,21 +133,6 @@ pub fn is_within(name: &str, outer: &str) -> bool {
     name.strip_prefix(outer).is_some_and(|rest| rest.is_empty() || rest.starts_with('|'))
 }
 
-/// Whether a rule names an action or a subcommand of `SENTINEL`. Older releases have no such
-/// entries, and would ignore the rule even if it forbids something.
-pub fn is_action_rule(rule: &[u8]) -> bool {
-    match rule {
-        [b'(', selector @ .., b')'] => selector.split(|byte| *byte == b' ').any(names_action),
-        rule => names_action(rule),
-    }
-}
-
-fn names_action(word: &[u8]) -> bool {
-    let [b'+' | b'-', name @ ..] = word else { return false };
-    let name = String::from_utf8_lossy(name).to_ascii_lowercase();
-    name.starts_with("sentinel|") || name.matches('|').count() > 1
-}
-
 impl Default for Users {
     /// One user, who needs no password and may do everything.
     fn default() -> Self {
@@ -225,17 +210,6 @@ impl Change {
             2 => Some(Self::Remove(texts)),
             _ => None,
         }
-    }
-
-    /// Whether the change has a `stale=` rule, which older releases cannot parse.
-    pub(crate) fn sets_staleness(&self) -> bool {
-        let Self::Set(_, rules) = self else { return false };
-        rules.iter().any(|rule| rule.to_ascii_lowercase().starts_with(STALE))
-    }
-
-    /// See [`is_action_rule`].
-    pub(crate) fn has_action_rule(&self) -> bool {
-        matches!(self, Self::Set(_, rules) if rules.iter().any(|rule| is_action_rule(rule)))
     }
 
     /// Applies the change; on an error nothing has changed.

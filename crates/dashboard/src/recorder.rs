@@ -57,7 +57,7 @@ pub struct Cursor {
     /// The process's run id and start time.
     pub(crate) run: (String, Millis),
     pub(crate) uptime_ms: Option<Millis>,
-    /// The requester wants no history. Older releases send it regardless.
+    /// The requester wants no history.
     is_at_end: bool,
 }
 
@@ -68,8 +68,7 @@ impl Cursor {
     }
 }
 
-/// What a node sends to the node that serves the dashboard. Different releases exchange it, so
-/// fields may only be added.
+/// What a node sends to the node that serves the dashboard.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Report {

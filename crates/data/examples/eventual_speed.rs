@@ -13,7 +13,6 @@ const WRITES: usize = 400_000;
 fn replica(me: u16) -> Harness {
     let mut harness = Harness::new(1);
     harness.db.shard(0).become_eventual(me);
-    harness.db.shard(0).upgrade_batch_format();
     harness
 }
 

@@ -24,7 +24,6 @@ use crate::value::entry::Kind;
 use demand::Demand;
 use keys::KeyUses;
 use merging::Merged;
-use quorate_base::feature::Feature;
 use traits::Traits;
 
 /// Executes one command: writes exactly one reply, or blocks (see [`Ctx::block`]), or returns the
@@ -67,8 +66,6 @@ pub struct Spec<R: 'static = Run> {
     merged: Merged,
     /// What must be in memory for the command to run.
     pub(crate) demand: Demand,
-    /// What a node needs to know the command, unless every release does.
-    pub feature: Option<Feature>,
     /// Whether the command exists to read or set access times, which only a leader keeps.
     pub uses_access_times: bool,
     /// How the command blocks, if it can.
@@ -197,7 +194,6 @@ impl<R> Spec<R> {
             halve: None,
             merged: Merged::new(if reads { Some(Merging::Reads) } else { None }),
             demand: Demand::Whole,
-            feature: None,
             uses_access_times: false,
             wait: None,
             channels: Channels::None,
@@ -227,7 +223,6 @@ impl<R> Spec<R> {
             halve: self.halve,
             merged: self.merged,
             demand: self.demand,
-            feature: self.feature,
             uses_access_times: self.uses_access_times,
             wait: self.wait,
             channels: self.channels,
@@ -330,12 +325,6 @@ impl<R> Spec<R> {
     /// Declares that the command uses less than all of its keys, or more than those.
     pub(crate) const fn demands(mut self, demand: Demand) -> Self {
         self.demand = demand;
-        self
-    }
-
-    /// See [`Spec::feature`].
-    pub(crate) const fn since(mut self, feature: Feature) -> Self {
-        self.feature = Some(feature);
         self
     }
 

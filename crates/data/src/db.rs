@@ -5,7 +5,6 @@
 pub(crate) mod cursors;
 pub(crate) mod effect_size;
 
-pub mod legacy_cursor;
 pub mod migration;
 mod notify;
 pub mod prefetch;

@@ -162,8 +162,6 @@ const IS_EVENTUAL: &str = "the shard is eventual";
 pub struct Eventual {
     /// `None` when a log is only replayed, as in a restore.
     me: Option<ReplicaId>,
-    /// The format of the batches that this replica makes.
-    format: BatchFormat,
     /// The batches that this replica has applied.
     seen: VersionVector,
     /// The log index of the last applied batch.
@@ -284,8 +282,7 @@ impl Eventual {
     fn applied(&mut self, index: Index, batch: &Batch<'_>) {
         self.seen.add(batch.dot);
         self.depth = self.depth.max(batch.depth);
-        // A batch of a newer format proves that all nodes can read it.
-        (self.format, self.last_index) = (self.format.max(batch.format), index);
+        self.last_index = index;
         let (had_retired, mut clears) = (self.roster.last_retirement().is_some(), false);
         let (mut epoch, mut duty, mut changes) = (batch.epoch, Duty::None, 0);
         let shared = batch.rewritten(|operation| {
@@ -323,15 +320,12 @@ impl Eventual {
     }
 
     fn encode(&self) -> Vec<u8> {
-        let is_v3 = self.format == BatchFormat::V3;
-        let mut out = vec![if is_v3 { RECORD_FORMAT } else { 1 }];
+        let mut out = vec![RECORD_FORMAT];
         self.seen.encode(&mut out);
         put_varint(&mut out, self.depth);
         self.roster.encode(&mut out);
-        if is_v3 {
-            self.roster.encode_retired(&mut out);
-            out.extend_from_slice(&self.timestamps.generation.to_le_bytes());
-        }
+        self.roster.encode_retired(&mut out);
+        out.extend_from_slice(&self.timestamps.generation.to_le_bytes());
         out
     }
 
@@ -342,7 +336,6 @@ impl Eventual {
         let roster = Roster::decode(&mut reader)?;
         let mut eventual = Self { seen, depth, roster, ..Self::default() };
         if format == RECORD_FORMAT {
-            eventual.format = BatchFormat::V3;
             eventual.roster.decode_retired(&mut reader)?;
             eventual.timestamps = Timestamps::stored(reader.u32()?);
         }
@@ -365,11 +358,6 @@ impl Keyspace {
         // The last statement before a restart may never have been sent.
         (eventual.me, eventual.duty) = (Some(me), Duty::Soon);
         self.begin_eventual_batch(self.now());
-    }
-
-    /// Uses the newest format and its merge rules from the next batch on. All nodes must support it.
-    pub fn upgrade_batch_format(&mut self) {
-        self.eventual.as_mut().expect(IS_EVENTUAL).format = BatchFormat::V3;
     }
 
     /// Checks whether a remote batch can be merged now.
@@ -471,7 +459,7 @@ impl Keyspace {
         let Some(eventual) = &self.eventual else { return };
         let Some(me) = eventual.me else { return };
         let dot = Dot::next(me, now, &eventual.seen);
-        let (format, depth) = (eventual.format, eventual.depth + 1);
+        let (format, depth) = (BatchFormat::V3, eventual.depth + 1);
         let header = Header { format, dot, now, depth, epoch: eventual.roster.epoch() };
         self.recorder.set_eventual_header(me, |out| header.encode(&eventual.seen, out));
     }
@@ -560,7 +548,7 @@ impl Keyspace {
         if rewrites && !clear {
             ops.push(TableOp::DeleteRange(Eventual::rewritten_keys()));
         }
-        eventual.histories.flush(rewrites, eventual.format, &eventual.seen, ops);
+        eventual.histories.flush(rewrites, &eventual.seen, ops);
         eventual.timestamps.flush(clear, ops);
         let unread = eventual.backlog.flush(clear, &self.table, ops);
         if let Some(record) = eventual.conflicts.record(rewrites) {

@@ -19,18 +19,13 @@
 #[cfg(test)]
 mod tests;
 
-mod legacy;
-
 use crate::{MILLISECOND, Micros, SECOND};
 use quorate_base::Millis;
 use quorate_base::ids::NodeId;
 use quorate_cluster::ca::{CaChange, Step};
 use quorate_cluster::change::{BEING_FOUNDED, BEING_REPAIRED};
-use quorate_cluster::config::SizeLimit;
 use quorate_cluster::replaced::STILL_LINKED;
-use quorate_cluster::{
-    Change, ClusterMap, Feature, Member, SHARD_BYTES_MAX, SHARD_LOAD_MAX, Space, elections,
-};
+use quorate_cluster::{Change, ClusterMap, Member, SHARD_BYTES_MAX, SHARD_LOAD_MAX, Space};
 use quorate_node::Config;
 use quorate_resp::{ErrorCode, ErrorKind};
 use std::collections::{BTreeMap, BTreeSet};
@@ -99,11 +94,11 @@ pub struct Here {
     pub node: NodeId,
     /// `HOST:PORT`.
     pub address: String,
-    /// Its cluster's [`ClusterMap::link_id`]; older releases omit it.
-    pub cluster: Option<u64>,
-    /// The id of its data directory; older releases omit it.
-    pub directory: Option<u64>,
-    /// There is a link with that node, and the caller understands [`Answer::Elsewhere`].
+    /// Its cluster's [`ClusterMap::link_id`].
+    pub cluster: u64,
+    /// The id of its data directory.
+    pub directory: u64,
+    /// There is a link with that node.
     pub is_linked: bool,
 }
 
@@ -226,15 +221,10 @@ pub fn first_map(
             shards: shards.count(),
             kind: space.kind,
             allows_unsafe: space.allows_unsafe,
-            splits_transactions: space.splits_transactions
-                && own.level >= Feature::SplitTransactions.level(),
-            elections: elections::at_level(space.elections, own.level),
+            splits_transactions: space.splits_transactions,
+            elections: space.elections,
             durability: space.durability,
-            size: if own.level >= Feature::SizeLimits.level() {
-                space.size
-            } else {
-                SizeLimit::default()
-            },
+            size: space.size,
             replicas: REPLICAS,
             ..Space::default()
         }
@@ -248,7 +238,7 @@ pub fn first_map(
         name,
         seed: config.map.seed(),
         meta: config.map.shards(),
-        level: own.level,
+        level: quorate_cluster::LEVEL,
         last_node: FOUNDER,
         nodes: [(FOUNDER, own)].into(),
         spaces,
@@ -265,7 +255,6 @@ fn is_transient(error: &str) -> bool {
     let ours = [BEING_FOUNDED, BEING_REPAIRED, STILL_LINKED];
     matches!(ErrorCode::of(error), ErrorCode::NoQuorum | ErrorCode::Unknown)
         || ours.iter().any(|it| error.starts_with(it))
-        || legacy::is_transient(error)
 }
 
 impl<W> MembershipDriver<W> {
@@ -466,19 +455,15 @@ impl<W> MembershipDriver<W> {
     /// Handles a call from a node that has no link to this one.
     pub fn on_call(&mut self, now: Micros, call: Call, who: W, notices: &mut Vec<Notice<W>>) {
         let answer = match call {
-            Call::Join { hash, mut candidate, any_name } => {
+            Call::Join { hash, candidate, any_name } => {
                 let known =
                     self.map.nodes.iter().find(|(_, it)| it.directory == candidate.directory);
-                let before = known.map_or(self.map.last_node, |(node, _)| node - 1);
-                let newer_than = (self.map.has(Feature::FencedJoin)).then_some(before);
-                if newer_than.is_none() {
-                    candidate.set_fence(before);
-                }
+                let newer_than = known.map_or(self.map.last_node, |(node, _)| node - 1);
                 let change = Change::Admit { hash, candidate, newer_than };
                 return self.ask(now, change, Continuation::Welcome { who, any_name }, notices);
             }
             // The caller belongs to another cluster with the same CA.
-            Call::Here(Here { cluster: Some(cluster), .. }) if cluster != self.link_id() => return,
+            Call::Here(Here { cluster, .. }) if cluster != self.link_id() => return,
             Call::Map { map, .. } if map.link_id() != self.link_id() => return,
             Call::Left { cluster } if cluster != self.link_id() => return,
             Call::Left { .. } => {
@@ -501,7 +486,7 @@ impl<W> MembershipDriver<W> {
 
     fn on_here(&mut self, here: Here, notices: &mut Vec<Notice<W>>) -> Answer {
         let Here { node, address, directory, .. } = here;
-        let is_same = |known: &Member| directory.is_none_or(|own| own == known.directory);
+        let is_same = |known: &Member| directory == known.directory;
         if self.map.nodes.get(&node).is_some_and(is_same) {
             // A process that only asks whether it may start has no address.
             if !address.is_empty() {
@@ -509,9 +494,6 @@ impl<W> MembershipDriver<W> {
                 notices.push(Notice::Places);
             }
             Answer::Noted
-        } else if directory.is_none() && node <= self.map.last_node {
-            // The caller runs an older release, which does not send its map.
-            Answer::Removed
         } else {
             Answer::Refused("that node is not in this node's cluster map".into())
         }

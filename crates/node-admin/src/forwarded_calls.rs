@@ -6,7 +6,6 @@ use crate::commands::ask::ask;
 use crate::inquiries::{self, Total};
 use crate::layers::WorkerState;
 use quorate_base::ids::NodeId;
-use quorate_cluster::Feature;
 use quorate_node_context::command::Command;
 use quorate_node_context::context::Context;
 use quorate_node_session::conn::Conn;
@@ -15,11 +14,7 @@ use quorate_protocol::peer::inquiry::CALLS;
 
 /// Collects the counts from the reachable nodes, and then asks this node's workers.
 pub(crate) fn collect(worker: &mut WorkerState, conn: &mut Conn, then: Question) {
-    let Context { links, topology, .. } = &worker.cx;
-    if conn.in_exec
-        || links.reachable().next().is_none()
-        || !topology.all_know(links, Feature::ClientReports)
-    {
+    if conn.in_exec || worker.cx.links.reachable().next().is_none() {
         return ask(worker, conn, &then);
     }
     inquiries::reply(worker, conn, &[CALLS], Total::Calls(Box::new(then)));

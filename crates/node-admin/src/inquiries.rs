@@ -10,7 +10,6 @@ use crate::relay;
 use crate::shared_settings;
 use quorate_base::Millis;
 use quorate_base::ids::NodeId;
-use quorate_cluster::Feature;
 use quorate_node_context::context::Context;
 use quorate_node_session::clients::interruptions::{Asker, Inquirer, PAUSE_MS};
 use quorate_node_session::clients::lifecycle::put_back;
@@ -162,15 +161,12 @@ pub(crate) fn addressees(
     if is_about_clients && conn.sees_one_node() {
         return Vec::new();
     }
-    let (links, map) = (&worker.cx.links, worker.cx.topology.cluster_map());
-    let nodes = links
-        .reachable()
-        .filter(|node| links.supports(*node, Feature::Listings, map) != Some(false))
-        .filter(|node| {
-            !counts_receivers(words)
-                || links.fence.admits_database(*node, conn.selected.inside)
-                    && feed::may_want(worker, *node, words[1])
-        });
+    let links = &worker.cx.links;
+    let nodes = links.reachable().filter(|node| {
+        !counts_receivers(words)
+            || links.fence.admits_database(*node, conn.selected.inside)
+                && feed::may_want(worker, *node, words[1])
+    });
     nodes.collect()
 }
 

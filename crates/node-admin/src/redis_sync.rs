@@ -4,7 +4,6 @@ use crate::commands::client::unblock_clients;
 use crate::layers::WorkerState;
 use quorate_base::ShardId;
 use quorate_base::ids::NodeId;
-use quorate_cluster::Feature;
 use quorate_cluster::definitions::{Authority, Server};
 use quorate_cluster::status::FollowingStatus;
 use quorate_node_context::context::Context;
@@ -48,14 +47,7 @@ pub fn send_source(cx: &mut Context, node: NodeId) {
     let server = cx.redis_sync.authority.server.as_ref();
     let is_here = server.is_some_and(|server| server.node == cx.links.node);
     if let (0, true, Some(facts)) = (cx.id, is_here, &cx.redis_sync.source) {
-        let mut facts = facts.clone();
-        facts.is_behind &= cx.topology.has(Feature::TransferRecords);
-        if !cx.topology.has(Feature::RedisSourceDetails) {
-            // The closest that the older message has: it also makes REPLICAOF NO ONE refuse.
-            facts.is_syncing |= !std::mem::take(&mut facts.incomplete).is_empty();
-            facts.primaries.clear();
-        }
-        cx.links.post(node, Address::Worker(0), &PeerMessage::Source(facts));
+        cx.links.post(node, Address::Worker(0), &PeerMessage::Source(facts.clone()));
     }
 }
 

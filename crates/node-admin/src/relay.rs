@@ -10,8 +10,6 @@ use crate::commands::run_sub;
 use crate::layers::WorkerState;
 use quorate_base::ids::NodeId;
 use quorate_base::{Millis, ShardId};
-use quorate_cluster::Feature;
-use quorate_cluster::change::NOT_YET;
 use quorate_cluster::residency::outside;
 use quorate_cluster::users::DEFAULT;
 use quorate_data::parse::is_word;
@@ -100,8 +98,6 @@ pub(crate) fn command(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]])
     let is_own = node == cx.links.node;
     if !is_own && !cx.links.is_up(node) {
         return conn.error(&format!("ERR This node has no link to node {node}"));
-    } else if !is_own && !cx.topology.all_know(&cx.links, Feature::Relay) {
-        return conn.error(NOT_YET);
     } else if words.is_empty() {
         return conn.reply().int(i64::from(!is_own));
     }

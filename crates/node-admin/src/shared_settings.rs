@@ -7,7 +7,6 @@ use crate::commands::config;
 use crate::inquiries;
 use crate::layers::WorkerState;
 use quorate_base::ids::NodeId;
-use quorate_cluster::Feature;
 use quorate_protocol::message::Question;
 use quorate_protocol::peer::inquiry::SHARE;
 use std::collections::BTreeMap;
@@ -23,9 +22,6 @@ pub(crate) struct SharedSettings(BTreeMap<String, (u64, String)>);
 /// Spreads those of a client's changes that all nodes share.
 pub(crate) fn share(worker: &mut WorkerState, values: &[(String, String)]) {
     let cx = &mut worker.cx;
-    if cx.topology.has_older(&cx.links, Feature::ClientReports) {
-        return;
-    }
     let known = &mut worker.admin.shared_settings.0;
     let stamp = known.values().fold(cx.turn.now.wall_us, |stamp, it| stamp.max(it.0 + 1));
     let changes = Vec::from_iter(values.iter().filter_map(|(name, value)| {

@@ -5,7 +5,6 @@ use crate::layers::WorkerState;
 use crate::redis_sync::following_status;
 use quorate_base::ShardId;
 use quorate_base::ids::NodeId;
-use quorate_cluster::Feature;
 use quorate_cluster::SpaceKind;
 use quorate_cluster::status::{
     BackupStatus, Lag, PauseStatus, ReplicaState, Role, ShardStatus, WorkerStatus,
@@ -88,7 +87,7 @@ pub fn status(worker: &WorkerState, now: Time) -> WorkerStatus {
 
 fn transfers(cx: &Context) -> TransferStatus {
     let definitions = &cx.functions.known.definitions;
-    let map = cx.topology.cluster_map().filter(|map| map.has(Feature::TransferRecords));
+    let map = cx.topology.cluster_map();
     let backups = map.iter().flat_map(|map| map.rules()).map(|(space, _)| SpaceBackup {
         space: space.name.clone(),
         until_ms: definitions.backed_up(space.id),

@@ -17,7 +17,6 @@ pub use pieces::VERY_LONG_BYTES;
 use quorate_base::ids::NodeId;
 use quorate_base::mutation::ResidencyBug;
 use quorate_base::{Millis, ShardId};
-use quorate_cluster::Feature;
 use quorate_cluster::config::Config;
 use quorate_cluster::known::KnownMap;
 use quorate_cluster::status::ProcessAbout;
@@ -75,8 +74,6 @@ struct Link {
     since: Millis,
     /// The peer's description of itself.
     about: Option<PeerAbout>,
-    /// The level in the last description, which outlasts the session.
-    last_level: Option<u32>,
     /// The peer has rejected this process since the link was last up.
     is_refused: bool,
     /// `about` was received after the link last went down.
@@ -154,10 +151,6 @@ impl Links {
         let Some(link) = self.links.get_mut(&node) else { return false };
         link.begin(0, now);
         link.is_introduced = false;
-        if let Some(about) = &mut link.about {
-            // It may come back as an older release.
-            about.level = 0;
-        }
         // This node may be the one that is cut off.
         self.watch_all();
         true
@@ -197,7 +190,6 @@ impl Links {
 
     pub fn on_about(&mut self, node: NodeId, about: PeerAbout) {
         if let Some(link) = self.links.get_mut(&node) {
-            link.last_level = Some(about.level);
             (link.about, link.is_introduced) = (Some(about), true);
         }
     }
@@ -229,16 +221,6 @@ impl Links {
         self.links.get(&node)?.about.as_ref()
     }
 
-    /// Whether a node supports a level. Its introduction passes through worker 0 of both nodes, so its
-    /// other messages may come first. Until then only the cluster map can tell, if there is one.
-    pub fn supports(&self, node: NodeId, feature: Feature, map: Option<&KnownMap>) -> Option<bool> {
-        if map.is_some_and(|map| map.level >= feature.level()) {
-            return Some(true);
-        }
-        let link = self.links.get(&node).filter(|link| link.is_introduced)?;
-        Some(link.about.as_ref()?.level >= feature.level())
-    }
-
     /// Returns the status of each link. `started` is this node's start time.
     pub fn status(&self, started: Millis) -> Vec<PeerFacts> {
         let status = |(&node, link): (&NodeId, &Link)| PeerFacts {
@@ -256,27 +238,6 @@ impl Links {
         let others = self.links.iter().map(|(&node, link)| (node, free_at(link)));
         let all = others.chain([(self.node, own)]);
         all.filter_map(|(node, bytes)| Some((node, bytes?))).collect()
-    }
-
-    /// Whether every reachable peer has reported support for this feature level.
-    pub fn all_know(&self, feature: Feature) -> bool {
-        let mut linked = self.links.values().filter(|link| link.session != 0);
-        linked.all(|link| link.about.as_ref().is_some_and(|about| about.level >= feature.level()))
-    }
-
-    /// Whether some peer, reachable or not, has last reported a lower level.
-    pub fn has_older(&self, feature: Feature) -> bool {
-        self.links.values().any(|link| link.last_level.is_some_and(|last| last < feature.level()))
-    }
-
-    /// Returns the level that each peer, reachable or not, has last reported.
-    pub fn levels(&self) -> impl Iterator<Item = Option<u32>> {
-        self.links.values().map(|link| link.last_level)
-    }
-
-    /// Whether every peer has reported support for messages and entries in pieces.
-    pub fn all_know_pieces(&self) -> bool {
-        self.links.values().all(Link::knows_pieces)
     }
 
     // --- sending -----------------------------------------------------------------------------
@@ -362,10 +323,6 @@ impl Link {
         self.message_batch.clear();
         self.long = LongMessages::default();
         self.watch = quiet::Watch::default();
-    }
-
-    fn knows_pieces(&self) -> bool {
-        self.about.as_ref().is_some_and(|about| about.level >= Feature::Fragments.level())
     }
 }
 

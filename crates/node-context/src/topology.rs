@@ -1,14 +1,13 @@
 //! A worker's view of the cluster: its own place in it, the newest cluster map, and the facts that
-//! follow from the map, such as the feature level, the kind of a shard and the distance to a node.
+//! follow from the map, such as the kind of a shard and the distance to a node.
 //!
 //! [`Links`] tracks which nodes are reachable.
 
-use crate::links::Links;
 use quorate_base::ShardId;
 use quorate_base::ids::NodeId;
+use quorate_cluster::SpaceKind;
 use quorate_cluster::config::Config;
 use quorate_cluster::known::KnownMap;
-use quorate_cluster::{Feature, SpaceKind};
 use quorate_protocol::ids::WorkerId;
 use std::sync::Arc;
 
@@ -20,10 +19,8 @@ pub struct Topology {
     /// This worker, and the number of workers of its node.
     worker: WorkerId,
     workers: WorkerId,
-    /// The highest feature level that this node may use.
-    level: u32,
-    /// See [`Config::may_roll_back`].
-    may_roll_back: bool,
+    /// See [`Config::drives_transactions`].
+    drives_transactions: bool,
     /// `None` on a standalone node and in a static cluster.
     map: Option<Arc<KnownMap>>,
     /// Whether any space is eventual. If none is, requests skip the checks for such spaces.
@@ -47,8 +44,7 @@ impl Topology {
             node: cluster.map_or(0, |cluster| cluster.node),
             worker,
             workers: config.workers,
-            level: config.level,
-            may_roll_back: config.may_roll_back,
+            drives_transactions: config.drives_transactions,
             map: map.map(|map| Arc::new(KnownMap::new(Arc::new((**map).clone())))),
             has_eventual: false,
         }
@@ -92,73 +88,10 @@ impl Topology {
         self.map.replace(map).expect("only a dynamic cluster receives maps")
     }
 
-    /// Returns whether the cluster has a feature; always true without a map.
+    /// Whether leaders order pipelines and coordinate transactions.
     #[inline]
-    pub fn has(&self, feature: Feature) -> bool {
-        self.cluster_map().is_none_or(|map| map.has(feature))
-    }
-
-    /// Like [`Self::has`], but in a static cluster every reachable node must have announced
-    /// its level.
-    pub fn all_know(&self, links: &Links, feature: Feature) -> bool {
-        match self.cluster_map() {
-            Some(map) => map.has(feature),
-            None => links.all_know(feature),
-        }
-    }
-
-    /// Like [`Self::all_know`], but this node and the unreachable ones count too.
-    pub fn all_have(&self, links: &Links, feature: Feature) -> bool {
-        self.common_level(links) >= feature.level()
-    }
-
-    /// Returns the level that every node is known to have.
-    pub fn common_level(&self, links: &Links) -> u32 {
-        self.cluster_map().map_or_else(|| self.static_level(links), |map| map.level)
-    }
-
-    /// Whether every peer can read what a feature stores. One that has not reported counts as old while a
-    /// rollback is possible.
-    fn peers_can_read(&self, links: &Links, feature: Feature) -> bool {
-        let reads =
-            |level: Option<u32>| level.map_or(!self.may_roll_back, |it| it >= feature.level());
-        self.cluster_map().map_or_else(|| links.levels().all(reads), |map| map.has(feature))
-    }
-
-    /// Whether logs may tick slower than the default. Followers record that pace, and older releases take
-    /// the record for damage.
-    pub fn allows_slow_pace(&self, links: &Links) -> bool {
-        self.level >= Feature::Locality.level() && self.peers_can_read(links, Feature::Locality)
-    }
-
-    /// Whether keys that need escaping may be used. Even a read renames them.
-    pub fn allows_escaped_keys(&self, links: &Links) -> bool {
-        self.all_know(links, Feature::EscapedKeys)
-            && self.peers_can_read(links, Feature::EscapedKeys)
-    }
-
-    /// Returns the level that every node of a static cluster is known to have.
-    pub fn static_level(&self, links: &Links) -> u32 {
-        links.levels().map(Option::unwrap_or_default).fold(self.level, u32::min)
-    }
-
-    /// Whether some node is known to lack `feature`. A peer that has not reported yet may have it.
-    pub fn has_older(&self, links: &Links, feature: Feature) -> bool {
-        self.cluster_map().map_or_else(|| links.has_older(feature), |map| !map.has(feature))
-    }
-
-    /// Whether leaders order pipelines and coordinate transactions. In a static cluster this must not
-    /// depend on which links are up, or a restart of one node would reorder the others' pipelines.
-    #[inline]
-    pub fn has_coordinators(&self, links: &Links) -> bool {
-        match self.cluster_map() {
-            Some(map) => map.has(Feature::Coordinators),
-            None => {
-                self.in_cluster()
-                    && self.level >= Feature::Coordinators.level()
-                    && !links.has_older(Feature::Coordinators)
-            }
-        }
+    pub fn has_coordinators(&self) -> bool {
+        self.in_cluster() && !self.drives_transactions
     }
 
     /// Whether all of these shards are strong.

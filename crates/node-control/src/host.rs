@@ -23,7 +23,7 @@ pub trait ControlHost: HasControl + RouterHost {
     fn on_keys_moved(worker: &mut Stack<Self>);
 
     /// The shards follow that map.
-    fn on_map_applied(worker: &mut Stack<Self>, has_new_level: bool);
+    fn on_map_applied(worker: &mut Stack<Self>);
 
     /// A residency rule now keeps a space's keys from this node.
     fn on_space_restricted(worker: &mut Stack<Self>);

@@ -43,7 +43,7 @@ use quorate_cluster::config::Config;
 use quorate_cluster::known::KnownMap;
 use quorate_cluster::replica_sets::{EventualState, Listed};
 use quorate_cluster::status::{PlacementStatus, ReplicaSetStatus, StuckCause, StuckStatus};
-use quorate_cluster::{Change, ClusterMap, Feature, SpaceKind};
+use quorate_cluster::{Change, ClusterMap, SpaceKind};
 use quorate_log::Members;
 use quorate_node_context::call::Done;
 use quorate_node_context::disk::Disk;
@@ -288,9 +288,7 @@ pub fn on_order(worker: &mut Stack<impl ControlHost>, order: Order) {
 /// Executes an order, and checks its progress frequently until `until`.
 fn carry_out_order(worker: &mut Stack<impl ControlHost>, order: Order, until: Millis) {
     let Order { shard, epoch, action } = order;
-    if matches!(action, Action::Transfer { .. })
-        && worker.cx.topology.all_know(&worker.cx.links, Feature::MigratingWatches)
-    {
+    if matches!(action, Action::Transfer { .. }) {
         worker.replicas.shards.log_watches(&mut worker.cx.turn, shard);
     }
     proposer(worker).propose_one(shard);
@@ -465,7 +463,6 @@ pub(crate) fn plan_moves(worker: &mut Stack<impl ControlHost>, meta: ShardId) {
         }
         if matches!(m.action, Action::Split { .. })
             && workers > 1
-            && map.has(Feature::ShardCosts)
             && let Some(home) = homes.next()
         {
             submit_change(worker, Change::AlignShardId { worker: home, workers });
@@ -677,7 +674,7 @@ impl Scheduler<'_> {
     /// distribution yet, so that of the requests is used instead.
     fn best_split_point(&self, report: &Report) -> Option<u16> {
         let &Report { shard, bytes, load, work, .. } = report;
-        let map = self.topology.cluster_map().filter(|map| map.has(Feature::SplitPoint))?;
+        let map = self.topology.cluster_map()?;
         let limits = limits(map);
         let (is_big, is_hot) = (bytes > limits.split_bytes, limits.is_overloaded(load, work));
         let is_for_load = is_hot && work.is_some_and(|work| work.division == Division::Even);
@@ -716,8 +713,7 @@ impl Scheduler<'_> {
         }
         replica.meter.update(reading, self.config.load_window_ms, self.config.worker_clock);
         let load = replica.meter.load();
-        let reports_work =
-            replica_set.is_none() && self.topology.dynamic_map().has(Feature::ShardCosts);
+        let reports_work = replica_set.is_none();
         let work =
             reports_work.then(|| Work { workers: self.config.workers, ..replica.meter.work() });
         near.push(self.links.node);

@@ -17,7 +17,7 @@ impl<S> ControlHost for Recorder<Replicas, Executor, Router, Control, S> {
             on_cluster_check();
             on_map_received(&ClusterMap);
             on_keys_moved();
-            on_map_applied(bool);
+            on_map_applied();
             on_space_restricted();
             on_rolled_out(Sequel);
         }

@@ -20,7 +20,7 @@ const META: ShardId = 1;
 
 fn member(node: NodeId) -> Member {
     let (name, peer_address) = (format!("n{node}"), format!("host{node}:1"));
-    Member { name, peer_address, level: LEVEL, directory: node, weight: 1, ..Member::default() }
+    Member { name, peer_address, directory: node, weight: 1, ..Member::default() }
 }
 
 /// Proposes a change as the meta group's leader, and returns its reply.
@@ -72,7 +72,7 @@ fn a_node_with_a_token_enters_the_map_once_its_admission_has_committed() {
     let admit = |hash: &[u8]| Change::Admit {
         hash: hash.to_vec(),
         candidate: Box::new(member(2)),
-        newer_than: None,
+        newer_than: u64::MAX,
     };
     assert!(propose(worker, &admit(b"guess")).starts_with('-'));
     assert_eq!(propose(worker, &admit(b"token")), ":2\r\n");

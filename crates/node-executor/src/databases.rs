@@ -55,12 +55,7 @@ pub fn within<'a>(
     }
     let inside_of = |number| worker.cx.databases.database(number).inside;
     let (spec, args) = in_database::within(spec, args, inside, inside_of, names);
-    key_names::check(
-        worker.replicas.shards.db.map(),
-        worker.cx.topology.allows_escaped_keys(&worker.cx.links),
-        spec,
-        &args,
-    )?;
+    key_names::check(worker.replicas.shards.db.map(), spec, &args)?;
     Ok((spec, args))
 }
 

@@ -7,7 +7,6 @@ use crate::output::Output;
 use crate::script::run_script;
 use crate::space_rules::check_mergeable;
 use quorate_base::{Index, ShardId};
-use quorate_cluster::Feature;
 use quorate_data::command::{Block, flag};
 use quorate_data::commands::in_database;
 use quorate_data::events::Classes;
@@ -230,11 +229,6 @@ pub(crate) fn run_data_call(
         check_mergeable(worker, call.spec, call.args, call.shards)
             .map_err(|text| Error::Failure(text.into()))?;
     }
-    if worker.cx.topology.in_cluster() {
-        let is_known = worker.cx.topology.all_know(&worker.cx.links, Feature::FieldTtl);
-        worker.cx.settings.field_ttl_refusal =
-            (!is_known).then_some("ERR Hash fields cannot expire before all nodes are upgraded");
-    }
     let before =
         if reads { worker.replicas.shards.look_ups(call.shards) } else { LookUps::default() };
     // Fetching a read set does not count as a key miss.
@@ -277,8 +271,7 @@ pub fn note_call(
         let args = [b"MOVE", database::name(key), number.as_bytes()];
         return note_call(worker, spec, &args, reply, caller);
     }
-    let caller =
-        caller.or(worker.cx.metrics.calls.caller).filter(|it| is_reported(&worker.cx, *it));
+    let caller = caller.or(worker.cx.metrics.calls.caller);
     // The client's node counts the errors that are whole replies.
     if let Some(error) = reply.strip_prefix(b"-")
         && (worker.executor.unit.is_open() || !matches!(caller, Some(Caller::Node(..))))
@@ -310,12 +303,6 @@ pub fn note_call(
             [name.as_bytes()].into_iter().chain(args[2..].iter().copied()).collect();
         worker.cx.metrics.calls.called(&Called { args: &args, ..called });
     }
-}
-
-/// Whether the caller's node takes reports of its commands. Otherwise this one accounts for them.
-#[inline]
-pub fn is_reported(cx: &Context, caller: Caller) -> bool {
-    !matches!(caller, Caller::Node(..)) || cx.topology.all_know(&cx.links, Feature::ClientReports)
 }
 
 /// Executes a server command that no client of this worker has sent, and returns its reply.

@@ -25,7 +25,6 @@ use quorate_base::codec::put_varint;
 use quorate_base::mutation::{Mutation, NodeGuard};
 use quorate_base::rare::RarePath;
 use quorate_base::{Index, ShardId, mutation};
-use quorate_cluster::Feature;
 use quorate_data::Error;
 use quorate_data::command::{Channels, Split, flag};
 use quorate_data::requests::{Outcome, RequestId, RequestState};
@@ -223,7 +222,7 @@ fn serve_exec(
         let text = format!("EXECABORT Transaction discarded because of: {why}");
         return hold_answer(worker, request, 0, 0, replies::error(&text));
     }
-    expect_wanted(worker, &request, commands.iter().map(Args::first));
+    expect_wanted(worker, commands.iter().map(Args::first));
     let done = run_transaction(worker, request, proto, &watched, &commands);
     match (worker.executor.scripts.take_wanted(), done) {
         (Some(wanted), _) => {
@@ -283,7 +282,7 @@ fn serve_command<H: ExecutorHost>(
         );
     }
     if spec.flags & flag::SCRIPT != 0 {
-        expect_wanted(worker, &request, std::iter::once(args[0]));
+        expect_wanted(worker, std::iter::once(args[0]));
     }
     let mode = Mode { may_miss: true, ..Mode::default() };
     let (mut done, result) = try_in(worker, request.shard, proto, spec, &args, mode, None);
@@ -313,9 +312,7 @@ fn serve_command<H: ExecutorHost>(
     }
     let keys = keys_of(spec, &args);
     let work = Work::Command { command: Command::Data(spec), args: owned(&args, &block) };
-    if let Some(position) = crate::jobs::blocked::position(&work, &block)
-        && worker.cx.topology.all_know(&worker.cx.links, Feature::ClientReports)
-    {
+    if let Some(position) = crate::jobs::blocked::position(&work, &block) {
         // Like the reply to a read, it must be committed and current.
         finish(worker, request, Done { reply: position, ..done });
     }

@@ -19,7 +19,6 @@ use crate::read_set::ADOPT;
 use quorate_base::codec::put_bytes;
 use quorate_base::mutation::NodeGuard;
 use quorate_base::{Millis, ShardId};
-use quorate_cluster::Feature;
 use quorate_data::command::Split;
 use quorate_data::prepared::{Foreseen, Foresight, TransactionId};
 use quorate_data::read_set::DROP;
@@ -185,9 +184,6 @@ pub(crate) fn prepare(
     worker.replicas.shards.touch(&mut worker.cx.turn, shard);
     long_work::expect(&worker.cx.config, part.watched.len());
     let refused = |reply| Done { reply, changed: true, observed: 0 };
-    // Older nodes cannot replay effects that have a time.
-    let has_times = worker.cx.topology.all_have(&worker.cx.links, Feature::RangeRepair);
-    let time = time.filter(|_| has_times);
     let read = part.watched.iter().map(|(key, ..)| &key[..]);
     // The keys of an `EXEC` are those of `WATCH`, which any expiry breaks.
     let read_at =
@@ -214,8 +210,7 @@ pub(crate) fn prepare(
     let (now, lag_ms) =
         (worker.replicas.shards.db.shard(shard).now(), LAG_MS_MAX + worker.cx.links.farthest_ms());
     // A read set has already executed at its time.
-    let time =
-        time.filter(|time| !exec || time.abs_diff(now) <= lag_ms).or(has_times.then_some(now));
+    let time = time.filter(|time| !exec || time.abs_diff(now) <= lag_ms).or(Some(now));
     let tried =
         at_time(worker, shard, time, |worker| try_part(worker, shard, proto, id, exec, part, keys));
     let Tried { replies, hides_push, first_expiry } = match tried {

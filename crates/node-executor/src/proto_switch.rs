@@ -1,5 +1,5 @@
 //! The command that stands for `HELLO` in a forwarded transaction, so that later replies use the new
-//! protocol. It is a `PING`, which older leaders simply answer.
+//! protocol. It is a `PING`.
 
 use crate::participant::definitions::PLACEHOLDER;
 use quorate_protocol::request::Args;

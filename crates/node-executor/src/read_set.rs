@@ -69,9 +69,6 @@ pub const ADOPT: &[u8] = quorate_data::read_set::ADOPT.name.as_bytes();
 
 pub const INVALID: &str = "ERR invalid answer from another node";
 
-/// The internal command that fetches keys.
-pub const COPY: &[u8] = quorate_data::read_set::COPY.name.as_bytes();
-
 /// Commands that a script executes speculatively after using a key outside its read set, unless it has
 /// executed more before.
 /// At the bound: it restarts with the keys found so far.

@@ -21,8 +21,7 @@ use crate::atomic_unit::LuaRuns;
 use crate::host::{ExecutorHost, HasExecutor};
 use crate::read_set::has_read_set;
 use crate::script::calls::{
-    callback, find_function, numbers_of_caller, rights_of_caller, sends_numbers, since,
-    travelling_call,
+    callback, find_function, numbers_of_caller, rights_of_caller, since, travelling_call,
 };
 use crate::script::host::ScriptHost;
 use quorate_cluster::definitions::Version;
@@ -343,7 +342,7 @@ pub fn travelling_script(
         // The executing worker reports compile errors.
         let _ = learn_script(worker, own_args(spec, args)[1]);
     }
-    let says = sends_numbers(&worker.cx) && !spec.is(flag::INTERNAL);
+    let says = worker.cx.topology.is_dynamic() && !spec.is(flag::INTERNAL);
     let since = says.then(|| since(&worker.cx, Version::default()));
     let name = match (&since, &body) {
         (Some(_), _) => specs::name_since(spec.flags),

@@ -9,7 +9,7 @@ use crate::shards::comparison::{Comparison, Stage};
 use quorate_base::ids::NodeId;
 use quorate_base::rare::RarePath;
 use quorate_base::{Millis, ShardId};
-use quorate_cluster::{Feature, SpaceKind};
+use quorate_cluster::SpaceKind;
 use quorate_data::table::{Digest, TableError};
 use quorate_node_context::context::Context;
 use quorate_node_context::stack::Stack;
@@ -93,8 +93,7 @@ pub(crate) fn tick(worker: &mut Stack<impl ReplicaHost>) {
     let rests_until =
         Some(worker.replicas.maintenance.comparisons.rests_until).filter(|it| *it > now);
     let may_begin = rests_until.is_none()
-        && !active.iter().any(|shard| worker.replicas.shards[*shard].log.is_leader())
-        && worker.cx.topology.all_know(&worker.cx.links, Feature::ReplicaComparison);
+        && !active.iter().any(|shard| worker.replicas.shards[*shard].log.is_leader());
     let due = worker.replicas.shards.ids().filter(|_| may_begin).filter(is_due);
     if let Some(shard) = due.min_by_key(|shard| worker.replicas.shards[*shard].comparisons.due_at())
     {

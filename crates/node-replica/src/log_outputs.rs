@@ -87,13 +87,7 @@ pub fn tick_next(worker: &mut Stack<impl ReplicaHost>) -> Option<ShardId> {
     proposer(worker).propose_one(shard);
     if worker.replicas.shards.hosts(shard) {
         pace::update(&mut worker.replicas.shards, &worker.cx.topology, &worker.cx.links, shard);
-        let log = &mut worker.replicas.shards[shard].log;
-        if log.is_lost()
-            && worker.cx.topology.all_know(&worker.cx.links, quorate_cluster::Feature::RangeRepair)
-        {
-            log.allow_filling_gaps();
-        }
-        log.tick(worker.cx.turn.latest);
+        worker.replicas.shards[shard].log.tick(worker.cx.turn.latest);
     }
     drain(worker, shard);
     Some(shard)

@@ -22,7 +22,6 @@ use crate::shards::Shards;
 use crate::standalone::persist_standalone;
 use quorate_base::rare::RarePath;
 use quorate_base::{Millis, ShardId};
-use quorate_cluster::Feature;
 use quorate_cluster::config::Config;
 use quorate_cluster::stats::Stats;
 use quorate_data::Keyspace;
@@ -215,17 +214,10 @@ pub fn tick_maintenance<H: ReplicaHost>(worker: &mut Stack<H>, is_paused: bool) 
         maintainer(worker).reclaim();
         maintainer(worker).sample();
         comparison::tick(worker);
-        let may_overwrite =
-            worker.cx.topology.all_have(&worker.cx.links, Feature::OverwriteLostKeys);
         // Background reads may have found corruption.
         for shard in worker.replicas.shards.ids() {
             check_damage(worker, shard);
-            sole_copy::update_lost(
-                &mut worker.replicas.shards,
-                shard,
-                may_overwrite,
-                worker.cx.turn.now.mono,
-            );
+            sole_copy::update_lost(&mut worker.replicas.shards, shard, worker.cx.turn.now.mono);
             if sole_copy::recount(
                 &mut worker.replicas.shards,
                 &mut worker.replicas.maintenance.loading,

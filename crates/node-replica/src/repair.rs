@@ -12,12 +12,13 @@ use crate::replication::replica::{Phase, Replica};
 use crate::replication::snapshot::transfer::abandon_table;
 use crate::shards::Shards;
 use crate::shards::damage::REMEDY;
+use crate::shards::repair::Repair;
 use crate::shards::repair::Source;
 use quorate_archive::STORE_FAILED;
 use quorate_base::ids::NodeId;
 use quorate_base::rare::RarePath;
 use quorate_base::{Index, Millis, ShardId};
-use quorate_cluster::{Feature, SpaceKind};
+use quorate_cluster::SpaceKind;
 use quorate_data::Keyspace;
 use quorate_data::eventual::{Holdings, Supply};
 use quorate_data::keyspace::effects::ReplayError;
@@ -74,10 +75,7 @@ pub fn on_failed_use(
     }
     let (now, local) = (worker.cx.turn.now.mono, &worker.replicas.shards[shard]);
     let has_hope = local.damage.repair().is_some_and(|repair| repair.has_hope(now));
-    // Older peers are not asked at all.
-    let is_doubtful = local.damage.repair().is_some_and(|repair| {
-        repair.is_doubtful() || worker.cx.topology.has_older(&worker.cx.links, Feature::RangeRepair)
-    });
+    let is_doubtful = local.damage.repair().is_some_and(Repair::is_doubtful);
     match worker.replicas.shards.kind(shard) {
         SpaceKind::Strong if !local.log.is_leader() => return true,
         _ if !has_peer(worker, shard) => return false,

@@ -14,7 +14,6 @@ use quorate_data::command::{Keys, Split, flag};
 use quorate_data::place::{HASH_BITS, SpaceMap};
 use quorate_data::requests::RequestId;
 use quorate_data::{Spec, database};
-use quorate_node_context::context::Context;
 use quorate_node_context::residency::RuleCheck;
 use quorate_node_context::stack::Stack;
 use quorate_node_executor::databases::is_ready;
@@ -216,8 +215,6 @@ pub enum Scope {
     Database(u8),
     /// Those of a database that may have keys which match the pattern of `KEYS`.
     Matching(u8),
-    /// The shard that a ranked cursor points to.
-    Cursor(u64),
     /// The shards of a database that cover this scan position.
     Place(u8, u64),
     /// Those that have keys of a slot.
@@ -271,7 +268,6 @@ pub fn send_parts(worker: &mut Stack<impl RouterHost>, mut whole: FanOutCommand)
         Scope::Matching(database) => {
             map.shards_with_prefix(database, &listings::literal_prefix(whole.command.slices()[1]))
         }
-        Scope::Cursor(cursor) => vec![worker.replicas.shards.db.shard_at(cursor)],
         Scope::Place(database, place) => {
             let prefix = listings::prefix_of(&whole.command);
             let (shards, end) = map.holders_with_prefix(database, &prefix, place);
@@ -406,7 +402,7 @@ pub fn fan_out_for(
     let delegate = client_node
         .filter(|_| read_set.is_some_and(|it| it.delegates_listings))
         .map(|node| (node, worker.cx.links.session(node)));
-    match plan(&worker.cx, spec, args) {
+    match plan(spec, args) {
         Ok((how, scope, command)) => {
             send_parts(
                 worker,
@@ -422,13 +418,13 @@ pub fn fan_out_for(
     }
 }
 
-pub fn plan(cx: &Context, spec: &Spec, args: &[&[u8]]) -> Result<(How, Scope, Args), ErrorReply> {
+pub fn plan(spec: &Spec, args: &[&[u8]]) -> Result<(How, Scope, Args), ErrorReply> {
     let how = match spec.split {
         Split::Sum => How::Sum,
         Split::Join => How::Join,
         Split::Any => How::Any,
         Split::Same => How::Same,
-        Split::Walk => return scan::plan(cx, args),
+        Split::Walk => return scan::plan(args),
         Split::Never | Split::PerKey | Split::AllOrNone => {
             let text = error_reply!(
                 "ERR {} with options that read other keys is not available in a cluster",

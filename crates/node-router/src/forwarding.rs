@@ -13,8 +13,8 @@ use crate::transactions::waiting::end_transactions;
 use crate::{departures, script_digests};
 use quorate_base::ids::NodeId;
 use quorate_base::{Millis, ShardId};
+use quorate_cluster::SpaceKind;
 use quorate_cluster::known::KnownMap;
-use quorate_cluster::{Feature, SpaceKind};
 use quorate_data::Spec;
 use quorate_data::command::flag;
 use quorate_data::requests::RequestId;
@@ -227,19 +227,6 @@ fn send_request<H: RouterHost>(
             }
         }
         Target::Peer { node, .. } => {
-            if worker.cx.links.supports(
-                node,
-                Feature::Coordinators,
-                worker.cx.topology.cluster_map(),
-            ) == Some(false)
-                && needs_coordinators(&request)
-            {
-                let gateway = &mut worker.router.shards[shard].gateway;
-                return gateway.end_unsupported(&mut worker.cx.turn, shard, request.ticket);
-            }
-            request.author = request.author.filter(|_| {
-                !worker.cx.topology.has_older(&worker.cx.links, Feature::RequestAuthors)
-            });
             let log = &worker.replicas.shards[shard].log;
             if request.name.is_none() && worker.replicas.shards.hosts(shard) && !log.is_lost() {
                 request.term = log.term();
@@ -280,7 +267,6 @@ pub fn on_peer_answer(
             .gateway
             .origin(ticket)
             .is_some_and(|it| it.client().is_some())
-        && worker.cx.topology.all_know(&worker.cx.links, Feature::ClientReports)
     {
         worker.cx.metrics.count_error(error);
     }
@@ -549,24 +535,12 @@ pub(crate) fn enqueue(
     };
     let gateway = &mut worker.router.shards[shard].gateway;
     gateway.set_distance(worker.cx.links.farthest_ms());
-    if blocks {
-        gateway.expect_positions(
-            worker.cx.topology.all_know(&worker.cx.links, Feature::ClientReports),
-        );
-    }
     let ticket = gateway.next_ticket();
     let is_admitted = gateway.admit(&mut worker.cx.turn, new);
     if let Some(cancellation) = cancellation {
         gateway.cancel(worker.cx.turn.now.mono, ticket, cancellation);
     }
     is_admitted
-}
-
-/// Whether a leader below [`quorate_cluster::Feature::Coordinators`] could not decode a request.
-fn needs_coordinators(request: &Request) -> bool {
-    request.sequence.is_some()
-        || request.on_behalf_of.is_some()
-        || matches!(request.body, Body::Transact { .. } | Body::Release { .. })
 }
 
 /// Returns the client behind a request at worker `here`, for the slow log.

@@ -57,7 +57,7 @@ use quorate_protocol::ids::ConnId;
 use quorate_protocol::message::{Ordering, Returned};
 use quorate_protocol::peer::answer::{OFFER_MS, ShardAnswer};
 use quorate_protocol::peer::message::{Body, Place, Refusal, Request, STEPPED_DOWN, Sequence};
-use quorate_protocol::replies::{PLACE_LOST, error, is_transient_rejection, no_quorum, unknown};
+use quorate_protocol::replies::{error, is_transient_rejection, no_quorum, unknown};
 use quorate_protocol::request::{InternalRequest, Origin};
 use quorate_resp::Proto;
 use std::collections::{BTreeMap, VecDeque};
@@ -113,8 +113,6 @@ pub struct Gateway {
     went_on_at: Millis,
     /// What distance adds to [`REQUEST_MS`].
     extra_ms: Millis,
-    /// Leaders do not report what `$` stands for, as below level 17.
-    lacks_positions: bool,
 }
 
 /// How long after its arrival an `XREAD … $` without a reported position is sent as it is.
@@ -195,10 +193,6 @@ impl Gateway {
     /// Fits the timeout of all requests to the longest round trip in the cluster.
     pub(crate) fn set_distance(&mut self, round_trip_ms: Millis) {
         self.extra_ms = extra_timeout_ms(round_trip_ms);
-    }
-
-    pub(crate) fn expect_positions(&mut self, are_reported: bool) {
-        self.lacks_positions = !are_reported;
     }
 
     /// Queues a request. If the queue is full, replies with an error and returns false.
@@ -345,10 +339,6 @@ impl Gateway {
             if request.overtaken && request.sent > 0 || is_in_doubt {
                 turn.mark(RarePath::ReadOvertaken);
                 self.conclude(turn, ticket, overtaken());
-                continue;
-            }
-            if self.lacks_positions && request.awaits_position() {
-                self.conclude(turn, ticket, error(PLACE_LOST));
                 continue;
             }
             let is_late = turn.now.mono > request.came_us / 1_000 + POSITION_MS;
@@ -800,9 +790,7 @@ impl Gateway {
     /// Counts the clients that wait at the leader.
     pub(crate) fn blocked_clients(&self) -> usize {
         let is_blocked = |it: &&Pending| {
-            it.waits_at_leader()
-                && it.is_blocking_command()
-                && (self.lacks_positions || !it.awaits_position())
+            it.waits_at_leader() && it.is_blocking_command() && !it.awaits_position()
         };
         self.requests.values().filter(is_blocked).count()
     }

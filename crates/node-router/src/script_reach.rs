@@ -7,7 +7,7 @@
 //!     │                   │ retries on a read set: `transactions/read_set_rounds.rs`
 //! ```
 //!
-//! That is the path below level 17 and in eventual spaces. Any other script is ordered, whatever
+//! That is the path in eventual spaces. Any other script is ordered, whatever
 //! `pipeline-order` says, since its keys are unknown. Its leader passes it to its coordinator instead.
 //!
 //! Each worker remembers these scripts and runs them on a read set from the start, unless a key has

@@ -60,7 +60,7 @@
 //!
 //! # Without a coordinator
 //!
-//! Below level 17 and in eventual spaces, the client's node drives each transaction (`driver.rs`). The
+//! In eventual spaces, and for a request that a pipeline gives back, the client's node drives each transaction (`driver.rs`). The
 //! shard with the highest number, or that of a script's first key, executes its part in the entry that
 //! decides. The transaction has the id of that request, which the shard voids before it reports an
 //! abort. The first attempt aborts on any lock conflict; the next waits, in ascending order of shards.

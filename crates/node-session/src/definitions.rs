@@ -29,8 +29,8 @@ use crate::users::rights::follow_users;
 use quorate_base::mutation::Mutation;
 use quorate_base::{ShardId, mutation};
 use quorate_cluster::definitions::{Change, Definitions, Known, SWAP_BEGUN};
+use quorate_cluster::libraries;
 use quorate_cluster::libraries::{Function, Libraries, Library, Policy};
-use quorate_cluster::{Feature, libraries};
 use quorate_node_context::command::Command;
 use quorate_node_context::context::Context;
 use quorate_node_context::functions::KEY;
@@ -211,16 +211,8 @@ pub fn change_functions(
     change: libraries::Change,
 ) {
     let is_local = worker.cx.redis_sync.source().is_some() && !conn.is_trusted;
-    let has_numbers = worker.cx.topology.all_have(&worker.cx.links, Feature::Coordinators);
-    let change = match (is_local, has_numbers) {
-        // A standalone node logs only the result, which older releases can read.
-        (true, _) if has_numbers || !worker.cx.topology.in_cluster() => {
-            Change::LocalLibraries(change)
-        }
-        (_, true) => Change::NumberedLibraries(change),
-        // Older nodes cannot tell a source's libraries from those of clients, so the cutover checks them.
-        (_, false) => Change::Libraries(change),
-    };
+    let change =
+        if is_local { Change::LocalLibraries(change) } else { Change::NumberedLibraries(change) };
     submit_definitions(worker, conn, &change);
 }
 

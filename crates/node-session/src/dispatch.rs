@@ -548,16 +548,6 @@ pub(crate) fn queue(
     command: Command,
     args: &[&[u8]],
 ) {
-    // An older leader would commit the transaction without this command.
-    if let Command::Data(Spec { feature: Some(feature), .. }) = command
-        && !worker.cx.topology.all_know(&worker.cx.links, *feature)
-    {
-        return refuse(
-            worker,
-            conn,
-            b"ERR This command is unavailable before all nodes are upgraded",
-        );
-    }
     let args = Args::new(args);
     let (bytes, bytes_max) = (args.memory_bytes(), worker.cx.config.query_buffer_bytes_max);
     let admitted = worker.sessions.clients.memory.admit(conn.charges(), bytes);

@@ -2,7 +2,6 @@
 
 use crate::host::HasSessions;
 use quorate_base::ids::NodeId;
-use quorate_cluster::LEVEL;
 use quorate_cluster::status::{PeerAbout, ProcessAbout};
 use quorate_node_context::context::Context;
 use quorate_node_context::stack::Stack;
@@ -38,7 +37,6 @@ pub fn describe(worker: &Stack<impl HasSessions>) -> PeerAbout {
         client_address: about.client_address.clone(),
         version: about.version.clone(),
         disk_free_bytes: cx.disk.free_bytes,
-        level: LEVEL,
         agreed_time: cx.clock.is_agreed().then_some(cx.turn.now.wall),
         listed_spaces: spaces.scannable(b"").map(|it| it.name.clone()).collect(),
         process: ProcessAbout {

@@ -22,7 +22,6 @@ use crate::transaction::{execute_queued, local_commands};
 use quorate_base::ShardId;
 use quorate_base::codec::Reader;
 use quorate_cluster::Change;
-use quorate_cluster::change::NOT_YET;
 use quorate_data::command::{KeyPositions, flag};
 use quorate_data::{Spec, timeout};
 use quorate_node_context::command::Command;
@@ -315,9 +314,7 @@ pub fn ask_meta(
     parked: bool,
 ) {
     let Some(meta) = worker.replicas.shards.db.map().meta() else { return conn.error(NO_MAP) };
-    if worker.cx.topology.cluster_map().is_some_and(|map| map.level < change.level()) {
-        return conn.error(NOT_YET);
-    } else if conn.in_exec {
+    if conn.in_exec {
         // The reply would arrive after EXEC's.
         return conn.error("ERR Settings of the whole cluster cannot change in a transaction");
     }

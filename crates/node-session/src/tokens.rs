@@ -5,7 +5,7 @@
 //!
 //! ```text
 //! token   q │ in hexadecimal digits: ( shard varint │ version vector ) …
-//! answer  version vector │ last replica id │ member …     older releases send only the vector
+//! answer  version vector │ last replica id │ member …     
 //! ```
 
 pub mod handler;

@@ -69,11 +69,10 @@ pub fn watch(worker: &mut Stack<impl SessionHost>, conn: &mut Conn, args: &[&[u8
     let inside = conn.selected.inside;
     let keys: Vec<Vec<u8>> = args[1..].iter().map(|key| database::key(inside, key)).collect();
     let args: Vec<&[u8]> = [args[0]].into_iter().chain(keys.iter().map(Vec::as_slice)).collect();
-    let may_escape = worker.cx.topology.allows_escaped_keys(&worker.cx.links);
     let Some(Command::Server(spec)) = worker.cx.commands.get(args[0]) else {
         unreachable!("WATCH is a server command")
     };
-    let checked = key_names::check(worker.replicas.shards.db.map(), may_escape, spec, &args);
+    let checked = key_names::check(worker.replicas.shards.db.map(), spec, &args);
     let cost = keys.iter().map(|key| memory::cost(key, 2)).sum();
     match checked.and_then(|()| worker.sessions.clients.memory.admit(conn.charges(), cost)) {
         Ok(()) => {

@@ -5,8 +5,7 @@
 //! shards.
 //!
 //! The poll is the internal command `wait|copies INDEX`, where 0 means the latest index. The reply
-//! is the index and the number of followers that have it. A leader of an older release rejects the
-//! command and counts as having no followers.
+//! is the index and the number of followers that have it.
 
 pub mod handler;
 

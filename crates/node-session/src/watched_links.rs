@@ -2,14 +2,12 @@
 
 use crate::host::HasSessions;
 use quorate_base::ids::NodeId;
-use quorate_cluster::Feature;
 use quorate_cluster::replica_sets::ReplicaSet;
 use quorate_node_context::stack::Stack;
 
 /// Renews the lasting reasons to watch a link. `master` is the node that Sentinel clients are told.
 pub fn review(worker: &mut Stack<impl HasSessions>, master: Option<NodeId>) {
-    let Some(map) = worker.cx.topology.cluster_map().filter(|map| map.has(Feature::QuietLinks))
-    else {
+    let Some(map) = worker.cx.topology.cluster_map() else {
         return;
     };
     let (links, shards, notifications) =

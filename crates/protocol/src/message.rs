@@ -15,7 +15,7 @@ use crate::redis_sync::SourceFacts;
 use crate::replies;
 use crate::request::{Args, InternalRequest, Origin};
 use quorate_base::ids::NodeId;
-use quorate_base::{Index, Millis, ShardId, SpaceId};
+use quorate_base::{Index, Millis, ShardId};
 use quorate_cluster::ClusterMap;
 use quorate_cluster::definitions::{Known, Version};
 use quorate_cluster::known::MigrationEpoch;
@@ -231,7 +231,7 @@ pub enum Message {
         /// The reporting worker.
         worker: WorkerId,
         /// Their sizes.
-        report: SizeReport,
+        report: ShardSizes,
     },
     /// A MONITOR line for a client of the receiver.
     Monitored {
@@ -863,18 +863,6 @@ pub enum Kind {
     Pattern = 1,
     /// A sharded channel by name.
     Sharded = 2,
-}
-
-/// Bytes by space.
-pub type Sizes = Vec<(SpaceId, u64)>;
-
-/// The sizes of the shards that one worker leads in spaces with a size limit.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum SizeReport {
-    /// From a node below level 13.
-    BySpace(Sizes),
-    /// From any other worker.
-    ByShard(ShardSizes),
 }
 
 /// Bytes by shard, and when they were measured.

@@ -26,8 +26,7 @@
 //! ```
 //!
 //! Only a directory knows its own earlier starts, so each end learns whether it is the one at
-//! fault, and can log that. Older releases do not introduce themselves, and are accepted without
-//! this check.
+//! fault, and can log that.
 //!
 //! *Company* keeps out a clone of a running node while only this end is partitioned from the
 //! original. If the two sides of a partition each meet a different clone first, this module cannot
@@ -141,6 +140,8 @@ pub enum TurnedAway {
     Us(NodeId),
     /// This node last met a process of the peer that is not in the peer's history.
     Them(NodeId),
+    /// The peer has sent something else in place of its greeting.
+    Unannounced(NodeId),
     /// Both `Us` and `Them` apply: the two belong to different clones of a cluster.
     Apart(NodeId),
     /// Another process of this node is still linked with the cluster.
@@ -162,7 +163,7 @@ impl TurnedAway {
     pub fn rejecting_node(self) -> Option<NodeId> {
         match self {
             Self::Us(node) | Self::Apart(node) | Self::UsTwice { at: node } => Some(node),
-            Self::Them(_) | Self::ThemTwice { .. } => None,
+            Self::Them(_) | Self::ThemTwice { .. } | Self::Unannounced(_) => None,
         }
     }
 }
@@ -184,6 +185,7 @@ impl std::fmt::Display for TurnedAway {
                  id. Its data directory is a copy, or was rolled back, and lacks writes and votes \
                  that the node acknowledged. Unless it catches up by itself, see its log"
             ),
+            Self::Unannounced(node) => write!(f, "node {node} has not introduced itself"),
             Self::Apart(node) => write!(
                 f,
                 "either this node or node {node} belongs to a copy of this cluster: both \
@@ -312,7 +314,7 @@ impl Starts {
             || was_forked
     }
 
-    /// Records a new link. `process` is `None` for a peer that does not introduce itself.
+    /// Records a new link. `process` is `None` in a simulation without greetings.
     pub fn on_up(&mut self, node: NodeId, process: Option<Process>) {
         self.on_down(node);
         self.witnesses.remove(&node);
@@ -402,8 +404,6 @@ pub enum Greeted {
     Answer(Vec<u8>),
     /// The link is accepted.
     Welcome(Process),
-    /// The link is accepted with an older release, and the received batch is its first regular one.
-    Older,
 }
 
 impl Greeting {
@@ -428,11 +428,7 @@ impl Greeting {
         match (read(message_batch), self.theirs) {
             (Some((INTRODUCTION, reader)), None) => Ok(Greeted::Answer(self.judge(starts, reader))),
             (Some((ANSWER, reader)), Some(theirs)) => self.agree(starts, theirs, reader),
-            // A node whose newer process is still linked cannot have been rolled back.
-            _ => match starts.linked.get(&self.node) {
-                Some(_) => Err(TurnedAway::ThemTwice { node: self.node, at: self.me }),
-                None => Ok(Greeted::Older),
-            },
+            _ => Err(TurnedAway::Unannounced(self.node)),
         }
     }
 

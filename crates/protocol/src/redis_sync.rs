@@ -99,7 +99,7 @@ impl SourceFacts {
         }
     }
 
-    /// Whether it has fields that nodes below level 14 cannot decode.
+    /// Whether its message needs the optional fields.
     pub(crate) fn has_details(&self) -> bool {
         !self.incomplete.is_empty() || !self.primaries.is_empty() || self.is_behind
     }

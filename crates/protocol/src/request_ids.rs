@@ -10,7 +10,7 @@
 
 use quorate_base::ShardId;
 use quorate_base::hex::hex;
-use quorate_cluster::{ClusterMap, Feature};
+use quorate_cluster::ClusterMap;
 use quorate_data::requests::RequestId;
 use ring::hmac;
 
@@ -35,8 +35,7 @@ pub struct ParsedId {
 impl RequestIds {
     pub fn of(map: &ClusterMap) -> Self {
         let secret = [b"request ids", &map.seed.to_le_bytes()[..], &map.secrets].concat();
-        let signs = map.has(Feature::SignedRequestIds);
-        Self { key: signs.then(|| hmac::Key::new(hmac::HMAC_SHA256, &secret)) }
+        Self { key: Some(hmac::Key::new(hmac::HMAC_SHA256, &secret)) }
     }
 
     pub fn format(&self, shard: ShardId, id: RequestId) -> String {
@@ -68,22 +67,19 @@ impl RequestIds {
 mod tests {
     use super::*;
 
-    fn ids(level: u32, secrets: &[u8]) -> RequestIds {
-        RequestIds::of(&ClusterMap { level, secrets: secrets.to_vec(), ..ClusterMap::default() })
+    fn ids(secrets: &[u8]) -> RequestIds {
+        RequestIds::of(&ClusterMap { secrets: secrets.to_vec(), ..ClusterMap::default() })
     }
 
     #[test]
     fn an_id_does_not_reveal_those_of_its_neighbours() {
-        let (ours, id) = (
-            ids(Feature::SignedRequestIds.level(), b"ours"),
-            RequestId { session: 0xabc, number: 7 },
-        );
+        let (ours, id) = (ids(b"ours"), RequestId { session: 0xabc, number: 7 });
         let text = ours.format(3, id);
         let parsed = ours.parse(text.as_bytes());
         assert_eq!(parsed, Some(ParsedId { shard: 3, id, is_authentic: true }));
-        let unsigned = ids(Feature::SignedRequestIds.level() - 1, b"ours").format(3, id);
+        let unsigned = RequestIds::default().format(3, id);
         assert_eq!(unsigned, "3-0000000000000abc-7");
-        let foreign = ids(Feature::SignedRequestIds.level(), b"theirs").format(3, id);
+        let foreign = ids(b"theirs").format(3, id);
         for forged in [text.replace("-7", "-6"), text.replacen("3-", "4-", 1), unsigned, foreign] {
             assert!(!ours.parse(forged.as_bytes()).unwrap().is_authentic, "{forged}");
         }

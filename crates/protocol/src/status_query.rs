@@ -1,7 +1,7 @@
 //! Status queries between nodes, for the dashboard. The runtime encodes and decodes the bodies.
 //!
 //! ```text
-//! batch      one message for worker 0; workers ignore it, also in older releases
+//! batch      one message for worker 0; workers ignore it
 //! question   41 │ body
 //! answer     42 │ body
 //! ```

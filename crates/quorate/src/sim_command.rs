@@ -113,11 +113,7 @@ fn options(args: &SimArgs) -> Result<Options, String> {
         }
         None => Kind::ALL.to_vec(),
     };
-    let grows = modes.grows && !is_plain_residency(args);
-    let rots = args.faults.is_some() && kinds.contains(&Kind::Rot);
-    if is_plain_residency(args) && (args.copies || rots) {
-        eprintln!("quorate: this load adds nodes, so --copies and the fault rot have no effect");
-    }
+    let grows = modes.grows;
     let most = quorate_sim::NODES_MAX;
     let least = if args.byzantine { 4 } else { 1 + usize::from(grows) };
     if args.nodes.is_some_and(|nodes| !(least..=most).contains(&nodes)) {
@@ -162,7 +158,7 @@ fn modes(args: &SimArgs) -> Result<Options, String> {
     let mut modes = Options {
         grows: args.grow,
         reshapes: args.reshape,
-        copies: args.copies && !is_plain_residency(args),
+        copies: args.copies,
         eventual: args.eventual,
         byzantine: args.byzantine,
         far: args.far,
@@ -176,12 +172,6 @@ fn modes(args: &SimArgs) -> Result<Options, String> {
     }
     modes.grows = modes.needs_growth();
     modes.conflict().map_or(Ok(modes), |conflict| Err(conflict.to_string()))
-}
-
-/// Whether only the residency load makes the cluster grow. Release c345f54 accepts the options of a
-/// static cluster there, so they get a warning instead of an error.
-fn is_plain_residency(args: &SimArgs) -> bool {
-    args.load.as_deref() == Some("residency") && !args.grow && !args.reshape
 }
 
 fn run_seeds(
@@ -394,11 +384,6 @@ mod tests {
         {
             assert!(options(&args(line)).is_ok(), "{line}");
         }
-    }
-
-    #[test]
-    fn the_residency_load_accepts_what_it_did_in_c345f54() {
-        assert!(!options(&args("--load residency --copies --faults rot")).unwrap().copies);
     }
 
     #[test]

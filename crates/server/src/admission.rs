@@ -11,8 +11,6 @@
 //! former.rs     keeps a node that has moved away from the addresses that it knew
 //! fixed.rs      the same for a static cluster
 //! ```
-//!
-//! The questions are ones that every release answers or ignores, so they need no feature level.
 
 pub(crate) mod fixed;
 pub(crate) mod former;
@@ -33,7 +31,6 @@ use crate::tls::Tls;
 use former::FormerAddresses;
 use inquiry::Inquirer;
 use quorate_base::ids::NodeId;
-use quorate_cluster::Feature;
 use rejection::Rivals;
 use responder::Responder;
 use rules::{Decision, Evidence, Listed, Occupant};
@@ -112,7 +109,7 @@ pub(crate) fn admit(
             Decision::Run => break,
             Decision::Rejoin => {
                 // An earlier process may have accepted messages after the removal.
-                if map.has(Feature::NumberedMessages) && !inquirer.report_left(&evidence.listed) {
+                if !inquirer.report_left(&evidence.listed) {
                     tracing::warn!("{UNREPORTED}");
                 }
                 return Ok(None);

@@ -60,12 +60,10 @@ pub(crate) enum Call {
         node: NodeId,
         /// `HOST:PORT`.
         address: String,
-        /// The caller's [`ClusterMap::link_id`]. Older releases omit it.
-        cluster: Option<u64>,
-        /// The id of the caller's data directory. Older releases omit it.
-        directory: Option<u64>,
-        /// The caller understands [`Answer::Elsewhere`].
-        knows_elsewhere: bool,
+        /// The caller's [`ClusterMap::link_id`].
+        cluster: u64,
+        /// The id of the caller's data directory.
+        directory: u64,
     },
     /// Delivers the caller's cluster map.
     Map {
@@ -74,12 +72,12 @@ pub(crate) enum Call {
         /// The caller's newest map.
         map: Box<ClusterMap>,
     },
-    /// Asks for the callee's cluster map. Older releases do not answer.
+    /// Asks for the callee's cluster map.
     GetMap {
         /// The caller.
         node: NodeId,
     },
-    /// See [`quorate_drivers::membership::Call::Left`]. Sent from level 17 on.
+    /// See [`quorate_drivers::membership::Call::Left`].
     Left { node: NodeId, cluster: u64 },
 }
 
@@ -134,16 +132,12 @@ impl Call {
                 body.push(u8::from(*any_name));
                 put_bytes(&mut body, public_key);
             }
-            Self::Here { node, address, cluster, directory, knows_elsewhere } => {
+            Self::Here { node, address, cluster, directory } => {
                 body.push(2);
                 put_varint(&mut body, *node);
                 put_bytes(&mut body, address.as_bytes());
-                for number in [cluster, directory].into_iter().map_while(|number| *number) {
-                    put_varint(&mut body, number);
-                }
-                if directory.is_some() {
-                    body.push(u8::from(*knows_elsewhere));
-                }
+                put_varint(&mut body, *cluster);
+                put_varint(&mut body, *directory);
             }
             Self::Map { node, map } => {
                 body.push(3);
@@ -175,9 +169,8 @@ impl Call {
             2 => Self::Here {
                 node: reader.varint()?,
                 address: text(reader.bytes()?)?,
-                cluster: if reader.is_empty() { None } else { Some(reader.varint()?) },
-                directory: if reader.is_empty() { None } else { Some(reader.varint()?) },
-                knows_elsewhere: reader.u8() == Some(1),
+                cluster: reader.varint()?,
+                directory: reader.varint()?,
             },
             3 => Self::Map {
                 node: reader.varint()?,

@@ -98,9 +98,8 @@ impl Copy {
         let (node, cluster) = match (&mut self.belongs, &self.identity.cluster) {
             (Some(belongs), _) => {
                 // A removed node's eventual replicas may have writes that its cluster lacks.
-                let (directory, level) = (self.identity.node, belongs.map.level);
-                let removed =
-                    Member { name: "removed".into(), directory, level, ..Member::default() };
+                let directory = self.identity.node;
+                let removed = Member { name: "removed".into(), directory, ..Member::default() };
                 belongs.map.nodes.entry(belongs.node).or_insert(removed);
                 belongs.map.become_drill(id, name);
                 belongs.write(&self.path).map_err(failed)?;

@@ -199,9 +199,9 @@ impl Known {
         Ok(())
     }
 
-    /// Records that a link is up. `process` is `None` if the peer does not report one.
-    pub(crate) fn on_up(&self, node: NodeId, process: Option<Process>) {
-        self.starts.lock().on_up(node, process);
+    /// Records that a link is up.
+    pub(crate) fn on_up(&self, node: NodeId, process: Process) {
+        self.starts.lock().on_up(node, Some(process));
     }
 
     pub(crate) fn on_down(&self, node: NodeId) {

@@ -59,7 +59,6 @@ use quorate_drivers::Micros;
 use quorate_drivers::membership::{self, Copy, FOUNDER, MembershipDriver, Notice, first_map};
 use quorate_node::{ConnId, Control, WorkerId, home};
 use quorate_storage::journal::RootDetail;
-use quorate_storage::store::Store;
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
 use std::net::TcpListener;
@@ -125,7 +124,6 @@ pub(crate) struct MembershipThread {
     started_as: Arc<quorate_node::Config>,
     dir: PathBuf,
     identity: Identity,
-    store: Arc<Store>,
     journal: Arc<SharedJournal>,
     /// Peer TLS with the operator's certificates, if any.
     brought: Option<Tls>,
@@ -206,7 +204,7 @@ impl MembershipThread {
     pub(crate) fn new(
         config: Arc<Config>,
         started_as: Arc<quorate_node::Config>,
-        (dir, identity, store, journal): (PathBuf, Identity, Arc<Store>, Arc<SharedJournal>),
+        (dir, identity, journal): (PathBuf, Identity, Arc<SharedJournal>),
         brought: Option<Tls>,
         around: RuntimeHandles,
         (sender, requests): (Sender<Request>, Receiver<Request>),
@@ -217,7 +215,6 @@ impl MembershipThread {
             started_as,
             dir,
             identity,
-            store,
             journal,
             brought,
             around,
@@ -231,7 +228,8 @@ impl MembershipThread {
         };
         let has_peers = thread.identity.cluster.as_ref().is_some_and(|it| it.nodes.len() > 1)
             || start.as_ref().is_some_and(|it| it.belongs.map.nodes.len() > 1);
-        thread.may_convert = !has_peers;
+        // A release without chunks could not read what even a lone node writes.
+        thread.may_convert = !has_peers || !thread.identity.has_chunks();
         thread.convert_directory();
         let links = start.map(|start| thread.belong(start)).transpose()?;
         thread.allow_tunnels();
@@ -325,9 +323,6 @@ impl MembershipThread {
                 tracing::warn!(%error, "cannot raise the format of the data directory");
             }
         }
-        if self.identity.has_chunks() {
-            self.store.allow_chunks();
-        }
     }
 
     fn allow_tunnels(&self) {
@@ -346,8 +341,7 @@ impl MembershipThread {
             .unwrap_or(false)
     }
 
-    /// Records that databases are in use, so that older releases reject the directory instead of
-    /// dropping their keys.
+    /// Records that databases are in use.
     fn note_databases(&mut self) {
         if std::mem::replace(&mut self.identity.databases, true) {
             return;
@@ -356,8 +350,7 @@ impl MembershipThread {
             self.identity.databases = false;
             tracing::warn!(
                 %error,
-                "cannot record in node.json that databases other than 0 are in use: do not roll \
-                 back to a release without databases"
+                "cannot record in node.json that databases other than 0 are in use"
             );
         }
     }
@@ -731,11 +724,11 @@ impl MembershipThread {
                 let call = membership::Call::Join { hash, candidate, any_name };
                 (call, Waiting::Newcomer(answer, public_key))
             }
-            Call::Here { node, address, cluster, directory, knows_elsewhere } => {
+            Call::Here { node, address, cluster, directory } => {
                 if let State::Member(member) = &mut self.state {
                     member.former.remove(&address);
                 }
-                let is_linked = knows_elsewhere && self.around.observed.is_linked(node);
+                let is_linked = self.around.observed.is_linked(node);
                 let here = membership::Here { node, address, cluster, directory, is_linked };
                 (membership::Call::Here(here), Waiting::Caller(answer))
             }

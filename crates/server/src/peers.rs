@@ -490,7 +490,7 @@ impl Shared {
     fn on_up(
         &self,
         node: NodeId,
-        process: Option<Process>,
+        process: Process,
         through: Option<NodeId>,
         outbox: &Outbox,
     ) -> u64 {

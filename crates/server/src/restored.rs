@@ -115,10 +115,7 @@ impl Restoring {
     pub fn store(&self) -> Result<Store, Error> {
         let mut options = StoreOptions::default();
         options.cache_bytes = options.cache_bytes.min(Self::memory_limit() / 32);
-        let store = Store::open(self.path.join("store"), options).map_err(ServeError::Store)?;
-        // A restored identity has the current format.
-        store.allow_chunks();
-        Ok(store)
+        Ok(Store::open(self.path.join("store"), options).map_err(ServeError::Store)?)
     }
 
     /// Writes the journal and identity files. The tables must be complete.

@@ -424,7 +424,7 @@ impl Node {
         let (thread, links) = MembershipThread::new(
             Arc::clone(config),
             Arc::clone(&node_config),
-            (dir.path.clone(), dir.identity.clone(), found.store, journal),
+            (dir.path.clone(), dir.identity.clone(), journal),
             brought,
             around,
             (membership_sender, membership_requests),
@@ -676,8 +676,7 @@ pub(crate) fn node_config(
         sign_of_life: Some(crate::script_clock::pulse),
         worker_clock: Some(crate::config::cpu::worker_clock(config.worker_count())),
         trust_local: config.trust_local,
-        level: quorate_cluster::LEVEL,
-        may_roll_back: !dir.identity.has_chunks() && (!dir.is_new || dir.identity.replaced_at > 0),
+        drives_transactions: false,
         load_window_ms: config.load_window_ms,
         comparison_ms: Some(quorate_cluster::config::COMPARISON_MS),
         piece_bytes: PIECE_BYTES,

@@ -9,7 +9,6 @@ use crate::long_partitions::SETUP_US;
 use crate::queue::{Micros, SECOND};
 use crate::{Options, Shape, wrong_clocks};
 use quorate_cluster::config::BACKLOG_BYTES;
-use quorate_cluster::{Feature, LEVEL};
 use quorate_data::eviction::Eviction;
 
 const WARM_UP_US: Micros = 6 * SECOND;
@@ -76,12 +75,6 @@ impl EventualLoad {
     /// Adjusts a shape so that the load meets the cases that it checks.
     pub(crate) fn fit(self, seed: u64, shape: &mut Shape, options: &Options) {
         let prng = &mut part(seed, 74);
-        // An upgraded node may be killed, which relaxed durability does not survive. Older levels
-        // lose the keys that a retired replica has prolonged.
-        if ppm(prng, 250_000) && !shape.relaxed && self != Self::Prolonged {
-            shape.level =
-                between(prng, Feature::EventualSpaces.level().into(), (LEVEL - 1).into()) as u32;
-        }
         // The other loads check timing, which a repair disturbs.
         let may_damage =
             matches!(self, Self::Merges | Self::Multikey | Self::Flushes | Self::Collections);
@@ -90,7 +83,7 @@ impl EventualLoad {
             && ppm(&mut part(seed, 611), if options.all_kinds { 750_000 } else { 250_000 });
         if shape.has_wide_damage {
             // With retirement a damaged replica could become the only one.
-            (shape.level, shape.knobs.backlog_bytes) = (LEVEL, BACKLOG_BYTES);
+            shape.knobs.backlog_bytes = BACKLOG_BYTES;
         }
         let needed = match self {
             // A lost disk would weaken the checks.
@@ -102,7 +95,7 @@ impl EventualLoad {
             Self::Multikey => Kind::Partition,
             // With earlier retirement the damaged replica could be the only one.
             Self::Backlogs => {
-                (shape.level, shape.knobs.backlog_bytes) = (LEVEL, BACKLOG_BYTES);
+                shape.knobs.backlog_bytes = BACKLOG_BYTES;
                 Kind::Partition
             }
             Self::Collections => {

@@ -224,9 +224,8 @@ pub struct Options {
     /// Whether clients ask for unknown outcomes, by QUORATE OUTCOME (not in `queues`, `waits`,
     /// `groups`, `scans` and `mixed`).
     pub ask_outcomes: bool,
-    /// Whether scans with cursors that encode a space's rank must be complete. True if spaces do
-    /// not change.
-    pub ranked_walks: bool,
+    /// Whether keys move between shards.
+    pub keys_move: bool,
     /// Until when `stale` creates and drops a space of its own, in µs.
     pub reshapes_until_us: u64,
     /// The bound on each key's search.
@@ -244,7 +243,7 @@ impl Default for Options {
             tolerance_us: 10_000,
             blob_bytes_max: 64 << 10,
             ask_outcomes: false,
-            ranked_walks: true,
+            keys_move: false,
             reshapes_until_us: 0,
             search: crate::check::Search::default(),
         }

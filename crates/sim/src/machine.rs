@@ -171,8 +171,6 @@ pub(crate) struct Machine {
     pub(crate) able_since: Option<Micros>,
     /// Until when it was entitled to hold its clients after a start (`world/promptness.rs`).
     pub(crate) held_until: Micros,
-    /// The feature level of its release.
-    pub(crate) level: u32,
     /// The cluster map on disk; `None` in a static cluster and before joining.
     pub(crate) map: Option<ClusterMap>,
     /// It was removed from the cluster.
@@ -212,7 +210,6 @@ impl Machine {
             late_reports: 0,
             able_since: None,
             held_until: 0,
-            level: shape.level,
             map: None,
             removed: false,
             starts: Starts::default(),
@@ -246,7 +243,6 @@ impl Machine {
             late_reports: 0,
             able_since: None,
             held_until: 0,
-            level: self.level,
             map: self.map.clone(),
             removed: false,
             starts: self.starts.clone(),
@@ -472,7 +468,7 @@ impl Machine {
             conns: BTreeMap::new(),
             next_worker: 0,
             membership: self.map.clone().map(|map| {
-                let own = shape.member(self.index, self.level);
+                let own = shape.member(self.index);
                 MembershipDriver::new(self.id(), map, own, None)
             }),
             mail: BTreeMap::new(),

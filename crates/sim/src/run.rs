@@ -202,14 +202,11 @@ pub fn run_seed(seed: u64, options: &Options) -> Outcome {
         "equivalence" => shape.fit_one_stream(seed, options),
         "residency" => shape.fit_rules(),
         "undos" => shape.fit_undos(),
-        // Older feature levels do not order pipelines or number messages.
         "pipelines" | "subscribers" => {
-            shape.level = quorate_cluster::LEVEL;
             shape.has_tunnels = seed % 2 == 1 && !shape.clones;
         }
         // Each key expires by its leader's clock, so equal expiries coincide only if the clocks agree.
         "deadlines" => {
-            shape.level = quorate_cluster::LEVEL;
             shape.kinds.retain(|kind| *kind != Kind::Clock);
         }
         "cold" => shape.knobs.memory_bytes = 12 << 10,
@@ -355,7 +352,7 @@ fn make_load(seed: u64, shape: &Shape, faults: &[Planned], options: &Options) ->
         pipeline_max: one(&mut prng, &[1, 2, 4, 8]),
         tolerance_us: 3 * SECOND,
         blob_bytes_max: 5 << 20,
-        ranked_walks: !options.reshapes,
+        keys_move: options.reshapes,
         reshapes_until_us: if options.grows { options.faults_us } else { 0 },
         ..load::Options::default()
     };

@@ -7,7 +7,6 @@
 //! world/faults.rs        starts and ends faults
 //! world/growth.rs        joins, drains, splits and merges
 //! world/members.rs       the membership driver
-//! world/upgrade.rs       rolling upgrades
 //! world/rotation.rs      rotation of the certificate authority
 //! world/recovery.rs      recovery from a permanent loss of quorum
 //! world/cloned_nodes.rs  clones of nodes that run next to the originals
@@ -49,7 +48,6 @@ mod stability;
 mod tests;
 mod turn;
 mod undos;
-mod upgrade;
 mod verdict;
 mod witness;
 
@@ -67,7 +65,6 @@ use crate::shape::Shape;
 use crate::store;
 use crate::trace::{NoteKind, Trace};
 use quorate_base::rare::Reached;
-use quorate_cluster::LEVEL;
 use quorate_drivers::membership::MembershipDriver;
 use quorate_drivers::start::StartError;
 use quorate_node::{ConnId, WorkerId};
@@ -140,8 +137,6 @@ pub(crate) enum What {
     TickClone,
     /// Make the next change to a growing cluster.
     Grow,
-    /// Take the next step of the rolling upgrade.
-    Upgrade,
     /// Run the timer of a node's membership driver.
     Membership {
         node: usize,
@@ -184,7 +179,6 @@ impl What {
             | Self::Inspect
             | Self::TickClone
             | Self::Grow
-            | Self::Upgrade
             | Self::Fault(_)
             | Self::FaultEnds(_) => None,
         }
@@ -216,7 +210,6 @@ pub(crate) struct World {
     pub(crate) tally: crate::load::Tally,
     /// Present if the cluster grows.
     growth: Option<growth::Growth>,
-    upgrade: upgrade::Upgrade,
     rotations: Option<rotation::Rotations>,
     promises: residency::Promises,
     pub(crate) byzantine: byzantine::Members,
@@ -258,9 +251,6 @@ impl World {
             let map = world.shape.first_map(growth.repair_after_ms);
             world.machines[0].map = Some(map);
             world.queue.push(100 * MILLISECOND, What::Grow);
-        }
-        if world.shape.level < LEVEL {
-            world.queue.push(world.upgrade.begins_at, What::Upgrade);
         }
         let first = if world.shape.grows { 1 } else { world.shape.nodes };
         for node in 0..first {
@@ -304,7 +294,6 @@ impl World {
             rotations: None,
             promises: residency::Promises::default(),
             byzantine: byzantine::Members::default(),
-            upgrade: upgrade::Upgrade::new(seed, &shape),
             clones: shape.clones.then(|| cloned_nodes::Clones::new(seed)),
             operator: shape.eventual.as_ref().map(|_| eventual::Operator::new(seed, &shape)),
             witness: witness::Witness::default(),
@@ -385,7 +374,6 @@ impl World {
             What::Inspect => self.inspect(),
             What::TickClone => self.tick_clone(),
             What::Grow => self.grow(),
-            What::Upgrade => self.upgrade(),
             What::Fault(nth) => self.begin_fault(nth),
             What::FaultEnds(ending) => self.end_fault(ending),
         }

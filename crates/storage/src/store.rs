@@ -72,7 +72,7 @@ use reader::Reader;
 use shard::Shard;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, RwLock};
 
 /// A store's resource limits and identity.
@@ -120,7 +120,6 @@ pub const COMPACT_RESERVE_BYTES: u64 = 32 << 20;
 struct Shared {
     cache: Arc<Cache>,
     descriptors: DescriptorTable,
-    allows_chunks: AtomicBool,
     written_bytes: AtomicU64,
     /// The next tree's id in the caches.
     next_tree: AtomicU64,
@@ -141,7 +140,6 @@ impl Shared {
         Self {
             cache: Arc::new(Cache::with_capacity_bytes(options.cache_bytes)),
             descriptors: DescriptorTable::new(options.open_files_max),
-            allows_chunks: AtomicBool::new(false),
             written_bytes: AtomicU64::new(0),
             next_tree: AtomicU64::new(0),
             is_read_only,
@@ -260,12 +258,6 @@ impl Store {
             }
         }
         Ok(rebuilt)
-    }
-
-    /// Stores long values in chunks from now on. Older releases would misread them, so the caller
-    /// must first make those reject the directory. Existing chunks are read and deleted either way.
-    pub fn allow_chunks(&self) {
-        self.shared.allows_chunks.store(true, Ordering::Relaxed);
     }
 
     /// Makes the store remember reads that fail slowly. Only the first call counts.

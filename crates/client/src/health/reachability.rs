@@ -272,8 +272,7 @@ fn unreachable_member(survey: &Survey, surveyed: &SurveyedNode, what: &str) -> P
         let is_cut = |from: &NodeId| survey.link(*from, node).is_some_and(|peer| !peer.up);
         return problem(&match survey.by.or_else(|| numbers(survey).into_iter().find(is_cut)) {
             Some(by) if survey.link(by, node).is_some_and(|peer| peer.up) => {
-                "it hangs, or runs a release that has no dashboard: upgrade it, or check its log"
-                    .into()
+                "it hangs: check its log".into()
             }
             Some(by) => format!(
                 "other nodes can reach it: check the network between it and {}",

@@ -3,7 +3,6 @@
 use super::Survey;
 use quorate_base::SpaceId;
 use quorate_base::text::shell_quote;
-use quorate_cluster::Feature;
 use quorate_cluster::status::{Fallback, NodeStatus, SpaceStatus, StaleReadsStatus};
 use serde::Serialize;
 use std::cmp::Reverse;
@@ -105,11 +104,6 @@ fn advice(
         Fallback::Pipeline => "send reads and writes in separate pipelines",
         Fallback::Ineligible => {
             "use MGET, or plain reads within one shard, without WATCH, tracking or subscriptions"
-        }
-        Fallback::Upgrading
-            if survey.map().is_some_and(|map| map.level < Feature::Locality.level()) =>
-        {
-            "finish upgrading the nodes"
         }
         _ => return None,
     };

@@ -3,7 +3,6 @@
 use super::{DISK_STALL_MS, Serves};
 use crate::survey::{Led, Survey, SurveyedNode};
 use quorate_base::ids::NodeId;
-use quorate_cluster::Feature;
 use quorate_cluster::replica_sets::EventualState;
 use quorate_cluster::status::{EventualStatus, NodeStatus, ReplicaState, Work};
 
@@ -143,18 +142,14 @@ impl Survey {
             && self.meta_group().is_some_and(|it| !it.voters.contains(&node))
     }
 
-    /// Whether all members answer, and none has a replica of the cluster map. Older releases do not say.
+    /// Whether all members answer, and none has a replica of the cluster map.
     pub fn lacks_meta_group(&self) -> bool {
         let has_none = |node: NodeId| {
             self.status(node)
                 .and_then(|it| it.cluster.as_ref())
                 .is_some_and(|map| map.replica.is_none())
         };
-        !self.members().is_empty()
-            && self
-                .members()
-                .iter()
-                .all(|it| it.level >= Feature::Coordinators.level() && has_none(it.node))
+        !self.members().is_empty() && self.members().iter().all(|it| has_none(it.node))
     }
 
     /// Judges the meta group, preferably with the voters that its leader reports.

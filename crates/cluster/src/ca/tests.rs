@@ -1,6 +1,5 @@
 use super::*;
-use crate::change::NOT_YET;
-use crate::{Change, Feature, Member, Space};
+use crate::{Change, Member, Space};
 use quorate_resp::ErrorReply;
 
 const PHASES: [Phase; 3] = [Phase::Trust, Phase::Reissue, Phase::Retire];
@@ -22,7 +21,6 @@ fn gateway(node: NodeId) -> Member {
     Member {
         name: format!("n{node}"),
         peer_address: format!("host{node}:1"),
-        level: Feature::CaRotation.level(),
         directory: node,
         ..Member::default()
     }
@@ -30,7 +28,7 @@ fn gateway(node: NodeId) -> Member {
 
 fn two_nodes() -> ClusterMap {
     ClusterMap {
-        level: Feature::CaRotation.level(),
+        level: crate::LEVEL,
         last_node: 2,
         nodes: [1, 2].map(|node| (node, gateway(node))).into(),
         spaces: vec![Space { shards: 1, replicas: 3, ..Space::default() }],
@@ -68,7 +66,10 @@ fn add_token(map: &mut ClusterMap) {
 }
 
 fn admit(map: &mut ClusterMap) -> Result<i64, ErrorReply> {
-    apply(map, &Change::Admit { hash: vec![1], candidate: Box::new(gateway(3)), newer_than: None })
+    apply(
+        map,
+        &Change::Admit { hash: vec![1], candidate: Box::new(gateway(3)), newer_than: u64::MAX },
+    )
 }
 
 fn phase(map: &ClusterMap) -> Option<Phase> {
@@ -139,11 +140,9 @@ fn a_node_that_joins_is_waited_for_until_it_is_removed() {
 }
 
 #[test]
-fn a_map_of_level_12_keeps_its_bytes_and_refuses_a_rotation() {
-    let mut map = ClusterMap::decode(&level_12_bytes()).unwrap();
+fn a_map_of_level_12_has_no_rotation() {
+    let map = ClusterMap::decode(&level_12_bytes()).unwrap();
     assert_eq!((map.level, &map.ca, &map.secrets[..]), (12, &CaState::default(), &b"key"[..]));
-    assert_eq!(apply(&mut map, &start(0, "new")), Err(NOT_YET.into()));
-    assert_eq!(map.encode(), level_12_bytes());
 }
 
 #[test]

@@ -48,7 +48,6 @@ wire_tags! {
         Ca = 49,
         DiscardSpace = 50,
         OfTransactions = 51,
-        AdmitNewer = 52,
         OfLocality = 53,
         SetOrigin = 54,
         OfResidency = 55,
@@ -76,7 +75,7 @@ impl Change {
             Self::Admit { hash, candidate, newer_than } => {
                 put_bytes(out, hash);
                 put_member(out, candidate);
-                newer_than.iter().for_each(|node| put_varint(out, *node));
+                put_varint(out, *newer_than);
             }
             Self::Introduce { node, candidate } => {
                 put_varint(out, *node);
@@ -148,7 +147,6 @@ impl Change {
 
     fn encode_options(&self, out: &mut Vec<u8>) {
         if let Some(rule) = self.elections() {
-            // Older releases never receive this: see `Change::level`.
             out.extend([Tag::OfElections as u8, elections::number_of(rule)]);
         }
         if let (Self::CreateSpace(_) | Self::AlterSpace(_), Some(size)) = (self, self.size()) {
@@ -170,8 +168,15 @@ impl Change {
             Tag::OfResidency.put(out);
             residency.encode(out);
         }
-        out.extend(self.confirms_prefix().then_some(Tag::OfLiteralPrefix as u8));
-        if let Some(shards) = self.shards_min() {
+        let confirms_prefix = match self {
+            Self::CreateSpace(new) => new.has_literal_prefix,
+            Self::AlterSpace(altered) => altered.has_literal_prefix,
+            _ => false,
+        };
+        out.extend(confirms_prefix.then_some(Tag::OfLiteralPrefix as u8));
+        if let Self::AlterSpace(altered) = self
+            && let Some(shards) = altered.shards
+        {
             Tag::OfShardsMin.put(out);
             put_varint(out, u64::from(shards));
         }
@@ -180,7 +185,6 @@ impl Change {
     fn tag(&self) -> Tag {
         match self {
             Self::Found(..) => Tag::Found,
-            Self::Admit { newer_than: Some(_), .. } => Tag::AdmitNewer,
             Self::Admit { .. } => Tag::Admit,
             Self::Introduce { .. } => Tag::Introduce,
             Self::AddToken { region, .. } if !region.is_empty() => Tag::AddRegionalToken,
@@ -281,10 +285,10 @@ impl Change {
     fn decode_fields(tag: Tag, reader: &mut Reader<'_>) -> Option<Self> {
         Some(match tag {
             Tag::Found => Self::Found(Box::new(ClusterMap::decode(reader.bytes()?)?)),
-            Tag::Admit | Tag::AdmitNewer => Self::Admit {
+            Tag::Admit => Self::Admit {
                 hash: reader.bytes()?.to_vec(),
                 candidate: member(reader)?,
-                newer_than: if tag == Tag::Admit { None } else { Some(reader.varint()?) },
+                newer_than: reader.varint()?,
             },
             Tag::Introduce => {
                 Self::Introduce { node: reader.varint()?, candidate: member(reader)? }

@@ -107,10 +107,9 @@ impl Config {
 
     /// How a shard elects its leader.
     fn elections_of(&self, shard: ShardId) -> ElectionRule {
-        let map = self.cluster.as_ref().and_then(|cluster| cluster.map.as_ref());
         match self.map.space_of_shard(shard) {
             Some(space) => self.spaces[usize::from(space.id)].elections,
-            None => elections::of_meta_group(map.map_or(0, |map| map.level)),
+            None => elections::OF_META_GROUP,
         }
     }
 

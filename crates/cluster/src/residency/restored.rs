@@ -18,8 +18,6 @@ impl ClusterMap {
         now: Millis,
     ) -> Result<(), ErrorReply> {
         for space in later {
-            // Any change also raises the level to that of the restored node.
-            self.apply(&Change::SetRepairAfter(self.repair_after_ms), now)?;
             let creation = match space.database() {
                 0 => Change::CreateSpace(Box::new(NewSpace {
                     name: space.name.clone(),

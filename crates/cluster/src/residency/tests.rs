@@ -8,14 +8,7 @@ const RELEASE: NewResidency = NewResidency { is_strict: None, releases: true };
 
 fn member(region: &str) -> Member {
     let (name, peer_address) = (region.into(), "host:1".into());
-    Member {
-        name,
-        peer_address,
-        region: region.into(),
-        weight: 1,
-        level: LEVEL,
-        ..Member::default()
-    }
+    Member { name, peer_address, region: region.into(), weight: 1, ..Member::default() }
 }
 
 /// Nodes 1 to 3 are in eu, us and ap.

@@ -192,7 +192,7 @@ pub struct ClusterStatus {
     pub name: String,
     /// Grows with each change of the map.
     pub version: u64,
-    /// The cluster's feature level.
+    /// See [`ClusterMap::level`](crate::ClusterMap::level).
     pub level: u32,
     /// While a new cluster holds writes, the data nodes in its `--members`; otherwise 0.
     pub founding_nodes: u32,
@@ -290,7 +290,7 @@ pub struct MemberStatus {
     pub client_address: String,
     /// The version of Quorate.
     pub version: String,
-    /// The highest feature level that it supports.
+    /// The same as the cluster's.
     pub level: u32,
     /// It holds no data.
     pub gateway: bool,

@@ -5,7 +5,6 @@ use crate::command::{Ctx, KeyUse, Keys, Spec, Split, Trait, flag, has_option};
 use crate::commands::element_scan;
 use crate::commands::element_scan::KeyWalk;
 use crate::commands::unmergeable;
-use crate::db::scan::place_at;
 use crate::error::Error;
 use crate::keyspace::Keyspace;
 use crate::keyspace::events::Classes;
@@ -325,13 +324,7 @@ fn scan(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
             found += 1;
         }
     };
-    // A transaction that runs in one shard has its whole database there, and begins an ordinary scan.
-    let is_ranked = place_at(cursor).is_none()
-        && !(ctx.in_transaction && (cursor == 0 || database::of_command(args) > 0));
-    let next = match ctx.db.only() {
-        Some(only) if is_ranked => ctx.db.scan_ranked(only, cursor, options.count, &mut visit)?,
-        _ => ctx.db.scan(database::of_command(args), cursor, options.count, &mut visit)?,
-    };
+    let next = ctx.db.scan(database::of_command(args), cursor, options.count, &mut visit)?;
     ctx.reply.array(2);
     ctx.reply.bulk(next.to_string().as_bytes());
     ctx.reply.array(found);
@@ -386,7 +379,7 @@ const DBSIZE: Spec =
     Spec::read("dbsize", 1, Keys::All, dbsize).fast().split(Split::Sum).doc("", "Counts the keys.");
 
 /// The coordinator of a transaction appends the keys that it has found missing. They may be expired and
-/// still counted here. No client can pass them, and older releases ignore them.
+/// still counted here. No client can pass them.
 fn dbsize(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let expired = args[1..].iter().filter(|key| ctx.db.is_counted(key)).count() as u64;
     ctx.reply.int(ctx.db.keys(database::of_command(args)).saturating_sub(expired) as i64);

@@ -15,7 +15,6 @@ use crate::eventual::Amount;
 use crate::keyspace::events::Classes;
 use crate::parse;
 use crate::types::hash::{Editor, Fields, HASHTABLE};
-use quorate_base::feature::Feature;
 
 use crate::value::entry::Kind;
 use crate::value::long_double::LongDouble;
@@ -237,7 +236,6 @@ const HGETDEL: Spec = Spec::write("hgetdel", -5, Keys::FIRST, hgetdel)
     .uses(KeyUse::TAKE)
     .frees_space()
     .demands(Demand::Part(Kind::Hash, |it| demand::written(it, 4, 1)))
-    .since(Feature::FieldTtl)
     .doc("key FIELDS numfields field...", "Returns fields and deletes them.");
 
 fn hgetdel(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {

@@ -18,7 +18,6 @@ use crate::value::long_double::LongDouble;
 use crate::value::sorted::Val;
 use condition::Condition;
 use quorate_base::Millis;
-use quorate_base::feature::Feature;
 
 pub(super) mod condition;
 mod lcs;
@@ -323,7 +322,6 @@ const DELIFEQ: Spec = Spec::write("delifeq", 3, Keys::FIRST, delifeq)
     .uses(KeyUse::TAKE)
     .frees_space()
     .demands(Demand::Record(Depth::Value))
-    .since(Feature::FieldTtl)
     .doc("key value", "Deletes a string that has this value.");
 
 fn delifeq(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -447,7 +445,6 @@ const MSETEX: Spec = Spec::grow("msetex", -4, Keys::found(msetex_keys), msetex)
     })
     .uses(KeyUse::REPLACE)
     .demands(Demand::Record(Depth::Head))
-    .since(Feature::Redis8Commands)
     .doc(
         "numkeys (key value)... [NX|XX] [EX seconds|PX milliseconds|EXAT unix-seconds|PXAT \
          unix-milliseconds|KEEPTTL]",

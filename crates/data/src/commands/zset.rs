@@ -239,7 +239,7 @@ fn add_one(
 /// In an eventual shard, records `GT` or `LT` for the other replicas. Returns the score to store.
 #[inline]
 fn note_bound(coll: &mut CollMut<'_>, sub: &[u8], score: f64, options: AddOptions) -> f64 {
-    if !(options.gt || options.lt) || options.incr || !coll.merges_bounds() {
+    if !(options.gt || options.lt) || options.incr || coll.replica().is_none() {
         return score;
     }
     // Turns -0 into 0. Only some encodings keep the sign, and replicas may differ in theirs.

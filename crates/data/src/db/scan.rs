@@ -11,7 +11,7 @@
 //!
 //! The top bit is 0 for clients that parse cursors as signed integers. The low bits are 0 for
 //! clients that use 64-bit floats, as JavaScript does: the digits they send round to the original
-//! cursor. Any other number, including a legacy cursor (`db/legacy_cursor.rs`), restarts the scan.
+//! cursor. Any other number restarts the scan.
 
 use crate::cost;
 use crate::db::Db;
@@ -35,7 +35,7 @@ use std::ops::{ControlFlow, Range};
 
 /// Bits of a cursor that are 0.
 const CLEAR_BITS: u32 = 10;
-/// The high bits that distinguish these cursors from legacy ones.
+/// The high bits that distinguish a cursor from any other number.
 const MARK: u64 = 0xff << 55;
 /// Keys per step of a full scan: one segment, which is sorted as a whole.
 const STEP_KEYS: usize = SEGMENT_KEYS_MAX;

@@ -2,8 +2,7 @@
 //!
 //! The others have stopped waiting for that replica and have compacted their histories, so its batches
 //! cannot be merged. The primary turns each into a batch of its own, which replaces what the primary has
-//! seen. `rebase.rs` therefore leaves out the writes that lose to what is there. Batches of format 2
-//! repeat them all, and the values that they replace become conflicts.
+//! seen. `rebase.rs` therefore leaves out the writes that lose to what is there.
 //!
 //! The new batch names the old one, which every replica then counts as seen. So each batch is adopted
 //! once, whichever replica is the primary and however often it is offered.
@@ -11,7 +10,7 @@
 //! A damaged replica may have lost a batch. Unless it can rebuild that (`rebuild.rs`), adoption ends before
 //! the first one that had seen it.
 
-use super::batch::{Batch, Format, Operation};
+use super::batch::{Batch, Operation};
 use super::conflicts::Conflict;
 use super::dot::{ReplicaId, VersionVector};
 use super::rebase::rebase;
@@ -73,36 +72,21 @@ impl Keyspace {
             }
             _ => false,
         });
-        if old.format == Format::V3 {
-            self.upgrade_batch_format();
-        }
         self.begin_batch(index, now);
         self.acknowledge();
         let mut new = self.recorder.take();
         new.push(ADOPTED);
         old.dot.encode(&mut new);
         let operations = old.operations_with_bytes().filter(|_| !is_done);
-        if self.recorder.is_v3() {
-            let (origins, writes): (Vec<_>, Vec<_>) =
-                operations.partition(|(it, _)| matches!(it, Operation::Adopted(_)));
-            origins.iter().for_each(|(_, bytes)| new.extend_from_slice(bytes));
-            self.record_timestamps(Index::MAX, usize::MAX).map_err(ReplayError::Table)?;
-            let mut eventual = self.eventual.take().expect(IS_EVENTUAL);
-            let result = self.adopt_writes(index, &mut eventual, (&old, &writes), &mut new);
-            self.eventual = Some(eventual);
-            self.begin_eventual_batch(self.now());
-            return result.map(|()| Some(new));
-        }
-        for (operation, bytes) in operations {
-            if self.still_counts(&operation, old.now).map_err(ReplayError::Table)? {
-                new.extend_from_slice(bytes);
-            } else if let Some(conflict) = as_conflict(&operation, &old) {
-                // Format 2 cannot tell the other replicas.
-                self.eventual.as_mut().expect(IS_EVENTUAL).conflicts.note(conflict);
-            }
-        }
-        self.merge_batch(index, &new)?;
-        Ok(Some(new))
+        let (origins, writes): (Vec<_>, Vec<_>) =
+            operations.partition(|(it, _)| matches!(it, Operation::Adopted(_)));
+        origins.iter().for_each(|(_, bytes)| new.extend_from_slice(bytes));
+        self.record_timestamps(Index::MAX, usize::MAX).map_err(ReplayError::Table)?;
+        let mut eventual = self.eventual.take().expect(IS_EVENTUAL);
+        let result = self.adopt_writes(index, &mut eventual, (&old, &writes), &mut new);
+        self.eventual = Some(eventual);
+        self.begin_eventual_batch(self.now());
+        result.map(|()| Some(new))
     }
 
     /// Appends the writes of `old` to the batch `new`. Each is merged before the next is rebased, since

@@ -23,11 +23,10 @@ use quorate_base::Millis;
 use quorate_base::codec::{Reader, put_bytes, put_varint};
 
 /// The first byte of a batch; log entries of other spaces have 1. Every batch merges by the rules of
-/// its own format, so replicas of different releases agree on all batches that both can read.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+/// its own format, so a stored batch has the same effect on every replica.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Format {
-    /// The format of release 8da1496.
-    #[default]
+    /// Only read: release 8da1496 has stored such batches.
     V2 = 2,
     /// Adds the sources of TTLs (`lifetime.rs`), `ZADD GT` and `LT` (`amount.rs`), retired replicas in
     /// the roster, and adoption by timestamp (`adopt.rs`).

@@ -16,7 +16,7 @@
 //! ```
 
 use super::amount::Amount;
-use super::batch::{Batch, Format, Sum};
+use super::batch::{Batch, Sum};
 use super::dot::{Dot, VersionVector};
 use crate::parse;
 use crate::types::hyperloglog::Raised;
@@ -234,9 +234,7 @@ impl Cell {
         let Self::Held(held) = self else { unreachable!("it was just held") };
         let count = held.increments.len();
         let is_late = held.increments.last().is_some_and(|last| last.order() > (depth, dot));
-        // Older releases expect the increments in a table to be in order.
-        held.is_unordered |=
-            is_late && count > REORDER_INCREMENTS_MAX && batch.format == Format::V3;
+        held.is_unordered |= is_late && count > REORDER_INCREMENTS_MAX;
         let at = match is_late && !held.is_unordered {
             true => held.increments.partition_point(|other| other.order() <= (depth, dot)),
             false => count,

@@ -1,9 +1,8 @@
 //! The histories of all keys of a shard, in memory and in the table.
 //!
 //! A flush rewrites a small history. For a big one it appends a delta, so that the bytes written grow
-//! linearly with the changes. Release 8da1496 cannot read deltas, so they come with batch format 3.
+//! linearly with the changes.
 
-use super::batch::Format;
 use super::dot::{Dot, VersionVector};
 use super::history::History;
 use super::places::section;
@@ -154,13 +153,7 @@ impl Histories {
     }
 
     /// Appends the changed histories to a flush. `seen` is the current version vector.
-    pub(super) fn flush(
-        &mut self,
-        clear: bool,
-        format: Format,
-        seen: &VersionVector,
-        ops: &mut Vec<TableOp>,
-    ) {
+    pub(super) fn flush(&mut self, clear: bool, seen: &VersionVector, ops: &mut Vec<TableOp>) {
         if clear {
             self.deltas.clear();
         }
@@ -174,7 +167,7 @@ impl Histories {
         for place in places {
             match self.take_delta(place) {
                 Some(op) => ops.push(op),
-                None => self.rewrite(place, format, ops),
+                None => self.rewrite(place, ops),
             }
         }
         self.flushed.clone_from(seen);
@@ -188,7 +181,7 @@ impl Histories {
         Some(TableOp::Put(delta_key(place, deltas.count), record))
     }
 
-    fn rewrite(&mut self, place: u64, format: Format, ops: &mut Vec<TableOp>) {
+    fn rewrite(&mut self, place: u64, ops: &mut Vec<TableOp>) {
         let deltas = 1..=self.deltas.remove(&place).map_or(0, |deltas| deltas.count);
         ops.extend(deltas.map(|number| TableOp::Delete(delta_key(place, number))));
         let mut record = Vec::new();
@@ -196,8 +189,7 @@ impl Histories {
             put_bytes(&mut record, &known.key);
             known.history.store(&mut record);
         }
-        if format == Format::V3
-            && record.len() >= DELTA_RECORD_BYTES_MIN
+        if record.len() >= DELTA_RECORD_BYTES_MIN
             && let Some(history) = only_history(&mut self.keys, place)
         {
             history.begin_delta();

@@ -42,7 +42,8 @@ impl Keyspace {
                 keys.entry(dot).or_default().insert(key.to_vec());
             }
         }
-        let (format, epoch, mut context) = (eventual.format, eventual.roster.epoch(), past);
+        let (format, epoch, mut context) =
+            (super::batch::Format::V3, eventual.roster.epoch(), past);
         context.intersect(seen);
         let mut batches = Vec::new();
         for (dot, keys) in keys.into_iter().take(REBUILT_MAX) {

@@ -183,11 +183,6 @@ impl<'a> CollMut<'a> {
         }
     }
 
-    /// Whether the other replicas of an eventual shard can merge a score as a maximum or minimum.
-    pub(crate) fn merges_bounds(&self) -> bool {
-        self.keyspace.recorder.is_v3()
-    }
-
     /// Returns the replica id, if the shard is eventual.
     #[inline]
     pub(crate) fn replica(&self) -> Option<ReplicaId> {

@@ -242,11 +242,6 @@ impl Recorder {
         self.replica
     }
 
-    /// Whether batches have the format [`BatchFormat::V3`].
-    pub(crate) fn is_v3(&self) -> bool {
-        self.header.first() == Some(&(BatchFormat::V3 as u8))
-    }
-
     /// Switches to eventual batches with the header that `put_header` writes.
     pub(crate) fn set_eventual_header(
         &mut self,
@@ -364,7 +359,7 @@ impl Recorder {
     /// Records the expiry of the collection that is opened next, for other replicas.
     #[inline]
     pub(crate) fn inherits(&mut self, expiry: Option<Millis>) {
-        if let Some(at) = expiry.filter(|_| self.is_v3())
+        if let Some(at) = expiry
             && let Some(out) = self.start(INHERITS)
         {
             out.extend_from_slice(&at.to_le_bytes());
@@ -376,14 +371,11 @@ impl Recorder {
             put_varint(out, ids.len() as u64);
             ids.iter().for_each(|id| put_varint(out, u64::from(*id)));
         };
-        let lists_retired = self.is_v3();
         let Some(out) = self.start(ROSTER) else { return };
         put_varint(out, epoch);
         put_ids(out, replicas);
-        if lists_retired {
-            out.push(RETIRED);
-            put_ids(out, retired);
-        }
+        out.push(RETIRED);
+        put_ids(out, retired);
     }
 
     pub(crate) fn ask(&mut self) {

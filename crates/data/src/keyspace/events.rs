@@ -8,7 +8,6 @@
 use crate::database::{self, DATABASES};
 use crate::keyspace::Keyspace;
 use crate::keyspace::effects::event_effect;
-use quorate_base::feature::Feature;
 use std::borrow::Cow;
 
 /// A set of event classes and channels, written as Redis' letters.
@@ -135,8 +134,6 @@ pub struct Wanted {
     pub channel: Option<u8>,
     /// The client-visible number of each internal database, if events are to carry it.
     pub numbers: Option<[u8; DATABASES as usize]>,
-    /// The feature level of the oldest node that may read the events that are stored in effects.
-    pub stored_level: u32,
 }
 
 impl From<Classes> for Wanted {
@@ -155,15 +152,6 @@ pub struct Tags {
 }
 
 impl Tags {
-    /// Returns the tags that a node of this feature level can read.
-    fn readable_at(self, level: u32) -> Self {
-        if level >= Feature::CompleteEventTags.level() {
-            return self;
-        }
-        let is_known = |tag: &u8| *tag != BOTH_CHANNELS && level >= Feature::EventTags.level();
-        Self { channel: self.channel.filter(is_known), database: None }
-    }
-
     /// Fills the missing tags from `other`.
     fn or(self, other: Self) -> Self {
         Self { channel: self.channel.or(other.channel), database: self.database.or(other.database) }
@@ -196,12 +184,6 @@ impl Event {
     /// Returns the name as sent and stored: `[ '@' │ database u8 ] │ [ channel │ ':' ] │ name`.
     pub fn tagged_name(&self) -> Vec<u8> {
         self.tags.before(&self.name)
-    }
-
-    /// Removes from a [tagged name](Self::tagged_name) what a node of this feature level cannot read.
-    pub fn name_for_level(tagged: &[u8], level: u32) -> Vec<u8> {
-        let (tags, name) = Self::untag(tagged);
-        tags.readable_at(level).before(name)
     }
 
     /// Splits a [tagged name](Self::tagged_name) into the tags and the name.
@@ -274,7 +256,7 @@ impl PendingEvents {
     /// Appends events to `effects`, to be published when those are applied.
     pub(crate) fn store(&self, events: &[Event], effects: &mut Vec<u8>) {
         for Event { name, key, tags, .. } in events {
-            event_effect(effects, &tags.readable_at(self.wanted.stored_level).before(name), key);
+            event_effect(effects, &tags.before(name), key);
         }
     }
 
@@ -474,14 +456,6 @@ mod tests {
         assert_eq!(Event::untag(b"K:set"), (tags, &b"set"[..]));
         assert_eq!(Event::untag(b"@\x03K:set"), (Tags { database: Some(3), ..tags }, &b"set"[..]));
         assert_eq!(Event::untag(b"set"), (Tags::default(), &b"set"[..]));
-    }
-
-    #[test]
-    fn an_older_node_gets_only_the_tags_that_it_can_read() {
-        let at = |level| [b"@\x03B:set", b"@\x03K:set"].map(|it| Event::name_for_level(it, level));
-        assert_eq!(at(17), [b"@\x03B:set", b"@\x03K:set"]);
-        assert_eq!(at(16), [&b"set"[..], b"K:set"]);
-        assert_eq!(at(14), [b"set", b"set"]);
     }
 
     #[test]

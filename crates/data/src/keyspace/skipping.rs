@@ -171,7 +171,7 @@ impl Keyspace {
             self.skipping.ranges.extend(places.into_iter().flat_map(ranges_of));
         }
         (0..versions).for_each(|_| _ = self.recorder.bump());
-        // Below level 17, how many versions a prepared effect takes depends on whether its key has expired.
+        // For a stored effect without a time, how many versions it takes depends on whether its key has expired.
         self.skipping.has_lost_count |= self.recorder.is_applying_prepared();
         Some(Ok(()))
     }

@@ -104,13 +104,11 @@ fn a_node_retries_updating_its_map_entry_indefinitely() {
 #[test]
 fn an_upgraded_node_introduces_itself_once_an_overwritten_map_is_repaired() {
     let mut node = Node::new();
-    node.driver.own.level += 1;
+    node.driver.own.version += "+";
     node.driver.introduce(0, &mut Vec::new());
-    for error in ["WRONGTYPE Operation against a key", BEING_REPAIRED] {
-        assert!(node.reply(1, format!("-{error}\r\n").as_bytes()).is_empty());
-        node.now += 2 * TIMEOUT;
-        assert_eq!(node.next().len(), 1, "{error}");
-    }
+    assert!(node.reply(1, format!("-{BEING_REPAIRED}\r\n").as_bytes()).is_empty());
+    node.now += 2 * TIMEOUT;
+    assert_eq!(node.next().len(), 1);
 }
 
 #[test]
@@ -147,8 +145,8 @@ fn calls_without_a_link_exchange_addresses_and_maps() {
     let here = |node, directory| Here {
         node,
         address: "10.1.1.1:7000".into(),
-        cluster: Some(ClusterMap::default().link_id()),
-        directory: Some(directory),
+        cluster: ClusterMap::default().link_id(),
+        directory,
         is_linked: false,
     };
     let moved = node.call(Call::Here(here(2, 12)), "moved");
@@ -159,7 +157,7 @@ fn calls_without_a_link_exchange_addresses_and_maps() {
     let linked = Here { is_linked: true, ..here(2, 12) };
     let copy = node.call(Call::Here(linked), "copy");
     assert!(matches!(&copy[..], [Notice::Answer("copy", Answer::Elsewhere)]));
-    let elsewhere = Here { cluster: Some(5), ..here(2, 12) };
+    let elsewhere = Here { cluster: 5, ..here(2, 12) };
     assert!(node.call(Call::Here(elsewhere), "of another cluster").is_empty());
     let newer = Box::new(map(0, 3, &[(1, 11), (2, 12), (3, 13)]));
     let newer = node.call(Call::Map { node: 3, map: newer }, "new");

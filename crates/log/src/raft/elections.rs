@@ -15,7 +15,7 @@
 //! ```
 //!
 //! Only candidates that advertise support are sent logs. Replicas may therefore use different
-//! rules, and older releases never receive the message.
+//! rules.
 //!
 //! # Safety
 //!

@@ -39,7 +39,7 @@ impl RaftLog {
     /// Whether this replica may extend its log without a leader.
     fn fills_gaps(&self) -> bool {
         let is_waiting = self.loss.as_ref().is_some_and(|it| it.knows_members && !it.installing);
-        is_waiting && self.may_fill_gaps && self.raft.leader_id == 0
+        is_waiting && self.raft.leader_id == 0
     }
 
     fn end(&self) -> (Index, Term) {
@@ -48,7 +48,7 @@ impl RaftLog {
 
     /// Asks the other replicas for the entries after this one's last.
     pub(super) fn ask_to_fill_gap(&mut self) {
-        if self.loss.is_none() || !self.may_fill_gaps {
+        if self.loss.is_none() {
             return;
         }
         let own = encode_own(&Own::Gap { after: self.end() });

@@ -3,9 +3,6 @@
 //! Every timeout is a number of ticks, and the *pace* is the length of a tick. A replica picks it so
 //! that an election timeout lasts [`ROUND_TRIPS`] round trips to its farthest voter. A leader's messages
 //! carry its pace, and its followers tick at least as slowly. `lease` argues why replicas may disagree.
-//!
-//! Older releases know only the default pace. With them, a leader still waits that many round trips for
-//! its quorum, or far voters could never commit the end of their upgrade.
 
 use super::{ELECTION_TICKS, MESSAGE_BYTES_MAX, RaftLog, TICK_MS};
 use crate::Proximity;
@@ -47,10 +44,6 @@ pub(super) struct Pace {
     pub(super) own_ms: Millis,
     /// The tick of the last leader that it heard.
     pub(super) leader_ms: Millis,
-    /// The tick of a leader's quorum check. It exceeds `own_ms` only if the pace is fixed.
-    quorum_ms: Millis,
-    /// The time since the last such tick.
-    quorum_elapsed_ms: Millis,
     /// Whether some voter is far away.
     pub(super) is_far: bool,
     pub(super) preferred: Vec<NodeId>,
@@ -67,8 +60,6 @@ impl Pace {
         Self {
             own_ms: TICK_MS,
             leader_ms,
-            quorum_ms: TICK_MS,
-            quorum_elapsed_ms: 0,
             is_far: false,
             preferred: Vec::new(),
             long_probes: BTreeMap::new(),
@@ -88,16 +79,14 @@ impl RaftLog {
     }
 
     pub(super) fn update_pace(&mut self, of: &dyn Fn(NodeId) -> Proximity) {
-        let (mut round_trip_ms, mut measured_ms, mut preferred) = (0, 0, Vec::new());
+        let (mut round_trip_ms, mut preferred) = (0, Vec::new());
         let mut queueing_ms = 0;
         self.pace.far_members.clear();
         for (&id, _) in self.raft.prs().iter() {
             let member = of(id);
-            let paced_ms = if member.has_fixed_pace { 0 } else { member.round_trip_ms };
-            self.pace.far_members.extend((paced_ms >= FAR_MS).then_some(id));
+            self.pace.far_members.extend((member.round_trip_ms >= FAR_MS).then_some(id));
             if self.conf.votes(id) {
-                round_trip_ms = paced_ms.max(round_trip_ms);
-                measured_ms = member.round_trip_ms.max(measured_ms);
+                round_trip_ms = member.round_trip_ms.max(round_trip_ms);
                 queueing_ms = member.queueing_ms.max(queueing_ms);
                 preferred.extend(member.is_preferred.then_some(id));
             }
@@ -107,25 +96,12 @@ impl RaftLog {
             self.pace.preferred = preferred;
             self.reset_election_timeout();
         }
-        self.pace.quorum_ms = tick_for(measured_ms.max(queueing_ms));
         let tick_ms = tick_for(round_trip_ms.max(queueing_ms));
         if std::mem::replace(&mut self.pace.own_ms, tick_ms) != tick_ms && self.leading.is_some() {
             // A lease counts only if all heartbeats since its round began have asked for one length.
             self.lease.expire();
             self.reads.restart();
             self.note_activity();
-        }
-    }
-
-    /// Precedes a leader's tick, and keeps it from counting towards the quorum check unless a tick of
-    /// that check is due. Leases do not depend on the check.
-    pub(super) fn slow_quorum_check(&mut self) {
-        let pace = &mut self.pace;
-        pace.quorum_elapsed_ms += pace.own_ms;
-        if pace.quorum_elapsed_ms >= pace.quorum_ms {
-            pace.quorum_elapsed_ms %= pace.quorum_ms;
-        } else {
-            self.raft.election_elapsed = self.raft.election_elapsed.saturating_sub(1);
         }
     }
 

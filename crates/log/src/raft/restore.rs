@@ -13,8 +13,7 @@
 //! is the incarnation, and `bound` is where the log may have ended before the loss (`lost`).
 //! Journal entries up to `void` are obsolete: a snapshot replaced them, or corruption exposed an
 //! older branch. The members are committed at their index and encoded as in `members`. Format 1 has
-//! only term, vote and commit. Format 2 lacks the pace, and is still written at the default pace, so
-//! that older releases can read it until the cluster is upgraded.
+//! only term, vote and commit. Format 2 lacks the pace, and stands for the default one.
 
 use super::members::{Conf, is_change};
 use super::pace::TICKS_MS;

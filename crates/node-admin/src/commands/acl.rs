@@ -6,8 +6,8 @@ pub mod log;
 use crate::commands::membership::log_request;
 use crate::commands::{ServerSpec, command, container, run_sub, wrong_subcommand};
 use crate::layers::WorkerState;
-use quorate_cluster::users::{Change, DEFAULT, KeyPattern, Selector, User, digest, is_action_rule};
-use quorate_cluster::{Feature, definitions};
+use quorate_cluster::definitions;
+use quorate_cluster::users::{Change, DEFAULT, KeyPattern, Selector, User, digest};
 use quorate_data::command::{Spec, Trait, flag};
 use quorate_data::parse::{integer, is_word};
 use quorate_node_context::command::categories::CATEGORIES;
@@ -216,15 +216,6 @@ pub(crate) fn set_user(worker: &mut WorkerState, conn: &mut Conn, name: &[u8], w
     let changed = rules_of(words).and_then(|rules| {
         let user = worker.cx.functions.known.definitions.users.changed(name, &rules)?;
         check_rules(&worker.cx.commands, &user)?;
-        if worker.cx.config.level < Feature::ActionRules.level()
-            && rules.iter().any(|it| is_action_rule(it))
-        {
-            return Err(error_reply!(
-                "ERR rules for actions and SENTINEL subcommands need feature level \
-                     {level}, and this node runs with a lower --level",
-                level = Feature::ActionRules.level()
-            ));
-        }
         Ok(rules.iter().map(|rule| without_password(rule)).collect())
     });
     match changed {
@@ -234,12 +225,7 @@ pub(crate) fn set_user(worker: &mut WorkerState, conn: &mut Conn, name: &[u8], w
             // The client that sets a password stays authenticated. The runtime's own is no user's.
             conn.logged_in |= !conn.is_trusted;
             let change = Change::Set(name.to_vec(), rules);
-            let change = match worker.cx.topology.all_have(&worker.cx.links, Feature::Coordinators)
-            {
-                true => definitions::Change::NumberedUsers(change),
-                false => definitions::Change::Users(change),
-            };
-            submit_definitions(worker, conn, &change);
+            submit_definitions(worker, conn, &definitions::Change::NumberedUsers(change));
         }
         Err(text) => conn.error(&text),
     }

@@ -2,8 +2,6 @@
 
 use crate::layers::WorkerState;
 use quorate_base::{Millis, ShardId};
-use quorate_cluster::Feature;
-use quorate_cluster::change::NOT_YET;
 use quorate_cluster::definitions::Change;
 use quorate_data::parse::is_word;
 use quorate_node_context::context::Context;
@@ -25,11 +23,6 @@ pub(crate) const USAGE: &str = "ERR QUORATE ARCHIVE has these actions: ABOUT, MO
 
 /// `QUORATE ARCHIVE verb …`.
 pub(crate) fn archive(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
-    if worker.cx.topology.in_cluster()
-        && !worker.cx.topology.all_know(&worker.cx.links, Feature::BackupMarkers)
-    {
-        return conn.error(NOT_YET);
-    }
     let (verb, rest) = (args[2], &args[3..]);
     let numbers: Vec<u64> = rest.iter().map_while(|arg| number(arg)).collect();
     let shard = numbers.first().copied();
@@ -106,10 +99,8 @@ fn check_rules(cx: &Context, conn: &Conn, shard: Option<ShardId>) -> Result<(), 
 
 /// Records a complete backup of these strict spaces.
 fn stored(worker: &mut WorkerState, conn: &mut Conn, time: Millis, ids: &[u64]) {
-    let Some(map) =
-        worker.cx.topology.cluster_map().filter(|map| map.has(Feature::TransferRecords))
-    else {
-        return conn.error(NOT_YET);
+    let Some(map) = worker.cx.topology.cluster_map() else {
+        return conn.error(quorate_node_session::routing::NO_MAP);
     };
     let spaces = map.rules().map(|(space, _)| space.id).filter(|id| ids.contains(&(*id).into()));
     let changes =

@@ -2,10 +2,9 @@
 
 use crate::layers::WorkerState;
 use quorate_base::Millis;
-use quorate_cluster::change::NOT_YET;
+use quorate_cluster::Change;
 use quorate_cluster::definitions;
 use quorate_cluster::reserved::{check_apart, check_name};
-use quorate_cluster::{Change, Feature};
 use quorate_data::parse::is_word;
 use quorate_node_router::rerouting::submit_change;
 use quorate_node_session::byzantine::search::search;
@@ -70,7 +69,6 @@ fn reserve(worker: &mut WorkerState, conn: &mut Conn, name: String, prefix: &[u8
         Err(text) => conn.error(&text),
         // A change of members must not depend on the cluster's quorum.
         Ok(()) if { byzantine }.any(|other| other == new) => conn.reply().ok(),
-        Ok(()) if !worker.cx.topology.has(Feature::ByzantineSpaces) => conn.error(NOT_YET),
         Ok(()) => {
             // The database that had number 0 before any `SWAPDB` is likely to get it back.
             let mut places = vec![(0, prefix.to_vec())];
@@ -98,9 +96,7 @@ fn retain(worker: &mut WorkerState, conn: &mut Conn, name: &str) {
 /// spaces that the map lacks, as after a standalone member has founded a cluster.
 pub(crate) fn tick(worker: &mut WorkerState) {
     let (now, spaces) = (worker.cx.turn.now.mono, &mut worker.sessions.clients.byzantine);
-    let Some(map) =
-        worker.cx.topology.cluster_map().filter(|map| map.has(Feature::ByzantineSpaces))
-    else {
+    let Some(map) = worker.cx.topology.cluster_map() else {
         return;
     };
     if worker.cx.id != 0 || now < spaces.reserves_at {

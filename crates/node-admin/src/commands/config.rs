@@ -16,17 +16,16 @@ use quorate_cluster::definitions::SharedSettings;
 use quorate_cluster::layout::NewSize;
 use quorate_cluster::ports::Port;
 use quorate_cluster::users::DEFAULT;
-use quorate_cluster::{Change, Feature, definitions};
+use quorate_cluster::{Change, definitions};
 use quorate_data::command::{Spec, Trait, flag};
 use quorate_data::events::Classes;
 use quorate_data::eviction::Eviction;
 use quorate_data::parse::{glob, integer, is_word};
 use quorate_data::settings::Settings;
-use quorate_node_context::context::Context;
 use quorate_node_context::topology::Topology;
 use quorate_node_executor::script::limits;
 use quorate_node_replica::maintenance::eviction::on_limits_changed;
-use quorate_node_session::clients::settings::{CHOICES, ClientSettings, PipelineOrder};
+use quorate_node_session::clients::settings::{CHOICES, ClientSettings};
 use quorate_node_session::clients::{CLIENTS_MAX, settings};
 use quorate_node_session::conn::{Conn, SUBSCRIBER_BYTES_MAX};
 use quorate_node_session::definitions::submit_definitions;
@@ -172,19 +171,7 @@ pub(crate) fn size(text: &[u8]) -> Option<i64> {
 
 /// Proposes a change to a cluster-wide setting.
 fn set_shared(worker: &mut WorkerState, conn: &mut Conn, (name, value): (String, String)) {
-    let is_known = if limits::Setting::find(&name).is_some() {
-        worker.cx.topology.all_know(&worker.cx.links, Feature::ScriptLimits)
-    } else if CHOICES.iter().any(|it| it.0 == name) {
-        !worker.cx.topology.has_older(&worker.cx.links, Feature::Listings)
-    } else {
-        !worker.cx.topology.has_older(&worker.cx.links, Feature::KeyspaceEvents)
-    };
-    if !is_known {
-        return conn.error(&format!("ERR {name} cannot change before all nodes are upgraded"));
-    }
-    let is_numbered = name == NOTIFY
-        && worker.cx.topology.in_cluster()
-        && worker.cx.topology.all_have(&worker.cx.links, Feature::Coordinators);
+    let is_numbered = name == NOTIFY && worker.cx.topology.in_cluster();
     let change = match is_numbered {
         true => definitions::Change::NumberedSetting(name.into_bytes(), value.into_bytes()),
         false => definitions::Change::Setting(name.into_bytes(), value.into_bytes()),
@@ -351,13 +338,7 @@ fn fixed(worker: &WorkerState) -> Vec<(&'static str, String)> {
     );
     let source = all.iter().find(|it| it.0 == "replicaof").map(|it| ("slaveof", it.1.clone()));
     all.extend(source);
-    let mut shared = settings::values(settings);
-    if !can_order_pipelines(&worker.cx)
-        && worker.sessions.clients.settings.order == PipelineOrder::Strong
-    {
-        shared[0].1 = text("signals");
-    }
-    all.extend(shared);
+    all.extend(settings::values(settings));
     all
 }
 
@@ -477,11 +458,6 @@ pub(crate) fn shared_name<'a>(topology: &Topology, name: &'a str) -> Option<&'a 
     }
 }
 
-/// Whether `pipeline-order strong` has an effect, which it has not during an upgrade.
-fn can_order_pipelines(cx: &Context) -> bool {
-    !cx.topology.in_cluster() || cx.topology.has_coordinators(&cx.links)
-}
-
 /// Whether a setting is stored with the users and functions.
 fn is_shared(name: &str) -> bool {
     name == NOTIFY || CHOICES.iter().any(|it| it.0 == name) || limits::Setting::find(name).is_some()
@@ -569,11 +545,6 @@ pub(crate) fn valid(
             Err("set it in a command of its own".into())
         } else if name == NOTIFY {
             notify(text)
-        } else if name == "pipeline-order"
-            && is_word(text, "strong")
-            && !can_order_pipelines(&worker.cx)
-        {
-            Err("it cannot be strong before all nodes are upgraded".into())
         } else if let Some((_, words)) = CHOICES.iter().find(|it| it.0 == name) {
             settings::parse(words, text)
         } else if let Some(limit) = limits::Setting::find(name) {

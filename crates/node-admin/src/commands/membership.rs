@@ -5,9 +5,8 @@ use crate::layers::WorkerState;
 use quorate_base::mutation::ResidencyBug;
 use quorate_base::units::SECOND_MS;
 use quorate_base::{Millis, ShardId, units};
-use quorate_cluster::change::NOT_YET;
 use quorate_cluster::residency::outside;
-use quorate_cluster::{Change, Feature, SHARD_BYTES_MAX, SHARD_LOAD_MAX, regions};
+use quorate_cluster::{Change, SHARD_BYTES_MAX, SHARD_LOAD_MAX, regions};
 use quorate_data::parse::is_word;
 use quorate_node_context::context::Context;
 use quorate_node_session::conn::{Conn, Parked};
@@ -194,8 +193,7 @@ pub(crate) fn recover(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]])
             return ask(worker, conn, &Question::Recovery);
         }
         ([], Some(shard)) => (shard, false),
-        // Release 0.1.0 knows only the second spelling, so `quorate recover` sends that.
-        ([word], Some(shard)) if is_word(word, "empty") || is_word(word, "anew") => (shard, true),
+        ([word], Some(shard)) if is_word(word, "empty") => (shard, true),
         _ => return conn.error("ERR QUORATE RECOVER expects LIST or shard [EMPTY] [FORCE]"),
     };
     let node = worker.cx.links.node;
@@ -263,9 +261,6 @@ fn token(cx: &mut Context, conn: &mut Conn, lasts: Millis, region: String) {
     }
     if cx.topology.in_cluster() && !cx.topology.is_dynamic() {
         return conn.error(NO_MAP);
-    }
-    if !region.is_empty() && cx.topology.in_cluster() && !cx.topology.has(Feature::Residency) {
-        return conn.error(NOT_YET);
     }
     ask_runtime(cx, conn, Control::Token { lasts, region });
 }

@@ -8,7 +8,6 @@ use crate::commands::{ServerSpec, command};
 use crate::layers::WorkerState;
 use quorate_data::command::flag;
 use quorate_node_context::command::Command;
-use quorate_node_executor::execute::is_reported;
 use quorate_node_session::clients::monitors;
 use quorate_node_session::conn::Conn;
 use quorate_protocol::calls::Caller;
@@ -34,9 +33,7 @@ pub(crate) fn show_script_call(
     command: Command,
     args: &[&[u8]],
 ) {
-    if let Some(Caller::Node(node, ..)) =
-        worker.cx.metrics.calls.caller.filter(|it| is_reported(&worker.cx, *it))
-    {
+    if let Some(Caller::Node(node, ..)) = worker.cx.metrics.calls.caller {
         if worker.cx.links.process(node).is_some_and(|it| it.has_monitors) {
             let line = monitors::line(
                 worker.cx.turn.now.wall_us,

@@ -2,8 +2,6 @@
 
 use crate::commands::membership::log_request;
 use crate::layers::WorkerState;
-use quorate_cluster::Feature;
-use quorate_cluster::change::NOT_YET;
 use quorate_data::parse::is_word;
 use quorate_node_session::conn::{Conn, Parked};
 use quorate_protocol::event::{Control, Effect};
@@ -29,9 +27,6 @@ pub(crate) fn rotate_ca(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]
         });
     }
     if control == Control::RotateCa {
-        if !worker.cx.topology.has(Feature::CaRotation) {
-            return conn.error(NOT_YET);
-        }
         log_request(&mut worker.cx, conn, args);
     }
     let reply_id = conn.output.reserve(0);

@@ -10,7 +10,6 @@ use crate::commands::cluster::name as run_id;
 use crate::commands::{ServerSpec, command, container, run_sub};
 use crate::layers::WorkerState;
 use quorate_base::ids::NodeId;
-use quorate_cluster::Feature;
 use quorate_cluster::ports::Port;
 use quorate_data::command::flag;
 use quorate_node_context::rights::check_access;
@@ -145,8 +144,7 @@ fn fail_over(worker: &mut WorkerState, conn: &mut Conn, view: &View, args: &[&[u
         conn.error("NOPERM This port has no password: log in at the main port to start a failover");
     } else if view.nodes.get(1).is_none_or(|next| {
         byzantine_access(worker, next.id) < byzantine_access(worker, view.nodes[0].id)
-    }) || !has_ranks(worker)
-    {
+    }) {
         conn.error("NOGOODSLAVE No suitable replica to promote");
     } else if view.nodes[0].id == worker.cx.links.node {
         crate::commands::ask::ask(worker, conn, &Question::StepDown);
@@ -262,15 +260,9 @@ pub fn announce(worker: &mut WorkerState) {
 /// Only gateways serve a byzantine space, so they come first.
 fn byzantine_access(worker: &WorkerState, node: NodeId) -> u64 {
     match worker.cx.links.process(node) {
-        _ if !has_ranks(worker) => 0,
         _ if node == worker.cx.links.node => worker.sessions.clients.byzantine.access(),
         process => process.map_or(0, |it| it.byzantine_access),
     }
-}
-
-/// Older releases name the lowest id, and all sentinels should agree.
-fn has_ranks(worker: &WorkerState) -> bool {
-    !worker.cx.topology.has_older(&worker.cx.links, Feature::ClientReports)
 }
 
 /// Returns where the Sentinel clients of `port` send their commands.
@@ -319,9 +311,8 @@ impl View {
     }
 
     fn new(worker: &WorkerState, conn: &Conn, name: &str, has_quorum: bool) -> Self {
-        let (cx, has_ranks) = (&worker.cx, has_ranks(worker));
+        let cx = &worker.cx;
         let rank = |id| match cx.links.process(id) {
-            _ if !has_ranks => 0,
             _ if id == cx.links.node => introduction::rank(cx),
             process => process.map_or(u64::MAX, |it| it.rank),
         };

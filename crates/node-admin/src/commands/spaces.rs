@@ -13,7 +13,7 @@ use quorate_cluster::layout::{AlteredSpace, NewConsistency, NewSize, NewSpace};
 use quorate_cluster::locality::{Leaders, NewLocality, parse_readers, parse_stale};
 use quorate_cluster::residency::{NewResidency, ResidencyChange};
 use quorate_cluster::undo::UndoChange;
-use quorate_cluster::{Change, Feature, SpaceKind, elections, regions};
+use quorate_cluster::{Change, SpaceKind, elections, regions};
 use quorate_data::database;
 use quorate_data::eviction::Eviction;
 use quorate_data::parse::{integer, is_word};
@@ -318,8 +318,7 @@ fn drop_space(worker: &mut WorkerState, conn: &mut Conn, name: &[u8], how: &[&[u
     match found {
         // In the other cases, the meta group reports any error.
         Some((id, false)) if !keeps => {
-            let discards = deletes && worker.cx.topology.has(Feature::DiscardSpace);
-            let change = if discards { Change::DiscardSpace(name) } else { drop(name) };
+            let change = if deletes { Change::DiscardSpace(name) } else { drop(name) };
             // A drop that the meta group is going to refuse must not delete the keys first.
             let mut trial = worker.cx.topology.cluster_map().map(|map| (**map).clone());
             match change.apply(&mut trial, worker.cx.turn.now.wall) {
@@ -340,9 +339,8 @@ fn undrop(worker: &mut WorkerState, conn: &mut Conn, name: &[u8], how: &[&[u8]])
     change(worker, conn, Change::Undo(UndoChange::Undrop { name: name_of(name), releases }));
 }
 
-fn change(worker: &mut WorkerState, conn: &mut Conn, mut change: Change) {
+fn change(worker: &mut WorkerState, conn: &mut Conn, change: Change) {
     if let Some(map) = worker.cx.topology.cluster_map() {
-        change.omit_unknown_confirmation(map);
         // `ask_meta` refuses a change in a transaction.
         if !conn.in_exec
             && !precheck::searches(map, worker.cx.topology.node(), Some(&change)).is_empty()

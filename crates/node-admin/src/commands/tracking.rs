@@ -5,7 +5,6 @@ use crate::commands::{ServerSpec, command};
 use crate::inquiries::{self, Total};
 use crate::layers::WorkerState;
 use quorate_base::ids::NodeId;
-use quorate_cluster::Feature;
 use quorate_data::command::flag;
 use quorate_data::parse::{integer, is_word};
 use quorate_node_session::clients::description::redirect_of;
@@ -39,10 +38,6 @@ pub(crate) fn tracking(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]
             if let Err(text) = worker.sessions.clients.memory.admit(conn.charges(), cost(&options))
             {
                 return conn.error(text);
-            }
-            if worker.cx.topology.has_older(&worker.cx.links, Feature::KeyspaceEvents) {
-                return conn
-                    .error("ERR CLIENT TRACKING is not available before all nodes are upgraded");
             }
             let (worker_id, client) = (worker.cx.id, conn.id);
             ask(
@@ -164,8 +159,7 @@ pub(crate) fn conclude_tracking(
 ) {
     if options.redirect != NO_CONN && has_redirect == 0 {
         notifier(worker).announce_tracking(conn);
-        if !conn.in_exec && worker.cx.topology.all_know(&worker.cx.links, Feature::NumberedMessages)
-        {
+        if !conn.in_exec {
             let id = options.redirect.0.to_le_bytes();
             inquiries::reply(worker, conn, &[TARGET, &id], Total::Redirect(options, None));
             return conn.wait_for_last();

@@ -11,7 +11,6 @@ use quorate_node_session::byzantine::search::on_swapped;
 use quorate_node_session::clients::outage;
 use quorate_node_session::databases::handler::tick_databases;
 use quorate_node_session::definitions::{follow_map_functions, reply_to_change};
-use quorate_node_session::notify::events::follow_level;
 use quorate_node_session::notify::pubsub::end_forbidden_subscriptions;
 use quorate_node_session::notify::tracking::handler::on_changes;
 use quorate_node_session::routing::staleness;
@@ -39,10 +38,7 @@ impl ControlHost for AllLayers {
         worker.sessions.clients.wait_for_all();
     }
 
-    fn on_map_applied(worker: &mut WorkerState, has_new_level: bool) {
-        if has_new_level {
-            follow_level(worker);
-        }
+    fn on_map_applied(worker: &mut WorkerState) {
         tick_databases(worker);
         // A new member may never be linked.
         outage::watch_missing_links(worker);

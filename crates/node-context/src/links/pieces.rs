@@ -29,10 +29,6 @@ use std::collections::{BTreeMap, VecDeque};
 /// At the bound: further pieces wait.
 const UNDER_WAY_MAX: usize = 16;
 
-/// Bytes queued for a node below level 17 behind a long message. Publishers have no other backpressure.
-/// At the bound: published messages are not forwarded to that node.
-const PUBLISHED_BYTES_MAX: usize = 64 << 20;
-
 /// A message longer than this may block a worker beyond its peers' timeouts.
 pub const VERY_LONG_BYTES: usize = 8 << 20;
 
@@ -117,11 +113,7 @@ impl Link {
         message: PeerMessage,
     ) {
         let bytes = message.content_bytes();
-        if bytes > long_bytes && self.knows_pieces() || self.long.is_before(address) {
-            let is_published = matches!(message, PeerMessage::Publish { .. });
-            if is_published && self.long.waiting_bytes + bytes > PUBLISHED_BYTES_MAX {
-                return;
-            }
+        if bytes > long_bytes || self.long.is_before(address) {
             self.long.waiting_bytes += bytes;
             self.long.waiting.push_back((address, message));
             self.send_pieces(worker, long_bytes);

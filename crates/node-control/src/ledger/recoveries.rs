@@ -6,7 +6,7 @@ use crate::control::Control;
 use crate::host::ControlHost;
 use quorate_base::ShardId;
 use quorate_cluster::ledger::LedgerRequest;
-use quorate_cluster::{Change, Feature, known::KnownMap};
+use quorate_cluster::{Change, known::KnownMap};
 use quorate_ledger::KnownCopy;
 use quorate_node_context::stack::Stack;
 use quorate_node_router::rerouting::send_internal_request;
@@ -40,7 +40,7 @@ impl Recoveries {
 
 pub(crate) fn tick(worker: &mut Stack<impl ControlHost>) {
     let (recoveries, map) = (&mut worker.control.recoveries, worker.cx.topology.dynamic_map());
-    if let Some(copy) = recoveries.unrecorded.front().filter(|_| map.has(Feature::KnownCopies))
+    if let Some(copy) = recoveries.unrecorded.front()
         && !std::mem::replace(&mut recoveries.is_sending, true)
     {
         let (meta, change) = (map.meta, Change::Ledger(LedgerRequest::Copy(copy.clone())));

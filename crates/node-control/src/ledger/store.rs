@@ -7,7 +7,6 @@
 //! ```
 
 use quorate_base::Millis;
-use quorate_cluster::Feature;
 use quorate_cluster::ledger::{LedgerMark, LedgerRequest};
 use quorate_cluster::{Change, ClusterMap};
 use quorate_data::{Db, Error, Expiry};
@@ -84,7 +83,7 @@ pub(crate) fn append(
 /// Describes the nodes that left before the first rule, whose regions nobody has recorded.
 fn former_nodes(map: &ClusterMap) -> Option<KnownCopy> {
     let left = (map.last_node as usize).saturating_sub(map.nodes.len());
-    let (space, _) = map.rules().next().filter(|_| left > 0 && map.has(Feature::KnownCopies))?;
+    let (space, _) = map.rules().next().filter(|_| left > 0)?;
     let place = format!(
         "the files of the nodes ({left}) that left unknown regions before the ledger began"
     );

@@ -184,8 +184,7 @@ pub fn tick_dynamic<H: ControlHost>(worker: &mut Stack<H>) {
     replan_transactions(worker);
     ledger::recoveries::tick(worker);
     // A report must not be complete without those records.
-    let may_sign = worker.control.recoveries.are_recorded()
-        || !worker.cx.topology.has(quorate_cluster::Feature::KnownCopies);
+    let may_sign = worker.control.recoveries.are_recorded();
     if may_sign && let Some(request) = signer(worker).tick() {
         submit_change(worker, Change::Ledger(request));
     }
@@ -315,7 +314,7 @@ pub fn follow_map<H: ControlHost>(worker: &mut Stack<H>, map: &Arc<ClusterMap>) 
     if old.copies != map.copies {
         follow_replica_sets(worker);
     }
-    H::on_map_applied(worker, old.level != map.level);
+    H::on_map_applied(worker);
     membership(worker).forget_locations();
     if let Some(dynamic) = &mut worker.control.dynamic {
         dynamic.moving.forget_all_but(worker.cx.topology.dynamic_map());

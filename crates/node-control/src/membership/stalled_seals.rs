@@ -6,9 +6,9 @@
 
 use crate::host::ControlHost;
 use quorate_base::{Millis, ShardId};
+use quorate_cluster::Change;
 use quorate_cluster::known::KnownMap;
 use quorate_cluster::replica_sets::{EventualState, Listed, ReplicaSetChange};
-use quorate_cluster::{Change, Feature};
 use quorate_data::Db;
 use quorate_data::eventual::ReplicaId;
 use quorate_data::keyspace::slot_ownership::Role;
@@ -75,7 +75,7 @@ impl Retirement {
         if leaves_one && heir.node == cx.links.node {
             cx.turn.broadcast(&cx.topology, &|| Message::Stalls(shard, absent));
             retire_for_migration(worker, shard, absent);
-        } else if leaves_one && cx.topology.has(Feature::CheckedRetirement) {
+        } else if leaves_one {
             cx.links.post_to_replica(heir.node, shard, EventualMessage::Stalls(absent));
         } else {
             let change = ReplicaSetChange::Retire(absent, heir.name.id);

@@ -4,7 +4,6 @@ use crate::host::{ControlHost, HasControl};
 use crate::rollout::{CONFIRM_MS, HeldReply, Sequel};
 use quorate_base::Millis;
 use quorate_base::ids::NodeId;
-use quorate_cluster::Feature;
 use quorate_cluster::definitions::Version;
 use quorate_node_context::stack::Stack;
 use quorate_protocol::ids::WorkerId;
@@ -15,11 +14,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Goes on with `sequel` when all linked nodes know `version`.
 pub fn begin(worker: &mut Stack<impl ControlHost>, sequel: Sequel, version: Version) {
-    let confirms = |node: &NodeId| {
-        worker.cx.links.supports(*node, Feature::Rollouts, worker.cx.topology.cluster_map())
-            == Some(true)
-    };
-    let nodes = worker.cx.links.reachable().filter(confirms);
+    let nodes = worker.cx.links.reachable();
     let missing: BTreeMap<_, _> = nodes.map(|node| (node, BTreeSet::new())).collect();
     for node in missing.keys() {
         let message = PeerMessage::AwaitVersion { worker: worker.cx.id, version };
@@ -67,19 +62,8 @@ fn confirm_known(worker: &mut Stack<impl HasControl>) {
         if asker.version <= known {
             let (links, address) = (&mut worker.cx.links, Address::Worker(asker.worker));
             if let Some(omitted_until) = worker.cx.events.omitted_until() {
-                let map = worker.cx.topology.cluster_map();
-                let Some(is_known) = links.supports(asker.node, Feature::NumberedMessages, map)
-                else {
-                    return now < *until;
-                };
-                if is_known {
-                    let age_ms = worker.cx.turn.latest.mono - omitted_until;
-                    links.post_in_order(
-                        asker.node,
-                        address,
-                        PeerMessage::EventsEnabled { by, age_ms },
-                    );
-                }
+                let age_ms = worker.cx.turn.latest.mono - omitted_until;
+                links.post_in_order(asker.node, address, PeerMessage::EventsEnabled { by, age_ms });
             }
             let message = PeerMessage::KnowsVersion { version: known, by, of };
             links.post_in_order(asker.node, address, message);

@@ -7,7 +7,6 @@
 use crate::rollout::CONFIRM_MS;
 use quorate_base::Millis;
 use quorate_base::ids::NodeId;
-use quorate_cluster::Feature;
 use quorate_cluster::definitions::Version;
 use quorate_node_context::context::Context;
 use quorate_protocol::ids::WorkerId;
@@ -113,11 +112,9 @@ impl LateNodes {
                 late.assume_gap(cx);
             }
             late.session = cx.links.session(node);
-            let reports = cx.links.supports(node, Feature::NumberedMessages, None);
             let is_needed = (cx.events.were_wanted || cx.functions.known.version < late.version)
-                && cx.links.nodes.contains(&node)
-                && reports != Some(false);
-            if is_needed && reports == Some(true) {
+                && cx.links.nodes.contains(&node);
+            if is_needed {
                 let request = PeerMessage::AwaitVersion { worker: cx.id, version: late.version };
                 cx.links.post_in_order(node, Address::Worker(0), request);
             }

@@ -5,7 +5,6 @@
 
 use crate::rollout::CONFIRM_MS;
 use quorate_base::Millis;
-use quorate_cluster::Feature;
 use quorate_cluster::definitions::Version;
 use quorate_node_context::context::Context;
 use quorate_protocol::peer::feed::Gap;
@@ -39,8 +38,7 @@ impl UnconfirmedEvents {
         let (now, known) = (cx.turn.now.mono, cx.functions.known.version);
         if cx.events.omitted_until() > self.omitted_until {
             self.omitted_until = cx.events.omitted_until();
-            let is_promised = !cx.topology.has_older(&cx.links, Feature::NumberedMessages);
-            if self.requested < known && cx.links.nodes.len() > 1 && is_promised {
+            if self.requested < known && cx.links.nodes.len() > 1 {
                 self.waiting.get_or_insert((known, now + REQUEST_MS));
             }
         }

@@ -11,10 +11,6 @@ use quorate_data::{Spec, database};
 /// The reply to a command that names one of the cluster's own keys.
 pub const RESERVED: &str = "ERR Keys that begin with \\0quorate: are the cluster's own";
 
-/// An older node would look for an escaped key in another shard.
-const NOT_ESCAPED_YET: &str = "ERR Keys that begin with \\0db and a digit from 1 to f cannot be used in \
-                               database 0 before all nodes are upgraded";
-
 /// A quick test for the hot path: false if no argument can be a reserved or an escaped name.
 #[inline]
 pub fn may_be_special(args: &[&[u8]]) -> bool {
@@ -23,21 +19,13 @@ pub fn may_be_special(args: &[&[u8]]) -> bool {
     })
 }
 
-/// Checks a command's internal key names. `may_escape` is false while some node does not support
-/// escaped names.
-pub fn check<R>(
-    map: &SpaceMap,
-    may_escape: bool,
-    spec: &Spec<R>,
-    args: &[&[u8]],
-) -> Result<(), &'static str> {
+/// Checks a command's internal key names.
+pub fn check<R>(map: &SpaceMap, spec: &Spec<R>, args: &[&[u8]]) -> Result<(), &'static str> {
     let mut positions = KeyPositions::new();
     spec.key_positions(args, &mut positions);
     for key in positions.iter().filter_map(|&at| args.get(at)) {
         if map.is_reserved(key) {
             return Err(RESERVED);
-        } else if !may_escape && database::unescape(key).len() < key.len() {
-            return Err(NOT_ESCAPED_YET);
         }
     }
     Ok(())

@@ -12,7 +12,7 @@ use crate::participant::Participant;
 use quorate_base::mutation::Mutation;
 use quorate_base::rare::RarePath;
 use quorate_base::{Millis, ShardId, mutation};
-use quorate_cluster::{Feature, MAP_KEY};
+use quorate_cluster::MAP_KEY;
 use quorate_data::Keyspace;
 use quorate_data::command::{KeyPositions, flag};
 use quorate_data::commands::demand::{Execution, key_positions, set_pinned};
@@ -181,10 +181,7 @@ pub(crate) fn refuse_late<H: ExecutorHost>(worker: &mut Stack<H>, shard: ShardId
             && it.since + super::PROGRESSING_MS > due
             && it.reach.keys.iter().any(|key| keyspace.is_wanted(key))
     };
-    if worker.replicas.maintenance.loading.last_result_at > due
-        && waiters().any(is_loading)
-        && worker.cx.topology.all_know(&worker.cx.links, Feature::Coordinators)
-    {
+    if worker.replicas.maintenance.loading.last_result_at > due && waiters().any(is_loading) {
         for to in Vec::from_iter(waiters().map(|it| it.request.reply_to)) {
             H::send_answer(worker, shard, to, ShardAnswer::Pending.encode());
         }
@@ -216,8 +213,7 @@ pub(crate) fn refuse_late<H: ExecutorHost>(worker: &mut Stack<H>, shard: ShardId
 /// in the order of shards and batches in that of ranks, so together the two can form a cycle.
 pub fn break_cycles(worker: &mut Stack<impl ExecutorHost>, shard: ShardId) {
     let timeout_ms = CONTENTION_MS + 4 * worker.cx.links.farthest_ms();
-    let due = worker.cx.turn.now.mono.checked_sub(timeout_ms);
-    let Some(due) = due.filter(|_| worker.cx.topology.has(Feature::Coordinators)) else { return };
+    let Some(due) = worker.cx.turn.now.mono.checked_sub(timeout_ms) else { return };
     let late = worker.executor.shards[shard].waiting.remove(|waiter| {
         matches!(waiter.body, Body::Prepare { .. } | Body::Decide { .. })
             && waiter.request.on_behalf_of.is_none()

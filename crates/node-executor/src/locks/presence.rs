@@ -14,7 +14,6 @@ use quorate_base::ids::NodeId;
 use quorate_base::mutation::NodeGuard;
 use quorate_base::rare::RarePath;
 use quorate_base::{Millis, ShardId};
-use quorate_cluster::Feature;
 use quorate_data::command::Wait;
 use quorate_node_context::command::Command;
 use quorate_node_context::context::Context;
@@ -78,18 +77,14 @@ impl Contact {
         time <= self.heard_at + self.interval_ms() + PRESENT_MS
     }
 
-    /// Pings the node unless a ping is under way. Returns false if it is too old to answer.
-    fn ping(&mut self, cx: &mut Context, node: NodeId, shard: ShardId) -> bool {
+    /// Pings the node unless a ping is under way.
+    fn ping(&mut self, cx: &mut Context, node: NodeId, shard: ShardId) {
         if self.answer_due_at.is_none() {
             (self.pinged_at, self.is_overdue) = (cx.turn.now.mono, false);
-            if cx.links.supports(node, Feature::ShardPings, cx.topology.cluster_map()) == Some(true)
-            {
-                // The ping leaves when the turn ends.
-                self.answer_due_at = Some(cx.turn.latest.mono + PING_MS + 2 * self.round_trip_ms);
-                cx.links.post(node, Address::Shard(shard), &PeerMessage::Ping { stamp: 0 });
-            }
+            // The ping leaves when the turn ends.
+            self.answer_due_at = Some(cx.turn.latest.mono + PING_MS + 2 * self.round_trip_ms);
+            cx.links.post(node, Address::Shard(shard), &PeerMessage::Ping { stamp: 0 });
         }
-        self.answer_due_at.is_some()
     }
 }
 
@@ -169,7 +164,8 @@ pub(crate) fn delays(
     }
     let mut is_awaited = false;
     for (node, contact) in contacts.iter_mut().filter(|(_, it)| !it.was_present_at(since)) {
-        is_awaited |= contact.ping(cx, *node, shard);
+        contact.ping(cx, *node, shard);
+        is_awaited = true;
     }
     if is_awaited {
         cx.turn.mark(RarePath::PingBeforePop);

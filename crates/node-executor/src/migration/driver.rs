@@ -19,7 +19,7 @@ use quorate_base::{Millis, ShardId};
 use quorate_cluster::known::KnownMap;
 use quorate_cluster::status::BlockedMoveStatus;
 use quorate_cluster::undo::{CancelStage, UndoChange};
-use quorate_cluster::{Change, Feature, SpaceKind};
+use quorate_cluster::{Change, SpaceKind};
 use quorate_data::Error;
 use quorate_data::db::migration::Limits;
 use quorate_data::keyspace::slot_ownership::{KeyOwnership, Role, Share};
@@ -357,12 +357,8 @@ pub fn on_delivered(
         };
         outgoing.begun = true;
         outgoing.from = Some(migration.part.places().start);
-        let (feature, keeps_strings_whole) = match worker.cx.topology.kind(migration.to) {
-            SpaceKind::Strong => (Feature::MigrationPieces, false),
-            SpaceKind::Eventual => (Feature::EventualMigrationPieces, true),
-        };
-        let all_know = worker.cx.topology.cluster_map().is_some_and(|map| map.has(feature));
-        let piece_bytes = if all_know { worker.cx.config.piece_bytes } else { usize::MAX };
+        let keeps_strings_whole = worker.cx.topology.kind(migration.to) == SpaceKind::Eventual;
+        let piece_bytes = worker.cx.config.piece_bytes;
         worker
             .replicas
             .shards

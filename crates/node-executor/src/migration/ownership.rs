@@ -4,7 +4,7 @@ use crate::migration::Migrator;
 use crate::migration::source::Blocker;
 use quorate_base::ids::NodeId;
 use quorate_base::{Index, ShardId};
-use quorate_cluster::{Feature, SpaceKind};
+use quorate_cluster::SpaceKind;
 use quorate_data::db::migration::first_unmergeable;
 use quorate_data::keyspace::slot_ownership::{Role, Share};
 use quorate_data::place::Migration;
@@ -117,7 +117,6 @@ impl Migrator<'_> {
         let Some(outgoing) = &self.work[shard].moves.outgoing else { return Vec::new() };
         let Migration { to, part, .. } = outgoing.migration.clone();
         if !self.topology.are_strong([shard, to].into_iter())
-            || !self.topology.all_know(self.links, Feature::MigratingWatches)
             // Not even the names of a deleted strict space may leave it.
             || self.topology.cluster_map().is_some_and(|map| map.discards(shard))
         {

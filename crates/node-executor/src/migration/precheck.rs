@@ -10,7 +10,7 @@ use quorate_cluster::ClusterMap;
 use quorate_cluster::known::KnownMap;
 use quorate_cluster::residency::ResidencyChange;
 use quorate_cluster::residency::Stage;
-use quorate_cluster::{Change, Feature, SpaceKind};
+use quorate_cluster::{Change, SpaceKind};
 use quorate_data::commands::unmergeable::{DETECT, FIND, HAS_PREFIX};
 use quorate_protocol::parts::number_of;
 use quorate_protocol::peer::message::Body;
@@ -37,7 +37,7 @@ fn eventual_searches(
     node: NodeId,
     change: &Change,
 ) -> Option<BTreeMap<ShardId, Args>> {
-    let prefix = entering_prefix(map, change).filter(|_| map.has(Feature::UndoMigration))?;
+    let prefix = entering_prefix(map, change)?;
     let sources = sources(map, prefix);
     let is_outside = sources.iter().any(|shard| map.excludes(*shard, node).is_some());
     let name = if is_outside { DETECT.name } else { FIND.name };
@@ -50,7 +50,7 @@ fn eventual_searches(
 /// Searches other databases for the strict prefixes that `change` would forbid there, or without one, for
 /// those of the rules that are being purged. A request to the ledger has all of them searched.
 fn database_searches(map: &KnownMap, change: Option<&Change>) -> Option<BTreeMap<ShardId, Args>> {
-    let mut after = map.has(Feature::KnownCopies).then(|| ClusterMap::clone(map));
+    let mut after = Some(ClusterMap::clone(map));
     // A release may first be postponed, but what counts is its result.
     let spaces = after.iter_mut().flat_map(|it| &mut it.spaces);
     spaces.filter_map(|it| it.residency.as_mut()).for_each(|rule| rule.is_isolated = true);

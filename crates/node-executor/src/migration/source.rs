@@ -84,7 +84,6 @@ pub(crate) const READY: u64 = 2;
 pub(crate) const OPENED: u64 = 3;
 
 /// [`AGAIN`] from a target that has recorded the attempt, and is deleting the keys of earlier ones.
-/// Older releases read it as `AGAIN`.
 pub(crate) const CLEARING: u64 = AGAIN + 4;
 
 /// A migration attempt that this node drives. A new leader starts its own.

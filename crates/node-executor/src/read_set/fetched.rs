@@ -1,7 +1,7 @@
 //! Decodes the shards' replies into a read set.
 
+use crate::read_set::INVALID;
 use crate::read_set::remote_key::RemoteKey;
-use crate::read_set::{COPY, INVALID};
 use quorate_base::codec::Reader;
 use quorate_base::{Millis, ShardId};
 use quorate_data::Error;
@@ -49,14 +49,9 @@ pub fn fetched_keys(
             }
             let line = reply.iter().position(|&byte| byte == b'\n').map_or(0, |at| at + 1);
             let answer = reply.get(line..reply.len().saturating_sub(2)).unwrap_or_default();
-            let is_whole = args.first() == COPY || !accepts_preview(&args.slices());
+            let is_whole = !accepts_preview(&args.slices());
             *if is_whole { &mut whole_bytes } else { &mut bytes } += answer.len();
-            let taken = if args.first() == COPY {
-                let items = answer.split_first_chunk();
-                items.map(|(time, items)| copied.add(shard, *time, items))
-            } else {
-                copied.take(shard, &args.slices(), answer, &now)
-            };
+            let taken = copied.take(shard, &args.slices(), answer, &now);
             taken.ok_or_else(|| replies::error(INVALID))?;
         }
     }

@@ -9,8 +9,7 @@
 //! A coordinator holds the listed shards from before the listing until the commit, which isolates it.
 //! Held shards delete nothing by themselves, and list their keys as of the transaction's time.
 //! It may do so from outside a strict space's regions, since it may use no key of that space anyway.
-//! A client's node, which drives the transaction below level 17 or if it
-//! uses an eventual key, isolates nothing.
+//! A client's node, which drives the transaction if it uses an eventual key, isolates nothing.
 
 use crate::databases::is_ready;
 use crate::executor::Executor;
@@ -71,7 +70,6 @@ pub fn omit_eventual(
 ) {
     let is_strong = |shard: ShardId| worker.cx.topology.are_strong([shard].into_iter());
     if worker.cx.topology.has_eventual
-        && worker.cx.topology.has_coordinators(&worker.cx.links)
         && needs_whole_keyspace(spec, args)
         && shards.iter().copied().any(is_strong)
     {

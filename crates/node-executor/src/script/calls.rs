@@ -3,7 +3,6 @@
 use crate::host::HasExecutor;
 use crate::script::learn_script;
 use crate::script::specs::name_since;
-use quorate_cluster::Feature;
 use quorate_cluster::definitions::{Numbers, Version};
 use quorate_cluster::libraries::Function;
 use quorate_data::command::{Trait, flag};
@@ -65,15 +64,10 @@ pub fn lacks_functions(cx: &Context, args: &Args) -> bool {
 /// Formats the [`Since`] argument of a forwarded call.
 pub fn since(cx: &Context, version: Version) -> String {
     let mut since = show_version(version);
-    if sends_numbers(cx) {
+    if cx.topology.is_dynamic() {
         since = since + ":" + &cx.databases.numbers.show();
     }
     since
-}
-
-/// Whether forwarded scripts carry the database numbering.
-pub(crate) fn sends_numbers(cx: &Context) -> bool {
-    cx.topology.is_dynamic() && cx.topology.has(Feature::DatabaseNumbers)
 }
 
 /// Returns the caller's database numbering, which may differ from this node's.

@@ -21,7 +21,6 @@ use crate::shard_list::{ShardList, shards_of};
 use crate::writable::check_writable;
 use quorate_base::rare::RarePath;
 use quorate_base::{Millis, ShardId};
-use quorate_cluster::Feature;
 use quorate_data::command::{Channels, KeyPositions, Trait, flag};
 use quorate_data::commands::demand::{Execution, key_positions};
 use quorate_data::commands::scratch::Scratch;
@@ -47,10 +46,6 @@ const UNDECLARED: &str = "ERR Script attempted to access a key that it did not d
 
 const OTHER_DATABASE: &str = "ERR Script attempted to access a key of another database inside a \
      transaction: run the script outside MULTI";
-
-/// The error for a whole-keyspace command in a cluster.
-const WHOLE: &str =
-    "ERR This command needs the whole keyspace, which scripts can use once all nodes are upgraded";
 
 /// Log lines per script run.
 /// At the bound: further lines are dropped.
@@ -386,21 +381,23 @@ impl<'a, H: ExecutorHost> ScriptHost<'a, H> {
     /// Handles a command that needs other shards of a cluster: stops the script for a retry on a
     /// read set, if the caller supports that.
     fn request_read_set(&mut self, spec: &Spec, args: &[&[u8]]) -> CallError {
-        if needs_whole_keyspace(spec, args)
-            && self.return_to_gateway(self.strict_prefix(spec, args))
-        {
+        if needs_whole_keyspace(spec, args) {
+            if self.return_to_gateway(self.strict_prefix(spec, args)) {
+                return CallError::Stop;
+            }
+        } else if let Some(wanted) = &mut self.worker.executor.scripts.wanted {
+            wanted.extend(keys_of(spec, args));
             return CallError::Stop;
         }
-        let text =
-            match (needs_whole_keyspace(spec, args), &mut self.worker.executor.scripts.wanted) {
-                (true, _) => WHOLE,
-                (false, None) => UNDECLARED,
-                (false, Some(wanted)) => {
-                    wanted.extend(keys_of(spec, args));
-                    return CallError::Stop;
-                }
-            };
-        self.abort(text)
+        self.abort(UNDECLARED)
+    }
+
+    /// Asks for a retry on a read set, which must have some key. Returns false if that is impossible.
+    fn return_to_gateway(&mut self, key: Option<Vec<u8>>) -> bool {
+        let Some(wanted) = &mut self.worker.executor.scripts.wanted else { return false };
+        let declared = keys_of(self.call.spec, self.call.args).pop();
+        wanted.insert(declared.or(key).unwrap_or_else(|| database::key(self.database, b"")));
+        true
     }
 
     /// Returns the prefix that a command lists, if it lies in a strict space.
@@ -408,20 +405,6 @@ impl<'a, H: ExecutorHost> ScriptHost<'a, H> {
         let key =
             database::key(database::of_command(args), &listings::listed_prefix(spec.split, args));
         self.worker.cx.topology.cluster_map()?.strict_space_of_key(&key).map(|_| key)
-    }
-
-    /// Asks for a retry on a read set, which must have some key. Returns false if that is impossible.
-    fn return_to_gateway(&mut self, key: Option<Vec<u8>>) -> bool {
-        let (topology, links) = (&self.worker.cx.topology, &self.worker.cx.links);
-        let may_return =
-            topology.has_coordinators(links) || topology.all_know(links, Feature::Listings);
-        let Some(wanted) = self.worker.executor.scripts.wanted.as_mut().filter(|_| may_return)
-        else {
-            return false;
-        };
-        let declared = keys_of(self.call.spec, self.call.args).pop();
-        wanted.insert(declared.or(key).unwrap_or_else(|| database::key(self.database, b"")));
-        true
     }
 
     fn call_server_command(

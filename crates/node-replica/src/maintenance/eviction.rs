@@ -21,15 +21,15 @@ use crate::maintenance::{Maintainer, may_expire};
 use crate::shards::Shards;
 use quorate_base::ids::NodeId;
 use quorate_base::{Millis, ShardId, SpaceId};
+use quorate_cluster::SpaceKind;
 use quorate_cluster::known::KnownMap;
-use quorate_cluster::{Feature, SpaceKind};
 use quorate_data::Keyspace;
 use quorate_data::eviction::{Eviction, KEEP_ALL};
 use quorate_data::keyspace::slot_ownership::Role;
 use quorate_data::place::{Migration, SpaceShards};
 use quorate_node_context::stack::Stack;
 use quorate_protocol::ids::WorkerId;
-use quorate_protocol::message::{Message, ShardSizes, SizeReport, Sizes};
+use quorate_protocol::message::{Message, ShardSizes};
 use quorate_protocol::peer::Address;
 use quorate_protocol::peer::message::PeerMessage;
 use std::collections::{BTreeMap, BTreeSet};
@@ -60,7 +60,7 @@ const HOLD_GOAL_MS: Millis = 500;
 #[derive(Debug, Default)]
 pub struct SpaceSizes {
     /// The reports of other workers; node 0 is this node.
-    others: BTreeMap<(NodeId, WorkerId), SizeReport>,
+    others: BTreeMap<(NodeId, WorkerId), ShardSizes>,
     /// The last report of this worker; none if a node may have missed it.
     reported: Option<ShardSizes>,
     /// The eviction policy and target size of each shard.
@@ -104,13 +104,9 @@ impl SpaceSizes {
     }
 
     /// Stores the report of a worker of this node (0) or another.
-    pub fn on_report(&mut self, node: NodeId, worker: WorkerId, report: SizeReport) {
-        // A worker sends both kinds while the cluster may have older nodes.
-        let known = self.others.get(&(node, worker));
-        if !matches!((known, &report), (Some(SizeReport::ByShard(_)), SizeReport::BySpace(_))) {
-            self.others.insert((node, worker), report);
-            self.news = true;
-        }
+    pub fn on_report(&mut self, node: NodeId, worker: WorkerId, report: ShardSizes) {
+        self.others.insert((node, worker), report);
+        self.news = true;
     }
 
     /// A replica here may have begun or ceased to evict.
@@ -136,19 +132,15 @@ impl SpaceSizes {
         space_of: impl Fn(ShardId) -> Option<SpaceId>,
         is_reachable: impl Fn(NodeId) -> bool,
     ) -> Totals {
-        let mut by_space: Sizes = Vec::new();
+        let mut by_space = Vec::new();
         let mut by_shard: BTreeMap<ShardId, u64> = BTreeMap::new();
-        for (_, report) in self.others.iter().filter(|((node, _), _)| is_reachable(*node)) {
-            match report {
-                SizeReport::BySpace(sizes) => by_space.extend(sizes),
-                SizeReport::ByShard(sizes) if sizes.epoch == own.epoch => {
-                    for &(shard, bytes) in &sizes.bytes {
-                        let least = by_shard.entry(shard).or_insert(bytes);
-                        *least = bytes.min(*least);
-                    }
-                }
-                SizeReport::ByShard(_) => {}
-            }
+        let current = self
+            .others
+            .iter()
+            .filter(|((node, _), it)| is_reachable(*node) && it.epoch == own.epoch);
+        for &(shard, bytes) in current.flat_map(|(_, sizes)| &sizes.bytes) {
+            let least = by_shard.entry(shard).or_insert(bytes);
+            *least = bytes.min(*least);
         }
         by_shard.extend(own.bytes.iter().copied());
         for Migration { from, to, done, .. } in migrations {
@@ -315,7 +307,7 @@ pub(crate) fn set_goals(worker: &mut Stack<impl HasReplicas>) {
             .insert(shard, (limit.eviction, goal.saturating_add(incoming)));
     }
     if !worker.replicas.maintenance.sizes.is_reported(&own, &led, |space| limit(space).bytes) {
-        report_sizes(worker, own, &led);
+        report_sizes(worker, own);
     }
 }
 
@@ -324,22 +316,16 @@ fn counted_with(shards: &Shards, space: &SpaceShards) -> SpaceId {
     if space.database() > 0 { shards.default_space().id } else { space.id }
 }
 
-fn report_sizes(worker: &mut Stack<impl HasReplicas>, own: ShardSizes, led: &[Led]) {
-    let (worker_id, report) = (worker.cx.id, SizeReport::ByShard(own.clone()));
+fn report_sizes(worker: &mut Stack<impl HasReplicas>, own: ShardSizes) {
+    let worker_id = worker.cx.id;
     worker.cx.turn.broadcast(&worker.cx.topology, &|| Message::Sizes {
         node: 0,
         worker: worker_id,
-        report: report.clone(),
+        report: own.clone(),
     });
-    let mut messages = vec![PeerMessage::ShardSizes { worker: worker_id, sizes: own.clone() }];
-    if !worker.cx.topology.all_know(&worker.cx.links, Feature::ShardSizes) {
-        let sizes = sum_by_space(led.iter().map(|it| (it.space, it.bytes)));
-        messages.push(PeerMessage::Sizes { worker: worker_id, sizes: sizes.into_iter().collect() });
-    }
+    let message = PeerMessage::ShardSizes { worker: worker_id, sizes: own.clone() };
     for node in Vec::from_iter(worker.cx.links.reachable()) {
-        for message in &messages {
-            worker.cx.links.post(node, Address::Worker(0), message);
-        }
+        worker.cx.links.post(node, Address::Worker(0), &message);
     }
     worker.replicas.maintenance.sizes.reported = Some(own);
 }
@@ -390,7 +376,7 @@ pub(crate) fn evict<H: ReplicaHost>(worker: &mut Stack<H>, is_paused: bool) {
 
 impl Maintainer<'_> {
     /// Passes the report of another node's worker on to all workers of this node.
-    pub fn on_sizes_of_node(&mut self, node: NodeId, worker: WorkerId, report: SizeReport) {
+    pub fn on_sizes_of_node(&mut self, node: NodeId, worker: WorkerId, report: ShardSizes) {
         self.turn.broadcast(self.topology, &|| Message::Sizes {
             node,
             worker,
@@ -435,7 +421,7 @@ mod tests {
     }
 
     fn report(sizes: &mut SpaceSizes, node: NodeId, last: u64, bytes: &[(ShardId, u64)]) {
-        sizes.on_report(node, 0, SizeReport::ByShard(measured(last, bytes)));
+        sizes.on_report(node, 0, measured(last, bytes));
     }
 
     /// The size of the only space, at a worker whose shard 1 has 100 bytes.
@@ -468,14 +454,5 @@ mod tests {
         report(&mut sizes, 3, 7, &[(3, 50)]);
         sizes.on_peer_down(3);
         assert_eq!(total(&sizes, &[]), 100);
-    }
-
-    #[test]
-    fn sizes_by_space_count_only_for_nodes_that_send_no_others() {
-        let mut sizes = SpaceSizes::default();
-        report(&mut sizes, 2, 7, &[(2, 20)]);
-        sizes.on_report(2, 0, SizeReport::BySpace(vec![(0, 1_000)]));
-        sizes.on_report(3, 0, SizeReport::BySpace(vec![(0, 3)]));
-        assert_eq!(total(&sizes, &[]), 123);
     }
 }

@@ -7,16 +7,14 @@ use quorate_base::{Millis, ShardId};
 use quorate_data::Keyspace;
 use quorate_data::table::KeyRanges;
 
-/// Tells a shard's keyspace which of its ranges are lost. `is_allowed` says whether every node can
-/// replay an overwrite.
-pub(crate) fn update_lost(shards: &mut Shards, shard: ShardId, is_allowed: bool, now: Millis) {
+/// Tells a shard's keyspace which of its ranges are lost.
+pub(crate) fn update_lost(shards: &mut Shards, shard: ShardId, now: Millis) {
     let Some(local) = shards.get(shard) else { return };
     let is_sole = || {
         let members = local.log.members();
         members.voters.len() <= 1 && members.outgoing.is_empty()
     };
-    let repair =
-        local.damage.repair().filter(|_| is_allowed && local.damage.is_lasting(now) && is_sole());
+    let repair = local.damage.repair().filter(|_| local.damage.is_lasting(now) && is_sole());
     let lost = repair.map_or_else(KeyRanges::default, |it| it.unreadable().clone());
     shards.db.shard(shard).set_lost(lost);
 }

@@ -10,8 +10,8 @@ use crate::shards::Shards;
 use crate::shards::repair::{Repair, Source, Step};
 use quorate_base::ids::NodeId;
 use quorate_base::rare::RarePath;
-use quorate_base::{Index, Millis, ShardId};
-use quorate_cluster::{Feature, SpaceKind};
+use quorate_base::{Index, ShardId};
+use quorate_cluster::SpaceKind;
 use quorate_data::Keyspace;
 use quorate_data::eventual::Backlog;
 use quorate_data::table::{KeyRange, KeyRanges, Patch};
@@ -20,10 +20,6 @@ use quorate_protocol::event::{Effect, PatchRead, ReadAhead, ReadTask};
 use quorate_protocol::peer::Address;
 use quorate_protocol::peer::message::PeerMessage;
 use quorate_protocol::peer::repair::{RepairMessage, Repairing};
-
-/// How long a replica that can still replay waits for its peers to be upgraded, so that they can send ranges.
-/// At the bound: it is given up, and waits for a snapshot.
-const UPGRADE_WAIT_MS: Millis = 600_000;
 
 /// The log entries that pile up behind one that cannot be replayed.
 /// At the bound: the replica is given up, and waits for a snapshot.
@@ -185,23 +181,6 @@ fn begin(worker: &mut Stack<impl ReplicaHost>, shard: ShardId) {
             repair(&mut worker.replicas.shards, shard).save_memory(&in_memory, now);
             enter(worker, shard, Step::Rewriting);
             advance(worker, shard);
-        }
-        Some(Source::Peer(_))
-            if worker.cx.topology.has_older(&worker.cx.links, Feature::RangeRepair) =>
-        {
-            let repair = repair(&mut worker.replicas.shards, shard);
-            let may_wait =
-                repair.blocked_after().is_none() && now < repair.since() + UPGRADE_WAIT_MS;
-            // Its replacement would drop the unsent writes after the unreadable one.
-            if may_wait || is_sole_voter || !is_replaceable {
-                return fail(worker, shard);
-            }
-            abandon_table(worker, shard, "its table stays unreadable");
-        }
-        Some(Source::Peer(_))
-            if !worker.cx.topology.all_know(&worker.cx.links, Feature::RangeRepair) =>
-        {
-            fail(worker, shard);
         }
         Some(Source::Peer(peer)) if worker.replicas.shards.kind(shard) == SpaceKind::Eventual => {
             merging::request(worker, shard, peer);

@@ -20,7 +20,6 @@ use crate::shards::Shards;
 use quorate_base::ShardId;
 use quorate_base::ids::NodeId;
 use quorate_base::rare::RarePath;
-use quorate_cluster::Feature;
 use quorate_cluster::replica_sets::Listed;
 use quorate_data::eventual::{Holdings, Journalled, VersionVector};
 use quorate_data::table::Checkpoint;
@@ -60,12 +59,8 @@ pub(crate) fn is_replaceable(
     let loss = state(&mut worker.replicas.shards, shard);
     if loss.resuming().is_some() {
         return false;
-    } else if loss.is_replaceable()
-        || worker.cx.topology.has_older(&worker.cx.links, Feature::RangeRepair)
-    {
+    } else if loss.is_replaceable() {
         return true;
-    } else if !worker.cx.topology.all_know(&worker.cx.links, Feature::RangeRepair) {
-        return false;
     }
     if !(listed.state.writes() && resume(worker, shard, listed.name)) {
         probe_if_due(worker, shard);

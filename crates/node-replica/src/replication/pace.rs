@@ -40,18 +40,16 @@ pub(crate) fn follow_changes(
     }
 }
 
-/// Updates one log. This also precedes each tick, for new logs and upgrades of static clusters.
+/// Updates one log. This also precedes each tick, for new logs.
 pub fn update(shards: &mut Shards, topology: &Topology, links: &Links, shard: ShardId) {
     let map = topology.cluster_map();
-    let is_supported = topology.allows_slow_pace(links);
     let steps = shards.groups().div_ceil(GROUPS_PER_STEP) as Millis;
 
     let preferred = map.and_then(|map| map.leader_region(shard));
     let region_of = |node| Some(map?.nodes.get(&node)?.region.as_str());
     shards[shard].log.set_proximity(&|node| Proximity {
         round_trip_ms: links.round_trip_ms(node).unwrap_or(0),
-        queueing_ms: if is_supported && steps > 1 { steps * STEP_MS } else { 0 },
+        queueing_ms: if steps > 1 { steps * STEP_MS } else { 0 },
         is_preferred: preferred.is_some() && region_of(node) == preferred,
-        has_fixed_pace: !is_supported,
     });
 }

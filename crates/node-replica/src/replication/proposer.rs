@@ -2,7 +2,6 @@
 
 use crate::shards::Shards;
 use quorate_base::{Index, ShardId};
-use quorate_cluster::Feature;
 use quorate_cluster::config::Config;
 use quorate_data::watchers::Changes;
 use quorate_node_context::events::{Events, KeyNotifications};
@@ -45,12 +44,7 @@ impl Proposer<'_> {
         let keyspace = self.shards.db.shard(shard);
         let (payload, expected_index) = (keyspace.take_batch(), keyspace.batch_index());
         let long_bytes = self.config.long_bytes;
-        // A static cluster has no feature level, so each node must have reported its own.
-        let all_know_pieces = match self.topology.cluster_map() {
-            Some(map) => map.has(Feature::Fragments),
-            None => self.links.all_know_pieces(),
-        };
-        let index = if payload.len() > long_bytes && all_know_pieces {
+        let index = if payload.len() > long_bytes {
             self.shards[shard].log.propose_in_pieces(payload, long_bytes)
         } else {
             self.shards[shard].log.propose(payload)

@@ -20,7 +20,7 @@ pub(crate) const COORDINATORS_SEARCHED_MAX: usize = 128;
 /// Whether a coordinator can execute a transaction over these shards.
 #[inline]
 pub fn may_coordinate(cx: &Context, shards: &[ShardId]) -> bool {
-    cx.topology.has_coordinators(&cx.links) && cx.topology.are_strong(shards.iter().copied())
+    cx.topology.has_coordinators() && cx.topology.are_strong(shards.iter().copied())
 }
 
 /// Returns the coordinator for a request that is not part of a pipeline.

@@ -7,12 +7,10 @@
 //! Migrating keys are not missed: a page is fetched again if a migration ended during it.
 
 use crate::fanout::{How, Scope};
-use quorate_cluster::Feature;
 use quorate_data::commands::element_scan::KeyWalk;
 use quorate_data::database;
 use quorate_data::db::scan::{cursor_at, place_at};
 use quorate_data::place::{PLACES, group_start, place_hash};
-use quorate_node_context::context::Context;
 use quorate_protocol::parts::{bulks, page_of};
 use quorate_protocol::request::Args;
 use quorate_resp::{ErrorReply, Reply};
@@ -36,21 +34,9 @@ pub struct Progress {
     names: Vec<u8>,
 }
 
-pub(crate) fn plan(cx: &Context, args: &[&[u8]]) -> Result<(How, Scope, Args), ErrorReply> {
-    let cursor = KeyWalk::parse(args)?.cursor;
-    let place = place_at(cursor);
-    if cx.topology.cluster_map().is_some_and(|map| map.has(Feature::ScanAllSpaces)) {
-        let scope = Scope::Place(database::of_command(args), place.unwrap_or(0));
-        return Ok((How::Same, scope, Args::new(args)));
-    }
-    // Older nodes know only ranked cursors, so any other cursor restarts the scan.
-    let cursor = if place.is_some() { 0 } else { cursor };
-    Ok((How::Same, Scope::Cursor(cursor), with_cursor(args, cursor, &[])))
-}
-
-fn with_cursor(args: &[&[u8]], cursor: u64, options: &[&[u8]]) -> Args {
-    let cursor = cursor.to_string();
-    Args::new(&[&[args[0], cursor.as_bytes()], &args[2..], options].concat())
+pub(crate) fn plan(args: &[&[u8]]) -> Result<(How, Scope, Args), ErrorReply> {
+    let place = place_at(KeyWalk::parse(args)?.cursor).unwrap_or(0);
+    Ok((How::Same, Scope::Place(database::of_command(args), place), Args::new(args)))
 }
 
 /// Builds the command that continues from `place` in each of `shards` shards.
@@ -59,8 +45,9 @@ pub(crate) fn part(command: &Args, place: u64, shards: usize, earlier: &Progress
     let count = KeyWalk::parse(&args).map_or(PART_KEYS_MIN, |walk| walk.count());
     let count = count.min(PAGE_KEYS_MAX) - earlier.found;
     let count = count.min((PAGE_KEYS_MAX / shards).max(PART_KEYS_MIN)).to_string();
+    let cursor = cursor_at(place).to_string();
     // The last COUNT wins.
-    with_cursor(&args, cursor_at(place), &[b"COUNT", count.as_bytes()])
+    Args::new(&[&[args[0], cursor.as_bytes()], &args[2..], &[b"COUNT", count.as_bytes()]].concat())
 }
 
 /// Merges the shards' pages, which start at the same position, into one that stops by `end`.

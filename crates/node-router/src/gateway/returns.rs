@@ -4,7 +4,7 @@
 //! that the next leader does the same if they are resent.
 
 use crate::gateway::{Gateway, is_same_client, publication_unknown};
-use quorate_base::{Millis, ShardId};
+use quorate_base::Millis;
 use quorate_node_context::turn::Turn;
 use quorate_node_executor::timeouts::REQUEST_MS;
 use quorate_protocol::ids::ConnId;
@@ -67,19 +67,6 @@ impl Gateway {
             self.give_back(turn, ticket, ShardAnswer::Moved.encode());
         } else {
             self.conclude(turn, ticket, no_quorum(why));
-        }
-    }
-
-    /// Ends a request that was about to go to a leader too old to understand it. That happens only in a
-    /// static cluster, whose level can fall.
-    pub(crate) fn end_unsupported(&mut self, turn: &mut Turn, shard: ShardId, ticket: u64) {
-        let request = self.requests.get_mut(&ticket).expect("it was about to be sent");
-        request.sent -= 1;
-        request.under_way -= 1;
-        if request.place.is_some() && !(request.writes && request.was_sent()) {
-            self.give_back(turn, ticket, ShardAnswer::Moved.encode());
-        } else {
-            self.give_up(turn, shard, ticket);
         }
     }
 

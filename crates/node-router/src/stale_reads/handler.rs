@@ -8,7 +8,6 @@ use quorate_base::ids::NodeId;
 use quorate_base::mutation::StaleBug;
 use quorate_base::rare::RarePath;
 use quorate_base::{Index, Millis, ShardId};
-use quorate_cluster::Feature;
 use quorate_cluster::config::Config;
 use quorate_cluster::staleness::Fallback;
 use quorate_cluster::stats::Stats;
@@ -78,8 +77,6 @@ impl StaleReader<'_> {
             || !is_eligible(spec, args)
         {
             Fallback::Ineligible
-        } else if !self.topology.all_know(self.links, Feature::Locality) {
-            Fallback::Upgrading
         } else {
             let (args, map) = (Args::new(args), self.map_version());
             return Some(Body::Stale(StaleRead { args, bound_ms, map }));
@@ -108,8 +105,7 @@ impl StaleReader<'_> {
     pub(crate) fn update(&mut self, shard: ShardId) -> bool {
         let (now, map) = (self.turn.latest, self.map_version());
         let applied = self.shards.applied(shard);
-        let may_probe = self.topology.all_know(self.links, Feature::Locality)
-            && self.topology.cluster_map().is_none_or(|map| map.is_in_use(shard));
+        let may_probe = self.topology.cluster_map().is_none_or(|map| map.is_in_use(shard));
         let route = &mut self.routes[shard];
         route.stale.checked_at = applied;
         let freshness = &mut route.stale.freshness;

@@ -5,7 +5,6 @@ use crate::stale_reads::handler::StaleReader;
 use quorate_base::ids::NodeId;
 use quorate_base::mutation::StaleBug;
 use quorate_base::{Index, Millis, ShardId};
-use quorate_cluster::Feature;
 use quorate_cluster::staleness::Fallback;
 use quorate_data::clock;
 use quorate_data::keyspace::slot_ownership::KeyOwnership;
@@ -155,7 +154,6 @@ impl StaleReader<'_> {
         let reads = self.shards.db.shard(shard).take_reads(false);
         if let Some(leader) = self.shards.leader_of(shard)
             && !reads.is_empty()
-            && self.topology.all_know(self.links, Feature::Locality)
         {
             self.post(leader, shard, StaleMessage::Used(reads));
         }

@@ -1,6 +1,5 @@
 //! Fetches a read set, has it executed, and plans its commit, at a client's node without a coordinator.
 
-use crate::division::CROSS_SLOT;
 use crate::handlers::driver;
 use crate::host::RouterHost;
 use crate::transactions::driver::{
@@ -10,7 +9,6 @@ use crate::transactions::multi_pop::pick;
 use quorate_base::ShardId;
 use quorate_base::codec::Reader;
 use quorate_base::rare::RarePath;
-use quorate_cluster::Feature;
 use quorate_data::command::flag;
 use quorate_data::db::READ_SET_TOO_LARGE;
 use quorate_data::place::SpaceMap;
@@ -28,7 +26,7 @@ use quorate_node_executor::read_set::execution::Execution;
 use quorate_node_executor::read_set::fetched::{FetchedKeys, fetched_keys};
 use quorate_node_executor::read_set::stopwatch::Stopwatch;
 use quorate_node_executor::read_set::{
-    ADOPT, Again, COPY, Executed, INVALID, MissingInputs, fetched, keys_of_whole,
+    ADOPT, Again, Executed, INVALID, MissingInputs, fetched, keys_of_whole,
 };
 use quorate_node_executor::script::calls::lacks_functions;
 use quorate_node_executor::shard_list::has_key_patterns;
@@ -36,7 +34,7 @@ use quorate_node_executor::timeouts::REQUEST_MS;
 use quorate_protocol::plan::{Division, Part, ReadSetCommands};
 use quorate_protocol::replies;
 use quorate_protocol::request::Args;
-use quorate_resp::{ErrorReply, error_reply};
+use quorate_resp::ErrorReply;
 use std::collections::BTreeMap;
 
 /// The reply when a script has taken too many rounds.
@@ -129,10 +127,6 @@ pub(crate) fn execute_together(
         // Its arguments are wrong.
         return Next::Answer(reply.clone());
     }
-    if executed.again.is_some() && !worker.cx.topology.has(Feature::CrossShardBlocking) {
-        let text = format!("{CROSS_SLOT}: cannot block on them before all nodes are upgraded");
-        return end(replies::error(&text));
-    }
     if executed.again.is_some() && transaction.what.has_blocked() {
         worker.cx.turn.mark(RarePath::SpuriousWakeup);
         if is_read {
@@ -158,9 +152,6 @@ pub(crate) fn execute_together(
 impl Driver<'_> {
     /// Plans the requests that fetch the read set, or only the keys' types for a multi-key pop.
     pub fn plan_read_set(&mut self, whole: ReadSetCommands) -> Result<Division, ErrorReply> {
-        if !self.topology.has(Feature::ReadSets) {
-            return Err(error_reply!("{CROSS_SLOT}: not before all nodes are upgraded"));
-        }
         let (mut division, mut whole) = (Division::default(), whole);
         for (key, live, token) in &whole.watched {
             let part = division.parts.entry(self.shards.db.map().place(key).shard).or_default();
@@ -176,33 +167,18 @@ impl Driver<'_> {
         let keys = keys_of_whole(self.commands, &whole);
         whole.key_count = keys.len();
         long_work::expect(self.config, keys.len());
-        let mut copies: BTreeMap<ShardId, Vec<&[u8]>> = BTreeMap::new();
-        let (picks, may_try) =
-            (self.picks(&whole), self.topology.all_know(self.links, Feature::UndeclaredScriptKeys));
+        let picks = self.picks(&whole);
         for key in &keys {
-            let shard = self.shards.db.map().place(key).shard;
-            if picks {
-                let probe = if self.topology.all_know(self.links, Feature::TypeProbes) {
-                    PROBE.name
-                } else {
-                    "type"
-                };
-                division.add(shard, Args::new(&[probe.as_bytes(), key]));
-            } else if may_try {
-                division.add(
-                    shard,
-                    quorate_node_executor::read_set::remote_key::ask_for(
-                        &whole,
-                        &self.config.limits,
-                        key,
-                    ),
-                );
+            let request = if picks {
+                Args::new(&[PROBE.name.as_bytes(), key])
             } else {
-                copies.entry(shard).or_insert_with(|| vec![COPY]).push(key);
-            }
-        }
-        for (shard, args) in copies {
-            division.add(shard, Args::new(&args));
+                quorate_node_executor::read_set::remote_key::ask_for(
+                    &whole,
+                    &self.config.limits,
+                    key,
+                )
+            };
+            division.add(self.shards.db.map().place(key).shard, request);
         }
         if whole.coordinator.is_none() && self.is_lone_script(&whole) {
             whole.coordinator = self.first_shard_of(&whole);

@@ -6,7 +6,6 @@ use crate::host::{HasRouter, RouterHost};
 use quorate_base::mutation::NodeGuard;
 use quorate_base::rare::RarePath;
 use quorate_base::{Index, ShardId};
-use quorate_cluster::Feature;
 use quorate_data::prepared::TransactionId;
 use quorate_data::requests::{RequestId, RequestState};
 use quorate_node_context::call::Done;
@@ -70,7 +69,7 @@ pub fn tick_transactions(worker: &mut Stack<impl RouterHost>, shard: ShardId) {
         worker.cx.turn.mark(RarePath::FateAsked);
         let is_over =
             worker.cx.topology.cluster_map().is_some_and(|map| map.is_over(id.coordinator));
-        if is_over && worker.cx.topology.has(Feature::ShardEndsAfterTransactions) {
+        if is_over {
             on_outcome(worker, shard, id, b":0\r\n");
         } else {
             driver(worker).ask_shard_for(

@@ -1,5 +1,5 @@
-//! Batches concurrent multi-shard scripts at the client's node, where no coordinator does: below
-//! level 17, and in eventual spaces.
+//! Batches concurrent multi-shard scripts at the client's node, where no coordinator does,
+//! as in eventual spaces.
 //!
 //! The scripts of a job queue or rate limiter reuse a few keys and would conflict as separate
 //! transactions. Scripts whose first keys share a shard therefore join one *script queue* (`line`

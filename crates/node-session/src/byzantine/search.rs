@@ -7,7 +7,7 @@ use crate::conn::Conn;
 use crate::definitions::submit_definitions;
 use crate::host::SessionHost;
 use quorate_base::text::prefix_pattern;
-use quorate_cluster::{Change, Feature, definitions};
+use quorate_cluster::{Change, definitions};
 use quorate_data::database;
 use quorate_node_context::command::Command;
 use quorate_node_context::stack::Stack;
@@ -55,12 +55,8 @@ pub(crate) fn swap(
                 .iter()
                 .map(|it| (database, it.prefix.clone()))
                 .collect();
-            let change = if worker.cx.topology.has(Feature::CheckedSwap) {
-                let swap = Box::new(change);
-                definitions::Change::CheckedSwap { number: other, inside: database, swap }
-            } else {
-                change
-            };
+            let swap = Box::new(change);
+            let change = definitions::Change::CheckedSwap { number: other, inside: database, swap };
             conn.byzantine.swapped = Some((conn.commands, places.clone()));
             search(worker, conn, places, Goal::Swap(change));
         }

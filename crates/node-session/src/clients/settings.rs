@@ -16,7 +16,7 @@ pub enum PipelineOrder {
     PerKey,
     /// Those that wake other clients wait for writes.
     Signals,
-    /// All of them in strong spaces. Elsewhere, and in a cluster below level 17, like `Signals`.
+    /// All of them in strong spaces. Elsewhere like `Signals`.
     Strong,
     Full,
 }

@@ -7,9 +7,8 @@ use crate::host::{HasSessions, SessionHost};
 use crate::notify::tracking::handler::forget_all;
 use quorate_base::mutation::Mutation;
 use quorate_base::{Millis, mutation};
-use quorate_cluster::change::NOT_YET;
+use quorate_cluster::Change;
 use quorate_cluster::definitions::{Change as Definition, Numbers};
-use quorate_cluster::{Change, Feature};
 use quorate_data::command::Channels;
 use quorate_data::command::{Trait, flag};
 use quorate_data::commands::in_database;
@@ -85,9 +84,6 @@ pub fn await_database(
     let Some(database) = unready(worker, conn, command, args) else { return Ok(false) };
     if !worker.cx.topology.is_dynamic() {
         return Err(FIXED);
-    }
-    if !worker.cx.topology.has(Feature::Databases) {
-        return Err(NOT_YET);
     }
     conn.held = Some(Args::new(args));
     conn.parked = Some(Parked::Paused);
@@ -208,10 +204,7 @@ pub fn swap_databases(worker: &mut Stack<impl SessionHost>, conn: &mut Conn, arg
         return conn.error(OUT_OF_RANGE);
     }
     let [one, other] = numbers;
-    let change = if worker.cx.topology.in_cluster()
-        && worker.cx.topology.has(Feature::PausedSwap)
-        && !mutation::active(Mutation::SwapInOnePhase)
-    {
+    let change = if worker.cx.topology.in_cluster() && !mutation::active(Mutation::SwapInOnePhase) {
         Definition::BeginSwap(one, other)
     } else {
         Definition::SwapDatabases(one, other)

@@ -155,13 +155,6 @@ pub fn show_events(
     }
 }
 
-/// Limits the tags of stored events to those that all nodes can read.
-pub fn follow_level(worker: &mut Stack<impl SessionHost>) {
-    let stored_level = worker.cx.topology.common_level(&worker.cx.links);
-    let db = &mut worker.replicas.shards.db;
-    db.want_events(Wanted { stored_level, ..db.wanted_events() });
-}
-
 impl Notifier<'_> {
     /// Applies the value of `notify-keyspace-events` with this serial number.
     pub fn set_events(&mut self, classes: Classes, number: u64) {

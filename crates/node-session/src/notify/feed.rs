@@ -27,7 +27,6 @@ use crate::notify::sentinel_events;
 use crate::notify::tracking::handler::on_redirected;
 use quorate_base::ids::NodeId;
 use quorate_base::{Index, Millis, ShardId};
-use quorate_cluster::Feature;
 use quorate_cluster::ports::Port;
 use quorate_cluster::status::ProcessAbout;
 use quorate_node_context::context::Context;
@@ -70,8 +69,7 @@ pub fn publish_message(
         payload: payload.to_vec(),
         sources: sources(),
     };
-    let (feed, is_ordered) =
-        (own_feed(&worker.cx), worker.cx.topology.has_coordinators(&worker.cx.links));
+    let (feed, is_ordered) = (own_feed(&worker.cx), worker.cx.topology.in_cluster());
     let predecessors = worker.cx.message_order.take_predecessors(feed, publisher);
     if !predecessors.is_empty() {
         worker.sessions.notifications.holding.require(feed, &predecessors);
@@ -110,8 +108,7 @@ fn own_feed(cx: &Context) -> FeedId {
     FeedId { process: cx.metrics.started.wall_us, node: cx.links.node, worker: cx.id }
 }
 
-/// Sends an item to the other nodes that may want it. It is kept at any feature level, since the
-/// cluster's may have risen without this node.
+/// Sends an item to the other nodes that may want it.
 pub(crate) fn publish(worker: &mut Stack<impl HasSessions>, item: impl FnOnce() -> Item) {
     if worker.cx.topology.in_cluster() {
         worker.sessions.notifications.outgoing.push(&mut worker.cx, item());
@@ -241,9 +238,7 @@ pub fn on_process(worker: &mut Stack<impl SessionHost>, node: NodeId, process: &
     if !delivers_feeds_of(cx, node) {
         return;
     }
-    let is_numbered = cx.links.supports(node, Feature::NumberedMessages, None) == Some(true)
-        && cx.topology.has(Feature::NumberedMessages);
-    if worker.sessions.notifications.incoming.on_process(node, process) && is_numbered {
+    if worker.sessions.notifications.incoming.on_process(node, process) {
         let is_older = process.started_us < cx.metrics.started.wall_us;
         on_remote_gap(worker, node, Gap::Anything, if is_older { process.uptime_ms } else { 0 });
     }
@@ -262,9 +257,7 @@ pub(crate) fn check_absent(worker: &mut Stack<impl SessionHost>) {
     let (cx, incoming) = (&worker.cx, &mut worker.sessions.notifications.incoming);
     let peers = cx.links.nodes.iter().filter(|node| **node != cx.links.node);
     peers.filter(|node| delivers_feeds_of(cx, **node)).for_each(|node| incoming.expect(*node));
-    if let Some(subscribed_by) = incoming.give_up(cx.turn.now.mono, &cx.links.nodes)
-        && !cx.topology.has_older(&cx.links, Feature::NumberedMessages)
-    {
+    if let Some(subscribed_by) = incoming.give_up(cx.turn.now.mono, &cx.links.nodes) {
         report_gap(worker, Gap::Anything, subscribed_by);
     }
 }

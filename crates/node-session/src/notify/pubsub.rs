@@ -238,10 +238,6 @@ pub fn deliver(
     audience: Audience,
     after: &[(ShardId, Index)],
 ) {
-    // Older releases pass on whatever their clients publish.
-    if is_forged(&worker.sessions, sharded, channel, payload) {
-        return;
-    }
     let mut receivers = Vec::new();
     for (pattern, subscribers) in worker.sessions.notifications.pubsub.concerned(sharded, channel) {
         let pattern = pattern.map(<[u8]>::to_vec);

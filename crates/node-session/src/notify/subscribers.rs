@@ -1,7 +1,6 @@
 //! Cluster-wide PUBSUB queries, which ask every node for its subscribers.
 //!
-//! A node that does not answer in time counts as one without subscribers, and so does one of an
-//! older release.
+//! A node that does not answer in time counts as one without subscribers.
 
 pub mod handler;
 

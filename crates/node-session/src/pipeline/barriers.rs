@@ -36,7 +36,7 @@ pub(crate) fn holds(
     if conn.is_trusted || conn.multi.is_some() && !command.is(flag::EXECUTES_QUEUED) {
         return false;
     }
-    if worker.cx.topology.has_coordinators(&worker.cx.links) || conn.pipeline.is_busy() {
+    if worker.cx.topology.has_coordinators() || conn.pipeline.is_busy() {
         match ordered::admission(worker, conn, command, args) {
             Admission::Proceed => return false,
             Admission::Wait => return waits_for_answers(conn, args),

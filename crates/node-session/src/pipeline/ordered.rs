@@ -113,7 +113,7 @@ pub(crate) fn admission(
         Admission::Wait
     } else if is_ordered
         && (is_busy || orders_all(&worker.sessions))
-        && worker.cx.topology.has_coordinators(&worker.cx.links)
+        && worker.cx.topology.has_coordinators()
     {
         Admission::Proceed
     } else if is_busy {
@@ -550,7 +550,7 @@ fn send_unsent(worker: &mut Stack<impl SessionHost>, conn: &mut Conn) -> Option<
     None
 }
 
-/// Executes a request as a node below level 17 would. The connection's later ones wait for its reply.
+/// Executes a request outside the pipeline's order. The connection's later ones wait for its reply.
 fn execute_unordered(worker: &mut Stack<impl SessionHost>, origin: Origin, request: Unsent) {
     let Unsent { proto, mut body, mut route } = request;
     let had_changes = definitions::withdraw(body.client_commands_mut());

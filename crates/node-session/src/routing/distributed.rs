@@ -3,14 +3,13 @@
 use crate::conn::{Conn, Parked};
 use crate::host::{HasSessions, SessionHost};
 use crate::sessions::Sessions;
-use quorate_cluster::Feature;
 use quorate_data::command::flag;
 use quorate_node_context::call::keys_of;
 use quorate_node_context::command::Command;
 use quorate_node_context::stack::Stack;
 use quorate_node_executor::timeouts::REQUEST_MS;
 use quorate_node_router::coordinator::choice;
-use quorate_node_router::division::{CROSS_SLOT, forget_client};
+use quorate_node_router::division::forget_client;
 use quorate_node_router::handlers::driver;
 use quorate_node_router::transactions::driver::submit_transaction;
 use quorate_node_router::transactions::waiting::{fence, fence_transactions};
@@ -26,10 +25,6 @@ pub(crate) fn transaction(
     conn: &mut Conn,
     division: Division,
 ) {
-    if !worker.cx.topology.has(Feature::DistributedTransactions) {
-        conn.watching.clear();
-        return conn.error(&format!("{CROSS_SLOT}: not before all nodes are upgraded"));
-    }
     let kept = division.whole.iter().flat_map(|whole| &whole.commands);
     let reply_id = conn.output.reserve(kept.map(Args::memory_bytes).sum());
     conn.parked = Some(Parked::Soon(reply_id));

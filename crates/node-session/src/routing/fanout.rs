@@ -16,7 +16,7 @@ pub(crate) fn fan_out(
     spec: &'static Spec,
     args: &[&[u8]],
 ) {
-    match plan(&worker.cx, spec, args) {
+    match plan(spec, args) {
         Ok((how, scope, command)) => begin_gather(worker, conn, how, scope, command, None),
         Err(text) => conn.error(&text),
     }

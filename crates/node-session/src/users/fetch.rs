@@ -2,7 +2,7 @@
 //!
 //! The stored users may lack a password that was set while the node was down, and so may those of
 //! the first peer that it reaches. The meta group's home worker therefore commits an empty change of
-//! the users, whose answer has the current ones. Releases of every level with users answer it.
+//! the users, whose answer has the current ones.
 
 use quorate_base::Millis;
 use quorate_cluster::config::Config;
@@ -36,7 +36,7 @@ pub(crate) enum Step {
     Wait,
     Request,
     /// Serve clients, after logging this warning.
-    Serve(Option<&'static str>),
+    Serve(&'static str),
 }
 
 impl UserFetch {
@@ -71,13 +71,10 @@ impl UserFetch {
         self.is_requesting = false;
     }
 
-    /// `can_change` says whether the newest known map has a level at which users can change.
-    pub(crate) fn step(&mut self, now: Millis, can_change: bool, is_only_node: bool) -> Step {
-        if !can_change && (self.has_peer_map || is_only_node) {
-            Step::Serve(None)
-        } else if self.deadline.is_some_and(|at| at <= now) {
-            Step::Serve(Some(if self.has_peer_map { NO_MAJORITY } else { NO_PEER }))
-        } else if can_change && !std::mem::replace(&mut self.is_requesting, true) {
+    pub(crate) fn step(&mut self, now: Millis) -> Step {
+        if self.deadline.is_some_and(|at| at <= now) {
+            Step::Serve(if self.has_peer_map { NO_MAJORITY } else { NO_PEER })
+        } else if !std::mem::replace(&mut self.is_requesting, true) {
             Step::Request
         } else {
             Step::Wait

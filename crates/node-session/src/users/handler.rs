@@ -5,10 +5,9 @@ use crate::host::{HasSessions, SessionHost};
 use crate::sessions::Sessions;
 use crate::users::confirmations::Confirmations;
 use crate::users::fetch::Step;
-use quorate_base::ids::NodeId;
 use quorate_cluster::definitions::Version;
 use quorate_cluster::users::DEFAULT;
-use quorate_cluster::{Change, Feature, definitions, users};
+use quorate_cluster::{Change, definitions, users};
 use quorate_node_context::stack::Stack;
 use quorate_node_executor::participant::definitions::read_answer;
 use quorate_node_router::rerouting::send_internal_request;
@@ -34,10 +33,7 @@ pub(crate) fn on_changed(worker: &mut Stack<impl HasSessions>, version: Version)
     if worker.cx.id != 0 || worker.sessions.user_fetch.is_pending() {
         return;
     }
-    let can_confirm = |node: &NodeId| {
-        *node != links.node && links.supports(*node, Feature::Rollouts, Some(map)) == Some(true)
-    };
-    let peers = map.nodes.keys().copied().filter(can_confirm);
+    let peers = map.nodes.keys().copied().filter(|node| *node != links.node);
     worker.sessions.user_change = Some(Confirmations::new(version, peers, worker.cx.turn.now.mono));
 }
 
@@ -59,7 +55,7 @@ fn tick_fetch(worker: &mut Stack<impl SessionHost>) {
     if worker.cx.id != fetcher {
         return;
     }
-    match fetch.step(worker.cx.turn.now.mono, map.has(Feature::Users), map.nodes.len() == 1) {
+    match fetch.step(worker.cx.turn.now.mono) {
         Step::Wait => {}
         Step::Request => {
             let nothing = definitions::Change::Users(users::Change::Set(DEFAULT.to_vec(), vec![]));
@@ -67,7 +63,7 @@ fn tick_fetch(worker: &mut Stack<impl SessionHost>) {
             send_internal_request(worker, meta, InternalRequest::FetchUsers, body);
         }
         Step::Serve(warning) => {
-            worker.cx.turn.effects.extend(warning.map(|text| Effect::Warning(text.into())));
+            worker.cx.turn.effects.push(Effect::Warning(warning.into()));
             finish_fetch(worker);
         }
     }

@@ -3,11 +3,9 @@
 use crate::testing::Node;
 use crate::testing::cluster::Cluster;
 use crate::tests::layout::{check, cluster_of};
-use quorate_cluster::{Feature, Member};
+use quorate_cluster::Member;
 use quorate_node_executor::script::script_limits;
 use quorate_protocol::event::Event;
-use quorate_protocol::peer;
-use quorate_protocol::peer::message::PeerMessage;
 
 fn run(cluster: &mut Cluster, at: usize, line: &str) -> String {
     let client = cluster.nodes[at].client();
@@ -160,16 +158,10 @@ fn no_way_of_publishing_forges_a_sentinel_event() {
         let source = cluster.nodes[1].client_at(0);
         cluster.nodes[1].turn(0, vec![Event::Trusted { conn: source }]);
         assert_eq!(cluster.wait(1, source, &publish, 1_000), format!(":{count}|"));
-        // An older release forwards any message.
-        let (channel, payload) = (channel.into(), text.into());
-        let mut batch = Vec::new();
-        let message = PeerMessage::Publish { sharded: false, channel, payload };
-        peer::put_message(&mut batch, peer::Address::Worker(0), &message);
-        [(2, 1), (1, 2), (1, 3)].iter().for_each(|(from, to)| cluster.deliver(*from, *to, &batch));
         cluster.advance(100);
         for (at, subscriber) in subscribers {
             let received = cluster.nodes[at].text(subscriber).matches(text).count();
-            assert_eq!(received, if count == 0 { 0 } else { 2 * 7 }, "{text} at {at}");
+            assert_eq!(received, if count == 0 { 0 } else { 2 * 6 }, "{text} at {at}");
         }
     }
 }
@@ -238,13 +230,6 @@ fn a_node_that_lost_its_directory_takes_its_old_place() {
         cluster.advance(3_000);
         check(&mut cluster, new, "DBSIZE", ":20|");
     }
-}
-
-#[test]
-fn a_transaction_refuses_commands_that_an_older_leader_would_skip() {
-    let mut cluster = Cluster::grown_at(Node::new(1), Feature::FieldTtl.level() - 1);
-    let replies = run(&mut cluster, 0, "MULTI\r\nSET a 1\r\nDELIFEQ b 1\r\nEXEC");
-    assert!(replies.contains("are upgraded|-EXECABORT"), "{replies}");
 }
 
 #[test]

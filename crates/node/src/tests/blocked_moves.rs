@@ -227,19 +227,6 @@ fn a_space_is_dropped_before_its_shards_are_founded() {
 }
 
 #[test]
-fn a_move_that_an_older_release_began_is_undone_after_the_upgrade() {
-    let mut cluster = Cluster::grown_at(Node::with_config(config(1)), 16);
-    check(&mut cluster, 0, "XADD m:{a} 1 f v", "$3|1-0|");
-    count(&mut cluster, "m:", 1);
-    check(&mut cluster, 0, CREATE, ":1|");
-    until(&mut cluster, "blocked", is_blocked);
-    assert!(ask(&mut cluster, 0, DROP).starts_with("-TRYAGAIN"));
-    cluster.change(0, Change::Introduce { node: 1, candidate: Box::new(Cluster::member(1)) });
-    check(&mut cluster, 0, DROP, ":0|");
-    assert_undone(&mut cluster, "m:", 1);
-}
-
-#[test]
 fn a_migration_is_no_longer_blocked_once_the_key_is_gone() {
     let mut cluster = blocked_creation(Cluster::grown_from(Node::with_config(config(1))));
     check(&mut cluster, 0, "DEL m:{a}", ":1|");

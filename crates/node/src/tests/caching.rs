@@ -4,7 +4,6 @@ use crate::testing::Node;
 use crate::testing::cluster::Cluster;
 use crate::tests::layout;
 use quorate_cluster::config::Durability;
-use quorate_cluster::{Feature, LEVEL};
 use quorate_protocol::ids::ConnId;
 
 /// Returns the RESP3 invalidation message for `key`.
@@ -179,7 +178,7 @@ fn the_table_of_keys_is_bounded() {
 /// Creates a three-node cluster with a tracking client on each node.
 fn cluster_with_readers() -> (Cluster, Vec<ConnId>) {
     let first = Node::with_durability(2, layout::SHARDS, Durability::Sync);
-    let mut cluster = Cluster::grown_at(first, LEVEL);
+    let mut cluster = Cluster::grown_from(first);
     for _ in 1..3 {
         cluster.join(0, 2);
     }
@@ -302,13 +301,4 @@ fn all_is_forgotten_when_a_leader_or_a_link_is_lost() {
     cluster.advance(500);
     let told = cluster.nodes[2].text(readers[2]);
     assert_eq!(told.matches("invalidate").count(), 12, "{told}");
-}
-
-#[test]
-fn nobody_keeps_values_before_all_nodes_can_tell() {
-    let first = Node::with_durability(1, layout::SHARDS, Durability::Sync);
-    let mut cluster = Cluster::grown_at(first, Feature::KeyspaceEvents.level() - 1);
-    let client = cluster.nodes[0].client();
-    let reply = cluster.wait(0, client, "CLIENT TRACKING ON", 1_000);
-    assert!(reply.contains("before all nodes are upgraded"), "{reply}");
 }

@@ -610,13 +610,6 @@ fn a_listing_in_a_branch_that_is_not_taken_fails_no_script() {
 }
 
 #[test]
-fn the_order_of_all_commands_is_not_promised_during_an_upgrade() {
-    let (mut cluster, _) = super::distributed_txn::cluster_at(16, 1);
-    let reply = call(&mut cluster, 0, "CONFIG SET pipeline-order strong");
-    assert!(reply.ends_with("before all nodes are upgraded|"), "{reply}");
-}
-
-#[test]
 fn a_listing_is_isolated_after_its_connection_has_used_an_eventual_space() {
     const TAKE_SEAT: &str = "if #redis.call('KEYS', '*seat*') < 2 then redis.call('SET', KEYS[1], 1) return 1 end return 0";
     let mut cluster = super::eventual::three();

@@ -5,8 +5,7 @@ use crate::testing::cluster::Cluster;
 use crate::tests::layout::{check, cluster_of, settle};
 use quorate_base::Prng;
 use quorate_base::slot::slot_of;
-use quorate_cluster::change::NOT_YET;
-use quorate_cluster::{Change, Feature};
+use quorate_cluster::Change;
 use quorate_protocol::ids::ConnId;
 
 /// A client of each node that has selected a database.
@@ -249,11 +248,7 @@ fn clients_of_the_cluster_port_have_database_0_alone() {
 }
 
 #[test]
-fn databases_wait_for_the_last_node_to_be_upgraded() {
-    let mut cluster = Cluster::grown_at(Node::new(1), Feature::Databases.level() - 1);
-    let client = cluster.nodes[0].client();
-    expect(&mut cluster, (0, client), "SELECT 1", &format!("-{NOT_YET}|"));
-    expect(&mut cluster, (0, client), "SWAPDB 0 1", &format!("-{NOT_YET}|"));
+fn a_static_cluster_has_only_database_0() {
     let mut fixed = Cluster::new(3, 1, 2);
     fixed.elect();
     let client = fixed.nodes[0].client();

@@ -4,9 +4,8 @@ use crate::testing::Node;
 use crate::testing::cluster::Cluster;
 use crate::tests::coordinators::{call, send};
 use crate::tests::distributed_txn;
-use crate::tests::distributed_txn::{GATEWAY_LEVEL, is_at_rest};
+use crate::tests::distributed_txn::{Driver, is_at_rest};
 use crate::tests::layout::{check, cluster_of};
-use quorate_cluster::LEVEL;
 use quorate_cluster::config::Durability;
 use quorate_protocol::event::Event;
 use quorate_protocol::message::Message;
@@ -364,8 +363,8 @@ fn each_fails_in_its_place_if_a_script_turns_out_to_use_an_eventual_key() {
 
 #[test]
 fn in_a_static_cluster_each_fails_in_its_place() {
-    for level in [GATEWAY_LEVEL, LEVEL] {
-        let (mut cluster, _) = distributed_txn::cluster_at(level, 1);
+    for driver in [Driver::Client, Driver::Coordinator] {
+        let (mut cluster, _) = distributed_txn::cluster_at(driver, 1);
         let replies = call(&mut cluster, 0, "MULTI; SET k v; FUNCTION FLUSH; EXEC");
         assert_eq!(
             executed(&replies),

@@ -3,11 +3,8 @@
 use crate::testing::Node;
 use crate::testing::cluster::Cluster;
 use crate::tests::distributed_txn::{is_at_rest, key_in, reached};
-use crate::tests::layout::settle;
-use crate::tests::regions::until;
 use quorate_base::Millis;
 use quorate_base::rare::RarePath;
-use quorate_cluster::Feature;
 use quorate_cluster::config::{Config, Durability, Proof};
 
 const SHARDS: u32 = 8;
@@ -62,33 +59,6 @@ fn every_shard_fails_over_in_one_election() {
         assert!((0..SHARDS).all(|shard| cluster.leader(shard).is_some()));
         assert_eq!(reached(&cluster, RarePath::LeadershipGained) - before, led);
     }
-}
-
-#[test]
-fn voters_farther_apart_than_the_fixed_timeout_keep_a_leader_during_an_upgrade() {
-    const ROUND_TRIP_MS: Millis = 400;
-    let mut cluster = Cluster::grown_at(Node::new(1), Feature::Locality.level() - 1);
-    cluster.join(0, 1);
-    cluster.join(0, 1);
-    settle(&mut cluster);
-    for (a, b) in [(0, 1), (0, 2), (1, 2)] {
-        cluster.set_round_trip(a, b, ROUND_TRIP_MS);
-    }
-    let (level, meta) = cluster.nodes[0].map().map(|map| (map.level, map.meta)).unwrap();
-    assert!(level < Feature::Locality.level());
-    cluster.crash(cluster.leader(meta).unwrap());
-    until(&mut cluster, "a leader is elected", |cluster| cluster.leader(meta).is_some());
-    let leader = cluster.leader(meta).unwrap();
-    for _ in 0..30 {
-        cluster.advance(ROUND_TRIP_MS / 2);
-        assert_eq!(cluster.leader(meta), Some(leader));
-    }
-    // Without its quorum it still steps down.
-    (0..3).filter(|to| *to != leader).for_each(|to| cluster.delay(leader, to, 60_000));
-    let client = cluster.nodes[leader].client();
-    assert_eq!(cluster.run(leader, client, "QUORATE SPACE CREATE carts PREFIX cart:"), "");
-    cluster.advance(12 * ROUND_TRIP_MS);
-    assert_eq!(cluster.leader(meta), None);
 }
 
 #[test]

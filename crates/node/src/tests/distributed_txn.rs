@@ -6,7 +6,6 @@ use crate::testing::cluster::Cluster;
 use quorate_base::ShardId;
 use quorate_base::rare::RarePath;
 use quorate_cluster::config::{Config, Durability};
-use quorate_cluster::{Feature, LEVEL};
 use quorate_node_router::forwarding::pump_requests;
 use quorate_protocol::ids::{ConnId, WorkerId};
 
@@ -14,15 +13,24 @@ pub(super) const SHARDS: u32 = 4;
 
 /// Three nodes with a client at each.
 pub(super) fn cluster(workers: WorkerId) -> (Cluster, Vec<ConnId>) {
-    cluster_at(LEVEL, workers)
+    cluster_at(Driver::Coordinator, workers)
 }
 
-/// The last level at which the client's node drives a transaction.
-pub(super) const GATEWAY_LEVEL: u32 = Feature::Coordinators.level() - 1;
+/// The node that drives a transaction.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Driver {
+    Client,
+    Coordinator,
+}
 
-pub(super) fn cluster_at(level: u32, workers: WorkerId) -> (Cluster, Vec<ConnId>) {
-    let mut cluster =
-        Cluster::with(3, &Config { level, ..Node::config(workers, SHARDS, Durability::Sync) });
+pub(super) fn cluster_at(driver: Driver, workers: WorkerId) -> (Cluster, Vec<ConnId>) {
+    let mut cluster = Cluster::with(
+        3,
+        &Config {
+            drives_transactions: driver == Driver::Client,
+            ..Node::config(workers, SHARDS, Durability::Sync)
+        },
+    );
     cluster.elect();
     let clients = (0..3).map(|at| cluster.nodes[at].client()).collect();
     (cluster, clients)
@@ -152,8 +160,8 @@ pub(super) fn cast(cluster: &Cluster) -> Option<(String, String, [usize; 3])> {
 
 /// Crashes one node after `message_batches` batches of a transaction. Returns whether the
 /// transaction had ended.
-fn crash_after(level: u32, message_batches: usize, victim: Victim, exec: bool) -> bool {
-    let (mut cluster, clients) = cluster_at(level, 1);
+fn crash_after(driver: Driver, message_batches: usize, victim: Victim, exec: bool) -> bool {
+    let (mut cluster, clients) = cluster_at(driver, 1);
     let (a, b, [gateway, other, coordinator]) = cast(&cluster).expect("leaders are spread");
     let client = clients[gateway];
     assert_eq!(cluster.wait(gateway, client, &format!("MSET {a} 1 {b} 1"), 3000), "+OK|");
@@ -197,11 +205,14 @@ fn crash_after(level: u32, message_batches: usize, victim: Victim, exec: bool) -
 #[ignore = "long"]
 fn a_crash_at_any_step_leaves_all_or_nothing() {
     for victim in [Victim::Gateway, Victim::Other, Victim::Coordinator] {
-        for (level, exec) in
-            [(GATEWAY_LEVEL, false), (GATEWAY_LEVEL, true), (LEVEL, false), (LEVEL, true)]
-        {
-            let steps =
-                (0..200).find(|&message_batches| crash_after(level, message_batches, victim, exec));
+        for (driver, exec) in [
+            (Driver::Client, false),
+            (Driver::Client, true),
+            (Driver::Coordinator, false),
+            (Driver::Coordinator, true),
+        ] {
+            let steps = (0..200)
+                .find(|&message_batches| crash_after(driver, message_batches, victim, exec));
             assert!(steps.is_some_and(|steps| steps > 10), "{victim:?}: {steps:?}");
         }
     }
@@ -224,7 +235,7 @@ pub(super) fn deliver_until_locked(cluster: &mut Cluster, at: usize, key: &str) 
 #[test]
 fn a_pipeline_that_waits_for_a_lock_stays_in_order_when_it_is_sent_again() {
     for is_at_leader in [true, false] {
-        let (mut cluster, clients) = cluster_at(GATEWAY_LEVEL, 1);
+        let (mut cluster, clients) = cluster_at(Driver::Client, 1);
         let (a, b, [gateway, leader, third]) = cast(&cluster).expect("leaders are spread");
         let at = if is_at_leader { leader } else { third };
         assert_eq!(cluster.wait(at, clients[at], &format!("SET {a} 1"), 3000), "+OK|");
@@ -243,7 +254,7 @@ fn a_pipeline_that_waits_for_a_lock_stays_in_order_when_it_is_sent_again() {
 
 #[test]
 fn partial_writes_are_invisible_and_later_commands_wait() {
-    let (mut cluster, clients) = cluster_at(GATEWAY_LEVEL, 1);
+    let (mut cluster, clients) = cluster_at(Driver::Client, 1);
     let (a, b, [gateway, other, _]) = cast(&cluster).expect("leaders are spread");
     cluster.wait(gateway, clients[gateway], &format!("MSET {a} 1 {b} 1 {{{a}}}free 7"), 3000);
     cluster.advance(50);
@@ -275,12 +286,12 @@ fn partial_writes_are_invisible_and_later_commands_wait() {
 
 #[test]
 fn many_clients_on_the_same_keys_get_through() {
-    contend(GATEWAY_LEVEL, RarePath::TransactionBusy);
-    contend(LEVEL, RarePath::TransactionHandedOver);
+    contend(Driver::Client, RarePath::TransactionBusy);
+    contend(Driver::Coordinator, RarePath::TransactionHandedOver);
 }
 
-fn contend(level: u32, path: RarePath) {
-    let (mut cluster, _) = cluster_at(level, 2);
+fn contend(driver: Driver, path: RarePath) {
+    let (mut cluster, _) = cluster_at(driver, 2);
     let clients: Vec<(usize, ConnId)> =
         (0..12).map(|n| (n % 3, cluster.nodes[n % 3].client())).collect();
     for _ in 0..5 {

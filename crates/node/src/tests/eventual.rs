@@ -7,7 +7,7 @@ use quorate_base::ShardId;
 use quorate_cluster::config::{Config, Durability, Space};
 use quorate_cluster::replica_sets::{EventualState, ReplicaSetChange};
 use quorate_cluster::status::EventualStatus;
-use quorate_cluster::{Change, ClusterMap, Feature, SpaceKind};
+use quorate_cluster::{Change, ClusterMap, SpaceKind};
 use quorate_data::place::{SpaceMap, SpaceShards};
 use quorate_data::table::{Flush, Table, TableOp};
 use quorate_protocol::ids::ConnId;
@@ -22,13 +22,8 @@ pub(super) fn config(workers: u16) -> Config {
 
 /// Creates a cluster with the eventual space `e`, whose keys begin with `e:`.
 pub(super) fn cluster_with(nodes: usize, config: Config, options: &str) -> Cluster {
-    cluster_at(quorate_cluster::LEVEL, nodes, config, options)
-}
-
-/// The same, with a first node that supports only `level`.
-pub(super) fn cluster_at(level: u32, nodes: usize, config: Config, options: &str) -> Cluster {
     let workers = config.workers;
-    let mut cluster = Cluster::grown_at(Node::with_config(config), level);
+    let mut cluster = Cluster::grown_from(Node::with_config(config));
     for _ in 1..nodes {
         cluster.join(0, workers);
     }
@@ -285,14 +280,6 @@ fn what_needs_agreement_is_refused_with_the_reason() {
     assert!(ask(&mut cluster, 1, "XADD e:x * f v").starts_with("-EVENTUAL"));
     let refused = ask(&mut cluster, 0, "QUORATE SPACE ALTER e CONSISTENCY strong");
     assert!(refused.starts_with("-ERR"), "{refused}");
-}
-
-#[test]
-fn no_such_space_is_made_while_a_node_is_of_an_older_release() {
-    let mut cluster =
-        Cluster::grown_at(Node::with_config(config(1)), Feature::EventualSpaces.level() - 1);
-    let refused = ask(&mut cluster, 0, "QUORATE SPACE CREATE e PREFIX e: CONSISTENCY eventual");
-    assert!(refused.starts_with("-ERR") && refused.contains("release"), "{refused}");
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use crate::testing::cluster::Cluster;
 use crate::tests::eventual::{
-    SHARD, at_once, cluster_at, cluster_with, config, everywhere, map, settle, three, until,
+    SHARD, at_once, cluster_with, config, everywhere, map, settle, three, until,
 };
 use quorate_base::ShardId;
 use quorate_cluster::Change;
@@ -110,23 +110,21 @@ fn a_clock_that_is_ahead_during_a_split_loses_no_keys() {
 
 #[test]
 fn writes_to_a_value_that_is_sent_whole_do_not_stall_a_migration() {
-    for (level, write) in [(15, "RPUSH"), (quorate_cluster::LEVEL, "APPEND")] {
-        let config = Config { piece_bytes: 200, ..config(1) };
-        let mut cluster = cluster_at(level, 3, config, "SHARDS 1");
-        let client = cluster.nodes[0].client();
-        let writes =
-            |value: &str| String::from_iter((0..4).map(|it| format!("{write} f:{it} {value}\r\n")));
-        cluster.run(0, client, &writes(&"x".repeat(1_000)));
-        let options = "CONSISTENCY eventual SHARDS 1 UNSAFE-COMMANDS allow";
-        cluster.run(0, client, &format!("QUORATE SPACE CREATE f PREFIX f: {options}"));
-        until(&mut cluster, "moving", |cluster| !map(cluster).moving.is_empty());
-        let has_ended = (0..1_500).any(|_| {
-            cluster.nodes[0].feed(client, writes("y").as_bytes());
-            cluster.advance_one_hop();
-            map(&cluster).moving.is_empty()
-        });
-        assert!(has_ended, "level {level}");
-    }
+    let config = Config { piece_bytes: 200, ..config(1) };
+    let mut cluster = cluster_with(3, config, "SHARDS 1");
+    let client = cluster.nodes[0].client();
+    let writes =
+        |value: &str| String::from_iter((0..4).map(|it| format!("APPEND f:{it} {value}\r\n")));
+    cluster.run(0, client, &writes(&"x".repeat(1_000)));
+    let options = "CONSISTENCY eventual SHARDS 1 UNSAFE-COMMANDS allow";
+    cluster.run(0, client, &format!("QUORATE SPACE CREATE f PREFIX f: {options}"));
+    until(&mut cluster, "moving", |cluster| !map(cluster).moving.is_empty());
+    let has_ended = (0..1_500).any(|_| {
+        cluster.nodes[0].feed(client, writes("y").as_bytes());
+        cluster.advance_one_hop();
+        map(&cluster).moving.is_empty()
+    });
+    assert!(has_ended);
 }
 
 #[test]

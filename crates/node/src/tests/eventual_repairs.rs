@@ -2,12 +2,11 @@
 
 use crate::testing::cluster::Cluster;
 use crate::tests::eventual::{
-    SHARD, at_once, cluster_at, cluster_with, config, everywhere, has_told, map, places, settle,
-    until,
+    SHARD, at_once, cluster_with, config, everywhere, has_told, map, places, settle, until,
 };
+use quorate_cluster::Change;
 use quorate_cluster::config::Config;
 use quorate_cluster::replica_sets::EventualState;
-use quorate_cluster::{Change, Feature};
 use quorate_data::eventual::Backlog;
 use quorate_data::table::{
     Checkpoint, Flush, KeyRange, KeyRanges, Table, TableError, TableOp, backlog_keys, read_pairs,
@@ -30,12 +29,8 @@ fn cold() -> Cluster {
 }
 
 fn cold_with(config: Config) -> Cluster {
-    cold_at(quorate_cluster::LEVEL, config)
-}
-
-fn cold_at(level: u32, config: Config) -> Cluster {
     let config = Config { flush_bytes: 1 << 20, memory_bytes_max: 1, ..config };
-    let mut cluster = cluster_at(level, 3, config, "SHARDS 1");
+    let mut cluster = cluster_with(3, config, "SHARDS 1");
     for at in NODES {
         at_once(&mut cluster, at, &format!("SET e:n{at} 100"), "+OK|");
         at_once(&mut cluster, at, &format!("HSET e:h{at} a 1 b 2"), ":2|");
@@ -610,24 +605,6 @@ fn the_peers_take_the_table_of_a_replica_that_has_lost_only_an_unsent_batch() {
         everywhere(&mut cluster, "EXISTS e:h0", ":0|");
         everywhere(&mut cluster, "HKEYS e:h1", "*1|$1|b|");
     }
-}
-
-#[test]
-fn a_replica_with_an_unreadable_unsent_batch_waits_for_the_upgrade_of_its_peers() {
-    let mut cluster = cold_at(Feature::RangeRepair.level() - 1, config(1));
-    cluster.isolate(0, true);
-    for line in ["INCR e:n0", "INCR e:n1", "SET e:new 1"] {
-        super::eventual::ask(&mut cluster, 0, line);
-    }
-    flush(&mut cluster, 0);
-    cluster.crash(0);
-    damage_unsent(&cluster, 0, 1);
-    cluster.restart(0);
-    cluster.isolate(0, false);
-    cluster.advance(30_000);
-    cluster.change(1, Change::Introduce { node: 1, candidate: Box::new(Cluster::member(1)) });
-    assert_repaired(&mut cluster, 2);
-    everywhere(&mut cluster, "MGET e:n0 e:n1 e:new", "*3|$3|101|$3|101|$1|1|");
 }
 
 #[test]

@@ -5,10 +5,10 @@ use crate::testing::cluster::Cluster;
 use crate::tests::eventual::{
     SHARD, ask, at_once, cluster_with, config, everywhere, has_told, map, places, settle, until,
 };
+use quorate_cluster::Change;
 use quorate_cluster::config::Config;
 use quorate_cluster::replica_sets::EventualState;
 use quorate_cluster::replica_sets::ReplicaSetChange::Leave;
-use quorate_cluster::{Change, Feature};
 use quorate_protocol::shard_event::ShardEventKind;
 
 fn three_with_small_backlog() -> Cluster {
@@ -131,20 +131,16 @@ fn writes_that_a_removed_replica_rescues_replace_no_later_ones() {
 }
 
 #[test]
-fn the_merge_rules_follow_the_level_of_the_cluster() {
-    for (level, score) in
-        [(Feature::MergeRules.level() - 1, "$1|2|"), (Feature::MergeRules.level(), "$1|9|")]
-    {
-        let mut cluster = Cluster::grown_at(Node::with_config(config(1)), level);
-        cluster.join(0, 1);
-        ask(&mut cluster, 0, "QUORATE SPACE CREATE e PREFIX e: CONSISTENCY eventual SHARDS 1");
-        settle(&mut cluster);
-        cluster.isolate(1, true);
-        at_once(&mut cluster, 0, "ZADD e:z GT 9 m", ":1|");
-        cluster.advance(50);
-        at_once(&mut cluster, 1, "ZADD e:z GT 2 m", ":1|");
-        cluster.isolate(1, false);
-        settle(&mut cluster);
-        everywhere(&mut cluster, "ZSCORE e:z m", score);
-    }
+fn the_higher_of_concurrent_scores_wins() {
+    let mut cluster = Cluster::grown_from(Node::with_config(config(1)));
+    cluster.join(0, 1);
+    ask(&mut cluster, 0, "QUORATE SPACE CREATE e PREFIX e: CONSISTENCY eventual SHARDS 1");
+    settle(&mut cluster);
+    cluster.isolate(1, true);
+    at_once(&mut cluster, 0, "ZADD e:z GT 9 m", ":1|");
+    cluster.advance(50);
+    at_once(&mut cluster, 1, "ZADD e:z GT 2 m", ":1|");
+    cluster.isolate(1, false);
+    settle(&mut cluster);
+    everywhere(&mut cluster, "ZSCORE e:z m", "$1|9|");
 }

@@ -7,7 +7,7 @@ use crate::tests::eventual::{ask, cluster_with, config, everywhere, settle};
 use crate::tests::layout::check;
 use quorate_base::rare::RarePath;
 use quorate_cluster::config::Space;
-use quorate_cluster::{Change, Feature, SpaceKind};
+use quorate_cluster::{Change, SpaceKind};
 use quorate_data::place::{SpaceMap, SpaceShards};
 
 const TWO_SHARDS: [&str; 3] = ["MULTI", "INCR e:{a}", "INCRBY e:{b} 2"];
@@ -98,17 +98,11 @@ fn a_standalone_node_accepts_the_same_transactions() {
 }
 
 #[test]
-fn the_setting_needs_an_eventual_space_and_upgraded_nodes() {
-    for (level, options, expected) in [
-        (
-            Feature::SplitTransactions.level() - 1,
-            "allow CONSISTENCY eventual",
-            "all nodes are upgraded",
-        ),
-        (Feature::SplitTransactions.level(), "allow", "is for eventual spaces"),
-        (Feature::SplitTransactions.level(), "yes", "must be allow or refuse"),
-    ] {
-        let mut cluster = Cluster::grown_at(Node::with_config(config(1)), level);
+fn the_setting_needs_an_eventual_space() {
+    for (options, expected) in
+        [("allow", "is for eventual spaces"), ("yes", "must be allow or refuse")]
+    {
+        let mut cluster = Cluster::grown_from(Node::with_config(config(1)));
         let create = format!("QUORATE SPACE CREATE e PREFIX e: SPLIT-TRANSACTIONS {options}");
         let reply = ask(&mut cluster, 0, &create);
         assert!(reply.contains(expected), "{reply}");

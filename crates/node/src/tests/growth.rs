@@ -6,7 +6,7 @@ use quorate_base::rare::RarePath;
 use quorate_base::{Prng, ShardId};
 use quorate_cluster::config::Durability;
 use quorate_cluster::status::StuckCause;
-use quorate_cluster::{Change, LEVEL, Member};
+use quorate_cluster::{Change, Member};
 use quorate_node_control::scheduler::explain_shard;
 use quorate_placement::Action;
 use quorate_protocol::event::Event;
@@ -280,13 +280,7 @@ fn replicas_agree_on_the_version_of_a_write_behind_an_entry_of_the_log() {
 fn a_gateway_serves_everything_and_holds_nothing() {
     let mut cluster = grown_to(3);
     let name = "gate".to_owned();
-    let gate = Member {
-        name,
-        peer_address: "gate:1".into(),
-        level: LEVEL,
-        directory: 200,
-        ..Member::default()
-    };
+    let gate = Member { name, peer_address: "gate:1".into(), directory: 200, ..Member::default() };
     let at = cluster.join_as(1, 2, gate);
     cluster.advance(10_000);
     check_data(&mut cluster, at);

@@ -1,5 +1,6 @@
 //! Meetings of two rare things, each of which once left something waiting for ever.
 
+use super::distributed_txn::Driver;
 use crate::testing::Node;
 use quorate_base::rare::RarePath;
 use quorate_cluster::config::{Config, Durability, Space};
@@ -431,9 +432,11 @@ fn a_pipeline_stays_in_order_when_its_session_was_dropped() {
 #[test]
 fn a_static_cluster_answers_a_returned_script_that_was_resent() {
     let mut has_held = false;
-    let levels = [super::distributed_txn::GATEWAY_LEVEL, quorate_cluster::LEVEL];
-    for (level, batches) in levels.into_iter().flat_map(|level| (0..8).map(move |it| (level, it))) {
-        let (mut cluster, clients) = super::distributed_txn::cluster_at(level, 1);
+    let drivers = [Driver::Client, Driver::Coordinator];
+    for (driver, batches) in
+        drivers.into_iter().flat_map(|driver| (0..8).map(move |it| (driver, it)))
+    {
+        let (mut cluster, clients) = super::distributed_txn::cluster_at(driver, 1);
         let [key, other] = [0, 1].map(|shard| super::distributed_txn::key_in(&cluster, "k", shard));
         let leader = cluster.leader(0).unwrap();
         let at = (leader + 1) % 3;

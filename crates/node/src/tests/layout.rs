@@ -5,9 +5,9 @@ use crate::testing::cluster::Cluster;
 use quorate_base::rare::RarePath;
 use quorate_base::slot::slot_of;
 use quorate_base::{Prng, ShardId};
+use quorate_cluster::Change;
 use quorate_cluster::config::Durability;
 use quorate_cluster::layout::NewSpace;
-use quorate_cluster::{Change, Feature};
 use quorate_node_replica::log_outputs::drain;
 use quorate_protocol::event::Event;
 use std::collections::{BTreeMap, BTreeSet};
@@ -750,19 +750,6 @@ fn a_full_disk_gets_no_copies_of_what_is_handed_over() {
     cluster.nodes[0].disk_full(false);
     settle(&mut cluster);
     assert!(reached(&cluster, RarePath::MigrationDone));
-    check(&mut cluster, 0, &format!("STRLEN {key}"), ":100000|");
-}
-
-#[test]
-fn while_a_node_is_older_big_values_go_whole() {
-    let mut cluster = Cluster::grown_at(Node::new(1), Feature::CrossShardBlocking.level());
-    let key = key_in_first_shard(&cluster, "key");
-    check(&mut cluster, 0, &format!("SETRANGE {key} 99999 x"), ":100000|");
-    let answer = cluster.change(0, Change::Split { shard: 0, at: 1, founder: 1 });
-    assert!(answer.starts_with(':'), "{answer}");
-    settle(&mut cluster);
-    assert!(reached(&cluster, RarePath::MigrationDone));
-    assert!(!reached(&cluster, RarePath::MigrationInPieces));
     check(&mut cluster, 0, &format!("STRLEN {key}"), ":100000|");
 }
 

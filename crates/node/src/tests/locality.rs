@@ -7,9 +7,8 @@ use crate::tests::regions::{ask, join, until};
 use quorate_base::ids::NodeId;
 use quorate_base::mutation::{Mutation, NodeGuard, set};
 use quorate_base::{Millis, ShardId};
-use quorate_cluster::config::Durability;
 use quorate_cluster::locality::{Leaders, Locality};
-use quorate_cluster::{Change, ClusterMap, Feature, Member};
+use quorate_cluster::{Change, ClusterMap, Member};
 use quorate_log::Log;
 use quorate_placement::Action;
 use quorate_protocol::event::Event;
@@ -117,12 +116,7 @@ fn contradictory_settings_are_refused_with_their_cause() {
     alter(&mut cluster, "LEADERS any VOTERS any READERS none STALE off");
     assert_eq!(map(&cluster).spaces[0].locality, Locality::default());
 
-    let node = Node::with_durability(1, SHARDS, Durability::Sync);
     let line = "QUORATE SPACE ALTER default LEADERS follow";
-    assert!(
-        ask(&mut Cluster::grown_at(node, Feature::Locality.level() - 1), 0, line)
-            .contains("upgraded")
-    );
     let reply = ask(&mut Cluster::new(3, 1, 1), 0, line);
     assert!(reply.contains("not part of a cluster that nodes can join"), "{reply}");
 }

@@ -3,7 +3,6 @@
 use crate::testing::Node;
 use crate::testing::cluster::Cluster;
 use quorate_base::rare::RarePath;
-use quorate_cluster::Feature;
 use quorate_cluster::config::{Config, Durability};
 use quorate_protocol::ids::ConnId;
 
@@ -131,21 +130,6 @@ fn a_leader_that_ends_in_the_middle_of_a_big_value_leaves_nothing_of_it() {
     cluster.advance(1_000);
     let back = cluster.nodes[leader].client();
     assert_eq!(cluster.wait(leader, back, "GET k", 5_000), "$5|small|");
-}
-
-#[test]
-fn nodes_that_do_not_know_pieces_get_entries_whole() {
-    let old = Cluster::grown_at(Node::with_config(config(1)), Feature::Fragments.level() - 1);
-    let new = Cluster::grown_at(Node::with_config(config(1)), Feature::Fragments.level());
-    let entries = |mut cluster: Cluster| {
-        let client = cluster.nodes[0].client();
-        cluster.wait(0, client, "SET k small", 1_000);
-        let before = cluster.nodes[0].workers[0].replicas()[0].commit;
-        cluster.wait(0, client, &format!("SET k {}", "x".repeat(VALUE_BYTES)), 1_000);
-        cluster.nodes[0].workers[0].replicas()[0].commit - before
-    };
-    assert_eq!(entries(old), 1);
-    assert!(entries(new) as usize > VALUE_BYTES / LONG_BYTES);
 }
 
 #[test]

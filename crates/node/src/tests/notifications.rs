@@ -4,7 +4,6 @@ use crate::testing::Node;
 use crate::testing::cluster::Cluster;
 use crate::tests::{eventual, layout};
 use quorate_cluster::config::Durability;
-use quorate_cluster::{Change, Feature, LEVEL};
 use quorate_protocol::ids::ConnId;
 
 const ALL: &str = "CONFIG SET notify-keyspace-events KEA";
@@ -72,9 +71,8 @@ fn the_channel_of_a_key_tells_its_events() {
 }
 
 #[test]
-fn a_standalone_node_keeps_the_channels_of_a_write_at_any_level() {
-    let mut config = Node::config(2, 8, Durability::Sync);
-    config.level = Feature::EventTags.level() - 1;
+fn a_standalone_node_keeps_the_channels_of_a_write() {
+    let config = Node::config(2, 8, Durability::Sync);
     let mut node = Node::with_config(config);
     let (writer, subscriber) = (node.client_at(0), node.client_at(1));
     node.run(subscriber, "PSUBSCRIBE __keyevent*");
@@ -98,7 +96,7 @@ fn the_setting_survives_a_restart() {
 /// Creates a three-node cluster with a subscriber to all events on each node.
 fn cluster_with_listeners() -> (Cluster, Vec<ConnId>) {
     let first = Node::with_durability(2, layout::SHARDS, Durability::Sync);
-    let mut cluster = Cluster::grown_at(first, LEVEL);
+    let mut cluster = Cluster::grown_from(first);
     for _ in 1..3 {
         cluster.join(0, 2);
     }
@@ -171,37 +169,6 @@ fn events_resume_after_a_failover() {
     let client = cluster.nodes[0].client();
     let setting = "*2|$22|notify-keyspace-events|$3|AKE|";
     assert_eq!(cluster.wait(0, client, "CONFIG GET notify-keyspace-events", 1_000), setting);
-}
-
-#[test]
-fn untagged_events_wait_at_a_node_that_has_yet_to_learn_that_they_are_enabled() {
-    let mut cluster = Cluster::new(3, 1, 8);
-    let leader =
-        |key: &str| cluster.leader(cluster.nodes[0].config.map.place(key.as_bytes()).shard);
-    let keeper = cluster.leader(0).unwrap();
-    let (writer, late) = ((keeper + 1) % 3, (keeper + 2) % 3);
-    let key = (0..1_000).map(|n| format!("k{n}")).find(|key| leader(key) == Some(writer)).unwrap();
-    let [admin, client, listener, newcomer] =
-        [keeper, writer, late, late].map(|at| cluster.nodes[at].client());
-    cluster.wait(late, listener, "PSUBSCRIBE __key*", 1_000);
-    let witness = cluster.nodes[writer].client();
-    cluster.wait(writer, witness, "PSUBSCRIBE __key*", 1_000);
-    // The writer takes the late node for an old release, and sends it no tags.
-    let (links, id) = (&mut cluster.nodes[writer].workers[0].state.cx.links, late as u64 + 1);
-    let mut about = links.about(id).unwrap().clone();
-    about.level = Feature::EventTags.level() - 1;
-    links.on_about(id, about);
-    cluster.delay(keeper, late, 600);
-    cluster.run(keeper, admin, "CONFIG SET notify-keyspace-events E$");
-    cluster.advance(200);
-    assert_eq!(cluster.wait(writer, client, &format!("SET {key} v"), 20), "+OK|");
-    cluster.advance(10);
-    assert_eq!(told_sorted(&mut cluster, writer, witness), [format!("set {key}")]);
-    cluster.run(late, newcomer, "PSUBSCRIBE __key*");
-    assert_eq!(cluster.nodes[late].text(listener), "");
-    cluster.advance(1_500);
-    assert_eq!(told_sorted(&mut cluster, late, listener), [format!("set {key}")]);
-    assert_eq!(cluster.nodes[late].text(newcomer), "");
 }
 
 /// Three nodes, of which `late` leads `key`, and `keeper` the shard with the settings.
@@ -445,7 +412,7 @@ fn events_under_way_in_a_static_cluster_keep_the_settings_of_their_write() {
     {
         assert_event_outlasts(Cluster::new(3, 1, 8), change);
 
-        // The others have restarted, and no longer know the level of the node that is down.
+        // The others have restarted,  while a node is down.
         let mut cluster = Cluster::new(3, 1, 8);
         (0..3).for_each(|at| cluster.crash(at));
         (0..2).for_each(|at| cluster.restart(at));
@@ -470,35 +437,6 @@ fn assert_event_outlasts(mut cluster: Cluster, change: &str) {
     cluster.advance(500);
     let event = format!("*3|$7|message|$18|__keyevent@0__:set|${}|{key}|", key.len());
     assert_eq!(cluster.nodes[keeper].text(listener), event, "{change}");
-}
-
-#[test]
-fn a_message_arrives_from_a_node_that_was_cut_off_while_the_level_rose() {
-    let level = Feature::NumberedMessages.level() - 1;
-    let mut cluster = Cluster::grown_at(Node::new(1), level);
-    (0..2).for_each(|_| _ = cluster.join(0, 1));
-    layout::settle(&mut cluster);
-    cluster.isolate(2, true);
-    cluster.advance(7_000);
-    let candidate = Box::new(Cluster::member(1));
-    cluster.change(0, Change::Introduce { node: 1, candidate });
-    cluster.advance(500);
-    assert_eq!([1, 2].map(|at| cluster.nodes[at].map().unwrap().level), [LEVEL, level]);
-    let [listener, publisher] = [1, 2].map(|at| cluster.nodes[at].client());
-    cluster.wait(1, listener, "SUBSCRIBE news", 1_000);
-    cluster.wait(2, publisher, "PUBLISH news late", 5_000);
-    cluster.isolate(2, false);
-    cluster.advance(1_000);
-    assert_eq!(cluster.nodes[1].text(listener), "*3|$7|message|$4|news|$4|late|");
-}
-
-#[test]
-fn the_setting_waits_until_all_nodes_know_it() {
-    let first = Node::with_durability(1, layout::SHARDS, Durability::Sync);
-    let mut cluster = Cluster::grown_at(first, Feature::KeyspaceEvents.level() - 1);
-    let client = cluster.nodes[0].client();
-    let reply = cluster.wait(0, client, ALL, 1_000);
-    assert!(reply.contains("before all nodes are upgraded"), "{reply}");
 }
 
 #[test]

@@ -6,7 +6,7 @@ use crate::tests::layout::{SHARDS, check, cluster_of, reached, settle};
 use quorate_base::ShardId;
 use quorate_base::rare::RarePath;
 use quorate_cluster::config::Durability;
-use quorate_cluster::{Change, ClusterMap, Feature, LEVEL};
+use quorate_cluster::{Change, ClusterMap};
 use quorate_node_control::membership::recovery::recover_shard;
 use quorate_node_replica::log_outputs::drain;
 
@@ -169,9 +169,9 @@ fn keys_of_a_space_stay_its_own_while_the_shards_around_it_are_merged() {
 /// Three nodes that can do what this level says. Two shards have committed something together, and
 /// the one that knows it is merged away while the other, with the key `s:`, has no node. That node,
 /// and one that is up.
-fn merged_while_another_is_away(level: u32) -> (Cluster, [usize; 2]) {
+fn merged_while_another_is_away() -> (Cluster, [usize; 2]) {
     let first = Node::with_durability(1, SHARDS, Durability::Sync);
-    let mut cluster = Cluster::grown_at(first, level);
+    let mut cluster = Cluster::grown_from(first);
     for _ in 1..3 {
         cluster.join(0, 1);
     }
@@ -214,29 +214,11 @@ fn merged_while_another_is_away(level: u32) -> (Cluster, [usize; 2]) {
 
 #[test]
 fn a_shard_that_was_merged_away_tells_first_what_it_has_committed() {
-    let (mut cluster, [gone, at]) = merged_while_another_is_away(LEVEL);
+    let (mut cluster, [gone, at]) = merged_while_another_is_away();
     // Longer than a shard stays that has nothing to do any more.
     cluster.advance(17 * 60 * 1_000);
     cluster.restart(gone);
     until_handed_over(&mut cluster, at);
-    check(&mut cluster, at, "GET s:", "$1|y|");
-}
-
-/// Nodes of older releases do not wait for that.
-#[test]
-fn a_shard_that_was_merged_away_too_early_is_still_asked_what_it_has_committed() {
-    let (mut cluster, [gone, at]) =
-        merged_while_another_is_away(Feature::ShardEndsAfterTransactions.level() - 1);
-    cluster.advance(5_000);
-    let [ref migration] = map_at(&cluster, at).moving[..] else { panic!("one is under way") };
-    assert_eq!(cluster.change(at, Change::MigrationComplete(migration.id)), ":0\r\n");
-    let knows = cluster.leader(migration.from).unwrap();
-    cluster.cut(gone, knows, true);
-    cluster.restart(gone);
-    cluster.advance(5_000);
-    assert!(map_at(&cluster, gone).moving.is_empty(), "it has heard of the end");
-    cluster.cut(gone, knows, false);
-    cluster.advance(5_000);
     check(&mut cluster, at, "GET s:", "$1|y|");
 }
 

@@ -1,5 +1,6 @@
 //! `QUORATE OUTCOME` of requests whose recorded answer is not a reply for the client.
 
+use super::distributed_txn::Driver;
 use crate::testing::Node;
 use crate::testing::cluster::Cluster;
 use crate::tests::distributed_txn;
@@ -7,7 +8,6 @@ use crate::tests::distributed_txn::key_in;
 use crate::tests::layout::{SHARDS, check, cluster_of, settle};
 use quorate_base::codec::Reader;
 use quorate_base::rare::RarePath;
-use quorate_cluster::LEVEL;
 use quorate_cluster::config::Durability;
 use quorate_protocol::ids::ConnId;
 use quorate_protocol::peer;
@@ -98,7 +98,7 @@ fn has_decision(message_batch: &[u8]) -> bool {
 
 #[test]
 fn a_transaction_that_its_coordinator_refused_was_not_executed() {
-    let (mut cluster, clients) = distributed_txn::cluster_at(distributed_txn::GATEWAY_LEVEL, 1);
+    let (mut cluster, clients) = distributed_txn::cluster_at(Driver::Client, 1);
     let (a, b) = (key_in(&cluster, "k", 0), key_in(&cluster, "k", 1));
     let leader = cluster.leader(1).unwrap();
     let at = (leader + 1) % 3;
@@ -127,7 +127,7 @@ fn a_transaction_that_its_coordinator_refused_was_not_executed() {
 
 #[test]
 fn each_member_of_a_batch_has_its_own_outcome() {
-    let mut cluster = Cluster::grown_at(Node::with_durability(1, SHARDS, Durability::Sync), LEVEL);
+    let mut cluster = Cluster::grown_from(Node::with_durability(1, SHARDS, Durability::Sync));
     (1..3).for_each(|_| _ = cluster.join(0, 1));
     settle(&mut cluster);
     check(&mut cluster, 0, "ACL SETUSER app on nopass ~k* +@all", "+OK|");

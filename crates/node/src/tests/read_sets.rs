@@ -3,7 +3,7 @@
 use crate::testing::Node;
 use crate::testing::cluster::Cluster;
 use crate::tests::distributed_txn::{
-    GATEWAY_LEVEL, SHARDS, cast, cluster, cluster_at, is_at_rest, key_in, reached, shard_of,
+    Driver, SHARDS, cast, cluster, cluster_at, is_at_rest, key_in, reached, shard_of,
 };
 use quorate_base::rare::RarePath;
 use quorate_protocol::ids::ConnId;
@@ -175,12 +175,12 @@ fn elements(cluster: &mut Cluster, at: usize, client: ConnId, lists: &[String; 2
 
 #[test]
 fn many_clients_on_the_same_keys_get_through() {
-    contend(GATEWAY_LEVEL, RarePath::TogetherLocked);
-    contend(quorate_cluster::LEVEL, RarePath::ScriptsTogether);
+    contend(Driver::Client, RarePath::TogetherLocked);
+    contend(Driver::Coordinator, RarePath::ScriptsTogether);
 }
 
-fn contend(level: u32, path: RarePath) {
-    let (mut cluster, _) = cluster_at(level, 2);
+fn contend(driver: Driver, path: RarePath) {
+    let (mut cluster, _) = cluster_at(driver, 2);
     let clients: Vec<(usize, ConnId)> =
         (0..9).map(|n| (n % 3, cluster.nodes[n % 3].client())).collect();
     let lists = [key_in(&cluster, "l", 0), key_in(&cluster, "l", SHARDS - 1)];

@@ -1,9 +1,7 @@
 //! `QUORATE RELAY`.
 
-use crate::tests::eventual::{cluster_at, config};
 use crate::tests::layout::{check, cluster_of};
 use crate::tests::regions::ask;
-use quorate_cluster::change::NOT_YET;
 
 #[test]
 fn a_relay_needs_only_a_link_and_leaves_no_client_behind() {
@@ -48,10 +46,4 @@ fn a_relay_grants_no_command() {
         let reply = cluster.wait(0, client, line, 1_000);
         assert!(reply.starts_with(start), "{line}: {reply}");
     }
-}
-
-#[test]
-fn a_relay_waits_for_the_upgrade() {
-    let mut cluster = cluster_at(16, 2, config(1), "SHARDS 1");
-    check(&mut cluster, 1, "QUORATE RELAY 1 SPACE LIST", &format!("-{NOT_YET}|"));
 }

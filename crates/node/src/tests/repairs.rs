@@ -163,29 +163,6 @@ fn followers_that_cannot_replay_need_only_the_changed_elements_of_a_collection()
 }
 
 #[test]
-fn replicas_keep_their_tables_while_older_peers_cannot_send_ranges() {
-    let config = Config { memory_bytes_max: 1, ..Node::config(1, 1, Durability::Sync) };
-    let mut cluster = Cluster::grown_at(Node::with_config(config), 16);
-    (1..3).for_each(|_| _ = cluster.join(0, 1));
-    cluster.advance(10_000);
-    let mut cluster = filled(cluster);
-    cluster
-        .nodes
-        .iter_mut()
-        .for_each(|node| node.workers[0].state.replicas.shards.db.shard(0).unload());
-    for at in NODES {
-        let range = damage(&cluster, at, &format!("k{at}"), None);
-        scrub(&mut cluster, at, range);
-    }
-    cluster.advance(5_000);
-    for at in NODES {
-        assert_eq!(ask(&mut cluster, &format!("GET k{at}")), format!("$2|v{at}|"));
-    }
-    assert!(cluster.nodes.iter().all(is_degraded));
-    assert_eq!(reached(&cluster, RarePath::TableGivenUp), 0);
-}
-
-#[test]
 fn a_replica_that_cannot_read_what_it_has_prepared_is_not_given_up() {
     let config = Node::config(1, 2, Durability::Sync);
     let mut cluster = Cluster::with(3, &config);

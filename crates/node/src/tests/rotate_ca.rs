@@ -4,9 +4,9 @@ use crate::testing::Node;
 use crate::testing::cluster::Cluster;
 use quorate_base::ShardId;
 use quorate_base::ids::NodeId;
+use quorate_cluster::Change;
 use quorate_cluster::ca::{CaChange, CaState, Phase, Step};
 use quorate_cluster::config::Durability;
-use quorate_cluster::{Change, Feature};
 use quorate_protocol::event::Control;
 
 const META: ShardId = 1;
@@ -54,17 +54,9 @@ fn every_phase_survives_a_new_leader_and_a_crash_of_all_nodes() {
 }
 
 #[test]
-fn only_a_fully_upgraded_cluster_with_its_own_authority_starts_a_rotation() {
-    let mut clusters = [
-        (Cluster::new(3, 1, 1), "--peers"),
-        (
-            Cluster::grown_at(standalone(), Feature::CaRotation.level() - 1),
-            "not available before all nodes are upgraded",
-        ),
-    ];
-    let mut alone = standalone();
-    let nodes = clusters.iter_mut().map(|(cluster, error)| (&mut cluster.nodes[0], *error));
-    for (node, error) in nodes.chain([(&mut alone, "A standalone node")]) {
+fn only_a_cluster_with_its_own_authority_starts_a_rotation() {
+    let (mut fixed, mut alone) = (Cluster::new(3, 1, 1), standalone());
+    for (node, error) in [(&mut fixed.nodes[0], "--peers"), (&mut alone, "A standalone node")] {
         let client = node.client();
         let reply = node.run(client, ROTATE);
         assert!(reply.starts_with("-ERR") && reply.contains(error), "{reply}");

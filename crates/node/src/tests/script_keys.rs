@@ -3,13 +3,12 @@
 use crate::testing::Node;
 use crate::testing::cluster::Cluster;
 use crate::tests::distributed_txn::{
-    GATEWAY_LEVEL, SHARDS, cluster, cluster_at, is_at_rest, key_in, reached,
+    Driver, SHARDS, cluster, cluster_at, is_at_rest, key_in, reached,
 };
 use crate::tests::layout::cluster_of;
 use crate::tests::read_sets::check_as_on_one_node;
 use quorate_base::Prng;
 use quorate_base::rare::RarePath;
-use quorate_cluster::Feature;
 use quorate_node_replica::log_outputs::drain;
 use quorate_protocol::ids::ConnId;
 
@@ -115,8 +114,8 @@ fn a_discarded_run_leaves_nothing_in_the_variables_of_its_library() {
 
 #[test]
 fn a_cross_shard_call_sees_the_variables_that_the_last_one_has_left() {
-    for level in [16, 17] {
-        let (mut cluster, clients) = cluster_at(level, 1);
+    for driver in [Driver::Client, Driver::Coordinator] {
+        let (mut cluster, clients) = cluster_at(driver, 1);
         let library = "#!lua name=l\\nlocal calls = 0 \
             redis.register_function('count', function(keys, args) calls = calls + 1 \
               for _, key in ipairs(keys) do redis.call(args[1], key) end return calls end)";
@@ -124,11 +123,7 @@ fn a_cross_shard_call_sees_the_variables_that_the_last_one_has_left() {
         let keys = [0, 1].map(|shard| key_in(&cluster, "k", shard)).join(" ");
         for (n, command) in (1..).zip(["INCR", "INCR", "GET", "INCR"]) {
             let line = format!("FCALL count 2 {keys} {command}");
-            assert_eq!(
-                cluster.wait(1, clients[1], &line, 5_000),
-                format!(":{n}|"),
-                "level {level}"
-            );
+            assert_eq!(cluster.wait(1, clients[1], &line, 5_000), format!(":{n}|"));
         }
     }
 }
@@ -323,8 +318,8 @@ fn a_queue_that_makes_up_keys_loses_and_doubles_nothing() {
 }
 
 /// Others change what a script uses, faster than it can be tried. True if it had to lock that.
-fn gets_through(level: u32, message_batches: usize) -> bool {
-    let (mut cluster, clients) = cluster_at(level, 1);
+fn gets_through(driver: Driver, message_batches: usize) -> bool {
+    let (mut cluster, clients) = cluster_at(driver, 1);
     // Every other time too many jobs wait to copy them.
     let waiting = if message_batches.is_multiple_of(2) { 600 } else { 1 };
     let old: Vec<String> = (0..waiting).map(|n| format!("old{n}")).collect();
@@ -352,10 +347,10 @@ fn gets_through(level: u32, message_batches: usize) -> bool {
 #[test]
 fn a_script_whose_keys_always_change_gets_through() {
     let locked =
-        (1..12).filter(|message_batches| gets_through(GATEWAY_LEVEL, *message_batches)).count();
+        (1..12).filter(|message_batches| gets_through(Driver::Client, *message_batches)).count();
     assert!(locked > 2, "{locked}");
     // A coordinator holds the keys from the start.
-    assert!((1..12).all(|message_batches| !gets_through(quorate_cluster::LEVEL, message_batches)));
+    assert!((1..12).all(|message_batches| !gets_through(Driver::Coordinator, message_batches)));
 }
 
 /// Crashes one node after `message_batches` batches of a script. Returns whether it had ended.
@@ -706,25 +701,6 @@ fn scripts_of_a_pipeline_execute_in_its_order_and_are_committed_together() {
     }
 }
 
-/// Older nodes do not know how to try commands.
-#[test]
-fn before_all_nodes_are_upgraded_keys_are_copied_whole() {
-    let mut cluster = Cluster::grown_at(Node::new(1), Feature::UndeclaredScriptKeys.level() - 1);
-    let client = cluster.nodes[0].client();
-    let mut alone = Node::new(1);
-    let here = alone.client();
-    let large = "x".repeat(10_000);
-    let first = format!("RPUSH wait {large} b c");
-    for line in [&first, "EVAL \"return redis.call('LMOVE', 'wait', 'active', 'LEFT', 'LEFT')\" 0"]
-    {
-        assert_eq!(cluster.wait(0, client, line, 3_000), alone.run(here, line));
-    }
-    for line in LINES {
-        assert_eq!(cluster.wait(0, client, line, 3_000), alone.run(here, line), "{line}");
-    }
-    assert_eq!(reached(&cluster, RarePath::KeyTried), 0);
-}
-
 /// Calls a script over a new link whose introduction has not arrived. Returns its reply, and how many
 /// of its two keys exist afterwards.
 fn call_before_introduction(mut cluster: Cluster) -> (String, String) {
@@ -743,8 +719,4 @@ fn call_before_introduction(mut cluster: Cluster) -> (String, String) {
 fn a_script_that_overtakes_the_introduction_of_its_node_is_not_executed_halfway() {
     assert_eq!(call_before_introduction(cluster_of(3, 1)), (":1|".into(), ":2|".into()));
     assert_eq!(call_before_introduction(cluster(1).0), (":1|".into(), ":2|".into()));
-    // A static cluster has no map that records its feature level.
-    let (reply, existing) = call_before_introduction(cluster_at(GATEWAY_LEVEL, 1).0);
-    assert!(reply.starts_with("-TRYAGAIN The script was not executed"), "{reply}");
-    assert_eq!(existing, ":0|");
 }

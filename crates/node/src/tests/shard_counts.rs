@@ -5,7 +5,7 @@ use crate::testing::cluster::Cluster;
 use crate::tests::layout::{check, settle};
 use quorate_base::Millis;
 use quorate_cluster::config::{Config, Durability, WorkerClock};
-use quorate_cluster::{Change, Feature, LEVEL, SHARD_LOAD_MAX};
+use quorate_cluster::{Change, SHARD_LOAD_MAX};
 use std::cell::Cell;
 
 const WINDOW_MS: Millis = 500;
@@ -20,10 +20,10 @@ const SLOW: WorkerClock = WorkerClock {
 };
 
 /// Returns a one-node cluster with two workers and the default limit on load.
-fn splitting(shards: u32, level: u32, worker_clock: Option<WorkerClock>) -> Cluster {
+fn splitting(shards: u32, worker_clock: Option<WorkerClock>) -> Cluster {
     let config = Node::config(2, shards, Durability::Sync);
     let config = Config { worker_clock, load_window_ms: WINDOW_MS, ..config };
-    let mut cluster = Cluster::grown_at(Node::with_config(config), level);
+    let mut cluster = Cluster::grown_from(Node::with_config(config));
     assert_eq!(cluster.change(0, Change::SetShardLoad(SHARD_LOAD_MAX)), ":0\r\n");
     cluster
 }
@@ -51,20 +51,20 @@ fn load(cluster: &mut Cluster, request: &str) -> Option<String> {
 
 #[test]
 fn only_a_busy_worker_splits_its_shard() {
-    assert_eq!(load(&mut splitting(1, LEVEL, Some(SLOW)), "SET k# v"), None);
-    assert!(load(&mut splitting(1, LEVEL, None), "SET k# v").is_some());
+    assert_eq!(load(&mut splitting(1, Some(SLOW)), "SET k# v"), None);
+    assert!(load(&mut splitting(1, None), "SET k# v").is_some());
 }
 
 #[test]
 fn a_lowered_request_limit_splits_an_idle_worker() {
-    let mut cluster = splitting(1, LEVEL, None);
+    let mut cluster = splitting(1, None);
     cluster.change(0, Change::SetShardLoad(50));
     assert_eq!(load(&mut cluster, "SET k# v"), None);
 }
 
 #[track_caller]
 fn assert_stays_whole(request: &str, why: &str) {
-    let explanation = load(&mut splitting(1, LEVEL, Some(SLOW)), request).expect("it was split");
+    let explanation = load(&mut splitting(1, Some(SLOW)), request).expect("it was split");
     assert!(explanation.contains(why), "{explanation}");
 }
 
@@ -83,7 +83,7 @@ fn keys_of_one_command_or_transaction_stay_together() {
 fn keys_of_a_pipeline_stay_together() {
     assert_stays_whole("SET job# v\r\nINCR jobs", "would span both halves");
     let one_by_one = "SET job# v; INCR jobs";
-    assert_eq!(load(&mut splitting(1, LEVEL, Some(SLOW)), one_by_one), None);
+    assert_eq!(load(&mut splitting(1, Some(SLOW)), one_by_one), None);
 }
 
 #[test]
@@ -93,7 +93,7 @@ fn undeclared_keys_of_a_script_stay_together() {
 
 #[test]
 fn a_strong_space_starts_with_one_shard_if_it_can_split() {
-    let mut cluster = splitting(2, LEVEL, None);
+    let mut cluster = splitting(2, None);
     let create = |cluster: &mut Cluster, options: &str| {
         let id = counts(cluster).len();
         check(cluster, 0, &format!("QUORATE SPACE CREATE s{id} {options}"), &format!(":{id}|"));
@@ -110,7 +110,7 @@ fn a_strong_space_starts_with_one_shard_if_it_can_split() {
 
 #[test]
 fn shards_merge_once_their_minimum_is_lowered() {
-    let mut cluster = splitting(3, LEVEL, None);
+    let mut cluster = splitting(3, None);
     for _ in 0..2 {
         cluster.join(0, 2);
     }
@@ -129,14 +129,6 @@ fn shards_merge_once_their_minimum_is_lowered() {
     cluster.advance(50 * WINDOW_MS);
     assert_eq!(counts(&cluster), [1]);
     check(&mut cluster, 0, "MGET a b c d", "*4|$1|1|$1|2|$1|3|$1|4|");
-}
-
-#[test]
-fn the_minimum_waits_for_its_feature_level() {
-    let mut cluster = splitting(2, Feature::ShardsMin.level() - 1, None);
-    let client = cluster.nodes[0].client();
-    let reply = cluster.wait(0, client, "QUORATE SPACE ALTER default SHARDS 1", 6_000);
-    assert!(reply.contains("before all nodes are upgraded"), "{reply}");
 }
 
 #[test]

@@ -244,7 +244,6 @@ fn what_a_later_release_says_of_itself_is_skipped() {
         client_address: "host:1".into(),
         version: "9".into(),
         disk_free_bytes: Some(1 << 40),
-        level: 300,
         listed_spaces: vec!["ledger".into()],
         process: quorate_cluster::status::ProcessAbout {
             rank: 7,

@@ -130,7 +130,8 @@ fn a_regional_token_admits_no_other_region() {
         [("", "-ERR the token admits"), ("us", "-ERR the token admits"), ("eu", ":4")]
     {
         let candidate = Box::new(Member { region: region.into(), ..Cluster::member(4) });
-        let reply = cluster.change(0, Change::Admit { hash: vec![9], candidate, newer_than: None });
+        let reply =
+            cluster.change(0, Change::Admit { hash: vec![9], candidate, newer_than: u64::MAX });
         assert!(reply.starts_with(expected), "{reply}");
     }
     assert!(ask(&mut cluster, 0, "QUORATE CLUSTER TOKEN REGION \"\"").starts_with("-ERR invalid"));

@@ -208,9 +208,13 @@ fn a_receiver_drops_what_a_sender_should_have_withheld() {
     let client = cluster.nodes[OUTSIDE].client();
     cluster.run(OUTSIDE, client, "PSUBSCRIBE *");
     let mut batch = Vec::new();
-    for channel in ["user:1", "news"] {
+    for (number, channel) in (1..).zip(["user:1", "news"]) {
+        let (channel, payload, sources) = (channel.into(), vec![], vec![]);
+        let item = peer::feed::Item::Message { sharded: false, channel, payload, sources }.into();
+        let feed = cluster.nodes[1].workers[0].state.cx.metrics.started.wall_us;
+        let number = number << 20;
         let message =
-            PeerMessage::Publish { sharded: false, channel: channel.into(), payload: vec![] };
+            PeerMessage::Feed(peer::feed::Numbered { worker: 0, feed, number, age_ms: 0, item });
         peer::put_message(&mut batch, Address::Worker(0), &message);
     }
     let shard = cluster.nodes[INSIDE].map().unwrap().spaces[1].first;

@@ -3,20 +3,16 @@
 use crate::testing::Node;
 use crate::testing::cluster::Cluster;
 use crate::tests::layout::{SHARDS, check, cluster_of, settle};
-use crate::worker::peer_messages::note_about;
-use quorate_cluster::change::NOT_YET;
 use quorate_cluster::config::Durability;
-use quorate_cluster::status::PeerAbout;
 use quorate_cluster::users::Admission;
-use quorate_cluster::{Change, Feature, LEVEL, Member};
 use quorate_node_session::users::fetch::USERS_FETCH_MS;
 
 /// A node with a user becomes a cluster of three.
-fn cluster_at(level: u32) -> Cluster {
+fn with_early_user() -> Cluster {
     let mut first = Node::with_durability(1, SHARDS, Durability::Sync);
     let client = first.client();
     first.check(client, "ACL SETUSER early on >pw ~* +@all", "+OK|");
-    let mut cluster = Cluster::grown_at(first, level);
+    let mut cluster = Cluster::grown_from(first);
     for _ in 1..3 {
         cluster.join(0, 1);
     }
@@ -26,7 +22,7 @@ fn cluster_at(level: u32) -> Cluster {
 
 #[test]
 fn every_node_knows_the_users() {
-    let mut cluster = cluster_at(LEVEL);
+    let mut cluster = with_early_user();
     check(&mut cluster, 1, "ACL SETUSER app on >pw ~app:* +@all", "+OK|");
     cluster.advance(1_000);
     for at in 0..3 {
@@ -69,59 +65,6 @@ fn every_node_knows_the_users() {
     assert_eq!(cluster.wait(0, client, "AUTH secret", 100), "+OK|");
 }
 
-#[test]
-fn there_are_no_new_users_before_all_nodes_know_them() {
-    let mut cluster = cluster_at(Feature::Users.level() - 1);
-    let client = cluster.nodes[0].client();
-    let reply = cluster.wait(0, client, "ACL SETUSER a on", 1_000);
-    assert!(reply.contains("not available before all nodes are upgraded"), "{reply}");
-}
-
-#[test]
-fn rules_for_actions_reach_no_older_release() {
-    let mut cluster = cluster_at(Feature::ActionRules.level() - 1);
-    check(&mut cluster, 1, "ACL SETUSER a +quorate|space +sentinel", "+OK|");
-    for rule in ["-quorate|space|drop", "-sentinel|masters", "(+quorate|byzantine|omit)"] {
-        // Also where the rule has no effect, as a concurrent change could give it one.
-        for user in ["a", "new"] {
-            check(&mut cluster, 1, &format!("ACL SETUSER {user} {rule}"), &format!("-{NOT_YET}|"));
-        }
-    }
-
-    let mut first = Node::with_durability(1, SHARDS, Durability::Sync);
-    let client = first.client();
-    first.check(client, "ACL SETUSER a +@all -quorate|space|drop", "+OK|");
-    let mut cluster = Cluster::grown_at(first, Feature::ActionRules.level() - 1);
-    let candidate =
-        Box::new(Member { level: Feature::ActionRules.level() - 1, ..Cluster::member(2) });
-    let admit = Change::Admit { hash: b"open".to_vec(), candidate, newer_than: None };
-    let reply = cluster.change(0, admit);
-    assert!(reply.starts_with("-ERR the ACL rules of user 'a' need feature level"), "{reply}");
-    cluster.join(0, 1);
-}
-
-/// Nodes of the first release could not follow these.
-#[test]
-fn shards_and_functions_stay_as_they_are_before_all_nodes_know_others() {
-    let mut cluster = Cluster::grown_at(Node::with_durability(1, SHARDS, Durability::Sync), 1);
-    cluster.join(0, 1);
-    settle(&mut cluster);
-    for line in [
-        "QUORATE SPACE CREATE a PREFIX a: SHARDS 1",
-        "QUORATE CLUSTER SET SHARD-SIZE 1mb",
-        "FUNCTION LOAD \"#!lua name=l\\nredis.register_function('f', function() end)\"",
-    ] {
-        for at in 0..2 {
-            let client = cluster.nodes[at].client();
-            let reply = cluster.wait(at, client, line, 1_000);
-            assert!(
-                reply.contains("not available before all nodes are upgraded"),
-                "{line}: {reply}"
-            );
-        }
-    }
-}
-
 const NOAUTH: &str = "-NOAUTH Authentication required.|";
 
 fn warnings(cluster: &Cluster, at: usize) -> Vec<&str> {
@@ -160,17 +103,15 @@ fn a_restarted_node_fetches_the_users_before_it_serves() {
 
 #[test]
 fn a_node_that_starts_alone_uses_its_stored_users_and_warns() {
-    for level in [LEVEL, Feature::Users.level() - 1] {
-        let mut cluster = cluster_at(level);
-        cluster.crash(2);
-        cluster.isolate(2, true);
-        cluster.restart(2);
-        let client = cluster.nodes[2].client();
-        assert_eq!(cluster.wait(2, client, "AUTH early pw", USERS_FETCH_MS - 500), "");
-        cluster.advance(1_000);
-        assert_eq!(cluster.nodes[2].text(client), "+OK|");
-        assert!(matches!(warnings(&cluster, 2)[..], [text] if text.contains("its stored users")));
-    }
+    let mut cluster = with_early_user();
+    cluster.crash(2);
+    cluster.isolate(2, true);
+    cluster.restart(2);
+    let client = cluster.nodes[2].client();
+    assert_eq!(cluster.wait(2, client, "AUTH early pw", USERS_FETCH_MS - 500), "");
+    cluster.advance(1_000);
+    assert_eq!(cluster.nodes[2].text(client), "+OK|");
+    assert!(matches!(warnings(&cluster, 2)[..], [text] if text.contains("its stored users")));
 }
 
 /// Returns the nodes that have confirmed the last change to the first node, and those that have
@@ -199,14 +140,4 @@ fn a_node_that_has_missed_a_change_is_reported_until_it_catches_up() {
     check(&mut cluster, 1, "CONFIG SET notify-keyspace-events KEA", "+OK|");
     cluster.advance(2_000);
     assert_eq!(confirmations(&cluster).1, [0; 0]);
-}
-
-#[test]
-fn a_release_that_cannot_confirm_is_not_reported() {
-    let mut cluster = cluster_at(Feature::Rollouts.level() - 1);
-    let about = PeerAbout { level: Feature::Rollouts.level() - 1, ..PeerAbout::default() };
-    note_about(&mut cluster.nodes[0].workers[0].state, 3, about);
-    check(&mut cluster, 1, "ACL SETUSER a on nopass", "+OK|");
-    cluster.advance(2_000);
-    assert_eq!(confirmations(&cluster), (vec![2], vec![]));
 }

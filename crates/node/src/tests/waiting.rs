@@ -1,12 +1,13 @@
 //! Commands that wait for keys of several shards of a cluster.
 
+use super::distributed_txn::Driver;
 use crate::testing::Node;
 use crate::testing::cluster::Cluster;
 use crate::tests::distributed_txn::{SHARDS, cluster, is_at_rest, key_in, reached};
 use crate::tests::layout::{cluster_of, settle};
 use crate::tests::old_maps::pass_on;
 use quorate_base::rare::RarePath;
-use quorate_cluster::{Change, Feature};
+use quorate_cluster::Change;
 use quorate_protocol::event::Event;
 use quorate_protocol::ids::ConnId;
 
@@ -658,18 +659,6 @@ fn clients_wait_on_when_their_keys_come_together_or_apart() {
 }
 
 #[test]
-fn nobody_waits_before_all_nodes_can() {
-    let mut cluster = Cluster::grown_at(Node::new(1), Feature::ReadSets.level());
-    let client = cluster.nodes[0].client();
-    let lists = [key_in(&cluster, "k", 0), key_in(&cluster, "k", 1)];
-    let line = format!("BLPOP {} {} 0", lists[0], lists[1]);
-    let reply = cluster.wait(0, client, &line, 3000);
-    assert!(reply.starts_with("-CROSSSLOT") && reply.contains("upgraded"), "{reply}");
-    cluster.wait(0, client, &format!("RPUSH {} x", lists[1]), 3000);
-    assert!(cluster.wait(0, client, &line, 3000).starts_with("*2|"));
-}
-
-#[test]
 #[ignore = "long"]
 fn who_waits_for_long_goes_on_waiting_at_another_leader() {
     let (mut cluster, clients) = cluster(1);
@@ -715,13 +704,13 @@ fn nothing_goes_to_a_client_that_left_while_its_node_looked_for_the_leader() {
 
 #[test]
 fn a_read_of_streams_with_entries_never_replies_nil() {
-    assert_eq!(refusals_of_competing_readers(quorate_cluster::LEVEL), 0);
+    assert_eq!(refusals_of_competing_readers(Driver::Coordinator), 0);
     // Without batches, more consumers compete than the streams' locks can serve in time.
-    assert!(refusals_of_competing_readers(super::distributed_txn::GATEWAY_LEVEL) > 0);
+    assert!(refusals_of_competing_readers(Driver::Client) > 0);
 }
 
-fn refusals_of_competing_readers(level: u32) -> usize {
-    let (mut cluster, clients) = super::distributed_txn::cluster_at(level, 1);
+fn refusals_of_competing_readers(driver: Driver) -> usize {
+    let (mut cluster, clients) = super::distributed_txn::cluster_at(driver, 1);
     let [a, b] = [0, 1].map(|shard| key_in(&cluster, "k", shard));
     let at = (cluster.leader(1).unwrap() + 1) % 3;
     for key in [&a, &b] {

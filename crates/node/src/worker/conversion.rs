@@ -8,7 +8,6 @@ use quorate_node_context::topology::Topology;
 use quorate_node_replica::eventual::handler::follow_replica_sets;
 use quorate_node_replica::hosting::lifecycle::{hosting, leave};
 use quorate_node_session::dispatch::jobs::restart_waits;
-use quorate_node_session::notify::events::follow_level;
 use std::sync::Arc;
 
 /// Makes this node the first of a cluster. All its workers must be quiescent.
@@ -45,7 +44,6 @@ pub(crate) fn on_convert(worker: &mut WorkerState, cluster: Cluster) {
         hosting(worker).found_shard(meta, None);
     }
     worker.sessions.on_converted(&worker.cx.config);
-    follow_level(worker);
     for (from, message) in early {
         on_message(worker, from, message);
     }

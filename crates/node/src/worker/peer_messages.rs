@@ -34,18 +34,15 @@ use quorate_node_router::stale_reads::execution;
 use quorate_node_session::clients::outage;
 use quorate_node_session::handlers::notifier;
 use quorate_node_session::introduction;
-use quorate_node_session::notify::events::{follow_level, show_events};
 use quorate_node_session::notify::feed;
 use quorate_node_session::notify::interest;
-use quorate_node_session::notify::pubsub::publish_here;
 use quorate_node_session::notify::subscribers::handler::{on_subscribed, survey_without};
 use quorate_node_session::notify::tracking::handler::{
     on_changes, on_tracked, on_unnamed_reads, track_link,
 };
 use quorate_protocol::event::Effect;
 use quorate_protocol::ids::{Time, WorkerId, home};
-use quorate_protocol::message::Audience;
-use quorate_protocol::message::{Asker, SizeReport};
+use quorate_protocol::message::Asker;
 use quorate_protocol::peer;
 use quorate_protocol::peer::message::PeerMessage;
 use quorate_protocol::peer::{Address, BUSY_MS};
@@ -156,12 +153,6 @@ pub(crate) fn on_disk_free(worker: &mut WorkerState, bytes: u64) {
 
 fn on_worker_message(worker: &mut WorkerState, from: NodeId, message: PeerMessage) {
     match message {
-        PeerMessage::Publish { sharded, channel, payload } => {
-            publish_here(worker, (sharded, &channel, &payload), Audience::ALL, &[]);
-        }
-        PeerMessage::Events(events) => {
-            show_events(worker, &events, Audience::ALL);
-        }
         PeerMessage::Feed(numbered) => feed::on_item(worker, from, &numbered),
         PeerMessage::FeedClock(time) => notifier(worker).on_feed_clock(from, time),
         PeerMessage::Topics(topics) => feed::on_topics(worker, from, &topics),
@@ -216,11 +207,8 @@ fn on_worker_message(worker: &mut WorkerState, from: NodeId, message: PeerMessag
         }
         PeerMessage::About(about) => on_about(worker, from, about),
         PeerMessage::Source(facts) => on_source_of_node(worker, from, &facts),
-        PeerMessage::Sizes { worker: worker_id, sizes } => {
-            maintainer(worker).on_sizes_of_node(from, worker_id, SizeReport::BySpace(sizes));
-        }
         PeerMessage::ShardSizes { worker: worker_id, sizes } => {
-            maintainer(worker).on_sizes_of_node(from, worker_id, SizeReport::ByShard(sizes));
+            maintainer(worker).on_sizes_of_node(from, worker_id, sizes);
         }
         PeerMessage::Ping { stamp } => {
             worker.cx.links.post(from, Address::Worker(0), &PeerMessage::Pong { stamp });
@@ -315,9 +303,7 @@ fn on_shard_message(worker: &mut WorkerState, from: NodeId, shard: ShardId, mess
                 on_shard_message(worker, from, shard, message);
             }
         }
-        PeerMessage::Publish { .. }
-        | PeerMessage::Events(_)
-        | PeerMessage::Feed(_)
+        PeerMessage::Feed(_)
         | PeerMessage::FeedReceived(_)
         | PeerMessage::Topics(_)
         | PeerMessage::FeedClock(_)
@@ -335,7 +321,6 @@ fn on_shard_message(worker: &mut WorkerState, from: NodeId, shard: ShardId, mess
         | PeerMessage::AwaitVersion { .. }
         | PeerMessage::EventsEnabled { .. }
         | PeerMessage::KnowsVersion { .. }
-        | PeerMessage::Sizes { .. }
         | PeerMessage::ShardSizes { .. }
         | PeerMessage::Source(_)
         | PeerMessage::Taken { .. }
@@ -403,12 +388,6 @@ pub(crate) fn note_about(worker: &mut WorkerState, node: NodeId, about: PeerAbou
     if let Some(time) = about.agreed_time {
         worker.cx.clock.on_agreed_time(time, worker.cx.turn.latest.mono);
     }
-    let level = worker.cx.topology.static_level(&worker.cx.links);
     worker.cx.links.on_about(node, about);
-    if level != worker.cx.topology.static_level(&worker.cx.links)
-        && !worker.cx.topology.is_dynamic()
-    {
-        follow_level(worker);
-    }
     quorate_node_admin::commands::sentinel::announce(worker);
 }

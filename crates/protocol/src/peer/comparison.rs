@@ -1,4 +1,4 @@
-//! The messages that compare strong replicas (`node-replica/src/shards/comparison.rs`), from feature level 17 on.
+//! The messages that compare strong replicas (`node-replica/src/shards/comparison.rs`).
 //!
 //! ```text
 //! 1 BEGIN    id u64 │ index

@@ -8,7 +8,7 @@
 //! 6 AWAIT      vector                       7 SEEN   vector
 //! 8 DELIVER    ticket │ see `delivery.rs`   9 DELIVERED  ticket │ reply
 //! 10 COMPARE   replica │ check │ digests    11 COMPARED  replica │ check │ same u8
-//! 12 COMPARE ELEMENTS  replica │ check │ digest; from feature level 17 on
+//! 12 COMPARE ELEMENTS  replica │ check │ digest
 //! 16 CACHE     replica │ evicts u8 │ suspends u8 │ count × node │ count × ( key │ reads u8 )
 //! ```
 //!

@@ -9,11 +9,10 @@
 //! 3 ANSWER    ticket │ reply
 //! 4 REFUSED   round │ ticket │ why u8: 0 the whole round, 1 the session is not known
 //! 5 CANCEL    ticket │ how u8: 0 the client is gone, 1 as a timeout, 2 with an error
-//! 6 PUBLISH   sharded u8 │ channel │ payload
 //! 7 CHUNK     transfer u64 │ number │ applied │ term │ keys │ last u8 │ ( key │ value ) …
 //! 8 RECEIVED  transfer u64 │ number
 //! 9 WANT      a snapshot of the shard
-//! 10 ABOUT    ( field │ value ) …: 1 client address, 2 version, 3 free bytes of its disk, 4 level,
+//! 10 ABOUT    ( field │ value ) …: 1 client address, 2 version, 3 free bytes of its disk,
 //!             5 started │ uptime │ 2 earlier starts │ rank │ 3 ports │ has monitors u8; of the sender
 //! 11 PING     stamp
 //! 12 PONG     stamp
@@ -24,14 +23,12 @@
 //! 23 GOES-ON  a long entry is on its way into the shard's log     24 BUSY  the sender may be, soon
 //! 25 SUBSCRIBERS? ticket │ worker │ kind u8 │ exact u8 │ name …: see `node-session/src/notify/subscribers.rs`
 //! 26 SUBSCRIBERS  ticket │ ( name │ number ) …
-//! 27 EVENTS    ( event │ key ) …: what happened to keys of the sender's shards
-//! 28 SIZES    worker │ ( space │ bytes ) …: its shards' sizes in spaces with a size limit
 //! 30 to 32 are not for workers: see `process_identity.rs`
 //! 33 TRACK    ticket │ worker: subscribes to invalidations; ticket 0 unsubscribes
 //! 34 TRACKED  ticket │ by │ of: worker `by` of `of` confirms     35 CHANGED  all u8 │ key …
 //! 37 MARKER   time │ backed up │ verified: for every worker, see `node-replica/src/archive.rs`
 //! 38 OWN      ( client │ key ) …: like CHANGED, but not for the client that wrote the key
-//! 39 SOURCE    up u8 │ syncing u8 │ offset │ heard │ left out │ id: see `redis_sync.rs`. From level 14 on
+//! 39 SOURCE    up u8 │ syncing u8 │ offset │ heard │ left out │ id: see `redis_sync.rs`
 //!              optionally: │ incomplete │ count │ (address │ up u8 │ offset) …
 //! 40 EVENTUAL  see `eventual.rs`
 //! 41 and 42 are not for workers: see `status_query.rs`
@@ -74,7 +71,7 @@ use super::topics::Topics;
 use crate::ids::{ConnId, WorkerId};
 use crate::marker::Marker;
 use crate::message::{
-    Kind, ShardSizes, Sizes, SubscriberCounts, SubscriberQuery, SwapReady, UnnamedReads,
+    Kind, ShardSizes, SubscriberCounts, SubscriberQuery, SwapReady, UnnamedReads,
 };
 use crate::peer::comparison::ComparisonMessage;
 use crate::peer::delegation::GatherId;
@@ -123,11 +120,6 @@ pub enum PeerMessage {
     Cancel {
         ticket: u64,
         how: Cancel,
-    },
-    Publish {
-        sharded: bool,
-        channel: Vec<u8>,
-        payload: Vec<u8>,
     },
     Chunk(Chunk),
     Received {
@@ -199,12 +191,7 @@ pub enum PeerMessage {
         worker: WorkerId,
         query: SubscriberQuery,
     },
-    /// The sender's shard sizes, summed by space, for nodes below level 13.
-    Sizes {
-        worker: WorkerId,
-        sizes: Sizes,
-    },
-    /// The sender's sizes by shard. Older nodes ignore it.
+    /// The sender's sizes by shard.
     ShardSizes {
         worker: WorkerId,
         sizes: ShardSizes,
@@ -214,8 +201,6 @@ pub enum PeerMessage {
         ticket: u64,
         found: SubscriberCounts,
     },
-    /// Keyspace events; see `node-session/src/notify/events.rs`.
-    Events(Vec<(Vec<u8>, Vec<u8>)>),
     /// Subscribes to invalidations; see `node-session/src/notify/tracking.rs`.
     Track {
         ticket: u64,
@@ -388,11 +373,6 @@ impl PeerMessage {
                     Cancel::Error | Cancel::Restart => 2,
                 });
             }
-            Self::Publish { sharded, channel, payload } => {
-                out.extend([Tag::Publish as u8, u8::from(*sharded)]);
-                put_bytes(out, channel);
-                put_bytes(out, payload);
-            }
             Self::Chunk(chunk) => {
                 Tag::Chunk.put(out);
                 out.extend_from_slice(&chunk.transfer.to_le_bytes());
@@ -421,8 +401,6 @@ impl PeerMessage {
                     put_varint(out, 3);
                     put_bytes(out, &bytes.to_le_bytes());
                 }
-                put_varint(out, 4);
-                put_bytes(out, &about.level.to_le_bytes());
                 if about.process != ProcessAbout::default() {
                     put_varint(out, 5);
                     put_bytes(out, &encode_process(&about.process));
@@ -577,21 +555,6 @@ impl PeerMessage {
                     put_varint(out, *count);
                 }
             }
-            Self::Events(events) => {
-                Tag::Events.put(out);
-                for (event, key) in events {
-                    put_bytes(out, event);
-                    put_bytes(out, key);
-                }
-            }
-            Self::Sizes { worker, sizes } => {
-                Tag::Sizes.put(out);
-                put_varint(out, u64::from(*worker));
-                for (space, bytes) in sizes {
-                    put_varint(out, u64::from(*space));
-                    put_varint(out, *bytes);
-                }
-            }
             Self::ShardSizes { worker, sizes: ShardSizes { epoch, bytes } } => {
                 Tag::ShardSizes.put(out);
                 for number in [u64::from(*worker), epoch.last, epoch.pending, bytes.len() as u64] {
@@ -673,9 +636,7 @@ impl PeerMessage {
         match self {
             Self::Request(request) => request.body.content_bytes(),
             Self::Delegated(_, body) => body.content_bytes(),
-            Self::Answer { reply: bytes, .. }
-            | Self::DelegatedReply(_, bytes)
-            | Self::Publish { payload: bytes, .. } => bytes.len(),
+            Self::Answer { reply: bytes, .. } | Self::DelegatedReply(_, bytes) => bytes.len(),
             Self::Chunk(chunk) => chunk.pairs.iter().map(|(key, val)| key.len() + val.len()).sum(),
             Self::Eventual(message) => message.content_bytes(),
             Self::Feed(numbered) => numbered.item.bytes(),
@@ -741,11 +702,6 @@ impl PeerMessage {
                     _ => return None,
                 };
                 Self::Cancel { ticket, how }
-            }
-            Tag::Publish => {
-                let sharded = flag(&mut reader)?;
-                let (channel, payload) = (reader.bytes()?.to_vec(), reader.bytes()?.to_vec());
-                Self::Publish { sharded, channel, payload }
             }
             Tag::Chunk => {
                 let (transfer, number) = (reader.u64()?, reader.varint()?);
@@ -840,20 +796,6 @@ impl PeerMessage {
                 }
                 Self::Subscribed { ticket, found }
             }
-            Tag::Events => {
-                let mut events = Vec::new();
-                while !reader.is_empty() {
-                    events.push((reader.bytes()?.to_vec(), reader.bytes()?.to_vec()));
-                }
-                Self::Events(events)
-            }
-            Tag::Sizes => {
-                let (worker, mut sizes) = (reader.varint()?.try_into().ok()?, Sizes::new());
-                while !reader.is_empty() {
-                    sizes.push((reader.varint()?.try_into().ok()?, reader.varint()?));
-                }
-                Self::Sizes { worker, sizes }
-            }
             Tag::ShardSizes => {
                 let worker = reader.varint()?.try_into().ok()?;
                 let epoch = MigrationEpoch { last: reader.varint()?, pending: reader.varint()? };
@@ -937,7 +879,6 @@ fn about(reader: &mut Reader<'_>) -> Option<PeerAbout> {
             1 => about.client_address = text()?,
             2 => about.version = text()?,
             3 => about.disk_free_bytes = Some(u64::from_le_bytes(value.try_into().ok()?)),
-            4 => about.level = u32::from_le_bytes(value.try_into().ok()?),
             5 => about.process = process(&mut Reader::new(value))?,
             7 => about.agreed_time = Some(u64::from_le_bytes(value.try_into().ok()?)),
             6 => about.listed_spaces.push(text()?),

@@ -1,4 +1,4 @@
-//! The message batch with which a node shows a new certificate on an established link, from level 13 on.
+//! The message batch with which a node shows a new certificate on an established link.
 //! The runtime signs and verifies it; workers never see it.
 //!
 //! ```text

@@ -1,4 +1,4 @@
-//! The messages that repair a table (`node-replica/src/shards/repair.rs`), from feature level 17 on.
+//! The messages that repair a table (`node-replica/src/shards/repair.rs`).
 //!
 //! ```text
 //! 1 ASK    attempt u64 │ least index

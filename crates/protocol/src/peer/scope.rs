@@ -6,7 +6,7 @@
 use super::feed::order::OrderMessage;
 use super::topics::{Topic, Topics};
 use crate::marker::Marker;
-use crate::message::{ShardSizes, Sizes, SubscriberQuery, SwapReady, UnnamedReads};
+use crate::message::{ShardSizes, SubscriberQuery, SwapReady, UnnamedReads};
 use crate::peer::eventual::EventualMessage;
 use crate::peer::feed::Numbered;
 use crate::peer::inquiry::InquiryMessage;
@@ -14,7 +14,6 @@ use crate::peer::message::{Cancel, PeerMessage, Refusal};
 use crate::peer::placement::{Order, Report};
 use crate::redis_sync::SourceFacts;
 use quorate_base::ShardId;
-use quorate_base::mutation::ResidencyBug;
 use quorate_cluster::definitions::Version;
 use quorate_cluster::status::PeerAbout;
 use quorate_data::eventual::VersionVector;
@@ -60,7 +59,7 @@ macro_rules! metadata {
 }
 
 metadata!(bool, u16, u32, u64, usize, Option<u32>, Vec<u64>, Version, VersionVector, Members);
-metadata!(Cancel, Refusal, Marker, Order, Box<Report>, Sizes, ShardSizes, SwapReady);
+metadata!(Cancel, Refusal, Marker, Order, Box<Report>, ShardSizes, SwapReady);
 metadata!(PeerAbout, Vec<Topic>, Box<SourceFacts>, OrderMessage);
 
 fn control(_fields: &[&dyn Metadata]) -> Scope<'static> {
@@ -89,10 +88,7 @@ impl PeerMessage {
             | Self::Comparison(_)
             | Self::Stale(_)
             | Self::Eventual(_) => Scope::Shard,
-            Self::Publish { sharded: _, channel, payload: _ } => Scope::Channel(channel),
 
-            Self::Events(_) if ResidencyBug::UnfilteredEvents.is_active() => Scope::Control,
-            Self::Events(events) => Scope::filtered(Self::Events(only(events, |it| key(&it.1)))),
             Self::Changed { all, keys } => {
                 Scope::filtered(Self::Changed { all: *all, keys: only(keys, key) })
             }
@@ -153,7 +149,6 @@ impl PeerMessage {
             Self::Order(order) => control(&[order]),
             Self::Claim { reaches } => control(&[reaches]),
             Self::Taken { shard } => control(&[shard]),
-            Self::Sizes { worker, sizes } => control(&[worker, sizes]),
             Self::ShardSizes { worker, sizes } => control(&[worker, sizes]),
             Self::Track { ticket, worker } => control(&[ticket, worker]),
             Self::Tracked { ticket, by, of } => control(&[ticket, by, of]),

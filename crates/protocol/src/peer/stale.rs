@@ -1,11 +1,11 @@
-//! The messages of reads with bounded staleness (`node-router/src/stale_reads.rs`), from feature level 15 on.
+//! The messages of reads with bounded staleness (`node-router/src/stale_reads.rs`).
 //!
 //! ```text
 //! 1 ANSWER  ticket │ commit │ its term │ last index │ time │ reply
 //! 2 READ    client │ batch │ index │ map │ expired until │ commit │ its term │ count × ( RESP3 u8 │ args )
 //! 3 SERVED  client │ batch │ applied │ fallback + 1, or 0 │ count × reply
 //! 4 USED    count × ( key │ reads u8 )
-//! 5 SHOWN   count × ( shard │ index │ time ), from level 17 on
+//! 5 SHOWN   count × ( shard │ index │ time )
 //! ```
 
 use super::message::{args, flag, put_args};

@@ -170,7 +170,7 @@ fn a_copy_of_a_running_node_stays_out_while_anybody_hears_the_original() {
 }
 
 #[test]
-fn a_node_of_an_older_release_is_met_as_before() {
+fn a_peer_must_greet_first() {
     let mut random = Prng::new(5);
     let [mut a, b, _] = cluster(&mut random);
     let ping = crate::peer::ping(1);
@@ -178,10 +178,7 @@ fn a_node_of_an_older_release_is_met_as_before() {
         let (mut greeting, _) = Greeting::begin(&a.starts, 1, 2, b.identity());
         greeting.take(&mut a.starts.clone(), &ping)
     };
-    // A rolled-back node is rejected until its newer process is gone.
-    assert_eq!(greet(&a), Err(TurnedAway::ThemTwice { node: 2, at: 1 }));
-    a.starts.on_down(2);
-    assert_eq!(greet(&a), Ok(Greeted::Older));
+    assert_eq!(greet(&a), Err(TurnedAway::Unannounced(2)));
     assert!(!a.starts.take_company(2, &ping));
 }
 

@@ -24,7 +24,6 @@ use quorate_base::text::printable;
 use quorate_byzantine::Charter;
 use quorate_client::args::At;
 use quorate_client::connection::{RequestError, Session, ask_any};
-use quorate_client::legacy;
 use quorate_client::survey::Survey;
 use quorate_client::terminal::warn;
 use quorate_server::byzantine::directory::LocalMember;
@@ -129,21 +128,15 @@ fn ask(at: &At, words: &[&str]) -> Result<String, String> {
 }
 
 fn text_of(reply: Result<serde_json::Value, RequestError>) -> Result<String, String> {
-    match reply {
-        Ok(reply) => Ok(reply.as_str().unwrap_or_default().to_owned()),
-        Err(why) if why.reply().is_some_and(legacy::lacks_group) => {
-            Err("that node runs a release without byzantine spaces; upgrade all nodes first".into())
-        }
-        Err(why) => Err(why.into()),
-    }
+    Ok(reply?.as_str().unwrap_or_default().to_owned())
 }
 
 fn parse_member(reply: &str) -> Result<LocalMember, String> {
     serde_json::from_str(reply).map_err(|error| format!("malformed reply: {error}"))
 }
 
-/// Reserves a prefix, unless it has ordinary keys, which would become unreachable. Older nodes do
-/// not check that, and none does if the prefix is already reserved.
+/// Reserves a prefix, unless it has ordinary keys, which would become unreachable. No node
+/// checks that if the prefix is already reserved.
 fn reserve(at: &At, charter: &Charter) -> Result<(), String> {
     let prefix = String::from_utf8_lossy(&charter.prefix);
     if has_ordinary_keys(at, charter)? {

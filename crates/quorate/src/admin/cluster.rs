@@ -6,7 +6,6 @@ use crate::cli::{ClusterArgs, ClusterSetting, ClusterVerb, NodeArgs, NodeVerb, S
 use quorate_base::text::shell_quote;
 use quorate_client::args::At;
 use quorate_client::connection::{RequestError, ask_any};
-use quorate_client::legacy;
 use quorate_client::output;
 use quorate_resp::ErrorKind;
 use serde_json::{Value, json};
@@ -114,13 +113,7 @@ fn token(at: &At, expires: u64, region: Option<&str>) -> Result<String, String> 
     let seconds = expires.to_string();
     let mut words = vec!["QUORATE", "CLUSTER", "TOKEN", "EXPIRES", &seconds];
     words.extend(region.into_iter().flat_map(|region| ["REGION", region]));
-    let reply =
-        try_ask(at, &words).map_err(|why| match legacy::usage_of("CLUSTER", &why.to_string()) {
-            Some(_) => {
-                "that node runs a release without --region for tokens; upgrade it first".into()
-            }
-            None => why.to_string(),
-        })?;
+    let reply = try_ask(at, &words)?;
     let region = region.map(|it| format!(" --region {}", shell_quote(it))).unwrap_or_default();
     let part = |at: usize| reply.get(at).and_then(Value::as_str);
     let (Some(address), Some(token)) = (part(0), part(1)) else {
@@ -137,14 +130,10 @@ fn token(at: &At, expires: u64, region: Option<&str>) -> Result<String, String> 
     }
     let time = time(expires);
     let whom = if address.parse::<SocketAddr>().is_ok_and(|address| address.ip().is_loopback()) {
-        eprintln!(
-            "note: the advertised address is on loopback, but other machines can still reach the \
-             peer port unless --peer-listen restricts it"
-        );
-        // Scripts may match the released beginning and end of this line.
+        eprintln!("note: other machines can reach the peer port unless --peer-listen restricts it");
         format!(
-            "The peer port is reachable only from this machine at its advertised address (see \
-             --advertise and --peer-listen of `quorate serve --help`). The token is valid for {time}:"
+            "The advertised address is on loopback, so this command works only on this machine \
+             (see --advertise). The token is valid for {time}:"
         )
     } else {
         format!("Run this on each new machine within {time}:")

@@ -62,7 +62,7 @@ pub(crate) fn wait_until_empty(at: &At, node: &str) -> Result<String, String> {
             let commands = problem.commands.join("\n  ");
             return Err(format!("{}; {}:\n  {commands}", problem.what, problem.advice));
         }
-        // The count is missing after a meta group election, and on older releases.
+        // The count is missing after a meta group election.
         let left = survey.copies_on(id);
         let left =
             if stalled < STALLED_POLLS { left } else { left.or_else(|| seen_on(&survey, id)) };

@@ -552,7 +552,7 @@ fn carry_out(at: &At, left: &[Survivor], gone: &[NodeId], stuck: &[Stuck]) -> Re
     let restart = |node: &Survivor, stuck: &Stuck, passing: &str| {
         let shard = stuck.shard.to_string();
         let mut words = vec!["RECOVER", &shard];
-        words.extend(stuck.from.is_none().then_some("ANEW"));
+        words.extend(stuck.from.is_none().then_some("EMPTY"));
         words.extend(stuck.is_outside.then_some("FORCE"));
         insist(node, &words, passing)
     };

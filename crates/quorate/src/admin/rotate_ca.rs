@@ -4,9 +4,7 @@
 
 use crate::cli::RotateCaArgs;
 use quorate_client::args::At;
-use quorate_client::connection::RequestError;
 use quorate_client::connection::ask_any;
-use quorate_client::legacy;
 use quorate_client::survey::Survey;
 use serde::Deserialize;
 use std::time::{Duration, Instant};
@@ -98,8 +96,7 @@ fn poll(
 ) -> Result<Status, String> {
     let mut printed = None;
     loop {
-        let reply = ask_any(at, &["QUORATE", "CLUSTER", "ROTATE-CA", "STATUS"], REPLY_TIMEOUT)
-            .map_err(explain_older_release)?;
+        let reply = ask_any(at, &["QUORATE", "CLUSTER", "ROTATE-CA", "STATUS"], REPLY_TIMEOUT)?;
         let status: Status = serde_json::from_value(reply)
             .map_err(|error| format!("invalid reply from the node: {error}"))?;
         if is_done(&status) || is_late() {
@@ -147,12 +144,4 @@ fn advice(at: &At) -> String {
          not return:\n  quorate node drain NAME --wait{flags}    (not for a gateway)\n  quorate node \
          remove NAME{flags}"
     )
-}
-
-/// Older releases answer with the list of their subcommands.
-fn explain_older_release(error: RequestError) -> String {
-    if error.reply().and_then(|it| legacy::usage_of("CLUSTER", it)).is_some() {
-        return "this node's release cannot rotate the authority: upgrade all nodes first".into();
-    }
-    error.into()
 }

@@ -11,7 +11,6 @@ use quorate_base::text::{printable, shell_quote};
 use quorate_client::args::Durability;
 use quorate_client::connection::RequestError;
 use quorate_client::connection::ask_any;
-use quorate_client::legacy;
 use quorate_client::output;
 use quorate_client::survey::Survey;
 use quorate_client::terminal::{Cell, cell, table};
@@ -328,7 +327,6 @@ fn words_of(options: &SpaceOptions) -> Vec<String> {
     let residency =
         [(strict, "STRICT", "yes"), (no_strict, "STRICT", "no"), (release, "RELEASE", "yes")];
     let residency = residency.map(|(is_set, word, value)| is_set.then(|| (word, value.to_owned())));
-    // Last, so that it can be left out for an older node.
     let literal = literal_prefix.then(|| ("LITERAL", "yes".to_owned()));
     let given = given.into_iter().chain(locality).chain(residency).chain([literal]).flatten();
     given.flat_map(|(word, value)| [word.to_owned(), value]).collect()
@@ -348,7 +346,7 @@ fn try_ask(args: &SpaceArgs, words: &[&str]) -> Result<Value, RequestError> {
 
 /// Sends a change, retrying until earlier migrations have finished.
 fn change(args: &SpaceArgs, words: &[String], done: String) -> Result<String, String> {
-    let mut words: Vec<&str> = words.iter().map(String::as_str).collect();
+    let words: Vec<&str> = words.iter().map(String::as_str).collect();
     let until = Instant::now() + SETTLING_TIMEOUT;
     let mut is_printed = false;
     loop {
@@ -364,50 +362,12 @@ fn change(args: &SpaceArgs, words: &[String], done: String) -> Result<String, St
             sleep(SETTLING_PAUSE);
             continue;
         }
-        let Some(usage) = error.reply().and_then(|it| legacy::usage_of("SPACE", it)) else {
-            return Err(error.into());
-        };
-        match missing_feature(usage, &words) {
-            Some(what) => {
-                return Err(format!(
-                    "that node runs a release without {what}; upgrade all nodes first"
-                ));
-            }
-            // That release takes every prefix literally, and cannot store the confirmation.
-            None if lacks_literal(usage, &words) => words.truncate(words.len() - 2),
-            None => return Err(error.into()),
-        }
+        return Err(error.into());
     }
-}
-
-/// Names what a change needs and a release with this usage text lacks.
-fn missing_feature(usage: &str, words: &[&str]) -> Option<&'static str> {
-    let options = || words[2..].iter().step_by(2);
-    let names_kind = matches!(words, ["DROP", _, "KEEP", _])
-        || options().any(|word| ["CONSISTENCY", "UNSAFE-COMMANDS"].contains(word));
-    let names_locality = options().any(|word| LOCALITY.contains(&word.to_lowercase().as_str()));
-    let names_residency = words.iter().any(|word| ["STRICT", "RELEASE"].contains(word));
-    if names_kind && !usage.contains("CONSISTENCY") {
-        Some("eventual spaces, where every space is strong")
-    } else if names_locality && !usage.contains("LEADERS") {
-        Some("--leaders, --voters, --readers and --stale")
-    } else if names_residency && !usage.contains("STRICT") {
-        Some("strict spaces")
-    } else if words[0] == "UNDROP" {
-        Some("undrop")
-    } else {
-        (words.len() == 4 && lacks_literal(usage, words)).then_some("--literal-prefix")
-    }
-}
-
-fn lacks_literal(usage: &str, words: &[&str]) -> bool {
-    matches!(words, [_, _, .., "LITERAL", "yes"]) && !usage.contains("LITERAL")
 }
 
 fn field(space: &Value, name: &str) -> String {
     match &space[name] {
-        // Older releases have only strong spaces, and omit the field.
-        Value::Null if name == "consistency" => "strong".into(),
         _ if (name == "consensus" || LOCALITY.contains(&name)) && is_eventual(space) => "-".into(),
         _ if name == "replicas" && space["state"] == "reserved" => "-".into(),
         Value::String(text) => printable(text),
@@ -461,13 +421,12 @@ fn list(spaces: &Value) -> String {
 fn show(space: &Value) -> String {
     let of_eventual = is_eventual(space).then_some("unsafe-commands");
     let titles = TITLES.into_iter().chain(OF_CACHES).chain(of_eventual);
-    let width = titles.clone().map(str::len).max().unwrap_or(0);
-    // Not part of the width: scripts may match the other lines with their spacing.
     let has_split = is_eventual(space) && !space["split-transactions"].is_null();
     let titles = titles.chain(has_split.then_some("split-transactions"));
     let locality = LOCALITY.into_iter().filter(|it| !is_eventual(space) && !space[it].is_null());
     let titles = titles.chain(locality).chain(space.get("residency").map(|_| "residency"));
     let titles = titles.chain(space.get("min-shards").map(|_| "min-shards"));
+    let width = titles.clone().map(str::len).max().unwrap_or(0);
     let facts = titles.map(|title| format!("{title:<width$} {}\n", field(space, title)));
     let slots = space["slots"].as_array().into_iter().flatten().map(|range| {
         let shard = range[2].to_string();
@@ -503,18 +462,6 @@ mod tests {
         });
         let text = list(&json!([space])) + &show(&space);
         assert!(text.contains("unsafe-commands refuse") && !text.contains("raft"), "{text}");
-    }
-
-    #[test]
-    fn a_release_without_kinds_is_told_from_other_errors() {
-        let older = "ERR QUORATE SPACE has LIST, SHOW name, CREATE name PREFIX prefix [REPLICAS n]";
-        let create = ["CREATE", "a", "PREFIX", "a:", "CONSISTENCY", "eventual"];
-        let usage = legacy::usage_of("SPACE", older).unwrap();
-        for words in [&create[..], &["DROP", "a", "KEEP", "strong"]] {
-            assert!(missing_feature(usage, words).unwrap().starts_with("eventual spaces"));
-        }
-        assert_eq!(missing_feature(usage, &create[..4]), None);
-        assert_eq!(legacy::usage_of("SPACE", "ERR space 'a' exists"), None);
     }
 
     #[test]

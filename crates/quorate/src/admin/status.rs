@@ -268,7 +268,7 @@ pub(crate) fn node_list(at: &At) -> Result<String, String> {
         })
     };
     output::fields(json!({ "nodes": Vec::from_iter(survey.nodes.iter().map(node)) }));
-    let titles = [">NODE", "NAME", "REGION", "ZONE", "STATE", ">COPIES", "RELEASE", "ADDRESS"];
+    let titles = [">NODE", "NAME", "REGION", "ZONE", "STATE", ">REPLICAS", "RELEASE", "ADDRESS"];
     let width = terminal_width().unwrap_or(usize::MAX);
     let lines = folded(&titles, survey.nodes.iter().map(row).collect(), width);
     Ok(lines.iter().map(|line| line.show(false, usize::MAX)).collect::<Vec<_>>().join("\n"))
@@ -368,7 +368,7 @@ fn spaces(survey: &Survey, width: usize) -> Vec<Line> {
         "CONSENSUS",
         ">SHARDS",
         ">SERVED",
-        ">MOST LAG",
+        ">MAX LAG",
         ">KEYS",
         ">IN MEMORY",
         "SERVES",
@@ -492,7 +492,7 @@ fn shards(survey: &Survey, width: usize) -> Vec<Line> {
         ">TERM",
         ">COMMITTED",
         ">APPLIED",
-        "COPIES LACK",
+        "REPLICAS LACK",
         ">KEYS",
         ">MEMORY",
         ">REQUESTS",

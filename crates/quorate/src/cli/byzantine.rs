@@ -26,7 +26,7 @@ pub(crate) struct MemberOptions {
     /// Byzantine: take the members from files of `quorate space key`, and contact no node
     #[arg(long, value_name = "FILE", num_args = 1.., value_delimiter = ',', conflicts_with_all = ["replicas", "regions"])]
     pub(crate) members: Vec<PathBuf>,
-    /// Byzantine: the charter's rules; release 0.2.0 has only 1 [default: the newest that all members have]
+    /// Byzantine: the charter's rules, which must be 2
     #[arg(long, value_name = "N")]
     pub(crate) rules: Option<u64>,
     /// Byzantine: begin with this export of a stopped space

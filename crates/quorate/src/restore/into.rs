@@ -68,7 +68,7 @@ pub(super) fn copy_keys(
         Some(database) => {
             let source = number_of(database, &client.ask(&ASK_NUMBERS)?);
             let source = source.ok_or("the restored node does not list its databases")?;
-            // Older releases lack the command, and the user may lack the permission.
+            // The user may lack the permission.
             let target = match writer.is_foreign() {
                 true => Value::Null,
                 false => call(&mut Session::open(&at, TIMEOUT)?, &ASK_NUMBERS)?,

@@ -7,7 +7,6 @@ use quorate_base::text::shell_quote;
 use quorate_client::args::At;
 use quorate_client::connection::ask_any;
 use quorate_client::residency::Rules;
-use quorate_cluster::Feature;
 use quorate_cluster::Space;
 
 /// The rules of a restore point, and those of the newest backup: an earlier time escapes no rule.
@@ -97,7 +96,7 @@ impl Limits {
         target: &Rules,
         space: &Space,
     ) -> Result<(), String> {
-        if target.map.id != self.restored.map.id || !target.map.has(Feature::KnownCopies) {
+        if target.map.id != self.restored.map.id {
             advise_recording(space);
             return Ok(());
         }

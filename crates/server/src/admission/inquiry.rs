@@ -194,9 +194,8 @@ impl Inquirer {
         let here = Call::Here {
             node: self.node,
             address: String::new(),
-            cluster: Some(self.cluster),
-            directory: Some(self.directory),
-            knows_elsewhere: true,
+            cluster: self.cluster,
+            directory: self.directory,
         };
         self.ask(address, &here)
     }

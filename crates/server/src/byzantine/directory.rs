@@ -22,7 +22,7 @@
 
 use crate::datadir::write_file;
 use quorate_base::hex::hex;
-use quorate_byzantine::{MemberId, PublicKey, RULES, SecretKey};
+use quorate_byzantine::{MemberId, PublicKey, SecretKey};
 use quorate_client::os::random;
 use quorate_drivers::byzantine::{SpaceJournal, read_journal, take_key};
 use quorate_storage::durable;
@@ -58,9 +58,6 @@ pub struct LocalMember {
     pub port: u16,
     /// The space's directory.
     pub directory: PathBuf,
-    /// The newest `rules` of its release; 0 from release 0.2.0.
-    #[serde(default)]
-    pub rules: u64,
 }
 
 impl LocalMember {
@@ -69,7 +66,7 @@ impl LocalMember {
         let stored: Self = serde_json::from_slice(&std::fs::read(directory.join(MEMBER))?)
             .map_err(|why| io::Error::other(format!("{MEMBER} is corrupt: {why}")))?;
         // The data directory may have been moved.
-        Ok(Self { rules: RULES, directory: directory.into(), ..stored })
+        Ok(Self { directory: directory.into(), ..stored })
     }
 
     /// Creates the directory with a new key, replacing the remains of an interrupted attempt. A key that
@@ -90,7 +87,7 @@ impl LocalMember {
     }
 
     pub(super) fn write(directory: &Path, key: PublicKey, port: u16) -> io::Result<Self> {
-        let member = Self { key: hex(&key.0), port, directory: directory.into(), rules: RULES };
+        let member = Self { key: hex(&key.0), port, directory: directory.into() };
         write_file(&directory.join(MEMBER), &serde_json::to_vec(&member)?)?;
         Ok(member)
     }

@@ -93,9 +93,6 @@ pub(super) fn salvage(
     journal.prepare()?;
     plan.write(&mut journal)?;
     let new_store = Store::open(dir.store(), StoreOptions::default())?;
-    if dir.identity.has_chunks() {
-        new_store.allow_chunks();
-    }
     let (mut tables, mut required) = (Tables::new(new_store, config.map.seed()), BTreeMap::new());
     for SoleReplica { shard, entries, defect, .. } in std::mem::take(&mut plan.sole) {
         let entries = Continuation::new(entries, store.table(shard).mark().applied);

@@ -57,7 +57,6 @@ impl Config {
             region: or_known(&self.region, |known| &known.region),
             zone: or_known(&self.zone, |known| &known.zone),
             version: env!("CARGO_PKG_VERSION").into(),
-            level: quorate_cluster::LEVEL,
             directory,
             weight: if self.stateless { 0 } else { WEIGHT },
             ..Member::default()

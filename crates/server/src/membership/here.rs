@@ -125,9 +125,8 @@ impl Here {
         let here = Call::Here {
             node: self.node,
             address: self.address.clone(),
-            cluster: Some(self.cluster),
-            directory: Some(self.directory),
-            knows_elsewhere: true,
+            cluster: self.cluster,
+            directory: self.directory,
         };
         let mut answer = self.ask(address, &here);
         if matches!(answer, Some(Answer::Refused(_)))

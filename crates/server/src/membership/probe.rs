@@ -9,7 +9,7 @@
 //! answer  directory u64 │ state u8 │ detail 16 B │ HMAC of the probe and all before
 //! ```
 //!
-//! A node with another secret, or none, answers with zeros. Older releases take "P2" for "P1".
+//! A node with another secret, or none, answers with zeros.
 
 use super::{Request, SECRET_BYTES};
 use crate::config::described::Description;

@@ -16,7 +16,7 @@ use crate::error::ServeError;
 use crate::inbox::Input;
 use crate::lobby::Lobby;
 use crate::restart::restart;
-use quorate_cluster::{ClusterMap, Feature};
+use quorate_cluster::ClusterMap;
 use quorate_drivers::membership::{LEAVE_TIMEOUT, LEFT_CALL_TIMEOUT};
 use std::time::{Duration, Instant};
 
@@ -35,10 +35,7 @@ impl MembershipThread {
     /// one, and `informant` the address that has reported the removal.
     pub(super) fn leave(&self, member: &Membership, map: &ClusterMap, informant: Option<&str>) {
         tracing::info!("this node is no longer a member: shutting down");
-        if !self.stop_workers()
-            && map.has(Feature::NumberedMessages)
-            && !self.report_lost_messages(member, informant)
-        {
+        if !self.stop_workers() && !self.report_lost_messages(member, informant) {
             tracing::warn!("{UNREPORTED}");
         }
         let mut belongs = member.belongs(map);

@@ -363,11 +363,7 @@ impl<'a> Session<'a> {
                 self.line().send(now, &answer);
                 Ok(())
             }
-            Ok(Greeted::Welcome(process)) => self.on_up(Some(process)),
-            Ok(Greeted::Older) => {
-                self.on_up(None)?;
-                self.on_message_batch(message_batch.to_vec())
-            }
+            Ok(Greeted::Welcome(process)) => self.on_up(process),
             Err(turned_away) => {
                 // Flush, so that the peer learns of the rejection too.
                 self.line().write()?;
@@ -380,7 +376,7 @@ impl<'a> Session<'a> {
         self.line().link.peer_incarnation().expect("a link that is up has a peer")
     }
 
-    fn on_up(&mut self, process: Option<Process>) -> Result<(), Broken> {
+    fn on_up(&mut self, process: Process) -> Result<(), Broken> {
         self.check_tunnel()?;
         let node = self.peer().expect("a link that is up has a peer");
         let trust = match (&self.shared.own.tls, self.remote.connection()) {
@@ -390,8 +386,7 @@ impl<'a> Session<'a> {
             _ => None,
         };
         let known = &self.shared.own.known;
-        let meet = || process.map_or(Ok(()), |process| known.meet(node, process));
-        let noted = known.note(node, self.incarnation()).and_then(|()| meet());
+        let noted = known.note(node, self.incarnation()).and_then(|()| known.meet(node, process));
         noted.map_err(|error| Broken::CannotNote(node, error))?;
         self.greeting = None;
         self.stranger = None;

@@ -282,7 +282,7 @@ mod tests {
         let maps = maps();
         let mut nodes = [1, 2].map(|id| Node::start(id, &maps[BEFORE]));
         let [mut one, mut two] = link(&nodes[0], &nodes[1]);
-        assert_eq!(one.next_proof(), None, "older releases do not know proofs");
+        assert_eq!(one.next_proof(), None, "no certificate is new yet");
         nodes.iter_mut().for_each(|node| node.follow(&maps[TRUST..AFTER]));
         assert!(nodes.iter().all(|node| node.issued.has_retired_links()));
 

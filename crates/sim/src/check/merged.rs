@@ -96,10 +96,6 @@ pub struct Mishaps {
     pub(crate) may_be_lost: BTreeSet<u64>,
     /// Writes adopted from retired replicas.
     pub(crate) adopted: BTreeSet<u64>,
-    /// The cluster started at a feature level with the merge rules of release 8da1496.
-    pub(crate) had_old_rules: bool,
-    /// A replica was retired at such a level, so no timestamps or expired keys were kept for it.
-    pub(crate) retired_by_old_rules: bool,
     /// The nodes' clocks disagreed.
     pub(crate) clocks_differ: bool,
     /// A wall clock was set back.
@@ -196,7 +192,7 @@ impl<'a> Oracle<'a> {
             ));
         }
         let high_score = each(sum).map(score).max();
-        if values.high_score != high_score && !self.mishaps.had_old_rules {
+        if values.high_score != high_score {
             return Err(format!("the high score is {:?}, not {high_score:?}", values.high_score));
         }
         for (cell, value) in values.cells.into_iter().enumerate() {
@@ -305,16 +301,10 @@ impl<'a> Oracle<'a> {
         each(self.adopted & (puts | removals)).filter(is_outranked).fold(0, |all, n| all | 1 << n)
     }
 
-    fn adopted_by_old_rules(&self) -> Writes {
-        if self.mishaps.retired_by_old_rules { self.adopted } else { 0 }
-    }
-
     /// Whether `write` is later than `other` by every clock.
     fn is_later(&self, write: usize, other: usize) -> bool {
         let Fate::Acknowledged { at_us } = self.group.writes[other].fate else { return false };
-        let is_in_time =
-            !self.mishaps.clocks_differ && self.adopted_by_old_rules() & 1 << other == 0;
-        is_in_time && at_us + CLOCK_US < self.group.writes[write].sent_us
+        !self.mishaps.clocks_differ && at_us + CLOCK_US < self.group.writes[write].sent_us
     }
 
     fn check_lease(&self, view: &View, has_lease: bool) -> Result<(), String> {
@@ -322,8 +312,7 @@ impl<'a> Oracle<'a> {
         let did = self.those(|write| write.persists == Some(true));
         let may_have = did | self.those(|it| it.persists.is_some() && it.fate == Fate::Unknown);
         // Replicas do not wait for a clock that passed the expiry time before it was set back.
-        let counts =
-            if self.mishaps.clock_set_back { 0 } else { did & !self.adopted_by_old_rules() };
+        let counts = if self.mishaps.clock_set_back { 0 } else { did };
         if let Some(write) = first(has & counts).filter(|_| !has_lease) {
             return Err(format!("a key expired despite {}", self.describe(write)));
         }

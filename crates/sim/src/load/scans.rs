@@ -14,8 +14,6 @@ use std::collections::BTreeSet;
 const KEYS: usize = 50;
 /// Far more pages than a walk through so few keys takes.
 const PAGES_MAX: usize = 20_000;
-/// Cursors of earlier releases are below this value; their top bits hold the rank of a space.
-const RANKED_BELOW: u64 = 200 << 55;
 
 /// Key prefixes. Some match the spaces that reshaping creates and drops.
 const PREFIXES: [&str; 8] =
@@ -134,9 +132,8 @@ impl Scans {
         if walk.pages > PAGES_MAX {
             return Err("a scan does not terminate".into());
         }
-        let came_from = std::mem::replace(&mut walk.cursor, cursor);
-        let promises = self.options.ranked_walks || !(1..RANKED_BELOW).contains(&came_from);
-        if cursor != 0 || !promises {
+        walk.cursor = cursor;
+        if cursor != 0 {
             return Ok(());
         }
         self.tally.keys += 1;

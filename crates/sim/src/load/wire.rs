@@ -48,8 +48,6 @@ const PLAIN_REFUSALS: [&str; 5] = [
     "ERR max number of clients",
     "ERR Errors trying to SHUTDOWN",
 ];
-/// Marks a refusal because the cluster's feature level is too low.
-const NOT_YET: &str = "before all nodes are upgraded";
 
 impl From<Reply> for Answer {
     fn from(reply: Reply) -> Self {
@@ -59,7 +57,6 @@ impl From<Reply> for Answer {
             "UNKNOWN" => Self::Unknown(words.next().map(str::to_owned)),
             first if REFUSALS.contains(&first) => Self::Refused,
             _ if PLAIN_REFUSALS.iter().any(|start| text.starts_with(start)) => Self::Refused,
-            _ if text.contains(NOT_YET) => Self::Refused,
             _ => Self::Wrong(text),
         }
     }

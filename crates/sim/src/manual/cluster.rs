@@ -6,7 +6,7 @@ use crate::queue::{MILLISECOND, Micros, SECOND};
 use quorate_base::ids::NodeId;
 use quorate_base::{Millis, ShardId};
 use quorate_cluster::replica_sets::EventualState;
-use quorate_cluster::{Change, ClusterMap, LEVEL, Member, SpaceKind};
+use quorate_cluster::{Change, ClusterMap, Member, SpaceKind};
 use quorate_drivers::membership::Call;
 use quorate_node::{ReplicaView, home};
 use quorate_resp::Value;
@@ -174,7 +174,7 @@ impl ManualCluster {
         let Some(nth) = self.joining.attempts.checked_rem(members.len()) else { return };
         self.joining.attempts += 1;
         let (newcomer, has_token) = (self.joining.waiting.start, self.joining.has_token);
-        let candidate = Box::new(self.world.shape.member(newcomer, LEVEL));
+        let candidate = Box::new(self.world.shape.member(newcomer));
         self.world.drive_membership(members[nth], |driver, now, notices| {
             if has_token {
                 let call = Call::Join { hash: TOKEN.to_vec(), candidate, any_name: false };

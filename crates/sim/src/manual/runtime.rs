@@ -5,7 +5,6 @@ use super::{Happened, ManualCluster};
 use crate::machine::Input;
 use crate::queue::{MILLISECOND, Micros, SECOND};
 use quorate_base::ids::NodeId;
-use quorate_cluster::LEVEL;
 use quorate_cluster::status::{LinkFacts, NodeStatus, RuntimeFacts};
 use quorate_node::SyncTask;
 use quorate_node::peer::ping;
@@ -146,7 +145,7 @@ impl ManualCluster {
             (self.world.machines[node].process.as_ref()?, &self.observer.nodes[node]);
         let link = |peer: usize| LinkFacts {
             node: peer as NodeId + 1,
-            address: self.world.shape.member(peer, LEVEL).peer_address,
+            address: self.world.shape.member(peer).peer_address,
             ..seen.links[peer].clone()
         };
         Some(RuntimeFacts {

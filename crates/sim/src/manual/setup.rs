@@ -2,11 +2,11 @@
 
 use crate::queue::{MILLISECOND, Micros};
 use crate::shape::{Knobs, Shape};
+use quorate_cluster::ClusterMap;
 use quorate_cluster::config::{
     BACKLOG_BYTES, LOAD_PAIRS, LOAD_WINDOW_MS, LONG_BYTES, PIECE_BYTES, Proof, RETAINED_BYTES_MAX,
 };
 use quorate_cluster::layout::REPLICAS_MAX;
-use quorate_cluster::{ClusterMap, LEVEL};
 use quorate_drivers::membership::{FOUNDER, first_map};
 use quorate_log::ElectionRule;
 use std::collections::BTreeSet;
@@ -126,7 +126,6 @@ impl Setup {
             eventual: None,
             gateway: self.gateway,
             zones: vec![0; nodes],
-            level: LEVEL,
             has_wide_damage: false,
             has_rules: false,
             undoes_moves: false,
@@ -150,7 +149,7 @@ impl Setup {
 
     /// Returns the founder's cluster map; `None` for a standalone node.
     pub(super) fn first_map(&self, shape: &Shape) -> Option<ClusterMap> {
-        let (config, own) = (shape.config(FOUNDER, None), shape.member(0, LEVEL));
+        let (config, own) = (shape.config(FOUNDER, None), shape.member(0));
         let mut map = first_map(&config, 1, self.name.clone(), own, &BTreeSet::new());
         map.spaces[0].replicas = self.replicas;
         shape.grows.then_some(map)

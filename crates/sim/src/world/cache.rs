@@ -5,7 +5,6 @@ use crate::EventualLoad;
 use crate::load::eventual::cache::CAPACITY_KEYS;
 use crate::queue::{Micros, SECOND};
 use quorate_base::ShardId;
-use quorate_cluster::LEVEL;
 use quorate_cluster::replica_sets::EventualState;
 use quorate_data::eventual::VersionVector;
 use std::collections::BTreeMap;
@@ -116,7 +115,7 @@ impl World {
     fn cached_keys(&self, node: usize) -> Option<usize> {
         let machine = &self.machines[node];
         machine.able_since?;
-        if machine.map.as_ref()?.level < LEVEL || self.migrating_at(node).next().is_some() {
+        if machine.map.is_none() || self.migrating_at(node).next().is_some() {
             return None;
         }
         let time = machine.clock.read(self.now);

@@ -14,7 +14,7 @@ use quorate_base::{Prng, ShardId};
 use quorate_cluster::layout::{AlteredSpace, NewSize, NewSpace};
 use quorate_cluster::replica_sets::EventualState;
 use quorate_cluster::status::EventualStatus;
-use quorate_cluster::{Change, ClusterMap, Feature, Space, SpaceKind};
+use quorate_cluster::{Change, ClusterMap, Space, SpaceKind};
 
 const NAME: &str = "eventual";
 
@@ -70,7 +70,6 @@ impl World {
             return Some(Change::CreateSpace(Box::new(new)));
         }
         if self.shape.eventual_load()?.uses_strong_keys()
-            && map.has(Feature::SplitTransactions)
             && space(map).is_some_and(|space| !space.splits_transactions)
         {
             let mut altered = AlteredSpace { name: NAME.into(), ..AlteredSpace::default() };

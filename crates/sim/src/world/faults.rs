@@ -7,7 +7,6 @@ use crate::machine::End;
 use crate::queue::{MILLISECOND, Micros, SECOND};
 use crate::table::Outage;
 use crate::trace::NoteKind;
-use quorate_cluster::LEVEL;
 use quorate_cluster::elections::name_of;
 
 /// By this time into a star partition, earlier requests are answered and Paxos has elected a
@@ -109,12 +108,10 @@ impl World {
             // An eventual replica's journal may have the only copy of a write.
             Fault::RotJournals { .. } => {
                 (0..self.shape.nodes).all(|node| runs(node) && !self.machines[node].damaged)
-                    && self.shape.level == LEVEL
                     && self.operator.is_none()
             }
             Fault::RotEverywhere { .. } | Fault::ReadErrors { .. } => {
                 self.machines.iter().all(|machine| !machine.damaged)
-                    && self.shape.level == LEVEL
                     && (self.operator.is_none() || self.is_replicated())
             }
             _ => true,

@@ -15,7 +15,7 @@ use locality::{holding_in, regions_of, space_with_locality};
 use quorate_base::ids::NodeId;
 use quorate_base::{Millis, Prng};
 use quorate_cluster::layout::{AlteredSpace, NewSpace};
-use quorate_cluster::{Change, ClusterMap, LEVEL, Member};
+use quorate_cluster::{Change, ClusterMap, Member};
 use quorate_drivers::membership::Call;
 use quorate_log::ElectionRule;
 use quorate_node::home;
@@ -137,7 +137,7 @@ impl World {
                 driver.add_token(now, at, token, notices);
             });
         };
-        let candidate = Box::new(self.shape.member(newcomer, self.machines[newcomer].level));
+        let candidate = Box::new(self.shape.member(newcomer));
         let call = Call::Join { hash: TOKEN.to_vec(), candidate, any_name: false };
         self.drive_membership(at, |driver, now, notices| {
             driver.on_call(now, call, newcomer, notices);
@@ -320,9 +320,6 @@ impl World {
         }
         let holding = holding_in(map, &[]);
         let wanted = if holding.len() >= 3 { 3 } else { 1 };
-        if map.level < LEVEL {
-            return Some(format!("the cluster is still at feature level {}", map.level));
-        }
         if !map.moving.is_empty() || !map.founders.is_empty() {
             let shards = map.moving.iter().flat_map(|migration| [migration.from, migration.to]);
             let states: Vec<String> = shards.map(|shard| self.migrations(shard)).collect();
@@ -447,7 +444,7 @@ fn draw_layout(prng: &mut Prng, map: &ClusterMap) -> Change {
             Change::Split { shard, at: cut, founder: one(prng, &nodes) }
         }
         4 if !space.prefix.is_empty() => Change::DropSpace(space.name.clone()),
-        5 if map.level == LEVEL => {
+        5 => {
             let elections = Some(one(prng, &[ElectionRule::Raft, ElectionRule::Paxos]));
             let name = space.name.clone();
             Change::AlterSpace(Box::new(AlteredSpace {

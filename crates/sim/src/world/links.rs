@@ -334,7 +334,6 @@ impl World {
                 self.machines[node].starts.meet(id, process);
                 self.on_up(node, peer, Some(process));
             }
-            Ok(Greeted::Older) => self.violate(format!("node {} sent no greeting", peer + 1)),
             Err(turned_away) => {
                 // The other end's verdict may be about a process that has ended meanwhile.
                 let is_at_fault = matches!(turned_away, TurnedAway::Us(_) | TurnedAway::Apart(_));

@@ -95,10 +95,7 @@ impl World {
         if driver.is_removed_by(map) {
             return self.leave(node);
         }
-        let old = machine.map.replace(map.clone());
-        if !self.healed && old.is_some_and(|old| old.level < map.level) {
-            *self.happened.entry("feature level increases seen by nodes").or_default() += 1;
-        }
+        machine.map = Some(map.clone());
         self.check_trust();
         let map = map.clone();
         self.drive_membership(node, |driver, now, notices| driver.on_map(now, map, notices));
@@ -127,12 +124,12 @@ impl World {
             let machine = &self.machines[node];
             let driver = machine.process.as_ref().and_then(|process| process.membership.as_ref());
             let Some(driver) = driver.filter(|_| !machine.removed) else { continue };
-            let member = self.shape.member(node, machine.level);
+            let member = self.shape.member(node);
             let here = Here {
                 node: machine.id(),
                 address: member.peer_address,
-                cluster: Some(driver.link_id()),
-                directory: Some(member.directory),
+                cluster: driver.link_id(),
+                directory: member.directory,
                 is_linked: false,
             };
             self.drive_membership(peer, |driver, now, notices| {

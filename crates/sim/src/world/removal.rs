@@ -4,7 +4,7 @@ use super::{What, World};
 use crate::machine::{End, Input};
 use crate::queue::{MILLISECOND, Micros, SECOND};
 use crate::trace::NoteKind;
-use quorate_cluster::{ClusterMap, Feature};
+use quorate_cluster::ClusterMap;
 use quorate_drivers::membership::{Call, LEAVE_TIMEOUT, LEFT_CALL_TIMEOUT};
 use quorate_node::Worker;
 
@@ -41,9 +41,9 @@ impl World {
         }
     }
 
-    /// Calls a member, if the feature level allows that. Returns false if none can be reached.
+    /// Calls a member. Returns false if none can be reached.
     fn report_lost_messages(&mut self, node: usize) -> bool {
-        let map = self.machines[node].map.as_ref().filter(|it| it.has(Feature::NumberedMessages));
+        let map = self.machines[node].map.as_ref();
         let Some(cluster) = map.map(ClusterMap::link_id) else { return true };
         let answers = |peer: &usize| self.answers_calls(*peer, node);
         let Some(peer) = (0..self.shape.nodes).find(answers) else { return false };

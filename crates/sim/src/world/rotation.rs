@@ -9,8 +9,8 @@ use crate::chance::{magnitude, part, ppm};
 use crate::queue::{MILLISECOND, Micros, SECOND};
 use crate::shape::Shape;
 use quorate_base::Prng;
+use quorate_cluster::ClusterMap;
 use quorate_cluster::ca::Phase;
-use quorate_cluster::{ClusterMap, LEVEL};
 use quorate_drivers::membership::MembershipDriver;
 
 /// The schedule of CA rotations.
@@ -45,7 +45,7 @@ impl World {
             };
             if map.ca.waits_for(machine.id()) {
                 self.drive_membership(node, MembershipDriver::confirm_rotation);
-            } else if starter == Some(node) && map.level == LEVEL {
+            } else if starter == Some(node) {
                 let authority = format!("authority of {now}").into_bytes();
                 self.drive_membership(node, |driver, now, notices| {
                     driver.start_rotation(now, node, authority, notices);

@@ -4,7 +4,7 @@ use super::World;
 use crate::machine::Input;
 use crate::trace::Trace;
 use crate::{EventualLoad, Fault, MILLISECOND, Options, Planned, SECOND, Shape, load};
-use quorate_cluster::{Change, LEVEL};
+use quorate_cluster::Change;
 
 /// Two nodes with a replica each of one eventual shard. The operator changes nothing after that.
 fn two_replicas(clients: usize) -> World {
@@ -19,7 +19,7 @@ fn two_replicas(clients: usize) -> World {
         ..Options::default()
     };
     let mut shape = Shape::draw(0, &options);
-    (shape.level, shape.reshapes, shape.relaxed) = (LEVEL, false, false);
+    (shape.reshapes, shape.relaxed) = (false, false);
     (shape.knobs.shard_bytes_max, shape.knobs.shard_load_max) = (0, 0);
     shape.knobs.sync_us = 8 * MILLISECOND;
     let clients =

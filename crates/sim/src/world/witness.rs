@@ -7,8 +7,6 @@ use crate::check::merged::Mishaps;
 use crate::load::eventual::writes_in;
 use quorate_base::ShardId;
 use quorate_cluster::config::BACKLOG_BYTES;
-use quorate_cluster::replica_sets::EventualState;
-use quorate_cluster::{ClusterMap, Feature};
 use quorate_log::Body;
 use quorate_node::{Effect, ShardEvent, ShardEventKind};
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,8 +19,6 @@ pub(crate) struct Witness {
     /// Writes whose original replica is gone, so that only one other may have them.
     handed_on: BTreeSet<u64>,
     mishaps: Mishaps,
-    /// The cluster has reached the level of batch format 3.
-    has_new_rules: bool,
     /// A node was lost, or its journal or a table was damaged.
     pub(super) has_lost_disk: bool,
     /// A backlog was damaged, so the peers that lack its batches have to be retired.
@@ -35,15 +31,6 @@ impl Witness {
         self.has_lost_disk = true;
         let own = self.authors.iter().filter(|(_, (author, _))| *author == node);
         self.mishaps.may_be_lost.extend(own.map(|(write, _)| write).chain(&self.handed_on));
-    }
-
-    fn on_map(&mut self, map: &ClusterMap) {
-        self.has_new_rules |= map.has(Feature::MergeRules);
-        if !map.has(Feature::MergeRules) {
-            let mut retired = map.copies.values().flat_map(|it| it.nodes(EventualState::Retired));
-            self.mishaps.had_old_rules = true;
-            self.mishaps.retired_by_old_rules |= retired.next().is_some();
-        }
     }
 
     /// Records the writes that a turn journals.
@@ -89,25 +76,9 @@ impl World {
                 Effect::Shard(event) => self.on_shard_event(node, *event),
                 Effect::Map(map) => {
                     self.agreement.note_eventual(map.copies.keys().copied());
-                    self.witness.on_map(map);
-                }
-                Effect::Persist(frame) => {
-                    frame.records.iter().for_each(|it| self.check_format(it.shard, &it.body));
                 }
                 _ => {}
             }
-        }
-    }
-
-    /// Simulated nodes of older levels could read the new batches, but released ones cannot.
-    fn check_format(&mut self, shard: ShardId, body: &Body) {
-        if matches!(body, Body::Entry(entry) if entry.payload.first() == Some(&3))
-            && self.agreement.is_eventual(shard)
-            && !self.witness.has_new_rules
-        {
-            self.violate(format!(
-                "shard {shard} logged a batch of format 3 before the feature level allowed it"
-            ));
         }
     }
 

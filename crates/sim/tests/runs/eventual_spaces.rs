@@ -179,7 +179,7 @@ fn each_load_meets_its_faults() {
             "prolonged" => "adoptions from retired replicas",
             "clocks" => "clock step",
             "backlogs" => "backlog rot",
-            _ => "feature level increases seen by nodes",
+            _ => "partition",
         };
         assert!(stats.faults.contains_key(expected) && stats.tally.keys > 100, "{load}: {stats:?}");
     }

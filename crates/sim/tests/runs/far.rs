@@ -68,12 +68,6 @@ fn a_new_rule_does_not_reject_a_script_that_has_committed() {
 
 #[test]
 #[ignore = "long"]
-fn a_far_cluster_that_lost_its_leader_completes_its_upgrade() {
-    check([4_410_375], &reshaping("residency"));
-}
-
-#[test]
-#[ignore = "long"]
 fn a_node_that_lacks_the_setting_for_events_drops_none_silently() {
     check(
         [244_363_294_090],

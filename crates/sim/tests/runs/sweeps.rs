@@ -155,7 +155,7 @@ fn clusters_grow_and_keep_their_promises() {
 
 #[test]
 #[ignore = "long"]
-fn nodes_without_data_serve_and_older_ones_are_upgraded_while_a_cluster_grows() {
+fn nodes_without_data_serve_while_a_cluster_grows() {
     let options = Options { grows: true, faults_us: 15 * SECOND, ..Options::default() };
     let (mut stats, mut shares_zones) = (Stats::default(), false);
     for seed in [0, 18, 32, 43, 45] {
@@ -165,9 +165,7 @@ fn nodes_without_data_serve_and_older_ones_are_upgraded_while_a_cluster_grows() 
         let zones: BTreeSet<_> = outcome.shape.zones.iter().collect();
         shares_zones |= zones.len() < outcome.shape.nodes;
     }
-    for name in
-        ["replies from a gateway", "feature level increases seen by nodes", "redirects followed"]
-    {
+    for name in ["replies from a gateway", "redirects followed"] {
         assert!(stats.faults.contains_key(name), "no {name}: {stats:?}");
     }
     assert!(shares_zones);
@@ -1196,7 +1194,7 @@ fn adoption_ends_at_a_write_that_a_damaged_replica_has_lost() {
 
 #[test]
 #[ignore = "long"]
-fn a_delayed_request_to_join_is_refused_at_an_old_level() {
+fn a_delayed_request_to_join_is_refused() {
     let options = Options { grows: true, far: true, faults_us: 10 * SECOND, ..Options::default() };
     assert_sound(&run_seed(197_439_123_709, &options));
 }

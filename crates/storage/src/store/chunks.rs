@@ -217,12 +217,12 @@ impl Roster {
 
     /// Deletes the chunks that `batch` makes obsolete in `before`, and with `may_split` splits its
     /// long values.
-    pub(super) fn apply(&mut self, before: &View, batch: &mut Sorted, may_split: bool) {
+    pub(super) fn apply(&mut self, before: &View, batch: &mut Sorted) {
         let mut changes = Changes::new();
         for (position, pair) in (0..).zip(&mut batch.pairs) {
             let old = self.find(before, &pair.key.user_key);
             let mut kept = 0;
-            if may_split && let Some(bytes) = tail_bytes(pair) {
+            if let Some(bytes) = tail_bytes(pair) {
                 let new =
                     Tail { id: old.map_or_else(|| new_id(pair, position), |it| it.id), bytes };
                 if old.is_none() {

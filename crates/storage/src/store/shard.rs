@@ -257,7 +257,7 @@ impl Shard {
         let before = View::capture(live, writer.recent.clone(), RangeTombstones::default());
         let mut roster = writer.roster.take().unwrap_or_else(|| Roster::load(&before));
         let mut batch = batch.finish();
-        roster.apply(&before, &mut batch, self.shared.allows_chunks.load(Ordering::Relaxed));
+        roster.apply(&before, &mut batch);
         spliced.add_to(&mut batch);
         // The next write tries to read the rest.
         writer.roster = Some(roster).filter(|roster| !roster.is_partial());

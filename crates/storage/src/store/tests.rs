@@ -19,7 +19,6 @@ fn small() -> StoreOptions {
 
 fn open(dir: &Path) -> Store {
     let store = Store::open(dir, small()).unwrap();
-    store.allow_chunks();
     store
 }
 

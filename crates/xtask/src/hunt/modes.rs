@@ -13,7 +13,7 @@ const STRONG: &str = "strong";
 /// Stands for all modes or all loads.
 const ANY: &str = "*";
 
-/// Short names, and what they stand for. A binary that cannot list its combinations runs these.
+/// Short names, and what they stand for.
 const SHORT_NAMES: [(&str, &str); 19] = [
     ("default", "default"),
     ("grow", "grow"),
@@ -37,18 +37,14 @@ const SHORT_NAMES: [(&str, &str); 19] = [
 ];
 
 /// Returns the modes that `names` select among those that the binary has `listed`; all if there are
-/// no names. Without a list, a name is left to the binary to reject.
-pub(super) fn select(names: &[String], listed: Option<&[Mode]>) -> Outcome<Vec<Mode>> {
-    let short = SHORT_NAMES.map(|(_, name)| Mode(name.into()));
-    let mut modes = listed.unwrap_or(&short).to_vec();
+/// no names.
+pub(super) fn select(names: &[String], listed: &[Mode]) -> Outcome<Vec<Mode>> {
+    let mut modes = listed.to_vec();
     let names = Vec::from_iter(names.iter().map(|name| expand(name)));
-    for name in &names {
-        if modes.iter().any(|mode| mode.is_selected_by(name)) {
-            continue;
-        } else if listed.is_some() || name.contains(ANY) {
-            return Err(format!("no mode matches {name:?}; see `cargo xtask hunt --help`"));
-        }
-        modes.push(Mode((*name).into()));
+    if let Some(name) =
+        names.iter().find(|name| !modes.iter().any(|mode| mode.is_selected_by(name)))
+    {
+        return Err(format!("no mode matches {name:?}; see `cargo xtask hunt --help`"));
     }
     modes.retain(|mode| names.is_empty() || names.iter().any(|name| mode.is_selected_by(name)));
     Ok(modes)
@@ -112,10 +108,9 @@ quorate sim --far --reshape --load new
 quorate sim --eventual --far
 ";
 
-    fn selected(names: &str, list: Option<&str>) -> Outcome<String> {
+    fn selected(names: &str) -> Outcome<String> {
         let names = Vec::from_iter(names.split_whitespace().map(str::to_owned));
-        let listed = list.map(|list| Mode::parse_list(list).unwrap());
-        let modes = select(&names, listed.as_deref())?;
+        let modes = select(&names, &Mode::parse_list(LIST).unwrap())?;
         Ok(Vec::from_iter(modes.iter().map(Mode::name)).join(" "))
     }
 
@@ -131,18 +126,11 @@ quorate sim --eventual --far
             ("*", "default far-reshape eventual-far"),
             ("jobs", "reshape/jobs"),
         ] {
-            assert_eq!(selected(names, Some(LIST)).as_deref(), Ok(expected), "{names}");
+            assert_eq!(selected(names).as_deref(), Ok(expected), "{names}");
         }
         for names in ["nothing", "default far/new", "*/nothing"] {
-            assert!(selected(names, Some(LIST)).is_err(), "{names}");
+            assert!(selected(names).is_err(), "{names}");
         }
-    }
-
-    #[test]
-    fn a_binary_without_a_list_runs_the_short_names_or_what_is_spelled_out() {
-        assert_eq!(selected("", None).unwrap().split(' ').count(), SHORT_NAMES.len());
-        assert_eq!(selected("far/backups stale", None).unwrap(), "default/stale far/backups");
-        assert!(selected("*/backups", None).is_err());
     }
 
     #[test]

@@ -18,24 +18,17 @@ const LINE_CHARS_MAX: usize = 300;
 /// The binary's name in the hunt's directory.
 const BINARY: &str = "quorate";
 
-/// Releases up to `8da1496` do not know this flag, and always shrink.
-const NO_SHRINK: &str = "--no-shrink";
-
-/// Releases up to `c345f54` do not know this flag.
-const LIST_MODES: &str = "--list-modes";
-
 /// A binary and the directory for the output of its runs.
 pub(super) struct Simulator {
     directory: PathBuf,
-    can_skip_shrinking: bool,
-    modes: Option<Vec<Mode>>,
+    modes: Vec<Mode>,
     timeout: Duration,
 }
 
 impl Simulator {
     /// Copies `binary` into `directory`, so that a build during the hunt does not replace it.
     pub(super) fn install(binary: &Path, directory: PathBuf, timeout: Duration) -> Outcome<Self> {
-        let mut simulator = Self { directory, can_skip_shrinking: false, modes: None, timeout };
+        let mut simulator = Self { directory, modes: Vec::new(), timeout };
         simulator.copy_and_inspect(binary).map_err(|error| {
             simulator.remove();
             format!("cannot use {}: {error}", binary.display())
@@ -43,9 +36,9 @@ impl Simulator {
         Ok(simulator)
     }
 
-    /// The binary's combinations of modes and load, if it can list them.
-    pub(super) fn modes(&self) -> Option<&[Mode]> {
-        self.modes.as_deref()
+    /// The binary's combinations of modes and load.
+    pub(super) fn modes(&self) -> &[Mode] {
+        &self.modes
     }
 
     /// Runs a seed. If it fails, its log and diagram stay in the subdirectory of its mode.
@@ -53,7 +46,7 @@ impl Simulator {
         let directory = self.directory.join(run.mode.name());
         fs::create_dir_all(&directory).map_err(|e| format!("{}: {e}", directory.display()))?;
         let mut command = Command::new(self.directory.join(BINARY));
-        command.args(run.args()).args(self.can_skip_shrinking.then_some(NO_SHRINK));
+        command.args(run.args()).arg("--no-shrink");
         let log = directory.join(format!("{}.log", run.seed));
         execute(command.current_dir(directory), &log, self.timeout)
     }
@@ -70,22 +63,11 @@ impl Simulator {
     fn copy_and_inspect(&mut self, binary: &Path) -> io::Result<()> {
         fs::create_dir_all(&self.directory)?;
         fs::copy(binary, self.directory.join(BINARY))?;
-        let help = self.output_of("--help")?;
-        if !help.contains("--seed") {
-            return Err(io::Error::other("it has no simulator"));
-        }
-        self.can_skip_shrinking = help.contains(NO_SHRINK);
-        if help.contains(LIST_MODES) {
-            let modes = Mode::parse_list(&self.output_of(LIST_MODES)?);
-            self.modes =
-                Some(modes.ok_or_else(|| io::Error::other("its list of modes is invalid"))?);
-        }
+        let output =
+            Command::new(self.directory.join(BINARY)).args(["sim", "--list-modes"]).output()?;
+        let modes = Mode::parse_list(&String::from_utf8_lossy(&output.stdout));
+        self.modes = modes.ok_or_else(|| io::Error::other("it has no list of simulator modes"))?;
         Ok(())
-    }
-
-    fn output_of(&self, flag: &str) -> io::Result<String> {
-        let output = Command::new(self.directory.join(BINARY)).args(["sim", flag]).output()?;
-        Ok(String::from_utf8_lossy(&output.stdout).into_owned())
     }
 }
 

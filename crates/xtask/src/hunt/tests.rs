@@ -18,7 +18,8 @@ fn parse(line: &str) -> Option<HuntArgs> {
 
 fn plan(line: &str) -> Plan {
     let args = parse(line).unwrap();
-    Plan::new(&args, modes::select(&args.modes, None).unwrap(), first_seed(&args))
+    let listed = Mode::parse_list("quorate sim\nquorate sim --grow\nquorate sim --reshape\nquorate sim --far\nquorate sim --eventual --reshape").unwrap();
+    Plan::new(&args, modes::select(&args.modes, &listed).unwrap(), first_seed(&args))
 }
 
 fn failed(what: &str) -> Outcome<Verdict> {

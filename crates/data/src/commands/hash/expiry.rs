@@ -11,7 +11,6 @@ use crate::keyspace::events::Classes;
 use crate::types::hash::Editor;
 use crate::value::entry::Kind;
 use quorate_base::Millis;
-use quorate_base::feature::Feature;
 
 const FIELDS: &str = "key FIELDS numfields field...";
 
@@ -20,7 +19,6 @@ const NO_TTL: i64 = -1;
 
 pub(super) const HEXPIRE: Spec = setter("hexpire", |ctx, args| expire(ctx, args, TimeUnit::EX))
     .demands(Demand::Part(Kind::Hash, demand::expire))
-    .since(Feature::FieldTtl)
     .doc(
         "key seconds [NX|XX|GT|LT] FIELDS numfields field...",
         "Sets the TTL of fields in seconds.",
@@ -28,7 +26,6 @@ pub(super) const HEXPIRE: Spec = setter("hexpire", |ctx, args| expire(ctx, args,
 
 pub(super) const HPEXPIRE: Spec = setter("hpexpire", |ctx, args| expire(ctx, args, TimeUnit::PX))
     .demands(Demand::Part(Kind::Hash, demand::expire))
-    .since(Feature::FieldTtl)
     .doc(
         "key milliseconds [NX|XX|GT|LT] FIELDS numfields field...",
         "Sets the TTL of fields in milliseconds.",
@@ -37,7 +34,6 @@ pub(super) const HPEXPIRE: Spec = setter("hpexpire", |ctx, args| expire(ctx, arg
 pub(super) const HEXPIREAT: Spec =
     setter("hexpireat", |ctx, args| expire(ctx, args, TimeUnit::EXAT))
         .demands(Demand::Part(Kind::Hash, demand::expire))
-        .since(Feature::FieldTtl)
         .doc(
             "key unix-seconds [NX|XX|GT|LT] FIELDS numfields field...",
             "Sets the expiry of fields in Unix seconds.",
@@ -46,7 +42,6 @@ pub(super) const HEXPIREAT: Spec =
 pub(super) const HPEXPIREAT: Spec =
     setter("hpexpireat", |ctx, args| expire(ctx, args, TimeUnit::PXAT))
         .demands(Demand::Part(Kind::Hash, demand::expire))
-        .since(Feature::FieldTtl)
         .doc(
             "key unix-milliseconds [NX|XX|GT|LT] FIELDS numfields field...",
             "Sets the expiry of fields in Unix milliseconds.",
@@ -89,7 +84,6 @@ pub(super) const HTTL: Spec =
         .fast()
         .nondeterministic()
         .demands(Demand::Part(Kind::Hash, |it| demand::read(it, 4)))
-        .since(Feature::FieldTtl)
         .doc(FIELDS, "Returns the TTL of fields in seconds.");
 
 pub(super) const HPTTL: Spec =
@@ -97,21 +91,18 @@ pub(super) const HPTTL: Spec =
         .fast()
         .nondeterministic()
         .demands(Demand::Part(Kind::Hash, |it| demand::read(it, 4)))
-        .since(Feature::FieldTtl)
         .doc(FIELDS, "Returns the TTL of fields in milliseconds.");
 
 pub(super) const HEXPIRETIME: Spec =
     Spec::read("hexpiretime", -5, Keys::FIRST, |ctx, args| report(ctx, args, TimeUnit::EXAT))
         .fast()
         .demands(Demand::Part(Kind::Hash, |it| demand::read(it, 4)))
-        .since(Feature::FieldTtl)
         .doc(FIELDS, "Returns the expiry of fields in Unix seconds.");
 
 pub(super) const HPEXPIRETIME: Spec =
     Spec::read("hpexpiretime", -5, Keys::FIRST, |ctx, args| report(ctx, args, TimeUnit::PXAT))
         .fast()
         .demands(Demand::Part(Kind::Hash, |it| demand::read(it, 4)))
-        .since(Feature::FieldTtl)
         .doc(FIELDS, "Returns the expiry of fields in Unix milliseconds.");
 
 fn report(ctx: &mut Ctx<'_>, args: &[&[u8]], unit: TimeUnit) -> Result<(), Error> {
@@ -134,7 +125,6 @@ pub(super) const HPERSIST: Spec = Spec::write("hpersist", -5, Keys::FIRST, hpers
     .fast()
     .uses(KeyUse::UPDATE)
     .demands(Demand::Part(Kind::Hash, |it| demand::written(it, 4, 1)))
-    .since(Feature::FieldTtl)
     .doc(FIELDS, "Removes the TTL of fields.");
 
 fn hpersist(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -155,7 +145,6 @@ pub(super) const HGETEX: Spec = Spec::write("hgetex", -5, Keys::FIRST, hgetex)
     .cannot_merge()
     .fast()
     .demands(Demand::Part(Kind::Hash, demand::get_ex))
-    .since(Feature::FieldTtl)
     .doc(
         "key [EX seconds|PX milliseconds|EXAT unix-seconds|PXAT unix-milliseconds|PERSIST] FIELDS \
          numfields field...",
@@ -186,7 +175,7 @@ pub(super) const HSETEX: Spec = Spec::grow("hsetex", -6, Keys::FIRST, hsetex)
     .needs_agreement_if(|args| set_options(args).is_some_and(|it| it.condition == Some(Condition::Absent)))
     .cannot_merge_if(|args| set_options(args).is_some_and(|it| matches!(it.ttl, Some(Ttl::Until(_)))))
     .fast().uses(KeyUse::UPDATE)
-    .demands(Demand::Part(Kind::Hash, demand::set_ex)).since(Feature::FieldTtl).doc(
+    .demands(Demand::Part(Kind::Hash, demand::set_ex)).doc(
         "key [FNX|FXX] [EX seconds|PX milliseconds|EXAT unix-seconds|PXAT unix-milliseconds|KEEPTTL] \
          FIELDS numfields (field value)...",
         "Sets fields and their TTL.");

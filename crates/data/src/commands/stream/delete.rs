@@ -12,7 +12,6 @@ use crate::types::stream::Group;
 use crate::types::stream::id::Id;
 use crate::types::stream::{Editor, View};
 use crate::value::entry::Kind;
-use quorate_base::feature::Feature;
 use std::collections::BTreeSet;
 
 /// The reply for an entry.
@@ -37,7 +36,6 @@ pub(super) const XDELEX: Spec =
         .uses(KeyUse::DELETE)
         .frees_space()
         .demands(Demand::Part(Kind::Stream, demand::referenced))
-        .since(Feature::Redis8Commands)
         .doc(
             "key [KEEPREF|DELREF|ACKED] IDS numids id...",
             "Deletes messages, with regard to the groups.",
@@ -51,7 +49,6 @@ pub(super) const XACKDEL: Spec = Spec::write("xackdel", -6, Keys::FIRST, |ctx, a
 .uses(KeyUse::DELETE)
 .frees_space()
 .demands(Demand::Part(Kind::Stream, demand::referenced))
-.since(Feature::Redis8Commands)
 .doc("key group [KEEPREF|DELREF|ACKED] IDS numids id...", "Acknowledges and deletes messages.");
 
 /// With a `group`, only its pending entries are deleted, after it has acknowledged them.

@@ -1,6 +1,6 @@
 //! Conditions on a string's value or digest, and the commands `DELEX` and `DIGEST`.
 
-use super::{Classes, Ctx, Demand, Depth, Error, Feature, KeyUse, Keys, Spec, is_word};
+use super::{Classes, Ctx, Demand, Depth, Error, KeyUse, Keys, Spec, is_word};
 use quorate_base::hash::checksum;
 
 const DIGEST_DIGITS: usize = 16;
@@ -48,7 +48,6 @@ fn digest_of(value: &[u8]) -> String {
 pub(super) const DIGEST: Spec = Spec::read("digest", 2, Keys::FIRST, digest)
     .fast()
     .demands(Demand::Record(Depth::Value))
-    .since(Feature::Redis8Commands)
     .doc("key", "Returns the hash of a string.");
 
 fn digest(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -65,7 +64,6 @@ pub(super) const DELEX: Spec = Spec::write("delex", -2, Keys::FIRST, delex)
     .uses_by_options(|args| if args.len() > 2 { KeyUse::TAKE } else { KeyUse::DELETE })
     .frees_space()
     .demands(Demand::Record(Depth::Value))
-    .since(Feature::Redis8Commands)
     .doc(
         "key [IFEQ value|IFNE value|IFDEQ digest|IFDNE digest]",
         "Deletes a key if its value meets a condition.",

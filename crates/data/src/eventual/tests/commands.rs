@@ -1,6 +1,5 @@
 //! Random commands and their intents, given the author's `View`.
 
-use super::super::BatchFormat;
 use super::model::{Intent, NEVER, Part, View, integer, score};
 use crate::testing::examples::{Merge, merges};
 use crate::value::entry::Kind;
@@ -86,29 +85,7 @@ pub(super) fn random(prng: &mut Prng, mix: Mix, next: &mut usize) -> String {
 }
 
 /// Returns the intents of a command, given its author's view at `now`.
-pub(super) fn intents(
-    line: &str,
-    view_of: impl Fn(&str) -> Option<View>,
-    now: Millis,
-    format: BatchFormat,
-) -> Intents {
-    let older = |(key, part, intent)| match intent {
-        Intent::Inherit(_) => None,
-        Intent::LiveWithValue(until) => Some((key, part, Intent::Live(until))),
-        Intent::AtLeast(score) | Intent::AtMost(score) => {
-            Some((key, part, Intent::Put(score.to_le_bytes().to_vec())))
-        }
-        _ => Some((key, part, intent)),
-    };
-    let intents = current_intents(line, view_of, now);
-    if format == BatchFormat::V2 {
-        intents.into_iter().filter_map(older).collect()
-    } else {
-        intents
-    }
-}
-
-fn current_intents(line: &str, view_of: impl Fn(&str) -> Option<View>, now: Millis) -> Intents {
+pub(super) fn intents(line: &str, view_of: impl Fn(&str) -> Option<View>, now: Millis) -> Intents {
     let words: Vec<&str> = line.split(' ').collect();
     let remove = |key: &str| (key.to_owned(), Part::All, Intent::Remove);
     if words[0] == "FLUSHALL" {

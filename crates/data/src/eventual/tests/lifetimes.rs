@@ -77,17 +77,16 @@ fn a_ttl_is_not_compacted_while_a_replica_may_inherit_another() {
 }
 
 #[test]
-fn batches_of_the_older_format_merge_by_the_older_rules() {
-    let [mut a, mut b] = [0, 1].map(|me| Replica::before_upgrade(me, 3));
-    assert!(b.receive(&write(&mut a, "SET n 1 EX 60")));
+fn stored_batches_of_format_2_merge_by_their_own_rules() {
+    let [mut a, mut b, mut reader] = [0, 1, 2].map(|me| Replica::new(me, 3));
+    let first = write(&mut a, "SET n 1 EX 60");
+    assert!(b.receive(&first));
     b.harness.now += 5;
-    a.execute(&["DEL n", "SET k a EX 600", "ZADD z GT 900 m"], false);
-    b.execute(&["INCR n", "SET k b EX 5", "ZADD z GT 200 m"], false);
-    let mut upgraded = Replica::new(2, 3);
-    catch_up(&mut a, &mut b);
-    catch_up(&mut b, &mut upgraded);
-    for replica in [&mut b, &mut upgraded] {
-        let replies = ["TTL n", "TTL k", "ZSCORE z m"].map(|line| replica.harness.run(line));
-        assert_eq!(replies, [":-1|", ":600|", "$3|200|"]);
+    let ours = a.execute(&["DEL n", "SET k a EX 600"], false).unwrap();
+    let theirs = b.execute(&["INCR n", "SET k b EX 5"], false).unwrap();
+    for mut batch in [first, ours, theirs] {
+        batch[0] = 2;
+        assert!(reader.receive(&batch));
     }
+    assert_eq!(["TTL n", "TTL k"].map(|line| reader.harness.run(line)), [":-1|", ":600|"]);
 }

@@ -70,20 +70,13 @@ fn compaction_waits_for_batches_of_a_former_replica() {
 
 #[test]
 fn writes_of_a_former_replica_are_adopted_once() {
-    // The older format cannot relay a flush that was not applied.
-    check_adoption_without_timestamps(
-        [0, 1, 2].map(|me| Replica::before_upgrade(me, 3)),
-        &["k  new"],
-    );
-    check_adoption_without_timestamps(
-        [0, 1, 2].map(|me| Replica::new(me, 3)),
-        &["  FLUSHDB", "k  new"],
-    );
+    [2, 3].into_iter().for_each(check_adoption_without_timestamps);
 }
 
-fn check_adoption_without_timestamps([mut a, mut b, mut gone]: [Replica; 3], relayed: &[&str]) {
+fn check_adoption_without_timestamps(format: u8) {
+    let [mut a, mut b, mut gone] = [0, 1, 2].map(|me| Replica::new(me, 3));
     let lines = ["INCRBY n 2", "SET k old", "FLUSHALL", "SADD s x", "PFADD h x"];
-    let late = lines.map(|line| write(&mut gone, line));
+    let late = lines.map(|line| [&[format], &write(&mut gone, line)[1..]].concat());
     follow(&mut a, 2, &[0, 1]);
     a.execute(&["INCRBY n 5", "SET k new", "SADD s y", "PFADD h y"], false);
     catch_up(&mut a, &mut b);
@@ -98,7 +91,7 @@ fn check_adoption_without_timestamps([mut a, mut b, mut gone]: [Replica; 3], rel
         replica.harness.check("PFCOUNT h", ":2|");
     }
     assert_eq!(conflicts(&mut a), ["  FLUSHDB", "k  new"]);
-    assert_eq!(conflicts(&mut b), relayed);
+    assert_eq!(conflicts(&mut b), ["  FLUSHDB", "k  new"]);
 }
 
 #[test]

@@ -39,13 +39,6 @@ pub(super) struct Replica {
 
 impl Replica {
     pub(super) fn new(me: ReplicaId, count: u64) -> Self {
-        let mut replica = Self::before_upgrade(me, count);
-        replica.keyspace().upgrade_batch_format();
-        replica
-    }
-
-    /// A replica that makes batches of format 2.
-    pub(super) fn before_upgrade(me: ReplicaId, count: u64) -> Self {
         let mut harness = Harness::new(1);
         harness.now = 1000;
         let mut replica = Self { harness, me, count, log: Vec::new() };
@@ -220,7 +213,7 @@ pub(super) fn run(seed: u64, mix: Mix, bug: Bug, traces: bool) -> Outcome {
         prng,
         mix,
         bug,
-        replicas: (0..count).map(|me| Replica::before_upgrade(me as ReplicaId, count)).collect(),
+        replicas: (0..count).map(|me| Replica::new(me as ReplicaId, count)).collect(),
         sent: vec![Vec::new(); count as usize],
         clocks: Vec::new(),
         done: Vec::new(),
@@ -233,14 +226,7 @@ pub(super) fn run(seed: u64, mix: Mix, bug: Bug, traces: bool) -> Outcome {
     if seed % 5 == 4 {
         world.replicas[1].harness.now += 3_600_000;
     }
-    // A quarter of the histories begin with the older format, and some of those end with it.
-    let upgrades_at = if seed % 8 >= 6 { world.prng.below(2 * steps) } else { 0 };
-    for step in 0..steps {
-        if step >= upgrades_at {
-            let upgraded = if upgrades_at == 0 { count } else { 1 + (step - upgrades_at) / 8 };
-            let replicas = world.replicas.iter_mut().take(upgraded as usize);
-            replicas.for_each(|replica| replica.keyspace().upgrade_batch_format());
-        }
+    for _ in 0..steps {
         world.step();
     }
     if world.outcome.wrong.is_none() {
@@ -348,7 +334,7 @@ impl World {
         for line in lines {
             let seen: Vec<&Done> =
                 self.done.iter().filter(|it| it.dot == dot || context.has(it.dot)).collect();
-            let intents = intents(line, |key| view(&seen, key), now, self.last_batch(dot).format);
+            let intents = intents(line, |key| view(&seen, key), now);
             if line.contains("PUSH") && !intents.is_empty() {
                 let mut run: Vec<String> = line.split(' ').skip(2).map(str::to_owned).collect();
                 if line.starts_with('L') {

@@ -70,7 +70,7 @@ fn compare(seed: u64) {
     let (prng, mut next) = (&mut Prng::new(seed), 0);
     let mix = [Mix::SeparateKeys, Mix::SharedKeys, Mix::Every][seed as usize % 3];
 
-    let mut twins = [0, 1, 2].map(|me| [(); 2].map(|()| Replica::before_upgrade(me, 3)));
+    let mut twins = [0, 1, 2].map(|me| [(); 2].map(|()| Replica::new(me, 3)));
     let mut sent = Vec::new();
     for step in 0..600 {
         let [cold, warm] = &mut twins[prng.below(3) as usize];
@@ -87,11 +87,6 @@ fn compare(seed: u64) {
                 compact(warm);
             }
             _ => {}
-        }
-        if seed % 7 != 6 {
-            // A node also repeats this after a restart.
-            cold.keyspace().upgrade_batch_format();
-            warm.keyspace().upgrade_batch_format();
         }
         match prng.below(10) {
             0..5 => {

@@ -121,7 +121,6 @@ fn with_gaps(missing: [Index; 3]) -> Group {
             restored.entries.extend(gap.into_entries(missing - 1));
         }
         *log = RaftLog::new(SHARD, id, &[1, 2, 3], restored, 7).unwrap();
-        log.allow_filling_gaps();
     }
     for step in 0..100 {
         group.logs.iter_mut().for_each(|log| log.tick(clocks(NOW + 20 * step)));
@@ -160,7 +159,6 @@ fn a_fill_stops_before_an_entry_that_a_later_term_has_replaced() {
         ..Restored::default()
     };
     let mut log = RaftLog::new(SHARD, 1, &[1, 2, 3], restored, 7).unwrap();
-    log.allow_filling_gaps();
     let entries = vec![(1, Arc::default()); 3];
     log.on_fill(crate::raft::elections::NewerLog { term: 1, after: (1, 1), commit: 0, entries });
     assert_eq!((log.last_index(), log.term_at(4)), (5, Some(2)));
@@ -179,9 +177,7 @@ fn a_replaced_entry_that_fell_into_a_second_gap_is_replaced_again() {
         let gap = Some(crate::Gap { runs: vec![entries(run)], end: Some(end) });
         let state = state_with_gap(&log.state(), 0, end);
         let restored = Restored { state, entries: entries(kept), gap, ..Restored::default() };
-        let mut log = RaftLog::new(SHARD, id, &[1, 2, 3], restored, 7).unwrap();
-        log.allow_filling_gaps();
-        log
+        RaftLog::new(SHARD, id, &[1, 2, 3], restored, 7).unwrap()
     };
     let mut group = Group::of(3);
     group.logs[0] = replica(1, &[(1, 1), (2, 1)], &[(5, 2), (6, 2)], (2, 6));

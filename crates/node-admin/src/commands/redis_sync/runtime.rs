@@ -3,7 +3,6 @@
 
 use crate::commands::ask::ask;
 use crate::layers::WorkerState;
-use quorate_cluster::Feature;
 use quorate_cluster::definitions::{Change, Server};
 use quorate_cluster::source_record::{LEASE_MS, SUPERSEDED, SourceRecord};
 use quorate_node_context::context::Context;
@@ -26,11 +25,10 @@ pub(super) fn replconf(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]
         [b"HOLD-WRITES"] => ask(worker, conn, &Question::HoldWrites),
         [b"SOURCE"] => {
             let (mut reply, record) = (conn.reply(), source(cx));
-            let is_stored = cx.topology.has(Feature::TransferRecords);
             reply.array(4);
             reply.int(holder.is_some_and(|node| node != cx.links.node).into());
             reply.int(authority as i64);
-            reply.int((is_stored && record.authority != authority).into());
+            reply.int((record.authority != authority).into());
             reply.bulk(&record.encode());
         }
         [b"CUTOVER", checked] => {
@@ -43,11 +41,6 @@ pub(super) fn replconf(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]
             follow_checked(worker, conn, number(checked).expect(WELL_FORMED), server);
         }
         _ if cx.topology.in_cluster() && holder != Some(cx.links.node) => conn.error(SUPERSEDED),
-        [b"RECORD", _]
-            if cx.topology.in_cluster() && !cx.topology.has(Feature::TransferRecords) =>
-        {
-            conn.reply().ok();
-        }
         [b"RECORD", bytes] => {
             let record =
                 SourceRecord { authority, ..SourceRecord::decode(bytes).expect(WELL_FORMED) };
@@ -69,10 +62,9 @@ pub(super) fn replconf(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]
 
 /// Starts or stops following, unless another `REPLICAOF` has followed the `checked` one.
 fn follow_checked(worker: &mut WorkerState, conn: &mut Conn, checked: u64, server: Option<Server>) {
-    if worker.cx.topology.in_cluster() && worker.cx.topology.has(Feature::TransferRecords) {
+    if worker.cx.topology.in_cluster() {
         return submit_definitions(worker, conn, &Change::CheckedFollow { checked, server });
     }
-    // An older meta group has no conditional change.
     match worker.cx.redis_sync.authority().check_change(checked, server.as_ref()) {
         Ok(()) => super::set_authority(worker, conn, server),
         Err(text) => conn.error(&text),

@@ -5,7 +5,6 @@ use crate::handlers::{eventual_view, loader, replicator};
 use crate::host::HasReplicas;
 use quorate_base::ids::NodeId;
 use quorate_base::{Millis, ShardId};
-use quorate_cluster::Feature;
 use quorate_data::eventual::ReplicaId;
 use quorate_node_context::stack::Stack;
 use quorate_protocol::peer::eventual::{CacheReport, EventualMessage};
@@ -41,10 +40,10 @@ impl EventualView<'_> {
     /// Whether the replica here evicts the keys of a shard, strong or eventual.
     pub(crate) fn is_evictor(&self, shard: ShardId) -> bool {
         match self.shards.local_replica(shard) {
-            Some(own) if self.topology.has(Feature::CacheReports) => {
+            Some(own) => {
                 own.cache.evicts && self.shards.is_open(shard) && self.may_make_batches(shard)
             }
-            _ => self.shards.is_primary(shard),
+            None => self.shards.is_primary(shard),
         }
     }
 
@@ -67,9 +66,7 @@ impl Replicator<'_> {
     /// Updates the replica's role and sends its report, if one is due.
     pub(crate) fn tick_cache(&mut self, shard: ShardId) {
         let now = self.turn.now.mono;
-        if !self.topology.has(Feature::CacheReports)
-            || !self.shards.local_replica_mut(shard).is_some_and(|own| own.cache.begin_report(now))
-        {
+        if !self.shards.local_replica_mut(shard).is_some_and(|own| own.cache.begin_report(now)) {
             return;
         }
         let space = self.topology.cluster_map().and_then(|map| map.space_of(shard));

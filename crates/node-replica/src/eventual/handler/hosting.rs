@@ -33,7 +33,7 @@ use quorate_base::ids::NodeId;
 use quorate_base::mutation::{EventualBug, Mutation, active};
 use quorate_base::{Millis, ShardId};
 use quorate_cluster::replica_sets::{EventualState, Listed, ReplicaSetChange};
-use quorate_cluster::{Change, Feature, SpaceKind};
+use quorate_cluster::{Change, SpaceKind};
 use quorate_data::clock;
 use quorate_data::eventual::{Dot, ReplicaId, VersionVector, causal_prefix};
 use quorate_data::keyspace::fetching::Wait;
@@ -247,11 +247,6 @@ pub(crate) fn has_table_for(
 
 fn serve_as(worker: &mut Stack<impl ReplicaHost>, shard: ShardId, listed: Listed) {
     let now = worker.cx.turn.now.mono;
-    if worker.cx.topology.has(Feature::MergeRules) {
-        // The roster below must not join a batch that began in the older format.
-        proposer(worker).propose_one(shard);
-        worker.replicas.shards.db.shard(shard).upgrade_batch_format();
-    }
     follow_roster(worker, shard);
     // Stranded peers are replaced from this table, which only an open replica sends.
     let stays = listed.state == EventualState::Serving

@@ -7,7 +7,6 @@ use crate::host::{HasReplicas, ReplicaHost};
 use crate::repair::check_damage;
 use crate::shards::Shards;
 use quorate_base::ShardId;
-use quorate_cluster::Feature;
 use quorate_cluster::replica_sets::{EventualState, ReplicaSetChange};
 use quorate_data::eventual::{Comparison, ReplicaId, Window};
 use quorate_data::keyspace::fetching::Wait;
@@ -92,8 +91,7 @@ fn next_question(
         return Ok(None);
     }
     let digests = keyspace.digests(round, from, CHECK_KEYS)?;
-    let has_windows = worker.cx.topology.all_know(&worker.cx.links, Feature::ElementDigests);
-    let large = if has_windows { keyspace.large_collections(&digests) } else { Vec::new() };
+    let large = keyspace.large_collections(&digests);
     let sequel = Sequel::Keys(large, (!digests.is_last()).then_some(digests.until));
     Ok(Some((Question::Keys(Box::new(digests)), sequel)))
 }

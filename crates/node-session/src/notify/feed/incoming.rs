@@ -90,8 +90,6 @@ impl Incoming {
         let before = std::mem::replace(&mut sender.state, State::Linked);
         let has_stopped = matches!(before, State::Stopped(_));
         match sender.process.replace(*new) {
-            // An older release makes no promise.
-            Some(old) if old.started_us == 0 => false,
             Some(old)
                 if (old.started_us, old.earlier_starts) == (new.started_us, new.earlier_starts) =>
             {

@@ -4,8 +4,6 @@ use super::filter::{Filter, Forgotten};
 use quorate_base::Millis;
 use quorate_base::ids::NodeId;
 use quorate_base::mutation::{self, Mutation};
-use quorate_cluster::Feature;
-use quorate_data::events::Event;
 use quorate_node_context::context::Context;
 use quorate_node_context::links::Links;
 use quorate_protocol::peer::Address;
@@ -262,12 +260,6 @@ impl Outgoing {
         if !cx.links.is_up(node) || cursor.sent == self.last {
             return;
         }
-        let Some(is_numbered) =
-            cx.links.supports(node, Feature::NumberedMessages, cx.topology.cluster_map())
-        else {
-            self.has_work = true;
-            return;
-        };
         let gap = (cursor.sent < self.dropped.number)
             .then(|| (self.dropped, Arc::new(Item::Gap(Gap::Anything))));
         let first = self.kept.partition_point(|it| it.0.number <= cursor.sent);
@@ -299,19 +291,12 @@ impl Outgoing {
             }
             cursor.announced = number;
             let is_new = number > self.flushed;
-            if is_numbered {
-                let age_ms = if is_new || number > cursor.before_link {
-                    0
-                } else {
-                    cx.turn.latest.mono.saturating_sub(at)
-                };
-                post(cx, node, number, age_ms, item);
+            let age_ms = if is_new || number > cursor.before_link {
+                0
             } else {
-                cursor.received = number;
-                if is_new {
-                    send_unnumbered(&mut cx.links, node, &item);
-                }
-            }
+                cx.turn.latest.mono.saturating_sub(at)
+            };
+            post(cx, node, number, age_ms, item);
         }
     }
 }
@@ -337,25 +322,4 @@ fn post(cx: &mut Context, node: NodeId, number: u64, age_ms: Millis, item: Arc<I
     let numbered =
         Numbered { worker: cx.id, feed: super::own_feed(cx).process, number, age_ms, item };
     cx.links.post_in_order(node, Address::of_feeds(cx.links.node), PeerMessage::Feed(numbered));
-}
-
-/// Sends an item once, as nodes below level 17 expect it.
-fn send_unnumbered(links: &mut Links, node: NodeId, item: &Item) {
-    let message = match item.clone() {
-        Item::Message { sources, .. } if !sources.iter().all(|it| links.fence.admits(node, it)) => {
-            return;
-        }
-        Item::Message { sharded, channel, payload, .. } => {
-            PeerMessage::Publish { sharded, channel, payload }
-        }
-        Item::Events(mut events) => {
-            let level = links.about(node).map_or(0, |about| about.level);
-            events.iter_mut().for_each(|(name, _)| *name = Event::name_for_level(name, level));
-            PeerMessage::Events(events)
-        }
-        Item::Withheld | Item::Gap(_) | Item::End(_) | Item::Invalidation(..) | Item::After(_) => {
-            return;
-        }
-    };
-    links.post_in_order(node, Address::Worker(0), message);
 }

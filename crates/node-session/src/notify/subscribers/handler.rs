@@ -7,7 +7,6 @@ use crate::notify::Notifier;
 use crate::notify::pubsub::PubSub;
 use crate::notify::subscribers::{ANSWER_MS, Shape, Survey, write};
 use quorate_base::ids::NodeId;
-use quorate_cluster::Feature;
 use quorate_node_context::stack::Stack;
 use quorate_protocol::ids::WorkerId;
 use quorate_protocol::message::{SubscriberCounts, SubscriberQuery};
@@ -79,13 +78,10 @@ impl Notifier<'_> {
                     .all(|rule| own.is_some_and(|it| it.is_confined_to(&rule.regions)))
             });
         }
-        let knows = |node: &NodeId| {
-            self.links.supports(*node, Feature::SubscriberCounts, self.topology.cluster_map())
-                == Some(true)
-                && (query.names.is_empty()
-                    || self.links.fence.admits_database(*node, conn.selected.inside))
+        let may_have = |node: &NodeId| {
+            query.names.is_empty() || self.links.fence.admits_database(*node, conn.selected.inside)
         };
-        let missing: BTreeSet<NodeId> = self.links.reachable().filter(knows).collect();
+        let missing: BTreeSet<NodeId> = self.links.reachable().filter(may_have).collect();
         if missing.is_empty() || conn.in_exec || conn.sees_one_node() {
             return write(conn.reply(), &query, shape, &found);
         }

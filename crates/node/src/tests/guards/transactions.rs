@@ -3,7 +3,7 @@
 
 use crate::testing::Node;
 use crate::testing::cluster::Cluster;
-use crate::tests::distributed_txn::{GATEWAY_LEVEL, key_in, reached};
+use crate::tests::distributed_txn::{key_in, reached};
 use crate::tests::guards::network::{Lane, Network};
 use crate::tests::guards::without;
 use quorate_base::ShardId;
@@ -104,8 +104,10 @@ fn read_during_failover(read: fn(&str, &str) -> String) -> String {
 
 /// A cluster with a key in each shard, whose value is `old`.
 fn network() -> (Network, [String; 3]) {
-    let mut cluster =
-        Cluster::with(3, &Config { level: GATEWAY_LEVEL, ..Node::config(1, 3, Durability::Sync) });
+    let mut cluster = Cluster::with(
+        3,
+        &Config { drives_transactions: true, ..Node::config(1, 3, Durability::Sync) },
+    );
     cluster.elect();
     let keys = [0, 1, 2].map(|shard| key_in(&cluster, "k", shard));
     let mut net = Network::new(cluster);

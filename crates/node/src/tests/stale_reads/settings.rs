@@ -1,13 +1,10 @@
 //! How connections, users and spaces opt in.
 
 use crate::testing::Node;
-use crate::testing::cluster::Cluster;
 use crate::tests::layout::check;
 use crate::tests::stale_reads::{
     counts, dynamic_cluster, is_local, leader_and_follower, reader, status,
 };
-use quorate_cluster::Feature;
-use quorate_cluster::status::Fallback;
 
 #[test]
 fn a_standalone_node_accepts_and_shows_the_settings() {
@@ -102,14 +99,4 @@ fn eventual_spaces_ignore_the_bound() {
     let client = reader(&mut cluster, 1, "e:k", 2_000);
     assert_eq!(cluster.wait(1, client, "GET e:k", 1_000), "$-1|");
     assert_eq!(counts(&cluster, 1), Default::default());
-}
-
-#[test]
-fn reads_go_to_the_leader_until_all_nodes_are_upgraded() {
-    let mut cluster = Cluster::grown_at(Node::new(1), Feature::Locality.level() - 1);
-    let client = cluster.nodes[0].client();
-    assert_eq!(cluster.wait(0, client, "QUORATE STALE 2s\r\nGET k", 1_000), "+OK|$-1|");
-    assert_eq!(counts(&cluster, 0).count(Fallback::Upgrading), 1);
-    let refusal = cluster.wait(0, client, "ACL SETUSER app stale=2s", 1_000);
-    assert!(refusal.contains("upgraded"), "{refusal}");
 }

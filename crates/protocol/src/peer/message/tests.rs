@@ -85,7 +85,6 @@ pub(in crate::peer) fn samples() -> Vec<PeerMessage> {
         PeerMessage::Answer { ticket: 7, reply: b"+OK\r\n".to_vec() },
         PeerMessage::Refused { round: 1, ticket: 7, why: Refusal::NoSession },
         PeerMessage::Cancel { ticket: 7, how: Cancel::Error },
-        PeerMessage::Publish { sharded: true, channel: b"c".to_vec(), payload: b"p".to_vec() },
         PeerMessage::Chunk(Chunk { transfer: 3, number: 1, mark, last: true, pairs }),
         PeerMessage::Received { transfer: 3, number: 1 },
         PeerMessage::Want,
@@ -112,8 +111,6 @@ pub(in crate::peer) fn samples() -> Vec<PeerMessage> {
             query: SubscriberQuery { kind: Kind::Sharded, exact: true, names: vec![b"c".to_vec()] },
         },
         PeerMessage::Subscribed { ticket: 300, found: [(b"c".to_vec(), 300)].into() },
-        PeerMessage::Events(vec![(b"set".to_vec(), b"k".to_vec())]),
-        PeerMessage::Sizes { worker: 300, sizes: vec![(1, 300), (300, 1 << 40)] },
         PeerMessage::ShardSizes {
             worker: 300,
             sizes: ShardSizes {
@@ -199,8 +196,6 @@ fn messages_round_trip_and_a_truncated_one_is_rejected() {
                 Some(PeerMessage::Report(report)) => report.cut.is_none(),
                 Some(PeerMessage::Subscribers { query, .. }) => query.names.is_empty(),
                 Some(PeerMessage::Subscribed { found, .. }) => found.is_empty(),
-                Some(PeerMessage::Events(events)) => events.is_empty(),
-                Some(PeerMessage::Sizes { sizes, .. }) => sizes.len() < 2,
                 Some(PeerMessage::Changed { keys, .. }) => keys.is_empty(),
                 Some(PeerMessage::ChangedOwn(own)) => own.is_empty(),
                 _ => false,

@@ -28,9 +28,6 @@ const DEFAULT_BYTES_MAX: u64 = 256 << 20;
 /// The default timeout covers this many of the cluster's longest round trips.
 const TIMEOUT_ROUND_TRIPS: u64 = 8;
 
-/// Ends the entry of a member whose release has `rules = 2`. Release 0.2.0 would reject a further field.
-const SUPPORT: &str = "# supports rules 2";
-
 /// The rights in a resumed space's charter, by member name. They replace the default ones.
 type Rights = BTreeMap<String, Vec<(Access, Vec<u8>)>>;
 
@@ -59,14 +56,14 @@ pub(in crate::admin) fn create(
     given: &MemberOptions,
 ) -> Result<String, String> {
     check_name(name)?;
-    if given.rules.is_some_and(|it| !(1..=RULES).contains(&it)) {
-        return Err(format!("--rules must be from 1 to {RULES}"));
+    if given.rules.is_some_and(|it| it != RULES) {
+        return Err(format!("a new space has rules = {RULES}; leave out --rules"));
     }
     let mut charter = Charter {
         space: [0; 32],
         name: name.into(),
         version: 1,
-        rules: given.rules.unwrap_or(RULES),
+        rules: RULES,
         origin: None,
         profile: Profile::Production,
         prefix: prefix.into(),
@@ -89,7 +86,6 @@ pub(in crate::admin) fn create(
     } else {
         add_files(&mut charter, given, &inherited)?;
     }
-    charter.rules = given.rules.unwrap_or(charter.rules);
     let names = |is_wanted: fn(&&Member) -> bool| {
         let mut names = Vec::from_iter(
             charter.members.values().filter(is_wanted).map(|it| printable(&it.name)),
@@ -127,8 +123,7 @@ pub(super) fn key(
     (name, address): (Option<String>, Option<String>),
     is_replica: bool,
 ) -> Result<String, String> {
-    let (mut member, rules) =
-        candidates(&only(at, &at.nodes[0]))?[0].member(at, space, is_replica, &[])?;
+    let mut member = candidates(&only(at, &at.nodes[0]))?[0].member(at, space, is_replica, &[])?;
     member.name = name.unwrap_or(member.name);
     if let (None, Some(default)) = (&address, &member.address) {
         eprintln!(
@@ -136,7 +131,7 @@ pub(super) fn key(
         );
     }
     member.address = address.or(member.address);
-    Ok(format_member(&member) + &if rules > 1 { format!("{SUPPORT}\n") } else { String::new() })
+    Ok(format_member(&member))
 }
 
 fn add_files(
@@ -148,9 +143,6 @@ fn add_files(
     for file in &given.members {
         let text = read_text(file)?;
         let parsed = parse_members(&text).map_err(|why| format!("{}: {why}", file.display()))?;
-        if text.matches(SUPPORT).count() < parsed.len() {
-            charter.rules = 1;
-        }
         if given.members.len() > 1 && parsed.iter().filter(|it| it.is_replica()).count() > 1 {
             warn(Err(format!(
                 "{} lists several replicas; a third of them can break the space",
@@ -217,9 +209,7 @@ fn add_nodes(
     for (nth, node) in
         nodes.iter().enumerate().filter(|(nth, _)| is_gateway[*nth] || replicas.contains(nth))
     {
-        let (mut member, rules) =
-            node.member(at, &charter.name, replicas.contains(&nth), &members)?;
-        charter.rules = charter.rules.min(rules);
+        let mut member = node.member(at, &charter.name, replicas.contains(&nth), &members)?;
         member.rights = rights_of(node);
         member.rights.extend(roles[nth].rights(&charter.prefix, &member.name));
         members.push(member);
@@ -321,14 +311,14 @@ impl Candidate {
         })
     }
 
-    /// Asks the node for its key and its newest rules, and picks an address that none of `others` has.
+    /// Asks the node for its key , and picks an address that none of `others` has.
     fn member(
         &self,
         at: &At,
         space: &str,
         is_replica: bool,
         others: &[Member],
-    ) -> Result<(Member, u64), String> {
+    ) -> Result<Member, String> {
         let route = Route::find(&only(at, &self.entry), self.node, &self.client_address);
         let reply = route.and_then(|it| it.ask(at, &["BYZANTINE", "KEY", space], REPLY_TIMEOUT));
         let local = text_of(reply).and_then(|reply| parse_member(&reply));
@@ -337,9 +327,6 @@ impl Candidate {
         let address =
             addresses.find(|new| others.iter().all(|it| it.address.as_ref() != Some(new)));
         let (name, address) = (self.name.clone(), address.filter(|_| is_replica));
-        Ok((
-            Member { name, key: parse_key(&local.key)?, address, rights: Vec::new() },
-            local.rules.max(1),
-        ))
+        Ok(Member { name, key: parse_key(&local.key)?, address, rights: Vec::new() })
     }
 }

@@ -1,10 +1,9 @@
 //! The verbs that work only on a member's own machine; see `quorate_server::byzantine::directory`.
 
-use super::{REPLY_TIMEOUT, ask, has_ordinary_keys, parse_member, reserve};
+use super::{ask, has_ordinary_keys, parse_member, reserve};
 use quorate_base::hex::hex;
 use quorate_byzantine::Charter;
 use quorate_client::args::At;
-use quorate_client::connection::ask_any;
 use quorate_client::route::node_at;
 use quorate_client::survey::Survey;
 use quorate_client::terminal::warn;
@@ -95,7 +94,6 @@ pub(super) fn export(at: &At, name: &str, path: &Path) -> Result<String, String>
         let proof = proof_path(&source).exists().then(|| fs::read(proof_path(&source))).transpose();
         let proof = proof.map_err(|error| format!("cannot read the proof: {error}"))?;
         publish(path, proof.as_deref(), |mut file| io::copy(&mut File::open(&source)?, &mut file))?;
-        warn(check_reports_loss(at));
         warn(check_current(at, name));
         Ok(format!("{} has {summary}", path.display()))
     });
@@ -117,17 +115,6 @@ fn check_current(at: &At, name: &str) -> Result<(), &'static str> {
     } else {
         Err("this replica lags or reaches no quorum, so the others may have later blocks")
     }
-}
-
-fn check_reports_loss(at: &At) -> Result<(), &'static str> {
-    let info = ask_any(at, &["INFO", "server"], REPLY_TIMEOUT).unwrap_or_default();
-    if info.as_str().is_some_and(|info| info.contains("quorate_version:0.2.")) {
-        return Err(
-            "release 0.2.0 does not notice lost blocks; if the space has stopped, stop the \
-                    node and export with --data instead",
-        );
-    }
-    Ok(())
 }
 
 /// Returns the node's membership, provided that its directory is on this machine.

@@ -37,7 +37,7 @@ pub(super) fn spaces(survey: &Survey, width: usize) -> Vec<Line> {
     };
     let titles = [
         "SPACE",
-        ">COPIES",
+        ">REPLICAS",
         ">RETIRED",
         ">MOVING",
         ">UNSETTLED KEYS",

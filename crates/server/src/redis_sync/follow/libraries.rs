@@ -2,7 +2,7 @@
 //!
 //! Primaries of a Redis Cluster can have different libraries, so a full sync of one deletes only those that
 //! it has lost and no other has. One primary can still undo another's library here, which counts as missing
-//! data. Below level 17 so can a client, which only the cutover notices.
+//! data.
 
 use quorate_data::commands::read_libraries;
 use quorate_data::parse::is_word;

@@ -121,7 +121,7 @@ impl Stream {
             definitions: 0,
             is_evicting: false,
             redirects: false,
-            keys_move: !options.ranked_walks,
+            keys_move: options.keys_move,
             flushed_at: 0,
             history: VecDeque::new(),
             tally,

@@ -9,7 +9,7 @@ use quorate_base::ids::NodeId;
 use quorate_cluster::layout::AlteredSpace;
 use quorate_cluster::locality::{Leaders, NewLocality};
 use quorate_cluster::regions::allows;
-use quorate_cluster::{Change, ClusterMap, Feature, Space};
+use quorate_cluster::{Change, ClusterMap, Space};
 use std::collections::BTreeSet;
 
 /// A node that lost a leadership is avoided for 30 s, and for up to 16 minutes if that recurs. The
@@ -22,8 +22,7 @@ impl World {
         if self.healed || self.shape.has_eventual_shards() {
             return None;
         }
-        let is_ready = |map: &&ClusterMap| map.has(Feature::Locality);
-        let map = self.newest_map().filter(is_ready)?.clone();
+        let map = self.newest_map()?.clone();
         let regions = Vec::from_iter(regions_of(&map, &holding_in(&map, &[])));
         let prng = &mut self.growth.as_mut()?.locality_prng;
         if regions.len() < 2 || !ppm(prng, 300_000) {

@@ -68,14 +68,3 @@ fn chunks_are_deleted_with_their_head_after_a_restart() {
         assert!(store.disk_bytes() < live as u64 + 10_000, "{way}: {:?}", store.stats());
     }
 }
-
-#[test]
-fn values_stay_whole_until_chunks_are_allowed() {
-    let dir = tempfile::tempdir().unwrap();
-    let store = Store::open(dir.path(), small()).unwrap();
-    for head_bytes in [50_000, HEAD_BYTES] {
-        commit(&store, [put("a", long(50_000))]);
-        assert!(store.table(0).get_head(b"a").unwrap() == Some((long(head_bytes), 50_000)));
-        store.allow_chunks();
-    }
-}
