@@ -126,8 +126,7 @@ fn run(args: &CheckArgs) -> Result<Report, Failure> {
     let mut scrubber = Scrubber::default();
     let options = StoreOptions { owner, seed, ..StoreOptions::default() };
     let (store, unopened) = scrubber.open(&dir.join("store"), options, &is_needed)?;
-    let unsummed = identity.as_ref().filter(|it| !it.has_root());
-    match unsummed.map(|it| crate::damage::key_layout::verify(dir, &it.map(), &store)) {
+    match identity.as_ref().map(|it| it.verify_key_layout(dir, &store)) {
         Some(Err(error)) if target.is_some() => return Err(error.into()),
         Some(Err(error)) => report.files.push(error.to_string()),
         Some(Ok(())) | None => {}

@@ -7,7 +7,6 @@
 //!   applies to a missing journal and to a replacement directory (`known.rs`).
 //! - **A table** is set aside once the journal records its replica as lost.
 
-pub(crate) mod key_layout;
 pub(crate) mod rescue;
 
 use crate::datadir::DataDir;
@@ -16,7 +15,7 @@ use crate::startup::{journal_disk, journal_options, open_journal};
 use quorate_base::ShardId;
 use quorate_drivers::start::Plan;
 use quorate_storage::durable;
-use quorate_storage::journal::{Contents, Rot};
+use quorate_storage::journal::{Contents, RootDetail, Rot};
 use quorate_storage::store::StoreError;
 use std::fs::File;
 use std::io::ErrorKind;
@@ -45,8 +44,8 @@ pub(crate) fn finish(journal: &Path) -> Result<(), ServeError> {
     rename(&unfinished, journal)
 }
 
-/// Creates an empty journal for [`finish`] to install. Otherwise an interrupted first start could
-/// leave an identity without a journal, which counts as data loss.
+/// Creates an empty journal, with its root, for [`finish`] to install. Otherwise an interrupted first
+/// start could leave an identity without a journal, which counts as data loss.
 pub(crate) fn prepare_journal(dir: &Path, id: u64) -> Result<(), ServeError> {
     let unfinished = dir.join(UNFINISHED);
     if unfinished.exists() {
@@ -54,6 +53,9 @@ pub(crate) fn prepare_journal(dir: &Path, id: u64) -> Result<(), ServeError> {
     }
     let (mut journal, _) = open_journal(&unfinished, id)?;
     journal.prepare()?;
+    if !journal.keep_root(RootDetail::Summary)? {
+        return Err(failed("write to", dir, ErrorKind::StorageFull.into()));
+    }
     Ok(())
 }
 

@@ -20,6 +20,7 @@
 //!   byzantine/      one directory per byzantine space (byzantine/directory.rs)
 //! ```
 
+mod older_data;
 mod previous;
 
 use crate::cluster_identity::ClusterMembership;
@@ -42,17 +43,11 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-/// The format of the data directory from release 0.4 on, whose cluster map older releases would misread.
+/// The format of the data directory; `older_data.rs` reads the earlier ones.
 const FORMAT: u32 = 4;
-
-/// `root/` exists.
-const ROOT_FORMAT: u32 = 3;
 
 /// Tables may hold long values in chunks.
 const CHUNKS_FORMAT: u32 = 2;
-
-/// The format of a directory until its journal has a root.
-const FIRST_FORMAT: u32 = 1;
 
 /// Shards per database other than 0 on a standalone node. They are numbered after the spaces'
 /// shards and cost little while empty. Never change this: it determines where keys are stored.
@@ -95,11 +90,10 @@ pub(crate) struct Identity {
     /// directory because of this field.
     #[serde(default, skip_serializing_if = "is_false")]
     pub(crate) databases: bool,
-    /// The node is a member of a byzantine space. Older releases would store its keys elsewhere, and
-    /// reject the directory because of this field.
+    /// The node is a member of a byzantine space.
     #[serde(default, skip_serializing_if = "is_false")]
     pub(crate) byzantine: bool,
-    /// The names of those spaces. They are stored from [`ROOT_FORMAT`], which older releases reject anyway.
+    /// The names of those spaces.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) byzantine_spaces: Vec<String>,
     /// Set if the directory belongs to a drill (`drill.rs`).
@@ -110,8 +104,7 @@ pub(crate) struct Identity {
     pub(crate) cluster: Option<ClusterIdentity>,
 }
 
-/// A drill's identity. Releases without drills reject the field, so they cannot mistake the
-/// directory for an original.
+/// A drill's identity.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Drill {
@@ -139,7 +132,6 @@ pub(crate) struct SpaceIdentity {
     pub(crate) prefix: String,
     pub(crate) first_shard: u32,
     pub(crate) shards: u32,
-    /// Releases that cannot read eventual logs reject the directory because of this field.
     #[serde(default, skip_serializing_if = "is_false")]
     pub(crate) eventual: bool,
 }
@@ -228,10 +220,8 @@ pub(crate) fn read_identity(
         return if has_data { Err(ServeError::NoIdentity(dir.join(NODE))) } else { Ok(None) };
     };
     let belongs = ClusterMembership::read(dir)?;
-    // An older release's `node.json` has no checksum, but its cluster map has.
-    let member = belongs.as_ref().and_then(|it| it.map.nodes.get(&it.node));
-    if let Some(member) = member.filter(|it| it.directory != 0 && !identity.has_root()) {
-        identity.node = member.directory;
+    if let Some(belongs) = &belongs {
+        identity.correct_from(belongs);
     }
     let has_met_peers = [PEERS, STARTS].iter().any(|name| dir.join(name).exists());
     if belongs.is_none() && identity.cluster.is_none() && has_met_peers {
@@ -269,7 +259,7 @@ impl Identity {
         let path = dir.join(NODE);
         let identity: Self = serde_json::from_slice(&bytes)
             .map_err(|e| ServeError::Identity { path: path.clone(), reason: e.to_string() })?;
-        if !(FIRST_FORMAT..=FORMAT).contains(&identity.format) {
+        if !older_data::FORMATS.contains(&identity.format) {
             return Err(ServeError::Format { path, found: identity.format, known: FORMAT });
         }
         Ok(Some(identity))
@@ -283,26 +273,17 @@ impl Identity {
         next_shard.is_some()
     }
 
-    /// Whether the directory must have a root.
-    pub(crate) fn has_root(&self) -> bool {
-        self.format >= ROOT_FORMAT
-    }
-
     /// Whether the tables may hold long values in chunks.
     pub(crate) fn has_chunks(&self) -> bool {
         self.format >= CHUNKS_FORMAT
     }
 
-    /// Whether the directory has this release's format.
-    pub(crate) fn is_converted(&self) -> bool {
-        self.format == FORMAT
-    }
-
-    /// Durably records this release's format, so that older releases reject the directory.
-    pub(crate) fn convert(&mut self, dir: &Path) -> std::io::Result<()> {
+    /// Durably writes the identity in this release's format, and then the copies of all identity files.
+    /// The journal must have its root.
+    pub(crate) fn establish(&mut self, dir: &Path) -> std::io::Result<()> {
         Self { format: FORMAT, ..self.clone() }.save(dir)?;
         self.format = FORMAT;
-        Ok(())
+        identity_files::repair(dir).map(drop)
     }
 
     fn create(dir: &Path, config: &Config) -> Result<Self, ServeError> {
@@ -313,12 +294,12 @@ impl Identity {
             redis_files::check_first_start(dir)?;
             redis_files::check_configured(&config.redis.data_files)?;
         }
-        let identity = Self::new(config, ClusterIdentity::of(config)?)
+        let mut identity = Self::new(config, ClusterIdentity::of(config)?)
             .map_err(|e| file("generate random numbers for", e))?;
         if !config.replace {
             damage::prepare_journal(dir, identity.journal)?;
         }
-        identity.save(dir).map_err(|e| file("write", e))?;
+        identity.establish(dir).map_err(|e| file("write", e))?;
         Ok(identity)
     }
 
@@ -360,7 +341,7 @@ impl Identity {
             None => random()?,
         };
         let mut identity = Self {
-            format: FIRST_FORMAT,
+            format: FORMAT,
             node: random()?,
             replaced_at: if config.replace { milliseconds_since_1970() } else { 0 },
             seed,
@@ -391,8 +372,7 @@ impl Identity {
         mut spaces: Vec<SpaceIdentity>,
         databases: bool,
     ) -> std::io::Result<Self> {
-        let mut identity =
-            Self { format: CHUNKS_FORMAT, seed, databases, ..Self::new(&Config::default(), None)? };
+        let mut identity = Self { seed, databases, ..Self::new(&Config::default(), None)? };
         if !spaces.is_empty() {
             // A backup sorts spaces by prefix; here the default space must come first.
             spaces.sort_unstable_by_key(|space| space.id);
@@ -505,11 +485,8 @@ impl Identity {
     }
 
     pub(crate) fn save(&self, dir: &Path) -> std::io::Result<()> {
-        let mut stored = self.clone();
-        if !self.has_root() {
-            stored.byzantine_spaces.clear();
-        }
-        let text = serde_json::to_vec_pretty(&stored).expect("plain values become JSON");
+        let text =
+            serde_json::to_vec_pretty(&self.in_own_format()).expect("plain values become JSON");
         identity_files::write(dir, NODE, &text)
     }
 

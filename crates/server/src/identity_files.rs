@@ -6,8 +6,7 @@
 //!
 //! The content is that of a valid copy which the plain file confirms, so one misplaced copy is outvoted.
 //! Otherwise the higher counter decides. The plain file counts alone only if no copy is valid, and is
-//! written last. Copies are kept once `node.json` has one, which is only after
-//! its format keeps out the releases that would not update them.
+//! written last. Copies are kept once `node.json` has one; see `datadir/older_data.rs`.
 
 use crate::datadir::write_file;
 use crate::error::ServeError;
@@ -146,7 +145,7 @@ mod tests {
         let dir = temporary.path();
         write(dir, NODE, b"node").unwrap();
         write(dir, PEERS, b"old").unwrap();
-        assert!(!dir.join(ROOT_DIRECTORY).exists(), "older releases may still use the directory");
+        assert!(!dir.join(ROOT_DIRECTORY).exists(), "only a repair begins the copies");
         repair(dir).unwrap();
         let paths: Vec<_> = copy_paths(dir, PEERS).chain([dir.join(PEERS)]).collect();
         let older: Vec<_> = paths.iter().map(|path| fs::read(path).unwrap()).collect();

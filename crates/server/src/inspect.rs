@@ -49,9 +49,7 @@ pub fn inspect(dir: &Path) -> Result<Inspection, Error> {
             if identity.has_root() {
                 findings.extend(identity_files::faulty(dir)?.into_iter().map(Finding::Repairable));
             }
-            let has_begun = dir.join("store").exists();
-            let without_root = if has_begun { Expected::Segments } else { Expected::Nothing };
-            let expected = if identity.has_root() { Expected::Root } else { without_root };
+            let expected = identity.expected_journal(dir.join("store").exists());
             (expected, Some(belongs.is_some() || identity.cluster.is_some()))
         }
         Ok(None) => {

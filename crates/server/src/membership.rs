@@ -46,7 +46,6 @@ use crate::cluster_identity::ClusterMembership;
 use crate::config::Config;
 use crate::datadir::{Drill, Identity};
 use crate::error::ServeError;
-use crate::identity_files;
 use crate::inbox::Input;
 use crate::journal::SharedJournal;
 use crate::known::Known;
@@ -315,13 +314,12 @@ impl MembershipThread {
 
     /// Gives the directory this release's format, if it may have it. A full disk postpones that.
     fn convert_directory(&mut self) {
-        // The format demands the journal's root. The identity files' copies come after it, since
-        // they must not outlast a rollback.
-        if self.may_convert && !self.identity.is_converted() && self.keep_root() {
-            let converted = self.identity.convert(&self.dir);
-            if let Err(error) = converted.and_then(|()| identity_files::repair(&self.dir)) {
-                tracing::warn!(%error, "cannot raise the format of the data directory");
-            }
+        if self.may_convert
+            && !self.identity.is_converted()
+            && self.keep_root()
+            && let Err(error) = self.identity.establish(&self.dir)
+        {
+            tracing::warn!(%error, "cannot raise the format of the data directory");
         }
     }
 

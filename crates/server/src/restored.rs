@@ -25,6 +25,7 @@ use quorate_cluster::MetaShard;
 use quorate_cluster::Space;
 use quorate_data::table::Checkpoint;
 use quorate_drivers::start::only_replica;
+use quorate_storage::journal::RootDetail;
 use quorate_storage::store::{Store, StoreOptions};
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -135,7 +136,7 @@ impl Restoring {
             shards: space.shards,
             eventual: space.eventual,
         });
-        let identity =
+        let mut identity =
             Identity::restored(about.seed, spaces.collect(), about.databases).map_err(failed)?;
         let spaces = about.spaces.iter().map(|space| (space.name.clone(), space.prefix.clone()));
         let mut restored =
@@ -170,11 +171,13 @@ impl Restoring {
         let applied = marks.iter().map(|(shard, mark)| (*shard, mark.applied));
         journal.require_tables(applied).map_err(ServeError::Journal)?;
         journal.mark().map_err(ServeError::Journal)?;
-        // A full disk only defers those writes, but a node does not start without a segment.
-        if journal.room().map_err(ServeError::Journal)?.prepared_bytes == 0 {
+        // A full disk only defers those writes, but a node does not start without a segment and a root.
+        if journal.room().map_err(ServeError::Journal)?.prepared_bytes == 0
+            || !journal.keep_root(RootDetail::Summary).map_err(ServeError::Journal)?
+        {
             return Err(failed(std::io::ErrorKind::StorageFull.into()).into());
         }
-        identity.save(&self.path).map_err(failed)?;
+        identity.establish(&self.path).map_err(failed)?;
         self.complete().map_err(failed)?;
         Ok(restored)
     }

@@ -1,6 +1,6 @@
 //! Opens and recovers the journal and the store at startup. Both are checked before either changes.
 
-use crate::damage::{key_layout, rescue};
+use crate::damage::rescue;
 use crate::datadir::DataDir;
 use crate::error::ServeError;
 use crate::tls::Tls;
@@ -89,8 +89,8 @@ impl Found {
             Store::open_intact(dir.store(), options, &is_needed)
         })?;
         store.set_patience(read_errors::patience());
-        if !dir.identity.has_root() && dir.belongs.is_none() {
-            key_layout::verify(&dir.path, &config.map, &store)?;
+        if dir.belongs.is_none() {
+            dir.identity.verify_key_layout(&dir.path, &store)?;
         }
         let plan = start.plan(&mut contents, &store, &unreadable.keys().copied().collect());
         let plan = plan.map_err(|why| refusal(dir, &contents, &unreadable, why))?;
@@ -185,10 +185,11 @@ fn read_journal(dir: &DataDir, has_peers: bool) -> Result<Contents, ServeError> 
     if has_begun && !has_peers && damage::is_empty(&dir.journal())? {
         return Err(ServeError::NoJournal(dir.journal()));
     }
-    let expected = match (dir.identity.has_root(), has_begun) {
-        (true, _) => Expected::Root,
-        (false, true) => Expected::Segments,
-        (false, false) => Expected::Nothing,
+    let expected = match (dir.is_new, has_begun) {
+        (false, _) => dir.identity.expected_journal(has_begun),
+        // A replacement has neither a journal nor a root yet.
+        (true, true) => Expected::Segments,
+        (true, false) => Expected::Nothing,
     };
     let read = |disk: &mut FileDisk| Contents::read(disk, expected);
     Ok(read_errors::read_journal(&dir.journal(), read_errors::BAD_BLOCKS_MAX, read)?.0)

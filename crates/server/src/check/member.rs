@@ -43,7 +43,7 @@ pub(super) fn salvage(
 ) -> Result<Salvaged, Failure> {
     let (identity, belongs) = read_identity(old)?.ok_or("the directory has no identity")?;
     let restoring = salvage::begin(old, new)?;
-    let dir = restoring.data_dir(identity, belongs)?;
+    let mut dir = restoring.data_dir(identity, belongs)?;
     copy_own_files(old, &dir)?;
     let config = Config::default();
     let config = node_config(&config, &config.memory(), &dir)?;
@@ -122,12 +122,10 @@ pub(super) fn salvage(
     File::open(dir.store())?.sync_all()?;
     journal.require_tables(required)?;
     journal.mark()?;
-    if dir.identity.has_root() {
-        if !journal.keep_root(RootDetail::Summary)? {
-            return Err(format!("the disk of {} is full", new.display()).into());
-        }
-        identity_files::repair(&dir.path)?;
+    if !journal.keep_root(RootDetail::Summary)? {
+        return Err(format!("the disk of {} is full", new.display()).into());
     }
+    dir.identity.establish(&dir.path)?;
     restoring.complete()?;
     Ok(Salvaged { dir: new.to_owned(), keys: tables.keys(), omits_byzantine: false })
 }

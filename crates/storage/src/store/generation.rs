@@ -9,15 +9,13 @@ mod planning;
 use super::chunks::Reachable;
 use super::cursor::{Merger, Order, Query};
 use super::error::Cause;
-use super::layout::Layout;
 use super::manifest::{self, Copies, Identity, Listed, State};
 use super::policy::{Merge, Plan};
 use super::recent::Recent;
 use super::runs::{BASE, Part, Run, Runs};
-use super::sums::Medium;
 use super::table_file::{Caching, TableFile, TreeDir};
 use super::waste::Estimator;
-use super::{ReadError, Shared, StoreError, files, keys, provenance, run_writer};
+use super::{ReadError, Shared, StoreError, files, keys, older_data, run_writer};
 use lsm_tree::SeqNo;
 use quorate_base::ShardId;
 use std::collections::BTreeSet;
@@ -66,8 +64,8 @@ impl Generation {
         Ok(Self::new(number, tree_dir(shard, path, shared), runs, None))
     }
 
-    /// Opens the tree in `path`, and changes nothing. Only the files of an older release's manifest
-    /// must exist, and are read. Also returns one of those that cannot be verified.
+    /// Opens the tree in `path`, and changes nothing. Also returns a file that [`older_data`] could
+    /// not verify.
     pub(super) fn open(
         (shard, number): (ShardId, u64),
         path: PathBuf,
@@ -327,21 +325,9 @@ fn tree_dir(shard: ShardId, path: PathBuf, shared: &Arc<Shared>) -> Arc<TreeDir>
     Arc::new(TreeDir { path, shard, id, shared: Arc::clone(shared) })
 }
 
-/// Also returns whether the file is an older release's, and cannot be verified.
+/// Also returns whether the file lacked a layout, and cannot be verified.
 fn open_part(dir: &Arc<TreeDir>, listed: Listed) -> Result<(Part, bool), StoreError> {
     let Listed { id, checksum, layout, holes } = listed;
-    let path = files::table_path(&dir.path, id);
-    let fail = |cause| StoreError::at_open(&dir.path, &path, cause);
-    let is_old = layout.is_none();
-    let layout = layout.map_or_else(|| Layout::read(&path, id, &dir.shared), Ok);
-    let file = TableFile::open(dir, id, checksum, layout.map_err(|it| fail(it.into()))?);
-    let verified = if is_old { file.verify(Medium::PageCache, &mut |_| true) } else { Ok(()) };
-    let part = Part { file: Arc::new(file), holes };
-    if matches!(verified, Err(Cause::Checksum)) && provenance::has_foreign_layout(dir, &part.file)
-        || verified.is_err()
-            && dir.shared.seed.is_some_and(|it| provenance::has_foreign_key(&part, it))
-    {
-        return Err(fail(Cause::Checksum));
-    }
-    Ok((part, verified.is_err()))
+    let Some(layout) = layout else { return older_data::open_part(dir, id, checksum) };
+    Ok((Part { file: Arc::new(TableFile::open(dir, id, checksum, layout)), holes }, false))
 }

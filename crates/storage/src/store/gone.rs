@@ -1,12 +1,8 @@
 //! Range tombstones for deleted prefixes.
 //!
 //! Deleting a huge collection must not put millions of tombstones into memory. Beyond [`KEYS_MAX`]
-//! pairs a `DeletePrefix` becomes one record, and readers skip the older pairs that it covers.
-//! `maintain` gradually converts the record into point tombstones, then drops it.
-//!
-//! ```text
-//! 0xff "p" │ prefix → the removal's sequence number, u64 LE
-//! ```
+//! pairs a `DeletePrefix` becomes one entry of the manifest, and readers skip the older pairs that it covers.
+//! `maintain` gradually converts the entry into point tombstones, then drops it.
 //!
 //! A pair's sequence number shows whether it predates the removal.
 
@@ -19,9 +15,6 @@ pub(super) const KEYS_MAX: usize = if cfg!(test) { 3 } else { 4096 };
 pub(super) const PASSED_MAX: usize = 16 * KEYS_MAX;
 /// The maximum number of range tombstones. Every read checks its key against all of them.
 const RECORDS_MAX: usize = 32;
-
-pub(super) const RECORDS_FROM: &[u8] = b"\xffp";
-pub(super) const RECORDS_TO: &[u8] = b"\xffq";
 
 /// The removed prefixes of a tree, oldest first.
 #[derive(Clone, Debug, Default)]
@@ -77,14 +70,4 @@ impl RangeTombstones {
     pub(super) fn newest(&self) -> SeqNo {
         self.0.iter().map(|(_, seqno)| *seqno).max().unwrap_or(0)
     }
-}
-
-pub(super) fn record_key(prefix: &[u8]) -> Vec<u8> {
-    [RECORDS_FROM, prefix].concat()
-}
-
-/// Decodes a record's prefix and sequence number.
-pub(super) fn decode_record(key: &[u8], value: &[u8]) -> Option<(Vec<u8>, SeqNo)> {
-    let prefix = key.strip_prefix(RECORDS_FROM)?;
-    Some((prefix.to_vec(), SeqNo::from_le_bytes(value.try_into().ok()?)))
 }

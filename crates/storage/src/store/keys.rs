@@ -3,12 +3,11 @@
 //! ```text
 //! up to KEY_MAX bytes   key                                       → value
 //! longer                first KEY_MAX bytes │ xxh3-128 of the key → length u32 LE │ key │ value
-//! the checkpoint        0xff "mark"                               → applied │ term │ keys, u64 LE
 //! ```
 //!
 //! Long keys with the same first `KEY_MAX` bytes form a contiguous *group* in hash order, which an
-//! ordered scan must sort. Table keys never start with 0xff; `gone` and `chunks` keep their records
-//! there too.
+//! ordered scan must sort. Table keys never start with 0xff; `chunks` and `older_data` keep their
+//! records there.
 
 use quorate_data::table::{Checkpoint, KeyRange};
 use std::borrow::Cow;
@@ -21,8 +20,6 @@ pub(super) const END: &[u8] = &[0xff];
 
 /// Above the store's own keys too.
 pub(super) const OWN_END: &[u8] = &[0xff, 0xff];
-
-pub(super) const CHECKPOINT: &[u8] = b"\xffmark";
 
 /// Returns the tree key for `key`.
 pub(super) fn stored(key: &[u8]) -> Cow<'_, [u8]> {

@@ -1,8 +1,7 @@
 //! The manifest, which lists a tree's files. Replacing it is the only way in which a tree changes.
 //!
-//! It has the format of `lsm-tree`, so that older releases can open the tree, and two more sections,
-//! which they ignore and do not keep. They would also ignore holes, so a manifest with holes has a
-//! format version that they reject.
+//! It has the format of `lsm-tree` and two more sections. Releases before 0.3 know only that format
+//! (`older_data.rs`). They would ignore holes, so a manifest with holes has a version that they reject.
 //!
 //! ```text
 //! current    version u64 │ xxh3-128 of the file v<version> │ kind 0
@@ -79,7 +78,7 @@ pub(super) struct Listed {
     pub(super) holes: Holes,
 }
 
-/// What opening a shard needs of its tree. The tree has it as records too, for older releases.
+/// What opening a shard needs of its tree.
 #[derive(Clone, Default)]
 pub(super) struct State {
     pub(super) checkpoint: Checkpoint,

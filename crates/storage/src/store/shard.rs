@@ -15,7 +15,7 @@ use super::policy::Plan;
 use super::recent::{Batch, Recent};
 use super::snapshot::{Published, Snapshot, View};
 use super::spliced::Spliced;
-use super::{ReadError, Shared, StoreError, StoreStats, files, provenance};
+use super::{ReadError, Shared, StoreError, StoreStats, files, older_data};
 use lsm_tree::SeqNo;
 use quorate_base::ShardId;
 use quorate_data::table::{Checkpoint, Flush, KeyRange, KeyRanges, TableOp};
@@ -123,14 +123,8 @@ impl Shard {
     ) -> Result<Self, StoreError> {
         let (live, unverified) =
             Generation::open((id, number), dir.join(number.to_string()), &shared)?;
-        let State { checkpoint, gone, duplicates } = live.load_state(|| {
-            if shared.skips_lost_files {
-                return Ok(State::default());
-            }
-            let view = View::capture(&live, Recent::default(), RangeTombstones::default());
-            let state = view.stored_state().map_err(|error| error.at_open(live.path()))?;
-            state.ok_or_else(|| StoreError::damaged(live.path(), "it has no checkpoint"))
-        })?;
+        let State { checkpoint, gone, duplicates } =
+            live.load_state(|| older_data::read_state(&live, &shared))?;
         let shard = Self::empty(id, dir, shared);
         {
             let mut writer = shard.writer();
@@ -139,15 +133,10 @@ impl Shard {
             (writer.live, writer.gone, writer.duplicates) = (Some(live), gone, duplicates);
             shard.publish(&mut writer);
         }
-        if let Some(file) = unverified
-            && shard.shared.seed.is_some()
-            && !shard.shared.skips_lost_files
-        {
+        if let Some(file) = unverified {
             let table = shard.published.read().expect("no holder of this lock panics");
-            if !provenance::has_key_count(&table, checkpoint.keys) {
-                let what = format!("its file {file} is damaged, and belongs to another table");
-                return Err(StoreError::damaged(&shard.dir.join(number.to_string()), what));
-            }
+            let tree = shard.dir.join(number.to_string());
+            older_data::verify_key_count(&table, checkpoint.keys, (&tree, file), &shard.shared)?;
         }
         Ok(shard)
     }
@@ -241,7 +230,7 @@ impl Shard {
             }
         }
         batch.add_ops(ops);
-        batch.put(keys::CHECKPOINT, &keys::encode_checkpoint(flush.mark));
+        older_data::put_checkpoint(&mut batch, flush.mark);
         self.push(writer, &generation, batch, spliced);
         let view = View::capture(&generation, writer.recent.clone(), writer.gone.clone());
         let is_written =
@@ -456,7 +445,7 @@ impl Shard {
             true
         })?;
         if reached.is_none() {
-            batch.delete(&gone::record_key(&prefix));
+            older_data::delete_range_tombstone(&mut batch, &prefix);
         }
         self.push(writer, &live, batch, Spliced::default());
         writer.gone_until = reached.unwrap_or_else(|| {
@@ -566,7 +555,7 @@ fn delete_prefix(
     if read.is_err() {
         recent.delete_range(KeyRange { from: prefix, to: end });
     } else if more {
-        batch.put(&gone::record_key(&prefix), &seqno.to_le_bytes());
+        older_data::put_range_tombstone(batch, &prefix, seqno);
         gone.add(prefix, seqno);
     }
 }

@@ -8,9 +8,8 @@ use super::cursor::{Merger, Order, Query, Source};
 use super::duplicates::Duplicates;
 use super::error::{Cause, ReadError};
 use super::generation::Generation;
-use super::gone::{self, RangeTombstones};
+use super::gone::RangeTombstones;
 use super::keys;
-use super::manifest::State;
 use super::recent::Recent;
 use super::runs::Runs;
 use super::table_file::Caching;
@@ -310,30 +309,6 @@ impl View {
         Merger::new(sources, query.order)
     }
 
-    /// Reads the state from the tree's records; `None` if it has no checkpoint.
-    pub(super) fn stored_state(&self) -> Result<Option<State>, ReadError> {
-        let Some(pair) = self.pair(keys::CHECKPOINT)? else { return Ok(None) };
-        let checkpoint =
-            keys::decode_checkpoint(&pair.value).ok_or_else(|| self.malformed(keys::CHECKPOINT))?;
-        let mut records = Vec::new();
-        // A lost range tombstone costs only disk space: its pairs have a generation that nothing refers to.
-        let query = Query::new(gone::RECORDS_FROM, gone::RECORDS_TO, Order::Ascending, Caching::On)
-            .skipping_damage();
-        for pair in self.pairs(&query) {
-            let pair = pair?;
-            if is_live(&pair) {
-                let record = gone::decode_record(&pair.key.user_key, &pair.value);
-                records.push(record.ok_or_else(|| self.malformed(&pair.key.user_key))?);
-            }
-        }
-        records.sort_unstable_by_key(|(_, seqno)| *seqno);
-        let mut gone = RangeTombstones::default();
-        records.into_iter().for_each(|(prefix, seqno)| gone.add(prefix, seqno));
-        let mut duplicates = Duplicates::default();
-        duplicates.update(self, |_| true);
-        Ok(Some(State { checkpoint, gone, duplicates }))
-    }
-
     /// Returns the table key and the value of a live pair.
     fn decode<'a>(&self, pair: &'a InternalValue) -> Result<(&'a [u8], Value<'a>), ReadError> {
         let malformed = || self.malformed(&pair.key.user_key);
@@ -367,7 +342,7 @@ impl View {
     }
 }
 
-fn is_live(pair: &InternalValue) -> bool {
+pub(super) fn is_live(pair: &InternalValue) -> bool {
     !pair.is_tombstone()
 }
 

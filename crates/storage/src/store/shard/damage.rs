@@ -14,7 +14,7 @@ use crate::store::runs::Part;
 use crate::store::snapshot::View;
 use crate::store::sums::{Medium, Pace};
 use crate::store::table_file::Caching;
-use crate::store::{ReadError, chunks, gone, keys};
+use crate::store::{ReadError, chunks, keys, older_data};
 use quorate_data::table::KeyRange;
 use std::sync::Arc;
 
@@ -124,11 +124,10 @@ impl Shard {
         else {
             return;
         };
-        // Older releases read these from the tree.
         let mut batch = Batch::new(live.take_seqno());
-        batch.put(keys::CHECKPOINT, &keys::encode_checkpoint(writer.written));
+        older_data::put_checkpoint(&mut batch, writer.written);
         for (prefix, seqno) in writer.gone.iter() {
-            batch.put(&gone::record_key(prefix), &seqno.to_le_bytes());
+            older_data::put_range_tombstone(&mut batch, prefix, seqno);
         }
         self.push(&mut writer, &live, batch, Default::default());
         writer.recent.delete_from_file(part.file.id, range.clone());

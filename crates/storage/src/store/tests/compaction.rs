@@ -84,7 +84,7 @@ fn write_released_tree(dir: &Path, model: &Model) {
     for (key, value) in model {
         tree.insert(&key[..], &value[..], 0);
     }
-    tree.insert(keys::CHECKPOINT, &keys::encode_checkpoint(Checkpoint::default())[..], 0);
+    tree.insert(older_data::CHECKPOINT, &keys::encode_checkpoint(Checkpoint::default())[..], 0);
     tree.flush_active_memtable(0).unwrap();
     tree.major_compact(64 << 20, 0).unwrap();
     files::write_pointer(&dir.join("0"), 1).unwrap();

@@ -132,7 +132,7 @@ fn a_bad_block_costs_its_keys_until_its_range_is_replaced() {
         check_whole(open(dir.path()), dir.path(), &model);
         let tree = open_released(dir.path()).unwrap();
         let get = |key: &[u8]| lsm_tree::AbstractTree::get(&tree, key, u64::MAX).unwrap().unwrap();
-        assert_eq!(keys::decode_checkpoint(&get(keys::CHECKPOINT)).unwrap().applied, 2);
+        assert_eq!(keys::decode_checkpoint(&get(older_data::CHECKPOINT)).unwrap().applied, 2);
         assert!(model.iter().all(|(key, value)| *get(key) == **value));
     }
 }

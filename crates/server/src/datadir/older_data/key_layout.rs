@@ -15,7 +15,7 @@ use std::path::Path;
 const SAMPLED_PAIRS: usize = 16;
 
 /// Fails if `map`, from the `node.json` in `dir`, does not lead to the stored keys.
-pub(crate) fn verify(dir: &Path, map: &SpaceMap, store: &Store) -> Result<(), ServeError> {
+pub(super) fn verify(dir: &Path, map: &SpaceMap, store: &Store) -> Result<(), ServeError> {
     for (shard, is_back) in store.shards().into_iter().flat_map(|it| [(it, false), (it, true)]) {
         let (table, mut left, mut fits) = (store.table(shard), SAMPLED_PAIRS, true);
         let mut visit = |key: &[u8], value: Option<&[u8]>| {
