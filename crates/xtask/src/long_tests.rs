@@ -1,6 +1,5 @@
 //! `cargo xtask long-tests`: the second tier of tests, which are those marked `#[ignore]`.
 
-mod releases;
 mod tools;
 
 use std::hash::{BuildHasher as _, RandomState};
@@ -16,7 +15,7 @@ pub(crate) const LONG_ABOUT: &str = "\
 Runs the tests that `cargo test --workspace` leaves out because they need a tool, root or more \
 than ten seconds. Missing tools are listed first, and the tests that need them fail.
 
-Builds the workspace with optimisations, and the released commits that the selected tests need. \
+Builds the workspace with optimisations. \
 Selected tests of the first tier run again too, since randomised tests get a fresh seed.
 
 Examples:
@@ -54,12 +53,8 @@ pub(crate) fn run(args: &LongTestsArgs) -> Outcome<()> {
     if let Some(filter) = unmatched(&args.filters, &names) {
         return Err(format!("no test has '{filter}' in its name"));
     }
-    let releases = timed("build the released commits", || releases::build(&names))?;
     let mut command = test_command(args);
-    command
-        .env("QUORATE_RELEASES", &releases)
-        .env("QUORATE_SEED", seed.to_string())
-        .env("PROPTEST_RNG_SEED", seed.to_string());
+    command.env("QUORATE_SEED", seed.to_string()).env("PROPTEST_RNG_SEED", seed.to_string());
     let step = format!("run {} tests with seed {seed}", names.len());
     let tests = timed(&step, || succeed(&mut command));
     let tests = tests.map_err(|_| format!("tests failed; to repeat them, add --seed {seed}"));

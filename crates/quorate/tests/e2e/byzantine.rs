@@ -2,12 +2,13 @@
 
 mod load;
 mod recovery;
+mod stored;
 
 use crate::support::byzantine::{GATEWAY, Ledger};
 use crate::support::members::{Place, token, wait_until_healthy};
 use crate::support::network::{Network, within};
-use crate::support::node::{Launch, quorate_in, run_to_end};
-use crate::support::{Client, Node, Value, alone, eventually, free_address, http, released, seed};
+use crate::support::node::{Launch, run_to_end};
+use crate::support::{Client, Node, Value, alone, eventually, free_address, http, seed};
 use load::Load;
 use quorate_base::Prng;
 use quorate_byzantine::Lie;
@@ -73,17 +74,6 @@ fn a_cluster_gets_a_space_in_two_commands_and_ends_it() {
     it.ok("space drop ledger --at @0");
     eventually("the prefix to be free", || other.line("GET l:a").is_null().then_some(()));
     eventually("the removal", || it.run("node remove m3 --at @0").0.then_some(()));
-}
-
-#[test]
-#[ignore = "needs the releases"]
-fn release_8da1496_rejects_a_members_directory() {
-    let mut it = Ledger::start("l:", &[]);
-    it.nodes[GATEWAY].terminate();
-    let (mut old, address) = (quorate_in(None, "timeout".as_ref()), free_address().to_string());
-    old.arg("30").arg(released("8da1496")).args(["serve", "--listen", &address, "--data"]);
-    let output = old.arg(it.place.data("m4")).output().expect("it runs");
-    assert!(String::from_utf8_lossy(&output.stderr).contains("byzantine"), "{output:?}");
 }
 
 #[test]

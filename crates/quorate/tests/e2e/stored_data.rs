@@ -1,69 +1,107 @@
-//! Data stored by an older release must open intact.
-//!
-//! The older release is this build, or the binary of a released commit.
+//! What any release has stored opens whole. `byzantine/stored.rs` and `map_repair.rs` have more.
 
-use crate::support::node::Launch;
-use crate::support::{Client, Node, Value, free_address, released};
-use std::path::Path;
-use tempfile::TempDir;
+use crate::support::members::{output, run, wait_until_healthy};
+use crate::support::node::quorate;
+use crate::support::nodes::ask;
+use crate::support::stored::{Stored, of_each_release};
+use crate::support::{Client, Node, Value, alone, eventually, free_addresses};
 
-/// More than a shard keeps in memory before it writes to its table.
-const PADDED_KEYS: usize = 3000;
-
-/// Bytes of the value of each of them.
-const PADDING: usize = 4000;
+/// The accounts of each client in `transfers.json`.
+const ACCOUNTS: i64 = 6;
 
 #[test]
-#[ignore = "long"]
-fn data_of_an_older_release_opens_whole_after_a_stop() {
-    check(None, Node::terminate);
+fn a_standalone_node_that_was_stopped_opens_whole() {
+    of_each_release("stopped").for_each(|stored| open_standalone(&stored, "a"));
 }
 
 #[test]
-#[ignore = "long"]
-fn data_of_an_older_release_opens_whole_after_a_kill() {
-    check(None, Node::kill);
+fn a_standalone_node_that_was_killed_opens_whole() {
+    of_each_release("killed").for_each(|stored| open_standalone(&stored, "a"));
 }
 
 #[test]
-#[ignore = "needs the released binaries"]
-fn data_of_releases_591f9c0_and_8da1496_opens_whole() {
-    for commit in ["591f9c0", "8da1496"] {
-        check(Some(&released(commit)), Node::terminate);
-        check(Some(&released(commit)), Node::kill);
+fn a_backup_of_a_standalone_node_is_restored_whole() {
+    for stored in of_each_release("backup") {
+        succeed(&stored, "restore backup --data restored");
+        open_standalone(&stored, "restored");
     }
 }
 
 #[test]
-#[ignore = "needs the released binaries"]
-fn data_of_release_c345f54_opens_whole() {
-    check(Some(&released("c345f54")), Node::terminate);
-    check(Some(&released("c345f54")), Node::kill);
+#[ignore = "long"]
+fn a_backup_of_a_cluster_is_restored_whole() {
+    for stored in of_each_release("cluster-backup") {
+        succeed(&stored, "backup verify backup --deep --key-file backup.key --region eu");
+        succeed(&stored, "restore backup --key-file backup.key --region eu --data restored");
+        let node = stored.place.start("restored", &["--region", "eu"]);
+        stored.expect_replies(&node);
+        use_current_features(&node);
+    }
 }
 
 #[test]
-#[ignore = "needs the released binaries"]
-fn data_of_release_aa09bbe8_opens_whole() {
-    check(Some(&released("aa09bbe8")), Node::terminate);
-    check(Some(&released("aa09bbe8")), Node::kill);
+#[ignore = "long"]
+fn a_cluster_of_any_level_has_all_features_although_a_member_never_returns() {
+    let _turn = alone();
+    for stored in of_each_release("joined").chain(of_each_release("held-back")) {
+        let nodes = [0, 1].map(|at| stored.member(at));
+        // The second node has the last eventual writes only if the first sends them.
+        stored.expect_replies(&nodes[1]);
+        expect_whole_transfers(&stored, &nodes[0]);
+        use_current_features(&nodes[1]);
+    }
+}
+
+#[test]
+#[ignore = "long"]
+fn a_member_returns_late_and_continues_the_residency_ledger() {
+    let _turn = alone();
+    for stored in of_each_release("joined") {
+        let first = [0, 1].map(|at| stored.member(at));
+        assert_eq!(ask(&mut first[0].client(), &["SET", "absent", "1"]).bytes(), b"OK");
+        let late = stored.member(2);
+        wait_until_healthy(&late);
+        stored.expect_replies(&late);
+        expect_whole_transfers(&stored, &late);
+        if stored.place.data("residency.head").exists() {
+            let report = run(&late, &["residency", "report", "--timeout=60"]);
+            std::fs::write(stored.place.data("new.json"), report.stdout).unwrap();
+            let head = stored.text("residency.head");
+            succeed(&stored, &format!("residency verify new.json --head {head}"));
+        }
+    }
+}
+
+#[test]
+#[ignore = "long"]
+fn a_static_cluster_opens_whole_with_two_nodes_and_then_three() {
+    let _turn = alone();
+    for stored in of_each_release("static") {
+        let peers = free_addresses(3);
+        let first = [0, 1].map(|at| stored.static_node(at, &peers));
+        expect_whole_transfers(&stored, &first[0]);
+        use_field_ttls(&mut first[1].client());
+        let late = stored.static_node(2, &peers);
+        wait_until_healthy(&late);
+        stored.expect_replies(&late);
+    }
+}
+
+#[test]
+fn residency_reports_verify() {
+    for release in ["c345f54", "aa09bbe8"] {
+        let stored = Stored::unpack(&format!("{release}/joined"));
+        let head = stored.text("residency.head");
+        let said = succeed(&stored, &format!("residency verify residency.json --head {head}"));
+        assert!(said.contains("space 'strict': only in eu"), "{said}");
+    }
 }
 
 /// Release 591f9c0 had no databases, so it stored these names like any other.
 #[test]
-#[ignore = "needs the released binaries"]
-fn keys_of_591f9c0_that_look_like_those_of_other_databases_open_whole() {
-    let data = TempDir::new().expect("a temporary directory");
-    let newer = Launch::new(data.path(), &["--workers", "2"]);
-    let older = Launch { program: released("591f9c0"), ..newer.clone() };
-    let mut node = Node::launch(free_address(), older);
-    let mut client = node.client();
-    client.call(&["SET", "\0dbase", "value", "EXAT", "4102444800"]);
-    client.call(&["RPUSH", "\0db1list", "a", "b"]);
-    client.call(&["SET", "\0db2unread", "saved"]);
-    node.terminate();
-    node.launch = newer;
-    node.start_again();
-
+fn keys_that_look_like_those_of_other_databases_open_whole() {
+    let stored = Stored::unpack("591f9c0/unescaped");
+    let mut node = stored.standalone("a");
     let names = |client: &mut Client| {
         let mut names: Vec<_> = client.line("KEYS *").items().iter().map(Value::text).collect();
         names.sort();
@@ -77,7 +115,7 @@ fn keys_of_591f9c0_that_look_like_those_of_other_databases_open_whole() {
     client.line("SELECT 10");
     assert_eq!(client.line("SETNX se other").number(), Some(1));
     assert_eq!(client.line("SAVE").text(), "OK");
-    let saved = std::fs::read(data.path().join("dump.rdb")).expect("SAVE wrote it");
+    let saved = std::fs::read(stored.place.data("a/dump.rdb")).expect("SAVE wrote it");
     assert!(all.iter().all(|name| saved.windows(name.len()).any(|it| it == name.as_bytes())));
 
     node.kill();
@@ -89,110 +127,60 @@ fn keys_of_591f9c0_that_look_like_those_of_other_databases_open_whole() {
     assert_eq!(client.line("DBSIZE").number(), Some(0));
 }
 
-fn check(release: Option<&Path>, end: fn(&mut Node) -> crate::support::Exit) {
-    let data = TempDir::new().expect("a temporary directory");
-    let newer = Launch::new(data.path(), &["--workers", "2"]);
-    let mut older = newer.clone();
-    if let Some(program) = release {
-        older.program = program.into();
-    }
-    let mut node = Node::launch(free_address(), older);
-    fill(&mut node.client());
-    let stored = contents(&mut node.client());
-    end(&mut node);
-    node.launch = newer;
+/// Checks the directory as it was stored, and again after this build has converted it.
+fn open_standalone(stored: &Stored, name: &str) {
+    succeed(stored, &format!("check {name}"));
+    let mut node = stored.standalone(name);
+    stored.expect_replies(&node);
+    assert!(node.terminate().status.success());
     node.start_again();
-    let opened = contents(&mut node.client());
-    assert_eq!(stored.len(), opened.len());
-    for (before, after) in stored.iter().zip(&opened) {
-        assert_eq!(before, after);
+    stored.expect_replies(&node);
+}
+
+/// Runs `quorate` among the unpacked files, and returns its output.
+#[track_caller]
+fn succeed(stored: &Stored, line: &str) -> String {
+    let output = quorate().args(line.split(' ')).current_dir(stored.place.data("")).output();
+    let output = output.expect("the binary runs");
+    assert!(output.status.success(), "{line}: {output:?}");
+    String::from_utf8_lossy(&output.stdout).into_owned()
+}
+
+/// Each client's last transfer is in doubt: it must be applied to all of its accounts or to none, and
+/// must not keep them locked.
+fn expect_whole_transfers(stored: &Stored, node: &Node) {
+    let acknowledged: Vec<i64> = serde_json::from_str(&stored.text("transfers.json")).unwrap();
+    let mut client = node.client();
+    for (at, count) in acknowledged.into_iter().enumerate() {
+        let keys = Vec::from_iter((0..ACCOUNTS).map(|account| format!("account:{at}:{account}")));
+        let keys = Vec::from_iter(keys.iter().map(String::as_str));
+        let reply = ask(&mut client, &[&["MGET"], &keys[..]].concat());
+        let found = Vec::from_iter(reply.items().iter().filter_map(Value::number));
+        let after = |count: i64| [count, -count].repeat(keys.len() / 2);
+        assert!(found == after(count) || found == after(count + 1), "{count} transfers: {reply:?}");
+        assert_eq!(ask(&mut client, &[&["DEL"], &keys[..]].concat()).number(), Some(ACCOUNTS));
     }
 }
 
-/// Writes values of every type, in several encodings, and changes some of them again.
-fn fill(client: &mut Client) {
-    let padding = "p".repeat(PADDING);
-    for key in 0..PADDED_KEYS {
-        client.queue(&["SET", &format!("padded:{key}"), &padding]);
-    }
-    for n in 0..300 {
-        for line in [
-            format!("HSET hash:{} field:{n} {n}", n % 3),
-            format!("RPUSH list:{} right:{n}", n % 3),
-            format!("LPUSH list:{} left:{n}", n % 3),
-            format!("SADD set:{} {n} member:{n}", n % 3),
-            format!("ZADD scores:{} {n}.5 member:{n} -{n} other:{n}", n % 3),
-            format!("XADD stream {}-1 n {n}", n + 1),
-            format!("SETBIT bits {} 1", n * 7),
-            format!("PFADD visitors visitor:{n}"),
-            format!("INCRBY counter:{} {n}", n % 7),
-            format!("INCRBYFLOAT float {n}.25"),
-        ] {
-            client.queue(&line.split(' ').collect::<Vec<_>>());
-        }
-    }
-    client.flush().expect("the node reads");
-    for _ in 0..PADDED_KEYS + 300 * 10 {
-        let reply = client.read().expect("the node answers");
-        assert!(!reply.is_error(), "{reply:?}");
-    }
-    for line in [
-        "XGROUP CREATE stream group 0",
-        "XREADGROUP GROUP group reader COUNT 20 STREAMS stream >",
-        "XACK stream group 1-1",
-        "XDEL stream 5-1",
-        "EXPIREAT padded:1 4102444800",
-        "PEXPIREAT hash:1 4102444800123",
-        "DEL padded:2",
-        "LTRIM list:1 5 -6",
-        "SREM set:1 member:1",
-        "ZREMRANGEBYRANK scores:2 0 3",
-        "HDEL hash:2 field:2",
-        "ACL SETUSER reader on >secret ~hash:* +@read",
-    ] {
-        let reply = client.line(line);
-        assert!(!reply.is_error(), "{line}: {reply:?}");
-    }
-    client.call(&[&b"SET"[..], b"\xff\x00binary", b"\x00\r\n\xff"]);
-    client.call(&[
-        "FUNCTION",
-        "LOAD",
-        "#!lua name=library\nredis.register_function('twice', function(_, args) return args[1] * 2 end)",
-    ]);
+fn use_field_ttls(client: &mut Client) {
+    ask(client, &["HSET", "added", "field", "value"]);
+    let reply = ask(client, &["HEXPIRE", "added", "1000", "FIELDS", "1", "field"]);
+    assert_eq!(reply.items().first().and_then(Value::number), Some(1), "{reply:?}");
+}
+
+fn use_current_features(node: &Node) {
+    let mut client = node.client();
+    use_field_ttls(&mut client);
+
     client.line("MULTI");
-    client.line("INCR first");
-    client.line("DECR second");
-    assert_eq!(client.line("EXEC").items().len(), 2);
-}
+    (0..16).for_each(|n| drop(client.line(&format!("INCR added:{n}"))));
+    client.line("MSETEX 2 added:a 1 added:b 2 EX 1000");
+    let replies = client.line("EXEC");
+    let numbers = Vec::from_iter(replies.items().iter().filter_map(Value::number));
+    assert_eq!(numbers, [1; 17], "{replies:?}");
 
-/// Each key with its value and expiry, then what is stored beside the keys.
-fn contents(client: &mut Client) -> Vec<(Vec<u8>, Vec<Value>)> {
-    let mut keys: Vec<Vec<u8>> =
-        client.line("KEYS *").items().iter().map(|key| key.bytes().to_vec()).collect();
-    keys.sort_unstable();
-    let mut all: Vec<_> = keys.into_iter().map(|key| (key.clone(), value(client, &key))).collect();
-    all.push((b"functions".to_vec(), vec![client.line("FCALL twice 0 21")]));
-    all.push((b"users".to_vec(), vec![client.line("ACL GETUSER reader")]));
-    all
-}
-
-fn value(client: &mut Client, key: &[u8]) -> Vec<Value> {
-    let kind = client.call(&[b"TYPE", key]);
-    let reads: &[&[&[u8]]] = match kind.bytes() {
-        b"string" => &[&[b"GET", key]],
-        b"hash" => &[&[b"HGETALL", key]],
-        b"list" => &[&[b"LRANGE", key, b"0", b"-1"]],
-        b"set" => &[&[b"SMEMBERS", key]],
-        b"zset" => &[&[b"ZRANGE", key, b"0", b"-1", b"WITHSCORES"]],
-        b"stream" => &[
-            &[b"XRANGE", key, b"-", b"+"],
-            &[b"XINFO", b"GROUPS", key],
-            &[b"XPENDING", key, b"group"],
-        ],
-        other => panic!("a key of type '{}'", other.escape_ascii()),
-    };
-    let mut found = vec![client.call(&[b"PEXPIRETIME", key])];
-    found.extend(reads.iter().map(|read| client.call(read)));
-    assert!(!found.iter().any(Value::is_error), "{}: {found:?}", key.escape_ascii());
-    found
+    let said = output(node, "space create new --prefix new: --regions eu --strict --no-wait");
+    eventually(&said, || (client.line("SET new:key value").text() == "OK").then_some(()));
+    let rules = output(node, "residency show");
+    assert!(rules.contains("new "), "{said} {rules}");
 }

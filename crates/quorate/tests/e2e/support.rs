@@ -18,18 +18,18 @@ pub(crate) mod members;
 pub(crate) mod network;
 pub(crate) mod node;
 pub(crate) mod nodes;
+pub(crate) mod old_node;
 #[cfg(target_os = "linux")]
 pub(crate) mod preload;
 
 pub(crate) mod redis;
-mod released;
+pub(crate) mod stored;
 
 pub(crate) use certificates::certificates;
 pub(crate) use client::{Client, Value};
 pub(crate) use node::{Exit, Node};
 pub(crate) use quorate_rig::{free_address, free_addresses};
 pub(crate) use redis::Redis;
-pub(crate) use released::released;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};

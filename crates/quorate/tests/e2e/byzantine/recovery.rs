@@ -1,41 +1,18 @@
-//! Restarts and upgrades after a `SCAN`, and exports from the files of stopped replicas.
+//! Restarts after a `SCAN`, and exports from the files of stopped replicas.
 
 use super::check;
 use crate::support::byzantine::{GATEWAY, Ledger};
 use crate::support::journal::{self, BODY_AT};
-use crate::support::members::Place;
-use crate::support::node::Launch;
-use crate::support::{Client, Node, eventually, free_address, released};
+use crate::support::{Client, Node, eventually, free_address};
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
 const ADOPTED: &str = "adopted the quorum's state hash";
-const AUDITED: &str = "the data equals that of other replicas";
-const TRANSFERRED: &str = "installed a snapshot";
 const DIVERGED: &str = "differs from the quorum's";
 
-/// Starts a space whose members all run a release.
-fn released_ledger(commit: &str) -> Ledger {
-    let place = Place::new();
-    let nodes = (0..=GATEWAY).map(|at| {
-        let (name, peer) = (format!("m{at}"), free_address().to_string());
-        let launch = Launch::new(&place.data(&name), &["--name", &name, "--peer-listen", &peer]);
-        Node::launch(free_address(), Launch { program: released(commit), ..launch })
-    });
-    let it = Ledger { nodes: nodes.collect(), place };
-    it.create("l:", |_| free_address());
-    it
-}
-
-fn upgrade(node: &mut Node) {
-    node.kill();
-    node.launch.program = Launch::new(&node.launch.data, &[]).program;
-    node.start_again();
-}
-
 /// Writes enough for the replicas to take a checkpoint.
-fn checkpoint(client: &mut Client) {
+pub(super) fn checkpoint(client: &mut Client) {
     let set = format!("SET l:filler {}", "x".repeat(700_000));
     for line in [&set, &set, &set, &set, "DEL l:filler"] {
         // On a busy machine, a large write may outlast the gateway's timeout.
@@ -66,12 +43,12 @@ fn scan_and_write(client: &mut Client) {
     check(client, "SET l:balance 100", "OK");
 }
 
-fn expect_all_data(it: &Ledger) {
+pub(super) fn expect_all_data(it: &Ledger) {
     eventually("the space", || (it.client().line("GET l:balance").text() == "100").then_some(()));
     assert_eq!(it.client().line("KEYS l:*").items().len(), 1_001);
 }
 
-fn wait_for_log(node: &Node, text: &str) {
+pub(super) fn wait_for_log(node: &Node, text: &str) {
     eventually(text, || node.stderr().contains(text).then_some(()));
 }
 
@@ -100,87 +77,6 @@ fn a_scan_after_many_deletions_survives_restarts() {
     for log in it.nodes.iter().map(Node::stderr) {
         assert!(!log.contains(DIVERGED) && !log.contains(ADOPTED), "{log}");
     }
-}
-
-#[test]
-#[ignore = "needs the releases"]
-fn an_upgrade_from_c345f54_revives_a_space_that_a_scan_has_stopped() {
-    let mut it = released_ledger("c345f54");
-    delete_many(&mut it.client());
-    scan_and_write(&mut it.client());
-    // These blocks make the earlier decisions durable.
-    check(&mut it.client(), "GET l:balance", "100");
-    check(&mut it.client(), "GET l:balance", "100");
-    it.nodes[..GATEWAY].iter_mut().for_each(|node| drop(node.terminate()));
-    it.nodes[..GATEWAY].iter_mut().for_each(Node::start_again);
-    eventually("the space to stop", || {
-        (it.nodes.iter().filter(|node| node.stderr().contains(DIVERGED)).count() > 1).then_some(())
-    });
-    it.nodes.iter_mut().for_each(upgrade);
-    expect_all_data(&it);
-    checkpoint(&mut it.client());
-    it.nodes[..GATEWAY].iter().for_each(|node| wait_for_log(node, AUDITED));
-    expect_all_data(&it);
-}
-
-#[test]
-#[ignore = "needs the releases"]
-fn an_upgrade_from_c345f54_reads_back_the_blocks_that_its_transfers_cut_off() {
-    const MARKER: &str = "l:before-the-scan";
-    let mut it = released_ledger("c345f54");
-    delete_many(&mut it.client());
-    check(&mut it.client(), &format!("EXISTS {MARKER}"), "0");
-    scan_and_write(&mut it.client());
-    let copies_in_journal = |node: &Node, text: &str| -> usize {
-        let files = files_in(&node.launch.data.join("byzantine/ledger/journal"));
-        files.values().map(|bytes| String::from_utf8_lossy(bytes).matches(text).count()).sum()
-    };
-    // The next block makes the decision durable.
-    check(&mut it.client(), "EXISTS l:after-the-write", "0");
-    for node in &it.nodes[..GATEWAY] {
-        eventually("the write", || (copies_in_journal(node, "l:after-the") > 0).then_some(()));
-    }
-    // Each replica diverges, fetches the blocks up to the `SCAN` again, and cuts off the others.
-    for node in &mut it.nodes[..2] {
-        node.kill();
-        node.start_again();
-        eventually("two transfers", || {
-            (node.stderr().matches(TRANSFERRED).count() > 1).then_some(())
-        });
-        node.kill();
-    }
-    it.nodes[2..GATEWAY].iter_mut().for_each(|node| drop(node.kill()));
-    let before = [2, 3].map(|at| (at, copies_in_journal(&it.nodes[at], MARKER)));
-    it.nodes[..GATEWAY].iter_mut().for_each(Node::start_again);
-    for (at, copies) in before {
-        eventually("a rewrite", || {
-            (copies_in_journal(&it.nodes[at], MARKER) > copies).then_some(())
-        });
-    }
-    it.nodes.iter_mut().for_each(upgrade);
-    expect_all_data(&it);
-}
-
-#[test]
-#[ignore = "needs the releases"]
-fn members_leave_aa09bbe8_one_by_one_and_the_space_pauses_between_the_quorums() {
-    let mut it = released_ledger("aa09bbe8");
-    let write = |it: &Ledger, value: &str| {
-        eventually("a write", || {
-            (!it.client().call(&["SET", "l:k", value]).is_error()).then_some(())
-        });
-    };
-    upgrade(&mut it.nodes[0]);
-    wait_for_log(&it.nodes[0], "it runs another release");
-    write(&it, "old quorum");
-    upgrade(&mut it.nodes[1]);
-    assert!(it.client().line("GET l:k").is_error());
-    upgrade(&mut it.nodes[2]);
-    upgrade(&mut it.nodes[GATEWAY]);
-    eventually("the space", || (it.client().line("GET l:k").text() == "old quorum").then_some(()));
-    write(&it, "new quorum");
-    upgrade(&mut it.nodes[3]);
-    it.wait_for_states(GATEWAY, "m0=ok m1=ok m2=ok m3=ok");
 }
 
 #[test]

@@ -21,7 +21,7 @@ pub(crate) enum Value {
 
 impl Value {
     /// Takes the first value off the front of whole replies.
-    fn take(bytes: &mut &[u8]) -> Self {
+    pub(crate) fn take(bytes: &mut &[u8]) -> Self {
         let kind = bytes[0];
         let token = Token::take(bytes).expect("a reply").expect("a whole one");
         match token {
