@@ -12,7 +12,6 @@ use quorate_node_context::command::Command;
 use quorate_node_context::databases::Selected;
 use quorate_node_context::residency::RuleCheck;
 use quorate_node_context::stack::Stack;
-use quorate_protocol::event::Effect;
 
 /// The error for scripts, which cannot wait.
 pub(crate) const UNUSED: &str =
@@ -45,14 +44,6 @@ pub fn within<'a>(
     inside: u8,
     names: &'a mut Vec<u8>,
 ) -> Result<in_database::Call<'a>, &'static str> {
-    let is_other = || in_database::named(spec, args).is_some_and(|number| number > 0);
-    if !worker.executor.has_reported_databases
-        && !worker.cx.topology.in_cluster()
-        && (inside > 0 || is_other())
-    {
-        worker.executor.has_reported_databases = true;
-        worker.cx.turn.effects.push(Effect::UsesDatabases);
-    }
     let inside_of = |number| worker.cx.databases.database(number).inside;
     let (spec, args) = in_database::within(spec, args, inside, inside_of, names);
     key_names::check(worker.replicas.shards.db.map(), spec, &args)?;

@@ -22,8 +22,6 @@ pub struct Executor {
     pub(crate) read_set: Option<ActiveReadSet>,
     /// The shards whose migrations are checked in the next turn, ahead of the periodic check.
     pub(crate) hurried: BTreeSet<ShardId>,
-    /// The runtime knows that this standalone node uses other databases than 0.
-    pub(crate) has_reported_databases: bool,
 }
 
 impl Executor {

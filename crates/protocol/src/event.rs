@@ -406,8 +406,6 @@ pub enum Effect {
         /// It may have keys or blocked commands in the default space, outside its first shard.
         is_spread: bool,
     },
-    /// Mark a standalone node's directory before the first write to a database other than 0.
-    UsesDatabases,
     /// This process has met a majority of the voters, which therefore run this release.
     MajorityMet,
     /// Store this newer cluster map on disk, and maintain links to its nodes.

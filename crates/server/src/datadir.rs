@@ -46,9 +46,6 @@ use std::time::SystemTime;
 /// The format of the data directory; `older_data.rs` reads the earlier ones.
 const FORMAT: u32 = 4;
 
-/// Tables may hold long values in chunks.
-const CHUNKS_FORMAT: u32 = 2;
-
 /// Shards per database other than 0 on a standalone node. They are numbered after the spaces'
 /// shards and cost little while empty. Never change this: it determines where keys are stored.
 const DATABASE_SHARDS: u32 = 1;
@@ -86,10 +83,9 @@ pub(crate) struct Identity {
     /// The journal's identity.
     pub(crate) journal: u64,
     pub(crate) spaces: Vec<SpaceIdentity>,
-    /// Databases other than 0 are in use. Older releases would drop their keys, and reject the
-    /// directory because of this field.
-    #[serde(default, skip_serializing_if = "is_false")]
-    pub(crate) databases: bool,
+    /// Only older standalone nodes have this, and nothing depends on it.
+    #[serde(default, skip_serializing, rename = "databases")]
+    _databases: bool,
     /// The node is a member of a byzantine space.
     #[serde(default, skip_serializing_if = "is_false")]
     pub(crate) byzantine: bool,
@@ -273,11 +269,6 @@ impl Identity {
         next_shard.is_some()
     }
 
-    /// Whether the tables may hold long values in chunks.
-    pub(crate) fn has_chunks(&self) -> bool {
-        self.format >= CHUNKS_FORMAT
-    }
-
     /// Durably writes the identity in this release's format, and then the copies of all identity files.
     /// The journal must have its root.
     pub(crate) fn establish(&mut self, dir: &Path) -> std::io::Result<()> {
@@ -347,7 +338,7 @@ impl Identity {
             seed,
             journal: random()?,
             spaces: Vec::new(),
-            databases: false,
+            _databases: false,
             byzantine: false,
             byzantine_spaces: Vec::new(),
             drill: None,
@@ -367,12 +358,8 @@ impl Identity {
 
     /// Creates a new identity with a backup's key layout, given by `seed` and `spaces`. In a
     /// cluster, the map defines the spaces instead.
-    pub(crate) fn restored(
-        seed: u64,
-        mut spaces: Vec<SpaceIdentity>,
-        databases: bool,
-    ) -> std::io::Result<Self> {
-        let mut identity = Self { seed, databases, ..Self::new(&Config::default(), None)? };
+    pub(crate) fn restored(seed: u64, mut spaces: Vec<SpaceIdentity>) -> std::io::Result<Self> {
+        let mut identity = Self { seed, ..Self::new(&Config::default(), None)? };
         if !spaces.is_empty() {
             // A backup sorts spaces by prefix; here the default space must come first.
             spaces.sort_unstable_by_key(|space| space.id);

@@ -365,7 +365,6 @@ impl Shared {
             Effect::DropTable { shard } => self.ask_store(store::Request::Drop(shard)),
             // The read-ahead thread runs until the process exits.
             Effect::ReadAhead(ahead) => self.outlets.reader.submit(self.id, ahead),
-            Effect::UsesDatabases => self.ask_membership(membership::Request::UsesDatabases),
             Effect::MajorityMet => self.ask_membership(membership::Request::MajorityMet),
             Effect::Quiet { databases, is_spread } => {
                 self.ask_membership(membership::Request::Quiet { databases, is_spread });

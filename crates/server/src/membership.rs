@@ -85,8 +85,6 @@ pub(crate) enum Request {
     Control { client: Client, control: Control },
     /// A worker has quiesced. See [`quorate_node::Effect::Quiet`].
     Quiet { databases: BTreeSet<u8>, is_spread: bool },
-    /// A database other than 0 is now in use.
-    UsesDatabases,
     /// A majority of the voters run this release.
     MajorityMet,
     /// The byzantine spaces that the node is now a member of.
@@ -227,8 +225,7 @@ impl MembershipThread {
         };
         let has_peers = thread.identity.cluster.as_ref().is_some_and(|it| it.nodes.len() > 1)
             || start.as_ref().is_some_and(|it| it.belongs.map.nodes.len() > 1);
-        // A release without chunks could not read what even a lone node writes.
-        thread.may_convert = !has_peers || !thread.identity.has_chunks();
+        thread.may_convert = !has_peers || !thread.identity.allows_undo();
         thread.convert_directory();
         let links = start.map(|start| thread.belong(start)).transpose()?;
         thread.allow_tunnels();
@@ -267,7 +264,6 @@ impl MembershipThread {
         match request {
             Request::Control { client, control } => self.on_control(client, control),
             Request::Quiet { databases, is_spread } => self.on_quiet(databases, is_spread),
-            Request::UsesDatabases => self.note_databases(),
             Request::MajorityMet => {
                 self.may_convert = true;
                 self.convert_directory();
@@ -337,20 +333,6 @@ impl MembershipThread {
         let kept = self.journal.lock().keep_root(RootDetail::Summary);
         kept.inspect_err(|error| self.fatal.stop(&format!("the journal failed: {error}")))
             .unwrap_or(false)
-    }
-
-    /// Records that databases are in use.
-    fn note_databases(&mut self) {
-        if std::mem::replace(&mut self.identity.databases, true) {
-            return;
-        }
-        if let Err(error) = self.identity.save(&self.dir) {
-            self.identity.databases = false;
-            tracing::warn!(
-                %error,
-                "cannot record in node.json that databases other than 0 are in use"
-            );
-        }
     }
 
     fn note_byzantine(&mut self, names: Vec<String>) {

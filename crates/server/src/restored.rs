@@ -136,8 +136,7 @@ impl Restoring {
             shards: space.shards,
             eventual: space.eventual,
         });
-        let mut identity =
-            Identity::restored(about.seed, spaces.collect(), about.databases).map_err(failed)?;
+        let mut identity = Identity::restored(about.seed, spaces.collect()).map_err(failed)?;
         let spaces = about.spaces.iter().map(|space| (space.name.clone(), space.prefix.clone()));
         let mut restored =
             Restored { cluster: None, spaces: spaces.collect(), elsewhere: Vec::new() };

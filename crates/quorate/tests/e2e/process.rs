@@ -671,19 +671,13 @@ fn fill_disk(prefix: &str, keys: u64, left: u64) {
 }
 
 #[test]
-fn a_directory_with_other_databases_says_so_and_has_their_keys_after_a_crash() {
+fn other_databases_have_their_keys_after_a_crash() {
     let data = directory();
     let mut node = Node::start(data.path(), &["--workers", "2"]);
-    let says_so = || {
-        let text = std::fs::read_to_string(data.path().join("node.json")).expect("it is there");
-        text.contains("\"databases\": true").then_some(())
-    };
     let mut client = node.client();
     assert_eq!(client.line("SET k zero").bytes(), b"OK");
-    assert_eq!(says_so(), None, "older releases can go on with it");
     assert_eq!(client.line("SELECT 9").bytes(), b"OK");
     assert_eq!(client.line("SET k nine").bytes(), b"OK");
-    eventually("node.json says that there are others", says_so);
     assert_eq!(client.line("SWAPDB 9 1").bytes(), b"OK");
     node.signal(Signal::KILL);
     node.wait();

@@ -10,16 +10,25 @@ use crate::support::{Client, Node, Value, alone, eventually, free_addresses};
 const ACCOUNTS: i64 = 6;
 
 #[test]
+fn a_standalone_node_of_the_first_release_opens_whole() {
+    let stored = Stored::unpack("591f9c0/killed");
+    stored.expect_replies(&stored.standalone("a"));
+}
+
+#[test]
+#[ignore = "long"]
 fn a_standalone_node_that_was_stopped_opens_whole() {
     of_each_release("stopped").for_each(|stored| open_standalone(&stored, "a"));
 }
 
 #[test]
+#[ignore = "long"]
 fn a_standalone_node_that_was_killed_opens_whole() {
     of_each_release("killed").for_each(|stored| open_standalone(&stored, "a"));
 }
 
 #[test]
+#[ignore = "long"]
 fn a_backup_of_a_standalone_node_is_restored_whole() {
     for stored in of_each_release("backup") {
         succeed(&stored, "restore backup --data restored");

@@ -4,7 +4,7 @@ use crate::support::members::{Place, run, token, wait_for};
 use crate::support::node::run_to_end;
 use crate::support::nodes::ask;
 use crate::support::old_node::OldNode;
-use crate::support::stored::{Stored, of_each_release};
+use crate::support::stored::Stored;
 use crate::support::{Node, alone, eventually, free_address, free_addresses};
 use std::fs;
 
@@ -46,9 +46,19 @@ fn a_member_keeps_its_format_until_it_has_met_a_majority() {
         }
     };
     let _turn = alone();
-    of_each_release("joined").for_each(|it| check(&it, &|at| it.member(at)));
-    let peers = free_addresses(3);
-    of_each_release("static").for_each(|it| check(&it, &|at| it.static_node(at, &peers)));
+    for release in ["c345f54", "aa09bbe8"] {
+        let joined = Stored::unpack(&format!("{release}/joined"));
+        check(&joined, &|at| joined.member(at));
+        let (fixed, peers) = (Stored::unpack(&format!("{release}/static")), free_addresses(3));
+        check(&fixed, &|at| fixed.static_node(at, &peers));
+    }
+}
+
+/// Those releases would misread the long values that it writes.
+#[test]
+fn a_member_of_a_release_without_chunks_takes_the_new_format_at_once() {
+    let stored = Stored::unpack("8da1496/joined");
+    assert_eq!(format_of(&stored.member(0)), FORMAT);
 }
 
 #[test]
@@ -60,7 +70,7 @@ fn a_lone_survivor_serves_its_eventual_spaces_and_recovers() {
         let survivor = stored.member(0);
         let mut client = survivor.client();
         assert_eq!(ask(&mut client, &["INCRBY", "ev:counter", "0"]).number(), Some(78));
-        assert!(format_of(&survivor) < FORMAT);
+        assert_eq!(format_of(&survivor) == FORMAT, release == "8da1496");
         let recovered = run(&survivor, &["recover", "--yes"]);
         assert!(recovered.status.success(), "{recovered:?}");
         assert_eq!(ask(&mut client, &["SET", "after", "1"]).bytes(), b"OK");
@@ -72,7 +82,8 @@ fn a_lone_survivor_serves_its_eventual_spaces_and_recovers() {
 #[test]
 fn a_link_with_an_older_release_is_refused_with_advice_and_makes_no_majority() {
     const OLDER: &str = "the peer runs an older release";
-    for stored in of_each_release("static") {
+    for release in ["c345f54", "aa09bbe8"] {
+        let stored = Stored::unpack(&format!("{release}/static"));
         let peers = free_addresses(3);
         let _old = OldNode::with_hello(peers[1], fs::read(stored.place.data("hello")).unwrap());
         let node = stored.static_node(0, &peers);

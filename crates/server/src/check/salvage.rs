@@ -72,8 +72,8 @@ impl Target {
             shards: space.shards,
             eventual: space.eventual,
         });
-        let (seed, databases) = (self.identity.seed, self.identity.databases);
-        let about = About { seed, databases, spaces: spaces.collect(), ..About::default() };
+        let about =
+            About { seed: self.identity.seed, spaces: spaces.collect(), ..About::default() };
         self.restoring.finish(&self.tables.store, &about, &self.tables.marks)?;
         let keys = self.tables.keys();
         Ok(Salvaged { dir: self.path, keys, omits_byzantine })

@@ -1,13 +1,14 @@
 //! Reads directories of earlier formats. A new directory always has the current one.
 //!
 //! ```text
-//! 1, 2  no `root/`, so `node.json` has no checksum and nothing says where the journal ends
-//! 3     the current layout; format 4 only keeps out the releases before 0.4
+//! 1  as 2, and no long value is stored in chunks
+//! 2  no `root/`, so `node.json` has no checksum and nothing says where the journal ends
+//! 3  the current layout; format 4 only keeps out the releases before 0.4
 //! ```
 //!
-//! [`Identity::establish`] converts them. A member waits with that until it has met an upgraded
-//! majority, and a full disk postpones it. Until then the directory gets no root, because the release
-//! that wrote it may return and would not update one.
+//! [`Identity::establish`] converts them. From format 2 on, a member waits with that until it has met
+//! an upgraded majority. A full disk postpones it too. Until then the directory gets no root, because
+//! the release that wrote it may return and would not update one.
 
 mod key_layout;
 
@@ -22,12 +23,18 @@ use std::path::Path;
 /// The formats that this release reads.
 pub(super) const FORMATS: RangeInclusive<u32> = 1..=FORMAT;
 
+const CHUNKS_FORMAT: u32 = 2;
 const ROOT_FORMAT: u32 = 3;
 
 impl Identity {
     /// Whether the directory has this release's format.
     pub(crate) fn is_converted(&self) -> bool {
         self.format == FORMAT
+    }
+
+    /// Whether the release that wrote the directory can read what a lone member adds, such as chunks.
+    pub(crate) fn allows_undo(&self) -> bool {
+        self.format >= CHUNKS_FORMAT
     }
 
     /// Whether the directory must have a root.

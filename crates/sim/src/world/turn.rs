@@ -226,7 +226,6 @@ impl World {
             }
             // Simulated nodes never convert from standalone to cluster.
             Effect::Quiet { .. }
-            | Effect::UsesDatabases
             | Effect::MajorityMet
             | Effect::Cut(_)
             | Effect::NoCut(..)

@@ -15,7 +15,7 @@ use quorate_data::prepared::TransactionId;
 use quorate_data::requests::RequestId;
 use quorate_placement::{Action, Division, Work};
 
-/// Messages whose encoding must be complete to decode. `released.rs` pins their bytes.
+/// Messages whose encoding must be complete to decode.
 pub(in crate::peer) fn samples() -> Vec<PeerMessage> {
     let id = RequestId { session: 1 << 60, number: 300 };
     let args = Args::new(&[b"SET", b"k", b""]);
