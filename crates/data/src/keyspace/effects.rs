@@ -359,7 +359,7 @@ impl Recorder {
     /// Records the expiry of the collection that is opened next, for other replicas.
     #[inline]
     pub(crate) fn inherits(&mut self, expiry: Option<Millis>) {
-        if let Some(at) = expiry
+        if let Some(at) = expiry.filter(|_| self.replica.is_some())
             && let Some(out) = self.start(INHERITS)
         {
             out.extend_from_slice(&at.to_le_bytes());
