@@ -499,7 +499,7 @@ fn survivors_recover_from_the_permanent_loss_of_a_majority() {
             assert_eq!(cluster.change(left[0], node), ":0\r\n");
         }
         for &shard in &empty {
-            let line = format!("QUORATE RECOVER {shard} ANEW");
+            let line = format!("QUORATE RECOVER {shard} EMPTY");
             assert_eq!(cluster.wait(left[0], client, &line, 1_000), "+OK|");
         }
         let map = cluster.nodes[left[0]].config.map.clone();
@@ -593,9 +593,9 @@ fn a_cluster_goes_on_though_nobody_is_left_who_voted_on_its_map() {
     let stuck = what_is_left(&mut cluster, &left);
     assert_eq!(stuck[0], (SHARDS, true, None));
     for (shard, _, at) in stuck.iter().filter(|(_, meta, at)| *meta || at.is_some()) {
-        let (at, anew) = at.map_or((left[0], " ANEW"), |at| (at, ""));
+        let (at, empty) = at.map_or((left[0], " EMPTY"), |at| (at, ""));
         let client = cluster.nodes[at].client();
-        let line = format!("QUORATE RECOVER {shard}{anew}");
+        let line = format!("QUORATE RECOVER {shard}{empty}");
         assert_eq!(cluster.wait(at, client, &line, 1_000), "+OK|", "{line} at {at}");
     }
     cluster.advance(1_000);
@@ -604,7 +604,7 @@ fn a_cluster_goes_on_though_nobody_is_left_who_voted_on_its_map() {
         assert_eq!(cluster.change(left[0], node), ":0\r\n");
     }
     for (shard, ..) in stuck.iter().filter(|(_, meta, at)| !meta && at.is_none()) {
-        let line = format!("QUORATE RECOVER {shard} ANEW");
+        let line = format!("QUORATE RECOVER {shard} EMPTY");
         assert_eq!(cluster.wait(left[0], client, &line, 1_000), "+OK|");
     }
     for node in ["n1", "n2"] {
