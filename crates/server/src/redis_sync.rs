@@ -504,7 +504,7 @@ impl RedisSyncThread {
         }
         self.state.follower = None;
         if !force {
-            // Below level 17, the cutover's condition is checked against this node's own view.
+            // The checks below must not rest on an outdated view.
             recorded::await_last_replicaof(&mut node)?;
         }
         let is_elsewhere = known.is_elsewhere || target::source(&mut node)?.is_elsewhere;
