@@ -8,7 +8,11 @@
 //! |---|---|
 //! | a majority of all clocks agree | their median |
 //! | no majority agrees any more | the last agreed offset |
-//! | none has agreed since this process started | a peer's agreed time, or else the lower median of the known clocks, since a late clock deletes nothing |
+//! | none has agreed since this process started | a peer's agreed time, or else the lower median of the known clocks |
+//!
+//! That last guess must not cost data. If it rests on a minority, the time is *unchecked*: nothing is removed
+//! for having expired. If it rests on a majority whose clocks are far apart, it is *disputed*, and requests
+//! wait: the earlier clock would shorten new TTLs, and the later one old ones.
 //!
 //! When a clock is seen to step, older readings of the others stop counting. Otherwise a clock that was
 //! wrong a moment ago and one that is wrong now would pass for a majority.
@@ -21,6 +25,10 @@ use std::collections::BTreeMap;
 /// Clocks agree if they differ by no more than this.
 /// At the bound: they do not count as a majority.
 pub const AGREEMENT_MS: i64 = 500;
+
+/// How far apart the clocks of a majority that has not agreed may be.
+/// At the bound: requests wait for another clock, or a corrected one.
+const DISPUTE_MS: i64 = 10_000;
 
 /// The error of an offset that comes from rounding to milliseconds.
 const ROUNDING_MS: i64 = 2;
@@ -39,6 +47,9 @@ pub struct AgreedClock {
     agreed: Option<i64>,
     /// Where the offset of the time must lie; `None` if only the own clock is known.
     bounds: Option<Offsets>,
+    is_disputed: bool,
+    /// The value of `is_disputed` that was last taken.
+    was_disputed: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -116,9 +127,22 @@ impl AgreedClock {
         self.agreed.is_some()
     }
 
-    /// Whether the time rests on this node's clock alone, although there are others.
+    /// Whether the time rests on a minority of the clocks.
     pub fn is_unchecked(&self) -> bool {
-        self.nodes > 1 && self.bounds.is_none()
+        self.agreed.is_none() && 2 * (self.peers.len() + 1) <= self.nodes
+    }
+
+    /// Whether a majority of the clocks is known, but nothing tells which of them is right.
+    #[inline]
+    pub fn is_disputed(&self) -> bool {
+        self.is_disputed
+    }
+
+    /// Returns [`Self::is_disputed`] once after each change.
+    #[inline]
+    pub fn take_dispute_change(&mut self) -> Option<bool> {
+        let was = std::mem::replace(&mut self.was_disputed, self.is_disputed);
+        (was != self.is_disputed).then_some(self.is_disputed)
     }
 
     /// Returns how far this node's wall clock is ahead of the time; 0 if they agree.
@@ -137,6 +161,7 @@ impl AgreedClock {
     }
 
     fn update(&mut self) {
+        self.is_disputed = false;
         if self.nodes <= 1 {
             (self.agreed, self.bounds) = (Some(self.own), None);
             return;
@@ -153,7 +178,10 @@ impl AgreedClock {
             self.bounds = Some(Offsets::around(agreed));
         } else if !self.peers.is_empty() {
             let known = self.clocks(|_| true);
-            self.bounds = Some(median(&known, (known.len() - 1) / 2));
+            let time = median(&known, (known.len() - 1) / 2);
+            let is_far = |it: &Offsets| time.distance_ms(*it) > DISPUTE_MS;
+            self.is_disputed = !self.is_unchecked() && known.iter().any(is_far);
+            self.bounds = Some(time);
         }
     }
 
@@ -170,7 +198,12 @@ impl Offsets {
     }
 
     fn agrees_with(self, other: Self) -> bool {
-        self.low.max(other.low) - self.high.min(other.high) <= AGREEMENT_MS
+        self.distance_ms(other) <= AGREEMENT_MS
+    }
+
+    /// Returns the gap between two ranges; not positive if they overlap.
+    fn distance_ms(self, other: Self) -> i64 {
+        self.low.max(other.low) - self.high.min(other.high)
     }
 
     fn intersection(self, other: Self) -> Option<Self> {
@@ -287,12 +320,15 @@ mod tests {
     }
 
     #[test]
-    fn a_restarted_node_takes_the_earlier_clock_until_it_hears_the_agreed_time() {
+    fn restarted_nodes_whose_clocks_are_far_apart_dispute_the_time_until_they_hear_it() {
         assert!(Bench::new(3, HOUR, &[]).clock.is_unchecked());
-        assert!(Bench::new(3, HOUR, &[0]).error(HOUR).abs() < 10);
+        assert!(Bench::new(5, HOUR, &[HOUR]).clock.is_unchecked());
+        assert!(!Bench::new(3, 5_000, &[0]).clock.is_disputed());
+        assert!(Bench::new(3, HOUR, &[0]).clock.is_disputed());
         let mut bench = Bench::new(3, -HOUR, &[0]);
-        assert_eq!(bench.error(-HOUR), -HOUR);
+        assert_eq!(bench.clock.take_dispute_change(), Some(true));
         bench.clock.on_agreed_time(bench.wall(0), bench.mono);
         assert!(bench.error(-HOUR).abs() < 10);
+        assert_eq!(bench.clock.take_dispute_change(), Some(false));
     }
 }

@@ -10,7 +10,7 @@
 //!
 //! A big value is loaded from the table incrementally (`data/src/keyspace/loading.rs`). Meanwhile
 //! only requests that name its key or change the whole shard, such as FLUSHALL, wait. A request
-//! gets `LOADING` if the disk stalls, or its gateway is too old to be told to wait.
+//! gets `LOADING` if the disk stalls.
 //!
 //! Blocked clients (BLPOP) are served in arrival order, including multi-shard waiters
 //! (`node-router/src/transactions/waiting.rs`). Those pop in a later transaction, so the element is

@@ -6,7 +6,7 @@ use crate::read_set::has_read_set;
 use quorate_base::ShardId;
 use quorate_cluster::SpaceKind;
 use quorate_cluster::config::{Config, Space};
-use quorate_data::command::{Keys, Merging, Split, flag};
+use quorate_data::command::{KeyUse, Keys, Merging, Split, flag};
 use quorate_data::{Error, Spec};
 use quorate_node_context::call::keys_of;
 use quorate_node_context::command::Command;
@@ -36,6 +36,34 @@ const TURNED_AWAY: &str = "EVENTUAL The write was not executed: the cluster has 
 const BACKLOG_UNREADABLE: &str = "EVENTUAL The write was not executed: this replica cannot read \
      earlier writes that no other replica has, so it could not deliver this one. Use another node, \
      and check this node's disk";
+
+const UNCHECKED_TIME: &str = "EVENTUAL The write was not executed: its key seems to have expired, but this \
+     node has not compared its clock with a majority since it started. Replace the key with SET or \
+     DEL, or use another node";
+
+/// Rejects a write that would take a key of an eventual shard for expired, and so remove it on all replicas.
+#[cold]
+pub(crate) fn check_unexpired(
+    worker: &mut Stack<impl HasExecutor>,
+    spec: &Spec,
+    args: &[&[u8]],
+) -> Result<(), Error> {
+    let (first, others) = spec.key_uses(args);
+    for (nth, key) in keys_of(spec, args).iter().enumerate() {
+        let shards = &mut worker.replicas.shards;
+        let shard = shards.db.map().place(key).shard;
+        let replaces =
+            [KeyUse::REPLACE, KeyUse::REMOVE].contains(if nth == 0 { &first } else { &others });
+        if !replaces
+            && shards.db.get(shard).is_some()
+            && shards.kind(shard) == SpaceKind::Eventual
+            && shards.db.shard(shard).expires_by(key, worker.cx.turn.now.wall)?
+        {
+            return Err(Error::text(UNCHECKED_TIME));
+        }
+    }
+    Ok(())
+}
 
 /// Rejects an unmergeable command just before it executes on an eventual replica. This catches
 /// commands in scripts, and keys that have yet to migrate to a new strong space.

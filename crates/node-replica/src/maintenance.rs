@@ -241,7 +241,7 @@ fn may_expire(worker: &Stack<impl HasReplicas>, is_paused: bool) -> bool {
     let has_space = !worker.cx.disk.is_full
         || !worker.cx.disk.reserve_used && !worker.replicas.journal.is_behind();
     let is_own = worker.cx.redis_sync.source().is_none();
-    let knows_time = !worker.cx.clock.is_unchecked();
+    let knows_time = !worker.cx.clock.is_unchecked() && !worker.cx.clock.is_disputed();
     has_space
         && is_own
         && knows_time

@@ -157,8 +157,10 @@ fn facts_of(cx: &Context, body: &Body) -> (u32, Option<&'static Spec>) {
 /// Chooses the node that receives this gateway's requests for `shard`: the leader of a strong
 /// shard, or the current replica of an eventual one. Returns `None` if that node is unreachable.
 fn choose_target(worker: &Stack<impl HasRouter>, shard: ShardId) -> Option<Target> {
-    if worker.cx.topology.is_founding() && worker.replicas.shards.db.map().meta() != Some(shard) {
-        // A new cluster has no quorum until it has its voters.
+    if (worker.cx.topology.is_founding() || worker.cx.clock.is_disputed())
+        && worker.replicas.shards.db.map().meta() != Some(shard)
+    {
+        // A quorum needs the voters that a new cluster was promised, and a time to expire keys by.
         return None;
     }
     match worker.replicas.shards.kind(shard) {

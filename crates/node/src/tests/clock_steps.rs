@@ -113,3 +113,42 @@ fn a_node_that_restarts_with_a_wrong_clock_takes_the_time_of_its_only_peer() {
         check(&mut cluster, 2, "TTL e:k", ":597|");
     }
 }
+
+#[test]
+fn a_node_that_restarts_alone_with_a_wrong_clock_removes_no_eventual_key() {
+    let mut cluster = three();
+    check(&mut cluster, 0, "SET e:n 10 EX 600", "+OK|");
+    check(&mut cluster, 0, "SET e:cached old EX 600", "+OK|");
+    cluster.advance(1_000);
+    cluster.crash(2);
+    cluster.isolate(2, true);
+    step_clock(&mut cluster.nodes[2], DAY_MS);
+    cluster.restart(2);
+    cluster.advance(3_000);
+    let client = cluster.nodes[2].client();
+    let reply = cluster.wait(2, client, "INCR e:n", 6_000);
+    assert!(reply.contains("has not compared its clock"), "{reply}");
+    check(&mut cluster, 2, "SET e:cached new", "+OK|");
+    check(&mut cluster, 2, "INCR e:other", ":1|");
+    cluster.isolate(2, false);
+    cluster.advance(2_000);
+    check(&mut cluster, 2, "INCR e:n", ":11|");
+}
+
+#[test]
+fn two_restarted_nodes_whose_clocks_differ_wait_for_the_third() {
+    for by_ms in [DAY_MS, -DAY_MS] {
+        let mut cluster = cluster_of(3, 1);
+        (0..3).for_each(|at| cluster.crash(at));
+        step_clock(&mut cluster.nodes[0], by_ms);
+        (0..2).for_each(|at| cluster.restart(at));
+        cluster.advance(3_000);
+        let client = cluster.nodes[1].client();
+        assert_eq!(cluster.wait(1, client, "SET lock mine NX EX 600", 1_000), "");
+        assert!(cluster.nodes[1].logged.iter().any(|(_, text)| text.contains("far apart")));
+        cluster.restart(2);
+        cluster.advance(1_000);
+        assert_eq!(cluster.nodes[1].text(client), "+OK|");
+        check(&mut cluster, 0, "TTL lock", ":599|");
+    }
+}

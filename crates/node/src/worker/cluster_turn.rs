@@ -64,6 +64,7 @@ pub(crate) fn tick_replicas(worker: &mut WorkerState) {
 
 /// Proposes changes and drains logs until no work remains, then submits the frame.
 pub(crate) fn settle_replicas(worker: &mut WorkerState) {
+    follow_dispute(worker);
     let mut coordinating = Vec::new();
     loop {
         propose_touched(worker);
@@ -93,6 +94,19 @@ pub(crate) fn settle_replicas(worker: &mut WorkerState) {
             report_majority(worker);
             return submit_replicas(worker);
         }
+    }
+}
+
+/// Says why requests wait while the clocks are disputed, and sends them on afterwards.
+fn follow_dispute(worker: &mut WorkerState) {
+    const DISPUTED: &str = "the clocks of the reachable nodes are far apart, and no majority tells which \
+        is right: commands wait until you correct the wrong clock, or start another node";
+    match worker.cx.clock.take_dispute_change() {
+        Some(true) if worker.cx.id == 0 => {
+            worker.cx.turn.effects.push(Effect::Warning(DISPUTED.into()))
+        }
+        Some(false) => worker.replicas.shards.ids().for_each(|shard| pump_requests(worker, shard)),
+        _ => {}
     }
 }
 

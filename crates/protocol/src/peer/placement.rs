@@ -145,7 +145,7 @@ pub struct Report {
     pub load: u64,
     /// The best split point, if the shard is too large or too busy and one is known.
     pub cut: Option<u16>,
-    /// What a strong shard costs, from [`quorate_cluster::Feature::ShardCosts`] on.
+    /// What a strong shard costs.
     pub work: Option<Work>,
 }
 
