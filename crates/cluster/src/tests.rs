@@ -101,7 +101,10 @@ fn a_token_admits_nodes_until_it_expires_and_one_node_once() {
     let mut state = Some(map());
     assert_eq!(apply(&mut state, &admit("b", 12), 999), Ok(2));
     assert_eq!(apply(&mut state, &admit("b", 12), 999), Ok(2), "the same directory asks again");
-    assert!(apply(&mut state, &admit("b", 13), 999).unwrap_err().contains("has the name 'b'"));
+    let candidate_b = Box::new(Member { peer_address: "other:1".into(), ..candidate("b", 13) });
+    let namesake =
+        Change::Admit { hash: vec![1; 32], candidate: candidate_b, newer_than: u64::MAX };
+    assert!(apply(&mut state, &namesake, 999).unwrap_err().contains("has the name 'b'"));
     assert_eq!(apply(&mut state, &admit("c", 13), 999), Ok(3));
     assert_eq!(state.as_ref().unwrap().version, 9, "two changes");
     let late = apply(&mut state, &admit("d", 14), 1_000).unwrap_err();

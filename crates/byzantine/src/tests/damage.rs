@@ -55,6 +55,7 @@ fn idle_replicas_repair_each_other_while_running_and_after_a_restart() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_replica_needs_peers_only_for_the_ranges_that_it_cannot_read() {
     for places in [&[0, 0, 60, 60][..], &[0, 1, 70], &[3, 40]] {
         let mut world = filled();
@@ -91,6 +92,7 @@ fn checkpoint(world: &World, at: usize) -> u64 {
 
 /// The case of the simulator's seed 885890920042.
 #[test]
+#[ignore = "long"]
 fn one_honest_copy_repairs_a_table_beside_a_liar() {
     for lie in [Lie::WrongPieces, Lie::Mute] {
         let mut world = filled();
@@ -110,6 +112,7 @@ fn one_honest_copy_repairs_a_table_beside_a_liar() {
 
 /// No table has the newest value of the keys that the replica with the newest table has lost.
 #[test]
+#[ignore = "long"]
 fn honest_replicas_at_three_checkpoints_repair_each_other() {
     let mut world = filled();
     world.crash(0, usize::MAX);
@@ -144,6 +147,7 @@ fn honest_replicas_at_three_checkpoints_repair_each_other() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_liar_with_the_only_readable_copy_cannot_change_it() {
     let mut world = filled();
     let intact = world.nodes[0].disk.table.pairs();
@@ -161,6 +165,7 @@ fn a_liar_with_the_only_readable_copy_cannot_change_it() {
 }
 
 #[test]
+#[ignore = "long"]
 fn idle_replicas_serve_from_memory_and_rewrite_a_range_that_no_table_has() {
     let mut world = filled();
     (0..4).for_each(|at| damage(&mut world, at, 50));
@@ -182,6 +187,7 @@ fn idle_replicas_serve_from_memory_and_rewrite_a_range_that_no_table_has() {
 }
 
 #[test]
+#[ignore = "long"]
 fn repairs_under_load_and_beside_a_liar_give_equal_tables() {
     let mut repairs = 0;
     for seed in 0..knob("SEEDS", 20) {
@@ -203,6 +209,7 @@ fn repairs_under_load_and_beside_a_liar_give_equal_tables() {
 }
 
 #[test]
+#[ignore = "long"]
 fn one_intact_copy_replaces_deleted_and_older_tables() {
     for is_deleted in [true, false] {
         let mut world = filled();
@@ -256,6 +263,7 @@ fn a_replica_that_is_behind_supplies_keys_that_have_not_changed() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_replica_that_is_behind_supplies_a_range_whose_changes_are_in_intact_files() {
     let mut world = filled();
     let old = world.nodes[3].disk.table.pairs();

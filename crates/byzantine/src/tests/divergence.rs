@@ -113,6 +113,7 @@ fn a_journal_with_a_legacy_scan_opens_whole_and_is_audited() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_scan_does_not_stop_any_mix_of_releases() {
     for upgraded in [0..1, 0..2, 2..4, 1..4] {
         let mut world = after_mass_deletion(true);

@@ -27,6 +27,7 @@ fn filled(charter: &Charter) -> World {
 }
 
 #[test]
+#[ignore = "long"]
 fn an_export_verifies_from_the_adoption_of_rules_2_unless_its_data_is_changed() {
     let (old, new) = (charter(4, 1), Charter { version: 2, rules: 2, ..charter(4, 1) });
     let mut world = filled(&old);

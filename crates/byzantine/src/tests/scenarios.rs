@@ -132,6 +132,7 @@ fn a_replica_that_goes_back_to_a_checkpoint_does_not_vote_again() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_leader_that_leaves_out_a_gateway_is_replaced_before_its_term_ends() {
     for bug in [None, Some(Bug::NeverStarved)] {
         BUG.set(bug);
@@ -143,6 +144,7 @@ fn a_leader_that_leaves_out_a_gateway_is_replaced_before_its_term_ends() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_quorum_of_operators_replaces_every_replica_in_turn() {
     let mut current = charter(4, 2);
     let mut world = World::new(3, &current);

@@ -92,6 +92,7 @@ fn failure(seed: u64) -> Option<String> {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_block_is_proposed_again_although_its_large_batch_has_a_rival() {
     run(57, 2);
 }

@@ -17,7 +17,8 @@ fn members() -> Vec<Value> {
         json!({"node": node, "name": name, "address": address})
     });
     for node in &mut nodes {
-        node["cluster"] = json!({"version": 1, "shards": 2, "voters": 3, "nodes": members});
+        node["cluster"] =
+            json!({"version": 1, "shards": 2, "voters": 3, "replica": "serving", "nodes": members});
     }
     nodes
 }

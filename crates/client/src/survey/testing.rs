@@ -66,7 +66,7 @@ pub fn with_eventual() -> Vec<Value> {
     for (id, node) in (1..).zip(&mut nodes) {
         let others: Vec<_> = (1..=3).filter(|other| *other != id).map(serving).collect();
         node["cluster"] = json!({
-            "version": 1, "shards": 3, "voters": 3, "nodes": members, "eventual": [listed],
+            "version": 1, "shards": 3, "voters": 3, "replica": "serving", "nodes": members, "eventual": [listed],
         });
         let space = json!({"name": "likes", "prefix": "like:", "consistency": "eventual"});
         node["spaces"].as_array_mut().expect("an array").push(space);
@@ -89,7 +89,8 @@ pub fn with_reader() -> Vec<Value> {
         node["node"] = json!(id);
         node["peers"] =
             (1..=4).filter(|it| *it != id).map(|it| json!({"node": it, "up": true})).collect();
-        node["cluster"] = json!({"shards": 2, "voter_nodes": [1, 2, 4], "nodes": members});
+        node["cluster"] =
+            json!({"shards": 2, "voter_nodes": [1, 2, 4], "replica": "serving", "nodes": members});
         node["spaces"][0]["id"] = json!(0);
         node["spaces"][0]["locality"] =
             json!({"leaders": "eu", "voters": ["eu"], "readers": ["us"]});

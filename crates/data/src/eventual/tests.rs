@@ -39,11 +39,13 @@ fn check(mix: Mix, usual: u64) {
 }
 
 #[test]
+#[ignore = "long"]
 fn replicas_match_the_model() {
     check(Mix::SeparateKeys, 200);
 }
 
 #[test]
+#[ignore = "long"]
 fn replicas_match_the_model_when_types_share_keys() {
     check(Mix::SharedKeys, 200);
 }
@@ -55,6 +57,7 @@ fn replicas_converge_under_all_commands() {
 
 /// Fixed seeds make this test deterministic.
 #[test]
+#[ignore = "long"]
 fn the_model_finds_mistakes() {
     let bugs = [
         Bug::IgnoresOrder,

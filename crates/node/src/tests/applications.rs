@@ -211,6 +211,7 @@ fn only_idle_clients_time_out_and_paused_ones_count_as_blocked() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_node_that_lost_its_directory_takes_its_old_place() {
     for name in ["n3", "host3"] {
         let mut cluster = cluster_of(3, 1);

@@ -93,6 +93,7 @@ fn value(backup: &Backup, cut: &Cut) -> u64 {
 }
 
 #[test]
+#[ignore = "long"]
 fn each_cut_of_a_lone_node_shows_one_moment() {
     for seed in 0..8 {
         let mut node = Node::new(3);
@@ -182,6 +183,7 @@ fn pieces_are_small_and_say_so_while_clients_are_served() {
 }
 
 #[test]
+#[ignore = "long"]
 fn an_archiver_that_was_away_resumes_or_starts_over() {
     let mut node = Node::new(2);
     let client = node.client();

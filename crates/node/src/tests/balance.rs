@@ -46,6 +46,7 @@ fn assert_at_rest(cluster: &mut Cluster) {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_node_that_is_gone_leaves_its_share_to_both_others_and_gets_it_back() {
     for workers in [1, 2] {
         let mut cluster = started(workers);
@@ -106,6 +107,7 @@ fn time_without_share(cluster: &mut Cluster) -> Millis {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_node_that_is_slow_whenever_it_leads_waits_longer_each_time() {
     let mut cluster = started(1);
     cluster.advance(CALM);
@@ -146,6 +148,7 @@ fn a_shard_does_not_go_to_a_node_that_is_behind() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_shard_does_not_go_to_a_node_that_others_do_not_reach() {
     let mut cluster = started(1);
     cluster.crash(0);

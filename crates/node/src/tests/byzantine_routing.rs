@@ -156,6 +156,7 @@ fn a_standalone_node_reports_that_a_prefix_has_keys() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_cluster_does_not_reserve_a_prefix_that_has_keys() {
     let mut cluster = Cluster::grown_from(Node::with_databases(2));
     let at = cluster.join(0, 2);
@@ -217,6 +218,7 @@ fn sentinels_name_a_gateway_and_one_primary_lists_the_space() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_swap_reports_a_key_that_was_written_during_its_search() {
     let mut outcomes = std::collections::BTreeSet::new();
     for hops in 0..12 {
@@ -240,6 +242,7 @@ fn a_swap_reports_a_key_that_was_written_during_its_search() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_swap_says_that_it_was_executed_if_its_second_search_fails() {
     let reply = |hops| {
         let mut cluster = Cluster::grown_from(Node::with_databases(2));

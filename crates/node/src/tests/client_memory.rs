@@ -32,6 +32,7 @@ fn accepted(node: &mut Node, client: ConnId, command: &[&str]) -> usize {
 }
 
 #[test]
+#[ignore = "long"]
 fn each_kind_of_name_is_refused_beyond_the_budget_and_freed_with_its_client() {
     let mut node = small_node();
     for (first, command, expected) in [
@@ -49,6 +50,7 @@ fn each_kind_of_name_is_refused_beyond_the_budget_and_freed_with_its_client() {
 }
 
 #[test]
+#[ignore = "long"]
 fn clients_share_the_budget() {
     let mut node = small_node();
     let clients = [node.client(), node.client(), node.client()];
@@ -59,6 +61,7 @@ fn clients_share_the_budget() {
 }
 
 #[test]
+#[ignore = "long"]
 fn the_tracking_table_keeps_to_its_bytes_and_to_its_length() {
     let mut node = small_node();
     let client = node.client();

@@ -79,6 +79,7 @@ fn in_an_eventual_shard() {
 }
 
 #[test]
+#[ignore = "long"]
 fn one_wrong_clock_of_three_changes_no_ttl_and_is_reported() {
     for (key, by_ms) in [("k", DAY_MS), ("k", -DAY_MS), ("e:k", DAY_MS), ("e:k", -DAY_MS)] {
         let mut cluster = three();

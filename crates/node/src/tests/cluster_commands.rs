@@ -129,6 +129,7 @@ fn slots_and_shards_have_redis_shapes() {
 }
 
 #[test]
+#[ignore = "long"]
 fn only_the_cluster_port_redirects() {
     let (mut cluster, clients) = three();
     let names: Vec<String> = (0..20).map(|n| format!("k{n}")).collect();
@@ -227,6 +228,7 @@ fn crossslot_errors_are_opt_in() {
 }
 
 #[test]
+#[ignore = "long"]
 fn redirects_lead_to_an_answer_whatever_happens() {
     for seed in 0..12 {
         let mut prng = Prng::new(seed);

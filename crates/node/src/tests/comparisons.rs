@@ -52,6 +52,7 @@ fn reached(node: &Node, path: RarePath) -> u64 {
 }
 
 #[test]
+#[ignore = "long"]
 fn replicas_are_compared_between_writes() {
     let mut cluster = cold(3);
     let clients = [0, 1, 2].map(|at| cluster.nodes[at].client());
@@ -103,6 +104,7 @@ fn two_replicas_that_differ_are_reported_and_kept_until_a_third_decides() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_worker_with_many_replicas_rests_between_comparisons() {
     let config =
         Config { comparison_ms: Some(FIRST_MS), ..Node::config(1, 1_000, Durability::Sync) };

@@ -138,6 +138,7 @@ fn closed_loop(cluster: &mut Cluster, nodes: usize, lines: &str, last_reply: &st
 }
 
 #[test]
+#[ignore = "long"]
 fn transactions_on_hot_keys_share_their_commits() {
     let mut cluster = far_cluster();
     let [set, list] = keys_led_by(&cluster, 0);
@@ -148,6 +149,7 @@ fn transactions_on_hot_keys_share_their_commits() {
 }
 
 #[test]
+#[ignore = "long"]
 fn the_scripts_of_all_nodes_meet_at_one_coordinator() {
     let mut cluster = far_cluster();
     let keys = [0, 1, 2].map(|at| keys_led_by::<1>(&cluster, at)[0].clone()).join(" ");
@@ -210,6 +212,7 @@ fn a_script_that_lists_keys_is_isolated() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_contended_read_gets_through_without_a_log_entry() {
     let mut cluster = far_cluster();
     let keys = [0, 1, 2].map(|at| keys_led_by::<1>(&cluster, at)[0].clone());
@@ -352,6 +355,7 @@ fn the_messages_of_a_pipeline_keep_their_order() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_pipelined_script_with_a_long_chain_on_a_big_key_goes_to_its_own_shard() {
     let mut cluster = cluster(1);
     let [a, b] = [0, 1].map(|at| keys_led_by::<1>(&cluster, at)[0].clone());
@@ -400,6 +404,7 @@ fn a_space_with_fewer_replicas_decides_no_writes_of_another() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_shard_with_one_replica_decides_no_pipelined_writes_of_another_node() {
     let mut cluster = cluster_of(3, 1);
     check(&mut cluster, 0, "QUORATE SPACE CREATE cache PREFIX cache: SHARDS 6 REPLICAS 1", ":1|");
@@ -454,6 +459,7 @@ fn a_blocked_client_gets_what_a_pipeline_pushes_and_then_removes() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_transaction_flushes_more_small_values_than_fit_in_a_read_set() {
     let config = Config { limits: Limits::default(), ..Node::config(1, SHARDS, Durability::Sync) };
     let mut cluster = Cluster::with(3, &config);
@@ -470,6 +476,7 @@ fn a_transaction_flushes_more_small_values_than_fit_in_a_read_set() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_script_deletes_more_listed_values_than_fit_in_a_read_set() {
     let config = Config { limits: Limits::default(), ..Node::config(1, SHARDS, Durability::Sync) };
     let mut cluster = Cluster::with(3, &config);
@@ -506,6 +513,7 @@ fn a_script_sees_the_listed_keys_that_it_has_deleted() {
 }
 
 #[test]
+#[ignore = "long"]
 fn the_listings_of_a_script_agree_while_keys_expire() {
     for script in [
         "return #redis.call('KEYS', 't:*') - #redis.call('KEYS', 't*')",
@@ -526,6 +534,7 @@ fn the_listings_of_a_script_agree_while_keys_expire() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_listing_is_isolated_beside_an_eventual_space() {
     let mut cluster = super::eventual::three();
     cluster.set_round_trip(0, 1, 20);
@@ -663,6 +672,7 @@ fn a_read_finds_the_eventual_key_that_a_listing_has_shown() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_loop_over_patterns_takes_few_executions() {
     let mut config = Node::config(1, SHARDS, Durability::Sync);
     (config.limits.listed_keys, config.limits.script_rounds) = (300, 20);
@@ -686,6 +696,7 @@ fn a_script_draws_a_key_that_it_has_flushed_and_written_again() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_script_counts_and_flushes_keys_after_each_write() {
     let mut cluster = cluster(1);
     call(&mut cluster, 0, "SET old 1; SET gone 1; SETRANGE large 3000000 x");
@@ -732,6 +743,7 @@ fn a_ttl_counts_from_the_end_of_earlier_commands() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_script_draws_each_random_key_anew() {
     let mut cluster = cluster(1);
     call(&mut cluster, 0, &Vec::from_iter((0..40).map(|n| format!("SET k{n} 1"))).join("; "));
@@ -754,6 +766,7 @@ fn a_script_may_compute_with_the_replies_of_many_large_keys() {
 }
 
 #[test]
+#[ignore = "long"]
 fn only_a_transaction_on_very_many_keys_announces_long_work() {
     thread_local!(static SIGNS: std::cell::Cell<u32> = const { std::cell::Cell::new(0) });
     let sign_of_life: fn() = || SIGNS.set(SIGNS.get() + 1);

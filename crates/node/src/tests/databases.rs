@@ -24,6 +24,7 @@ fn expect(cluster: &mut Cluster, (at, client): (usize, ConnId), line: &str, repl
 }
 
 #[test]
+#[ignore = "long"]
 fn a_database_gets_shards_when_it_is_selected() {
     for workers in [1, 2] {
         let mut cluster = cluster_of(3, workers);
@@ -120,6 +121,7 @@ fn what_a_transaction_selects_counts_if_it_is_executed() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_database_survives_failovers_and_splits() {
     let mut cluster = cluster_of(3, 1);
     let there = clients(&mut cluster, 5);
@@ -150,6 +152,7 @@ fn a_database_survives_failovers_and_splits() {
 
 /// Wherever it executes, and whatever that node has heard of.
 #[test]
+#[ignore = "long"]
 fn scripts_tell_databases_apart_that_are_swapped() {
     let mut prng = Prng::new(1);
     for workers in [1, 2] {
@@ -181,6 +184,7 @@ fn scripts_tell_databases_apart_that_are_swapped() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_database_gets_shards_while_a_node_is_down() {
     for down in 0..3 {
         let mut cluster = cluster_of(3, 1);

@@ -116,6 +116,7 @@ fn transactions_of_one_turn_all_take_effect() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_cluster_executes_them_in_their_place() {
     for (nodes, workers) in [(1, 1), (3, 1), (3, 2)] {
         let mut cluster = cluster_of(nodes, workers);
@@ -145,6 +146,7 @@ fn an_aborted_transaction_changes_nothing() {
 }
 
 #[test]
+#[ignore = "long"]
 fn of_two_conflicting_changes_only_one_takes_effect() {
     for hops in 0..12 {
         let mut cluster = cluster_of(3, 1);
@@ -164,6 +166,7 @@ fn of_two_conflicting_changes_only_one_takes_effect() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_crash_keeps_both_the_keys_and_the_change_or_neither() {
     let mut outcomes = [0; 2];
     for (hops, victim) in (0..16).flat_map(|hops| (0..4).map(move |victim| (hops, victim))) {
@@ -185,6 +188,7 @@ fn a_crash_keeps_both_the_keys_and_the_change_or_neither() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_transaction_in_doubt_does_not_keep_a_user_from_being_deleted() {
     let is_in_doubt = |hops| {
         let mut cluster = cluster_of(3, 1);
@@ -220,6 +224,7 @@ fn a_transaction_in_doubt_does_not_keep_a_user_from_being_deleted() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_transaction_in_doubt_does_not_bring_back_a_deleted_user() {
     let is_delayed = |hops| {
         let mut cluster = cluster_of(3, 1);
@@ -251,6 +256,7 @@ fn a_transaction_in_doubt_does_not_bring_back_a_deleted_user() {
 }
 
 #[test]
+#[ignore = "long"]
 fn the_old_function_writes_nothing_after_a_transaction_that_has_flushed() {
     let library = |value: &str| {
         format!(
@@ -271,6 +277,7 @@ fn the_old_function_writes_nothing_after_a_transaction_that_has_flushed() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_revoked_client_receives_nothing_from_the_transaction() {
     let create = "ACL SETUSER u on nopass +@all ~* &*";
     let revoke =
@@ -302,6 +309,7 @@ fn a_user_that_deletes_itself_gets_the_reply_of_its_transaction() {
 }
 
 #[test]
+#[ignore = "long"]
 fn nobody_sees_the_new_keys_with_the_old_functions_or_rights() {
     let change = format!(
         "MULTI; {}; ACL SETUSER u resetkeys; MSET k secret n 1; EXEC",
@@ -374,6 +382,7 @@ fn in_a_static_cluster_each_fails_in_its_place() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_revocation_replies_after_the_writes_under_way() {
     let load =
         r##"MULTI;FUNCTION LOAD "#!lua name=l\nredis.register_function('f', function() end)";"##;

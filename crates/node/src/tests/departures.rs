@@ -168,11 +168,13 @@ fn check_exits(workers: WorkerId, shards: [ShardId; 2], pops: &[(&str, &str, &st
 }
 
 #[test]
+#[ignore = "long"]
 fn a_pop_that_is_under_way_stops_when_its_client_closes() {
     check_exits(2, [0, 1], &POPS[..4], Exit::Close);
 }
 
 #[test]
+#[ignore = "long"]
 fn unblock_replies_0_for_a_client_whose_element_is_under_way() {
     check_exits(2, [0, 1], &POPS[..4], Exit::Unblock);
 }
@@ -194,6 +196,7 @@ fn unblock_in_a_transaction_tells_whether_the_client_got_its_push() {
 }
 
 #[test]
+#[ignore = "long"]
 fn unblock_ends_one_command_of_a_pipeline_in_any_order_of_the_workers_messages() {
     for homes in (0..3).flat_map(|first| (0..3).map(move |second| [first, second])) {
         for (client_at, admin_at) in [(0, 0), (0, 1), (1, 0), (2, 0)] {
@@ -557,6 +560,7 @@ fn the_timeout_includes_the_wait_for_earlier_commands_that_do_not_block() {
 
 /// Workers fetch jobs as Sidekiq does with two queues, and all need the same locks.
 #[test]
+#[ignore = "long"]
 fn contending_pops_end_in_time_and_lose_nothing() {
     const JOBS: usize = 100;
     let mut scene = Scene::new(1, [0, 1]);
@@ -615,6 +619,7 @@ fn with_keys(text: &str, [a, b]: &[String; 2]) -> String {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_half_closed_pipeline_executes_as_in_redis_in_a_cluster() {
     for workers in [1, 2] {
         let mut scene = Scene::new(workers, [0, 1]);

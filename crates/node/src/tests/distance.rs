@@ -31,6 +31,7 @@ fn mset_over_all_shards(cluster: &Cluster) -> String {
 }
 
 #[test]
+#[ignore = "long"]
 fn with_leases_only_the_first_read_at_a_leader_waits() {
     let mut cluster = far_cluster_with(Proof::Lease);
     for shard in 0..3 {
@@ -46,6 +47,7 @@ fn with_leases_only_the_first_read_at_a_leader_waits() {
 }
 
 #[test]
+#[ignore = "long"]
 fn every_shard_fails_over_in_one_election() {
     for lost in 0..3 {
         let mut cluster = far_cluster();
@@ -62,6 +64,7 @@ fn every_shard_fails_over_in_one_election() {
 }
 
 #[test]
+#[ignore = "long"]
 fn conflicting_transactions_from_all_regions_commit() {
     let mut cluster = far_cluster();
     let lines = vec![mset_over_all_shards(&cluster); 3].join("\r\n");

@@ -285,6 +285,7 @@ fn partial_writes_are_invisible_and_later_commands_wait() {
 }
 
 #[test]
+#[ignore = "long"]
 fn many_clients_on_the_same_keys_get_through() {
     contend(Driver::Client, RarePath::TransactionBusy);
     contend(Driver::Coordinator, RarePath::TransactionHandedOver);

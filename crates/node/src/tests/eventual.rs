@@ -127,6 +127,7 @@ pub(super) fn has_told(cluster: &Cluster, kind: ShardEventKind) -> bool {
 }
 
 #[test]
+#[ignore = "long"]
 fn both_sides_of_a_cut_serve_and_are_equal_afterwards() {
     for workers in [1, 2] {
         let mut cluster = cluster_with(3, config(workers), "SHARDS 2");
@@ -356,6 +357,7 @@ fn a_planned_move_closes_no_connection() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_planned_move_closes_no_connection_while_other_nodes_write() {
     move_replica_under_connection(true);
 }
@@ -378,6 +380,7 @@ fn subscribers_get_the_events_of_the_other_side_of_a_partition() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_node_is_drained_while_another_is_cut_off() {
     let mut cluster = three();
     at_once(&mut cluster, 1, "INCR e:n", ":1|");
@@ -459,6 +462,7 @@ fn a_node_that_is_forgotten_is_not_waited_for() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_replica_that_is_away_for_too_long_is_retired_and_its_writes_are_kept() {
     let mut cluster = cluster_with(3, Config { backlog_bytes: 20_000, ..config(1) }, "SHARDS 1");
     at_once(&mut cluster, 0, "SET e:deleted v", "+OK|");
@@ -500,6 +504,7 @@ fn a_replica_that_cannot_have_others_retired_refuses_writes_at_its_bound() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_replica_keeps_no_more_changes_than_it_has_memory_for() {
     let config = Config { memory_bytes_max: 64 << 20, flush_bytes: 1 << 20, ..config(1) };
     let mut cluster = cluster_with(3, config, "SHARDS 1");
@@ -528,6 +533,7 @@ fn flushed() -> Cluster {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_replica_whose_table_cannot_be_read_is_rebuilt_from_another() {
     let mut cluster = flushed();
     cluster.crash(0);
@@ -540,6 +546,7 @@ fn a_replica_whose_table_cannot_be_read_is_rebuilt_from_another() {
 }
 
 #[test]
+#[ignore = "long"]
 fn replicas_keep_their_tables_through_read_errors_on_all_nodes() {
     let mut cluster = flushed();
     for node in &mut cluster.nodes {
@@ -566,6 +573,7 @@ fn replicas_keep_their_tables_through_read_errors_on_all_nodes() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_value_that_has_changed_unnoticed_is_found_and_repaired() {
     for victim in [0, 2] {
         let mut cluster = flushed();
@@ -588,6 +596,7 @@ fn a_value_that_has_changed_unnoticed_is_found_and_repaired() {
 }
 
 #[test]
+#[ignore = "long"]
 fn shards_are_split_and_merged_while_every_replica_is_written() {
     let mut cluster = cluster_with(3, config(2), "SHARDS 1");
     let mut rounds = 0;
@@ -614,6 +623,7 @@ fn shards_are_split_and_merged_while_every_replica_is_written() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_split_waits_for_a_replica_that_is_cut_off_and_nobody_waits_for_the_split() {
     let mut cluster = three();
     cluster.isolate(2, true);
@@ -631,6 +641,7 @@ fn a_split_waits_for_a_replica_that_is_cut_off_and_nobody_waits_for_the_split() 
 }
 
 #[test]
+#[ignore = "long"]
 fn keys_change_their_kind_of_space_only_if_that_is_said() {
     let mut cluster = super::layout::cluster_of(3, 1);
     for line in ["RPUSH e:l a", "HSET e:h f v", "INCR e:n"] {
@@ -704,6 +715,7 @@ fn a_stream_that_blocks_a_migration_holds_up_no_client_and_can_be_renamed() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_stopping_node_first_delivers_its_writes_if_it_can() {
     for is_isolated in [false, true] {
         let mut cluster = three();

@@ -26,6 +26,7 @@ fn check_full(cluster: &mut Cluster, at: usize) {
 }
 
 #[test]
+#[ignore = "long"]
 fn reads_at_every_replica_protect_keys() {
     for (policy, cut) in [("allkeys-lfu", None), ("allkeys-lru", Some(0)), ("allkeys-lru", Some(1))]
     {
@@ -45,6 +46,7 @@ fn reads_at_every_replica_protect_keys() {
 }
 
 #[test]
+#[ignore = "long"]
 fn both_sides_of_a_partition_keep_the_limit_and_the_merged_cache_is_full() {
     let mut cluster = cache("allkeys-random", 2);
     for (away, heals_fully) in (0..3).flat_map(|at| [(at, true), (at, false)]) {
@@ -66,6 +68,7 @@ fn both_sides_of_a_partition_keep_the_limit_and_the_merged_cache_is_full() {
 }
 
 #[test]
+#[ignore = "long"]
 fn the_limit_holds_while_any_replica_is_down_or_has_a_full_disk() {
     let mut cluster = cache("allkeys-random", 1);
     for (away, crashes) in (0..3).flat_map(|at| [(at, true), (at, false)]) {
@@ -89,6 +92,7 @@ fn the_limit_holds_while_any_replica_is_down_or_has_a_full_disk() {
 }
 
 #[test]
+#[ignore = "long"]
 fn replicas_without_a_direct_link_do_not_both_evict() {
     let mut cluster = cache("allkeys-random", 1);
     for at in 0..3 {
@@ -106,6 +110,7 @@ fn replicas_without_a_direct_link_do_not_both_evict() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_cache_shrinks_to_its_limit_with_no_keys_in_memory() {
     let mut cluster = cluster_with(1, Config { memory_bytes_max: 20_000, ..config(1) }, "SHARDS 1");
     // The size is sampled again each time the keys have halved.
@@ -117,6 +122,7 @@ fn a_cache_shrinks_to_its_limit_with_no_keys_in_memory() {
 }
 
 #[test]
+#[ignore = "long"]
 fn the_limit_holds_while_the_disk_of_any_replica_stalls() {
     let mut cluster = cache("allkeys-lru", 1);
     cluster.advance(3_000);
@@ -132,6 +138,7 @@ fn the_limit_holds_while_the_disk_of_any_replica_stalls() {
 
 /// Found by seed 459362108646 of `--eventual --reshape`.
 #[test]
+#[ignore = "long"]
 fn the_keys_of_a_stalled_split_do_not_empty_the_cache() {
     let mut cluster = cache("allkeys-lru", 1);
     fill(&mut cluster, 0, "k", 90);

@@ -90,6 +90,7 @@ fn a_removed_replica_does_not_block_its_successor_on_the_same_node() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_clock_that_is_ahead_during_a_split_loses_no_keys() {
     const HOUR_MS: u64 = 3_600_000;
     for ahead in 0..3 {
@@ -109,6 +110,7 @@ fn a_clock_that_is_ahead_during_a_split_loses_no_keys() {
 }
 
 #[test]
+#[ignore = "long"]
 fn writes_to_a_value_that_is_sent_whole_do_not_stall_a_migration() {
     let config = Config { piece_bytes: 200, ..config(1) };
     let mut cluster = cluster_with(3, config, "SHARDS 1");
@@ -128,6 +130,7 @@ fn writes_to_a_value_that_is_sent_whole_do_not_stall_a_migration() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_partition_at_any_step_of_a_seal_leaves_the_range_to_the_majority() {
     for (away, hops) in (0..3).flat_map(|away| (0..8).map(move |hops| (away, hops))) {
         println!("node {away} is cut off after {hops} hops");

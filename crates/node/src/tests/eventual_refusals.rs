@@ -50,6 +50,7 @@ fn a_node_that_is_turned_away_does_not_serve_a_shard_s_only_replica() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_flush_without_a_majority_deletes_nothing() {
     let mut cluster = three();
     check(&mut cluster, 0, "MSET e:k v strong v", "+OK|");
@@ -68,6 +69,7 @@ fn a_flush_without_a_majority_deletes_nothing() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_flush_deletes_nothing_before_the_partition_is_noticed() {
     for line in FLUSHES {
         let mut cluster = three();

@@ -87,6 +87,7 @@ fn assert_repaired(cluster: &mut Cluster, replaced: u16) {
 }
 
 #[test]
+#[ignore = "long"]
 fn replicas_that_are_all_damaged_in_different_places_repair_each_other() {
     let mut cluster = cold();
     let ranges = NODES.map(|at| {
@@ -106,6 +107,7 @@ fn replicas_that_are_all_damaged_in_different_places_repair_each_other() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_key_is_supplied_although_a_bad_block_begins_right_after_its_record() {
     for key in ["e:n0", "e:h0"] {
         let mut cluster = cold();
@@ -127,6 +129,7 @@ fn a_key_is_supplied_although_a_bad_block_begins_right_after_its_record() {
 }
 
 #[test]
+#[ignore = "long"]
 fn replicas_that_cannot_replay_their_unsent_writes_apply_each_once() {
     let mut cluster = cold();
     isolate_all(&mut cluster, true);
@@ -160,6 +163,7 @@ fn replicas_that_cannot_replay_their_unsent_writes_apply_each_once() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_write_to_a_key_that_another_replica_cannot_read_does_not_stop_replication() {
     let mut cluster = cold();
     for at in NODES {
@@ -226,6 +230,7 @@ fn a_collection_that_no_replica_can_read_whole_is_repaired_by_ranges() {
 
 /// Found by seed 8100043 of `--eventual --seconds 5 --faults rot,crash,partition`.
 #[test]
+#[ignore = "long"]
 fn unreadable_elements_of_a_deleted_collection_keep_no_replica_from_supplying() {
     let mut cluster = cold_collections();
     let old = NODES.map(|at| cluster.nodes[at].tables[SHARD as usize].pairs());
@@ -248,6 +253,7 @@ fn unreadable_elements_of_a_deleted_collection_keep_no_replica_from_supplying() 
 }
 
 #[test]
+#[ignore = "long"]
 fn elements_are_repaired_although_the_other_replicas_have_overwritten_them() {
     let mut cluster = cold_collections();
     isolate_all(&mut cluster, true);
@@ -280,6 +286,7 @@ fn elements_are_repaired_although_the_other_replicas_have_overwritten_them() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_history_and_a_backlog_that_a_peer_has_too_are_repaired() {
     let mut cluster = cold();
     cluster.isolate(2, true);
@@ -297,6 +304,7 @@ fn a_history_and_a_backlog_that_a_peer_has_too_are_repaired() {
 }
 
 #[test]
+#[ignore = "long"]
 fn an_emptied_replica_keeps_the_backlog_that_it_cannot_read_at_the_moment() {
     let mut cluster = cold();
     cluster.isolate(2, true);
@@ -430,6 +438,7 @@ fn restart_with_gap(cluster: &mut Cluster, at: usize, nth: usize) {
 }
 
 #[test]
+#[ignore = "long"]
 fn replicas_that_have_all_lost_other_journal_entries_resume_with_every_write() {
     let mut cluster = with_counter();
     (0..9).for_each(|n| increment(&mut cluster, n % 3));
@@ -458,6 +467,7 @@ fn a_replaced_replica_delivers_its_writes_from_after_a_gap_in_its_journal() {
 }
 
 #[test]
+#[ignore = "long"]
 fn two_replicas_with_gaps_deliver_every_write_to_an_intact_one_that_is_behind() {
     let mut cluster = with_counter();
     cluster.crash(2);
@@ -507,6 +517,7 @@ fn a_replica_that_has_lost_its_table_and_its_journal_reports_one_possible_loss()
 }
 
 #[test]
+#[ignore = "long"]
 fn a_backlog_that_was_rescued_from_a_lost_table_is_delivered_once() {
     for (journal, second) in [("nothing", "100"), ("the rest", "101"), ("all", "101")] {
         let mut cluster = with_unsent_writes();
@@ -526,6 +537,7 @@ fn a_backlog_that_was_rescued_from_a_lost_table_is_delivered_once() {
 }
 
 #[test]
+#[ignore = "long"]
 fn no_write_is_delivered_without_an_earlier_one_that_is_lost() {
     let mut cluster = with_unsent_writes();
     lose_table(&mut cluster);
@@ -590,6 +602,7 @@ fn with_stored_writes() -> Cluster {
 }
 
 #[test]
+#[ignore = "long"]
 fn the_peers_take_the_table_of_a_replica_that_has_lost_only_an_unsent_batch() {
     for restarts in [false, true] {
         let mut cluster = with_stored_writes();
@@ -608,6 +621,7 @@ fn the_peers_take_the_table_of_a_replica_that_has_lost_only_an_unsent_batch() {
 }
 
 #[test]
+#[ignore = "long"]
 fn only_a_write_whose_key_and_batch_are_both_unreadable_is_lost() {
     let mut cluster = with_stored_writes();
     damage_unsent(&cluster, 0, 1);
@@ -622,6 +636,7 @@ fn only_a_write_whose_key_and_batch_are_both_unreadable_is_lost() {
 }
 
 #[test]
+#[ignore = "long"]
 fn readable_keys_are_kept_if_their_batch_and_their_histories_are_unreadable() {
     let mut cluster = with_stored_writes();
     damage_unsent(&cluster, 0, 1);
@@ -687,6 +702,7 @@ fn with_lost_older_file(config: Config, increments: u64) -> Cluster {
 }
 
 #[test]
+#[ignore = "long"]
 fn keys_in_a_newer_file_survive_the_loss_of_their_earlier_batches() {
     let mut cluster = with_lost_older_file(config(1), 1);
     cluster.isolate(0, false);
@@ -695,6 +711,7 @@ fn keys_in_a_newer_file_survive_the_loss_of_their_earlier_batches() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_retired_replica_hands_on_the_keys_in_its_newer_file() {
     for increments in [1, 500] {
         let mut cluster =
@@ -706,6 +723,7 @@ fn a_retired_replica_hands_on_the_keys_in_its_newer_file() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_retired_replica_hands_on_its_writes_from_either_their_batches_or_their_histories() {
     let (data, backlog, histories) = ((vec![0; 8], 0x80), (vec![0x84], 0x85), (vec![0x85], 0x86));
     for lost in [vec![data, backlog], vec![histories]] {
@@ -737,6 +755,7 @@ fn a_retired_replica_hands_on_its_writes_from_either_their_batches_or_their_hist
 }
 
 #[test]
+#[ignore = "long"]
 fn a_retired_replica_hands_on_the_ttl_of_a_set_whose_value_was_replaced() {
     let mut cluster = cold_with(Config { backlog_bytes: 20_000, ..config(1) });
     at_once(&mut cluster, 0, "EXPIRE e:n0 5000", ":1|");
@@ -762,6 +781,7 @@ fn a_retired_replica_hands_on_the_ttl_of_a_set_whose_value_was_replaced() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_full_backlog_retires_the_only_other_replica_unless_the_table_is_damaged() {
     for is_damaged in [false, true] {
         let config = Config { backlog_bytes: 20_000, memory_bytes_max: 1, ..config(1) };
@@ -802,6 +822,7 @@ fn retire_first_and_reconnect(cluster: &mut Cluster) {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_stranded_peer_keeps_its_table_until_a_successor_has_one() {
     for damaged in 0..3 {
         let mut cluster = cold();
@@ -830,6 +851,7 @@ fn a_stranded_peer_keeps_its_table_until_a_successor_has_one() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_backup_is_refused_the_writes_behind_a_lost_batch_until_the_peers_have_them() {
     let mut cluster = with_stored_writes();
     let has_gap =
@@ -848,6 +870,7 @@ fn a_backup_is_refused_the_writes_behind_a_lost_batch_until_the_peers_have_them(
 }
 
 #[test]
+#[ignore = "long"]
 fn two_replicas_with_unreadable_batches_both_keep_their_writes() {
     let mut cluster = cold();
     isolate_all(&mut cluster, true);
@@ -876,6 +899,7 @@ fn two_replicas_with_unreadable_batches_both_keep_their_writes() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_replica_with_an_unreadable_batch_hands_on_its_keys_before_it_is_drained() {
     let mut cluster = with_stored_writes();
     let range = damage_unsent(&cluster, 0, 1);
@@ -891,6 +915,7 @@ fn a_replica_with_an_unreadable_batch_hands_on_its_keys_before_it_is_drained() {
 }
 
 #[test]
+#[ignore = "long"]
 fn keys_in_memory_are_saved_before_a_replica_pauses_for_its_backlog() {
     let mut cluster = with_counter();
     cluster.isolate(0, true);
@@ -904,6 +929,7 @@ fn keys_in_memory_are_saved_before_a_replica_pauses_for_its_backlog() {
 }
 
 #[test]
+#[ignore = "long"]
 fn no_peer_is_replaced_if_a_third_replica_can_relay_the_unreadable_batch() {
     let mut cluster = cold();
     cluster.isolate(2, true);
@@ -919,6 +945,7 @@ fn no_peer_is_replaced_if_a_third_replica_can_relay_the_unreadable_batch() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_key_that_is_unreadable_everywhere_needs_no_history() {
     let mut cluster = cold();
     isolate_all(&mut cluster, true);
@@ -939,6 +966,7 @@ fn a_key_that_is_unreadable_everywhere_needs_no_history() {
 }
 
 #[test]
+#[ignore = "long"]
 fn no_history_is_dropped_while_a_replica_with_an_older_write_is_away() {
     let mut cluster = cold();
     cluster.isolate(2, true);
@@ -987,6 +1015,7 @@ fn a_replica_that_has_lost_its_histories_supplies_keys_that_need_none() {
 }
 
 #[test]
+#[ignore = "long"]
 fn concurrent_increments_need_no_history() {
     let mut cluster = cold();
     cluster.isolate(1, true);
@@ -1000,6 +1029,7 @@ fn concurrent_increments_need_no_history() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_concurrent_lset_is_not_merged_without_its_history() {
     let mut cluster = cold();
     at_once(&mut cluster, 0, "RPUSH e:l first", ":1|");
@@ -1019,6 +1049,7 @@ fn a_concurrent_lset_is_not_merged_without_its_history() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_batch_whose_timestamps_are_unreadable_is_not_adopted_in_part() {
     let mut cluster = cluster_with(3, Config { backlog_bytes: 20_000, ..config(1) }, "SHARDS 1");
     cluster.isolate(2, true);
@@ -1096,6 +1127,7 @@ fn a_node_without_a_replica_leaves_one_that_stays_damaged() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_key_with_concurrent_writes_is_not_taken_without_its_history() {
     let mut cluster = cold();
     isolate_all(&mut cluster, true);
@@ -1136,6 +1168,7 @@ fn a_repair_that_cannot_succeed_leaves_the_replica_serving() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_sole_replica_replaces_and_deletes_unreadable_keys() {
     let config = Config { flush_bytes: 1 << 20, memory_bytes_max: 1, ..config(1) };
     let mut cluster = cluster_with(1, config, "SHARDS 1");

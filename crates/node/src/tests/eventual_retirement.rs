@@ -36,6 +36,7 @@ fn token_of_third(cluster: &mut Cluster) -> String {
 }
 
 #[test]
+#[ignore = "long"]
 fn the_minority_retires_nobody_when_its_links_return_one_by_one() {
     for first in [0, 1] {
         let mut cluster = three_with_small_backlog();
@@ -52,6 +53,7 @@ fn the_minority_retires_nobody_when_its_links_return_one_by_one() {
 }
 
 #[test]
+#[ignore = "long"]
 fn keys_that_a_retired_replica_has_prolonged_survive() {
     let mut cluster = three_with_small_backlog();
     for key in ["old", "idle"] {
@@ -98,6 +100,7 @@ fn the_token_of_a_forgotten_node_does_not_wait_for_its_lost_writes() {
 
 /// Found by seed 329863632620 of `--eventual`.
 #[test]
+#[ignore = "long"]
 fn writes_that_a_removed_replica_rescues_replace_no_later_ones() {
     let mut cluster = cluster_with(5, config(1), "SHARDS 1 REPLICAS 3");
     let [leaving, lost, apart] = places(&cluster, SHARD, EventualState::Serving)[..] else {

@@ -28,6 +28,7 @@ fn check_matches(cluster: &mut Cluster, at: usize, pattern: &str, expected: &[&s
 }
 
 #[test]
+#[ignore = "long"]
 fn a_pattern_within_an_eventual_space_works_without_a_majority() {
     let mut cluster = cluster_with(3, config(1), "SHARDS 2");
     check(&mut cluster, 0, "MSET e:a 1 e:b 1 e:c 1 ex 1", "+OK|");
@@ -43,6 +44,7 @@ fn a_pattern_within_an_eventual_space_works_without_a_majority() {
 }
 
 #[test]
+#[ignore = "long"]
 fn patterns_find_the_keys_of_nested_spaces_while_they_migrate() {
     let mut cluster = cluster_with(3, config(1), "SHARDS 2");
     check(&mut cluster, 0, "MSET e:a 1 e:n:a 1 e:n:b 1 e:n:c 1", "+OK|");

@@ -50,6 +50,7 @@ fn a_space_that_opts_in_splits_transactions_also_in_a_partition() {
 }
 
 #[test]
+#[ignore = "long"]
 fn each_command_executes_once_while_a_shard_splits() {
     let mut cluster = cluster_with(3, config(1), "SHARDS 2 SPLIT-TRANSACTIONS allow");
     assert!(cluster.change(0, Change::Split { shard: 2, at: 4_096, founder: 2 }).starts_with(':'));

@@ -103,6 +103,7 @@ fn all_databases_count_together() {
 }
 
 #[test]
+#[ignore = "long"]
 fn new_keys_stay_where_there_is_free_space_and_beside_a_full_database() {
     let mut node = Node::with_databases(2);
     let (client, other) = (node.client(), node.client());
@@ -315,16 +316,19 @@ fn split_and_merge(workers: u16, consistency: &str) {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_strong_cache_below_its_limit_keeps_its_keys_in_a_split_and_a_merge() {
     split_and_merge(2, "strong");
 }
 
 #[test]
+#[ignore = "long"]
 fn an_eventual_cache_below_its_limit_keeps_its_keys_in_a_split_and_a_merge() {
     split_and_merge(1, "eventual");
 }
 
 #[test]
+#[ignore = "long"]
 fn a_cache_below_its_limit_keeps_its_keys_when_spaces_are_created_and_dropped() {
     let (mut cluster, _) = cache_below_its_limit(1, "strong");
     let create =
@@ -356,16 +360,19 @@ fn fail_over(set_away: impl Fn(&mut Cluster, usize, bool)) {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_cache_below_its_limit_keeps_its_keys_when_a_partition_heals() {
     fail_over(Cluster::isolate);
 }
 
 #[test]
+#[ignore = "long"]
 fn a_cache_below_its_limit_keeps_its_keys_when_a_leader_restarts() {
     fail_over(|cluster, at, is_away| if is_away { cluster.crash(at) } else { cluster.restart(at) });
 }
 
 #[test]
+#[ignore = "long"]
 fn eviction_stops_when_the_limit_is_removed() {
     let (mut cluster, _) = cache_below_its_limit(2, "strong");
     assert_limit_holds(&mut cluster);

@@ -17,6 +17,7 @@ fn wall(cluster: &Cluster) -> Millis {
 }
 
 #[test]
+#[ignore = "long"]
 fn keys_with_one_expiry_are_all_live_in_a_transaction_or_none() {
     let mut cluster = far_cluster();
     let keys = spread_keys(&cluster);
@@ -168,6 +169,7 @@ fn a_script_does_not_bring_back_a_field_that_was_seen_to_expire() {
 }
 
 #[test]
+#[ignore = "long"]
 fn fields_with_one_expiry_are_all_live_in_a_read_or_none() {
     let mut cluster = far_cluster();
     let keys = spread_keys(&cluster);

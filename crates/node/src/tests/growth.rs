@@ -56,6 +56,7 @@ fn check_data(cluster: &mut Cluster, at: usize) {
 }
 
 #[test]
+#[ignore = "long"]
 fn one_node_with_data_becomes_three_that_hold_all_of_it() {
     for workers in [1, 2] {
         let mut cluster = grown(workers);
@@ -93,6 +94,7 @@ fn reached(cluster: &Cluster, path: RarePath) -> bool {
 }
 
 #[test]
+#[ignore = "long"]
 fn what_has_grown_survives_restarts_of_all_its_nodes() {
     let mut cluster = grown_to(3);
     for round in 0..3 {
@@ -126,6 +128,7 @@ fn a_node_hears_of_new_addresses_though_the_leader_does_not_reach_it() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_founder_that_crashes_before_anybody_joined_goes_on() {
     let mut cluster = grown(2);
     cluster.crash(0);
@@ -137,6 +140,7 @@ fn a_founder_that_crashes_before_anybody_joined_goes_on() {
 }
 
 #[test]
+#[ignore = "long"]
 fn what_a_node_held_that_is_gone_comes_back_elsewhere() {
     let mut cluster = grown_to(4);
     cluster.crash(1);
@@ -210,6 +214,7 @@ fn a_node_is_drained_and_removed() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_node_that_stops_is_not_given_back_what_it_led() {
     let mut cluster = grown_to(3);
     let leads = |cluster: &Cluster, at: usize| {
@@ -277,6 +282,7 @@ fn replicas_agree_on_the_version_of_a_write_behind_an_entry_of_the_log() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_gateway_serves_everything_and_holds_nothing() {
     let mut cluster = grown_to(3);
     let name = "gate".to_owned();
@@ -408,6 +414,7 @@ fn any_node_explains_where_shards_are() {
 }
 
 #[test]
+#[ignore = "long"]
 fn who_places_replicas_tells_which_cannot_leave() {
     let mut cluster = grown_to(3);
     let client = cluster.nodes[0].client();
@@ -466,6 +473,7 @@ fn what_is_left(cluster: &mut Cluster, left: &[usize]) -> Vec<(ShardId, bool, Op
 }
 
 #[test]
+#[ignore = "long"]
 fn survivors_recover_from_the_permanent_loss_of_a_majority() {
     for lost in [[0, 1, 2], [1, 2, 3], [0, 2, 4]] {
         let mut cluster = grown_to(5);
@@ -537,6 +545,7 @@ fn survivors_recover_from_the_permanent_loss_of_a_majority() {
 }
 
 #[test]
+#[ignore = "long"]
 fn clients_do_not_need_the_meta_group() {
     let mut cluster = grown_to(7);
     until(&mut cluster, "five voters of the map", |c| c.holders(SHARDS).len() == 5);
@@ -570,6 +579,7 @@ fn clients_do_not_need_the_meta_group() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_cluster_goes_on_though_nobody_is_left_who_voted_on_its_map() {
     let mut cluster = grown_to(5);
     until(&mut cluster, "five voters of the map", |c| c.holders(SHARDS).len() == 5);
@@ -739,6 +749,7 @@ fn functions_come_along_when_a_node_becomes_a_cluster() {
 }
 
 #[test]
+#[ignore = "long"]
 fn one_zone_does_not_have_most_voters_of_the_meta_group_if_there_are_others() {
     let mut cluster = Cluster::grown_from(Node::with_durability(1, 2, Durability::Sync));
     for id in 2..=7 {

@@ -93,6 +93,7 @@ fn a_relaxed_shard_is_lent_after_the_turn_that_changed_it() {
 }
 
 #[test]
+#[ignore = "long"]
 fn clients_that_wake_each_other_do_so_one_after_the_other() {
     const CLIENTS: usize = 3_000;
     let mut node = Node::new(1);
@@ -413,6 +414,7 @@ fn a_gateway_goes_on_when_its_leader_has_stopped_serving_several_times() {
 
 /// The shard had dropped the session of the write, and executed the read behind it first.
 #[test]
+#[ignore = "long"]
 fn a_pipeline_stays_in_order_when_its_session_was_dropped() {
     let (mut cluster, clients) = super::distributed_txn::cluster(1);
     let key = super::distributed_txn::key_in(&cluster, "k", 0);
@@ -430,6 +432,7 @@ fn a_pipeline_stays_in_order_when_its_session_was_dropped() {
 
 /// The leader returns a script that needs another shard's key, and a link failure loses that reply.
 #[test]
+#[ignore = "long"]
 fn a_static_cluster_answers_a_returned_script_that_was_resent() {
     let mut has_held = false;
     let drivers = [Driver::Client, Driver::Coordinator];

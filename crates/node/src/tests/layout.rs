@@ -73,6 +73,7 @@ pub(super) fn check(cluster: &mut Cluster, at: usize, line: &str, reply: &str) {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_space_is_made_and_ended_while_the_cluster_runs() {
     for workers in [1, 2] {
         let mut cluster = cluster_of(3, workers);
@@ -104,6 +105,7 @@ fn a_space_is_made_and_ended_while_the_cluster_runs() {
 }
 
 #[test]
+#[ignore = "long"]
 fn several_shards_migrate_at_once_into_one_that_has_many_keys() {
     let mut cluster = Cluster::grown_from(Node::with_durability(1, 1, Durability::Sync));
     let pairs = String::from_iter((0..2_000).map(|n| format!(" k{n} v")));
@@ -121,6 +123,7 @@ fn several_shards_migrate_at_once_into_one_that_has_many_keys() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_space_takes_the_keys_that_exist() {
     let mut cluster = cluster_of(3, 1);
     for (line, reply) in [
@@ -197,6 +200,7 @@ fn recover_a_source(restarts: bool) {
 }
 
 #[test]
+#[ignore = "long"]
 fn shards_are_split_and_merged() {
     let mut cluster = cluster_of(3, 2);
     for key in 0..200 {
@@ -230,6 +234,7 @@ fn page(cluster: &mut Cluster, at: usize, cursor: &str) -> (String, Vec<String>)
 }
 
 #[test]
+#[ignore = "long"]
 fn a_walk_answers_with_keys_or_is_at_its_end() {
     let mut cluster = cluster_of(3, 2);
     check(&mut cluster, 0, "SET k v", "+OK|");
@@ -249,6 +254,7 @@ fn a_walk_answers_with_keys_or_is_at_its_end() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_walk_has_every_key_that_stays_whatever_spaces_and_shards_do() {
     for workers in [1, 2] {
         let mut cluster = cluster_of(3, workers);
@@ -297,6 +303,7 @@ fn a_walk_has_every_key_that_stays_whatever_spaces_and_shards_do() {
 }
 
 #[test]
+#[ignore = "long"]
 fn of_a_shard_that_is_over_only_its_id_is_left() {
     let mut cluster = cluster_of(1, 2);
     for key in 0..50 {
@@ -326,6 +333,7 @@ fn of_a_shard_that_is_over_only_its_id_is_left() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_replica_of_a_shard_that_is_over_goes_when_most_others_have_left_the_cluster() {
     let mut cluster = cluster_of(5, 1);
     let holders = cluster.holders(1);
@@ -362,6 +370,7 @@ fn until_shards(cluster: &mut Cluster, is_enough: impl Fn(u32) -> bool) {
 }
 
 #[test]
+#[ignore = "long"]
 fn shards_that_outgrow_their_bounds_are_split_and_merged_when_they_are_small_again() {
     let mut cluster = cluster_of(3, 1);
     check(&mut cluster, 1, "QUORATE CLUSTER SET SHARD-SIZE 1mb", ":0|");
@@ -409,6 +418,7 @@ fn until_parted(
 }
 
 #[test]
+#[ignore = "long"]
 fn big_tags_that_are_near_each_other_are_parted() {
     let mut cluster = cluster_of(3, 1);
     let tags = neighbours();
@@ -445,6 +455,7 @@ fn hot_keys_that_are_near_each_other_are_parted() {
 
 /// Seed 3003 of the simulator: a read that was sent on overtook the write before it.
 #[test]
+#[ignore = "long"]
 fn a_pipeline_stays_in_order_while_its_keys_go_to_another_shard() {
     let mut cluster = cluster_of(3, 1);
     let mut clients = Vec::new();

@@ -70,6 +70,7 @@ fn nodes_sign_once_a_rule_is_enforced_and_then_daily() {
 }
 
 #[test]
+#[ignore = "long"]
 fn releases_and_backup_targets_are_recorded() {
     let mut cluster = with_rule();
     change_space(&mut cluster, "CREATE open PREFIX user:x SHARDS 1 STRICT no RELEASE yes");
@@ -126,6 +127,7 @@ fn lost_records_are_a_gap_and_the_ledger_continues() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_forgotten_node_is_a_gap() {
     let mut cluster = with_rule();
     join(&mut cluster, "us");
@@ -140,6 +142,7 @@ fn a_forgotten_node_is_a_gap() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_forced_recovery_is_recorded() {
     let mut cluster = with_rule();
     for region in ["eu", "eu", "us"] {

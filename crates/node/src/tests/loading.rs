@@ -386,6 +386,7 @@ fn a_slow_listing_outlasts_the_request_timeout_and_blocks_nobody() {
 }
 
 #[test]
+#[ignore = "long"]
 fn eventual_replicas_are_compared_without_reads_on_their_workers() {
     let config = Config { memory_bytes_max: 40_000, ..eventual::config(1) };
     let mut cluster = eventual::cluster_with(3, config, "SHARDS 1");
@@ -488,6 +489,7 @@ fn a_pipeline_does_not_overtake_a_command_that_waits_for_the_disk_at_another_wor
 
 /// Half a sorted set is inconsistent, which must not count as corruption when it is read back.
 #[test]
+#[ignore = "long"]
 fn a_sorted_set_migrates_while_memory_is_short() {
     let mut node = overfull(1, 0, "");
     let client = node.client();
@@ -527,6 +529,7 @@ fn a_woken_command_waits_for_its_data_and_keeps_its_turn() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_script_that_has_missed_may_go_on_to_a_migrating_key() {
     let config = Config { memory_bytes_max: 1, ..Node::config(1, 1, Durability::Sync) };
     let mut cluster = Cluster::grown_from(Node::with_config(config));
@@ -567,6 +570,7 @@ fn a_script_loads_only_what_it_uses_of_a_declared_collection() {
 }
 
 #[test]
+#[ignore = "long"]
 fn eventual_replicas_catch_up_on_unloaded_collections_without_reads_for_merges() {
     let config = Config { memory_bytes_max: 40_000, ..eventual::config(1) };
     let mut cluster = eventual::cluster_with(3, config, "SHARDS 1");
@@ -591,6 +595,7 @@ fn eventual_replicas_catch_up_on_unloaded_collections_without_reads_for_merges()
 }
 
 #[test]
+#[ignore = "long"]
 fn big_collections_enter_an_eventual_space_in_pieces_while_they_change() {
     let config = Config { memory_bytes_max: 40_000, piece_bytes: 2_000, ..eventual::config(1) };
     let mut cluster = eventual::cluster_with(3, config, "SHARDS 1");

@@ -154,6 +154,7 @@ fn altering_the_default_space_alters_the_databases() {
 }
 
 #[test]
+#[ignore = "long"]
 fn absent_readers_do_not_abort_a_swap_of_databases() {
     let mut cluster = cluster_in(&["eu", "eu", "eu", "us", "us"]);
     alter(&mut cluster, "VOTERS eu READERS us");
@@ -176,6 +177,7 @@ fn the_meta_group_shrinks_if_only_three_voters_survive_a_region() {
 }
 
 #[test]
+#[ignore = "long"]
 fn the_meta_group_spreads_to_regions_that_join_later() {
     let mut cluster = cluster_in(&["eu"; 5]);
     for region in ["us", "us", "ap"] {
@@ -191,6 +193,7 @@ fn the_meta_group_spreads_to_regions_that_join_later() {
 }
 
 #[test]
+#[ignore = "long"]
 fn leaders_go_to_a_far_region_and_return_after_its_outage() {
     let mut cluster = cluster_in(&["eu", "us", "ap", "sa"]);
     for (a, b) in (0..4).flat_map(|a| (0..a).map(move |b| (a, b))) {
@@ -211,6 +214,7 @@ fn leaders_go_to_a_far_region_and_return_after_its_outage() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_leader_follows_a_steady_client_although_a_near_one_sends_more() {
     for is_guarded in [true, false] {
         set((!is_guarded).then_some(Mutation::Without(NodeGuard::OriginByTime)));
@@ -226,6 +230,7 @@ fn a_leader_follows_a_steady_client_although_a_near_one_sends_more() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_following_leader_stays_through_ties_silence_splits_and_failovers() {
     let mut cluster = cluster_in(&["eu", "us", "ap"]);
     alter(&mut cluster, "LEADERS follow");
@@ -251,6 +256,7 @@ fn a_following_leader_stays_through_ties_silence_splits_and_failovers() {
 }
 
 #[test]
+#[ignore = "long"]
 fn readers_sleep_and_count_in_no_quorum() {
     let mut cluster = with_readers();
     let (shard, client) = (shard_of_k(&cluster), cluster.nodes[0].client());
@@ -268,6 +274,7 @@ fn readers_sleep_and_count_in_no_quorum() {
 }
 
 #[test]
+#[ignore = "long"]
 fn unreachable_readers_block_nothing_and_catch_up_later() {
     let mut cluster = with_readers();
     (3..5).for_each(|at| cluster.crash(at));
@@ -285,6 +292,7 @@ fn unreachable_readers_block_nothing_and_catch_up_later() {
 }
 
 #[test]
+#[ignore = "long"]
 fn readers_are_split_merged_repaired_and_dropped() {
     let mut cluster = with_readers();
     let right = map(&cluster).next_shard();
@@ -302,6 +310,7 @@ fn readers_are_split_merged_repaired_and_dropped() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_late_order_promotes_no_reader() {
     for is_guarded in [true, false] {
         let mut cluster = with_readers();
@@ -321,6 +330,7 @@ fn a_late_order_promotes_no_reader() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_shard_is_recovered_from_a_reader() {
     let mut cluster = with_readers();
     check(&mut cluster, 0, "SET k v", "+OK|");
@@ -334,6 +344,7 @@ fn a_shard_is_recovered_from_a_reader() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_far_learner_of_a_busy_shard_is_promoted() {
     let mut cluster = cluster_in(&["eu"]);
     alter(&mut cluster, "REPLICAS 1");

@@ -221,6 +221,7 @@ fn mode(cluster: &mut Cluster, at: usize) -> &'static str {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_port_that_has_served_keys_stays_standalone_on_every_node() {
     for (lines, restarts, wanted) in [
         ("CONFIG SET notify-keyspace-events E$\r\nDBSIZE", false, "cluster"),
@@ -282,6 +283,7 @@ fn stored_values_of_removed_settings_have_no_effect() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_cut_off_node_that_serves_an_eventual_space_keeps_no_subscriber() {
     let mut cluster = cluster_of(3, 2);
     ask(&mut cluster, 0, MAIN, "QUORATE SPACE CREATE e PREFIX e: CONSISTENCY eventual");

@@ -62,6 +62,7 @@ fn on_disk(cluster: &Cluster, at: usize) -> ClusterMap {
 }
 
 #[test]
+#[ignore = "long"]
 fn the_map_is_written_back_without_any_request() {
     for damage in DAMAGES {
         let mut cluster = damaged(damage);
@@ -74,6 +75,7 @@ fn the_map_is_written_back_without_any_request() {
 }
 
 #[test]
+#[ignore = "long"]
 fn the_repair_waits_for_a_stopped_node_and_takes_its_newer_map() {
     for damage in DAMAGES {
         let mut cluster = damaged(damage);

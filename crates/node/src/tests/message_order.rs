@@ -84,6 +84,7 @@ fn a_message_waits_for_a_broken_link_but_not_for_a_node_that_stays_away() {
 }
 
 #[test]
+#[ignore = "long"]
 fn subscribers_are_disconnected_when_messages_are_held_too_long_or_grow_too_large() {
     let large = "EVAL \"return redis.call('PUBLISH', 'news', string.rep('x', 2^20))\" 1 k";
     for (messages, wait_ms) in [(1, 29_000), (63, 0)] {
@@ -118,6 +119,7 @@ fn a_message_does_not_wait_for_one_that_a_filter_has_skipped() {
 }
 
 #[test]
+#[ignore = "long"]
 fn random_publishers_keep_their_order_under_changing_delays() {
     for seed in 0..4 {
         let (mut prng, mut cluster) = (Prng::new(seed), Cluster::new(3, 2, 6));

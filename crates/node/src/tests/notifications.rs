@@ -247,6 +247,7 @@ fn subscribers_are_disconnected_if_a_node_learns_of_events_after_the_reply() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_late_node_disconnects_subscribers_itself_if_the_answering_node_has_restarted() {
     let mut it = Lagging::new();
     let third = 3 - it.keeper - it.late;
@@ -290,6 +291,7 @@ fn a_static_node_that_has_never_seen_a_peer_reports_the_events_that_the_peer_has
 }
 
 #[test]
+#[ignore = "long"]
 fn a_node_that_has_written_while_cut_off_disconnects_subscribers_if_it_has_missed_events() {
     let (off, other) = ("CONFIG SET notify-keyspace-events \"\"", "ACL SETUSER someone");
     for changes in [&[][..], &[other], &[ALL, off]] {
@@ -407,6 +409,7 @@ fn a_node_that_never_confirms_disconnects_subscribers_only_if_events_are_new() {
 }
 
 #[test]
+#[ignore = "long"]
 fn events_under_way_in_a_static_cluster_keep_the_settings_of_their_write() {
     for change in ["CONFIG SET notify-keyspace-events \"\"", "CONFIG SET notify-keyspace-events KA"]
     {

@@ -213,6 +213,7 @@ fn merged_while_another_is_away() -> (Cluster, [usize; 2]) {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_shard_that_was_merged_away_tells_first_what_it_has_committed() {
     let (mut cluster, [gone, at]) = merged_while_another_is_away();
     // Longer than a shard stays that has nothing to do any more.

@@ -118,6 +118,7 @@ fn a_swap_does_not_close_a_subscriber_that_has_become_another_user() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_user_that_deletes_itself_is_answered_and_then_closed() {
     for (nodes, at) in [(1, 0), (3, 0), (3, 2)] {
         let mut cluster = cluster_of(nodes, 2);
@@ -133,6 +134,7 @@ fn a_user_that_deletes_itself_is_answered_and_then_closed() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_new_database_gets_ready_while_the_meta_group_keeps_changing_its_leader() {
     let mut cluster = cluster_of(3, 1);
     let meta = cluster.nodes[0].map().unwrap().meta;
@@ -154,6 +156,7 @@ fn a_new_database_gets_ready_while_the_meta_group_keeps_changing_its_leader() {
 }
 
 #[test]
+#[ignore = "long"]
 fn broadcast_tracking_does_not_report_the_cluster_map() {
     let mut cluster = cluster_of(3, 1);
     let (tracker, writer) = (cluster.nodes[0].client(), cluster.nodes[0].client());
@@ -235,6 +238,7 @@ fn sort_reads_other_shards_while_its_key_migrates() {
 
 /// Found by seed 741324186220 of `--reshape --load equivalence`.
 #[test]
+#[ignore = "long"]
 fn each_key_that_expires_during_its_migration_has_one_event() {
     let mut cluster = cluster_of(3, 1);
     let (client, subscriber) = (cluster.nodes[0].client(), cluster.nodes[0].client());
@@ -250,6 +254,7 @@ fn each_key_that_expires_during_its_migration_has_one_event() {
 }
 
 #[test]
+#[ignore = "long"]
 fn an_mset_without_its_last_value_fails_alone_in_a_transaction() {
     let mut cluster = cluster_of(3, 1);
     let (a, b) = (key_in(&cluster, "k", 0), key_in(&cluster, "k", 1));

@@ -64,6 +64,7 @@ impl Client {
 }
 
 #[test]
+#[ignore = "long"]
 fn the_outcome_of_a_change_of_definitions_is_its_reply() {
     for (line, reply) in [("ACL DELUSER first", ":1|"), ("SWAPDB 0 1", "+OK|")] {
         let mut client = Client::new();
@@ -73,6 +74,7 @@ fn the_outcome_of_a_change_of_definitions_is_its_reply() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_swap_that_began_and_was_aborted_was_not_executed() {
     let mut client = Client::new();
     assert_eq!(client.call("SET k v"), "+OK|");

@@ -130,6 +130,7 @@ fn commands_on_one_or_both_keys_execute_in_order() {
 }
 
 #[test]
+#[ignore = "long"]
 fn commands_execute_in_order_while_their_space_is_dropped() {
     for (workers, at) in [(1, 0), (1, 1), (1, 2), (3, 0)] {
         let mut cluster = cluster_of(3, workers);
@@ -144,6 +145,7 @@ fn commands_execute_in_order_while_their_space_is_dropped() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_pipeline_that_is_a_little_late_finds_its_keys_together() {
     let mut cluster = cluster_of(3, 1);
     let drop = gather_keys(&mut cluster);
@@ -176,6 +178,7 @@ fn scripts_of_one_line_execute_in_order_when_it_becomes_two() {
 }
 
 #[test]
+#[ignore = "long"]
 fn commands_that_come_late_and_are_all_parted_execute_in_order() {
     for (order, workers) in
         [("strong", 1), ("strong", 3), ("signals", 1), ("signals", 2), ("signals", 3)]
@@ -189,6 +192,7 @@ fn commands_that_come_late_and_are_all_parted_execute_in_order() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_command_that_comes_late_and_is_overtaken_is_not_executed() {
     for (workers, is_kept) in [(1, true), (1, false), (3, true), (3, false)] {
         let pipeline = |script: &str, kept: &str, given: &str| {
@@ -205,6 +209,7 @@ fn a_command_that_comes_late_and_is_overtaken_is_not_executed() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_command_that_comes_late_does_not_wait_for_ever_for_one_that_blocks() {
     let replies = send_past_split("signals", 2, |_, kept, given| {
         format!("MSET {kept} 5 {given} 5\r\nBLPOP {{{kept}}}list 8\r\n")

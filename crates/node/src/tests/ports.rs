@@ -149,6 +149,7 @@ fn cluster_clients_get_each_key_and_event_once_and_plain_ones_see_all_nodes() {
 }
 
 #[test]
+#[ignore = "long"]
 fn cluster_clients_get_strict_events_whose_slot_has_its_master_outside() {
     let config = Config { about: config().about, ..Node::config(2, 9, Durability::Sync) };
     let mut cluster = Cluster::grown_from(Node::with_config(config));

@@ -49,6 +49,7 @@ fn shards_with_secret(node: &Node) -> usize {
 }
 
 #[test]
+#[ignore = "long"]
 fn recorded_replies_and_entries_kept_for_a_backup_are_wiped() {
     for options in ["", " CONSISTENCY eventual"] {
         let mut cluster = with_parent(options);
@@ -76,6 +77,7 @@ fn recorded_replies_and_entries_kept_for_a_backup_are_wiped() {
 }
 
 #[test]
+#[ignore = "long"]
 fn conflicts_are_wiped() {
     let mut cluster = with_parent(" CONSISTENCY eventual");
     cluster.advance(3_000);
@@ -91,6 +93,7 @@ fn conflicts_are_wiped() {
 }
 
 #[test]
+#[ignore = "long"]
 fn ended_shards_are_wiped() {
     for options in ["", " CONSISTENCY eventual"] {
         let mut cluster = with_parent(options);

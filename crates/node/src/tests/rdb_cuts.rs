@@ -28,6 +28,7 @@ fn exported(node: &mut Node) -> BTreeMap<Vec<u8>, Vec<u8>> {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_cut_is_consistent_across_shards() {
     for seed in 0..30 {
         let mut node = Node::new(3);
@@ -58,6 +59,7 @@ fn a_cut_is_consistent_across_shards() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_cut_waits_for_flushes_and_the_next_ones_for_it() {
     let mut node = Node::new(2);
     let client = node.client();

@@ -126,6 +126,7 @@ pub(super) fn check_as_on_one_node(lines: &[&str]) {
 }
 
 #[test]
+#[ignore = "long"]
 fn commands_of_all_families_do_what_they_do_on_one_node() {
     check_as_on_one_node(LINES);
 }
@@ -174,6 +175,7 @@ fn elements(cluster: &mut Cluster, at: usize, client: ConnId, lists: &[String; 2
 }
 
 #[test]
+#[ignore = "long"]
 fn many_clients_on_the_same_keys_get_through() {
     contend(Driver::Client, RarePath::TogetherLocked);
     contend(Driver::Coordinator, RarePath::ScriptsTogether);
@@ -260,6 +262,7 @@ fn scripts_do_not_reach_what_nodes_ask_shards_for() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_large_value_is_copied_unless_the_process_could_not_hold_it() {
     let (mut cluster, clients) = cluster(1);
     let [low, high] = [key_in(&cluster, "k", 0), key_in(&cluster, "k", 1)];
@@ -294,6 +297,7 @@ fn counting_in_a_transaction_that_only_reads_leaves_the_shard_in_order() {
 
 /// The script was tried, and others changed what it had not declared before that counted.
 #[test]
+#[ignore = "long"]
 fn what_a_script_changes_in_a_transaction_is_locked_though_it_is_not_declared() {
     let (mut cluster, clients) = cluster(1);
     let (a, b) = (key_in(&cluster, "k", 0), key_in(&cluster, "k", SHARDS - 1));

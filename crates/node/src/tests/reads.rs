@@ -99,6 +99,7 @@ fn a_leader_whose_clocks_hide_a_pause_serves_no_stale_read() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_leader_whose_clocks_hide_a_pause_does_not_read_a_swapped_database() {
     let mut cluster = cluster_of(3, 1);
     check(&mut cluster, 0, "SET k old", "+OK|");

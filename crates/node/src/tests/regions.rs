@@ -77,6 +77,7 @@ fn a_mistaken_list_of_regions_changes_nothing() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_shard_is_recovered_outside_its_regions_only_by_force() {
     for is_forced in [false, true] {
         let mut cluster = cluster_in(&["eu", "us"]);

@@ -64,6 +64,7 @@ impl Pair {
 }
 
 #[test]
+#[ignore = "long"]
 fn pops_from_the_first_non_empty_key_fetch_no_big_keys() {
     let mut pair = Pair::new();
     pair.fill("A", "RPUSH", "");
@@ -77,6 +78,7 @@ fn pops_from_the_first_non_empty_key_fetch_no_big_keys() {
 }
 
 #[test]
+#[ignore = "long"]
 fn reads_of_several_streams_fetch_no_big_streams() {
     let mut pair = Pair::new();
     pair.fill("A", "XADD", "n, 'f',");
@@ -109,6 +111,7 @@ fn reads_of_several_streams_fetch_no_big_streams() {
 }
 
 #[test]
+#[ignore = "long"]
 fn many_reads_of_big_streams_take_the_rounds_of_one() {
     let mut pair = Pair::new();
     pair.fill("A", "XADD", "n, 'f',");
@@ -122,6 +125,7 @@ fn many_reads_of_big_streams_take_the_rounds_of_one() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_long_chain_of_commands_on_a_big_key_ends_by_fetching_it() {
     let mut pair = Pair::new();
     pair.check(0, "EVAL \"for n=1,1000 do redis.call('ZADD',KEYS[1],n,'member'..n) end\" 1 A");

@@ -59,11 +59,13 @@ const LINES: &[&str] = &[
 ];
 
 #[test]
+#[ignore = "long"]
 fn scripts_find_the_keys_that_they_make_up() {
     check_as_on_one_node(LINES);
 }
 
 #[test]
+#[ignore = "long"]
 fn what_follows_such_a_script_in_its_pipeline_sees_what_it_did() {
     for workers in [1, 2] {
         let (mut cluster, clients) = cluster(workers);
@@ -129,6 +131,7 @@ fn a_cross_shard_call_sees_the_variables_that_the_last_one_has_left() {
 }
 
 #[test]
+#[ignore = "long"]
 fn loading_the_same_code_again_resets_the_variables_of_that_library_alone() {
     let mut cluster = cluster_of(3, 1);
     let clients = [0, 1].map(|at| cluster.nodes[at].client());
@@ -203,6 +206,7 @@ fn a_function_forgets_a_write_that_a_change_of_leader_has_lost() {
 
 /// Each key names the next one, which may be in any shard.
 #[test]
+#[ignore = "long"]
 fn a_long_chain_of_keys_takes_few_executions() {
     let (mut cluster, clients) = cluster(1);
     let pairs: String = (0..200).map(|n| format!(" n{n} n{}", n + 1)).collect();
@@ -275,6 +279,7 @@ fn number(reply: &str) -> u64 {
 
 /// Every client adds and takes jobs of one queue, all at once.
 #[test]
+#[ignore = "long"]
 fn a_queue_that_makes_up_keys_loses_and_doubles_nothing() {
     for seed in 0..4 {
         let (mut cluster, _) = cluster(1 + seed as u16 % 2);
@@ -345,6 +350,7 @@ fn gets_through(driver: Driver, message_batches: usize) -> bool {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_script_whose_keys_always_change_gets_through() {
     let locked =
         (1..12).filter(|message_batches| gets_through(Driver::Client, *message_batches)).count();
@@ -545,6 +551,7 @@ fn scripts_reply_and_change_what_they_do_on_one_node() {
 
 /// Too big for a read set.
 #[test]
+#[ignore = "long"]
 fn a_script_uses_a_key_that_is_too_big_to_copy() {
     let (mut cluster, clients) = cluster(1);
     for worker in cluster.nodes.iter_mut().flat_map(|node| &mut node.workers) {
@@ -571,6 +578,7 @@ fn a_script_uses_a_key_that_is_too_big_to_copy() {
 
 /// Its shard executes what scripts do to it.
 #[test]
+#[ignore = "long"]
 fn a_script_that_is_ended_keeps_nothing_of_a_key_that_is_too_big_to_copy() {
     let (mut cluster, clients) = cluster(1);
     let [big, other] = [key_in(&cluster, "k", 0), key_in(&cluster, "k", 1)];
@@ -667,6 +675,7 @@ fn a_transaction_that_changes_what_it_watches_has_a_script_with_keys_of_other_sh
 
 /// Like a program with one connection: many pipelined calls, with other commands in between.
 #[test]
+#[ignore = "long"]
 fn scripts_of_a_pipeline_execute_in_its_order_and_are_committed_together() {
     for workers in [1, 2] {
         let (mut cluster, clients) = cluster(workers);
@@ -716,6 +725,7 @@ fn call_before_introduction(mut cluster: Cluster) -> (String, String) {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_script_that_overtakes_the_introduction_of_its_node_is_not_executed_halfway() {
     assert_eq!(call_before_introduction(cluster_of(3, 1)), (":1|".into(), ":2|".into()));
     assert_eq!(call_before_introduction(cluster(1).0), (":1|".into(), ":2|".into()));

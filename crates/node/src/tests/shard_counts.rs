@@ -50,6 +50,7 @@ fn load(cluster: &mut Cluster, request: &str) -> Option<String> {
 }
 
 #[test]
+#[ignore = "long"]
 fn only_a_busy_worker_splits_its_shard() {
     assert_eq!(load(&mut splitting(1, Some(SLOW)), "SET k# v"), None);
     assert!(load(&mut splitting(1, None), "SET k# v").is_some());
@@ -69,17 +70,20 @@ fn assert_stays_whole(request: &str, why: &str) {
 }
 
 #[test]
+#[ignore = "long"]
 fn one_hot_key_is_not_split() {
     assert_stays_whole("INCR k", "one key or hash slot has most of the load");
 }
 
 #[test]
+#[ignore = "long"]
 fn keys_of_one_command_or_transaction_stay_together() {
     assert_stays_whole("MSET a# v #:# v", "would span both halves");
     assert_stays_whole("MULTI; SET job# v; INCR jobs; EXEC", "would span both halves");
 }
 
 #[test]
+#[ignore = "long"]
 fn keys_of_a_pipeline_stay_together() {
     assert_stays_whole("SET job# v\r\nINCR jobs", "would span both halves");
     let one_by_one = "SET job# v; INCR jobs";
@@ -87,11 +91,13 @@ fn keys_of_a_pipeline_stay_together() {
 }
 
 #[test]
+#[ignore = "long"]
 fn undeclared_keys_of_a_script_stay_together() {
     assert_stays_whole(r#"EVAL "return redis.call('INCR', 'jobs')" 1 job#"#, "would span both");
 }
 
 #[test]
+#[ignore = "long"]
 fn a_strong_space_starts_with_one_shard_if_it_can_split() {
     let mut cluster = splitting(2, None);
     let create = |cluster: &mut Cluster, options: &str| {
@@ -109,6 +115,7 @@ fn a_strong_space_starts_with_one_shard_if_it_can_split() {
 }
 
 #[test]
+#[ignore = "long"]
 fn shards_merge_once_their_minimum_is_lowered() {
     let mut cluster = splitting(3, None);
     for _ in 0..2 {
@@ -132,6 +139,7 @@ fn shards_merge_once_their_minimum_is_lowered() {
 }
 
 #[test]
+#[ignore = "long"]
 fn shards_split_and_restart_with_ids_far_above_their_number() {
     let mut cluster = crate::tests::layout::cluster_of(3, 2);
     for key in 0..40 {

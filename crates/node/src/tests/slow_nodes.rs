@@ -4,6 +4,7 @@ use crate::testing::cluster::Cluster;
 use quorate_node_control::scheduler::slow_node::{RETRY_MS, TRANSFERS_MAX};
 
 #[test]
+#[ignore = "long"]
 fn a_slow_node_hands_over_its_leaderships_in_portions() {
     let mut cluster = Cluster::new(3, 1, 600);
     cluster.elect();

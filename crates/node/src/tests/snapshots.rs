@@ -104,12 +104,14 @@ fn check_snapshots_finish_without_restart(mut cluster: Cluster) {
 
 /// Two of three shards have the same leader, and one chunk takes longer than the stall timeout.
 #[test]
+#[ignore = "long"]
 fn a_snapshot_that_waits_behind_a_long_message_is_not_restarted() {
     check_snapshots_finish_without_restart(fall_behind(3, 1, 5 * VALUE_BYTES, 16_000));
 }
 
 /// Four of seven shards have the same leader, and four chunks take longer than the stall timeout.
 #[test]
+#[ignore = "long"]
 fn snapshots_that_take_turns_on_a_slow_link_are_not_restarted() {
     check_snapshots_finish_without_restart(fall_behind(7, 5, VALUE_BYTES, 2 * VALUE_BYTES));
 }

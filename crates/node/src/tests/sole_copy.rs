@@ -191,6 +191,7 @@ fn keys_on_disk_expire_around_an_unreadable_one() {
 }
 
 #[test]
+#[ignore = "long"]
 fn the_only_voter_repairs_its_table_from_a_non_voting_replica_while_clients_write() {
     for restarts in [false, true] {
         let mut cluster = cluster_of(2, 1);

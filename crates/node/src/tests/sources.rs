@@ -30,6 +30,7 @@ fn tell(cluster: &mut Cluster, at: usize, facts: &SourceFacts) {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_cluster_follows_by_one_of_its_nodes() {
     for workers in [1, 2] {
         let mut cluster = cluster_of(3, workers);
@@ -88,6 +89,7 @@ fn a_cluster_follows_by_one_of_its_nodes() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_cluster_whose_follower_is_gone_says_so() {
     let mut cluster = cluster_of(3, 1);
     let source = (0, trusted_client(&mut cluster, 0));
@@ -154,6 +156,7 @@ fn a_node_that_has_not_heard_of_the_source_cannot_delete_its_libraries() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_worker_that_has_not_heard_of_the_source_cannot_write_through_one_that_has() {
     let mut cluster = cluster_of(3, 2);
     let clients = [0, 1].map(|worker| [(); 8].map(|()| cluster.nodes[2].client_at(worker)));

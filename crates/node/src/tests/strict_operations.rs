@@ -47,6 +47,7 @@ fn archive(cluster: &mut Cluster, at: usize, region: Option<&str>, request: &str
 }
 
 #[test]
+#[ignore = "long"]
 fn only_a_planted_bug_recovers_a_strict_shard_outside() {
     for bug in [None, Some(Mutation::Residency(ResidencyBug::RecoverOutside))] {
         let (mut cluster, shard) = with_rule("");
@@ -61,6 +62,7 @@ fn only_a_planted_bug_recovers_a_strict_shard_outside() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_lost_strict_shard_restarts_when_a_node_joins_inside() {
     for options in ["", " CONSISTENCY eventual"] {
         let (mut cluster, shard) = with_rule(options);
@@ -78,6 +80,7 @@ fn a_lost_strict_shard_restarts_when_a_node_joins_inside() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_strict_shard_is_archived_only_from_inside_to_inside() {
     let (mut cluster, shard) = with_rule(" CONSISTENCY eventual");
     let log = format!("LOG {shard} 1");

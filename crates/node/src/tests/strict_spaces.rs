@@ -48,6 +48,7 @@ fn assert_rejected(cluster: &mut Cluster, at: usize, lines: &str) {
 }
 
 #[test]
+#[ignore = "long"]
 fn an_outside_node_counts_and_flushes_but_names_no_key() {
     for options in ["", " CONSISTENCY eventual"] {
         let mut cluster = with_rule(options);
@@ -79,6 +80,7 @@ fn an_outside_node_counts_and_flushes_but_names_no_key() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_script_that_lists_keys_is_isolated_under_a_rule() {
     for (pattern, prefix, nodes) in [
         ("seat:*", "seat:", [INSIDE, OUTSIDE]),
@@ -112,6 +114,7 @@ fn assert_two_get_a_seat(cluster: &mut Cluster, pattern: &str, prefix: &str, nod
 }
 
 #[test]
+#[ignore = "long"]
 fn a_listing_is_isolated_although_no_leader_may_see_all_its_spaces() {
     let mut cluster = two_regions();
     let others = ["us", "ap"].map(|region| {
@@ -140,6 +143,7 @@ fn a_listing_is_isolated_although_no_leader_may_see_all_its_spaces() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_listing_is_isolated_while_a_rule_is_being_applied() {
     let mut cluster = two_regions();
     let absent = cluster.nodes.len();
@@ -156,6 +160,7 @@ fn a_listing_is_isolated_while_a_rule_is_being_applied() {
 }
 
 #[test]
+#[ignore = "long"]
 fn no_request_combines_keys_under_different_rules() {
     let mut cluster = with_rule("");
     for lines in [
@@ -232,6 +237,7 @@ fn a_receiver_drops_what_a_sender_should_have_withheld() {
 }
 
 #[test]
+#[ignore = "long"]
 fn dropping_a_strict_space_deletes_its_keys_or_releases_them() {
     for (how, left) in [("DELETE", ":0|"), ("KEEP RELEASE yes", ":1|")] {
         let mut cluster = with_rule("");

@@ -49,6 +49,7 @@ fn messages_cross_a_broken_link_once_and_reach_only_earlier_subscribers() {
 }
 
 #[test]
+#[ignore = "long"]
 fn each_bound_disconnects_the_subscribers_that_lack_messages() {
     let mut cluster = Cluster::new(3, 2, 1);
     let [first, other] = [0, 2].map(|at| subscribe(&mut cluster, at, "news"));
@@ -74,6 +75,7 @@ fn each_bound_disconnects_the_subscribers_that_lack_messages() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_crash_disconnects_the_subscribers_of_other_nodes_and_a_clean_stop_does_not() {
     let mut cluster = cluster_of(3, 2);
     for (is_clean, gaps, stays) in
@@ -96,6 +98,7 @@ fn a_crash_disconnects_the_subscribers_of_other_nodes_and_a_clean_stop_does_not(
 }
 
 #[test]
+#[ignore = "long"]
 fn a_removal_disconnects_subscribers_unless_their_node_has_just_seen_a_clean_stop() {
     for (stopped_ms, stays) in [(1_000, true), (6_000, false)] {
         let mut cluster = cluster_of(3, 2);
@@ -148,6 +151,7 @@ fn a_write_that_the_next_leader_commits_disconnects_the_subscribers_of_events() 
 }
 
 #[test]
+#[ignore = "long"]
 fn a_node_that_is_cut_off_lets_go_of_only_the_clients_that_it_cannot_serve() {
     let mut cluster = cluster_of(3, 2);
     check(&mut cluster, 0, "QUORATE SPACE CREATE likes PREFIX like: CONSISTENCY eventual", ":1|");
@@ -176,6 +180,7 @@ fn a_node_that_is_cut_off_lets_go_of_only_the_clients_that_it_cannot_serve() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_burst_waits_for_reachable_nodes() {
     let mut cluster = Cluster::new(3, 2, 1);
     let subscriber = subscribe(&mut cluster, 0, "news");

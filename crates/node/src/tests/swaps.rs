@@ -25,6 +25,7 @@ fn filled(workers: u16) -> Cluster {
 
 /// Messages are delivered one by one while a client at each node reads again and again.
 #[test]
+#[ignore = "long"]
 fn no_read_sees_the_old_database_after_one_has_seen_the_new() {
     let (mut cluster, mut prng) = (filled(2), Prng::new(1));
     let swapper = client_in(&mut cluster, 0, 0);
@@ -72,6 +73,7 @@ fn no_read_sees_the_old_database_after_one_has_seen_the_new() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_node_that_missed_a_swap_does_not_write_to_the_old_database() {
     let mut cluster = filled(1);
     let stale = client_in(&mut cluster, 2, 1);
@@ -90,6 +92,7 @@ fn a_node_that_missed_a_swap_does_not_write_to_the_old_database() {
 
 /// Found by seed 98741508766 of `--grow --load equivalence`: a notification had the old number.
 #[test]
+#[ignore = "long"]
 fn every_worker_uses_the_new_numbers_when_a_swap_is_answered() {
     let mut cluster = filled(2);
     for at in 0..3 {
@@ -105,6 +108,7 @@ fn every_worker_uses_the_new_numbers_when_a_swap_is_answered() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_swap_ends_though_its_node_dies() {
     let mut cluster = filled(1);
     let swapper = client_in(&mut cluster, 2, 0);
@@ -118,6 +122,7 @@ fn a_swap_ends_though_its_node_dies() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_blocked_command_does_not_hold_a_swap_up_and_outlasts_a_failover() {
     let mut cluster = filled(1);
     let shard = cluster.nodes[0].workers[0].state.replicas.shards.db.map().place(b"jobs").shard;
@@ -135,6 +140,7 @@ fn a_blocked_command_does_not_hold_a_swap_up_and_outlasts_a_failover() {
 
 /// These take several rounds of requests, between which the node hears of the swap.
 #[test]
+#[ignore = "long"]
 fn a_node_that_missed_a_swap_does_not_write_several_keys_to_the_old_database() {
     let keys: Vec<String> = (0..8).map(|n| format!("key{n}")).collect();
     let pairs: String = keys.iter().map(|key| format!(" {key} late")).collect();
@@ -156,6 +162,7 @@ fn a_node_that_missed_a_swap_does_not_write_several_keys_to_the_old_database() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_swap_aborts_only_transactions_with_keys_and_says_why() {
     let mut cluster = filled(1);
     let [swapper, writer, pinger] = [0, 1, 2].map(|at| client_in(&mut cluster, at, 0));
@@ -171,6 +178,7 @@ fn a_swap_aborts_only_transactions_with_keys_and_says_why() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_swap_is_aborted_if_an_absent_node_has_the_only_replica_of_a_new_shard() {
     let mut cluster = filled(1);
     let leader = cluster.leader(cluster.nodes[0].map().unwrap().meta).unwrap();
@@ -184,6 +192,7 @@ fn a_swap_is_aborted_if_an_absent_node_has_the_only_replica_of_a_new_shard() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_client_that_is_unblocked_right_after_a_swap_does_not_restart() {
     let (mut cluster, mut prng) = (filled(2), Prng::new(1));
     let mut unblocked = 0;

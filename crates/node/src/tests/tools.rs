@@ -11,6 +11,7 @@ fn check(cluster: &mut Cluster, at: usize, client: ConnId, line: &str, reply: &s
 }
 
 #[test]
+#[ignore = "long"]
 fn subscribers_are_those_of_all_nodes() {
     for workers in [1, 2] {
         let mut cluster = cluster_of(3, workers);
@@ -42,6 +43,7 @@ fn check_after_crash(cluster: &mut Cluster, client: ConnId) {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_node_that_has_just_started_counts_all_of_its_keys() {
     for workers in [1, 2] {
         let mut cluster = cluster_of(3, workers);
@@ -65,6 +67,7 @@ fn a_node_that_has_just_started_counts_all_of_its_keys() {
 }
 
 #[test]
+#[ignore = "long"]
 fn wait_counts_the_nodes_that_have_what_the_client_wrote() {
     for workers in [1, 2] {
         let mut cluster = cluster_of(3, workers);

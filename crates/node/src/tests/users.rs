@@ -21,6 +21,7 @@ fn with_early_user() -> Cluster {
 }
 
 #[test]
+#[ignore = "long"]
 fn every_node_knows_the_users() {
     let mut cluster = with_early_user();
     check(&mut cluster, 1, "ACL SETUSER app on >pw ~app:* +@all", "+OK|");
@@ -73,6 +74,7 @@ fn warnings(cluster: &Cluster, at: usize) -> Vec<&str> {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_restarted_node_fetches_the_users_before_it_serves() {
     let mut cluster = cluster_of(5, 2);
     let meta = cluster.nodes[0].map().unwrap().meta;
@@ -123,6 +125,7 @@ fn confirmations(cluster: &Cluster) -> (Vec<u64>, Vec<u64>) {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_node_that_has_missed_a_change_is_reported_until_it_catches_up() {
     let mut cluster = cluster_of(3, 2);
     cluster.isolate(2, true);

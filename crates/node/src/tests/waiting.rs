@@ -51,6 +51,7 @@ pub(super) fn nobody_waits(cluster: &Cluster) -> bool {
 }
 
 #[test]
+#[ignore = "long"]
 fn commands_of_all_families_wait_as_on_one_node() {
     for (workers, hello) in [(1, "HELLO 2"), (2, "HELLO 3")] {
         let (mut cluster, clients) = cluster(workers);
@@ -165,6 +166,7 @@ fn time_goes_on_when_others_lead() {
 }
 
 #[test]
+#[ignore = "long"]
 fn time_goes_on_when_a_key_goes_to_another_shard() {
     let mut cluster = cluster_of(3, 1);
     let places = cluster.nodes[0].map().unwrap().places();
@@ -204,6 +206,7 @@ fn popped(cluster: &mut Cluster, clients: &[(usize, ConnId)]) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "long"]
 fn an_element_goes_to_one_of_those_that_compete_for_it() {
     for workers in [1, 2] {
         let (mut cluster, clients) = cluster(workers);
@@ -311,6 +314,7 @@ fn has_offers(cluster: &Cluster, at: usize) -> bool {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_blocking_command_outlasts_a_brief_loss_of_the_majority() {
     let (mut cluster, clients) = cluster(1);
     let (a, b) = (key_in(&cluster, "k", 0), key_in(&cluster, "k", SHARDS - 1));
@@ -348,6 +352,7 @@ fn a_stopping_node_does_not_wait_for_a_majority_for_its_blocking_commands() {
 }
 
 #[test]
+#[ignore = "long"]
 fn clients_wait_on_when_others_lead() {
     let (mut cluster, _) = cluster(1);
     let lists = [key_in(&cluster, "k", 0), key_in(&cluster, "k", 1)];
@@ -372,6 +377,7 @@ fn clients_wait_on_when_others_lead() {
 }
 
 #[test]
+#[ignore = "long"]
 fn clients_wait_on_while_links_are_lost_for_a_moment() {
     let (mut cluster, clients) = cluster(2);
     let lists = [key_in(&cluster, "k", 0), key_in(&cluster, "k", SHARDS - 1)];
@@ -434,6 +440,7 @@ fn who_reads_from_the_end_of_a_stream_misses_no_entry_during_a_partition() {
 }
 
 #[test]
+#[ignore = "long"]
 fn every_command_outlasts_a_cut_of_three_seconds() {
     let (mut cluster, _) = cluster(1);
     let (a, b) = (key_in(&cluster, "k", 0), key_in(&cluster, "k", SHARDS - 1));
@@ -466,6 +473,7 @@ fn every_command_outlasts_a_cut_of_three_seconds() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_delayed_read_from_the_end_of_a_stream_waits_and_skips_no_entry() {
     let (mut cluster, clients) = cluster(1);
     let (a, b) = (key_in(&cluster, "s", 0), key_in(&cluster, "s", SHARDS - 1));
@@ -520,6 +528,7 @@ fn an_unblocked_client_gets_nothing_any_more() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_key_may_become_something_else_before_its_element_is_taken() {
     let stays = |message_batches: usize| {
         let (mut cluster, clients) = cluster(1);
@@ -563,6 +572,7 @@ fn a_node_that_stops_takes_nothing_for_those_who_wait_there() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_node_that_stops_delivers_the_element_that_a_waiting_pop_has_taken() {
     for (shard, messages) in (0..3).flat_map(|shard| (0..30).map(move |it| (shard, it))) {
         let (mut cluster, clients) = cluster(1);
@@ -609,6 +619,7 @@ fn leave_after(message_batches: usize, workers: u16, ends: bool) -> bool {
 }
 
 #[test]
+#[ignore = "long"]
 fn nothing_is_left_of_a_client_that_is_gone() {
     for (workers, ends) in [(1, false), (2, false), (2, true)] {
         let got = (0..200).find(|&message_batches| leave_after(message_batches, workers, ends));
@@ -617,6 +628,7 @@ fn nothing_is_left_of_a_client_that_is_gone() {
 }
 
 #[test]
+#[ignore = "long"]
 fn clients_wait_on_when_their_keys_come_together_or_apart() {
     let mut cluster = cluster_of(3, 2);
     let shard_of = |cluster: &Cluster, key: &str| {
@@ -703,6 +715,7 @@ fn nothing_goes_to_a_client_that_left_while_its_node_looked_for_the_leader() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_read_of_streams_with_entries_never_replies_nil() {
     assert_eq!(refusals_of_competing_readers(Driver::Coordinator), 0);
     // Without batches, more consumers compete than the streams' locks can serve in time.

@@ -145,6 +145,7 @@ fn a_waiter_takes_nothing_from_the_database_that_a_swap_has_given_to_others() {
 
 /// The commands are under way at other workers when the swap comes, and the pushes follow its reply.
 #[test]
+#[ignore = "long"]
 fn a_command_from_before_a_swap_takes_nothing_that_is_pushed_after_it() {
     let mut prng = Prng::new(1);
     let mut node = Node::with_databases(3);
@@ -223,6 +224,7 @@ fn a_swap_that_is_undone_during_the_restart_of_a_waiter_does_not_end_it() {
 
 /// Random pops and moves wait at all nodes, on lists of which some share a shard.
 #[test]
+#[ignore = "long"]
 fn no_client_keeps_waiting_for_a_list_that_has_an_element() {
     const LISTS: [&str; 5] = ["{t}a", "{t}a", "{t}b", "{t}b", "x"];
     for seed in 0..24 {

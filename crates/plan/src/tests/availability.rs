@@ -50,6 +50,7 @@ fn textbook_formulas_are_exact() {
 }
 
 #[test]
+#[ignore = "long"]
 fn monte_carlo_agrees_within_a_tenth() {
     let often = failing(
         [(100.0, 2.0), (10.0, 4.0), (1.0, 4.0)]

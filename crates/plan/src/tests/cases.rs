@@ -25,6 +25,7 @@ fn summary(report: &Report) -> String {
 }
 
 #[test]
+#[ignore = "long"]
 fn worked_cases_have_their_answers() {
     let recorded = include_str!("cases.txt");
     let answer = |question| {

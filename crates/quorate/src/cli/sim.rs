@@ -62,7 +62,7 @@ pub(crate) struct SimArgs {
     #[arg(long, conflicts_with_all = ["seeds", "from"])]
     pub(crate) seed: Option<u64>,
     /// Start with one node, then add, drain and remove nodes. Some seeds add a gateway, shared
-    /// zones, a rolling upgrade, or the permanent loss of most nodes
+    /// zones, or the permanent loss of most nodes
     #[arg(long)]
     pub(crate) grow: bool,
     /// Like --grow, and also split and merge shards, and create and drop spaces

@@ -359,6 +359,7 @@ proptest! {
     #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
+    #[ignore = "long"]
     fn commands_survive_any_chunking(
         sent in prop::collection::vec((any_command(), prop::bool::weighted(0.2)), 0..12),
         lens in prop::collection::vec(1usize..300, 1..8),

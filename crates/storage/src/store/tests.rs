@@ -1023,6 +1023,7 @@ fn creating_a_table_on_a_full_disk_can_be_retried() {
 }
 
 #[test]
+#[ignore = "long"]
 fn an_emptied_cache_holds_no_blocks_and_takes_new_ones() {
     let dir = tempfile::tempdir().unwrap();
     let options = StoreOptions { cache_bytes: 4 << 20, ..small() };

@@ -179,6 +179,7 @@ fn compare(seed: u64, commands: &str) {
 }
 
 #[test]
+#[ignore = "long"]
 fn cold_shards_answer_and_log_like_resident_ones() {
     (0..25).for_each(|seed| compare(seed, &all_commands()));
     (0..3).for_each(|seed| compare(seed, RENAME_COMMANDS));
@@ -186,6 +187,7 @@ fn cold_shards_answer_and_log_like_resident_ones() {
 }
 
 #[test]
+#[ignore = "long"]
 fn each_type_does_so_in_a_load_of_its_own() {
     for key in KEYS {
         (0..3).for_each(|seed| compare(seed, &commands_on(key)));

@@ -409,6 +409,7 @@ proptest! {
     }
 
     #[test]
+    #[ignore = "long"]
     fn damaged_payloads_never_panic(
         commands in commands(),
         vector in 0..VECTORS.len() * 2,

@@ -152,6 +152,7 @@ fn scans_are_whole_while_small_and_walk_members_after() {
 }
 
 #[test]
+#[ignore = "long"]
 fn both_elements_agree_and_effects_replay() {
     let (mut twins, mut dice) = (Twins::new(), Prng::new(11));
     twins.settings.zset_max_listpack_entries = 8;

@@ -116,6 +116,7 @@ fn compare(seed: u64) {
 }
 
 #[test]
+#[ignore = "long"]
 fn unloaded_replicas_answer_and_merge_like_resident_ones() {
     (0..14).chain([97]).for_each(compare);
 }

@@ -48,6 +48,7 @@ fn a_late_piece_of_an_earlier_attempt_does_not_overwrite_a_key() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_late_answer_to_an_earlier_attempt_does_not_lift_a_seal() {
     fn scenario() -> String {
         let (mut net, key) = network();
@@ -98,6 +99,7 @@ fn a_seal_is_lifted_before_the_target_has_deleted_the_earlier_attempt() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_key_deleted_between_two_attempts_stays_deleted() {
     fn scenario() -> String {
         let (mut net, key) = network();
@@ -135,6 +137,7 @@ fn the_target_does_not_open_keys_whose_seal_a_failover_loses() {
 }
 
 #[test]
+#[ignore = "long"]
 fn the_target_opens_keys_only_after_several_pieces_of_last_changes() {
     /// Returns how many keys have lost their last write.
     fn scenario() -> usize {

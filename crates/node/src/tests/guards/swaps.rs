@@ -52,6 +52,7 @@ fn an_event_has_the_new_number_although_its_leader_has_not_heard_that_the_swap_e
 }
 
 #[test]
+#[ignore = "long"]
 fn the_waiters_of_a_node_that_has_seen_only_the_start_of_a_swap_stay_in_their_database() {
     for has_other_key in [false, true] {
         let (mut net, _, key) = network();

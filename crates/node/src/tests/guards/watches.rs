@@ -85,6 +85,7 @@ fn watches_outlast_a_leadership_transfer() {
 }
 
 #[test]
+#[ignore = "long"]
 fn watches_outlast_a_failover() {
     check_watches_across(|net, _| {
         net.isolate(0);

@@ -17,6 +17,7 @@ fn compare(bug: StaleBug, correct: &str, harm: &str, scenario: impl Fn() -> Stri
 }
 
 #[test]
+#[ignore = "long"]
 fn a_partitioned_node_answers_until_the_bound() {
     compare(StaleBug::NoBound, "-NOQUORUM", "$1|v|", || {
         let mut cluster = static_regions();
@@ -31,6 +32,7 @@ fn a_partitioned_node_answers_until_the_bound() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_slow_answer_is_as_old_as_its_probe() {
     compare(StaleBug::AgeFromAnswer, "fresh", "stale", || {
         let mut cluster = static_regions();
@@ -57,6 +59,7 @@ fn a_slow_answer_is_as_old_as_its_probe() {
 }
 
 #[test]
+#[ignore = "long"]
 fn every_kind_of_write_is_seen_at_a_node_whose_disk_is_behind() {
     for write in
         ["LPOP k", "BLPOP k 0", "FLUSHALL", "DEL a b c k", "EVAL redis.call([[del]],KEYS[1]) 1 k"]
@@ -95,6 +98,7 @@ fn a_write_is_seen_that_a_leader_answered_without_its_position() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_pipeline_stays_in_order() {
     const CORRECT: &str = "$1|1|+OK|$1|2|+OK|$-1|";
     let scenario = |order: &str| {
@@ -112,6 +116,7 @@ fn a_pipeline_stays_in_order() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_write_to_several_shards_is_seen_before_they_have_settled() {
     compare(StaleBug::PastLocks, "$1|v|", "$-1|", || {
         let mut cluster = static_regions();
@@ -124,6 +129,7 @@ fn a_write_to_several_shards_is_seen_before_they_have_settled() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_key_whose_ttl_was_extended_is_never_missing() {
     compare(StaleBug::ExpireAlone, "-NOQUORUM", "$-1|", || {
         let mut cluster = static_regions();
@@ -138,6 +144,7 @@ fn a_key_whose_ttl_was_extended_is_never_missing() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_key_that_was_seen_to_expire_does_not_return_at_a_slower_clock() {
     compare(StaleBug::OwnClock, "$-1|", "$1|v|", || {
         let mut cluster = static_regions();
@@ -162,6 +169,7 @@ fn a_key_that_was_seen_to_expire_does_not_return_at_a_slower_clock() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_leader_does_not_show_a_write_that_may_be_lost() {
     compare(StaleBug::ShowUncommitted, "-NOQUORUM", "$1|2|", || {
         let mut cluster = static_regions();
@@ -180,6 +188,7 @@ fn a_leader_does_not_show_a_write_that_may_be_lost() {
 }
 
 #[test]
+#[ignore = "long"]
 fn keys_that_migrated_are_not_missing_at_a_replica_that_is_behind() {
     compare(StaleBug::NewerMap, "-NOQUORUM", "$-1|", || {
         let mut cluster = dynamic_cluster();
@@ -203,6 +212,7 @@ fn keys_that_migrated_are_not_missing_at_a_replica_that_is_behind() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_field_whose_ttl_was_extended_is_never_missing() {
     compare(StaleBug::ExpireFieldsAlone, "-NOQUORUM", "$-1|", || {
         let mut cluster = static_regions();

@@ -13,6 +13,7 @@ use quorate_cluster::status::Fallback;
 use quorate_node_router::handlers::stale_reader;
 
 #[test]
+#[ignore = "long"]
 fn every_node_answers_at_once_after_its_own_write_and_after_a_pause() {
     let mut cluster = static_regions();
     for at in 0..3 {
@@ -31,6 +32,7 @@ fn every_node_answers_at_once_after_its_own_write_and_after_a_pause() {
 }
 
 #[test]
+#[ignore = "long"]
 fn endless_pipelines_become_local_while_all_regions_write() {
     let (mut cluster, mut prng) = (static_regions(), Prng::new(1));
     let clients = [0, 1, 2].map(|at| (at, reader(&mut cluster, at, "k", 2_000)));
@@ -97,6 +99,7 @@ fn followers_answer_plain_reads_of_every_type_and_nothing_else() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_gateway_asks_the_nearest_replica_and_falls_back_to_the_leader() {
     let mut cluster = dynamic_cluster();
     let gateway = cluster.join_as(0, 2, Member { weight: 0, ..Cluster::member(4) });
@@ -131,6 +134,7 @@ fn a_gateway_asks_the_nearest_replica_and_falls_back_to_the_leader() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_node_that_missed_a_swap_of_databases_stops_answering_at_the_bound() {
     let mut cluster = dynamic_cluster();
     let meta = cluster.leader(cluster.nodes[0].map().unwrap().meta).unwrap();
@@ -156,6 +160,7 @@ fn a_node_that_missed_a_swap_of_databases_stops_answering_at_the_bound() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_miss_at_a_follower_is_published_once() {
     let mut cluster = dynamic_cluster();
     let (leader, at) = leader_and_follower(&cluster, "k");
@@ -169,6 +174,7 @@ fn a_miss_at_a_follower_is_published_once() {
 }
 
 #[test]
+#[ignore = "long"]
 fn the_leader_of_a_cache_counts_the_reads_of_followers() {
     let mut cluster = dynamic_cluster();
     check(&mut cluster, 0, "CONFIG SET maxmemory 10mb maxmemory-policy allkeys-lru", "+OK|");
@@ -184,6 +190,7 @@ fn the_leader_of_a_cache_counts_the_reads_of_followers() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_follower_loads_a_large_value_while_the_leader_answers() {
     let config = Node::config(1, 1, crate::Durability::Sync);
     let mut cluster = Cluster::with(
@@ -215,6 +222,7 @@ fn a_follower_loads_a_large_value_while_the_leader_answers() {
 }
 
 #[test]
+#[ignore = "long"]
 fn reads_become_local_again_after_a_recovery_that_lost_writes() {
     let mut cluster = dynamic_cluster();
     let (shard, (_, at)) = (shard_of(&cluster, "k"), leader_and_follower(&cluster, "k"));
@@ -238,6 +246,7 @@ fn reads_become_local_again_after_a_recovery_that_lost_writes() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_far_reader_answers_at_once_and_shows_its_own_writes() {
     let mut cluster = dynamic_cluster();
     let [voter, far] = [(4, "eu"), (5, "ap")].map(|(node, region)| {

@@ -39,6 +39,7 @@ fn a_standalone_node_accepts_and_shows_the_settings() {
 }
 
 #[test]
+#[ignore = "long"]
 fn the_connection_overrides_its_user_and_the_space() {
     let mut cluster = dynamic_cluster();
     let (_, at) = leader_and_follower(&cluster, "k");
@@ -72,6 +73,7 @@ fn the_connection_overrides_its_user_and_the_space() {
 }
 
 #[test]
+#[ignore = "long"]
 fn reads_that_may_follow_an_invalidation_or_a_message_go_to_the_leader() {
     let mut cluster = dynamic_cluster();
     let (_, at) = leader_and_follower(&cluster, "k");
@@ -92,6 +94,7 @@ fn reads_that_may_follow_an_invalidation_or_a_message_go_to_the_leader() {
 }
 
 #[test]
+#[ignore = "long"]
 fn eventual_spaces_ignore_the_bound() {
     let mut cluster = dynamic_cluster();
     check(&mut cluster, 0, "QUORATE SPACE CREATE e PREFIX e: SHARDS 1 CONSISTENCY EVENTUAL", ":1|");

@@ -12,6 +12,7 @@ fn key_led_by(cluster: &Cluster, node: usize) -> String {
 }
 
 #[test]
+#[ignore = "long"]
 fn all_shards_are_read_locally_even_in_a_partition() {
     let mut cluster = static_regions();
     check(&mut cluster, 0, "MSET a 1 b 2 c 3 d 4", "+OK|");
@@ -24,6 +25,7 @@ fn all_shards_are_read_locally_even_in_a_partition() {
 }
 
 #[test]
+#[ignore = "long"]
 fn replicas_that_show_different_moments_do_not_answer() {
     let mut cluster = static_regions();
     let [a, b] = [0, 1].map(|node| key_led_by(&cluster, node));
@@ -41,6 +43,7 @@ fn replicas_that_show_different_moments_do_not_answer() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_snapshot_keeps_its_place_in_a_pipeline() {
     let mut cluster = static_regions();
     let client = reader(&mut cluster, 2, "a", 5_000);

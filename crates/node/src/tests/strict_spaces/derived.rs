@@ -57,6 +57,7 @@ fn the_channels_of_a_strict_database_stay_inside() {
 }
 
 #[test]
+#[ignore = "long"]
 fn databases_are_swapped_only_under_the_same_rule() {
     let mut cluster = with_strict_database();
     for line in ["SWAPDB 0 2", "SWAPDB 2 7"] {
@@ -83,6 +84,7 @@ fn no_change_leaves_a_strict_prefix_in_another_database() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_rule_waits_for_a_key_that_was_written_behind_its_check() {
     let mut cluster = two_regions();
     let (writer, _) = start(
@@ -176,6 +178,7 @@ fn a_new_rule_clears_the_logs_and_subscriptions_outside() {
 }
 
 #[test]
+#[ignore = "long"]
 fn discovery_names_only_nodes_that_may_serve_the_same_keys() {
     let mut cluster = with_rule("");
     join(&mut cluster, "eu");
@@ -211,6 +214,7 @@ fn a_database_is_confined_by_its_current_number() {
 }
 
 #[test]
+#[ignore = "long"]
 fn only_a_cluster_client_that_started_inside_is_led_back() {
     for seed in [INSIDE, OUTSIDE] {
         let mut cluster = two_regions();

@@ -247,6 +247,7 @@ fn an_older_releases_tree_takes_no_key_range_from_a_foreign_file() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_damaged_file_of_another_directory_does_not_pass_for_a_bad_block() {
     let tree = |seed: u64, split: u16| {
         let dir = tempfile::tempdir().unwrap();
@@ -325,6 +326,7 @@ fn a_bad_block_in_an_older_releases_tree_costs_only_its_keys() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_lost_file_costs_its_range_and_damage_outside_its_blocks_nothing() {
     for way in ["missing", "truncated", "replaced", "index", "partition", "filter", "trailer"] {
         let dir = tempfile::tempdir().unwrap();

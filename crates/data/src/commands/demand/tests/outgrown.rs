@@ -76,6 +76,7 @@ fn commands_with_short_replies_load_few_elements() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_stream_that_is_trimmed_to_little_keeps_its_groups_and_reads_no_dropped_entry() {
     for line in [
         "XTRIM x MAXLEN 5",

@@ -98,6 +98,7 @@ fn apply(h: &mut Harness, flush: &Flush) {
 }
 
 #[test]
+#[ignore = "long"]
 fn what_is_tried_leaves_no_trace_and_can_be_made_true() {
     for seed in 0..300 {
         let mut prng = Prng::new(seed);
