@@ -4,7 +4,7 @@ on:
   push:
     branches: [main]
   pull_request:
-  # Advisories appear without a commit.
+  # Advisories appear without a commit, and the whole second tier is too slow for each.
   schedule:
     - cron: "17 5 * * 1"
 
@@ -23,9 +23,8 @@ jobs:
           command: check advisories
 
   run:
-    if: github.event_name != 'schedule'
     runs-on: ubuntu-latest
-    timeout-minutes: 120
+    timeout-minutes: 240
     container:
       image: rust:1.95
       # The tests create network namespaces and mount small disks.
@@ -36,4 +35,4 @@ jobs:
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
-      - run: git config --global --add safe.directory "$PWD" && .ci/run
+      - run: git config --global --add safe.directory "$PWD" && .ci/run ${{ github.event_name == 'schedule' && '--all' || '' }}

@@ -444,7 +444,7 @@ mod tests {
     fn spaces_are_listed_and_shown() {
         let space = json!({
             "name": "carts", "prefix": "cart:", "replicas": 3, "durability": "sync",
-            "regions": "", "maxsize": "2048", "eviction": "allkeys-lru",
+            "consistency": "strong", "regions": "", "maxsize": "2048", "eviction": "allkeys-lru",
             "shards": 2, "state": "moving", "slots": [[0, 8191, 7], [8192, 16383, 8]],
         });
         let text = list(&json!([space]));

@@ -323,6 +323,7 @@ fn a_cluster_saves_after_its_binary_was_replaced() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_save_works_right_after_cluster_init() {
     let place = Place::new();
     let node = filled(&place);
@@ -332,6 +333,7 @@ fn a_save_works_right_after_cluster_init() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_deep_verification_of_two_clusters_counts_both_and_leaves_no_data_at_sigterm() {
     let place = Place::new();
     let (url, temporary) = (place.data("backup"), tempfile::TempDir::new().unwrap());

@@ -128,6 +128,7 @@ fn a_value_larger_than_a_command_is_imported_in_parts() {
 }
 
 #[test]
+#[ignore = "long"]
 fn check_names_a_space_that_has_lost_its_directory_beside_another() {
     let mut it = Ledger::start("l:", &[]);
     it.ok("space key other --gateway --member m0 --at @0");
@@ -144,6 +145,7 @@ fn check_names_a_space_that_has_lost_its_directory_beside_another() {
 }
 
 #[test]
+#[ignore = "long"]
 fn accept_reports_a_key_that_is_written_after_its_search() {
     use std::io::{Read as _, Write as _};
     use std::net::{TcpListener, TcpStream};
@@ -176,6 +178,7 @@ fn accept_reports_a_key_that_is_written_after_its_search() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_drafted_charter_lets_no_member_erase_anothers_entries() {
     let place = Place::new();
     let nodes = (0..6).map(|at| place.start(&format!("m{at}"), &[])).collect();
@@ -204,6 +207,7 @@ fn a_drafted_charter_lets_no_member_erase_anothers_entries() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_backup_or_an_rdb_file_without_the_space_is_no_success() {
     let it = Ledger::start("l:", &[]);
     for line in [
@@ -231,6 +235,7 @@ fn a_backup_or_an_rdb_file_without_the_space_is_no_success() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_prefix_outlasts_forget_lost_files_and_a_restore() {
     let mut it = Ledger::start("l:", &[]);
     it.ok("backup create repository --without ledger --at @0");
@@ -249,6 +254,7 @@ fn a_prefix_outlasts_forget_lost_files_and_a_restore() {
 }
 
 #[test]
+#[ignore = "long"]
 fn receipts_and_exports_outlive_the_nodes() {
     let mut it = Ledger::start("l:", &[]);
     let reply = it.client().line("QUORATE RECEIPT INCRBY l:balance 100");

@@ -112,6 +112,7 @@ fn contents(client: &mut Client) -> BTreeMap<String, Vec<String>> {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_salvage_keeps_all_but_the_keys_with_an_unreadable_part() {
     let place = Place::filled();
     let mut node = place.start("data");
@@ -196,6 +197,7 @@ fn a_salvage_recreates_the_only_replica_of_a_shard_that_has_no_table() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_member_salvages_the_shards_that_have_no_other_replica() {
     let place = Place::filled();
     let mut node = place.start("data");
@@ -388,6 +390,7 @@ fn the_only_voter_of_two_nodes_stops_after_a_rollback_and_recovery_keeps_the_lat
 }
 
 #[test]
+#[ignore = "long"]
 fn unreadable_keys_are_overwritten_and_a_salvage_keeps_them() {
     let place = Place::filled();
     ["<k7>", "<k8>", "<f59>"].iter().for_each(|text| place.damage(text));

@@ -34,6 +34,7 @@ const KEYS: u64 = 64;
 const FROZEN: Duration = Duration::from_secs(3);
 
 #[test]
+#[ignore = "long"]
 fn any_node_serves_any_key() {
     let _turn = alone();
     let cluster = Cluster::start(&["--workers", "2"]);
@@ -117,6 +118,7 @@ fn commands_have_keys_of_several_shards_together() {
 }
 
 #[test]
+#[ignore = "long"]
 fn data_and_nodes_of_another_cluster_are_refused() {
     let _turn = alone();
     let mut cluster = Cluster::start(&["--workers", "1"]);
@@ -617,6 +619,7 @@ fn flip_byte(path: &Path, at: u64) {
 }
 
 #[test]
+#[ignore = "long"]
 fn invalidations_are_redirected_to_another_node_and_not_to_a_namesake() {
     let _turn = alone();
     let cluster = Cluster::start(&["--workers", "1"]);

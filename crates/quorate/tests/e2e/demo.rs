@@ -111,6 +111,7 @@ fn in_a_browser() {
 }
 
 #[test]
+#[ignore = "long"]
 fn the_ports_serve_redis_clients_and_ctrl_c_leaves_nothing() {
     let mut demo = Demo::start();
     let (mut near, mut far) = (demo.client(FRANKFURT), demo.client(TOKYO));
@@ -157,6 +158,7 @@ fn the_ports_serve_redis_clients_and_ctrl_c_leaves_nothing() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_region_that_is_cut_off_refuses_or_goes_on_and_merges() {
     let demo = Demo::start();
     let (mut near, mut far) = (demo.client(FRANKFURT), demo.client(TOKYO));
@@ -223,6 +225,7 @@ fn nodes_are_killed_frozen_slowed_and_skewed() {
 }
 
 #[test]
+#[ignore = "long"]
 fn the_api_moves_the_leader_and_switches_local_reads() {
     let demo = Demo::start();
     demo.act(&json!({"do": "lead", "region": "Tokyo"}));
@@ -243,6 +246,7 @@ fn the_api_moves_the_leader_and_switches_local_reads() {
 }
 
 #[test]
+#[ignore = "long"]
 fn only_its_own_page_changes_it_and_only_by_post() {
     let demo = Demo::start();
     let kill = r#"{"do": "kill", "node": "fra-1"}"#;
@@ -257,6 +261,7 @@ fn only_its_own_page_changes_it_and_only_by_post() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_taken_port_is_passed_over_unless_it_was_asked_for() {
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = taken.local_addr().unwrap().port().to_string();

@@ -100,6 +100,7 @@ fn a_running_cluster_does_not_notice_copies_of_itself() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_node_whose_volume_is_rolled_back_catches_up_before_it_votes() {
     let place = Place::new();
     let mut live = backed_up(&place);

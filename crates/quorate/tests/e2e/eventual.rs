@@ -126,6 +126,7 @@ fn a_space_stays_eventual_when_nodes_join() {
 }
 
 #[test]
+#[ignore = "long"]
 fn spaces_are_made_altered_and_dropped_with_their_consistency() {
     let (_turn, place) = (alone(), Place::new());
     let node = place.start("a", &["--workers", "1"]);

@@ -115,6 +115,7 @@ fn a_node_learns_later_that_it_was_removed() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_running_node_delivers_its_messages_when_it_is_removed() {
     let (_turn, place) = (alone(), Place::new());
     let first = place.start("a", &["--workers", "1"]);
@@ -167,6 +168,7 @@ fn a_gateway_that_was_away_finds_the_cluster_though_all_nodes_it_knew_are_gone()
 }
 
 #[test]
+#[ignore = "long"]
 fn joining_requires_a_valid_token() {
     let (_turn, place) = (alone(), Place::new());
     let first = place.start("a", &["--workers", "1"]);

@@ -50,6 +50,7 @@ fn each_listed_experiment_runs_and_so_does_what_it_suggests() {
 }
 
 #[test]
+#[ignore = "long"]
 fn the_manual_has_every_experiment_and_its_commands_work() {
     let (manual, directory) = (include_str!("../../../../docs/lab.md"), tempdir().unwrap());
     for experiment in experiments() {
@@ -106,6 +107,7 @@ fn a_page_has_the_story_and_the_command_that_repeats_it() {
 }
 
 #[test]
+#[ignore = "long"]
 fn invalid_options_are_rejected_with_the_cause() {
     let directory = tempdir().unwrap();
     for (options, cause) in [

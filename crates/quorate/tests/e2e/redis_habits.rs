@@ -194,6 +194,7 @@ fn the_default_user_follows_its_line() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_member_neither_opens_its_cluster_nor_hides_its_size_limit() {
     let place = Place::new();
     let first = place.start("a", &["--max-size", "1gb", "--eviction", "allkeys-lru"]);

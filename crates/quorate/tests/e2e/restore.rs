@@ -50,6 +50,7 @@ fn a_restore_fails_without_room_for_the_journal() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_selection_is_not_ignored_without_into() {
     let place = TempDir::new().expect("a temporary directory");
     let dir = |name: &str| place.path().join(name);
@@ -357,6 +358,7 @@ fn a_cluster_is_restored_as_a_new_cluster() {
 }
 
 #[test]
+#[ignore = "long"]
 fn selected_keys_are_restored_into_a_running_node() {
     let place = TempDir::new().expect("a temporary directory");
     let config = place.path().join("spaces.toml");

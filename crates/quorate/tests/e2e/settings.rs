@@ -77,6 +77,7 @@ fn requirepass_protects_a_cluster_and_never_replaces_its_password() {
 }
 
 #[test]
+#[ignore = "long"]
 fn requirepass_replaces_every_password_of_a_backup() {
     for is_cluster in [false, true] {
         let place = Place::new();
@@ -103,6 +104,7 @@ fn requirepass_replaces_every_password_of_a_backup() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_changed_requirepass_applies_once() {
     let place = Place::new();
     let mut node = place.start("a", &["--requirepass", "first"]);

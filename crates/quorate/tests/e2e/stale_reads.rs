@@ -5,6 +5,7 @@ use crate::support::members::{Place, joined, wait_until_healthy};
 use crate::support::node::Node;
 
 #[test]
+#[ignore = "long"]
 fn every_node_answers_bounded_reads_and_the_last_one_needs_no_majority() {
     let place = Place::new();
     let mut nodes = joined(&place, &[]);

@@ -38,6 +38,7 @@ fn await_code(http: SocketAddr, path: &str, code: u16) {
 }
 
 #[test]
+#[ignore = "long"]
 fn one_node_reports_on_all_and_counts_replicas_not_members() {
     let place = Place::new();
     let ([first, mut second, mut third], http) = cluster(&place);

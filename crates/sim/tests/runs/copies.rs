@@ -212,6 +212,7 @@ fn keep_values_in_their_regions(seeds: Range<u64>) {
 }
 
 #[test]
+#[ignore = "long"]
 fn no_node_outside_a_spaces_regions_stores_its_values() {
     keep_values_in_their_regions(1..4);
 }

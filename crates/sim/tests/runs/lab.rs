@@ -102,6 +102,7 @@ fn each_fault_of_a_lossy_link_is_caught_by_its_own_check() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_mistake_reaches_every_replica_and_a_restore_undoes_it() {
     for report in reports("recovery", &plain()) {
         assert_eq!(column(&report, "after it"), ["0"; 3]);
@@ -162,6 +163,7 @@ fn there_is_an_election_if_one_is_needed_and_possible() {
 }
 
 #[test]
+#[ignore = "long"]
 fn only_a_blind_retry_doubles_a_write() {
     for report in reports("lost-reply", &plain()) {
         assert_eq!(column(&report, "Alice gets"), ["UNKNOWN", "UNKNOWN", "no reply", "no reply"]);
@@ -175,6 +177,7 @@ fn only_a_blind_retry_doubles_a_write() {
 }
 
 #[test]
+#[ignore = "long"]
 fn the_lock_goes_to_the_side_with_a_majority() {
     for report in reports("split-brain", &plain()) {
         assert!(when(&report, "Bob has the lock") < when(&report, "heals"));
@@ -234,6 +237,7 @@ fn only_paxos_elects_a_hub_with_an_old_log() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_slow_enough_disk_causes_a_leadership_transfer() {
     for report in reports("gray", &plain()) {
         assert!(when(&report, "heartbeats") < when(&report, "to take over"));
@@ -332,6 +336,7 @@ fn a_bug_in_the_nodes_breaks_a_promise() {
 }
 
 #[test]
+#[ignore = "long"]
 fn placement_leaks_and_a_strict_rule_does_not() {
     for report in reports("residency", &plain()) {
         let enforced = when(&report, "is `enforced`");

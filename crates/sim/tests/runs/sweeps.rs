@@ -1349,6 +1349,7 @@ fn a_key_that_blocks_a_strict_migration_is_deleted_from_inside() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_pattern_stays_inside_while_its_strict_space_is_dropped() {
     let (load, faults_us) = (Some("residency"), 8 * SECOND);
     assert_sound(&run_seed(9_247, &Options { grows: true, load, faults_us, ..Options::default() }));

@@ -80,6 +80,7 @@ fn a_scan_after_many_deletions_survives_restarts() {
 }
 
 #[test]
+#[ignore = "long"]
 fn operators_resume_from_exports_of_stopped_replicas() {
     let mut it = Ledger::start("l:", &[]);
     // Without the fourth replica, the others take part in every block.
@@ -117,6 +118,7 @@ fn operators_resume_from_exports_of_stopped_replicas() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_quorum_resumes_a_space_from_a_verified_export() {
     let mut it = Ledger::start("l:", &[]);
     check(&mut it.client(), "SET l:balance 100", "OK");

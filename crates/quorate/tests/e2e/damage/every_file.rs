@@ -60,6 +60,7 @@ const OF_MEMBERS: [Kind; 5] = [
 ];
 
 #[test]
+#[ignore = "long"]
 fn a_standalone_node_heals_or_refuses() {
     let cases = [
         (Kind::File("node.json"), Way::Flip),

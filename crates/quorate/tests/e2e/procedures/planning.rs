@@ -10,6 +10,7 @@ use rustix::process::Signal;
 use serde_json::Value;
 
 #[test]
+#[ignore = "long"]
 fn the_planner_explains_itself_and_its_exit_code_is_its_verdict() {
     let mut machine = Machine::new("");
     assert!(machine.run("quorate plan").contains("quorate plan --users frankfurt"));

@@ -214,22 +214,14 @@ pub(super) fn expand(
     }
 }
 
-/// Leaves out each item that no user gets: behind a `#[cfg(test)]`, and the switch of the deliberate
-/// bugs (`base/src/mutation.rs`), which is behind a feature that only tests turn on.
+/// Leaves out each item behind a `#[cfg(test)]`.
 fn without_tests(tokens: &[Token]) -> Vec<Token> {
-    let attributes: [&[&str]; 2] = [
-        &["#", "[", "cfg", "(", "test", ")", "]"],
-        // The tokens hold no strings, so the module's name stands for that of the feature.
-        &["#", "[", "cfg", "(", "feature", "=", ")", "]", "mod", "switch"],
-    ];
+    let attribute = ["#", "[", "cfg", "(", "test", ")", "]"];
     let mut out = Vec::new();
     let mut at = 0;
     while at < tokens.len() {
-        let here = attributes.iter().find(|attribute| {
-            let here = tokens.get(at..at + attribute.len());
-            here.is_some_and(|t| t.iter().map(|t| t.text.as_str()).eq(attribute.iter().copied()))
-        });
-        if let Some(attribute) = here {
+        let here = tokens.get(at..at + attribute.len());
+        if here.is_some_and(|t| t.iter().map(|t| t.text.as_str()).eq(attribute)) {
             at = end_of_item(tokens, at + attribute.len());
         } else {
             out.push(tokens[at].clone());
