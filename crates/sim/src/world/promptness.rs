@@ -3,13 +3,17 @@
 //!
 //! This applies while the node is *able*: its process and disk are healthy, it routes requests to
 //! its local replicas, and no migration is in progress. A restarted node may first hold its clients
-//! for a bounded time while it fetches the users.
+//! for a bounded time while it fetches the users, and refuses writes to expired keys until it has
+//! compared its clock.
 
 use super::World;
 use crate::load::eventual::TOKEN_MS_MAX;
 use crate::queue::{MILLISECOND, Micros, SECOND};
 use quorate_cluster::config::BACKLOG_BYTES;
 use quorate_node::Admission;
+
+const UNCHECKED_TIME: &[u8] =
+    b"-EVENTUAL The write was not executed: its key seems to have expired";
 
 /// The time that a node gets to clear its queues after becoming able.
 const WARM_US: Micros = SECOND;
@@ -56,7 +60,8 @@ impl World {
         let is_wrong = |line: &&[u8]| {
             let is_about_token = line.starts_with(b"-TRYAGAIN the copies that serve this node");
             let is_at_bound = is_bounded && line.starts_with(b"-EVENTUAL");
-            line.starts_with(b"-") && !is_about_token && !is_at_bound
+            let is_about_time = line.starts_with(UNCHECKED_TIME);
+            line.starts_with(b"-") && !is_about_token && !is_at_bound && !is_about_time
         };
         // The replica may have been retired since the last check, with a write in flight (seed 6).
         let wrong = bytes.split(|byte| *byte == b'\n').find(is_wrong);

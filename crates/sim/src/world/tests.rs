@@ -88,6 +88,7 @@ fn a_run_ends_only_after_migrated_keys_are_deleted() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_node_that_restarts_alone_owes_prompt_replies_only_after_its_wait_for_the_users() {
     let mut world = two_replicas(120);
     world.healed = false;

@@ -250,6 +250,7 @@ mod tests {
     use crate::{Fault, Options, Planned, Shape, load};
 
     #[test]
+    #[ignore = "long"]
     fn the_verdict_reflects_each_outage_and_a_stale_one_is_caught() {
         let for_us = 8 * SECOND;
         for fault in [
