@@ -103,7 +103,7 @@ fn follow_dispute(worker: &mut WorkerState) {
         is right: commands wait until you correct the wrong clock, or start another node";
     match worker.cx.clock.take_dispute_change() {
         Some(true) if worker.cx.id == 0 => {
-            worker.cx.turn.effects.push(Effect::Warning(DISPUTED.into()))
+            worker.cx.turn.effects.push(Effect::Warning(DISPUTED.into()));
         }
         Some(false) => worker.replicas.shards.ids().for_each(|shard| pump_requests(worker, shard)),
         _ => {}

@@ -158,7 +158,8 @@ fn succeed(stored: &Stored, line: &str) -> String {
 /// Each client's last transfer is in doubt: it must be applied to all of its accounts or to none, and
 /// must not keep them locked.
 fn expect_whole_transfers(stored: &Stored, node: &Node) {
-    let acknowledged: Vec<i64> = serde_json::from_str(&stored.text("transfers.json")).unwrap();
+    let acknowledged: Vec<i64> =
+        serde_json::from_str(&stored.text("transfers.json")).expect("a list");
     let mut client = node.client();
     for (at, count) in acknowledged.into_iter().enumerate() {
         let keys = Vec::from_iter((0..ACCOUNTS).map(|account| format!("account:{at}:{account}")));

@@ -18,8 +18,7 @@ fn small() -> StoreOptions {
 }
 
 fn open(dir: &Path) -> Store {
-    let store = Store::open(dir, small()).unwrap();
-    store
+    Store::open(dir, small()).unwrap()
 }
 
 fn contents(table: &dyn Table) -> Result<Model, quorate_data::table::TableError> {

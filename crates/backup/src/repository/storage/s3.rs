@@ -152,10 +152,11 @@ impl Bucket {
         // The transport blocks, so a shared runtime would stall the timers of other threads.
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
         let runtime = runtime.expect("a runtime without I/O takes nothing from the system");
-        let result = runtime.block_on(request(&store));
+        let send = move || runtime.block_on(request(&store));
+        let result = send();
         let is_rejected = |error| is_refusal(error, Refusal::rejects_credentials);
         if result.as_ref().is_err_and(is_rejected) && self.credentials.forget() {
-            return runtime.block_on(request(&store));
+            return send();
         }
         result
     }
