@@ -91,10 +91,10 @@ class Node:
         archive.nodes.append(self)
 
     def start(self):
-        log = open(self.log_path, "a")
-        self.process = subprocess.Popen(
-            [PROGRAM, "serve", *self.flags], cwd=self.archive.directory, stdout=log, stderr=log
-        )
+        with open(self.log_path, "a") as log:
+            self.process = subprocess.Popen(
+                [PROGRAM, "serve", *self.flags], cwd=self.archive.directory, stdout=log, stderr=log
+            )
         eventually(f"node {self.name}", lambda: self.process.poll() is not None or self.client()("PING"))
         assert self.process.poll() is None, self.log()
         return self
@@ -134,7 +134,7 @@ class Archive:
         self.port = 12000 + zlib.crc32(f"{COMMIT}/{name}".encode()) % 250 * 20
 
     def run(self, line):
-        done = subprocess.run([PROGRAM, *line.split()], cwd=self.directory, capture_output=True, text=True)
+        done = subprocess.run([PROGRAM, *line.split()], check=False, cwd=self.directory, capture_output=True, text=True)
         if done.returncode:
             raise Refused(line, done.stdout, done.stderr)
         return done
@@ -144,8 +144,7 @@ class Archive:
 
     def record(self, client, commands):
         with open(self.directory / "replies.resp", "ab") as file:
-            for words in commands:
-                file.write(encode(words) + client.exchange(words)[1])
+            file.writelines(encode(words) + client.exchange(words)[1] for words in commands)
 
     def record_keys(self, client, pattern):
         self.record(client, [["KEYS", pattern]])
@@ -169,7 +168,7 @@ class Archive:
         target.parent.mkdir(exist_ok=True)
         sparse = self.directory.with_suffix(".sparse")
         subprocess.run(["cp", "-a", "--sparse=always", self.directory, sparse], check=True)
-        flags = "--sparse --sort=name --owner=0 --group=0 --numeric-owner --mtime=@0".split()
+        flags = ["--sparse", "--sort=name", "--owner=0", "--group=0", "--numeric-owner", "--mtime=@0"]
         subprocess.run(["tar", "-C", sparse, *flags, "-I", "xz -9", "-cf", target, "."], check=True)
         print(f"{COMMIT}/{target.name}: {target.stat().st_size} bytes")
 
@@ -468,19 +467,19 @@ def scan_cut_off(archive):
     for line in ["EXISTS l:before-the-scan", "SCAN 0 MATCH l:*", "SET l:balance 100", "EXISTS l:after-the-write"]:
         client(line)
     for node in nodes[:4]:
-        eventually("the write", lambda: copies(node, b"l:after-the"))
+        eventually("the write", lambda node=node: copies(node, b"l:after-the"))
     # Each replica diverges, fetches the blocks up to the SCAN again, and cuts off the others.
     for node in nodes[:2]:
         stop([node])
         node.start()
-        eventually("two transfers", lambda: node.log().count("installed a snapshot") > 1)
+        eventually("two transfers", lambda node=node: node.log().count("installed a snapshot") > 1)
         stop([node])
     stop(nodes[2:4])
     before = {node: copies(node, b"l:before-the-scan") for node in nodes[2:4]}
     for node in nodes[:4]:
         node.start()
     for node, count in before.items():
-        eventually("a rewrite", lambda: copies(node, b"l:before-the-scan") > count)
+        eventually("a rewrite", lambda node=node, count=count: copies(node, b"l:before-the-scan") > count)
     stop(nodes)
 
 
