@@ -139,7 +139,6 @@ fn build(target: &Path, host: &str, what: &str, counts: &Path) -> Outcome<PathBu
             // BOLT needs symbols and relocations to move code.
             .env("RUSTFLAGS", format!("-Cprofile-{what}={} {RELOCATIONS}", counts.display()))
             .env("CARGO_PROFILE_RELEASE_STRIP", "false")
-            .env("CARGO_PROFILE_RELEASE_LTO", "thin")
             .env("CARGO_TARGET_DIR", target)
             .current_dir(root()),
     )?;
