@@ -11,8 +11,8 @@
 //! | none has agreed since this process started | a peer's agreed time, or else the lower median of the known clocks |
 //!
 //! That last guess must not cost data. If it rests on a minority, the time is *unchecked*: nothing is removed
-//! for having expired. If it rests on a majority whose clocks are far apart, it is *disputed*, and requests
-//! wait: the earlier clock would shorten new TTLs, and the later one old ones.
+//! for having expired. If it rests on a bare majority whose clocks are far apart, it is *disputed*, and
+//! requests wait: the earlier clock would shorten new TTLs, and the later one old ones.
 //!
 //! When a clock is seen to step, older readings of the others stop counting. Otherwise a clock that was
 //! wrong a moment ago and one that is wrong now would pass for a majority.
@@ -180,7 +180,9 @@ impl AgreedClock {
             let known = self.clocks(|_| true);
             let time = median(&known, (known.len() - 1) / 2);
             let is_far = |it: &Offsets| time.distance_ms(*it) > DISPUTE_MS;
-            self.is_disputed = !self.is_unchecked() && known.iter().any(is_far);
+            // With all clocks known, no further one can come to settle it.
+            let is_partial = known.len() < self.nodes;
+            self.is_disputed = is_partial && !self.is_unchecked() && known.iter().any(is_far);
             self.bounds = Some(time);
         }
     }
@@ -325,6 +327,8 @@ mod tests {
         assert!(Bench::new(5, HOUR, &[HOUR]).clock.is_unchecked());
         assert!(!Bench::new(3, 5_000, &[0]).clock.is_disputed());
         assert!(Bench::new(3, HOUR, &[0]).clock.is_disputed());
+        assert!(Bench::new(3, HOUR, &[0, -HOUR]).error(HOUR).abs() < 10);
+        assert!(!Bench::new(3, HOUR, &[0, -HOUR]).clock.is_disputed());
         let mut bench = Bench::new(3, -HOUR, &[0]);
         assert_eq!(bench.clock.take_dispute_change(), Some(true));
         bench.clock.on_agreed_time(bench.wall(0), bench.mono);

@@ -28,7 +28,23 @@ impl World {
         self.watch_cache_size();
         self.watch_verdict();
         self.rotate();
+        self.settle_dispute();
         self.queue.push(self.now + EVERY, What::Inspect);
+    }
+
+    /// After the faults, acts as the operator whom a node asks to correct the clocks.
+    fn settle_dispute(&mut self) {
+        let processes = self.machines.iter().filter_map(|machine| machine.process.as_ref());
+        if !self.healed
+            || !processes.flat_map(|it| &it.slots).any(|it| it.worker.is_time_disputed())
+        {
+            return;
+        }
+        let now = self.now;
+        let latest = self.machines.iter().map(|it| it.clock.read(now).wall_us).max().unwrap_or(0);
+        for machine in &mut self.machines {
+            machine.clock.jump(now, (latest - machine.clock.read(now).wall_us) as i64);
+        }
     }
 
     /// Checks every replica's leadership and commit index. Runs periodically and before each fault.

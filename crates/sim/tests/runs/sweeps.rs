@@ -1364,3 +1364,10 @@ fn a_cluster_is_healthy_once_a_reader_region_without_nodes_is_dropped() {
         &Options { grows: true, load, faults_us, ..Options::default() },
     ));
 }
+
+#[test]
+#[ignore = "long"]
+fn a_cluster_serves_after_a_power_loss_although_all_its_clocks_differ() {
+    let options = Options { load: Some("backups"), faults_us: 10 * SECOND, ..Options::default() };
+    assert_sound(&run_seed(904_725_446_841, &options));
+}
