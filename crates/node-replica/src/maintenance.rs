@@ -235,19 +235,19 @@ pub fn tick_maintenance<H: ReplicaHost>(worker: &mut Stack<H>, is_paused: bool) 
     worker.replicas.maintenance.idle_at = is_idle.then(|| worker.replicas.shards.db.insertions());
 }
 
-/// Whether expired keys may be removed. On a full disk, expiry frees space, so it continues
-/// while the reserve lasts.
+/// Whether expired keys may be removed. Unlike eviction, that depends on the time.
 fn may_expire(worker: &Stack<impl HasReplicas>, is_paused: bool) -> bool {
+    let knows_time = !worker.cx.clock.is_unchecked() && !worker.cx.clock.is_disputed();
+    knows_time && may_remove(worker, is_paused)
+}
+
+/// Whether keys may expire or be evicted. On a full disk, that frees space, so it continues
+/// while the reserve lasts.
+fn may_remove(worker: &Stack<impl HasReplicas>, is_paused: bool) -> bool {
     let has_space = !worker.cx.disk.is_full
         || !worker.cx.disk.reserve_used && !worker.replicas.journal.is_behind();
     let is_own = worker.cx.redis_sync.source().is_none();
-    let knows_time = !worker.cx.clock.is_unchecked() && !worker.cx.clock.is_disputed();
-    has_space
-        && is_own
-        && knows_time
-        && !worker.cx.disk.throttled
-        && !is_paused
-        && !worker.cx.stopping
+    has_space && is_own && !worker.cx.disk.throttled && !is_paused && !worker.cx.stopping
 }
 
 /// Removes the keys and hash fields that have expired.

@@ -17,7 +17,7 @@
 use crate::handlers::eventual_view;
 use crate::host::{HasReplicas, ReplicaHost};
 use crate::log_outputs::bound_turn;
-use crate::maintenance::{Maintainer, may_expire};
+use crate::maintenance::{Maintainer, may_remove};
 use crate::shards::Shards;
 use quorate_base::ids::NodeId;
 use quorate_base::{Millis, ShardId, SpaceId};
@@ -334,7 +334,7 @@ fn report_sizes(worker: &mut Stack<impl HasReplicas>, own: ShardSizes) {
 pub(crate) fn evict<H: ReplicaHost>(worker: &mut Stack<H>, is_paused: bool) {
     let sizes = &worker.replicas.maintenance.sizes;
     if !worker.replicas.shards.db.iter().any(|keyspace| sizes.is_full(keyspace))
-        || !may_expire(worker, is_paused)
+        || !may_remove(worker, is_paused)
     {
         return;
     }
