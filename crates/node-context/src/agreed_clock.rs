@@ -18,6 +18,7 @@
 //! wrong a moment ago and one that is wrong now would pass for a majority.
 
 use quorate_base::ids::NodeId;
+use quorate_base::mutation::{EventualBug, Mutation, active};
 use quorate_base::{Millis, Time};
 use quorate_protocol::peer_session::ClockReading;
 use std::collections::BTreeMap;
@@ -129,7 +130,9 @@ impl AgreedClock {
 
     /// Whether the time rests on a minority of the clocks.
     pub fn is_unchecked(&self) -> bool {
-        self.agreed.is_none() && 2 * (self.peers.len() + 1) <= self.nodes
+        self.agreed.is_none()
+            && 2 * (self.peers.len() + 1) <= self.nodes
+            && !active(Mutation::Eventual(EventualBug::TrustUncheckedClock))
     }
 
     /// Whether a majority of the clocks is known, but nothing tells which of them is right.
@@ -182,7 +185,10 @@ impl AgreedClock {
             let is_far = |it: &Offsets| time.distance_ms(*it) > DISPUTE_MS;
             // With all clocks known, no further one can come to settle it.
             let is_partial = known.len() < self.nodes;
-            self.is_disputed = is_partial && !self.is_unchecked() && known.iter().any(is_far);
+            self.is_disputed = is_partial
+                && !self.is_unchecked()
+                && known.iter().any(is_far)
+                && !active(Mutation::IgnoreDispute);
             self.bounds = Some(time);
         }
     }

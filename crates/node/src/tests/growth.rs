@@ -140,6 +140,17 @@ fn a_founder_that_crashes_before_anybody_joined_goes_on() {
 }
 
 #[test]
+fn the_clock_of_a_founder_is_one_of_those_on_its_list() {
+    let mut cluster = Cluster::founded_for(3, Node::with_durability(1, 1, Durability::Sync));
+    cluster.crash(0);
+    cluster.restart(0);
+    cluster.advance(1_000);
+    assert!(!cluster.nodes[0].workers[0].has_agreed_time());
+    cluster.join(0, 1);
+    until(&mut cluster, "agreed", |it| it.nodes[0].workers[0].has_agreed_time());
+}
+
+#[test]
 #[ignore = "long"]
 fn what_a_node_held_that_is_gone_comes_back_elsewhere() {
     let mut cluster = grown_to(4);

@@ -1371,3 +1371,11 @@ fn a_cluster_serves_after_a_power_loss_although_all_its_clocks_differ() {
     let options = Options { load: Some("backups"), faults_us: 10 * SECOND, ..Options::default() };
     assert_sound(&run_seed(904_725_446_841, &options));
 }
+
+#[test]
+#[ignore = "long"]
+fn a_cache_evicts_while_its_clock_is_unchecked() {
+    let (load, faults_us) = (Some("cache"), 10 * SECOND);
+    let options = Options { eventual: true, load, faults_us, ..Options::default() };
+    assert_sound(&run_seed(417_636_216_579, &options));
+}

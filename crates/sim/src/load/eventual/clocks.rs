@@ -1,5 +1,5 @@
 //! Keys with TTLs while one node's clock is hours ahead or behind for a moment. The wrong clock deletes
-//! no key, hides none and distorts no TTL, unless its node restarts with it and meets nobody.
+//! no key. It hides none and distorts no TTL, unless its node restarts with it and meets nobody.
 
 use super::PREFIX;
 use super::common::{classify, draw_recent, exists, final_strings, read_strings};
@@ -25,6 +25,7 @@ const ERROR_MS: u64 = 2_000;
 pub(in crate::load) enum Tag {
     Set { n: usize, sent_us: u64 },
     Expiry { n: usize, sent_us: u64 },
+    Touch,
 }
 
 struct Key {
@@ -85,6 +86,10 @@ impl Play for Clocks {
         let n = self.keys.len();
         if n > 0 && ppm(prng, 600_000) {
             let n = draw_recent(prng, n);
+            if ppm(prng, 300_000) {
+                // Changes nothing, but would remove a key that its node takes for expired.
+                return requests.send(&command!["PEXPIRE", key(n), 1, "NX"], Tag::Touch);
+            }
             return requests.send(&command!["PEXPIRETIME", key(n)], Tag::Expiry { n, sent_us });
         }
         self.keys.push(Key { written: Fate::Unknown, expiry_ms: None });
@@ -106,7 +111,7 @@ impl Play for Clocks {
             (Tag::Expiry { n, sent_us }, Some(found)) if self.were_right(sent_us, now_us) => {
                 self.check_expiry(client, n, &found)?;
             }
-            (Tag::Expiry { .. }, _) => {}
+            (Tag::Expiry { .. } | Tag::Touch, _) => {}
         }
         Ok(())
     }
