@@ -207,7 +207,7 @@ impl Survey {
         let mut answers = Vec::from_iter(self.answers());
         answers.sort_by_key(|facts| facts.cluster.as_ref().map(|map| map.version));
         let spaces = answers.into_iter().flat_map(|facts| &facts.spaces);
-        spaces.filter_map(|space| Some((space.id?, space))).collect()
+        spaces.map(|space| (space.id, space)).collect()
     }
 
     /// Returns whether `node` answered, or is connected to a node that did.

@@ -117,7 +117,7 @@ impl Survey {
                     |id: &&_| reported.binary_search_by_key(*id, |it| it.shard.shard).is_err();
                 ids.iter().filter(is_absent).count()
             }
-            // An older release also counts the shards that are not founded yet.
+            // Without a map, only their number is known.
             None if is_complete => 0,
             None => listed.map_or(0, |it| it.shards.saturating_sub(reported.len())),
         };

@@ -378,7 +378,7 @@ fn spaces(
         let space = &config.spaces[usize::from(shards.id)];
         let listed = map.and_then(|map| map.spaces.iter().find(|it| it.id == shards.id));
         SpaceStatus {
-            id: Some(shards.id),
+            id: shards.id,
             name: space.name.clone(),
             prefix: match shards.database() {
                 0 => String::from_utf8_lossy(&shards.prefix).into_owned(),

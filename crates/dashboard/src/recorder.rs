@@ -105,7 +105,7 @@ impl Recorder {
         }
         push(&mut self.traffic, (status.uptime_ms, traffic(status)), RATE_SAMPLES + 1);
         let used = status.spaces.iter().filter(|space| space.stale_reads.total() > 0);
-        let reads = used.filter_map(|space| Some((space.id?, space.stale_reads.clone())));
+        let reads = used.map(|space| (space.id, space.stale_reads.clone()));
         push(&mut self.stale_reads, reads.collect(), STALE_READ_SAMPLES + 1);
         self.last = Some(status.clone());
     }
@@ -216,7 +216,7 @@ fn sample(old: &NodeStatus, new: &NodeStatus) -> Sample {
 
 /// Returns per-space counters. On a standalone node they are summed from its shards.
 fn traffic(status: &NodeStatus) -> BTreeMap<SpaceId, TrafficStatus> {
-    let spaces = status.spaces.iter().filter_map(|space| Some((space.id?, space.traffic)));
+    let spaces = status.spaces.iter().map(|space| (space.id, space.traffic));
     let mut spaces: BTreeMap<_, _> = spaces.collect();
     for shard in status.shards.iter().filter(|_| status.node == 0) {
         spaces.entry(shard.space).or_default().answered += shard.commands;

@@ -121,7 +121,7 @@ pub(crate) fn following_status(cx: &Context) -> Option<FollowingStatus> {
         port: source.port,
         node,
         ended,
-        up: Some(source.is_up),
+        up: source.is_up,
         syncing: source.is_syncing,
         incomplete: source.missing().is_some(),
         heard_ms: source.heard_s.saturating_mul(1_000),

@@ -4,7 +4,7 @@
 //! ```text
 //! turn.rs        time, randomness and the effects of the current turn
 //! agreed_clock.rs  the median of the nodes' wall clocks
-//! topology.rs    the cluster map, the feature level, distances between nodes
+//! topology.rs    the cluster map,  distances between nodes
 //! links.rs       links to other nodes, and their outgoing messages
 //! command.rs     the command table; call.rs runs a data command
 //! functions.rs   the known users and functions; rights.rs checks permissions

@@ -48,7 +48,7 @@ use quorate_protocol::request::{Args, Origin, PendingRequest, ReplyTo};
 use quorate_resp::{ErrorReply, Proto, Reply};
 use std::collections::BTreeSet;
 
-/// Nodes of different versions know different commands.
+/// A peer can send any name.
 const UNKNOWN_COMMAND: &str = "ERR the leader of this shard does not know this command";
 
 /// The keys that `KEYS` examines in the time that a transaction takes for one.

@@ -118,7 +118,6 @@ fn put_address(message_batch: &mut Vec<u8>, address: Address) {
 }
 
 /// Returns a ping batch. The peer's reply produces an [`crate::Effect::RoundTrip`] on this node.
-/// Releases without pings ignore it.
 pub fn ping(stamp: u64) -> Vec<u8> {
     let mut message_batch = Vec::new();
     put_message(&mut message_batch, Address::Worker(0), &message::PeerMessage::Ping { stamp });

@@ -74,7 +74,7 @@ fn of_link(status: &NodeStatus) -> Option<Problem> {
     if *syncing {
         let what = format!("the full sync from {host}:{port} is not finished");
         Some(problem(what, "wait for it before the cutover"))
-    } else if *up == Some(false) {
+    } else if !up {
         let what = format!("the replication link to {host}:{port} is down");
         let silent_ms = (*heard_ms > 0).then(|| status.time_ms.saturating_sub(*heard_ms));
         let advice =

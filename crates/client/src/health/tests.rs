@@ -307,7 +307,7 @@ fn each_trouble_is_named() {
 #[test]
 fn a_cluster_that_nobody_feeds_refuses_writes() {
     let mut nodes = members();
-    let following = json!({"host": "old", "port": 6379, "node": 3});
+    let following = json!({"host": "old", "port": 6379, "node": 3, "up": true});
     nodes.iter_mut().for_each(|node| node["following"] = following.clone());
     assert_eq!(said(&survey(&nodes)).0, Health::Healthy);
     nodes[2]["following"]["ended"] = json!(true);

@@ -113,7 +113,7 @@ fn advice(
 /// Advises readers for a region that lacks replicas of the space.
 fn add_readers(survey: &Survey, space: &SpaceStatus, region: &str) -> Option<String> {
     let mut readers = space.locality.clone().unwrap_or_default().readers;
-    let mut shards = survey.shards().into_iter().filter(|led| Some(led.shard.space) == space.id);
+    let mut shards = survey.shards().into_iter().filter(|led| led.shard.space == space.id);
     let has_voters =
         shards.all(|led| led.shard.voter_nodes.iter().any(|it| survey.region(*it) == region));
     let is_named = survey.members().iter().any(|member| member.region == region);

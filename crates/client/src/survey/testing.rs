@@ -68,7 +68,7 @@ pub fn with_eventual() -> Vec<Value> {
         node["cluster"] = json!({
             "version": 1, "shards": 3, "voters": 3, "replica": "serving", "nodes": members, "eventual": [listed],
         });
-        let space = json!({"name": "likes", "prefix": "like:", "consistency": "eventual"});
+        let space = json!({"id": 1, "name": "likes", "prefix": "like:", "consistency": "eventual"});
         node["spaces"].as_array_mut().expect("an array").push(space);
         node["shards"].as_array_mut().expect("an array").push(json!({
             "shard": 2, "space": 1, "role": "copy", "state": "serving", "term": id,

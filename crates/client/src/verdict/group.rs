@@ -160,9 +160,7 @@ impl Survey {
             known.max_by_key(|it| (it.version, it.placement.is_some()))?.voter_nodes.clone();
         let fitness = |node: NodeId| {
             let Some(status) = self.status(node) else { return Fitness::Unknown };
-            // Older releases do not report the state.
-            let state = status.cluster.as_ref().and_then(|map| map.replica);
-            fitness(status, state.or(Some(ReplicaState::Serving)))
+            fitness(status, status.cluster.as_ref().and_then(|map| map.replica))
         };
         // A status does not name its leader, so it serves if some voter could lead.
         let candidates = voters.iter().map(|it| strong(self, voters.clone(), Some(*it), &fitness));

@@ -285,7 +285,7 @@ pub fn warnings(status: &NodeStatus) -> Vec<String> {
         let held = if pause.all { "all commands" } else { "all writes" };
         warnings.push(format!("{held} are paused by CLIENT PAUSE"));
     }
-    if status.following.as_ref().is_some_and(|it| it.up == Some(false) || it.incomplete) {
+    if status.following.as_ref().is_some_and(|it| !it.up || it.incomplete) {
         warnings.push("the copy of the replicated server is not up to date".into());
     }
     if is_read_only(status, None) {

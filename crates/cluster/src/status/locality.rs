@@ -39,7 +39,7 @@ pub struct Availability {
     pub without_quorum: usize,
     /// Other shards, of which the node has reached no leader for longer than an election takes.
     pub without_leader: usize,
-    /// Its founded shards, if there is a cluster map; older releases omit them.
+    /// Its founded shards, if there is a cluster map.
     pub shard_ids: Option<Vec<ShardId>>,
 }
 

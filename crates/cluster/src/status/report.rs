@@ -2,7 +2,7 @@
 //! of `quorate status`, `quorate top` and `/metrics`.
 //!
 //! These types are the schema; docs/monitoring.md explains it. Fields may be added but never change
-//! meaning. Readers skip unknown fields and use defaults for those that an older node omits.
+//! meaning. Readers skip unknown fields, and use defaults for missing ones.
 
 use super::{
     Availability, ByzantineStatus, LocalityStatus, ResidencyStatus, StaleReadsStatus, Wait,
@@ -114,7 +114,7 @@ pub struct ScrubStatus {
     pub faults: u64,
 }
 
-/// Which other nodes apply a change of the users. Releases that cannot confirm are in neither list.
+/// Which other nodes apply a change of the users.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct UserChangeStatus {
@@ -174,8 +174,8 @@ pub struct FollowingStatus {
     pub node: NodeId,
     /// Set by that node if it has restarted and no longer follows.
     pub ended: bool,
-    /// The link is connected, and its full sync is complete; older releases omit it.
-    pub up: Option<bool>,
+    /// The link is connected, and its full sync is complete.
+    pub up: bool,
     /// A full sync is in progress.
     pub syncing: bool,
     /// Some of the server's data is known to be missing here.
@@ -210,9 +210,9 @@ pub struct ClusterStatus {
     pub limits: LimitsStatus,
     /// Replica placement; only the meta group's leader reports it, once it is known.
     pub placement: Option<PlacementStatus>,
-    /// The known voters of the meta group; older releases omit them.
+    /// The known voters of the meta group.
     pub voter_nodes: Vec<NodeId>,
-    /// The state of the node's replica of the meta group, if it has one; older releases omit it.
+    /// The state of the node's replica of the meta group, if it has one.
     pub replica: Option<ReplicaState>,
 }
 
@@ -379,15 +379,15 @@ pub struct PeerStatus {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct SpaceStatus {
-    /// The space id. Older releases omit it and use the position in the list.
-    pub id: Option<SpaceId>,
+    /// The space id.
+    pub id: SpaceId,
     /// Its name.
     pub name: String,
     /// Its key prefix.
     pub prefix: String,
     /// `sync` or `relaxed`.
     pub durability: String,
-    /// `strong` or `eventual`; empty in older releases, where all spaces are strong.
+    /// `strong` or `eventual`.
     pub consistency: String,
     /// `raft` or `paxos`: how its shards elect their leaders.
     pub consensus: String,
@@ -461,7 +461,7 @@ pub struct ShardStatus {
     pub lag: Vec<Lag>,
     /// The number of voters, or of serving replicas in an eventual shard.
     pub voters: usize,
-    /// The voters' nodes in a cluster; older releases omit them.
+    /// The voters' nodes in a cluster.
     pub voter_nodes: Vec<NodeId>,
     /// The target voter count, if there is a cluster map: the space's replica count, capped by the
     /// eligible nodes, and odd in a strong space.
@@ -763,9 +763,7 @@ impl NodeStatus {
 
     /// The space that has this id.
     pub fn space(&self, id: SpaceId) -> Option<&SpaceStatus> {
-        let id_at = |at: usize, space: &SpaceStatus| space.id.map_or(at, usize::from);
-        let mut spaces = self.spaces.iter().enumerate();
-        spaces.find(|(at, space)| id_at(*at, space) == usize::from(id)).map(|(_, space)| space)
+        self.spaces.iter().find(|space| space.id == id)
     }
 }
 

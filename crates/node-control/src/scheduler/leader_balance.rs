@@ -12,8 +12,7 @@
 //! shard claims none for [`WARY_MS`], nor while it is slow. The delay doubles each time a node
 //! turns slow as a leader.
 //!
-//! In a dynamic cluster the meta group's leader plans this instead. Releases without claims neither
-//! send nor answer them, and keep their leaderships.
+//! In a dynamic cluster the meta group's leader plans this instead.
 
 use crate::host::ControlHost;
 use crate::scheduler::{Scheduler, near};

@@ -2,7 +2,7 @@
 //!
 //! Every command passes it before it is routed, queued or executed. Keys that a value refers to
 //! (`SORT … BY`) are checked by `Db::referred`, and the meta shard refuses data commands by itself
-//! (`leader.rs`), so a node of an older release cannot reach the cluster map either.
+//! (`leader.rs`).
 
 use quorate_data::command::KeyPositions;
 use quorate_data::place::{META_PREFIX, SpaceMap};

@@ -255,7 +255,7 @@ fn a_crash_at_any_step_leaves_all_or_nothing_and_the_reply_is_the_same() {
 fn scripts_do_not_reach_what_nodes_ask_shards_for() {
     let mut alone = Node::new(1);
     let client = alone.client();
-    for call in ["'keys|copy', 'a'", "'keys|adopt', 'x'", "'keys|await', 'any', 'a', '0', '0'"] {
+    for call in ["'keys|drop', 'a'", "'keys|adopt', 'x'", "'keys|await', 'any', 'a', '0', '0'"] {
         let reply = alone.run(client, &format!("EVAL \"return redis.call({call})\" 0"));
         assert!(reply.contains("Unknown Redis command"), "{call}: {reply}");
     }

@@ -300,7 +300,7 @@ fn eventual_spaces_down(
 ) -> Result<Vec<String>, String> {
     let empty = find_eventual_loss(survey).empty;
     let lost = survey.eventual_shards().iter().filter(|it| empty.contains(&it.shard.into()));
-    let lost: BTreeSet<_> = lost.map(|it| Some(it.space)).collect();
+    let lost: BTreeSet<_> = lost.map(|it| it.space).collect();
     let spaces = survey.answers().flat_map(|facts| &facts.spaces);
     let names: BTreeSet<_> = spaces.filter(|it| lost.contains(&it.id)).map(|it| &it.name).collect();
     let hosts = numbers(survey).into_iter().filter_map(|node| survey.member(node));

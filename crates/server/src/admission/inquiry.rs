@@ -170,7 +170,7 @@ impl Inquirer {
             Ok((_, ProbeState::Of { has_removed_asker: true, .. })) => return Listed::Remover,
             Ok((_, ProbeState::Of { is_running: true, .. })) => return Listed::Running,
             Ok((directory, ProbeState::Of { .. })) => return Listed::Starting(directory),
-            // An older release does not name its cluster.
+            // It names its cluster only to members.
             Ok(_) => Listed::Running,
             Err(error) if error.kind() == ErrorKind::PermissionDenied => Listed::OtherSecret,
             Err(_) => return Listed::Silent,

@@ -1,7 +1,7 @@
 //! Stores the charter that a node has accepted, twice and under a checksum.
 //!
-//! The checksum is a comment in the first line, so older releases read the file as before. A file
-//! without that line is taken as it is: one of them has written it, and has not updated the copy.
+//! The checksum is a comment in the first line. A file without that line is from an earlier release, and is
+//! taken as it is.
 
 use super::charter_file;
 use super::directory::{CHARTER, CHARTER_COPY, LocalMember, STORE};

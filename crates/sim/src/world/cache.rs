@@ -110,8 +110,7 @@ impl World {
         }
     }
 
-    /// Counts a node's keys if it must evict by itself. At older feature levels only the primary
-    /// evicts.
+    /// Counts a node's keys if it must evict by itself.
     fn cached_keys(&self, node: usize) -> Option<usize> {
         let machine = &self.machines[node];
         machine.able_since?;

@@ -495,8 +495,7 @@ pub(crate) fn launch(
     launch_with(path, preload.as_slice(), arguments, directory)
 }
 
-/// Like [`launch`], for a benchmark that needs a cluster of [`RANGES`] shards. Releases without the
-/// setting have that many anyway.
+/// Like [`launch`], for a benchmark that needs a cluster of [`RANGES`] shards.
 pub(crate) fn launch_sharded(
     path: &Path,
     arguments: &[String],

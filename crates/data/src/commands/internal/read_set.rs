@@ -1,11 +1,10 @@
 //! Executes a multi-shard command on a read set: a temporary database with the values of its keys.
 //!
 //! ```text
-//! keys|copy   at each shard: returns its keys with their values and metadata
+//! keys|try    at each shard: returns a key with its value and metadata, see `commands/internal/remote_key.rs`
 //! Db::of_read_set, the command, Db::into_effects     yields the effects that a leader would record
 //! keys|adopt  at each shard: applies its effects
 //! keys|drop   at each shard: deletes the keys that a flush has only listed
-//! keys|try    at each shard: like `keys|copy` for a key that may be big, see `commands/internal/remote_key.rs`
 //! keys|await  at each shard: blocks until a key changes
 //!
 //! copied      time u64, ms │ items, see `db/migration.rs`
@@ -18,7 +17,6 @@ use crate::command::demand::Demand;
 use crate::command::{Ctx, Keys, OnTimeout, Spec, Wanted, flag};
 use crate::commands::generic::{DEL, type_name};
 use crate::db::Db;
-use crate::db::READ_SET_TOO_LARGE;
 use crate::error::Error;
 use crate::keyspace::Keyspace;
 use crate::keyspace::effects::{HEADER_BYTES, adopted};
@@ -26,7 +24,7 @@ use crate::keyspace::prepared::TransactionId;
 use crate::keyspace::requests::RequestId;
 use crate::place::SpaceMap;
 use crate::table::{NoTable, TableError};
-use crate::value::entry::{Entry, Kind};
+use crate::value::entry::Kind;
 use crate::value::gap::Depth;
 use quorate_base::{Millis, ShardId};
 use std::collections::BTreeMap;
@@ -36,7 +34,7 @@ pub(crate) const MALFORMED: Error = Error::failure("ERR invalid effects from ano
 /// The commands that a coordinator sends to shards. They trust their caller, so scripts must not
 /// call them.
 pub const COMMANDS: &[Spec] =
-    &[COPY, PROBE, ADOPT, DROP, AWAIT, crate::commands::internal::remote_key::TRY];
+    &[PROBE, ADOPT, DROP, AWAIT, crate::commands::internal::remote_key::TRY];
 
 pub(crate) const OF_NODES: u32 = flag::NOSCRIPT | flag::INTERNAL;
 
@@ -48,23 +46,6 @@ pub const PROBE: Spec = Spec::read("keys|type", 2, Keys::FIRST, type_name)
 /// The shard to which the node has confined these commands.
 pub(crate) fn only(ctx: &Ctx<'_>) -> ShardId {
     ctx.db.only().expect("nodes ask single shards")
-}
-
-/// `keys|copy key …`
-pub const COPY: Spec = Spec::read("keys|copy", -2, Keys::EVERY, copy).with(OF_NODES);
-
-fn copy(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
-    let shard = only(ctx);
-    let mut copied = ctx.now.to_le_bytes().to_vec();
-    for key in &args[1..] {
-        let bytes = ctx.db.entry(key)?.map_or(0, Entry::logged_bytes);
-        if copied.len() + bytes > ctx.settings.whole_values_bytes() {
-            return Err(Error::failure(READ_SET_TOO_LARGE));
-        }
-        ctx.db.migrate_key(shard, key, &mut copied)?;
-    }
-    ctx.reply.bulk(&copied);
-    Ok(())
 }
 
 /// `keys|adopt effects`. The affected keys must already be validated as unchanged.
@@ -221,21 +202,25 @@ mod tests {
         reply
     }
 
+    /// Returns what a shard contributes to a read set.
+    fn copy(h: &mut Harness, shard: ShardId, keys: &[&[u8]]) -> Vec<u8> {
+        let (mut copied, now, index) = (h.now.to_le_bytes().to_vec(), h.now, h.index);
+        h.db.shard(shard).begin_batch(index, now);
+        keys.iter().for_each(|key| _ = h.db.migrate_key(shard, key, &mut copied).unwrap());
+        copied
+    }
+
     /// Executes a command on a read set of `keys`, and applies the effects to their shards.
     fn run_on_read_set(h: &mut Harness, keys: &[&str], line: &str) -> String {
         let mut by_shard: BTreeMap<ShardId, Vec<&[u8]>> = BTreeMap::new();
         for key in keys {
             let shard = h.db.map().place(key.as_bytes()).shard;
-            by_shard.entry(shard).or_insert_with(|| vec![b"keys|copy"]).push(key.as_bytes());
+            by_shard.entry(shard).or_default().push(key.as_bytes());
         }
         let mut copied = BTreeMap::new();
-        for (shard, args) in by_shard {
-            h.db.pin(Some(shard));
-            let reply = h.run_args(&args);
-            let start = reply.iter().position(|&byte| byte == b'\n').unwrap() + 1;
-            copied.insert(shard, reply[start..reply.len() - 2].to_vec());
+        for (shard, keys) in by_shard {
+            copied.insert(shard, copy(h, shard, &keys));
         }
-        h.db.pin(None);
         let now = Db::time_of_read_set(&copied, h.now);
         let mut db = Db::of_read_set(h.db.map(), &copied, now).unwrap();
         let args: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
@@ -334,9 +319,7 @@ mod tests {
             let mut h = Harness::with_replica(1);
             h.run("HSET h f v");
             h.db.pin(Some(0));
-            let reply = h.run_args(&[b"keys|copy", b"h"]);
-            let start = reply.iter().position(|&byte| byte == b'\n').unwrap() + 1;
-            let copied = BTreeMap::from([(0, reply[start..reply.len() - 2].to_vec())]);
+            let copied = BTreeMap::from([(0, copy(&mut h, 0, &[b"h"]))]);
             let now = Db::time_of_read_set(&copied, h.now);
             let mut db = Db::of_read_set(h.db.map(), &copied, now).unwrap();
             for line in lines {
@@ -385,21 +368,6 @@ mod tests {
         check(&mut h, &list, b":1\r\n");
         let seen = ask(&mut h, "list");
         check(&mut h, &seen, b"");
-    }
-
-    #[test]
-    fn too_much_is_not_copied() {
-        use crate::db::READ_SET_BYTES_MAX;
-        let mut h = Harness::new(1);
-        h.check(
-            &format!("SETRANGE a {READ_SET_BYTES_MAX} x"),
-            &format!(":{}|", READ_SET_BYTES_MAX + 1),
-        );
-        h.db.pin(Some(0));
-        assert!(h.run_args(&[b"keys|copy", b"b", b"a"]).len() > READ_SET_BYTES_MAX);
-        h.settings.load_bytes_max = 200 << 20;
-        let reply = h.run_args(&[b"keys|copy", b"b", b"a"]);
-        assert!(reply.starts_with(b"-ERR The keys of this command"), "{reply:?}");
     }
 
     #[test]

@@ -22,7 +22,7 @@ fn placement(status: &NodeStatus, out: &mut Metrics) {
     let region = members.iter().find(|it| it.node == status.node).map_or("", |it| &it.region);
     let strong = || status.spaces.iter().filter(|it| !region.is_empty() && !it.is_eventual());
     let count = |space: &SpaceStatus, which: &dyn Fn(&ShardStatus) -> bool| {
-        status.shards.iter().filter(|it| Some(it.space) == space.id && which(it)).count()
+        status.shards.iter().filter(|it| it.space == space.id && which(it)).count()
     };
     let votes = |shard: &ShardStatus| shard.voter_nodes.contains(&status.node);
     out.family("space_leaders", "gauge", "Shards led by this node, with the space's setting.");
