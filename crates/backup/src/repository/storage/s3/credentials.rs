@@ -6,7 +6,7 @@
 //! roles, so those two are read here.
 
 use super::failure::Failure;
-use super::settings::{FILE_BYTES_MAX, Profile, Settings, Values};
+use super::settings::{FILE_BYTES_MAX, Profile, Settings};
 use super::transport::{FIRST_TRIES_MAX, PAUSE, Transport};
 use jiff::{SignedDuration, Timestamp};
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, AwsCredential, AwsCredentialProvider};
@@ -25,9 +25,15 @@ const RETRY: SignedDuration = SignedDuration::from_secs(10);
 pub(super) enum Credentials {
     /// From the environment.
     Fixed(AwsCredentialProvider),
-    /// Renewed by the library.
-    Role(AwsCredentialProvider),
+    Role(Arc<Role>),
     Cached(Arc<Cache>),
+}
+
+/// A provider of the library, which renews credentials when they expire, but cannot be told to forget them.
+#[derive(Debug)]
+pub(super) struct Role {
+    client: AmazonS3Builder,
+    provider: Mutex<Option<AwsCredentialProvider>>,
 }
 
 /// Keeps the credentials of a source for half of their lifetime.
@@ -69,7 +75,9 @@ impl Credentials {
             let (role, session) = (needed("AWS_ROLE_ARN")?, variable("AWS_ROLE_SESSION_NAME"));
             return Self::web_identity(settings, file, role, session);
         }
-        let value = |name: &str| settings.values.as_ref().ok()?.get(name).cloned();
+        // An unreadable or misspelt profile must not lead to the machine's role.
+        let values = settings.values.as_ref()?;
+        let value = |name: &str| values.get(name).cloned();
         let profile = &settings.profile.name;
         if let Some(role) = value("role_arn") {
             let file = value("web_identity_token_file").ok_or(format!(
@@ -79,10 +87,8 @@ impl Credentials {
             return Self::web_identity(settings, file, role, value("role_session_name"));
         }
         let names = ["aws_access_key_id", "credential_process", "sso_role_name"];
-        // A misspelt profile must not lead to the machine's role.
-        let is_unknown = settings.values.as_ref().map_or(true, Values::is_empty);
         if names.into_iter().any(|name| value(name).is_some())
-            || is_unknown && variable("AWS_PROFILE").is_some()
+            || values.is_empty() && variable("AWS_PROFILE").is_some()
         {
             return Ok(cached(Source::Profile(settings.profile.clone())));
         }
@@ -98,9 +104,8 @@ impl Credentials {
             variable("AWS_EC2_METADATA_DISABLED").is_some_and(|it| it.eq_ignore_ascii_case("true"));
         if !is_disabled && let Some(url) = variable("AWS_EC2_METADATA_SERVICE_ENDPOINT") {
             let client = Transport::to_issuer(&url, settings)?.client();
-            return Self::role(client.with_metadata_endpoint(url.trim_end_matches('/')));
+            return Ok(Self::role(client.with_metadata_endpoint(url.trim_end_matches('/'))));
         }
-        settings.values.as_ref()?;
         Err(format!(
             "no credentials: AWS_ACCESS_KEY_ID is not set, nor AWS_WEB_IDENTITY_TOKEN_FILE, and \
              profile '{profile}' has none. For an instance role set AWS_EC2_METADATA_SERVICE_ENDPOINT"
@@ -121,18 +126,19 @@ impl Credentials {
             .with_config(RoleArn, role)
             .with_config(RoleSessionName, session.unwrap_or("quorate-backup".into()))
             .with_config(StsEndpoint, url);
-        Self::role(client)
+        Ok(Self::role(client))
     }
 
-    /// The library hands out its providers only as part of a client.
-    fn role(client: AmazonS3Builder) -> Result<Self, String> {
-        let client = client.with_bucket_name("unused").build().map_err(|it| it.to_string())?;
-        Ok(Self::Role(Arc::clone(client.credentials())))
+    fn role(client: AmazonS3Builder) -> Self {
+        // The library hands out its providers only as part of a client.
+        let client = client.with_bucket_name("unused");
+        Self::Role(Arc::new(Role { client, provider: Mutex::default() }))
     }
 
     pub(super) fn provider(&self) -> AwsCredentialProvider {
         match self {
-            Self::Fixed(provider) | Self::Role(provider) => Arc::clone(provider),
+            Self::Fixed(provider) => Arc::clone(provider),
+            Self::Role(role) => role.clone(),
             Self::Cached(cache) => cache.clone(),
         }
     }
@@ -144,9 +150,29 @@ impl Credentials {
 
     /// The storage has rejected the credentials. Returns whether the next request loads new ones.
     pub(super) fn forget(&self) -> bool {
-        let Self::Cached(cache) = self else { return false };
-        *cache.kept.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        match self {
+            Self::Fixed(_) => return false,
+            Self::Role(role) => {
+                *role.provider.lock().unwrap_or_else(PoisonError::into_inner) = None
+            }
+            Self::Cached(cache) => {
+                *cache.kept.lock().unwrap_or_else(PoisonError::into_inner) = None
+            }
+        }
         true
+    }
+}
+
+#[async_trait::async_trait]
+impl CredentialProvider for Role {
+    type Credential = AwsCredential;
+
+    async fn get_credential(&self) -> object_store::Result<Arc<AwsCredential>> {
+        let provider = match &mut *self.provider.lock().unwrap_or_else(PoisonError::into_inner) {
+            Some(provider) => Arc::clone(provider),
+            none => Arc::clone(none.insert(Arc::clone(self.client.clone().build()?.credentials()))),
+        };
+        provider.get_credential().await
     }
 }
 

@@ -120,8 +120,13 @@ fn a_web_identity_is_renewed_from_its_rotated_file() {
         // This 404 does not mean that the object is missing.
         let error = bucket.get("x").unwrap_err().to_string();
         assert!(error.contains("untrusted") && !error.contains("second"), "{error}");
-        server.expect(&["WebIdentityToken=first ", "Credential=web/", "WebIdentityToken=second "]);
+        server.expect(&["WebIdentityToken=first", "Credential=web/", "WebIdentityToken=second"]);
     }
+    // Rejected credentials are replaced before they expire, and the token stays out of the URL.
+    let lasting = (200, &*expiring.replace("1970", "2970").leak());
+    let server = Server::start(&[lasting, EXPIRED, lasting, OK]);
+    server.bucket(&[("AWS_CONFIG_FILE", &config)]).get("x").unwrap();
+    server.expect(&["POST / HTTP", "Credential=web/", "POST / HTTP", "Credential=web/"]);
 }
 
 #[test]

@@ -16,7 +16,7 @@ use quorate_client::certificates;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
-use ureq::http::{Method, Request, Response};
+use ureq::http::{HeaderValue, Method, Request, Response};
 use ureq::tls::{Certificate, RootCerts, TlsConfig};
 
 /// Attempts per request on transient errors.
@@ -154,12 +154,15 @@ impl Transport {
 impl HttpService for Transport {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let (mut head, body) = request.into_parts();
-        let body = body.collect().await?.to_bytes();
-        if head.method == Method::POST {
-            // The URL ends with the file of a web identity's token, line ending included.
-            let url = head.uri.to_string();
-            let url = url.trim_end_matches("%0A").trim_end_matches("%0D");
-            head.uri = url.parse().expect("a URL without the end of its query is a URL");
+        let mut body = body.collect().await?.to_bytes();
+        if head.method == Method::POST
+            && let Some((url, form)) = head.uri.to_string().split_once('?')
+        {
+            // The query ends with the file of a web identity's token, line ending included. Proxies log URLs.
+            body = form.trim_end_matches("%0A").trim_end_matches("%0D").to_owned().into();
+            head.uri = url.parse().expect("a URL without its query is a URL");
+            let kind = HeaderValue::from_static("application/x-www-form-urlencoded");
+            head.headers.insert("content-type", kind);
         }
         match self.send(Request::from_parts(head, &body[..])) {
             Ok(mut response) => {
