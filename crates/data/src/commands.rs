@@ -59,3 +59,17 @@ pub const INTERNAL: &[Spec] = generic::INTERNAL;
 pub fn all() -> impl Iterator<Item = &'static Spec> {
     FAMILIES.iter().flat_map(|family| family.commands)
 }
+
+/// Whether a write gives its key a TTL, or asks to keep one.
+pub fn names_ttl(spec: &Spec, args: &[&[u8]]) -> bool {
+    let is_option = |arg: &&[u8]| {
+        ["ex", "px", "exat", "pxat", "keepttl"].iter().any(|word| crate::parse::is_word(arg, word))
+    };
+    match spec.name {
+        "expire" | "pexpire" | "expireat" | "pexpireat" | "setex" | "psetex" => true,
+        "getex" => args[2..].iter().any(is_option),
+        "set" | "msetex" => args[3..].iter().any(is_option),
+        "restore" => args[2] != b"0",
+        _ => false,
+    }
+}

@@ -10,9 +10,10 @@
 //! | no majority agrees any more | the last agreed offset |
 //! | none has agreed since this process started | a peer's agreed time, or else the lower median of the known clocks |
 //!
-//! That last guess must not cost data. If it rests on a minority, the time is *unchecked*: nothing is removed
-//! for having expired. If it rests on a bare majority whose clocks are far apart, it is *disputed*, and
-//! requests wait: the earlier clock would shorten new TTLs, and the later one old ones.
+//! That last guess must not cost data. It is not *trusted* if it rests on a minority, or is *disputed* because
+//! the known clocks are far apart. Then nothing is removed for having expired, and eventual shards refuse
+//! writes that involve a TTL. In a dispute strong shards also serve nothing: the earlier clock would shorten new
+//! TTLs, and the later one old ones.
 //!
 //! When a clock is seen to step, older readings of the others stop counting. Otherwise a clock that was
 //! wrong a moment ago and one that is wrong now would pass for a majority.
@@ -27,7 +28,7 @@ use std::collections::BTreeMap;
 /// At the bound: they do not count as a majority.
 pub const AGREEMENT_MS: i64 = 500;
 
-/// How far apart the clocks of a majority that has not agreed may be.
+/// How far apart the known clocks may be while no majority has agreed.
 /// At the bound: requests wait for another clock, or a corrected one.
 const DISPUTE_MS: i64 = 10_000;
 
@@ -128,14 +129,15 @@ impl AgreedClock {
         self.agreed.is_some()
     }
 
-    /// Whether the time rests on a minority of the clocks.
-    pub fn is_unchecked(&self) -> bool {
-        self.agreed.is_none()
-            && 2 * (self.peers.len() + 1) <= self.nodes
-            && !active(Mutation::Eventual(EventualBug::TrustUncheckedClock))
+    /// Whether keys may expire by the time, and get TTLs from it.
+    #[inline]
+    pub fn is_trusted(&self) -> bool {
+        self.agreed.is_some()
+            || 2 * (self.peers.len() + 1) > self.nodes && !self.is_disputed
+            || active(Mutation::Eventual(EventualBug::TrustUncheckedClock))
     }
 
-    /// Whether a majority of the clocks is known, but nothing tells which of them is right.
+    /// Whether the known clocks are far apart, and nothing tells which of them is right.
     #[inline]
     pub fn is_disputed(&self) -> bool {
         self.is_disputed
@@ -185,10 +187,8 @@ impl AgreedClock {
             let is_far = |it: &Offsets| time.distance_ms(*it) > DISPUTE_MS;
             // With all clocks known, no further one can come to settle it.
             let is_partial = known.len() < self.nodes;
-            self.is_disputed = is_partial
-                && !self.is_unchecked()
-                && known.iter().any(is_far)
-                && !active(Mutation::IgnoreDispute);
+            self.is_disputed =
+                is_partial && known.iter().any(is_far) && !active(Mutation::IgnoreDispute);
             self.bounds = Some(time);
         }
     }
@@ -329,8 +329,9 @@ mod tests {
 
     #[test]
     fn restarted_nodes_whose_clocks_are_far_apart_dispute_the_time_until_they_hear_it() {
-        assert!(Bench::new(3, HOUR, &[]).clock.is_unchecked());
-        assert!(Bench::new(5, HOUR, &[HOUR]).clock.is_unchecked());
+        assert!(!Bench::new(3, HOUR, &[]).clock.is_trusted());
+        assert!(!Bench::new(5, HOUR, &[HOUR]).clock.is_trusted());
+        assert!(Bench::new(5, HOUR, &[0]).clock.is_disputed());
         assert!(!Bench::new(3, 5_000, &[0]).clock.is_disputed());
         assert!(Bench::new(3, HOUR, &[0]).clock.is_disputed());
         assert!(Bench::new(3, HOUR, &[0, -HOUR]).error(HOUR).abs() < 10);

@@ -5,7 +5,7 @@ use crate::host::{ExecutorHost, HasExecutor};
 use crate::jobs::blocked::wake_waiters;
 use crate::output::Output;
 use crate::script::run_script;
-use crate::space_rules::{check_mergeable, check_unexpired};
+use crate::space_rules::{check_mergeable, check_timeless};
 use quorate_base::{Index, ShardId};
 use quorate_data::command::{Block, flag};
 use quorate_data::commands::in_database;
@@ -228,8 +228,8 @@ pub(crate) fn run_data_call(
     if worker.cx.topology.has_eventual && !reads {
         check_mergeable(worker, call.spec, call.args, call.shards)
             .map_err(|text| Error::Failure(text.into()))?;
-        if worker.cx.clock.is_unchecked() && !call.spec.is(flag::INTERNAL) {
-            check_unexpired(worker, call.spec, call.args)?;
+        if !worker.cx.clock.is_trusted() && !call.spec.is(flag::INTERNAL) {
+            check_timeless(worker, call.spec, call.args)?;
         }
     }
     let before =

@@ -7,6 +7,7 @@ use quorate_base::ShardId;
 use quorate_cluster::SpaceKind;
 use quorate_cluster::config::{Config, Space};
 use quorate_data::command::{KeyUse, Keys, Merging, Split, flag};
+use quorate_data::commands::names_ttl;
 use quorate_data::{Error, Spec};
 use quorate_node_context::call::keys_of;
 use quorate_node_context::command::Command;
@@ -37,13 +38,14 @@ const BACKLOG_UNREADABLE: &str = "EVENTUAL The write was not executed: this repl
      earlier writes that no other replica has, so it could not deliver this one. Use another node, \
      and check this node's disk";
 
-const UNCHECKED_TIME: &str = "EVENTUAL The write was not executed: its key seems to have expired, but this \
-     node has not compared its clock with a majority since it started. Replace the key with SET or \
-     DEL, or use another node";
+const UNTRUSTED_TIME: &str = "EVENTUAL The write was not executed: it involves a TTL, but no majority has \
+     confirmed this node's clock since it started. Use another node, or replace the key with DEL \
+     or a SET without a TTL";
 
-/// Rejects a write that would take a key of an eventual shard for expired, and so remove it on all replicas.
+/// Rejects a write to an eventual shard that gives a TTL, or depends on one. By a wrong clock, it would delete or
+/// revive its key on all replicas.
 #[cold]
-pub(crate) fn check_unexpired(
+pub(crate) fn check_timeless(
     worker: &mut Stack<impl HasExecutor>,
     spec: &Spec,
     args: &[&[u8]],
@@ -54,12 +56,11 @@ pub(crate) fn check_unexpired(
         let shard = shards.db.map().place(key).shard;
         let replaces =
             [KeyUse::REPLACE, KeyUse::REMOVE].contains(if nth == 0 { &first } else { &others });
-        if !replaces
-            && shards.db.get(shard).is_some()
+        if shards.db.get(shard).is_some()
             && shards.kind(shard) == SpaceKind::Eventual
-            && shards.db.shard(shard).expires_by(key, worker.cx.turn.now.wall)?
+            && (names_ttl(spec, args) || !replaces && shards.db.shard(shard).has_expiry(key)?)
         {
-            return Err(Error::text(UNCHECKED_TIME));
+            return Err(Error::failure(UNTRUSTED_TIME));
         }
     }
     Ok(())

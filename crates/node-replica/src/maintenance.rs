@@ -237,8 +237,7 @@ pub fn tick_maintenance<H: ReplicaHost>(worker: &mut Stack<H>, is_paused: bool) 
 
 /// Whether expired keys may be removed. Unlike eviction, that depends on the time.
 fn may_expire(worker: &Stack<impl HasReplicas>, is_paused: bool) -> bool {
-    let knows_time = !worker.cx.clock.is_unchecked() && !worker.cx.clock.is_disputed();
-    knows_time && may_remove(worker, is_paused)
+    worker.cx.clock.is_trusted() && may_remove(worker, is_paused)
 }
 
 /// Whether keys may expire or be evicted. On a full disk, that frees space, so it continues

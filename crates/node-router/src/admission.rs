@@ -1,6 +1,7 @@
 //! Admits the requests of gateways at a shard's leader, and sends the answers back.
 
 use crate::forwarding::answered;
+use crate::forwarding::awaits_time;
 use crate::handlers::stale_reader;
 use crate::host::{HasRouter, RouterHost};
 use crate::{coordinator, gateway, script_digests};
@@ -139,7 +140,9 @@ pub fn serve(
     }
     let kind = worker.replicas.shards.kind(shard);
     let executes = match kind {
-        SpaceKind::Strong => worker.replicas.shards.may_execute(shard),
+        SpaceKind::Strong => {
+            worker.replicas.shards.may_execute(shard) && !awaits_time(worker, shard)
+        }
         SpaceKind::Eventual => worker.replicas.shards.is_open(shard),
     };
     if !executes || worker.cx.stopping || lags_behind(&worker.cx, &body) {

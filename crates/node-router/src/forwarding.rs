@@ -154,13 +154,21 @@ fn facts_of(cx: &Context, body: &Body) -> (u32, Option<&'static Spec>) {
     }
 }
 
+/// Whether a shard's requests wait, because this node has no time to expire its keys by.
+#[inline]
+pub(crate) fn awaits_time(worker: &Stack<impl HasRouter>, shard: ShardId) -> bool {
+    worker.cx.clock.is_disputed()
+        && worker.replicas.shards.kind(shard) == SpaceKind::Strong
+        && worker.replicas.shards.db.map().meta() != Some(shard)
+}
+
 /// Chooses the node that receives this gateway's requests for `shard`: the leader of a strong
 /// shard, or the current replica of an eventual one. Returns `None` if that node is unreachable.
 fn choose_target(worker: &Stack<impl HasRouter>, shard: ShardId) -> Option<Target> {
-    if (worker.cx.topology.is_founding() || worker.cx.clock.is_disputed())
-        && worker.replicas.shards.db.map().meta() != Some(shard)
+    // A quorum needs the voters that a new cluster was promised.
+    if worker.cx.topology.is_founding() && worker.replicas.shards.db.map().meta() != Some(shard)
+        || awaits_time(worker, shard)
     {
-        // A quorum needs the voters that a new cluster was promised, and a time to expire keys by.
         return None;
     }
     match worker.replicas.shards.kind(shard) {

@@ -53,7 +53,7 @@ pub(crate) fn settings(config: &Config, map: Option<&ClusterMap>) -> Vec<String>
         || map.is_some() && is_relaxed(config.durability)
     {
         warnings.push(
-            "durability = relaxed is not available in a cluster yet: every write is on disk before its \
+            "durability = relaxed is not available in a cluster: every write is on disk before its \
              reply (sync)"
                 .into(),
         );

@@ -1,7 +1,7 @@
 //! A node's status report: the reply to `QUORATE STATUS`, the JSON of `GET /status`, and the input
 //! of `quorate status`, `quorate top` and `/metrics`.
 //!
-//! These types are the schema; docs/monitoring.md explains it. Fields may be added but never change
+//! These types are the schema; docs/monitoring.md explains its main fields. Fields may be added but never change
 //! meaning. Readers skip unknown fields, and use defaults for missing ones.
 
 use super::{

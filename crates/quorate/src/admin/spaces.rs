@@ -201,7 +201,7 @@ fn promised(args: &SpaceArgs, spaces: &Value) -> &'static str {
     let mut spaces = spaces.as_array().into_iter().flatten();
     let is_relaxed = spaces.any(|space| space["durability"] == "relaxed");
     if is_relaxed && !Survey::take(&args.at).members().is_empty() {
-        "\nrelaxed is not available in a cluster yet: these spaces are sync"
+        "\nrelaxed is not available in a cluster: these spaces are sync"
     } else {
         ""
     }

@@ -128,7 +128,7 @@ fn describe_durability(durability: Durability, is_standalone: bool) -> &'static 
              reply"
         }
         (Durability::Relaxed, true) => "relaxed  writes are on disk within a second of their reply",
-        (Durability::Relaxed, false) => "sync     (relaxed is not available in a cluster yet)",
+        (Durability::Relaxed, false) => "sync     (relaxed is not available in a cluster)",
     }
 }
 

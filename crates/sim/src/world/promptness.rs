@@ -3,7 +3,7 @@
 //!
 //! This applies while the node is *able*: its process and disk are healthy, it routes requests to
 //! its local replicas, and no migration is in progress. A restarted node may first hold its clients
-//! for a bounded time while it fetches the users, and refuses writes to expired keys until it has
+//! for a bounded time while it fetches the users, and refuses writes with TTLs until it has
 //! compared its clock.
 
 use super::World;
@@ -12,8 +12,7 @@ use crate::queue::{MILLISECOND, Micros, SECOND};
 use quorate_cluster::config::BACKLOG_BYTES;
 use quorate_node::Admission;
 
-const UNCHECKED_TIME: &[u8] =
-    b"-EVENTUAL The write was not executed: its key seems to have expired";
+const UNCHECKED_TIME: &[u8] = b"-EVENTUAL The write was not executed: it involves a TTL";
 
 /// The time that a node gets to clear its queues after becoming able.
 const WARM_US: Micros = SECOND;

@@ -122,7 +122,8 @@ impl World {
 
     /// Returns the exceptions that the checker must allow.
     pub(super) fn mishaps(&self) -> Mishaps {
-        let were_wrong = ["clock jump", "clock step", "clock drift"]
+        // A node that is cut off keeps its time by the monotonic clock, which stops in a paused machine.
+        let were_wrong = ["clock jump", "clock step", "clock drift", "paused machine"]
             .iter()
             .any(|it| self.happened.contains_key(it));
         Mishaps {

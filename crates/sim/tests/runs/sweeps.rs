@@ -1379,3 +1379,20 @@ fn a_cache_evicts_while_its_clock_is_unchecked() {
     let options = Options { eventual: true, load, faults_us, ..Options::default() };
     assert_sound(&run_seed(417_636_216_579, &options));
 }
+
+#[test]
+#[ignore = "long"]
+fn ttls_hold_when_nodes_restart_with_a_wrong_clock() {
+    for (load, eventual) in [("expiry", false), ("clocks", true)] {
+        let options = Options {
+            eventual,
+            load: Some(load),
+            kinds: vec![Kind::Clock, Kind::Crash],
+            all_kinds: true,
+            nodes: Some(3),
+            faults_us: 10 * SECOND,
+            ..Options::default()
+        };
+        (0..12).for_each(|seed| assert_sound(&run_seed(seed, &options)));
+    }
+}

@@ -1,5 +1,5 @@
 //! Keys with TTLs while one node's clock is hours ahead or behind for a moment. The wrong clock deletes
-//! no key. It hides none and distorts no TTL, unless its node restarts with it and meets nobody.
+//! no key and distorts no TTL. It hides no key either, unless its node restarts with it and meets nobody.
 
 use super::PREFIX;
 use super::common::{classify, draw_recent, exists, final_strings, read_strings};
@@ -30,7 +30,7 @@ pub(in crate::load) enum Tag {
 
 struct Key {
     written: Fate,
-    /// When it must expire, if it was written while all clocks were right.
+    /// When it must expire, if its write was acknowledged.
     expiry_ms: Option<RangeInclusive<u64>>,
 }
 
@@ -99,7 +99,7 @@ impl Play for Clocks {
     fn hear(&mut self, client: usize, tag: Tag, reply: Reply, now_us: u64) -> Result<(), String> {
         let (fate, result) = classify(reply, now_us, &mut self.tally)?;
         match (tag, result) {
-            (Tag::Set { n, sent_us }, Some(_)) if self.were_right(sent_us, now_us) => {
+            (Tag::Set { n, sent_us }, Some(_)) => {
                 let expiry = |at_us| (EPOCH + at_us) / 1_000 + TTL_MS;
                 self.keys[n] = Key {
                     written: fate,
