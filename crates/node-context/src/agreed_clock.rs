@@ -11,9 +11,8 @@
 //! | none has agreed since this process started | a peer's agreed time, or else the lower median of the known clocks |
 //!
 //! That last guess must not cost data. It is not *trusted* if it rests on a minority, or is *disputed* because
-//! the known clocks are far apart. Then nothing is removed for having expired, and eventual shards refuse
-//! writes that involve a TTL. In a dispute strong shards also serve nothing: the earlier clock would shorten new
-//! TTLs, and the later one old ones.
+//! the known clocks are far apart. Then nothing is removed for having expired, eventual shards refuse writes that
+//! involve a TTL, and strong shards serve nothing: a clock behind would shorten new TTLs, and one ahead old ones.
 //!
 //! When a clock is seen to step, older readings of the others stop counting. Otherwise a clock that was
 //! wrong a moment ago and one that is wrong now would pass for a majority.
@@ -50,8 +49,18 @@ pub struct AgreedClock {
     /// Where the offset of the time must lie; `None` if only the own clock is known.
     bounds: Option<Offsets>,
     is_disputed: bool,
-    /// The value of `is_disputed` that was last taken.
-    was_disputed: bool,
+    /// The trust that was last taken.
+    taken: Option<Trust>,
+}
+
+/// Whether the time may decide about TTLs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Trust {
+    Trusted,
+    /// Only a minority of the clocks is known.
+    Unconfirmed,
+    /// The known clocks are far apart.
+    Disputed,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -143,11 +152,17 @@ impl AgreedClock {
         self.is_disputed
     }
 
-    /// Returns [`Self::is_disputed`] once after each change.
+    /// Returns the trust in the time, once after each change.
     #[inline]
-    pub fn take_dispute_change(&mut self) -> Option<bool> {
-        let was = std::mem::replace(&mut self.was_disputed, self.is_disputed);
-        (was != self.is_disputed).then_some(self.is_disputed)
+    pub fn take_trust_change(&mut self) -> Option<Trust> {
+        let trust = if self.is_trusted() {
+            Trust::Trusted
+        } else if self.is_disputed {
+            Trust::Disputed
+        } else {
+            Trust::Unconfirmed
+        };
+        (self.taken.replace(trust) != Some(trust)).then_some(trust)
     }
 
     /// Returns how far this node's wall clock is ahead of the time; 0 if they agree.
@@ -337,9 +352,9 @@ mod tests {
         assert!(Bench::new(3, HOUR, &[0, -HOUR]).error(HOUR).abs() < 10);
         assert!(!Bench::new(3, HOUR, &[0, -HOUR]).clock.is_disputed());
         let mut bench = Bench::new(3, -HOUR, &[0]);
-        assert_eq!(bench.clock.take_dispute_change(), Some(true));
+        assert_eq!(bench.clock.take_trust_change(), Some(Trust::Disputed));
         bench.clock.on_agreed_time(bench.wall(0), bench.mono);
         assert!(bench.error(-HOUR).abs() < 10);
-        assert_eq!(bench.clock.take_dispute_change(), Some(false));
+        assert_eq!(bench.clock.take_trust_change(), Some(Trust::Trusted));
     }
 }

@@ -157,7 +157,7 @@ fn facts_of(cx: &Context, body: &Body) -> (u32, Option<&'static Spec>) {
 /// Whether a shard's requests wait, because this node has no time to expire its keys by.
 #[inline]
 pub(crate) fn awaits_time(worker: &Stack<impl HasRouter>, shard: ShardId) -> bool {
-    worker.cx.clock.is_disputed()
+    !worker.cx.clock.is_trusted()
         && worker.replicas.shards.kind(shard) == SpaceKind::Strong
         && worker.replicas.shards.db.map().meta() != Some(shard)
 }

@@ -127,8 +127,12 @@ fn a_node_that_restarts_alone_with_a_wrong_clock_removes_no_eventual_key() {
     cluster.restart(2);
     cluster.advance(3_000);
     let client = cluster.nodes[2].client();
-    let reply = cluster.wait(2, client, "INCR e:n", 6_000);
-    assert!(reply.contains("has not compared its clock"), "{reply}");
+    for command in
+        ["INCR e:n", "PERSIST e:n", "SET e:n 1 KEEPTTL", "SET e:new 1 EX 9", "EXPIRE e:cached 9"]
+    {
+        let reply = cluster.wait(2, client, command, 6_000);
+        assert!(reply.contains("involves a TTL"), "{command}: {reply}");
+    }
     check(&mut cluster, 2, "SET e:cached new", "+OK|");
     check(&mut cluster, 2, "INCR e:other", ":1|");
     cluster.isolate(2, false);

@@ -181,6 +181,14 @@ fn recover_a_source(restarts: bool) {
         cluster.crash(2);
         cluster.nodes[2].manual_sync = false;
         cluster.restart(2);
+        // The other nodes are still members, so its clock is a minority.
+        let client = cluster.nodes[2].client();
+        assert_eq!(cluster.wait(2, client, &format!("GET {staying}"), 3_000), "");
+        let cx = &mut cluster.nodes[2].workers[0].state.cx;
+        cx.clock.on_agreed_time(cx.turn.now.wall, cx.turn.now.mono);
+        cluster.nodes[2].turn(0, Vec::new());
+        cluster.advance(1_000);
+        assert_eq!(cluster.nodes[2].text(client), "$1|2|");
     }
     cluster.advance(3_000);
     check(&mut cluster, 2, &format!("GET {staying}"), "$1|2|");

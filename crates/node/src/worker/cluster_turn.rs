@@ -4,6 +4,7 @@ use crate::worker::run_jobs;
 use quorate_base::Millis;
 
 use quorate_node_admin::layers::WorkerState;
+use quorate_node_context::agreed_clock::Trust;
 use quorate_node_control::control::control_deadline;
 use quorate_node_control::handlers::scheduler;
 use quorate_node_control::membership::members::tick_dynamic;
@@ -64,7 +65,7 @@ pub(crate) fn tick_replicas(worker: &mut WorkerState) {
 
 /// Proposes changes and drains logs until no work remains, then submits the frame.
 pub(crate) fn settle_replicas(worker: &mut WorkerState) {
-    follow_dispute(worker);
+    follow_trust(worker);
     let mut coordinating = Vec::new();
     loop {
         propose_touched(worker);
@@ -97,15 +98,17 @@ pub(crate) fn settle_replicas(worker: &mut WorkerState) {
     }
 }
 
-/// Says why requests wait while the clocks are disputed, and sends them on afterwards.
-fn follow_dispute(worker: &mut WorkerState) {
+/// Says why requests wait while the clocks are disputed, and sends them on once the time is trusted.
+fn follow_trust(worker: &mut WorkerState) {
     const DISPUTED: &str = "the clocks of the reachable nodes are far apart, and no majority tells which \
         is right: commands wait until you correct the wrong clock, or start another node";
-    match worker.cx.clock.take_dispute_change() {
-        Some(true) if worker.cx.id == 0 => {
+    match worker.cx.clock.take_trust_change() {
+        Some(Trust::Disputed) if worker.cx.id == 0 => {
             worker.cx.turn.effects.push(Effect::Warning(DISPUTED.into()));
         }
-        Some(false) => worker.replicas.shards.ids().for_each(|shard| pump_requests(worker, shard)),
+        Some(Trust::Trusted) => {
+            worker.replicas.shards.ids().for_each(|shard| pump_requests(worker, shard))
+        }
         _ => {}
     }
 }

@@ -95,7 +95,8 @@ impl World {
             Fault::ClockStep { .. } => {
                 let is_replicated = match self.shape.eventual_load() {
                     Some(_) => self.is_space_replicated(),
-                    None => self.operator.is_none() || self.is_replicated(),
+                    // A growing cluster begins with one clock, which is no minority.
+                    None => self.operator.is_none() && !self.shape.grows || self.is_replicated(),
                 };
                 let workers = self.machines.iter().filter_map(|it| it.process.as_ref());
                 is_replicated
