@@ -29,7 +29,7 @@ pub fn as_json(run: impl FnOnce() -> ExitCode) -> ExitCode {
     let Captured { text, mut fields } = captured().take().unwrap_or_default();
     fields.insert("ok".into(), (code == ExitCode::SUCCESS).into());
     fields.insert("text".into(), text.trim().into());
-    println!("{:#}", Value::Object(fields));
+    println!("{}", pretty(&Value::Object(fields)));
     code
 }
 
@@ -46,6 +46,15 @@ fn note_write(result: io::Result<()>) {
     if let Some(error) = result.err().filter(|it| it.kind() != io::ErrorKind::BrokenPipe) {
         WRITE_ERROR.get_or_init(|| error);
     }
+}
+
+/// Formats JSON for a terminal, which may act on the control characters that JSON need not escape.
+pub fn pretty(json: &Value) -> String {
+    let escape = |it: char| match it {
+        '\u{7f}'..='\u{9f}' => format!("\\u{:04x}", u32::from(it)),
+        _ => it.into(),
+    };
+    format!("{json:#}").chars().map(escape).collect()
 }
 
 /// Whether the text is held back for the JSON result.

@@ -7,6 +7,7 @@ pub use limits::{Limits, TRANSACTION_BYTES_MAX};
 
 use crate::{ClusterMap, SpaceKind};
 use quorate_base::Millis;
+use quorate_base::budget::Budget;
 use quorate_base::ids::NodeId;
 use quorate_base::ids::WorkerId;
 use quorate_data::eviction::Eviction;
@@ -14,6 +15,7 @@ use quorate_data::place::SpaceMap;
 use quorate_log::ElectionRule;
 pub use quorate_log::Proof;
 pub use quorate_log::raft::RETAINED_BYTES_MAX;
+use std::sync::Arc;
 
 /// The configuration of a node, the same for all its workers and fixed while it runs.
 #[derive(Clone, Debug)]
@@ -38,12 +40,13 @@ pub struct Config {
     pub idle_timeout_s: u64,
     /// A client that leaves more bytes of replies unread than this is closed.
     pub unread_bytes_max: usize,
-    /// How much all clients of the node may leave unread together.
-    pub unread_bytes_total: usize,
-    /// A millisecond clock for the script time limit; without it, only instructions are limited.
+    /// The memory of the process.
+    pub budget: Arc<Budget>,
+    /// Elapsed milliseconds, which time slow commands.
     pub script_watch: Option<fn() -> u64>,
-    /// Tells the peers at once that this worker is alive, but may be silent for a while.
-    pub sign_of_life: Option<fn()>,
+    /// The milliseconds that the calling thread has computed. Without it, only a script's instructions are
+    /// limited.
+    pub script_clock: Option<fn() -> u64>,
     /// Measures the workers' time; without it, they never count as busy.
     pub worker_clock: Option<WorkerClock>,
     /// Gives local connections full access without authentication, to recover from a lost password.
@@ -129,11 +132,17 @@ impl SizeLimit {
     }
 }
 
+/// The default of `maxclients`, as in Redis.
+/// At the bound: a further client gets `ERR max number of clients reached`.
+pub const CLIENTS_MAX: usize = 10_000;
+
 /// Node details for INFO and HELLO.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct About {
     /// Other machines are refused while the default user has no password.
     pub is_protected: bool,
+    /// `maxclients`, which the runtime enforces.
+    pub clients_max: usize,
     /// The version of Quorate.
     pub version: String,
     /// The process id.

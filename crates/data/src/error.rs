@@ -1,6 +1,7 @@
 //! Error replies of commands, with Redis' prefixes and texts.
 
 use crate::table::TableError;
+use quorate_base::budget::Shortage;
 use quorate_resp::ErrorReply;
 use std::borrow::Cow;
 use std::fmt;
@@ -90,6 +91,12 @@ impl From<ErrorReply> for Error {
 impl From<Error> for ErrorReply {
     fn from(error: Error) -> Self {
         error.to_string().into()
+    }
+}
+
+impl From<Shortage> for Error {
+    fn from(shortage: Shortage) -> Self {
+        Self::failure(shortage.text())
     }
 }
 

@@ -1,8 +1,10 @@
 //! Settings for commands and their execution. `CONFIG SET` changes them at run time.
 
+use quorate_base::budget::Account;
+
 /// Thresholds below which Redis would use its compact encodings (`OBJECT ENCODING` answers as if
 /// we did) and other limits, with Redis' names and defaults.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug)]
 pub struct Settings {
     /// `hash-max-listpack-entries`
     pub hash_max_listpack_entries: usize,
@@ -44,8 +46,10 @@ pub struct Settings {
     pub command_bytes_max: usize,
     /// The size up to which a value is loaded whole when a part would do.
     pub preload_bytes_max: u64,
-    /// The most of a collection that the process could hold.
+    /// The most that one command may load.
     pub load_bytes_max: u64,
+    /// Pays for what a command allocates.
+    pub memory: Account,
     /// Whether PFCOUNT caches its result in the value; not a Redis setting
     pub records_counts: bool,
     /// Whether options and replies stay those of the first byzantine rules; not a Redis setting
@@ -81,6 +85,7 @@ impl Default for Settings {
             tracking_table_max_keys: 1_000_000,
             load_bytes_max: u64::MAX,
             preload_bytes_max: u64::MAX,
+            memory: Account::default(),
             command_bytes_max: quorate_base::limits::COMMAND_BYTES_MAX,
             records_counts: true,
             has_first_rules: false,

@@ -484,6 +484,8 @@ impl Harness {
     /// Executes commands in one log entry and returns their replies in RESP. If there are several,
     /// none blocks.
     pub fn run_transaction(&mut self, commands: &[&[&[u8]]]) -> Vec<u8> {
+        #[cfg(test)]
+        unloaded::before_command(self);
         let (now, index) = (self.now, self.index);
         self.db.iter_mut().for_each(|keyspace| keyspace.begin_batch(index, now));
         let mut out = Vec::new();
@@ -624,3 +626,5 @@ impl Harness {
 mod stored;
 #[cfg(test)]
 mod tests;
+#[cfg(test)]
+mod unloaded;

@@ -15,13 +15,17 @@
 //!
 //! This module knows nothing of clients, commit waits or scripts.
 
+use quorate_base::budget::SMALL_BYTES;
+use quorate_base::limits::ARGUMENT_BYTES;
 use quorate_base::{Index, Millis, Prng, ShardId};
 use quorate_data::command::Block;
+use quorate_data::command::{Trait, flag};
 use quorate_data::commands::demand;
 use quorate_data::settings::Settings;
 use quorate_data::{Ctx, Db, Error, Keyspace, Spec, database};
 use quorate_protocol::request::Args;
 use quorate_resp::{Proto, Reply};
+use smallvec::SmallVec;
 
 pub const TRANSACTION_TOO_LARGE: Error =
     Error::failure("ERR The transaction has changed too much already: split it into smaller ones");
@@ -47,7 +51,7 @@ pub struct Mode {
     pub in_transaction: bool,
     /// The command has blocked before.
     pub retried: bool,
-    /// The caller retries a script that has been rolled back for a cache miss.
+    /// The caller retries a script that has been rolled back for a cache miss, and a command that lacks memory.
     pub may_miss: bool,
 }
 
@@ -75,11 +79,59 @@ impl Call<'_> {
                 db.adopt_unescaped(arg)?;
             }
         }
+        if self.spec.is(flag::WRITE) {
+            settings
+                .memory
+                .charge_write(self.args.iter().map(|it| it.len() + ARGUMENT_BYTES).sum())?;
+        }
+        if self.mode.in_transaction {
+            let start = out.len();
+            let block = self.run_with(db, prng, settings, out, true)?;
+            settings.memory.count_reply(out.len() - start)?;
+            Ok(block)
+        } else if self.spec.has(Trait::ReturnsMany) && self.args.len() > 2 {
+            self.run_revocably(db, prng, settings, out)
+        } else {
+            // Other writes reply with one value at most, and it would be too late to refuse them.
+            self.run_with(db, prng, settings, out, !self.spec.is(flag::WRITE))
+        }
+    }
+
+    /// Undoes a write whose reply does not fit in memory.
+    fn run_revocably(
+        &self,
+        db: &mut Db,
+        prng: &mut Prng,
+        settings: &Settings,
+        out: &mut Vec<u8>,
+    ) -> Result<Option<Block>, Error> {
+        // In an atomic unit, the caller does that.
+        let is_own = |shard: &ShardId| db.get(*shard).is_some_and(|it| !it.has_savepoint());
+        let shards =
+            SmallVec::<[ShardId; 4]>::from_iter(self.shards.iter().copied().filter(is_own));
+        shards.iter().for_each(|shard| db.shard(*shard).begin_savepoint());
+        let result = self.run_with(db, prng, settings, out, true);
+        let end =
+            if settings.memory.shortage().is_some() { Keyspace::roll_back } else { Keyspace::keep };
+        shards.iter().for_each(|shard| end(db.shard(*shard)));
+        result
+    }
+
+    #[inline]
+    fn run_with(
+        &self,
+        db: &mut Db,
+        prng: &mut Prng,
+        settings: &Settings,
+        out: &mut Vec<u8>,
+        charges_reply: bool,
+    ) -> Result<Option<Block>, Error> {
         let is_resident = self.shards.iter().all(|it| db.get(*it).is_none_or(Keyspace::resident));
+        let reply = Reply::new(out, self.proto);
         let mut ctx = Ctx {
             db,
             prng,
-            reply: Reply::new(out, self.proto),
+            reply: if charges_reply { reply.charged_to(&settings.memory) } else { reply },
             settings,
             now: self.now,
             in_transaction: self.mode.in_transaction,
@@ -91,14 +143,20 @@ impl Call<'_> {
         } else {
             demand::run(&mut ctx, self.spec, self.args)?;
         }
-        Ok(ctx.blocked.take())
+        settings.memory.shortage().map_or(Ok(ctx.blocked.take()), |it| Err(it.into()))
     }
 }
 
 /// Replies with an error in place of what was written since `start`.
 pub fn refuse(out: &mut Vec<u8>, start: usize, proto: Proto, error: &Error) {
-    out.truncate(start);
+    discard(out, start);
     Reply::new(out, proto).error(error.to_string().as_bytes());
+}
+
+/// Drops what was written since `start`, and frees its memory.
+pub fn discard(out: &mut Vec<u8>, start: usize) {
+    out.truncate(start);
+    out.shrink_to(4 * (start + SMALL_BYTES));
 }
 
 /// The keys of a command, in order.

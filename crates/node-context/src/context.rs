@@ -13,6 +13,7 @@ use crate::redis_sync::RedisSync;
 use crate::swaps::Swapping;
 use crate::topology::Topology;
 use crate::turn::Turn;
+use quorate_base::budget::Account;
 use quorate_base::ids::NodeId;
 use quorate_cluster::config::Config;
 use quorate_data::settings::Settings;
@@ -51,12 +52,15 @@ pub struct Context {
 
 impl Context {
     pub fn new(id: WorkerId, config: Arc<Config>, commands: Arc<Commands>, seed: u64) -> Self {
+        let load_bytes_max = config.budget.read_bytes_max() as u64;
         Self {
             id,
             settings: Settings {
                 idle_timeout_s: config.idle_timeout_s,
-                preload_bytes_max: config.memory_bytes_max.max(LOAD_BYTES_MIN),
-                load_bytes_max: (config.limits.process_bytes / 4 * 3).max(config.memory_bytes_max),
+                preload_bytes_max: config.memory_bytes_max.max(LOAD_BYTES_MIN).min(load_bytes_max),
+                load_bytes_max,
+                expanded_bytes_max: config.budget.write_bytes_max(),
+                memory: Account::new(Arc::clone(&config.budget)),
                 ..Settings::default()
             },
             commands,

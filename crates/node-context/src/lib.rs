@@ -13,7 +13,6 @@
 //! redis_sync.rs  the Redis server that the node follows
 //! events.rs      keyspace events that wait for a commit; message_order.rs: what published messages follow
 //! per_shard.rs   a table for the state that a layer keeps for each shard
-//! long_work.rs   keeps work on very many keys from causing a failover
 //! disk.rs        free space and write throttling
 //! metrics.rs     counters, latencies and the slow log
 //! ```
@@ -29,7 +28,6 @@ pub mod disk;
 pub mod events;
 pub mod functions;
 pub mod links;
-pub mod long_work;
 pub mod message_order;
 pub mod metrics;
 pub mod per_shard;

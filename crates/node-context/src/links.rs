@@ -13,7 +13,6 @@ mod quiet;
 use crate::links::fence::{Fence, Verdict};
 use crate::links::pieces::LongMessages;
 use crate::turn::Turn;
-pub use pieces::VERY_LONG_BYTES;
 use quorate_base::ids::NodeId;
 use quorate_base::mutation::ResidencyBug;
 use quorate_base::{Millis, ShardId};
@@ -311,7 +310,7 @@ impl Links {
         self.long_work_until = now + BUSY_MS;
     }
 
-    /// Whether this worker has recently had a very large value or a long script.
+    /// Whether this worker has recently had a very large value or a long turn.
     pub fn has_long_work(&self, now: Millis) -> bool {
         now < self.long_work_until
     }

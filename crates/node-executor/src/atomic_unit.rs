@@ -21,6 +21,8 @@ use quorate_resp::Proto;
 #[derive(Debug, Default)]
 pub struct AtomicUnit {
     is_open: bool,
+    /// It has executed a command.
+    is_under_way: bool,
     /// The shards with a savepoint.
     shards: Vec<ShardId>,
     /// The `PUBLISH` commands that wait for the end.
@@ -54,7 +56,13 @@ impl AtomicUnit {
     /// the same step.
     pub fn begin(&mut self) {
         assert!(!self.is_open, "an atomic unit is open already");
-        self.is_open = true;
+        (self.is_open, self.is_under_way) = (true, false);
+    }
+
+    /// Whether the next command is the first of its request.
+    #[inline]
+    pub(crate) fn begins_request(&mut self) -> bool {
+        !self.is_open || !std::mem::replace(&mut self.is_under_way, true)
     }
 
     /// Includes a shard, before the unit changes it.

@@ -6,6 +6,7 @@ use crate::jobs::blocked::wake_waiters;
 use crate::output::Output;
 use crate::script::run_script;
 use crate::space_rules::{check_mergeable, check_timeless};
+use quorate_base::budget::Shortage;
 use quorate_base::{Index, ShardId};
 use quorate_data::command::{Block, flag};
 use quorate_data::commands::in_database;
@@ -19,6 +20,7 @@ use quorate_node_context::context::Context;
 use quorate_node_context::databases::Selected;
 use quorate_node_context::metrics::calls::Called;
 use quorate_node_context::stack::Stack;
+use quorate_node_replica::handlers::loader;
 use quorate_node_replica::log_outputs::bound_turn;
 use quorate_node_replica::shards::{Shards, Trace};
 use quorate_protocol::calls::Caller;
@@ -91,7 +93,7 @@ fn execute_unheld<H: ExecutorHost>(
     let result = run_call(worker, call, output.buffer());
     worker.replicas.shards.db.change_for(before_it);
     if worker.executor.scripts.is_rolled_back() {
-        output.buffer().truncate(start);
+        call::discard(output.buffer(), start);
     } else if !matches!(result, Ok(Some(_))) {
         if let Err(error) = &result {
             call::refuse(output.buffer(), start, proto, error);
@@ -207,13 +209,34 @@ pub(crate) fn run_call(
     let watch =
         worker.cx.config.script_watch.filter(|_| is_script || call.spec.may_be_slow(call.args));
     watch.iter().for_each(|read| worker.cx.turn.begin_timing(*read));
+    if worker.executor.unit.begins_request() {
+        worker.cx.settings.memory.begin_request();
+    }
     let result = if is_script {
         run_script(worker, call, out).map(|()| None)
     } else {
         run_data_call(worker, call, out)
     };
     watch.iter().for_each(|read| worker.cx.turn.note_reading(read()));
+    if result.is_err() {
+        await_memory(worker, call);
+    }
     result
+}
+
+/// Asks the caller to retry a command that has failed because others use the memory.
+#[cold]
+fn await_memory(worker: &mut Stack<impl HasExecutor>, call: &Call<'_>) {
+    let memory = &worker.cx.settings.memory;
+    // A rollback resets the variables of a function's library.
+    if let Some(Shortage::Now(bytes)) = memory.shortage()
+        && call.mode.may_miss
+        && !call.spec.is(flag::FUNCTION)
+    {
+        memory.cancel_request();
+        worker.executor.scripts.wants_data |=
+            loader(worker).await_memory(call.shards, call.args, bytes);
+    }
 }
 
 /// Like [`run_call`], for commands other than scripts.

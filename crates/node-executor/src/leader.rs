@@ -26,11 +26,10 @@ use quorate_base::mutation::{Mutation, NodeGuard};
 use quorate_base::rare::RarePath;
 use quorate_base::{Index, ShardId, mutation};
 use quorate_data::Error;
-use quorate_data::command::{Channels, Split, flag};
+use quorate_data::command::{Channels, flag};
 use quorate_data::requests::{Outcome, RequestId, RequestState};
 use quorate_node_context::call::{Done, Mode, TRANSACTION_TOO_LARGE, keys_of, owned};
 use quorate_node_context::command::Command;
-use quorate_node_context::long_work;
 use quorate_node_context::residency::RuleCheck;
 use quorate_node_context::stack::Stack;
 use quorate_node_context::turn::Turn;
@@ -50,9 +49,6 @@ use std::collections::BTreeSet;
 
 /// A peer can send any name.
 const UNKNOWN_COMMAND: &str = "ERR the leader of this shard does not know this command";
-
-/// The keys that `KEYS` examines in the time that a transaction takes for one.
-const LISTED_PER_KEY: usize = 16;
 
 /// Refuses a write to a space that is being deleted. The caller has checked ownership, because ranges
 /// that have migrated take writes at their new shard.
@@ -275,12 +271,6 @@ fn serve_command<H: ExecutorHost>(
     {
         return hold_answer(worker, request, 0, 0, replies::error(&text));
     }
-    if spec.split == Split::Join {
-        long_work::expect(
-            &worker.cx.config,
-            worker.replicas.shards.db.shard(request.shard).keys() as usize / LISTED_PER_KEY,
-        );
-    }
     if spec.flags & flag::SCRIPT != 0 {
         expect_wanted(worker, std::iter::once(args[0]));
     }
@@ -453,7 +443,6 @@ fn run_in_unit(
     let start = worker.cx.turn.changed_bytes;
 
     for args in commands {
-        long_work::note_progress(&worker.cx.config, replies.len());
         proto = crate::proto_switch::of(args).unwrap_or(proto);
         let args = args.slices();
         match worker.cx.commands.get(args[0]).ok_or(Error::failure(UNKNOWN_COMMAND))? {
@@ -490,7 +479,6 @@ pub(crate) fn read_tokens(
     keys: &Args,
 ) -> Done {
     worker.replicas.shards.touch(&mut worker.cx.turn, shard);
-    long_work::expect(&worker.cx.config, keys.count());
     let mut reply = ShardAnswer::Tokens(&[]).encode();
     for key in keys.slices() {
         match worker.replicas.shards.db.shard(shard).token(key) {
@@ -605,7 +593,10 @@ pub fn hold_answer<H: ExecutorHost>(
     if let Some(sender) = recalled {
         worker.executor.shards[request.shard].gateways.recall(sender, request.reply_to.ticket());
     }
-    if let Some((to, reply)) = replica.held.hold(commit, (read, index), (request.reply_to, reply)) {
+    let charge = worker.cx.config.budget.hold(reply.len());
+    if let Some((to, reply, _)) =
+        replica.held.hold(commit, (read, index), (request.reply_to, reply, charge))
+    {
         H::send_answer(worker, request.shard, to, reply);
     }
     if let Some(sender) = recalled {
@@ -617,7 +608,7 @@ pub fn hold_answer<H: ExecutorHost>(
 pub fn release_answers<H: ExecutorHost>(worker: &mut Stack<H>, shard: ShardId) {
     publish_committed(worker, shard);
     let commit = worker.replicas.shards.commit_index(shard);
-    for (to, reply) in worker.replicas.shards.replica(shard).held.release(commit) {
+    for (to, reply, _) in worker.replicas.shards.replica(shard).held.release(commit) {
         H::send_answer(worker, shard, to, reply);
     }
 }

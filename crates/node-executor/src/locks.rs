@@ -21,6 +21,7 @@
 pub mod admission;
 pub mod presence;
 
+use quorate_base::budget::Charge;
 use quorate_base::{Millis, ShardId};
 use quorate_data::Keyspace;
 use quorate_data::keyspace::fetching::Wait;
@@ -133,6 +134,7 @@ pub struct Waiting {
 
 #[derive(Debug)]
 struct Waiter {
+    _charge: Option<Charge>,
     request: PendingRequest,
     proto: Proto,
     body: Body,

@@ -1,6 +1,7 @@
 //! The replies of one client in the order of its requests, held back as long as something they
 //! depend on is not committed.
 
+use quorate_base::budget::SharedBytes;
 use quorate_base::{Index, ShardId};
 use quorate_protocol::ids::{ConnId, Owner, ReplyId};
 use std::collections::VecDeque;
@@ -26,6 +27,8 @@ pub struct Output {
     first: u64,
     /// Bytes of replies in the queue.
     queued_bytes: usize,
+    /// The part of them that is shared.
+    shared_bytes: usize,
     /// How many requests other workers have not answered, and their bytes.
     owed: usize,
     owed_bytes: usize,
@@ -66,6 +69,8 @@ enum Chunk {
         reply: Option<Vec<u8>>,
         muted: bool,
     },
+    /// A part of a message that other clients get too.
+    Shared(SharedBytes),
     /// The position of [`Output::set_mark`].
     Checkpoint,
 }
@@ -79,6 +84,7 @@ impl Output {
             queue: VecDeque::new(),
             first: 1,
             queued_bytes: 0,
+            shared_bytes: 0,
             owed: 0,
             owed_bytes: 0,
             reply_bytes: FIRST_REPLY_BYTES,
@@ -261,6 +267,30 @@ impl Output {
         self.queued_bytes += if is_queued { written } else { 0 };
     }
 
+    /// Appends bytes without copying them.
+    pub fn push_shared(&mut self, bytes: SharedBytes) {
+        self.push_tail();
+        self.queued_bytes += bytes.len();
+        self.shared_bytes += bytes.len();
+        self.queue.push_back(Chunk::Shared(bytes));
+    }
+
+    /// Takes the shared bytes at which [`Output::take`] has stopped, if any.
+    #[inline]
+    pub fn take_shared(&mut self) -> Option<SharedBytes> {
+        let chunk = self.queue.pop_front_if(|it| matches!(it, Chunk::Shared(_)))?;
+        let Chunk::Shared(bytes) = chunk else { unreachable!("it was just matched") };
+        self.first += 1;
+        self.queued_bytes -= bytes.len();
+        self.shared_bytes -= bytes.len();
+        Some(bytes)
+    }
+
+    #[inline]
+    pub fn shared_bytes(&self) -> usize {
+        self.shared_bytes
+    }
+
     /// True if nothing is held back and nothing waits to be taken.
     pub fn is_empty(&self) -> bool {
         self.queue.is_empty() && self.tail.bytes.is_empty()
@@ -279,6 +309,7 @@ impl Output {
         let all = self.queue.iter().all(|chunk| match chunk {
             Chunk::Local(segment) => is_free(segment),
             Chunk::Remote { before, reply, .. } => is_free(before) && reply.is_some(),
+            Chunk::Shared(_) => false,
             Chunk::Checkpoint => true,
         });
         (all && !self.muted && is_free(&self.tail)).then(|| self.take(committed))
@@ -311,6 +342,7 @@ impl Output {
                         return false;
                     }
                 }
+                Chunk::Shared(_) => return false,
                 Chunk::Checkpoint => self.marked = false,
                 Chunk::Local(segment) => {
                     if !segment.release(out, committed) {

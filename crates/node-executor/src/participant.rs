@@ -27,7 +27,6 @@ use quorate_data::table::TableError;
 use quorate_data::{Error, Keyspace};
 use quorate_node_context::call::Done;
 use quorate_node_context::command::{Command, Commands};
-use quorate_node_context::long_work;
 use quorate_node_context::per_shard::PerShard;
 use quorate_node_context::stack::Stack;
 use quorate_node_context::topology::Topology;
@@ -182,7 +181,6 @@ pub(crate) fn prepare(
 ) -> Done {
     let shard = request.shard;
     worker.replicas.shards.touch(&mut worker.cx.turn, shard);
-    long_work::expect(&worker.cx.config, part.watched.len());
     let refused = |reply| Done { reply, changed: true, observed: 0 };
     let read = part.watched.iter().map(|(key, ..)| &key[..]);
     // The keys of an `EXEC` are those of `WATCH`, which any expiry breaks.
@@ -356,10 +354,6 @@ pub(crate) fn settle(
 ) {
     let shard = request.shard;
     worker.replicas.shards.touch(&mut worker.cx.turn, shard);
-    long_work::expect(
-        &worker.cx.config,
-        worker.replicas.shards.db.shard(shard).locked_by(id).len(),
-    );
     end_waiting_parts(worker, shard, id);
     let was_held = worker.replicas.shards.replica(shard).holds.release(id);
     let author = worker.replicas.shards.replica(shard).duties.authors.remove(&id);

@@ -56,7 +56,6 @@ use quorate_data::{Db, Error, Spec};
 use quorate_node_context::call::keys_of;
 use quorate_node_context::command::{Command, Commands};
 use quorate_node_context::functions::instances::ExecutionId;
-use quorate_node_context::long_work;
 use quorate_node_context::stack::Stack;
 use quorate_protocol::plan::{Division, Listings, Part, ReadSetCommands, Step};
 use quorate_protocol::request::Args;
@@ -385,7 +384,6 @@ pub(crate) fn extend_read_set(
         }
     }
     read_set.calls += 1;
-    long_work::note_progress(&worker.cx.config, read_set.calls);
     read_set.guesses += usize::from(read_set.is_guess());
     read_set.guesses <= GUESSES_MAX.max(read_set.calls - read_set.guesses)
 }

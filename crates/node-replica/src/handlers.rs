@@ -79,6 +79,7 @@ pub fn maintainer(worker: &mut Stack<impl HasReplicas>) -> Maintainer<'_> {
     Maintainer {
         id: worker.cx.id,
         stopping: worker.cx.stopping,
+        memory: &worker.cx.settings.memory,
         config: &worker.cx.config,
         topology: &worker.cx.topology,
         disk: &worker.cx.disk,

@@ -116,6 +116,10 @@ impl Journal {
         self.in_flight.is_empty()
     }
 
+    pub fn in_flight_bytes(&self) -> usize {
+        self.in_flight_bytes
+    }
+
     /// Whether the bytes in flight exceed the limit.
     pub fn is_behind(&self) -> bool {
         self.in_flight_bytes > self.in_flight_bytes_max

@@ -22,7 +22,6 @@ use quorate_data::Keyspace;
 use quorate_data::table::KeyRanges;
 use quorate_log::Outputs;
 use quorate_node_context::context::Context;
-use quorate_node_context::long_work;
 use quorate_node_context::stack::Stack;
 use quorate_protocol::peer::Address;
 use quorate_protocol::peer::message::PeerMessage;
@@ -200,7 +199,6 @@ pub fn drain<H: ReplicaHost>(worker: &mut Stack<H>, shard: ShardId) {
 fn carry_out(worker: &mut Stack<impl ReplicaHost>, shard: ShardId, out: &mut Outputs) -> bool {
     let mut again = persist(worker, shard, out);
     for (to, bytes) in out.send_now.drain(..) {
-        long_work::note_entries(&worker.cx.config, bytes.len());
         post_raft(&mut worker.cx, to, shard, bytes);
     }
     let at_rest = worker.replicas.shards.get(shard).is_some_and(|local| local.persists == 0);

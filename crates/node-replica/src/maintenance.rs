@@ -4,6 +4,7 @@ pub mod backpressure;
 pub mod budget;
 pub mod eviction;
 pub mod loading;
+mod memory_waits;
 mod pressure;
 pub mod read_ahead;
 pub mod script_misses;
@@ -20,6 +21,7 @@ use crate::repair::{check_damage, repair_after_flush, tick_repairs};
 use crate::replication::snapshot::transfer::on_chunk_written;
 use crate::shards::Shards;
 use crate::standalone::persist_standalone;
+use quorate_base::budget::Account;
 use quorate_base::rare::RarePath;
 use quorate_base::{Millis, ShardId};
 use quorate_cluster::config::Config;
@@ -433,7 +435,7 @@ pub struct Maintainer<'a> {
     pub(crate) config: &'a Config,
     pub(crate) topology: &'a Topology,
     pub(crate) disk: &'a Disk,
-
+    pub(crate) memory: &'a Account,
     pub(crate) redis_sync: &'a RedisSync,
     pub(crate) turn: &'a mut Turn,
     pub(crate) shards: &'a mut Shards,
@@ -448,6 +450,7 @@ impl Maintainer<'_> {
             stopping: self.stopping,
             config: self.config,
             topology: self.topology,
+            memory: self.memory,
             turn: self.turn,
             shards: self.shards,
             budget,
@@ -679,10 +682,13 @@ impl Maintainer<'_> {
             return;
         }
 
-        let headroom =
-            (self.maintenance.budget.share(self.turn.now.mono, self.config.memory_bytes_max) / 10
-                * 9)
-            .checked_sub(self.shards.memory_bytes());
+        let headroom = (self
+            .maintenance
+            .budget
+            .share(self.turn.now.mono, budget::data_bytes_max(self.config))
+            / 10
+            * 9)
+        .checked_sub(self.shards.memory_bytes());
         let Some(headroom) = headroom.filter(|_| !self.stopping) else { return };
         let missing =
             self.shards.db.iter().filter(|it| !it.resident()).map(Keyspace::missing_bytes);

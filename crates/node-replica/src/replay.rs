@@ -10,7 +10,6 @@ use quorate_base::ShardId;
 use quorate_base::rare::RarePath;
 use quorate_data::Keyspace;
 use quorate_log::Entry;
-use quorate_node_context::long_work;
 use quorate_node_context::stack::Stack;
 
 /// The payloads of a shard's waiting entries.
@@ -63,9 +62,6 @@ pub(crate) fn committed(
             return;
         }
         let keyspace = worker.replicas.shards.db.shard(shard);
-        // The entry may settle the transaction that has these keys.
-        long_work::expect(&worker.cx.config, keyspace.locked_keys());
-        long_work::note_entries(&worker.cx.config, waiting.bytes);
         let replay = if skips { Keyspace::replay_skipping } else { Keyspace::replay };
         if let Err(error) = replay(keyspace, *index, payload) {
             return on_failed_replay(worker, shard, &format!("entry {index}"), &error);

@@ -12,7 +12,6 @@ use quorate_base::{ShardId, mutation};
 use quorate_cluster::SpaceKind;
 use quorate_data::requests::{Outcome, RequestId, RequestState};
 use quorate_node_context::command::{Command, Commands};
-use quorate_node_context::long_work;
 use quorate_node_context::residency::RuleCheck;
 use quorate_node_context::stack::Stack;
 use quorate_node_executor::databases::key_names::RESERVED;
@@ -149,7 +148,6 @@ pub fn serve(
         return Err(Refusal::NotLeader);
     }
     bound_turn(worker);
-    long_work::expect(&worker.cx.config, long_work::keys_in(&body));
     if let Some((id, _)) = request.name {
         // An earlier attempt may still be waiting here, and must not execute too.
         forget_waiting(worker, shard, id);

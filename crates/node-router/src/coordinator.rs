@@ -31,7 +31,6 @@ use quorate_data::command::{KeyPositions, Split, flag};
 use quorate_data::prepared::TransactionId;
 use quorate_data::requests::RequestId;
 use quorate_node_context::command::Command;
-use quorate_node_context::long_work;
 use quorate_node_context::stack::Stack;
 use quorate_node_executor::leader::answer_ended_wait;
 use quorate_node_executor::locks::admission::refuse_part;
@@ -218,7 +217,6 @@ pub fn start_batches(worker: &mut Stack<impl RouterHost>, shard: ShardId) {
 fn run(worker: &mut Stack<impl RouterHost>, mut batch: Batch, mut step: Step) {
     let shard = batch.id.coordinator;
     loop {
-        long_work::expect(&worker.cx.config, batch.key_count());
         let is_scouting = matches!(step, Step::Scout);
         step = match step {
             Step::Execute | Step::Scout if !batch.may_work(worker.cx.turn.number, is_scouting) => {
@@ -294,7 +292,6 @@ pub fn on_answer(
 /// Handles the reply to a command over all keys.
 pub fn on_listed(worker: &mut Stack<impl RouterHost>, name: BatchId, reply: Vec<u8>) {
     if let Some(mut batch) = take(&mut worker.router, name) {
-        long_work::expect(&worker.cx.config, reply.len() / long_work::KEY_BYTES);
         let step = rounds::on_listed(worker, &mut batch, reply);
         run(worker, batch, step);
     }

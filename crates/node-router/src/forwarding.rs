@@ -20,7 +20,6 @@ use quorate_data::command::flag;
 use quorate_data::requests::RequestId;
 use quorate_node_context::command::Command;
 use quorate_node_context::context::Context;
-use quorate_node_context::long_work;
 use quorate_node_context::residency::RuleCheck;
 use quorate_node_context::stack::Stack;
 use quorate_node_executor::timeouts::REQUEST_MS;
@@ -204,7 +203,6 @@ pub fn pump_requests(worker: &mut Stack<impl RouterHost>, shard: ShardId) {
     let target = gateway.aim(&mut worker.cx.turn, leader);
     gateway.end_cancelled(&mut worker.cx.turn, shard);
     let Some(target) = target else { return refuse_if_stopping(worker, shard) };
-    long_work::expect(&worker.cx.config, gateway.bytes_to_resend() / long_work::VALUE_BYTES);
     // Local execution can re-enter the gateway, so take one request at a time.
     while let Some(request) = worker.router.shards[shard].gateway.next(&mut worker.cx.turn, target)
     {

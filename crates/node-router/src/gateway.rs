@@ -573,12 +573,6 @@ impl Gateway {
         }
     }
 
-    /// Returns the size of the requests that a new round is about to copy, or 0 within a round.
-    pub(crate) fn bytes_to_resend(&self) -> usize {
-        let resent = self.requests.values().take_while(|it| self.unsent == 0 && it.sent > 0);
-        resent.map(|it| it.body.content_bytes()).sum()
-    }
-
     /// Returns when a request times out, unless an earlier one is answered first.
     fn due(&self, ticket: u64, request: &Pending) -> Option<Millis> {
         let deadline = request.deadline?;

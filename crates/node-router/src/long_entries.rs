@@ -3,7 +3,6 @@
 use crate::host::HasRouter;
 use crate::router::LongEntry;
 use quorate_base::{Millis, ShardId};
-use quorate_node_context::links::VERY_LONG_BYTES;
 use quorate_node_context::stack::Stack;
 use quorate_protocol::peer::Address;
 use quorate_protocol::peer::message::PeerMessage;
@@ -22,8 +21,10 @@ pub fn report_long_entry(worker: &mut Stack<impl HasRouter>, shard: ShardId) {
     if is_due {
         *progress = LongEntry { index, at: now };
     }
-    warn_of_long_work(worker, bytes);
-    // On a narrow link, even a smaller entry delays heartbeats.
+    if bytes > VERY_LONG_BYTES {
+        worker.cx.links.note_long_work(now);
+    }
+    // On a narrow link, the entry delays heartbeats.
     warn_of_silence(worker);
     if !is_due || !leads {
         return;
@@ -41,14 +42,6 @@ pub fn is_within_long_entry(worker: &Stack<impl HasRouter>, shard: ShardId) -> b
             < worker.router.shards[shard].long_entry.at + 4 * REPORT_INTERVAL_MS
 }
 
-/// Warns peers if processing `bytes` of input may stall this worker.
-pub fn warn_of_long_work(worker: &mut Stack<impl HasRouter>, bytes: usize) {
-    if bytes > VERY_LONG_BYTES {
-        worker.cx.links.note_long_work(worker.cx.turn.now.mono);
-        warn_of_silence(worker);
-    }
-}
-
 fn warn_of_silence(worker: &mut Stack<impl HasRouter>) {
     let led = worker.replicas.shards.iter().filter(|local| local.log.is_leader());
     let led = led.map(|local| Address::Shard(local.id));
@@ -57,3 +50,6 @@ fn warn_of_silence(worker: &mut Stack<impl HasRouter>) {
 
 /// How often gateways are notified of a long entry's progress.
 const REPORT_INTERVAL_MS: Millis = 500;
+
+/// Storing a longer entry may take as long as a slow disk takes for a short one.
+const VERY_LONG_BYTES: usize = 8 << 20;

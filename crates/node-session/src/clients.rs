@@ -1,12 +1,12 @@
 //! The clients of one worker, and the queues and limits that they share.
 
 pub(crate) mod backlog;
+pub mod buffers;
 pub mod departure;
 pub mod description;
 pub mod input;
 pub mod interruptions;
 pub mod lifecycle;
-pub mod long_input;
 pub mod memory;
 pub mod monitors;
 pub mod outage;
@@ -15,14 +15,11 @@ pub mod settings;
 pub mod sweep;
 pub mod timed;
 pub mod unblocking;
-pub mod unread;
 
 use crate::byzantine;
+use crate::clients::buffers::Buffers;
 use crate::clients::interruptions::{Asker, Interrupted, Interruptions};
-use crate::clients::long_input::LongInput;
-use crate::clients::memory::ClientMemory;
 use crate::clients::settings::ClientSettings;
-use crate::clients::unread::Unread;
 use crate::conn::{Client, Conn, Parked};
 use crate::routing::discovery::Seeds;
 use crate::users::denials::DenialLog;
@@ -56,9 +53,7 @@ pub struct Clients {
 
     pub interruptions: Interruptions,
     unblocked: unblocking::Successes,
-    pub(crate) long_input: LongInput,
-    pub unread: Unread,
-    pub memory: ClientMemory,
+    pub buffers: Buffers,
     pub denials: DenialLog,
     pub settings: ClientSettings,
     /// When to look for idle clients, and for blocked ones whose database was swapped.
@@ -68,7 +63,7 @@ pub struct Clients {
 }
 
 impl Clients {
-    pub(crate) fn new(worker: WorkerId, config: &Config) -> Self {
+    pub(crate) fn new(config: &Config) -> Self {
         Self {
             connected: HashMap::default(),
             resumed: Vec::new(),
@@ -81,9 +76,7 @@ impl Clients {
 
             interruptions: Interruptions::default(),
             unblocked: unblocking::Successes::default(),
-            long_input: LongInput::default(),
-            unread: Unread::new(config),
-            memory: ClientMemory::new(worker, config),
+            buffers: Buffers::new(config),
             denials: DenialLog::default(),
             settings: ClientSettings::new(&Default::default()),
             sweep_at: (config.idle_timeout_s > 0).then_some(0),
@@ -221,10 +214,7 @@ impl Clients {
             return Some(now);
         }
         let pause = self.pause.map(|pause| pause.until);
-        [pause, self.unread.deadline(), self.interruption_deadline(now), self.sweep_at]
-            .into_iter()
-            .flatten()
-            .min()
+        [pause, self.interruption_deadline(now), self.sweep_at].into_iter().flatten().min()
     }
 }
 
@@ -248,7 +238,3 @@ impl Pause {
         self.until == Millis::MAX
     }
 }
-
-/// Client connections, as in Redis' default; enforced by the runtime.
-/// At the bound: rejected with `ERR max number of clients reached`.
-pub const CLIENTS_MAX: usize = 10_000;

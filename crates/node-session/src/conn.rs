@@ -2,10 +2,10 @@
 
 use crate::byzantine;
 use crate::clients::backlog::Backlog;
+use crate::clients::buffers::{Held, UNREAD_BYTES_MAX};
 use crate::clients::memory::Charges;
 use crate::clients::timed::Timed;
 use crate::clients::unblocking::Unblocking;
-use crate::clients::unread::UNREAD_BYTES_MAX;
 use crate::notify::tracking::ClientTracking;
 use crate::pipeline::Pipeline;
 use crate::pipeline::in_flight::InFlight;
@@ -85,8 +85,9 @@ pub struct Conn {
     /// Bytes passed to the runtime but not yet to the socket, and when the client last read some.
     pub unsent: usize,
     pub(crate) took: Millis,
-    /// Total unread output as last recorded, and its current limit (`unread.rs`).
-    pub(crate) unread: usize,
+    pub(crate) buffers: Held,
+    /// The memory budget was crowded when those were last counted.
+    pub(crate) is_crowded: bool,
     pub(crate) unread_max: usize,
     pub selected: Selected,
     /// The database to select if the pending transaction executes.
@@ -242,7 +243,9 @@ pub struct Multi {
     pub(crate) overflow: Option<&'static str>,
     /// A command could not be queued, so EXEC will refuse.
     pub(crate) aborted: bool,
-    /// `SWAPDB` took effect after a command on keys was queued, so EXEC will refuse.
+    /// One bit for the number of each database that the queued commands may use.
+    pub(crate) databases: u16,
+    /// `SWAPDB` has renumbered one of them, so EXEC will refuse.
     pub(crate) swapped: bool,
     /// The database selected at MULTI.
     pub(crate) began_in: Selected,
@@ -270,6 +273,13 @@ pub struct Watched {
 }
 
 impl Conn {
+    /// Returns those of `keys` that it does not watch yet, each once.
+    pub(crate) fn unwatched<'k>(&self, keys: &[&'k [u8]]) -> Vec<&'k [u8]> {
+        let mut new = BTreeSet::from_iter(keys.iter().copied());
+        self.watched.iter().for_each(|it| _ = new.remove(&it.key[..]));
+        Vec::from_iter(new)
+    }
+
     /// Records a write in a cluster.
     #[inline]
     pub(crate) fn note_write(&mut self, shards: &[quorate_base::ShardId], only_key: Option<u64>) {
@@ -368,7 +378,8 @@ impl Conn {
             paused: false,
             unsent: 0,
             took: now,
-            unread: 0,
+            buffers: Held::default(),
+            is_crowded: false,
             unread_max: UNREAD_BYTES_MAX,
             selected: Selected::default(),
             selecting: None,
@@ -454,6 +465,7 @@ impl Conn {
         self.output.len() > UNREAD_BYTES_MAX
             || self.unsent + self.output.len() > self.unread_max
             || self.output.owed_bytes() > owed_max
+            || self.is_crowded && self.output.owed() > 0 && !self.is_blocking()
     }
 
     /// Updates and returns the memory charged to this client.

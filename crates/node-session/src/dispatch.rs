@@ -7,7 +7,6 @@ use crate::byzantine;
 use crate::clients::Pause;
 use crate::clients::monitors::show_command;
 use crate::clients::sweep;
-use crate::clients::unread::waits_for_readers;
 use crate::conn::{Conn, Multi, Parked, ReplyMode};
 use crate::databases::handler::{await_database, execute_within, note_queued};
 use crate::databases::swap;
@@ -24,6 +23,7 @@ use crate::routing::route_replicated;
 use crate::transaction::unwatch_all;
 use crate::users::denials::log_denied;
 use crate::users::rights::PROTECTED;
+use quorate_base::budget::{Level, Shortage};
 use quorate_cluster::users::DEFAULT;
 use quorate_data::command::{Channels, flag};
 use quorate_data::{Error, Spec, timeout};
@@ -60,7 +60,7 @@ fn is_http(word: &[u8]) -> bool {
     word.eq_ignore_ascii_case(b"post") || word.eq_ignore_ascii_case(b"host:")
 }
 
-/// Handles one client request. Returns `Break` if the next one must wait.
+/// Handles one client request, which has no arguments if it was too long to keep. Returns `Break` if the next one must wait.
 #[inline]
 pub(crate) fn on_request(
     worker: &mut Stack<impl SessionHost>,
@@ -88,6 +88,11 @@ fn handle(
 ) -> ControlFlow<()> {
     conn.commands += 1;
     worker.cx.metrics.stats.commands += 1;
+    if args.is_empty() {
+        conn.last = None;
+        refuse(worker, conn, Shortage::Never.text().as_bytes());
+        return ControlFlow::Continue(());
+    }
     if worker.sessions.user_fetch.is_pending() && !conn.is_trusted {
         worker.sessions.clients.hold(conn, args);
         return ControlFlow::Break(());
@@ -202,7 +207,7 @@ fn proceed(
         if admission == Admission::Hold
             || is_paused_for(worker, conn, command, args)
             || is_throttled_for(worker, conn, command)
-            || waits_for_readers(&mut worker.sessions, command)
+            || worker.sessions.clients.buffers.holds(&worker.cx.settings.memory, command)
         {
             worker.sessions.clients.hold(conn, args);
             return ControlFlow::Break(());
@@ -387,7 +392,7 @@ fn skips_checks(worker: &Stack<impl HasSessions>, conn: &Conn) -> bool {
         && !worker.sessions.notifications.outgoing.is_congested()
         && !worker.cx.swapping.holds_commands()
         && worker.cx.redis_sync.source().is_none()
-        && !worker.sessions.clients.unread.stops_all()
+        && worker.cx.settings.memory.level() != Level::Exhausted
         && !conn.unsettled
         && !conn.one_slot
         && conn.source_lease.is_none()
@@ -550,7 +555,7 @@ pub(crate) fn queue(
 ) {
     let args = Args::new(args);
     let (bytes, bytes_max) = (args.memory_bytes(), worker.cx.config.query_buffer_bytes_max);
-    let admitted = worker.sessions.clients.memory.admit(conn.charges(), bytes);
+    let admitted = conn.charges().admit(&worker.cx.settings.memory, bytes);
     let multi = conn.multi.as_mut().expect("a transaction is open");
     let is_too_long = multi.bytes + bytes > bytes_max;
     let refusal = if is_too_long { Some(TRANSACTION_TOO_LONG) } else { admitted.err() };

@@ -11,6 +11,7 @@ pub fn notifier(worker: &mut Stack<impl HasSessions>) -> Notifier<'_> {
     Notifier {
         id: worker.cx.id,
         config: &worker.cx.config,
+        memory: &worker.cx.settings.memory,
         topology: &worker.cx.topology,
         turn: &mut worker.cx.turn,
         shards: &mut worker.replicas.shards,

@@ -13,6 +13,7 @@ pub mod tracking;
 
 use crate::clients::Clients;
 use crate::notify::subscribers::Surveys;
+use quorate_base::budget::Account;
 use quorate_cluster::config::Config;
 use quorate_node_context::events::Events;
 use quorate_node_context::links::Links;
@@ -40,6 +41,7 @@ pub struct Notifications {
 pub struct Notifier<'a> {
     pub(crate) id: WorkerId,
     pub(crate) config: &'a Config,
+    pub(crate) memory: &'a Account,
     pub(crate) topology: &'a Topology,
     pub(crate) turn: &'a mut Turn,
     pub(crate) shards: &'a mut Shards,

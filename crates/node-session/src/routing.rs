@@ -165,11 +165,7 @@ pub(crate) fn watch_replicated(
         keys.iter().map(|key| worker.replicas.shards.db.map().place(key).shard).collect();
     shards.sort_unstable();
     shards.dedup();
-    let new: Vec<&[u8]> = keys
-        .iter()
-        .copied()
-        .filter(|key| !conn.watched.iter().any(|watched| watched.key == *key))
-        .collect();
+    let new = conn.unwatched(keys);
     if new.is_empty() {
         return conn.reply().ok();
     }

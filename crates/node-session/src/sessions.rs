@@ -44,7 +44,7 @@ pub struct Sessions {
 impl Sessions {
     pub fn new(cx: &Context) -> Self {
         Self {
-            clients: Clients::new(cx.id, &cx.config),
+            clients: Clients::new(&cx.config),
             notifications: Notifications::default(),
             databases: DatabaseUse::default(),
             swaps: SwapProgress::default(),

@@ -74,7 +74,7 @@ pub fn watch(worker: &mut Stack<impl SessionHost>, conn: &mut Conn, args: &[&[u8
     };
     let checked = key_names::check(worker.replicas.shards.db.map(), spec, &args);
     let cost = keys.iter().map(|key| memory::cost(key, 2)).sum();
-    match checked.and_then(|()| worker.sessions.clients.memory.admit(conn.charges(), cost)) {
+    match checked.and_then(|()| conn.charges().admit(&worker.cx.settings.memory, cost)) {
         Ok(()) => {
             conn.memory.watched += cost;
             watch_keys(worker, conn, &args[1..]);
@@ -188,15 +188,15 @@ pub fn exec(worker: &mut Stack<impl SessionHost>, conn: &mut Conn, _: &[&[u8]]) 
     }
 }
 
-/// A standalone node cannot rerun a transaction whose script turns out to need another worker's shard.
-/// So the script gets its whole database.
+/// A standalone node cannot rerun a transaction whose script turns out to need a shard that another worker
+/// has, or a job has claimed. So the script gets its whole database.
 fn shards_in_exec(
     worker: &mut Stack<impl HasSessions>,
     spec: &Spec,
     args: &[&[u8]],
     out: &mut ShardList,
 ) {
-    if spec.is(flag::SCRIPT) && worker.cx.config.workers > 1 && !worker.cx.topology.in_cluster() {
+    if spec.is(flag::SCRIPT) && !worker.cx.topology.in_cluster() {
         out.extend(worker.replicas.shards.db.map().shards_of(database::of_command(args)));
     } else {
         shards_of(worker, spec, args, out);
@@ -317,10 +317,7 @@ fn run_queued(
 
 /// Watches keys whose shards are here.
 pub(crate) fn watch_here(worker: &mut Stack<impl HasSessions>, conn: &mut Conn, keys: &[&[u8]]) {
-    for &key in keys {
-        if conn.watched.iter().any(|w| w.key == key) {
-            continue;
-        }
+    for key in conn.unwatched(keys) {
         let shard = worker.replicas.shards.db.map().place(key).shard;
         worker.replicas.shards.touch(&mut worker.cx.turn, shard);
         let live = is_live(&mut worker.replicas.shards, key);

@@ -8,6 +8,7 @@ use crate::ids::{ConnId, WorkerId};
 use crate::message::Message;
 use crate::redis_sync::{CutTable, SaveFacts, SourceFacts, SyncTask};
 use crate::shard_event::ShardEvent;
+use quorate_base::budget::SharedBytes;
 use quorate_base::ids::NodeId;
 use quorate_base::{Millis, ShardId};
 use quorate_cluster::config::Cluster;
@@ -77,6 +78,8 @@ pub enum Event<'a> {
         conn: ConnId,
         /// The bytes that the runtime has yet to write to the socket.
         bytes: usize,
+        /// The part of them that came as [`Effect::SendShared`].
+        shared: usize,
     },
     /// A message from another worker of this node. Messages between two workers keep their order.
     Message {
@@ -300,6 +303,13 @@ pub enum Effect {
         conn: ConnId,
         /// The bytes.
         bytes: Vec<u8>,
+    },
+    /// Like [`Effect::Send`], with bytes that other clients get too.
+    SendShared {
+        /// The client.
+        conn: ConnId,
+        /// A part of a message.
+        bytes: SharedBytes,
     },
     /// Close a client's connection after writing its pending output.
     Close {

@@ -185,14 +185,10 @@ pub enum Message {
     },
     /// A standalone shard has committed this entry.
     Committed(ShardId, Index),
-    /// The bytes of memory that the sender's clients use; see `node-session/src/clients/memory.rs`.
-    ClientMemory(usize),
     /// The bytes of memory that the sender's data uses; see `node-replica/src/maintenance/budget.rs`.
     DataMemory(u64),
     /// Whether writes must wait for the sender's flushes.
     FlushesBehind(bool),
-    /// What its clients have left unread, while the process is too large.
-    UnreadReplies(u64),
     /// `MEMORY PURGE`.
     Defragment,
     /// Reads have ended in a shard that the receiver had borrowed.
@@ -220,8 +216,6 @@ pub enum Message {
     UsersFetched,
     /// For a worker whose clients track keys.
     UnnamedReads(UnnamedReads),
-    /// The bytes of replies that the sender's clients have not read yet.
-    Unread(usize),
     /// The sender's recent figures for `INFO`.
     Figures(std::sync::Arc<InfoNumbers>),
     /// The sizes of the shards that one worker leads in spaces with a size limit.

@@ -51,7 +51,7 @@ const ABOUT: u8 = Tag::About as u8;
 const TOPICS: u8 = Tag::Topics as u8;
 const FEED_CLOCK: u8 = Tag::FeedClock as u8;
 const MARKER: u8 = Tag::Marker as u8;
-const RUNNING_SCRIPT: u8 = Tag::RunningScript as u8;
+const WORKING: u8 = Tag::Working as u8;
 
 /// The receiver of a message within a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -124,10 +124,10 @@ pub fn ping(stamp: u64) -> Vec<u8> {
     message_batch
 }
 
-/// Returns the batch with which a worker says that it is alive, but inside a script.
-pub fn running_script(worker: WorkerId, workers: WorkerId) -> Vec<u8> {
+/// Returns the batch with which a worker says that it is alive, but in a long turn.
+pub fn sign_of_life(worker: WorkerId, workers: WorkerId) -> Vec<u8> {
     let mut message_batch = Vec::new();
-    let running = message::PeerMessage::RunningScript { worker, workers };
+    let running = message::PeerMessage::Working { worker, workers };
     for message in [message::PeerMessage::Busy, running] {
         put_message(&mut message_batch, Address::Worker(0), &message);
     }
@@ -147,7 +147,7 @@ pub(crate) fn split_urgent(message_batch: &[u8]) -> (Vec<u8>, Vec<u8>) {
     while let Some((_, body)) = next(&mut reader) {
         let is_urgent = match body {
             [LOG, bytes @ ..] => quorate_log::raft::is_urgent(bytes),
-            [RUNNING_SCRIPT, ..] => true,
+            [WORKING, ..] => true,
             _ => body == BUSY_MESSAGE,
         };
         let (message, after) = rest.split_at(rest.len() - reader.rest().len());
@@ -205,7 +205,7 @@ fn route(
         let before = reader.rest();
         let (address, body) = next(&mut reader)?;
         let message = &before[..before.len() - reader.rest().len()];
-        if matches!(body, [MARKER | RUNNING_SCRIPT | TOPICS | FEED_CLOCK | ABOUT, ..]) {
+        if matches!(body, [MARKER | WORKING | TOPICS | FEED_CLOCK | ABOUT, ..]) {
             // Every worker must see these, and a marker before any later message.
             (0..workers).for_each(|worker| deliver(worker, message));
         } else {

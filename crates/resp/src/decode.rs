@@ -54,6 +54,8 @@ pub struct Limits {
     pub bulk_bytes_max: usize,
     /// The maximum number of arguments of a command.
     pub args_max: usize,
+    /// A command that exceeds this, counted as by [`Decoder::query_bytes`], is discarded as it arrives.
+    pub command_bytes_max: usize,
     /// Whether the client has authenticated (or need not). One that has not may send 10
     /// arguments of 16 KiB at most.
     pub authenticated: bool,
@@ -61,7 +63,12 @@ pub struct Limits {
 
 impl Default for Limits {
     fn default() -> Self {
-        Self { bulk_bytes_max: VALUE_BYTES_MAX, args_max: ARGS_MAX, authenticated: true }
+        Self {
+            bulk_bytes_max: VALUE_BYTES_MAX,
+            args_max: ARGS_MAX,
+            command_bytes_max: usize::MAX,
+            authenticated: true,
+        }
     }
 }
 
@@ -180,8 +187,8 @@ impl Decoder {
             + self.partial.text.capacity()
     }
 
-    /// Parses the buffered bytes and then `input`, and calls `on_command` with the arguments (at
-    /// least one) of each complete command. [`ControlFlow::Break`] stops after that command; the
+    /// Parses the buffered bytes and then `input`, and calls `on_command` with the arguments of each
+    /// complete command: none for one that was discarded, else at least one. [`ControlFlow::Break`] stops after that command; the
     /// rest is buffered for the next call, whose input may be empty. After an error, every call
     /// returns that error.
     pub fn feed<F>(&mut self, input: &[u8], mut on_command: F) -> Result<(), ProtocolError>
@@ -197,8 +204,27 @@ impl Decoder {
         });
         if let Err(error) = result {
             *self = Self { limits: self.limits, failed: Some(error), ..Self::default() };
+        } else if self.partial.args_left > 0 {
+            self.discard_if_too_long();
         }
         result
+    }
+
+    /// Keeps only what is needed to find the end of the unfinished command.
+    fn discard_if_too_long(&mut self) {
+        let missing = self.partial.bulk_missing(self.pending_bytes()).unwrap_or(0);
+        if !self.partial.is_discarded
+            && self.query_bytes() + missing <= self.limits.command_bytes_max
+        {
+            return;
+        }
+        let Partial { args_left, bulk, at, .. } = self.partial;
+        let unparsed = &self.pending()[at..];
+        let dropped = bulk.map_or(0, |len| len.min(unparsed.len()));
+        (self.kept, self.start) = ([&[MULTIBULK], &unparsed[dropped..]].concat(), 0);
+        let bulk = bulk.map(|len| len - dropped);
+        self.partial =
+            Partial { args_left, bulk, at: 1, seen: 1, is_discarded: true, ..Partial::default() };
     }
 
     /// Completes the buffered commands. Returns the remaining input once the buffer is empty, or
@@ -403,6 +429,7 @@ struct Partial {
     args: Vec<Span>,
     /// The unquoted arguments of an inline request.
     text: Vec<u8>,
+    is_discarded: bool,
 }
 
 /// A command's first byte when it is a multibulk.
@@ -534,7 +561,9 @@ impl Partial {
     where
         F: FnMut(&[&[u8]]) -> ControlFlow<()>,
     {
-        if self.args.is_empty() {
+        if self.is_discarded {
+            return on_command(&[]);
+        } else if self.args.is_empty() {
             return ControlFlow::Continue(());
         }
         let text = if bytes[0] == MULTIBULK { bytes } else { &self.text };
@@ -561,6 +590,7 @@ impl Partial {
     }
 
     fn reset(&mut self) {
+        self.is_discarded = false;
         self.args_left = 0;
         self.bulk = None;
         self.at = 0;

@@ -4,8 +4,10 @@
 //! That would stall a worker for tens of milliseconds after a mass deletion, and would never happen on
 //! an idle node. So a thread of its own purges first.
 
+use crate::config::memory::Memory;
 use crate::inbox::{Inboxes, Input};
 use crate::observed::{Observed, heap_bytes};
+use quorate_base::budget::Budget;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -38,14 +40,17 @@ pub(crate) fn avoid_huge_pages() {
     }
 }
 
-/// Returns the thread that gives free memory back to the system, and tells the workers if the heap still
-/// exceeds `bytes_max`.
+/// Returns the thread that gives free memory back to the system, and tells the budget and the workers what
+/// the heap still takes.
 pub(crate) fn purger(
-    bytes_max: u64,
+    memory: &Memory,
+    budget: &Arc<Budget>,
     observed: &Arc<Observed>,
     inboxes: &Inboxes,
 ) -> impl FnOnce() + use<> {
     let (observed, inboxes) = (Arc::clone(observed), inboxes.clone());
+    let (bytes_max, fixed_bytes) = (memory.resident_bytes(), memory.fixed_heap_bytes());
+    let budget = Arc::clone(budget);
     let excess = move || {
         let excess = heap_bytes()?.checked_sub(bytes_max)?;
         excess
@@ -60,6 +65,7 @@ pub(crate) fn purger(
                     inboxes.send_all(|| Input::MemoryExcess(bytes));
                 }
             }
+            budget.on_measured(heap_bytes().unwrap_or(0).saturating_sub(fixed_bytes) as usize);
         }
     }
 }

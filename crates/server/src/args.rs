@@ -91,6 +91,10 @@ pub struct ServeArgs {
     #[arg(long, value_name = "SECONDS")]
     pub(crate) timeout: Option<String>,
 
+    /// Refuse further clients; lowered to fit the limit on open files [default: 10000]
+    #[arg(long, value_name = "N")]
+    pub(crate) maxclients: Option<String>,
+
     /// Address for the dashboard, /metrics and /health; a bare port binds 127.0.0.1 [default: off]
     #[arg(long, value_name = "ADDR:PORT", value_parser = config::address_flag)]
     pub(crate) http: Option<String>,

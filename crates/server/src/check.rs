@@ -71,8 +71,11 @@ pub struct CheckArgs {
 pub fn check(args: &CheckArgs) -> ExitCode {
     match run(args) {
         Ok(report) => {
-            let text =
-                if args.json { format!("{:#}", report.json()) } else { report.text(&args.dir) };
+            let text = if args.json {
+                quorate_client::output::pretty(&report.json())
+            } else {
+                report.text(&args.dir)
+            };
             println!("{}", printable_lines(&text));
             if report.is_intact() { ExitCode::SUCCESS } else { ExitCode::from(DAMAGED) }
         }

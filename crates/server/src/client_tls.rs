@@ -214,6 +214,10 @@ impl Transport {
         }
     }
 
+    pub(crate) fn is_encrypted(&self) -> bool {
+        matches!(self, Self::Encrypted(_))
+    }
+
     /// Returns the bytes that close the transport: `close_notify` for TLS.
     pub(crate) fn end(&mut self) -> Vec<u8> {
         let Self::Encrypted(sealed) = self else { return Vec::new() };

@@ -4,12 +4,15 @@
 //! |---|---|---|
 //! | leases, promises, elections, links, client timeouts | [`Clock`], `mono` | runs, as the other nodes do |
 //! | key expiry, `TIME` | [`Clock`], `wall` | runs |
-//! | durations of syncs, flushes and scripts | [`std::time::Instant`] | stops, as the work does |
+//! | durations of syncs, flushes and commands | [`std::time::Instant`] | stops, as the work does |
+//! | the limit of scripts | the thread's processor time | stops |
 //! | tokio timers | `Instant` | stops, so long waits poll [`Clock`] |
 
 use quorate_node::Time;
 use rustix::time::{ClockId, clock_gettime};
-use std::time::{Duration, SystemTime};
+use std::cell::Cell;
+use std::sync::LazyLock;
+use std::time::{Duration, Instant, SystemTime};
 
 /// A monotonic clock that runs during suspend. On macOS `CLOCK_MONOTONIC` does, unlike the clock
 /// behind `Instant`.
@@ -40,4 +43,21 @@ impl Clock {
 fn sleepless() -> Duration {
     let time = clock_gettime(SLEEPLESS);
     Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
+}
+
+/// Returns the milliseconds since the first call.
+pub(crate) fn elapsed_ms() -> u64 {
+    static STARTED: LazyLock<Instant> = LazyLock::new(Instant::now);
+    STARTED.elapsed().as_millis() as u64
+}
+
+/// Returns the milliseconds that this thread has computed. Reading them takes a system call, so that happens
+/// at most once per millisecond.
+pub(crate) fn computed_ms() -> u64 {
+    thread_local!(static LAST: Cell<(u64, u64)> = const { Cell::new((u64::MAX, 0)) });
+    let now = elapsed_ms();
+    if LAST.get().0 != now {
+        LAST.set((now, crate::config::cpu::used_us() / 1_000));
+    }
+    LAST.get().1
 }

@@ -36,6 +36,7 @@ use quorate_client::os::random;
 use quorate_cluster::SpaceKind;
 use quorate_data::place::{SpaceMap, SpaceShards};
 use quorate_protocol::peer_session::Incarnation;
+use quorate_storage::descriptors;
 use serde::{Deserialize, Serialize};
 use std::fs::{File, TryLockError};
 use std::io::Write;
@@ -531,11 +532,13 @@ pub(crate) fn write_file(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
     let unfinished = path.with_extension("tmp");
     // A leftover temporary file may have other permissions.
     let _ = std::fs::remove_file(&unfinished);
-    let mut file = File::options().write(true).create_new(true).mode(0o600).open(&unfinished)?;
+    let mut file = descriptors::retry(|| {
+        File::options().write(true).create_new(true).mode(0o600).open(&unfinished)
+    })?;
     file.write_all(bytes)?;
     file.sync_all()?;
     std::fs::rename(&unfinished, path)?;
-    File::open(path.parent().expect("a file has a directory"))?.sync_all()
+    descriptors::open(path.parent().expect("a file has a directory"))?.sync_all()
 }
 
 // serde requires this signature.

@@ -12,15 +12,16 @@ use crate::inbox::{Inboxes, Input};
 use crate::input_batch::InputBatch;
 use crate::observed::Observed;
 use crate::peers::Outboxes;
+use crate::pulse::Pulse;
 use crate::readers::Readers;
 use crate::redis_sync::last_save::StopGate;
 use crate::redis_sync::{self, Receiver};
 use crate::serve::Fatal;
 use crate::shard_events::{self, ShardEvents};
-use crate::unsent::Unsent;
-use crate::{journal, membership, queue, script_clock, store};
+use crate::unsent::{Part, Unsent};
+use crate::{journal, membership, queue, store};
 use quorate_base::ids::NodeId;
-use quorate_node::{ConnId, Effect, Event, Frame, ReplyId, Worker, WorkerId, peer};
+use quorate_node::{ConnId, Effect, Event, Frame, ReplyId, Worker, WorkerId};
 use quorate_protocol::shard_event::ShardEvent;
 use rustc_hash::FxHashMap;
 use std::cell::{Cell, RefCell};
@@ -60,6 +61,9 @@ const CHECK_CLOCK: Duration = Duration::from_secs(1);
 /// Bytes written to a client's socket in one burst.
 const WRITE_BYTES: usize = 1 << 20;
 
+/// Bytes that are encrypted for a client before its socket takes them.
+const SEALED_BYTES: usize = 32 << 10;
+
 /// Inputs taken from the inbox before the turn ends.
 /// At the bound: the rest waits.
 const INPUTS_MAX: usize = 1024;
@@ -92,6 +96,7 @@ pub(crate) struct Outlets {
     /// Which workers have stopped. All keep running until the last one stops, since it may depend
     /// on the others.
     pub(crate) stopped: Arc<[AtomicBool]>,
+    pub(crate) pulses: Arc<[Pulse]>,
 }
 
 /// State shared by this thread's tasks.
@@ -127,6 +132,8 @@ struct Client {
     writer: OwnedWriteHalf,
     transport: RefCell<Transport>,
     unsent: RefCell<Unsent>,
+    /// Output that follows `unsent`, and is encrypted piece by piece, so that it is never copied whole.
+    unsealed: RefCell<Unsent>,
     closing: Cell<bool>,
     /// It has sent `SHUTDOWN`, so only the exit of the process closes its connection.
     awaits_exit: Cell<bool>,
@@ -149,8 +156,7 @@ pub(crate) async fn run(
     ready: impl FnOnce(),
 ) {
     worker.backup_history().clone_from(&outlets.backup_history.loaded);
-    let sign_of_life = peer::running_script(id, outlets.inboxes.len());
-    script_clock::install(Arc::clone(&outlets.peers), clock, sign_of_life);
+    outlets.pulses[usize::from(id)].attach();
     let shared = Rc::new(Shared {
         id,
         worker: RefCell::new(worker),
@@ -204,14 +210,19 @@ impl Shared {
         }
         // The first reading sets the turn's time. Later ones measure each step.
         let now = self.clock.now();
+        self.pulse().begin_turn();
         let mut worker = self.worker.borrow_mut();
         worker.step(now, event, &mut self.effects.borrow_mut());
-        self.note_long_scripts(&mut worker);
+        self.note_long_turn(&mut worker);
     }
 
-    fn note_long_scripts(&self, worker: &mut Worker) {
-        if script_clock::take_sent() {
-            worker.note_long_scripts(self.clock.now());
+    fn pulse(&self) -> &Pulse {
+        &self.outlets.pulses[usize::from(self.id)]
+    }
+
+    fn note_long_turn(&self, worker: &mut Worker) {
+        if self.pulse().take_sent() {
+            worker.note_long_turn(self.clock.now());
         }
     }
 
@@ -220,6 +231,7 @@ impl Shared {
         let mut ready = Some(ready);
         loop {
             self.turn.notified().await;
+            self.pulse().begin_turn();
             self.step_gathered();
             // Inputs that arrived meanwhile share this turn's frame and message batches.
             self.catch_up(INPUTS_MAX);
@@ -229,8 +241,7 @@ impl Shared {
             let (saturated, deadline, stopped) = {
                 let mut worker = self.worker.borrow_mut();
                 worker.end_turn(self.clock.now(), &mut effects);
-                self.note_long_scripts(&mut worker);
-                script_clock::end_turn();
+                self.note_long_turn(&mut worker);
                 // All workers see the same markers.
                 if self.id == 0
                     && let Some(bytes) = worker.backup_history().take_change()
@@ -249,6 +260,7 @@ impl Shared {
             if let Some(frame) = frame {
                 self.append(frame).await;
             }
+            self.pulse().end_turn();
             // Executing the effects may have stepped the worker again.
             let mut later = self.effects.borrow_mut();
             if later.is_empty() {
@@ -307,19 +319,20 @@ impl Shared {
 
     fn carry_out(&self, effect: Effect) {
         match effect {
-            Effect::Send { conn, bytes } => self.send(conn, bytes),
+            Effect::Send { conn, bytes } => self.send(conn, Part::Own(bytes)),
+            Effect::SendShared { conn, bytes } => self.send(conn, Part::Shared(bytes)),
             Effect::Close { conn } => {
                 let Some(client) = self.clients.borrow().get(&conn).map(Rc::clone) else { return };
-                if !client.awaits_exit.get() {
-                    let last = client.transport.borrow_mut().end();
-                    self.transmit(conn, &client, last);
-                }
                 client.closing.set(true);
+                if client.unsealed.borrow().is_empty() {
+                    self.transmit(conn, &client, Part::Own(client.farewell()));
+                }
                 client.wake.notify_one();
             }
             Effect::CutOff { conn } => {
                 let Some(client) = self.clients.borrow().get(&conn).map(Rc::clone) else { return };
                 client.unsent.take();
+                client.unsealed.take();
                 client.closing.set(true);
                 client.wake.notify_one();
             }
@@ -467,21 +480,35 @@ impl Shared {
         }
     }
 
-    fn send(&self, conn: ConnId, bytes: Vec<u8>) {
+    fn send(&self, conn: ConnId, bytes: Part) {
         let Some(client) = self.clients.borrow().get(&conn).map(Rc::clone) else { return };
-        let sealed = client.transport.borrow_mut().seal(bytes);
-        match sealed {
-            Ok(bytes) => self.transmit(conn, &client, bytes),
-            Err(error) => {
-                tracing::debug!(%error, "client TLS error");
-                client.closing.set(true);
-                client.wake.notify_one();
-            }
+        if !client.transport.borrow().is_encrypted() {
+            return self.transmit(conn, &client, bytes);
+        }
+        let is_first = !client.has_output();
+        client.unsealed.borrow_mut().push(bytes);
+        if is_first {
+            self.transmit(conn, &client, Part::Own(client.seal_next()));
+        }
+        if !client.unsealed.borrow().is_empty() {
+            client.wake.notify_one();
+            self.report_backlog(conn, &client);
         }
     }
 
+    fn report_backlog(&self, conn: ConnId, client: &Client) {
+        let sum = |len: fn(&Unsent) -> usize| {
+            len(&client.unsent.borrow()) + len(&client.unsealed.borrow())
+        };
+        self.step(Event::Backlog {
+            conn,
+            bytes: sum(Unsent::len),
+            shared: sum(Unsent::shared_len),
+        });
+    }
+
     /// Writes to a client's socket without blocking, and queues the rest for its task.
-    fn transmit(&self, conn: ConnId, client: &Client, bytes: Vec<u8>) {
+    fn transmit(&self, conn: ConnId, client: &Client, bytes: Part) {
         if bytes.is_empty() {
             return;
         }
@@ -501,9 +528,8 @@ impl Shared {
         }
         unsent.push(bytes);
         unsent.take(sent);
-        let bytes = unsent.len();
         drop(unsent);
-        self.step(Event::Backlog { conn, bytes });
+        self.report_backlog(conn, client);
     }
 
     // --- tasks -------------------------------------------------------------------------------
@@ -673,6 +699,7 @@ impl Shared {
                 Transport::Undetected { needs_tls }
             }),
             unsent: RefCell::default(),
+            unsealed: RefCell::default(),
             closing: Cell::new(false),
             awaits_exit: Cell::new(false),
             ended: Cell::new(false),
@@ -702,7 +729,7 @@ impl Shared {
                 let _ = ends.await;
                 break false;
             }
-            let unsent = !client.unsent.borrow().is_empty();
+            let unsent = client.has_output();
             if client.closing.get() && !unsent {
                 break true;
             }
@@ -729,13 +756,14 @@ impl Shared {
             }
         };
         self.clients.borrow_mut().remove(&conn);
-        self.outlets.connected.fetch_sub(1, Ordering::Relaxed);
         self.step(Event::Disconnected { conn });
         if has_sent_all && !client.ended.get() {
             // Dropping the writer ends the output.
             drop(client);
             linger(reader).await;
         }
+        // Only now is its file descriptor free.
+        self.outlets.connected.fetch_sub(1, Ordering::Relaxed);
     }
 
     /// Keeps reading until the client's state changes, which avoids rebuilding the task's other
@@ -749,7 +777,7 @@ impl Shared {
     ) -> Poll<bool> {
         for _ in 0..READS_MAX {
             let is_alive = std::task::ready!(self.poll_read(context, reader, conn, client));
-            if !is_alive || !self.wants_input(conn, client) || !client.unsent.borrow().is_empty() {
+            if !is_alive || !self.wants_input(conn, client) || client.has_output() {
                 return Poll::Ready(is_alive);
             }
         }
@@ -770,7 +798,8 @@ impl Shared {
         client: &Client,
     ) -> Poll<bool> {
         let mut buffer = self.buffer.borrow_mut();
-        let mut read = ReadBuf::new(&mut buffer);
+        let len = self.worker.borrow().read_bytes_max(conn).unwrap_or(READ_BYTES);
+        let mut read = ReadBuf::new(&mut buffer[..len]);
         // A reset ends the input like any close, which is often its cause: an early reply has reached
         // the closed socket. The commands that were received still execute.
         let _ = std::task::ready!(Pin::new(reader).poll_read(context, &mut read));
@@ -784,7 +813,7 @@ impl Shared {
         }
         let heard =
             client.transport.borrow_mut().decode(self.outlets.shown.as_deref(), read.filled());
-        self.transmit(conn, client, heard.answer.into_owned());
+        self.transmit(conn, client, Part::Own(heard.answer.into_owned()));
         if !heard.commands.is_empty() {
             self.receive(conn, &heard.commands);
         }
@@ -812,18 +841,58 @@ impl Shared {
     /// Writes queued output without blocking. Returns false on disconnect.
     fn write(&self, conn: ConnId, client: &Client) -> bool {
         let mut unsent = client.unsent.borrow_mut();
-        let before = unsent.len();
-        while !unsent.is_empty() && before - unsent.len() < WRITE_BYTES {
+        let mut written = 0;
+        while written < WRITE_BYTES {
+            if unsent.is_empty() && !client.unsealed.borrow().is_empty() {
+                unsent.push(Part::Own(client.seal_next()));
+            }
+            if unsent.is_empty() {
+                break;
+            }
             match client.writer.try_write(unsent.first()) {
-                Ok(len) => unsent.take(len),
+                Ok(len) => {
+                    unsent.take(len);
+                    written += len;
+                }
                 Err(error) if error.kind() == ErrorKind::WouldBlock => break,
                 Err(_) => return false,
             }
         }
-        let bytes = unsent.len();
         drop(unsent);
-        self.step(Event::Backlog { conn, bytes });
+        self.report_backlog(conn, client);
         true
+    }
+}
+
+impl Client {
+    fn has_output(&self) -> bool {
+        !self.unsent.borrow().is_empty() || !self.unsealed.borrow().is_empty()
+    }
+
+    /// Encrypts the next piece of output. An error ends the connection.
+    fn seal_next(&self) -> Vec<u8> {
+        let mut unsealed = self.unsealed.borrow_mut();
+        let len = unsealed.first().len().min(SEALED_BYTES);
+        let sealed = self.transport.borrow_mut().seal(unsealed.first()[..len].to_vec());
+        unsealed.take(len);
+        match sealed {
+            Ok(sealed) if unsealed.is_empty() && self.closing.get() => {
+                [sealed, self.farewell()].concat()
+            }
+            Ok(sealed) => sealed,
+            Err(error) => {
+                tracing::debug!(%error, "client TLS error");
+                *unsealed = Unsent::default();
+                self.closing.set(true);
+                self.wake.notify_one();
+                Vec::new()
+            }
+        }
+    }
+
+    /// Returns the bytes that end the transport.
+    fn farewell(&self) -> Vec<u8> {
+        if self.awaits_exit.get() { Vec::new() } else { self.transport.borrow_mut().end() }
     }
 }
 

@@ -13,6 +13,7 @@ use crate::error::ServeError;
 use crate::read_errors;
 use quorate_base::codec::Reader;
 use quorate_base::hash::hash64;
+use quorate_storage::descriptors;
 use quorate_storage::durable;
 use quorate_storage::journal::{ROOT_COPIES, ROOT_DIRECTORY, is_device_error};
 use std::io::{self, ErrorKind};
@@ -78,7 +79,7 @@ fn read_newest(dir: &Path, name: &str) -> io::Result<Option<Vec<u8>>> {
     if let Some((_, bytes)) = newest_copy(dir, name)? {
         return Ok(Some(bytes));
     }
-    match std::fs::read(dir.join(name)) {
+    match descriptors::retry(|| std::fs::read(dir.join(name))) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
         bytes => bytes.map(Some),
     }
@@ -86,8 +87,8 @@ fn read_newest(dir: &Path, name: &str) -> io::Result<Option<Vec<u8>>> {
 
 /// Returns the file and copies whose content is not `bytes`.
 fn differing(dir: &Path, name: &str, bytes: &[u8]) -> Vec<PathBuf> {
-    let plain =
-        Some(dir.join(name)).filter(|path| !std::fs::read(path).is_ok_and(|it| it == bytes));
+    let plain = Some(dir.join(name))
+        .filter(|path| !descriptors::retry(|| std::fs::read(path)).is_ok_and(|it| it == bytes));
     let is_faulty =
         |path: &PathBuf| !matches!(read_copy(path, name), Ok(Some((_, it))) if it == bytes);
     plain.into_iter().chain(copy_paths(dir, name).filter(is_faulty)).collect()
@@ -109,7 +110,7 @@ fn newest_copy(dir: &Path, name: &str) -> io::Result<Option<(u64, Vec<u8>)>> {
             Err(error) => failure = Some(error),
         }
     }
-    let plain = std::fs::read(dir.join(name)).ok();
+    let plain = descriptors::retry(|| std::fs::read(dir.join(name))).ok();
     let newest =
         copies.into_iter().max_by_key(|(counter, bytes)| (Some(bytes) == plain.as_ref(), *counter));
     failure.filter(|_| newest.is_none()).map_or(Ok(newest), Err)
@@ -117,7 +118,7 @@ fn newest_copy(dir: &Path, name: &str) -> io::Result<Option<(u64, Vec<u8>)>> {
 
 /// Returns the counter and content of a copy, if it exists and is valid.
 fn read_copy(path: &Path, name: &str) -> io::Result<Option<(u64, Vec<u8>)>> {
-    let copy = match std::fs::read(path) {
+    let copy = match descriptors::retry(|| std::fs::read(path)) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
         copy => copy?,
     };

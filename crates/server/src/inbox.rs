@@ -19,7 +19,7 @@ use tokio::sync::Notify;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::oneshot;
 
-/// Peer bytes queued for one worker. Above this, no peer socket is read.
+/// Peer bytes queued for one worker, unless memory is short. Above this, no peer socket is read.
 const PEER_BYTES_MAX: usize = 64 << 20;
 
 /// An input for a worker. The queue is bounded only indirectly: by the frames, flushes and commands
@@ -123,6 +123,7 @@ pub(crate) struct Inboxes {
     peer_bytes: Arc<[AtomicUsize]>,
     /// Notified when a worker's peer bytes fall back within the bound.
     peer_capacity: Arc<Notify>,
+    peer_bytes_max: usize,
 }
 
 impl Inboxes {
@@ -130,7 +131,20 @@ impl Inboxes {
     pub(crate) fn new(workers: u16) -> (Self, Vec<UnboundedReceiver<Input>>) {
         let (senders, receivers) = (0..workers).map(|_| unbounded_channel()).unzip();
         let peer_bytes = (0..workers).map(|_| AtomicUsize::new(0)).collect();
-        (Self { senders, peer_bytes, peer_capacity: Arc::default() }, receivers)
+        (
+            Self {
+                senders,
+                peer_bytes,
+                peer_capacity: Arc::default(),
+                peer_bytes_max: PEER_BYTES_MAX,
+            },
+            receivers,
+        )
+    }
+
+    /// Queues at most this many peer bytes for each worker.
+    pub(crate) fn within(self, bytes: usize) -> Self {
+        Self { peer_bytes_max: bytes.min(PEER_BYTES_MAX), ..self }
     }
 
     /// Sends `input` to a worker, or drops it if the worker has exited.
@@ -151,14 +165,14 @@ impl Inboxes {
     /// Records that a worker has handled part of a message batch.
     pub(crate) fn took_peer_bytes(&self, worker: WorkerId, bytes: usize) {
         let before = self.peer_bytes[usize::from(worker)].fetch_sub(bytes, Ordering::Relaxed);
-        if before > PEER_BYTES_MAX && before - bytes <= PEER_BYTES_MAX {
+        if before > self.peer_bytes_max && before - bytes <= self.peer_bytes_max {
             self.peer_capacity.notify_waiters();
         }
     }
 
-    /// Whether any worker's queue exceeds [`PEER_BYTES_MAX`].
+    /// Whether any worker's queue exceeds its bound.
     pub(crate) fn peers_must_wait(&self) -> bool {
-        self.peer_bytes.iter().any(|bytes| bytes.load(Ordering::Relaxed) > PEER_BYTES_MAX)
+        self.peer_bytes.iter().any(|bytes| bytes.load(Ordering::Relaxed) > self.peer_bytes_max)
     }
 
     /// Waits until [`Inboxes::peers_must_wait`] may have changed. A wake-up can be missed, so

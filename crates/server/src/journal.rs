@@ -136,7 +136,7 @@ impl JournalThread {
                 if full {
                     tracing::error!(
                         free_bytes = self.driver.free_bytes(),
-                        "the disk is full: writes are refused until space is freed; reads \
+                        "the disk is full, or has no free inodes: writes are refused until space is freed; reads \
                          continue"
                     );
                 } else {

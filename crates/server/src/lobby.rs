@@ -16,6 +16,7 @@ use std::io::{self, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::signal::unix;
 use tokio::sync::{Semaphore, oneshot, watch};
 
 /// How long connections wait for a node that waits for its cluster.
@@ -49,7 +50,6 @@ impl Lobby {
         clients: &Listeners,
         http: Option<&TcpListener>,
         tls: Option<Arc<ClientAcceptor>>,
-        hangup_counts: bool,
     ) -> Result<Self, ServeError> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(ServeError::Thread)?;
@@ -60,7 +60,9 @@ impl Lobby {
             (watch::channel(String::new()), oneshot::channel());
         let lobby = Self { reason, close };
         let run = async move {
-            let stop = async { signal(hangup_counts).await.expect("stop signals can be handled") };
+            // Log rotation and sidecars send SIGHUP to mean "reload", and Redis ignores it.
+            let _hangups = unix::signal(unix::SignalKind::hangup());
+            let stop = async { signal(false).await.expect("stop signals can be handled") };
             tokio::pin!(stop);
             let node = tokio::select! {
                 biased;
@@ -108,7 +110,7 @@ impl Lobby {
 /// A start may be interrupted anywhere, as by a crash.
 fn exit(signal: &str) -> ! {
     tracing::info!("{signal}: exiting");
-    std::process::exit(0)
+    crate::logging::exit(0)
 }
 
 async fn answer(

@@ -1,5 +1,9 @@
 //! Logging to standard error, as text or JSON.
 
+mod output;
+
+pub(crate) use output::{exit, flush, say};
+
 use crate::args::LogFormat;
 use quorate_base::text::printable;
 use std::io::IsTerminal;
@@ -11,7 +15,7 @@ use tracing_subscriber::util::SubscriberInitExt;
 
 /// Starts logging. `filter` lists levels, by module where it names one: `info,quorate_server=debug`.
 pub(crate) fn start(format: LogFormat, filter: &str) -> Result<(), String> {
-    let lines = tracing_subscriber::fmt::layer().with_writer(std::io::stderr).with_target(false);
+    let lines = tracing_subscriber::fmt::layer().with_writer(|| output::Writer).with_target(false);
     let lines = match format {
         LogFormat::Human => {
             lines.with_ansi(std::io::stderr().is_terminal()).fmt_fields(escaped_fields()).boxed()

@@ -19,8 +19,6 @@ mod socket;
 mod threads;
 pub(crate) mod tunnel;
 
-pub(crate) use line::flush_here;
-
 use crate::admission::rejection::{self, Rivals};
 use crate::clock::Clock;
 use crate::error::ServeError;
@@ -45,9 +43,9 @@ use session::{Broken, Session};
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::io::ErrorKind;
 use std::net::{SocketAddr, TcpListener};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::sync::mpsc::Sender;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 use threads::Threads;
 use tokio::net::TcpStream;
@@ -92,6 +90,7 @@ struct Outbox {
     outgoing: Mutex<Outgoing>,
     /// Wakes the session.
     wake: Notify,
+    line: Mutex<Weak<Mutex<line::Line>>>,
 }
 
 #[derive(Default)]
@@ -131,11 +130,14 @@ impl Outboxes {
         }
     }
 
-    pub(crate) fn send_to_all(&self, message_batch: &[u8]) {
-        let all = self.0.read();
-        let nodes = Vec::from_iter(all.keys().copied());
-        drop(all);
-        nodes.into_iter().for_each(|node| self.send_now(node, message_batch.to_vec()));
+    /// Sends a message batch to all peers, also if their sessions run on a thread that is busy.
+    pub(crate) fn write_to_all(&self, message_batch: &[u8], clock: Clock) {
+        let all = self.0.read().clone();
+        for (node, outbox) in all {
+            self.send_now(node, message_batch.to_vec());
+            let line = outbox.line.lock().upgrade();
+            line.inspect(|line| line.lock().flush(clock.now().mono));
+        }
     }
 
     fn known(&self, node: NodeId) -> Option<Arc<Outbox>> {

@@ -8,6 +8,7 @@ use std::process::Command;
 /// Logs `why` and restarts the node with the same arguments, or else stops it.
 pub(crate) fn restart(why: &str) {
     tracing::warn!("{why}");
+    crate::logging::flush();
     Fatal.stop(&format!("a restart failed: {}", exec()));
 }
 

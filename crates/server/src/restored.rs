@@ -60,7 +60,7 @@ pub struct Restored {
 impl Restoring {
     /// Returns the bytes of memory that the machine or container allows.
     pub fn memory_limit() -> u64 {
-        crate::config::memory::Memory::read(None).limits(1).process_bytes
+        crate::config::memory::Memory::read(None).process_bytes()
     }
 
     /// Locks a new, empty or partly restored directory.

@@ -9,6 +9,8 @@
 //! tidy      compacts them
 //! ahead     reads tables ahead for the workers
 //! peers     links to the other nodes of the cluster (peers.rs)
+//! pulse     tells them that a busy worker is alive (pulse.rs)
+//! log       writes to standard error (logging.rs)
 //! exchange  follows a Redis server, writes RDB files (redis_sync.rs)
 //! member    tracks cluster membership (membership.rs)
 //! http      records recent status (watch.rs); serves metrics, health and the dashboard (http.rs)
@@ -22,7 +24,7 @@ mod storage;
 
 use crate::args::{Reads, ServeArgs};
 use crate::client_tls::ClientAcceptor;
-use crate::clock::Clock;
+use crate::clock::{self, Clock};
 use crate::cluster_identity::ClusterMembership;
 use crate::config::{Cluster, Config, Memory};
 use crate::datadir::DataDir;
@@ -33,6 +35,8 @@ use crate::listeners::{self, Listeners};
 use crate::lobby::{Lobby, StopSignal};
 use crate::membership::MembershipThread;
 use crate::observed::Observed;
+use crate::open_files;
+use crate::pulse::{self, Pulse};
 use crate::rdb_file::ExportCluster;
 use crate::readers::Readers;
 use crate::redis_sync::last_save::StopGate;
@@ -41,17 +45,17 @@ use crate::tls::Tls;
 use crate::watch::Watch;
 use crate::{
     admission, backup_history, byzantine, declared_password, event_loop, http, ignored_settings,
-    journal, membership, peers, queue, redis_directives, redis_files, redis_sync, renewal, store,
-    watch,
+    journal, logging, membership, peers, queue, redis_directives, redis_files, redis_sync, renewal,
+    store, watch,
 };
 use quorate_base::text::printable;
 use quorate_client::args::Durability;
-use quorate_client::os::{is_hangup_ignored, random, signal};
+use quorate_client::os::{random, signal};
 use quorate_cluster::config::{
     About, LOAD_PAIRS, LONG_BYTES, PIECE_BYTES, Proof, RETAINED_BYTES_MAX, Space,
 };
 use quorate_drivers::start::Opened;
-use quorate_node::{CLIENTS_MAX, Worker};
+use quorate_node::Worker;
 use quorate_storage::store::Store;
 use std::io::Write as _;
 use std::net::{SocketAddr, TcpListener};
@@ -77,14 +81,11 @@ const PARENT_PAUSE: Duration = Duration::from_millis(100);
 /// Interval between warnings about rejected clients.
 const WARN_INTERVAL: Duration = Duration::from_secs(10);
 
-/// File descriptors reserved for the store and the journal, with a margin.
-const OTHER_FILES: u64 = 1024;
-
 /// `client-query-buffer-limit`, as in Redis.
 /// At the bound: the client is closed.
 pub(crate) const QUERY_BUFFER_BYTES_MAX: usize = 1 << 30;
 
-/// Unread reply bytes per client; lower if memory is short.
+/// Unread reply bytes per client.
 /// At the bound: the client is closed if it reads nothing for 2 s.
 const UNREAD_BYTES_MAX: usize = 1 << 30;
 
@@ -97,8 +98,8 @@ impl Fatal {
     pub(crate) fn stop(&self, reason: &str) {
         tracing::error!("{reason}; the node stops: restart it to recover from disk");
         let reason = printable(reason);
-        eprintln!("quorate: {reason}; the node stops: restart it to recover from disk");
-        std::process::exit(1);
+        logging::say(&format!("{reason}; the node stops: restart it to recover from disk"));
+        logging::exit(1);
     }
 }
 
@@ -116,13 +117,15 @@ fn abort_on_panic() {
 
 /// Serves until a signal asks to stop.
 pub fn serve(args: &ServeArgs, export_cluster: ExportCluster) -> Result<(), Error> {
-    Ok(run(args, export_cluster)?)
+    let result = run(args, export_cluster);
+    logging::flush();
+    Ok(result?)
 }
 
 fn run(args: &ServeArgs, export_cluster: ExportCluster) -> Result<(), ServeError> {
     abort_on_panic();
     let mut config = Config::load(args).map_err(ServeError::Config)?;
-    crate::logging::start(config.log_format, &config.log).map_err(ServeError::Config)?;
+    logging::start(config.log_format, &config.log).map_err(ServeError::Config)?;
     config.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
     if config.trust_local {
         tracing::warn!("--trust-local: clients on this machine need no password");
@@ -133,14 +136,15 @@ fn run(args: &ServeArgs, export_cluster: ExportCluster) -> Result<(), ServeError
         after_parent(args.parent, || _ = kill_process(getpid(), Signal::TERM))?;
     }
     let started = Instant::now();
-    allow_files();
+    let shares = open_files::share(config.listening.clients_max);
+    config.listening.clients_max = shares.clients;
     crate::allocator::avoid_huge_pages();
     let listener = Listeners::bind(&config)?;
     let http = config.http.map(listen_http).transpose()?;
     let shown =
         config.client_tls().map_err(ServeError::Config)?.map(ClientAcceptor::new).transpose()?;
     let shown = shown.map(Arc::new);
-    let lobby = Lobby::open(&listener, http.as_ref(), shown.clone(), !is_hangup_ignored())?;
+    let lobby = Lobby::open(&listener, http.as_ref(), shown.clone())?;
     let fixed = config.cluster().map_err(ServeError::Config)?.map(Fixed::listen).transpose()?;
     let files = config.certificates().map_err(ServeError::Config)?;
     let brought = files.map(Tls::brought).transpose()?;
@@ -169,7 +173,8 @@ fn run(args: &ServeArgs, export_cluster: ExportCluster) -> Result<(), ServeError
         ignored_settings::settings(&config, map).iter().for_each(|text| tracing::warn!("{text}"));
     }
     let config = Arc::new(config);
-    let node = Node::start(&config, &dir, membership, http, (shown, brought), export_cluster)?;
+    let tls = (shown, brought);
+    let node = Node::start(&config, &dir, membership, http, tls, shares.tables, export_cluster)?;
     let signal = lobby.close();
     admission::wait_for_links(&peers, &node.observed);
     banner::announce(&config, &dir, &node, started);
@@ -260,6 +265,7 @@ fn listen_http(address: SocketAddr) -> Result<TcpListener, ServeError> {
 struct Node {
     inboxes: Inboxes,
     connected: Arc<AtomicUsize>,
+    clients_max: usize,
     observed: Arc<Observed>,
     stop: Arc<Notify>,
     stop_gate: StopGate,
@@ -287,20 +293,23 @@ impl Node {
         membership: Membership,
         http: Option<TcpListener>,
         (shown, brought): (Option<Arc<ClientAcceptor>>, Option<Tls>),
+        open_tables_max: usize,
         export_cluster: ExportCluster,
     ) -> Result<Self, ServeError> {
         let memory = config.memory();
         let node_config = Arc::new(node_config(config, &memory, dir)?);
+        let caches = (memory.cache_bytes(), open_tables_max);
         // Recover in a temporary thread, so that the workers can reuse its memory. A live thread
         // would keep its heap to itself.
         let found = std::thread::scope(|scope| {
-            let read = || Found::read(dir, &node_config, memory.cache_bytes(), brought.as_ref());
+            let read = || Found::read(dir, &node_config, caches, brought.as_ref());
             scope.spawn(read).join().expect("a panic ends the process")
         })?;
         declared_password::prepare(config, dir);
         let workers = node_config.workers;
         let clock = Clock::start();
         let (inboxes, receivers) = Inboxes::new(workers);
+        let inboxes = inboxes.within(node_config.budget.write_bytes_max() / usize::from(workers));
         let listed = config.description.as_ref().map_or(0, |it| it.members.len());
         let (observed, outboxes) = (Arc::new(Observed::new(listed)), Arc::default());
         let (membership_sender, membership_requests) = channel();
@@ -315,7 +324,7 @@ impl Node {
         });
         spawn(
             "purge".into(),
-            crate::allocator::purger(memory.resident_bytes(), &observed, &inboxes),
+            crate::allocator::purger(&memory, &node_config.budget, &observed, &inboxes),
         )?;
         let reader = Self::start_readers(&inboxes, &found.store)?;
         let renewed = shown.iter().map(|shown| shown.files());
@@ -352,10 +361,15 @@ impl Node {
             stop_gate: StopGate::default(),
             shown: shown.clone(),
             stopped: (0..workers).map(|_| AtomicBool::new(false)).collect(),
+            pulses: (0..workers).map(|_| Pulse::default()).collect(),
         };
+        let (pulses, peers) = (Arc::clone(&outlets.pulses), Arc::clone(&outboxes));
+        // Never joined.
+        spawn("pulse".into(), move || pulse::watch(&pulses, &peers, clock))?;
         let mut node = Self {
             inboxes: inboxes.clone(),
             connected: Arc::clone(&outlets.connected),
+            clients_max: config.listening.clients_max,
             observed: Arc::clone(&observed),
             stop: Arc::clone(&outlets.stop),
             stop_gate: outlets.stop_gate.clone(),
@@ -546,8 +560,8 @@ impl Node {
                 let _ = runtime.block_on(stop);
             }
             if runtime.block_on(signal(false)).is_ok() {
-                eprintln!("quorate: shutdown interrupted; acknowledged writes are in the journal");
-                std::process::exit(130);
+                logging::say("shutdown interrupted; acknowledged writes are in the journal");
+                logging::exit(130);
             }
         });
         self.stop_gate.close();
@@ -586,7 +600,7 @@ impl Node {
                 () = self.stop.notified() => return Ok("SHUTDOWN"),
             };
             match accepted {
-                Ok(mut stream) if self.connected.load(Ordering::Relaxed) >= CLIENTS_MAX => {
+                Ok(mut stream) if self.connected.load(Ordering::Relaxed) >= self.clients_max => {
                     // Best effort.
                     let _ = stream.write(b"-ERR max number of clients reached\r\n");
                     refused += 1;
@@ -594,7 +608,8 @@ impl Node {
                     if warned_at
                         .is_none_or(|warned_at: Instant| warned_at.elapsed() >= WARN_INTERVAL)
                     {
-                        tracing::warn!(refused, "clients are refused: {CLIENTS_MAX} are connected");
+                        let max = self.clients_max;
+                        tracing::warn!(refused, "clients are refused: maxclients is {max}");
                         (refused, warned_at) = (0, Some(Instant::now()));
                     }
                 }
@@ -670,10 +685,10 @@ pub(crate) fn node_config(
         },
         query_buffer_bytes_max: QUERY_BUFFER_BYTES_MAX,
         idle_timeout_s: config.listening.idle_timeout_s,
-        unread_bytes_max: UNREAD_BYTES_MAX.min(memory.unread_bytes()),
-        unread_bytes_total: memory.unread_bytes(),
-        script_watch: Some(crate::script_clock::read),
-        sign_of_life: Some(crate::script_clock::pulse),
+        unread_bytes_max: UNREAD_BYTES_MAX,
+        budget: memory.budget(),
+        script_watch: Some(clock::elapsed_ms),
+        script_clock: Some(clock::computed_ms),
         worker_clock: Some(crate::config::cpu::worker_clock(config.worker_count())),
         trust_local: config.trust_local,
         drives_transactions: false,
@@ -698,6 +713,7 @@ fn about(config: &Config, dir: &DataDir) -> Result<About, ServeError> {
     run_id.truncate(40);
     Ok(About {
         is_protected: config.is_protected,
+        clients_max: config.listening.clients_max,
         version: env!("CARGO_PKG_VERSION").into(),
         pid: std::process::id(),
         port: config.listen.port(),
@@ -736,17 +752,4 @@ pub(crate) fn spawn(
 ) -> Result<JoinHandle<()>, ServeError> {
     let thread = std::thread::Builder::new().name(name).stack_size(STACK_BYTES);
     thread.spawn(run).map_err(ServeError::Thread)
-}
-
-/// Raises the limit on open files as far as the clients may need and the system allows.
-fn allow_files() {
-    use rustix::process::{Resource, getrlimit, setrlimit};
-    let mut limit = getrlimit(Resource::Nofile);
-    let wanted = CLIENTS_MAX as u64 + OTHER_FILES;
-    if limit.current.is_some_and(|current| current < wanted) {
-        limit.current = Some(limit.maximum.map_or(wanted, |maximum| maximum.min(wanted)));
-        if let Err(error) = setrlimit(Resource::Nofile, limit) {
-            tracing::warn!(%error, "cannot raise the open file limit; fewer clients can connect");
-        }
-    }
 }

@@ -39,12 +39,12 @@ impl Found {
     pub(crate) fn read(
         dir: &DataDir,
         config: &quorate_node::Config,
-        cache_bytes: u64,
+        caches: (u64, usize),
         brought: Option<&Tls>,
     ) -> Result<Self, ServeError> {
         if known::is_rolled_back(&dir.path)? {
             declared_password::forget(&dir.path)?;
-            match Self::recover(dir, config, cache_bytes, true, None) {
+            match Self::recover(dir, config, caches, true, None) {
                 Ok(found) => return known::end_rollback(&dir.path).map(|()| found),
                 Err(ServeError::Damaged { why, .. }) => tracing::error!(
                     "this node cannot catch up: {why}. Start the node with its newest directory. \
@@ -54,10 +54,10 @@ impl Found {
                 Err(error) => return Err(error),
             }
         }
-        let outcome = Self::recover(dir, config, cache_bytes, false, None);
+        let outcome = Self::recover(dir, config, caches, false, None);
         if dir.has_peers() && matches!(outcome, Err(ServeError::Damaged { .. })) {
             if let Some(newest) = peer_maps(dir, brought).values().max_by_key(|map| map.version) {
-                return Self::recover(dir, config, cache_bytes, false, Some(newest));
+                return Self::recover(dir, config, caches, false, Some(newest));
             }
             tracing::warn!(
                 "no other node answers, although one may have the damaged shard: start them first"
@@ -69,7 +69,7 @@ impl Found {
     fn recover(
         dir: &DataDir,
         config: &quorate_node::Config,
-        cache_bytes: u64,
+        (cache_bytes, open_files_max): (u64, usize),
         is_rolled_back: bool,
         peer_map: Option<&ClusterMap>,
     ) -> Result<Self, ServeError> {
@@ -80,7 +80,7 @@ impl Found {
         let mut contents = read_journal(dir, start.has_peers())?;
         rescue::finish(&dir.store())?;
         let (owner, seed) = (dir.identity.journal, Some(config.map.seed()));
-        let options = StoreOptions { cache_bytes, owner, seed, ..StoreOptions::default() };
+        let options = StoreOptions { cache_bytes, open_files_max, owner, seed };
         let is_needed = |shard| {
             contents.needs_table(shard)
                 && config.starts_with(contents.has_state(shard).unwrap_or(true))

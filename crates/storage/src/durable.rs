@@ -1,7 +1,8 @@
 //! Durable directory entries: a synced file or directory can still vanish in a crash unless its
 //! parent directory was synced too.
 
-use std::fs::{self, File};
+use crate::descriptors;
+use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::Path;
 
@@ -12,7 +13,7 @@ pub fn create_dir_all(dir: &Path) -> io::Result<()> {
 
 /// Makes a directory's entries durable.
 pub fn sync_dir(dir: &Path) -> io::Result<()> {
-    File::open(dir)?.sync_all()
+    descriptors::open(dir)?.sync_all()
 }
 
 fn create_all(dir: &Path, sync: &mut dyn FnMut(&Path) -> io::Result<()>) -> io::Result<()> {

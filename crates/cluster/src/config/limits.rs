@@ -37,16 +37,18 @@ const COMPARISON_STEP_BYTES: usize = 800 << 10;
 /// The `COUNT` of each page in the search for keys with a prefix.
 const PREFIX_SCAN_COUNT: usize = 10_000;
 
-/// VM instructions per script by default, including charges for native functions.
+/// VM instructions per script by default, including charges for native functions. Processor time limits a real
+/// node's scripts, so only tests and simulations, which have no such clock, lower this.
+const SCRIPT_INSTRUCTIONS_MAX: u64 = i64::MAX as u64;
+
+/// Bytes of a script's memory, and of its reply, if the memory budget allows as much.
 /// At the bound: the script is aborted and rolled back.
-const SCRIPT_INSTRUCTIONS_MAX: u64 = 50_000_000;
+const SCRIPT_BYTES_MAX: usize = 1 << 30;
 
 /// The limits of a node. The default has the constants of this module.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[expect(missing_docs, reason = "each field's constant describes it")]
 pub struct Limits {
-    /// The memory that the process may use at most.
-    pub process_bytes: u64,
     /// A worker's unflushed data at which writes wait.
     pub unflushed_bytes: usize,
     /// The flushed entries that all logs together keep in memory for lagging followers.
@@ -61,12 +63,12 @@ pub struct Limits {
     pub comparison_step_bytes: usize,
     pub prefix_scan_count: usize,
     pub script_instructions: u64,
+    pub script_bytes: usize,
 }
 
 impl Limits {
     /// The limits of the node's own tests.
     pub const SMALL: Self = Self {
-        process_bytes: u64::MAX,
         unflushed_bytes: usize::MAX,
         follower_bytes: usize::MAX,
         journal_bytes: 4 << 20,
@@ -79,13 +81,13 @@ impl Limits {
         comparison_step_bytes: 400,
         prefix_scan_count: 1,
         script_instructions: 2_000_000,
+        script_bytes: 64 << 20,
     };
 }
 
 impl Default for Limits {
     fn default() -> Self {
         Self {
-            process_bytes: u64::MAX,
             unflushed_bytes: usize::MAX,
             follower_bytes: usize::MAX,
             journal_bytes: JOURNAL_BYTES_MAX,
@@ -98,6 +100,7 @@ impl Default for Limits {
             comparison_step_bytes: COMPARISON_STEP_BYTES,
             prefix_scan_count: PREFIX_SCAN_COUNT,
             script_instructions: SCRIPT_INSTRUCTIONS_MAX,
+            script_bytes: SCRIPT_BYTES_MAX,
         }
     }
 }

@@ -1,9 +1,11 @@
 //! The execution context of a command, and blocking.
 
 use super::{KeyUse, Spec};
+use crate::Error;
 use crate::db::Db;
 use crate::keyspace::events::Classes;
 use crate::settings::Settings;
+use quorate_base::budget::{SMALL_BYTES, Shortage};
 use quorate_base::{Millis, Prng};
 use quorate_resp::Reply;
 
@@ -65,6 +67,20 @@ pub enum OnTimeout {
 }
 
 impl Ctx<'_> {
+    /// Fails if there is no memory for extending a string, which the caller has looked up, to `len` bytes.
+    pub(crate) fn check_growth(&self, key: &[u8], len: usize) -> Result<(), Error> {
+        if len <= SMALL_BYTES {
+            return Ok(());
+        }
+        let old = self.db.loaded(key).and_then(|it| it.string_len());
+        let growth = len.saturating_sub(old.unwrap_or(0));
+        // Reads, backups and new replicas use the whole string.
+        if growth > 0 && len > self.settings.memory.budget().read_bytes_max() {
+            return Err(Shortage::Never.into());
+        }
+        Ok(self.settings.memory.charge_write(growth)?)
+    }
+
     /// Blocks the client until one of the command's keys changes, then executes the command again.
     /// `timeout_ms` 0 waits for ever. Inside a transaction replies at once as if it had timed out.
     pub fn block(

@@ -31,6 +31,8 @@ pub enum Trait {
     SelectsDatabase,
     /// May choose the protocol of its own reply and the later ones.
     SelectsProtocol,
+    /// With a count or a list, this write can reply with any amount of data.
+    ReturnsMany,
 }
 
 /// A set of them.

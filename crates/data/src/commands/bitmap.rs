@@ -62,6 +62,7 @@ fn setbit(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let byte = old.unwrap_or(0);
     let new = if on { byte | mask } else { byte & !mask };
     if old != Some(new) {
+        ctx.check_growth(key, at + 1)?;
         ctx.db.patch_string(key, at, &[new])?;
         ctx.db.notify(Classes::STRING, "setbit", key);
     }

@@ -26,11 +26,15 @@ use crate::{Db, Error};
 use quorate_base::Millis;
 use quorate_base::Prng;
 use quorate_base::hash::hash64;
+use std::collections::BTreeSet;
 
 const TOO_LARGE: Error = Error::failure(
-    "OOM this command needs more of a collection at once than the memory limit of the process or \
-     machine allows; use a command for fewer elements",
+    "OOM this command needs more data at once than the memory limit of the process or machine \
+     allows; use a command for fewer keys or elements",
 );
+
+/// What a key may take in memory once its record is read.
+const RECORD_BYTES: u64 = 16 << 10;
 
 /// A string up to this length is loaded whole for a script that declares it, if all its keys would fit.
 const SMALL_STRING_BYTES: usize = 256 << 10;
@@ -86,7 +90,22 @@ impl<'a> Use<'a> {
                 .within(self.place, key, gap, self.settings.load_bytes_max)
                 .ok_or(TOO_LARGE)
         };
-        self.gap_to(db, self.demand).map(within).transpose()
+        let gap = match self.gap_to(db, self.demand) {
+            // The lengths of many strings must be known before they are read.
+            Some(Gap::Record(depth)) if self.keys.len() > 2 && db.loaded(key).is_none() => {
+                Some(Gap::Record(depth.min(Depth::Inline)))
+            }
+            gap => gap,
+        };
+        gap.map(within).transpose()
+    }
+
+    /// Returns what the key takes in memory once the command has what it needs, as far as that is known.
+    fn bytes(&self, db: &Db) -> u64 {
+        let Some(entry) = db.loaded(self.args[self.at]) else { return 0 };
+        let is_whole =
+            matches!(self.demand, Demand::Whole | Demand::Record(Depth::Value | Depth::Elements));
+        entry.bytes().max(entry.string_len().filter(|_| is_whole).unwrap_or(0)) as u64
     }
 
     fn gap_to(&self, db: &Db, demand: Demand) -> Option<Gap> {
@@ -213,6 +232,31 @@ impl<'a> Use<'a> {
     }
 }
 
+/// The memory of a command's keys so far.
+#[derive(Default)]
+struct Total {
+    bytes: u64,
+    /// The large ones, which count once however often they are named.
+    places: BTreeSet<u64>,
+}
+
+impl Total {
+    /// Whether the command may load what it lacks of a further key.
+    fn admits(&self, db: &Db, used: &Use<'_>) -> bool {
+        // A first collection has its own estimate.
+        let is_first =
+            self.bytes == 0 && db.loaded(used.args[used.at]).is_none_or(|it| it.coll().is_some());
+        is_first || self.bytes + used.bytes(db) <= used.settings.load_bytes_max
+    }
+
+    fn add(&mut self, db: &Db, used: &Use<'_>) {
+        let bytes = used.bytes(db);
+        if bytes <= RECORD_BYTES || self.places.insert(used.place) {
+            self.bytes += bytes;
+        }
+    }
+}
+
 /// Whether a command replaces a key without reading it.
 fn is_overwritten(spec: &Spec, args: &[&[u8]], is_first: bool) -> bool {
     match (spec.demand, spec.key_uses(args)) {
@@ -272,11 +316,18 @@ pub fn request(
     };
     let prng = draw_seed(db, spec, args).map(|it| it.1).filter(|_| execution == Execution::Alone);
     let (keys, mut longest) = (key_positions(spec, args), (Wait::No, None));
+    let mut total = Total::default();
     for &at in &keys {
         let Some(used) = Use::new(db, (spec, args), (&keys, at), settings) else { continue };
-        let wait = Use { demand: of_script.unwrap_or(used.demand), prng: prng.as_ref(), ..used }
-            .request(db);
+        let used = Use { demand: of_script.unwrap_or(used.demand), prng: prng.as_ref(), ..used };
+        if !total.admits(db, &used) {
+            // The next round knows more sizes, and the last one ends in `TOO_LARGE`.
+            break;
+        }
+        let wait = used.request(db);
+        total.add(db, &used);
         if wait != Wait::No {
+            total.bytes += if db.loaded(args[at]).is_none() { RECORD_BYTES } else { 0 };
             longest = longest.max((wait, Some(at)));
         }
     }
@@ -344,12 +395,16 @@ fn load(ctx: &mut Ctx<'_>, spec: &Spec, args: &[&[u8]]) -> Result<KeyPositions, 
     // What is used of one operand depends on the others.
     let passes =
         if matches!(spec.demand, Demand::Intersection | Demand::Difference) { 2 } else { 1 };
-    for &at in keys.iter().cycle().take(passes * keys.len()) {
+    let mut total = Total::default();
+    for (nth, &at) in keys.iter().cycle().take(passes * keys.len()).enumerate() {
         let Some(used) = Use::new(ctx.db, (spec, args), (&keys, at), ctx.settings) else {
             continue;
         };
         let used = Use { now: ctx.now, prng: Some(ctx.prng), ..used };
         while let Some(gap) = used.gap(ctx.db)? {
+            if !total.admits(ctx.db, &used) {
+                return Err(TOO_LARGE);
+            }
             // Steps give the size limit a chance to apply.
             let keyspace = ctx.db.at(args[at]).1;
             match keyspace.fill(used.place, args[at], gap, &mut { STEP_PAIRS }) {
@@ -362,6 +417,9 @@ fn load(ctx: &mut Ctx<'_>, spec: &Spec, args: &[&[u8]]) -> Result<KeyPositions, 
                 }
                 Err(error) => return Err(error.into()),
             }
+        }
+        if nth < keys.len() {
+            total.add(ctx.db, &used);
         }
         loaded.push(at);
     }

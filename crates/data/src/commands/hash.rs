@@ -5,6 +5,7 @@ mod expiry;
 mod options;
 
 use super::sample;
+use crate::command::Trait;
 use crate::command::demand::Demand;
 use crate::command::{Ctx, KeyUse, Keys, Spec};
 use crate::commands::demand::parts;
@@ -236,6 +237,7 @@ const HGETDEL: Spec = Spec::write("hgetdel", -5, Keys::FIRST, hgetdel)
     .uses(KeyUse::TAKE)
     .frees_space()
     .demands(Demand::Part(Kind::Hash, |it| demand::written(it, 4, 1)))
+    .marked(Trait::ReturnsMany)
     .doc("key FIELDS numfields field...", "Returns fields and deletes them.");
 
 fn hgetdel(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {

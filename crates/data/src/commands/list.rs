@@ -2,6 +2,7 @@
 //! the order of the collection is the order of the list.
 
 use super::trim::Survivors;
+use crate::command::Trait;
 use crate::command::demand::Demand;
 use crate::command::demand::Probe;
 use crate::command::{Ctx, KeyUse, Keys, Spec};
@@ -172,6 +173,7 @@ const LPOP: Spec = Spec::write("lpop", -2, Keys::FIRST, lpop)
     .uses(KeyUse::TAKE)
     .frees_space()
     .demands(Demand::Part(Kind::List, |it| it.ends(it.count_at(2), 0)))
+    .marked(Trait::ReturnsMany)
     .doc("key [count]", "Removes and returns the first elements of a list.");
 
 fn lpop(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -184,6 +186,7 @@ const RPOP: Spec = Spec::write("rpop", -2, Keys::FIRST, rpop)
     .uses(KeyUse::TAKE)
     .frees_space()
     .demands(Demand::Part(Kind::List, |it| it.ends(0, it.count_at(2))))
+    .marked(Trait::ReturnsMany)
     .doc("key [count]", "Removes and returns the last elements of a list.");
 
 fn rpop(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {

@@ -5,6 +5,7 @@
 
 use super::sample;
 use crate::command::Halves;
+use crate::command::Trait;
 use crate::command::demand::Demand;
 use crate::command::{Ctx, Destination, KeyUse, Keys, Spec};
 use crate::commands::demand::parts;
@@ -216,6 +217,7 @@ const SPOP: Spec = Spec::write("spop", -2, Keys::FIRST, spop)
     .frees_space()
     .nondeterministic()
     .demands(Demand::Drawn(Kind::Set, parts::drawn))
+    .marked(Trait::ReturnsMany)
     .doc("key [count]", "Removes and returns random members of a set.");
 
 fn spop(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {

@@ -597,7 +597,7 @@ fn append(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
         ctx.reply.int(suffix.len() as i64);
         return Ok(());
     };
-    check_len(ctx, len as u64, suffix.len())?;
+    check_len(ctx, args[1], len as u64, suffix.len())?;
     ctx.db.patch_string(key, len, suffix)?;
     ctx.db.notify(Classes::STRING, "append", key);
     ctx.reply.int((len + suffix.len()) as i64);
@@ -634,7 +634,7 @@ fn setrange(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
         ctx.reply.int(len as i64);
         return Ok(());
     }
-    check_len(ctx, offset, data.len())?;
+    check_len(ctx, args[1], offset, data.len())?;
     let offset = usize::try_from(offset).expect("the offset is within the limit on strings");
     ctx.db.patch_string(key, offset, data)?;
     ctx.db.notify(Classes::STRING, "setrange", key);
@@ -642,12 +642,12 @@ fn setrange(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     Ok(())
 }
 
-/// Rejects a write whose end would exceed `proto-max-bulk-len`.
-fn check_len(ctx: &Ctx<'_>, offset: u64, len: usize) -> Result<(), Error> {
+/// Rejects a write whose end would exceed `proto-max-bulk-len`, or the memory.
+fn check_len(ctx: &Ctx<'_>, key: &[u8], offset: u64, len: usize) -> Result<(), Error> {
     if offset.saturating_add(len as u64) > ctx.settings.proto_max_bulk_len as u64 {
         return Err(Error::TooLong);
     }
-    Ok(())
+    ctx.check_growth(key, offset as usize + len)
 }
 
 const RANGE: Demand = Demand::Bytes(|args, len| {

@@ -40,7 +40,7 @@ impl Survivors {
         let survivors = Self(select()?);
         let bytes: usize = survivors.iter(coll).map(|(sub, val)| element_bytes(sub, val)).sum();
         // A member of a sorted set is logged twice.
-        Ok(settings.check_logged(2 * bytes).is_ok().then_some(survivors))
+        Ok((2 * bytes <= settings.logged_bytes_max()).then_some(survivors))
     }
 
     /// Replaces `key` with them. The caller updates its `aux`.

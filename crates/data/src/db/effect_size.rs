@@ -17,10 +17,10 @@ const ELEMENT_BYTES: usize = 11;
 const KEY_BYTES: usize = 128;
 
 impl Settings {
-    /// Fails if one command may not log this many bytes.
+    /// Fails if one command may not log this many bytes, or there is no memory for them.
     pub(crate) fn check_logged(&self, bytes: usize) -> Result<(), Error> {
         if bytes <= self.command_bytes_max {
-            return Ok(());
+            return Ok(self.memory.charge_write(bytes)?);
         }
         let text = format!(
             "ERR The command would change {bytes} bytes, but the limit is {}; nothing was \
@@ -32,9 +32,7 @@ impl Settings {
 
     /// Returns how much a command may fetch whole from other shards. Its nodes hold several copies.
     pub(crate) fn whole_values_bytes(&self) -> usize {
-        (self.load_bytes_max / 12)
-            .clamp(super::READ_SET_BYTES_MAX as u64, super::WHOLE_VALUES_BYTES_MAX as u64)
-            as usize
+        self.memory.budget().write_bytes_max().min(super::WHOLE_VALUES_BYTES_MAX)
     }
 
     /// Fails if removing these elements of `coll` would log too much.
@@ -44,7 +42,7 @@ impl Settings {
         names: impl Iterator<Item = &'a [u8]>,
     ) -> Result<(), Error> {
         if coll.elements.content_bytes() + coll.elements.len() * ELEMENT_BYTES
-            <= self.command_bytes_max
+            <= self.logged_bytes_max()
         {
             return Ok(());
         }
@@ -53,7 +51,12 @@ impl Settings {
 
     /// Returns how many elements of this size one command may log.
     pub(crate) fn records_max(&self, bytes: usize) -> usize {
-        self.command_bytes_max / (bytes + ELEMENT_BYTES)
+        self.logged_bytes_max() / (bytes + ELEMENT_BYTES)
+    }
+
+    /// Returns how much one command may log.
+    pub(crate) fn logged_bytes_max(&self) -> usize {
+        self.command_bytes_max.min(self.memory.budget().write_bytes_max())
     }
 }
 

@@ -338,11 +338,6 @@ impl Keyspace {
         self.transactions.prepared.get(&id).map_or(&[], |prepared| &prepared.keys)
     }
 
-    /// The number of locked keys.
-    pub fn locked_keys(&self) -> usize {
-        self.transactions.locks.len()
-    }
-
     /// Whether a key of `part` is locked. The part must not migrate while one is.
     pub fn is_locked_within(&self, part: &Part) -> bool {
         let seed = self.index.seed();

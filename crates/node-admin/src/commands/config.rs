@@ -25,8 +25,8 @@ use quorate_data::settings::Settings;
 use quorate_node_context::topology::Topology;
 use quorate_node_executor::script::limits;
 use quorate_node_replica::maintenance::eviction::on_limits_changed;
+use quorate_node_session::clients::settings;
 use quorate_node_session::clients::settings::{CHOICES, ClientSettings};
-use quorate_node_session::clients::{CLIENTS_MAX, settings};
 use quorate_node_session::conn::{Conn, SUBSCRIBER_BYTES_MAX};
 use quorate_node_session::definitions::submit_definitions;
 use quorate_node_session::handlers::notifier;
@@ -308,9 +308,9 @@ fn fixed(worker: &WorkerState) -> Vec<(&'static str, String)> {
         ("dbfilename", text(RDB_FILE)),
         ("dir", config.about.data_dir.clone()),
         ("io-threads", config.workers.to_string()),
-        ("maxclients", CLIENTS_MAX.to_string()),
+        ("maxclients", config.about.clients_max.to_string()),
         (MAXMEMORY, maxmemory(worker).to_string()),
-        ("maxmemory-clients", config.unread_bytes_total.to_string()),
+        ("maxmemory-clients", "0".into()),
         (MAXMEMORY_POLICY, text(default_size(worker).eviction.name())),
         ("min-replicas-to-write", text("0")),
         ("min-slaves-to-write", text("0")),

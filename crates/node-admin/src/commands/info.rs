@@ -14,7 +14,6 @@ use quorate_cluster::status::{Fallback, RuntimeFacts, StaleReadsStatus};
 use quorate_data::database::DATABASES;
 use quorate_data::parse::is_word;
 use quorate_node_context::context::Context;
-use quorate_node_session::clients::CLIENTS_MAX;
 use quorate_node_session::conn::Conn;
 use quorate_protocol::calls::CallCounts;
 use quorate_protocol::message::{InfoNumbers, Question};
@@ -155,11 +154,11 @@ fn server(worker: &WorkerState, facts: &Facts<'_>, out: &mut String) {
     line(out, "io_threads_active", u8::from(worker.cx.config.workers > 1));
 }
 
-fn clients(_: &WorkerState, facts: &Facts<'_>, out: &mut String) {
+fn clients(worker: &WorkerState, facts: &Facts<'_>, out: &mut String) {
     let stats = facts.stats;
     line(out, "connected_clients", stats.now.clients);
     line(out, "cluster_connections", 0);
-    line(out, "maxclients", CLIENTS_MAX);
+    line(out, "maxclients", worker.cx.config.about.clients_max);
     line(out, "blocked_clients", stats.blocked);
     line(out, "tracking_clients", stats.now.tracking.0);
     line(out, "pubsub_clients", stats.now.subscribers);

@@ -4,7 +4,6 @@ use crate::commands::ask::ask;
 use crate::layers::WorkerState;
 use quorate_cluster::stats::Stats;
 use quorate_node_context::command::memory::SERVER_HALF;
-use quorate_node_replica::handlers::maintainer;
 use quorate_node_session::conn::Conn;
 use quorate_protocol::message::Message;
 use quorate_protocol::message::{Answer, Question};
@@ -24,15 +23,6 @@ pub(crate) fn run(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
             conn.reply().ok();
         }
     }
-}
-
-/// Makes room in a process that is too large. Unread replies have a budget of their own.
-pub fn on_excess(worker: &mut WorkerState, bytes: u64) {
-    let clients = worker.sessions.clients.connected.values();
-    let unread = clients.map(|it| (it.conn.output.len() + it.conn.unsent) as u64).sum();
-    worker.cx.turn.broadcast(&worker.cx.topology, &|| Message::UnreadReplies(unread));
-    worker.replicas.maintenance.budget.on_unread(worker.cx.id, unread);
-    maintainer(worker).on_memory_excess(bytes);
 }
 
 const NO_STATISTICS: &str =

@@ -35,8 +35,7 @@ pub(crate) fn tracking(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]
             if let Err(text) = check(conn, &options) {
                 return conn.error(&text);
             }
-            if let Err(text) = worker.sessions.clients.memory.admit(conn.charges(), cost(&options))
-            {
+            if let Err(text) = conn.charges().admit(&worker.cx.settings.memory, cost(&options)) {
                 return conn.error(text);
             }
             let (worker_id, client) = (worker.cx.id, conn.id);

@@ -10,9 +10,6 @@
 //! A worker sends one long message at a time to each node, with up to [`UNDER_WAY_MAX`] pieces in
 //! flight. Later ordered messages to the same receiver queue behind it.
 //!
-//! Copying a very long message blocks a worker. So while one is arriving, the node sends BUSY to
-//! all peers, which then tolerate its silence for `BUSY_MS`.
-//!
 //! Requests do not time out merely because their shard is processing something long: each
 //! acknowledged piece counts as progress, and so does GOES-ON from a leader with a long entry.
 
@@ -28,9 +25,6 @@ use std::collections::{BTreeMap, VecDeque};
 /// Unacknowledged pieces of long messages.
 /// At the bound: further pieces wait.
 const UNDER_WAY_MAX: usize = 16;
-
-/// A message longer than this may block a worker beyond its peers' timeouts.
-pub const VERY_LONG_BYTES: usize = 8 << 20;
 
 /// One worker's long messages on one link, in both directions.
 #[derive(Debug, Default)]
@@ -59,15 +53,14 @@ impl LongMessages {
 }
 
 impl Links {
-    /// Handles a received piece. Returns the total length of its message and, after the last piece,
-    /// the message. Returns `None` if the link is gone.
+    /// Handles a received piece. Returns the message after its last one, unless the link is gone.
     pub fn on_piece(
         &mut self,
         from: NodeId,
         shard: Option<ShardId>,
         (worker, left): (WorkerId, usize),
         bytes: &[u8],
-    ) -> Option<(usize, Option<Vec<u8>>)> {
+    ) -> Option<Vec<u8>> {
         self.post(from, Address::Worker(worker), &PeerMessage::Taken { shard });
         let coming = &mut self.links.get_mut(&from)?.long.coming;
         let message = coming.entry(worker).or_default();
@@ -75,8 +68,16 @@ impl Links {
             message.reserve_exact(bytes.len() + left);
         }
         message.extend_from_slice(bytes);
-        let total = message.len() + left;
-        Some((total, if left == 0 { coming.remove(&worker) } else { None }))
+        if left == 0 { coming.remove(&worker) } else { None }
+    }
+
+    /// Returns the memory of the long messages in both directions.
+    pub fn long_message_bytes(&self) -> usize {
+        let of_link = |Link { long, .. }: &Link| {
+            let leaving = long.leaving.iter().map(|it| &it.bytes);
+            long.waiting_bytes + leaving.chain(long.coming.values()).map(Vec::len).sum::<usize>()
+        };
+        self.links.values().map(of_link).sum()
     }
 
     /// Whether a chunk of the shard's snapshot is the long message to `to`, or waits behind it.
@@ -94,13 +95,11 @@ impl Links {
         coming.is_some_and(|bytes| bytes.first() == Some(&(Tag::Chunk as u8)))
     }
 
-    /// Handles the acknowledgement of a piece. Returns the length of the message being sent, or 0.
-    pub fn on_piece_taken(&mut self, from: NodeId) -> usize {
-        let Some(link) = self.links.get_mut(&from) else { return 0 };
-        let leaving_bytes = link.long.leaving.as_ref().map_or(0, |leaving| leaving.bytes.len());
+    /// Handles the acknowledgement of a piece.
+    pub fn on_piece_taken(&mut self, from: NodeId) {
+        let Some(link) = self.links.get_mut(&from) else { return };
         link.long.under_way = link.long.under_way.saturating_sub(1);
         link.send_pieces(self.worker, self.long_bytes);
-        leaving_bytes
     }
 }
 

@@ -55,7 +55,7 @@ pub fn on_fetched_elsewhere(worker: &mut Stack<impl HasExecutor>, shard: ShardId
 
 /// Ages the pins and retries all waiters.
 pub fn tick(worker: &mut Stack<impl ExecutorHost>) {
-    worker.replicas.maintenance.loading.scripts.age();
+    worker.replicas.maintenance.loading.age(worker.cx.turn.now.mono);
     for shard in std::mem::take(&mut worker.replicas.maintenance.loading.active) {
         if worker.replicas.shards.db.get(shard).is_some()
             && worker.replicas.shards.db.shard(shard).age_pins()

@@ -9,6 +9,7 @@ use crate::leader::{answer_ended_wait, carry_out_request, hold_changed};
 use crate::locks::{LOADING, LOADING_MS, Obstacle, Offer, Rank, Reach, Span, Waiter, presence};
 use crate::migration::target::give_back;
 use crate::participant::Participant;
+use quorate_base::budget::{Level, Shortage};
 use quorate_base::mutation::Mutation;
 use quorate_base::rare::RarePath;
 use quorate_base::{Millis, ShardId, mutation};
@@ -29,6 +30,7 @@ use quorate_protocol::blocking::{CONTENTION_MS, shorten_timeout};
 use quorate_protocol::peer::answer::{OFFER_MS, ShardAnswer, contended};
 use quorate_protocol::peer::message::{Body, Cancel, Hold};
 use quorate_protocol::replies;
+use quorate_protocol::request::Args;
 use quorate_protocol::request::{Origin, PendingRequest, ReplyTo, Sender};
 use quorate_resp::Proto;
 
@@ -62,7 +64,9 @@ fn pass_since<H: ExecutorHost>(
     }
     let awaits_ping = presence::delays(worker, &request, &body, since);
     let is_open = |keyspace: &Keyspace| keyspace.resident() && !keyspace.has_locks();
-    let is_open = !awaits_ping && worker.replicas.shards.db.get(shard).is_none_or(is_open);
+    let is_open = !awaits_ping
+        && !worker.replicas.maintenance.loading.awaits_memory()
+        && worker.replicas.shards.db.get(shard).is_none_or(is_open);
     let (replica, work) = (worker.replicas.shards.replica(shard), &worker.executor.shards[shard]);
     if is_open && work.waiting.requests.is_empty() && replica.holds.is_empty() {
         return Some(body);
@@ -108,6 +112,13 @@ fn pass_since<H: ExecutorHost>(
         refuse_part(worker, request, contended(obstacle.floor.coordinator, &keys));
         return None;
     }
+    let charge = worker.cx.config.budget.hold(body.commands().iter().map(Args::len_bytes).sum());
+    let is_of_client = matches!(body, Body::Command(_) | Body::Exec { .. });
+    if charge.is_some() && is_of_client && worker.cx.settings.memory.level() == Level::Exhausted {
+        // The gateways together can send more than one leader can queue.
+        refuse_part(worker, request, replies::error(Shortage::Now(0).text()));
+        return None;
+    }
     let now = worker.cx.turn.now.mono;
     if let Some(id) = reach.of.filter(|_| own.is_some() && since == now) {
         replica.duties.expect_release(now, id);
@@ -121,7 +132,17 @@ fn pass_since<H: ExecutorHost>(
         db.pin(routed);
     }
     let awaited = worker.replicas.maintenance.loading.last_awaited.take().map(|it| it.1);
-    work.waiting.push(Waiter { request, proto, body, reach, since, obstacle, load, awaited });
+    work.waiting.push(Waiter {
+        request,
+        proto,
+        body,
+        reach,
+        since,
+        obstacle,
+        load,
+        awaited,
+        _charge: charge,
+    });
     worker.cx.turn.mark(if load == Wait::No { RarePath::LockWaited } else { RarePath::LoadWaited });
     None
 }
@@ -135,7 +156,8 @@ pub(crate) fn wait_for_seal(
 ) {
     let reach = reach_of(&worker.cx.commands, &request, &body).expect("it has keys");
     let (since, obstacle, load) = (worker.cx.turn.now.mono, Obstacle::SEAL, Wait::No);
-    let waiter = Waiter { request, proto, body, reach, since, obstacle, load, awaited: None };
+    let waiter =
+        Waiter { request, proto, body, reach, since, obstacle, load, awaited: None, _charge: None };
     worker.executor.shards[request.shard].waiting.push(waiter);
 }
 
@@ -368,7 +390,11 @@ fn request_data(
     reach: &Reach,
 ) -> Wait {
     match body {
-        _ if worker.replicas.shards.are_resident(&[shard]) => return Wait::No,
+        _ if worker.replicas.shards.are_resident(&[shard])
+            && !worker.replicas.maintenance.loading.awaits_memory() =>
+        {
+            return Wait::No;
+        }
         // The participants load its keys.
         Body::Transact { .. } => return Wait::No,
         Body::Deliver(delivery) => {

@@ -22,7 +22,6 @@ use quorate_data::prepared::TransactionId;
 use quorate_data::{Ctx, Error, Keyspace, Spec};
 use quorate_node_context::context::Context;
 use quorate_node_context::functions::staging::UNREADABLE;
-use quorate_node_context::long_work;
 use quorate_node_context::stack::Stack;
 use quorate_protocol::peer::answer::NewDefinitions;
 use quorate_protocol::plan::Part;
@@ -105,7 +104,6 @@ fn changes_in<'a>(keys: impl Iterator<Item = &'a [u8]>) -> Vec<Change> {
 /// Checks that a part's changes apply. They may not if a concurrent one has come first.
 pub(crate) fn check(worker: &mut Stack<impl ExecutorHost>, part: &Part) -> Result<(), ErrorReply> {
     let Some(args) = part.commands.first().filter(|args| is_lock(args)) else { return Ok(()) };
-    long_work::expect(&worker.cx.config, args.len_bytes() / long_work::KEY_BYTES);
     try_changes(worker, changes_in(args.slices().into_iter()).iter()).map(drop)
 }
 
@@ -147,10 +145,6 @@ pub(crate) fn commit<H: ExecutorHost>(
     id: TransactionId,
 ) -> Vec<u8> {
     let keys = worker.replicas.shards.db.shard(meta).locked_by(id);
-    long_work::expect(
-        &worker.cx.config,
-        keys.iter().map(Vec::len).sum::<usize>() / long_work::KEY_BYTES,
-    );
     let mut changes = changes_in(keys.iter().map(Vec::as_slice));
     let last = changes.pop().unwrap_or_else(|| Change::Functions(barrier()));
     changes.iter().for_each(|change| _ = H::change_map(worker, meta, change));

@@ -18,10 +18,10 @@ use quorate_data::Db;
 use quorate_data::command::flag;
 use quorate_data::keyspace::events::Classes;
 use quorate_data::value::entry::Entry;
+use quorate_node_context::call;
 use quorate_node_context::call::{Call, Mode, owned};
 use quorate_node_context::command::Command;
 use quorate_node_context::stack::Stack;
-use quorate_node_context::{call, long_work};
 use quorate_protocol::plan::{ReadSetCommands, ScriptInputs};
 use quorate_protocol::request::Args;
 use quorate_resp::Proto;
@@ -51,7 +51,6 @@ impl Execution {
         copied: FetchedKeys,
         scouting: Option<Scouting>,
     ) -> Option<Self> {
-        long_work::expect(&worker.cx.config, whole.key_count.max(whole.listed.len()));
         let turn = &mut worker.cx.turn;
         let chance = *whole.chance.get_or_insert_with(|| ScriptInputs {
             time_us: turn.next_time_us(),
@@ -150,7 +149,6 @@ impl Execution {
         let local_bytes_max =
             std::mem::replace(&mut worker.cx.settings.command_bytes_max, COMMAND_BYTES_MAX);
         for (at, args) in whole.commands.iter().enumerate() {
-            long_work::note_progress(&worker.cx.config, at);
             if definitions::is_stage(args) {
                 definitions::stage(&mut worker.cx, args);
             }

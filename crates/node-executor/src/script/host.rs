@@ -254,11 +254,13 @@ impl<'a, H: ExecutorHost> ScriptHost<'a, H> {
         }
         let mode = Mode { in_transaction: true, ..Mode::default() };
         let call = Call { spec, args, shards: &shards, proto, now: self.now, mode };
-        let start = out.len();
+        let (start, charges) = (out.len(), self.worker.cx.settings.memory.reply_mark());
         let done = match has_read_set(&self.worker.executor) {
             true => run_on_read_set(self.worker, &call, out),
             false => run_data_call(self.worker, &call, out),
         };
+        // Lua takes the reply over, within the script's own limit.
+        self.worker.cx.settings.memory.refund_replies(charges);
         if self.worker.executor.read_set.as_ref().is_some_and(|it| it.lacks_listing) {
             return Err(CallError::Stop);
         }

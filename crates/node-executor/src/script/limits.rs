@@ -6,13 +6,10 @@ use quorate_data::parse::integer;
 use quorate_script::{Limits, Stop};
 use std::ops::RangeInclusive;
 
-/// Run time of a script by default, if a clock is configured.
+/// The processor time of a script by default. An abort undoes all progress, so this must end only scripts
+/// that would never finish.
 /// At the bound: the script is aborted and rolled back.
-const SCRIPT_MS_MAX: u64 = 1_000;
-
-/// Bytes of a script's memory, and of its reply.
-/// At the bound: the script is aborted and rolled back.
-const SCRIPT_BYTES_MAX: usize = 64 << 20;
+const SCRIPT_MS_MAX: u64 = 30_000;
 
 /// A limit that `CONFIG SET` changes.
 pub struct Setting {
@@ -53,14 +50,15 @@ impl Setting {
 pub(crate) fn of(settings: &SharedSettings, config: &Config) -> Limits {
     let (instructions, time_ms) =
         (INSTRUCTIONS.value(settings, config), TIME.value(settings, config));
-    Limits { instructions, time_ms, memory_bytes: SCRIPT_BYTES_MAX, watch: config.script_watch }
+    let memory_bytes = config.limits.script_bytes.min(config.budget.read_bytes_max());
+    Limits { instructions, time_ms, memory_bytes, watch: config.script_clock }
 }
 
 /// Returns the error reply for an aborted script.
 pub(crate) fn stopped_text(why: Stop, limits: &Limits) -> String {
     let limit = match why {
         Stop::Instructions => format!("{} instructions", limits.instructions),
-        Stop::Time => format!("{} ms", limits.time_ms),
+        Stop::Time => format!("{} ms of processor time", limits.time_ms),
         Stop::Memory => format!("{} MiB (not enough memory)", limits.memory_bytes >> 20),
         // Never reaches the client: the script is retried.
         Stop::Host => return "ERR The script needs other shards".into(),

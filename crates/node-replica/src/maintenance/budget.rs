@@ -6,6 +6,7 @@
 
 use super::pressure::Pressure;
 use crate::shards::Shards;
+use quorate_base::budget::{Account, Use};
 use quorate_base::rare::RarePath;
 use quorate_base::{Millis, ShardId};
 use quorate_cluster::config::Config;
@@ -50,8 +51,6 @@ pub struct Budget {
     /// What other workers use.
     others: BTreeMap<WorkerId, u64>,
     reported: u64,
-    /// The unread replies of each worker.
-    unread: BTreeMap<WorkerId, u64>,
     pub(super) pressure: Pressure,
     /// Memory went above the share, and has not come down by the slack.
     pub(crate) is_exceeded: bool,
@@ -66,10 +65,6 @@ pub struct Budget {
 impl Budget {
     pub fn on_report(&mut self, worker: WorkerId, bytes: u64) {
         self.others.insert(worker, bytes);
-    }
-
-    pub fn on_unread(&mut self, worker: WorkerId, bytes: u64) {
-        self.unread.insert(worker, bytes);
     }
 
     /// Whether memory is above the share with nothing to unload. The first steps may only have taken second
@@ -92,11 +87,17 @@ impl Budget {
     }
 }
 
+/// Returns what the node's data may take now. It gives up to three quarters to clients and their requests.
+pub(crate) fn data_bytes_max(config: &Config) -> u64 {
+    (config.budget.data_room() as u64).clamp(config.memory_bytes_max / 4, config.memory_bytes_max)
+}
+
 /// Frees a worker's memory in steps.
 pub(crate) struct Unloader<'a> {
     pub(crate) stopping: bool,
     pub(crate) config: &'a Config,
     pub(crate) topology: &'a Topology,
+    pub(crate) memory: &'a Account,
     pub(crate) turn: &'a mut Turn,
     pub(crate) shards: &'a mut Shards,
     pub(crate) budget: &'a mut Budget,
@@ -106,7 +107,9 @@ pub(crate) struct Unloader<'a> {
 
 impl Unloader<'_> {
     pub(crate) fn on_excess(&mut self, bytes: u64) {
-        let Some(excess) = bytes.checked_sub(self.budget.unread.values().sum()) else { return };
+        // Data gives way to those through the budget.
+        let of_clients = self.config.budget.in_transit() + self.config.budget.used(Use::State);
+        let Some(excess) = bytes.checked_sub(of_clients as u64) else { return };
         let used = self.shards.memory_bytes() + self.budget.others.values().sum::<u64>();
         self.budget.pressure.on_excess(
             self.turn.now.mono,
@@ -119,13 +122,14 @@ impl Unloader<'_> {
     /// Takes one step towards the worker's share. Returns a shard that should be flushed for that.
     pub(crate) fn step(&mut self) -> Option<ShardId> {
         let (used, budget) = (self.shards.memory_bytes(), &mut *self.budget);
+        self.memory.set(Use::Data, used as usize);
         if used.abs_diff(budget.reported) > self.config.worker_memory_bytes() / SLACK_PARTS {
             budget.reported = used;
             self.topology
                 .other_workers()
                 .for_each(|it| self.turn.send(it, Message::DataMemory(used)));
         }
-        let share = budget.share(self.turn.now.mono, self.config.memory_bytes_max);
+        let share = budget.share(self.turn.now.mono, data_bytes_max(self.config));
         let excess = used.saturating_sub(share - share / SLACK_PARTS);
         // Shutdown abandons flushes, which leaves dirty entries marked clean.
         budget.is_exceeded = !self.stopping && (used > share || budget.is_exceeded && excess > 0);
@@ -151,7 +155,7 @@ impl Unloader<'_> {
 
     /// Unloads a shard that has just been flushed, for longer if writes have outrun the usual steps.
     pub(crate) fn unload_flushed(&mut self, shard: ShardId) {
-        let share = self.budget.share(self.turn.now.mono, self.config.memory_bytes_max);
+        let share = self.budget.share(self.turn.now.mono, data_bytes_max(self.config));
         self.budget.next = shard;
         for _ in 0..FLUSHED_STEPS_MAX {
             let used = self.shards.memory_bytes();

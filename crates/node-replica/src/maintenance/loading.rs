@@ -5,6 +5,7 @@
 //! Results wake the shard's waiters, which ask again. They also retry at every maintenance interval,
 //! which renews the pins on their keys.
 
+use super::memory_waits::MemoryWaits;
 use crate::maintenance::script_misses::ScriptMisses;
 use crate::shards::Shards;
 use quorate_base::Millis;
@@ -65,6 +66,9 @@ pub struct Loading {
     /// What the latest request lacked.
     pub last_awaited: Option<Awaited>,
     pub scripts: ScriptMisses,
+    memory: MemoryWaits,
+    /// The room in the budget when those were last woken.
+    room: usize,
 }
 
 /// Requests stored data.
@@ -94,7 +98,29 @@ impl Loading {
     }
 
     pub(crate) fn is_idle(&self) -> bool {
-        self.jobs.is_empty() && self.active.is_empty() && self.scripts.is_empty()
+        self.jobs.is_empty()
+            && self.active.is_empty()
+            && self.scripts.is_empty()
+            && self.memory.is_empty()
+    }
+
+    /// Whether requests may have to wait although their data is in memory.
+    #[inline]
+    pub fn awaits_memory(&self) -> bool {
+        !self.memory.is_empty()
+    }
+
+    /// Forgets the requests that have stopped waiting.
+    pub fn age(&mut self, now: Millis) {
+        self.scripts.age();
+        self.memory.age(now);
+    }
+
+    /// Wakes the waiters if the budget has more room than at the last call, and enough for one.
+    pub fn offer_memory(&mut self, room: usize) {
+        if std::mem::replace(&mut self.room, room) < room && self.memory.has_fitting(room) {
+            self.arrived.extend(&self.active);
+        }
     }
 }
 
@@ -102,8 +128,16 @@ impl Loader<'_> {
     /// Returns whether a command has its data in memory, and otherwise requests it.
     #[inline]
     pub fn is_loaded(&mut self, shards: &[ShardId], spec: &Spec, args: &[&[u8]]) -> bool {
-        self.shards.are_resident(shards) && self.loading.scripts.is_empty()
+        self.shards.are_resident(shards)
+            && self.loading.scripts.is_empty()
+            && self.loading.memory.is_empty()
             || self.request(Execution::Alone, shards, &[(spec, args)], &[]) == Wait::No
+    }
+
+    /// Returns whether a command that lacks `bytes` of memory should wait for them.
+    pub fn await_memory(&mut self, shards: &[ShardId], args: &[&[u8]], bytes: usize) -> bool {
+        self.loading.active.extend(shards);
+        self.loading.memory.add(self.turn.now.mono, &self.config.budget, args, bytes)
     }
 
     /// Like [`Self::is_loaded`], for `WATCH`.
@@ -119,6 +153,13 @@ impl Loader<'_> {
         calls: &[(&Spec, impl AsRef<[&'k [u8]]>)],
         watched: &[&[u8]],
     ) -> Wait {
+        if let ([(_, args)], Execution::Alone) = (calls, execution)
+            && self.loading.awaits_memory()
+            && self.loading.memory.holds(self.turn.now.mono, &self.config.budget, args.as_ref())
+        {
+            self.loading.active.extend(shards);
+            return Wait::Long;
+        }
         if execution != Execution::InScript
             && calls.iter().any(|(spec, _)| spec.split == Split::Any)
         {

@@ -16,14 +16,15 @@
 //! This module knows neither how leadership is confirmed nor how replies are delivered.
 
 use quorate_base::Index;
+use quorate_base::budget::Charge;
 use quorate_protocol::peer::message::{Place, Sequence};
 use quorate_protocol::request::ReplyTo;
 use std::collections::{BTreeMap, VecDeque};
 
 const CONNECTION_CELLS: usize = 256;
 
-/// A reply and its destination.
-pub(crate) type Answer = (ReplyTo, Vec<u8>);
+/// A reply, its destination, and its memory if it is long.
+pub(crate) type Answer = (ReplyTo, Vec<u8>, Option<Charge>);
 
 /// The held replies of one replica.
 #[derive(Debug, Default)]
@@ -137,26 +138,30 @@ mod tests {
     use super::*;
 
     fn answer(ticket: u64) -> Answer {
-        (ReplyTo::Here(ticket), Vec::new())
+        (ReplyTo::Here(ticket), Vec::new(), None)
+    }
+
+    fn tickets(answers: impl IntoIterator<Item = Answer>) -> Vec<u64> {
+        answers.into_iter().map(|it| it.0.ticket()).collect()
     }
 
     #[test]
     fn a_write_waits_for_its_entry_and_a_read_for_its_barrier_and_what_it_saw() {
         let mut held = Held::default();
-        assert_eq!(held.hold(5, (0, 5), answer(1)), Some(answer(1)), "nothing to wait for");
-        assert_eq!(held.hold(5, (0, 6), answer(2)), None);
+        assert_eq!(tickets(held.hold(5, (0, 5), answer(1))), [1], "nothing to wait for");
+        assert_eq!(tickets(held.hold(5, (0, 6), answer(2))), [0; 0]);
         let (barrier, is_new) = held.join_barrier();
         assert!(is_new && held.join_barrier() == (barrier, false), "reads of a turn share one");
-        assert_eq!(held.hold(5, (barrier, 3), answer(3)), None);
-        assert_eq!(held.hold(5, (barrier, 7), answer(4)), None);
+        assert_eq!(tickets(held.hold(5, (barrier, 3), answer(3))), [0; 0]);
+        assert_eq!(tickets(held.hold(5, (barrier, 7), answer(4))), [0; 0]);
         assert_eq!(held.close_barrier(), Some(barrier));
         assert_eq!(held.close_barrier(), None);
         assert!(held.join_barrier().0 > barrier, "a later read needs a new barrier");
 
-        assert_eq!(held.release(6), [answer(2)]);
+        assert_eq!(tickets(held.release(6)), [2]);
         held.pass(barrier);
-        assert_eq!(held.release(6), [answer(3)]);
-        assert_eq!(held.release(7), [answer(4)]);
+        assert_eq!(tickets(held.release(6)), [3]);
+        assert_eq!(tickets(held.release(7)), [4]);
     }
 
     #[test]
@@ -167,6 +172,6 @@ mod tests {
         held.hold(1, (0, 2), answer(2));
         held.forget();
         held.pass(barrier);
-        assert_eq!(held.release(9), []);
+        assert_eq!(tickets(held.release(9)), [0; 0]);
     }
 }

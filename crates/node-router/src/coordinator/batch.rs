@@ -8,7 +8,6 @@ use quorate_data::place::SpaceMap;
 use quorate_data::prepared::TransactionId;
 use quorate_data::watchers::Author;
 use quorate_node_context::functions::instances::ExecutionId;
-use quorate_node_context::long_work::VALUE_BYTES;
 use quorate_protocol::peer::message::Hold;
 use quorate_protocol::peer::stale::Shown;
 use quorate_protocol::plan::{Division, Part, Replies};
@@ -229,13 +228,6 @@ impl Batch {
     pub(crate) fn begin_stage(&mut self, stage: Stage, now: Millis) {
         assert!(self.missing.is_empty(), "a stage ends when all shards have answered");
         (self.stage, self.requested_at) = (stage, now);
-    }
-
-    /// Returns about how many keys it is known to use or list, with large values counting as several.
-    pub(crate) fn key_count(&self) -> usize {
-        let whole = self.division.whole.as_ref();
-        whole.map_or(self.claims.len(), |whole| whole.key_count.max(whole.listed.len()))
-            + self.fetched_bytes() / VALUE_BYTES
     }
 
     pub(crate) fn fetched_bytes(&self) -> usize {

@@ -17,7 +17,6 @@ use quorate_data::read_set::PROBE;
 use quorate_node_context::call::keys_of;
 use quorate_node_context::command::{Command, Commands};
 use quorate_node_context::functions::instances::ExecutionId;
-use quorate_node_context::long_work;
 use quorate_node_context::residency::RuleCheck;
 use quorate_node_context::stack::Stack;
 use quorate_node_executor::atomic_unit::abort_text;
@@ -166,7 +165,6 @@ impl Driver<'_> {
         }
         let keys = keys_of_whole(self.commands, &whole);
         whole.key_count = keys.len();
-        long_work::expect(self.config, keys.len());
         let picks = self.picks(&whole);
         for key in &keys {
             let request = if picks {

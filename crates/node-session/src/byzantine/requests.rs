@@ -99,7 +99,7 @@ fn watch(
         return Err(crosses(space));
     }
     let cost = keys.iter().map(|key| memory::cost(key, 2)).sum();
-    worker.sessions.clients.memory.admit(conn.charges(), cost)?;
+    conn.charges().admit(&worker.cx.settings.memory, cost)?;
     conn.memory.watched += cost;
     let keys = Args::new(keys);
     let reply_id = submit(space, worker, conn, Request::Watch(keys.clone()));

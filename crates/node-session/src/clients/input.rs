@@ -1,7 +1,6 @@
 //! Decodes a client's input, and dispatches its commands until it must wait.
 
 use crate::clients::lifecycle::put_back;
-use crate::clients::long_input::is_long;
 use crate::clients::{departure, unblocking};
 use crate::conn::{BACKLOG_BYTES_MAX, Client, Parked};
 use crate::dispatch::prefetch::warm;
@@ -13,7 +12,6 @@ use quorate_data::command::{Trait, flag};
 use quorate_node_context::command;
 use quorate_node_context::rights::Access;
 use quorate_node_context::stack::Stack;
-use quorate_node_router::long_entries::warn_of_long_work;
 use quorate_protocol::event::Effect;
 use quorate_protocol::ids::ConnId;
 use quorate_resp::Limits;
@@ -21,6 +19,9 @@ use std::ops::ControlFlow;
 
 /// The minimum input length at which a pipeline's keys are prefetched.
 pub(crate) const PIPELINE_BYTES_MIN: usize = 200;
+
+/// Longer commands are not read on while the journal is behind.
+const LONG_COMMAND_BYTES: usize = 8 << 20;
 
 pub fn on_received(worker: &mut Stack<impl SessionHost>, id: ConnId, bytes: &[u8]) {
     let Some(mut client) = worker.sessions.clients.connected.remove(&id) else { return };
@@ -58,7 +59,10 @@ pub(crate) fn feed(worker: &mut Stack<impl SessionHost>, client: &mut Client, mu
         let (now, later) = bytes.split_at(len);
         let on_command = |args: &[&[u8]]| {
             let flow = on_request(worker, conn, args);
-            if flow.is_break() || !conn.is_full() {
+            if flow.is_break() {
+                conn.buffers.parked = args.iter().map(|it| it.len()).sum();
+                return flow;
+            } else if !conn.is_full() {
                 return flow;
             }
             conn.parked = Some(Parked::Full);
@@ -88,11 +92,7 @@ pub(crate) fn feed(worker: &mut Stack<impl SessionHost>, client: &mut Client, mu
         );
         worker.cx.turn.effects.push(Effect::Notice(text));
     }
-    if worker.cx.topology.in_cluster() {
-        warn_of_long_work(worker, decoder.pending_bytes());
-        let now = worker.cx.turn.now.mono;
-        worker.sessions.clients.long_input.on_input(conn.id, decoder.pending_bytes(), now);
-    }
+    conn.buffers.unfinished = decoder.query_bytes();
 }
 
 /// Executes the input that a client sent while it was parked.
@@ -162,11 +162,10 @@ pub fn resume_next(worker: &mut Stack<impl SessionHost>) -> bool {
 
 /// Whether more should be read from a client now.
 pub fn wants_input(worker: &Stack<impl HasSessions>, conn: ConnId) -> bool {
+    let clients = &worker.sessions.clients;
     let is_behind = worker.replicas.journal().is_behind() && !worker.cx.disk.is_full;
-    let may_resume = |client: &Client| {
-        let waits = is_behind && is_long(client.decoder.pending_bytes());
-        !client.conn.paused && !waits
-    };
-    !worker.sessions.clients.long_input.must_wait(conn, worker.cx.turn.now.mono)
-        && worker.sessions.clients.connected.get(&conn).is_some_and(|client| may_resume(client))
+    clients.conn(conn).is_some_and(|conn| {
+        let waits = is_behind && conn.buffers.unfinished > LONG_COMMAND_BYTES;
+        !conn.paused && !waits && clients.buffers.admits(&worker.cx.settings.memory, conn)
+    })
 }

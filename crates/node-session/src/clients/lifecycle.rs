@@ -1,6 +1,7 @@
 //! Registers a client, returns it after its commands, and cleans up when it has left.
 
 use crate::clients::departure;
+use crate::clients::memory::CONNECTION_BYTES;
 use crate::clients::monitors::end_monitor;
 use crate::clients::outage;
 use crate::conn::Redirects;
@@ -9,12 +10,14 @@ use crate::handlers::{authenticator, notifier};
 use crate::host::{HasSessions, SessionHost};
 use crate::routing::discovery::{Correction, inside_seed};
 use crate::transaction::unwatch_all;
+use quorate_base::budget::Use;
 use quorate_node_context::stack::Stack;
 use quorate_node_executor::jobs::blocked::cancel;
 use quorate_node_router::division::forget_client;
 use quorate_node_router::handlers::driver;
 use quorate_protocol::ids::ConnId;
 use quorate_protocol::message::Message;
+use quorate_resp::{Decoder, Limits};
 
 // --- clients -----------------------------------------------------------------------------
 
@@ -25,6 +28,7 @@ pub fn on_connected(
     local: String,
 ) {
     worker.cx.metrics.stats.connections += 1;
+    worker.cx.settings.memory.change(Use::State, 0, CONNECTION_BYTES);
     let mut conn = Conn::new(conn, peer, local, worker.cx.turn.now.mono);
     conn.port = worker.cx.config.about.ports.of(&conn.local);
     conn.redirects = Redirects::of(conn.port);
@@ -34,7 +38,10 @@ pub fn on_connected(
     outage::watch_missing_links(worker);
     authenticator(&mut worker.cx).log_out(&mut conn);
     conn.selected = worker.cx.databases.database(0);
-    let client = Client { decoder: quorate_resp::Decoder::new(), conn };
+    let mut decoder = Decoder::new();
+    let command_bytes_max = worker.cx.config.budget.write_bytes_max();
+    decoder.set_limits(Limits { command_bytes_max, ..Limits::default() });
+    let client = Client { decoder, conn };
     worker.sessions.clients.connected.insert(client.conn.id, Box::new(client));
 }
 
@@ -42,8 +49,9 @@ pub fn on_connected(
 pub fn put_back(worker: &mut Stack<impl HasSessions>, mut client: Box<Client>) {
     let conn = &mut client.conn;
     notifier(worker).deliver_held_messages(conn);
-    worker.sessions.clients.memory.note(conn.charges());
-    worker.sessions.clients.unread.note(
+    conn.charges().note(&worker.cx.settings.memory);
+    worker.sessions.clients.buffers.note(
+        &worker.cx.settings.memory,
         conn,
         worker.cx.turn.now.mono,
         &mut worker.sessions.clients.resumed,
@@ -58,10 +66,9 @@ pub fn put_back(worker: &mut Stack<impl HasSessions>, mut client: Box<Client>) {
 
 pub fn on_disconnected(worker: &mut Stack<impl SessionHost>, id: ConnId) {
     let Some(mut client) = worker.sessions.clients.connected.remove(&id) else { return };
-    worker.sessions.clients.long_input.on_answered(id, 0);
     let conn = &mut client.conn;
-    worker.sessions.clients.unread.forget(conn);
-    worker.sessions.clients.memory.forget(&conn.memory);
+    worker.sessions.clients.buffers.forget(&worker.cx.settings.memory, conn);
+    conn.memory.forget(&worker.cx.settings.memory);
     unwatch_all(worker, conn);
     notifier(worker).unsubscribe_all(conn);
     end_monitor(worker, conn);

@@ -1,6 +1,6 @@
 //! Shows commands to the clients that have sent `MONITOR`.
 
-use crate::clients::unread::cut_off;
+use crate::clients::buffers::cut_off;
 use crate::conn::{Conn, SUBSCRIBER_BYTES_MAX};
 use crate::host::{HasSessions, SessionHost};
 use crate::notify::pubsub::write_message_to;

@@ -15,6 +15,7 @@ use crate::transaction::local_commands::run_local_commands;
 use crate::transaction::questions;
 use crate::wait::handler::on_replica_count;
 use quorate_base::ShardId;
+use quorate_base::budget::{Level, SMALL_BYTES};
 use quorate_node_context::stack::Stack;
 use quorate_node_router::fanout::on_part;
 use quorate_node_router::handlers::driver;
@@ -22,15 +23,25 @@ use quorate_node_router::transactions::resharded::handler::resume_resharded_afte
 use quorate_protocol::event::Effect;
 use quorate_protocol::ids::{ConnId, ReplyId};
 use quorate_protocol::peer::answer::{NewDefinitions, ShardAnswer};
+use quorate_protocol::replies;
 
-pub fn on_backlog(worker: &mut Stack<impl HasSessions>, id: ConnId, bytes: usize) {
+/// The size of another node's reply is not known until it arrives.
+const NO_ROOM: &str = "OOM the command was executed, but its reply was dropped, because the replies that \
+                       clients have not read fill the memory of this node";
+
+pub fn on_backlog(worker: &mut Stack<impl HasSessions>, id: ConnId, bytes: usize, shared: usize) {
     let Some(client) = worker.sessions.clients.connected.get_mut(&id) else { return };
     let (conn, now) = (&mut client.conn, worker.cx.turn.now.mono);
     if conn.unsent == 0 || bytes < conn.unsent {
         conn.took = now;
     }
-    conn.unsent = bytes;
-    worker.sessions.clients.unread.note(conn, now, &mut worker.sessions.clients.resumed);
+    (conn.unsent, conn.buffers.unsent_shared) = (bytes, shared);
+    worker.sessions.clients.buffers.note(
+        &worker.cx.settings.memory,
+        conn,
+        now,
+        &mut worker.sessions.clients.resumed,
+    );
 }
 
 pub fn send_replies(worker: &mut Stack<impl SessionHost>, now_us: u64) {
@@ -39,24 +50,25 @@ pub fn send_replies(worker: &mut Stack<impl SessionHost>, now_us: u64) {
         let Some(client) = worker.sessions.clients.connected.get_mut(&id) else { continue };
         let conn = &mut client.conn;
         conn.active = false;
-        let bytes = conn.output.take(|shard| worker.replicas.shards.commit_index(shard));
+        let (effects, held) = (&mut worker.cx.turn.effects, conn.output.len());
+        loop {
+            let bytes = conn.output.take(|shard| worker.replicas.shards.commit_index(shard));
+            if !bytes.is_empty() {
+                effects.push(Effect::Send { conn: id, bytes });
+            }
+            let Some(bytes) = conn.output.take_shared() else { break };
+            effects.push(Effect::SendShared { conn: id, bytes });
+        }
         conn.timed.on_taken(
             &conn.output,
             conn.commands,
             now_us,
             &mut worker.cx.metrics.stats.latency,
         );
-        if !bytes.is_empty() {
-            worker.sessions.clients.unread.note(
-                conn,
-                worker.cx.turn.now.mono,
-                &mut worker.sessions.clients.resumed,
-            );
-            worker.cx.metrics.stats.output_bytes += bytes.len() as u64;
-            worker.cx.turn.effects.push(Effect::Send { conn: id, bytes });
-        }
-        if conn.output.is_empty() {
-            worker.sessions.clients.long_input.on_answered(id, client.decoder.pending_bytes());
+        if conn.output.len() < held {
+            worker.cx.metrics.stats.output_bytes += (held - conn.output.len()) as u64;
+            let (now, resumed) = (worker.cx.turn.now.mono, &mut worker.sessions.clients.resumed);
+            worker.sessions.clients.buffers.note(&worker.cx.settings.memory, conn, now, resumed);
         }
         if conn.parked == Some(Parked::Closing) && conn.output.is_empty() {
             worker.cx.turn.effects.push(Effect::Close { conn: id });
@@ -102,10 +114,14 @@ pub fn on_reply(
         conn.parked = Some(Parked::Closing);
         conn.output.fill(reply_id, Vec::new());
     } else {
-        let bytes = crate::ports::translate(conn, bytes);
+        let is_dropped =
+            bytes.len() > SMALL_BYTES && worker.cx.settings.memory.level() == Level::Exhausted;
+        let bytes =
+            if is_dropped { replies::error(NO_ROOM) } else { crate::ports::translate(conn, bytes) };
         conn.output.fill(reply_id, bytes);
     }
-    worker.sessions.clients.unread.note(
+    worker.sessions.clients.buffers.note(
+        &worker.cx.settings.memory,
         conn,
         worker.cx.turn.now.mono,
         &mut worker.sessions.clients.resumed,

@@ -117,8 +117,12 @@ pub fn tick_databases(worker: &mut Stack<impl SessionHost>) {
     }
 }
 
-/// A `SELECT` that is queued in a transaction applies to the commands queued after it.
+/// Notes the databases of a queued command. A queued `SELECT` applies to the commands after it.
 pub(crate) fn note_queued(cx: &Context, conn: &mut Conn, command: Command, args: &[&[u8]]) {
+    if let (Command::Data(spec), Some(multi)) = (command, &mut conn.multi) {
+        let may_use_any = spec.names_database || command.is(flag::SCRIPT | flag::INTERNAL);
+        multi.databases |= if may_use_any { u16::MAX } else { 1 << conn.selected.number };
+    }
     if command.has(Trait::SelectsDatabase) {
         // Errors are reported at execution.
         conn.selected = selectable(cx, conn, args[1]).unwrap_or(conn.selected);
@@ -239,7 +243,8 @@ impl Conn {
         let now =
             |selected: Selected| Selected { inside: numbers.inside(selected.number), ..selected };
         if let Some(multi) = &mut self.multi {
-            multi.swapped |= multi.queued.iter().any(|(it, _)| matches!(it, Command::Data(_)));
+            let mut used = (0..DATABASES).filter(|it| multi.databases >> it & 1 == 1);
+            multi.swapped |= used.any(|it| before.inside(it) != numbers.inside(it));
             multi.began_in = now(multi.began_in);
         }
         self.selected = now(self.selected);

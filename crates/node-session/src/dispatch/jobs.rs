@@ -9,7 +9,6 @@ use crate::sessions::Sessions;
 use crate::transaction::{execute_queued, unwatch_all, watch_here};
 use quorate_base::ShardId;
 use quorate_data::Spec;
-use quorate_data::command::flag;
 use quorate_data::commands::demand::Execution;
 use quorate_data::keyspace::fetching::Wait;
 use quorate_node_context::call::{Mode, keys_of, owned};
@@ -107,9 +106,7 @@ pub(crate) fn execute_now(
     let proto = conn.proto;
     let mode = Mode { may_miss: true, ..Mode::default() };
     let outcome = execute(worker, &mut conn.output, proto, spec, args, shards, mode);
-    if spec.flags & flag::SCRIPT != 0
-        && let Some(retry) = worker.executor.scripts.take_retry()
-    {
+    if let Some(retry) = worker.executor.scripts.take_retry() {
         let work = Work::Command { command: Command::Data(spec), args: Args::new(args) };
         return match retry {
             Retry::WhenLoaded => park_aside(worker, conn, work, shards),

@@ -5,13 +5,14 @@
 //! before client input. A message published after the confirmation therefore reaches the
 //! subscriber.
 
+use crate::clients::buffers::cut_off;
 use crate::clients::memory;
-use crate::clients::unread::cut_off;
 use crate::conn::{Conn, Parked};
 use crate::host::SessionHost;
 use crate::notify::{Notifier, sentinel_events};
 use crate::ports::SENTINEL_SUBSCRIPTIONS_MAX;
 use crate::sessions::Sessions;
+use quorate_base::budget::SharedBytes;
 use quorate_base::{Index, Millis, ShardId};
 use quorate_cluster::config::Config;
 use quorate_cluster::ports::Port;
@@ -22,8 +23,16 @@ use quorate_node_replica::shards::Shards;
 use quorate_protocol::ids::{ConnId, Owner, WorkerId};
 use quorate_protocol::message::Audience;
 use quorate_protocol::message::{Kind, Message, Registration};
+use quorate_resp::Proto;
 use quorate_resp::Reply;
 use std::collections::{BTreeMap, BTreeSet};
+
+/// The copies of one message for a worker's subscribers.
+/// At the bound: they share it, which costs each a system call.
+const COPIED_BYTES_MAX: usize = 256 << 10;
+
+/// A shorter message is no larger than its place in a queue.
+const SHARED_BYTES_MIN: usize = 256;
 
 /// The subscriptions of this node.
 #[derive(Debug, Default)]
@@ -41,10 +50,17 @@ pub struct Published {
     sharded: bool,
     /// The matching pattern, for a pattern subscription.
     pattern: Option<Vec<u8>>,
-    channel: Vec<u8>,
-    payload: Vec<u8>,
+    end: End,
     /// The log entries that must commit first.
     after: Vec<(ShardId, Index)>,
+}
+
+/// The channel and the payload, with which every form of a message ends.
+#[derive(Debug)]
+enum End {
+    Own(Vec<u8>, Vec<u8>),
+    /// Both, as bulk strings.
+    Shared(SharedBytes),
 }
 
 #[derive(Debug, Default)]
@@ -168,8 +184,7 @@ impl PubSub {
         own.map(move |(pattern, _)| Published {
             sharded,
             pattern: pattern.map(<[u8]>::to_vec),
-            channel: channel.to_vec(),
-            payload: payload.to_vec(),
+            end: End::Own(channel.into(), payload.into()),
             after: Vec::new(),
         })
     }
@@ -247,9 +262,18 @@ pub fn deliver(
             .filter(|it| !audience.was_skipped || it.1 <= audience.subscribed_by);
         receivers.extend(due.map(|&(conn, _)| (conn, pattern.clone())));
     }
+    let bytes = channel.len() + payload.len();
+    let is_shared =
+        bytes >= SHARED_BYTES_MIN && bytes * (receivers.len().max(1) - 1) > COPIED_BYTES_MAX;
+    let shared = is_shared.then(|| {
+        let mut end = Vec::with_capacity(bytes + 64);
+        write_end(&mut Reply::new(&mut end, Proto::Resp2), channel, payload);
+        SharedBytes::new(&worker.cx.config.budget, end)
+    });
     for (id, pattern) in receivers {
-        let (channel, payload) = (channel.to_vec(), payload.to_vec());
-        let message = Published { sharded, pattern, channel, payload, after: after.to_vec() };
+        let end =
+            shared.clone().map_or_else(|| End::Own(channel.into(), payload.into()), End::Shared);
+        let message = Published { sharded, pattern, end, after: after.to_vec() };
         // A client is not in the map while it executes.
         let Some(client) = worker.sessions.clients.connected.get_mut(&id) else {
             worker.sessions.notifications.pubsub.held.push((id, message));
@@ -268,6 +292,8 @@ pub fn deliver(
             cut_off(worker, id, "that exceeds the limit for a subscriber");
         } else {
             push_message(&mut worker.replicas.shards, conn, message);
+            let (now, resumed) = (worker.cx.turn.now.mono, &mut worker.sessions.clients.resumed);
+            worker.sessions.clients.buffers.note(&worker.cx.settings.memory, conn, now, resumed);
             worker.sessions.clients.activate(id);
         }
     }
@@ -283,9 +309,8 @@ impl Notifier<'_> {
             let patterns = patterns.iter().filter(|it| port == Port::Sentinel && glob(it, channel));
             let exact = channels.contains(channel).then_some(None);
             for pattern in Vec::from_iter(exact.into_iter().chain(patterns.cloned().map(Some))) {
-                let (channel, payload) = (channel.to_vec(), payload.to_vec());
-                let message =
-                    Published { sharded: false, pattern, channel, payload, after: Vec::new() };
+                let end = End::Own(channel.into(), payload.into());
+                let message = Published { sharded: false, pattern, end, after: Vec::new() };
                 push_message(self.shards, conn, message);
             }
             self.clients.activate(id);
@@ -301,7 +326,7 @@ impl Notifier<'_> {
         }
         let new = names.iter().filter(|name| !conn.subscriptions[kind as usize].contains(**name));
         let bytes = new.map(|name| cost(self.config, name)).sum();
-        if let Err(text) = self.clients.memory.admit(conn.charges(), bytes) {
+        if let Err(text) = conn.charges().admit(self.memory, bytes) {
             return conn.error(text);
         }
         if conn.port != Port::Sentinel {
@@ -396,7 +421,21 @@ fn push_message(shards: &mut Shards, conn: &mut Conn, mut message: Published) {
         shards.await_commit(shard, index, Owner::Conn(conn.id));
     }
     let proto = conn.proto;
-    write_message_to(conn, &message.after, |out| write_message(Reply::new(out, proto), &message));
+    // Only the end of the output takes shared bytes.
+    let is_last =
+        !matches!(conn.parked, Some(Parked::Reply(_) | Parked::Soon(_))) && !conn.output.is_muted();
+    write_message_to(conn, &message.after, |out| {
+        let mut reply = Reply::new(out, proto);
+        write_start(&mut reply, &message);
+        match &message.end {
+            End::Own(channel, payload) => write_end(&mut reply, channel, payload),
+            End::Shared(bytes) if !is_last => reply.raw(bytes),
+            End::Shared(_) => {}
+        }
+    });
+    if let (End::Shared(bytes), true) = (message.end, is_last) {
+        conn.output.push_shared(bytes);
+    }
 }
 
 /// Writes a push message ahead of a blocked command's reply, as Redis does.
@@ -412,7 +451,7 @@ pub(crate) fn write_message_to(
     conn.output.push(blocked, after, write);
 }
 
-fn write_message(mut reply: Reply<'_>, message: &Published) {
+fn write_start(reply: &mut Reply<'_>, message: &Published) {
     match &message.pattern {
         Some(pattern) => {
             reply.push(4);
@@ -424,8 +463,11 @@ fn write_message(mut reply: Reply<'_>, message: &Published) {
             reply.bulk(if message.sharded { b"smessage" } else { b"message" });
         }
     }
-    reply.bulk(&message.channel);
-    reply.bulk(&message.payload);
+}
+
+fn write_end(reply: &mut Reply<'_>, channel: &[u8], payload: &[u8]) {
+    reply.bulk(channel);
+    reply.bulk(payload);
 }
 
 /// Disconnects the subscribers that a residency rule now keeps from their messages. They get its error when

@@ -19,7 +19,6 @@ use quorate_data::command::Trait;
 use quorate_node_context::command::{Command, Commands};
 use quorate_node_context::functions::KEY;
 use quorate_node_context::functions::staging::Staged;
-use quorate_node_context::long_work;
 use quorate_node_context::stack::Stack;
 use quorate_node_executor::atomic_unit::publish_deferred;
 use quorate_node_executor::participant::definitions;
@@ -127,7 +126,6 @@ impl Rehearsal {
             if let (Command::Server(spec), args) = entry
                 && is_change(worker, entry)
             {
-                long_work::note_progress(&worker.cx.config, steps.len());
                 let start = conn.output.mark();
                 run_server_command(worker, conn, spec, &args.slices());
                 let reply = conn.output.buffer().split_off(start);
@@ -165,7 +163,6 @@ impl Rehearsal {
         at: usize,
     ) -> Option<Vec<u8>> {
         let (reply, staged) = self.steps.remove(&at)?;
-        long_work::note_progress(&worker.cx.config, self.steps.len());
         if let Some(change) = staged.change {
             worker.cx.functions.stage(change).expect("it was staged on the same definitions");
         }

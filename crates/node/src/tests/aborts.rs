@@ -8,7 +8,7 @@ use quorate_cluster::config::{Config, Durability};
 use quorate_protocol::ids::{ConnId, WorkerId};
 
 const ABORTED: &str = "-EXECABORT Transaction discarded because of: ";
-const OOM: &str = "OOM this command needs more of a collection";
+const OOM: &str = "OOM this command needs more data at once";
 const ELEMENTS: usize = 300;
 
 /// Exceeds the memory limit without allocating anything.

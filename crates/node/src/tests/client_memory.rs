@@ -1,17 +1,18 @@
 //! The state that a node keeps for one client is bounded.
 
 use crate::testing::Node;
+use quorate_base::budget::Budget;
 use quorate_cluster::config::Durability;
 use quorate_protocol::event::Event;
 use quorate_protocol::ids::ConnId;
 
 const NAME_BYTES: usize = 1 << 20;
 
-/// A node with the smallest budget: 32 MiB for all clients, 16 MiB for one.
+/// A node with a small budget: 32 MiB for all clients, 16 MiB for one.
 fn small_node() -> Node {
     let mut config = Node::config(1, 2, Durability::Sync);
-    config.unread_bytes_total = 32 << 20;
-    config.query_buffer_bytes_max = 1 << 30;
+    // A request's reserve is 112 MiB.
+    config.budget = Budget::new(176 << 20, (48 << 20) / 9 * 8);
     Node::with_config(config)
 }
 
@@ -83,7 +84,7 @@ fn a_client_that_does_not_read_its_invalidations_is_closed() {
     for line in ["HELLO 3", "CLIENT TRACKING ON", "GET k"] {
         node.run(client, line);
     }
-    node.turn(0, vec![Event::Backlog { conn: client, bytes: 17 << 20 }]);
+    node.turn(0, vec![Event::Backlog { conn: client, bytes: 17 << 20, shared: 0 }]);
     node.check(writer, "SET k 1", "+OK|");
     assert!(node.is_closed(client));
     assert_eq!(node.workers[0].state.sessions.notifications.tracking.keys(), 0);

@@ -15,7 +15,8 @@ fn node(workers: WorkerId, total: usize) -> Node {
     let config = Node::config(workers, SHARDS, Durability::Sync);
     let mut node = Node::with_config(Config {
         unread_bytes_max: 20_000_000,
-        unread_bytes_total: total,
+        // Clients share an eighth.
+        budget: quorate_base::budget::Budget::new(8 * total, 0),
         ..config
     });
     let client = node.client();
@@ -41,7 +42,10 @@ impl Silent {
             node.feed(self.conn, GET);
             node.settle();
             self.unread += node.take(self.conn).len();
-            node.turn(worker, vec![Event::Backlog { conn: self.conn, bytes: self.unread }]);
+            node.turn(
+                worker,
+                vec![Event::Backlog { conn: self.conn, bytes: self.unread, shared: 0 }],
+            );
             node.settle();
         }
     }
@@ -59,7 +63,7 @@ fn a_client_may_send_everything_before_it_reads() {
         assert!(client.unread >= 19_000_000);
         // It reads at last, and is slowed down like any other.
         client.unread -= 1_000_000;
-        node.turn(0, vec![Event::Backlog { conn: client.conn, bytes: client.unread }]);
+        node.turn(0, vec![Event::Backlog { conn: client.conn, bytes: client.unread, shared: 0 }]);
         assert!(!node.workers[0].wants_input(client.conn));
         node.advance(200);
         client.ask(&mut node, usize::MAX);
@@ -101,7 +105,7 @@ fn all_clients_together_have_a_bound() {
     node.advance(2_500);
     assert!(node.is_closed(b.conn) && !node.is_closed(a.conn), "the one with the most goes");
     let (_, why) = node.logged.last().expect("the log says why");
-    assert!(why.contains("maxmemory-clients"), "{why}");
+    assert!(why.contains("short of memory"), "{why}");
     a.ask(&mut node, 3_000_000);
     assert!(a.unread >= 3_000_000, "there is room again");
 }

@@ -766,51 +766,6 @@ fn a_script_may_compute_with_the_replies_of_many_large_keys() {
 }
 
 #[test]
-#[ignore = "long"]
-fn only_a_transaction_on_very_many_keys_announces_long_work() {
-    thread_local!(static SIGNS: std::cell::Cell<u32> = const { std::cell::Cell::new(0) });
-    let sign_of_life: fn() = || SIGNS.set(SIGNS.get() + 1);
-    let mut config =
-        Config { sign_of_life: Some(sign_of_life), ..Node::config(1, 2, Durability::Sync) };
-    config.limits.listed_keys = 10_000;
-    let mut cluster = Cluster::with(3, &config);
-    cluster.elect();
-    for (keys, is_long) in [(1_000, false), (10_000, true)] {
-        for from in (0..keys).step_by(1_000) {
-            let pairs = String::from_iter((from..from + 1_000).map(|n| format!(" k{n} 1")));
-            assert_eq!(call(&mut cluster, 0, &format!("MSET{pairs}")), "+OK|");
-        }
-        assert_eq!(SIGNS.get(), 0);
-        let replies = call(&mut cluster, 0, "MULTI; FLUSHDB; DBSIZE; EXEC");
-        assert!(replies.ends_with("*2|+OK|:0|"), "{replies}");
-        assert_eq!(SIGNS.get() > 0, is_long);
-    }
-}
-
-#[test]
-fn a_replica_that_catches_up_shows_signs_of_life() {
-    thread_local!(static READINGS: std::cell::Cell<u32> = const { std::cell::Cell::new(0) });
-    let clock: fn() -> u64 = || {
-        READINGS.set(READINGS.get() + 1);
-        0
-    };
-    let mut cluster = Cluster::with(
-        3,
-        &Config { script_watch: Some(clock), ..Node::config(1, 1, Durability::Sync) },
-    );
-    cluster.elect();
-    let leader = cluster.leader(0).unwrap();
-    cluster.isolate((leader + 1) % 3, true);
-    for _ in 0..200 {
-        assert_eq!(call(&mut cluster, leader, &format!("SET k {}", "v".repeat(1_000))), "+OK|");
-    }
-    assert_eq!(READINGS.get(), 0);
-    cluster.isolate((leader + 1) % 3, false);
-    cluster.advance(1_000);
-    assert!(READINGS.get() > 100);
-}
-
-#[test]
 fn pages_are_read_ahead_up_to_the_limit_of_listed_keys() {
     let mut config = Node::config(1, SHARDS, Durability::Sync);
     (config.limits.listed_keys, config.limits.script_rounds) = (300, 20);

@@ -256,7 +256,7 @@ fn a_subscriber_that_does_not_read_is_closed_whatever_it_waits_for() {
     let (subscriber, publisher) = (node.client_at(0), node.client_at(1));
     node.feed(subscriber, b"HELLO 3\r\nSUBSCRIBE c\r\nBLPOP k 0\r\n");
     node.settle();
-    node.turn(0, vec![Event::Backlog { conn: subscriber, bytes: 64 << 20 }]);
+    node.turn(0, vec![Event::Backlog { conn: subscriber, bytes: 64 << 20, shared: 0 }]);
     node.check(publisher, "PUBLISH c m", ":1|");
     assert!(node.is_closed(subscriber));
     assert!(node.workers.iter().all(|worker| worker.state.executor.jobs.by_id.is_empty()));

@@ -39,8 +39,11 @@ fn a_monitor_that_leaves_is_forgotten_and_one_that_does_not_read_is_closed() {
     node.settle();
     assert!(node.workers.iter().all(|worker| worker.state.sessions.clients.monitors == [(0, a)]));
     let worker = node.worker_of(a);
-    let backlog =
-        quorate_protocol::event::Event::Backlog { conn: a, bytes: SUBSCRIBER_BYTES_MAX + 1 };
+    let backlog = quorate_protocol::event::Event::Backlog {
+        conn: a,
+        bytes: SUBSCRIBER_BYTES_MAX + 1,
+        shared: 0,
+    };
     node.turn(worker, vec![backlog]);
     node.run(client, "PING");
     assert!(node.is_closed(a));

@@ -118,10 +118,8 @@ pub(crate) fn on_message(worker: &mut WorkerState, from: WorkerId, message: Mess
         Message::FlushesBehind(is) => {
             _ = worker.replicas.maintenance.backpressure.set_behind(from, is);
         }
-        Message::UnreadReplies(bytes) => worker.replicas.maintenance.budget.on_unread(from, bytes),
         Message::Defragment => worker.replicas.maintenance.defragment(worker.cx.turn.now.mono),
         Message::Fetched(shard) => loading::on_fetched_elsewhere(worker, shard),
-        Message::ClientMemory(bytes) => worker.sessions.clients.memory.heard(from, bytes),
         Message::SwapDrained { own, all } => swap::on_drained(worker, from, own, all),
         Message::AwaitVersion(asker) => on_confirmation_request(worker, asker),
         Message::SwapReady(ready) => {
@@ -129,7 +127,6 @@ pub(crate) fn on_message(worker: &mut WorkerState, from: WorkerId, message: Mess
         }
         Message::UnnamedReads(reads) => on_unnamed_reads(worker, reads),
         Message::Figures(figures) => shared_figures::on_figures(worker, from, figures),
-        Message::Unread(bytes) => worker.sessions.clients.unread.heard(from, bytes),
         Message::Sizes { node, worker: of, report } => {
             worker.replicas.maintenance.sizes.on_report(node, of, report);
         }

@@ -28,7 +28,6 @@ use quorate_node_replica::replication::snapshot::transfer::{on_chunk, on_chunk_r
 use quorate_node_router::admission::{on_cancel, on_request_of, stop_requests_of};
 use quorate_node_router::fanout::delegation;
 use quorate_node_router::forwarding::{on_peer_answer, pump_requests, refused};
-use quorate_node_router::long_entries::warn_of_long_work;
 use quorate_node_router::routes::is_in_majority;
 use quorate_node_router::stale_reads::execution;
 use quorate_node_session::clients::outage;
@@ -194,7 +193,7 @@ fn on_worker_message(worker: &mut WorkerState, from: NodeId, message: PeerMessag
             handler::on_confirmed(worker, from, version, (by, of));
         }
         PeerMessage::Marker(marker) => on_backup_marker(worker, marker),
-        PeerMessage::RunningScript { worker: worker_id, workers } => {
+        PeerMessage::Working { worker: worker_id, workers } => {
             let now = worker.cx.turn.now.mono;
             for local in
                 worker.replicas.shards.iter_mut().filter(|it| home(it.id, workers) == worker_id)
@@ -224,8 +223,7 @@ fn on_worker_message(worker: &mut WorkerState, from: NodeId, message: PeerMessag
                 from,
                 worker.cx.turn.now.mono,
             );
-            let leaving_bytes = worker.cx.links.on_piece_taken(from);
-            warn_of_long_work(worker, leaving_bytes);
+            worker.cx.links.on_piece_taken(from);
         }
         PeerMessage::Piece { worker: worker_id, left, bytes } => {
             if let Some(message) = on_piece(worker, from, None, (worker_id, left), &bytes) {
@@ -325,7 +323,7 @@ fn on_shard_message(worker: &mut WorkerState, from: NodeId, shard: ShardId, mess
         | PeerMessage::Source(_)
         | PeerMessage::Taken { .. }
         | PeerMessage::Busy
-        | PeerMessage::RunningScript { .. }
+        | PeerMessage::Working { .. }
         | PeerMessage::Marker(_)
         | PeerMessage::About(_) => {}
     }
@@ -340,14 +338,14 @@ fn on_piece(
     bytes: &[u8],
 ) -> Option<PeerMessage> {
     note_going_on(worker, shard);
-    let (total_bytes, message) = worker.cx.links.on_piece(from, shard, sender, bytes)?;
+    let message = worker.cx.links.on_piece(from, shard, sender, bytes);
     let local = shard.and_then(|shard| worker.replicas.shards.get_mut(shard));
     if let Some(replica) = local.and_then(|local| local.replica.as_mut())
         && worker.cx.links.is_receiving_chunk(from, sender.0)
     {
         replica.note_chunk_piece(from, worker.cx.turn.now.mono);
     }
-    warn_of_long_work(worker, total_bytes);
+
     let message = message?;
     worker.cx.turn.mark(RarePath::LongMessage);
     let address = shard.map_or(Address::Worker(worker.cx.id), Address::Shard);
@@ -362,9 +360,9 @@ fn note_going_on(worker: &mut WorkerState, shard: Option<ShardId>) {
     }
 }
 
-/// Records that scripts have taken long, and that the runtime has told the peers. That is no sign of a
+/// Records that a turn has taken long, and that the runtime has told the peers. That is no sign of a
 /// slow node, nor of silent peers.
-pub(crate) fn note_long_scripts(worker: &mut WorkerState, now: Time) {
+pub(crate) fn note_long_turn(worker: &mut WorkerState, now: Time) {
     worker.cx.links.note_long_work(now.mono);
     for local in worker.replicas.shards.iter_mut() {
         local.log.skip_to(now.mono);

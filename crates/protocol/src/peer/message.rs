@@ -177,10 +177,10 @@ pub enum PeerMessage {
     },
     /// A long entry is being replicated, so requests that wait for it should not time out.
     GoesOn,
-    /// The sender, which leads the shard, is about to do long work and may be silent for a while.
+    /// The sender, which leads the shard, sends a long entry and may be silent for a while.
     Busy,
-    /// The same for all shards at home in one of the sender's workers, which is inside a script.
-    RunningScript {
+    /// The same for all shards at home in one of the sender's workers, which is in a long turn.
+    Working {
         worker: WorkerId,
         workers: WorkerId,
     },
@@ -535,8 +535,8 @@ impl PeerMessage {
             }
             Self::GoesOn => Tag::GoesOn.put(out),
             Self::Busy => Tag::Busy.put(out),
-            Self::RunningScript { worker, workers } => {
-                Tag::RunningScript.put(out);
+            Self::Working { worker, workers } => {
+                Tag::Working.put(out);
                 put_varint(out, u64::from(*worker));
                 put_varint(out, u64::from(*workers));
             }
@@ -774,7 +774,7 @@ impl PeerMessage {
             Tag::Repair => Self::Repair(RepairMessage::decode(&mut reader)?),
             Tag::Comparison => Self::Comparison(ComparisonMessage::decode(&mut reader)?),
             Tag::Busy => Self::Busy,
-            Tag::RunningScript => Self::RunningScript {
+            Tag::Working => Self::Working {
                 worker: reader.varint()?.try_into().ok()?,
                 workers: reader.varint()?.try_into().ok().filter(|count| *count > 0)?,
             },

@@ -139,7 +139,7 @@ impl PeerMessage {
             Self::Cancel { ticket, how } => control(&[ticket, how]),
             Self::Received { transfer, number } => control(&[transfer, number]),
             Self::About(about) => control(&[about]),
-            Self::RunningScript { worker, workers } => control(&[worker, workers]),
+            Self::Working { worker, workers } => control(&[worker, workers]),
             Self::Ping { stamp } | Self::Pong { stamp } => control(&[stamp]),
             Self::Leads { term, index, members } => control(&[term, index, members]),
             Self::Host { index, members } => control(&[index, members]),

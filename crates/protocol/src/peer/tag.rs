@@ -55,7 +55,7 @@ wire_tags! {
         Keepalive = 53,
         Delegated = 54,
         Inquiry = 55,
-        RunningScript = 56,
+        Working = 56,
         Repair = 57,
         Comparison = 58,
         DelegatedReply = 59,

@@ -46,7 +46,7 @@ pub(crate) fn status(args: &StatusArgs) -> ExitCode {
         let mut json = json_of(&survey, &problems);
         json["warnings"] = json!(warnings);
         json["spaces"] = json!(survey.verdict());
-        println!("{json:#}");
+        println!("{}", quorate_client::output::pretty(&json));
     } else {
         let colours = crate::tty::has_colours();
         let width = terminal_width().unwrap_or(usize::MAX);

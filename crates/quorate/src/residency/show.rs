@@ -31,7 +31,7 @@ pub(super) fn show(at: &At, json: bool) -> Result<ExitCode, String> {
         eprintln!("warning: {}. Lift the rule to reach them", printable(&found));
     }
     if json {
-        println!("{:#}", json!(residency));
+        println!("{}", quorate_client::output::pretty(&json!(residency)));
     } else {
         page(&residency, at).iter().for_each(|line| println!("{}", printable(line)));
     }

@@ -206,11 +206,7 @@ fn slow_scripts_cause_no_failover() {
         eventually("the first node leads", || (cluster.leads(0) == 1).then_some(()));
         cluster.settle();
         let mut client = cluster.client(1);
-        for (name, value) in
-            [("script-instruction-limit", "1000000000000"), ("script-time-limit", "2500")]
-        {
-            assert_eq!(client.call(&["CONFIG", "SET", name, value]).bytes(), b"OK");
-        }
+        assert_eq!(client.line("CONFIG SET script-time-limit 2500").bytes(), b"OK");
         let term = |client: &mut Client| {
             let shard = client.line("QUORATE SHARDS").items()[0].text();
             shard.split(' ').find(|field| field.starts_with("term=")).expect("a term").to_owned()

@@ -28,6 +28,7 @@ mod identity;
 mod import;
 mod json;
 mod lab;
+mod limits;
 mod listening;
 mod map_repair;
 mod partial_partition;

@@ -4,7 +4,7 @@ use crate::support::disk::SmallDisk;
 use crate::support::node::{quorate, run_to_end};
 use crate::support::{Client, Exit, Node, TIMEOUT, eventually, free_address};
 use quorate_rig::{Process, Start as _};
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 use std::fs::File;
 use std::io::{Read as _, Write as _};
 use std::net::{Shutdown, TcpListener, TcpStream};
@@ -264,9 +264,10 @@ fn signals_and_shutdown_stop_in_order() {
     let_children_receive_hangups();
     let data = directory();
     let mut node = Node::start(data.path(), &[]);
-    let signals = [Some(Signal::TERM), Some(Signal::INT), Some(Signal::HUP), None];
+    let signals = [Some(Signal::TERM), Some(Signal::INT), None];
     for (n, signal) in signals.into_iter().enumerate() {
         let mut client = node.client();
+        node.signal(Signal::HUP);
         assert_eq!(client.line("INCR starts").number(), Some(n as i64 + 1));
         // Blocked clients do not delay the shutdown.
         let mut waiting = node.client();
@@ -285,7 +286,7 @@ fn signals_and_shutdown_stop_in_order() {
         }
         let exit = node.wait();
         assert!(exit.status.success(), "{signal:?}: {exit:?}");
-        assert!(exit.stderr.contains("shutting down"), "{exit:?}");
+        assert!(exit.stderr.contains("shutting down") && !exit.stderr.contains("HUP"), "{exit:?}");
         node = node.restart();
         assert!(!node.stdout().contains("replayed"), "a clean stop leaves nothing to replay");
     }
@@ -396,9 +397,8 @@ fn start_by_shell(command: &str, data: &Path) -> (Process, Client) {
 
 #[test]
 fn a_node_that_nobody_listens_to_stops_in_order() {
-    let_children_receive_hangups();
     let data = directory();
-    for signal in [Signal::HUP, Signal::TERM] {
+    for signal in [Signal::INT, Signal::TERM] {
         let (mut child, mut client) = start_by_shell("", data.path());
         assert!(client.line("INCR starts").number().is_some());
         child.signal(signal).expect("a child of ours");
@@ -437,19 +437,6 @@ fn a_temporary_node_stops_if_its_parent_has_ended_before_it_began() {
         .expect("the binary runs");
     let status = eventually("it ends", || child.try_wait().expect("a child of ours"));
     assert!(status.code().is_none_or(|code| code == 0), "{status}");
-}
-
-#[test]
-fn a_node_under_nohup_ignores_sighup() {
-    let data = directory();
-    // As nohup does.
-    let (mut child, mut client) = start_by_shell("trap '' HUP;", data.path());
-    let pid = Pid::from_child(&child);
-    kill_process(pid, Signal::HUP).expect("a child of ours");
-    assert_eq!(client.line("INCR starts").number(), Some(1));
-    kill_process(pid, Signal::TERM).expect("a child of ours");
-    let status = eventually("it ends", || child.try_wait().expect("a child of ours"));
-    assert!(status.success(), "{status}");
 }
 
 #[test]

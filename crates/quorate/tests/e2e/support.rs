@@ -6,6 +6,7 @@ pub(crate) mod archived;
 pub(crate) mod bad_sectors;
 pub(crate) mod browser;
 pub(crate) mod byzantine;
+pub(crate) mod capped;
 pub(crate) mod certificates;
 pub(crate) mod client;
 pub(crate) mod disk;

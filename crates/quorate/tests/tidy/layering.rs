@@ -67,7 +67,7 @@ const POLICIES: &[Policy] = &[
     Policy {
         name: "script",
         inner: &["base", "resp"],
-        outer: &["corosensei", "mlua", "scoped-tls-hkt", "sha1_smol", "smallvec"],
+        outer: &["cc", "corosensei", "mlua", "scoped-tls-hkt", "sha1_smol", "smallvec"],
         rules: Rules::Pure,
     },
     // Beside the node: neither depends on the other.
@@ -92,7 +92,7 @@ const POLICIES: &[Policy] = &[
     Policy {
         name: "node-context",
         inner: &["base", "resp", "data", "ledger", "log", "cluster", "protocol", "script"],
-        outer: &[],
+        outer: &["smallvec"],
         rules: Rules::Pure,
     },
     Policy {

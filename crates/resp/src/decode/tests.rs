@@ -168,7 +168,12 @@ fn limits_of_the_client() {
     complete.resize(20_000, b'x');
     assert_eq!(end(stranger, &complete), Err(ProtocolError::UnauthenticatedBulkLength));
 
-    let narrow = Limits { bulk_bytes_max: 3, args_max: 2, authenticated: true };
+    let narrow = Limits {
+        command_bytes_max: usize::MAX,
+        bulk_bytes_max: 3,
+        args_max: 2,
+        authenticated: true,
+    };
     assert_eq!(end(narrow, b"*2\r\n$3\r\nabc\r\n$0\r\n\r\n"), Ok(0));
     assert_eq!(end(narrow, b"*3\r\n"), Err(ProtocolError::InvalidMultibulkLength));
     assert_eq!(end(narrow, b"*1\r\n$4\r\nabcd\r\n"), Err(ProtocolError::InvalidBulkLength));

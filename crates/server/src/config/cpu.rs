@@ -12,7 +12,7 @@ pub(crate) fn worker_clock(workers: u16) -> WorkerClock {
     WorkerClock { used_us, core_percent: core_percent(Path::new("/"), workers) }
 }
 
-fn used_us() -> u64 {
+pub(crate) fn used_us() -> u64 {
     let time = clock_gettime(ClockId::ThreadCPUTime);
     time.tv_sec as u64 * 1_000_000 + time.tv_nsec as u64 / 1_000
 }

@@ -15,7 +15,7 @@ use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
 /// Each setting: its name in the file with its table, its flag if it has one, and its variable.
-pub(super) const SETTINGS: [(&str, &str, &str); 46] = [
+pub(super) const SETTINGS: [(&str, &str, &str); 47] = [
     ("listen", "--listen", "QUORATE_LISTEN"),
     ("http", "--http", "QUORATE_HTTP"),
     ("protected_mode", "--protected-mode", "QUORATE_PROTECTED_MODE"),
@@ -54,6 +54,7 @@ pub(super) const SETTINGS: [(&str, &str, &str); 46] = [
     ("unixsocket", "--unixsocket", "QUORATE_UNIXSOCKET"),
     ("unixsocketperm", "--unixsocketperm", "QUORATE_UNIXSOCKETPERM"),
     ("timeout", "--timeout", "QUORATE_IDLE_TIMEOUT"),
+    ("maxclients", "--maxclients", "QUORATE_MAXCLIENTS"),
     ("announce", "--announce", "QUORATE_ANNOUNCE"),
     ("cluster.members", "--members", "QUORATE_MEMBERS"),
     ("cluster.secret", "", "QUORATE_CLUSTER_SECRET"),

@@ -4,8 +4,10 @@ use super::ADDRESS;
 use super::given::Values;
 use quorate_client::address::{self, Address};
 use quorate_client::environment;
+use quorate_cluster::config::CLIENTS_MAX;
 use quorate_cluster::ports::Ports;
 use std::net::{Ipv4Addr, SocketAddr};
+use std::num::NonZeroU32;
 use std::path::PathBuf;
 
 #[derive(Debug, Default)]
@@ -19,6 +21,7 @@ pub(crate) struct Listening {
     /// The host and, optionally, the port.
     pub(crate) announced: Option<(String, Option<u16>)>,
     pub(crate) idle_timeout_s: u64,
+    pub(crate) clients_max: usize,
     pub(crate) ports: Ports,
     /// As a digest.
     pub(crate) sentinel_password: Option<String>,
@@ -48,6 +51,9 @@ impl Listening {
         let idle_timeout_s = values.get("timeout", "a number of seconds, such as 300", |text| {
             text.trim_end_matches('s').parse::<i32>().ok()?.try_into().ok()
         })?;
+        let clients_max = values.get("maxclients", "a positive number, such as 10000", |text| {
+            text.parse::<NonZeroU32>().ok().map(|count| count.get() as usize)
+        })?;
         let port = |name| {
             values
                 .get(name, "a port, such as 26379", |text| text.parse::<u16>().ok())
@@ -61,6 +67,7 @@ impl Listening {
                 Address::parse(text).ok().and_then(|it| Some((it.host?, it.port)))
             })?,
             idle_timeout_s: idle_timeout_s.unwrap_or(0),
+            clients_max: clients_max.unwrap_or(CLIENTS_MAX),
             ports: Ports([port("standalone_port")?, port("sentinel_port")?, port("cluster_port")?]),
             sentinel_password: values
                 .text("sentinel_password")

@@ -10,10 +10,12 @@
 //!                                   └ root group └ mount point
 //! ```
 
+use quorate_base::budget::Budget;
 use quorate_cluster::config::Limits;
 use std::fmt;
 use std::path::{Component, Path, PathBuf};
 use std::process::Command;
+use std::sync::Arc;
 
 /// The smallest budget for data.
 pub(crate) const BYTES_MIN: u64 = 16 << 20;
@@ -23,6 +25,15 @@ const OTHER_BYTES: u64 = 256 << 20;
 
 /// What buffers may add to the budget for data, besides an eighth of it.
 const BUFFER_BYTES: u64 = 64 << 20;
+
+/// What a process needs whatever it serves: its code, stacks and fixed buffers.
+const BASE_BYTES: u64 = 48 << 20;
+
+/// The part of that which is not on the heap.
+const CODE_BYTES: u64 = 32 << 20;
+
+/// The smallest budget, for a limit that leaves less.
+const BUDGET_BYTES_MIN: u64 = 64 << 20;
 
 /// The block cache and the flush buffer each get the memory limit divided by this.
 const SERVING_PART: u64 = 32;
@@ -48,25 +59,43 @@ impl Memory {
         self.set.unwrap_or((all / 2).min(rest).max(all / 4).max(BYTES_MIN))
     }
 
+    /// Returns the limit of the process.
+    pub(crate) fn process_bytes(&self) -> u64 {
+        self.allowed.bytes
+    }
+
+    /// Creates the budget for data and requests.
+    pub(crate) fn budget(&self) -> Arc<Budget> {
+        let bytes = self.allowed.bytes.saturating_sub(self.fixed_bytes()).max(BUDGET_BYTES_MIN);
+        Budget::new(bytes as usize, self.data_bytes() as usize)
+    }
+
+    /// Returns the part of the heap that lies outside that budget.
+    pub(crate) fn fixed_heap_bytes(&self) -> u64 {
+        self.fixed_bytes() - CODE_BYTES
+    }
+
+    fn fixed_bytes(&self) -> u64 {
+        BASE_BYTES + self.cache_bytes() + self.unpersisted_bytes()
+    }
+
     /// Returns the limits that depend on memory.
     pub(crate) fn limits(&self, workers: usize) -> Limits {
         let data_bytes = usize::try_from(self.data_bytes()).unwrap_or(usize::MAX);
+        let (most, write_bytes) = (Limits::default(), self.budget().write_bytes_max());
         Limits {
-            process_bytes: self.allowed.bytes,
             unflushed_bytes: (data_bytes / 4 + (8 << 20)) / workers,
             follower_bytes: data_bytes / 8,
-            ..Limits::default()
+            // Short writes are charged only at the end of their turn.
+            turn_bytes: most.turn_bytes.min(write_bytes / 4 / workers),
+            transaction_bytes: most.transaction_bytes.min(write_bytes),
+            ..most
         }
     }
 
     /// Returns the heap size above which the workers make room.
     pub(crate) fn resident_bytes(&self) -> u64 {
         self.data_bytes().saturating_add(self.data_bytes() / 8 + BUFFER_BYTES)
-    }
-
-    /// Bytes of replies that all clients together may leave unread.
-    pub(crate) fn unread_bytes(&self) -> usize {
-        usize::try_from(self.allowed.bytes / 4).unwrap_or(usize::MAX)
     }
 
     /// Size of the block cache.

@@ -24,6 +24,6 @@ pub(super) fn check(map: &ClusterMap, node: NodeId, region: &str) -> Result<(), 
 /// Ends a node that has learned of the rule only after its start.
 pub(super) fn stop(why: &str) -> ! {
     tracing::error!("{why}; the node stops");
-    eprintln!("quorate: {}. {ADVICE}", printable(why));
-    std::process::exit(1);
+    crate::logging::say(&format!("{}. {ADVICE}", printable(why)));
+    crate::logging::exit(1);
 }

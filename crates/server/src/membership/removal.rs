@@ -54,8 +54,8 @@ impl MembershipThread {
         let dir = self.dir.display();
         let said = format!("{removed} and is exiting; you can delete its data directory {dir}");
         tracing::info!("{said}");
-        eprintln!("quorate: {said}");
-        std::process::exit(0);
+        crate::logging::say(&said);
+        crate::logging::exit(0);
     }
 
     /// Stops serving clients. Returns whether every member has all messages that were published here.

@@ -29,7 +29,8 @@ fn has_data(config: &Config, dir: &DataDir) -> Result<bool, ServeError> {
     let memory = config.memory();
     let node =
         quorate_node::Config { workers: 1, ..crate::serve::node_config(config, &memory, dir)? };
-    let mut found = Found::read(dir, &node, memory.cache_bytes(), None)?;
+    let caches = (memory.cache_bytes(), crate::open_files::TABLES_MIN);
+    let mut found = Found::read(dir, &node, caches, None)?;
     let worker = Worker::new(0, Arc::new(node), found.replicas.starts.remove(0), 0)?;
     let loses_password = !worker.needs_no_password() && config.password.is_none();
     Ok(dir.identity.byzantine

@@ -1,13 +1,12 @@
-//! The framing and the output of a session. A session shares them with its thread, so that a worker that
-//! is inside a long script can still write to its peers.
+//! The framing and the output of a session. A session shares them with its outbox, so that signs of life
+//! leave while a busy worker keeps the session from running.
 
 use super::Outbox;
 use super::session::Broken;
 use super::socket::Output;
+use parking_lot::Mutex;
 use quorate_base::Millis;
 use quorate_protocol::peer_session::{Link, LinkError};
-use std::cell::RefCell;
-use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
@@ -15,11 +14,6 @@ use std::task::{Context, Poll};
 const GATHER_BYTES: usize = 256 << 10;
 /// A larger buffer is freed after use.
 const KEPT_BYTES: usize = 4 << 20;
-
-thread_local! {
-    /// The lines of this thread's sessions that have come up.
-    static LINES: RefCell<Vec<Weak<RefCell<Line>>>> = RefCell::default();
-}
 
 pub(super) struct Line {
     pub(super) output: Output,
@@ -32,34 +26,26 @@ pub(super) struct Line {
     source: Option<(Arc<Outbox>, u64)>,
 }
 
-/// Writes what waits in the outboxes of this thread's sessions, without running their tasks.
-pub(crate) fn flush_here(now: Millis) {
-    LINES.with_borrow(|lines| {
-        for line in lines.iter().filter_map(Weak::upgrade) {
-            let mut line = line.borrow_mut();
-            // The outbox has woken the session's task, which meets the same error.
-            while line.link.is_up() && line.gather(now).is_ok() && line.write().is_ok() {
-                if !line.has_more || !line.out.is_empty() {
-                    break;
-                }
-            }
-        }
-    });
-}
-
 impl Line {
-    pub(super) fn new(output: Output, mut link: Link, now: Millis) -> Rc<RefCell<Self>> {
+    pub(super) fn new(output: Output, mut link: Link, now: Millis) -> Arc<Mutex<Self>> {
         let out = link.start(now);
-        Rc::new(RefCell::new(Self { output, link, out, has_more: false, source: None }))
+        Arc::new(Mutex::new(Self { output, link, out, has_more: false, source: None }))
     }
 
     /// Makes the line carry the message batches of this session.
-    pub(super) fn attach(line: &Rc<RefCell<Self>>, outbox: Arc<Outbox>, session: u64) {
-        line.borrow_mut().source = Some((outbox, session));
-        LINES.with_borrow_mut(|lines| {
-            lines.retain(|line| line.strong_count() > 0);
-            lines.push(Rc::downgrade(line));
-        });
+    pub(super) fn attach(line: &Arc<Mutex<Self>>, outbox: Arc<Outbox>, session: u64) {
+        *outbox.line.lock() = Arc::downgrade(line);
+        line.lock().source = Some((outbox, session));
+    }
+
+    /// Writes what waits in the outbox, without the session's task.
+    pub(super) fn flush(&mut self, now: Millis) {
+        // The outbox has woken that task, which meets the same error.
+        while self.link.is_up() && self.gather(now).is_ok() && self.write().is_ok() {
+            if !self.has_more || !self.out.is_empty() {
+                break;
+            }
+        }
     }
 
     pub(super) fn tick(&mut self, now: Millis) -> Result<(), LinkError> {

@@ -6,6 +6,7 @@ use super::{Counted, Outbox, Shared};
 use crate::inbox::Input;
 use crate::tls::{LinkTrust, Tls};
 use crate::wire::{Remote, Wire};
+use parking_lot::{Mutex, MutexGuard};
 use quorate_base::Millis;
 use quorate_base::ids::NodeId;
 use quorate_node::peer::proof::CertificateProof;
@@ -13,10 +14,8 @@ use quorate_node::peer::{BUSY_MS, ping, says_busy, split};
 use quorate_protocol::peer_session::{HANDSHAKE_MS, Incarnation, Link, LinkError, LinkEvent};
 use quorate_protocol::process_identity::{Greeted, Greeting, Process, TurnedAway};
 use quorate_protocol::status_query::StatusQuery;
-use std::cell::{RefCell, RefMut};
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
-use std::rc::Rc;
 use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
@@ -91,8 +90,8 @@ impl Broken {
 /// A session and its socket.
 pub(super) struct Session<'a> {
     shared: &'a Shared,
-    /// Never borrowed across an await.
-    line: Rc<RefCell<Line>>,
+    /// Never locked across an await.
+    line: Arc<Mutex<Line>>,
     intake: Intake,
     remote: Remote,
     /// Set while an accepted connection's peer is unidentified.
@@ -157,7 +156,7 @@ impl<'a> Session<'a> {
 
     /// Returns the node id that the peer claims.
     pub(super) fn peer(&self) -> Option<NodeId> {
-        self.line.borrow().link.peer()
+        self.line.lock().link.peer()
     }
 
     /// Carries message batches until the session breaks.
@@ -213,7 +212,7 @@ impl<'a> Session<'a> {
         let outbox = self.up.as_ref().map(|up| &*up.outbox);
         // Neither direction may starve the other, so a turn serves both.
         let socket = poll_fn(|context| {
-            let can_write = self.line.borrow_mut().poll_progress(context)?.is_ready();
+            let can_write = self.line.lock().poll_progress(context)?.is_ready();
             let can_read = !deaf && self.intake.poll_ready(context)?.is_ready();
             if can_read || can_write {
                 Poll::Ready(std::io::Result::Ok((can_read, can_write)))
@@ -244,13 +243,13 @@ impl<'a> Session<'a> {
             return Err(TurnedAway::Us(witness).into());
         }
         self.verify_at = now + VERIFY_MS;
-        if self.pinged_at.is_none_or(|at| now >= at + self.line.borrow().link.probe_interval_ms()) {
+        if self.pinged_at.is_none_or(|at| now >= at + self.line.lock().link.probe_interval_ms()) {
             self.pinged_at = Some(now);
-            self.line.borrow_mut().send(now, &ping(self.shared.clock.now().mono_us));
+            self.line.lock().send(now, &ping(self.shared.clock.now().mono_us));
         }
         if let Some(trust) = &mut up.trust {
             if let Some(proof) = trust.next_proof() {
-                self.line.borrow_mut().send(now, &proof.encode());
+                self.line.lock().send(now, &proof.encode());
             }
             if trust.has_expired(now) {
                 return Err(Broken::Untrusted);
@@ -272,7 +271,7 @@ impl<'a> Session<'a> {
                 None => return Ok(false),
             };
             // A probe's answer must be read after the probe was sent.
-            let (now, mut line) = (self.shared.clock.now(), self.line.borrow_mut());
+            let (now, mut line) = (self.shared.clock.now(), self.line.lock());
             line.link.note_clocks(now);
             let received = line.link.received(now.mono, bytes, &mut self.events);
             drop(line);
@@ -289,7 +288,7 @@ impl<'a> Session<'a> {
 
     /// Rejects a peer that lost its data directory, before replying to it.
     fn check_peer(&self) -> Result<(), Broken> {
-        let peer = self.peer().zip(self.line.borrow().link.peer_incarnation());
+        let peer = self.peer().zip(self.line.lock().link.peer_incarnation());
         match peer.filter(|_| self.up.is_none()) {
             Some((node, incarnation)) if !self.shared.own.known.accepts(node, incarnation) => {
                 Err(Broken::Forgetful(node))
@@ -436,8 +435,8 @@ impl<'a> Session<'a> {
         Ok(())
     }
 
-    fn line(&self) -> RefMut<'_, Line> {
-        self.line.borrow_mut()
+    fn line(&self) -> MutexGuard<'_, Line> {
+        self.line.lock()
     }
 
     /// Passes both clocks to the link, and returns the monotonic one.

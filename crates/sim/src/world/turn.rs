@@ -146,6 +146,9 @@ impl World {
         let Some(process) = &mut machine.process else { return };
         let output_at = now.max(process.slots[usize::from(worker)].registered_at);
         match effect {
+            Effect::SendShared { conn, bytes } => {
+                self.carry_out(node, worker, Effect::Send { conn, bytes: bytes.to_vec() });
+            }
             Effect::Send { conn, bytes } => {
                 let Some((client, _)) = process.conns.get(&conn).copied() else { return };
                 if self.shape.gateway == Some(node) && bytes[0] != b'-' {

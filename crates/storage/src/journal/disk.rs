@@ -2,6 +2,7 @@
 
 use super::bad_blocks::{BadBlocks, is_device_error, read_around};
 use super::frame::BLOCK_BYTES;
+use crate::descriptors;
 use crate::durable;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -221,7 +222,7 @@ impl FileDisk {
     fn opened(&mut self, number: u64) -> io::Result<&OpenSegment> {
         if self.open.as_ref().is_none_or(|open| open.number != number) {
             let path = self.path(number);
-            let cached = OpenOptions::new().write(true).open(&path)?;
+            let cached = descriptors::retry(|| OpenOptions::new().write(true).open(&path))?;
             let direct =
                 self.direct.then(|| open_direct(&mut OpenOptions::new(), &path)).transpose()?;
             self.open = Some(OpenSegment { number, cached, direct });
@@ -265,7 +266,7 @@ fn not_to_retry(error: io::Error) -> io::Error {
 impl Disk for FileDisk {
     fn list(&mut self) -> io::Result<Vec<(u64, u64)>> {
         let mut segments = Vec::new();
-        let entries = match fs::read_dir(&self.directory) {
+        let entries = match descriptors::retry(|| fs::read_dir(&self.directory)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(segments),
             entries => entries?,
         };
@@ -275,7 +276,7 @@ impl Disk for FileDisk {
             let Some(name) = name.to_str() else { continue };
             let digits = name.strip_suffix(SUFFIX).filter(|digits| digits.len() == 16);
             if let Some(number) = digits.and_then(|digits| u64::from_str_radix(digits, 16).ok()) {
-                match File::open(entry.path()).and_then(|file| file.metadata()) {
+                match descriptors::open(entry.path()).and_then(|file| file.metadata()) {
                     Err(error) if is_device_error(&error) => {
                         self.note_bad(number, (0..UNOPENED_BLOCKS).map(|at| at * BLOCK_BYTES))?;
                     }
@@ -322,7 +323,7 @@ impl Disk for FileDisk {
     }
 
     fn read(&self, number: u64, offset: u64, bytes: &mut [u8]) -> io::Result<()> {
-        let file = File::open(self.path(number))?;
+        let file = descriptors::open(self.path(number))?;
         let read = |offset, bytes: &mut [u8]| file.read_exact_at(bytes, offset);
         if self.bad_blocks_max == 0 {
             return read(offset, bytes);
@@ -335,7 +336,7 @@ impl Disk for FileDisk {
     }
 
     fn drop_cached(&self, number: u64) -> io::Result<()> {
-        drop_cached(&File::open(self.path(number))?)
+        drop_cached(&descriptors::open(self.path(number))?)
     }
 
     fn write(&mut self, number: u64, offset: u64, bytes: &[u8], sync: bool) -> io::Result<()> {
@@ -367,16 +368,16 @@ impl Disk for FileDisk {
     }
 
     fn read_root(&self, copy: usize) -> io::Result<Vec<u8>> {
-        fs::read(self.root_path(copy))
+        descriptors::retry(|| fs::read(self.root_path(copy)))
     }
 
     fn write_root(&mut self, copy: usize, bytes: &[u8], sync: bool) -> io::Result<()> {
         let path = self.root_path(copy);
-        let file = match OpenOptions::new().write(true).open(&path) {
+        let file = match descriptors::retry(|| OpenOptions::new().write(true).open(&path)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 let directory = path.parent().expect("a file has a directory");
                 durable::create_dir_all(directory)?;
-                let file = File::create(&path)?;
+                let file = descriptors::retry(|| File::create(&path))?;
                 durable::sync_dir(directory).map_err(not_to_retry)?;
                 file
             }
@@ -395,7 +396,9 @@ impl Disk for FileDisk {
 /// Creates a file of zeros. Unless it is very large, the zeros are written, not just allocated:
 /// later writes then change no metadata, so a sync is one device write.
 fn write_zeros(path: &Path, bytes: u64, direct: bool) -> io::Result<()> {
-    let file = OpenOptions::new().write(true).create(true).truncate(true).open(path)?;
+    let file = descriptors::retry(|| {
+        OpenOptions::new().write(true).create(true).truncate(true).open(path)
+    })?;
     let reserved = reserve(&file, bytes)?;
     if reserved && bytes > ZEROED_BYTES_MAX {
         return file.sync_all();
@@ -454,7 +457,7 @@ fn open_direct(options: &mut OpenOptions, path: &Path) -> io::Result<File> {
     use rustix::fs::OFlags;
     use std::os::unix::fs::OpenOptionsExt as _;
     let flags = (OFlags::DIRECT | OFlags::DSYNC).bits().cast_signed();
-    options.write(true).custom_flags(flags).open(path)
+    descriptors::retry(|| options.write(true).custom_flags(flags).open(path))
 }
 
 /// On macOS `O_DSYNC` leaves a write in the drive's cache. Only `F_FULLFSYNC` flushes that, and

@@ -190,5 +190,7 @@ impl From<lsm_tree::Error> for Cause {
 }
 
 fn is_full(error: &std::io::Error) -> bool {
+    // `lsm-tree` opens its files itself, so its whole operation is retried.
     matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded)
+        || crate::descriptors::is_shortage(error)
 }

@@ -1,6 +1,7 @@
 //! A shard's pointer file and directories.
 
 use super::StoreError;
+use crate::descriptors;
 use crate::durable;
 use crate::journal::is_device_error;
 use quorate_base::hash::checksum;
@@ -19,7 +20,7 @@ const MAGIC: u64 = u64::from_le_bytes(*b"QRpoint1");
 pub(super) fn list(dir: &Path) -> Result<Vec<(PathBuf, String)>, StoreError> {
     let fail = |e| StoreError::io("list", dir, e);
     let mut entries = Vec::new();
-    for entry in fs::read_dir(dir).map_err(fail)? {
+    for entry in descriptors::retry(|| fs::read_dir(dir)).map_err(fail)? {
         let entry = entry.map_err(fail)?;
         if let Ok(name) = entry.file_name().into_string() {
             entries.push((entry.path(), name));
@@ -56,7 +57,7 @@ pub(super) fn remove_dir(dir: &Path) -> Result<(), StoreError> {
 /// Returns the generation that `shard_dir` points to; `None` if it was never persisted.
 pub(super) fn read_pointer(shard_dir: &Path) -> Result<Option<u64>, StoreError> {
     let path = shard_dir.join(POINTER);
-    let bytes = match fs::read(&path) {
+    let bytes = match descriptors::retry(|| fs::read(&path)) {
         Ok(bytes) => bytes,
         Err(e) if e.kind() == ErrorKind::NotFound => return Ok(None),
         Err(e) => return Err(StoreError::io("read", &path, e)),
@@ -95,7 +96,7 @@ pub(super) fn remove_pointer(shard_dir: &Path) -> Result<(), StoreError> {
 
 /// Writes a file and syncs its contents.
 pub(super) fn write_synced(path: &Path, bytes: &[u8]) -> Result<(), StoreError> {
-    File::create(path)
+    descriptors::retry(|| File::create(path))
         .and_then(|mut file| file.write_all(bytes).and_then(|()| file.sync_all()))
         .map_err(|e| StoreError::io("write", path, e))
 }

@@ -3,11 +3,11 @@
 
 use super::Shared;
 use super::table_file::materialize;
+use crate::descriptors;
 use lsm_tree::table::block::{BlockType, Header};
 use lsm_tree::table::{Block, BlockHandle, BlockOffset, DataBlock};
 use lsm_tree::{Checksum, CompressionType, Error, SeqNo, Slice, Table};
 use quorate_base::codec::{Reader, put_bytes, put_varint};
-use std::fs::File;
 use std::io::{BufReader, Read, Seek, SeekFrom};
 use std::path::Path;
 use std::sync::Arc;
@@ -45,7 +45,7 @@ impl Layout {
         if table.id() != id {
             return Err(Error::Unrecoverable);
         }
-        let (file, meta, regions) = (File::open(path)?, &table.metadata, &table.regions);
+        let (file, meta, regions) = (descriptors::open(path)?, &table.metadata, &table.regions);
         let pin = |handle| {
             let block = Block::from_file(&file, handle, CompressionType::None)?;
             Ok::<_, Error>(PinnedBlock { handle, sum: block.header.checksum.into_u128() as u64 })
@@ -114,7 +114,7 @@ pub(super) fn is_well_formed(path: &Path, shared: &Shared) -> bool {
     let read = || {
         let regions = open(path, shared)?.regions;
         let last = regions.filter_tli.or(regions.filter).unwrap_or(regions.tli);
-        let (mut reader, mut offset) = (BufReader::new(File::open(path)?), 0);
+        let (mut reader, mut offset) = (BufReader::new(descriptors::open(path)?), 0);
         while offset <= *last.offset() {
             let block = Block::from_reader(&mut reader, CompressionType::None)?;
             offset += (Header::serialized_len() + block.size()) as u64;
@@ -131,7 +131,7 @@ pub(super) fn created_at(path: &Path, shared: &Shared) -> Option<u128> {
 
 /// Returns the first key of a table file, if its first block is intact.
 pub(super) fn first_key(path: &Path) -> Option<Slice> {
-    let mut reader = BufReader::new(File::open(path).ok()?);
+    let mut reader = BufReader::new(descriptors::open(path).ok()?);
     let block = Block::from_reader(&mut reader, CompressionType::None).ok()?;
     let data = (block.header.block_type == BlockType::Data).then(|| DataBlock::new(block))?;
     let first = data.iter().next()?;
@@ -155,7 +155,7 @@ fn open(path: &Path, shared: &Shared) -> lsm_tree::Result<Table> {
 fn contents_are_intact(path: &Path) -> std::io::Result<bool> {
     const TRAILER: usize = 38;
     const CONTENTS_MAX: u64 = 64 << 10;
-    let mut file = File::open(path)?;
+    let mut file = descriptors::open(path)?;
     let len = file.metadata()?.len();
     let mut trailer = [0; TRAILER];
     let Some(end) = len.checked_sub(TRAILER as u64) else { return Ok(false) };

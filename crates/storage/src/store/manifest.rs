@@ -22,6 +22,7 @@ use super::holes::Holes;
 use super::layout::Layout;
 use super::runs::{BASE, Runs};
 use super::{StoreError, files, keys};
+use crate::descriptors;
 use quorate_base::ShardId;
 use quorate_base::codec::{Reader, put_bytes, put_varint};
 use quorate_data::table::{Checkpoint, KeyRange};
@@ -88,7 +89,7 @@ pub(super) struct State {
 
 /// Reads and verifies the current manifest of the tree in `dir`.
 pub(super) fn read(dir: &Path) -> Result<Manifest, StoreError> {
-    let spare = fs::read(dir.join(SPARE));
+    let spare = descriptors::retry(|| fs::read(dir.join(SPARE)));
     match (read_primary(dir), spare) {
         (Ok(bytes), spare) => {
             let is_copied = spare.is_ok_and(|spare| spare == bytes);
@@ -108,7 +109,7 @@ pub(super) fn read(dir: &Path) -> Result<Manifest, StoreError> {
 /// Returns the bytes of `current` and of the manifest that it names, if they match.
 fn read_primary(dir: &Path) -> Result<Vec<u8>, StoreError> {
     let read = |name: &str| {
-        fs::read(dir.join(name)).map_err(|error| match error.kind() {
+        descriptors::retry(|| fs::read(dir.join(name))).map_err(|error| match error.kind() {
             ErrorKind::NotFound => {
                 StoreError::damaged(dir, format!("its file `{name}` is missing"))
             }
@@ -145,7 +146,10 @@ fn verify(dir: &Path, bytes: &[u8], copies: Copies) -> Result<Manifest, StoreErr
 fn is_newest(dir: &Path, version: u64, spare: &[u8]) -> Result<bool, StoreError> {
     let names = files::list(dir)?.into_iter();
     let newest = names.filter_map(|(_, name)| name.strip_prefix('v')?.parse::<u64>().ok()).max();
-    let is_named = || fs::read(dir.join(CURRENT)).is_ok_and(|it| it == spare[..CURRENT_BYTES]);
+    let is_named = || {
+        descriptors::retry(|| fs::read(dir.join(CURRENT)))
+            .is_ok_and(|it| it == spare[..CURRENT_BYTES])
+    };
     Ok(newest == Some(version) || newest < Some(version) && is_named())
 }
 
@@ -153,7 +157,7 @@ fn is_newest(dir: &Path, version: u64, spare: &[u8]) -> Result<bool, StoreError>
 /// file would disqualify the spare after a crash.
 pub(super) fn restore_primary(dir: &Path) -> Result<(), StoreError> {
     let (Ok(Manifest { version, copies: Copies::Spare, .. }), Ok(spare)) =
-        (read(dir), fs::read(dir.join(SPARE)))
+        (read(dir), descriptors::retry(|| fs::read(dir.join(SPARE))))
     else {
         return Ok(());
     };
@@ -194,7 +198,7 @@ pub(super) fn switch(dir: &Path, Prepared { version, spare }: Prepared) -> Resul
     files::sync_dir(dir)?;
     // Truncating a file would make ext4 write it out at once. The tree is valid without a spare.
     let _ = fs::remove_file(dir.join(SPARE));
-    let _ = fs::write(dir.join(SPARE), spare);
+    let _ = descriptors::retry(|| fs::write(dir.join(SPARE), &spare));
     match version.checked_sub(1).map(|older| dir.join(name(older))) {
         Some(older) => {
             files::remove_obsolete(&older).map_err(|e| StoreError::fatal("remove", &older, e))

@@ -9,6 +9,7 @@
 //! sums/<n>   magic u64 │ xxh3-128 of tables/<n> │ (offset / 32 u32 │ sum u32) … │ checksum u64
 //! ```
 
+use crate::descriptors;
 use lsm_tree::coding::Decode as _;
 use lsm_tree::table::block::Header;
 use quorate_base::hash::checksum;
@@ -71,7 +72,7 @@ impl Sums {
 
     /// Returns `None` if the file is unreadable, or belongs to a table with another checksum.
     pub(super) fn load(path: &Path, table_checksum: u128) -> Option<Self> {
-        let bytes = std::fs::read(path).ok()?;
+        let bytes = descriptors::retry(|| std::fs::read(path)).ok()?;
         let (body, sum) = bytes.split_last_chunk()?;
         let entries = body.strip_prefix(MAGIC)?.strip_prefix(&table_checksum.to_le_bytes())?;
         let words = entries.as_chunks().0.iter().map(|word| u64::from_le_bytes(*word));
@@ -85,7 +86,7 @@ impl Sums {
             bytes.extend(offset.to_le_bytes().into_iter().chain(sum.to_le_bytes()));
         }
         bytes.extend(checksum(&bytes).to_le_bytes());
-        std::fs::write(path, bytes)
+        descriptors::retry(|| std::fs::write(path, &bytes))
     }
 
     /// Whether the block with this header was written at `offset`.
@@ -128,8 +129,8 @@ struct HashingReader<'a, 'p> {
 impl<'a, 'p> HashingReader<'a, 'p> {
     fn open(path: &Path, medium: Medium, pace: &'a mut Pace<'p>) -> io::Result<Self> {
         let file = match medium {
-            Medium::Disk => open_direct(path).or_else(|_| File::open(path))?,
-            Medium::PageCache => File::open(path)?,
+            Medium::Disk => open_direct(path).or_else(|_| descriptors::open(path))?,
+            Medium::PageCache => descriptors::open(path)?,
         };
         let (hasher, buffer) = (Xxh3Default::new(), vec![0; READ_BYTES + PAGE_BYTES]);
         Ok(Self { file, pace, hasher, offset: 0, buffer, unread: 0..0, is_at_end: false })
@@ -175,7 +176,7 @@ impl Read for HashingReader<'_, '_> {
 fn open_direct(path: &Path) -> io::Result<File> {
     use std::os::unix::fs::OpenOptionsExt as _;
     let flags = rustix::fs::OFlags::DIRECT.bits().cast_signed();
-    File::options().read(true).custom_flags(flags).open(path)
+    descriptors::retry(|| File::options().read(true).custom_flags(flags).open(path))
 }
 
 #[cfg(not(target_os = "linux"))]

@@ -10,6 +10,7 @@ use super::failed_blocks::FailedBlocks;
 use super::layout::{self, Layout, PinnedBlock};
 use super::sums::{Medium, Pace, Sums};
 use super::{Shared, files, keys};
+use crate::descriptors;
 use byteview::ByteView;
 use lsm_tree::table::block::BlockType;
 use lsm_tree::table::data_block::DataBlockParsedItem;
@@ -18,7 +19,6 @@ use lsm_tree::table::{Block, BlockHandle, DataBlock, IndexBlock};
 use lsm_tree::{CompressionType, GlobalTableId, InternalValue, SeqNo, Slice};
 use quorate_base::ShardId;
 use quorate_data::table::KeyRange;
-use std::fs::File;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
@@ -393,7 +393,7 @@ impl TableFile {
         let file = match descriptors.access_for_table(&id) {
             Some(file) => file,
             None => {
-                let file = Arc::new(File::open(self.path())?);
+                let file = Arc::new(descriptors::open(self.path())?);
                 descriptors.insert_for_table(id, Arc::clone(&file));
                 file
             }

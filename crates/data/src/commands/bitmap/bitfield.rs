@@ -70,6 +70,7 @@ fn bitfield(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     }
     let grows = needed.is_some_and(|needed| needed > len);
     if let Some(needed) = needed.filter(|_| grows) {
+        ctx.check_growth(key, needed)?;
         ctx.db.patch_string(key, needed, &[])?;
     }
     let mut changed = false;

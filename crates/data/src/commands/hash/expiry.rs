@@ -3,6 +3,7 @@
 use super::demand;
 use super::open;
 use super::options::{Condition, Form, Options, Ttl, only_fields};
+use crate::command::Trait;
 use crate::command::demand::Demand;
 use crate::command::{Ctx, KeyUse, Keys, Run, Spec};
 use crate::commands::string::TimeUnit;
@@ -145,6 +146,7 @@ pub(super) const HGETEX: Spec = Spec::write("hgetex", -5, Keys::FIRST, hgetex)
     .cannot_merge()
     .fast()
     .demands(Demand::Part(Kind::Hash, demand::get_ex))
+    .marked(Trait::ReturnsMany)
     .doc(
         "key [EX seconds|PX milliseconds|EXAT unix-seconds|PXAT unix-milliseconds|PERSIST] FIELDS \
          numfields field...",

@@ -206,7 +206,7 @@ mod tests {
     fn copy(h: &mut Harness, shard: ShardId, keys: &[&[u8]]) -> Vec<u8> {
         let (mut copied, now, index) = (h.now.to_le_bytes().to_vec(), h.now, h.index);
         h.db.shard(shard).begin_batch(index, now);
-        keys.iter().for_each(|key| _ = h.db.migrate_key(shard, key, &mut copied).unwrap());
+        keys.iter().for_each(|key| h.db.migrate_key(shard, key, &mut copied).unwrap());
         copied
     }
 

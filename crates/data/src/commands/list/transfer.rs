@@ -86,6 +86,7 @@ pub(super) const LMPOP: Spec = Spec::write("lmpop", -4, Keys::counted(1), lmpop)
     .frees_space()
     .demands(Demand::Part(Kind::List, parts::multi_popped))
     .marked(Trait::PopsFirst)
+    .marked(Trait::ReturnsMany)
     .doc("numkeys key... LEFT|RIGHT [COUNT count]", "Pops elements from the first non-empty list.");
 
 fn lmpop(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -101,6 +102,7 @@ pub(super) const BLMPOP: Spec = Spec::write("blmpop", -5, Keys::counted(2), blmp
     .uses(KeyUse::TAKE)
     .waits(Wait::ToTake(Kind::List, Timeout::First))
     .demands(Demand::Part(Kind::List, parts::multi_popped))
+    .marked(Trait::ReturnsMany)
     .doc(
         "timeout numkeys key... LEFT|RIGHT [COUNT count]",
         "Pops elements from the first non-empty list, or blocks.",

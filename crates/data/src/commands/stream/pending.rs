@@ -2,6 +2,7 @@
 
 use super::demand;
 use super::group::CONSUMER_CREATED;
+use crate::command::Trait;
 use crate::command::demand::Demand;
 use crate::command::{Ctx, KeyUse, Keys, Spec};
 use crate::error::Error;
@@ -146,6 +147,7 @@ pub(super) const XCLAIM: Spec = Spec::write("xclaim", -6, Keys::FIRST, xclaim)
     .uses(KeyUse::UPDATE)
     .nondeterministic()
     .demands(Demand::Part(Kind::Stream, demand::claimed))
+    .marked(Trait::ReturnsMany)
     .doc(
         "key group consumer min-idle-time id... [IDLE ms] [TIME unix-ms] [RETRYCOUNT \
          count] [FORCE] [JUSTID] [LASTID id]",
@@ -261,6 +263,7 @@ pub(super) const XAUTOCLAIM: Spec = Spec::write("xautoclaim", -6, Keys::FIRST, x
     .uses(KeyUse::DELETE)
     .nondeterministic()
     .demands(Demand::Part(Kind::Stream, demand::examined))
+    .marked(Trait::ReturnsMany)
     .doc(
         "key group consumer min-idle-time start [COUNT count] [JUSTID]",
         "Transfers idle pending messages to a consumer.",

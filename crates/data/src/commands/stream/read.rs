@@ -2,6 +2,7 @@
 
 use super::demand;
 use super::group::CONSUMER_CREATED;
+use crate::command::Trait;
 use crate::command::demand::Demand;
 use crate::command::{Ctx, KeyPositions, KeyUse, Keys, OnTimeout, Spec, Wait, Wanted};
 use crate::cost;
@@ -154,6 +155,7 @@ pub(super) const XREADGROUP: Spec = Spec::write("xreadgroup", -7, Keys::found(ke
     .uses(KeyUse::READ)
     .waits(Wait::ToRead)
     .demands(Demand::Part(Kind::Stream, |it| demand::read(it, true)))
+    .marked(Trait::ReturnsMany)
     .doc(
         "GROUP group consumer [COUNT count] [BLOCK milliseconds] [NOACK] STREAMS key... id...",
         "Delivers messages to a consumer of a group, optionally blocking.",

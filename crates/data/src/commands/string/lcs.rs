@@ -37,6 +37,8 @@ fn lcs(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
         ));
     }
     cost::spend((a.len() + 1) * (b.len() + 1) * 8)?;
+    let rows = if options.len_only { 1 } else { a.len() + 1 };
+    ctx.settings.memory.charge(rows * (b.len() + 1) * size_of::<u32>())?;
     if options.len_only {
         ctx.reply.int(length(&a, &b) as i64);
         return Ok(());

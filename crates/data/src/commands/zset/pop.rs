@@ -37,6 +37,7 @@ pub(super) const ZPOPMIN: Spec = Spec::write("zpopmin", -2, Keys::FIRST, zpopmin
     .uses(KeyUse::TAKE)
     .frees_space()
     .demands(Demand::Part(Kind::Zset, |it| it.ends(it.count_at(2), 0)))
+    .marked(Trait::ReturnsMany)
     .doc("key [count]", "Removes and returns the lowest-scoring members.");
 
 fn zpopmin(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -49,6 +50,7 @@ pub(super) const ZPOPMAX: Spec = Spec::write("zpopmax", -2, Keys::FIRST, zpopmax
     .uses(KeyUse::TAKE)
     .frees_space()
     .demands(Demand::Part(Kind::Zset, |it| it.ends(0, it.count_at(2))))
+    .marked(Trait::ReturnsMany)
     .doc("key [count]", "Removes and returns the highest-scoring members.");
 
 fn zpopmax(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -112,6 +114,7 @@ pub(super) const ZMPOP: Spec = Spec::write("zmpop", -4, Keys::counted(1), zmpop)
     .frees_space()
     .demands(Demand::Part(Kind::Zset, parts::multi_popped))
     .marked(Trait::PopsFirst)
+    .marked(Trait::ReturnsMany)
     .doc(
         "numkeys key... MIN|MAX [COUNT count]",
         "Pops members from the first non-empty sorted set.",
@@ -131,6 +134,7 @@ pub(super) const BZMPOP: Spec = Spec::write("bzmpop", -5, Keys::counted(2), bzmp
     .uses(KeyUse::TAKE)
     .waits(Wait::ToTake(Kind::Zset, Timeout::First))
     .demands(Demand::Part(Kind::Zset, parts::multi_popped))
+    .marked(Trait::ReturnsMany)
     .doc(
         "timeout numkeys key... MIN|MAX [COUNT count]",
         "Pops members from the first non-empty sorted set, or blocks.",

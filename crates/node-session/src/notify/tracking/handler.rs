@@ -1,8 +1,9 @@
 //! Tracks clients' reads and delivers invalidations.
 
+use crate::clients::buffers::cut_off;
 use crate::clients::memory;
+use crate::clients::memory::client_bytes_max;
 use crate::clients::replies::on_reply;
-use crate::clients::unread::cut_off;
 use crate::conn::{Conn, Parked};
 use crate::handlers::notifier;
 use crate::host::{HasSessions, SessionHost};
@@ -275,7 +276,7 @@ fn send_invalidation(worker: &mut Stack<impl SessionHost>, id: ConnId, what: For
     }
     if conn.proto == Proto::Resp3 {
         // Pushes come whether or not it reads, so pausing its commands does not bound them.
-        if conn.unsent + conn.output.len() > worker.sessions.clients.memory.client_bytes_max() {
+        if conn.unsent + conn.output.len() > client_bytes_max(&worker.cx.config.budget) {
             return cut_off(worker, id, "that exceeds the limit for a tracking client");
         }
         write_behind(conn, |reply| {
@@ -431,7 +432,8 @@ fn trim_tracking(worker: &mut Stack<impl SessionHost>) {
     let keys_max =
         worker.cx.settings.tracking_table_max_keys.div_ceil(worker.cx.config.workers.into());
     let keys_max = if keys_max == 0 { usize::MAX } else { keys_max };
-    let bytes_max = worker.sessions.clients.memory.tracking_bytes_max();
+    let bytes_max =
+        client_bytes_max(&worker.cx.config.budget) / usize::from(worker.cx.config.workers);
     let (mut count, mut bytes) = (
         worker.sessions.notifications.tracking.keys.len(),
         worker.sessions.notifications.tracking.key_bytes,

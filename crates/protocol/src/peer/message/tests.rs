@@ -97,7 +97,7 @@ pub(in crate::peer) fn samples() -> Vec<PeerMessage> {
         PeerMessage::Taken { shard: None },
         PeerMessage::GoesOn,
         PeerMessage::Busy,
-        PeerMessage::RunningScript { worker: 1, workers: 3 },
+        PeerMessage::Working { worker: 1, workers: 3 },
         PeerMessage::Marker(Marker { time: 1 << 41, backed_up: 300, verified: 0 }),
         PeerMessage::Source(Box::new(SourceFacts {
             is_up: true,

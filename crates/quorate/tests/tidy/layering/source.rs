@@ -12,7 +12,7 @@ pub(crate) enum Rules {
     /// tables between a node and the simulated world.
     Simulated,
     /// Files as well, and locks, because readers and a writer share them; but no thread of its
-    /// own, no clock, no socket.
+    /// own, no clock, no socket. It may pause before it repeats a system call.
     FilesOnly,
     /// No rule.
     Anything,
@@ -51,6 +51,8 @@ const PURE: &[&str] = &[
     "str",
     "string",
     "sync::Arc",
+    // For the memory budget, which the workers of a node share.
+    "sync::atomic",
     // For tables that are computed once from constants.
     "sync::LazyLock",
     "task",
@@ -63,6 +65,7 @@ const SIMULATED: &[&str] =
 
 /// Paths forbidden in a crate that owns files.
 const NOT_FOR_FILES: &[&str] = &["env", "net", "process", "thread", "time"];
+const PAUSES: &[&str] = &["thread::sleep", "time::Duration"];
 
 /// Macros that write to the terminal or keep state in a thread.
 const MACROS: &[&str] = &["dbg", "eprint", "eprintln", "print", "println", "thread_local"];
@@ -171,7 +174,7 @@ fn may_use(rules: Rules, path: &str) -> bool {
     match rules {
         Rules::Pure => PURE.iter().any(within),
         Rules::Simulated => PURE.iter().chain(SIMULATED).any(within),
-        Rules::FilesOnly => !NOT_FOR_FILES.iter().any(within),
+        Rules::FilesOnly => PAUSES.iter().any(within) || !NOT_FOR_FILES.iter().any(within),
         Rules::Anything => true,
     }
 }
@@ -348,7 +351,6 @@ fn forbidden_paths_are_found_however_they_are_written() {
     assert_eq!(
         found(bad, Rules::FilesOnly),
         [
-            "2 uses std::time::Duration",
             "2 uses std::time::Instant",
             "4 uses std::thread::spawn",
             "4 uses std::env::var",

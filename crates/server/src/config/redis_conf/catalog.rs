@@ -26,7 +26,7 @@ const CATALOG: &[(&str, Treatment)] = &[
         "daemonize=no supervised=no logfile= pidfile= aclfile= unixsocket= \
          cluster-enabled=no syslog-enabled=no oom-score-adj=no locale-collate= tls-port=0 \
          min-*-to-write=0 enable-*=no databases=16 acl-pubsub-default=resetchannels \
-         tls-cluster=no tcp-keepalive=300 maxclients=10000 maxmemory-clients=0 \
+         tls-cluster=no tcp-keepalive=300 maxmemory-clients=0 \
          locale-collate=C locale-collate=POSIX bind-source-addr= socket-mark-id=0 import-mode=no \
          shutdown-on-*=default shutdown-on-*=nosave *-read-only=yes *-serve-stale-data=yes \
          *-announce-*=0 *-announce-*=",
@@ -43,7 +43,7 @@ const CATALOG: &[(&str, Treatment)] = &[
          tls-client-cert-file tls-client-key-file \
          tls-protocols tls-cluster replica-announce-ip replica-announce-port cluster-announce-ip \
          cluster-announce-port acl-pubsub-default client-output-buffer-limit \
-         client-query-buffer-limit",
+         client-query-buffer-limit maxclients",
         Translated,
     ),
     (
@@ -126,7 +126,7 @@ const CATALOG: &[(&str, Treatment)] = &[
     ("databases", Refused("there are always 16")),
     ("tcp-backlog", Unnecessary("the backlog is the system's maximum")),
     ("tcp-keepalive", Unsupported("probes begin after 300 s")),
-    ("maxclients maxmemory-clients", Refused(FIXED_LIMIT)),
+    ("maxmemory-clients", Refused(FIXED_LIMIT)),
     ("locale-collate", Refused("strings are always compared by their bytes")),
     (
         "bind-source-addr socket-mark-id",

@@ -249,6 +249,7 @@ impl Translator<'_> {
             ("unixsocketperm", "0") => return unnecessary("the default is 700"),
             ("unixsocketperm", _) => ("unixsocketperm", word),
             ("timeout", _) => ("timeout", word),
+            ("maxclients", _) => ("maxclients", word),
             ("requirepass", _) if self.values.text("requirepass_file").is_some() => {
                 return unnecessary("overridden by requirepass_file");
             }

@@ -153,10 +153,10 @@ impl Credentials {
         match self {
             Self::Fixed(_) => return false,
             Self::Role(role) => {
-                *role.provider.lock().unwrap_or_else(PoisonError::into_inner) = None
+                *role.provider.lock().unwrap_or_else(PoisonError::into_inner) = None;
             }
             Self::Cached(cache) => {
-                *cache.kept.lock().unwrap_or_else(PoisonError::into_inner) = None
+                *cache.kept.lock().unwrap_or_else(PoisonError::into_inner) = None;
             }
         }
         true

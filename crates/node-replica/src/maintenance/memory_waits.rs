@@ -1,0 +1,86 @@
+//! The requests that wait until others have freed the memory that they need.
+//!
+//! Such a request has failed without effect, and waits like one whose data is on disk. It is recognised by its
+//! arguments, so equal requests wait without failing first.
+
+use quorate_base::Millis;
+use quorate_base::budget::Budget;
+use quorate_base::hash::hash64;
+use std::collections::BTreeMap;
+
+/// How long requests wait while none of them gets its memory. Stalled clients are closed sooner.
+/// At the bound: they get `OOM`.
+const TIMEOUT_MS: Millis = 3_000;
+
+/// The arguments, and the bytes of each, that identify a request. A collision only adds a wait.
+const HASHED: usize = 64;
+
+#[derive(Debug, Default)]
+pub(crate) struct MemoryWaits {
+    wanted: BTreeMap<u64, Wanted>,
+    /// When a request last got its memory.
+    progress_at: Millis,
+}
+
+#[derive(Debug)]
+struct Wanted {
+    bytes: usize,
+    since: Millis,
+    asked_at: Millis,
+    /// It has passed [`MemoryWaits::holds`] since it last failed. Requests without keys bypass that.
+    was_asked: bool,
+}
+
+impl MemoryWaits {
+    #[inline]
+    pub(crate) fn is_empty(&self) -> bool {
+        self.wanted.is_empty()
+    }
+
+    /// Whether some request would fit in `room`.
+    pub(crate) fn has_fitting(&self, room: usize) -> bool {
+        self.wanted.values().any(|it| it.bytes <= room)
+    }
+
+    /// Notes that a request needs at least `bytes`. Returns false if it has waited for as much in vain.
+    pub(crate) fn add(
+        &mut self,
+        now: Millis,
+        budget: &Budget,
+        args: &[&[u8]],
+        bytes: usize,
+    ) -> bool {
+        let new = Wanted { bytes: 0, since: now, asked_at: now, was_asked: false };
+        let wanted = self.wanted.entry(identity(args)).or_insert(new);
+        if bytes <= wanted.bytes {
+            // Another worker may have taken the room first.
+            let was_asked = std::mem::take(&mut wanted.was_asked);
+            return was_asked && now < wanted.since.max(self.progress_at) + TIMEOUT_MS;
+        }
+        // A reply fails where the room ends, so doubling keeps the attempts few.
+        wanted.bytes = bytes.max(2 * wanted.bytes).min(budget.request_bytes_max());
+        true
+    }
+
+    /// Whether a request should wait on.
+    pub(crate) fn holds(&mut self, now: Millis, budget: &Budget, args: &[&[u8]]) -> bool {
+        let Some(wanted) = self.wanted.get_mut(&identity(args)) else { return false };
+        (wanted.asked_at, wanted.was_asked) = (now, true);
+        if wanted.bytes <= budget.room() {
+            self.progress_at = now;
+            return false;
+        }
+        now < wanted.since.max(self.progress_at) + TIMEOUT_MS
+    }
+
+    /// Forgets the requests that no longer ask.
+    pub(crate) fn age(&mut self, now: Millis) {
+        self.wanted.retain(|_, it| now < it.asked_at + TIMEOUT_MS / 4);
+    }
+}
+
+fn identity(args: &[&[u8]]) -> u64 {
+    let add =
+        |hash: u64, arg: &&[u8]| hash64(hash ^ arg.len() as u64, &arg[..arg.len().min(HASHED)]);
+    args.iter().take(HASHED).fold(args.len() as u64, add)
+}
