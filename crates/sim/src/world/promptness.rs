@@ -12,7 +12,7 @@ use crate::queue::{MILLISECOND, Micros, SECOND};
 use quorate_cluster::config::BACKLOG_BYTES;
 use quorate_node::Admission;
 
-const UNCHECKED_TIME: &[u8] = b"-EVENTUAL The write was not executed: it involves a TTL";
+const UNCHECKED_TIME: &[u8] = b"EVENTUAL The write was not executed: it involves a TTL";
 
 /// The time that a node gets to clear its queues after becoming able.
 const WARM_US: Micros = SECOND;
@@ -59,7 +59,8 @@ impl World {
         let is_wrong = |line: &&[u8]| {
             let is_about_token = line.starts_with(b"-TRYAGAIN the copies that serve this node");
             let is_at_bound = is_bounded && line.starts_with(b"-EVENTUAL");
-            let is_about_time = line.starts_with(UNCHECKED_TIME);
+            // It may be the reason of an `EXECABORT`.
+            let is_about_time = line.windows(UNCHECKED_TIME.len()).any(|it| it == UNCHECKED_TIME);
             line.starts_with(b"-") && !is_about_token && !is_at_bound && !is_about_time
         };
         // The replica may have been retired since the last check, with a write in flight (seed 6).
