@@ -5,6 +5,7 @@ use crate::Error;
 use crate::db::Db;
 use crate::keyspace::events::Classes;
 use crate::settings::Settings;
+use crate::value::entry::Entry;
 use quorate_base::budget::{SMALL_BYTES, Shortage};
 use quorate_base::{Millis, Prng};
 use quorate_resp::Reply;
@@ -72,7 +73,7 @@ impl Ctx<'_> {
         if len <= SMALL_BYTES {
             return Ok(());
         }
-        let old = self.db.loaded(key).and_then(|it| it.string_len());
+        let old = self.db.loaded(key).and_then(Entry::string_len);
         let growth = len.saturating_sub(old.unwrap_or(0));
         // Reads, backups and new replicas use the whole string.
         if growth > 0 && len > self.settings.memory.budget().read_bytes_max() {

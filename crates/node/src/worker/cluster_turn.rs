@@ -107,7 +107,7 @@ fn follow_trust(worker: &mut WorkerState) {
             worker.cx.turn.effects.push(Effect::Warning(DISPUTED.into()));
         }
         Some(Trust::Trusted) => {
-            worker.replicas.shards.ids().for_each(|shard| pump_requests(worker, shard))
+            worker.replicas.shards.ids().for_each(|shard| pump_requests(worker, shard));
         }
         _ => {}
     }
