@@ -33,9 +33,15 @@ fn idle_clients_leave_file_descriptors_for_the_journal() {
 fn maxclients_is_a_setting() {
     let node = Capped::after(&[String::new()], &["--maxclients", "20"]);
     let address = node.nodes[0].address;
-    let mut idle = Vec::from_iter((0..21).map(|_| TcpStream::connect(address).unwrap()));
-    let mut refusal = String::new();
-    idle.pop().unwrap().read_to_string(&mut refusal).unwrap();
+    // The connections that awaited the start may still count.
+    let served = || {
+        let mut client = Client::connect(address, TIMEOUT).ok()?;
+        (client.try_call(&["PING"]).ok()?.text() == "PONG").then_some(client)
+    };
+    let _idle = Vec::from_iter((0..20).map(|_| eventually("a client is served", served)));
+    let (mut surplus, mut refusal) = (TcpStream::connect(address).unwrap(), String::new());
+    surplus.set_read_timeout(Some(TIMEOUT)).unwrap();
+    surplus.read_to_string(&mut refusal).unwrap();
     assert_eq!(refusal, TOO_MANY);
 }
 
