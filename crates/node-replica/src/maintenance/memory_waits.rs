@@ -42,7 +42,7 @@ impl MemoryWaits {
         self.wanted.values().any(|it| it.bytes <= room)
     }
 
-    /// Notes that a request needs at least `bytes`. Returns false if it has waited for as much in vain.
+    /// Notes that a request needs at least `bytes`. Returns false if its wait for as much has timed out.
     pub(crate) fn add(
         &mut self,
         now: Millis,

@@ -1,6 +1,6 @@
 //! Standard error, written by a thread of its own, so that a reader that stalls holds up nothing.
 //!
-//! A caller still waits briefly for its line, which a crash would otherwise lose. After one such wait in vain,
+//! A caller still waits briefly for its line, which a crash would otherwise lose. After one such timeout,
 //! nobody waits until the reader has caught up.
 
 use parking_lot::{Condvar, Mutex, MutexGuard};

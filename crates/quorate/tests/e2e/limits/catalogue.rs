@@ -43,8 +43,7 @@ fn every_command_gets_an_answer_on_three_nodes() {
 fn sweep(nodes: usize, size: (usize, usize)) {
     let _turn = alone();
     let capped = Capped::to_memory(nodes, 256, &["--shards", "1"]);
-    let only = std::env::var("QUORATE_FROM_COMMAND").unwrap_or_default();
-    for entry in examples::all().iter().skip_while(|it| !only.is_empty() && it.name != only) {
+    for entry in examples::all() {
         let calls = entry.calls.iter().flat_map(|script| examples::commands(script));
         let is_own = |line: &&str| {
             line.split(' ').next().is_some_and(|it| it.eq_ignore_ascii_case(&entry.name))
