@@ -10,9 +10,10 @@
 //! | no majority agrees any more | the last agreed offset |
 //! | none has agreed since this process started | a peer's agreed time, or else the lower median of the known clocks |
 //!
-//! That last guess must not cost data. It is not *trusted* if it rests on a minority, or is *disputed* because
-//! the known clocks are far apart. Then nothing is removed for having expired, eventual shards refuse writes that
-//! involve a TTL, and strong shards serve nothing: a clock behind would shorten new TTLs, and one ahead old ones.
+//! That last guess must not cost data. It is *trusted* only if it includes the clocks of most voters of the cluster
+//! map, and is not *disputed* by clocks that disagree. Otherwise nothing is removed for having expired, eventual
+//! shards refuse writes that involve a TTL, and strong shards serve nothing: a clock behind would shorten new
+//! TTLs, and one ahead old ones.
 //!
 //! When a clock is seen to step, older readings of the others stop counting. Otherwise a clock that was
 //! wrong a moment ago and one that is wrong now would pass for a majority.
@@ -27,18 +28,17 @@ use std::collections::BTreeMap;
 /// At the bound: they do not count as a majority.
 pub const AGREEMENT_MS: i64 = 500;
 
-/// How far apart the known clocks may be while no majority has agreed.
-/// At the bound: requests wait for another clock, or a corrected one.
-const DISPUTE_MS: i64 = 10_000;
-
 /// The error of an offset that comes from rounding to milliseconds.
 const ROUNDING_MS: i64 = 2;
 
 /// What a worker knows of the nodes' clocks.
 #[derive(Debug, Default)]
 pub struct AgreedClock {
-    /// The size of the cluster, this node included.
+    /// How many clocks count, this node's included.
     nodes: usize,
+    /// This node, and the voters of the cluster map.
+    node: NodeId,
+    voters: Vec<NodeId>,
     /// The offset of this node's wall clock.
     own: i64,
     peers: BTreeMap<NodeId, Peer>,
@@ -57,7 +57,7 @@ pub struct AgreedClock {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Trust {
     Trusted,
-    /// Only a minority of the clocks is known.
+    /// Too few voters' clocks are known.
     Unconfirmed,
     /// The known clocks are far apart.
     Disputed,
@@ -118,6 +118,11 @@ impl AgreedClock {
         self.update();
     }
 
+    /// Sets the voters of the cluster map, which matter until the time is agreed.
+    pub fn set_voters(&mut self, own: NodeId, voters: Vec<NodeId>) {
+        (self.node, self.voters) = (own, voters);
+    }
+
     /// Takes the time that a peer has just reported as agreed.
     pub fn on_agreed_time(&mut self, wall: Millis, now_mono: Millis) {
         if self.agreed.is_none() {
@@ -142,7 +147,7 @@ impl AgreedClock {
     #[inline]
     pub fn is_trusted(&self) -> bool {
         self.agreed.is_some()
-            || 2 * (self.peers.len() + 1) > self.nodes && !self.is_disputed
+            || self.knows_voters() && !self.is_disputed
             || active(Mutation::Eventual(EventualBug::TrustUncheckedClock))
     }
 
@@ -169,6 +174,11 @@ impl AgreedClock {
     pub fn ahead_ms(&self) -> i64 {
         let ahead_ms = self.own - self.bounded_own();
         if ahead_ms.abs() > AGREEMENT_MS { ahead_ms } else { 0 }
+    }
+
+    fn knows_voters(&self) -> bool {
+        let is_known = |it: &&NodeId| **it == self.node || self.peers.contains_key(it);
+        2 * self.voters.iter().filter(is_known).count() > self.voters.len()
     }
 
     fn bounded_own(&self) -> i64 {
@@ -199,11 +209,11 @@ impl AgreedClock {
         } else if !self.peers.is_empty() {
             let known = self.clocks(|_| true);
             let time = median(&known, (known.len() - 1) / 2);
-            let is_far = |it: &Offsets| time.distance_ms(*it) > DISPUTE_MS;
-            // With all clocks known, no further one can come to settle it.
-            let is_partial = known.len() < self.nodes;
-            self.is_disputed =
-                is_partial && known.iter().any(is_far) && !active(Mutation::IgnoreDispute);
+            // An odd number of clocks has a middle one, and with all of them known, nothing can overrule that.
+            let has_middle = known.len() >= self.nodes && known.len() % 2 == 1;
+            self.is_disputed = !has_middle
+                && known.iter().any(|it| !time.agrees_with(*it))
+                && !active(Mutation::IgnoreDispute);
             self.bounds = Some(time);
         }
     }
@@ -270,6 +280,7 @@ mod tests {
         fn new(nodes: usize, own_error: i64, peer_errors: &[i64]) -> Self {
             let mut bench = Self { clock: AgreedClock::default(), nodes, mono: 0 };
             bench.error(own_error);
+            bench.clock.set_voters(1, (1..).take(nodes).collect());
             (2..).zip(peer_errors).for_each(|(node, error)| bench.probe(node, *error));
             bench
         }
@@ -336,6 +347,16 @@ mod tests {
     }
 
     #[test]
+    fn absent_nodes_without_a_vote_hold_up_nothing() {
+        let mut bench = Bench::new(7, 0, &[]);
+        bench.clock.set_voters(1, vec![1, 2, 3]);
+        bench.probe(4, 0);
+        assert!(!bench.clock.is_trusted());
+        bench.probe(2, 0);
+        assert!(bench.clock.is_trusted() && !bench.clock.is_agreed());
+    }
+
+    #[test]
     fn a_majority_moves_the_time() {
         let mut bench = Bench::new(3, 0, &[0, 0]);
         [2, 3, 2].into_iter().for_each(|node| bench.probe(node, HOUR));
@@ -347,7 +368,9 @@ mod tests {
         assert!(!Bench::new(3, HOUR, &[]).clock.is_trusted());
         assert!(!Bench::new(5, HOUR, &[HOUR]).clock.is_trusted());
         assert!(Bench::new(5, HOUR, &[0]).clock.is_disputed());
-        assert!(!Bench::new(3, 5_000, &[0]).clock.is_disputed());
+        assert!(Bench::new(3, 5_000, &[0]).clock.is_disputed());
+        assert!(Bench::new(2, 0, &[-HOUR]).clock.is_disputed());
+        assert!(Bench::new(4, 0, &[0, -HOUR, -HOUR]).clock.is_disputed());
         assert!(Bench::new(3, HOUR, &[0]).clock.is_disputed());
         assert!(Bench::new(3, HOUR, &[0, -HOUR]).error(HOUR).abs() < 10);
         assert!(!Bench::new(3, HOUR, &[0, -HOUR]).clock.is_disputed());

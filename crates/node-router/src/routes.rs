@@ -86,8 +86,13 @@ pub fn can_serve(worker: &Stack<impl HasRouter>, shard: ShardId) -> bool {
 }
 
 fn reaches_voters(worker: &Stack<impl HasRouter>, shard: ShardId) -> bool {
-    let voters = worker.router.routes.get(&shard).map_or(&[][..], |route| &route.voters);
+    let voters = voters_of(worker, shard);
     2 * voters.iter().filter(|it| worker.cx.links.reaches(**it)).count() > voters.len()
+}
+
+/// Returns the voters of a strong shard, as far as this worker knows them.
+pub fn voters_of(worker: &Stack<impl HasRouter>, shard: ShardId) -> &[NodeId] {
+    worker.router.routes.get(&shard).map_or(&[], |route| &route.voters)
 }
 
 /// Announces a shard's route, and sends its requests on, if its leader has changed.

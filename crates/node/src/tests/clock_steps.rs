@@ -150,7 +150,7 @@ fn two_restarted_nodes_whose_clocks_differ_wait_for_the_third() {
         cluster.advance(3_000);
         let client = cluster.nodes[1].client();
         assert_eq!(cluster.wait(1, client, "SET lock mine NX EX 600", 1_000), "");
-        assert!(cluster.nodes[1].logged.iter().any(|(_, text)| text.contains("far apart")));
+        assert!(cluster.nodes[1].logged.iter().any(|(_, text)| text.contains("nodes differ")));
         cluster.restart(2);
         cluster.advance(1_000);
         assert_eq!(cluster.nodes[1].text(client), "+OK|");

@@ -140,6 +140,20 @@ fn a_founder_that_crashes_before_anybody_joined_goes_on() {
 }
 
 #[test]
+fn an_absent_gateway_is_no_missing_clock() {
+    let mut cluster = Cluster::grown_from(Node::with_durability(1, 1, Durability::Sync));
+    let gateway = cluster.join_as(0, 1, Member { weight: 0, ..Cluster::member(2) });
+    cluster.advance(1_000);
+    cluster.crash(gateway);
+    cluster.crash(0);
+    cluster.restart(0);
+    cluster.advance(1_000);
+    assert!(cluster.nodes[0].workers[0].has_agreed_time());
+    let client = cluster.nodes[0].client();
+    assert_eq!(cluster.wait(0, client, "SET k v EX 9", 1_000), "+OK|");
+}
+
+#[test]
 fn the_clock_of_a_founder_is_one_of_those_on_its_list() {
     let mut cluster = Cluster::founded_for(3, Node::with_durability(1, 1, Durability::Sync));
     cluster.crash(0);

@@ -100,7 +100,7 @@ pub(crate) fn settle_replicas(worker: &mut WorkerState) {
 
 /// Says why requests wait while the clocks are disputed, and sends them on once the time is trusted.
 fn follow_trust(worker: &mut WorkerState) {
-    const DISPUTED: &str = "the clocks of the reachable nodes are far apart, and no majority tells which \
+    const DISPUTED: &str = "the clocks of the reachable nodes differ, and no majority tells which \
         is right: commands wait until you correct the wrong clock, or start another node";
     match worker.cx.clock.take_trust_change() {
         Some(Trust::Disputed) if worker.cx.id == 0 => {
