@@ -145,13 +145,8 @@ impl Budget {
 
     fn level(&self) -> Level {
         let in_transit = self.in_transit();
-        // Input gets no room of an empty cache: it multiplies as it executes, as does that of other nodes.
-        let is_input_small = self.used(Use::Input) <= self.part;
         // Unseen memory may never be freed, so it slows clients only when it leaves no room for a request.
-        if self.free(in_transit) >= self.reserve()
-            && self.really_free() >= 2 * self.part
-            && is_input_small
-        {
+        if self.free(in_transit) >= self.reserve() && self.really_free() >= 2 * self.part {
             Level::Calm
         // Only commands that execute free their input.
         } else if self.free(in_transit.saturating_sub(self.used(Use::Input))) >= self.part / 2 {
@@ -488,15 +483,6 @@ mod tests {
         assert_eq!((a.charge(SMALL_BYTES), a.level()), (Ok(()), Level::Crowded));
         a.budget().on_measured(70 * MIB);
         assert_eq!(a.charge(60 * MIB), Ok(()));
-    }
-
-    #[test]
-    fn input_gets_no_room_of_an_empty_cache() {
-        let account = Account::new(Budget::new(152 * MIB, 64 * MIB));
-        account.set(Use::Input, 10 * MIB);
-        assert_eq!(account.level(), Level::Calm);
-        account.set(Use::Input, 11 * MIB);
-        assert_eq!(account.level(), Level::Crowded);
     }
 
     #[test]
