@@ -2,7 +2,7 @@
 //! has been faulty for [`DELAY_US`], and it must be healthy again once the faults have ended.
 
 use super::World;
-use crate::fault::Fault::{ClockJump, ClockStep};
+use crate::fault::Fault::{ClockJump, ClockStep, Sleep};
 use crate::queue::{Micros, SECOND};
 use quorate_base::ids::NodeId;
 use quorate_client::health::{Problem, problems};
@@ -112,11 +112,12 @@ impl World {
         all
     }
 
-    /// Whether a problem reports a fault that never ends: a clock that has jumped, or a faulty member of a
+    /// Whether a problem reports a fault that never ends: a clock that has jumped or paused, or a faulty member of a
     /// byzantine space.
     fn has_lasting_cause(&self, problem: &Problem) -> bool {
-        let has_jumped =
-            self.faults.iter().any(|it| matches!(it.fault, ClockJump { .. } | ClockStep { .. }));
+        let has_jumped = self.faults.iter().any(|it| {
+            matches!(it.fault, ClockJump { .. } | ClockStep { .. } | Sleep { is_hidden: true, .. })
+        });
         match problem.kind {
             "clock" => has_jumped,
             "byzantine" => {
