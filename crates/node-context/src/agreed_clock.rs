@@ -10,8 +10,8 @@
 //! | no majority agrees any more | the last agreed offset |
 //! | none has agreed since this process started | a peer's agreed time, or else the lower median of the known clocks |
 //!
-//! That last guess must not cost data. It is *trusted* only if it includes the clocks of most voters of the cluster
-//! map, and is not *disputed* by clocks that disagree. Otherwise nothing is removed for having expired, eventual
+//! That last guess must not cost data. It is *trusted* only if it rests on several clocks, among them most
+//! voters of the cluster map, and none *disputes* it. Otherwise nothing is removed for having expired, eventual
 //! shards refuse writes that involve a TTL, and strong shards serve nothing: a clock behind would shorten new
 //! TTLs, and one ahead old ones.
 //!
@@ -147,7 +147,8 @@ impl AgreedClock {
     #[inline]
     pub fn is_trusted(&self) -> bool {
         self.agreed.is_some()
-            || self.knows_voters() && !self.is_disputed
+            || self.nodes <= 1
+            || self.knows_voters() && !self.peers.is_empty() && !self.is_disputed
             || active(Mutation::Eventual(EventualBug::TrustUncheckedClock))
     }
 
@@ -354,6 +355,9 @@ mod tests {
         assert!(!bench.clock.is_trusted());
         bench.probe(2, 0);
         assert!(bench.clock.is_trusted() && !bench.clock.is_agreed());
+        let mut sole_voter = Bench::new(2, HOUR, &[]);
+        sole_voter.clock.set_voters(1, vec![1]);
+        assert!(!sole_voter.clock.is_trusted(), "no single clock decides");
     }
 
     #[test]
