@@ -100,6 +100,8 @@ pub struct Mishaps {
     pub(crate) clocks_differ: bool,
     /// A wall clock was set back.
     pub(crate) clock_set_back: bool,
+    /// When all wall clocks first stepped together. A node that is cut off does not follow such a step.
+    pub(crate) all_stepped_us: Option<u64>,
 }
 
 /// Returns an id for a write that is unique across groups.
@@ -304,7 +306,9 @@ impl<'a> Oracle<'a> {
     /// Whether `write` is later than `other` by every clock.
     fn is_later(&self, write: usize, other: usize) -> bool {
         let Fate::Acknowledged { at_us } = self.group.writes[other].fate else { return false };
-        !self.mishaps.clocks_differ && at_us + CLOCK_US < self.group.writes[write].sent_us
+        !self.mishaps.clocks_differ
+            && self.mishaps.all_stepped_us.is_none_or(|stepped_us| at_us < stepped_us)
+            && at_us + CLOCK_US < self.group.writes[write].sent_us
     }
 
     fn check_lease(&self, view: &View, has_lease: bool) -> Result<(), String> {

@@ -182,6 +182,7 @@ impl World {
                 self.queue.push(now + for_us, What::FaultEnds(Ending::ClockStep { node, by_us }));
             }
             Fault::TimePasses { by_us } => {
+                self.witness.on_all_stepped(now);
                 self.machines.iter_mut().for_each(|it| it.clock.jump(now, by_us as i64));
             }
             Fault::TimersRunOut { by_us } => {

@@ -26,6 +26,10 @@ pub(crate) struct Witness {
 }
 
 impl Witness {
+    pub(super) fn on_all_stepped(&mut self, now_us: u64) {
+        self.mishaps.all_stepped_us.get_or_insert(now_us);
+    }
+
     /// Records the permanent loss of a node or its data.
     pub(super) fn on_lost(&mut self, node: usize) {
         self.has_lost_disk = true;

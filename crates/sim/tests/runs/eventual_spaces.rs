@@ -234,3 +234,9 @@ fn a_damaged_node_that_has_missed_the_end_of_a_join_starts() {
     let options = Options { reshapes: true, faults_us: 5 * SECOND, ..options() };
     run_sound(66_157_822_997, &options);
 }
+
+#[test]
+#[ignore = "long"]
+fn replicas_converge_if_all_clocks_step_during_a_partition() {
+    run_sound(5, &Options { kinds: vec![Kind::Partition], faults_us: 10 * SECOND, ..options() });
+}
