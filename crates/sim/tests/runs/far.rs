@@ -74,3 +74,9 @@ fn a_node_that_lacks_the_setting_for_events_drops_none_silently() {
         &Options { load: Some("subscribers"), faults_us: 5 * SECOND, ..far() },
     );
 }
+
+#[test]
+#[ignore = "long"]
+fn rivals_of_different_terms_do_not_depose_each_other() {
+    check([601_764_269_884], &Options { load: Some("feeds"), ..far() });
+}
