@@ -85,6 +85,7 @@ impl AgreedClock {
         if nodes != self.nodes || (own - self.own).abs() >= ROUNDING_MS {
             if (own - self.own).abs() > AGREEMENT_MS {
                 self.on_step(now.mono);
+                self.agreed.take_if(|_| nodes <= 1);
             }
             (self.own, self.nodes) = (own, nodes);
             self.update();
@@ -123,10 +124,11 @@ impl AgreedClock {
         (self.node, self.voters) = (own, voters);
     }
 
-    /// Takes the time that a peer has just reported as agreed.
+    /// Takes the time that a peer has just reported as agreed. Of two such times the later is right, since a
+    /// monotonic clock can stop with its machine, but cannot leap.
     pub fn on_agreed_time(&mut self, wall: Millis, now_mono: Millis) {
-        if self.agreed.is_none() {
-            let theirs = offset(wall, now_mono);
+        let theirs = offset(wall, now_mono);
+        if self.agreed.is_none_or(|own| self.nodes > 1 && theirs - own > AGREEMENT_MS) {
             let is_own_right = (theirs - self.own).abs() <= AGREEMENT_MS;
             self.agreed = Some(if is_own_right { self.own } else { theirs });
             self.update();
@@ -194,7 +196,9 @@ impl AgreedClock {
     fn update(&mut self) {
         self.is_disputed = false;
         if self.nodes <= 1 {
-            (self.agreed, self.bounds) = (Some(self.own), None);
+            // The last node of a cluster keeps a time that its clock contradicts, until that is set.
+            let kept = self.agreed.filter(|it| (it - self.own).abs() > AGREEMENT_MS);
+            (self.agreed, self.bounds) = (kept.or(Some(self.own)), kept.map(Offsets::around));
             return;
         }
         let current = self.clocks(|peer| peer.is_current);
@@ -337,6 +341,24 @@ mod tests {
         assert!(bench.error(HOUR).abs() < 10);
         bench.clock.on_peer_down(2);
         assert!(bench.error(-HOUR).abs() < 10);
+    }
+
+    #[test]
+    fn the_last_node_keeps_the_time_until_its_clock_is_set() {
+        let mut bench = Bench::new(3, HOUR, &[0, 0]);
+        bench.nodes = 1;
+        assert!(bench.error(HOUR).abs() < 10 && bench.clock.ahead_ms() > 0);
+        assert_eq!((bench.error(0), bench.error(-HOUR)), (0, -HOUR));
+    }
+
+    #[test]
+    fn a_paused_node_takes_the_later_time_of_its_only_peer() {
+        let mut bench = Bench::new(2, 0, &[0]);
+        bench.clock.on_peer_down(2);
+        for theirs in [HOUR, 0] {
+            bench.clock.on_agreed_time(bench.wall(theirs), bench.mono);
+            assert!((bench.error(0) - HOUR).abs() < 10);
+        }
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Whose clocks make the cluster's time. Gateways come and go, so theirs do not.
 
-use quorate_base::Time;
 use quorate_base::ids::NodeId;
+use quorate_base::{Millis, Time};
 use quorate_node_admin::layers::WorkerState;
 use quorate_protocol::peer_session::ClockReading;
 
@@ -26,10 +26,21 @@ pub(super) fn read(worker: &mut WorkerState, now: Time) -> Time {
 }
 
 pub(super) fn on_reading(worker: &mut WorkerState, node: NodeId, reading: ClockReading) {
-    let member = worker.cx.topology.cluster_map().and_then(|map| map.nodes.get(&node));
-    if member.is_some_and(|it| it.weight == 0) {
+    if is_gateway(worker, node) {
         worker.cx.clock.on_peer_down(node);
     } else {
         worker.cx.clock.on_reading(node, reading);
     }
+}
+
+pub(super) fn on_agreed_time(worker: &mut WorkerState, node: NodeId, wall: Millis) {
+    // A gateway counts its own clock.
+    if !is_gateway(worker, node) {
+        worker.cx.clock.on_agreed_time(wall, worker.cx.turn.latest.mono);
+    }
+}
+
+fn is_gateway(worker: &WorkerState, node: NodeId) -> bool {
+    let member = worker.cx.topology.cluster_map().and_then(|map| map.nodes.get(&node));
+    member.is_some_and(|it| it.weight == 0)
 }

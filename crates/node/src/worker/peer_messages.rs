@@ -384,7 +384,7 @@ pub(crate) fn note_about(worker: &mut WorkerState, node: NodeId, about: PeerAbou
         worker.cx.links.rank = Some(about.process.rank);
     }
     if let Some(time) = about.agreed_time {
-        worker.cx.clock.on_agreed_time(time, worker.cx.turn.latest.mono);
+        super::clocks::on_agreed_time(worker, node, time);
     }
     worker.cx.links.on_about(node, about);
     quorate_node_admin::commands::sentinel::announce(worker);
