@@ -11,8 +11,8 @@
 //! What outlasts a turn, such as an unread reply, is *held*. Once that reaches into the reserve, the
 //! budget is [`Level::Crowded`], and its holders get no more.
 //!
-//! Charges are estimates, and a follower refuses nothing. So the runtime also measures the heap. What no
-//! charge explains is *unseen*, and keeps large requests waiting too.
+//! Charges are estimates, so the runtime also measures the heap. What no charge explains is *unseen*, and
+//! keeps large requests and log entries waiting too.
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -23,6 +23,9 @@ pub const SMALL_BYTES: usize = 16 << 10;
 
 /// How often a write's bytes exist at once: as input, request, value, log entry, frame and flush.
 pub const WRITE_COPIES: usize = 6;
+
+/// The same for a log entry: as pieces, frame, payload and value.
+pub const ENTRY_COPIES: usize = 4;
 
 /// The same for a reply: in its buffer, which may be moved to grow, and in a message.
 pub const REPLY_COPIES: usize = 3;
@@ -43,9 +46,11 @@ pub enum Use {
     Output,
     /// Writes and messages on their way to the disk or to peers.
     Work,
+    /// Copies that are still to be made, which no measurement can show.
+    Expected,
 }
 
-const USES: usize = 5;
+const USES: usize = 6;
 
 /// How full the budget is.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -119,7 +124,7 @@ impl Budget {
 
     /// Returns what is held for requests, and will be freed without anybody's help.
     pub fn in_transit(&self) -> usize {
-        self.used(Use::Input) + self.used(Use::Output) + self.used(Use::Work)
+        [Use::Input, Use::Output, Use::Work, Use::Expected].map(|it| self.used(it)).iter().sum()
     }
 
     /// Returns what a request can be charged now.
@@ -127,26 +132,42 @@ impl Budget {
         self.really_free().saturating_sub(self.part)
     }
 
+    /// Whether work that has already been accepted fits now. It may use the floor.
+    pub fn has_free(&self, bytes: usize) -> bool {
+        bytes <= self.really_free()
+    }
+
     /// Takes a measurement of the memory that the budget covers.
     pub fn on_measured(&self, bytes: usize) {
-        let seen = self.bytes - self.free(self.in_transit());
+        let allocated = self.in_transit().saturating_sub(self.used(Use::Expected));
+        let seen = self.bytes - self.free(allocated);
         self.unseen.store(bytes.saturating_sub(seen), Relaxed);
     }
 
     /// Counts memory that its owner has allocated already, until the result is dropped.
     pub fn hold(self: &Arc<Self>, bytes: usize) -> Option<Charge> {
-        (bytes > SMALL_BYTES).then(|| self.hold_any(bytes))
+        (bytes > SMALL_BYTES).then(|| self.count(Use::Work, bytes))
     }
 
-    fn hold_any(self: &Arc<Self>, bytes: usize) -> Charge {
-        self.used[Use::Work as usize].fetch_add(bytes, Relaxed);
-        Charge { budget: Arc::clone(self), bytes }
+    /// Likewise for memory that will be allocated.
+    pub fn expect(self: &Arc<Self>, bytes: usize) -> Option<Charge> {
+        (bytes > SMALL_BYTES).then(|| self.count(Use::Expected, bytes))
+    }
+
+    fn count(self: &Arc<Self>, what: Use, bytes: usize) -> Charge {
+        self.used[what as usize].fetch_add(bytes, Relaxed);
+        Charge { budget: Arc::clone(self), what, bytes }
     }
 
     fn level(&self) -> Level {
         let in_transit = self.in_transit();
+        // Input gets no room of an empty cache: it multiplies as it executes, as does that of other nodes.
+        let is_input_small = self.used(Use::Input) <= self.part;
         // Unseen memory may never be freed, so it slows clients only when it leaves no room for a request.
-        if self.free(in_transit) >= self.reserve() && self.really_free() >= 2 * self.part {
+        if self.free(in_transit) >= self.reserve()
+            && self.really_free() >= 2 * self.part
+            && is_input_small
+        {
             Level::Calm
         // Only commands that execute free their input.
         } else if self.free(in_transit.saturating_sub(self.used(Use::Input))) >= self.part / 2 {
@@ -180,12 +201,13 @@ fn with_slack(data_bytes: usize) -> usize {
 #[derive(Debug)]
 pub struct Charge {
     budget: Arc<Budget>,
+    what: Use,
     bytes: usize,
 }
 
 impl Drop for Charge {
     fn drop(&mut self) {
-        self.budget.used[Use::Work as usize].fetch_sub(self.bytes, Relaxed);
+        self.budget.used[self.what as usize].fetch_sub(self.bytes, Relaxed);
     }
 }
 
@@ -196,7 +218,7 @@ pub struct SharedBytes(Arc<(Vec<u8>, Charge)>);
 impl SharedBytes {
     /// Counts `bytes` until the last clone is dropped.
     pub fn new(budget: &Arc<Budget>, bytes: Vec<u8>) -> Self {
-        let charge = budget.hold_any(bytes.len());
+        let charge = budget.count(Use::Work, bytes.len());
         Self(Arc::new((bytes, charge)))
     }
 }
@@ -483,6 +505,15 @@ mod tests {
         assert_eq!((a.charge(SMALL_BYTES), a.level()), (Ok(()), Level::Crowded));
         a.budget().on_measured(70 * MIB);
         assert_eq!(a.charge(60 * MIB), Ok(()));
+    }
+
+    #[test]
+    fn input_gets_no_room_of_an_empty_cache() {
+        let account = Account::new(Budget::new(152 * MIB, 64 * MIB));
+        account.set(Use::Input, 10 * MIB);
+        assert_eq!(account.level(), Level::Calm);
+        account.set(Use::Input, 11 * MIB);
+        assert_eq!(account.level(), Level::Crowded);
     }
 
     #[test]

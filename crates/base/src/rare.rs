@@ -281,6 +281,8 @@ rare_paths! {
         "A migration or a new cluster map sent a bounded read to the leader.";
     LinkDamaged, "link broken by damage",
         "A frame between two nodes failed its checksum.";
+    EntryDeclined, "entry declined for lack of memory",
+        "A follower left a long entry to be sent again.";
     LongMessage, "long message in pieces",
         "A long peer message was split.";
     LinkGap, "link broken by a gap",

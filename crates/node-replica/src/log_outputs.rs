@@ -236,6 +236,7 @@ fn carry_out(worker: &mut Stack<impl ReplicaHost>, shard: ShardId, out: &mut Out
     let has_changes = worker.replicas.shards.has_changes(shard);
     let local = &mut worker.replicas.shards[shard];
     let replica = local.replica.as_mut().expect("shards of a cluster have replicas");
+    replica.charges.release(|| local.log.term(), replica.applied_index.min(commit));
     if !matches!(replica.phase, Phase::Serving) {
         return again;
     }

@@ -35,6 +35,7 @@ pub struct Replicas {
     /// When each replica in a cluster needs its next tick.
     pub(crate) deadlines: BTreeSet<(Millis, ShardId)>,
     pub(crate) catch_ups: Transfers,
+    pub(crate) intake: crate::replication::intake::Intake,
     /// For each eventual shard, the last local replica whose unsent writes were handed on or reported as lost.
     pub(crate) ended: BTreeMap<ShardId, ReplicaId>,
     /// The start found no damage, so a replica that is absent was dropped on purpose, or never created.
@@ -97,6 +98,7 @@ impl Replicas {
             ended: BTreeMap::new(),
             has_started_intact: false,
             catch_ups: Transfers::default(),
+            intake: crate::replication::intake::Intake::default(),
             keeps_entries: false,
             outputs: Outputs::default(),
             log_outputs: Outputs::default(),

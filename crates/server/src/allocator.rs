@@ -20,6 +20,9 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Below its limit, a process keeps free memory for this many checks.
 const CHECKS_PER_PURGE: u32 = 10;
 
+/// The purges per check while the largest request does not fit. Such requests free much in a short time.
+const TIGHT_PURGES: u32 = 10;
+
 /// A byzantine space takes about this many times the size of its data.
 const BYZANTINE_FACTOR: u64 = 2;
 
@@ -57,15 +60,25 @@ pub(crate) fn purger(
             .checked_sub(observed.byzantine().values().map(|it| BYZANTINE_FACTOR * it.bytes).sum())
     };
     move || {
+        let measure =
+            || budget.on_measured(heap_bytes().unwrap_or(0).saturating_sub(fixed_bytes) as usize);
         for check in (0..CHECKS_PER_PURGE).cycle() {
-            std::thread::sleep(CHECK_INTERVAL);
+            if budget.room() < budget.request_bytes_max() {
+                for _ in 0..TIGHT_PURGES {
+                    std::thread::sleep(CHECK_INTERVAL / TIGHT_PURGES);
+                    mimalloc::collect(true);
+                    measure();
+                }
+            } else {
+                std::thread::sleep(CHECK_INTERVAL);
+            }
             if check == 0 || excess().is_some() {
                 mimalloc::collect(true);
                 if let Some(bytes) = excess() {
                     inboxes.send_all(|| Input::MemoryExcess(bytes));
                 }
             }
-            budget.on_measured(heap_bytes().unwrap_or(0).saturating_sub(fixed_bytes) as usize);
+            measure();
         }
     }
 }

@@ -95,6 +95,7 @@ pub(crate) struct Slot {
 
 /// A running node.
 pub(crate) struct Process {
+    pub(crate) budget: Arc<quorate_base::budget::Budget>,
     pub(crate) slots: Vec<Slot>,
     pub(crate) journal: JournalProcess,
     pub(crate) store: StoreProcess,
@@ -460,6 +461,7 @@ impl Machine {
         }
         let knobs = &shape.knobs;
         let mut process = Process {
+            budget: Arc::clone(&config.budget),
             slots,
             journal: JournalProcess::new(journal, replicas.durable, knobs, now),
             store: StoreProcess::new(tables, knobs.persist_bytes, now),

@@ -34,9 +34,9 @@ pub(super) const TICKS_MS: RangeInclusive<Millis> = TICK_MS..=SLOWEST_TICK_MS;
 /// An append that probes a far follower is not repeated with every heartbeat if it is longer than this.
 const LONG_PROBE_BYTES: usize = 32 << 10;
 
-/// Full appends in flight to a far follower, so that 16 busy shards do not overflow its link's queue.
+/// Full appends in flight to a lagging follower, so that 16 busy shards do not overflow its link's queue.
 /// At the bound: it falls behind, and may need a snapshot.
-const FAR_INFLIGHT_MAX: usize = 3;
+const LAGGING_INFLIGHT_MAX: usize = 3;
 
 #[derive(Debug)]
 pub(super) struct Pace {
@@ -51,7 +51,7 @@ pub(super) struct Pace {
     long_probes: BTreeMap<NodeId, Index>,
     /// The members that are far away, learners included.
     far_members: Vec<NodeId>,
-    /// The followers that are limited to [`FAR_INFLIGHT_MAX`] appends.
+    /// The followers that are limited to [`LAGGING_INFLIGHT_MAX`] appends.
     pub(super) throttled: Vec<NodeId>,
 }
 
@@ -105,26 +105,26 @@ impl RaftLog {
         }
     }
 
-    /// Limits the appends in flight to far followers that lack many bytes; others get `usual`. Near voters
-    /// can commit faster than a narrow link carries.
-    pub(super) fn throttle_far_followers(&mut self, usual: usize) {
+    /// Limits the appends in flight to followers that lack many bytes; others get `usual`. Near voters can
+    /// commit faster than a narrow link carries, and each append in flight is in memory several times.
+    pub(super) fn throttle_lagging_followers(&mut self, usual: usize) {
         let store = self.raft.store();
-        let bytes_max = FAR_INFLIGHT_MAX as u64 * MESSAGE_BYTES_MAX;
+        let bytes_max = LAGGING_INFLIGHT_MAX as u64 * MESSAGE_BYTES_MAX;
         let may_lag = self.leading.is_some() && store.bytes() as u64 > bytes_max;
-        if self.pace.throttled.is_empty() && (!may_lag || self.pace.far_members.is_empty()) {
+        if self.pace.throttled.is_empty() && !may_lag {
             return;
         }
         let entry_bytes = store.bytes() as u64 / (store.last() + 1 - store.first()).max(1);
-        let lags = |id: &NodeId| {
-            let matched = self.raft.prs().get(*id).map_or(Index::MAX, |peer| peer.matched);
-            may_lag && store.last().saturating_sub(matched).saturating_mul(entry_bytes) > bytes_max
+        let lags = |(_, peer): &(&NodeId, &raft::Progress)| {
+            may_lag
+                && store.last().saturating_sub(peer.matched).saturating_mul(entry_bytes) > bytes_max
         };
-        let lagging = Vec::from_iter(self.pace.far_members.iter().copied().filter(lags));
+        let lagging = Vec::from_iter(self.raft.prs().iter().filter(lags).map(|it| *it.0));
         for id in self.pace.throttled.iter().filter(|id| !lagging.contains(id)) {
             self.raft.adjust_max_inflight_msgs(*id, usual);
         }
         for id in lagging.iter().filter(|id| !self.pace.throttled.contains(id)) {
-            self.raft.adjust_max_inflight_msgs(*id, FAR_INFLIGHT_MAX);
+            self.raft.adjust_max_inflight_msgs(*id, LAGGING_INFLIGHT_MAX);
         }
         self.pace.throttled = lagging;
     }

@@ -14,8 +14,9 @@
 //! incomplete payload. All its pieces are then delivered as empty entries.
 
 use super::members::is_change;
+use super::wire::Incoming;
 use super::{INFLIGHT_MESSAGES_MAX, RaftLog};
-use crate::Log;
+use crate::{Admit, Log};
 use quorate_base::Index;
 use quorate_base::codec::{Reader, put_varint};
 use quorate_base::rare::RarePath;
@@ -182,6 +183,28 @@ impl RaftLog {
         }
     }
 
+    /// Shortens an append to the rest of the payload under way, unless `admit` takes the new ones.
+    #[inline]
+    pub(super) fn keep_admitted(&self, incoming: &mut Incoming, admit: &mut Admit<'_>) {
+        let (Incoming { message, payloads, .. }, log) = (incoming, &self.raft.raft_log);
+        if payloads.is_empty() || !log.match_term(message.index, message.log_term) {
+            return;
+        }
+        let (mut kept, mut last, mut bytes) = (payloads.len(), 0, 0_usize);
+        for (nth, (term, payload)) in payloads.iter().enumerate() {
+            let index = message.index + 1 + nth as Index;
+            if !continues(payload) && !log.match_term(index, *term) {
+                let left = piece(payload).map_or(0, |it| it.1.min(u32::MAX.into()));
+                (kept, last) = (kept.min(nth), index + left);
+                bytes += payload.len() * (left as usize + 1);
+            }
+        }
+        if bytes > 0 && !admit((message.term, last), bytes) {
+            message.entries.truncate(kept);
+            payloads.truncate(kept);
+        }
+    }
+
     /// Returns `index`, or the index before an undelivered split payload that is incomplete at
     /// `index`.
     pub(super) fn whole(&self, index: Index) -> Index {
@@ -280,6 +303,6 @@ impl RaftLog {
             peers.into_iter().for_each(|id| self.raft.adjust_max_inflight_msgs(id, max));
             self.pace.throttled.clear();
         }
-        self.throttle_far_followers(max);
+        self.throttle_lagging_followers(max);
     }
 }

@@ -295,6 +295,7 @@ pub(crate) fn resume_leaving<H: ReplicaHost>(worker: &mut Stack<H>, shard: Shard
     let replica = local.replica.as_mut().expect("it was just seen");
     (replica.applied_index, replica.reported_index, replica.term_start_index) = (0, 0, None);
     (replica.phase, replica.dropping) = (Phase::Absent, true);
+    replica.charges = crate::replication::intake::EntryCharges::default();
     drop(worker.replicas.shards.db.remove(shard));
     let table = Box::new(NoTable);
     worker.replicas.shards.db.insert(Box::new(Keyspace::new(

@@ -43,8 +43,8 @@ impl Proposer<'_> {
         self.forget_settled(shard);
         let keyspace = self.shards.db.shard(shard);
         let (payload, expected_index) = (keyspace.take_batch(), keyspace.batch_index());
-        let long_bytes = self.config.long_bytes;
-        let index = if payload.len() > long_bytes {
+        let (bytes, long_bytes) = (payload.len(), self.config.long_bytes);
+        let index = if bytes > long_bytes {
             self.shards[shard].log.propose_in_pieces(payload, long_bytes)
         } else {
             self.shards[shard].log.propose(payload)
@@ -54,7 +54,10 @@ impl Proposer<'_> {
             index == expected_index,
             "shard {shard}: expected entry {expected_index}, got {index}"
         );
-        self.shards.replica(shard).applied_index = index;
+        let term = self.shards[shard].log.term();
+        let replica = self.shards.replica(shard);
+        replica.applied_index = index;
+        replica.charges.add(&self.config.budget, (term, index), bytes);
         self.shards.mark_ready(shard);
     }
 

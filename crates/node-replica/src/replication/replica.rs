@@ -12,6 +12,7 @@ use crate::eventual::EventualShard;
 use crate::hosting::Locations;
 use crate::replication::held::Held;
 use crate::replication::holds::Holds;
+use crate::replication::intake::EntryCharges;
 use crate::replication::recovery_tasks::RecoveryTasks;
 use crate::replication::snapshot::{Installing, Sending};
 use crate::replication::unapplied::Unapplied;
@@ -72,6 +73,7 @@ pub struct Replica {
     /// The last entry whose effects memory holds.
     pub applied_index: Index,
     pub(crate) unapplied: Unapplied,
+    pub(crate) charges: EntryCharges,
     /// The empty entry that began the current leadership.
     pub(crate) term_start_index: Option<Index>,
     /// The last entry reported to the log as applied.
@@ -111,6 +113,7 @@ impl Replica {
             applied_index: memory,
             term_start_index: None,
             unapplied: Unapplied::default(),
+            charges: EntryCharges::default(),
             reported_index: memory,
             phase: Phase::Serving,
             deadline: None,

@@ -2,7 +2,7 @@
 
 use crate::testing::Node;
 use crate::testing::cluster::Cluster;
-use quorate_base::budget::Budget;
+use quorate_base::budget::{Budget, Use};
 use quorate_cluster::config::{Config, Durability};
 use quorate_protocol::event::Event;
 
@@ -106,4 +106,30 @@ fn senders_take_turns_and_one_that_stalls_is_closed() {
     assert_eq!(readable(&node), [false, true, false]);
     assert_eq!(node.send(clients[1], end), b"+OK\r\n");
     assert_eq!(node.send(clients[2], end), b"+OK\r\n");
+}
+
+#[test]
+fn a_follower_without_room_lags_and_then_catches_up() {
+    let mut cluster = Cluster::with(3, &config());
+    cluster.elect();
+    let leader = cluster.leader(0).unwrap();
+    let (client, short) = (cluster.nodes[leader].client(), (leader + 1) % 3);
+    let keys = |cluster: &mut Cluster| {
+        cluster.nodes[short].workers[0].state.replicas.shards.db.shard(0).keys()
+    };
+    let taken = cluster.nodes[short].config.budget.hold(8 * MIB);
+    for key in 0..3 {
+        assert_eq!(
+            cluster.wait(leader, client, &format!("SETRANGE k{key} 499999 x"), 100),
+            ":500000|"
+        );
+    }
+    cluster.advance(200);
+    assert_eq!(keys(&mut cluster), 0);
+    cluster.advance(1_000);
+    assert!((1..3).contains(&keys(&mut cluster)), "it never stalls");
+    drop(taken);
+    cluster.advance(300);
+    assert_eq!(keys(&mut cluster), 3);
+    assert!(cluster.nodes.iter().all(|it| it.config.budget.used(Use::Expected) == 0));
 }

@@ -23,6 +23,7 @@ use quorate_node_replica::handlers::{maintainer, proposer};
 use quorate_node_replica::hosting::lifecycle::{check_reachability, hosting, on_leads, on_removed};
 use quorate_node_replica::log_outputs::drain;
 use quorate_node_replica::repair::on_repair_message;
+use quorate_node_replica::replication::intake;
 use quorate_node_replica::replication::snapshot::note_queue_progress;
 use quorate_node_replica::replication::snapshot::transfer::{on_chunk, on_chunk_received, on_want};
 use quorate_node_router::admission::{on_cancel, on_request_of, stop_requests_of};
@@ -242,7 +243,7 @@ fn on_shard_message(worker: &mut WorkerState, from: NodeId, shard: ShardId, mess
         PeerMessage::Log(_) if !worker.replicas.shards.hosts(shard) => {}
         PeerMessage::Log(bytes) => {
             proposer(worker).propose_one(shard);
-            worker.replicas.shards[shard].log.step(worker.cx.turn.latest, from, &bytes);
+            intake::step(worker, shard, from, &bytes);
             drain(worker, shard);
         }
         PeerMessage::Request(request) => on_request_of(worker, from, shard, request),

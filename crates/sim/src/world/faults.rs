@@ -19,6 +19,9 @@ pub(crate) const LAST_MAX: Micros = 8 * SECOND;
 /// The end, or the next phase, of an active fault.
 #[derive(Clone, Debug)]
 pub(crate) enum Ending {
+    MemoryShort {
+        node: usize,
+    },
     Cut(Vec<(usize, usize)>),
     /// Starts counting replies in a star partition, which ends at `until`.
     Star {
@@ -196,6 +199,13 @@ impl World {
             Fault::SlowLoop { node, by_us, for_us } => {
                 let machine = &mut self.machines[node];
                 (machine.slow_us, machine.slow_until) = (by_us, now + for_us);
+                // As a machine that swaps.
+                if by_us % 4 == 0
+                    && let Some(process) = &machine.process
+                {
+                    process.budget.on_measured(usize::MAX / 2);
+                    self.queue.push(now + for_us, What::FaultEnds(Ending::MemoryShort { node }));
+                }
             }
             Fault::DiskStall { node, for_us } => {
                 self.machines[node].disk_fault.stalled_until = now + for_us;
@@ -291,6 +301,9 @@ impl World {
             Ending::ClockStep { node, by_us } => self.machines[node].clock.jump(now, -by_us),
             Ending::ReadErrors(outages) => {
                 outages.iter().for_each(|outage| outage.set(false));
+            }
+            Ending::MemoryShort { node } => {
+                self.machines[node].process.iter().for_each(|it| it.budget.on_measured(0));
             }
             Ending::DiskFull { node } => {
                 self.machines[node].set_free_space(FreeSpace::Everything);
