@@ -186,7 +186,7 @@ impl Piece {
     pub(crate) fn to_op(&self) -> Option<TableOp> {
         let mut run = Run::new(Vec::new());
         self.pairs().for_each(|(key, value)| run.put(key, value));
-        (!run.is_empty()).then_some(TableOp::Run(run))
+        (!run.is_empty()).then(|| TableOp::Run(run.into()))
     }
 
     /// Whether `part`, which starts at the same key, has exactly this piece's pairs in its range.

@@ -42,7 +42,9 @@ pub(crate) fn visit_changes(flush: &Flush, mut visit: impl FnMut(Change<'_>)) {
                 TableOp::Run(run) => run.each(|key, value| {
                     select(value.map_or(Change::Delete(key), |value| Change::Put(key, value)));
                 }),
-                TableOp::Splice(..) => unreachable!("a byzantine space loads its strings whole"),
+                TableOp::Splice(..) | TableOp::Copy(_) => {
+                    unreachable!("a byzantine space loads its values whole")
+                }
                 TableOp::DeleteRange(_) => unreachable!("only repairs delete ranges"),
             }
         }

@@ -18,6 +18,7 @@ pub mod in_database;
 pub mod internal;
 mod list;
 mod object;
+mod operands;
 mod sample;
 pub mod scratch;
 mod set;

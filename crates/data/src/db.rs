@@ -546,6 +546,30 @@ impl Db {
         source == target && !self.is_merged(from)
     }
 
+    /// Whether the loaded key `from` is renamed or copied to `to` in pages.
+    pub(crate) fn derives(
+        &self,
+        from: &[u8],
+        to: &[u8],
+        settings: &crate::settings::Settings,
+    ) -> bool {
+        self.loaded(from).and_then(Entry::coll).is_some_and(|coll| {
+            self.keyspace_of(from).paging(settings).covers_all(coll) && self.moves_whole(from, to)
+        })
+    }
+
+    /// Copies such a key with its expiry, replacing what `to` held.
+    pub(crate) fn derive(&mut self, from: &[u8], to: &[u8]) -> Result<(), Error> {
+        self.delete(to)?;
+        let expiry = self.loaded(from).and_then(Entry::expiry);
+        let (place, keyspace) = self.at(to);
+        keyspace.derive(from, to, &crate::keyspace::paging::Dropped::default());
+        if expiry.is_some() {
+            keyspace.set_expiry(place, to, expiry);
+        }
+        Ok(())
+    }
+
     /// Moves the value and expiry of `from`, which exists, to `to`, replacing what `to` held.
     /// The keys differ.
     pub fn rename(&mut self, from: &[u8], to: &[u8]) -> Result<(), Error> {

@@ -48,6 +48,8 @@ pub struct Settings {
     pub preload_bytes_max: u64,
     /// The most that one command may load.
     pub load_bytes_max: u64,
+    /// A collection of this size is renamed, copied or trimmed in pages. The disk must hold a second one.
+    pub paged_bytes: std::ops::Range<usize>,
     /// Pays for what a command allocates.
     pub memory: Account,
     /// Whether PFCOUNT caches its result in the value; not a Redis setting
@@ -83,6 +85,7 @@ impl Default for Settings {
             slowlog_max_len: 128,
             idle_timeout_s: 0,
             tracking_table_max_keys: 1_000_000,
+            paged_bytes: usize::MAX..usize::MAX,
             load_bytes_max: u64::MAX,
             preload_bytes_max: u64::MAX,
             memory: Account::default(),

@@ -4,12 +4,14 @@
 //! batches, each of which carries the log index that the table then covers. Implemented by an LSM
 //! tree in `storage` and by a simulated disk in `sim`.
 
+pub(crate) mod copies;
 mod digest;
 mod pairs;
 mod patch;
 mod ranges;
 mod splice;
 
+pub use copies::{COPIED_PAGE_BYTES, Copies};
 pub use digest::Digest;
 pub use pairs::PairTable;
 pub use patch::Patch;
@@ -21,6 +23,7 @@ use crate::keyspace::size_estimate::weigh;
 use crate::value::gap::PAIR_BYTES;
 use quorate_base::codec::{Reader, put_bytes, put_varint};
 use quorate_base::{Index, ShardId, Term};
+use std::sync::Arc;
 
 /// Called with each key in order and its value; returning false ends the scan.
 ///
@@ -275,7 +278,9 @@ pub enum TableOp {
     /// Remove every key in the range, readable or not. Puts of the same flush survive.
     DeleteRange(KeyRange),
     /// Set and remove keys with a common prefix.
-    Run(Run),
+    Run(Arc<Run>),
+    /// Comes last, and is removed by [`Flush::take_page`] before the flush is written.
+    Copy(Box<Copies>),
 }
 
 impl TableOp {

@@ -54,6 +54,13 @@ impl Content {
 impl MemoryTable {
     /// Applies a flush whole.
     pub fn apply(&self, flush: &Flush) {
+        if flush.has_pages() {
+            let mut flush = Flush { ops: flush.ops.clone(), ..*flush };
+            while let Some(page) = flush.take_page().expect("the origins are readable") {
+                self.apply(&page);
+            }
+            return self.apply(&flush);
+        }
         let mut content = self.content();
         if flush.clear {
             Arc::make_mut(&mut content.pairs).clear();
@@ -74,7 +81,7 @@ impl MemoryTable {
                         Arc::make_mut(&mut content.pairs).remove(key);
                     }
                 }),
-                TableOp::Put(..) | TableOp::Splice(..) => {}
+                TableOp::Put(..) | TableOp::Splice(..) | TableOp::Copy(_) => {}
             }
         }
         for op in &flush.ops {
@@ -87,7 +94,10 @@ impl MemoryTable {
                 TableOp::Put(key, value) => {
                     Arc::make_mut(&mut content.pairs).insert(key.clone(), value.clone());
                 }
-                TableOp::Delete(_) | TableOp::DeletePrefix(_) | TableOp::DeleteRange(_) => {}
+                TableOp::Delete(_)
+                | TableOp::DeletePrefix(_)
+                | TableOp::DeleteRange(_)
+                | TableOp::Copy(_) => {}
                 TableOp::Run(run) => run.each(|key, value| {
                     if let Some(value) = value {
                         Arc::make_mut(&mut content.pairs).insert(key.to_vec(), value.to_vec());
@@ -103,7 +113,10 @@ impl MemoryTable {
             match op {
                 TableOp::Put(key, _) | TableOp::Delete(key) => note(key),
                 TableOp::Run(run) => run.each(|key, _| note(key)),
-                TableOp::DeletePrefix(_) | TableOp::Splice(..) | TableOp::DeleteRange(_) => {}
+                TableOp::DeletePrefix(_)
+                | TableOp::Splice(..)
+                | TableOp::DeleteRange(_)
+                | TableOp::Copy(_) => {}
             }
         }
         content.mark = flush.mark;

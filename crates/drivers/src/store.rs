@@ -10,6 +10,8 @@
 //! A flush is visible once written, and durable once its table is persisted. Persisting is deferred
 //! to save work, which is safe because the journal keeps the entries until then.
 //!
+//! A flush that copies large collections is preceded by their pages. It returns to the queue after each.
+//!
 //! Invariants:
 //! - A table is persisted only after the journal has synced everything in it. Otherwise it could
 //!   keep its part of a transaction that other shards lose in a crash.
@@ -40,7 +42,8 @@ const PROMPT_BYTES: u64 = 256 << 10;
 const PERSIST_MARGIN_BYTES: u64 = 8 << 20;
 
 /// How long a persist that cannot read back its file is retried while writes continue.
-/// At the bound: writes are rejected as on a full disk, until a retry succeeds.
+/// At the bound: writes are rejected as on a full disk, until a retry succeeds. A copy that cannot read its
+/// origin stops the node.
 const UNREADABLE_TIMEOUT: Micros = 30 * SECOND;
 
 /// Time spent persisting tables at shutdown.
@@ -197,6 +200,10 @@ enum Operation {
         mark: Checkpoint,
         durable: bool,
     },
+    /// Writing a page that precedes a flush.
+    WritingPage(ShardId),
+    /// The runtime gets to pass on further requests.
+    Yielding,
     /// Waiting for the journal's sync before persisting the shard.
     Syncing(ShardId),
     /// The journal has synced.
@@ -259,7 +266,7 @@ impl StoreDriver {
                 let retry = (!self.short.is_empty()).then_some(self.retried_at + IDLE);
                 idle.into_iter().chain(retry).min()
             }
-            Operation::Synced(_) => Some(0),
+            Operation::Synced(_) | Operation::Yielding => Some(0),
             _ => None,
         }
     }
@@ -276,6 +283,10 @@ impl StoreDriver {
             Operation::Synced(shard) => {
                 self.doing = Operation::Persisting(shard);
                 return Ok(Next::Persist(shard));
+            }
+            Operation::Yielding => {
+                self.doing = Operation::Nothing;
+                return Ok(Next::Wait(self.wait()));
             }
             Operation::Ended => return Ok(Next::End),
             doing => unreachable!("the result of {doing:?} was not reported"),
@@ -315,6 +326,12 @@ impl StoreDriver {
 
     /// Handles the completion of [`Next::Write`].
     pub fn on_written(&mut self, tables: &dyn Tables, notices: &mut Vec<Notice>) {
+        if let Operation::WritingPage(shard) = self.doing {
+            self.doing = Operation::Yielding;
+            self.unpersisted.insert(shard, tables.unpersisted_bytes(shard));
+            self.jobs.extend(self.short.contains(&shard).then_some(Job::One(shard)));
+            return self.jobs.push_back(Job::Largest);
+        }
         let Operation::Writing { shard, mark, durable } = self.doing else {
             unreachable!("no flush is being written")
         };
@@ -469,12 +486,16 @@ impl StoreDriver {
     /// Returns the flush if it fits on the disk, and queues it otherwise.
     fn write(
         &mut self,
-        flush: Flush,
+        mut flush: Flush,
         tables: &dyn Tables,
         notices: &mut Vec<Notice>,
     ) -> Result<Option<Flush>, StoreError> {
         let (shard, mark, durable) = (flush.shard, flush.mark, flush.durable);
-        let has_space = tables.free_bytes()? >= PERSIST_MARGIN_BYTES
+        // Pages must not pile up in memory while they cannot be persisted.
+        let is_piling =
+            flush.has_pages() && self.unpersisted.get(&shard) > Some(&self.unpersisted_bytes_max);
+        let has_space = !is_piling
+            && tables.free_bytes()? >= PERSIST_MARGIN_BYTES
             && match tables.make_ready(shard, flush.clear) {
                 Err(StoreError::Full { .. }) => false,
                 done => done.map(|()| true)?,
@@ -483,6 +504,24 @@ impl StoreDriver {
             self.deferred.push_back(flush);
             self.note_space(shard, false, notices);
             return Ok(None);
+        }
+        match flush.take_page() {
+            Ok(None) => {}
+            Ok(page) => {
+                self.unreadable.remove(&shard);
+                self.requests.push_back(Request::Write(flush));
+                self.doing = Operation::WritingPage(shard);
+                return Ok(page);
+            }
+            Err(error) => {
+                let since = *self.unreadable.entry(shard).or_insert(self.active_at);
+                if self.active_at >= since + UNREADABLE_TIMEOUT {
+                    return Err(error.into());
+                }
+                self.deferred.push_back(flush);
+                self.note_space(shard, false, notices);
+                return Ok(None);
+            }
         }
         if flush.clear && !durable {
             // The old files are deleted only once the new table is persisted.
@@ -518,6 +557,9 @@ impl StoreDriver {
         self.hurried.remove(&shard);
         self.unreadable.remove(&shard);
         self.deferred.retain(|flush| flush.shard != shard);
+        self.requests.retain(
+            |it| !matches!(it, Request::Write(flush) if flush.shard == shard && flush.has_pages()),
+        );
         self.undurable.retain(|(other, _)| *other != shard);
         self.note_space(shard, true, notices);
         notices.push(Notice::Durable { shard, applied: 0 });

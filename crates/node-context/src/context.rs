@@ -59,6 +59,7 @@ impl Context {
                 idle_timeout_s: config.idle_timeout_s,
                 preload_bytes_max: config.memory_bytes_max.max(LOAD_BYTES_MIN).min(load_bytes_max),
                 load_bytes_max,
+                paged_bytes: config.limits.paged_bytes..usize::MAX,
                 expanded_bytes_max: config.budget.write_bytes_max(),
                 memory: Account::new(Arc::clone(&config.budget)),
                 ..Settings::default()

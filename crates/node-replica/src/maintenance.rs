@@ -476,6 +476,13 @@ impl Maintainer<'_> {
     pub(crate) fn check_unflushed(&mut self) -> bool {
         self.turn.dirtied_bytes = 0;
         let unflushed: usize = self.shards.db.iter().map(Keyspace::unflushed_bytes).sum();
+        // A flush that copies large collections is slow, but has not stalled.
+        let is_copying = |it: &Keyspace| {
+            it.is_copying() && self.shards.get(it.shard()).is_some_and(|it| it.flush.is_none())
+        };
+        if self.shards.db.iter().any(is_copying) {
+            self.maintenance.backpressure.on_flushed();
+        }
         let (limit, backpressure) =
             (self.config.limits.unflushed_bytes, &mut self.maintenance.backpressure);
         let is_behind =

@@ -78,6 +78,7 @@ impl Content {
                     Arc::make_mut(&mut self.damaged).remove(range);
                 }
                 TableOp::Delete(key) => remove(pairs, &mut self.removed, key),
+                TableOp::Copy(_) => unreachable!("its pages are written first"),
                 TableOp::Run(run) => run.each(|key, value| {
                     if value.is_none() {
                         remove(pairs, &mut self.removed, key);
@@ -93,6 +94,7 @@ impl Content {
                 }
                 TableOp::Put(key, value) => drop(pairs.insert(key.clone(), Some(value.clone()))),
                 TableOp::Delete(_) | TableOp::DeletePrefix(_) | TableOp::DeleteRange(_) => {}
+                TableOp::Copy(_) => unreachable!("its pages are written first"),
                 TableOp::Run(run) => run.each(|key, value| {
                     if let Some(value) = value {
                         pairs.insert(key.to_vec(), Some(value.to_vec()));
@@ -205,6 +207,7 @@ impl SimTable {
             }
             TableOp::Delete(key) | TableOp::DeletePrefix(key) => key.len(),
             TableOp::DeleteRange(range) => range.from.len() + range.to.len(),
+            TableOp::Copy(_) => unreachable!("its pages are written first"),
             TableOp::Run(run) => {
                 let mut bytes = 0;
                 run.each(|key, value| bytes += key.len() + value.map_or(0, <[u8]>::len));

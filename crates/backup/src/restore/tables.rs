@@ -179,7 +179,10 @@ impl<'a> Tables<'a> {
         flushes.into_iter().try_for_each(|(flush, bytes)| self.write(flush, bytes))
     }
 
-    fn write(&mut self, flush: Flush, bytes: usize) -> Result<(), String> {
+    fn write(&mut self, mut flush: Flush, bytes: usize) -> Result<(), String> {
+        while let Some(page) = flush.take_page().map_err(|error| error.to_string())? {
+            self.write(page, quorate_data::table::COPIED_PAGE_BYTES)?;
+        }
         self.store.write(flush).map_err(|error| error.to_string())?;
         self.unpersisted_bytes += bytes;
         if self.unpersisted_bytes > self.replayed_bytes_max / 2 { self.persist() } else { Ok(()) }

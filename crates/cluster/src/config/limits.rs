@@ -53,6 +53,8 @@ pub struct Limits {
     pub unflushed_bytes: usize,
     /// The flushed entries that all logs together keep in memory for lagging followers.
     pub follower_bytes: usize,
+    /// The size from which a collection is renamed, copied or trimmed in pages.
+    pub paged_bytes: usize,
     pub journal_bytes: usize,
     pub turn_bytes: usize,
     pub transaction_bytes: usize,
@@ -71,6 +73,7 @@ impl Limits {
     pub const SMALL: Self = Self {
         unflushed_bytes: usize::MAX,
         follower_bytes: usize::MAX,
+        paged_bytes: usize::MAX,
         journal_bytes: 4 << 20,
         turn_bytes: 1 << 20,
         transaction_bytes: 8 << 20,
@@ -90,6 +93,7 @@ impl Default for Limits {
         Self {
             unflushed_bytes: usize::MAX,
             follower_bytes: usize::MAX,
+            paged_bytes: usize::MAX,
             journal_bytes: JOURNAL_BYTES_MAX,
             turn_bytes: TURN_BYTES_MAX,
             transaction_bytes: TRANSACTION_BYTES_MAX,

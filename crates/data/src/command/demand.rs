@@ -46,6 +46,8 @@ pub(crate) enum Demand {
     Optional,
     /// Everything, unless the command overwrites the key or rejects its type.
     Whole,
+    /// Like `Whole`, unless the second key can be derived from the first (`keyspace/paging.rs`).
+    Copied,
     /// Like `Whole`, and also the strings and fields that the function finds in the loaded value.
     Referring(Referred),
     /// The command lists keys. The function queues its reads, unless the arguments are invalid.
@@ -83,7 +85,7 @@ impl Demand {
 
     /// Whether the command's own lookups load all of it.
     pub(crate) fn is_reloaded(self) -> bool {
-        matches!(self, Self::Record(Depth::Head) | Self::Whole)
+        matches!(self, Self::Record(Depth::Head) | Self::Whole | Self::Copied)
     }
 }
 

@@ -103,8 +103,10 @@ impl<'a> Use<'a> {
     /// Returns what the key takes in memory once the command has what it needs, as far as that is known.
     fn bytes(&self, db: &Db) -> u64 {
         let Some(entry) = db.loaded(self.args[self.at]) else { return 0 };
-        let is_whole =
-            matches!(self.demand, Demand::Whole | Demand::Record(Depth::Value | Depth::Elements));
+        let is_whole = matches!(
+            self.demand,
+            Demand::Whole | Demand::Copied | Demand::Record(Depth::Value | Depth::Elements)
+        );
         entry.bytes().max(entry.string_len().filter(|_| is_whole).unwrap_or(0)) as u64
     }
 
@@ -130,7 +132,10 @@ impl<'a> Use<'a> {
             {
                 None
             }
-            (Demand::Whole | Demand::Optional, _) => to_depth(Depth::Elements),
+            (Demand::Copied, Some(coll)) if db.derives(key, self.args[2], self.settings) => {
+                coll.checked().err()
+            }
+            (Demand::Whole | Demand::Optional | Demand::Copied, _) => to_depth(Depth::Elements),
             _ if entry.is_none() && small_bytes < SMALL_STRING_BYTES => to_depth(Depth::Head),
             _ if entry.is_none() => to_depth(Depth::Inline),
             (Demand::Bytes(ranges), _) => self.gap_to_bytes(entry?, ranges),
@@ -193,7 +198,10 @@ impl<'a> Use<'a> {
             let Some((Ok(len), other)) = other.map(|it| (it.members(), it)) else { return Ok(()) };
             smallest = smallest.filter(|it| it.0 <= len).or(Some((len, other)));
         }
-        let Some((..=BRIEF_ELEMENTS, small)) = smallest else { return coll.whole() };
+        let Some((..=BRIEF_ELEMENTS, small)) = smallest else {
+            let is_paged = super::operands::is_paged(coll, self.keys.len(), self.settings);
+            return if is_paged { Ok(()) } else { coll.whole() };
+        };
         let probe = self.probe(db, coll);
         match small.kind {
             _ if small.rest.is_some() => Ok(()),
@@ -412,7 +420,7 @@ fn load(ctx: &mut Ctx<'_>, spec: &Spec, args: &[&[u8]]) -> Result<KeyPositions, 
                 Ok(false) => break,
                 // The command may only replace the key. If it needs more, it meets the error itself.
                 Err(error) if used.demand.is_reloaded() && keyspace.is_lost(&error) => {
-                    is_complete &= !matches!(used.demand, Demand::Whole);
+                    is_complete &= !matches!(used.demand, Demand::Whole | Demand::Copied);
                     break;
                 }
                 Err(error) => return Err(error.into()),

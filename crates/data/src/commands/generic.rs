@@ -117,6 +117,7 @@ pub(crate) fn type_name(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> 
 const RENAME: Spec = Spec::write("rename", 3, Keys::FIRST_TWO, rename)
     .merges_whole()
     .uses_two(KeyUse::TAKE, KeyUse::REPLACE)
+    .demands(Demand::Copied)
     .doc("key newkey", "Renames a key, overwriting the destination.");
 
 fn rename(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -124,8 +125,7 @@ fn rename(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
         return Err(Error::NoSuchKey);
     }
     if args[1] != args[2] {
-        check_rename(ctx, args[1], args[2])?;
-        ctx.db.rename(args[1], args[2])?;
+        move_value(ctx, args[1], args[2])?;
         notify_renamed(ctx, args);
     }
     ctx.reply.ok();
@@ -136,6 +136,7 @@ const RENAMENX: Spec = Spec::write("renamenx", 3, Keys::FIRST_TWO, renamenx)
     .needs_agreement()
     .fast()
     .uses_two(KeyUse::TAKE, KeyUse::CREATE)
+    .demands(Demand::Copied)
     .doc("key newkey", "Renames a key if the new name is free.");
 
 fn renamenx(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -144,8 +145,7 @@ fn renamenx(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     }
     let free = !ctx.db.exists(args[2])?;
     if free {
-        check_rename(ctx, args[1], args[2])?;
-        ctx.db.rename(args[1], args[2])?;
+        move_value(ctx, args[1], args[2])?;
         notify_renamed(ctx, args);
     }
     ctx.reply.int(i64::from(free));
@@ -158,13 +158,16 @@ fn notify_renamed(ctx: &mut Ctx<'_>, args: &[&[u8]]) {
     ctx.db.notify(Classes::GENERIC, "rename_to", args[2]);
 }
 
-/// Rejects a rename that would have to copy and log too large a value.
-fn check_rename(ctx: &mut Ctx<'_>, from: &[u8], to: &[u8]) -> Result<(), Error> {
-    if ctx.db.moves_whole(from, to) {
-        return Ok(());
+/// Renames a key, unless that would copy and log too large a value.
+fn move_value(ctx: &mut Ctx<'_>, from: &[u8], to: &[u8]) -> Result<(), Error> {
+    if ctx.db.derives(from, to, ctx.settings) {
+        ctx.db.derive(from, to)?;
+        return ctx.db.delete(from).map(drop);
+    } else if !ctx.db.moves_whole(from, to) {
+        let bytes = ctx.db.entry_untouched(from)?.map_or(0, Entry::logged_bytes);
+        ctx.settings.check_logged(bytes)?;
     }
-    let bytes = ctx.db.entry_untouched(from)?.map_or(0, Entry::logged_bytes);
-    ctx.settings.check_logged(bytes)
+    ctx.db.rename(from, to)
 }
 
 /// The number of a database.
@@ -185,6 +188,7 @@ const COPY: Spec = Spec::grow("copy", -3, Keys::FIRST_TWO, copy)
     .merges_whole()
     .needs_agreement_if(|args| !has_option(args, 3, "replace"))
     .uses_two(KeyUse::READ, KeyUse::REPLACE)
+    .demands(Demand::Copied)
     .names_database()
     .doc("source destination [DB db] [REPLACE]", "Copies a key.");
 
@@ -225,12 +229,15 @@ fn copy(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let found = ctx.db.exists(from)?;
     ctx.db.notify_read(from, found);
     let copied = found && (replace || !ctx.db.exists(to)?);
-    if copied {
+    if copied && ctx.db.derives(from, to, ctx.settings) {
+        ctx.db.derive(from, to)?;
+    } else if copied {
         let bytes = ctx.db.entry_untouched(from)?.map_or(0, Entry::logged_bytes);
         ctx.settings.check_logged(bytes)?;
-    }
-    if copied && let Some((value, expiry)) = ctx.db.value(from)? {
+        let (value, expiry) = ctx.db.value(from)?.ok_or(Error::NoSuchKey)?;
         ctx.db.put_value(to, value, expiry)?;
+    }
+    if copied {
         ctx.db.notify(Classes::GENERIC, "copy_to", to);
     }
     ctx.reply.int(i64::from(copied));
@@ -259,8 +266,7 @@ fn move_to(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     }
     let moves = ctx.db.exists(args[1])? && !ctx.db.exists(args[2])?;
     if moves {
-        check_rename(ctx, args[1], args[2])?;
-        ctx.db.rename(args[1], args[2])?;
+        move_value(ctx, args[1], args[2])?;
         ctx.db.place_events(args[2]);
         ctx.db.notify(Classes::GENERIC, "move_from", args[1]);
         ctx.db.notify(Classes::GENERIC, "move_to", args[2]);

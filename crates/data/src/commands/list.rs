@@ -1,18 +1,18 @@
 //! Lists. An element's name is its position (see `types/list/position.rs`) and its value the element, so
 //! the order of the collection is the order of the list.
 
-use super::trim::Survivors;
+use super::trim::{Survivors, Trimming, names_of};
 use crate::command::Trait;
 use crate::command::demand::Demand;
 use crate::command::demand::Probe;
 use crate::command::{Ctx, KeyUse, Keys, Spec};
 use crate::commands::demand::parts;
+use crate::db::Db;
 use crate::db::effect_size::element_bytes;
 use crate::error::Error;
 use crate::keyspace::events::{Classes, Stored};
 use crate::parse;
-use crate::settings::Settings;
-use crate::types::list::position;
+use crate::types::list::{packed_len, position};
 use crate::value::entry::{Coll, Kind};
 use crate::value::gap::{Gap, Sought};
 use crate::value::range::{self, Range};
@@ -348,13 +348,39 @@ const LTRIM: Spec = Spec::write("ltrim", 4, Keys::FIRST, ltrim)
 
 fn survivors(
     list: &Coll,
-    trimming: (&Settings, bool),
+    trimming: Trimming<'_>,
     from: usize,
     to: usize,
 ) -> Result<Option<Survivors>, Gap> {
-    Survivors::of(list, trimming, (to - from, list.len() - (to - from)), || {
-        Ok([list.select_ranks(from, to)?, (0, 0)])
-    })
+    let (len, kept) = (list.len(), to - from);
+    let select = || Ok([list.select_ranks(from, to)?, (0, 0)]);
+    match Survivors::few(list, trimming, (kept, len - kept), select)? {
+        None => Survivors::paged(list, trimming, len - kept, || {
+            let ends = [(0, from), (to, len)].into_iter().filter(|(from, to)| from < to);
+            ends.map(|(from, to)| names_of(list, from, to)).collect()
+        }),
+        few => Ok(few),
+    }
+}
+
+/// Returns the size of the survivors in a listpack.
+fn packed_survivors(db: &Db, key: &[u8], survivors: &Survivors) -> Result<usize, Error> {
+    let list = db.loaded(key).and_then(|it| it.coll()).expect("the caller has selected from it");
+    match survivors {
+        Survivors::Few([(from, to), _]) => {
+            Ok(list.elements().iter_ranks(*from, *to).map(|it| packed_len(it.1)).sum())
+        }
+        Survivors::AllBut(dropped) => {
+            let mut bytes = crate::types::list::packed_bytes(list);
+            for mut left in dropped.ranges().iter() {
+                while !left.is_empty() {
+                    let page = db.keyspace_of(key).read_page(list, &mut left)?;
+                    bytes = bytes.saturating_sub(page.iter().map(|it| packed_len(it.1)).sum());
+                }
+            }
+            Ok(bytes)
+        }
+    }
 }
 
 fn trim_demand(it: &Probe<'_>) -> Result<(), Gap> {
@@ -377,12 +403,14 @@ fn ltrim(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     if from == to {
         ctx.db.delete(args[1])?;
     } else if to - from < len {
+        let trimming = Trimming::new(ctx.db.keyspace_of(args[1]), ctx.settings);
         let mut list = ListMut::open(ctx.db, args[1])?;
-        if let Some(survivors) = survivors(&list, (ctx.settings, list.is_merged()), from, to)? {
+        if let Some(survivors) = survivors(&list, trimming, from, to)? {
             drop(list);
+            let bytes = packed_survivors(ctx.db, args[1], &survivors)?;
             survivors.keep_only(ctx.db, args[1])?;
             list = ListMut::open(ctx.db, args[1])?;
-            list.measure();
+            list.set_packed_bytes(bytes);
         } else {
             let ends = list.iter_ranks(0, from)?.chain(list.iter_ranks(to, len)?);
             ctx.settings.check_removed(&list, ends.map(|(sub, _)| sub))?;

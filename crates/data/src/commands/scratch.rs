@@ -20,7 +20,7 @@ pub struct Scratch {
 impl Default for Scratch {
     fn default() -> Self {
         let mut db = Db::new(SpaceMap::new(vec![SpaceShards::equal(0, "", 0, 1)], 0));
-        db.insert(Box::new(Keyspace::new(0, 0, Box::new(NoTable))));
+        db.insert(Box::new(Keyspace::scratch(0, 0, Box::new(NoTable))));
         db.pin(Some(0));
         Self { db, index: 0 }
     }

@@ -3,6 +3,7 @@
 //! The encoding number only grows: 0 while Redis would keep an intset, 1 for a listpack, 2 for a
 //! hash table.
 
+use super::operands::{Operands, Operation};
 use super::sample;
 use crate::command::Halves;
 use crate::command::Trait;
@@ -332,14 +333,6 @@ fn smove(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     Ok(())
 }
 
-/// What is computed from several sets.
-#[derive(Clone, Copy)]
-enum Operation {
-    Inter,
-    Union,
-    Diff,
-}
-
 const SINTER: Spec = Spec::read("sinter", -2, Keys::EVERY, sinter)
     .demands(Demand::Intersection)
     .doc("key...", "Returns the intersection of sets.");
@@ -394,10 +387,10 @@ fn sdiffstore(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 }
 
 fn answer(ctx: &mut Ctx<'_>, args: &[&[u8]], operation: Operation) -> Result<(), Error> {
-    let sets = sets(ctx.db, &args[1..])?;
-    let members = compute(&sets, operation, usize::MAX);
+    let sets = sets(ctx.db, &args[1..], operation)?;
+    let members = sets.collect(ctx.settings, &|sets| compute(sets, operation, usize::MAX))?;
     ctx.reply.set(members.len());
-    members.iter().for_each(|member| ctx.reply.bulk(member));
+    members.iter().for_each(|(member, ())| ctx.reply.bulk(member));
     Ok(())
 }
 
@@ -408,17 +401,17 @@ fn store(
     event: &'static str,
 ) -> Result<(), Error> {
     let to = args[1];
-    let sets = sets(ctx.db, &args[2..])?;
-    let members = compute(&sets, operation, usize::MAX);
+    let sets = sets(ctx.db, &args[2..], operation)?;
+    let members = sets.collect(ctx.settings, &|sets| compute(sets, operation, usize::MAX))?;
     // An intersection starts as its smallest set but never as a hash table, the others as intsets.
-    let smallest = sets.iter().flatten().min_by_key(|set| set.len());
+    let smallest = sets.colls().iter().flatten().min_by_key(|set| set.len());
     let encoding = match operation {
         Operation::Inter => smallest.map_or(INTSET, |set| set.encoding().min(LISTPACK)),
         Operation::Union | Operation::Diff => INTSET,
     };
-    let numbers = members.iter().all(|member| parse::integer(member).is_some());
-    ctx.settings.check_logged(members.iter().map(|m| element_bytes(m, b"")).sum())?;
-    let members: Vec<Sub> = members.into_iter().map(Sub::from_slice).collect();
+    let numbers = members.iter().all(|it| parse::integer(&it.0).is_some());
+    ctx.settings.check_logged(members.iter().map(|it| element_bytes(&it.0, b"")).sum())?;
+    let members: Vec<Sub> = members.into_iter().map(|it| Sub::from_slice(&it.0)).collect();
     let mut stored = Stored::nothing(ctx.db.replace(to)?);
     if !members.is_empty() {
         let set = ctx.db.open(to, Kind::Set)?;
@@ -461,30 +454,36 @@ fn sintercard(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     if !options.is_empty() {
         return Err(Error::Syntax);
     }
-    let sets = sets(ctx.db, keys)?;
+    let sets = sets(ctx.db, keys, Operation::Inter)?;
     let limit = if limit == 0 { usize::MAX } else { limit };
-    ctx.reply.int(compute(&sets, Operation::Inter, limit).len() as i64);
+    ctx.reply.int(sets.count(limit, &|sets| compute(sets, Operation::Inter, limit))? as i64);
     Ok(())
 }
 
-/// The sets at `keys`, `None` where there is none.
-fn sets<'a>(db: &'a mut Db, keys: &[&[u8]]) -> Result<Vec<Option<&'a Coll>>, Error> {
+/// Looks up the sets at `keys`.
+fn sets<'a>(db: &'a mut Db, keys: &[&[u8]], operation: Operation) -> Result<Operands<'a>, Error> {
     for key in keys {
         let found = db.coll(key, Kind::Set)?.is_some();
         db.notify_read(key, found);
     }
-    let db = &*db;
-    Ok(keys.iter().map(|key| db.loaded(key)?.coll()).collect())
+    Ok(Operands::new(db, keys, operation))
 }
 
 /// The result of `operation` in order; at most the first `limit` of an intersection.
-fn compute<'a>(sets: &[Option<&'a Coll>], operation: Operation, limit: usize) -> Vec<&'a [u8]> {
+fn compute<'a>(
+    sets: &[Option<&'a Coll>],
+    operation: Operation,
+    limit: usize,
+) -> Vec<(&'a [u8], ())> {
     let names = |set: &'a Coll| {
-        set.elements().iter().map(|(member, _)| member).take_while(|_| cost::charge(cost::LOOKUP))
+        set.elements()
+            .iter()
+            .map(|(member, _)| (member, ()))
+            .take_while(|_| cost::charge(cost::LOOKUP))
     };
     match operation {
         Operation::Union => {
-            let mut members: Vec<&[u8]> = sets.iter().flatten().flat_map(|s| names(s)).collect();
+            let mut members: Vec<_> = sets.iter().flatten().flat_map(|s| names(s)).collect();
             if sets.len() > 1 {
                 // Sorted runs in a row: the stable sort merges them.
                 members.sort();
@@ -496,7 +495,9 @@ fn compute<'a>(sets: &[Option<&'a Coll>], operation: Operation, limit: usize) ->
             let Some((Some(first), others)) = sets.split_first() else { return Vec::new() };
             let others: Vec<&Coll> = others.iter().flatten().copied().collect();
             names(first)
-                .filter(|m| others.iter().all(|set| cost::has_budget() && set.get(m).is_none()))
+                .filter(|(m, ())| {
+                    others.iter().all(|set| cost::has_budget() && set.get(m).is_none())
+                })
                 .collect()
         }
         Operation::Inter => {
@@ -505,7 +506,9 @@ fn compute<'a>(sets: &[Option<&'a Coll>], operation: Operation, limit: usize) ->
             all.sort_by_key(|set| set.len());
             let Some((smallest, others)) = all.split_first() else { return Vec::new() };
             names(smallest)
-                .filter(|m| others.iter().all(|set| cost::has_budget() && set.get(m).is_some()))
+                .filter(|(m, ())| {
+                    others.iter().all(|set| cost::has_budget() && set.get(m).is_some())
+                })
                 .take(limit)
                 .collect()
         }

@@ -147,7 +147,9 @@ impl Keyspace {
                 TableOp::Run(run) => run.each(|key, value| {
                     pairs.extend(value.map(|value| (key.to_vec(), value.to_vec())));
                 }),
-                TableOp::Splice(..) => unreachable!("an eventual shard writes strings whole"),
+                TableOp::Splice(..) | TableOp::Copy(_) => {
+                    unreachable!("an eventual shard writes values whole")
+                }
                 TableOp::Delete(_) | TableOp::DeletePrefix(_) | TableOp::DeleteRange(_) => {}
             }
         }

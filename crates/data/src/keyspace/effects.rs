@@ -38,6 +38,8 @@
 //! 33 PURGE   id u64                            see `keyspace/purge.rs`
 //! 34 AT      time u64                          only at the start of prepared effects, which apply at it
 //! 35 WATCHES bytes                             the tokens of migrated keys, see `keyspace/tokens.rs`
+//! 36 DERIVE  from │ to │ dropped elements varint │ count varint │ count × ( from │ to, empty if open )
+//!                                             see `keyspace/paging.rs`
 //! ```
 //!
 //! `keyspace/requests.rs` explains 11, 12 and outcomes; `keyspace/prepared.rs` explains the
@@ -54,6 +56,7 @@
 use crate::eventual::{Amount, BatchFormat, ReplicaId};
 use crate::keyspace::coll_mut::CollMut;
 use crate::keyspace::events::Event;
+use crate::keyspace::paging::Dropped;
 use crate::keyspace::prepared::{self, TransactionId};
 use crate::keyspace::requests::{Outcome, RequestId, put_outcome, read_outcome};
 use crate::keyspace::slot_ownership::SlotOwnership;
@@ -111,6 +114,7 @@ pub(crate) const KEEP: u8 = 32;
 pub(crate) const PURGE: u8 = 33;
 pub(crate) const AT: u8 = 34;
 pub(crate) const WATCHES: u8 = 35;
+pub(crate) const DERIVE: u8 = 36;
 
 pub(crate) const FLAG_RAW: u8 = 1;
 pub(crate) const FLAG_BECAUSE_EXPIRED: u8 = 1;
@@ -447,6 +451,13 @@ impl Recorder {
         put_bytes(out, to);
     }
 
+    pub(crate) fn derive(&mut self, from: &[u8], to: &[u8], dropped: &Dropped) {
+        let Some(out) = self.start(DERIVE) else { return };
+        put_bytes(out, from);
+        put_bytes(out, to);
+        dropped.encode(out);
+    }
+
     pub(crate) fn clear(&mut self) {
         self.start(CLEAR);
     }
@@ -618,6 +629,10 @@ fn pass_operation<'a>(reader: &mut Reader<'a>) -> Option<Lifetime<'a>> {
             if created || doomed { Lifetime::Reset(key) } else { Lifetime::Same }
         }
         RENAME => Lifetime::Renamed(reader.bytes()?, reader.bytes()?),
+        DERIVE => {
+            let (from, to, _) = (reader.bytes()?, reader.bytes()?, Dropped::decode(reader)?);
+            if from == to { Lifetime::Same } else { Lifetime::Reset(to) }
+        }
         EVENT => {
             reader.bytes()?;
             reader.bytes()?;
@@ -720,6 +735,7 @@ impl Keyspace {
             DELETE => self.replay_delete(reader),
             EXPIRE => self.replay_expire(reader),
             OPEN => self.replay_collection(reader),
+            DERIVE => self.replay_derive(reader),
             RENAME => {
                 let (from, to) = (reader.bytes()?, reader.bytes()?);
                 Some(self.replay_rename((place(from), from), (place(to), to)))
@@ -872,7 +888,7 @@ impl Keyspace {
     }
 
     /// A key that the leader found absent needs no read. Prepared effects may still find it expired.
-    fn load_for_replay(
+    pub(super) fn load_for_replay(
         &mut self,
         place: u64,
         key: &[u8],

@@ -285,7 +285,7 @@ impl Keyspace {
         let is_long = match &gap {
             Gap::Range(range, _) => range.count > BRIEF_ELEMENTS && coll.is_some_and(Coll::is_big),
             Gap::Length | Gap::Size(_) => true,
-            Gap::Count(_) | Gap::Search(..) => pin.is_continued,
+            Gap::Count(_) | Gap::Search(..) | Gap::Check(_) => pin.is_continued,
             Gap::Pages(pages) => pages.len() > 1,
             Gap::Record(_) | Gap::Blocks(_) | Gap::Names(_) => false,
         };

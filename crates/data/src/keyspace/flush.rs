@@ -37,6 +37,7 @@ use crate::value::entry::{Coll, Cycle, EXPIRES, Entry, Kind, RAW, STORED, TOMB};
 use crate::value::sorted::{Sorted, Sub};
 use quorate_base::codec::Reader;
 use quorate_base::{Index, Millis, Term};
+use std::sync::Arc;
 
 pub(crate) const RECORD: u8 = 0;
 pub(crate) const ELEMENT: u8 = 1;
@@ -139,6 +140,20 @@ impl FlushBuilder {
         self.patch = Some(Box::new(patch));
     }
 
+    /// Returns the changes of elements so far.
+    pub(super) fn runs(&self) -> impl Iterator<Item = &Arc<Run>> {
+        let runs = self
+            .ops
+            .iter()
+            .filter_map(|op| if let TableOp::Run(run) = op { Some(run) } else { None });
+        runs.filter(|run| split_key(run.first()).is_some_and(|it| it.1 == ELEMENT))
+    }
+
+    /// Returns the removals from one collection that are not among those yet.
+    pub(super) fn removals(&self, prefix: &[u8]) -> impl Iterator<Item = &Sub> {
+        self.removed.iter().filter(move |it| it.0 == prefix).flat_map(|it| &it.1)
+    }
+
     /// Writes `entry` if it is still due, except for the elements of a big collection.
     #[inline]
     pub(crate) fn capture(&mut self, cycle: Cycle, place: u64, entry: &mut Entry) {
@@ -175,7 +190,7 @@ impl FlushBuilder {
         coll.elements.take_near(sub, cycle.due(), |sub, val| {
             run.get_or_insert_with(prefix).put(sub, val);
         });
-        self.ops.extend(run.map(TableOp::Run));
+        self.ops.extend(run.map(|run| TableOp::Run(run.into())));
     }
 
     fn write(&mut self, cycle: Cycle, place: u64, entry: &mut Entry) {
@@ -227,7 +242,7 @@ impl FlushBuilder {
     fn pack(&mut self, place: u64, entry: &Entry) {
         if self.packed.packed_bytes() >= RUN_BYTES {
             let next = Run::with_capacity(RUN_BYTES + 2 * PACKED_BYTES_MAX);
-            self.ops.push(TableOp::Run(std::mem::replace(&mut self.packed, next)));
+            self.ops.push(TableOp::Run(std::mem::replace(&mut self.packed, next).into()));
         }
         self.packed_until = Some(place);
         self.record.clear();
@@ -254,7 +269,7 @@ impl FlushBuilder {
         let mut run = Run::new(element_key(place, coll.generation, b""));
         let is_all = coll.elements.take_changed(cycle.due(), limit, |sub, val| run.put(sub, val));
         if !run.is_empty() {
-            self.ops.push(TableOp::Run(run));
+            self.ops.push(TableOp::Run(run.into()));
         }
         is_all
     }
@@ -279,7 +294,7 @@ impl FlushBuilder {
         some.dedup();
         let mut run = Run::new(prefix.clone());
         some.iter().for_each(|sub| run.delete(sub));
-        self.ops.push(TableOp::Run(run));
+        self.ops.push(TableOp::Run(run.into()));
         if !removed.is_empty() {
             self.removed.push((prefix, removed));
         }
@@ -389,6 +404,8 @@ impl Keyspace {
         let places = LazySort::new(std::mem::take(&mut self.dirty));
         let mut clear = self.is_emptied() | std::mem::take(&mut self.cleared);
         let (durable, lacks_records) = (!ops.is_empty(), clear || !ops.is_empty());
+        self.table.retain_copies(|copy| !clear && !self.dead.contains(copy));
+        self.table.begin_flush();
         for (place, generation) in self.dead.drain(..).filter(|_| !clear) {
             ops.push(TableOp::DeletePrefix(element_key(place, generation, b"")));
             let summary = summary::key(place, generation);
@@ -448,6 +465,7 @@ impl Keyspace {
             builder.detached = detached;
             return None;
         }
+        self.flushing_runs = builder.runs().cloned().collect();
         let FlushBuilder { mut ops, packed, mut tombs, mark, clear, durable, patch, .. } =
             self.flush_builder.take()?;
         if let Some(index) = detached {
@@ -455,13 +473,14 @@ impl Keyspace {
             tombs.clear();
         }
         if !packed.is_empty() {
-            ops.push(TableOp::Run(packed));
+            ops.push(TableOp::Run(packed.into()));
         }
         self.flushing = Some(tombs);
         let mut flush = Flush { shard: self.shard, mark, clear, durable, ops };
         if let Some(patch) = patch {
             patch.apply_to(&mut flush);
         }
+        flush.ops.extend(self.table.flushing_copies().map(|it| TableOp::Copy(Box::new(it))));
         Some(flush)
     }
 
@@ -469,6 +488,11 @@ impl Keyspace {
     /// flush's entries are no longer marked dirty.
     pub fn abort_flush(&mut self) {
         (self.flush_builder, self.flushing, self.must_reopen) = (None, None, true);
+    }
+
+    /// Whether the running flush copies large collections, and so may take long.
+    pub fn is_copying(&self) -> bool {
+        !self.is_building_flush() && self.table.flushing_copies().is_some()
     }
 
     /// Whether a flush is being built.
@@ -497,6 +521,8 @@ impl Keyspace {
         self.flushed_tombs = self.flushing.take().expect("a flush is in progress");
         self.drop_flushed_tombs(&mut { DROPPED_TOMBS_MAX });
         self.durable = mark;
+        self.flushing_runs = Vec::new();
+        self.table.on_flushed();
         self.replay_lookups = 0;
         self.recount.on_flushed();
         self.note_backlog_flushed();

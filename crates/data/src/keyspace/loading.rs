@@ -305,6 +305,7 @@ impl Keyspace {
                 .into_iter()
                 .for_each(|(sought, from, to)| rest.add_searched(sought, from, to));
             found.ranges.into_iter().for_each(|(from, to)| rest.known.add(from, to));
+            found.checked.into_iter().for_each(|(from, to)| rest.checked.add(from, to));
             rest.is_big |= found.is_cut;
             if coll.is_complete() {
                 let (len, rest) = (coll.known_len(), coll.rest.take());
@@ -373,7 +374,7 @@ impl Keyspace {
 
     /// Returns the table key at which [`Keyspace::load_some`] resumes, if any.
     pub fn loads_from(&self) -> Option<Vec<u8>> {
-        let from = self.load_from.as_ref()?;
+        let from = self.load_from.as_ref().filter(|_| !self.table.has_copies())?;
         if let Some((place, RECORD, name)) = split_key(from)
             && let Some(coll) = self.index.get(place, name).and_then(Entry::coll)
             && let Some((range, _)) = coll.lacks(&Range::first(b"", usize::MAX))
@@ -385,7 +386,8 @@ impl Keyspace {
 
     /// Loads about `limit` more pairs of the table into memory; true when all are loaded.
     pub fn load_some(&mut self, mut limit: usize) -> Result<bool, TableError> {
-        while let Some(from) = self.load_from.take() {
+        // The load finds collections by their records, which copies lack until they are flushed.
+        while let Some(from) = self.load_from.take_if(|_| !self.table.has_copies()) {
             let next = self.load_from(&from, &mut limit);
             self.load_from = next.clone().unwrap_or(Some(from));
             self.resident = next?.is_none();

@@ -53,6 +53,8 @@ pub(crate) struct Elements {
     pub(crate) is_cut: bool,
     /// Ranges with their elements, which are only to be counted.
     pub(crate) counted: Vec<(Range, Sorted)>,
+    /// Ranges that were only read.
+    pub(crate) checked: Vec<(Sub, End)>,
     /// Ranges whose matches are all among `pairs`.
     pub(crate) searched: Vec<(Sought, Sub, End)>,
 }
@@ -96,9 +98,12 @@ impl Lookup {
                 found
             }
             Gap::Blocks(_) => self.blocks(table, &record_key(place, key), limit)?,
-            Gap::Range(..) | Gap::Names(_) | Gap::Pages(_) | Gap::Count(_) | Gap::Search(..) => {
-                Found::Elements(self.elements(table, place, limit)?)
-            }
+            Gap::Range(..)
+            | Gap::Names(_)
+            | Gap::Pages(_)
+            | Gap::Count(_)
+            | Gap::Search(..)
+            | Gap::Check(_) => Found::Elements(self.elements(table, place, limit)?),
             Gap::Size(bytes_max) => {
                 let (prefix, mut bytes, mut count) = (element_key(place, generation, b""), 0, 0);
                 table.scan_heads(&prefix, prefix_end(&prefix).as_deref(), &mut |key, val| {
@@ -209,6 +214,11 @@ impl Elements {
                 let mut step = Self { generation: self.generation, ..Self::default() };
                 step.scan(table, place, (range, EXTRA_PAIRS), limit)?;
                 self.condense(step, gap);
+            }
+            Gap::Check(range) => {
+                let mut step = Self { generation: self.generation, ..Self::default() };
+                step.scan(table, place, (range, EXTRA_PAIRS), limit)?;
+                self.checked.extend(step.ranges);
             }
             Gap::Record(_) | Gap::Blocks(_) | Gap::Length | Gap::Size(_) => {}
         }

@@ -38,6 +38,10 @@ impl Keyspace {
         self.overwriting.lost = ranges;
     }
 
+    pub(super) fn has_lost_ranges(&self) -> bool {
+        !self.overwriting.lost.is_empty() || !self.overwriting.vacated.is_empty()
+    }
+
     /// Whether `error` is due to a lost range. Replay repeats what the log says instead.
     pub(crate) fn is_lost(&self, error: &TableError) -> bool {
         self.may_overwrite() && error.is_unreadable() && self.overwriting.lost.covers(error.range())

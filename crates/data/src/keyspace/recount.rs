@@ -137,7 +137,7 @@ impl Keyspace {
     /// first.
     pub fn begin_recount(&mut self) -> bool {
         if self.recount == Recount::Stored {
-            let (table, from) = (self.table.snapshot(), Some(Vec::new()));
+            let (table, from) = (self.table_snapshot(), Some(Vec::new()));
             self.recount = Recount::Scanning(table.mark());
             let census =
                 Census { table, from, keys: 0, owners: Owners::default(), orphans: Vec::new() };

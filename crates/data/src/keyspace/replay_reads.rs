@@ -2,12 +2,13 @@
 
 use super::Keyspace;
 use super::effects::{
-    CLEAR, CLOSE, DECIDED, DELETE, DONE, EVENT, EXPIRE, FLAG_DEAD, FLAG_EXPIRES, FORGOTTEN, FORMAT,
-    KEEP, OPEN, OWNERSHIP, PATCH, PREPARED, PURGE, PUT, REMOVE, RENAME, SESSION, SET, SETTLED,
-    VERSIONS, WATCHES, has_flag,
+    CLEAR, CLOSE, DECIDED, DELETE, DERIVE, DONE, EVENT, EXPIRE, FLAG_DEAD, FLAG_EXPIRES, FORGOTTEN,
+    FORMAT, KEEP, OPEN, OWNERSHIP, PATCH, PREPARED, PURGE, PUT, REMOVE, RENAME, SESSION, SET,
+    SETTLED, VERSIONS, WATCHES, has_flag,
 };
 use super::fetching::Wait;
 
+use super::paging::Dropped;
 use super::prepared;
 use super::requests::read_outcome;
 use crate::place::place_hash;
@@ -20,6 +21,7 @@ use std::collections::BTreeMap;
 #[derive(Default)]
 struct Use<'a> {
     is_renamed: bool,
+    is_derived_from: bool,
     puts: Vec<&'a [u8]>,
     patches: Vec<std::ops::Range<usize>>,
 }
@@ -64,6 +66,7 @@ impl Keyspace {
         let blocks =
             || self.index.get(place, key)?.blocks()?.require(used.patches.iter().cloned()).err();
         self.gap(place, key, Depth::Head)
+            .or_else(|| self.gap_to_derive(place, key).filter(|_| used.is_derived_from))
             .or_else(blocks)
             .or_else(names)
             .map_or(Wait::No, |gap| self.request_in_background(place, key, gap))
@@ -100,6 +103,11 @@ fn collect<'a>(effects: &'a [u8], is_prepared: bool, uses: &mut Uses<'a>) -> Opt
             RENAME => {
                 uses.entry(reader.bytes()?).or_default().is_renamed = true;
                 uses.entry(reader.bytes()?).or_default();
+            }
+            DERIVE => {
+                uses.entry(reader.bytes()?).or_default().is_derived_from = true;
+                uses.entry(reader.bytes()?).or_default();
+                Dropped::decode(reader)?;
             }
             OPEN => {
                 open = reader.take(2).and_then(|_| reader.bytes());

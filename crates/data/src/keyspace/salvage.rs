@@ -5,7 +5,7 @@
 
 use super::Keyspace;
 use super::effects::{
-    ApplyError, CLEAR, EXPIRE, FORMAT, OPEN, PATCH, RENAME, ReplayError, SETTLED,
+    ApplyError, CLEAR, DERIVE, EXPIRE, FORMAT, OPEN, PATCH, RENAME, ReplayError, SETTLED,
 };
 use super::flush::{
     ELEMENT, EVENTUAL_KEY, METADATA_KEY, RECORD, TIMESTAMPS_PREFIX, decode_record, element_key,
@@ -181,12 +181,14 @@ impl Keyspace {
     ) -> Option<Result<(), ApplyError>> {
         let (operation, mut after) = (reader.rest(), reader.clone());
         if let Some(([source, target], versions)) = read_change(&mut after) {
-            let needs_key = matches!(operation, [PATCH | EXPIRE | RENAME, ..] | [OPEN, _, 0, ..]);
+            let needs_key =
+                matches!(operation, [PATCH | EXPIRE | RENAME | DERIVE, ..] | [OPEN, _, 0, ..]);
             let is_lost = match needs_key.then(|| self.has_stored(source)).transpose() {
                 Ok(exists) => exists == Some(false),
                 Err(error) => return Some(Err(error.into())),
             };
-            loss.keys.remove(source);
+            // A copy leaves its source as it is.
+            loss.keys.remove(if operation[0] == DERIVE { target } else { source });
             if is_lost {
                 loss.keys.insert(target.to_vec());
                 // Later entries name collections by their versions.

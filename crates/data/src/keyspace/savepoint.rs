@@ -68,6 +68,8 @@ impl Keyspace {
         self.interest.roll_back();
         // Their versions will be used again.
         self.patches.clear();
+        let last = version(self.recorder.index(), savepoint.operation);
+        self.table.retain_copies(|(_, generation)| *generation <= last);
         self.dead.truncate(savepoint.dead);
         (self.keys, self.deleted_bytes) = (savepoint.keys, savepoint.deleted_bytes);
     }

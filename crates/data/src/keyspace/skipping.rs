@@ -9,10 +9,11 @@
 
 use super::Keyspace;
 use super::effects::{
-    ApplyError, CLOSE, DELETE, EXPIRE, FLAG_DEAD, FLAG_EXPIRES, OPEN, PATCH, PUT, REMOVE, RENAME,
-    ReplayError, SET, has_flag,
+    ApplyError, CLOSE, DELETE, DERIVE, EXPIRE, FLAG_DEAD, FLAG_EXPIRES, OPEN, PATCH, PUT, REMOVE,
+    RENAME, ReplayError, SET, has_flag,
 };
 use super::flush::{ELEMENT, TRANSACTIONS_KEY, element_key, record_key, split_key};
+use super::paging::Dropped;
 use super::summary::SUMMARY_PREFIX;
 use crate::place::place_hash;
 use crate::table::{KeyRange, KeyRanges, Patch, TableError, TableOp};
@@ -265,6 +266,10 @@ pub(super) fn read_change<'a>(reader: &mut Reader<'a>) -> Option<([&'a [u8]; 2],
         PATCH => ((reader.bytes()?, reader.varint()?, reader.bytes()?).0, 1),
         EXPIRE => ((reader.bytes()?, reader.u64()?).0, 1),
         RENAME => return Some(([reader.bytes()?, reader.bytes()?], 1)),
+        DERIVE => {
+            let (from, to, _) = (reader.bytes()?, reader.bytes()?, Dropped::decode(reader)?);
+            return Some(([from, to], 1 + u32::from(from == to)));
+        }
         OPEN => {
             let key = reader.take(2).and_then(|_| reader.bytes())?;
             loop {

@@ -163,7 +163,7 @@ impl Keyspace {
         next
     }
 
-    fn end_residence(&mut self) {
+    pub(super) fn end_residence(&mut self) {
         if self.resident {
             self.sample = Sample::all(self.keys, self.held_bytes());
             self.sweep = Sweep::new(true);

@@ -63,7 +63,7 @@ impl Patch {
                 !ranges.contains(key)
             }
             // No replica has elements of a deleted collection.
-            TableOp::DeletePrefix(_) | TableOp::DeleteRange(_) => true,
+            TableOp::DeletePrefix(_) | TableOp::DeleteRange(_) | TableOp::Copy(_) => true,
             TableOp::Run(run) => {
                 let mut kept = Run::new(Vec::new());
                 run.each(|key, value| match value {
@@ -71,7 +71,7 @@ impl Patch {
                     Some(value) => kept.put(key, value),
                     None => kept.delete(key),
                 });
-                *run = kept;
+                *run = kept.into();
                 !run.is_empty()
             }
         });
@@ -120,7 +120,7 @@ mod tests {
         let mut run = Run::new(Vec::new());
         run.put(&[1], &[9]);
         run.put(&[3], &[9]);
-        let mut own = flush([TableOp::Run(run), TableOp::Put(vec![5], vec![9])]);
+        let mut own = flush([TableOp::Run(run.into()), TableOp::Put(vec![5], vec![9])]);
         own.ops.extend([4, 6].map(|key| TableOp::Delete(vec![key])));
         Patch::read(&source, vec![range(2, 6)], 100).apply_to(&mut own);
         target.apply(&own);

@@ -282,6 +282,7 @@ fn check_flush(flush: &Flush) {
             | TableOp::Delete(_)
             | TableOp::DeletePrefix(_)
             | TableOp::DeleteRange(_) => {}
+            TableOp::Copy(_) => unreachable!("nothing is paged"),
             TableOp::Run(run) => {
                 let mut last = Vec::new();
                 run.each(|key, value| {

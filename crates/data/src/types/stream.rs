@@ -194,6 +194,15 @@ impl<'a> View<'a> {
         self.coll.count(list(PENDING, group.number))
     }
 
+    /// Returns the names of a group, its consumers and their pending lists.
+    pub(crate) fn names_of_group(self, name: &[u8], group: &Group) -> Vec<Range> {
+        let (own, consumers) =
+            (group_sub(name), Range::prefixed(&numbered(CONSUMER, group.number)));
+        let owned = self.consumers(group).map(|(_, consumer)| list(OWNED, consumer.number));
+        let own = Range::between(own.clone(), End::after(&own));
+        owned.chain([own, consumers, list(PENDING, group.number)]).collect()
+    }
+
     /// The entries pending for one consumer from `from` on.
     pub(crate) fn owned(
         self,

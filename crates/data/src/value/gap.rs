@@ -25,6 +25,8 @@ pub(crate) enum Gap {
     Count(Range),
     /// The matching elements of a range.
     Search(Range, Box<Sought>),
+    /// That a range is readable, but not its elements.
+    Check(Range),
     /// The length of a big collection without a summary.
     Length,
     /// The mean size of the elements, as far as they fit in this many bytes.

@@ -25,9 +25,11 @@ const ELEMENT_WEIGHT: usize = 8;
 pub(crate) struct Rest {
     pub(crate) known: Ranges,
     pub(crate) counts: Counts,
+    /// Ranges that were read without an error.
+    pub(crate) checked: Ranges,
     /// Ranges whose matches are all in memory, and the memory of these records.
-    searches: BTreeMap<Sought, Ranges>,
-    search_bytes: usize,
+    pub(crate) searches: BTreeMap<Sought, Ranges>,
+    pub(crate) search_bytes: usize,
     /// The weight of the elements that are not in memory. Only caches measure it.
     pub(crate) unloaded_weight: usize,
     /// The number of all elements. Streams, whose header has their length, keep none.
@@ -191,7 +193,8 @@ impl Coll {
         let weight = self.elements_weight();
         self.elements = self.elements.marked(dirty);
         rest.unloaded_weight = weight - weight_of(&self.elements);
-        rest.counts = self.rest.take().map(|it| it.counts).unwrap_or_default();
+        (rest.counts, rest.checked) =
+            self.rest.take().map(|it| (it.counts, it.checked)).unwrap_or_default();
         self.rest = Some(Box::new(rest));
     }
 }

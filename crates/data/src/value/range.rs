@@ -112,6 +112,22 @@ impl Ranges {
         self.0.insert(from, to);
     }
 
+    pub(crate) fn iter(&self) -> impl Iterator<Item = Range> {
+        self.0.iter().map(|(from, to)| Range::between(from.clone(), to.clone()))
+    }
+
+    /// Returns the parts of `from..to` that are not covered.
+    pub(crate) fn gaps(&self, from: &[u8], to: &End) -> Vec<Range> {
+        let (mut gaps, mut left) = (Vec::new(), Range::between(from.into(), to.clone()));
+        for (start, end) in self.0.iter().filter(|(_, end)| end.is_above(from)) {
+            gaps.push(left.clamped(b"", &End::before(start)));
+            left.pass(b"", end);
+        }
+        gaps.push(left);
+        gaps.retain(|gap| !gap.is_empty());
+        gaps
+    }
+
     pub(super) fn bytes(&self) -> usize {
         self.0.len() * RANGE_BYTES
     }

@@ -1,5 +1,6 @@
 use super::*;
 use quorate_data::table::{NoTable, TableOp};
+use quorate_data::testing::Harness;
 use quorate_storage::store::ReadError;
 use std::cell::{Cell, RefCell};
 
@@ -71,9 +72,11 @@ impl Server {
             let (tables, notices) = (&self.tables, &mut self.notices);
             match self.driver.next(self.now, tables, notices).unwrap() {
                 Next::Write(flush) => {
-                    let TableOp::Put(_, value) = &flush.ops[0] else { unreachable!() };
+                    let bytes = |op: &TableOp| {
+                        if let TableOp::Put(_, it) = op { it.len() } else { op.changes() }
+                    };
                     *tables.unpersisted.borrow_mut().entry(flush.shard).or_default() +=
-                        value.len() as u64;
+                        flush.ops.iter().map(bytes).sum::<usize>() as u64;
                     tables.marks.borrow_mut().insert(flush.shard, flush.mark);
                     self.driver.on_written(tables, notices);
                 }
@@ -240,4 +243,51 @@ fn a_persist_outlasts_read_errors_and_only_a_long_outage_stops_writes() {
         server.notices.retain(|notice| matches!(notice, Notice::Waits(_)));
         assert_eq!(server.notices, Vec::from_iter(waits.iter().copied().map(Notice::Waits)));
     }
+}
+
+/// Returns a flush that copies three pages.
+fn copying_flush(is_damaged: bool) -> Flush {
+    let mut h = Harness::new(1);
+    h.settings.paged_bytes = 0..usize::MAX;
+    (0..250).for_each(|_| drop(h.run(&format!("RPUSH l {}", "v".repeat(10_000)))));
+    let flush = h.db.shard(0).flush_now(h.index - 1, 1);
+    h.tables[0].apply(&flush);
+    h.db.shard(0).flushed(flush.mark);
+    h.check("COPY l m", ":1|");
+    if is_damaged {
+        h.tables[0].damage();
+    }
+    h.db.shard(0).flush_now(h.index - 1, 1)
+}
+
+#[test]
+fn other_flushes_pass_one_that_copies_pages() {
+    let mut server = Server::new();
+    server.driver.ask(Request::Write(copying_flush(false)));
+    server.write(1, 7, 1, false);
+    server.run(0);
+    let flushed = server.notices.iter().filter_map(|it| match it {
+        Notice::Flushed { shard, .. } => Some(*shard),
+        _ => None,
+    });
+    assert_eq!(Vec::from_iter(flushed), [1, 0]);
+}
+
+#[test]
+fn dropping_a_table_ends_its_copy() {
+    let mut server = Server::new();
+    server.driver.ask(Request::Write(copying_flush(false)));
+    server.driver.ask(Request::Drop(0));
+    server.run(SECOND);
+    assert_eq!((server.flushed(), server.tables.shards()), (0, Vec::new()));
+}
+
+#[test]
+fn a_copy_that_cannot_read_its_origin_is_retried_and_then_fatal() {
+    let mut server = Server::new();
+    server.driver.ask(Request::Write(copying_flush(true)));
+    server.run(UNREADABLE_TIMEOUT - IDLE);
+    assert!(
+        server.driver.next(UNREADABLE_TIMEOUT + IDLE, &server.tables, &mut Vec::new()).is_err()
+    );
 }

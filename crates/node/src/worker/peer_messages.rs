@@ -148,6 +148,7 @@ pub(crate) fn on_peer(worker: &mut WorkerState, from: NodeId, bytes: &[u8]) {
 /// Records the free disk space and announces it for placement.
 pub(crate) fn on_disk_free(worker: &mut WorkerState, bytes: u64) {
     worker.cx.disk.free_bytes = Some(bytes);
+    worker.cx.settings.paged_bytes.end = usize::try_from(bytes / 2).unwrap_or(usize::MAX);
     introduction::send_to_all(worker);
 }
 

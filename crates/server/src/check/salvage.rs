@@ -128,7 +128,11 @@ impl Tables {
                     (entry.index, keyspace.salvage(entry.index, &entry.payload, &mut loss));
                 replayed.map_err(|error| format!("entry {index} of shard {shard}: {error}"))?;
             }
-            self.store.write(keyspace.finish_salvage(mark.applied, mark.term))?;
+            let mut flush = keyspace.finish_salvage(mark.applied, mark.term);
+            while let Some(page) = flush.take_page().map_err(StoreError::from)? {
+                self.write(shard, page.mark, page.ops)?;
+            }
+            self.store.write(flush)?;
         }
         mark.keys = read_stretch(&*self.store.table(shard), b"", usize::MAX)?.keys;
         self.write(shard, mark, Vec::new())?;

@@ -86,6 +86,7 @@ impl Memory {
         Limits {
             unflushed_bytes: (data_bytes / 4 + (8 << 20)) / workers,
             follower_bytes: data_bytes / 8,
+            paged_bytes: write_bytes / 2,
             // Short writes are charged only at the end of their turn.
             turn_bytes: most.turn_bytes.min(write_bytes / 4 / workers),
             transaction_bytes: most.transaction_bytes.min(write_bytes),

@@ -33,6 +33,11 @@ pub enum StoreError {
     /// A read failed. Nothing was changed, and the operation may be retried.
     #[error(transparent)]
     Unreadable(#[from] ReadError),
+    /// A flush cannot read a collection that it copies.
+    #[error(
+        "cannot copy a large collection: {0}; the journal keeps the change, so restart the node"
+    )]
+    Uncopied(#[from] TableError),
     /// The disk is full; nothing was changed.
     #[error(
         "not enough disk space to write or compact {}, which temporarily needs {needed_bytes} \

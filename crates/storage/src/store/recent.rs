@@ -227,6 +227,7 @@ impl Batch {
                 TableOp::Put(key, value) => {
                     self.put(&keys::stored(&key), &keys::stored_value(&key, &value));
                 }
+                TableOp::Copy(_) => unreachable!("its pages are written first"),
                 TableOp::Run(run) => run.each(|key, value| match value {
                     Some(value) => self.put(&keys::stored(key), &keys::stored_value(key, value)),
                     None => self.delete(&keys::stored(key)),
@@ -364,6 +365,7 @@ fn op_key(op: &TableOp) -> &[u8] {
         | TableOp::Delete(key)
         | TableOp::DeletePrefix(key) => key,
         TableOp::DeleteRange(range) => &range.from,
+        TableOp::Copy(_) => unreachable!("its pages are written first"),
         TableOp::Run(run) => run.first(),
     }
 }

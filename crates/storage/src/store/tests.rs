@@ -92,6 +92,7 @@ fn apply(model: &mut Model, flush: &Flush) {
     let mut puts = Vec::new();
     for op in &flush.ops {
         match op {
+            TableOp::Copy(_) => unreachable!("nothing is paged"),
             TableOp::Put(key, value) => puts.push((key.clone(), value.clone())),
             TableOp::Splice(key, splice) => {
                 _ = model.entry(key.clone()).and_modify(|it| splice.apply(it));
@@ -173,7 +174,7 @@ fn ops_of(puts: &[(u8, u16)], deletes: &[u8], prefix: Option<u8>) -> Vec<TableOp
         }
     }
     if !run.is_empty() {
-        ops.push(TableOp::Run(run));
+        ops.push(TableOp::Run(run.into()));
     }
     ops.extend(deletes.iter().map(|&n| TableOp::Delete(key_of(n))));
     ops.extend(prefix.map(|p| TableOp::DeletePrefix(vec![p, 0])));

@@ -3,9 +3,10 @@
 
 use crate::command::demand::{Demand, Probe};
 use crate::commands::sample;
+use crate::commands::trim::Trimming;
 use crate::commands::{element_scan, object};
 use crate::parse;
-use crate::settings::Settings;
+
 use crate::types::{hash, set, zset};
 use crate::value::entry::Kind;
 use crate::value::gap::BRIEF_ELEMENTS;
@@ -75,8 +76,8 @@ impl Probe<'_> {
     }
 
     /// Returns what decides how a collection is trimmed.
-    pub(in crate::commands) fn trimming(&self) -> (&Settings, bool) {
-        (self.settings, self.keyspace.recorder.replica().is_some())
+    pub(in crate::commands) fn trimming(&self) -> Trimming<'_> {
+        Trimming::new(self.keyspace, self.settings)
     }
 
     /// Counts all pages, and returns the ranks that the command will draw below `len`, if they are known.

@@ -1,6 +1,7 @@
 //! A shard that keeps being unloaded must behave like one in memory, without reading on its thread.
 
 mod outgrown;
+mod paged;
 
 use super::*;
 use crate::commands::all;

@@ -123,7 +123,7 @@ impl Db {
         let mut db = Self::new(map.clone());
         for (&shard, copied) in copied {
             let (_, items) = copied.split_first_chunk::<8>()?;
-            let mut keyspace = Keyspace::new(shard, map.seed(), Box::new(NoTable));
+            let mut keyspace = Keyspace::scratch(shard, map.seed(), Box::new(NoTable));
             // Load at time 0, so that keys expire only on access, which records an effect.
             keyspace.begin_batch(1, 0);
             db.insert(Box::new(keyspace));
@@ -140,7 +140,7 @@ impl Db {
     /// Adds an empty shard to the read set unless it is present.
     pub fn add_read_set_shard(&mut self, shard: ShardId, now: Millis) {
         if self.get(shard).is_none() {
-            let mut keyspace = Keyspace::new(shard, self.map().seed(), Box::new(NoTable));
+            let mut keyspace = Keyspace::scratch(shard, self.map().seed(), Box::new(NoTable));
             keyspace.begin_batch(2, now);
             self.insert(Box::new(keyspace));
         }

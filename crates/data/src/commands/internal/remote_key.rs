@@ -249,8 +249,8 @@ impl Db {
         let keyspace = self.shard(shard);
         let is_whole = keyspace.peek(place, key).map(Entry::is_whole);
         let is_partial = is_whole == Some(false);
-        let table = if is_partial { keyspace.table_snapshot() } else { Box::new(NoTable) };
-        let mut own = Box::new(Keyspace::new(shard, keyspace.index.seed(), table));
+        let table = if is_partial { keyspace.table.snapshot() } else { Box::new(NoTable) };
+        let mut own = Box::new(Keyspace::scratch(shard, keyspace.index.seed(), table));
         own.resident = !is_partial;
         own.cycle = keyspace.cycle;
         own.want_events(wanted_events);

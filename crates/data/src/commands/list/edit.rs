@@ -71,13 +71,8 @@ impl<'a> ListMut<'a> {
         }
     }
 
-    pub(super) fn is_merged(&self) -> bool {
-        self.coll.replica().is_some()
-    }
-
-    /// Recomputes the size of a list that is entirely in memory.
-    pub(super) fn measure(&mut self) {
-        self.packed_bytes = self.coll.elements().iter().map(|it| packed_len(it.1)).sum();
+    pub(super) fn set_packed_bytes(&mut self, bytes: usize) {
+        self.packed_bytes = bytes;
     }
 
     /// Adds an element at one end.

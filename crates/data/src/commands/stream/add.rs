@@ -9,7 +9,7 @@ use super::demand;
 use crate::Db;
 use crate::command::demand::Demand;
 use crate::command::{Ctx, KeyUse, Keys, Spec};
-use crate::commands::trim::Survivors;
+use crate::commands::trim::{Survivors, Trimming};
 use crate::db::effect_size::element_bytes;
 use crate::error::Error;
 use crate::keyspace::events::Classes;
@@ -87,6 +87,7 @@ fn xadd(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
         ctx.reply.null();
         return Ok(());
     }
+    let trimming = Trimming::new(ctx.db.keyspace_of(args[1]), ctx.settings);
     let mut stream = Editor::open(ctx.db, args[1])?;
     if stream.header.last == Id::MAX {
         return Err(LAST);
@@ -94,11 +95,14 @@ fn xadd(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let id = id.resolve(ctx.now, stream.header.last).ok_or(SMALL)?;
     let mut dropped = 0;
     if let Some(trim) = &mut options.trim {
-        match survivors(stream.view(), *trim, ctx.settings)? {
+        match survivors(stream.view(), *trim, trimming)? {
             (count, None) => check_trim(count, ctx.settings)?,
             (count, Some(survivors)) => {
                 drop(stream);
-                stream = keep_only(ctx.db, args[1], &survivors, count)?;
+                // The new entry can push out another node.
+                let first =
+                    Range::first(&entry_sub(Id::MIN), ctx.settings.stream_node_max_entries + 1);
+                stream = keep_only(ctx.db, args[1], (&survivors, count), Some(&first))?;
                 (dropped, trim.limit) = (count, trim.limit.map(|it| it - count));
             }
         }
@@ -132,12 +136,13 @@ fn xtrim(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
         Error::text("ERR syntax error, XTRIM must be called with a trimming strategy");
     let options = parse_options(args, ctx.settings, |_| Err(Error::Syntax))?;
     let trim = options.trim.ok_or(STRATEGY)?;
+    let trimming = Trimming::new(ctx.db.keyspace_of(args[1]), ctx.settings);
     let mut removed = 0;
     if let Some(stream) = View::open(ctx.db, args[1])? {
         let kept;
-        (removed, kept) = survivors(stream, trim, ctx.settings)?;
+        (removed, kept) = survivors(stream, trim, trimming)?;
         if let Some(survivors) = kept {
-            keep_only(ctx.db, args[1], &survivors, removed)?.close();
+            keep_only(ctx.db, args[1], (&survivors, removed), None)?.close();
         } else {
             let mut stream = Editor::open(ctx.db, args[1])?;
             check_trim(removed, ctx.settings)?;
@@ -234,37 +239,45 @@ fn trim_count(stream: View<'_>, len: u64, trim: Trim, settings: &Settings) -> Re
     })
 }
 
-/// Returns how many entries a trim removes, and the elements to copy if it leaves little.
+/// Returns how many entries a trim removes, and what stays if that is copied.
 pub(super) fn survivors(
     stream: View<'_>,
     trim: Trim,
-    settings: &Settings,
+    trimming: Trimming<'_>,
 ) -> Result<(u64, Option<Survivors>), Gap> {
     let (coll, len, first) = (stream.coll(), stream.header().len, entry_sub(Id::MIN));
-    let dropped = trim_count(stream, len, trim, settings)?;
-    let (kept, groups) = (
-        len.saturating_sub(dropped) as usize,
-        Range { to: End::before(&first), ..Range::first(b"", usize::MAX) },
-    );
-
+    let count = trim_count(stream, len, trim, trimming.settings)?;
+    let (kept, dropped) = (len.saturating_sub(count) as usize, count as usize);
     // Pending lists are copied too, but are worth counting only if few entries stay.
-    if !Survivors::are_few(coll, (kept, dropped as usize)) {
-        return Ok((dropped, None));
+    if Survivors::are_few(coll, (kept, dropped)) {
+        let groups = Range { to: End::before(&first), ..Range::first(b"", usize::MAX) };
+        let select =
+            || Ok([coll.select(groups.clone(), 0)?, coll.select(Range::last(&first, kept), 0)?]);
+        let counts = (kept + coll.count(groups.clone())?, dropped);
+        if let few @ Some(_) = Survivors::few(coll, trimming, counts, select)? {
+            return Ok((count, few));
+        }
     }
-    let select =
-        || Ok([coll.select(groups.clone(), 0)?, coll.select(Range::last(&first, kept), 0)?]);
-    let counts = (kept + coll.count(groups.clone())?, dropped as usize);
-    Ok((dropped, Survivors::of(coll, (settings, false), counts, select)?))
+    let names = || {
+        let (at, _) = coll.select(Range::first(&first, 1), dropped - 1)?;
+        let (last, _) = coll.elements().nth(at).unwrap_or_default();
+        Ok(vec![Range::between(first[..].into(), End::after(last))])
+    };
+    Ok((count, Survivors::paged(coll, trimming, dropped, names)?))
 }
 
-/// Replaces a stream with what a trim leaves of it, and opens that.
+/// Replaces a stream with what a trim leaves of it, and opens that with the `used` entries in memory.
 fn keep_only<'a>(
     db: &'a mut Db,
     key: &[u8],
-    survivors: &Survivors,
-    dropped: u64,
+    (survivors, dropped): (&Survivors, u64),
+    used: Option<&Range>,
 ) -> Result<Editor<'a>, Error> {
     survivors.keep_only(db, key)?;
+    let (place, keyspace) = db.at(key);
+    keyspace.load_gaps(place, key, |it| {
+        it.index.get(place, key)?.coll()?.select(used?.clone(), 0).err()
+    })?;
     let mut stream = Editor::open(db, key)?;
     stream.header.len -= dropped;
     Ok(stream)

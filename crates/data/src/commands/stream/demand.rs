@@ -53,7 +53,7 @@ pub(super) fn trimmed(it: &Probe<'_>) -> Result<(), Gap> {
     else {
         return Ok(());
     };
-    if super::add::survivors(View::new(it.coll), trim, it.settings)?.1.is_some() {
+    if super::add::survivors(View::new(it.coll), trim, it.trimming())?.1.is_some() {
         return Ok(());
     }
     let limit = trim.limit.unwrap_or(u64::MAX);
@@ -163,6 +163,12 @@ fn group_summarized(it: &Probe<'_>) -> Result<(), Gap> {
 fn group_removed(it: &Probe<'_>) -> Result<(), Gap> {
     let Some(group) = named_group(it)? else { return Ok(()) };
     summarized(it, &group)?;
+    let (stream, named) = (View::new(it.coll), (it.args[3], &group));
+    if super::group::survivors(stream, named, stream.pending_count(&group)?, it.trimming())?
+        .is_some()
+    {
+        return Ok(());
+    }
     pending_range(it, &group, None, ALL)?;
     View::new(it.coll)
         .consumers(&group)

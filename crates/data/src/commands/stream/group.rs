@@ -5,6 +5,7 @@ use super::demand;
 use super::{help, subcommand_syntax};
 use crate::command::demand::Demand;
 use crate::command::{Ctx, KeyUse, Keys, Spec, flag};
+use crate::commands::trim::{Survivors, Trimming};
 use crate::db::Db;
 use crate::error::Error;
 use crate::keyspace::events::Classes;
@@ -13,6 +14,7 @@ use crate::place::database;
 use crate::types::stream::id::Id;
 use crate::types::stream::{Editor, PENDING_BYTES, View};
 use crate::value::entry::Kind;
+use crate::value::gap::Gap;
 
 /// The keyspace event for a new consumer, even one created implicitly.
 pub(super) const CONSUMER_CREATED: &str = "xgroup-createconsumer";
@@ -110,16 +112,38 @@ const DESTROY: Spec = Spec::write("destroy", 4, Keys::SECOND, destroy)
     .uses(KeyUse::DELETE)
     .doc("key group", "Removes a consumer group.");
 
+/// Returns what stays of a stream, if a group's `pending` entries are too many to load.
+pub(super) fn survivors(
+    stream: View<'_>,
+    (name, group): (&[u8], &crate::types::stream::Group),
+    pending: usize,
+    trimming: Trimming<'_>,
+) -> Result<Option<Survivors>, Gap> {
+    Survivors::paged(
+        stream.coll(),
+        trimming,
+        2 * pending,
+        || Ok(stream.names_of_group(name, group)),
+    )
+}
+
 fn destroy(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     if View::open(ctx.db, args[2])?.is_none() {
         return Err(no_key());
     }
+    let trimming = Trimming::new(ctx.db.keyspace_of(args[2]), ctx.settings);
     let mut stream = Editor::open_quietly(ctx.db, args[2])?;
     let group = stream.view().group(args[3]);
     if let Some(group) = &group {
-        ctx.settings.check_logged(stream.view().pending_count(group)? * PENDING_BYTES)?;
-        stream.remove_group(args[3], group);
-        stream.close();
+        let pending = stream.view().pending_count(group)?;
+        if let Some(survivors) = survivors(stream.view(), (args[3], group), pending, trimming)? {
+            drop(stream);
+            survivors.keep_only(ctx.db, args[2])?;
+        } else {
+            ctx.settings.check_logged(pending * PENDING_BYTES)?;
+            stream.remove_group(args[3], group);
+            stream.close();
+        }
         ctx.db.notify(Classes::STREAM, "xgroup-destroy", args[2]);
     }
     ctx.reply.int(i64::from(group.is_some()));

@@ -4,6 +4,7 @@ use super::pairs_reply;
 use super::range::store;
 use crate::command::demand::Demand;
 use crate::command::{Ctx, Destination, KeyUse, Keys, Spec};
+use crate::commands::operands::{Found, Operands, Operation};
 use crate::cost;
 use crate::db::Db;
 use crate::error::Error;
@@ -12,13 +13,6 @@ use crate::types::zset::{Members, sortable};
 use crate::value::entry::{Coll, Entry, Kind};
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry as Slot;
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Operation {
-    Union,
-    Inter,
-    Diff,
-}
 
 #[derive(Clone, Copy)]
 enum Aggregate {
@@ -208,15 +202,22 @@ fn prepare<'a, 'b>(
 
 /// The resulting members and scores in no particular order. The keys have been looked up.
 fn combine<'d>(
-    db: &'d Db,
+    (db, settings): (&'d Db, &crate::settings::Settings),
     keys: &[&[u8]],
     query: &Query,
     operation: Operation,
-) -> Vec<(&'d [u8], f64)> {
-    let input = |key: &[u8]| Input::of(db.loaded(key).and_then(Entry::coll));
-    let sources = keys.iter().zip(&query.weights);
+) -> Result<Found<'d, f64>, Error> {
+    Operands::new(db, keys, operation).collect(settings, &|colls| compute(colls, query, operation))
+}
+
+fn compute<'a>(
+    colls: &[Option<&'a Coll>],
+    query: &Query,
+    operation: Operation,
+) -> Vec<(&'a [u8], f64)> {
+    let sources = colls.iter().zip(&query.weights);
     let mut sources: Vec<Source<'_>> =
-        sources.map(|(key, &weight)| Source { input: input(key), weight }).collect();
+        sources.map(|(coll, &weight)| Source { input: Input::of(*coll), weight }).collect();
     // The order of summation affects rounding.
     if operation != Operation::Diff {
         sources.sort_by_key(|source| source.input.len());
@@ -280,9 +281,9 @@ fn diff<'a>(sources: &[Source<'a>]) -> Vec<(&'a [u8], f64)> {
 
 fn reply(ctx: &mut Ctx<'_>, args: &[&[u8]], operation: Operation) -> Result<(), Error> {
     let (keys, query) = prepare(ctx.db, args[0], &args[1..], operation, Form::Reply)?;
-    let mut pairs = combine(ctx.db, keys, &query, operation);
-    pairs.sort_unstable_by(|a, b| sortable(a.1).cmp(&sortable(b.1)).then_with(|| a.0.cmp(b.0)));
-    pairs_reply(&mut ctx.reply, pairs.into_iter(), query.with_scores);
+    let mut pairs = combine((ctx.db, ctx.settings), keys, &query, operation)?;
+    pairs.sort_unstable_by(|a, b| sortable(a.1).cmp(&sortable(b.1)).then_with(|| a.0.cmp(&b.0)));
+    pairs_reply(&mut ctx.reply, pairs.iter().map(|it| (&*it.0, it.1)), query.with_scores);
     Ok(())
 }
 
@@ -319,7 +320,9 @@ pub(super) const ZINTERCARD: Spec = Spec::read("zintercard", -3, Keys::counted(1
 
 fn zintercard(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let (keys, query) = prepare(ctx.db, args[0], &args[1..], Operation::Inter, Form::Count)?;
-    let common = combine(ctx.db, keys, &query, Operation::Inter).len();
+    let limit = if query.limit == 0 { usize::MAX } else { query.limit };
+    let common = Operands::new(ctx.db, keys, Operation::Inter)
+        .count(limit, &|colls| compute(colls, &query, Operation::Inter))?;
     ctx.reply.int(common as i64);
     Ok(())
 }
@@ -331,10 +334,10 @@ fn store_result(
     event: &'static str,
 ) -> Result<(), Error> {
     let (keys, query) = prepare(ctx.db, args[0], &args[2..], operation, Form::Store)?;
-    let pairs = combine(ctx.db, keys, &query, operation);
+    let pairs = combine((ctx.db, ctx.settings), keys, &query, operation)?;
     // The target may be one of the sources.
     let pairs: Vec<(Vec<u8>, f64)> =
-        pairs.into_iter().map(|(member, score)| (member.to_vec(), score)).collect();
+        pairs.into_iter().map(|(member, score)| (member.into_owned(), score)).collect();
     store(ctx, args[1], &pairs, event)
 }
 

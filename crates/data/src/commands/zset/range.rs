@@ -4,11 +4,11 @@ use super::pairs_reply;
 use crate::command::demand::Demand;
 use crate::command::demand::Probe;
 use crate::command::{Ctx, Destination, KeyUse, Keys, Spec};
-use crate::commands::trim::Survivors;
+use crate::commands::trim::{Survivors, Trimming, names_of};
 use crate::error::Error;
 use crate::keyspace::events::{Classes, Stored};
 use crate::parse::{self, is_word};
-use crate::settings::Settings;
+
 use crate::types::zset::{Members, order_sub, remove_at, score_range, sortable, value};
 use crate::value::entry::Coll;
 use crate::value::entry::Kind;
@@ -470,7 +470,7 @@ enum Removal {
 fn removal(
     coll: &Coll,
     range: &Range<'_>,
-    trimming: (&Settings, bool),
+    trimming: Trimming<'_>,
 ) -> Result<(usize, Removal), Gap> {
     let span = range.resolve(coll, false)?;
     let removed = span.clone().count(coll)?;
@@ -480,7 +480,15 @@ fn removal(
     } else if kept == 0 {
         return Ok((removed, Removal::Key));
     }
-    Ok(match Survivors::of(coll, trimming, (kept, removed), || span.outside(coll))? {
+    let names = || match span.clone() {
+        Span::Ranks(from, to) => Ok(vec![names_of(coll, from, to)?]),
+        Span::Elements(range) => Ok(vec![range]),
+    };
+    let survivors = match Survivors::few(coll, trimming, (kept, removed), || span.outside(coll))? {
+        None => Survivors::paged(coll, trimming, 2 * removed, names)?,
+        few => few,
+    };
+    Ok(match survivors {
         Some(survivors) => (removed, Removal::AllBut(survivors)),
         None => (removed, Removal::Members(span.select(coll, (0, removed), false)?)),
     })
@@ -493,8 +501,9 @@ fn remove_demand(it: &Probe<'_>, by: By) -> Result<(), Gap> {
 
 fn remove(ctx: &mut Ctx<'_>, args: &[&[u8]], by: By, event: &'static str) -> Result<(), Error> {
     let range = Range::parse(by, args[2], args[3])?;
+    let trimming = Trimming::new(ctx.db.keyspace_of(args[1]), ctx.settings);
     let mut coll = ctx.db.open(args[1], Kind::Zset)?;
-    let (removed, removal) = removal(&coll, &range, (ctx.settings, coll.replica().is_some()))?;
+    let (removed, removal) = removal(&coll, &range, trimming)?;
     if let Removal::Members(positions) = removal {
         remove_at(&mut coll, ctx.settings, positions)?;
     }

@@ -6,7 +6,7 @@ use crate::rdb::{Item, RdbReader, RdbWriter};
 use crate::testing::open;
 
 impl Cold {
-    fn empty_memory(&mut self) {
+    pub(super) fn empty_memory(&mut self) {
         self.flush();
         let keyspace = self.harness.db.shard(0);
         while keyspace.age_pins() {}
@@ -14,7 +14,7 @@ impl Cold {
         (0..2).for_each(|_| keyspace.unload());
     }
 
-    fn loaded_elements(&mut self) -> usize {
+    pub(super) fn loaded_elements(&mut self) -> usize {
         self.harness
             .db
             .shard(0)
@@ -27,7 +27,7 @@ impl Cold {
 }
 
 /// The same data in a table and in memory, with consumer groups and TTLs.
-fn pair() -> (Cold, Harness) {
+pub(super) fn pair() -> (Cold, Harness) {
     let [mut cold, mut warm] = [(); 2].map(|()| {
         let mut it = stored(true);
         let lines = "XGROUP CREATE x g 0; XREADGROUP GROUP g c COUNT 300 STREAMS x >; HEXPIRE h \
