@@ -28,6 +28,7 @@ pub use args::ImportArgs;
 use check::{Discard, DryRun};
 use error::ImportError;
 pub use error::WriteError;
+pub use parts::split as split_restore;
 
 use quorate_data::parse::glob;
 use quorate_data::rdb::{Item, RdbError, RdbReader};

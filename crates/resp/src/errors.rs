@@ -118,6 +118,10 @@ pub enum ErrorKind {
     PartialFlush,
     /// A request exceeds a byzantine space's limit.
     TooLongForByzantine,
+    /// A request can never fit in the memory budget.
+    TooLargeForMemory,
+    /// It may fit later.
+    MemoryInUse,
     /// Another node has the name.
     NameTaken,
     /// In an eventual space, clients of two replicas could both succeed with the command.
@@ -130,7 +134,7 @@ pub enum ErrorKind {
 
 impl ErrorKind {
     /// Each kind, and how its text begins.
-    pub const PREFIXES: [(Self, &str); 13] = [
+    pub const PREFIXES: [(Self, &str); 15] = [
         (Self::ShuttingDown, "ERR The node is shutting down"),
         (Self::StoreFailed, "ERR the store failed"),
         (Self::TooManyClients, "ERR max number of clients reached"),
@@ -144,6 +148,8 @@ impl ErrorKind {
         (Self::PartialWrite, "UNKNOWN PARTIAL"),
         (Self::PartialFlush, "UNKNOWN FLUSH"),
         (Self::TooLongForByzantine, "BYZANTINE Commands and transactions are limited"),
+        (Self::TooLargeForMemory, "OOM the request needs more memory"),
+        (Self::MemoryInUse, "OOM other requests use the memory"),
     ];
 
     /// The kinds whose text has a name in it: what precedes the name, and what follows it.

@@ -45,8 +45,8 @@ pub struct Writer<'a> {
     next: Batch,
     /// Batches awaiting replies, oldest first.
     sent: VecDeque<Batch>,
-    /// Keys to write in parts once the pipeline is empty, each with its commands.
-    oversized: Vec<(Vec<u8>, parts::Commands)>,
+    /// Keys to write in parts once the pipeline is empty, each with its commands and the reason.
+    oversized: Vec<(Vec<u8>, parts::Commands, ErrorCode)>,
     /// Large values are written in parts without a try in one piece.
     splits: bool,
     /// When the current run of retries began.
@@ -129,8 +129,11 @@ impl<'a> Writer<'a> {
                 self.settle(&batch)?;
             }
         }
-        for (key, commands) in std::mem::take(&mut self.oversized) {
-            match parts::restore(&mut self.session, &key, &commands, self.replace)? {
+        for (key, commands, code) in std::mem::take(&mut self.oversized) {
+            // A byzantine space's charter may forbid a rename.
+            let write =
+                if code == ErrorCode::Oom { parts::restore_atomically } else { parts::restore };
+            match write(&mut self.session, &key, &commands, self.replace)? {
                 None => self.report.take_parts(&commands),
                 Some(error) if is_there(&error) && self.keep => {}
                 Some(error) => self.report.leave(reason(&error), &key, self.database),
@@ -238,7 +241,7 @@ impl<'a> Writer<'a> {
                 continue;
             };
             let code = error.code();
-            if code.is_transient() {
+            if code.is_transient() || ErrorKind::of(&*error) == Some(ErrorKind::MemoryInUse) {
                 let since = *self.repeating.get_or_insert_with(Instant::now);
                 if since.elapsed() > REPEAT_TIMEOUT {
                     return Err(WriteError::StillFailing(error));
@@ -249,12 +252,12 @@ impl<'a> Writer<'a> {
                 let end = self.next.bytes.len();
                 let key = request.key.clone();
                 self.next.requests.push(Request { end, key, is_repeated });
-            } else if is_fatal(&error) {
+            } else if is_fatal(&error) && !parts::may_help(&error) {
                 return Err(WriteError::Rejected(error));
             } else if let Some(key) = request.key.as_ref().filter(|_| parts::may_help(&error))
                 && let Some(commands) = parts::split(bytes)
             {
-                self.oversized.push((key.clone(), commands));
+                self.oversized.push((key.clone(), commands, code));
             } else if is_there(&error) && request.is_repeated {
                 self.took(request);
             } else if !(is_there(&error) && self.keep) {
@@ -332,6 +335,8 @@ pub(super) fn reason(error: &str) -> &str {
         return "already exists (--replace overwrites)";
     } else if ErrorKind::of(error) == Some(ErrorKind::NeedsAgreement) {
         return "in an eventual space, where another replica may have it (--replace writes it)";
+    } else if ErrorKind::of(error) == Some(ErrorKind::TooLargeForMemory) {
+        return "too large for the node's memory limit";
     } else if ErrorKind::of(error) == Some(ErrorKind::NeedsOrder) {
         return "a stream, which eventual spaces do not support";
     }

@@ -230,7 +230,9 @@ fn restore(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     }
     let ttl = u64::try_from(parse::int(args[2])?).map_err(|_| TTL)?;
     let (body, version) = unseal(args[3]).ok_or(CHECKSUM)?;
-    let value = read(body, version, ctx.settings).ok_or_else(|| refusal(body, version))?;
+    let failure =
+        || ctx.settings.memory.shortage().map_or_else(|| refusal(body, version), Error::from);
+    let value = read(body, version, ctx.settings).ok_or_else(failure)?;
     if matches!(&value, Value::Coll { kind, aux, .. } if has_ttls(*kind, aux))
         && let Some(why) =
             ctx.db.is_merged(key).then_some(UNMERGEABLE).or(ctx.settings.field_ttl_refusal)

@@ -2,6 +2,7 @@
 
 mod catalogue;
 mod memory;
+mod pages;
 
 use crate::support::capped::Capped;
 use crate::support::{Client, TIMEOUT, alone, eventually};

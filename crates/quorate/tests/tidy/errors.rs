@@ -7,6 +7,7 @@ use std::path::Path;
 fn every_kind_of_error_is_still_sent_with_its_words() {
     let mut files = Vec::new();
     for sender in [
+        "base",
         "byzantine",
         "cluster",
         "data",

@@ -29,8 +29,11 @@ enum Content {
 
 /// Decodes a value; `None` if it is malformed or has trailing bytes.
 pub(crate) fn read(bytes: &[u8], version: u16, settings: &Settings) -> Option<Value> {
-    let mut source =
-        Source { reader: Reader::new(bytes), expansion_bytes: settings.expanded_bytes_max };
+    let mut source = Source {
+        reader: Reader::new(bytes),
+        expansion_bytes: settings.expanded_bytes_max,
+        memory: (!settings.has_first_rules).then_some(&settings.memory),
+    };
     let kind = source.reader.u8()?;
     let content = match kind {
         _ if !is_known(kind, version) => return None,
@@ -212,6 +215,8 @@ pub(crate) struct Source<'a> {
     reader: Reader<'a>,
     /// The remaining budget for decompression.
     pub(super) expansion_bytes: usize,
+    /// Learns that a value expands to more.
+    memory: Option<&'a quorate_base::budget::Account>,
 }
 
 /// What the first byte of a string says.
@@ -225,7 +230,7 @@ enum Head {
 
 impl<'a> Source<'a> {
     pub(crate) fn new(bytes: &'a [u8]) -> Self {
-        Self { reader: Reader::new(bytes), expansion_bytes: usize::MAX }
+        Self { reader: Reader::new(bytes), expansion_bytes: usize::MAX, memory: None }
     }
 
     pub(crate) fn take(&mut self, len: usize) -> Option<&'a [u8]> {
@@ -269,7 +274,10 @@ impl<'a> Source<'a> {
                 let compressed = usize::try_from(self.len()?).ok()?;
                 let len =
                     usize::try_from(self.len()?).ok().filter(|&len| len <= VALUE_BYTES_MAX)?;
-                self.expansion_bytes = self.expansion_bytes.checked_sub(len)?;
+                if len > self.expansion_bytes {
+                    self.memory?.charge(usize::MAX).ok()?;
+                }
+                self.expansion_bytes -= len;
                 lzf::decompress(self.reader.take(compressed)?, len).map(Cow::Owned)
             }
         }
