@@ -21,7 +21,7 @@ mod shape;
 mod split;
 mod write;
 
-pub use read::{Item, RdbError, RdbReader, StoredValue};
+pub use read::{Item, Piece, RdbError, RdbReader, StoredValue};
 pub use split::split_payload;
 pub use write::{FIELD_TTL_MAGIC, RdbWriter};
 

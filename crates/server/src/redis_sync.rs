@@ -104,6 +104,8 @@ pub(crate) struct RedisSyncThread {
     pub(crate) id: String,
     /// The client port, which is reported to the source.
     pub(crate) port: u16,
+    /// The most that one command may write.
+    pub(crate) write_bytes_max: usize,
     pub(crate) sender: Sender<Request>,
     pub(crate) requests: mpsc::Receiver<Request>,
     pub(crate) state: State,
@@ -462,7 +464,13 @@ impl RedisSyncThread {
             if known.is_elsewhere || current.authority > known.authority + 1 {
                 outwait_lease(&mut node);
             }
-            Follower::start(source, &self.inboxes, (self.id.clone(), self.port), inheritance)
+            Follower::start(
+                source,
+                &self.inboxes,
+                (self.id.clone(), self.port),
+                self.write_bytes_max,
+                inheritance,
+            )
         });
         let follower =
             follower.inspect_err(|_| self.inboxes.send_all(|| Input::Following(None)))?;

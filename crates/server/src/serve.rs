@@ -413,6 +413,7 @@ impl Node {
             shards: node_config.map.user_shards().count(),
             id: node_config.about.run_id.clone(),
             port: config.listen.port(),
+            write_bytes_max: node_config.budget.write_bytes_max(),
             sender: redis_sync_sender,
             requests: redis_sync_requests,
             export_cluster,

@@ -30,6 +30,9 @@ const NAME_BYTES_MAX: usize = 512 << 20;
 /// The buffer shrinks only if its capacity exceeds this.
 const SPARE_BYTES: usize = 4 << 20;
 
+/// The decompressed size of a divided value's later pieces.
+const PIECE_BYTES: u64 = 128 << 10;
+
 /// An item of an RDB file.
 #[derive(Debug)]
 pub enum Item<'a> {
@@ -65,9 +68,22 @@ pub struct StoredValue<'a> {
     bytes: &'a [u8],
     /// The encoded length, which exceeds that of `bytes` if the value was skipped.
     len: u64,
+    piece: Option<Piece>,
+}
+
+/// Some elements of a value that [`RdbReader::dividing`] has divided.
+#[derive(Clone, Copy, Debug)]
+pub struct Piece {
+    /// Whether no earlier item had this key.
+    pub is_first: bool,
+    elements: u64,
 }
 
 impl StoredValue<'_> {
+    /// Tells whether this is only a piece. Its payload is then valid, but it cannot be decoded.
+    pub fn piece(&self) -> Option<Piece> {
+        self.piece
+    }
     /// Returns the encoded length.
     pub fn bytes(&self) -> u64 {
         self.len
@@ -103,13 +119,17 @@ impl StoredValue<'_> {
 
     /// Returns the length of the `RESTORE` payload.
     pub fn payload_bytes(&self) -> usize {
-        1 + self.bytes.len() + dump::FOOTER_BYTES
+        1 + self.piece.map_or(0, |_| 9) + self.bytes.len() + dump::FOOTER_BYTES
     }
 
     /// Appends the `RESTORE` payload.
     pub fn put_payload(&self, out: &mut Vec<u8>) {
         let from = out.len();
         out.push(self.kind);
+        if let Some(piece) = self.piece {
+            out.push(0x81);
+            out.extend_from_slice(&piece.elements.to_be_bytes());
+        }
         out.extend_from_slice(self.bytes);
         dump::seal(out, from, self.version);
     }
@@ -182,6 +202,8 @@ pub struct RdbReader {
     sum: Digest<'static, u64, Table<16>>,
     /// Longer values are not kept.
     value_bytes_max: usize,
+    /// The decompressed size from which a collection comes in pieces.
+    divided_bytes: u64,
     version: u16,
     is_valkey: bool,
     state: State,
@@ -208,6 +230,7 @@ enum State {
         kind: u8,
         walk: Walk,
         len: u64,
+        is_divided: bool,
     },
     Checksum,
     End,
@@ -221,6 +244,8 @@ struct Key {
     name: Vec<u8>,
     expiry: Option<Millis>,
     idle_seconds: Option<u64>,
+    /// The last item was a piece of it, and more follow.
+    has_yielded: bool,
 }
 
 impl RdbReader {
@@ -234,11 +259,18 @@ impl RdbReader {
             summed: 0,
             sum: CRC.digest(),
             value_bytes_max,
+            divided_bytes: u64::MAX,
             version: 0,
             is_valkey: false,
             state: State::Magic,
             key: Key::default(),
         }
+    }
+
+    /// Makes it yield a list, set, hash or sorted set of over `bytes` as several items.
+    #[must_use]
+    pub fn dividing(self, bytes: usize) -> Self {
+        Self { divided_bytes: bytes as u64, ..self }
     }
 
     /// Appends the next chunk of the file. Take all available items first.
@@ -343,24 +375,41 @@ impl RdbReader {
                     let name = Source::new(&self.kept[self.from + 1..self.at]).string();
                     self.key.name = name.ok_or_else(|| self.malformed())?.into_owned();
                     let parts = shape::of_value(kind, self.is_valkey);
-                    let walk = Walk::new(parts.ok_or_else(|| self.unknown(kind))?);
+                    let mut walk = Walk::new(parts.ok_or_else(|| self.unknown(kind))?);
+                    if shape::is_divisible(kind) {
+                        walk.pause_after(self.divided_bytes);
+                    }
                     self.from = self.at;
-                    self.state = State::Value { kind, walk, len: 0 };
+                    self.state = State::Value { kind, walk, len: 0, is_divided: false };
                 }
-                State::Value { kind, walk, len } => {
+                State::Value { kind, walk, len, is_divided } => {
+                    if std::mem::take(&mut self.key.has_yielded) {
+                        self.from = self.at;
+                    }
                     let name = Some(&self.key.name);
                     let is_whole = pass(walk, &self.kept, &mut self.at, self.base, name)?;
-                    let kind = *kind;
                     if *len > 0 || self.at - self.from > self.value_bytes_max {
                         *len += (self.at - self.from) as u64;
                         self.from = self.at;
                     }
-                    if !is_whole {
+                    if !is_whole && !walk.is_paused() {
                         return Ok(None);
                     }
-                    let len = (*len).max((self.at - self.from) as u64);
-                    self.state = State::Between;
-                    return Ok(Some(Found::Key { kind, len }));
+                    let (kind, is_skipped) = (*kind, *len > 0);
+                    let piece = (*is_divided || !is_whole).then(|| Piece {
+                        is_first: !std::mem::replace(is_divided, true),
+                        elements: walk.pause_after(PIECE_BYTES),
+                    });
+                    if !is_skipped && piece.is_some_and(|it| it.is_first) {
+                        // The count of all elements.
+                        self.from += shape::length_bytes(&self.kept[self.from..]);
+                    }
+                    let len = std::mem::take(len).max((self.at - self.from) as u64);
+                    self.key.has_yielded = !is_whole;
+                    if is_whole {
+                        self.state = State::Between;
+                    }
+                    return Ok(Some(Found::Key { kind, len, piece }));
                 }
                 State::Checksum => {
                     let stored = if self.version < CHECKSUM_VERSION_MIN {
@@ -435,9 +484,10 @@ impl RdbReader {
                 Item::About(source.string().expect(CHECKED), source.string().expect(CHECKED))
             }
             Found::Library => Item::Library(Source::new(&bytes[1..]).string().expect(CHECKED)),
-            Found::Key { kind, len } => {
-                let value = StoredValue { kind, version: self.version, bytes, len };
-                let (expiry, idle_seconds) = (self.key.expiry.take(), self.key.idle_seconds.take());
+            Found::Key { kind, len, piece } => {
+                let value = StoredValue { kind, version: self.version, bytes, len, piece };
+                let (expiry, idle_seconds) = (self.key.expiry, self.key.idle_seconds.take());
+                self.key.expiry.take_if(|_| !self.key.has_yielded);
                 let (database, name) = (self.key.database, &*self.key.name);
                 Item::Key { database, name, expiry, idle_seconds, value }
             }
@@ -476,7 +526,7 @@ enum Found {
     About,
     Library,
     ModuleData(Option<u64>),
-    Key { kind: u8, len: u64 },
+    Key { kind: u8, len: u64, piece: Option<Piece> },
     End,
 }
 

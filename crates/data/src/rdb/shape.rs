@@ -47,6 +47,9 @@ pub(super) enum Part {
 
 use Part::{Bytes, Count, Counted, Element, Len, Many, Module, Score, Text};
 
+/// What a part counts besides its bytes, since it takes about that once decoded.
+const ELEMENT_BYTES: u64 = 16;
+
 /// A key's name.
 pub(super) const NAME: &[Part] = &[Text];
 
@@ -136,6 +139,12 @@ pub(super) fn of_value(kind: u8, is_valkey: bool) -> Option<&'static [Part]> {
     })
 }
 
+/// Whether any run of a value's elements is a value too, to which commands can add the others.
+pub(super) fn is_divisible(kind: u8) -> bool {
+    use kind::{HASH, LIST, LIST_QUICKLIST, LIST_QUICKLIST_2, SET, ZSET, ZSET_2};
+    matches!(kind, LIST | LIST_QUICKLIST | LIST_QUICKLIST_2 | SET | HASH | ZSET | ZSET_2)
+}
+
 /// Returns the layout of a non-key record.
 pub(super) fn of_opcode(opcode: u8, is_valkey: bool) -> Option<&'static [Part]> {
     Some(match opcode {
@@ -167,6 +176,10 @@ pub(super) struct Walk {
     skip: u64,
     /// The value of the last [`Part::Count`].
     count: u64,
+    /// The decompressed bytes at which the scan pauses between two elements.
+    pause_bytes: u64,
+    /// The elements and the decompressed bytes since the last pause.
+    passed: (u64, u64),
 }
 
 #[derive(Debug)]
@@ -184,6 +197,8 @@ struct Begun {
     head: usize,
     /// Bytes that follow.
     skip: u64,
+    /// What decompression adds to them.
+    expansion: u64,
     /// Parts that follow, and how often.
     inner: Option<(&'static [Part], u64)>,
     /// Whether this part repeats.
@@ -192,7 +207,26 @@ struct Begun {
 
 impl Walk {
     pub(super) fn new(parts: &'static [Part]) -> Self {
-        Self { around: vec![Round { parts, next: 0, times: 1 }], skip: 0, count: 0 }
+        Self {
+            around: vec![Round { parts, next: 0, times: 1 }],
+            skip: 0,
+            count: 0,
+            pause_bytes: u64::MAX,
+            passed: (0, 0),
+        }
+    }
+
+    /// Makes the scan of a value that is only a sequence of elements pause after so many further bytes.
+    /// Returns the number of elements since the last call.
+    pub(super) fn pause_after(&mut self, bytes: u64) -> u64 {
+        self.pause_bytes = bytes;
+        std::mem::take(&mut self.passed).0
+    }
+
+    /// Whether the scan waits for [`Self::pause_after`].
+    pub(super) fn is_paused(&self) -> bool {
+        let is_between = matches!(self.around[..], [_, Round { next: 0, .. }]);
+        is_between && self.passed.0 > 0 && self.passed.1 >= self.pause_bytes
     }
 
     /// Scans the next bytes. Returns how many were consumed, and whether the record is complete.
@@ -201,13 +235,15 @@ impl Walk {
         loop {
             let skipped = self.skip.min((bytes.len() - at) as u64);
             (at, self.skip) = (at + skipped as usize, self.skip - skipped);
-            if self.skip > 0 {
+            if self.skip > 0 || self.is_paused() {
                 return Ok((at, false));
             }
             let Some(round) = self.around.last_mut() else { return Ok((at, true)) };
             let Some(&part) = round.parts.get(round.next) else {
                 (round.next, round.times) = (0, round.times - 1);
-                if round.times == 0 {
+                let is_last = round.times == 0;
+                self.passed.0 += u64::from(self.around.len() == 2);
+                if is_last {
                     self.around.pop();
                 }
                 continue;
@@ -217,6 +253,8 @@ impl Walk {
             };
             round.next += usize::from(!begun.again);
             (at, self.skip) = (at + begun.head, begun.skip);
+            let bytes = begun.skip.saturating_add(begun.expansion).saturating_add(ELEMENT_BYTES);
+            self.passed.1 = self.passed.1.saturating_add(bytes);
             if let Some((parts, times @ 1..)) = begun.inner {
                 self.around.push(Round { parts, next: 0, times });
             }
@@ -230,7 +268,7 @@ fn begin(part: Part, bytes: &[u8], count: &mut u64) -> Result<Option<Begun>, Mal
     Ok(match part {
         Bytes(len) => Some(Begun { skip: u64::from(len), ..Begun::default() }),
         Len => length(bytes)?.map(|(_, head)| begun(head, None)),
-        Text => text(bytes)?.map(|(skip, head)| Begun { head, skip, ..Begun::default() }),
+        Text => text(bytes)?,
         // Lengths from 253 on encode NaN and the infinities.
         Score => bytes.first().map(|&len| Begun {
             head: 1,
@@ -264,6 +302,11 @@ fn begin(part: Part, bytes: &[u8], count: &mut u64) -> Result<Option<Begun>, Mal
     })
 }
 
+/// Returns the encoded size of a length that has been scanned.
+pub(super) fn length_bytes(bytes: &[u8]) -> usize {
+    length(bytes).ok().flatten().expect("it has been scanned").1
+}
+
 /// Decodes a length and returns it with its encoded size; `None` if more bytes are needed.
 fn length(bytes: &[u8]) -> Result<Option<(u64, usize)>, Malformed> {
     let Some(first) = bytes.first() else { return Ok(None) };
@@ -278,19 +321,22 @@ fn length(bytes: &[u8]) -> Result<Option<(u64, usize)>, Malformed> {
     Ok(Some((Source::new(bytes).len().ok_or(Malformed)?, own)))
 }
 
-/// Returns the sizes of a string's body and header.
-fn text(bytes: &[u8]) -> Result<Option<(u64, usize)>, Malformed> {
+/// Decodes the header of a string.
+fn text(bytes: &[u8]) -> Result<Option<Begun>, Malformed> {
     const COMPRESSED: u8 = 0xc3;
+    let plain = |(skip, head)| Begun { head, skip, ..Begun::default() };
     Ok(match bytes.first() {
         None => None,
-        Some(0xc0) => Some((1, 1)),
-        Some(0xc1) => Some((2, 1)),
-        Some(0xc2) => Some((4, 1)),
+        Some(0xc0) => Some(plain((1, 1))),
+        Some(0xc1) => Some(plain((2, 1))),
+        Some(0xc2) => Some(plain((4, 1))),
         Some(&COMPRESSED) => {
-            let Some((compressed, first)) = length(&bytes[1..])? else { return Ok(None) };
-            let plain = length(&bytes[1 + first..])?;
-            plain.map(|(_, second)| (compressed, 1 + first + second))
+            let Some((skip, first)) = length(&bytes[1..])? else { return Ok(None) };
+            length(&bytes[1 + first..])?.map(|(len, second)| Begun {
+                expansion: len.saturating_sub(skip),
+                ..plain((skip, 1 + first + second))
+            })
         }
-        Some(_) => length(bytes)?,
+        Some(_) => length(bytes)?.map(plain),
     })
 }

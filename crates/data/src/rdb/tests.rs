@@ -229,3 +229,37 @@ proptest! {
         prop_assert!(is_seen || changed == whole);
     }
 }
+
+#[test]
+fn a_large_collection_comes_in_pieces_that_add_up() {
+    let elements = Vec::from_iter((0..20_000).map(|n| format!("element {n}").into_bytes()));
+    let count = [&[0x80][..], &20_000_u32.to_be_bytes()].concat();
+    let list = [
+        &[1][..],
+        &text(b"l"),
+        &count,
+        &elements.iter().flat_map(|it| text(it)).collect::<Vec<_>>(),
+    ]
+    .concat();
+    let file = file("REDIS0011", &[b"\xfc\x07\0\0\0\0\0\0\0", &list, b"\x01\x01m\x01\x01v"]);
+    for chunk in [1, 1_000, file.len()] {
+        let (mut reader, mut found, mut items) =
+            (RdbReader::new(1 << 20).dividing(500), Vec::new(), Vec::new());
+        for bytes in file.chunks(chunk) {
+            reader.feed(bytes);
+            while let Some(Item::Key { name, expiry, value, .. }) = reader.next_item().unwrap() {
+                let mut payload = Vec::new();
+                value.put_payload(&mut payload);
+                assert_eq!(payload.len(), value.payload_bytes());
+                found.extend(
+                    split_payload(name, &payload).unwrap().into_iter().map(|it| it[2].clone()),
+                );
+                items.push((expiry, value.piece().map(|it| it.is_first)));
+            }
+        }
+        assert!(matches!(reader.next_item(), Ok(Some(Item::End))));
+        assert!(found.pop().unwrap() == b"v" && found == elements);
+        let later = [(Some(7), Some(false)); 5];
+        assert_eq!(items, [&[(Some(7), Some(true))][..], &later, &[(None, None)]].concat());
+    }
+}

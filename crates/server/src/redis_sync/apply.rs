@@ -382,28 +382,6 @@ impl Rounds {
             // Every primary of a Redis Cluster sends the same FUNCTION DELETE.
             return Ok(());
         }
-        if command.is_copy
-            && is_too_large(error)
-            && let Some(parts) = quorate_client::import::split_restore(&command.bytes)
-        {
-            let removal = vec![b"DEL".to_vec(), args[1].to_vec()];
-            return [&[removal][..], &parts]
-                .iter()
-                .flat_map(|it| it.chunks(ROUND_COMMANDS_MAX))
-                .try_for_each(|round| {
-                    let part = |words: &Vec<Vec<u8>>| {
-                        Command::new(
-                            command.database,
-                            &Vec::from_iter(words.iter().map(Vec::as_slice)),
-                        )
-                    };
-                    let writes = Vec::from_iter(round.iter().map(part));
-                    self.execute(
-                        &writes,
-                        &vec![self.target.order_of(&writes[0].bytes); writes.len()],
-                    )
-                });
-        }
         if needs_splitting(error) && self.target.may_span_shards(&args) {
             if order != Order::Alone {
                 return Err("an eventual space was created while following".into());
@@ -546,7 +524,7 @@ impl Rounds {
     fn decide(&mut self, error: Vec<u8>, is_copy: bool) -> Result<Outcome, String> {
         let text = String::from_utf8_lossy(&error).into_owned();
         let is_unknown = ErrorCode::of(&error) == ErrorCode::Unknown;
-        if is_copy && is_too_large(&error) {
+        if is_copy && ErrorKind::of(&error) == Some(ErrorKind::TooLargeForMemory) {
             return Ok(Outcome::Executed(Some(error)));
         } else if is_copy && ErrorKind::of(&error) == Some(ErrorKind::MemoryInUse) {
             return Ok(Outcome::NotExecuted(text));
@@ -596,10 +574,6 @@ fn is_retryable(error: &[u8]) -> bool {
 /// these commands are idempotent.
 fn is_partial(error: &[u8]) -> bool {
     matches!(ErrorKind::of(error), Some(ErrorKind::PartialWrite | ErrorKind::PartialFlush))
-}
-
-fn is_too_large(error: &[u8]) -> bool {
-    ErrorKind::of(error) == Some(ErrorKind::TooLargeForMemory)
 }
 
 /// Whether [`cross_shard`] can replace the command.

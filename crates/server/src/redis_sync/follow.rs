@@ -66,12 +66,14 @@ impl Follower {
         source: Source,
         inboxes: &Inboxes,
         own: (String, u16),
+        write_bytes_max: usize,
         Inheritance { mut record, link }: Inheritance,
     ) -> Result<Self, String> {
         record.links.iter_mut().for_each(|it| it.is_up = false);
         let name = address_of(&source.host, source.port);
         tracing::info!("following {name}; this does not persist across a restart");
-        let shared = Arc::new(Shared::new(source, inboxes.clone(), own, record, link));
+        let shared =
+            Arc::new(Shared::new(source, inboxes.clone(), own, write_bytes_max, record, link));
         let stream = Stream::new(Arc::clone(&shared), 0, name.clone())?;
         let reporter = Arc::clone(&shared);
         let reports = spawn("follow: reports".into(), move || reporter.report());

@@ -19,6 +19,10 @@ const FILE_BYTES: u64 = 64 << 20;
 const BASE_FILE_BYTES: u64 = if cfg!(test) { 4 << 10 } else { FILE_BYTES };
 /// About what a file stores for each pair besides its key and value.
 const PAIR_OVERHEAD_BYTES: usize = 4;
+/// The size of a data block or an index partition.
+const BLOCK_BYTES: usize = 4 << 10;
+/// Blocks grow to this many times their last key. An index has that key, and part of it stays in memory.
+const KEYS_PER_BLOCK: usize = 16;
 /// Bloom filter bits per key. The false positives of all runs add up, and the base has the most
 /// keys.
 const FILTER_BITS: f32 = 14.0;
@@ -65,7 +69,7 @@ fn write_file(
     if level > 0 {
         writer = writer.use_partitioned_index();
     }
-    let (mut bytes, mut prefix) = (0, None);
+    let (mut bytes, mut prefix, mut block_bytes) = (0, None, BLOCK_BYTES);
     let mut fits = |pair: &InternalValue| {
         separated_prefix(pair).is_none_or(|own| *prefix.get_or_insert(own) == own)
     };
@@ -73,6 +77,11 @@ fn write_file(
         && let Some(pair) = pairs.next_if(|it| it.as_ref().map_or(true, &mut fits)).transpose()?
     {
         bytes += (pair.key.user_key.len() + pair.value.len() + PAIR_OVERHEAD_BYTES) as u64;
+        let wanted = BLOCK_BYTES.max(KEYS_PER_BLOCK * pair.key.user_key.len());
+        if std::mem::replace(&mut block_bytes, wanted) != wanted {
+            writer =
+                writer.use_data_block_size(wanted as u32).use_meta_partition_size(wanted as u32);
+        }
         writer.write(pair).map_err(fail)?;
     }
     let (_, checksum) = writer.finish().map_err(fail)?.expect("the file has a pair");

@@ -26,6 +26,7 @@ pub(super) struct Shared {
     pub(super) inboxes: Inboxes,
     /// This node's replication id and client port.
     pub(super) own: (String, u16),
+    pub(super) write_bytes_max: usize,
     /// Whether the first full sync from a Redis Cluster has emptied the node. Held while it does.
     pub(super) is_flushed: Mutex<bool>,
     state: Mutex<State>,
@@ -86,6 +87,7 @@ impl Shared {
         source: Source,
         inboxes: Inboxes,
         own: (String, u16),
+        write_bytes_max: usize,
         inherited: SourceRecord,
         link: Link,
     ) -> Self {
@@ -101,6 +103,7 @@ impl Shared {
             source,
             inboxes,
             own,
+            write_bytes_max,
             is_flushed: Mutex::new(false),
             state,
             recorder: Mutex::default(),

@@ -10,6 +10,7 @@ use crate::redis_sync::now_ms;
 use crate::redis_sync::now_s;
 use crate::redis_sync::target::{Target, databases, items, words};
 use crate::redis_sync::trusted::Trusted;
+use quorate_client::import::split_restore;
 use quorate_client::rdb::{
     EOF_MARK_BYTES, MEMBER_EXPIRY_FIELD, MODULE_DATA, STORED_BYTES_MAX, put_restore,
 };
@@ -200,7 +201,9 @@ impl Stream {
         }
         // The old data goes only now that the source has a snapshot ready.
         self.clear()?;
-        let mut reader = RdbReader::new(STORED_BYTES_MAX);
+        // A value is in memory several times on its way to the node.
+        let bytes_max = self.shared.write_bytes_max.min(STORED_BYTES_MAX);
+        let mut reader = RdbReader::new(bytes_max).dividing(bytes_max / 8);
         reader.feed(&server.rest());
         let (mut position, mut libraries) = (Position { offset, database: 0 }, Vec::new());
         loop {
@@ -275,17 +278,30 @@ impl Stream {
                 } else if let Some(what) = value.foreign() {
                     queue.leave_out(name, &what);
                 } else if !value.is_whole() {
-                    queue.leave_out(name, "longer than 512 MiB");
+                    queue.leave_out(name, "longer than 512 MiB, or than the node's write limit");
                 } else {
                     let (about, mut bytes) = (name.to_vec(), Vec::new());
                     put_restore(&mut bytes, name, expiry, idle_seconds, &value, true);
-                    self.node.push(Command {
+                    let restore = Command {
                         about,
                         bytes,
                         database,
                         reached: None,
-                        is_copy: true,
-                    })?;
+                        is_copy: value.piece().is_none(),
+                    };
+                    if value.piece().is_none_or(|it| it.is_first) {
+                        return self.node.push(restore);
+                    }
+                    let Some(additions) = split_restore(&restore.bytes) else {
+                        queue.leave_out(name, "some of its elements are malformed");
+                        return Ok(());
+                    };
+                    for words in additions {
+                        self.node.push(Command::new(
+                            database,
+                            &Vec::from_iter(words.iter().map(Vec::as_slice)),
+                        ))?;
+                    }
                 }
             }
         }
