@@ -23,7 +23,7 @@ mod write;
 
 pub use read::{Item, Piece, RdbError, RdbReader, StoredValue};
 pub use split::split_payload;
-pub use write::{FIELD_TTL_MAGIC, RdbWriter};
+pub use write::{FIELD_TTL_MAGIC, RdbWriter, stored_payload};
 
 #[cfg(test)]
 mod tests;

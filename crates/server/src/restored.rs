@@ -114,9 +114,14 @@ impl Restoring {
 
     /// Opens the empty store.
     pub fn store(&self) -> Result<Store, Error> {
+        Self::store_in(&self.path)
+    }
+
+    /// Opens the tables of a data directory that no node is using.
+    pub fn store_in(dir: &Path) -> Result<Store, Error> {
         let mut options = StoreOptions::default();
         options.cache_bytes = options.cache_bytes.min(Self::memory_limit() / 32);
-        Ok(Store::open(self.path.join("store"), options).map_err(ServeError::Store)?)
+        Ok(Store::open(dir.join("store"), options).map_err(ServeError::Store)?)
     }
 
     /// Writes the journal and identity files. The tables must be complete.

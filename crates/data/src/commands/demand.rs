@@ -36,6 +36,9 @@ const TOO_LARGE: Error = Error::failure(
 /// What a key may take in memory once its record is read.
 const RECORD_BYTES: u64 = 16 << 10;
 
+/// The keys of a command up to which a repeated one is examined again.
+const REPEATED_KEYS_MAX: usize = 64;
+
 /// A string up to this length is loaded whole for a script that declares it, if all its keys would fit.
 const SMALL_STRING_BYTES: usize = 256 << 10;
 
@@ -325,7 +328,7 @@ pub fn request(
     let prng = draw_seed(db, spec, args).map(|it| it.1).filter(|_| execution == Execution::Alone);
     let (keys, mut longest) = (key_positions(spec, args), (Wait::No, None));
     let mut total = Total::default();
-    for &at in &keys {
+    for at in distinct(spec, args, &keys) {
         let Some(used) = Use::new(db, (spec, args), (&keys, at), settings) else { continue };
         let used = Use { demand: of_script.unwrap_or(used.demand), prng: prng.as_ref(), ..used };
         if !total.admits(db, &used) {
@@ -404,7 +407,8 @@ fn load(ctx: &mut Ctx<'_>, spec: &Spec, args: &[&[u8]]) -> Result<KeyPositions, 
     let passes =
         if matches!(spec.demand, Demand::Intersection | Demand::Difference) { 2 } else { 1 };
     let mut total = Total::default();
-    for (nth, &at) in keys.iter().cycle().take(passes * keys.len()).enumerate() {
+    let distinct = distinct(spec, args, &keys);
+    for (nth, &at) in distinct.iter().cycle().take(passes * distinct.len()).enumerate() {
         let Some(used) = Use::new(ctx.db, (spec, args), (&keys, at), ctx.settings) else {
             continue;
         };
@@ -426,13 +430,25 @@ fn load(ctx: &mut Ctx<'_>, spec: &Spec, args: &[&[u8]]) -> Result<KeyPositions, 
                 Err(error) => return Err(error.into()),
             }
         }
-        if nth < keys.len() {
+        if nth < distinct.len() {
             total.add(ctx.db, &used);
         }
         loaded.push(at);
     }
     loaded.retain(|_| is_complete);
     Ok(loaded)
+}
+
+/// Leaves out repeated keys, if there are many keys. The first may be a destination, and each mention of a
+/// stream has its own id.
+fn distinct(spec: &Spec, args: &[&[u8]], keys: &KeyPositions) -> KeyPositions {
+    let (mut distinct, mut seen) = (keys.clone(), BTreeSet::new());
+    if keys.len() > REPEATED_KEYS_MAX
+        && !matches!(spec.demand, Demand::Part(Kind::Stream, _) | Demand::Record(_))
+    {
+        distinct.retain(|at| *at == keys[0] || seen.insert(args[*at]));
+    }
+    distinct
 }
 
 /// Returns the positions of the keys that a command names.

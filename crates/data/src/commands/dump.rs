@@ -130,10 +130,15 @@ fn dump(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     cost::spend(entry.coll().map_or(0, |it| it.elements().content_bytes()) * cost::STEP)?;
     let mut payload = Vec::new();
     rdb_write::write(&mut payload, entry);
-    let version = if payload[0] == kind::HASH_TIMES { FIELD_TTL_VERSION } else { VERSION };
-    seal(&mut payload, 0, version);
+    seal_own(&mut payload);
     ctx.reply.bulk(&payload);
     Ok(())
+}
+
+/// Ends a payload with the oldest version that has its type.
+pub(crate) fn seal_own(payload: &mut Vec<u8>) {
+    let version = if payload[0] == kind::HASH_TIMES { FIELD_TTL_VERSION } else { VERSION };
+    seal(payload, 0, version);
 }
 
 /// Ends a payload that begins at `from`: appends the version and the checksum.

@@ -3,9 +3,10 @@
 //! The table is scanned once, with one value in memory at a time. A big collection is only counted, and
 //! its visitor reads it again in pages.
 
-use super::flush::{decode_stored, header_bytes, record_key};
+use super::flush::{OWNERSHIP_KEY, decode_stored, header_bytes, record_key};
 use super::loading::STEP_PAIRS;
 use super::lookup::{Elements, Lookup};
+use super::slot_ownership::SlotOwnership;
 use crate::keyspace::flush::{ELEMENT, RECORD, decode_record, split_key};
 use crate::table::each_part;
 use crate::table::{Table, TableError};
@@ -79,7 +80,7 @@ impl StoredElements<'_> {
     }
 }
 
-/// Hands each key that has not expired by `now` to `visit`, until that returns false.
+/// Hands each key that the shard serves at `now` to `visit`, until that returns false.
 pub fn each_key(
     table: &dyn Table,
     now: Millis,
@@ -89,6 +90,10 @@ pub fn each_key(
     let (mut at, mut open): (u64, Vec<Entry>) = (0, Vec::new());
     let (mut damaged, mut goes_on) = (None, true);
     let snapshot = table.snapshot();
+    let ownership = table.get(OWNERSHIP_KEY)?.map(|it| SlotOwnership::decode(&it));
+    let ownership = ownership.unwrap_or(Some(SlotOwnership::default()));
+    let ownership =
+        ownership.ok_or_else(|| TableError::malformed("the migration state cannot be read"))?;
     let stored = |place| StoredElements { table: &*snapshot, place };
     table.scan_heads(&[], None, &mut |key, value| {
         let Some((place, tag, name)) = split_key(key) else { return false };
@@ -104,7 +109,7 @@ pub fn each_key(
             } else {
                 decode_record(name, value)
             } {
-                Some(entry) if !entry.is_live(now) => {}
+                Some(entry) if !entry.is_live(now) || ownership.hides(place, name) => {}
                 Some(entry) if entry.coll().is_some() => open.push(entry),
                 Some(entry) => goes_on = visit(&entry, &stored(at)),
                 None => damaged = Some(name.to_vec()),

@@ -22,6 +22,21 @@ pub const FIELD_TTL_MAGIC: &[u8] = b"REDIS0012";
 /// The length of a `DUMP` payload's footer.
 const DUMP_END: usize = 10;
 
+/// Returns what `DUMP` would reply for a key of a table.
+pub fn stored_payload(entry: &Entry, stored: &StoredElements<'_>) -> Result<Vec<u8>, TableError> {
+    let mut payload = Vec::new();
+    if entry.is_whole() {
+        write(&mut payload, entry);
+    } else {
+        paged::write(entry, stored, &mut |piece| {
+            payload.extend_from_slice(piece);
+            true
+        })?;
+    }
+    crate::commands::dump::seal_own(&mut payload);
+    Ok(payload)
+}
+
 /// Encodes an RDB file into a buffer, which the caller drains periodically.
 pub struct RdbWriter {
     out: Vec<u8>,

@@ -14,7 +14,7 @@ use quorate_client::output;
 use quorate_data::database;
 use quorate_resp::ErrorCode;
 use quorate_resp::Value;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -77,22 +77,34 @@ pub(super) fn copy_keys(
         }
         None => trial.databases(&mut client)?.into_iter().map(|number| (number, number)).collect(),
     };
-    let copied = databases.into_iter().try_for_each(|(source, target)| {
+    let (targets, mut large) = (BTreeMap::from_iter(databases.iter().copied()), BTreeMap::new());
+    let mut copy = |source: u8, key: &[u8], expiry, payload: &[u8]| -> Result<(), String> {
+        let target = targets[&source];
+        let name = wanted.name(key);
+        for space in source_rules.iter().filter_map(|it| it.strict_space(source.into(), key)) {
+            let checked = check_copy(space, target_rules.strict_space(target.into(), &name));
+            if !args.destination.release {
+                checked?;
+            } else if checked.is_err() && released.insert(&space.name) {
+                limits.record_release(&at, &target_rules, space)?;
+            }
+        }
+        target_rules.check_key(target.into(), &name)?;
+        Ok(writer.restore(target.into(), &name, expiry, payload)?)
+    };
+    let copied = databases.into_iter().try_for_each(|(source, _)| {
         client.ask(&["SELECT", &source.to_string()])?;
         // This waits until every shard serves.
         client.count()?;
-        walk(&mut client, &wanted.pattern(), &|key| wanted.has(key), &mut |key, expiry, payload| {
-            let name = wanted.name(key);
-            for space in source_rules.iter().filter_map(|it| it.strict_space(source.into(), key)) {
-                let checked = check_copy(space, target_rules.strict_space(target.into(), &name));
-                if !args.destination.release {
-                    checked?;
-                } else if checked.is_err() && released.insert(&space.name) {
-                    limits.record_release(&at, &target_rules, space)?;
-                }
-            }
-            target_rules.check_key(target.into(), &name)?;
-            Ok(writer.restore(target.into(), &name, expiry, payload)?)
+        let visit = &mut |key: &[u8], expiry, payload: &[u8]| copy(source, key, expiry, payload);
+        large.insert(source, walk(&mut client, &wanted.pattern(), &|key| wanted.has(key), visit)?);
+        Ok(())
+    });
+    let copied = copied.and_then(|()| {
+        trial.visit_large(client, large, &mut |source, entry, stored| {
+            let payload =
+                quorate_data::rdb::stored_payload(entry, stored).map_err(|it| it.to_string())?;
+            copy(source, database::name(entry.key()), entry.expiry().unwrap_or(0), &payload)
         })
     });
     // The connection may have been idle for long while the backup was restored.
@@ -120,7 +132,10 @@ pub(super) fn check_selects_all(point: &RestorePoint, args: &RestoreArgs) -> Res
         client.count()?;
         let is_other = wanted.database.is_some_and(|it| number_of(it, &numbers) != Some(number));
         let is_affected = |key: &[u8]| is_other || !wanted.has(key) || wanted.name(key) != key;
-        walk(&mut client, b"*", &is_affected, &mut |_, _, _| Err(NEEDS_INTO.into()))?;
+        if !walk(&mut client, b"*", &is_affected, &mut |_, _, _| Err(NEEDS_INTO.into()))?.is_empty()
+        {
+            return Err(NEEDS_INTO.into());
+        }
     }
     Ok(())
 }

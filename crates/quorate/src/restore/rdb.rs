@@ -13,6 +13,7 @@ use quorate_server::rdb_file;
 use quorate_server::rdb_file::Sink;
 use quorate_server::rdb_file::{Exported, Options};
 use serde_json::json;
+use std::collections::BTreeMap;
 use std::io::Write as _;
 use std::path::Path;
 
@@ -82,14 +83,14 @@ fn export(
         let libraries = read_libraries(&payload).map_err(|error| error.to_string())?;
         libraries.iter().for_each(|code| writer.library(code));
     }
-    let mut keys = 0;
+    let (mut keys, mut large) = (0, BTreeMap::new());
     for database in trial.databases(&mut client)? {
         client.ask(&["SELECT", &database.to_string()])?;
         let held = client.count()?;
         if held > 0 {
             writer.database(database.into(), held);
         }
-        walk(&mut client, b"*", &|_| true, &mut |name, expiry, payload| {
+        let left = walk(&mut client, b"*", &|_| true, &mut |name, expiry, payload| {
             if !writer.dumped(name, Some(expiry).filter(|at| *at > 0), payload) {
                 return Err("unexpected DUMP reply from the restored node".into());
             }
@@ -99,6 +100,19 @@ fn export(
             }
             sink(&writer.take())
         })?;
+        large.insert(database, left);
     }
+    trial.visit_large(client, large, &mut |database, entry, stored| {
+        keys += 1;
+        writer.database(database.into(), 1);
+        let (inside, mut written) = (quorate_data::database::split(entry.key()).0, Ok(()));
+        let paged = writer.stored_key(inside, (entry, stored), &mut |writer| {
+            if writer.len() >= PIECE_BYTES {
+                written = sink(&writer.take());
+            }
+            written.is_ok()
+        });
+        paged.map_err(|error| error.to_string()).and(written)
+    })?;
     Exported::finish(writer, keys, sink)
 }

@@ -1,6 +1,7 @@
 //! A temporary local node with restored data. It serves only one inherited connection, so other
 //! users of the machine cannot read the data through it.
 
+use super::walk::Large;
 use super::{Watch, restore_to, show_progress, spaces_file};
 use crate::scratch::{Process, Scratch, free_addresses, own_program, serve_command};
 use quorate_backup::restore::RestorePoint;
@@ -8,8 +9,12 @@ use quorate_client::dial::socket_pair;
 use quorate_client::residency::Destination;
 use quorate_connection::Connection;
 use quorate_data::database::{self, DATABASES};
+use quorate_data::keyspace::export::{StoredElements, each_key};
+use quorate_data::value::entry::Entry;
 use quorate_resp::Value;
 use quorate_server::{Restored, Restoring};
+
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::net::TcpStream;
 use std::os::fd::OwnedFd;
@@ -36,12 +41,15 @@ const ANSWER_BYTES_MAX: usize = 1 << 30;
 /// Asks a node which database has which number, which `SWAPDB` changes.
 pub(super) const ASK_NUMBERS: [&str; 3] = ["QUORATE", "ARCHIVE", "DATABASES"];
 
+/// Receives a key with the number of its database.
+type VisitStored<'a> = dyn FnMut(u8, &Entry, &StoredElements<'_>) -> Result<(), String> + 'a;
+
 /// A temporary node. Dropping it kills the process and deletes its data.
 pub(super) struct Trial {
     pub(super) restored: Restored,
     // Drop order: the process must exit before its directory is removed.
-    _process: Process,
-    _scratch: Scratch,
+    process: Process,
+    scratch: Scratch,
 }
 
 /// Starts a node with the data in `scratch`.
@@ -94,7 +102,7 @@ impl Trial {
         for _ in 0..ATTEMPTS_MAX {
             let (process, mut client) = serve(&scratch, &program).map_err(failed)?;
             let Err(why) = client.ask(&["PING"]) else {
-                return Ok((Self { restored, _process: process, _scratch: scratch }, client));
+                return Ok((Self { restored, process, scratch }, client));
             };
             let log = log(&scratch);
             if !log.contains("another server uses that port") {
@@ -103,6 +111,50 @@ impl Trial {
             }
         }
         Err("cannot find free ports for a temporary node".into())
+    }
+
+    /// Stops the node, and visits the `large` keys of each database in its tables, which are read in pages.
+    pub(super) fn visit_large(
+        mut self,
+        mut client: Client,
+        mut large: BTreeMap<u8, Large>,
+        visit: &mut VisitStored<'_>,
+    ) -> Result<(), String> {
+        if large.values().all(Large::is_empty) {
+            return Ok(());
+        }
+        let (numbers, begun) = (client.ask(&ASK_NUMBERS)?, Instant::now());
+        client.send(b"SHUTDOWN NOSAVE\r\n")?;
+        while self
+            .process
+            .exit_status()
+            .map_err(|error| lost(&error))?
+            .is_none_or(|it| !it.success())
+        {
+            if begun.elapsed() > TIMEOUT {
+                return Err(format!("the restored node failed to stop: {}", log(&self.scratch)));
+            }
+            std::thread::sleep(RETRY_PAUSE);
+        }
+        let store =
+            Restoring::store_in(&self.scratch.path().join("data")).map_err(|it| it.to_string())?;
+        for shard in store.shards() {
+            let mut visited = Ok(());
+            let read = each_key(&*store.table(shard), 0, &mut |entry, stored| {
+                let (inside, name) = database::split(entry.key());
+                let mut is_large =
+                    |number: &u8| large.get_mut(number).and_then(|it| it.remove(name)).is_some();
+                if let Some(number) = number_of(inside, &numbers).filter(&mut is_large) {
+                    visited = visit(number, entry, stored);
+                }
+                visited.is_ok()
+            });
+            read.map_err(|error| error.to_string()).and(visited)?;
+        }
+        let missing = large.values().flatten().find(|(_, expires)| !**expires);
+        missing.map_or(Ok(()), |(name, _)| {
+            Err(format!("the restored node has not stored '{}'", name.escape_ascii()))
+        })
     }
 
     /// Returns the databases that may have keys. In a cluster, accessing an unused one would create

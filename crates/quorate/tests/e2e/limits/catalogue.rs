@@ -2,7 +2,7 @@
 //! kills beyond 256 MiB.
 
 use crate::support::capped::Capped;
-use crate::support::{Client, TIMEOUT, alone};
+use crate::support::{Client, Node, TIMEOUT, alone};
 use quorate_data::testing::examples;
 use std::time::Duration;
 
@@ -42,7 +42,8 @@ fn every_command_gets_an_answer_on_three_nodes() {
 /// `size` is the number of elements in each key, and their length.
 fn sweep(nodes: usize, size: (usize, usize)) {
     let _turn = alone();
-    let capped = Capped::to_memory(nodes, 256, &["--shards", "1"]);
+    let (mut capped, mut failures) =
+        (Capped::to_memory(nodes, 256, &["--shards", "1"]), Vec::new());
     for entry in examples::all() {
         let calls = entry.calls.iter().flat_map(|script| examples::commands(script));
         let is_own = |line: &&str| {
@@ -53,16 +54,26 @@ fn sweep(nodes: usize, size: (usize, usize)) {
         for args in variants(&Vec::from_iter(line.split(' '))) {
             let short = Vec::from_iter(args.iter().take(12).map(|it| &it[..it.len().min(20)]));
             let what = format!("{} ({} arguments)", short.join(" "), args.len());
-            println!("{what}");
+            let begun = std::time::Instant::now();
             let may_block = ["bl", "br", "bz", "xread"].iter().any(|it| entry.name.starts_with(it));
             let timeout = if may_block { Duration::from_secs(1) } else { TIMEOUT };
             let mut client =
                 Client::connect(capped.nodes[1 % nodes].address, timeout).expect(&what);
             let reply = client.try_call(&args);
+            let is_alive = |node: &Node| {
+                Client::connect(node.address, TIMEOUT)
+                    .is_ok_and(|mut it| it.try_call(&["PING"]).is_ok())
+            };
+            if !(may_block || reply.is_ok()) || !capped.nodes.iter().all(is_alive) {
+                failures.push(what.clone());
+                capped.nodes.iter_mut().for_each(|node| drop(node.kill()));
+                capped.nodes.iter_mut().for_each(Node::start_again);
+            }
             capped.assert_serves(&what);
-            assert!(may_block || reply.is_ok(), "{what}: {reply:?}");
+            println!("{what}: {:.1?}, {} failures so far", begun.elapsed(), failures.len());
         }
     }
+    assert_eq!(failures, [""; 0], "these got no answer, or a node died of them");
 }
 
 /// Returns a command as it is, with extreme numbers, with a long argument, and with its end repeated.

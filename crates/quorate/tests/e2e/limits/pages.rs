@@ -3,7 +3,7 @@
 use crate::redis_sync::catch_up;
 use crate::support::capped::Capped;
 use crate::support::node::quorate;
-use crate::support::{Client, Node, Redis, alone, eventually};
+use crate::support::{Client, Node, Redis, TIMEOUT, alone};
 
 /// With elements of 10 KB, a key has 300 MB.
 const ELEMENTS: i64 = 30_000;
@@ -19,6 +19,12 @@ fn fill(client: &mut Client, template: &str, elements: i64) {
         client.flush().unwrap();
         batch.iter().for_each(|_| assert!(!client.read().unwrap().is_error(), "{template}"));
     }
+}
+
+fn succeed(args: &[&str]) -> String {
+    let output = quorate().args(args).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    String::from_utf8(output.stdout).unwrap()
 }
 
 fn check(client: &mut Client, lines: &[(&str, &str)]) {
@@ -68,20 +74,17 @@ fn collections_are_renamed_copied_trimmed_and_intersected_in_pages() {
         capped.assert_serves("a restart");
         let client = &mut capped.client(0);
         check(client, &results);
-        check(client, &[("BGSAVE", "Background saving started")]);
-        eventually("the file is saved", || {
-            let info = client.line("INFO persistence").text();
-            info.contains("rdb_bgsave_in_progress:0").then(|| {
-                assert!(info.contains("rdb_last_bgsave_status:ok"));
-            })
-        });
+        let mut patient = Client::connect(capped.nodes[0].address, 10 * TIMEOUT).unwrap();
+        check(&mut patient, &[("SAVE", "OK")]);
         capped.assert_serves("a save");
+        let file = format!("{}/dump.rdb", client.line("CONFIG GET dir").items()[1].text());
+        assert!(succeed(&["import", "--check", "--match", "[lxyz]", &file]).contains(" 4 keys"));
     }
 }
 
 #[test]
 #[ignore = "needs redis-server"]
-fn a_value_beyond_the_write_limit_is_imported_and_followed() {
+fn a_value_beyond_the_write_limit_is_imported_restored_and_followed() {
     let _turn = alone();
     let (redis, target) = (Redis::start_args(&[]), Capped::to_memory(1, 256, &[]));
     let (from, to) = (&mut redis.client(), &mut target.client(0));
@@ -92,14 +95,19 @@ fn a_value_beyond_the_write_limit_is_imported_and_followed() {
         check(to, &[("LLEN l", "6000"), ("LINDEX l -1", "5999"), ("DBSIZE", "1")]);
         assert_eq!(to.line("PEXPIRETIME l"), from.line("PEXPIRETIME l"));
     };
+    let at = target.nodes[0].address.to_string();
     for compression in ["yes", "no"] {
         check(from, &[(&format!("CONFIG SET rdbcompression {compression}"), "OK"), ("SAVE", "OK")]);
         check(to, &[("FLUSHALL", "OK")]);
-        let at = target.nodes[0].address.to_string();
-        let output = quorate().args(["import", &file, "--at", &at]).output().unwrap();
-        assert!(output.status.success(), "{output:?}");
+        succeed(&["import", &file, "--at", &at]);
         check_copy(from, to);
     }
+    let dir = tempfile::TempDir::new().unwrap();
+    let backup = dir.path().join("backup").display().to_string();
+    succeed(&["backup", "create", &backup, "--at", &at]);
+    check(to, &[("FLUSHALL", "OK")]);
+    succeed(&["restore", &backup, "--into", &at, "--prefix", "l"]);
+    check_copy(from, to);
     let follow = format!("REPLICAOF 127.0.0.1 {}", redis.address.port());
     check(to, &[("FLUSHALL", "OK"), (&follow, "OK")]);
     catch_up(from, to);
