@@ -36,6 +36,10 @@ const TOO_LARGE: Error = Error::failure(
 /// What a key may take in memory once its record is read.
 const RECORD_BYTES: u64 = 16 << 10;
 
+/// The length of a key whose command waits for reads. Each retry hashes it, and pins could end meanwhile.
+/// At the bound: the command reads on its own thread.
+const AWAITED_KEY_BYTES_MAX: usize = 1 << 20;
+
 /// The keys of a command up to which a repeated one is examined again.
 const REPEATED_KEYS_MAX: usize = 64;
 
@@ -327,6 +331,9 @@ pub fn request(
     };
     let prng = draw_seed(db, spec, args).map(|it| it.1).filter(|_| execution == Execution::Alone);
     let (keys, mut longest) = (key_positions(spec, args), (Wait::No, None));
+    if keys.iter().any(|at| args[*at].len() > AWAITED_KEY_BYTES_MAX) {
+        return longest;
+    }
     let mut total = Total::default();
     for at in distinct(spec, args, &keys) {
         let Some(used) = Use::new(db, (spec, args), (&keys, at), settings) else { continue };

@@ -533,7 +533,7 @@ fn matches<'a>(
         }
     }
     let (from, to) = list.positions(&first);
-    list.search(first, || Sought::Value(element.to_vec()))?;
+    list.search(first, || Sought::value(element))?;
     let found = (from..to)
         .zip(list.elements().iter_ranks(from, to))
         .filter_map(|(at, (sub, val))| (val == element).then_some((at, sub)));

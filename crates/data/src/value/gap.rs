@@ -49,18 +49,19 @@ pub(crate) enum Depth {
 /// What a search matches.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Sought {
-    Value(Vec<u8>),
+    /// The length and the hash of a value, which may be long.
+    Value(usize, [u64; 2]),
     /// The element at which a scan resumes.
-    Cursor {
-        seed: u64,
-        cursor: u64,
-    },
+    Cursor { seed: u64, cursor: u64 },
 }
 
 impl Sought {
+    pub(crate) fn value(value: &[u8]) -> Self {
+        Self::Value(value.len(), [0, 1].map(|seed| hash64(seed, value)))
+    }
     pub(crate) fn matches(&self, (sub, val): (&[u8], &[u8])) -> bool {
         match self {
-            Self::Value(value) => value == val,
+            Self::Value(len, _) => *len == val.len() && *self == Self::value(val),
             Self::Cursor { seed, cursor } => cursor_of(*seed, sub) == *cursor,
         }
     }

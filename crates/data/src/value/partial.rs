@@ -54,8 +54,7 @@ impl Rest {
     pub(crate) fn add_searched(&mut self, sought: Sought, from: Sub, to: End) {
         if !self.searches.contains_key(&sought) {
             // A map allocates room for several ranges at once.
-            self.search_bytes +=
-                8 * RANGE_BYTES + if let Sought::Value(it) = &sought { it.len() } else { 0 };
+            self.search_bytes += 8 * RANGE_BYTES;
         }
         self.searches.entry(sought).or_default().add(from, to);
     }

@@ -12,6 +12,10 @@ use std::collections::BTreeMap;
 /// At the bound: they get `OOM`.
 const TIMEOUT_MS: Millis = 3_000;
 
+/// How long a request may get its memory and lose it again, as when its own data takes that.
+/// At the bound: it gets `OOM`.
+const ATTEMPTS_MS: Millis = 2 * TIMEOUT_MS;
+
 /// The arguments, and the bytes of each, that identify a request. A collision only adds a wait.
 const HASHED: usize = 64;
 
@@ -53,6 +57,11 @@ impl MemoryWaits {
         let new = Wanted { bytes: 0, since: now, asked_at: now, was_asked: false };
         let wanted = self.wanted.entry(identity(args)).or_insert(new);
         if bytes <= wanted.bytes {
+            if now >= wanted.since + ATTEMPTS_MS {
+                // Equal requests go on waiting.
+                wanted.since = now;
+                return false;
+            }
             // Another worker may have taken the room first.
             let was_asked = std::mem::take(&mut wanted.was_asked);
             return was_asked && now < wanted.since.max(self.progress_at) + TIMEOUT_MS;

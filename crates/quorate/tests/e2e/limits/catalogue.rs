@@ -64,7 +64,10 @@ fn sweep(nodes: usize, size: (usize, usize)) {
                 Client::connect(node.address, TIMEOUT)
                     .is_ok_and(|mut it| it.try_call(&["PING"]).is_ok())
             };
-            if !(may_block || reply.is_ok()) || !capped.nodes.iter().all(is_alive) {
+            // An error that quotes a long argument exceeds this client's limit.
+            let is_answered =
+                reply.err().is_none_or(|it| it.kind() == std::io::ErrorKind::InvalidData);
+            if !(may_block || is_answered) || !capped.nodes.iter().all(is_alive) {
                 failures.push(what.clone());
                 capped.nodes.iter_mut().for_each(|node| drop(node.kill()));
                 capped.nodes.iter_mut().for_each(Node::start_again);
