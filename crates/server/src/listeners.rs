@@ -16,6 +16,7 @@ use std::time::Duration;
 const KEEP_ALIVE: Duration = Duration::from_secs(300);
 
 /// Bound sockets. Dropping them removes the Unix socket's file.
+#[derive(Default)]
 pub(crate) struct Listeners {
     tcp: Vec<TcpListener>,
     unix: Option<(UnixListener, PathBuf)>,
@@ -91,7 +92,7 @@ impl Drop for Listeners {
 /// Waits for a client. Workers only read and write, so they take either kind of socket as a
 /// `TcpStream`.
 pub(crate) async fn accept(acceptors: &mut [Acceptor]) -> io::Result<TcpStream> {
-    acceptors.rotate_left(1);
+    acceptors.rotate_left(acceptors.len().min(1));
     let first_ready = |context: &mut Context<'_>| {
         acceptors.iter().map(|it| it.poll(context)).find(Poll::is_ready).unwrap_or(Poll::Pending)
     };

@@ -180,11 +180,9 @@ fn run(args: &ServeArgs, export_cluster: ExportCluster) -> Result<(), ServeError
     banner::announce(&config, &dir, &node, started);
     if let Some(parent) = parent {
         // Other local users must not reach the data.
-        drop((listener, signal));
+        drop(listener);
         node.inboxes.send(0, Input::Trusted(parent));
-        loop {
-            std::thread::park();
-        }
+        return node.wait(Listeners::default(), signal);
     }
     node.wait(listener, signal)
 }

@@ -110,11 +110,18 @@ impl<'a> Use<'a> {
     /// Returns what the key takes in memory once the command has what it needs, as far as that is known.
     fn bytes(&self, db: &Db) -> u64 {
         let Some(entry) = db.loaded(self.args[self.at]) else { return 0 };
-        let is_whole = matches!(
-            self.demand,
-            Demand::Whole | Demand::Copied | Demand::Record(Depth::Value | Depth::Elements)
-        );
-        entry.bytes().max(entry.string_len().filter(|_| is_whole).unwrap_or(0)) as u64
+        let (bytes, key) = (entry.bytes() as u64, self.args[self.at]);
+        match self.demand {
+            Demand::Record(Depth::Head) => bytes.min(RECORD_BYTES),
+            Demand::Copied if db.derives(key, self.args[2], self.settings) => {
+                bytes.min(RECORD_BYTES)
+            }
+            Demand::Whole | Demand::Copied | Demand::Record(Depth::Value | Depth::Elements) => {
+                bytes.max(entry.string_len().unwrap_or(0) as u64)
+            }
+            // Most of a large value is in memory for other reasons.
+            _ => bytes.min(self.settings.load_bytes_max / 4),
+        }
     }
 
     fn gap_to(&self, db: &Db, demand: Demand) -> Option<Gap> {
@@ -332,7 +339,7 @@ pub fn request(
     let prng = draw_seed(db, spec, args).map(|it| it.1).filter(|_| execution == Execution::Alone);
     let (keys, mut longest) = (key_positions(spec, args), (Wait::No, None));
     if keys.iter().any(|at| args[*at].len() > AWAITED_KEY_BYTES_MAX) {
-        return longest;
+        return (Wait::No, None);
     }
     let mut total = Total::default();
     for at in distinct(spec, args, &keys) {

@@ -196,3 +196,17 @@ fn an_unreadable_collection_is_not_renamed() {
     assert!(cold.harness.run("RENAME s t").starts_with('-'));
     assert!(cold.harness.batches[0].is_empty());
 }
+
+#[test]
+fn a_large_value_in_memory_does_not_count_against_other_keys() {
+    for line in ["EXISTS big h", "SMOVE big s 1", "SINTERCARD 2 big t", "RENAME big k"] {
+        let (mut cold, mut warm) = outgrown::pair();
+        for harness in [&mut cold.harness, &mut warm] {
+            (0..100)
+                .for_each(|n| drop(harness.run(&format!("SADD big {n} {n}{}", "p".repeat(1_000)))));
+        }
+        let settings = &mut cold.harness.settings;
+        (settings.load_bytes_max, settings.paged_bytes) = (80_000, 20_000..usize::MAX);
+        assert_eq!(cold.run(line), warm.run(line), "{line}");
+    }
+}
