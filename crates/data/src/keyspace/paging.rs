@@ -5,6 +5,7 @@
 //! copies them (`table/copies.rs`). That flush cannot fail, so every replica reads the old collection first.
 
 use super::effects::ApplyError;
+use super::flush::FlushBuilder;
 use super::flush::element_key;
 use super::loading::STEP_PAIRS;
 use super::lookup::Lookup;
@@ -223,7 +224,7 @@ impl Keyspace {
     }
 
     fn each_flushing_name(&self, prefix: &[u8], visit: &mut dyn FnMut(&[u8])) {
-        let building = self.flush_builder.iter().flat_map(|it| it.runs());
+        let building = self.flush_builder.iter().flat_map(FlushBuilder::runs);
         for run in building.chain(&self.flushing_runs).filter(|it| it.first().starts_with(prefix)) {
             run.each(|key, _| visit(&key[ELEMENT_PREFIX_BYTES..]));
         }

@@ -68,7 +68,7 @@ pub(super) fn walk(
                 Value::Null => {}
                 // Its size was only an estimate.
                 Value::Error(why) if ErrorCode::of(&why) == ErrorCode::Oom => {
-                    _ = large.insert(key, expiry > 0)
+                    _ = large.insert(key, expiry > 0);
                 }
                 other => return Err(unexpected(&other)),
             }

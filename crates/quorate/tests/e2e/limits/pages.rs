@@ -16,15 +16,17 @@ fn fill(client: &mut Client, template: &str, elements: i64) {
             let line = template.replace('#', &n.to_string()).replace('@', &padding);
             client.queue(&Vec::from_iter(line.split(' ')));
         }
-        client.flush().unwrap();
-        batch.iter().for_each(|_| assert!(!client.read().unwrap().is_error(), "{template}"));
+        client.flush().expect("a write");
+        batch
+            .iter()
+            .for_each(|_| assert!(!client.read().expect("a reply").is_error(), "{template}"));
     }
 }
 
 fn succeed(args: &[&str]) -> String {
-    let output = quorate().args(args).output().unwrap();
+    let output = quorate().args(args).output().expect("a process");
     assert!(output.status.success(), "{output:?}");
-    String::from_utf8(output.stdout).unwrap()
+    String::from_utf8(output.stdout).expect("text")
 }
 
 fn check(client: &mut Client, lines: &[(&str, &str)]) {
