@@ -40,6 +40,16 @@ impl Garbage {
         }
     }
 
+    pub(super) fn free(&mut self, limit: &mut usize) {
+        while let Some(pile) = self.piles.front_mut() {
+            *limit -= pile.take(*limit).count();
+            if *limit == 0 {
+                return;
+            }
+            self.piles.pop_front();
+        }
+    }
+
     pub(super) fn add_index(&mut self, index: Index) {
         self.add(index.into_entries().flat_map(|entry| {
             let elements = match entry {
@@ -62,13 +72,7 @@ impl Keyspace {
     pub fn free_garbage(&mut self, limit: &mut usize) {
         self.garbage.is_collected = true;
         self.drop_flushed_tombs(limit);
-        while let Some(pile) = self.garbage.piles.front_mut() {
-            *limit -= pile.take(*limit).count();
-            if *limit == 0 {
-                return;
-            }
-            self.garbage.piles.pop_front();
-        }
+        self.garbage.free(limit);
     }
 }
 
@@ -91,5 +95,17 @@ mod tests {
             keyspace.free_garbage(&mut 1_000);
             assert!(!keyspace.has_garbage(), "{line}");
         }
+    }
+
+    #[test]
+    fn paged_copies_leave_no_heap_of_garbage() {
+        let mut harness = Harness::new(1);
+        harness.settings.paged_bytes = 0..usize::MAX;
+        harness.db.shard(0).free_garbage(&mut 1);
+        (0..5_000).for_each(|n| harness.check(&format!("HSET a {n} value"), ":1|"));
+        for line in ["RENAME a b", "COPY b a", "RENAME b a"].repeat(5) {
+            harness.run(line);
+        }
+        assert!((1..=2).contains(&harness.db.shard(0).garbage.piles.len()));
     }
 }

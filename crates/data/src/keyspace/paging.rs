@@ -5,8 +5,7 @@
 //! copies them (`table/copies.rs`). That flush cannot fail, so every replica reads the old collection first.
 
 use super::effects::ApplyError;
-use super::flush::FlushBuilder;
-use super::flush::element_key;
+use super::flush::{FlushBuilder, element_key};
 use super::loading::STEP_PAIRS;
 use super::lookup::Lookup;
 use super::undo::Note;
@@ -149,6 +148,8 @@ impl Keyspace {
         self.capture_whole(source, from);
         self.capture_whole(target, to);
         let old = self.index.get(source, from).and_then(Entry::coll).expect("the caller found it");
+        // A replica that catches up derives many times in one turn, and must free as fast as it copies.
+        self.garbage.free(&mut old.elements.len());
         let origin = Origin {
             of: (source, old.generation),
             kind: old.kind,
