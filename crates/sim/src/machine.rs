@@ -500,7 +500,6 @@ impl Machine {
             && !rot(&mut disk, &options, seed)
         {
             found.push("the journal had no data to corrupt".into());
-            self.damaged = false;
         }
         let mut contents = Contents::read(&mut disk, Expected::AnyRoot)?;
         let plan = plan(&mut contents).inspect_err(|_| self.disk = disk.clone())?;

@@ -209,7 +209,12 @@ pub fn run_seed(seed: u64, options: &Options) -> Outcome {
         "deadlines" => {
             shape.kinds.retain(|kind| *kind != Kind::Clock);
         }
-        "cold" => shape.knobs.memory_bytes = 12 << 10,
+        "cold" => {
+            shape.knobs.memory_bytes = 12 << 10;
+            if options.reshapes {
+                shape.fit_growing_collections();
+            }
+        }
         "lists" if options.far => shape.fit_growing_collections(),
         "sets" | "groups" if options.far && options.grows => shape.fit_growing_collections(),
         "feeds" => shape.fit_big_streams(),
