@@ -82,7 +82,7 @@ impl Paging<'_> {
 }
 
 impl Coll {
-    /// Estimates the memory of so many elements from those that are loaded.
+    /// Estimates the memory of `elements` elements from the mean of the loaded ones.
     #[inline]
     pub(crate) fn bytes_of(&self, elements: usize) -> usize {
         (self.elements.bytes() / self.elements.len().max(1)).saturating_mul(elements)

@@ -216,7 +216,7 @@ impl Walk {
         }
     }
 
-    /// Makes the scan of a value that is only a sequence of elements pause after so many further bytes.
+    /// Makes the scan of a value that is only a sequence of elements pause after `bytes` more bytes.
     /// Returns the number of elements since the last call.
     pub(super) fn pause_after(&mut self, bytes: u64) -> u64 {
         self.pause_bytes = bytes;
