@@ -12,8 +12,8 @@
 //!
 //! That last guess must not cost data. It is *trusted* only if it rests on several clocks, among them most
 //! voters of the cluster map, and none *disputes* it. Otherwise nothing is removed for having expired, eventual
-//! shards refuse writes that involve a TTL, and strong shards serve nothing: a clock behind would shorten new
-//! TTLs, and one ahead old ones.
+//! shards refuse writes that involve a TTL and reads of expired keys, and strong shards serve nothing: a clock
+//! behind would shorten new TTLs, and one ahead old ones.
 //!
 //! When a clock is seen to step, older readings of the others stop counting. Otherwise a clock that was
 //! wrong a moment ago and one that is wrong now would pass for a majority.

@@ -248,9 +248,11 @@ pub(crate) fn run_data_call(
 ) -> Result<Option<Block>, Error> {
     worker.replicas.shards.usage.note_keys(call.spec, call.args);
     let reads = call.spec.flags & flag::READONLY != 0;
-    if worker.cx.topology.has_eventual && !reads {
-        check_mergeable(worker, call.spec, call.args, call.shards)
-            .map_err(|text| Error::Failure(text.into()))?;
+    if worker.cx.topology.has_eventual {
+        if !reads {
+            check_mergeable(worker, call.spec, call.args, call.shards)
+                .map_err(|text| Error::Failure(text.into()))?;
+        }
         if !worker.cx.clock.is_trusted() && !call.spec.is(flag::INTERNAL) {
             check_timeless(worker, call.spec, call.args)?;
         }

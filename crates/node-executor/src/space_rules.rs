@@ -38,12 +38,12 @@ const BACKLOG_UNREADABLE: &str = "EVENTUAL The write was not executed: this repl
      earlier writes that no other replica has, so it could not deliver this one. Use another node, \
      and check this node's disk";
 
-const UNTRUSTED_TIME: &str = "EVENTUAL The write was not executed: it involves a TTL, but no majority has \
-     confirmed this node's clock since it started. Use another node, or replace the key with DEL \
-     or a SET without a TTL";
+const UNTRUSTED_TIME: &str = "EVENTUAL The command was not executed: it involves a TTL, but no \
+     majority has confirmed this node's clock since it started. Use another node, or replace the \
+     key with DEL or a SET without a TTL";
 
-/// Rejects a write to an eventual shard that gives a TTL, or depends on one. By a wrong clock, it would delete or
-/// revive its key on all replicas.
+/// Rejects a command on an eventual shard that would let an unconfirmed clock end or revive a key: a write
+/// that gives a TTL or depends on one, and a read of a key that has expired by that clock alone.
 #[cold]
 pub(crate) fn check_timeless(
     worker: &mut Stack<impl HasExecutor>,
@@ -56,10 +56,16 @@ pub(crate) fn check_timeless(
         let shard = shards.db.map().place(key).shard;
         let replaces =
             [KeyUse::REPLACE, KeyUse::REMOVE].contains(if nth == 0 { &first } else { &others });
-        if shards.db.get(shard).is_some()
-            && shards.kind(shard) == SpaceKind::Eventual
-            && (names_ttl(spec, args) || !replaces && shards.db.shard(shard).has_expiry(key)?)
-        {
+        if shards.db.get(shard).is_none() || shards.kind(shard) != SpaceKind::Eventual {
+            continue;
+        }
+        let keyspace = shards.db.shard(shard);
+        let needs_time = if spec.is(flag::READONLY) {
+            keyspace.expires_by(key, keyspace.command_time())?
+        } else {
+            names_ttl(spec, args) || !replaces && keyspace.has_expiry(key)?
+        };
+        if needs_time {
             return Err(Error::failure(UNTRUSTED_TIME));
         }
     }

@@ -48,8 +48,8 @@ mod tests;
 pub(crate) mod undos;
 mod wire;
 
+use crate::EventualLoad;
 pub use crate::check::merged::Mishaps;
-use crate::{EventualLoad, Planned};
 pub use finale::Finale;
 use quorate_base::prng::Prng;
 use quorate_resp::Value;
@@ -287,11 +287,7 @@ pub(crate) const TIMED: [&str; 3] = ["expiry", "groups", "backups"];
 
 /// Creates a load for an eventual space, whose guarantees differ from those that the loads of
 /// [`by_name`] check.
-pub(crate) fn of_eventual_space(
-    load: EventualLoad,
-    faults: &[Planned],
-    options: Options,
-) -> Box<dyn Load> {
+pub(crate) fn of_eventual_space(load: EventualLoad, options: Options) -> Box<dyn Load> {
     use eventual::{
         cache::Cache, clocks::Clocks, collections::Collections, multikey::Multikey,
         prolonged::Prolonged,
@@ -306,7 +302,7 @@ pub(crate) fn of_eventual_space(
         EventualLoad::Cache(policy) => play(Cache::new(clients, policy), &small),
         EventualLoad::Prolonged => play(Prolonged::default(), &small),
         EventualLoad::Collections => play(Collections::default(), &small),
-        EventualLoad::Clocks => play(Clocks::new(clients, faults), &small),
+        EventualLoad::Clocks => play(Clocks::new(clients), &small),
     }
 }
 

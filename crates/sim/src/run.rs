@@ -259,7 +259,7 @@ fn run_once(
     options: &Options,
     trace: Trace,
 ) -> Run {
-    let load = make_load(seed, shape, &faults, options);
+    let load = make_load(seed, shape, options);
     let mut world = World::new(seed, shape.clone(), faults, load, trace);
     // A failed assertion is a violation too. After a panic only the world's counters and trace are
     // read.
@@ -346,7 +346,7 @@ fn draw_load(seed: u64, shape: &Shape, options: &Options) -> &'static str {
 }
 
 /// The workload of a seed.
-fn make_load(seed: u64, shape: &Shape, faults: &[Planned], options: &Options) -> Box<dyn Load> {
+fn make_load(seed: u64, shape: &Shape, options: &Options) -> Box<dyn Load> {
     let mut prng = part(seed, 5);
     // Skip the draw that chose the load.
     prng.next_u64();
@@ -367,7 +367,6 @@ fn make_load(seed: u64, shape: &Shape, faults: &[Planned], options: &Options) ->
         let pause_max_us = 100_000 * pipeline_max;
         return load::of_eventual_space(
             load,
-            faults,
             load::Options { pipeline_max, pause_max_us, ..load_options },
         );
     }

@@ -116,10 +116,11 @@ fn a_node_that_restarts_with_a_wrong_clock_takes_the_time_of_its_only_peer() {
 }
 
 #[test]
-fn a_node_that_restarts_alone_with_a_wrong_clock_removes_no_eventual_key() {
+fn a_node_that_restarts_alone_with_a_wrong_clock_removes_and_hides_no_eventual_key() {
     let mut cluster = three();
     check(&mut cluster, 0, "SET e:n 10 EX 600", "+OK|");
     check(&mut cluster, 0, "SET e:cached old EX 600", "+OK|");
+    check(&mut cluster, 0, "SET e:lasting v EX 900000", "+OK|");
     cluster.advance(1_000);
     cluster.crash(2);
     cluster.isolate(2, true);
@@ -127,12 +128,19 @@ fn a_node_that_restarts_alone_with_a_wrong_clock_removes_no_eventual_key() {
     cluster.restart(2);
     cluster.advance(3_000);
     let client = cluster.nodes[2].client();
-    for command in
-        ["INCR e:n", "PERSIST e:n", "SET e:n 1 KEEPTTL", "SET e:new 1 EX 9", "EXPIRE e:cached 9"]
-    {
+    for command in [
+        "GET e:n",
+        "EVAL \"return redis.call('EXISTS',KEYS[1])\" 1 e:n",
+        "INCR e:n",
+        "PERSIST e:n",
+        "SET e:n 1 KEEPTTL",
+        "SET e:new 1 EX 9",
+        "EXPIRE e:cached 9",
+    ] {
         let reply = cluster.wait(2, client, command, 6_000);
         assert!(reply.contains("involves a TTL"), "{command}: {reply}");
     }
+    check(&mut cluster, 2, "GET e:lasting", "$1|v|");
     check(&mut cluster, 2, "SET e:cached new", "+OK|");
     check(&mut cluster, 2, "INCR e:other", ":1|");
     cluster.isolate(2, false);

@@ -41,8 +41,9 @@ const REFUSALS: [&str; 11] = [
     "READONLY",
 ];
 /// Prefixes of other errors that mean "not executed".
-const PLAIN_REFUSALS: [&str; 5] = [
+const PLAIN_REFUSALS: [&str; 6] = [
     "EVENTUAL The write was not executed",
+    "EVENTUAL The command was not executed",
     "ERR The keys of this command lie in several shards and hold more than",
     "ERR the store failed",
     "ERR max number of clients",

@@ -12,7 +12,7 @@ use crate::queue::{MILLISECOND, Micros, SECOND};
 use quorate_cluster::config::BACKLOG_BYTES;
 use quorate_node::Admission;
 
-const UNCHECKED_TIME: &[u8] = b"EVENTUAL The write was not executed: it involves a TTL";
+const UNCHECKED_TIME: &[u8] = b"EVENTUAL The command was not executed: it involves a TTL";
 
 /// The time that a node gets to clear its queues after becoming able.
 const WARM_US: Micros = SECOND;

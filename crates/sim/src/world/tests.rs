@@ -24,7 +24,7 @@ fn two_replicas(clients: usize) -> World {
     shape.knobs.sync_us = 8 * MILLISECOND;
     let clients =
         load::Options { clients: shape.clients, pause_max_us: 4 * SECOND, ..Default::default() };
-    let load = load::of_eventual_space(EventualLoad::Merges, &[], clients);
+    let load = load::of_eventual_space(EventualLoad::Merges, clients);
     let mut world = World::new(0, shape, Vec::new(), load, Trace::default());
     world.healed = true;
     world.place_all();

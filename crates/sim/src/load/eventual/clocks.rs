@@ -1,12 +1,11 @@
 //! Keys with TTLs while one node's clock is hours ahead or behind for a moment. The wrong clock deletes
-//! no key and distorts no TTL. It hides no key either, unless its node restarts with it and meets nobody.
+//! no key, hides none, and distorts no TTL.
 
 use super::PREFIX;
 use super::common::{classify, draw_recent, exists, final_strings, read_strings};
 use crate::chance::ppm;
 use crate::check::merged::Fate;
 use crate::clock::EPOCH;
-use crate::fault::{Fault, Planned};
 use crate::load::players::{Play, Requests};
 use crate::load::wire::command;
 use crate::load::{FinalView, Tally, Violation};
@@ -24,7 +23,7 @@ const ERROR_MS: u64 = 2_000;
 
 pub(in crate::load) enum Tag {
     Set { n: usize, sent_us: u64 },
-    Expiry { n: usize, sent_us: u64 },
+    Expiry { n: usize },
     Touch,
 }
 
@@ -36,8 +35,6 @@ struct Key {
 
 /// The keys, each written once.
 pub(in crate::load) struct Clocks {
-    /// When a node may be left with only its wrong clock.
-    steps_us: Vec<RangeInclusive<u64>>,
     keys: Vec<Key>,
     /// The keys that each connection has written or read.
     sessions: Vec<Vec<usize>>,
@@ -45,23 +42,9 @@ pub(in crate::load) struct Clocks {
 }
 
 impl Clocks {
-    pub(in crate::load) fn new(clients: usize, faults: &[Planned]) -> Self {
-        let step = |planned: &Planned| match planned.fault {
-            Fault::ClockStep { for_us, .. } => Some(planned.at..=planned.at + for_us),
-            _ => None,
-        };
-        let is_harmless = |planned: &Planned| {
-            use Fault::{ClockStep, Cut, Pause, SlowLoop};
-            matches!(planned.fault, ClockStep { .. } | Cut { .. } | Pause { .. } | SlowLoop { .. })
-        };
-        let may_restart = !faults.iter().all(is_harmless);
-        let steps_us = faults.iter().filter_map(step).filter(|_| may_restart).collect();
+    pub(in crate::load) fn new(clients: usize) -> Self {
         let (keys, tally) = Default::default();
-        Self { steps_us, keys, sessions: vec![Vec::new(); clients], tally }
-    }
-
-    fn were_right(&self, from_us: u64, to_us: u64) -> bool {
-        self.steps_us.iter().all(|step| to_us < *step.start() || *step.end() < from_us)
+        Self { keys, sessions: vec![Vec::new(); clients], tally }
     }
 
     fn check_expiry(&mut self, client: usize, n: usize, found: &Reply) -> Result<(), String> {
@@ -90,7 +73,7 @@ impl Play for Clocks {
                 // Changes nothing, but would remove a key that its node takes for expired.
                 return requests.send(&command!["PEXPIRE", key(n), 1, "NX"], Tag::Touch);
             }
-            return requests.send(&command!["PEXPIRETIME", key(n)], Tag::Expiry { n, sent_us });
+            return requests.send(&command!["PEXPIRETIME", key(n)], Tag::Expiry { n });
         }
         self.keys.push(Key { written: Fate::Unknown, expiry_ms: None });
         requests.send(&command!["SET", key(n), VALUE, "PX", TTL_MS], Tag::Set { n, sent_us });
@@ -108,9 +91,7 @@ impl Play for Clocks {
                 self.sessions[client].push(n);
             }
             (Tag::Set { n, .. }, _) => self.keys[n].written = fate,
-            (Tag::Expiry { n, sent_us }, Some(found)) if self.were_right(sent_us, now_us) => {
-                self.check_expiry(client, n, &found)?;
-            }
+            (Tag::Expiry { n }, Some(found)) => self.check_expiry(client, n, &found)?,
             (Tag::Expiry { .. } | Tag::Touch, _) => {}
         }
         Ok(())
