@@ -15,6 +15,10 @@ const TURN_BYTES_MAX: usize = 64 << 20;
 /// At the bound: a further write aborts it.
 pub const TRANSACTION_BYTES_MAX: usize = 512 << 20;
 
+/// Bytes of messages and events that a worker keeps for other nodes, or holds behind theirs.
+/// At the bound: the subscribers that would miss some are disconnected. At half of it, `PUBLISH` waits.
+const FEED_BYTES_MAX: usize = 64 << 20;
+
 /// Bytes of a reply between nodes, which leaves room for its framing.
 /// At the bound: a transaction is aborted; a single command gets an error, although it has executed.
 const PEER_REPLY_BYTES_MAX: usize = MESSAGE_BATCH_BYTES_MAX - 64;
@@ -58,6 +62,7 @@ pub struct Limits {
     pub journal_bytes: usize,
     pub turn_bytes: usize,
     pub transaction_bytes: usize,
+    pub feed_bytes: usize,
     pub peer_reply_bytes: usize,
     pub script_rounds: u32,
     pub fetched_key_bytes: usize,
@@ -77,6 +82,7 @@ impl Limits {
         journal_bytes: 4 << 20,
         turn_bytes: 1 << 20,
         transaction_bytes: 8 << 20,
+        feed_bytes: FEED_BYTES_MAX,
         peer_reply_bytes: 48 << 20,
         script_rounds: 600,
         fetched_key_bytes: 2 << 10,
@@ -97,6 +103,7 @@ impl Default for Limits {
             journal_bytes: JOURNAL_BYTES_MAX,
             turn_bytes: TURN_BYTES_MAX,
             transaction_bytes: TRANSACTION_BYTES_MAX,
+            feed_bytes: FEED_BYTES_MAX,
             peer_reply_bytes: PEER_REPLY_BYTES_MAX,
             script_rounds: WIDENED_MAX,
             fetched_key_bytes: FETCHED_KEY_BYTES,

@@ -5,10 +5,6 @@
 use quorate_base::Millis;
 use quorate_protocol::message::Audience;
 
-/// Bytes of keyspace events that a worker keeps until it learns `notify-keyspace-events`.
-/// At the bound: they are dropped, and their subscribers disconnected.
-const EARLY_BYTES_MAX: usize = 64 << 20;
-
 /// An event's name and its key.
 type NamedKey = (Vec<u8>, Vec<u8>);
 
@@ -24,11 +20,17 @@ impl EarlyEvents {
         self.batches.is_empty()
     }
 
-    /// Keeps events for those who have subscribed by `now`. Returns false if it had to drop all.
-    pub(super) fn keep(&mut self, now: Millis, events: &[NamedKey], audience: Audience) -> bool {
+    /// Keeps events for those who have subscribed by `now`. Beyond `bytes_max`, drops all and returns false.
+    pub(super) fn keep(
+        &mut self,
+        now: Millis,
+        events: &[NamedKey],
+        audience: Audience,
+        bytes_max: usize,
+    ) -> bool {
         let size = |(name, key): &NamedKey| size_of::<NamedKey>() + name.len() + key.len();
         self.bytes += events.iter().map(size).sum::<usize>();
-        if self.bytes > EARLY_BYTES_MAX {
+        if self.bytes > bytes_max {
             *self = Self::default();
             return false;
         }

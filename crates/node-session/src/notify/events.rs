@@ -118,7 +118,8 @@ pub fn show_events(
     let has_earlier = !worker.sessions.notifications.early_events.is_empty();
     if default_channel.is_none() && (needs_default || has_earlier) {
         let now = worker.cx.turn.now.mono;
-        if !worker.sessions.notifications.early_events.keep(now, events, audience) {
+        let bytes_max = worker.cx.config.limits.feed_bytes;
+        if !worker.sessions.notifications.early_events.keep(now, events, audience, bytes_max) {
             feed::report_gap(worker, Gap::Events, now);
         }
         return;

@@ -35,6 +35,9 @@ const CODE_BYTES: u64 = 32 << 20;
 /// The smallest budget, for a limit that leaves less.
 const BUDGET_BYTES_MIN: u64 = 64 << 20;
 
+/// Peers acknowledge messages in steps of a few MiB, so less would stall publishers.
+const FEED_BYTES_MIN: usize = 16 << 20;
+
 /// The block cache and the flush buffer each get the memory limit divided by this.
 const SERVING_PART: u64 = 32;
 
@@ -90,6 +93,7 @@ impl Memory {
             // Short writes are charged only at the end of their turn.
             turn_bytes: most.turn_bytes.min(write_bytes / 4 / workers),
             transaction_bytes: most.transaction_bytes.min(write_bytes),
+            feed_bytes: (2 * write_bytes / workers).clamp(FEED_BYTES_MIN, most.feed_bytes),
             ..most
         }
     }

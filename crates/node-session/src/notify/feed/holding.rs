@@ -19,10 +19,6 @@ use quorate_protocol::peer::message::PeerMessage;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-/// Bytes of messages and events that a worker holds behind the messages of other feeds.
-/// At the bound: subscribers are disconnected, and all is delivered.
-const HELD_BYTES_MAX: usize = 64 << 20;
-
 /// How long it holds one.
 /// At the bound: subscribers are disconnected, and all is delivered.
 const HELD_MS: Millis = 30_000;
@@ -103,7 +99,8 @@ pub(super) fn release(worker: &mut Stack<impl SessionHost>) {
         return;
     }
     let is_late = |queue: &VecDeque<Held>| queue[0].since + HELD_MS <= now;
-    let gives_up = holding.bytes > HELD_BYTES_MAX || holding.queues.values().any(is_late);
+    let gives_up =
+        holding.bytes > worker.cx.config.limits.feed_bytes || holding.queues.values().any(is_late);
     if gives_up {
         report_gap(worker, Gap::Anything, Millis::MAX);
     }

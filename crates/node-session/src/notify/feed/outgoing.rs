@@ -13,10 +13,6 @@ use quorate_protocol::peer::topics::{Topic, Topics};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-/// Bytes of a worker's messages and events that some node has not acknowledged, besides the oldest.
-/// At the bound: the oldest are dropped, and the subscribers that lack them are disconnected.
-const KEPT_BYTES_MAX: u64 = 64 << 20;
-
 /// How long they are kept.
 /// At the bound: they are dropped, and the subscribers that lack them are disconnected.
 const KEPT_MS: Millis = 30_000;
@@ -24,10 +20,6 @@ const KEPT_MS: Millis = 30_000;
 /// Unacknowledged bytes of a worker's messages and events on one link.
 /// At the bound: further ones wait.
 pub(super) const WINDOW_BYTES: u64 = 16 << 20;
-
-/// How far a node may be behind a worker's messages.
-/// At the bound: `PUBLISH` waits.
-const LAG_BYTES_MAX: u64 = 32 << 20;
 
 /// How long publishers wait for a node that acknowledges nothing.
 /// At the bound: they continue.
@@ -228,8 +220,9 @@ impl Outgoing {
             }
             self.filters.retain(|node, _| cx.links.is_up(*node));
         }
+        let kept_bytes_max = cx.config.limits.feed_bytes as u64;
         let slow = self.cursors.values().filter(|it| {
-            self.last - it.received > LAG_BYTES_MAX && it.received >= self.dropped.number
+            self.last - it.received > kept_bytes_max / 2 && it.received >= self.dropped.number
         });
         self.congested_until =
             slow.map(|it| it.progress_at + STALL_MS).max().filter(|at| *at > cx.turn.now.mono);
@@ -237,7 +230,7 @@ impl Outgoing {
         let received = self.cursors.values().map(|it| it.received).min().unwrap_or(self.last);
         let is_over = |(it, _): &mut (Place, _)| {
             it.number <= received
-                || self.last - it.number > KEPT_BYTES_MAX
+                || self.last - it.number > kept_bytes_max
                 || it.at + KEPT_MS <= cx.turn.now.mono
         };
         while let Some((place, _)) = self.kept.pop_front_if(is_over) {
