@@ -21,11 +21,14 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 /// Smaller allocations are counted only afterwards.
 pub const SMALL_BYTES: usize = 16 << 10;
 
-/// How often a write's bytes exist at once: as input, request, value, log entry, frame and flush.
-pub const WRITE_COPIES: usize = 6;
+/// How often a write's bytes exist at once, besides its input: as value, log entry, frame, message and flush.
+const WRITE_COPIES: usize = 6;
 
-/// The same for a log entry: as pieces, frame, payload and value.
-pub const ENTRY_COPIES: usize = 4;
+/// Its input, as a message and as a request, is counted before it executes.
+const INPUT_COPIES: usize = 2;
+
+/// The same for a log entry: as pieces, frame, payload, value and flush.
+pub const ENTRY_COPIES: usize = 6;
 
 /// The same for a reply: in its buffer, which may be moved to grow, and in a message.
 pub const REPLY_COPIES: usize = 3;
@@ -40,9 +43,9 @@ pub enum Use {
     Data,
     /// Connections and what they register. It stays until the client gives it up.
     State,
-    /// Commands that have not executed yet.
+    /// Commands that have not executed yet, here or at their leader.
     Input,
-    /// Clients' requests in flight, and replies that they have not read.
+    /// Replies that clients have not read.
     Output,
     /// Writes and messages on their way to the disk or to peers.
     Work,
@@ -98,7 +101,7 @@ impl Budget {
 
     /// Returns the most that one request may send or write.
     pub fn write_bytes_max(&self) -> usize {
-        self.request_bytes_max() / WRITE_COPIES
+        self.request_bytes_max() / (WRITE_COPIES + INPUT_COPIES)
     }
 
     /// Returns the most that one request may load or reply.
@@ -338,8 +341,10 @@ impl Account {
     pub fn charge_write(&self, bytes: usize) -> Result<(), Shortage> {
         if bytes <= SMALL_BYTES {
             Ok(())
+        } else if bytes > self.budget.write_bytes_max() {
+            self.charge_large(usize::MAX)
         } else {
-            self.charge_large(bytes.saturating_mul(WRITE_COPIES))
+            self.charge_large(bytes * WRITE_COPIES)
         }
     }
 
@@ -469,7 +474,8 @@ mod tests {
     fn a_request_waits_for_others_or_never_fits() {
         let [a, b] = workers();
         assert_eq!(a.charge(61 * MIB), Err(Shortage::Never));
-        assert_eq!(a.charge_write(10 * MIB), Ok(()));
+        assert_eq!(a.charge_write(8 * MIB), Err(Shortage::Never));
+        assert_eq!((a.charge_write(7 * MIB), a.charge(18 * MIB)), (Ok(()), Ok(())));
         assert_eq!(a.charge(MIB), Err(Shortage::Never));
         assert_eq!(b.charge(11 * MIB), Err(Shortage::Now(11 * MIB)));
         assert_eq!(b.charge(10 * MIB), Ok(()));

@@ -33,6 +33,7 @@ pub mod unmergeable;
 mod zset;
 
 pub use dump::{dump_libraries, read_libraries};
+use quorate_base::budget::SMALL_BYTES;
 
 /// Every family.
 pub const FAMILIES: &[Family] = &[
@@ -59,6 +60,20 @@ pub const INTERNAL: &[Spec] = generic::INTERNAL;
 /// Every command of the data layer.
 pub fn all() -> impl Iterator<Item = &'static Spec> {
     FAMILIES.iter().flat_map(|family| family.commands)
+}
+
+/// Returns the length of a write's long members, fields and group names. Tables store those as keys, which
+/// takes twice the memory of a value.
+pub fn long_name_bytes(spec: &Spec, args: &[&[u8]]) -> usize {
+    let step = match spec.name {
+        "xadd" => return 0,
+        "hset" | "hmset" | "hsetnx" => 2,
+        _ => 1,
+    };
+    let families = [hash::COMMANDS, set::COMMANDS, zset::COMMANDS, geo::COMMANDS, stream::COMMANDS];
+    let has_names = families.into_iter().flatten().any(|it| it.name == spec.name);
+    let lengths = args.iter().skip(2).step_by(step).map(|it| it.len());
+    if has_names { lengths.filter(|len| *len > SMALL_BYTES).sum() } else { 0 }
 }
 
 /// Whether a write gives its key a TTL, or asks to keep one.

@@ -21,6 +21,7 @@ use quorate_base::{Index, Millis, Prng, ShardId};
 use quorate_data::command::Block;
 use quorate_data::command::{Trait, flag};
 use quorate_data::commands::demand;
+use quorate_data::commands::long_name_bytes;
 use quorate_data::settings::Settings;
 use quorate_data::{Ctx, Db, Error, Keyspace, Spec, database};
 use quorate_protocol::request::Args;
@@ -80,9 +81,10 @@ impl Call<'_> {
             }
         }
         if self.spec.is(flag::WRITE) {
-            settings
-                .memory
-                .charge_write(self.args.iter().map(|it| it.len() + ARGUMENT_BYTES).sum())?;
+            let bytes: usize = self.args.iter().map(|it| it.len() + ARGUMENT_BYTES).sum();
+            if bytes > SMALL_BYTES {
+                settings.memory.charge_write(bytes + long_name_bytes(self.spec, self.args))?;
+            }
         }
         if self.mode.in_transaction {
             let start = out.len();

@@ -3,10 +3,10 @@
 
 use crate::host::{ExecutorHost, HasExecutor};
 use crate::jobs::blocked::wake_waiters;
+use crate::jobs::loading::data_calls;
 use crate::output::Output;
 use crate::script::run_script;
 use crate::space_rules::{check_mergeable, check_timeless};
-use quorate_base::budget::Shortage;
 use quorate_base::{Index, ShardId};
 use quorate_data::command::{Block, flag};
 use quorate_data::commands::in_database;
@@ -25,6 +25,7 @@ use quorate_node_replica::log_outputs::bound_turn;
 use quorate_node_replica::shards::{Shards, Trace};
 use quorate_protocol::calls::Caller;
 use quorate_protocol::ids::{ConnId, NO_CONN};
+use quorate_protocol::request::Args;
 use quorate_resp::Proto;
 use smallvec::SmallVec;
 
@@ -218,25 +219,22 @@ pub(crate) fn run_call(
         run_data_call(worker, call, out)
     };
     watch.iter().for_each(|read| worker.cx.turn.note_reading(read()));
-    if result.is_err() {
-        await_memory(worker, call);
+    if result.is_err() && call.mode.may_miss {
+        worker.executor.scripts.wants_data |=
+            loader(worker).await_memory(call.shards, &[(call.spec, call.args)]);
     }
     result
 }
 
-/// Asks the caller to retry a command that has failed because others use the memory.
+/// Asks the caller to retry a transaction that has failed because others use the memory.
 #[cold]
-fn await_memory(worker: &mut Stack<impl HasExecutor>, call: &Call<'_>) {
-    let memory = &worker.cx.settings.memory;
-    // A rollback resets the variables of a function's library.
-    if let Some(Shortage::Now(bytes)) = memory.shortage()
-        && call.mode.may_miss
-        && !call.spec.is(flag::FUNCTION)
-    {
-        memory.cancel_request();
-        worker.executor.scripts.wants_data |=
-            loader(worker).await_memory(call.shards, call.args, bytes);
-    }
+pub fn await_memory<'a>(
+    worker: &mut Stack<impl HasExecutor>,
+    shards: &[ShardId],
+    commands: impl Iterator<Item = &'a Args>,
+) {
+    let calls = data_calls(&worker.cx, commands);
+    worker.executor.scripts.wants_data = loader(worker).await_memory(shards, &calls);
 }
 
 /// Like [`run_call`], for commands other than scripts.

@@ -6,7 +6,7 @@
 pub mod queries;
 
 use crate::atomic_unit::{abort_text, commit_unit, publish_at_commit, publish_committed};
-use crate::execute::{execute_detached, execute_in, try_in};
+use crate::execute::{await_memory, execute_detached, execute_in, try_in};
 use crate::handlers::{migrator, participant};
 use crate::host::{ExecutorHost, HasExecutor};
 use crate::jobs::acquire::{advance_next, release_shards_of};
@@ -226,9 +226,26 @@ fn serve_exec(
         }
         (None, Ok(done)) => finish(worker, request, done),
         (None, Err(failure)) => {
+            await_memory(worker, &[request.shard], commands.iter());
+            if worker.executor.scripts.take_retry().is_some() {
+                return serve_again(worker, request, proto, Body::Exec { watched, commands });
+            }
             refuse_part(worker, request, replies::error(&abort_text(true, &failure)));
         }
     }
+}
+
+/// Repeats a request that was rolled back, once it has its data and memory.
+fn serve_again(
+    worker: &mut Stack<impl ExecutorHost>,
+    request: PendingRequest,
+    proto: Proto,
+    body: Body,
+) {
+    if let Some(body) = pass_locks(worker, request, proto, body) {
+        serve_body(worker, request, proto, body);
+    }
+    wake_waiters(worker, request.shard);
 }
 
 /// Drops blocked jobs and lock waiters with this request id.
@@ -286,10 +303,7 @@ fn serve_command<H: ExecutorHost>(
     if let Some(wanted) = worker.executor.scripts.take_wanted() {
         return widen_script(worker, request, proto, Body::Command(kept.clone()), wanted);
     } else if std::mem::take(&mut worker.executor.scripts.wants_data) {
-        if let Some(body) = pass_locks(worker, request, proto, Body::Command(kept.clone())) {
-            serve_body(worker, request, proto, body);
-        }
-        return wake_waiters(worker, request.shard);
+        return serve_again(worker, request, proto, Body::Command(kept.clone()));
     } else if spec.is(flag::SCRIPT) && result.as_ref().is_err_and(Error::is_failure) {
         // `QUORATE OUTCOME` must not call an aborted script executed.
         return refuse_part(worker, request, done.reply);

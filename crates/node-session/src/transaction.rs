@@ -11,7 +11,7 @@ pub mod questions;
 
 use crate::byzantine;
 use crate::clients::memory;
-use crate::conn::{Conn, Watched};
+use crate::conn::{Conn, Multi, Watched};
 use crate::dispatch::jobs::{is_exec_loaded, may_use, park, park_aside, run_server_command};
 use crate::host::{HasSessions, SessionHost};
 use crate::notify::tracking::handler::{changes_tracking, note_queued_read};
@@ -28,7 +28,7 @@ use quorate_node_context::rights::{Access, check_access_inside};
 use quorate_node_context::stack::Stack;
 use quorate_node_executor::atomic_unit::{abort_text, publish_at_commit};
 use quorate_node_executor::databases::key_names;
-use quorate_node_executor::execute::{Dependencies, execute_in_unit, hold_reply};
+use quorate_node_executor::execute::{Dependencies, await_memory, execute_in_unit, hold_reply};
 use quorate_node_executor::handlers::space_rules;
 use quorate_node_executor::jobs::Work;
 use quorate_node_executor::jobs::blocked::release_waiter;
@@ -180,12 +180,15 @@ pub fn exec(worker: &mut Stack<impl SessionHost>, conn: &mut Conn, _: &[&[u8]]) 
         return exec_replicated(worker, conn, &shards, changes_definitions);
     }
     if !may_use(worker, conn, &shards) {
-        park(worker, conn, Work::Exec, &shards);
-    } else if is_exec_loaded(worker, conn, &shards) {
-        execute_queued(worker, conn, &shards);
-    } else {
-        park_aside(worker, conn, Work::Exec, &shards);
+        return park(worker, conn, Work::Exec, &shards);
     }
+    if is_exec_loaded(worker, conn, &shards) {
+        execute_queued(worker, conn, &shards);
+        if worker.executor.scripts.take_retry().is_none() {
+            return;
+        }
+    }
+    park_aside(worker, conn, Work::Exec, &shards);
 }
 
 /// A standalone node cannot rerun a transaction whose script turns out to need a shard that another worker
@@ -203,7 +206,7 @@ fn shards_in_exec(
     }
 }
 
-/// Executes what the client queued; all shards that it needs are here.
+/// Executes what the client queued, or leaves it for a retry. All shards that it needs are here.
 pub(crate) fn execute_queued(
     worker: &mut Stack<impl SessionHost>,
     conn: &mut Conn,
@@ -213,21 +216,37 @@ pub(crate) fn execute_queued(
     for &shard in shards {
         worker.replicas.shards.touch(&mut worker.cx.turn, shard);
     }
+    let selected = conn.selected;
     let multi = conn.end_multi().expect("EXEC was seen to follow MULTI");
     let watched = std::mem::take(&mut conn.watched);
-    let mut broken = false;
-    for w in watched {
-        let shard = worker.replicas.shards.db.map().place(&w.key).shard;
-        let changed =
-            worker.replicas.shards.db.shard(shard).interest().has_changed(&w.key, w.token);
+    let shards_here = &mut worker.replicas.shards;
+    let is_broken = watched.iter().any(|w| {
+        let shard = shards_here.db.map().place(&w.key).shard;
         // A key that expired since it was watched counts as changed.
-        broken |= changed || w.live && !is_live(&mut worker.replicas.shards, &w.key);
-        worker.replicas.shards.db.shard(shard).interest().unwatch(&w.key);
-    }
-    if broken {
+        shards_here.db.shard(shard).interest().has_changed(&w.key, w.token)
+            || w.live && !is_live(shards_here, &w.key)
+    });
+    if is_broken {
         conn.reply().null_array();
+    } else {
+        execute_atomically(worker, conn, &multi, shards);
+    }
+    if worker.executor.scripts.needs_retry() {
+        (conn.multi, conn.watched, conn.selected) = (Some(multi), watched, selected);
         return;
     }
+    for w in watched {
+        let shard = worker.replicas.shards.db.map().place(&w.key).shard;
+        worker.replicas.shards.db.shard(shard).interest().unwatch(&w.key);
+    }
+}
+
+fn execute_atomically(
+    worker: &mut Stack<impl SessionHost>,
+    conn: &mut Conn,
+    multi: &Multi,
+    shards: &[ShardId],
+) {
     if !worker.cx.topology.in_cluster()
         && multi.queued.iter().any(|it| definition_changes::is_change(worker, it))
     {
@@ -244,6 +263,17 @@ pub(crate) fn execute_queued(
         (conn.selected, conn.proto) = (multi.began_in, proto);
         conn.output.buffer().truncate(start);
         conn.questions = Default::default();
+        // Other commands have effects that no rollback undoes.
+        if multi.queued.iter().all(|(command, _)| match command {
+            Command::Data(_) => true,
+            Command::Server(spec) => spec.channels == Channels::Published,
+        }) {
+            await_memory(worker, shards, multi.queued.iter().map(|(_, args)| args));
+        }
+        if worker.executor.scripts.needs_retry() {
+            conn.in_exec = false;
+            return;
+        }
         conn.error(&abort_text(true, &failure));
     }
     conn.in_exec = false;

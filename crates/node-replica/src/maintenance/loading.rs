@@ -5,11 +5,12 @@
 //! Results wake the shard's waiters, which ask again. They also retry at every maintenance interval,
 //! which renews the pins on their keys.
 
-use super::memory_waits::MemoryWaits;
+use super::memory_waits::{Identity, MemoryWaits};
 use crate::maintenance::script_misses::ScriptMisses;
 use crate::shards::Shards;
 use quorate_base::Millis;
 use quorate_base::ShardId;
+use quorate_base::budget::Shortage;
 use quorate_cluster::config::Config;
 use quorate_data::Keyspace;
 use quorate_data::command::{Spec, Split, flag};
@@ -134,10 +135,17 @@ impl Loader<'_> {
             || self.request(Execution::Alone, shards, &[(spec, args)], &[]) == Wait::No
     }
 
-    /// Returns whether a command that lacks `bytes` of memory should wait for them.
-    pub fn await_memory(&mut self, shards: &[ShardId], args: &[&[u8]], bytes: usize) -> bool {
+    /// Returns whether a request that has just failed should wait, because others use the memory that it needs.
+    #[cold]
+    pub fn await_memory<'k>(
+        &mut self,
+        shards: &[ShardId],
+        calls: &[(&Spec, impl AsRef<[&'k [u8]]>)],
+    ) -> bool {
+        let Some(Shortage::Now(bytes)) = self.settings.memory.shortage() else { return false };
+        self.settings.memory.cancel_request();
         self.loading.active.extend(shards);
-        self.loading.memory.add(self.turn.now.mono, &self.config.budget, args, bytes)
+        self.loading.memory.add(self.turn.now.mono, &self.config.budget, Identity::of(calls), bytes)
     }
 
     /// Like [`Self::is_loaded`], for `WATCH`.
@@ -153,9 +161,13 @@ impl Loader<'_> {
         calls: &[(&Spec, impl AsRef<[&'k [u8]]>)],
         watched: &[&[u8]],
     ) -> Wait {
-        if let ([(_, args)], Execution::Alone) = (calls, execution)
+        if execution != Execution::InScript
             && self.loading.awaits_memory()
-            && self.loading.memory.holds(self.turn.now.mono, &self.config.budget, args.as_ref())
+            && self.loading.memory.holds(
+                self.turn.now.mono,
+                &self.config.budget,
+                Identity::of(calls),
+            )
         {
             self.loading.active.extend(shards);
             return Wait::Long;

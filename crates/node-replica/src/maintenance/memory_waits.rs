@@ -6,6 +6,7 @@
 use quorate_base::Millis;
 use quorate_base::budget::Budget;
 use quorate_base::hash::hash64;
+use quorate_data::Spec;
 use std::collections::BTreeMap;
 
 /// How long requests wait while none of them gets its memory. Stalled clients are closed sooner.
@@ -21,7 +22,7 @@ const HASHED: usize = 64;
 
 #[derive(Debug, Default)]
 pub(crate) struct MemoryWaits {
-    wanted: BTreeMap<u64, Wanted>,
+    wanted: BTreeMap<Identity, Wanted>,
     /// When a request last got its memory.
     progress_at: Millis,
 }
@@ -47,15 +48,9 @@ impl MemoryWaits {
     }
 
     /// Notes that a request needs at least `bytes`. Returns false if its wait for as much has timed out.
-    pub(crate) fn add(
-        &mut self,
-        now: Millis,
-        budget: &Budget,
-        args: &[&[u8]],
-        bytes: usize,
-    ) -> bool {
+    pub(crate) fn add(&mut self, now: Millis, budget: &Budget, id: Identity, bytes: usize) -> bool {
         let new = Wanted { bytes: 0, since: now, asked_at: now, was_asked: false };
-        let wanted = self.wanted.entry(identity(args)).or_insert(new);
+        let wanted = self.wanted.entry(id).or_insert(new);
         if bytes <= wanted.bytes {
             if now >= wanted.since + ATTEMPTS_MS {
                 // Equal requests go on waiting.
@@ -72,8 +67,8 @@ impl MemoryWaits {
     }
 
     /// Whether a request should wait on.
-    pub(crate) fn holds(&mut self, now: Millis, budget: &Budget, args: &[&[u8]]) -> bool {
-        let Some(wanted) = self.wanted.get_mut(&identity(args)) else { return false };
+    pub(crate) fn holds(&mut self, now: Millis, budget: &Budget, id: Identity) -> bool {
+        let Some(wanted) = self.wanted.get_mut(&id) else { return false };
         (wanted.asked_at, wanted.was_asked) = (now, true);
         if wanted.bytes <= budget.room() {
             self.progress_at = now;
@@ -88,8 +83,15 @@ impl MemoryWaits {
     }
 }
 
-fn identity(args: &[&[u8]]) -> u64 {
-    let add =
-        |hash: u64, arg: &&[u8]| hash64(hash ^ arg.len() as u64, &arg[..arg.len().min(HASHED)]);
-    args.iter().take(HASHED).fold(args.len() as u64, add)
+/// What a command or transaction is recognised by.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Identity(u64);
+
+impl Identity {
+    pub(crate) fn of<'k>(calls: &[(&Spec, impl AsRef<[&'k [u8]]>)]) -> Self {
+        let add =
+            |hash: u64, arg: &&[u8]| hash64(hash ^ arg.len() as u64, &arg[..arg.len().min(HASHED)]);
+        let args = calls.iter().flat_map(|(_, args)| args.as_ref());
+        Self(args.clone().take(HASHED).fold(args.count() as u64, add))
+    }
 }

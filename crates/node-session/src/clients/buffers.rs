@@ -87,6 +87,7 @@ pub(crate) struct Held {
     /// The part of its unsent bytes that other clients get too.
     pub(crate) unsent_shared: usize,
     input: usize,
+    owed: usize,
     output: usize,
 }
 
@@ -121,7 +122,8 @@ impl Buffers {
         // A blocked command may never get the reply that is expected.
         // Any other is kept for resending while its message travels and its log entry is written.
         let owed = if conn.is_blocking() { 0 } else { OWED_COPIES * conn.output.owed_bytes() };
-        let output = unread + owed - conn.buffers.unsent_shared - conn.output.shared_bytes();
+        memory.change(Use::Input, std::mem::replace(&mut conn.buffers.owed, owed), owed);
+        let output = unread - conn.buffers.unsent_shared - conn.output.shared_bytes();
         memory.change(Use::Output, std::mem::replace(&mut conn.buffers.output, output), output);
 
         conn.is_crowded = memory.level() != Level::Calm;
@@ -149,7 +151,7 @@ impl Buffers {
 
     /// Removes a disconnected client.
     pub(crate) fn forget(&mut self, memory: &Account, conn: &Conn) {
-        memory.change(Use::Input, conn.buffers.input, 0);
+        memory.change(Use::Input, conn.buffers.input + conn.buffers.owed, 0);
         memory.change(Use::Output, conn.buffers.output, 0);
         self.full.remove(&conn.id);
         self.senders.remove(&conn.id);

@@ -131,7 +131,9 @@ pub(crate) fn is_exec_loaded(
     conn: &Conn,
     shards: &[ShardId],
 ) -> bool {
-    if worker.replicas.shards.are_resident(shards) {
+    if worker.replicas.shards.are_resident(shards)
+        && !worker.replicas.maintenance.loading.awaits_memory()
+    {
         return true;
     }
     let queued = conn.multi.iter().flat_map(|multi| &multi.queued);

@@ -8,7 +8,7 @@ use quorate_protocol::event::Event;
 
 const MIB: usize = 1 << 20;
 
-/// A request may write 1 MiB, and reply with 2 MiB.
+/// A request may write 768 KiB, and reply with 2 MiB.
 fn config() -> Config {
     Config { budget: Budget::new(8 * MIB, 0), ..Node::config(1, 1, Durability::Sync) }
 }
@@ -63,7 +63,7 @@ fn a_script_may_read_more_than_fits_at_once() {
 fn a_request_waits_until_an_unread_reply_is_gone() {
     let mut node = Node::with_config(config());
     let [slow, reader, other] = [(); 3].map(|()| node.client());
-    node.check(reader, "SETRANGE v 999999 x", ":1000000|");
+    node.check(reader, "SETRANGE v 699999 x\r\nSETRANGE v 999999 x", ":700000|:1000000|");
     node.turn(0, vec![Event::Backlog { conn: slow, bytes: 5 * MIB, shared: 0 }]);
     node.check(reader, "GET v\r\nPING", "");
     node.check(other, "INCR n", ":1|");
@@ -92,10 +92,67 @@ fn a_leader_makes_a_request_wait_and_then_gives_up() {
 }
 
 #[test]
+fn transactions_and_functions_wait_too() {
+    let library = "#!lua name=l\nredis.register_function('f', function(keys) \
+        redis.call('INCR', keys[1]) return redis.call('SETRANGE', 'w{n}', 499999, 'x') end)";
+    let mut cluster = Cluster::with(3, &config());
+    cluster.elect();
+    let leader = cluster.leader(0).unwrap();
+    let budget = cluster.nodes[leader].config.budget.clone();
+    let client = cluster.nodes[leader].client();
+    cluster.nodes[leader].ask(client, &["FUNCTION", "LOAD", library]);
+    cluster.advance(500);
+    cluster.nodes[leader].text(client);
+    assert_eq!(cluster.wait(leader, client, "WATCH n", 100), "+OK|");
+    for (request, early, late) in [
+        (
+            "MULTI\r\nINCR n\r\nSETRANGE v 499999 x\r\nEXEC",
+            "+OK|+QUEUED|+QUEUED|",
+            "*2|:1|:500000|",
+        ),
+        ("FCALL f 1 n", "", ":500000|"),
+    ] {
+        let taken = budget.hold(5 * MIB);
+        assert_eq!(cluster.wait(leader, client, request, 1_000), early);
+        cluster.advance(500);
+        drop(taken);
+        cluster.advance(200);
+        assert_eq!(cluster.nodes[leader].text(client), late);
+    }
+    assert_eq!(cluster.wait(leader, client, "GET n", 100), "$1|2|");
+}
+
+#[test]
+fn a_standalone_transaction_waits_and_keeps_watching() {
+    let mut node = Node::with_config(config());
+    let [client, other] = [(); 2].map(|()| node.client());
+    for (changes, reply) in [("PING", "*2|:1|:500000|"), ("DEL n v", "*-1|")] {
+        let taken = node.config.budget.hold(5 * MIB);
+        let request = "WATCH n\r\nMULTI\r\nINCR n\r\nSETRANGE v 499999 x\r\nEXEC";
+        node.run(other, "DEL v");
+        node.check(client, request, "+OK|+OK|+QUEUED|+QUEUED|");
+        node.run(other, changes);
+        drop(taken);
+        node.advance(200);
+        assert_eq!(node.text(client), reply);
+    }
+}
+
+#[test]
+fn a_long_member_counts_twice() {
+    let mut node = Node::with_config(config());
+    let (client, long) = (node.client(), "v".repeat(500_000));
+    assert_eq!(node.ask(client, &["HSET", "h", "f", &long]), ":1|");
+    for words in [["HSET", "h", &long, "v"], ["ZADD", "z", "1", &long], ["SADD", "s", "a", &long]] {
+        assert!(node.ask(client, &words).starts_with("-OOM the request needs more"));
+    }
+}
+
+#[test]
 fn senders_take_turns_and_one_that_stalls_is_closed() {
     let mut node = Node::with_config(config());
     let mut request = Vec::new();
-    quorate_resp::write_request(&mut request, &["SET", "k", &"v".repeat(800_000)]);
+    quorate_resp::write_request(&mut request, &["SET", "k", &"v".repeat(760_000)]);
     let (start, end) = request.split_at(700_000);
     let clients = [(); 3].map(|()| node.client());
     clients.iter().for_each(|client| node.feed(*client, start));

@@ -19,8 +19,8 @@ const KEYS: [(&str, &str); 7] = [
 
 const NUMBERS: [&str; 4] = ["0", "-1", "4000000000", "-4000000000"];
 
-/// Just below the longest argument.
-const LONG_BYTES: usize = 14 << 20;
+/// Just below the longest member, and the longest argument.
+const LONG_BYTES: [usize; 2] = [11 << 19, 11 << 20];
 
 /// Just below the most arguments.
 const REPEATS: usize = 200_000;
@@ -91,7 +91,7 @@ fn variants(words: &[&str]) -> Vec<Vec<String>> {
         all.extend(NUMBERS.map(|number| with(at, number)));
     }
     if words.len() > 1 {
-        all.push(with(words.len() - 1, &"x".repeat(LONG_BYTES)));
+        all.extend(LONG_BYTES.map(|len| with(words.len() - 1, &"x".repeat(len))));
     }
     for count in (1..=2).filter(|count| *count < words.len()) {
         let end = words[words.len() - count..].iter().cycle().take(REPEATS);
