@@ -12,3 +12,10 @@ pub fn hash64(seed: u64, bytes: &[u8]) -> u64 {
 pub fn checksum(bytes: &[u8]) -> u64 {
     xxhash_rust::xxh3::xxh3_64(bytes)
 }
+
+/// XXH3-128 of the concatenated `parts`.
+pub fn hash128(parts: &[&[u8]]) -> u128 {
+    let mut hasher = xxhash_rust::xxh3::Xxh3::new();
+    parts.iter().for_each(|part| hasher.update(part));
+    hasher.digest128()
+}

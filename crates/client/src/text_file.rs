@@ -12,6 +12,8 @@ use std::path::Path;
 pub enum Content {
     /// Every character counts.
     Text,
+    /// Like `Text`, but a line that begins with `#` may have any encoding.
+    Commented,
     /// Only ASCII counts, as in PEM. Comments may have any encoding, and files may be concatenated.
     Ascii,
     /// Like `Text`, but any character is valid.
@@ -71,8 +73,10 @@ pub fn read_from(
     }
     // A tool that converts a file may put its mark before the one that was there.
     let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n");
+    let is_valid = |line: &str| !line.contains('\u{fffd}') || line.trim_start().starts_with('#');
     match content {
         Content::Ascii => Ok(text.replace('\u{feff}', "")),
+        Content::Commented if text.split(['\n', '\r']).all(is_valid) => Ok(text),
         _ if is_malformed => Err(TextError::Encoding),
         _ => Ok(text),
     }
@@ -103,6 +107,7 @@ mod tests {
         for (bytes, content, cause) in [
             (&b"\xE9"[..], Content::Text, "not valid UTF-8"),
             (b"\xE9", Content::Secret, "not valid UTF-8"),
+            (b"# a\nb \xE9", Content::Commented, "not valid UTF-8"),
             (b"\xFF\xFEa\0b", Content::Text, "not valid UTF-8"),
             (b"a\0b\0", Content::Text, "without a byte order mark"),
             (b"a\0b\0", Content::Ascii, "without a byte order mark"),
@@ -115,6 +120,7 @@ mod tests {
     #[test]
     fn some_contents_tolerate_more() {
         assert_eq!(decoded(b"\xE9\n\xEF\xBB\xBFa", Content::Ascii).unwrap(), "\u{fffd}\na");
+        assert_eq!(decoded(b" #\xE9\na", Content::Commented).unwrap(), " #\u{fffd}\na");
         assert_eq!(decoded(b"a\0b", Content::Secret).unwrap(), "a\0b");
     }
 }

@@ -139,6 +139,8 @@ pub const CLIENTS_MAX: usize = 10_000;
 /// Node details for INFO and HELLO.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct About {
+    /// The lowercase names of commands that this node takes from no client and no script.
+    pub disabled_commands: Vec<String>,
     /// Other machines are refused while the default user has no password.
     pub is_protected: bool,
     /// `maxclients`, which the runtime enforces.

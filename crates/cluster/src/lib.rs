@@ -63,7 +63,7 @@ use quorate_base::{Millis, ShardId, SpaceId};
 use quorate_data::place::{Migration, SpaceMap};
 use quorate_log::ElectionRule;
 use replica_sets::ReplicaSet;
-pub use restored::MetaShard;
+pub use restored::{MetaShard, stop_following};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Marks the maps that this release writes, so that a later one can tell what it meets. Nothing

@@ -49,6 +49,26 @@ impl MetaShard {
     }
 }
 
+/// Returns definitions that no longer follow a Redis server, if these do. Its next full sync would replace
+/// what was restored.
+fn without_source(bytes: &[u8]) -> Option<Vec<u8>> {
+    let mut definitions =
+        Definitions::decode(bytes).filter(|it| it.authority().server.is_some())?;
+    Change::Follow(None).apply(&mut definitions).ok()?;
+    Some(definitions.encode())
+}
+
+/// Returns the flush that ends following, if a restored standalone node has stored that in this shard.
+pub fn stop_following(mut keyspace: Keyspace, now: Millis) -> Result<Option<Flush>, String> {
+    keyspace.load_metadata().map_err(|error| error.to_string())?;
+    let Some(definitions) = without_source(keyspace.metadata().1) else { return Ok(None) };
+    keyspace.load_requests().map_err(|error| error.to_string())?;
+    let (next, term) = (keyspace.durable().applied + 1, keyspace.durable().term);
+    keyspace.begin_batch(next, now);
+    keyspace.set_metadata(&definitions);
+    Ok(Some(keyspace.flush_now(next, term)))
+}
+
 impl ClusterMap {
     /// Turns this into the map of a new cluster whose only node, `own`, hosts all shards. Returns
     /// the node's id. `id` must be random, and the caller must set new `secrets`.
@@ -64,12 +84,8 @@ impl ClusterMap {
         self.ca = CaState::default();
         self.give_shards_to(self.last_node);
         self.restore_rules(self.last_node);
-        // No node would hold the links to the source, and all writes would be refused.
-        if let Some(mut definitions) = Definitions::decode(&self.functions.1)
-            && definitions.authority().server.is_some()
-            && Change::Follow(None).apply(&mut definitions).is_ok()
-        {
-            self.functions = (self.version, definitions.encode());
+        if let Some(definitions) = without_source(&self.functions.1) {
+            self.functions = (self.version, definitions);
         }
         self.last_node
     }

@@ -1,16 +1,19 @@
 //! The durable state of replication from Redis, by which any node can check a cutover.
 //!
 //! ```text
-//! record   format = 1 │ authority │ heard │ sync began │ flags (1 partial, 2 TLS, 4 behind) │ id │ missing │ link …
+//! record   format = 2 │ authority │ heard │ sync began │ flags (1 partial, 2 TLS, 4 behind, 8 position) │ id │
+//!          missing │ [position] │ count │ count × replica │ link …
+//! position id │ offset │ database
+//! replica  address │ absent since
 //! link     address │ offset │ up │ id
 //! ```
 //!
-//! Numbers are varints, and texts have a varint length.
+//! Numbers are varints, and texts have a varint length. Format 1 has neither a position nor a count.
 
 use quorate_base::Millis;
 use quorate_base::codec::{Reader, put_bytes, put_varint};
 
-const FORMAT: u64 = 1;
+const FORMAT: u64 = 2;
 
 /// How long a node may apply a source's writes after it has asked the meta group.
 /// At the bound: it stops until the meta group answers again.
@@ -40,6 +43,31 @@ pub struct SourceRecord {
     pub missing: String,
     /// One for each primary.
     pub links: Vec<PrimaryFacts>,
+    /// Where a partial resync can continue. It is removed before the next write is applied, so the data
+    /// is exactly the source's at this position.
+    pub position: Option<SourcePosition>,
+    /// The source's other replicas, one of which may replace it.
+    pub replicas: Vec<SourceReplica>,
+}
+
+/// A place between two commands of a replication stream.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SourcePosition {
+    /// The replication id.
+    pub id: String,
+    /// The bytes before it.
+    pub offset: u64,
+    /// The selected database.
+    pub database: u64,
+}
+
+/// A replica that the source has listed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SourceReplica {
+    /// `host:port`.
+    pub address: String,
+    /// Since when the source no longer lists it, in Unix seconds; otherwise 0.
+    pub absent_since_s: u64,
 }
 
 /// The replication link to one primary.
@@ -67,12 +95,23 @@ impl SourceRecord {
             Vec::new(),
             u64::from(self.is_partial)
                 | u64::from(self.uses_tls) << 1
-                | u64::from(self.is_behind) << 2,
+                | u64::from(self.is_behind) << 2
+                | u64::from(self.position.is_some()) << 3,
         );
         [FORMAT, self.authority, self.heard_s, self.sync_began, flags]
             .into_iter()
             .for_each(|it| put_varint(&mut out, it));
         [&self.id, &self.missing].into_iter().for_each(|it| put_bytes(&mut out, it.as_bytes()));
+        if let Some(SourcePosition { id, offset, database }) = &self.position {
+            put_bytes(&mut out, id.as_bytes());
+            put_varint(&mut out, *offset);
+            put_varint(&mut out, *database);
+        }
+        put_varint(&mut out, self.replicas.len() as u64);
+        for replica in &self.replicas {
+            put_bytes(&mut out, replica.address.as_bytes());
+            put_varint(&mut out, replica.absent_since_s);
+        }
         for link in &self.links {
             put_bytes(&mut out, link.address.as_bytes());
             put_varint(&mut out, link.offset);
@@ -86,10 +125,22 @@ impl SourceRecord {
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let reader = &mut Reader::new(bytes);
         let text = |reader: &mut Reader<'_>| String::from_utf8(reader.bytes()?.to_vec()).ok();
-        reader.varint().filter(|format| *format == FORMAT)?;
+        let format = reader.varint().filter(|format| (1..=FORMAT).contains(format))?;
         let (authority, heard_s, sync_began, flags) =
             (reader.varint()?, reader.varint()?, reader.varint()?, reader.varint()?);
         let (id, missing, mut links) = (text(reader)?, text(reader)?, Vec::new());
+        let (mut position, mut replicas) = (None, Vec::new());
+        if flags & 8 != 0 {
+            position = Some(SourcePosition {
+                id: text(reader)?,
+                offset: reader.varint()?,
+                database: reader.varint()?,
+            });
+        }
+        for _ in 0..if format == 1 { 0 } else { reader.varint()? } {
+            replicas
+                .push(SourceReplica { address: text(reader)?, absent_since_s: reader.varint()? });
+        }
         while !reader.is_empty() {
             links.push(PrimaryFacts {
                 address: text(reader)?,
@@ -108,6 +159,8 @@ impl SourceRecord {
             id,
             missing,
             links,
+            position,
+            replicas,
         })
     }
 }
@@ -115,4 +168,27 @@ impl SourceRecord {
 /// Joins a host and a port.
 pub fn address_of(host: &str, port: u16) -> String {
     if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn both_formats_are_read() {
+        let link = PrimaryFacts { address: "s".into(), is_up: true, offset: 9, id: "a".into() };
+        let mut record = SourceRecord {
+            authority: 3,
+            is_partial: true,
+            links: vec![link],
+            ..Default::default()
+        };
+        assert_eq!(
+            SourceRecord::decode(b"\x01\x03\0\0\x01\0\0\x01s\x09\x01\x01a").as_ref(),
+            Some(&record)
+        );
+        record.position = Some(SourcePosition { id: "a".into(), offset: 9, database: 2 });
+        record.replicas.push(SourceReplica { address: "r".into(), absent_since_s: 7 });
+        assert_eq!(SourceRecord::decode(&record.encode()), Some(record));
+    }
 }

@@ -364,6 +364,8 @@ impl Selector {
             (b"resetkeys", _) => self.keys.clear(),
             (b"allchannels", _) => self.add_channels(b"*")?,
             (b"resetchannels", _) => self.channels.clear(),
+            // Valkey writes it for users that may select any database, as all may here.
+            (b"alldbs", _) => {}
             (b"allcommands", _) => self.add_command(true, "@all"),
             (b"nocommands", _) => self.add_command(false, "@all"),
             (_, [b'~', pattern @ ..]) => self.add_keys(pattern, true, true)?,

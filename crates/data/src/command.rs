@@ -264,6 +264,12 @@ impl<R> Spec<R> {
         self.traits.has(wanted)
     }
 
+    /// Returns the same command under a name that clients cannot call.
+    pub const fn internal(mut self, name: &'static str) -> Self {
+        self.name = name;
+        self.with(flag::INTERNAL)
+    }
+
     /// Marks the command as taking constant or logarithmic time.
     pub const fn fast(self) -> Self {
         self.with(flag::FAST)

@@ -25,6 +25,7 @@ mod set;
 mod sort;
 mod stream;
 mod string;
+pub mod sync;
 pub mod timeout;
 mod trim;
 #[cfg(test)]

@@ -208,6 +208,21 @@ impl Db {
         }
     }
 
+    /// Sets whether the expired keys that are kept for a followed server are hidden from commands.
+    pub(crate) fn hide_expired(&mut self, on: bool) {
+        self.iter_mut().for_each(|keyspace| keyspace.hide_expired(on));
+    }
+
+    /// Returns a number that every change of a database's keys increases. A restart resets it.
+    pub(crate) fn changes(&self, database: u8) -> u64 {
+        self.seen(database).inspect(|it| it.observe_all()).map(|it| it.recorder.last_change()).sum()
+    }
+
+    /// Whether the writes come from a followed server, which has already decided on them.
+    pub(crate) fn is_following(&self) -> bool {
+        self.keeps_expired
+    }
+
     /// Whether a key that expires at this time is gone.
     pub(crate) fn is_past(&self, at: Millis, now: Millis) -> bool {
         at <= now && !self.keeps_expired

@@ -26,6 +26,10 @@ pub struct Settings {
     pub stream_node_max_entries: usize,
     /// `stream-node-max-bytes`
     pub stream_node_max_bytes: usize,
+    /// `stream-idmp-duration`
+    pub stream_idmp_duration: usize,
+    /// `stream-idmp-maxsize`
+    pub stream_idmp_maxsize: usize,
     /// `hll-sparse-max-bytes`
     pub hll_sparse_max_bytes: usize,
     /// `proto-max-bulk-len`: the largest string, bytes
@@ -56,6 +60,8 @@ pub struct Settings {
     pub records_counts: bool,
     /// Whether options and replies stay those of the first byzantine rules; not a Redis setting
     pub has_first_rules: bool,
+    /// Whether commands lack the options that no byzantine rules have; not a Redis setting
+    pub has_fixed_options: bool,
     /// A decoded stream's counters are clamped instead of refused.
     pub clamps_streams: bool,
     /// The most bytes that the compressed parts of a `RESTORE` payload may expand to.
@@ -77,6 +83,8 @@ impl Default for Settings {
             zset_max_listpack_value: 64,
             stream_node_max_entries: 100,
             stream_node_max_bytes: 4096,
+            stream_idmp_duration: 100,
+            stream_idmp_maxsize: 100,
             hll_sparse_max_bytes: 3000,
             proto_max_bulk_len: quorate_base::limits::VALUE_BYTES_MAX,
             acllog_max_len: 128,
@@ -92,6 +100,7 @@ impl Default for Settings {
             command_bytes_max: quorate_base::limits::COMMAND_BYTES_MAX,
             records_counts: true,
             has_first_rules: false,
+            has_fixed_options: false,
             clamps_streams: false,
             expanded_bytes_max: usize::MAX,
             field_ttl_refusal: None,

@@ -8,6 +8,7 @@ pub mod ask;
 pub mod byzantine;
 pub mod catalog;
 pub mod client;
+mod client_filter;
 pub mod cluster;
 pub mod config;
 pub mod connection;

@@ -30,14 +30,9 @@ pub fn on_trusted(sessions: &mut Sessions, id: ConnId) {
     }
 }
 
-/// Handles the runtime's report on the source; `None` means that it stopped following.
-pub fn on_following(worker: &mut WorkerState, source: Option<Box<SourceFacts>>) {
-    worker.cx.redis_sync.is_followed_here = source.is_some();
-    if !worker.cx.topology.in_cluster() {
-        return set_source(worker, source);
-    }
-    // Whether the cluster follows is a setting.
-    on_source(worker, worker.cx.links.node, &source.unwrap_or_default());
+/// Handles the runtime's report on the source.
+pub fn on_following(worker: &mut WorkerState, source: &SourceFacts) {
+    on_source(worker, worker.cx.links.node, source);
     let linked: Vec<NodeId> = worker.cx.links.reachable().collect();
     linked.into_iter().for_each(|node| send_source(&mut worker.cx, node));
 }
@@ -85,45 +80,43 @@ pub(crate) fn follow_authority(worker: &mut WorkerState, authority: Authority) {
     let is_here = |authority: &Authority| {
         authority.server.as_ref().is_some_and(|server| server.node == worker.cx.links.node)
     };
-    if worker.cx.id == 0 && is_here(&worker.cx.redis_sync.authority) && !is_here(&authority) {
-        worker.cx.turn.effects.push(Effect::Unfollow);
+    if worker.cx.id == 0 && (is_here(&worker.cx.redis_sync.authority) || is_here(&authority)) {
+        worker.cx.turn.effects.push(Effect::SourceChanged);
     }
     worker.cx.turn.broadcast(&worker.cx.topology, &|| Message::Authority(authority.number));
     worker.cx.redis_sync.authority = authority;
-    if let (0, false, Some(server)) = (
-        worker.cx.id,
-        worker.cx.redis_sync.is_followed_here,
-        &worker.cx.redis_sync.authority.server,
-    ) && server.node == worker.cx.links.node
-    {
-        let why = "this node has restarted and no longer follows";
-        worker.cx.turn.effects.push(Effect::Notice(ended(why, server)));
-    }
 }
 
 /// Handles a lost link to a node, which may have held the connection to the source.
 pub fn on_follower_gone(worker: &mut WorkerState, node: NodeId) {
     let server = worker.cx.redis_sync.authority.server.as_ref();
-    if let (0, Some(server)) = (worker.cx.id, server.filter(|server| server.node == node)) {
-        let why = format!("node {node} is unreachable, and it held the cluster's connection to");
-        worker.cx.turn.effects.push(Effect::Notice(ended(&why, server)));
+    if let (0, Some(Server { host, port, .. })) =
+        (worker.cx.id, server.filter(|it| it.node == node))
+    {
+        worker.cx.turn.effects.push(Effect::Notice(format!(
+            "node {node} is unreachable, and it held the cluster's connection to {host}:{port}: clients \
+             cannot write; wait for it, or continue at another node with REPLICAOF {host} {port}"
+        )));
     }
     on_source(worker, node, &SourceFacts::default());
 }
 
 pub(crate) fn following_status(cx: &Context) -> Option<FollowingStatus> {
-    let RedisSync { source, authority, is_followed_here, .. } = &cx.redis_sync;
+    let RedisSync { source, authority, .. } = &cx.redis_sync;
     let source = source.as_ref()?;
     let node = authority.server.as_ref().map_or(0, |server| server.node);
-    let ended = node != 0 && node == cx.links.node && !is_followed_here;
+
     Some(FollowingStatus {
         host: source.host.clone(),
         port: source.port,
         node,
-        ended,
         up: source.is_up,
         syncing: source.is_syncing,
         incomplete: source.missing().is_some(),
+        reason: match &*source.incomplete {
+            "" => cx.functions.known.definitions.source_record().unwrap_or_default().missing,
+            reported => reported.into(),
+        },
         heard_ms: source.heard_s.saturating_mul(1_000),
     })
 }
@@ -162,14 +155,6 @@ pub fn on_cut(worker: &mut WorkerState, number: Option<u64>) {
         );
         start(worker, job);
     }
-}
-
-/// Formats the notice that replication from the source has stopped.
-fn ended(why: &str, Server { host, port, .. }: &Server) -> String {
-    format!(
-        "{why} {host}:{port}: clients cannot write; resync with REPLICAOF {host} {port} \
-         REPLACE, or stop following with REPLICAOF NO ONE"
-    )
 }
 
 /// Returns the state of a source that is not connected.

@@ -140,11 +140,13 @@ impl Call<'_> {
             retried: self.mode.retried,
             blocked: None,
         };
-        if is_resident {
-            (self.spec.run)(&mut ctx, self.args)?;
-        } else {
-            demand::run(&mut ctx, self.spec, self.args)?;
-        }
+        quorate_data::commands::sync::with_view(&mut ctx, self.spec, |ctx| {
+            if is_resident {
+                (self.spec.run)(ctx, self.args)
+            } else {
+                demand::run(ctx, self.spec, self.args)
+            }
+        })?;
         settings.memory.shortage().map_or(Ok(ctx.blocked.take()), |it| Err(it.into()))
     }
 }

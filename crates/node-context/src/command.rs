@@ -222,6 +222,7 @@ impl Command {
 }
 
 /// Every command by its name.
+#[derive(Clone)]
 pub struct Commands {
     by_name: HashMap<&'static [u8], Entry, BuildHasherDefault<NameHasher>>,
 }
@@ -232,6 +233,7 @@ pub struct Entry {
     pub command: Command,
     pub group: &'static str,
     pub(crate) category: &'static str,
+    is_disabled: bool,
 }
 
 /// The longest name of a command.
@@ -249,10 +251,23 @@ impl Commands {
     fn add<R>(&mut self, family: &Family<R>, command: fn(&'static Spec<R>) -> Command) {
         for spec in family.commands {
             let (group, category) = (family.group, family.category);
-            let entry = Entry { command: command(spec), group, category };
+            let entry = Entry { command: command(spec), group, category, is_disabled: false };
             let other = self.by_name.insert(spec.name.as_bytes(), entry);
             assert!(other.is_none(), "two commands are called {}", spec.name);
         }
+    }
+
+    /// Hides the commands with these lowercase names from clients and scripts.
+    #[must_use]
+    pub fn disabling(mut self: std::sync::Arc<Self>, names: &[String]) -> std::sync::Arc<Self> {
+        for name in names {
+            if let Some(entry) =
+                std::sync::Arc::make_mut(&mut self).by_name.get_mut(name.as_bytes())
+            {
+                entry.is_disabled = true;
+            }
+        }
+        self
     }
 
     /// Whether one of a transaction's commands publishes a message.
@@ -263,19 +278,36 @@ impl Commands {
     /// Looks up a command that clients may call.
     #[inline]
     pub fn of_client(&self, name: &[u8]) -> Option<Command> {
-        let is_plain = name.first() != Some(&0);
-        self.get(name).filter(|command| is_plain && !command.is(flag::INTERNAL))
+        self.of_connection(name, false)
+    }
+
+    /// Like `of_client`, but a connection that the node trusts also has the disabled commands, and
+    /// those for replication.
+    #[inline]
+    pub fn of_connection(&self, name: &[u8], is_trusted: bool) -> Option<Command> {
+        let entry = self.entry(name).filter(|_| name.first() != Some(&0))?;
+        let is_offered = if entry.command.is(flag::INTERNAL) {
+            is_trusted && entry.command.name().starts_with(quorate_data::commands::sync::PREFIX)
+        } else {
+            is_trusted || !entry.is_disabled
+        };
+        is_offered.then_some(entry.command)
     }
 
     /// Looks up any command by its internal name, which may have a database prefix.
     #[inline]
     pub fn get(&self, name: &[u8]) -> Option<Command> {
+        self.entry(name).map(|entry| entry.command)
+    }
+
+    #[inline]
+    fn entry(&self, name: &[u8]) -> Option<&Entry> {
         let name = database::name(name);
         let mut lower = [0; NAME_BYTES_MAX];
         let lower = lower.get_mut(..name.len())?;
         lower.copy_from_slice(name);
         lower.make_ascii_lowercase();
-        self.by_name.get(&*lower).map(|entry| entry.command)
+        self.by_name.get(&*lower)
     }
 
     /// Returns a call that the node makes up itself, of a command that exists.
@@ -293,7 +325,7 @@ impl Commands {
 
     /// All commands for clients, in order of their names.
     pub fn all(&self) -> Vec<Entry> {
-        let known = self.by_name.values().filter(|entry| !entry.group.is_empty());
+        let known = self.by_name.values().filter(|it| !it.group.is_empty() && !it.is_disabled);
         let mut all: Vec<Entry> = known.copied().collect();
         all.sort_unstable_by_key(|entry| entry.command.name());
         all

@@ -4,12 +4,10 @@
 //! The runtime holds the connection to the source, submits its commands as a trusted client, and
 //! writes the files. This module tracks the state of both.
 //!
-//! In a cluster, one node holds the connection and routes the commands like any client's. Following
-//! is a cluster setting ([`Authority`]), so all nodes reject client writes and keep expired keys
-//! until the source deletes them. Requests carry the version of that setting under which their
-//! client's worker accepted them, which fences off stale writers. A lease stops a node that is cut off.
-//! If the connected node stops, the cluster stays read-only until the
-//! next REPLICAOF, which the log and the status report.
+//! Following is a stored setting ([`Authority`]), so all nodes reject client writes and keep expired keys
+//! until the source deletes them, also after a restart. One node holds the connection and routes the
+//! commands like any client's. Requests carry the version of that setting under which their client's
+//! worker accepted them, which fences off stale writers. A lease stops a node that is cut off.
 //!
 //! An RDB file is a consistent *cut*. New flushes are held back; once none is running, a job that
 //! holds all shards starts a flush of each in one turn. Each table goes to the runtime as soon as
@@ -25,9 +23,8 @@ use std::collections::BTreeMap;
 #[derive(Debug, Default)]
 pub struct RedisSync {
     pub source: Option<Box<SourceFacts>>,
-    /// This node's runtime is following a server. Set before the cluster setting changes, and false
-    /// after a restart.
-    pub is_followed_here: bool,
+    /// The stored record says that a full sync has begun and not ended.
+    pub is_partial: bool,
     pub authority: Authority,
     pub save: SaveFacts,
     /// A cut is pending or in progress, which holds back other flushes.
@@ -42,6 +39,11 @@ impl RedisSync {
     #[inline]
     pub fn source(&self) -> Option<&SourceFacts> {
         self.source.as_deref()
+    }
+
+    /// Whether the keys are only a part of the followed server's, so that clients must not read them.
+    pub fn is_loading(&self) -> bool {
+        self.source().is_some_and(|source| source.is_syncing || self.is_partial)
     }
 
     /// Returns the cluster setting that determines who may write.

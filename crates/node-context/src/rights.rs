@@ -145,7 +145,14 @@ impl Rights {
         let (uses, (channels, are_patterns)) = (uses(command, args), channels(command, args));
         let mut denied = Denied::Command(name.clone());
         for (selector, allowed) in self.user.selectors.iter().zip(&self.allowed) {
-            if !allowed.contains(&name) {
+            let allows_argument = |first: &&[u8]| {
+                allowed
+                    .contains(&format!("{name}|{}", String::from_utf8_lossy(first).to_lowercase()))
+            };
+            let has_argument = !command.is(flag::CONTAINER);
+            if !(allowed.contains(&name)
+                || has_argument && args.get(1).is_some_and(allows_argument))
+            {
                 continue;
             }
             if needs_all_keys && !may_administer(selector, &name) {
@@ -211,6 +218,13 @@ impl Functions {
                     if candidates.any(|categories| selector.allows_command(name, categories)) {
                         allowed.insert(name.clone());
                     }
+                    // A rule such as `+select|0` allows a command with one first argument.
+                    let narrower = selector.commands.iter().map(|rule| &rule.what).filter(|what| {
+                        entries.len() == 1
+                            && is_within(what, name)
+                            && selector.allows_command(what, own)
+                    });
+                    allowed.extend(narrower.cloned());
                 }
             }
         }

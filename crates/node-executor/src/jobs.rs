@@ -28,6 +28,8 @@ pub struct Jobs {
     pub(crate) runnable: VecDeque<JobId>,
     /// When blocked jobs time out.
     pub(crate) deadlines: BTreeSet<(Millis, JobId)>,
+    /// When blocked jobs try again although their keys have not changed.
+    pub(crate) retries: BTreeSet<(Millis, JobId)>,
     /// Jobs of other workers' clients whose replies may be complete.
     pub(crate) replying: Vec<JobId>,
     pub(crate) barriers: Barriers,
@@ -80,6 +82,7 @@ impl Jobs {
             keys: Vec::new(),
             database: None,
             deadline: None,
+            retry_at: None,
             on_timeout: OnTimeout::Null,
             since: None,
             late: false,
@@ -107,7 +110,15 @@ impl Jobs {
 
     /// Returns when a job is next due.
     pub fn deadline(&self, now: Millis) -> Option<Millis> {
-        if self.runnable.is_empty() { self.deadlines.first().map(|&(at, _)| at) } else { Some(now) }
+        let timers = self.deadlines.first().into_iter().chain(self.retries.first());
+        if self.runnable.is_empty() { timers.map(|&(at, _)| at).min() } else { Some(now) }
+    }
+
+    pub(crate) fn set_retry(&mut self, job: &mut Job, at: Option<Millis>) {
+        if let Some(old) = std::mem::replace(&mut job.retry_at, at) {
+            self.retries.remove(&(old, job.id));
+        }
+        self.retries.extend(at.map(|at| (at, job.id)));
     }
 
     pub fn is_empty(&self) -> bool {
@@ -245,6 +256,7 @@ pub struct Job {
     /// The database of a command that may block, with the number that its client selected.
     pub(crate) database: Option<Selected>,
     pub(crate) deadline: Option<Millis>,
+    pub(crate) retry_at: Option<Millis>,
     pub(crate) on_timeout: OnTimeout,
     /// When it began to wait for shards or values, which counts towards its timeout.
     pub(crate) since: Option<Millis>,

@@ -144,7 +144,7 @@ pub struct Conn {
     pub lib_name: Vec<u8>,
     pub lib_version: Vec<u8>,
     pub created: Millis,
-    pub(crate) used: Millis,
+    pub used: Millis,
     pub commands: u64,
     /// The command count up to which keys have been requested from the disk.
     pub(crate) prefetched_until: u64,

@@ -73,6 +73,8 @@ fn install<H: SessionHost>(worker: &mut Stack<H>, known: &Known) {
     H::on_settings_changed(worker, &known.definitions.settings);
     follow_numbers(worker, known.definitions.numbers());
     follow_swaps(worker, known.definitions.swaps());
+    worker.cx.redis_sync.is_partial =
+        known.definitions.source_record().is_some_and(|it| it.is_partial);
     H::on_authority_changed(worker, known.definitions.authority());
     worker.cx.functions.replace_definitions(known.definitions.clone());
     worker.cx.functions.known.version = known.version;
@@ -244,6 +246,8 @@ pub fn submit_definitions(worker: &mut Stack<impl SessionHost>, conn: &mut Conn,
             Err(text) => conn.error(&text),
         }
     } else if is_standalone
+        // A full disk must not prevent a cutover, since only writes can free it.
+        && !matches!(change, Change::Follow(None) | Change::CheckedFollow { server: None, .. })
         && let Err(text) = check_writable(worker, Command::Data(&CHANGE), bytes.len())
     {
         conn.error(&text);

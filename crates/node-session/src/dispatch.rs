@@ -99,7 +99,7 @@ fn handle(
     }
     let mut command = match conn.last {
         Some(last) if args[0].eq_ignore_ascii_case(last.name().as_bytes()) => last,
-        _ => match worker.cx.commands.of_client(args[0]) {
+        _ => match worker.cx.commands.of_connection(args[0], conn.is_trusted) {
             Some(command) => command,
             _ if is_http(args[0]) => {
                 conn.parked = Some(Parked::Closing);
@@ -425,14 +425,20 @@ fn check(
     }
     if worker.cx.redis_sync.source().is_some()
         && !conn.is_trusted
-        && executes(conn, command, args, |it, _| may_write_keys(it))
+        && executes(conn, command, args, |it, _| it.is(flag::WRITE))
     {
         return Err(READ_ONLY.into());
     }
-    if let Some((authority, until)) = conn.source_lease
-        && executes(conn, command, args, |it, args| {
-            may_write_keys(it) || it.with_args(args).is(flag::WRITE)
+    if worker.cx.redis_sync.is_loading()
+        && !conn.is_trusted
+        && executes(conn, command, args, |it, _| {
+            matches!(it, Command::Data(_)) || it.is(flag::READONLY)
         })
+    {
+        return Err("LOADING A full sync from Redis is not finished: see INFO replication".into());
+    }
+    if let Some((authority, until)) = conn.source_lease
+        && executes(conn, command, args, |it, args| it.with_args(args).is(flag::WRITE))
         && (authority != worker.cx.redis_sync.authority().number
             || worker.cx.turn.now.mono >= until)
     {
@@ -447,7 +453,11 @@ fn check(
 /// Whether the command's reply cannot be embedded in the reply to EXEC.
 fn is_forbidden_in_multi(cx: &Context, command: Command, args: &[&[u8]]) -> bool {
     let flags = command.flags() | command.with_args(args).flags();
-    command.with_args(args).is(flag::NO_MULTI)
+    // Sentinel names a new primary in a transaction. Its promotions and demotions stay refused.
+    let moves_source = matches!(command.name(), "slaveof" | "replicaof")
+        && cx.redis_sync.source().is_some()
+        && matches!(args, [_, _, port] if quorate_data::parse::integer(port).is_some());
+    command.with_args(args).is(flag::NO_MULTI) && !moves_source
         || cx.topology.in_cluster() && flags & flag::NO_MULTI_IN_CLUSTER != 0
 }
 
@@ -580,10 +590,6 @@ fn executes(
     let mut queued = conn.multi.iter().flat_map(|multi| &multi.queued);
     test(command, args)
         || command.is(flag::EXECUTES_QUEUED) && queued.any(|(it, args)| test(*it, &args.slices()))
-}
-
-fn may_write_keys(command: Command) -> bool {
-    command.is(flag::WRITE) || command.is(flag::SCRIPT) && !command.is(flag::READONLY)
 }
 
 /// Builds Redis' unknown-command error, which quotes the first arguments.

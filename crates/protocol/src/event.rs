@@ -41,8 +41,8 @@ pub enum Event<'a> {
         /// The connection.
         conn: ConnId,
     },
-    /// The status of the followed Redis server, if any. Sent to every worker.
-    Following(Option<Box<SourceFacts>>),
+    /// The status of the followed Redis server. Sent to every worker.
+    Following(Box<SourceFacts>),
     /// The status of this node's RDB file. Sent to every worker.
     Saving(SaveFacts),
     /// Requests or cancels a consistent cut of all tables. Sent to every worker, which answers with
@@ -394,8 +394,10 @@ pub enum Effect {
         /// The task.
         task: SyncTask,
     },
-    /// Stop following the Redis server: the cluster follows none, or does so through another node.
-    Unfollow,
+    /// This node has to follow a Redis server, or no longer does: the stored setting says which.
+    SourceChanged,
+    /// `REPLICAOF` in a transaction, which no client waits for. It only moves a node that still follows.
+    MoveSource(crate::redis_sync::Source),
     /// The table of a shard, see [`Event::Cut`].
     Cut(CutTable),
     /// The cut with this number failed for this reason.

@@ -670,23 +670,87 @@ impl Audience {
         Self { subscribed_by: Millis::MAX, was_skipped: false, skips_cluster_port: false };
 }
 
-/// The filter of CLIENT LIST and CLIENT KILL. A client must match every field that is set.
+/// The filter of CLIENT LIST and CLIENT KILL.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClientFilter {
-    /// One of these ids.
-    pub ids: Option<Vec<ConnId>>,
-    /// Subscribers (true) or all others; `Some(None)` is a type that no client here has.
-    pub subscriber: Option<Option<bool>>,
-    /// The client's address.
-    pub peer: Option<Vec<u8>>,
-    /// The address it connected to.
-    pub local: Option<Vec<u8>>,
-    /// The client's user.
-    pub user: Option<Vec<u8>>,
+    /// A client must meet all of them.
+    pub conditions: Vec<ClientCondition>,
     /// Excludes the requesting client.
     pub skip_asker: bool,
-    /// Only clients that have been connected for this many seconds.
-    pub age_s: u64,
+}
+
+/// One option of a [`ClientFilter`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ClientCondition {
+    pub attribute: ClientAttribute,
+    pub is_negated: bool,
+    /// Any of them may match.
+    pub values: Vec<Vec<u8>>,
+}
+
+/// What clients can be filtered by.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ClientAttribute {
+    Id,
+    Type,
+    Address,
+    LocalAddress,
+    Ip,
+    User,
+    Name,
+    LibraryName,
+    LibraryVersion,
+    Age,
+    Idle,
+    Database,
+    Flags,
+    Capabilities,
+}
+
+impl ClientAttribute {
+    const NAMES: [(&str, Self); 14] = [
+        ("id", Self::Id),
+        ("type", Self::Type),
+        ("addr", Self::Address),
+        ("laddr", Self::LocalAddress),
+        ("ip", Self::Ip),
+        ("user", Self::User),
+        ("name", Self::Name),
+        ("lib-name", Self::LibraryName),
+        ("lib-ver", Self::LibraryVersion),
+        ("maxage", Self::Age),
+        ("idle", Self::Idle),
+        ("db", Self::Database),
+        ("flags", Self::Flags),
+        ("capa", Self::Capabilities),
+    ];
+
+    /// Looks up the name of an option, in lower case.
+    pub fn named(name: &[u8]) -> Option<Self> {
+        Self::NAMES.iter().find(|it| it.0.as_bytes() == name).map(|it| it.1)
+    }
+
+    pub fn name(self) -> &'static str {
+        Self::NAMES.iter().find(|it| it.1 == self).expect("each has a name").0
+    }
+}
+
+impl ClientFilter {
+    /// Matches the clients with one of these values.
+    pub fn by(attribute: ClientAttribute, values: &[&[u8]]) -> Self {
+        let values = values.iter().map(|it| it.to_vec()).collect();
+        Self {
+            conditions: vec![ClientCondition { attribute, is_negated: false, values }],
+            skip_asker: false,
+        }
+    }
+
+    /// Whether it can match one client at most.
+    pub fn is_unique(&self) -> bool {
+        self.conditions
+            .iter()
+            .any(|it| it.attribute == ClientAttribute::Id && !it.is_negated && it.values.len() == 1)
+    }
 }
 
 /// A worker's answer to a [`Question`].

@@ -12,6 +12,7 @@ use std::sync::Arc;
 pub enum SyncTask {
     /// `REPLICAOF`: follow another server.
     Follow(Source),
+
     /// `REPLICAOF NO ONE`.
     Unfollow {
         /// Accept missing data.
@@ -23,6 +24,10 @@ pub enum SyncTask {
         waits: bool,
     },
 }
+
+/// How the replication id of a snapshot for a Redis replica begins: `quorate` in hexadecimal. By that any
+/// node knows a replica that returns, also after a restart.
+pub const SNAPSHOT_ID_PREFIX: &str = "71756f72617465";
 
 /// A Redis server to follow.
 #[derive(Clone, Debug, PartialEq, Eq)]

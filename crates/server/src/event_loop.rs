@@ -146,14 +146,15 @@ struct Client {
 }
 
 /// Runs a worker until shutdown. Calls `ready` once the worker has sent its initial state, such as
-/// the users, to the other workers.
+/// the users, to the other workers. No timer fires before `starting` is closed: until all have sent
+/// theirs, this worker might expire keys that belong to a followed server.
 pub(crate) async fn run(
     id: WorkerId,
     mut worker: Worker,
     clock: Clock,
     outlets: Outlets,
     (inbox, shortcut): (UnboundedReceiver<Input>, Option<journal::Shortcut>),
-    ready: impl FnOnce(),
+    (ready, starting): (impl FnOnce(), Arc<tokio::sync::Semaphore>),
 ) {
     worker.backup_history().clone_from(&outlets.backup_history.loaded);
     outlets.pulses[usize::from(id)].attach();
@@ -177,7 +178,11 @@ pub(crate) async fn run(
         ended: Cell::new(false),
     });
     shared.turn.notify_one();
-    tokio::task::spawn_local(Rc::clone(&shared).keep_time());
+    let timers = Rc::clone(&shared).keep_time();
+    tokio::task::spawn_local(async move {
+        let _ = starting.acquire().await;
+        timers.await;
+    });
     tokio::task::spawn_local(Rc::clone(&shared).read_inbox());
     shared.end_turns(ready).await;
     shared.outlets.backup_history.flush();
@@ -400,7 +405,10 @@ impl Shared {
             }
             Effect::SaveAndStop { conn, reply_id } => self.save_and_stop(conn, reply_id),
             Effect::Cut(table) => self.ask_redis_sync(redis_sync::Request::Table(table)),
-            Effect::Unfollow => self.ask_redis_sync(redis_sync::Request::Unfollow),
+            Effect::MoveSource(source) => {
+                self.ask_redis_sync(redis_sync::Request::MoveSource(source))
+            }
+            Effect::SourceChanged => self.ask_redis_sync(redis_sync::Request::SourceChanged),
             Effect::NoCut(cut, why) => self.ask_redis_sync(redis_sync::Request::NoCut(cut, why)),
             Effect::CutByBackup => self.ask_redis_sync(redis_sync::Request::CutByBackup),
             Effect::Replicate { conn, names } => self.lend(conn, names),

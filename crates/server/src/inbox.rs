@@ -29,7 +29,7 @@ pub(crate) enum Input {
     /// An internal connection, which needs no authentication.
     Trusted(TcpStream),
     /// The state of replication from a Redis source.
-    Following(Option<Box<SourceFacts>>),
+    Following(Box<SourceFacts>),
     /// The state of the RDB save.
     Saving(SaveFacts),
     /// Starts the consistent cut of all tables that has this number, or ends it.

@@ -2,8 +2,9 @@
 
 use crate::config::Config;
 use crate::error::ServeError;
+use socket2::{Domain, Socket, Type};
 use std::io::{self, ErrorKind};
-use std::net::{Ipv6Addr, SocketAddr, TcpListener, TcpStream};
+use std::net::{Ipv6Addr, SocketAddr, TcpListener, TcpStream, ToSocketAddrs};
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::fs::{FileTypeExt, PermissionsExt};
 use std::os::unix::net::{UnixListener, UnixStream};
@@ -122,10 +123,22 @@ impl Acceptor {
 }
 
 /// Listens with the system's largest backlog. A pool that connects at once overflows the default of 128.
+/// The IPv6 wildcard takes IPv4 connections too, whatever the system's default is.
 fn bind_tcp(address: SocketAddr) -> io::Result<TcpListener> {
-    let listener = TcpListener::bind(address)?;
-    rustix::net::listen(&listener, i32::MAX)?;
-    Ok(listener)
+    let socket = Socket::new(Domain::for_address(address), Type::STREAM, None)?;
+    socket.set_reuse_address(true)?;
+    if address.is_ipv6() {
+        socket.set_only_v6(false)?;
+    }
+    socket.bind(&address.into())?;
+    socket.listen(i32::MAX)?;
+    Ok(socket.into())
+}
+
+/// Listens on the first of a host's addresses that this machine has.
+pub(crate) fn bind_host(address: impl ToSocketAddrs) -> io::Result<TcpListener> {
+    let none = Err(ErrorKind::AddrNotAvailable.into());
+    address.to_socket_addrs()?.fold(none, |bound, next| bound.or_else(|_| bind_tcp(next)))
 }
 
 fn bind_unix(path: &Path, mode: u32) -> io::Result<(UnixListener, PathBuf)> {

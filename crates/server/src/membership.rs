@@ -376,7 +376,7 @@ impl MembershipThread {
     /// Starts founding a cluster.
     fn found(&mut self, client: Client, control: Control) -> Result<(), String> {
         let listen = self.config.peer_listen()?;
-        let listener = TcpListener::bind(listen).map_err(|error| {
+        let listener = crate::listeners::bind_host(listen).map_err(|error| {
             format!(
                 "This node cannot listen for peers on {listen}: {error}. Restart it with a free \
                  local address: --peer-listen ADDR:PORT"

@@ -4,14 +4,16 @@
 //! ```text
 //! exchange          handles client requests; one file is written at a time
 //! save              writes a file from a cut of the tables, or from a backup of the cluster
-//! send              sends a file, then heartbeats
+//! send              sends a file, then heartbeats until the data changes
 //! follow            reads commands from the source
 //! follow: rounds    applies them in order, as a trusted client of this node
 //! follow: reports   reports progress to the source and the workers
+//! follow: watch     asks the source for its other replicas
 //! ```
 
 mod apply;
 mod follow;
+mod following;
 pub(crate) mod last_save;
 mod recorded;
 mod save;
@@ -25,18 +27,19 @@ use crate::membership::Client;
 use crate::observed::Observed;
 use crate::rdb_file::ExportCluster;
 use crate::serve::spawn;
-use follow::{Follower, Inheritance};
+use follow::Follower;
 use last_save::LastSave;
-use quorate_base::text::printable;
-use quorate_cluster::source_record::{LEASE_MS, SourceRecord};
-use quorate_node::{CutTable, SaveFacts, Source, SourceFacts, SyncTask};
+
+use quorate_cluster::source_record::SourceRecord;
+use quorate_node::{CutTable, SaveFacts, Source, SyncTask};
+use send::Changes;
 pub(crate) use send::Receiver;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{self, RecvTimeoutError, Sender};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
-use target::Target;
+
 use trusted::Trusted;
 
 /// Clients awaiting or receiving an RDB file.
@@ -46,8 +49,9 @@ const RECEIVERS_MAX: usize = 16;
 /// Heartbeat interval for clients that await a file.
 const SIGN: Duration = Duration::from_secs(5);
 
-/// How long a node retries a write, which an eventual replica may accept without knowing of a cutover.
-const IN_FLIGHT: Duration = Duration::from_secs(5);
+/// How long a stop waits for the position in the source's stream to be stored.
+/// At the bound: the next start needs a full sync.
+const STOP_WAIT: Duration = Duration::from_secs(3);
 
 /// A request to the Redis sync thread.
 pub(crate) enum Request {
@@ -61,8 +65,12 @@ pub(crate) enum Request {
     NoCut(u64, String),
     /// This node lacks some shards, so the file must come from a backup.
     CutByBackup,
-    /// The cluster has stopped following, or follows through another node.
-    Unfollow,
+    /// The stored setting has changed, or was read at the start.
+    SourceChanged,
+    /// Sentinel has named another primary.
+    MoveSource(Source),
+    /// The node is about to stop, and waits until this is dropped.
+    Stop(Sender<()>),
     /// `SYNC` and `PSYNC`.
     Replicate(Receiver),
     /// A file is complete, or cannot be written.
@@ -91,6 +99,8 @@ struct Writing {
     /// The tables that have arrived, until the cut is complete.
     tables: Option<Vec<CutTable>>,
     earlier_source: Option<SourceRecord>,
+    /// What tells a receiver of later changes; read before the cut.
+    changes: Changes,
 }
 
 pub(crate) struct RedisSyncThread {
@@ -124,6 +134,10 @@ pub(crate) struct State {
     /// Transfers in progress.
     sending: usize,
     follower: Option<Follower>,
+    /// The follower may differ from what the stored setting asks for.
+    must_reconcile: bool,
+    /// The node is stopping, and must not resume following.
+    is_suspended: bool,
     must_wipe: bool,
     /// Set by `SHUTDOWN SAVE`, also for a save that is already running.
     is_stopping: Arc<AtomicBool>,
@@ -146,6 +160,9 @@ impl RedisSyncThread {
             });
             for receivers in served.into_iter().chain([&mut self.state.waiting]) {
                 receivers.retain_mut(Receiver::send_heartbeat);
+            }
+            if self.state.must_reconcile && !self.state.is_suspended {
+                self.state.must_reconcile = self.reconcile().is_err();
             }
             self.wipe();
             self.begin();
@@ -186,11 +203,14 @@ impl RedisSyncThread {
                 self.on_written(Err(why));
             }
             Request::CutByBackup => self.write(save::Content::Cluster),
-            Request::Unfollow => {
-                // A later REPLICAOF may have overtaken this notice.
-                if !Trusted::connect(&self.inboxes).is_ok_and(|mut it| target::is_holder(&mut it)) {
-                    self.state.follower = None;
-                }
+            Request::SourceChanged => self.state.must_reconcile = true,
+            // Ending a link would wait for its writes, which the last save holds.
+            Request::MoveSource(_) | Request::Stop(_)
+                if self.state.is_stopping.load(Ordering::Relaxed) => {}
+            Request::MoveSource(source) => self.move_source(source),
+            Request::Stop(_waiter) => {
+                self.state.is_suspended = true;
+                self.state.follower.take().into_iter().for_each(Follower::suspend);
             }
             Request::Replicate(receiver) => {
                 let of_file =
@@ -218,7 +238,9 @@ impl RedisSyncThread {
         let reply = match reply {
             Ok(text) => format!("+{text}\r\n"),
             Err(why) => {
-                format!("-ERR {}\r\n", why.trim_start_matches("ERR ").replace(['\r', '\n'], " "))
+                let code =
+                    if quorate_resp::ErrorCode::of(&why).is_transient() { "" } else { "ERR " };
+                format!("-{code}{}\r\n", why.trim_start_matches("ERR ").replace(['\r', '\n'], " "))
             }
         };
         let Client { worker, conn, reply_id } = client;
@@ -268,7 +290,13 @@ impl RedisSyncThread {
         };
         let is_last = matches!(&purpose, Purpose::Keep(all) if all.iter().any(|it| it.1.is_some()));
         let (begun, tables) = (Instant::now(), Some(Vec::new()));
-        self.state.writing = Some(Writing { purpose, begun, tables, earlier_source: None });
+        self.state.writing = Some(Writing {
+            purpose,
+            begun,
+            tables,
+            earlier_source: None,
+            changes: Changes::default(),
+        });
         self.state.cut += 1;
         match self.prepare_cut(is_last) {
             Ok(()) => self.inboxes.send_all(|| Input::Cut(Some(self.state.cut))),
@@ -280,6 +308,9 @@ impl RedisSyncThread {
         save::check_free_space(&self.observed)?;
         if is_last {
             self.begin_last_save()?;
+        }
+        if let Some(Writing { purpose: Purpose::Send(_), changes, .. }) = &mut self.state.writing {
+            *changes = Changes::read(&mut Trusted::connect(&self.inboxes)?)?;
         }
         if let (Some(_), Some(writing)) = (&self.state.follower, &mut self.state.writing) {
             let source = target::source(&mut Trusted::connect(&self.inboxes)?)?;
@@ -349,7 +380,9 @@ impl RedisSyncThread {
     }
 
     fn on_written(&mut self, written: Result<save::Written, String>) {
-        let Some(Writing { purpose, begun, .. }) = self.state.writing.take() else { return };
+        let Some(Writing { purpose, begun, changes, .. }) = self.state.writing.take() else {
+            return;
+        };
         if let Err(why) = &written {
             tracing::error!("no RDB file was written: {why}");
         }
@@ -382,7 +415,7 @@ impl RedisSyncThread {
             Purpose::Send(receivers) => {
                 for receiver in receivers {
                     match &written {
-                        Ok(written) => self.send(receiver, written),
+                        Ok(written) => self.send(receiver, written, changes.clone()),
                         Err(why) => receiver.refuse(why),
                     }
                 }
@@ -390,18 +423,18 @@ impl RedisSyncThread {
         }
     }
 
-    fn send(&mut self, receiver: Receiver, written: &save::Written) {
+    fn send(&mut self, receiver: Receiver, written: &save::Written, changes: Changes) {
         let (file, bytes) = (Arc::clone(&written.file), written.bytes);
-        let sender = self.sender.clone();
+        let (sender, inboxes) = (self.sender.clone(), self.inboxes.clone());
         let is_replica = receiver.names;
         let spawned = spawn("send".into(), move || {
-            receiver.serve(&file, bytes);
+            receiver.serve(file, bytes, &changes, &inboxes);
             let _ = sender.send(Request::Sent { is_replica });
         });
         self.state.sending += usize::from(spawned.is_ok());
         if is_replica && spawned.is_ok() {
             tracing::warn!(
-                "a Redis replica gets a snapshot, but no later writes, although its link will be up"
+                "a Redis replica gets a snapshot, and its link will end at the next write"
             );
             self.state.save.replicas += 1;
             self.report_save();
@@ -412,156 +445,13 @@ impl RedisSyncThread {
         let facts = self.state.save;
         self.inboxes.send_all(|| Input::Saving(facts));
     }
-
-    // --- following ---------------------------------------------------------------------------
-
-    fn follow(&mut self, source: Source) -> Result<&'static str, String> {
-        let mut node = Trusted::connect(&self.inboxes)?;
-        recorded::await_last_replicaof(&mut node)?;
-        // The checks below hold only under this authority, so the change depends on it.
-        let known = target::source(&mut node)?;
-        let is_holder = target::is_holder(&mut node);
-        // A former holder has its links until it hears of the change.
-        let current_links = self.state.follower.as_ref().filter(|_| is_holder);
-        if current_links.is_some_and(|it| it.follows(&source)) {
-            return Ok("OK Already connected to specified master");
-        }
-        let continues =
-            !source.replaces && current_links.is_some_and(|it| it.may_continue_at(&source));
-        if !continues {
-            check_empty(&mut node, &source)?;
-        }
-        let was_writable =
-            !(is_holder || known.is_elsewhere) || target::source_address(&mut node)?.is_none();
-        let inheritance = self
-            .state
-            .follower
-            .take()
-            .map_or(Inheritance::of(known.record), |it| it.hand_over(continues));
-        let facts =
-            SourceFacts { host: source.host.clone(), port: source.port, ..Default::default() };
-        let report_source =
-            || self.inboxes.send_all(|| Input::Following(Some(Box::new(facts.clone()))));
-        // The workers must know that this process follows before the cluster map names this node.
-        report_source();
-        let (checked, port) = (known.authority.to_string(), source.port.to_string());
-        let outcome = if source.replaces {
-            node.ask(&["REPLICAOF", &source.host, &port])
-        } else {
-            node.ask(&["REPLCONF", "FOLLOW", &checked, &source.host, &port])
-        };
-        let follower = outcome.and_then(|_| {
-            report_source();
-            let current = target::source(&mut node)?;
-            // Clients could write until now.
-            if was_writable && let Err(why) = check_empty(&mut node, &source) {
-                if !current.is_elsewhere {
-                    target::cut_over(&mut node, current.authority)?;
-                }
-                return Err(why);
-            }
-            // Another REPLICAOF in between may have had a holder of its own.
-            if known.is_elsewhere || current.authority > known.authority + 1 {
-                outwait_lease(&mut node);
-            }
-            Follower::start(
-                source,
-                &self.inboxes,
-                (self.id.clone(), self.port),
-                self.write_bytes_max,
-                inheritance,
-            )
-        });
-        let follower =
-            follower.inspect_err(|_| self.inboxes.send_all(|| Input::Following(None)))?;
-        self.state.follower = Some(follower);
-        Ok("OK")
-    }
-
-    fn stop_following(&mut self, force: bool) -> Result<&'static str, String> {
-        let mut node = Trusted::connect(&self.inboxes)?;
-        let current = match recorded::await_last_replicaof(&mut node) {
-            Err(why) if !force && target::source_address(&mut node)?.is_some() => return Err(why),
-            outcome => outcome.unwrap_or_default(),
-        };
-        let known = target::source(&mut node)?;
-        if known.is_elsewhere {
-            self.state.follower = None;
-        } else if self.state.follower.is_none()
-            && known.record == SourceRecord::default()
-            && Target::query(&mut node)?.in_cluster
-            && target::source_address(&mut node)?.is_none()
-        {
-            // The cluster follows nothing.
-            return Ok("OK");
-        }
-        let missing = match &self.state.follower {
-            Some(follower) if force => follower.missing(),
-            Some(follower) => follower.finish().err(),
-            None if force => Some(known.record.missing).filter(|it| !it.is_empty()),
-            None => recorded::missing(&self.inboxes, &mut node, current.as_ref())?,
-        };
-        match missing.as_deref().map(printable) {
-            Some(why) if force => tracing::warn!("following was ended by force: {why}"),
-            Some(why) => {
-                return Err(format!(
-                    "The data here is incomplete: {why}. To accept writes anyway: REPLICAOF NO ONE FORCE"
-                ));
-            }
-            None => {}
-        }
-        self.state.follower = None;
-        if !force {
-            // The checks below must not rest on an outdated view.
-            recorded::await_last_replicaof(&mut node)?;
-        }
-        let is_elsewhere = known.is_elsewhere || target::source(&mut node)?.is_elsewhere;
-        let outcome = if force {
-            node.ask(&["REPLICAOF", "NO", "ONE"]).map(drop)
-        } else {
-            target::cut_over(&mut node, known.authority)
-        };
-        if let Err(why) = outcome {
-            if Target::query(&mut node)?.in_cluster {
-                tracing::warn!(
-                    "the cutover has failed, and this node does not resume replication; repeat it, \
-                     or start over with REPLICAOF host port REPLACE: {why}"
-                );
-                return Err(why);
-            }
-            // Only writes can free a full disk.
-            tracing::warn!("cannot record the cutover; repeat it later: {why}");
-        }
-        self.inboxes.send_all(|| Input::Following(None));
-        if is_elsewhere {
-            outwait_lease(&mut node);
-        }
-        Ok("OK")
-    }
 }
 
-/// Waits until the node that held the links can no longer write, even if it is cut off.
-fn outwait_lease(node: &mut Trusted) {
-    // The tenth is for clocks that differ in rate.
-    std::thread::sleep(Duration::from_millis(LEASE_MS + LEASE_MS / 10));
-    if Target::query(node).map_or(true, |it| it.has_eventual()) {
-        tracing::warn!(
-            "if the node that followed is cut off, the writes that it had already applied to eventual spaces merge when it returns"
-        );
-        std::thread::sleep(IN_FLIGHT);
-    }
-}
-
-/// Fails if following would delete data without `REPLACE`.
-fn check_empty(node: &mut Trusted, source: &Source) -> Result<(), String> {
-    let Source { host, port, replaces: false } = source else { return Ok(()) };
-    match target::count_contents(node)? {
-        (0, 0) => Ok(()),
-        (keys, libraries) => Err(format!(
-            "There are {keys} keys and {libraries} function libraries here, which replication \
-             would overwrite. To delete them: REPLICAOF {host} {port} REPLACE"
-        )),
-    }
+/// Lets a node that follows a server store its position, so that it needs no full sync after this stop.
+pub(crate) fn prepare_stop(requests: &Sender<Request>) {
+    let (waiter, done) = mpsc::channel();
+    let _ = requests.send(Request::Stop(waiter));
+    let _ = done.recv_timeout(STOP_WAIT);
 }
 
 /// The wall clock in seconds.

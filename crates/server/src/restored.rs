@@ -147,6 +147,7 @@ impl Restoring {
             Restored { cluster: None, spaces: spaces.collect(), elsewhere: Vec::new() };
         let journal = self.path.join("journal");
         let (mut journal, _) = open_journal(&journal, identity.journal)?;
+        let mut marks = marks.clone();
         if let Some(meta) = about.meta {
             let has = |shard| marks.contains_key(&shard);
             let (belongs, mark) =
@@ -157,7 +158,7 @@ impl Restoring {
                 spaces.map(|space| (space.name.clone(), space.prefix.clone())).collect();
             let elsewhere = belongs.map.spaces_elsewhere(self.destination.region()).into_iter();
             restored.elsewhere = elsewhere.map(str::to_owned).collect();
-            for (&shard, &own) in marks {
+            for (&shard, &own) in &marks {
                 let mark = if shard == meta { mark } else { own };
                 let seed = random().map_err(failed)?;
                 journal
@@ -170,6 +171,15 @@ impl Restoring {
             }
             belongs.write(&self.path).map_err(failed)?;
         } else {
+            for (&shard, mark) in &mut marks {
+                let keyspace = quorate_data::Keyspace::new(shard, about.seed, store.table(shard));
+                let flush =
+                    quorate_cluster::stop_following(keyspace, datadir::milliseconds_since_1970());
+                if let Some(flush) = flush.map_err(ServeError::Backup)? {
+                    store.write(flush).map_err(ServeError::Store)?;
+                    *mark = store.persist(shard).map_err(ServeError::Store)?;
+                }
+            }
             journal.prepare().map_err(ServeError::Journal)?;
         }
         let applied = marks.iter().map(|(shard, mark)| (*shard, mark.applied));

@@ -228,7 +228,7 @@ impl Fixed {
         if let Some(warning) = cluster.warning() {
             tracing::warn!("{warning}");
         }
-        let listener = TcpListener::bind(&cluster.listen).map_err(|source| {
+        let listener = crate::listeners::bind_host(&cluster.listen).map_err(|source| {
             ServeError::ListenPeers { address: cluster.listen.clone(), source }
         })?;
         Ok(Self { cluster, listener })
@@ -256,7 +256,8 @@ impl Fixed {
 }
 
 fn listen_http(address: SocketAddr) -> Result<TcpListener, ServeError> {
-    TcpListener::bind(address).map_err(|source| ServeError::ListenHttp { address, source })
+    crate::listeners::bind_host(address)
+        .map_err(|source| ServeError::ListenHttp { address, source })
 }
 
 /// The running threads.
@@ -274,6 +275,7 @@ struct Node {
     workers: Vec<JoinHandle<()>>,
     /// The journal and store threads, in this order.
     storing: Vec<JoinHandle<()>>,
+    redis_sync: Sender<redis_sync::Request>,
     /// The banner's cluster lines; empty for a standalone node.
     cluster: String,
     memory: Memory,
@@ -376,6 +378,7 @@ impl Node {
             store: store_sender.clone(),
             workers: Vec::new(),
             storing: Vec::new(),
+            redis_sync: redis_sync_sender.clone(),
             cluster: match &membership {
                 Membership::None => String::new(),
                 Membership::Fixed(fixed) => banner::introduce(&fixed.cluster),
@@ -404,7 +407,7 @@ impl Node {
             let (journal, deleted) = (Arc::clone(&journal), Arc::clone(&node.deleted));
             move || crate::disk_probe::run(&dir, &journal, &outlets, &deleted)
         })?;
-        let thread = redis_sync::RedisSyncThread {
+        let exchange = redis_sync::RedisSyncThread {
             inboxes: inboxes.clone(),
             observed: Arc::clone(&observed),
             dir: dir.path.clone(),
@@ -417,8 +420,7 @@ impl Node {
             export_cluster,
             state: redis_sync::State::default(),
         };
-        // Never joined: an incomplete file has a temporary name.
-        spawn("exchange".into(), move || thread.run())?;
+
         let (status_queries, message_batches) = watch::message_batches();
         let around = peers::RuntimeHandles {
             clock,
@@ -463,6 +465,8 @@ impl Node {
             .map_err(ServeError::Config)?;
         declared_password::apply(config, dir, &node.inboxes)?;
         node.is_open &= config.password.is_none();
+        // It may resume following, with the settings above. Never joined: an incomplete file has a temporary name.
+        spawn("exchange".into(), move || exchange.run())?;
 
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
@@ -501,10 +505,12 @@ impl Node {
         (mut links, mut shortcut): (Option<peers::Links>, Option<journal::Shortcut>),
     ) -> Result<(), ServeError> {
         let (ready, replayed) = channel();
+        let starting = Arc::new(tokio::sync::Semaphore::new(0));
         for ((id, starts), inbox) in (0..config.workers).zip(starts).zip(inboxes) {
             let seed = random().map_err(ServeError::Thread)?;
             let (config, outlets, ready) = (Arc::clone(config), outlets.clone(), ready.clone());
-            let (links, shortcut) = (links.take(), shortcut.take());
+            let (links, shortcut, starting) =
+                (links.take(), shortcut.take(), Arc::clone(&starting));
             let run = move || {
                 let start = || {
                     let runtime = tokio::runtime::Builder::new_current_thread()
@@ -529,7 +535,14 @@ impl Node {
                 }
                 crate::read_errors::never_wait();
                 // Run as a task, so that the end of a turn is scheduled after all ready clients.
-                let run = event_loop::run(id, worker, clock, outlets, (inbox, shortcut), ready);
+                let run = event_loop::run(
+                    id,
+                    worker,
+                    clock,
+                    outlets,
+                    (inbox, shortcut),
+                    (ready, starting),
+                );
                 runtime.block_on(runtime.spawn_local(run)).expect("a panic ends the process");
             };
             self.workers.push(spawn(format!("worker {id}"), run)?);
@@ -541,6 +554,7 @@ impl Node {
             // So far only one worker may know the users.
             self.is_open &= is_open;
         }
+        starting.close();
         Ok(())
     }
 
@@ -563,6 +577,7 @@ impl Node {
                 logging::exit(130);
             }
         });
+        redis_sync::prepare_stop(&self.redis_sync);
         self.stop_gate.close();
         self.inboxes.send_all(|| Input::Shutdown);
         for thread in self.workers {
@@ -712,6 +727,7 @@ fn about(config: &Config, dir: &DataDir) -> Result<About, ServeError> {
     run_id.truncate(40);
     Ok(About {
         is_protected: config.is_protected,
+        disabled_commands: config.redis.disabled_commands.clone(),
         clients_max: config.listening.clients_max,
         version: env!("CARGO_PKG_VERSION").into(),
         pid: std::process::id(),

@@ -104,6 +104,7 @@ impl Executor {
             command_bytes_max: EFFECTS_BYTES_MAX,
             field_ttl_refusal: Some("BYZANTINE A byzantine space has no hash field TTLs"),
             has_first_rules: true,
+            has_fixed_options: true,
             ..Settings::default()
         };
         Self { db, commands: rules::allowed(1), settings, checkpoint, bytes: 0 }

@@ -18,7 +18,7 @@ pub(super) fn find_advice(survey: &Survey, found: &mut Vec<Problem>) {
     }
     for facts in survey.answers().filter(|facts| facts.transfers.redis_replicas > 0) {
         let what = format!(
-            "a Redis replica of {} has a snapshot, but gets no later writes",
+            "a Redis replica of {} has a snapshot, and its link ends at the next write",
             facts.client_address
         );
         found.push(Problem::new(
@@ -42,40 +42,36 @@ pub(super) fn find(survey: &Survey, found: &mut Vec<Problem>) {
     let mut reported = survey.answers().filter_map(|facts| facts.following.as_ref());
     let Some(FollowingStatus { host, port, node, .. }) = reported.next() else { return };
     let own = survey.answers().find(|facts| facts.node == *node);
-    let why = match own {
-        Some(facts) if facts.following.as_ref().is_some_and(|following| following.ended) => {
-            "has restarted"
-        }
-        None if *node != 0 && !survey.is_linked(*node) => "is unreachable",
-        _ => return found.extend(own.and_then(of_link)),
-    };
+    if own.is_some() || *node == 0 || survey.is_linked(*node) {
+        return found.extend(own.and_then(of_link));
+    }
     let what = format!(
         "all writes are refused: the cluster replicated {host}:{port} through node {node}, \
-         which {why}"
+         which is unreachable"
     );
     let surveyed = survey.nodes.iter().find(|surveyed| surveyed.facts().is_some());
     let at = surveyed.and_then(|surveyed| surveyed.address.as_deref()?.rsplit_once(':'));
     let at = at.map_or(String::new(), |(host, port)| {
         format!(" -h {} -p {port}", host.trim_matches(['[', ']']))
     });
-    let advice =
-        "resync from that server, replacing all keys, or stop replicating and accept writes";
+    let advice = "wait for it, continue at another node, or cut over";
     found.push(
         Problem::new(Health::Down, &[*node], what, advice)
-            .run(format!("redis-cli{at} replicaof {host} {port} replace"))
+            .run(format!("redis-cli{at} replicaof {host} {port}"))
             .run(format!("redis-cli{at} replicaof no one")),
     );
 }
 
 fn of_link(status: &NodeStatus) -> Option<Problem> {
-    let FollowingStatus { host, port, up, syncing, incomplete, heard_ms, .. } =
+    let FollowingStatus { host, port, up, syncing, incomplete, reason, heard_ms, .. } =
         status.following.as_ref()?;
     let problem = |what, advice| Problem::new(Health::Degraded, &[status.node], what, advice);
     if *syncing {
         let what = format!("the full sync from {host}:{port} is not finished");
         Some(problem(what, "wait for it before the cutover"))
     } else if !up {
-        let what = format!("the replication link to {host}:{port} is down");
+        let colon = if reason.is_empty() { "" } else { ": " };
+        let what = format!("the replication link to {host}:{port} is down{colon}{reason}");
         let silent_ms = (*heard_ms > 0).then(|| status.time_ms.saturating_sub(*heard_ms));
         let advice =
             "the node's log names the cause; a cutover now would lose that server's later writes";

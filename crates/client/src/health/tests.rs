@@ -310,19 +310,15 @@ fn a_cluster_that_nobody_feeds_refuses_writes() {
     let following = json!({"host": "old", "port": 6379, "node": 3, "up": true});
     nodes.iter_mut().for_each(|node| node["following"] = following.clone());
     assert_eq!(said(&survey(&nodes)).0, Health::Healthy);
-    nodes[2]["following"]["ended"] = json!(true);
-    let restarted = problems(&survey(&nodes));
     lose(&mut nodes, &[3]);
     let gone = problems(&survey(&nodes));
-    for (problems, why) in [(restarted, "has restarted"), (gone, "is unreachable")] {
-        let problem = &problems[0];
-        assert_eq!(problem.health, Health::Down);
-        let what = "all writes are refused: the cluster replicated old:6379 through node 3, which";
-        assert_eq!(problem.what, format!("{what} {why}"));
-        let begin = "redis-cli -h host1 -p 6379 replicaof";
-        let commands = ["old 6379 replace", "no one"].map(|end| format!("{begin} {end}"));
-        assert_eq!(problem.commands, commands);
-    }
+    let problem = &gone[0];
+    assert_eq!(problem.health, Health::Down);
+    let what = "all writes are refused: the cluster replicated old:6379 through node 3, which";
+    assert_eq!(problem.what, format!("{what} is unreachable"));
+    let begin = "redis-cli -h host1 -p 6379 replicaof";
+    let commands = ["old 6379", "no one"].map(|end| format!("{begin} {end}"));
+    assert_eq!(problem.commands, commands);
 }
 
 #[test]

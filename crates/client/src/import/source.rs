@@ -44,6 +44,7 @@ impl Source {
             let bytes = about.is_file().then_some(about.len());
             (Box::new(file), bytes)
         };
+        let input = unpack(input).map_err(|error| format!("cannot read {name}: {error}"))?;
         let piece = vec![0; PIECE_BYTES];
         Ok(Self { path: path.into(), input, bytes, piece, begin: Vec::new() })
     }
@@ -62,9 +63,7 @@ impl Source {
                 Err(error) => return Err(format!("cannot read {}: {error}", self.name())),
             }
         };
-        if self.begin.is_empty() {
-            self.begin = self.piece[..len.min(64)].to_vec();
-        }
+        self.begin.extend(self.piece[..len].iter().take(64 - self.begin.len()));
         Ok(&self.piece[..len])
     }
 
@@ -109,6 +108,10 @@ impl Source {
     /// Describes a parse error and its remedy.
     pub(super) fn explain(&self, error: &RdbError) -> String {
         let what = match error {
+            RdbError::Unknown { key: None, .. } => {
+                ", from a newer or another kind of server. Create the file with BGSAVE on a Redis or \
+                 Valkey primary, or copy the keys individually"
+            }
             RdbError::Unknown { .. } => {
                 ", from a newer server or one with other value types. --match and --db cannot \
                  skip it: delete that key on the source, or copy the other keys individually"
@@ -151,6 +154,23 @@ impl Source {
     }
 }
 
+/// Removes the compression that Valkey applies to a whole file: an envelope that begins with `VCS`, then a frame.
+fn unpack(mut input: Box<dyn Read>) -> std::io::Result<Box<dyn Read>> {
+    const ENVELOPE_BYTES: usize = 7;
+    let mut head = Vec::new();
+    input.by_ref().take(ENVELOPE_BYTES as u64 + 1).read_to_end(&mut head)?;
+    let frame = head.get(ENVELOPE_BYTES).copied().filter(|_| head.starts_with(b"VCS"));
+    head.drain(..frame.map_or(0, |_| ENVELOPE_BYTES));
+    let input = std::io::Cursor::new(head).chain(input);
+    Ok(match frame {
+        None => Box::new(input),
+        Some(0x04) => Box::new(lz4_flex::frame::FrameDecoder::new(input)),
+        Some(_) => {
+            Box::new(ruzstd::decoding::StreamingDecoder::new(input).map_err(std::io::Error::other)?)
+        }
+    })
+}
+
 /// Returns a hint for a path that is a directory.
 fn inside(path: &Path) -> String {
     let files = std::fs::read_dir(path).into_iter().flatten().flatten().map(|entry| entry.path());
@@ -165,5 +185,28 @@ fn inside(path: &Path) -> String {
         ),
         Some(file) => format!("; did you mean {}?", file.display()),
         None => " without an RDB file".into(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ruzstd::encoding::{CompressionLevel, compress_to_vec};
+    use std::io::{Cursor, Write as _, read_to_string};
+
+    #[test]
+    fn a_file_that_valkey_has_compressed_reads_like_a_plain_one() {
+        let plain = "VALKEY081 and the rest";
+        let mut lz4 = lz4_flex::frame::FrameEncoder::new(Vec::new());
+        lz4.write_all(plain.as_bytes()).unwrap();
+        let frames =
+            [lz4.finish().unwrap(), compress_to_vec(plain.as_bytes(), CompressionLevel::Fastest)];
+        let files = frames.map(|frame| [&b"VCS\x01\x01\0\0"[..], &frame].concat());
+        for file in files.into_iter().chain([plain.into()]) {
+            assert_eq!(
+                read_to_string(unpack(Box::new(Cursor::new(file))).unwrap()).unwrap(),
+                plain
+            );
+        }
     }
 }

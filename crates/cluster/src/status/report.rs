@@ -172,14 +172,14 @@ pub struct FollowingStatus {
     pub port: u16,
     /// The node that holds the connection; 0 if standalone.
     pub node: NodeId,
-    /// Set by that node if it has restarted and no longer follows.
-    pub ended: bool,
     /// The link is connected, and its full sync is complete.
     pub up: bool,
     /// A full sync is in progress.
     pub syncing: bool,
     /// Some of the server's data is known to be missing here.
     pub incomplete: bool,
+    /// What is missing, if the report or the stored record says so.
+    pub reason: String,
     /// When the server last sent data, by the wall clock; 0 if never.
     pub heard_ms: Millis,
 }

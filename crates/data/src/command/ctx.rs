@@ -41,6 +41,8 @@ pub struct Block {
     pub rewritten: Option<Vec<Vec<u8>>>,
     /// What it waits for.
     pub wanted: Wanted,
+    /// When time alone may let it find something.
+    pub retry_ms: Option<u64>,
 }
 
 /// What a blocked command waits for.
@@ -50,8 +52,8 @@ pub enum Wanted {
     ListElement,
     /// A sorted set member to pop.
     SortedSetMember,
-    /// A stream entry not yet delivered to this group.
-    GroupEntry(Vec<u8>),
+    /// A stream entry not yet delivered to this group, or else one that has been idle for this long.
+    GroupEntry(Vec<u8>, Option<i64>),
     /// An entry of a stream, which stays there for other readers.
     StreamEntry,
     /// Any change; another shard decides what to consume.
@@ -98,7 +100,7 @@ impl Ctx<'_> {
             }
             return;
         }
-        self.blocked = Some(Block { timeout_ms, on_timeout, rewritten, wanted });
+        self.blocked = Some(Block { timeout_ms, on_timeout, rewritten, wanted, retry_ms: None });
     }
 }
 

@@ -216,26 +216,47 @@ enum Operation {
     Or,
     Xor,
     Not,
+    /// In the first source and no other.
+    Diff,
+    /// In another source, but not in the first.
+    Diff1,
+    /// In the first source and another.
+    AndOr,
+    /// In exactly one source.
+    One,
 }
 
 const BITOP: Spec = Spec::grow("bitop", -4, FROM_SECOND, bitop)
     .stores_at(Destination::First)
     .uses_two(KeyUse::REPLACE, KeyUse::READ)
-    .doc("AND|OR|XOR|NOT destination key...", "Combines strings bit by bit into another.");
+    .doc(
+        "AND|OR|XOR|NOT|DIFF|DIFF1|ANDOR|ONE destination key...",
+        "Combines strings bit by bit into another.",
+    );
 
 fn bitop(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
-    let operation = [
+    const NAMES: [(&str, Operation); 8] = [
         ("AND", Operation::And),
         ("OR", Operation::Or),
         ("XOR", Operation::Xor),
         ("NOT", Operation::Not),
-    ]
-    .into_iter()
-    .find_map(|(name, operation)| is_word(args[1], name).then_some(operation))
-    .ok_or(Error::Syntax)?;
+        ("DIFF", Operation::Diff),
+        ("DIFF1", Operation::Diff1),
+        ("ANDOR", Operation::AndOr),
+        ("ONE", Operation::One),
+    ];
+    let known = if ctx.settings.has_fixed_options { &NAMES[..4] } else { &NAMES };
+    let &(name, operation) = known.iter().find(|it| is_word(args[1], it.0)).ok_or(Error::Syntax)?;
     let (target, sources) = (args[2], &args[3..]);
     if operation == Operation::Not && sources.len() != 1 {
         return Err(Error::text("ERR BITOP NOT must be called with a single source key."));
+    }
+    if matches!(operation, Operation::Diff | Operation::Diff1 | Operation::AndOr)
+        && sources.len() < 2
+    {
+        return Err(Error::owned(format!(
+            "ERR BITOP {name} must be called with at least two source keys."
+        )));
     }
     let mut result = ctx.db.string(sources[0])?.unwrap_or_default().to_vec();
     if operation == Operation::Not {
@@ -245,8 +266,31 @@ fn bitop(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
         let found = ctx.db.loaded(source).is_some();
         ctx.db.notify_read(source, found);
     }
+    // The bits of any later source.
+    let mut later = Vec::new();
     for source in &sources[1..] {
-        combine(&mut result, ctx.db.string(source)?.unwrap_or_default(), operation);
+        let bytes = ctx.db.string(source)?.unwrap_or_default();
+        match operation {
+            Operation::And => combine(&mut result, bytes, |a, b| a & b),
+            Operation::Or => combine(&mut result, bytes, |a, b| a | b),
+            Operation::Xor => combine(&mut result, bytes, |a, b| a ^ b),
+            Operation::Diff => combine(&mut result, bytes, |a, b| a & !b),
+            Operation::Diff1 | Operation::AndOr => combine(&mut later, bytes, |a, b| a | b),
+            // Here `later` has the bits that were seen twice.
+            Operation::One => {
+                let mut both = result.clone();
+                combine(&mut both, bytes, |a, b| a & b);
+                combine(&mut later, &both, |a, b| a | b);
+                combine(&mut result, bytes, |a, b| a | b);
+            }
+            Operation::Not => unreachable!("NOT has one source"),
+        }
+    }
+    match operation {
+        Operation::Diff1 => combine(&mut result, &later, |a, b| !a & b),
+        Operation::AndOr => combine(&mut result, &later, |a, b| a & b),
+        Operation::One => combine(&mut result, &later, |a, b| a & !b),
+        _ => {}
     }
     if result.is_empty() {
         if ctx.db.delete(target)? {
@@ -261,21 +305,16 @@ fn bitop(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 }
 
 /// Combines `other` into `result`, padding the shorter with zeros.
-fn combine(result: &mut Vec<u8>, other: &[u8], operation: Operation) {
+fn combine(result: &mut Vec<u8>, other: &[u8], operation: impl Fn(u8, u8) -> u8) {
     cost::charge(cost::of_bytes(result.len()));
     if result.len() < other.len() {
         result.resize(other.len(), 0);
     }
     let (common, tail) = result.split_at_mut(other.len());
-    let pairs = common.iter_mut().zip(other);
-    match operation {
-        Operation::And => {
-            pairs.for_each(|(a, b)| *a &= b);
-            tail.fill(0);
-        }
-        Operation::Or => pairs.for_each(|(a, b)| *a |= b),
-        Operation::Xor => pairs.for_each(|(a, b)| *a ^= b),
-        Operation::Not => unreachable!("NOT has one source"),
+    common.iter_mut().zip(other).for_each(|(a, b)| *a = operation(*a, *b));
+    // Most operations leave the tail as it is.
+    if operation(u8::MAX, 0) == 0 {
+        tail.fill(0);
     }
 }
 

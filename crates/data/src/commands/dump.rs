@@ -7,7 +7,7 @@
 //! RESTORE accepts payloads from Redis 2.6 or later and from Valkey, for all types of Redis 7.4, so
 //! migration tools and Redis' MIGRATE work. Newer types are recognized by their type byte, which is
 //! stable across versions. DUMP writes the format of Redis 7.0, which lacks only the active times
-//! of stream consumers. Only a hash with field TTLs needs Redis 7.4.
+//! of stream consumers, unless the value has something that only a later format keeps.
 //!
 //! Payloads are untrusted, and fully validated before any change.
 
@@ -39,7 +39,7 @@ pub(crate) const COMMANDS: &[Spec] = &[DUMP, RESTORE, RESTORE_ASKING];
 /// The checksum at the end of a payload.
 pub(crate) static CRC: Crc<u64, Table<16>> = Crc::<u64, Table<16>>::new(&CRC_64_REDIS);
 
-pub(crate) use rdb_read::{Source, read};
+pub(crate) use rdb_read::{Source, listpack_texts, read};
 pub(crate) use rdb_write::{put_len, put_string, write};
 
 /// The type bytes of RDB files; [`name_of`] knows others.
@@ -71,6 +71,11 @@ pub(crate) mod kind {
     pub(crate) const HASH_LISTPACK_TIMES: u8 = 25;
     pub(crate) const STREAM_LISTPACKS_4: u8 = 26;
     pub(crate) const STREAM_LISTPACKS_5: u8 = 27;
+    // Hashes whose fields are in a template. A payload includes that, and a file names it.
+    pub(crate) const TEMPLATE_LISTPACK: u8 = 29;
+    pub(crate) const NAMED_TEMPLATE_LISTPACK: u8 = 30;
+    pub(crate) const TEMPLATE_ARRAY: u8 = 31;
+    pub(crate) const NAMED_TEMPLATE_ARRAY: u8 = 32;
     pub(crate) const VALKEY_HASH_TIMES: u8 = 22;
     pub(crate) const KEYDB_CRON: u8 = 64;
 }
@@ -82,6 +87,8 @@ const LIBRARY: u8 = 0xf5;
 const VERSION: u16 = 10;
 /// That of Redis 7.4, for a hash with field TTLs.
 const FIELD_TTL_VERSION: u16 = 12;
+/// That of Redis 8.8, for a stream with producers or with entries that were given back.
+const GIVEN_BACK_VERSION: u16 = 14;
 pub(crate) const FOOTER_BYTES: usize = 10;
 
 /// From this version on, Valkey's types above 21 differ from Redis'.
@@ -95,7 +102,9 @@ pub(crate) fn foreign(kind: u8, version: u16) -> Option<&'static str> {
 fn is_known(kind: u8, version: u16) -> bool {
     match kind {
         ..=5 | 9..=kind::VALKEY_HASH_TIMES => true,
-        kind::HASH_LISTPACK_TIMES_1..=kind::STREAM_LISTPACKS_5 => version < VALKEY_VERSION_MIN,
+        kind::HASH_LISTPACK_TIMES_1..=kind::STREAM_LISTPACKS_5
+        | kind::TEMPLATE_LISTPACK
+        | kind::TEMPLATE_ARRAY => version < VALKEY_VERSION_MIN,
         _ => false,
     }
 }
@@ -105,20 +114,18 @@ fn name_of(kind: u8, version: u16) -> &'static str {
     let is_valkey = version >= VALKEY_VERSION_MIN;
     match kind {
         6 | 7 => "a value of a module",
-
         23 if is_valkey => "a hash of paths",
         24 if is_valkey => "a set with members that expire",
-
-        kind::STREAM_LISTPACKS_4 | kind::STREAM_LISTPACKS_5 if !is_valkey => {
-            "a stream with idempotent producers, or with entries that consumers gave back"
-        }
         28 if !is_valkey => "an array",
+        33 if !is_valkey => "a compressed bitmap",
+        34 | 35 if !is_valkey => "a set with members that expire",
+        36 if !is_valkey => "a rate limiter",
         kind::KEYDB_CRON => "a timer of KeyDB",
         _ => "a value of an unknown type",
     }
 }
 
-const DUMP: Spec = Spec::read("dump", 2, Keys::FIRST, dump)
+pub(super) const DUMP: Spec = Spec::read("dump", 2, Keys::FIRST, dump)
     .nondeterministic()
     .doc("key", "Serializes the value of a key.");
 
@@ -129,7 +136,7 @@ fn dump(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     };
     cost::spend(entry.coll().map_or(0, |it| it.elements().content_bytes()) * cost::STEP)?;
     let mut payload = Vec::new();
-    rdb_write::write(&mut payload, entry);
+    rdb_write::write_whole(&mut payload, entry);
     seal_own(&mut payload);
     ctx.reply.bulk(&payload);
     Ok(())
@@ -137,7 +144,11 @@ fn dump(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 
 /// Ends a payload with the oldest version that has its type.
 pub(crate) fn seal_own(payload: &mut Vec<u8>) {
-    let version = if payload[0] == kind::HASH_TIMES { FIELD_TTL_VERSION } else { VERSION };
+    let version = match payload[0] {
+        kind::HASH_TIMES => FIELD_TTL_VERSION,
+        kind::STREAM_LISTPACKS_5 => GIVEN_BACK_VERSION,
+        _ => VERSION,
+    };
     seal(payload, 0, version);
 }
 
@@ -148,12 +159,12 @@ pub(crate) fn seal(payload: &mut Vec<u8>, from: usize, version: u16) {
     payload.extend_from_slice(&crc.to_le_bytes());
 }
 
-/// The value's bytes and the RDB version, if the checksum is right.
-fn unseal(payload: &[u8]) -> Option<(&[u8], u16)> {
+/// The value's bytes and the RDB version, if the checksum is right. Redis omits it for its replicas.
+fn unseal(payload: &[u8], may_omit: bool) -> Option<(&[u8], u16)> {
     let (body, footer) = payload.split_at_checked(payload.len().checked_sub(FOOTER_BYTES)?)?;
     let (version, crc) = footer.split_first_chunk::<2>()?;
     let sealed = CRC.checksum(&payload[..body.len() + version.len()]).to_le_bytes();
-    (sealed == crc).then_some((body, u16::from_le_bytes(*version)))
+    (sealed == crc || may_omit && crc == [0; 8]).then_some((body, u16::from_le_bytes(*version)))
 }
 
 /// Encodes libraries as a FUNCTION DUMP payload.
@@ -169,7 +180,7 @@ pub fn dump_libraries<'a>(codes: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
 
 /// The code of each library in a payload of FUNCTION DUMP.
 pub fn read_libraries(payload: &[u8]) -> Result<Vec<Vec<u8>>, Error> {
-    let unsealed = unseal(payload);
+    let unsealed = unseal(payload, false);
     let (body, _) =
         unsealed.ok_or(Error::text("ERR DUMP payload version or checksum are wrong"))?;
     let mut source = rdb_read::Source::new(body);
@@ -234,7 +245,7 @@ fn restore(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
         return Err(BUSY);
     }
     let ttl = u64::try_from(parse::int(args[2])?).map_err(|_| TTL)?;
-    let (body, version) = unseal(args[3]).ok_or(CHECKSUM)?;
+    let (body, version) = unseal(args[3], ctx.db.is_following()).ok_or(CHECKSUM)?;
     let failure =
         || ctx.settings.memory.shortage().map_or_else(|| refusal(body, version), Error::from);
     let value = read(body, version, ctx.settings).ok_or_else(failure)?;
@@ -274,7 +285,7 @@ fn refusal(body: &[u8], version: u16) -> Error {
     const MALFORMED: Error = Error::text("ERR Bad data format");
     match body.first() {
         None => MALFORMED,
-        Some(&kind) if is_known(kind, version) && kind < kind::STREAM_LISTPACKS_4 => MALFORMED,
+        Some(&kind) if is_known(kind, version) => MALFORMED,
         Some(&kind) => Error::owned(format!(
             "ERR Bad data format: {} (RDB type {kind}, version {version}) cannot be restored here",
             name_of(kind, version)

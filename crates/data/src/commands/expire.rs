@@ -161,7 +161,7 @@ fn expiretime(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     ask(ctx, args[1], |at| at / SECONDS + i64::from(at % SECONDS >= SECONDS / 2))
 }
 
-const PEXPIRETIME: Spec = Spec::read("pexpiretime", 2, Keys::FIRST, pexpiretime)
+pub(super) const PEXPIRETIME: Spec = Spec::read("pexpiretime", 2, Keys::FIRST, pexpiretime)
     .fast()
     .demands(Demand::Record(Depth::Head))
     .doc("key", "Returns the expiry of a key as a Unix time in milliseconds.");

@@ -309,7 +309,7 @@ fn keys(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     Ok(())
 }
 
-const SCAN: Spec = Spec::read("scan", -2, Keys::All, scan)
+pub(super) const SCAN: Spec = Spec::read("scan", -2, Keys::All, scan)
     .split(Split::Walk)
     .demands(Demand::Listing(|db, args| {
         let scan = element_scan::KeyWalk::parse(args).ok()?;

@@ -300,7 +300,7 @@ fn rank(index: i64, len: usize) -> Option<usize> {
     usize::try_from(rank).ok().filter(|&rank| rank < len)
 }
 
-const LINDEX: Spec = Spec::read("lindex", 3, Keys::FIRST, lindex)
+pub(super) const LINDEX: Spec = Spec::read("lindex", 3, Keys::FIRST, lindex)
     .demands(Demand::Part(Kind::List, |it| it.ranks(2, 2)))
     .doc("key index", "Returns an element by its position.");
 

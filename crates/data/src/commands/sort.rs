@@ -180,7 +180,7 @@ fn sort(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     run(ctx, args[1], &Options::parse(args[1], &args[2..], true)?)
 }
 
-const SORT_RO: Spec = Spec::read("sort_ro", -2, Keys::first_and(keys), sort_ro)
+pub(super) const SORT_RO: Spec = Spec::read("sort_ro", -2, Keys::first_and(keys), sort_ro)
     .categories(&["set", "sortedset", "list", "dangerous"])
     .demands(Demand::Referring(referred_keys))
     .doc(

@@ -15,7 +15,9 @@ mod add;
 pub(super) mod by_stream;
 mod delete;
 mod demand;
+mod give_back;
 mod group;
+mod idempotence;
 mod info;
 mod open;
 mod pending;
@@ -36,6 +38,9 @@ pub(crate) const COMMANDS: &[Spec] = &[
     read::XREADGROUP,
     group::XGROUP,
     group::XACK,
+    give_back::XNACK,
+    idempotence::XCFGSET,
+    idempotence::XIDMPRECORD,
     pending::XPENDING,
     pending::XCLAIM,
     pending::XAUTOCLAIM,

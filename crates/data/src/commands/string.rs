@@ -20,6 +20,7 @@ use condition::Condition;
 use quorate_base::Millis;
 
 pub(super) mod condition;
+mod increx;
 mod lcs;
 
 /// The family's commands.
@@ -46,6 +47,7 @@ pub(crate) const COMMANDS: &[Spec] = &[
     INCRBY,
     DECRBY,
     INCRBYFLOAT,
+    increx::INCREX,
     SETRANGE,
     GETRANGE,
     SUBSTR,

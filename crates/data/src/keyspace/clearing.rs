@@ -44,6 +44,7 @@ impl Keyspace {
 
     pub(crate) fn place_clear(&mut self) {
         self.notify_cleared();
+        self.recorder.note_change();
         let contents = self.take_contents();
         match &mut self.undo {
             Some(undo) => undo.push(Note::Cleared(Box::new(contents))),

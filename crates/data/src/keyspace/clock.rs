@@ -80,10 +80,14 @@ impl Keyspace {
         std::mem::replace(&mut self.keeps_expired, on)
     }
 
+    pub(crate) fn hide_expired(&mut self, on: bool) {
+        self.hides_expired = on;
+    }
+
     /// Returns the time up to which keys count as expired.
     #[inline]
     pub(crate) fn expired_until(&self) -> Millis {
-        if self.keeps_expired { 0 } else { self.command_time() }
+        if self.keeps_expired && !self.hides_expired { 0 } else { self.command_time() }
     }
 
     /// Returns whether `entry` is live, for a command that shows this to its client.

@@ -191,6 +191,8 @@ pub(super) fn when(condition: bool, flag: u8) -> u8 {
 /// The batch of effects under construction, and the numbering of changes.
 #[derive(Debug, Default)]
 pub(crate) struct Recorder {
+    /// The last entry that has changed a key since the shard was opened.
+    last_change: Index,
     batch: Vec<u8>,
     index: Index,
     operation: u32,
@@ -288,7 +290,17 @@ impl Recorder {
     #[inline]
     pub(crate) fn bump(&mut self) -> u64 {
         self.operation += 1;
+        self.note_change();
         version(self.index, self.operation)
+    }
+
+    #[inline]
+    pub(crate) fn note_change(&mut self) {
+        self.last_change = self.index;
+    }
+
+    pub(crate) fn last_change(&self) -> Index {
+        self.last_change
     }
 
     #[inline]

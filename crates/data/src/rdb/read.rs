@@ -4,7 +4,7 @@
 //! buffered at a time, and allocation follows the actual data, never a claimed length. Values over
 //! the caller's limit are skipped.
 
-use super::shape::{self, Malformed, Walk, opcode};
+use super::shape::{self, Malformed, Templates, Walk, opcode};
 use crate::commands::dump::{self, CRC, Source, kind};
 use crate::settings::Settings;
 use crate::types::hash::has_ttls;
@@ -208,6 +208,11 @@ pub struct RdbReader {
     is_valkey: bool,
     state: State,
     key: Key,
+    templates: Templates,
+    /// The module whose record is being skipped.
+    module: Option<u64>,
+    /// The last hash that had a template, in the plain encoding.
+    expanded: Vec<u8>,
 }
 
 #[derive(Debug)]
@@ -264,6 +269,9 @@ impl RdbReader {
             is_valkey: false,
             state: State::Magic,
             key: Key::default(),
+            templates: Templates::new(),
+            module: None,
+            expanded: Vec::new(),
         }
     }
 
@@ -332,26 +340,20 @@ impl RdbReader {
                 State::Between => {
                     self.from = self.at;
                     let Some(&first) = self.kept.get(self.at) else { return Ok(None) };
-                    let module = match first {
-                        opcode::MODULE_AUX => match self.kept[self.at + 1..].get(..MODULE_ID_BYTES)
-                        {
-                            Some(id) => Some(Found::ModuleData(Source::new(id).len())),
-                            None => return Ok(None),
-                        },
-                        opcode::SLOT_IMPORT_OR_KEY_META if !self.is_valkey => {
-                            Some(Found::ModuleData(None))
-                        }
-                        _ => None,
-                    };
+                    if first == opcode::MODULE_AUX {
+                        let Some(id) = self.kept[self.at + 1..].get(..MODULE_ID_BYTES) else {
+                            return Ok(None);
+                        };
+                        self.module = Source::new(id).len();
+                    }
                     self.at += 1;
                     self.state = self.begin(first)?;
-                    if module.is_some() {
-                        return Ok(module);
-                    }
                 }
                 State::Other { opcode, walk } => {
                     let opcode = *opcode;
-                    let is_whole = pass(walk, &self.kept, &mut self.at, self.base, None)?;
+                    let is_whole =
+                        pass(walk, (&self.kept, &self.templates), &mut self.at, self.base, None)?;
+                    let has_text = walk.has_text();
                     if !is_needed(opcode) {
                         self.from = self.at;
                     }
@@ -360,15 +362,21 @@ impl RdbReader {
                         return Ok(None);
                     }
                     self.state = State::Between;
-                    if is_needed(opcode)
-                        && let Some(found) = self.note(opcode)?
-                    {
-                        return Ok(Some(found));
+                    let found = match opcode {
+                        // An unused module stores only numbers, such as its count of indexes.
+                        opcode::MODULE_AUX => has_text.then_some(Found::ModuleData(self.module)),
+                        opcode::SLOT_IMPORT_OR_KEY_META => {
+                            (!self.is_valkey).then_some(Found::ModuleData(None))
+                        }
+                        _ => self.note(opcode)?,
+                    };
+                    if found.is_some() {
+                        return Ok(found);
                     }
                 }
                 State::Name { kind, walk } => {
                     let kind = *kind;
-                    if !pass(walk, &self.kept, &mut self.at, self.base, None)? {
+                    if !pass(walk, (&self.kept, &self.templates), &mut self.at, self.base, None)? {
                         self.check_name_length()?;
                         return Ok(None);
                     }
@@ -387,7 +395,8 @@ impl RdbReader {
                         self.from = self.at;
                     }
                     let name = Some(&self.key.name);
-                    let is_whole = pass(walk, &self.kept, &mut self.at, self.base, name)?;
+                    let is_whole =
+                        pass(walk, (&self.kept, &self.templates), &mut self.at, self.base, name)?;
                     if *len > 0 || self.at - self.from > self.value_bytes_max {
                         *len += (self.at - self.from) as u64;
                         self.from = self.at;
@@ -408,6 +417,13 @@ impl RdbReader {
                     self.key.has_yielded = !is_whole;
                     if is_whole {
                         self.state = State::Between;
+                    }
+                    if matches!(kind, kind::NAMED_TEMPLATE_LISTPACK | kind::NAMED_TEMPLATE_ARRAY) {
+                        if is_skipped {
+                            return Ok(Some(Found::Key { kind: kind::HASH, len, piece }));
+                        }
+                        self.expanded = self.expand(kind).ok_or_else(|| self.malformed())?;
+                        return Ok(Some(Found::Expanded));
                     }
                     return Ok(Some(Found::Key { kind, len, piece }));
                 }
@@ -434,6 +450,26 @@ impl RdbReader {
         }
     }
 
+    /// Encodes the hash in `from..at` with the fields of its template.
+    fn expand(&self, kind: u8) -> Option<Vec<u8>> {
+        let mut source = Source::new(&self.kept[self.from..self.at]);
+        let (id, values) = if kind == kind::NAMED_TEMPLATE_LISTPACK {
+            let mut texts = dump::listpack_texts(&source.string()?)?.into_iter();
+            (u64::try_from(crate::parse::integer(&texts.next()?)?).ok()?, Vec::from_iter(texts))
+        } else {
+            (source.len()?, std::iter::from_fn(|| source.string().map(Cow::into_owned)).collect())
+        };
+        let (fields, mut out) =
+            (self.templates.get(&id).filter(|it| it.len() == values.len())?, Vec::new());
+        dump::put_len(&mut out, fields.len() as u64);
+        fields
+            .iter()
+            .zip(&values)
+            .flat_map(<[_; 2]>::from)
+            .for_each(|it| dump::put_string(&mut out, it));
+        Some(out)
+    }
+
     /// Returns the state for a record that begins with this byte.
     fn begin(&mut self, first: u8) -> Result<State, RdbError> {
         if first == opcode::END {
@@ -456,6 +492,12 @@ impl RdbReader {
             opcode::DATABASE => {
                 self.key.database = number.len().ok_or_else(|| self.malformed())?;
             }
+            opcode::TEMPLATE => {
+                let (id, _count) =
+                    number.len().zip(number.len()).ok_or_else(|| self.malformed())?;
+                let fields = std::iter::from_fn(|| number.string().map(Cow::into_owned)).collect();
+                self.templates.insert(id, fields);
+            }
             opcode::IDLE => self.key.idle_seconds = number.len(),
             opcode::EXPIRY_MS => self.key.expiry = reader.u64(),
             opcode::EXPIRY_SECONDS => {
@@ -474,11 +516,16 @@ impl RdbReader {
         Ok(None)
     }
 
-    fn item(&mut self, found: Found) -> Item<'_> {
+    fn item(&mut self, mut found: Found) -> Item<'_> {
         const CHECKED: &str = "it was read before";
         // These bytes stay buffered until the next item is requested.
-        let bytes = &self.kept[self.from..self.at];
+        let mut bytes = &self.kept[self.from..self.at];
+        if matches!(found, Found::Expanded) {
+            bytes = &self.expanded;
+            found = Found::Key { kind: kind::HASH, len: bytes.len() as u64, piece: None };
+        }
         match found {
+            Found::Expanded => unreachable!("it has become a key"),
             Found::About => {
                 let mut source = Source::new(&bytes[1..]);
                 Item::About(source.string().expect(CHECKED), source.string().expect(CHECKED))
@@ -526,19 +573,25 @@ enum Found {
     About,
     Library,
     ModuleData(Option<u64>),
-    Key { kind: u8, len: u64, piece: Option<Piece> },
+    Key {
+        kind: u8,
+        len: u64,
+        piece: Option<Piece>,
+    },
+    /// A hash whose value is in `expanded`.
+    Expanded,
     End,
 }
 
 /// Resumes `walk` at `at`, and returns whether it is complete.
 fn pass(
     walk: &mut Walk,
-    kept: &[u8],
+    (kept, templates): (&[u8], &Templates),
     at: &mut usize,
     base: u64,
     key: Option<&Vec<u8>>,
 ) -> Result<bool, RdbError> {
-    let passed = walk.pass(&kept[*at..]);
+    let passed = walk.pass(&kept[*at..], templates);
     let (passed, is_whole) = passed
         .map_err(|Malformed| RdbError::Malformed { at: base + *at as u64, key: key.cloned() })?;
     *at += passed;

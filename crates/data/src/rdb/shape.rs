@@ -2,9 +2,14 @@
 //! are skipped one by one.
 
 use crate::commands::dump::{Source, kind};
+use std::collections::BTreeMap;
 
 /// The first bytes of records other than keys.
 pub(super) mod opcode {
+    /// Redis: the next key must not be evicted.
+    pub(in crate::rdb) const NO_EVICTION: u8 = 241;
+    /// Redis: the fields that later hashes share.
+    pub(in crate::rdb) const TEMPLATE: u8 = 242;
     /// Slot imports in Valkey; per-key module metadata in Redis.
     pub(in crate::rdb) const SLOT_IMPORT_OR_KEY_META: u8 = 243;
     pub(in crate::rdb) const SLOT_INFO: u8 = 244;
@@ -43,9 +48,14 @@ pub(super) enum Part {
     Counted(&'static [Part]),
     /// An element of an array: a tag, then a number or a string.
     Element,
+    /// The id of a template, then a string for each of its fields.
+    Values,
 }
 
-use Part::{Bytes, Count, Counted, Element, Len, Many, Module, Score, Text};
+use Part::{Bytes, Count, Counted, Element, Len, Many, Module, Score, Text, Values};
+
+/// The fields of a file's hash templates, by id.
+pub(super) type Templates = BTreeMap<u64, Vec<Vec<u8>>>;
 
 /// What a part counts besides its bytes, since it takes about that once decoded.
 const ELEMENT_BYTES: u64 = 16;
@@ -123,6 +133,9 @@ pub(super) fn of_value(kind: u8, is_valkey: bool) -> Option<&'static [Part]> {
         kind::STREAM_LISTPACKS_3 => STREAM_3,
         // Valkey: fields, values, and when they expire.
         22 if is_valkey => &[Many(&[Text, Text, TIME])],
+        // Valkey: paths with their fields, and members with when they expire.
+        23 if is_valkey => &[Many(&[Text, Many(&[Text, Text])])],
+        24 if is_valkey => &[Many(&[Text, TIME])],
         _ if is_valkey => return None,
         // Redis: hashes with field TTLs, plain or as a listpack.
         22 => &[Many(&[Len, Text, Text])],
@@ -133,6 +146,13 @@ pub(super) fn of_value(kind: u8, is_valkey: bool) -> Option<&'static [Part]> {
         kind::STREAM_LISTPACKS_5 => STREAM_5,
         // An array: an optional insert position, then indexes and elements.
         28 => &[Count, Many(&[Len]), Counted(&[Len, Element])],
+        kind::NAMED_TEMPLATE_LISTPACK => &[Text],
+        kind::NAMED_TEMPLATE_ARRAY => &[Values],
+        // A compressed bitmap, sets with member TTLs as a listpack or plain, and a rate limiter.
+        33 => &[Len, Text],
+        34 => &[TIME, Text],
+        35 => &[TIME, Many(&[Len, Text])],
+        36 => &[Len],
         // A timer of KeyDB: the script, when, how often, keys, arguments.
         kind::KEYDB_CRON => &[Text, TIME, TIME, Many(&[Text]), Many(&[Text])],
         _ => return None,
@@ -150,6 +170,8 @@ pub(super) fn of_opcode(opcode: u8, is_valkey: bool) -> Option<&'static [Part]> 
     Some(match opcode {
         opcode::SLOT_IMPORT_OR_KEY_META if is_valkey => &[Text, Many(&[Len, Len])],
         opcode::SLOT_IMPORT_OR_KEY_META => &[Many(&[Bytes(4), Module])],
+        opcode::NO_EVICTION if !is_valkey => &[],
+        opcode::TEMPLATE if !is_valkey => &[Len, Many(&[Text])],
         opcode::SLOT_INFO => &[Len, Len, Len],
         opcode::LIBRARY => &[Text],
         opcode::MODULE_AUX => &[Len, Module],
@@ -180,6 +202,8 @@ pub(super) struct Walk {
     pause_bytes: u64,
     /// The elements and the decompressed bytes since the last pause.
     passed: (u64, u64),
+    /// It has passed a string.
+    has_text: bool,
 }
 
 #[derive(Debug)]
@@ -213,7 +237,12 @@ impl Walk {
             count: 0,
             pause_bytes: u64::MAX,
             passed: (0, 0),
+            has_text: false,
         }
+    }
+
+    pub(super) fn has_text(&self) -> bool {
+        self.has_text
     }
 
     /// Makes the scan of a value that is only a sequence of elements pause after `bytes` more bytes.
@@ -230,7 +259,11 @@ impl Walk {
     }
 
     /// Scans the next bytes. Returns how many were consumed, and whether the record is complete.
-    pub(super) fn pass(&mut self, bytes: &[u8]) -> Result<(usize, bool), Malformed> {
+    pub(super) fn pass(
+        &mut self,
+        bytes: &[u8],
+        templates: &Templates,
+    ) -> Result<(usize, bool), Malformed> {
         let mut at = 0;
         loop {
             let skipped = self.skip.min((bytes.len() - at) as u64);
@@ -248,9 +281,10 @@ impl Walk {
                 }
                 continue;
             };
-            let Some(begun) = begin(part, &bytes[at..], &mut self.count)? else {
+            let Some(begun) = begin(part, &bytes[at..], &mut self.count, templates)? else {
                 return Ok((at, false));
             };
+            self.has_text |= matches!(part, Text);
             round.next += usize::from(!begun.again);
             (at, self.skip) = (at + begun.head, begun.skip);
             let bytes = begun.skip.saturating_add(begun.expansion).saturating_add(ELEMENT_BYTES);
@@ -263,7 +297,12 @@ impl Walk {
 }
 
 /// Decodes a part's header; `None` if more bytes are needed.
-fn begin(part: Part, bytes: &[u8], count: &mut u64) -> Result<Option<Begun>, Malformed> {
+fn begin(
+    part: Part,
+    bytes: &[u8],
+    count: &mut u64,
+    templates: &Templates,
+) -> Result<Option<Begun>, Malformed> {
     let begun = |head, inner| Begun { head, inner, ..Begun::default() };
     Ok(match part {
         Bytes(len) => Some(Begun { skip: u64::from(len), ..Begun::default() }),
@@ -281,6 +320,13 @@ fn begin(part: Part, bytes: &[u8], count: &mut u64) -> Result<Option<Begun>, Mal
             begun(head, None)
         }),
         Counted(parts) => Some(begun(0, Some((parts, *count)))),
+        Values => match length(bytes)? {
+            None => None,
+            Some((id, head)) => Some(begun(
+                head,
+                Some((&[Text], templates.get(&id).ok_or(Malformed)?.len() as u64)),
+            )),
+        },
         Element => match length(bytes)? {
             None => None,
             Some((0 | 3, head)) => Some(begun(head, Some((&[Text], 1)))),

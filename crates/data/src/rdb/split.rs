@@ -13,7 +13,8 @@ type Words = Vec<Vec<u8>>;
 /// Returns commands that build the value of a `DUMP` payload in an absent `key`, one element each.
 /// Returns `None` if the payload is invalid.
 ///
-/// The consumers of a stream count as just seen, since no command sets that time.
+/// The consumers of a stream count as just seen, since no command sets that time, and the iids of its
+/// producers are left out.
 pub fn split_payload(key: &[u8], payload: &[u8]) -> Option<Vec<Words>> {
     let mut scratch = Scratch::default();
     scratch.execute(&[b"RESTORE", b"k", b"0", payload]);
@@ -81,6 +82,22 @@ fn stream(key: &[u8], info: &Value) -> Vec<Words> {
                 all.push(command("XCLAIM", key, form, names.into_iter().chain(items(pending))));
             }
         }
+        for pending in items(field(group, "pending")).iter().map(items) {
+            if let [id, Value::Bulk(owner), Value::Int(0), deliveries] = pending
+                && owner.is_empty()
+            {
+                all.push(command(
+                    "XNACK",
+                    key,
+                    "? FAIL IDS 1 ? RETRYCOUNT ? FORCE",
+                    [state[0], id, deliveries],
+                ));
+            }
+        }
+    }
+    if items(info).contains(&Value::bulk("idmp-duration")) {
+        let window = ["idmp-duration", "idmp-maxsize"].map(|it| field(info, it));
+        all.push(command("XCFGSET", key, "IDMP-DURATION ? IDMP-MAXSIZE ?", window));
     }
     all.extend(removals);
     all.extend([command("XTRIM", key, "MAXLEN", [&length]), set_ids]);
@@ -135,6 +152,7 @@ mod tests {
             "HSET k f 1 g 2",
             "ZADD k 0.1 a -inf b",
             "XADD k 5 f v;XDEL k 5",
+            "XADD k 5 f v;XGROUP CREATE k g 0;XNACK k g FATAL IDS 1 5 FORCE;XCFGSET k IDMP-MAXSIZE 7",
             "XADD k 5 f v;XGROUP CREATE k g 0;XREADGROUP GROUP g c STREAMS k >;XTRIM k MAXLEN 0",
             "XADD k 8 f v;XADD k 9 g w;XADD k 10 f v;XGROUP CREATE k g 0;\
              XREADGROUP GROUP g c STREAMS k >;XTRIM k MINID 9;XDEL k 10",

@@ -150,6 +150,30 @@ fn what_cannot_be_restored_is_named_and_passed_over() {
 }
 
 #[test]
+fn the_records_of_the_newest_servers_are_read_or_named() {
+    let read = |magic, record: &[u8]| {
+        read_in(&file(magic, &[record, b"\x00\x01l\x01v"]), 1, 1 << 20).unwrap()
+    };
+    let plain = |record| read("REDIS0017", record);
+    // A hash with a template, a key that must not be evicted, and a module that has stored nothing.
+    assert_eq!(
+        plain(b"\xf2\x01\x02\x01f\x01g\x20\x01k\x01\x01v\x01w"),
+        plain(b"\x04\x01k\x02\x01f\x01v\x01g\x01w")
+    );
+    assert_eq!(plain(b"\xf1\x00\x01k\x01v"), plain(b"\x00\x01k\x01v"));
+    assert_eq!(plain(b"\xf7\x01\x02\x02\x02\x00\x00"), plain(b""));
+    for (magic, record) in [
+        ("REDIS0017", &b"\x21\x01k\x09\x02ab"[..]),
+        ("REDIS0017", b"\x23\x01kdeadline\x01\x01\x01m"),
+        ("VALKEY081", b"\x17\x01k\x01\x01p\x01\x01f\x01v"),
+        ("VALKEY081", b"\x18\x01k\x01\x01mdeadline"),
+    ] {
+        let found = read(magic, record);
+        assert!(found[0].starts_with("0:k is a ") && found[1..] == read(magic, b""), "{found:?}");
+    }
+}
+
+#[test]
 fn a_hash_whose_fields_expire_no_more_is_a_hash() {
     // What Redis 8 keeps with a hash after HPERSIST: times that are 0.
     let listpack = b"\x17\0\0\0\x06\0\x81f\x02\x81v\x02\x00\x01\x81g\x02\x81w\x02\x00\x01\xff";

@@ -6,16 +6,20 @@
 //! 'G' │ group's name                    →   number u32 │ last id 16 B BE │ entries read i64, -1 unknown
 //! 'O' │ consumer u32 BE │ id 16 B BE    →   (empty): the entry is pending for this consumer
 //! 'P' │ group u32 BE │ id 16 B BE       →   consumer varint │ delivered varint ms │ deliveries varint
+//! 'Q', 'R', 'S'                             see `stream/producers.rs`
 //! 'e' │ id 16 B BE                      →   count varint, then fields and values, each with its length
 //!
 //! aux: last id, greatest deleted id (each two varints), entries ever added, length,
-//!      the next number (varints)
+//!      the next number (varints); unless all are 0: entries ever given back, the producers' window
+//!      in seconds and iids, iids ever added, duplicates (varints)
 //! ```
 //!
 //! Groups and consumers are referred to by numbers, which are given once per stream. Every 'P' has
-//! its 'O' and the other way round. The entries sort last, so that XADD appends at the very end.
+//! its 'O' and the other way round, unless it was given back. The entries sort last, so that XADD
+//! appends at the very end.
 
 use super::stream::id::Id;
+use super::stream::producers::{Producers, Record, Window};
 use crate::error::Error;
 use crate::keyspace::coll_mut::CollMut;
 use crate::value::entry::Coll;
@@ -30,6 +34,7 @@ use std::ops::Bound;
 
 pub(crate) mod id;
 pub(crate) mod portable;
+pub(crate) mod producers;
 pub(crate) mod progress;
 
 const CONSUMER: u8 = b'C';
@@ -51,6 +56,12 @@ const CONSUMER_BYTES: usize = 20;
 /// Upper bound on the bytes logged to reassign or release a pending entry.
 pub(crate) const PENDING_BYTES: usize = 128;
 
+/// The owner of an entry that was given back. No consumer gets this number.
+const NOBODY: u32 = u32::MAX;
+
+/// The greatest count of deliveries; Redis keeps it as a signed number.
+pub(crate) const DELIVERIES_MAX: u64 = i64::MAX as u64;
+
 /// Stream metadata, stored in `aux`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Header {
@@ -64,6 +75,9 @@ pub(crate) struct Header {
     pub(crate) len: u64,
     /// The number that the next group or consumer gets.
     next_number: u32,
+    /// How often an entry was given back.
+    given_back: u64,
+    pub(crate) producers: Option<Producers>,
 }
 
 /// A consumer group.
@@ -91,8 +105,8 @@ pub(crate) struct Consumer {
 pub(crate) struct Pending {
     /// The number of its consumer.
     pub(crate) owner: u32,
-    /// When it was last delivered.
-    pub(crate) delivered: Millis,
+    /// When it was last delivered, or its place among those that were given back.
+    stamp: u64,
     /// How often it was delivered.
     pub(crate) deliveries: u64,
 }
@@ -102,7 +116,10 @@ pub(crate) struct Names<'a>(BTreeMap<u32, &'a [u8]>);
 
 impl Names<'_> {
     pub(crate) fn owner(&self, pending: &Pending) -> &[u8] {
-        self.0.get(&pending.owner).expect("a pending entry has a consumer")
+        match pending.owner {
+            NOBODY => b"",
+            owner => self.0.get(&owner).expect("a pending entry has a consumer"),
+        }
     }
 }
 
@@ -312,6 +329,9 @@ impl<'a> Editor<'a> {
         for (name, consumer) in consumers {
             self.remove_consumer(group, &name, &consumer);
         }
+        for (id, given_back) in Vec::from_iter(self.view().pending(group, Id::MIN, Id::MAX)) {
+            self.release(group, id, &given_back);
+        }
         self.coll.remove(&group_sub(name));
     }
 
@@ -375,22 +395,40 @@ impl<'a> Editor<'a> {
         delivered: Millis,
         deliveries: u64,
     ) {
-        let pending = Pending { owner: consumer.number, delivered, deliveries };
+        self.put_pending(
+            group,
+            id,
+            Pending { owner: consumer.number, stamp: delivered, deliveries },
+        );
+    }
+
+    /// Makes an entry pending for nobody.
+    pub(crate) fn give_back(&mut self, group: &Group, id: Id, deliveries: u64) {
+        self.header.given_back += 1;
+        self.put_pending(
+            group,
+            id,
+            Pending { owner: NOBODY, stamp: self.header.given_back, deliveries },
+        );
+    }
+
+    fn put_pending(&mut self, group: &Group, id: Id, pending: Pending) {
         let old = self.coll.put(&pending_sub(group, id), &pending.encode());
-        let old_owner = old.map(|value| Pending::decode(&value).owner);
-        if old_owner == Some(consumer.number) {
-            return;
-        }
-        if let Some(old_owner) = old_owner {
+        let old_owner = old.map_or(NOBODY, |value| Pending::decode(&value).owner);
+        if old_owner != pending.owner && old_owner != NOBODY {
             self.coll.remove(&owned_sub(old_owner, id));
         }
-        self.coll.put(&owned_sub(consumer.number, id), b"");
+        if old_owner != pending.owner && pending.owner != NOBODY {
+            self.coll.put(&owned_sub(pending.owner, id), b"");
+        }
     }
 
     /// Removes an entry from the pending list.
     pub(crate) fn release(&mut self, group: &Group, id: Id, pending: &Pending) {
         self.coll.remove(&pending_sub(group, id));
-        self.coll.remove(&owned_sub(pending.owner, id));
+        if pending.owner != NOBODY {
+            self.coll.remove(&owned_sub(pending.owner, id));
+        }
     }
 
     fn take_number(&mut self) -> Result<u32, Error> {
@@ -408,6 +446,11 @@ pub(crate) fn reply_entry(reply: &mut Reply<'_>, id: Id, value: &[u8]) {
         return;
     }
     reply.array(2);
+    reply_content(reply, id, value);
+}
+
+/// Like [`reply_entry`], without the head of the array.
+pub(crate) fn reply_content(reply: &mut Reply<'_>, id: Id, value: &[u8]) {
     id.reply(reply);
     let mut reader = Reader::new(value);
     let count = reader.varint().expect(STORED);
@@ -435,6 +478,8 @@ pub(crate) fn is_element(sub: &[u8], value: &[u8]) -> bool {
         Some(&PENDING) => {
             sub.len() == PENDING_SUB_BYTES && (0..3).all(|_| reader.varint().is_some())
         }
+        Some(&producers::BY_IID) => value.len() == 16,
+        Some(&(producers::BY_PRODUCER | producers::BY_AGE)) => Record::decode(sub).is_some(),
         Some(&ENTRY) => {
             sub.len() == ENTRY_SUB_BYTES
                 && reader.varint().is_some_and(|n| (0..n).all(|_| reader.bytes().is_some()))
@@ -455,13 +500,20 @@ impl Header {
             return Self::default();
         }
         let mut reader = Reader::new(aux);
-        let mut next = || reader.varint().expect(STORED);
+        let mut next = || reader.varint().unwrap_or(0);
         Self {
             last: Id { ms: next(), seq: next() },
             max_deleted: Id { ms: next(), seq: next() },
             added: next(),
             len: next(),
             next_number: next() as u32,
+            given_back: next(),
+            producers: Some(Producers {
+                window: Window { seconds: next(), iids: next() },
+                added: next(),
+                duplicates: next(),
+            })
+            .filter(|it| it.window.is_valid()),
         }
     }
 
@@ -477,6 +529,14 @@ impl Header {
             u64::from(self.next_number),
         ] {
             put_varint(&mut aux, value);
+        }
+        if self.given_back > 0 || self.producers.is_some() {
+            put_varint(&mut aux, self.given_back);
+        }
+        if let Some(Producers { window, added, duplicates }) = self.producers {
+            [window.seconds, window.iids, added, duplicates]
+                .into_iter()
+                .for_each(|it| put_varint(&mut aux, it));
         }
         aux
     }
@@ -519,16 +579,36 @@ impl Consumer {
 }
 
 impl Pending {
+    /// When it was last delivered; `None` if it was given back since.
+    pub(crate) fn delivered(&self) -> Option<Millis> {
+        (self.owner != NOBODY).then_some(self.stamp)
+    }
+
+    /// Whether it may be claimed.
+    pub(crate) fn is_idle(&self, now: Millis, min_idle_ms: i64) -> bool {
+        min_idle_ms <= 0 || self.delivered().is_none_or(|at| now as i64 - at as i64 >= min_idle_ms)
+    }
+
+    /// Orders entries by how long they have waited, longest first.
+    pub(crate) fn seniority(&self) -> (bool, u64) {
+        (self.owner != NOBODY, self.stamp)
+    }
+
+    /// The count after another delivery.
+    pub(crate) fn next_delivery(&self) -> u64 {
+        self.deliveries + u64::from(self.deliveries < DELIVERIES_MAX)
+    }
+
     fn decode(value: &[u8]) -> Self {
         let mut reader = Reader::new(value);
         let mut next = || reader.varint().expect(STORED);
-        Self { owner: next() as u32, delivered: next(), deliveries: next() }
+        Self { owner: next() as u32, stamp: next(), deliveries: next() }
     }
 
     fn encode(&self) -> Vec<u8> {
         let mut value = Vec::with_capacity(16);
         put_varint(&mut value, u64::from(self.owner));
-        put_varint(&mut value, self.delivered);
+        put_varint(&mut value, self.stamp);
         put_varint(&mut value, self.deliveries);
         value
     }

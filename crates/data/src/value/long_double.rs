@@ -32,6 +32,8 @@ impl LongDouble {
     pub(crate) const ZERO: Self =
         Self { negative: false, infinite: false, mantissa: 0, exponent: 0 };
 
+    pub(crate) const INFINITY: Self = Self { infinite: true, ..Self::ZERO };
+
     /// Reads all of `text` as `strtold` does; no spaces, no NaN, nothing out of range.
     pub(crate) fn parse(text: &[u8]) -> Option<Self> {
         if text.len() >= TEXT_BYTES_MAX {
@@ -47,7 +49,7 @@ impl LongDouble {
             _ if digits.eq_ignore_ascii_case(b"inf")
                 || digits.eq_ignore_ascii_case(b"infinity") =>
             {
-                Self { infinite: true, ..Self::ZERO }
+                Self::INFINITY
             }
             _ => Decoded::read(digits, 10)?.decimal()?,
         };
@@ -56,6 +58,18 @@ impl LongDouble {
 
     pub(crate) fn is_infinite(self) -> bool {
         self.infinite
+    }
+
+    pub(crate) fn is_below(self, other: Self) -> bool {
+        let rank = |it: Self| {
+            let size = match (it.infinite, it.mantissa) {
+                (true, _) => i128::MAX,
+                (false, 0) => 0,
+                _ => i128::from(it.exponent - EXPONENT_MIN) << 64 | i128::from(it.mantissa),
+            };
+            if it.negative { -size } else { size }
+        };
+        rank(self) < rank(other)
     }
 
     /// Returns the sum, or `None` if it is not finite.
@@ -110,6 +124,14 @@ impl LongDouble {
             return None;
         }
         Some(Self { negative: false, infinite: false, mantissa, exponent })
+    }
+}
+
+impl std::ops::Neg for LongDouble {
+    type Output = Self;
+
+    fn neg(self) -> Self {
+        Self { negative: !self.negative, ..self }
     }
 }
 

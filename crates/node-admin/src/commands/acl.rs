@@ -2,21 +2,23 @@
 
 pub mod declared;
 pub mod log;
+mod names;
 
 use crate::commands::membership::log_request;
 use crate::commands::{ServerSpec, command, container, run_sub, wrong_subcommand};
 use crate::layers::WorkerState;
+use names::check_rules;
 use quorate_cluster::definitions;
-use quorate_cluster::users::{Change, DEFAULT, KeyPattern, Selector, User, digest};
+use quorate_cluster::users::{Change, DEFAULT, KeyPattern, Selector, digest};
 use quorate_data::command::{Spec, Trait, flag};
 use quorate_data::parse::{integer, is_word};
 use quorate_node_context::command::categories::CATEGORIES;
-use quorate_node_context::command::{Command, Commands};
+
 use quorate_node_context::rights::{Access, check_access};
 use quorate_node_session::conn::{Conn, Parked};
 use quorate_node_session::definitions::{reply_when_durable, submit_definitions};
 use quorate_protocol::event::{Control, Effect};
-use quorate_resp::{ErrorReply, Reply, error_reply};
+use quorate_resp::{ErrorReply, Reply};
 
 const ANY: u32 = flag::LOADING | flag::STALE;
 const USER: u32 = ANY | flag::NOSCRIPT;
@@ -170,45 +172,6 @@ fn without_password(rule: &[u8]) -> Vec<u8> {
         [b'<', password @ ..] => format!("!{}", digest(password)).into_bytes(),
         rule => rule.to_vec(),
     }
-}
-
-/// Commands of Redis that Quorate lacks. Rules that were written for Redis often deny them.
-const ABSENT_COMMANDS: &[&str] = &[
-    "debug",
-    "failover",
-    "latency|graph",
-    "migrate",
-    "module|help",
-    "module|load",
-    "module|loadex",
-    "module|unload",
-    "pfdebug",
-    "pfselftest",
-];
-
-/// Checks that every command and category in the rules exists.
-fn check_rules(commands: &Commands, user: &User) -> Result<(), ErrorReply> {
-    for rule in user.selectors.iter().flat_map(|selector| &selector.commands) {
-        let known = match rule.what.strip_prefix('@') {
-            Some(category) => category == "all" || CATEGORIES.contains(&category),
-            None if ABSENT_COMMANDS.contains(&&*rule.what) => true,
-            None => {
-                let mut words = rule.what.split('|').map(str::as_bytes);
-                let command = words.next().and_then(|name| commands.get(name));
-                let command = command.filter(|command| !command.is(flag::INTERNAL));
-                command.and_then(|it| words.try_fold(it, Command::sub_named)).is_some()
-            }
-        };
-        if !known {
-            let sign = if rule.allow { '+' } else { '-' };
-            return Err(error_reply!(
-                "ERR Error in ACL SETUSER modifier '{sign}{}': Unknown command or category name \
-                     in ACL",
-                rule.what
-            ));
-        }
-    }
-    Ok(())
 }
 
 /// Creates or modifies a user.

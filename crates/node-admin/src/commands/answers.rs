@@ -1,6 +1,7 @@
 //! Each worker's answer to a node-wide question, and the merging of answers into one reply.
 
-use crate::commands::client::{kill_clients, matches_filter, restart_client};
+use crate::commands::client::{kill_clients, restart_client};
+use crate::commands::client_filter::matches_filter;
 use crate::commands::config::apply_settings;
 use crate::commands::info::info;
 use crate::commands::quorate::replica_lines;
@@ -283,13 +284,13 @@ fn conclude_kill(
 ) {
     if killed > 0 && is_old_form {
         conn.reply().ok();
-    } else if killed > 0 && filter.ids.is_some() {
+    } else if killed > 0 && filter.is_unique() {
         conn.reply().int(killed as i64);
     } else {
         let total = if is_old_form { Total::Found(killed) } else { Total::Count(killed) };
         inquiries::reply_before_next(worker, conn, &[KILL, &filter.encode()], total);
     }
-    if matches_filter(filter, conn, true, worker.cx.turn.now.mono) {
+    if matches_filter(worker, filter, conn, true) {
         conn.parked = Some(Parked::Closing);
     }
 }
@@ -364,7 +365,7 @@ fn client_lines(
 ) -> Vec<(u64, String)> {
     let here = worker.sessions.clients.connected.values().map(|client| (&client.conn, false));
     here.chain(asker.map(|conn| (conn, true)))
-        .filter(|(conn, asks)| matches_filter(filter, conn, *asks, worker.cx.turn.now.mono))
+        .filter(|(conn, asks)| matches_filter(worker, filter, conn, *asks))
         .map(|(conn, _)| (conn.id.0, client_line(worker, conn)))
         .collect()
 }

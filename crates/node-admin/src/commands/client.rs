@@ -2,12 +2,12 @@
 
 use crate::commands::answers::answer;
 use crate::commands::ask::ask;
+use crate::commands::client_filter::{self, matches_filter};
 use crate::commands::pause::{self, PAUSE, UNPAUSE};
 use crate::commands::tracking::{CACHING, GETREDIR, TRACKING, TRACKINGINFO};
 use crate::commands::{ServerSpec, command, container, run_sub, wrong_subcommand};
 use crate::inquiries;
 use crate::layers::WorkerState;
-use quorate_cluster::users::Users;
 use quorate_data::command::{Spec, Trait, flag};
 use quorate_data::parse::{integer, is_word};
 use quorate_node_executor::jobs::blocked::give_up;
@@ -20,11 +20,12 @@ use quorate_node_session::conn::{Conn, ReplyMode};
 use quorate_node_session::hello::{BAD_NAME, is_printable};
 use quorate_protocol::blocking::Cancellation;
 use quorate_protocol::ids::ConnId;
-use quorate_protocol::message::{ClientFilter, Question, TransactionRequest, UnblockId};
+use quorate_protocol::message::{
+    ClientAttribute, ClientFilter, Question, TransactionRequest, UnblockId,
+};
 use quorate_protocol::peer::message::Cancel;
 use quorate_protocol::replies;
 use quorate_protocol::request::Origin;
-use quorate_resp::{ErrorReply, error_reply};
 
 pub(crate) const COMMANDS: &[ServerSpec] = &[CLIENT];
 
@@ -154,60 +155,28 @@ fn info(worker: &mut WorkerState, conn: &mut Conn, _: &[&[u8]]) {
     conn.reply().verbatim("txt", &format!("{line}\n"));
 }
 
-const LIST: ServerSpec = command("list", -2, ADMIN, list)
-    .doc("[TYPE type] [ID id...]", "Lists connections, one per line.");
+const LIST: ServerSpec =
+    command("list", -2, ADMIN, list).doc("[filter value]...", "Lists connections, one per line.");
 
 fn list(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
-    let mut filter = ClientFilter::default();
-    match &args[2..] {
-        [] => {}
-        [option, name] if is_word(option, "type") => match client_type(name) {
-            Ok(subscriber) => filter.subscriber = Some(subscriber),
-            Err(text) => return conn.error(&text),
-        },
-        [option, first, rest @ ..] if is_word(option, "id") => {
-            let ids = std::iter::once(first).chain(rest);
-            let ids: Option<Vec<_>> =
-                ids.map(|id| integer(id).map(|id| ConnId(id as u64))).collect();
-            if ids.is_none() {
-                return conn.error("ERR Invalid client ID");
-            }
-            filter.ids = ids;
+    let filter = match &args[2..] {
+        // Redis takes any number here.
+        [option, ids @ ..]
+            if is_word(option, "id")
+                && !ids.is_empty()
+                && ids.iter().all(|it| integer(it).is_some()) =>
+        {
+            Ok(ClientFilter::by(ClientAttribute::Id, ids))
         }
-        _ => return conn.error(SYNTAX),
+        [option, first, ..] if is_word(option, "id") && integer(first).is_none() => {
+            Err("ERR Invalid client ID".into())
+        }
+        words => client_filter::parse(worker, ClientFilter::default(), words),
+    };
+    match filter {
+        Ok(filter) => ask(worker, conn, &Question::ClientList(filter)),
+        Err(text) => conn.error(&text),
     }
-    ask(worker, conn, &Question::ClientList(filter));
-}
-
-/// Parses a client type into whether it means subscribers; `None` matches no client.
-fn client_type(name: &[u8]) -> Result<Option<bool>, ErrorReply> {
-    match name {
-        name if is_word(name, "normal") => Ok(Some(false)),
-        name if is_word(name, "pubsub") => Ok(Some(true)),
-        name if ["master", "replica", "slave"].iter().any(|n| is_word(name, n)) => Ok(None),
-        name => Err(error_reply!("ERR Unknown client type '{}'", String::from_utf8_lossy(name))),
-    }
-}
-
-fn client_id(text: &[u8]) -> Option<u64> {
-    integer(text).and_then(|id| u64::try_from(id).ok()).filter(|&id| id > 0)
-}
-
-/// Whether a client matches; `asks` is true for the requesting client.
-pub(crate) fn matches_filter(
-    filter: &ClientFilter,
-    conn: &Conn,
-    asks: bool,
-    now: quorate_base::Millis,
-) -> bool {
-    let subscriber = conn.subscription_count() > 0;
-    filter.ids.as_ref().is_none_or(|ids| ids.contains(&conn.id))
-        && filter.subscriber.is_none_or(|wanted| wanted == Some(subscriber))
-        && filter.peer.as_ref().is_none_or(|peer| peer == conn.peer.as_bytes())
-        && filter.local.as_ref().is_none_or(|local| local == conn.local.as_bytes())
-        && filter.user.as_ref().is_none_or(|user| *user == conn.user)
-        && !(filter.skip_asker && asks)
-        && now.saturating_sub(conn.created) / 1_000 >= filter.age_s
 }
 
 // --- KILL ------------------------------------------------------------------------------------
@@ -217,65 +186,26 @@ const KILL: ServerSpec =
 
 fn kill(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
     if let [_, _, address] = args {
-        let filter = ClientFilter { peer: Some(address.to_vec()), ..ClientFilter::default() };
+        let filter = ClientFilter::by(ClientAttribute::Address, &[address]);
         return ask(worker, conn, &Question::ClientKill(filter, true));
     }
-    let mut filter = ClientFilter { skip_asker: true, ..ClientFilter::default() };
-    for pair in args[2..].chunks(2) {
-        if let Err(text) =
-            add_kill_filter(&mut filter, pair, &worker.cx.functions.known.definitions.users)
-        {
-            return conn.error(&text);
-        }
+    match client_filter::parse(
+        worker,
+        ClientFilter { skip_asker: true, ..ClientFilter::default() },
+        &args[2..],
+    ) {
+        Ok(filter) => ask(worker, conn, &Question::ClientKill(filter, false)),
+        Err(text) => conn.error(&text),
     }
-    ask(worker, conn, &Question::ClientKill(filter, false));
-}
-
-fn add_kill_filter(
-    filter: &mut ClientFilter,
-    pair: &[&[u8]],
-    users: &Users,
-) -> Result<(), ErrorReply> {
-    let [option, value] = pair else { return Err(SYNTAX.into()) };
-    match *option {
-        option if is_word(option, "id") => match client_id(value) {
-            Some(id) => filter.ids = Some(vec![ConnId(id)]),
-            None => return Err("ERR client-id should be greater than 0".into()),
-        },
-        option if is_word(option, "type") => filter.subscriber = Some(client_type(value)?),
-        option if is_word(option, "addr") => filter.peer = Some(value.to_vec()),
-        option if is_word(option, "laddr") => filter.local = Some(value.to_vec()),
-        option if is_word(option, "user") => {
-            if users.get(value).is_none() {
-                let user = String::from_utf8_lossy(value);
-                return Err(error_reply!("ERR No such user '{user}'"));
-            }
-            filter.user = Some(value.to_vec());
-        }
-        option if is_word(option, "maxage") => match integer(value) {
-            Some(age_s @ 1..) => filter.age_s = age_s as u64,
-            Some(_) => return Err("ERR maxage should be greater than 0".into()),
-            None => return Err("ERR maxage is not an integer or out of range".into()),
-        },
-        option if is_word(option, "skipme") => {
-            filter.skip_asker = match *value {
-                word if is_word(word, "yes") => true,
-                word if is_word(word, "no") => false,
-                _ => return Err(SYNTAX.into()),
-            };
-        }
-        _ => return Err(SYNTAX.into()),
-    }
-    Ok(())
 }
 
 /// Returns the current commands of this worker's clients that `question` kills, unblocks or pauses.
 pub(crate) fn interrupted_by(worker: &WorkerState, question: &Question) -> Vec<Interrupted> {
-    let (now, clients) = (worker.cx.turn.now.mono, &worker.sessions.clients.connected);
+    let clients = &worker.sessions.clients.connected;
     match question {
         Question::ClientKill(filter, _) => {
             let conns = clients.values().map(|client| &client.conn);
-            let killed = conns.filter(|conn| matches_filter(filter, conn, false, now));
+            let killed = conns.filter(|conn| matches_filter(worker, filter, conn, false));
             killed.map(|conn| Interrupted::Killed(conn.id)).collect()
         }
         Question::Unblocked(client, id) => vec![Interrupted::Unblocked(*client, *id)],
@@ -296,15 +226,13 @@ pub(crate) fn kill_clients(
         .clients
         .connected
         .values()
-        .filter(|c| matches_filter(filter, &c.conn, false, worker.cx.turn.now.mono))
+        .filter(|c| matches_filter(worker, filter, &c.conn, false))
         .map(|c| c.conn.id)
         .collect();
     ids.sort_unstable();
     ids.iter().for_each(|&id| departure::kill(worker, id));
     ids.len() as u64
-        + u64::from(
-            asker.is_some_and(|conn| matches_filter(filter, conn, true, worker.cx.turn.now.mono)),
-        )
+        + u64::from(asker.is_some_and(|conn| matches_filter(worker, filter, conn, true)))
 }
 
 // --- UNBLOCK ---------------------------------------------------------------------------------
@@ -393,12 +321,13 @@ fn help(_: &mut WorkerState, conn: &mut Conn, _: &[&[u8]]) {
             ("KILL <ip:port>", "Close the connection from this address."),
             (
                 "KILL <option> <value> [<option> <value> ...]",
-                "Close the connections that match every option: ADDR, LADDR, TYPE, USER, ID; \
+                "Close the connections that match every option: ID, ADDR, LADDR, TYPE, USER, NAME, IP, \
+                 MAXAGE, IDLE, FLAGS, LIB-NAME, LIB-VER, DB, and most with NOT- before them; \
                  SKIPME (yes|no) controls whether this one is spared.",
             ),
             (
-                "LIST [TYPE (NORMAL|MASTER|REPLICA|PUBSUB)] [ID <id> [<id> ...]]",
-                "List connections, one per line.",
+                "LIST [<option> <value> ...]",
+                "List connections, one per line, with the options of KILL.",
             ),
             ("NO-EVICT (ON|OFF)", "Set the no-evict flag of this connection."),
             ("NO-TOUCH (ON|OFF)", "Set the no-touch flag of this connection."),

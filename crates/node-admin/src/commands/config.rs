@@ -117,6 +117,8 @@ const SETTINGS: &[Setting] = &[
     setting!("set-max-listpack-value", "", set_max_listpack_value, 0, MAX, true),
     setting!("slowlog-log-slower-than", "", slowlog_log_slower_than, -1, MAX, false),
     setting!("slowlog-max-len", "", slowlog_max_len, 0, SLOW_COMMANDS_MAX as i64, false),
+    setting!("stream-idmp-duration", "", stream_idmp_duration, 1, 86_400, false),
+    setting!("stream-idmp-maxsize", "", stream_idmp_maxsize, 1, 10_000, false),
     setting!("stream-node-max-bytes", "", stream_node_max_bytes, 0, MAX, true),
     setting!("stream-node-max-entries", "", stream_node_max_entries, 0, MAX, false),
     setting!("timeout", "", idle_timeout_s, 0, i32::MAX as i64, false),

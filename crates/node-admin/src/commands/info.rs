@@ -206,7 +206,7 @@ fn persistence(worker: &WorkerState, facts: &Facts<'_>, out: &mut String) {
     let save = worker.cx.redis_sync.save();
     let seconds = |seconds: Option<u64>| seconds.map_or(-1, |seconds| seconds as i64);
     let now_s = worker.cx.turn.now.wall / 1000;
-    line(out, "loading", 0);
+    line(out, "loading", u8::from(worker.cx.redis_sync.is_loading()));
     line(out, "async_loading", 0);
     line(out, "rdb_changes_since_last_save", stats.now.changes_unflushed);
     line(out, "rdb_bgsave_in_progress", u8::from(save.begun_s.is_some()));
@@ -270,18 +270,21 @@ fn replication(worker: &WorkerState, _: &Facts<'_>, out: &mut String) {
         let heard_s = (worker.cx.turn.now.wall / 1000).saturating_sub(source.heard_s);
         line(out, "master_host", &source.host);
         line(out, "master_port", source.port);
-        line(out, "master_link_status", if source.is_up { "up" } else { "down" });
+        let is_up = source.is_up && !worker.cx.redis_sync.is_loading();
+        line(out, "master_link_status", if is_up { "up" } else { "down" });
         line(out, "master_last_io_seconds_ago", if source.is_up { heard_s as i64 } else { -1 });
         line(out, "master_sync_in_progress", u8::from(source.is_syncing));
         line(out, "slave_read_repl_offset", source.offset);
         line(out, "slave_repl_offset", source.offset);
-        line(out, "slave_priority", 100);
+        // Sentinel must neither promote this node nor send its clients here.
+        line(out, "slave_priority", 0);
         line(out, "slave_read_only", 1);
-        line(out, "replica_announced", 1);
+        line(out, "replica_announced", 0);
         line(out, "quorate_left_out", source.left_out);
-        if let Some(server) = &worker.cx.redis_sync.authority().server {
-            let member =
-                worker.cx.topology.cluster_map().and_then(|map| map.nodes.get(&server.node));
+        if let (Some(server), Some(map)) =
+            (&worker.cx.redis_sync.authority().server, worker.cx.topology.cluster_map())
+        {
+            let member = map.nodes.get(&server.node);
             line(out, "quorate_followed_by", member.map_or("", |member| &member.name));
         }
     }

@@ -14,7 +14,7 @@ use quorate_node_context::residency::exports::{check_all_keys, check_follower};
 use quorate_node_session::conn::{Conn, Parked};
 use quorate_node_session::definitions::submit_definitions;
 use quorate_protocol::event::Effect;
-use quorate_protocol::redis_sync::{Source, SyncTask};
+use quorate_protocol::redis_sync::{SNAPSHOT_ID_PREFIX, Source, SyncTask};
 use quorate_resp::{ErrorReply, error_reply};
 
 const ADMIN: u32 = flag::ADMIN | flag::NOSCRIPT;
@@ -40,8 +40,7 @@ pub(crate) const COMMANDS: &[ServerSpec] = &[
         .doc("[SCHEDULE]", "Writes an RDB file in the background."),
     command("sync", 1, REPLICATION, |worker, conn, _| replicate(worker, conn, false))
         .doc("", "Returns all data as an RDB file."),
-    command("psync", -3, REPLICATION, |worker, conn, _| replicate(worker, conn, true))
-        .doc("id offset", "Returns all data as an RDB file."),
+    command("psync", -3, REPLICATION, psync).doc("id offset", "Returns all data as an RDB file."),
     command("replconf", -1, ADMIN | flag::LOADING | flag::STALE, replconf)
         .doc("(option value)...", "Accepts the options that precede SYNC or PSYNC."),
 ];
@@ -66,7 +65,7 @@ fn replicaof(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
             || worker.cx.redis_sync.source().is_some()
             || worker.cx.functions.known.definitions.source_record().is_some();
         return match (conn.is_trusted, may_follow) {
-            (true, _) => set_authority(worker, conn, None),
+            (true, _) => submit_definitions(worker, conn, &Change::Follow(None)),
             (false, true) => ask_runtime(&mut worker.cx, conn, SyncTask::Unfollow { force }),
             (false, false) => conn.reply().ok(),
         };
@@ -80,7 +79,11 @@ fn replicaof(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
     }
     if conn.is_trusted {
         let (node, host) = (worker.cx.links.node, host.to_owned());
-        return set_authority(worker, conn, Some(Server { node, host, port }));
+        return submit_definitions(
+            worker,
+            conn,
+            &Change::Follow(Some(Server { node, host, port })),
+        );
     }
     if worker.cx.topology.in_cluster() && !worker.cx.topology.is_dynamic() {
         return conn.error(FIXED);
@@ -93,6 +96,10 @@ fn replicaof(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
     }
     log_request(&mut worker.cx, conn, args);
     let source = Source { host: host.to_owned(), port, replaces };
+    if conn.in_exec {
+        worker.cx.turn.effects.push(Effect::MoveSource(source));
+        return conn.reply().ok();
+    }
     ask_runtime(&mut worker.cx, conn, SyncTask::Follow(source));
 }
 
@@ -156,6 +163,28 @@ fn save(worker: &mut WorkerState, conn: &mut Conn, waits: bool) {
     ask_runtime(&mut worker.cx, conn, SyncTask::Save { waits });
 }
 
+/// After any other error than `NOMASTERLINK`, a Redis replica asks again with `SYNC`.
+fn psync(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
+    if args.get(3).is_some_and(|word| is_word(word, "failover")) {
+        conn.error(
+            "ERR Quorate cannot take over from a Redis primary; cut over with REPLICAOF NO ONE",
+        );
+    } else if worker.cx.redis_sync.source().is_some() {
+        // The source itself may ask, and would replace its data with this copy.
+        let id = &worker.cx.config.about.run_id;
+        conn.error(&format!(
+            "NOMASTERLINK The node {id} follows another server, and has no replicas"
+        ));
+    } else if args[1].starts_with(SNAPSHOT_ID_PREFIX.as_bytes()) {
+        conn.error(
+            "NOMASTERLINK Quorate sends no changes after a snapshot. For a new one, send REPLICAOF \
+             NO ONE to the replica, and then REPLICAOF again",
+        );
+    } else {
+        replicate(worker, conn, true);
+    }
+}
+
 /// Passes the connection to the runtime, which sends the RDB file.
 fn replicate(worker: &mut WorkerState, conn: &mut Conn, names: bool) {
     if let Err(text) = check_export(worker) {
@@ -196,17 +225,6 @@ fn ask_runtime(cx: &mut Context, conn: &mut Conn, task: SyncTask) {
     let reply_id = conn.output.reserve(0);
     conn.parked = Some(Parked::Reply(reply_id));
     cx.turn.effects.push(Effect::RedisSync { conn: conn.id, reply_id, task });
-}
-
-/// Records which server the runtime follows. A standalone node stores only its progress.
-fn set_authority(worker: &mut WorkerState, conn: &mut Conn, server: Option<Server>) {
-    if worker.cx.topology.in_cluster() {
-        submit_definitions(worker, conn, &Change::Follow(server));
-    } else if server.is_none() && worker.cx.functions.known.definitions.source_record().is_some() {
-        submit_definitions(worker, conn, &Change::source_record(None));
-    } else {
-        conn.reply().ok();
-    }
 }
 
 /// When the last RDB file was complete; before the first one, when the node started.

@@ -24,6 +24,7 @@ static TABLE: LazyLock<Table> = LazyLock::new(|| {
     });
     let internal = [
         quorate_data::commands::INTERNAL,
+        quorate_data::commands::sync::COMMANDS,
         quorate_data::read_set::COMMANDS,
         quorate_node_executor::script::specs::INTERNAL,
         &[definitions::LOCK],

@@ -36,6 +36,8 @@ pub fn block_on_keys(
     block: &Block,
 ) {
     job.state = State::Blocked;
+    let retry_at = block.retry_ms.map(|ms| worker.cx.turn.now.mono.saturating_add(ms));
+    worker.executor.jobs.set_retry(&mut job, retry_at);
     if !job.retried {
         job.on_timeout = block.on_timeout;
         let client = match job.origin {
@@ -153,6 +155,7 @@ pub(crate) fn unregister(worker: &mut Stack<impl HasExecutor>, job: &mut Job) {
     }
     worker.cx.metrics.stats.blocked -= u64::from(is_clients(job));
     presence::on_unblocked(worker, job);
+    worker.executor.jobs.set_retry(job, None);
     if let Some(deadline) = job.deadline.take() {
         worker.executor.jobs.deadlines.remove(&(deadline, job.id));
     }
@@ -207,8 +210,14 @@ pub fn release_waiter(worker: &mut Stack<impl HasExecutor>, release: Release) {
     }
 }
 
-/// Times out the jobs whose deadline has passed.
+/// Retries or times out the jobs that are due.
 pub fn time_out_jobs(worker: &mut Stack<impl ExecutorHost>) {
+    while let Some(&(at, id)) = worker.executor.jobs.retries.first()
+        && at <= worker.cx.turn.now.mono
+    {
+        worker.executor.jobs.retries.pop_first();
+        wake(worker, id);
+    }
     while let Some(&(at, id)) = worker.executor.jobs.deadlines.first()
         && at <= worker.cx.turn.now.mono
     {

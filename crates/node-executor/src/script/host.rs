@@ -452,6 +452,9 @@ impl<H: ExecutorHost> Host for ScriptHost<'_, H> {
         if flags & flag::NOSCRIPT != 0 {
             return refused("ERR This Redis command is not allowed from script");
         }
+        if flags & flag::WRITE != 0 && self.worker.cx.redis_sync.source().is_some() {
+            return refused(crate::writable::READ_ONLY);
+        }
         if self.read_only && command.may_replicate() {
             return refused("ERR Write commands are not allowed from read-only scripts.");
         }

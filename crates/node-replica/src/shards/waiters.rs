@@ -91,7 +91,7 @@ mod tests {
 
     #[test]
     fn a_change_wakes_one_consumer_of_each_group_and_every_reader() {
-        let [a, b] = [b"a", b"b"].map(|name| Wanted::GroupEntry(name.to_vec()));
+        let [a, b] = [b"a", b"b"].map(|name| Wanted::GroupEntry(name.to_vec(), None));
         let reader = Wanted::StreamEntry;
         let mut waiters =
             waiters(&[b.clone(), a.clone(), reader.clone(), a.clone(), b, reader, a.clone()]);

@@ -51,7 +51,7 @@ pub fn client_line(worker: &Stack<impl HasSessions>, conn: &Conn) -> String {
     line
 }
 
-pub(crate) fn client_flags(executor: &Executor, conn: &Conn) -> String {
+pub fn client_flags(executor: &Executor, conn: &Conn) -> String {
     let mode = conn.tracking.as_ref().map(|tracking| tracking.options.mode);
     let broadcasts = mode == Some(TrackingMode::Broadcast);
     let flags = [

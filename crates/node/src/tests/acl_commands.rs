@@ -237,12 +237,12 @@ fn invalid_rules_are_rejected() {
     let client = node.client();
     for (line, error) in [
         (
-            "SETUSER a +foo",
-            "Error in ACL SETUSER modifier '+foo': Unknown command or category name in ACL",
+            "SETUSER a +gett",
+            "Error in ACL SETUSER modifier '+gett': Unknown command or category name in ACL",
         ),
         (
-            "SETUSER a +@foo",
-            "Error in ACL SETUSER modifier '+@foo': Unknown command or category name in ACL",
+            "SETUSER a +@reed",
+            "Error in ACL SETUSER modifier '+@reed': Unknown command or category name in ACL",
         ),
         ("SETUSER a foo", "Error in ACL SETUSER modifier 'foo': Syntax error"),
         ("SETUSER a (+get", "Unmatched parenthesis in acl selector starting at '(' in SETUSER."),
@@ -320,7 +320,7 @@ fn actions_and_sentinel_subcommands_have_their_own_entries() {
         let sign = |line| if node.run(client, line).starts_with("-NOPERM") { '-' } else { '+' };
         assert_eq!(String::from_iter(LINES.map(sign)), expected, "{rules}");
     }
-    for rule in ["+quorate|space|foo", "+quorate|status|x", "+sentinel|monitor", "+config|get|x"] {
+    for rule in ["+quorate|space|foo", "+quorate|status|x", "+quorate|foo", "+config|get|x"] {
         let reply = node.run(admin, &format!("ACL SETUSER u {rule}"));
         assert!(reply.contains("Unknown command or category"), "{rule}: {reply}");
     }
@@ -361,4 +361,35 @@ fn an_action_that_reaches_all_keys_needs_them_or_a_rule_that_names_it() {
         };
         assert_eq!(String::from_iter(LINES.map(sign)), expected, "{rules}");
     }
+}
+
+#[test]
+fn a_rule_may_name_what_only_other_servers_have_but_not_misspell_a_name() {
+    let mut node = Node::new(1);
+    let admin = node.client();
+    for rule in "alldbs -@array -@json +arcount -vadd -hotkeys|start +commandlog|len -json.set \
+                 -cluster|flushslot +script|show +debug|sleep +select|0"
+        .split(' ')
+    {
+        node.check(admin, &format!("ACL SETUSER u {rule}"), "+OK|");
+    }
+    for rule in "-flushal -@dangerus -dangerous -@flushall -config|sett -config.set -flush* \
+                 -flushall,-flushdb -select|0 +get|"
+        .split(' ')
+    {
+        let reply = node.run(admin, &format!("ACL SETUSER u {rule}"));
+        assert!(reply.contains("Unknown command or category"), "{rule}: {reply}");
+    }
+}
+
+#[test]
+fn a_rule_can_allow_a_command_with_one_first_argument() {
+    let mut node = Node::with_databases(1);
+    let (admin, client) = (node.client(), node.client());
+    node.check(admin, "ACL SETUSER u on nopass +@all -select +select|1", "+OK|");
+    node.check(client, "AUTH u x", "+OK|");
+    node.check(client, "SELECT 1", "+OK|");
+    assert!(node.run(client, "SELECT 0").starts_with("-NOPERM"));
+    node.check(admin, "ACL SETUSER u -@connection", "+OK|");
+    assert!(node.run(client, "SELECT 1").starts_with("-NOPERM"));
 }

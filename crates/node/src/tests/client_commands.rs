@@ -25,7 +25,7 @@ fn a_list_shows_the_clients_of_all_workers() {
         ("TYPE x", "ERR Unknown client type 'x'"),
         ("ID", "ERR syntax error"),
         ("ID x", "ERR Invalid client ID"),
-        ("TYPE normal ID 1", "ERR syntax error"),
+        ("TYPE normal SIZE 1", "ERR syntax error"),
     ] {
         node.check(a, &format!("CLIENT LIST {line}"), &format!("-{error}|"));
     }

@@ -81,8 +81,12 @@ fn a_cut_waits_for_flushes_and_the_next_ones_for_it() {
 }
 
 fn follow(node: &mut Node, facts: Option<&SourceFacts>) {
-    for worker in 0..node.workers.len() as u16 {
-        node.turn(worker, vec![Event::Following(facts.cloned().map(Box::new))]);
+    let runtime = node.client();
+    node.turn(node.worker_of(runtime), vec![Event::Trusted { conn: runtime }]);
+    let source = facts.map_or("NO ONE".into(), |it| format!("{} {}", it.host, it.port));
+    node.check(runtime, &format!("REPLICAOF {source}"), "+OK|");
+    for (worker, facts) in (0..node.workers.len() as u16).zip(facts.into_iter().cycle()) {
+        node.turn(worker, vec![Event::Following(Box::new(facts.clone()))]);
     }
 }
 
@@ -209,13 +213,14 @@ fn only_its_source_changes_what_a_follower_has() {
     let refused = "READONLY You can't write against a read only replica.|";
     node.check(client, "EXEC", &format!("-EXECABORT Transaction discarded because of: {refused}"));
     node.check(client, "SET a 1", &format!("-{refused}"));
-    node.check(client, "EVAL \"return 1\" 0", &format!("-{refused}"));
-    node.check(client, "EVAL_RO \"return 1\" 0", ":1|");
+    assert!(node.run(client, "EVAL \"redis.call('DEL',1)\" 0").starts_with("-READONLY"));
+    node.check(client, "EVAL \"return 1\" 0", ":1|");
     // Keys expire only when the source deletes them.
     node.check(source, "SET a 1 PX 5", "+OK|");
     node.advance(10_000);
     node.check(source, "INCR a", ":2|");
-    node.check(client, "GET a", "$1|2|");
+    node.check(client, "GET a", "$-1|");
+    node.check(source, "SYNC|SCAN 0", "*2|$1|0|*1|$1|a|");
     node.check(client, "ROLE", "*5|$5|slave|$3|old|:6379|$7|connect|:7|");
     let text = node.run(client, "INFO replication");
     for line in ["role:slave", "master_host:old", "master_link_status:down", "slave_repl_offset:7"]

@@ -24,7 +24,7 @@ fn expect(cluster: &mut Cluster, (at, client): (usize, ConnId), line: &str, repl
 
 fn tell(cluster: &mut Cluster, at: usize, facts: &SourceFacts) {
     for worker in 0..cluster.nodes[at].workers.len() as u16 {
-        let facts = Event::Following(Some(Box::new(facts.clone())));
+        let facts = Event::Following(Box::new(facts.clone()));
         cluster.nodes[at].turn(worker, vec![facts]);
     }
 }
@@ -79,7 +79,7 @@ fn a_cluster_follows_by_one_of_its_nodes() {
         expect(&mut cluster, other, "REPLICAOF NO ONE", "+OK|");
         cluster.advance(500);
         let logged = &cluster.nodes[0].logged;
-        assert!(logged.iter().any(|(_, text)| text == "unfollow"), "{logged:?}");
+        assert!(logged.iter().any(|(_, text)| text == "source changed"), "{logged:?}");
         for at in 0..3 {
             check(&mut cluster, at, "GET other:12", "$1|1|");
             check(&mut cluster, at, "MGET 7 8", &format!("*2|$1|{}|$-1|", at + 1));

@@ -9,8 +9,8 @@
 //! ```
 
 use super::message::{args, put_args};
-use crate::ids::{ConnId, WorkerId};
-use crate::message::{ClientFilter, PauseOrder};
+use crate::ids::WorkerId;
+use crate::message::{ClientAttribute, ClientCondition, ClientFilter, PauseOrder};
 use crate::request::Args;
 use quorate_base::ShardId;
 use quorate_base::codec::{Reader, put_bytes, put_varint};
@@ -187,26 +187,28 @@ impl PauseOrder {
 }
 
 impl ClientFilter {
-    /// Returns `type u8 │ age │ 3 × ( given u8 │ text ) │ id …`.
+    /// Returns `( name │ is negated u8 │ count │ value … ) …`.
     pub fn encode(&self) -> Vec<u8> {
-        let mut out = vec![self.subscriber.map_or(3, |it| it.map_or(2, u8::from))];
-        put_varint(&mut out, self.age_s);
-        for text in [&self.peer, &self.local, &self.user] {
-            out.push(text.is_some().into());
-            put_bytes(&mut out, text.as_deref().unwrap_or_default());
+        let mut out = Vec::new();
+        for ClientCondition { attribute, is_negated, values } in &self.conditions {
+            put_bytes(&mut out, attribute.name().as_bytes());
+            out.push(u8::from(*is_negated));
+            put_varint(&mut out, values.len() as u64);
+            values.iter().for_each(|value| put_bytes(&mut out, value));
         }
-        self.ids.iter().flatten().for_each(|id| put_varint(&mut out, id.0));
         out
     }
 
     pub fn decode(bytes: &[u8]) -> Option<Self> {
-        let mut reader = Reader::new(bytes);
-        let (kind, age_s) = (reader.u8()?, reader.varint()?);
-        let subscriber = (kind < 3).then_some((kind < 2).then_some(kind == 1));
-        let mut text = || Some((reader.u8()? == 1).then_some(reader.bytes()?.to_vec()));
-        let (peer, local, user) = (text()?, text()?, text()?);
-        let ids = (!reader.is_empty())
-            .then(|| std::iter::from_fn(|| reader.varint().map(ConnId)).collect());
-        Some(Self { ids, subscriber, peer, local, user, skip_asker: false, age_s })
+        let (mut reader, mut filter) = (Reader::new(bytes), Self::default());
+        while !reader.is_empty() {
+            let (attribute, is_negated) =
+                (ClientAttribute::named(reader.bytes()?)?, reader.u8()? == 1);
+            let values = (0..reader.varint()?)
+                .map(|_| Some(reader.bytes()?.to_vec()))
+                .collect::<Option<_>>()?;
+            filter.conditions.push(ClientCondition { attribute, is_negated, values });
+        }
+        Some(filter)
     }
 }

@@ -4,6 +4,8 @@
 mod contents;
 mod cutover;
 mod load;
+mod restarts;
+mod sentinel;
 
 use crate::redis_sync::{catch_up, info};
 use crate::support::members::{Place, joined, run, token};
@@ -301,13 +303,17 @@ fn redis_cluster() -> [Redis; 2] {
 
 /// Waits for the offset of each primary, then compares the strings.
 fn assert_union(sources: &mut [Client], client: &mut Client) {
-    eventually("all links are up", || (info(client, "master_link_status") == "up").then_some(()));
-    let mut count = 0;
-    for (number, source) in sources.iter_mut().enumerate() {
-        eventually("the offsets are equal", || {
+    eventually("all links are up, and the offsets are equal", || {
+        let is_level = sources.iter_mut().enumerate().all(|(number, source)| {
             let want = format!("link=up,offset={}", info(source, "master_repl_offset"));
-            info(client, &format!("quorate_primary{number}")).ends_with(&want).then_some(())
+            let line = format!("quorate_primary{number}:");
+            let text = client.line("INFO replication").text();
+            text.lines().any(|it| it.starts_with(&line) && it.ends_with(&want))
         });
+        (is_level && info(client, "master_link_status") == "up").then_some(())
+    });
+    let mut count = 0;
+    for source in sources {
         for key in source.line("KEYS *").items() {
             let get = [b"GET", key.bytes()];
             assert_eq!(client.call(&get), source.call(&get), "{key:?}");

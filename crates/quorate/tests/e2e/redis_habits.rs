@@ -80,7 +80,9 @@ fn redis_command_line_does_not_start_an_empty_node_beside_its_data() {
 #[test]
 fn no_restriction_and_no_data_is_silently_ignored() {
     for (line, expected) in [
-        ("rename-command FLUSHALL \"\"", "line 2: rename-command: unsupported"),
+        ("rename-command FLUSHAL \"\"", "line 2: rename-command: there is no command"),
+        ("tls-expected-peer-name a", "might restrict access"),
+        ("user ann on role=none", "there is no role 'none'"),
         ("rename-command KEYS k\nrename-command DEBUG d", "line 2: rename-command: unsupported"),
         ("timeout 0\nrequirepass=secret", "line 3: requirepass: a directive has no `=`"),
         ("timeout 0\nmaxmemory = 1gb", "line 3: maxmemory: a directive has no `=`"),
@@ -90,7 +92,7 @@ fn no_restriction_and_no_data_is_silently_ignored() {
         ("aclfile users.acl", "there is no file"),
         ("include redis.conf", "cycle"),
         ("tls-port 6380", "needs `port 0`"),
-        ("user ann on +nonsense", "the user 'ann' is invalid"),
+        ("user ann on +@all -flushal", "the user 'ann' is invalid"),
         ("appendfilename redis.conf", "Redis would load"),
         ("dir unmounted/redis", "line 2: dir: there is no directory"),
         ("proto-max-bulk-len 1gb", "cannot apply proto-max-bulk-len"),
@@ -101,6 +103,31 @@ fn no_restriction_and_no_data_is_silently_ignored() {
             node.is_none() && log.contains(expected) && !log.contains("secret"),
             "{line}: {log}"
         );
+    }
+}
+
+#[test]
+fn the_files_of_charts_and_of_newer_releases_start_a_node_and_their_denials_hold() {
+    let file = "port PORT\nrename-command FLUSHALL \"\"\nrename-command CONFIG \"\"\n\
+                rename-command DEBUG \"\"\nslowlog-max-len 5\nbackupdirname b\nnew-tuning 1 2\n\
+                user ann on nopass alldbs role=readers,writers\nrole readers ~* +get +arget\n\
+                role writers ~a* +set";
+    let place = Place::new();
+    let (node, log) = serve(&place, file, "");
+    let (_node, mut conn) = node.expect(&log);
+    assert!(log.contains("unsupported (unknown to Quorate): new-tuning"), "{log}");
+    for (line, expected) in [
+        ("flushall", "unknown command"),
+        ("CONFIG GET port", "unknown command"),
+        ("EVAL redis.call('flushall') 0", "Unknown Redis command"),
+        ("FLUSHDB", "OK"),
+        ("AUTH ann x", "OK"),
+        ("SET a 1", "OK"),
+        ("SET b 1", "NOPERM"),
+        ("GET a", "1"),
+    ] {
+        let reply = format!("{:?}", conn.line(line));
+        assert!(reply.contains(expected), "{line}: {reply}");
     }
 }
 

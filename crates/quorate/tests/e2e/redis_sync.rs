@@ -136,12 +136,12 @@ fn a_cluster_follows_a_real_redis() {
     }
     assert_eq!(info(&mut client, "quorate_left_out"), "0");
 
-    // If the following node dies, the others stay read-only until one starts a resync.
+    // If the following node dies, the others stay read-only until one takes over.
     nodes[1].kill();
     eventually("the others notice", || {
         (info(&mut client, "master_link_status") == "down").then_some(())
     });
-    let advice = format!("{follow} REPLACE, or stop following with REPLICAOF NO ONE");
+    let advice = format!("continue at another node with {follow}");
     eventually("the log says so", || nodes[2].stderr().contains(&advice).then_some(()));
     let at = nodes[2].address.to_string();
     let status = std::process::Command::new(env!("CARGO_BIN_EXE_quorate"))
@@ -152,9 +152,7 @@ fn a_cluster_follows_a_real_redis() {
     assert!(status.contains("all writes are refused") && status.contains("no one"), "{status}");
     source.line("INCR a");
     assert!(client.line("SET mine 1").text().starts_with("READONLY"));
-    let refused = client.line(&follow).text();
-    assert!(refused.contains("To delete them: REPLICAOF"), "{refused}");
-    assert_eq!(client.line(&format!("{follow} REPLACE")).bytes(), b"OK");
+    assert_eq!(client.line(&follow).bytes(), b"OK");
     catch_up(&mut source, &mut client);
     // Any node can stop the replication.
     let mut other = nodes[0].client();
@@ -269,6 +267,7 @@ fn a_broken_connection_goes_on_where_it_was() {
     assert_eq!(words, ["PSYNC", "?", "-1"]);
     let refused = client.line("REPLICAOF NO ONE").text();
     assert!(refused.contains("the full sync has not finished"), "{refused}");
+    assert!(client.line("GET x").text().starts_with("LOADING"));
     let mark = "m".repeat(40);
     source.say(format!("+FULLRESYNC {id} 1000\r\n\n$EOF:{mark}\r\n").as_bytes());
     // One key is past its expiry, but the source has not deleted it.
@@ -280,15 +279,16 @@ fn a_broken_connection_goes_on_where_it_was() {
     let second = [command("MULTI"), command("INCR a")].concat();
     source.say(&[&first[..], &second].concat());
     eventually("the first part is executed", || {
-        (client.line("GET a").bytes() == b"2").then_some(())
+        (info(&mut client, "master_repl_offset") == (1000 + first.len()).to_string()).then_some(())
     });
+    assert!(client.line("GET a").is_null());
     drop(source);
 
     let at = 1000 + first.len();
     let (mut source, words) = Source::accept(&listener);
     assert_eq!(words, ["PSYNC", &id, &(at + 1).to_string()]);
     let new = "b".repeat(40);
-    let rest = [command("INCR a"), command("EXEC"), command("NOSUCH x"), command("PING")].concat();
+    let rest = ["INCR a", "EXEC", "PERSIST a", "NOSUCH x", "PING"].map(command).concat();
     source.say(format!("+CONTINUE {new}\r\n").as_bytes());
     source.say(&[second, rest.clone()].concat());
     source.say(&command("REPLCONF GETACK *"));
@@ -319,8 +319,24 @@ fn a_broken_connection_goes_on_where_it_was() {
             && info(&mut client, "master_link_status") == "up")
             .then_some(())
     });
-    assert_eq!(client.line("REPLICAOF NO ONE").bytes(), b"OK");
+    drop(listener);
+    assert!(client.line("REPLICAOF NO ONE").text().contains("cannot be checked"));
+    assert_eq!(client.line("REPLICAOF NO ONE FORCE").bytes(), b"OK");
     assert_eq!(client.line("INCR c").number(), Some(4));
+}
+
+#[test]
+fn a_file_that_cannot_be_read_ends_following_and_says_why() {
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a port is free");
+    let port = listener.local_addr().expect("it is bound").port();
+    let (_data, node) = node();
+    let mut client = node.client();
+    assert_eq!(client.line(&format!("REPLICAOF 127.0.0.1 {port}")).bytes(), b"OK");
+    let (mut source, _) = Source::accept(&listener);
+    source.say(format!("+FULLRESYNC {} 0\r\n$99\r\nREDIS0011\x7f\x01k", "a".repeat(40)).as_bytes());
+    crate::support::members::wait_for(&node, "status", "the source's data is unreadable");
+    eventually("it ends", || node.stderr().contains("has ended").then_some(()));
+    assert!(client.line("DBSIZE").text().starts_with("LOADING"));
 }
 
 #[test]
@@ -391,7 +407,7 @@ fn a_real_redis_loads_what_is_saved() {
         (info(&mut replica, "master_link_status") == "up").then_some(())
     });
     check(&mut replica, &want);
-    crate::support::members::wait_for(&node, "status", "gets no later writes");
+    crate::support::members::wait_for(&node, "status", "its link ends at the next write");
     let offset = info(&mut replica, "master_repl_offset");
     eventually("heartbeats keep its link", || {
         (info(&mut replica, "master_repl_offset") != offset).then_some(())
@@ -407,6 +423,50 @@ fn a_real_redis_loads_what_is_saved() {
     assert!(output.status.success(), "{output:?}");
     let [copied, saved] = [copy, saved].map(|path| fs::read(path).expect("it was written"));
     assert_eq!(copied.len(), saved.len());
+}
+
+#[test]
+#[ignore = "needs redis-server"]
+fn the_link_of_a_redis_replica_ends_at_the_first_write_and_stays_down() {
+    let place = Place::new();
+    let (alone, three) = (node(), joined(&place, &["--workers", "1", "--shards", "4"]));
+    let library = "#!lua name=lib\nredis.register_function('f', function() end)";
+    let writes = [
+        &["SET", "k", "2"][..],
+        &["FLUSHDB"],
+        &["FUNCTION", "LOAD", library],
+        &["SWAPDB", "0", "3"],
+    ];
+    for (source, writer) in [(&alone.1, &alone.1), (&three[0], &three[2])] {
+        let redis = Redis::start();
+        let (mut replica, mut client) = (redis.client(), writer.client());
+        for write in writes {
+            client.line("SET k 1");
+            replica.line("REPLICAOF NO ONE");
+            replica.line(&format!("REPLICAOF 127.0.0.1 {}", source.address.port()));
+            eventually("it is up", || {
+                (info(&mut replica, "master_link_status") == "up").then_some(())
+            });
+            eventually("heartbeats keep it up", || {
+                (info(&mut replica, "master_repl_offset") != "0").then_some(())
+            });
+            let refusals = |client: &mut Client| {
+                client
+                    .line("INFO errorstats")
+                    .text()
+                    .lines()
+                    .find(|it| it.contains("NOMASTERLINK"))
+                    .map(str::to_owned)
+            };
+            let before = refusals(&mut source.client());
+            assert!(!client.call(write).is_error());
+            eventually("it is refused", || {
+                (refusals(&mut source.client()) != before).then_some(())
+            });
+            assert_eq!(info(&mut replica, "master_link_status"), "down");
+            assert_eq!(replica.line("GET k").bytes(), b"1");
+        }
+    }
 }
 
 #[test]

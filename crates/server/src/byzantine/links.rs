@@ -140,10 +140,10 @@ pub(super) fn bind(address: &str) -> Result<std::net::TcpListener, String> {
     let port = port_of(address).unwrap_or_default();
     let is_exact =
         address.parse::<std::net::SocketAddr>().is_ok() || address.starts_with("localhost:");
-    let exact = is_exact.then(|| std::net::TcpListener::bind(address));
+    let exact = is_exact.then(|| crate::listeners::bind_host(address));
     let exact =
         exact.filter(|it| !it.as_ref().is_err_and(|it| it.kind() == ErrorKind::AddrNotAvailable));
-    let any = |host| std::net::TcpListener::bind((host, port));
+    let any = |host| crate::listeners::bind_host((host, port));
     let bound = exact.unwrap_or_else(|| any("::").or_else(|_| any("0.0.0.0")));
     let bound = bound.and_then(|listener| listener.set_nonblocking(true).map(|()| listener));
     bound.map_err(|error| {

@@ -422,7 +422,7 @@ pub(super) fn text_of(path: &Path) -> Result<String, String> {
             "--config: {file} is a directory; expected a file, such as quorate.toml"
         ));
     }
-    text_file::read(path, FILE_BYTES_MAX, Content::Text).map_err(|error| {
+    text_file::read(path, FILE_BYTES_MAX, Content::Commented).map_err(|error| {
         if error.is_missing() {
             format!(
                 "there is no configuration file {file}; give its path to --config, or leave it out"

@@ -164,7 +164,7 @@ fn form(
 
 fn listen(config: &Config) -> Result<TcpListener, ServeError> {
     let address = config.peer_listen().map_err(ServeError::Config)?;
-    TcpListener::bind(address)
+    crate::listeners::bind_host(address)
         .map_err(|source| ServeError::ListenPeers { address: address.to_string(), source })
 }
 

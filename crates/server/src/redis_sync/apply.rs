@@ -110,6 +110,10 @@ struct State {
 }
 
 impl Queue {
+    /// An empty queue after this offset.
+    pub(super) fn at(applied: u64) -> Self {
+        Self { state: Mutex::new(State { applied, ..State::default() }), changed: Condvar::new() }
+    }
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().expect("no holder of this lock panics")
     }
@@ -402,12 +406,13 @@ impl Rounds {
         Ok(())
     }
 
-    /// Executes a read; `None` if it fails permanently.
+    /// Executes a read that sees expired keys, as the source's commands do; `None` if it fails permanently.
     fn read(&mut self, database: u64, words: &[&[u8]]) -> Result<Option<Value>, String> {
         if self.selected != Some(database) {
             self.select(database)?;
         }
-        self.ask(words, |reply| match error_in(reply) {
+        let name = [quorate_data::commands::sync::PREFIX.as_bytes(), words[0]].concat();
+        self.ask(&[&[&name[..]], &words[1..]].concat(), |reply| match error_in(reply) {
             Some(error) if is_retryable(&error) || ErrorCode::of(&error) == ErrorCode::Unknown => {
                 Err(error)
             }

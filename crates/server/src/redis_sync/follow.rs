@@ -12,7 +12,9 @@
 //! redis_sync/follow/libraries.rs   the libraries of a primary
 //! redis_sync/follow/progress.rs    shared state, and reports to the workers and the source
 //! redis_sync/follow/recorder.rs    stores that state
-//! redis_sync/follow/cutover.rs     compares it with the source
+//! redis_sync/follow/probe.rs       what a server says of its replication
+//! redis_sync/follow/watch.rs       the source's other replicas, and its failovers
+//! redis_sync/follow/cutover.rs     compares that state with the source
 //! ```
 
 mod channel;
@@ -20,16 +22,19 @@ mod commands;
 pub(super) mod cutover;
 mod libraries;
 mod login;
+mod probe;
 mod progress;
 mod recorder;
 mod server;
 mod stream;
 mod topology;
 mod translate;
+mod watch;
 
 use crate::inbox::Inboxes;
 use crate::serve::spawn;
-use cutover::Probe;
+use login::Login;
+use probe::Probe;
 use progress::{Link, Shared};
 use quorate_cluster::source_record::{SourceRecord, address_of};
 use quorate_node::Source;
@@ -52,12 +57,30 @@ pub(super) struct Follower {
 pub(super) struct Inheritance {
     record: SourceRecord,
     link: Link,
+    /// Overrides `tls-replication`, which a restart resets and other nodes may lack.
+    needs_tls: bool,
 }
 
 impl Inheritance {
-    pub(super) fn of(record: SourceRecord) -> Self {
-        Self { record, link: Link::default() }
+    /// Continues at the record's position, if it has one. `is_same` says that the source is the record's.
+    pub(super) fn of(record: SourceRecord, is_same: bool) -> Self {
+        let link = record.position.as_ref().map(|it| Link::at(it, record.heard_s));
+        Self { link: link.unwrap_or_default(), needs_tls: is_same && record.uses_tls, record }
     }
+
+    /// The next source has nothing to do with the replicas of the last.
+    pub(super) fn forget_replicas(&mut self) {
+        self.record.replicas.clear();
+    }
+}
+
+/// Whether a server has all the data that a record describes.
+pub(super) fn may_continue_at(inboxes: &Inboxes, record: &SourceRecord, source: &Source) -> bool {
+    let address = address_of(&source.host, source.port);
+    record.position.as_ref().is_some_and(|it| {
+        Login::query(inboxes, record.uses_tls)
+            .is_ok_and(|login| Probe::of(&address, &login).contains(&it.id, it.offset))
+    })
 }
 
 impl Follower {
@@ -67,18 +90,23 @@ impl Follower {
         inboxes: &Inboxes,
         own: (String, u16),
         write_bytes_max: usize,
-        Inheritance { mut record, link }: Inheritance,
+        mut inheritance: Inheritance,
     ) -> Result<Self, String> {
-        record.links.iter_mut().for_each(|it| it.is_up = false);
+        inheritance.record.links.iter_mut().for_each(|it| it.is_up = false);
         let name = address_of(&source.host, source.port);
-        tracing::info!("following {name}; this does not persist across a restart");
+        tracing::info!("following {name}");
         let shared =
-            Arc::new(Shared::new(source, inboxes.clone(), own, write_bytes_max, record, link));
+            Arc::new(Shared::new(source, inboxes.clone(), own, write_bytes_max, inheritance));
+
         let stream = Stream::new(Arc::clone(&shared), 0, name.clone())?;
         let reporter = Arc::clone(&shared);
         let reports = spawn("follow: reports".into(), move || reporter.report());
         let reports = Some(reports.map_err(|error| error.to_string())?);
         let follower = Self { shared: Arc::clone(&shared), reports };
+        let watched = Arc::clone(&shared);
+        spawn("follow: watch".into(), move || watch::run(&watched))
+            .map_err(|error| error.to_string())?;
+        let started = Arc::clone(&shared);
         let run = move || {
             if let Some(Err(why)) = stream.run().map(|found| follow_cluster(&shared, found)) {
                 shared.fail(&why);
@@ -86,6 +114,10 @@ impl Follower {
             tracing::info!("following {name} has ended");
         };
         spawn("follow".into(), run).map_err(|error| error.to_string())?;
+        // A restart resumes only what has a record, and that should say whether the source is there.
+        // After a failure, the reports try again.
+        started.pause(progress::REPORT_PAUSE);
+        let _ = started.persist();
         Ok(follower)
     }
 
@@ -122,14 +154,22 @@ impl Follower {
     pub(super) fn hand_over(self, continues: bool) -> Inheritance {
         let shared = Arc::clone(&self.shared);
         drop(self);
-        let record = shared.record();
+        let mut record = shared.record();
+        let link = continues.then(|| std::mem::take(&mut shared.state().links[0]));
+        record.position = record.position.filter(|_| continues);
         Inheritance {
             record,
-            link: if continues {
-                std::mem::take(&mut shared.state().links[0])
-            } else {
-                Link::default()
-            },
+            link: link.unwrap_or_default(),
+            needs_tls: continues && shared.needs_tls,
+        }
+    }
+
+    /// Stops, and stores the position for the next start.
+    pub(super) fn suspend(self) {
+        self.shared.stop();
+        self.shared.settle(Duration::ZERO);
+        if let Err(why) = self.shared.persist() {
+            tracing::warn!("the next start may need a full sync from the source: {why}");
         }
     }
 

@@ -2,10 +2,10 @@
 //! the links has only that record and the holder's reports.
 
 use super::follow::cutover::{POLL_PAUSE, catch_up};
-use super::target::{KnownSource, Target, current_definitions, source, source_address};
+use super::target::{KnownSource, Target, current_definitions, followed, source};
 use super::trusted::Trusted;
 use crate::inbox::Inboxes;
-use quorate_cluster::source_record::SourceRecord;
+use quorate_cluster::source_record::{SourceRecord, address_of};
 use quorate_resp::ErrorCode;
 use std::time::{Duration, Instant};
 
@@ -33,7 +33,8 @@ pub(super) fn missing(
     node: &mut Trusted,
     stored: Option<&SourceRecord>,
 ) -> Result<Option<String>, String> {
-    let (in_cluster, seed) = (Target::query(node)?.in_cluster, source_address(node)?);
+    let in_cluster = Target::query(node)?.in_cluster;
+    let seed = followed(node)?.map(|it| address_of(&it.host, it.port));
     if let Some(record) = stored.filter(|it| it.is_partial && !it.missing.is_empty()) {
         return Ok(Some(record.missing.clone()));
     }
@@ -46,7 +47,6 @@ pub(super) fn missing(
         return Ok(Some("nothing is known of the last REPLICAOF's progress".into()));
     }
     Ok(match catch_up(inboxes, seed.as_deref(), || Ok(source(node)?.record)) {
-        // The clients of a restarted standalone node may have changed anything.
         Ok(Some(primaries)) if in_cluster => primaries.check_libraries(inboxes).err(),
         outcome => outcome.err(),
     })

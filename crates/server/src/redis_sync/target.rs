@@ -6,10 +6,11 @@ use quorate_archive::About;
 use quorate_base::slot::slot_of;
 use quorate_cluster::ClusterMap;
 use quorate_cluster::definitions::Definitions;
-use quorate_cluster::source_record::{SourceRecord, address_of};
+use quorate_cluster::source_record::SourceRecord;
 use quorate_data::Spec;
 use quorate_data::command::{KeyPositions, Split};
 use quorate_data::commands::all;
+use quorate_node::Source;
 use quorate_resp::{Token, Value};
 use std::collections::HashMap;
 
@@ -185,7 +186,7 @@ pub(super) fn cut_over(node: &mut Trusted, checked: u64) -> Result<(), String> {
     node.ask(&["REPLCONF", "CUTOVER", &checked.to_string()]).map(drop)
 }
 
-/// Whether the cluster has named this node to hold the links. A standalone node always may.
+/// Whether this node is the one that follows a server.
 pub(super) fn is_holder(node: &mut Trusted) -> bool {
     // Only the holder may read the clock.
     node.ask(&["REPLCONF", "CLOCK"]).is_ok()
@@ -198,11 +199,12 @@ pub(super) fn current_definitions(node: &mut Trusted) -> Result<Option<Definitio
     Ok(map.and_then(|map| Definitions::decode(&map.functions.1)))
 }
 
-/// The address that `REPLICAOF` named, while the node is a replica.
-pub(super) fn source_address(node: &mut Trusted) -> Result<Option<String>, String> {
+/// The server that `REPLICAOF` named, while the node is a replica.
+pub(super) fn followed(node: &mut Trusted) -> Result<Option<Source>, String> {
     Ok(match items(&node.ask(&["ROLE"])?) {
         [_, Value::Bulk(host), Value::Int(port), ..] => {
-            Some(address_of(&String::from_utf8_lossy(host), *port as u16))
+            let host = String::from_utf8_lossy(host).into_owned();
+            Some(Source { host, port: *port as u16, replaces: false })
         }
         _ => None,
     })

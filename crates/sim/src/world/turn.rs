@@ -233,7 +233,8 @@ impl World {
             | Effect::Cut(_)
             | Effect::NoCut(..)
             | Effect::CutByBackup
-            | Effect::Unfollow => {}
+            | Effect::MoveSource(_)
+            | Effect::SourceChanged => {}
             Effect::Log { .. } => {}
             Effect::Map(map) => {
                 self.on_map(node, &map);

@@ -33,10 +33,14 @@ pub(super) fn elements(pack: &[u8]) -> Option<Vec<Element<'_>>> {
     while reader.rest() != [END] {
         let before = reader.rest().len();
         elements.push(element(&mut reader)?);
-        let (back, len) = back_length(before - reader.rest().len());
-        if reader.take(len)? != &back[..len] {
-            return None;
-        }
+        let len = before - reader.rest().len();
+        // Redis 8.8 to 8.10 give the greatest length of each width one byte less.
+        let mut forms = [len, len - 1].map(|like| back_length(len, width(like))).into_iter();
+        let (_, bytes) = forms.find(|(back, bytes)| {
+            reader.rest().starts_with(&back[..*bytes])
+                && (*bytes == width(len) || len >> (7 * bytes) == 0)
+        })?;
+        reader.take(bytes)?;
     }
     (count == COUNT_UNKNOWN || elements.len() == usize::from(count)).then_some(elements)
 }
@@ -66,16 +70,20 @@ fn element<'a>(reader: &mut Reader<'a>) -> Option<Element<'a>> {
     })
 }
 
-/// The encoded length of an entry's head and data, and how many bytes that takes.
-fn back_length(len: usize) -> ([u8; 5], usize) {
+/// How many bytes the length of an entry's head and data takes.
+fn width(len: usize) -> usize {
     // Each step holds one less than its bits can.
-    let count = match len {
+    match len {
         0..=127 => 1,
         128..16_383 => 2,
         16_383..2_097_151 => 3,
         2_097_151..268_435_455 => 4,
         _ => 5,
-    };
+    }
+}
+
+/// That length in `count` bytes.
+fn back_length(len: usize, count: usize) -> ([u8; 5], usize) {
     let mut bytes = [0; 5];
     for (at, byte) in bytes[..count].iter_mut().enumerate() {
         let bits = (len >> (7 * (count - 1 - at)) & 0x7f) as u8;
@@ -137,7 +145,8 @@ impl Builder {
     }
 
     fn end_entry(&mut self, from: usize) {
-        let (back, len) = back_length(self.pack.len() - from);
+        let len = self.pack.len() - from;
+        let (back, len) = back_length(len, width(len));
         self.pack.extend_from_slice(&back[..len]);
         self.count += 1;
     }

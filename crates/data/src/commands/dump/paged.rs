@@ -61,7 +61,7 @@ pub(crate) fn write(
                 list.within(page).for_each(|pending| writer.add(&mut out, &pending));
                 Ok(sink(&std::mem::take(&mut out)))
             })?;
-            writer.finish(&mut out);
+            writer.finish(&mut out, stream::Layout::Counters);
         }
         sink(&out);
     }

@@ -42,6 +42,11 @@ pub(crate) fn read(bytes: &[u8], version: u16, settings: &Settings) -> Option<Va
         ),
         _ => read_content(&mut source, kind, bytes.len())?,
     };
+    let is_newer = kind >= kind::TEMPLATE_LISTPACK
+        || matches!(&content, Content::Stream(it) if Layout::keeping(it) == Layout::GivenBack);
+    if is_newer && settings.has_fixed_options {
+        return None;
+    }
     if !source.reader.is_empty() {
         return None;
     }
@@ -88,6 +93,27 @@ fn read_content(source: &mut Source<'_>, kind: u8, payload_bytes: usize) -> Opti
         kind::HASH_LISTPACK_TIMES => {
             source.u64()?;
             Content::Hash(timed_fields(&source.string()?)?)
+        }
+        kind::TEMPLATE_LISTPACK | kind::TEMPLATE_ARRAY => {
+            let fields = match source.len()? {
+                0 => listpack_texts(&source.string()?)?,
+                1 => source.many(|it| Some(it.string()?.into_owned()))?,
+                _ => return None,
+            };
+            let values: Vec<Vec<u8>> = match kind {
+                // The first element is the template's id.
+                kind::TEMPLATE_LISTPACK => {
+                    listpack_texts(&source.string()?)?.into_iter().skip(1).collect()
+                }
+                _ => fields
+                    .iter()
+                    .map(|_| Some(source.string()?.into_owned()))
+                    .collect::<Option<_>>()?,
+            };
+            (fields.len() == values.len()).then_some(())?;
+            Content::Hash(
+                fields.iter().zip(&values).map(|(f, v)| pair(f, v)).collect::<Option<_>>()?,
+            )
         }
         kind::ZSET_ZIPLIST => Content::Zset(scores(&ziplist::elements(&source.string()?)?)?),
         kind::ZSET_LISTPACK => Content::Zset(scores(&listpack::elements(&source.string()?)?)?),
@@ -161,6 +187,11 @@ fn quicklist_node(source: &mut Source<'_>, out: &mut Vec<Val>) -> Option<()> {
         _ => return None,
     }
     Some(())
+}
+
+/// Returns the elements of a listpack as strings.
+pub(crate) fn listpack_texts(pack: &[u8]) -> Option<Vec<Vec<u8>>> {
+    Some(texts(&listpack::elements(pack)?))
 }
 
 fn texts<T: for<'t> From<&'t [u8]>>(elements: &[Element<'_>]) -> Vec<T> {

@@ -21,11 +21,18 @@ pub(crate) fn write(out: &mut Vec<u8>, entry: &Entry) {
         return;
     };
     if coll.kind() == Kind::Stream {
-        out.push(kind::STREAM_LISTPACKS_2);
-        return stream::write(out, &PortableStream::of(coll));
+        return stream::write(out, &PortableStream::of(coll), stream::Layout::Counters);
     }
     put_header(out, coll, 0);
     put_elements(out, coll);
+}
+
+/// Like [`write`], but keeps the parts of a stream that only Redis 8.8 and later read.
+pub(super) fn write_whole(out: &mut Vec<u8>, entry: &Entry) {
+    match entry.coll().filter(|it| it.kind() == Kind::Stream).map(PortableStream::of) {
+        Some(it) => stream::write(out, &it, stream::Layout::keeping(&it)),
+        None => write(out, entry),
+    }
 }
 
 /// Appends the type and the length, which for a stream is that of its `nodes`. Field TTLs need Redis 7.4.

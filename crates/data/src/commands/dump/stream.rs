@@ -10,7 +10,8 @@
 //!     name string │ seen time │ from 7.2: active time
 //!     pending len, each: id 16 B BE
 //!   from 8.8: entries that consumers gave back len, each: id 16 B BE
-//! from 8.6: how long and how many ids of producers are kept: len, len │ producers len, each: …
+//! from 8.6: how long and how many ids of producers are kept: len, len │ producers len, each:
+//!     name string │ records len, each: iid string │ id
 //!   ids that came len │ that came again len
 //! ids without a width: milliseconds len, number len
 //!
@@ -19,14 +20,17 @@
 //!   number of fields and fields with values, or only values │ how many elements since the flags
 //! ```
 
+use super::kind;
 use super::listpack::{self, Builder};
 use super::packed::Element;
 use super::rdb_read::Source;
 use super::rdb_write::{put_len, put_string};
 use crate::types::stream::portable::{
-    PortableConsumer, PortableGroup, PortablePending, PortableStream, fields, strings,
+    self, PortableConsumer, PortableGroup, PortablePending, PortableStream, fields, strings,
 };
+use crate::types::stream::producers::{Producers, Record, Window};
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 
 const DELETED: i64 = 1;
 const SAME_FIELDS: i64 = 2;
@@ -38,6 +42,9 @@ const NODE_BYTES_MAX: usize = 4096;
 /// How many bytes a stream's entries may take for each byte of the payload. The fields that a
 /// node names once are written out for each of its entries, and compression adds to that.
 const EXPANSION_MAX: usize = 512;
+
+/// The window of a stream that has had no producer.
+const DEFAULT_WINDOW: Window = Window { seconds: 100, iids: 100 };
 
 /// Which of the layouts a stream has.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -56,13 +63,50 @@ pub(super) enum Layout {
 
 // --- writing ---------------------------------------------------------------------------------
 
-/// Appends `stream` in [`Layout::Counters`].
-pub(super) fn write(out: &mut Vec<u8>, stream: &PortableStream<'_>) {
-    let nodes = nodes(&stream.entries);
+impl Layout {
+    /// Returns the oldest layout that Quorate writes and that keeps all of a stream.
+    pub(super) fn keeping(stream: &PortableStream<'_>) -> Self {
+        let has_given_back =
+            stream.groups.iter().flat_map(|it| &it.pending).any(|it| it.owner.is_none());
+        if has_given_back || stream.producers.is_some() { Self::GivenBack } else { Self::Counters }
+    }
+}
+
+/// Appends the type and the value. [`Layout::Counters`] has no producers.
+pub(super) fn write(out: &mut Vec<u8>, stream: &PortableStream<'_>, layout: Layout) {
+    let (nodes, is_full) = (nodes(&stream.entries), layout == Layout::GivenBack);
+    out.push(if is_full { kind::STREAM_LISTPACKS_5 } else { kind::STREAM_LISTPACKS_2 });
     put_len(out, nodes.len() as u64);
     write_nodes(out, &nodes);
     write_trailer(out, stream, stream.entries.len(), stream.entries.first().map(|it| it.0));
-    stream.groups.iter().for_each(|group| write_group(out, group));
+    for group in &stream.groups {
+        let mut writer = GroupWriter::begin(out, group, group.pending.len());
+        group.pending.iter().for_each(|pending| writer.add(out, pending));
+        writer.finish(out, layout);
+    }
+    if is_full {
+        write_producers(out, stream.producers.as_ref());
+    }
+}
+
+fn write_producers(out: &mut Vec<u8>, producers: Option<&(Producers, Vec<Record>)>) {
+    let state = producers.map_or(Producers::new(DEFAULT_WINDOW), |it| it.0);
+    let mut by_name = BTreeMap::<_, Vec<_>>::new();
+    for record in producers.iter().flat_map(|it| &it.1) {
+        by_name.entry(&record.producer).or_default().push(record);
+    }
+    [state.window.seconds, state.window.iids, by_name.len() as u64]
+        .into_iter()
+        .for_each(|it| put_len(out, it));
+    for (name, records) in by_name {
+        put_string(out, name);
+        put_len(out, records.len() as u64);
+        for record in records {
+            put_string(out, &record.iid);
+            put_id(out, portable::number(record.id));
+        }
+    }
+    [state.added, state.duplicates].into_iter().for_each(|it| put_len(out, it));
 }
 
 pub(super) fn write_nodes(out: &mut Vec<u8>, nodes: &[&[Entry<'_>]]) {
@@ -134,16 +178,12 @@ fn write_node(entries: &[Entry<'_>]) -> Vec<u8> {
     pack.finish()
 }
 
-fn write_group(out: &mut Vec<u8>, group: &PortableGroup<'_>) {
-    let mut writer = GroupWriter::begin(out, group, group.pending.len());
-    group.pending.iter().for_each(|pending| writer.add(out, pending));
-    writer.finish(out);
-}
-
 /// Writes a group whose pending entries arrive one by one.
 pub(super) struct GroupWriter<'a> {
     consumers: &'a [PortableConsumer<'a>],
     owned: Vec<Vec<u128>>,
+    /// The entries that were given back, each after its place in their order.
+    given_back: Vec<(u64, u128)>,
 }
 
 impl<'a> GroupWriter<'a> {
@@ -152,25 +192,56 @@ impl<'a> GroupWriter<'a> {
         put_id(out, group.last);
         put_len(out, group.entries_read.unwrap_or(u64::MAX));
         put_len(out, pending as u64);
-        Self { consumers: &group.consumers, owned: vec![Vec::new(); group.consumers.len()] }
+        Self {
+            consumers: &group.consumers,
+            owned: vec![Vec::new(); group.consumers.len()],
+            given_back: Vec::new(),
+        }
     }
 
     pub(super) fn add(&mut self, out: &mut Vec<u8>, pending: &PortablePending) {
         out.extend_from_slice(&pending.id.to_be_bytes());
-        out.extend_from_slice(&pending.delivered.to_le_bytes());
+        out.extend_from_slice(&pending.owner.map_or(0, |_| pending.delivered).to_le_bytes());
         put_len(out, pending.deliveries);
-        self.owned[pending.owner].push(pending.id);
-    }
-
-    pub(super) fn finish(self, out: &mut Vec<u8>) {
-        put_len(out, self.consumers.len() as u64);
-        for (consumer, owned) in self.consumers.iter().zip(self.owned) {
-            put_string(out, &consumer.name);
-            out.extend_from_slice(&consumer.seen.to_le_bytes());
-            put_len(out, owned.len() as u64);
-            owned.iter().for_each(|id| out.extend_from_slice(&id.to_be_bytes()));
+        match pending.owner {
+            Some(owner) => self.owned[owner].push(pending.id),
+            None => self.given_back.push((pending.delivered, pending.id)),
         }
     }
+
+    /// In [`Layout::Counters`], a consumer without a name gets the entries that were given back. They have
+    /// been idle since 1970, so anybody can still claim them.
+    pub(super) fn finish(mut self, out: &mut Vec<u8>, layout: Layout) {
+        self.given_back.sort_unstable();
+        let given_back = Vec::from_iter(self.given_back.iter().map(|it| it.1));
+        let mut consumers = Vec::from_iter(self.consumers.iter().cloned().zip(self.owned));
+        if layout < Layout::GivenBack && !given_back.is_empty() {
+            if consumers.first().is_none_or(|it| !it.0.name.is_empty()) {
+                consumers.insert(
+                    0,
+                    (PortableConsumer { name: b"".into(), seen: 0, active: None }, Vec::new()),
+                );
+            }
+            consumers[0].1.extend(&given_back);
+        }
+        put_len(out, consumers.len() as u64);
+        for (consumer, owned) in consumers {
+            put_string(out, &consumer.name);
+            out.extend_from_slice(&consumer.seen.to_le_bytes());
+            if layout >= Layout::ActiveTimes {
+                out.extend_from_slice(&consumer.active.unwrap_or(u64::MAX).to_le_bytes());
+            }
+            put_wide_ids(out, &owned);
+        }
+        if layout >= Layout::GivenBack {
+            put_wide_ids(out, &given_back);
+        }
+    }
+}
+
+fn put_wide_ids(out: &mut Vec<u8>, ids: &[u128]) {
+    put_len(out, ids.len() as u64);
+    ids.iter().for_each(|id| out.extend_from_slice(&id.to_be_bytes()));
 }
 
 fn put_id(out: &mut Vec<u8>, id: u128) {
@@ -209,12 +280,24 @@ pub(super) fn read(
         stream.groups.push(read_group(source, layout)?);
     }
     if layout >= Layout::Producers {
-        let (_age, _number) = (source.len()?, source.len()?);
-        if source.len()? > 0 {
-            // Without the producers' state, their retries would add duplicates.
-            return None;
+        let window = Window { seconds: source.len()?, iids: source.len()? };
+        let mut records = Vec::new();
+        for _ in 0..source.len()? {
+            let producer = source.string()?;
+            for _ in 0..source.len()? {
+                // Each record repeats the name.
+                source.expansion_bytes = source.expansion_bytes.checked_sub(producer.len())?;
+                let iid = source.string()?.into_owned();
+                records.push(Record {
+                    producer: producer.to_vec(),
+                    iid,
+                    id: portable::id(id(source)?),
+                });
+            }
         }
-        let (_came, _again) = (source.len()?, source.len()?);
+        let state = Producers { window, added: source.len()?, duplicates: source.len()? };
+        let is_used = state != Producers::new(DEFAULT_WINDOW) || !records.is_empty();
+        stream.producers = is_used.then_some((state, records));
     }
     Some(stream)
 }
@@ -290,8 +373,8 @@ fn read_group(source: &mut Source<'_>, layout: Layout) -> Option<PortableGroup<'
     for _ in 0..source.len()? {
         pending.push(PortablePending {
             id: wide_id(source)?,
-            // Set below, when a consumer lists the entry.
-            owner: usize::MAX,
+            // Set below, when the entry is listed again.
+            owner: Some(usize::MAX),
             delivered: source.u64()?,
             deliveries: source.len()?,
         });
@@ -300,6 +383,12 @@ fn read_group(source: &mut Source<'_>, layout: Layout) -> Option<PortableGroup<'
     if !pending.is_sorted_by(|a, b| a.id < b.id) {
         return None;
     }
+    let mut settle = |id: u128, owner: Option<usize>, place: Option<u64>| {
+        let at = pending.binary_search_by_key(&id, |pending| pending.id).ok()?;
+        let it = Some(&mut pending[at]).filter(|it| it.owner == Some(usize::MAX))?;
+        (it.owner, it.delivered) = (owner, place.unwrap_or(it.delivered));
+        Some(())
+    };
     let mut consumers = Vec::new();
     for owner in 0..usize::try_from(source.len()?).ok()? {
         let name = source.string()?.into_owned().into();
@@ -310,18 +399,15 @@ fn read_group(source: &mut Source<'_>, layout: Layout) -> Option<PortableGroup<'
         };
         consumers.push(PortableConsumer { name, seen, active });
         for _ in 0..source.len()? {
-            let id = wide_id(source)?;
-            let at = pending.binary_search_by_key(&id, |pending| pending.id).ok()?;
-            if pending[at].owner != usize::MAX {
-                return None;
-            }
-            pending[at].owner = owner;
+            settle(wide_id(source)?, Some(owner), None)?;
         }
     }
-    if layout >= Layout::GivenBack && source.len()? > 0 {
-        return None;
+    if layout >= Layout::GivenBack {
+        for place in 0..source.len()? {
+            settle(wide_id(source)?, None, Some(place))?;
+        }
     }
-    // Pending entries without an owner are rejected later.
+    // Pending entries that were not listed are rejected later.
     Some(PortableGroup { name, last, entries_read, consumers, pending })
 }
 

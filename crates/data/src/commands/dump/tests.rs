@@ -18,7 +18,7 @@ fn reply(h: &mut Harness, args: &[&[u8]]) -> String {
     String::from_utf8_lossy(&h.run_args(args)).replace("\r\n", "|")
 }
 
-fn dump_of(h: &mut Harness, key: &str) -> Vec<u8> {
+pub(crate) fn dump_of(h: &mut Harness, key: &str) -> Vec<u8> {
     let reply = h.run_args(&[b"DUMP", key.as_bytes()]);
     let from = reply.iter().position(|&b| b == b'\n').expect("a bulk string") + 1;
     reply[from..reply.len() - 2].to_vec()
@@ -530,21 +530,24 @@ fn field_ttls_of_redis_and_valkey_are_restored_and_dumped() {
 }
 
 #[test]
+fn a_stream_keeps_its_idempotent_producers() {
+    restored(
+        "1b0110000001a2a6f9a6db00000000000000001d1d0000000a000101000101018166020001020100010001\
+         8176020401ff0181000001a2a6f9a6db0081000001a2a6f9a6db0000000100406440640102703101046969\
+         643181000001a2a6f9a6db0001000e0046513a28e42ea74b",
+        "XADD k IDMP p1 iid1 * f v",
+        "$15|1798097708763-0|",
+    );
+}
+
+#[test]
 fn what_newer_servers_have_is_refused_by_name() {
     let mut h = Harness::with_replica(2);
-    for (payload, what) in [
-        ("1c0100000301780e00ad568e0397628e9c", "an array (RDB type 28, version 14)"),
-        (
-            "1b0110000001a2a6f9a6db00000000000000001d1d0000000a000101000101018166020001020100010001\
-             8176020401ff0181000001a2a6f9a6db0081000001a2a6f9a6db0000000100406440640102703101046969\
-             643181000001a2a6f9a6db0001000e0046513a28e42ea74b",
-            "a stream with idempotent producers, or with entries that consumers gave back \
-             (RDB type 27, version 14)",
-        ),
-    ] {
-        let want = format!("-ERR Bad data format: {what} cannot be restored here|");
-        assert_eq!(reply(&mut h, &[b"RESTORE", b"k", b"0", &bytes(payload)]), want);
-    }
+    let array = bytes("1c0100000301780e00ad568e0397628e9c");
+    assert_eq!(
+        reply(&mut h, &[b"RESTORE", b"k", b"0", &array]),
+        "-ERR Bad data format: an array (RDB type 28, version 14) cannot be restored here|"
+    );
     for kind in [6, 7, 8, 28, 255] {
         let mut payload = vec![kind, 1, b'x'];
         seal(&mut payload, 0, VERSION);

@@ -57,6 +57,23 @@ impl Point {
         }
     }
 
+    /// The place below the points' centre of mass.
+    pub(super) fn centroid(points: &[Self]) -> Self {
+        let [x, y, z] = points.iter().fold([0.0; 3], |[x, y, z], it| {
+            let (longitude, latitude) = (it.longitude * DEGREE, it.latitude * DEGREE);
+            [
+                x + latitude.cos() * longitude.cos(),
+                y + latitude.cos() * longitude.sin(),
+                z + latitude.sin(),
+            ]
+        });
+        let latitude = z.atan2((x * x + y * y).sqrt()) / DEGREE;
+        Self {
+            longitude: y.atan2(x) / DEGREE,
+            latitude: latitude.clamp(-LATITUDE_MAX, LATITUDE_MAX),
+        }
+    }
+
     /// The score of the cell around the point.
     pub(super) fn score(self) -> f64 {
         Cell::around(self, STEP_MAX).bits as f64
@@ -174,8 +191,8 @@ fn squash(bits: u64) -> u32 {
     (bits | bits >> 16) as u32
 }
 
-/// What to search: everything within a circle or a box around a point.
-#[derive(Clone, Copy, Debug)]
+/// What to search: everything within a circle, a box or a polygon around a point.
+#[derive(Clone, Debug)]
 pub(super) struct Shape {
     pub(super) center: Point,
     pub(super) form: Form,
@@ -184,10 +201,17 @@ pub(super) struct Shape {
 }
 
 /// Sizes in the shape's unit.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(super) enum Form {
-    Circle { radius: f64 },
-    Box { width: f64, height: f64 },
+    Circle {
+        radius: f64,
+    },
+    Box {
+        width: f64,
+        height: f64,
+    },
+    /// Its edges are straight in degrees, as in Valkey.
+    Polygon(Vec<Point>),
 }
 
 impl Shape {
@@ -210,11 +234,23 @@ impl Shape {
                 }
                 Some(self.center.distance(point))
             }
+            Form::Polygon(ref corners) => {
+                // A ray to the east leaves the polygon once more than it enters.
+                let is_crossed = |(a, b): &(&Point, &Point)| {
+                    (a.latitude > point.latitude) != (b.latitude > point.latitude)
+                        && point.longitude
+                            < (b.longitude - a.longitude) * (point.latitude - a.latitude)
+                                / (b.latitude - a.latitude)
+                                + a.longitude
+                };
+                let edges = corners.iter().zip(corners.last().into_iter().chain(corners));
+                (edges.filter(is_crossed).count() % 2 == 1).then(|| self.center.distance(point))
+            }
         }
     }
 
     /// The cells that together cover the shape, in the order in which Redis looks into them.
-    pub(super) fn cells(&self) -> impl Iterator<Item = Cell> {
+    pub(super) fn cells(&self) -> impl Iterator<Item = Cell> + use<> {
         let bounds = self.bounds();
         let radius_m = self.unit_m
             * match self.form {
@@ -222,6 +258,13 @@ impl Shape {
                 Form::Box { width, height } => {
                     ((width / 2.0) * (width / 2.0) + (height / 2.0) * (height / 2.0)).sqrt()
                 }
+                Form::Polygon(_) => [bounds.west, bounds.east]
+                    .into_iter()
+                    .flat_map(|longitude| {
+                        [bounds.south, bounds.north].map(|latitude| Point { longitude, latitude })
+                    })
+                    .map(|corner| self.center.distance(corner))
+                    .fold(0.0, f64::max),
             };
         let mut step = estimate_step(radius_m, self.center.latitude);
         let mut cell = Cell::around(self.center, step);
@@ -262,6 +305,16 @@ impl Shape {
         let (width, height) = match self.form {
             Form::Circle { radius } => (radius, radius),
             Form::Box { width, height } => (width / 2.0, height / 2.0),
+            Form::Polygon(ref corners) => {
+                let nothing =
+                    Area { west: f64::MAX, east: f64::MIN, south: f64::MAX, north: f64::MIN };
+                return corners.iter().fold(nothing, |area, it| Area {
+                    west: area.west.min(it.longitude),
+                    east: area.east.max(it.longitude),
+                    south: area.south.min(it.latitude),
+                    north: area.north.max(it.latitude),
+                });
+            }
         };
         let (width, height) = (self.unit_m * width, self.unit_m * height);
         let Point { longitude, latitude } = self.center;

@@ -1,4 +1,4 @@
-//! Finding places within a circle or a box.
+//! Finding places within a circle, a box or a polygon.
 
 use super::geohash::{Form, Point, Shape};
 use super::{distance_reply, point, point_reply, unit_m};
@@ -63,10 +63,10 @@ struct Found<'m> {
 pub(super) const GEOSEARCH: Spec = Spec::read("geosearch", -7, Keys::FIRST, geosearch)
     .demands(Demand::Part(Kind::Zset, |it| demand(it, Command::Search)))
     .doc(
-        "key (FROMMEMBER member|FROMLONLAT longitude latitude) (BYRADIUS radius \
-         unit|BYBOX width height unit) [ASC|DESC] [COUNT count [ANY]] [WITHCOORD] \
+        "key [FROMMEMBER member|FROMLONLAT longitude latitude] (BYRADIUS radius \
+         unit|BYBOX width height unit|BYPOLYGON count (longitude latitude)...) [ASC|DESC] [COUNT count [ANY]] [WITHCOORD] \
          [WITHDIST] [WITHHASH]",
-        "Finds the members in a circle or box.",
+        "Finds the members in a circle, box or polygon.",
     );
 
 fn geosearch(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -79,10 +79,10 @@ pub(super) const GEOSEARCHSTORE: Spec =
         .uses_two(KeyUse::REPLACE, KeyUse::READ)
         .demands(Demand::Part(Kind::Zset, |it| demand(it, Command::SearchStore)))
         .doc(
-            "destination source (FROMMEMBER member|FROMLONLAT longitude latitude) \
-         (BYRADIUS radius unit|BYBOX width height unit) [ASC|DESC] [COUNT count \
+            "destination source [FROMMEMBER member|FROMLONLAT longitude latitude] \
+         (BYRADIUS radius unit|BYBOX width height unit|BYPOLYGON count (longitude latitude)...) [ASC|DESC] [COUNT count \
          [ANY]] [STOREDIST]",
-            "Stores the members in a circle or box.",
+            "Stores the members in a circle, box or polygon.",
         );
 
 fn geosearchstore(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
@@ -303,6 +303,22 @@ impl<'a> Query<'a> {
     ) -> Result<usize, Error> {
         let word = args[0];
         // A centre or shape option may be repeated, but not mixed with its alternative.
+        let is_polygon = matches!(self.form, Some((Form::Polygon(_), _)));
+        if is_word(word, "storedist") && command == Command::SearchStore {
+            self.store_distance = true;
+            return Ok(1);
+        } else if is_word(word, "bypolygon")
+            && args.len() > 2
+            && (is_polygon || self.form.is_none() && self.center.is_none())
+        {
+            let corners = corners(args[1], &args[2..])?;
+            let taken = 2 + 2 * corners.len();
+            self.center = Some(Center::Point(Point::centroid(&corners)));
+            self.form = Some((Form::Polygon(corners), 1.0));
+            return Ok(taken);
+        } else if is_polygon {
+            return Ok(0);
+        }
         if is_word(word, "frommember") && args.len() > 1 && !self.from_point {
             self.center = Some(of_member(members, args[1])?);
             self.from_member = true;
@@ -314,7 +330,7 @@ impl<'a> Query<'a> {
             return Ok(3);
         }
         let (is_circle, is_box) = match self.form {
-            None => (false, false),
+            None | Some((Form::Polygon(_), _)) => (false, false),
             Some((Form::Circle { .. }, _)) => (true, false),
             Some((Form::Box { .. }, _)) => (false, true),
         };
@@ -325,10 +341,6 @@ impl<'a> Query<'a> {
         if is_word(word, "bybox") && args.len() > 3 && !is_circle {
             self.form = Some(sides(args[1], args[2], args[3])?);
             return Ok(4);
-        }
-        if is_word(word, "storedist") && command == Command::SearchStore {
-            self.store_distance = true;
-            return Ok(1);
         }
         Ok(0)
     }
@@ -364,7 +376,7 @@ impl<'a> Query<'a> {
     }
 
     fn shape(&self) -> Option<Shape> {
-        let (Center::Point(center), (form, unit_m)) = (self.center?, self.form?) else {
+        let (Center::Point(center), (form, unit_m)) = (self.center?, self.form.clone()?) else {
             return None;
         };
         Some(Shape { center, form, unit_m })
@@ -409,6 +421,17 @@ fn radius(radius: &[u8], unit: &[u8]) -> Result<(Form, f64), Error> {
         return Err(Error::text("ERR radius cannot be negative"));
     }
     Ok((Form::Circle { radius }, unit_m(unit)?))
+}
+
+fn corners(count: &[u8], words: &[&[u8]]) -> Result<Vec<Point>, Error> {
+    let count = parse::integer(count).ok_or(Error::text("ERR invalid number of vertices"))?;
+    let pairs = usize::try_from(count)
+        .ok()
+        .filter(|it| *it >= 3)
+        .and_then(|it| words.as_chunks().0.get(..it));
+    let pairs =
+        pairs.ok_or(Error::text("ERR GEOSEARCH BYPOLYGON must have at least 3 vertices"))?;
+    pairs.iter().map(|[longitude, latitude]| point(longitude, latitude)).collect()
 }
 
 fn sides(width: &[u8], height: &[u8], unit: &[u8]) -> Result<(Form, f64), Error> {

@@ -5,7 +5,8 @@
 //! Redis also closes a node at `stream-node-max-bytes`, so it may trim large entries a little
 //! further.
 
-use super::demand;
+use super::delete::{Policy, acknowledge};
+use super::{demand, idempotence};
 use crate::Db;
 use crate::command::demand::Demand;
 use crate::command::{Ctx, KeyUse, Keys, Spec};
@@ -17,10 +18,12 @@ use crate::parse;
 use crate::settings::Settings;
 use crate::types::stream::entry_sub;
 use crate::types::stream::id::{Id, NewId};
-use crate::types::stream::{ENTRY_SUB_BYTES, Editor, View};
+use crate::types::stream::producers::content_iid;
+use crate::types::stream::{ENTRY_SUB_BYTES, Editor, Group, PENDING_BYTES, View};
 use crate::value::entry::Kind;
 use crate::value::gap::Gap;
 use crate::value::range::{End, Range};
+use std::borrow::Cow;
 
 /// The most entries that trimming with `~` removes at once, whatever the node size.
 const LIMIT_MAX: u64 = 1_000_000;
@@ -41,12 +44,45 @@ pub(super) struct Trim {
     approximate: bool,
     /// The most entries to remove.
     pub(super) limit: Option<u64>,
+    pub(super) policy: Policy,
+}
+
+impl Trim {
+    /// Whether it must look at each entry. The stream's groups must be loaded, unless it keeps references.
+    pub(super) fn consults_groups(self, stream: View<'_>) -> bool {
+        self.policy != Policy::KeepReferences && stream.groups().next().is_some()
+    }
+
+    /// Returns the id that ends the entries which it may remove of `len`, and the most that it removes.
+    pub(super) fn reach(self, groups: &[Group], len: u64) -> (Option<Id>, usize) {
+        let (end, count) = match self.keep {
+            Keep::MaxLen(max) => (None, len.saturating_sub(max)),
+            Keep::MinId(id) => (Some(id), u64::MAX),
+        };
+        let unread = groups
+            .iter()
+            .filter_map(|it| it.last.next())
+            .filter(|_| self.policy == Policy::OnlyAcknowledged);
+        (unread.chain(end).min(), count.min(self.limit.unwrap_or(u64::MAX)) as usize)
+    }
+
+    pub(super) fn spares(self, stream: View<'_>, groups: &[Group], id: Id) -> bool {
+        self.policy == Policy::OnlyAcknowledged
+            && groups.iter().any(|it| stream.pending_entry(it, id).is_some())
+    }
+}
+
+/// An idempotent producer, and its id for the new entry.
+pub(super) struct Producer<'a> {
+    pub(super) name: &'a [u8],
+    pub(super) iid: Cow<'a, [u8]>,
 }
 
 /// The options of XADD and XTRIM.
 #[derive(Default)]
-pub(super) struct Options {
+pub(super) struct Options<'a> {
     pub(super) trim: Option<Trim>,
+    pub(super) producer: Option<Producer<'a>>,
     no_mkstream: bool,
     /// Where the first argument after the options is.
     end: usize,
@@ -60,7 +96,8 @@ pub(super) const XADD: Spec = Spec::grow("xadd", -5, Keys::FIRST, xadd)
     .signals()
     .demands(Demand::Part(Kind::Stream, demand::trimmed))
     .doc(
-        "key [NOMKSTREAM] [MAXLEN|MINID [=|~] threshold [LIMIT count]] *|id (field value)...",
+        "key [NOMKSTREAM] [KEEPREF|DELREF|ACKED] [IDMP producer iid|IDMPAUTO producer] \
+         [MAXLEN|MINID [=|~] threshold [LIMIT count]] *|id (field value)...",
         "Appends a message to a stream.",
     );
 
@@ -76,6 +113,13 @@ fn xadd(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
         id = Some(NewId::parse(word)?);
         Ok(())
     })?;
+    // A followed server has chosen the id, and found no earlier attempt.
+    let is_retryable = options.producer.is_some() && !ctx.db.is_following();
+    if is_retryable && args.get(options.end).is_some_and(|id| *id != b"*") {
+        return Err(Error::text(
+            "ERR syntax error, IDMP/IDMPAUTO can be used only with auto-generated IDs",
+        ));
+    }
     let strings = args.get(options.end + 1..).unwrap_or_default();
     let Some(id) = id.filter(|_| !strings.is_empty() && strings.len().is_multiple_of(2)) else {
         return Err(Error::WrongArity(XADD.name.into()));
@@ -87,14 +131,35 @@ fn xadd(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
         ctx.reply.null();
         return Ok(());
     }
+    let mut displaced = Vec::new();
+    if let Some(producer) = &options.producer
+        && let Some(view) = View::open(ctx.db, args[1])?
+    {
+        if let Some(earlier) =
+            idempotence::earlier_entry(view, producer, ctx.now).filter(|_| is_retryable)
+        {
+            let mut stream = Editor::open_silently(ctx.db, args[1])?;
+            stream
+                .header
+                .producers
+                .iter_mut()
+                .for_each(|it| it.duplicates = it.duplicates.saturating_add(1));
+            stream.close();
+            earlier.reply(&mut ctx.reply);
+            return Ok(());
+        }
+        displaced = idempotence::displaced(view, producer, ctx.now)?;
+    }
     let trimming = Trimming::new(ctx.db.keyspace_of(args[1]), ctx.settings);
     let mut stream = Editor::open(ctx.db, args[1])?;
     if stream.header.last == Id::MAX {
         return Err(LAST);
     }
     let id = id.resolve(ctx.now, stream.header.last).ok_or(SMALL)?;
-    let mut dropped = 0;
-    if let Some(trim) = &mut options.trim {
+    let (mut dropped, mut drops_new) = (0, false);
+    if let Some(trim) = options.trim.take_if(|it| it.consults_groups(stream.view())) {
+        (dropped, drops_new) = trim_each(&mut stream, trim, Some(id), ctx.settings)?;
+    } else if let Some(trim) = &mut options.trim {
         match survivors(stream.view(), *trim, trimming)? {
             (count, None) => check_trim(count, ctx.settings)?,
             (count, Some(survivors)) => {
@@ -108,6 +173,10 @@ fn xadd(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
         }
     }
     stream.add(id, strings);
+    dropped += u64::from(drops_new && stream.remove(id));
+    if let Some(producer) = &options.producer {
+        idempotence::remember(&mut stream, (producer, id), &displaced, ctx.settings);
+    }
     let trimmed = options
         .trim
         .map_or(Ok(0), |trim| trim_count(stream.view(), stream.header.len, trim, ctx.settings))?;
@@ -127,7 +196,7 @@ pub(super) const XTRIM: Spec = Spec::write("xtrim", -4, Keys::FIRST, xtrim)
     .frees_space()
     .demands(Demand::Part(Kind::Stream, demand::trimmed))
     .doc(
-        "key MAXLEN|MINID [=|~] threshold [LIMIT count]",
+        "key MAXLEN|MINID [=|~] threshold [LIMIT count] [KEEPREF|DELREF|ACKED]",
         "Deletes the oldest messages of a stream.",
     );
 
@@ -138,7 +207,11 @@ fn xtrim(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let trim = options.trim.ok_or(STRATEGY)?;
     let trimming = Trimming::new(ctx.db.keyspace_of(args[1]), ctx.settings);
     let mut removed = 0;
-    if let Some(stream) = View::open(ctx.db, args[1])? {
+    if View::open(ctx.db, args[1])?.is_some_and(|it| trim.consults_groups(it)) {
+        let mut stream = Editor::open(ctx.db, args[1])?;
+        (removed, _) = trim_each(&mut stream, trim, None, ctx.settings)?;
+        stream.close();
+    } else if let Some(stream) = View::open(ctx.db, args[1])? {
         let kept;
         (removed, kept) = survivors(stream, trim, trimming)?;
         if let Some(survivors) = kept {
@@ -159,11 +232,11 @@ fn xtrim(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 
 /// Parses the options from argument 2 on. A word that is none of them goes to `other`, which ends
 /// the parsing.
-pub(super) fn parse_options(
-    args: &[&[u8]],
+pub(super) fn parse_options<'a>(
+    args: &[&'a [u8]],
     settings: &Settings,
     mut other: impl FnMut(&[u8]) -> Result<(), Error>,
-) -> Result<Options, Error> {
+) -> Result<Options<'a>, Error> {
     const BOTH: Error = Error::text(
         "ERR syntax error, MAXLEN and MINID options at the same time are not compatible",
     );
@@ -175,7 +248,8 @@ pub(super) fn parse_options(
     const NEGATIVE_LEN: Error = Error::text("ERR The MAXLEN argument must be >= 0.");
     const NEGATIVE_LIMIT: Error = Error::text("ERR The LIMIT argument must be >= 0.");
     let mut options = Options { end: args.len(), ..Options::default() };
-    let mut limit: Option<u64> = None;
+    let (mut limit, mut policy): (Option<u64>, _) = (None, None);
+    let (is_xadd, has_options) = (parse::is_word(args[0], XADD.name), !settings.has_fixed_options);
     let mut at = 2;
     while let Some(&word) = args.get(at) {
         let more = args.len() - at - 1;
@@ -192,12 +266,25 @@ pub(super) fn parse_options(
             } else {
                 Keep::MinId(Id::parse(args[at])?)
             };
-            options.trim = Some(Trim { keep, approximate, limit: None });
+            options.trim =
+                Some(Trim { keep, approximate, limit: None, policy: Policy::KeepReferences });
         } else if parse::is_word(word, "LIMIT") && more > 0 {
             at += 1;
             limit = Some(u64::try_from(parse::int(args[at])?).map_err(|_| NEGATIVE_LIMIT)?);
-        } else if parse::is_word(args[0], XADD.name) && parse::is_word(word, "NOMKSTREAM") {
+        } else if is_xadd && parse::is_word(word, "NOMKSTREAM") {
             options.no_mkstream = true;
+        } else if let Some(named) = Policy::parse(word).filter(|_| has_options && policy.is_none())
+        {
+            policy = Some(named);
+        } else if let Some((producer, len)) =
+            (is_xadd && has_options).then(|| parse_producer(&args[at..])).flatten()
+        {
+            if options.producer.is_some() {
+                return Err(Error::text(
+                    "ERR syntax error, IDMP/IDMPAUTO specified multiple times",
+                ));
+            }
+            (options.producer, at) = (Some(producer?), at + len);
         } else {
             other(word)?;
             options.end = at;
@@ -215,7 +302,57 @@ pub(super) fn parse_options(
         }
         _ => {}
     }
+    if let Some((trim, policy)) = options.trim.as_mut().zip(policy) {
+        // As in Redis, only KEEPREF stops at the end of a node.
+        (trim.policy, trim.approximate) =
+            (policy, trim.approximate && policy == Policy::KeepReferences);
+    }
+    if let Some(producer) = options.producer.as_mut().filter(|it| it.iid.is_empty()) {
+        producer.iid = content_iid(args.get(options.end + 1..).unwrap_or_default()).into();
+    }
     Ok(options)
+}
+
+/// Parses `IDMP` or `IDMPAUTO`, whose iid stays empty. Also returns how many values the option has.
+fn parse_producer<'a>(words: &[&'a [u8]]) -> Option<(Result<Producer<'a>, Error>, usize)> {
+    let (option, name, iid) = match *words {
+        [word, name, iid, ..] if parse::is_word(word, "IDMP") => ("IDMP", name, Some(iid)),
+        [word, name, ..] if parse::is_word(word, "IDMPAUTO") => ("IDMPAUTO", name, None),
+        _ => return None,
+    };
+    let empty =
+        |what| Error::owned(format!("ERR syntax error, {option} requires a non-empty {what} ID"));
+    let producer = match (name, iid) {
+        ([], _) => Err(empty("producer")),
+        (_, Some([])) => Err(empty("idempotent")),
+        _ => Ok(Producer { name, iid: iid.unwrap_or_default().into() }),
+    };
+    Some((producer, 1 + usize::from(iid.is_some())))
+}
+
+/// Trims with regard to the groups. Returns how many entries it has removed, and whether the `new` one, which
+/// is about to be added, must go too.
+fn trim_each(
+    stream: &mut Editor<'_>,
+    trim: Trim,
+    new: Option<Id>,
+    settings: &Settings,
+) -> Result<(u64, bool), Error> {
+    let view = stream.view();
+    let groups = Vec::from_iter(view.groups().map(|it| it.1));
+    let (end, most) = trim.reach(&groups, stream.header.len + u64::from(new.is_some()));
+    let is_within = |id: &Id| end.is_none_or(|end| *id < end);
+    let candidates = view.entries(Id::MIN, Id::MAX).map(|it| it.0).take_while(is_within);
+    let ids = Vec::from_iter(candidates.filter(|id| !trim.spares(view, &groups, *id)).take(most));
+    let referring = if trim.policy == Policy::DeleteReferences { &groups[..] } else { &[] };
+    settings.check_logged(
+        ids.len() * (element_bytes(&[0; ENTRY_SUB_BYTES], b"") + referring.len() * PENDING_BYTES),
+    )?;
+    for &id in &ids {
+        referring.iter().for_each(|group| _ = acknowledge(stream, group, id));
+        stream.remove(id);
+    }
+    Ok((ids.len() as u64, ids.len() < most && new.as_ref().is_some_and(is_within)))
 }
 
 /// Returns how many entries a trim removes: with `~`, whole nodes within the limit.

@@ -39,7 +39,11 @@ impl ByStream<'_> {
         let mut streams =
             Vec::from_iter(request.keys.iter().zip(request.ids).map(|(key, id)| [*key, *id]));
         if is_grouped {
-            streams = self.readable(request.group.ok_or(MISSING_GROUP)?.0, streams)?;
+            streams = self.readable(
+                request.group.ok_or(MISSING_GROUP)?.0,
+                request.claim_ms.is_some(),
+                streams,
+            )?;
         }
         // An error may be speculative, and must not hide the later pieces.
         let read = streams.iter().map(|stream| (self.run)(&[options, stream].concat()));
@@ -75,6 +79,7 @@ impl ByStream<'_> {
     fn readable<'s>(
         &mut self,
         group: &[u8],
+        claims: bool,
         streams: Vec<[&'s [u8]; 2]>,
     ) -> Result<Vec<[&'s [u8]; 2]>, Error> {
         let inspected = Vec::from_iter(streams.iter().map(|[key, _]| {
@@ -92,7 +97,9 @@ impl ByStream<'_> {
                 .and_then(|it| field(it, b"last-delivered-id"))
                 .ok_or_else(|| no_group(key, group))?;
             let delivered = Some(Id::parse(delivered)?);
-            let is_drained = last.is_some_and(|last| first_id(&last) <= delivered);
+            let may_claim =
+                claims && own.is_some_and(|it| value(it, b"pending") != Some(&Value::Int(0)));
+            let is_drained = !may_claim && last.is_some_and(|last| first_id(&last) <= delivered);
             if Start::of_group(id)? != Start::New || !is_drained {
                 readable.push([key, id]);
             }
@@ -122,10 +129,11 @@ impl ByStream<'_> {
         Ok(Block {
             timeout_ms,
             on_timeout: OnTimeout::NullArray,
+            retry_ms: None,
             rewritten: (ids != request.ids).then(|| before.chain(ids).collect()),
-            wanted: request
-                .group
-                .map_or(Wanted::StreamEntry, |it| Wanted::GroupEntry(it.0.to_vec())),
+            wanted: request.group.map_or(Wanted::StreamEntry, |it| {
+                Wanted::GroupEntry(it.0.to_vec(), request.claim_ms)
+            }),
         })
     }
 }
@@ -149,7 +157,11 @@ fn text(value: &Value) -> Option<&[u8]> {
 
 /// Looks up a string in a map of either protocol.
 fn field<'v>(map: &'v Value, name: &[u8]) -> Option<&'v [u8]> {
-    text(match map {
+    text(value(map, name)?)
+}
+
+fn value<'v>(map: &'v Value, name: &[u8]) -> Option<&'v Value> {
+    Some(match map {
         Value::Map(pairs) => &pairs.iter().find(|it| text(&it.0) == Some(name))?.1,
         Value::Array(flat) => &flat.chunks_exact(2).find(|it| text(&it[0]) == Some(name))?[1],
         _ => return None,

@@ -20,13 +20,25 @@ const DELETED: i64 = 1;
 const REFERENCED: i64 = 2;
 
 /// What happens if a group has yet to read or acknowledge an entry.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Policy {
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Policy {
     /// It is deleted, and stays pending.
     KeepReferences,
     DeleteReferences,
     /// It is not deleted.
     OnlyAcknowledged,
+}
+
+impl Policy {
+    pub(super) fn parse(word: &[u8]) -> Option<Self> {
+        [
+            ("KEEPREF", Self::KeepReferences),
+            ("DELREF", Self::DeleteReferences),
+            ("ACKED", Self::OnlyAcknowledged),
+        ]
+        .into_iter()
+        .find_map(|(name, policy)| parse::is_word(word, name).then_some(policy))
+    }
 }
 
 pub(super) const XDELEX: Spec =
@@ -97,7 +109,7 @@ fn delete(
 }
 
 /// Returns whether the entry was pending.
-fn acknowledge(stream: &mut Editor<'_>, group: &Group, id: Id) -> bool {
+pub(super) fn acknowledge(stream: &mut Editor<'_>, group: &Group, id: Id) -> bool {
     let pending = stream.view().pending_entry(group, id);
     pending.inspect(|pending| stream.release(group, id, pending)).is_some()
 }
@@ -106,11 +118,6 @@ fn parse_options<'a>(mut words: &'a [&'a [u8]]) -> Result<(Policy, &'a [&'a [u8]
     const COUNT: Error = Error::text("ERR Number of IDs must be a positive integer");
     const TOO_FEW: Error =
         Error::text("ERR The `numids` parameter must match the number of arguments");
-    const POLICIES: [(&str, Policy); 3] = [
-        ("KEEPREF", Policy::KeepReferences),
-        ("DELREF", Policy::DeleteReferences),
-        ("ACKED", Policy::OnlyAcknowledged),
-    ];
     let (mut policy, mut ids) = (None, &words[..0]);
     while let [word, rest @ ..] = words {
         if let [count, rest @ ..] = rest
@@ -119,8 +126,8 @@ fn parse_options<'a>(mut words: &'a [&'a [u8]]) -> Result<(Policy, &'a [&'a [u8]
             let count = parse::integer(count).filter(|count| *count > 0).ok_or(COUNT)?;
             (ids, words) = rest.split_at_checked(count as usize).ok_or(TOO_FEW)?;
         } else {
-            let named = POLICIES.iter().find(|it| policy.is_none() && parse::is_word(word, it.0));
-            (policy, words) = (Some(named.ok_or(Error::Syntax)?.1), rest);
+            let named = Policy::parse(word).filter(|_| policy.is_none());
+            (policy, words) = (Some(named.ok_or(Error::Syntax)?), rest);
         }
     }
     Ok((policy.unwrap_or(Policy::KeepReferences), ids))

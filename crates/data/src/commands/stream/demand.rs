@@ -1,13 +1,15 @@
 //! The elements that commands use of a partly loaded stream; see `commands/demand.rs`. Groups and
 //! consumers load together. Entries and pending lists load as needed.
 
-use super::add::{Keep, parse_options};
+use super::add::{Keep, Trim, parse_options};
+use super::delete::Policy;
 use super::pending::{ATTEMPTS_PER_COUNT, parse_autoclaim, parse_filter};
-use super::read::parse_request;
+use super::read::{claimable, parse_request};
 use crate::command::demand::Demand;
 use crate::command::demand::Probe;
 use crate::parse;
 use crate::types::stream::id::Id;
+use crate::types::stream::producers;
 use crate::types::stream::{Consumer, Group, Pending, View, entry_sub, owned_sub, pending_sub};
 use crate::value::entry::Kind;
 use crate::value::gap::Gap;
@@ -47,12 +49,17 @@ pub(super) fn of_xpending(args: &[&[u8]]) -> Demand {
     }
 }
 
-/// The entries that `MAXLEN` or `MINID` may remove.
+/// The records of a producer, and the entries that `MAXLEN` or `MINID` may remove.
 pub(super) fn trimmed(it: &Probe<'_>) -> Result<(), Gap> {
-    let Some(trim) = parse_options(it.args, it.settings, |_| Ok(())).ok().and_then(|it| it.trim)
-    else {
-        return Ok(());
-    };
+    let Ok(options) = parse_options(it.args, it.settings, |_| Ok(())) else { return Ok(()) };
+    options.producer.iter().try_for_each(|producer| super::idempotence::demand_of(it, producer))?;
+    let Some(trim) = options.trim else { return Ok(()) };
+    if trim.policy != Policy::KeepReferences {
+        groups(it)?;
+    }
+    if trim.consults_groups(View::new(it.coll)) {
+        return trimmed_each(it, trim);
+    }
     if super::add::survivors(View::new(it.coll), trim, it.trimming())?.1.is_some() {
         return Ok(());
     }
@@ -64,6 +71,25 @@ pub(super) fn trimmed(it: &Probe<'_>) -> Result<(), Gap> {
         Keep::MinId(id) => (id, limit),
     };
     it.coll.select(entries(Id::MIN, until, count as usize), 0).map(drop)
+}
+
+/// The oldest entries and their deliveries, until enough of them can be removed.
+fn trimmed_each(it: &Probe<'_>, trim: Trim) -> Result<(), Gap> {
+    let view = View::new(it.coll);
+    let groups = Vec::from_iter(view.groups().map(|it| it.1));
+    let (end, most) = trim.reach(&groups, view.header().len + 1);
+    let (end, mut len) = (end.unwrap_or(Id::MAX), most);
+    loop {
+        it.range(&entries(Id::MIN, end, len))?;
+        let page = Vec::from_iter(view.entries(Id::MIN, end).take(len).map(|it| it.0));
+        groups.iter().try_for_each(|group| deliveries(it, group, &page))?;
+        if page.len() < len
+            || page.iter().filter(|id| !trim.spares(view, &groups, **id)).count() >= most
+        {
+            return Ok(());
+        }
+        len = len.saturating_mul(2);
+    }
 }
 
 pub(super) fn named(it: &Probe<'_>) -> Result<(), Gap> {
@@ -93,13 +119,33 @@ pub(super) fn read(it: &Probe<'_>, is_grouped: bool) -> Result<(), Gap> {
     let Some(group) = view.group(group) else { return Ok(()) };
     match (start, view.consumer(&group, consumer)) {
         // A key that is named again continues where its first read ended.
-        (None, _) => undelivered(it, &group, request.count.saturating_mul(request.keys.len())),
+        (None, _) => {
+            let count = request.count.saturating_mul(request.keys.len());
+            request.claim_ms.map_or(Ok(()), |min_idle_ms| idle(it, &group, min_idle_ms, count))?;
+            undelivered(it, &group, count)
+        }
         (Some(start), Some(consumer)) => {
             pending_page(it, &group, Some(&consumer), [start, Id::MAX], request.count, |_| true)?;
             ids(it, view.owned(&group, &consumer, start).take(request.count).map(|it| it.0))
         }
         (Some(_), None) => Ok(()),
     }
+}
+
+/// A group's pending list, and the `count` entries that `CLAIM` takes of it.
+fn idle(it: &Probe<'_>, group: &Group, min_idle_ms: i64, mut count: usize) -> Result<(), Gap> {
+    pending_range(it, group, None, ALL)?;
+    let view = View::new(it.coll);
+    for page in
+        Vec::from_iter(claimable(view, group, it.now, min_idle_ms).map(|it| it.0)).chunks(count)
+    {
+        deliveries(it, group, page).and_then(|()| ids(it, page.iter().copied()))?;
+        count = count.saturating_sub(page.iter().filter(|id| view.entry(**id).is_some()).count());
+        if count == 0 {
+            break;
+        }
+    }
+    Ok(())
 }
 
 /// The next entries of a group. They may be pending already after `XGROUP SETID`.
@@ -144,6 +190,9 @@ fn summarized(it: &Probe<'_>, group: &Group) -> Result<(), Gap> {
 /// `XINFO STREAM`.
 fn described(it: &Probe<'_>) -> Result<(), Gap> {
     groups(it)?;
+    if View::new(it.coll).header().producers.is_some() {
+        it.range(&producers::list(None, usize::MAX))?;
+    }
     let (view, Ok(Some(count))) = (View::new(it.coll), super::info::full_count(it.args)) else {
         return Ok(());
     };
@@ -230,7 +279,7 @@ pub(super) fn listed(it: &Probe<'_>) -> Result<(), Gap> {
         0 => pending_page(it, &group, consumer, bounds, filter.count, |_| true),
         _ if filter.count > SEARCHED_MAX => pending_range(it, &group, consumer, bounds),
         _ => pending_page(it, &group, consumer, bounds, filter.count, |pending| {
-            filter.accepts(pending, it.now)
+            pending.is_idle(it.now, filter.min_idle_ms)
         }),
     }
 }
@@ -289,7 +338,7 @@ fn deliveries(it: &Probe<'_>, group: &Group, ids: &[Id]) -> Result<(), Gap> {
     it.names(ids.iter().map(|id| Sub::from_slice(&pending_sub(group, *id))))?;
     it.names(ids.iter().filter_map(|id| {
         let pending = View::new(it.coll).pending_entry(group, *id)?;
-        Some(Sub::from_slice(&owned_sub(pending.owner, *id)))
+        pending.delivered().map(|_| Sub::from_slice(&owned_sub(pending.owner, *id)))
     }))
 }
 

@@ -10,9 +10,12 @@ use crate::error::Error;
 use crate::parse;
 use crate::settings::Settings;
 use crate::types::stream::id::Id;
+use crate::types::stream::producers::Producers;
 use crate::types::stream::progress::Progress;
 use crate::types::stream::{Group, View, reply_entry};
+use quorate_base::Millis;
 use quorate_resp::Reply;
+use std::collections::BTreeSet;
 
 const HELP: &[&str] = &[
     "CONSUMERS <key> <groupname>",
@@ -42,8 +45,8 @@ fn stream(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let stream = open(ctx.db, args)?;
     let reply = &mut ctx.reply;
     match full_count(args)? {
-        Some(count) => everything(reply, stream, ctx.settings, count)?,
-        None => summary(reply, stream, ctx.settings),
+        Some(count) => everything(reply, stream, (ctx.settings, ctx.now), count)?,
+        None => summary(reply, stream, (ctx.settings, ctx.now)),
     }
     Ok(())
 }
@@ -89,9 +92,16 @@ fn int_or_null_field(reply: &mut Reply<'_>, name: &str, value: Option<i64>) {
     }
 }
 
-/// The seven fields that both forms of XINFO STREAM begin with.
-fn counters(reply: &mut Reply<'_>, stream: View<'_>, settings: &Settings) {
+/// Begins either form of XINFO STREAM, which has `more` fields. A stream that has had no producer replies as in
+/// Redis 7.4.
+fn counters(
+    reply: &mut Reply<'_>,
+    stream: View<'_>,
+    (settings, now): (&Settings, Millis),
+    more: usize,
+) {
     let header = stream.header();
+    reply.map(7 + header.producers.map_or(0, |_| 6) + more);
     // There is no radix tree here; these are the sizes of one that is filled in order.
     let keys = header.len.div_ceil(settings.stream_node_max_entries.max(1) as u64);
     int_field(reply, "length", header.len as i64);
@@ -101,11 +111,19 @@ fn counters(reply: &mut Reply<'_>, stream: View<'_>, settings: &Settings) {
     id_field(reply, "max-deleted-entry-id", header.max_deleted);
     int_field(reply, "entries-added", header.added as i64);
     id_field(reply, "recorded-first-entry-id", stream.first().unwrap_or_default());
+    let Some(Producers { window, added, duplicates }) = header.producers else { return };
+    let records = || stream.records(None).filter(|it| window.covers(it.id, now));
+    let producers = BTreeSet::from_iter(records().map(|it| it.producer));
+    int_field(reply, "idmp-duration", window.seconds as i64);
+    int_field(reply, "idmp-maxsize", window.iids as i64);
+    int_field(reply, "pids-tracked", producers.len() as i64);
+    int_field(reply, "iids-tracked", records().count() as i64);
+    int_field(reply, "iids-added", added as i64);
+    int_field(reply, "iids-duplicates", duplicates as i64);
 }
 
-fn summary(reply: &mut Reply<'_>, stream: View<'_>, settings: &Settings) {
-    reply.map(10);
-    counters(reply, stream, settings);
+fn summary(reply: &mut Reply<'_>, stream: View<'_>, context: (&Settings, Millis)) {
+    counters(reply, stream, context, 3);
     int_field(reply, "groups", stream.groups().count() as i64);
     let mut entries = stream.entries(Id::MIN, Id::MAX);
     let first = entries.next();
@@ -122,11 +140,10 @@ fn summary(reply: &mut Reply<'_>, stream: View<'_>, settings: &Settings) {
 fn everything(
     reply: &mut Reply<'_>,
     stream: View<'_>,
-    settings: &Settings,
+    context: (&Settings, Millis),
     count: usize,
 ) -> Result<(), Error> {
-    reply.map(9);
-    counters(reply, stream, settings);
+    counters(reply, stream, context, 2);
     field(reply, "entries");
     reply.array(count.min(stream.header().len as usize));
     for (id, value) in stream.entries(Id::MIN, Id::MAX).take(count) {
@@ -149,7 +166,7 @@ fn everything(
             reply.array(4);
             id.reply(reply);
             reply.bulk(names.owner(&pending));
-            reply.int(pending.delivered as i64);
+            reply.int(pending.delivered().unwrap_or(0) as i64);
             reply.int(pending.deliveries as i64);
         }
         field(reply, "consumers");
@@ -178,7 +195,7 @@ fn full_consumers(
         for (id, pending) in stream.owned(group, &consumer, Id::MIN).take(count) {
             reply.array(3);
             id.reply(reply);
-            reply.int(pending.delivered as i64);
+            reply.int(pending.delivered().unwrap_or(0) as i64);
             reply.int(pending.deliveries as i64);
         }
     }

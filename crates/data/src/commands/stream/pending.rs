@@ -23,7 +23,7 @@ fn no_group(key: &[u8], group: &[u8]) -> Error {
     ))
 }
 
-fn require_group(ctx: &mut Ctx<'_>, key: &[u8], name: &[u8]) -> Result<Group, Error> {
+pub(super) fn require_group(ctx: &mut Ctx<'_>, key: &[u8], name: &[u8]) -> Result<Group, Error> {
     let group = View::open(ctx.db, key)?.and_then(|stream| stream.group(name));
     group.ok_or_else(|| no_group(key, name))
 }
@@ -35,12 +35,6 @@ pub(super) struct Filter<'a> {
     pub(super) to: Id,
     pub(super) count: usize,
     pub(super) consumer: Option<&'a [u8]>,
-}
-
-impl Filter<'_> {
-    pub(super) fn accepts(&self, pending: &Pending, now: Millis) -> bool {
-        self.min_idle_ms == 0 || now as i64 - pending.delivered as i64 >= self.min_idle_ms
-    }
 }
 
 pub(super) const XPENDING: Spec = Spec::read("xpending", -3, Keys::FIRST, xpending)
@@ -85,7 +79,7 @@ fn xpending(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
         }
         return Ok(());
     };
-    let matches = |(_, pending): &(Id, Pending)| filter.accepts(pending, ctx.now);
+    let matches = |(_, pending): &(Id, Pending)| pending.is_idle(ctx.now, filter.min_idle_ms);
     let found: Vec<(Id, Pending)> = match filter.consumer {
         None => {
             let pending = stream.pending(&group, filter.from, filter.to);
@@ -107,7 +101,7 @@ fn xpending(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
         reply.array(4);
         id.reply(reply);
         reply.bulk(names.owner(pending));
-        reply.int((ctx.now as i64 - pending.delivered as i64).max(0));
+        reply.int(pending.delivered().map_or(-1, |at| (ctx.now as i64 - at as i64).max(0)));
         reply.int(pending.deliveries as i64);
     }
     Ok(())
@@ -184,13 +178,13 @@ fn xclaim(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
             }
             continue;
         }
-        let deliveries = match pending {
+        let (deliveries, next) = match pending {
             // As in Redis, an entry made pending by force has been delivered once already.
-            None if claim.force => 1,
-            Some(pending) if is_idle(&pending, now, min_idle_ms) => pending.deliveries,
+            None if claim.force => (1, 2),
+            Some(it) if it.is_idle(now, min_idle_ms) => (it.deliveries, it.next_delivery()),
             _ => continue,
         };
-        let counted = if claim.just_id { deliveries } else { deliveries.saturating_add(1) };
+        let counted = if claim.just_id { deliveries } else { next };
         let deliveries = claim.deliveries.unwrap_or(counted);
         stream.assign(&group, id, &consumer, delivered, deliveries);
         claimed.push(id);
@@ -250,10 +244,6 @@ fn parse_claim(mut rest: &[&[u8]], now: Millis) -> Result<Claim, Error> {
     }
 }
 
-fn is_idle(pending: &Pending, now: Millis, min_idle_ms: i64) -> bool {
-    min_idle_ms <= 0 || now as i64 - pending.delivered as i64 >= min_idle_ms
-}
-
 /// How many pending entries XAUTOCLAIM looks at for each that it may claim.
 pub(super) const ATTEMPTS_PER_COUNT: usize = 10;
 
@@ -289,7 +279,7 @@ fn xautoclaim(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
         let Some((id, pending)) = candidates.next() else { break };
         if stream.view().entry(id).is_none() {
             deleted.push((id, pending));
-        } else if is_idle(&pending, now, min_idle_ms) {
+        } else if pending.is_idle(now, min_idle_ms) {
             claimed.push((id, pending));
         }
     }
@@ -300,7 +290,7 @@ fn xautoclaim(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
         stream.release(&group, *id, pending);
     }
     for (id, pending) in &claimed {
-        let deliveries = pending.deliveries.saturating_add(u64::from(!just_id));
+        let deliveries = if just_id { pending.deliveries } else { pending.next_delivery() };
         stream.assign(&group, *id, &consumer, now, deliveries);
     }
     if !claimed.is_empty() {

@@ -12,11 +12,17 @@ use crate::parse;
 use crate::place::database;
 use crate::types::stream::id::Id;
 use crate::types::stream::progress::Progress;
-use crate::types::stream::{Consumer, Editor, Group, PENDING_BYTES, View, reply_entry};
+use crate::types::stream::{
+    Consumer, Editor, Group, PENDING_BYTES, Pending, View, reply_content, reply_entry,
+};
 use crate::value::entry::Kind;
+use quorate_base::Millis;
 use quorate_resp::{Proto, Reply};
 
 pub(super) const MISSING_GROUP: Error = Error::text("ERR Missing GROUP option for XREADGROUP");
+
+/// How often a blocked `CLAIM` looks for idle entries at most.
+const RETRY_MS_MIN: Millis = 100;
 
 /// The parsed arguments.
 pub(super) struct Request<'a> {
@@ -24,6 +30,8 @@ pub(super) struct Request<'a> {
     /// The most entries of each stream.
     pub(super) count: usize,
     no_ack: bool,
+    /// Pending entries that have been idle for this long come before new ones.
+    pub(super) claim_ms: Option<i64>,
     pub(super) group: Option<(&'a [u8], &'a [u8])>,
     pub(super) keys: &'a [&'a [u8]],
     pub(super) ids: &'a [&'a [u8]],
@@ -60,7 +68,9 @@ fn options(args: &[&[u8]]) -> impl Iterator<Item = usize> {
     let next = |&at: &usize| match args.get(at)? {
         word if parse::is_word(word, "GROUP") => Some(at + 3),
         word if parse::is_word(word, "NOACK") => Some(at + 1),
-        word if parse::is_word(word, "BLOCK") || parse::is_word(word, "COUNT") => Some(at + 2),
+        word if ["BLOCK", "COUNT", "CLAIM"].iter().any(|it| parse::is_word(word, it)) => {
+            Some(at + 2)
+        }
         _ => None,
     };
     std::iter::successors(Some(1), next).take_while(|at| *at < args.len())
@@ -157,13 +167,17 @@ pub(super) const XREADGROUP: Spec = Spec::write("xreadgroup", -7, Keys::found(ke
     .demands(Demand::Part(Kind::Stream, |it| demand::read(it, true)))
     .marked(Trait::ReturnsMany)
     .doc(
-        "GROUP group consumer [COUNT count] [BLOCK milliseconds] [NOACK] STREAMS key... id...",
+        "GROUP group consumer [COUNT count] [BLOCK milliseconds] [CLAIM min-idle-time] [NOACK] \
+         STREAMS key... id...",
         "Delivers messages to a consumer of a group, optionally blocking.",
     );
 
 fn xreadgroup(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let request = parse_request(args, XREADGROUP.name, true)?;
     let (group_name, consumer_name) = request.group.ok_or(MISSING_GROUP)?;
+    if request.claim_ms.is_some() && ctx.settings.has_fixed_options {
+        return Err(Error::Syntax);
+    }
     let mut starts = Vec::with_capacity(request.keys.len());
     for (key, id) in request.keys.iter().zip(request.ids) {
         let stream = View::open(ctx.db, key)?;
@@ -175,24 +189,35 @@ fn xreadgroup(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     // Bound the logged effects. The client reads the rest later, as with a smaller COUNT.
     let count = (ctx.settings.records_max(PENDING_BYTES) / request.keys.len()).max(1);
     let count = request.count.min(count);
-    let mut served = Served::new(ctx.reply.proto());
+    let (mut served, mut oldest) = (Served::new(ctx.reply.proto()), ctx.now);
     for (key, &start) in request.keys.iter().zip(&starts) {
         let mut stream = Editor::open_silently(ctx.db, key)?;
         let group = stream.view().group(group_name).expect("the group was seen above");
-        let waits = start == Start::New && stream.view().last().is_none_or(|id| id <= group.last);
+        let (view, mut idle) = (stream.view(), None);
+        if let Some(min_idle_ms) = request.claim_ms.filter(|_| start == Start::New) {
+            let existing = claimable(view, &group, ctx.now, min_idle_ms)
+                .filter(|it| view.entry(it.0).is_some());
+            idle = Some(Vec::from_iter(existing.take(count)));
+            let waiting = view
+                .pending(&group, Id::MIN, Id::MAX)
+                .filter(|it| !it.1.is_idle(ctx.now, min_idle_ms));
+            oldest = waiting.filter_map(|it| it.1.delivered()).fold(oldest, Ord::min);
+        }
+        let claims = idle.as_ref().is_some_and(|it| !it.is_empty());
+        let waits = start == Start::New && !claims && view.last().is_none_or(|id| id <= group.last);
         if waits && ctx.retried {
             // The consumer's seen time was updated when it blocked.
             continue;
         }
         let delivers = !waits && start == Start::New && !request.no_ack;
         let is_new = stream.view().consumer(&group, consumer_name).is_none();
-        let consumer = stream.note_consumer(&group, consumer_name, ctx.now, delivers)?;
+        let consumer = stream.note_consumer(&group, consumer_name, ctx.now, delivers || claims)?;
         if !waits {
             let mut reader = Reader { stream, group, consumer, count, now: ctx.now };
             let reply = served.start(key);
             match start {
                 Start::After(id) => reader.history(reply, id),
-                Start::New => reader.new_entries(reply, group_name, delivers),
+                Start::New => reader.new_entries(reply, group_name, delivers, idle),
             }
             stream = reader.stream;
         }
@@ -202,9 +227,33 @@ fn xreadgroup(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
         }
     }
     if !served.finish(&mut ctx.reply) {
-        wait(ctx, request.block_ms, Wanted::GroupEntry(group_name.to_vec()), None);
+        wait(
+            ctx,
+            request.block_ms,
+            Wanted::GroupEntry(group_name.to_vec(), request.claim_ms),
+            None,
+        );
+        // An entry that another consumer gets from now on becomes idle no sooner than `oldest`.
+        if let Some((block, min_idle_ms)) = ctx.blocked.as_mut().zip(request.claim_ms) {
+            block.retry_ms =
+                Some((min_idle_ms as u64).saturating_sub(ctx.now - oldest).max(RETRY_MS_MIN));
+        }
     }
     Ok(())
+}
+
+/// Returns the pending entries that `CLAIM` may take, in its order. Some may have been deleted.
+pub(super) fn claimable(
+    stream: View<'_>,
+    group: &Group,
+    now: Millis,
+    min_idle_ms: i64,
+) -> impl Iterator<Item = (Id, Pending)> + use<> {
+    let mut all = Vec::from_iter(
+        stream.pending(group, Id::MIN, Id::MAX).filter(|it| it.1.is_idle(now, min_idle_ms)),
+    );
+    all.sort_by_key(|it| it.1.seniority());
+    all.into_iter()
 }
 
 fn wait(ctx: &mut Ctx<'_>, block_ms: Option<u64>, wanted: Wanted, rewritten: Option<Vec<Vec<u8>>>) {
@@ -233,10 +282,14 @@ pub(super) fn parse_request<'a>(
     const NO_NOACK: Error = Error::text(
         "ERR The NOACK option is only supported by XREADGROUP. You called XREAD instead.",
     );
+    const NO_CLAIM: Error = Error::text(
+        "ERR The CLAIM option is only supported by XREADGROUP. You called XREAD instead.",
+    );
     let mut request = Request {
         block_ms: None,
         count: usize::MAX,
         no_ack: false,
+        claim_ms: None,
         group: None,
         keys: &[],
         ids: &[],
@@ -252,6 +305,23 @@ pub(super) fn parse_request<'a>(
             [count, ..] if parse::is_word(word, "COUNT") => {
                 let count = usize::try_from(parse::int(count)?).unwrap_or(0);
                 request.count = if count == 0 { usize::MAX } else { count };
+                at += 2;
+            }
+            [ms, ..] if parse::is_word(word, "CLAIM") => {
+                if !grouped {
+                    return Err(NO_CLAIM);
+                }
+                request.claim_ms = Some(match parse::integer(ms) {
+                    Some(ms @ 0..) => ms,
+                    Some(_) => {
+                        return Err(Error::text("ERR min-idle-time must be a positive integer"));
+                    }
+                    None => {
+                        return Err(Error::text(
+                            "ERR min-idle-time is not an integer or out of range",
+                        ));
+                    }
+                });
                 at += 2;
             }
             [_, ..] if parse::is_word(word, "STREAMS") => {
@@ -354,7 +424,7 @@ impl Reader<'_> {
         for (id, pending) in pending {
             if let Some(value) = self.stream.view().entry(id) {
                 reply_entry(&mut reply, id, value);
-                let deliveries = pending.deliveries.saturating_add(1);
+                let deliveries = pending.next_delivery();
                 self.stream.assign(&self.group, id, &self.consumer, self.now, deliveries);
             } else {
                 reply.array(2);
@@ -364,19 +434,43 @@ impl Reader<'_> {
         }
     }
 
-    /// Replies entries that the group has not delivered, advances the group and, with `pending`,
-    /// makes them pending for the consumer.
-    fn new_entries(&mut self, mut reply: Reply<'_>, group_name: &[u8], pending: bool) {
+    /// Replies the `idle` entries that `CLAIM` has found, and then those that the group has not delivered.
+    /// Advances the group and, with `pending`, makes the new entries pending for the consumer.
+    fn new_entries(
+        &mut self,
+        mut reply: Reply<'_>,
+        group_name: &[u8],
+        pending: bool,
+        idle: Option<Vec<(Id, Pending)>>,
+    ) {
         let view = self.stream.view();
         let progress = Progress::of(view);
-        let from = self.group.last.next().expect("the stream has an entry after it");
-        let entries: Vec<_> = view.entries(from, Id::MAX).take(self.count).collect();
-        reply.array(entries.len());
+        let (is_claim, idle) = (idle.is_some(), idle.unwrap_or_default());
+        let undelivered =
+            self.group.last.next().into_iter().flat_map(|from| view.entries(from, Id::MAX));
+        let entries: Vec<_> = undelivered.take(self.count - idle.len()).collect();
+        reply.array(idle.len() + entries.len());
+        let mut write = |id, value, idle_ms: u64, deliveries: u64| {
+            if !is_claim || reply.is_over_limit() {
+                return reply_entry(&mut reply, id, value);
+            }
+            reply.array(4);
+            reply_content(&mut reply, id, value);
+            reply.int(idle_ms as i64);
+            reply.int(deliveries as i64);
+        };
+        for (id, it) in &idle {
+            let value = view.entry(*id).expect("only existing entries are claimed");
+            write(*id, value, self.now.saturating_sub(it.delivered().unwrap_or(0)), it.deliveries);
+        }
         let mut ids = Vec::with_capacity(entries.len());
         for (id, value) in entries {
-            reply_entry(&mut reply, id, value);
+            write(id, value, 0, 0);
             progress.advance(&mut self.group, id);
             ids.push(id);
+        }
+        for (id, it) in idle {
+            self.stream.assign(&self.group, id, &self.consumer, self.now, it.next_delivery());
         }
         self.stream.put_group(group_name, &self.group);
         for id in ids.into_iter().filter(|_| pending) {

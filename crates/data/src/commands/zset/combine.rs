@@ -19,12 +19,18 @@ enum Aggregate {
     Sum,
     Min,
     Max,
+    /// The sum of the weights.
+    Count,
 }
 
 impl Aggregate {
+    fn weigh(self, score: f64, weight: f64) -> f64 {
+        if matches!(self, Self::Count) { weight } else { score * weight }
+    }
+
     fn apply(self, a: f64, b: f64) -> f64 {
         match self {
-            Self::Sum => zero_if_nan(a + b),
+            Self::Sum | Self::Count => zero_if_nan(a + b),
             Self::Min => {
                 if b < a {
                     b
@@ -166,6 +172,7 @@ impl Query {
                     word if is_word(word, "sum") => Aggregate::Sum,
                     word if is_word(word, "min") => Aggregate::Min,
                     word if is_word(word, "max") => Aggregate::Max,
+                    word if is_word(word, "count") => Aggregate::Count,
                     _ => return Err(Error::Syntax),
                 };
                 args = &rest[1..];
@@ -207,6 +214,9 @@ fn combine<'d>(
     query: &Query,
     operation: Operation,
 ) -> Result<Found<'d, f64>, Error> {
+    if matches!(query.aggregate, Aggregate::Count) && settings.has_fixed_options {
+        return Err(Error::Syntax);
+    }
     Operands::new(db, keys, operation).collect(settings, &|colls| compute(colls, query, operation))
 }
 
@@ -242,7 +252,7 @@ fn union<'a>(sources: &[Source<'a>], aggregate: Aggregate) -> Vec<(&'a [u8], f64
     let mut result = BTreeMap::new();
     for source in sources {
         for (member, score) in source.input.iter() {
-            let score = zero_if_nan(source.weight * score);
+            let score = zero_if_nan(aggregate.weigh(score, source.weight));
             match result.entry(member) {
                 Slot::Vacant(slot) => {
                     slot.insert(score);
@@ -262,10 +272,10 @@ fn inter<'a>(sources: &[Source<'a>], aggregate: Aggregate, limit: usize) -> Vec<
     let limit = if limit == 0 { usize::MAX } else { limit };
     let (first, others) = sources.split_first().expect("a command has at least one key");
     let common = first.input.iter().filter_map(|(member, score)| {
-        let score = zero_if_nan(score * first.weight);
+        let score = zero_if_nan(aggregate.weigh(score, first.weight));
         let sum = others.iter().try_fold(score, |sum, other| {
             let score = other.input.score(member)?;
-            Some(aggregate.apply(sum, score * other.weight))
+            Some(aggregate.apply(sum, aggregate.weigh(score, other.weight)))
         })?;
         Some((member, sum))
     });
@@ -288,7 +298,7 @@ fn reply(ctx: &mut Ctx<'_>, args: &[&[u8]], operation: Operation) -> Result<(), 
 }
 
 pub(super) const ZUNION: Spec = Spec::read("zunion", -3, Keys::counted(1), zunion).doc(
-    "numkeys key... [WEIGHTS weight...] [AGGREGATE SUM|MIN|MAX] [WITHSCORES]",
+    "numkeys key... [WEIGHTS weight...] [AGGREGATE SUM|MIN|MAX|COUNT] [WITHSCORES]",
     "Returns the union of sorted sets.",
 );
 
@@ -298,7 +308,7 @@ fn zunion(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 
 pub(super) const ZINTER: Spec =
     Spec::read("zinter", -3, Keys::counted(1), zinter).demands(Demand::Intersection).doc(
-        "numkeys key... [WEIGHTS weight...] [AGGREGATE SUM|MIN|MAX] [WITHSCORES]",
+        "numkeys key... [WEIGHTS weight...] [AGGREGATE SUM|MIN|MAX|COUNT] [WITHSCORES]",
         "Returns the intersection of sorted sets.",
     );
 
@@ -346,7 +356,7 @@ pub(super) const ZUNIONSTORE: Spec =
         .stores_at(Destination::First)
         .uses_two(KeyUse::REPLACE, KeyUse::READ)
         .doc(
-            "destination numkeys key... [WEIGHTS weight...] [AGGREGATE SUM|MIN|MAX]",
+            "destination numkeys key... [WEIGHTS weight...] [AGGREGATE SUM|MIN|MAX|COUNT]",
             "Stores the union of sorted sets.",
         );
 
@@ -360,7 +370,7 @@ pub(super) const ZINTERSTORE: Spec =
         .uses_two(KeyUse::REPLACE, KeyUse::READ)
         .demands(Demand::Intersection)
         .doc(
-            "destination numkeys key... [WEIGHTS weight...] [AGGREGATE SUM|MIN|MAX]",
+            "destination numkeys key... [WEIGHTS weight...] [AGGREGATE SUM|MIN|MAX|COUNT]",
             "Stores the intersection of sorted sets.",
         );
 

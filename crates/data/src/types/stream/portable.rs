@@ -2,10 +2,11 @@
 //!
 //! Ids are numbers: milliseconds in the high 64 bits, the number within them in the low 64.
 
+use super::producers::{Producers, Record};
 use super::progress;
 use super::{
-    Consumer, Group, Header, OWNED, PENDING, Pending, STORED, View, consumer_sub, entry_sub,
-    group_sub, numbered_id,
+    Consumer, Group, Header, NOBODY, OWNED, PENDING, Pending, STORED, View, consumer_sub,
+    entry_sub, group_sub, numbered_id,
 };
 use crate::types::stream::id::Id;
 use crate::value::Value;
@@ -33,6 +34,8 @@ pub(crate) struct PortableStream<'a> {
     pub(crate) entries: Vec<(u128, Cow<'a, [u8]>)>,
     /// The consumer groups.
     pub(crate) groups: Vec<PortableGroup<'a>>,
+    /// The state of idempotent producers, and their records.
+    pub(crate) producers: Option<(Producers, Vec<Record>)>,
 }
 
 /// A consumer group.
@@ -66,9 +69,9 @@ pub(crate) struct PortableConsumer<'a> {
 pub(crate) struct PortablePending {
     /// The entry, which may have been deleted.
     pub(crate) id: u128,
-    /// Which of the group's consumers has it.
-    pub(crate) owner: usize,
-    /// When it was last delivered, milliseconds.
+    /// Which of the group's consumers has it; `None` if it was given back.
+    pub(crate) owner: Option<usize>,
+    /// When it was last delivered, in milliseconds, or its place among those that were given back.
     pub(crate) delivered: u64,
     /// How often it was delivered.
     pub(crate) deliveries: u64,
@@ -105,6 +108,7 @@ impl<'a> PortableStream<'a> {
                 .groups()
                 .map(|(name, group)| PortableGroup::of(view, name, &group))
                 .collect(),
+            producers: header.producers.map(|it| (it, view.records(None).collect())),
         }
     }
 
@@ -138,6 +142,15 @@ impl<'a> PortableStream<'a> {
             added,
             len,
             next_number: 0,
+            given_back: self
+                .groups
+                .iter()
+                .flat_map(|it| &it.pending)
+                .filter(|it| it.owner.is_none())
+                .map(|it| it.delivered)
+                .max()
+                .unwrap_or(0),
+            producers: self.producers.as_ref().map(|it| it.0),
         };
         let estimates = self.added.is_none();
         let mut elements: Vec<(Sub, Val)> = Vec::with_capacity(self.entries.len());
@@ -146,6 +159,12 @@ impl<'a> PortableStream<'a> {
                 group.entries_read = progress::counter_at(&header, id(first), id(group.last));
             }
             group.put(&mut header.next_number, &mut elements)?;
+        }
+        if let Some((Producers { window, .. }, records)) = self.producers {
+            window.is_valid().then_some(())?;
+            elements.extend(
+                records.iter().flat_map(Record::elements).map(|(sub, value)| (sub, value.into())),
+            );
         }
         for (number, fields) in self.entries {
             elements.push((Sub::from_slice(&entry_sub(id(number))), Val::from_slice(&fields)));
@@ -180,8 +199,8 @@ impl PendingList {
         View::new(page).pending(&self.group, Id::MIN, Id::MAX).map(|(id, pending)| {
             PortablePending {
                 id: number(id),
-                owner: self.owners[&pending.owner],
-                delivered: pending.delivered,
+                owner: pending.delivered().map(|_| self.owners[&pending.owner]),
+                delivered: pending.stamp,
                 deliveries: pending.deliveries,
             }
         })
@@ -199,7 +218,8 @@ impl<'a> PortableGroup<'a> {
         Self {
             name: Cow::Borrowed(name),
             last: number(group.last),
-            entries_read: group.entries_read,
+            // Redis 8.10 refuses a counter that a client has set too high.
+            entries_read: group.entries_read.map(|it| it.min(view.header().added)),
             pending: PendingList::of(view, *group).within(view.coll()).collect(),
             consumers,
         }
@@ -231,20 +251,23 @@ impl<'a> PortableGroup<'a> {
             if delivered.max(deliveries) > NUMBER_MAX {
                 return None;
             }
-            let pending = Pending { owner: *owners.get(owner)?, delivered, deliveries };
+            let owner = owner.map_or(Some(&NOBODY), |it| owners.get(it)).copied()?;
+            let pending = Pending { owner, stamp: delivered, deliveries };
             let sub = numbered_id(PENDING, group.number, id(number));
             elements.push((Sub::from_slice(&sub), Val::from_slice(&pending.encode())));
-            let sub = numbered_id(OWNED, pending.owner, id(number));
-            elements.push((Sub::from_slice(&sub), Val::new()));
+            if owner != NOBODY {
+                elements
+                    .push((Sub::from_slice(&numbered_id(OWNED, owner, id(number))), Val::new()));
+            }
         }
         Some(())
     }
 }
 
-fn number(id: Id) -> u128 {
+pub(crate) fn number(id: Id) -> u128 {
     u128::from(id.ms) << 64 | u128::from(id.seq)
 }
 
-fn id(number: u128) -> Id {
+pub(crate) fn id(number: u128) -> Id {
     Id { ms: (number >> 64) as u64, seq: number as u64 }
 }

@@ -40,7 +40,7 @@ pub(super) fn replconf(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]
             let server = Some(Server { node: cx.links.node, host, port });
             follow_checked(worker, conn, number(checked).expect(WELL_FORMED), server);
         }
-        _ if cx.topology.in_cluster() && holder != Some(cx.links.node) => conn.error(SUPERSEDED),
+        _ if holder != Some(cx.links.node) => conn.error(SUPERSEDED),
         [b"RECORD", bytes] => {
             let record =
                 SourceRecord { authority, ..SourceRecord::decode(bytes).expect(WELL_FORMED) };
@@ -62,13 +62,7 @@ pub(super) fn replconf(worker: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]
 
 /// Starts or stops following, unless another `REPLICAOF` has followed the `checked` one.
 fn follow_checked(worker: &mut WorkerState, conn: &mut Conn, checked: u64, server: Option<Server>) {
-    if worker.cx.topology.in_cluster() {
-        return submit_definitions(worker, conn, &Change::CheckedFollow { checked, server });
-    }
-    match worker.cx.redis_sync.authority().check_change(checked, server.as_ref()) {
-        Ok(()) => super::set_authority(worker, conn, server),
-        Err(text) => conn.error(&text),
-    }
+    submit_definitions(worker, conn, &Change::CheckedFollow { checked, server });
 }
 
 /// Returns the stored record, updated by the last report.

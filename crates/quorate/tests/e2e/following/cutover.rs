@@ -11,7 +11,7 @@ const ONE_WORKER: &[&str] = &["--workers", "1"];
 
 #[test]
 #[ignore = "needs redis-server"]
-fn a_source_that_is_ahead_prevents_it_until_it_is_gone() {
+fn a_source_that_is_ahead_or_cannot_be_asked_prevents_it() {
     let (redis, place) = (Redis::start_args(&FAST), Place::new());
     let mut node = place.start("a", ONE_WORKER);
     let (mut source, mut client) = (redis.client(), node.client());
@@ -22,11 +22,11 @@ fn a_source_that_is_ahead_prevents_it_until_it_is_gone() {
     node.kill();
     node.start_again();
     assert!(node.client().line("REPLICAOF NO ONE").text().contains("is at offset"));
+    ok(&mut source, "ACL SETUSER default -info");
+    assert_incomplete(&mut node.client(), "not with its offset");
     drop(redis);
-    ok(&mut node.client(), "REPLICAOF NO ONE");
-    eventually("the log has the offset", || {
-        node.stderr().contains("the last offset is").then_some(())
-    });
+    assert_incomplete(&mut node.client(), "cannot be checked");
+    ok(&mut node.client(), "REPLICAOF NO ONE FORCE; SET mine 1");
 }
 
 #[test]
@@ -38,7 +38,8 @@ fn an_unfinished_sync_outlasts_a_restart_and_marks_backups() {
     (0..600).for_each(|key| ok(&mut source, &format!("SETRANGE {key} 20000 x")));
     ok(&mut source, "CONFIG SET rdbcompression no rdb-key-save-delay 100000");
     ok(&mut client, &replicaof(redis.address));
-    eventually("keys arrive", || client.line("DBSIZE").number().filter(|keys| *keys > 0));
+    eventually("keys arrive", || client.line("INFO keyspace").text().contains("db0").then_some(()));
+    assert!(client.line("GET 1").text().starts_with("LOADING"));
     node.kill();
     drop(redis);
     node.start_again();
@@ -52,7 +53,7 @@ fn an_unfinished_sync_outlasts_a_restart_and_marks_backups() {
             "{output:?}"
         );
     }
-    for line in ["SAVE", "REPLICAOF NO ONE"] {
+    for line in ["SAVE", "REPLICAOF NO ONE", "GET 1", "EVAL_RO return(1) 0"] {
         assert!(client.line(line).text().contains("full sync"), "{line}");
     }
     ok(&mut client, "REPLICAOF NO ONE FORCE; SAVE");
@@ -181,32 +182,6 @@ fn a_failover_in_a_redis_cluster_is_followed() {
 
 #[test]
 #[ignore = "needs redis-server"]
-fn a_promoted_replica_with_another_history_is_found_when_no_primary_answers() {
-    let ((servers, replica), place) = (redis_cluster_with_replica(), Place::new());
-    let (mut sources, mut promoted) = (servers.each_ref().map(Redis::client), replica.client());
-    let node = place.start("a", ONE_WORKER);
-    let mut client = node.client();
-    ok(&mut client, &replicaof(servers[0].address));
-    ok(&mut sources[1], "SET a 1");
-    assert_union(&mut sources, &mut client);
-    catch_up(&mut sources[1], &mut promoted);
-    ok(
-        &mut promoted,
-        "CONFIG SET masterauth wrong repl-diskless-sync-delay 3600 \
-         cluster-require-full-coverage no; CLIENT KILL TYPE master",
-    );
-    ok(&mut sources[1], "SET a 2");
-    assert_union(&mut sources, &mut client);
-    let offset = info(&mut sources[1], "master_repl_offset");
-    drop(servers);
-    ok(&mut promoted, "CLUSTER FAILOVER TAKEOVER");
-    eventually("it serves", || (!promoted.line("SET a 3").is_error()).then_some(()));
-    assert_eq!(info(&mut promoted, "master_repl_offset"), offset);
-    assert_incomplete(&mut client, &format!("{} has another replication history", replica.address));
-}
-
-#[test]
-#[ignore = "needs redis-server"]
 fn a_promoted_replica_with_writes_prevents_it_at_a_node_without_the_links() {
     let (_turn, (servers, replica), place) = (alone(), redis_cluster_with_replica(), Place::new());
     let (mut sources, mut promoted) = (servers.each_ref().map(Redis::client), replica.client());
@@ -243,7 +218,6 @@ fn a_job_queue_arrives_in_a_cluster_and_any_node_waits_for_its_end() {
             ),
         );
     }
-    ok(&mut source, "ACL SETUSER default -info");
     eventually("the cutover", || (!other.line("REPLICAOF NO ONE").is_error()).then_some(()));
     for line in ["LRANGE done 0 -1", "DBSIZE"] {
         assert_eq!(other.line(line), source.line(line));
@@ -322,7 +296,9 @@ fn a_node_that_was_away_checks_the_last_replicaof() {
         nodes[2].signal(Signal::CONT);
         let reply = away.read().unwrap();
         assert!(reply.is_error(), "{reply:?}");
-        eventually("it has returned", || away.line("DBSIZE").number());
+        eventually("it has returned", || {
+            away.line("DBSIZE").text().starts_with("LOADING").then_some(())
+        });
     }
 }
 
@@ -391,7 +367,7 @@ fn a_replica_that_lags_does_not_pass_for_its_primary() {
 
 #[test]
 #[ignore = "needs redis-server"]
-fn one_that_finds_no_majority_keeps_the_link_unless_forced_and_can_be_repeated() {
+fn one_that_finds_no_majority_can_be_repeated() {
     let (redis, place) = (Redis::start_args(&FAST), Place::new());
     let nodes = joined(&place, ONE_WORKER);
     let (mut source, mut client) = (redis.client(), nodes[0].client());
@@ -406,12 +382,7 @@ fn one_that_finds_no_majority_keeps_the_link_unless_forced_and_can_be_repeated()
     nodes[1..].iter().for_each(|node| node.signal(Signal::CONT));
     let mut client = nodes[0].client();
     assert!(refusal.is_error(), "{refusal:?}");
-    eventually("the source has no replica", || {
-        (info(&mut source, "connected_slaves") == "0").then_some(())
-    });
-    eventually("no link is reported", || {
-        (!client.line("INFO replication").text().contains("master_link_status:up")).then_some(())
-    });
+
     eventually("it succeeds", || (!client.line("REPLICAOF NO ONE").is_error()).then_some(()));
     eventually("writes work", || (!client.line("SET mine 1").is_error()).then_some(()));
 }

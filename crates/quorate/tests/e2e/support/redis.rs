@@ -41,6 +41,17 @@ impl Redis {
         )
     }
 
+    /// Starts a Sentinel that watches `primary` under the name `m`, and decides alone.
+    pub(crate) fn sentinel(version: &str, primary: SocketAddr) -> Self {
+        let sentinel = Self::start_version(version, &["--sentinel"]);
+        let monitor = format!("SENTINEL MONITOR m 127.0.0.1 {} 1", primary.port());
+        for line in [&monitor, "SENTINEL SET m down-after-milliseconds 3000 failover-timeout 5000"]
+        {
+            assert_eq!(sentinel.client().line(line).text(), "OK");
+        }
+        sentinel
+    }
+
     /// Starts it again with an RDB file.
     pub(crate) fn restart_with(self, file: &Path) -> Self {
         drop(self);
@@ -54,7 +65,11 @@ impl Redis {
             if let Some(file) = file {
                 std::fs::copy(file, dir.path().join("dump.rdb")).expect("a directory of ours");
             }
+            // A Sentinel needs a file that it can rewrite.
+            let config = args.contains(&"--sentinel").then(|| dir.path().join("sentinel.conf"));
+            config.iter().for_each(|it| std::fs::write(it, "").expect("a directory of ours"));
             let child = Command::new(binary)
+                .args(config)
                 .args(["--port", &address.port().to_string(), "--bind", "127.0.0.1"])
                 .args(["--save", "", "--appendonly", "no", "--dir"])
                 .arg(dir.path())

@@ -43,21 +43,15 @@ const CATALOG: &[(&str, Treatment)] = &[
          tls-client-cert-file tls-client-key-file \
          tls-protocols tls-cluster replica-announce-ip replica-announce-port cluster-announce-ip \
          cluster-announce-port acl-pubsub-default client-output-buffer-limit \
-         client-query-buffer-limit maxclients",
+         client-query-buffer-limit maxclients rename-command role",
         Translated,
     ),
     (
         "*-max-listpack-* *-max-ziplist-* set-max-intset-entries hll-sparse-max-bytes \
-         stream-node-max-* acllog-max-len latency-monitor-threshold proto-max-bulk-len \
+         stream-node-max-* stream-idmp-* acllog-max-len latency-monitor-threshold proto-max-bulk-len \
          slowlog-log-slower-than slowlog-max-len tracking-table-max-keys notify-keyspace-events \
          masterauth masteruser primaryauth primaryuser tls-replication",
         AtRunTime,
-    ),
-    (
-        "rename-command",
-        Refused(
-            "deny the command instead, as in `user default on >PASSWORD ~* &* +@all -flushall`",
-        ),
     ),
     (
         "replicaof slaveof replica-of",
@@ -142,7 +136,7 @@ const CATALOG: &[(&str, Treatment)] = &[
         Unsupported("scripts have other limits (docs/scripting.md)"),
     ),
     (
-        "loadmodule enable-* commandlog-* slowlog-entry-* stream-idmp-* rdma-* mptcp \
+        "loadmodule enable-* commandlog-* slowlog-entry-* backup* rdma-* mptcp \
          gopher-enabled shutdown-* hash-seed",
         Unsupported("Quorate has no equivalent"),
     ),
@@ -152,7 +146,7 @@ const CATALOG: &[(&str, Treatment)] = &[
          list-compress-depth latency-tracking* io-threads-* ignore-warnings sanitize-* \
          lua-replicate-commands max-new-* prefetch-* lookahead array-* vset-* key-memory-* \
          hide-user-data-from-log extended-redis-compatibility tls-session-* tls-dh-* \
-         tls-prefer-* tls-auto-reload-*",
+         tls-prefer-* tls-auto-reload-* hash-*-template-* off-cpu-tracking server-thread*",
         Unnecessary("tuning of Redis' internals"),
     ),
 ];
@@ -172,4 +166,40 @@ pub(super) fn treatment(name: &str, value: &str) -> Option<Treatment> {
 
 pub(in crate::config) fn is_directive(name: &str) -> bool {
     treatment(&name.to_ascii_lowercase(), "").is_some()
+}
+
+/// Parts of names that suggest a promise about access or data.
+const PROTECTIVE: &str = "tls ssl cert crypt acl auth pass user role bind protect secur allow deny \
+                          restrict perm only sync durab persist storage save flush";
+
+/// The treatment of a file's directive that the catalog lacks. Redis adds some with every release,
+/// and most only tune it.
+pub(super) fn treatment_of_unknown(name: &str) -> Treatment {
+    let is_name = name.starts_with(|it: char| it.is_ascii_alphabetic())
+        && name.chars().all(|it| it.is_ascii_alphanumeric() || "-_.".contains(it));
+    let binding = CATALOG.iter().filter(|it| matches!(it.1, Translated | Refused(_)));
+    let mut names = binding.flat_map(|it| it.0.split(' '));
+    if !is_name || names.any(|known| strsim::osa_distance(name, known) <= 1 + known.len() / 8) {
+        Refused("no such directive is known; check its spelling")
+    } else if PROTECTIVE.split(' ').any(|word| name.contains(word)) {
+        Refused("no such directive is known, and it might restrict access or protect data")
+    } else {
+        Unsupported("unknown to Quorate")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_unknown_directive_is_refused_if_it_might_promise_something() {
+        let is_refused = |name| matches!(treatment_of_unknown(name), Refused(_));
+        for name in ["requirpas", "maxmemroy", "bnid", "tls-expected-peer-name", "+@all", "fsync"] {
+            assert!(is_refused(name), "{name}");
+        }
+        for name in ["priority-subnets", "hotkeys-top-k", "search-timeout", "search.workers"] {
+            assert!(!is_refused(name), "{name}");
+        }
+    }
 }

@@ -1,6 +1,6 @@
 //! Turns Redis directives into settings, and into commands for the started node.
 
-use super::catalog::{FIXED_LIMIT, JOURNALED, Treatment, treatment};
+use super::catalog::{FIXED_LIMIT, JOURNALED, Treatment, treatment, treatment_of_unknown};
 use super::{Directive, Directives};
 use crate::config::given::{Place, Values, text_of};
 use crate::config::{listening, memory};
@@ -46,6 +46,7 @@ pub(crate) struct Translation {
     /// For `CONFIG SET`.
     pub(crate) settings: Vec<(String, String)>,
     pub(crate) users: BTreeMap<String, User>,
+    pub(crate) disabled_commands: Vec<String>,
     pub(crate) has_file: bool,
     /// Where Redis would load its data from.
     pub(crate) data_files: Vec<PathBuf>,
@@ -63,13 +64,17 @@ pub(in crate::config) fn translate(
     directives: &Directives,
     values: &mut Values,
 ) -> Result<Translation, String> {
-    let mut translator = Translator { directives, values, result: Translation::default() };
+    let mut translator =
+        Translator { directives, values, roles: BTreeMap::new(), result: Translation::default() };
     let mut errors = Vec::new();
-    for (at, directive) in directives.all.iter().enumerate() {
+    let mut numbered = Vec::from_iter(directives.all.iter().enumerate());
+    numbered.sort_by_key(|(_, directive)| directive.name != "role");
+    for (at, directive) in numbered {
         let name = &directive.name;
-        let accumulates = ["user", "include", "rename-command", "client-output-buffer-limit"]
-            .contains(&&**name)
-            || directive.error.is_some();
+        let accumulates =
+            ["user", "role", "include", "rename-command", "client-output-buffer-limit"]
+                .contains(&&**name)
+                || directive.error.is_some();
         if !accumulates && directives.all[at + 1..].iter().any(|it| it.name == *name) {
             continue;
         }
@@ -139,6 +144,8 @@ fn place(directive: &Directive) -> Place {
 struct Translator<'a> {
     directives: &'a Directives,
     values: &'a mut Values,
+    /// Valkey's named sets of rules.
+    roles: BTreeMap<String, User>,
     result: Translation,
 }
 
@@ -146,10 +153,13 @@ impl Translator<'_> {
     fn apply(&mut self, directive: &Directive) -> Result<Outcome, String> {
         let Directive { name, values, error, .. } = directive;
         error.clone().map_or(Ok(()), Err)?;
-        let treatment = treatment(name, &values.join(" ")).ok_or("no such directive is known")?;
+        let known = treatment(name, &values.join(" "));
+        let treatment = known.unwrap_or_else(|| treatment_of_unknown(name));
         let takes_many = [
             "bind",
             "user",
+            "role",
+            "rename-command",
             "save",
             "tls-protocols",
             "client-output-buffer-limit",
@@ -162,7 +172,8 @@ impl Translator<'_> {
         ];
         match treatment {
             Treatment::Refused(_)
-                if name.starts_with("tls-")
+                if known.is_some()
+                    && name.starts_with("tls-")
                     && self.directives.value("tls-port").is_none_or(|it| it == "0")
                     && self.values.text("tls.cert").is_none() =>
             {
@@ -170,7 +181,7 @@ impl Translator<'_> {
             }
             Treatment::Refused(why) => Err(format!("unsupported; {why}")),
             _ if values.is_empty() && name != "save" => Err("it needs a value".into()),
-            _ if values.len() > 1 && !takes_many.contains(&&**name) => {
+            _ if values.len() > 1 && known.is_some() && !takes_many.contains(&&**name) => {
                 Err("it takes one value; a comment needs its own line, and a file goes before the \
                      flags"
                     .into())
@@ -196,7 +207,8 @@ impl Translator<'_> {
             ("acl-pubsub-default", "allchannels") => {
                 return Ok(Outcome::Applied("to the users of directives".into()));
             }
-            ("user", _) => return self.add_user(&directive.values),
+            (kind @ ("user" | "role"), _) => return self.add_rules(kind, &directive.values),
+            ("rename-command", _) => return self.disable_command(&directive.values),
             ("aclfile", _) => {
                 self.result.has_file = true;
                 return self.add_acl_file(path.as_ref());
@@ -453,20 +465,56 @@ impl Translator<'_> {
         }
     }
 
-    fn add_user(&mut self, words: &[String]) -> Result<Outcome, String> {
+    fn disable_command(&mut self, words: &[String]) -> Result<Outcome, String> {
+        let Some([name, _]) = words.as_array().filter(|[_, new]| new.is_empty()) else {
+            return Err(
+                "unsupported with a new name; disable the command with \"\", or deny it, as in \
+                        `user default on >PASSWORD ~* &* +@all -flushall`"
+                    .into(),
+            );
+        };
+        if name.contains(['|', '@'])
+            || parse_user(b"", &[b"+@all", format!("-{name}").as_bytes()]).is_err()
+        {
+            return Err(format!("there is no command '{name}'"));
+        }
+        self.result.disabled_commands.push(name.to_ascii_lowercase());
+        Ok(APPLIED)
+    }
+
+    /// Defines a `kind`, which is `user` or `role`. A user gets the selectors of its roles.
+    fn add_rules(&mut self, kind: &str, words: &[String]) -> Result<Outcome, String> {
         let words = match words {
             // A flag's value is often quoted as a whole.
             [all] => all.split_whitespace().map(str::to_owned).collect(),
             words => words.to_vec(),
         };
-        let (name, rules) = words.split_first().ok_or("a user needs a name")?;
-        // Valkey writes `alldbs`, which every user has here.
-        let channels = self.directives.value("acl-pubsub-default").into_iter();
-        let rules = channels.chain(rules.iter().map(String::as_str)).filter(|it| *it != "alldbs");
-        let user = parse_user(name.as_bytes(), &Vec::from_iter(rules.map(str::as_bytes)))
-            .map_err(|why| format!("the user '{name}' is invalid: {why}"))?;
-        match self.result.users.insert(name.clone(), user) {
-            Some(_) => Err(format!("the user '{name}' is defined twice")),
+        let (name, words) = words.split_first().ok_or_else(|| format!("a {kind} needs a name"))?;
+        let mut rules =
+            Vec::from_iter(self.directives.value("acl-pubsub-default").map(str::as_bytes));
+        let mut roles = "";
+        for word in words {
+            match word.strip_prefix("role=") {
+                Some(names) => roles = names,
+                None if word == "reset" || word == "resetroles" => {
+                    roles = "";
+                    rules.extend((word == "reset").then_some(word.as_bytes()));
+                }
+                None => rules.push(word.as_bytes()),
+            }
+        }
+        let invalid = |why: &str| format!("the {kind} '{name}' is invalid: {why}");
+        let mut user = parse_user(name.as_bytes(), &rules).map_err(|why| invalid(&why))?;
+        for role in roles.split_terminator(',') {
+            let role = self
+                .roles
+                .get(role)
+                .ok_or_else(|| invalid(&format!("there is no role '{role}'")))?;
+            user.selectors.extend_from_slice(&role.selectors);
+        }
+        let defined = if kind == "role" { &mut self.roles } else { &mut self.result.users };
+        match defined.insert(name.clone(), user) {
+            Some(_) => Err(format!("the {kind} '{name}' is defined twice")),
             None => Ok(APPLIED),
         }
     }
@@ -475,12 +523,18 @@ impl Translator<'_> {
         if !path.is_file() {
             return Err(format!("there is no file {}", path.display()));
         }
-        for (number, line) in super::lines(&text_of(path)?) {
+        let text = text_of(path)?;
+        let mut lines = Vec::from_iter(super::lines(&text));
+        lines.sort_by_key(|(_, line)| !line.starts_with("role "));
+        for (number, line) in lines {
+            let Some((kind @ ("user" | "role"), rules)) = line.split_once(' ') else {
+                return Err(format!(
+                    "line {number} of {} does not begin with 'user'",
+                    path.display()
+                ));
+            };
             // Unlike redis.conf, this file has no quoting.
-            let rules = line.strip_prefix("user ").ok_or_else(|| {
-                format!("line {number} of {} does not begin with 'user'", path.display())
-            })?;
-            self.add_user(&[rules.into()])?;
+            self.add_rules(kind, &[rules.into()])?;
         }
         Ok(Outcome::Applied("at startup; ACL LOAD and ACL SAVE are unsupported".into()))
     }

@@ -15,6 +15,10 @@ impl Channel {
         Self { socket, tls: tls.map(Mutex::new) }
     }
 
+    pub(super) fn local_address(&self) -> Result<std::net::SocketAddr> {
+        self.socket.local_addr()
+    }
+
     pub(super) fn uses_tls(&self) -> bool {
         self.tls.is_some()
     }

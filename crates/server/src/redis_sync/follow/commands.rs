@@ -10,7 +10,7 @@ use quorate_data::parse::integer;
 pub(super) const NO_DATABASE: &str = "this server has no such database";
 
 /// Where a partial resync continues: never inside a transaction.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) struct Position {
     pub(super) offset: u64,
     pub(super) database: u64,
@@ -25,6 +25,18 @@ pub(super) enum Step {
     NoteLibraries(Vec<u8>),
     Acknowledge,
     Stop(&'static str),
+}
+
+impl Step {
+    /// Whether it makes the data differ from that at an earlier position. Sentinel publishes all the time.
+    pub(super) fn writes(&self) -> bool {
+        match self {
+            Self::Apply(command) => {
+                words(&command.bytes).first().is_some_and(|it| !it.eq_ignore_ascii_case(b"publish"))
+            }
+            _ => !matches!(self, Self::Acknowledge),
+        }
+    }
 }
 
 /// The state of one connection's stream.

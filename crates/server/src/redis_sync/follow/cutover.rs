@@ -2,29 +2,20 @@
 
 use super::libraries::Libraries;
 use super::login::Login;
-use super::server::{Server, in_parallel, refusal};
+use super::probe::{PROBE_TIMEOUT, Probe};
+use super::server::{Server, in_parallel};
 use super::topology::find_successors;
+use super::watch::check_replicas;
 use crate::inbox::Inboxes;
-use crate::redis_sync::now_s;
+
 use crate::redis_sync::target::{LIST_LIBRARIES, library_codes};
 use crate::redis_sync::trusted::Trusted;
-use quorate_cluster::source_record::{PrimaryFacts, SourceRecord, address_of};
+use quorate_cluster::source_record::{PrimaryFacts, SourceRecord};
 use quorate_resp::Value;
 use std::time::{Duration, Instant};
 
-/// How long a source may take to state its offset.
-/// At the bound: it counts as unreachable.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// Replicas between a source and its primary.
-/// At the bound: the cutover compares with the last one, and logs that it is unchecked.
-const CHAIN_MAX: usize = 16;
-
 /// How long a cutover waits for a link that may be reconnecting.
 const RECONNECT_WAIT: Duration = Duration::from_secs(2);
-
-/// Without the offset of its source, a link must have been idle for this long.
-const IDLE_WAIT: Duration = Duration::from_millis(500);
 
 /// How long a cutover waits for the writes that the source has at its start.
 /// At the bound: it fails.
@@ -37,116 +28,42 @@ const COMPARISON_PAUSE: Duration = Duration::from_millis(200);
 
 pub(in crate::redis_sync) const POLL_PAUSE: Duration = Duration::from_millis(20);
 
-/// A source's answer to `INFO replication`.
-pub(super) enum Probe {
-    Info(String),
-    /// It runs, but does not say.
-    Refused(String),
-    /// It is a replica without a link to this primary, which runs but cannot be compared with it.
-    CutOff(String),
-    Unreachable,
+/// Returns the offset that a link must reach to have all writes of this server, or why that is unknown.
+fn goal(probe: &Probe) -> Result<u64, String> {
+    match (probe, probe.primary(), probe.offset()) {
+        (Probe::Info(_), None, Some(offset)) => Ok(offset),
+        (Probe::Info(_), Some(primary), _) => {
+            Err(format!("is a replica, and cannot be compared with its primary {primary}"))
+        }
+        (Probe::Info(_), ..) => Err("does not state its offset".into()),
+        (Probe::Refused(why), ..) => Err(format!("answers, but not with its offset ({why})")),
+        (Probe::CutOff(primary), ..) => Err(format!("has no link to its primary {primary}")),
+        (Probe::Stopped | Probe::Unreachable, ..) => {
+            Err("is unreachable, so its last writes cannot be checked".into())
+        }
+    }
 }
 
-impl Probe {
-    pub(super) fn of(address: &str, login: &Login) -> Self {
-        let Ok(mut server) = Server::connect(address, login, PROBE_TIMEOUT) else {
-            return Self::Unreachable;
-        };
-        match server.log_in(login).and_then(|()| server.call(&["INFO", "replication"])) {
-            Ok(Value::Bulk(text)) => Self::Info(String::from_utf8_lossy(&text).into_owned()),
-            Ok(Value::Error(why)) => Self::Refused(refusal(&why)),
-            Ok(_) => Self::Refused("its reply to INFO is malformed".into()),
-            Err(why) if server.has_answered => Self::Refused(why),
-            Err(_) => Self::Unreachable,
+/// Says what a link lacks, or may lack, of the server at `address`.
+fn lack(address: &str, probe: &Probe, link: &PrimaryFacts) -> Option<String> {
+    // A link to the server's predecessor may still be up.
+    let (is_up, PrimaryFacts { offset, id, .. }) = (link.is_up && link.address == address, link);
+    let has_diverged = !id.is_empty()
+        && probe
+            .field("master_replid")
+            .is_some_and(|own| own != id && !probe.contains(id, *offset));
+    // Without a backlog, writes do not advance the offset.
+    let is_comparable = probe.field("repl_backlog_active") != Some("0") && !has_diverged;
+    let why = match goal(probe) {
+        Err(why) => why,
+        Ok(theirs) if is_up && !has_diverged && theirs <= *offset => return None,
+        Ok(theirs) if is_comparable && theirs == *offset => return None,
+        Ok(theirs) if is_comparable => {
+            format!("is at offset {theirs}, but only {offset} is known to be applied")
         }
-    }
-
-    /// If the server is a replica, asks the primary at the top of its chain, which may be ahead.
-    fn of_primary(address: &str, login: &Login) -> Self {
-        let mut own = Self::of(address, login);
-        for _ in 0..CHAIN_MAX {
-            let Some((host, Ok(port))) =
-                own.field("master_host").zip(own.field("master_port").map(str::parse))
-            else {
-                break;
-            };
-            let address = address_of(host, port);
-            let primary = Self::of(&address, login);
-            if own.field("master_replid").is_some_and(|id| primary.continues(id)) {
-                own = primary;
-                continue;
-            }
-            let why = match primary {
-                // The address may lead elsewhere from here.
-                _ if own.field("master_link_status") != Some("down") => break,
-                Self::Refused(why) => format!("does not state its offset ({why})"),
-                Self::Info(_) => "has another replication history now".into(),
-                Self::CutOff(_) | Self::Unreachable => break,
-            };
-            return Self::CutOff(format!("{address}, which {why}"));
-        }
-        own
-    }
-
-    /// Whether the server has all that was applied up to an offset of this history.
-    pub(super) fn contains(&self, id: &str, offset: u64) -> bool {
-        let forked_at = || self.field("second_repl_offset")?.parse::<u64>().ok()?.checked_sub(1);
-        let end = if self.field("master_replid") == Some(id) { self.offset() } else { forked_at() };
-        self.continues(id) && end >= Some(offset)
-    }
-
-    fn has_answered(&self) -> bool {
-        !matches!(self, Self::Unreachable)
-    }
-
-    fn is_conclusive(&self) -> bool {
-        self.offset().is_some() && self.field("master_host").is_none()
-    }
-
-    /// Whether the server continues the history with this replication id.
-    fn continues(&self, id: &str) -> bool {
-        ["master_replid", "master_replid2"].iter().any(|name| self.field(name) == Some(id))
-    }
-
-    fn field(&self, name: &str) -> Option<&str> {
-        let Self::Info(text) = self else { return None };
-        text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))
-    }
-
-    /// Includes what a replica has received but not yet applied.
-    fn offset(&self) -> Option<u64> {
-        self.field("slave_read_repl_offset").or(self.field("master_repl_offset"))?.parse().ok()
-    }
-
-    /// Says what a link lacks, or may lack, of this server at `address`.
-    fn lack(&self, address: &str, link: &PrimaryFacts, is_behind: bool) -> Option<String> {
-        // A link to the server's predecessor may still be up.
-        let (is_up, PrimaryFacts { offset, id, .. }) =
-            (link.is_up && link.address == address, link);
-        let has_diverged = !id.is_empty()
-            && self
-                .field("master_replid")
-                .is_some_and(|own| own != id && !self.contains(id, *offset));
-        // Without a backlog, writes do not advance the offset.
-        let is_comparable = self.field("repl_backlog_active") != Some("0") && !has_diverged;
-        let why = match (self, self.offset()) {
-            (Self::CutOff(primary), _) => format!("has no link to its primary {primary}"),
-            (_, None) if is_behind => {
-                "does not state its offset, and its writes were still being applied".into()
-            }
-            (Self::Unreachable, _) => return None,
-            (_, theirs) if is_up && !has_diverged && theirs.is_none_or(|it| it <= *offset) => {
-                return None;
-            }
-            (_, Some(theirs)) if is_comparable && theirs == *offset => return None,
-            (_, Some(theirs)) if is_comparable => {
-                format!("is at offset {theirs}, but only {offset} is known to be applied")
-            }
-            (Self::Refused(why), _) => format!("answers, but not with its offset ({why})"),
-            _ => "has another replication history now".into(),
-        };
-        Some(format!("{address} {why}{}", if is_up { "" } else { ", and the link is down" }))
-    }
+        Ok(_) => "has another replication history now".into(),
+    };
+    Some(format!("{address} {why}{}", if is_up { "" } else { ", and the link is down" }))
 }
 
 /// The primaries of a source, which have all answered a probe.
@@ -202,7 +119,7 @@ fn probe_primaries(
     login: &Login,
 ) -> Result<Vec<(String, Probe)>, String> {
     let followed = Vec::from_iter(links.iter().map(|it| it.address.as_str()));
-    let probe = |address: &str| (address.to_owned(), Probe::of_primary(address, login));
+    let probe = |address: &str| (address.to_owned(), Probe::of(address, login).top(login));
     let mut probes = in_parallel(followed.iter().copied(), probe);
     let successors = find_successors(&followed, |at| probes[at].1.has_answered(), seed, login)?;
     for (own, successor) in probes.iter_mut().zip(successors) {
@@ -224,42 +141,29 @@ pub(in crate::redis_sync) fn catch_up(
         || current().and_then(|it| if it.missing.is_empty() { Ok(it) } else { Err(it.missing) });
     let first = complete()?;
     if first.heard_s == 0 {
-        for PrimaryFacts { address, .. } in &first.links {
-            tracing::warn!(
-                "the cutover is unchecked: no data is known to have arrived from {address}"
-            );
-        }
+        // REPLICAOF has never connected, and is cancelled.
         return Ok(None);
     }
     let login = Login::query(inboxes, first.uses_tls)?;
     // A bad certificate file must not pass for an unreachable source.
     quorate_client::connection::tls(&login.tls, "localhost:0")?;
     let probes = probe_primaries(&first.links, seed, &login)?;
+    for (address, probe) in &probes {
+        goal(probe).map_err(|why| format!("{address} {why}"))?;
+    }
     let begun = Instant::now();
-    let mut active = (first.links, begun);
     loop {
         let record = complete()?;
-        if record.is_behind || record.links != active.0 {
-            active = (record.links.clone(), Instant::now());
-        }
-        let is_idle = active.1.elapsed() >= IDLE_WAIT;
-        let pairs = || probes.iter().zip(&record.links);
-        let Some((why, link)) = pairs().find_map(|((address, probe), link)| {
-            Some((probe.lack(address, link, record.is_behind || link.is_up && !is_idle)?, link))
-        }) else {
-            for ((address, _), PrimaryFacts { offset, .. }) in
-                pairs().filter(|((_, probe), _)| !probe.is_conclusive())
-            {
-                let age_s = now_s().saturating_sub(record.heard_s);
-                tracing::warn!(
-                    "the cutover is unchecked, since {address} or its primary is unreachable, or \
-                     does not state its offset: the last offset is at least {offset}, from \
-                     {age_s} s ago"
-                );
+        let Some((why, link)) = probes
+            .iter()
+            .zip(&record.links)
+            .find_map(|((address, probe), link)| Some((lack(address, probe, link)?, link)))
+        else {
+            if let [(_, primary)] = &probes[..] {
+                check_replicas(primary, &record.replicas, &login)?;
             }
-            let addresses = probes.iter().map(|(address, _)| address.clone()).collect();
-            let is_reachable = probes.iter().all(|(_, probe)| probe.has_answered());
-            return Ok(is_reachable.then_some(Reachable { addresses, login }));
+            let addresses = probes.into_iter().map(|(address, _)| address).collect();
+            return Ok(Some(Reachable { addresses, login }));
         };
         // A link may be reconnecting.
         if begun.elapsed()
@@ -280,10 +184,12 @@ mod tests {
     }
 
     #[test]
-    fn a_link_vouches_only_for_its_own_server() {
-        let probe = Probe::Refused("NOPERM".into());
-        assert_eq!(probe.lack("source", &link(), false), None);
-        assert!(probe.lack("successor", &link(), false).unwrap().contains("the link is down"));
+    fn a_server_without_an_offset_of_its_own_is_not_taken_to_be_level() {
+        let replica = Probe::Info("master_host:top\nmaster_port:1\nmaster_repl_offset:100".into());
+        for probe in [Probe::Refused("NOPERM".into()), Probe::Stopped, Probe::Unreachable, replica]
+        {
+            assert!(lack("source", &probe, &link()).is_some());
+        }
     }
 
     #[test]
@@ -305,7 +211,7 @@ mod tests {
             );
             for is_up in [true, false] {
                 let link = PrimaryFacts { is_up, ..link() };
-                let lack = Probe::Info(info.clone()).lack("source", &link, false);
+                let lack = lack("source", &Probe::Info(info.clone()), &link);
                 assert_eq!(lack.is_none(), is_level, "{info}\n{lack:?}");
             }
         }

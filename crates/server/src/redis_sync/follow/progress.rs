@@ -1,5 +1,6 @@
 //! The state that a follower's threads share, and its reports to the workers and the source.
 
+use super::Inheritance;
 use super::channel::Channel;
 use super::commands::Position;
 use super::libraries::Libraries;
@@ -9,15 +10,19 @@ use super::topology::Topology;
 use crate::inbox::{Inboxes, Input};
 use crate::redis_sync::apply::Queue;
 use quorate_base::Millis;
-use quorate_cluster::source_record::SourceRecord;
+use quorate_cluster::source_record::{SourcePosition, SourceRecord, SourceReplica};
 use quorate_node::{PrimaryFacts, Source, SourceFacts};
 use quorate_resp::write_request;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 /// The intervals of reports to the workers, and of acknowledgements to the source.
-const REPORT_PAUSE: Duration = Duration::from_millis(100);
+pub(super) const REPORT_PAUSE: Duration = Duration::from_millis(100);
 const ACK_PAUSE: Duration = Duration::from_secs(1);
+
+/// How long the source must not have written before the position is stored. The next write then waits
+/// until it is removed again.
+const SETTLE_PAUSE: Duration = Duration::from_secs(1);
 
 const UNPOISONED: &str = "no holder of this lock panics";
 
@@ -27,6 +32,7 @@ pub(super) struct Shared {
     /// This node's replication id and client port.
     pub(super) own: (String, u16),
     pub(super) write_bytes_max: usize,
+    pub(super) needs_tls: bool,
     /// Whether the first full sync from a Redis Cluster has emptied the node. Held while it does.
     pub(super) is_flushed: Mutex<bool>,
     state: Mutex<State>,
@@ -45,6 +51,9 @@ pub(super) struct State {
     pub(super) inherited: SourceRecord,
     pub(super) sync_began: Millis,
     pub(super) uses_tls: bool,
+    pub(super) replicas: Vec<SourceReplica>,
+    /// How the source lists this node; `None` unless it answers `INFO` and is no Redis Cluster.
+    pub(super) own_address: Option<String>,
     /// The source has accepted a connection. Until then a mistyped address can be cancelled without force.
     pub(super) has_connected: bool,
     /// The error that stopped following.
@@ -59,8 +68,9 @@ pub(super) struct State {
 pub(super) struct Link {
     /// Set from connecting until all that was received has been applied.
     pub(super) socket: Option<Arc<Channel>>,
-    /// Where the last connection has ended; `None` if a full sync is needed.
+    /// How far the stream was read; `None` if a full sync is needed.
     pub(super) position: Option<Position>,
+    pub(super) activity: Activity,
     pub(super) queue: Arc<Queue>,
     pub(super) data: Data,
     pub(super) libraries: Libraries,
@@ -70,6 +80,18 @@ pub(super) struct Link {
     pub(super) wants_ack: bool,
     pub(super) id: String,
     pub(super) heard_s: u64,
+}
+
+/// Whether a link's position may be stored.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(super) enum Activity {
+    /// Writes beyond the position are being queued.
+    #[default]
+    Writing,
+    /// None has been queued since.
+    Quiet(Instant),
+    /// All are applied. The record may have this position, and must lose it before the next write.
+    Settled(Position),
 }
 
 /// How much of a link's data is here.
@@ -88,14 +110,14 @@ impl Shared {
         inboxes: Inboxes,
         own: (String, u16),
         write_bytes_max: usize,
-        inherited: SourceRecord,
-        link: Link,
+        Inheritance { record: inherited, link, needs_tls }: Inheritance,
     ) -> Self {
         let (sync_began, uses_tls) = (inherited.sync_began, inherited.uses_tls);
         let state = Mutex::new(State {
             links: vec![link],
             sync_began,
             uses_tls,
+            replicas: inherited.replicas.clone(),
             inherited,
             ..State::default()
         });
@@ -104,6 +126,7 @@ impl Shared {
             inboxes,
             own,
             write_bytes_max,
+            needs_tls,
             is_flushed: Mutex::new(false),
             state,
             recorder: Mutex::default(),
@@ -122,7 +145,7 @@ impl Shared {
     }
 
     pub(super) fn login(&self) -> Result<Login, String> {
-        Login::query(&self.inboxes, false)
+        Login::query(&self.inboxes, self.needs_tls)
     }
 
     /// Returns the current state, in the form in which it is stored.
@@ -132,13 +155,38 @@ impl Shared {
         if state.are_all(Data::Untouched) {
             return SourceRecord { missing, ..state.inherited.clone() };
         }
+        let position = match &state.links[..] {
+            [link @ Link { activity: Activity::Settled(at), data: Data::Complete, .. }]
+                if missing.is_empty() && state.topology.is_none() =>
+            {
+                Some(SourcePosition {
+                    id: link.id.clone(),
+                    offset: at.offset,
+                    database: at.database,
+                })
+            }
+            _ => None,
+        };
         facts.update(SourceRecord {
+            position,
+            replicas: state.replicas.clone(),
             missing,
             is_partial: !state.are_all(Data::Complete),
             sync_began: state.sync_began,
             uses_tls: state.uses_tls,
             ..SourceRecord::default()
         })
+    }
+
+    /// Lets the record have the position, if nothing was written for this long.
+    pub(super) fn settle(&self, pause: Duration) {
+        if let [link] = &mut self.state().links[..]
+            && let (Activity::Quiet(since), Some(position)) = (link.activity, link.position)
+            && since.elapsed() >= pause
+            && !link.queue.is_behind()
+        {
+            link.activity = Activity::Settled(position);
+        }
     }
 
     /// Stores the state if that is due.
@@ -223,7 +271,7 @@ impl Shared {
                 drop(state);
                 // The change that ends following may yet fail, and the links are down all the same.
                 let facts = self.facts();
-                return self.inboxes.send_all(|| Input::Following(Some(Box::new(facts.clone()))));
+                return self.inboxes.send_all(|| Input::Following(Box::new(facts.clone())));
             }
             let is_due = acked.elapsed() >= ACK_PAUSE;
             if is_due {
@@ -235,11 +283,11 @@ impl Shared {
                 .filter(|link| is_due || link.wants_ack)
                 .for_each(Link::acknowledge);
             drop(state);
-            let facts = self.facts();
-            // The next turn tries again.
+            self.settle(SETTLE_PAUSE);
+            let facts = self.facts(); // The next turn tries again.
             let _ = self.persist();
             if facts != reported {
-                self.inboxes.send_all(|| Input::Following(Some(Box::new(facts.clone()))));
+                self.inboxes.send_all(|| Input::Following(Box::new(facts.clone())));
                 reported = facts;
             }
         }
@@ -280,7 +328,21 @@ impl State {
 }
 
 impl Link {
-    fn acknowledge(&mut self) {
+    /// A link whose data is complete up to a stored position.
+    pub(super) fn at(stored: &SourcePosition, heard_s: u64) -> Self {
+        let position = Position { offset: stored.offset, database: stored.database };
+        Self {
+            position: Some(position),
+            activity: Activity::Settled(position),
+            queue: Arc::new(Queue::at(stored.offset)),
+            data: Data::Complete,
+            id: stored.id.clone(),
+            heard_s,
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn acknowledge(&mut self) {
         self.wants_ack = false;
         let mut message = Vec::new();
         if self.is_up {

@@ -29,6 +29,8 @@ impl Recorder {
                 it.missing.is_empty(),
                 it.is_partial,
                 it.sync_began,
+                it.position.clone(),
+                it.replicas.clone(),
                 it.links.iter().all(|link| link.is_up),
                 Vec::from_iter(it.links.iter().map(|link| link.id.clone())),
             )

@@ -2,7 +2,7 @@
 
 use super::commands::{Interpreter, NO_DATABASE, Position, Step, database_number};
 use super::libraries::Libraries;
-use super::progress::{Data, Link, Shared};
+use super::progress::{Activity, Data, Link, Shared};
 use super::server::{Server, refusal};
 use super::topology::Topology;
 use crate::redis_sync::apply::{Applier, Command};
@@ -20,7 +20,7 @@ use quorate_resp::{ReplyDecoder, Value};
 use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// How long the source may be silent. It sends a heartbeat every ten seconds.
 /// At the bound: the follower reconnects.
@@ -29,6 +29,11 @@ const SILENCE_MAX: Duration = Duration::from_secs(60);
 /// The pause after a failed attempt to connect, and after a working link broke.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 const RECONNECT_PAUSE: Duration = Duration::from_millis(100);
+
+/// A full sync makes the source fork and dump its data. So the pause after each one doubles up to this
+/// bound, until a link has stayed up for `STABLE`.
+const FULL_SYNC_PAUSE_MAX: Duration = Duration::from_secs(300);
+const STABLE: Duration = Duration::from_secs(60);
 
 pub(super) struct Stream {
     shared: Arc<Shared>,
@@ -42,6 +47,11 @@ pub(super) struct Stream {
     position: Option<Position>,
     /// The libraries that a full sync has yet to delete.
     lost_libraries: BTreeSet<Vec<u8>>,
+    /// The stored record may have a position.
+    may_be_settled: bool,
+    /// The full syncs since the link was last stable.
+    full_syncs: u32,
+    up_since: Option<Instant>,
 }
 
 impl Stream {
@@ -57,6 +67,9 @@ impl Stream {
             node,
             position,
             lost_libraries: BTreeSet::new(),
+            may_be_settled: true,
+            full_syncs: 0,
+            up_since: None,
         })
     }
 
@@ -64,8 +77,8 @@ impl Stream {
     pub(super) fn run(mut self) -> Option<Topology> {
         let mut logged = String::new();
         loop {
-            let outcome = self.attempt();
-            let was_up = self.link(|link| link.is_up);
+            let (full_syncs, outcome) = (self.full_syncs, self.attempt());
+            let up_for = self.up_since.take().map(|it| it.elapsed());
             self.end_attempt();
             if self.shared.state().is_stopped {
                 return None;
@@ -79,7 +92,17 @@ impl Stream {
                 tracing::warn!("the connection with {name} failed, reconnecting: {why}");
                 logged = why;
             }
-            if !self.shared.pause(if was_up { RECONNECT_PAUSE } else { RETRY_PAUSE }) {
+            if up_for >= Some(STABLE) {
+                self.full_syncs = 0;
+            }
+            let pause = if self.full_syncs > full_syncs.max(1) {
+                FULL_SYNC_PAUSE_MAX.min(RETRY_PAUSE * 2_u32.saturating_pow(self.full_syncs - 1))
+            } else if up_for.is_some() {
+                RECONNECT_PAUSE
+            } else {
+                RETRY_PAUSE
+            };
+            if !self.shared.pause(pause) {
                 return None;
             }
         }
@@ -105,7 +128,7 @@ impl Stream {
         drop(state);
         server.log_in(&login)?;
         match (&self.cluster, Topology::query(&mut server)?) {
-            (None, None) => {}
+            (None, None) => super::watch::begin(&self.shared, &mut server)?,
             (None, Some(found)) => return found.confirm(&login).map(|()| found),
             (Some(cluster), view) => {
                 if let Err(change) = Topology::clone(cluster).merge(view.as_ref()) {
@@ -118,7 +141,7 @@ impl Stream {
             }
         }
         let (position, rest) = self.synchronize(&mut server)?;
-        self.position = Some(position);
+        (self.position, self.up_since) = (Some(position), Some(Instant::now()));
         self.link(|link| {
             (link.is_up, link.is_syncing, link.data) = (true, false, Data::Complete);
             // After a diskless sync the source streams only once it has an acknowledgement.
@@ -141,14 +164,35 @@ impl Stream {
                 self.node = node;
             }
         }
-        self.link(|link| link.position = self.position);
+        self.end_writes();
         self.shared.disconnected(self.index);
+    }
+
+    /// Removes the position from the stored record, since a write is about to outdate it.
+    fn begin_writes(&mut self) -> Result<(), String> {
+        let was = self.link(|link| std::mem::replace(&mut link.activity, Activity::Writing));
+        self.may_be_settled |= matches!(was, Activity::Settled(_));
+        if self.may_be_settled {
+            self.shared.persist()?;
+            self.may_be_settled = false;
+        }
+        Ok(())
+    }
+
+    /// Notes that all commands up to the position are queued.
+    fn end_writes(&self) {
+        self.link(|link| {
+            link.position = self.position;
+            if link.activity == Activity::Writing {
+                link.activity = Activity::Quiet(Instant::now());
+            }
+        });
     }
 
     /// The data here no longer corresponds to an offset.
     fn invalidate(&mut self) {
         self.position = None;
-        self.link(|link| link.data = Data::Partial);
+        self.link(|link| (link.data, link.activity) = (Data::Partial, Activity::Writing));
     }
 
     fn fail(&self, why: &str) -> String {
@@ -175,7 +219,7 @@ impl Stream {
             (["+CONTINUE", new @ ..], Some(position)) => {
                 (new.first().copied().unwrap_or(&id), (position, server.rest()))
             }
-            (&["+FULLRESYNC", id, _], _) if id == self.shared.own.0 => {
+            (words, _) if words.contains(&&*self.shared.own.0) => {
                 return Err("the source is this node itself".into());
             }
             (&["+FULLRESYNC", id, offset], _) => {
@@ -193,6 +237,7 @@ impl Stream {
         server: &mut Server,
         offset: u64,
     ) -> Result<(Position, Vec<u8>), String> {
+        self.full_syncs += 1;
         self.link(|link| link.is_syncing = true);
         let head = server.line()?;
         let has_mark = head.starts_with("$EOF:");
@@ -207,7 +252,10 @@ impl Stream {
         reader.feed(&server.rest());
         let (mut position, mut libraries) = (Position { offset, database: 0 }, Vec::new());
         loop {
-            match reader.next_item().map_err(|error| error.to_string())? {
+            // The next file would be as unreadable as this one.
+            let unreadable =
+                |error| self.fail(&format!("the source's data is unreadable: {error}"));
+            match reader.next_item().map_err(unreadable)? {
                 None => reader.feed(server.read()?),
                 Some(Item::End) => break,
                 // A replica forwards its primary's stream without a leading SELECT.
@@ -337,7 +385,7 @@ impl Stream {
             node.ask(&["SELECT", &database.to_string()])?;
             let mut cursor = "0".to_owned();
             loop {
-                let page = node.ask(&["SCAN", &cursor, "COUNT", "1000"])?;
+                let page = node.ask(&["SYNC|SCAN", &cursor, "COUNT", "1000"])?;
                 let [Value::Bulk(next), keys] = items(&page) else {
                     return Err("SCAN returned no cursor".into());
                 };
@@ -371,11 +419,23 @@ impl Stream {
         let mut commands = ReplyDecoder::default();
         commands.feed(rest);
         loop {
+            let (mut is_writing, mut wants_ack) = (false, false);
             while let Some(command) = commands.next_bytes().map_err(|error| error.to_string())? {
                 let Some(steps) = interpreter.read(command, self.node.target())? else { continue };
+                if !is_writing && steps.iter().any(Step::writes) {
+                    self.begin_writes()?;
+                    is_writing = true;
+                }
+                wants_ack |= steps.iter().any(|step| matches!(step, Step::Acknowledge));
                 let done = steps.into_iter().try_for_each(|step| self.step(step));
                 done.inspect_err(|_| self.invalidate())?;
                 self.position = Some(interpreter.position);
+            }
+            self.end_writes();
+            // A client's `WAIT`, a `FAILOVER` or a `SHUTDOWN` of the source waits for this.
+            if wants_ack {
+                self.node.drain()?;
+                self.link(Link::acknowledge);
             }
             commands.feed(server.read()?);
             self.link(|link| link.heard_s = now_s());
@@ -392,7 +452,7 @@ impl Stream {
                 state.links[self.index].libraries.note_command(&args);
                 state.libraries.note_command(&args);
             }
-            Step::Acknowledge => self.link(|link| link.wants_ack = true),
+            Step::Acknowledge => {}
             Step::Stop(why) => return Err(self.fail(why)),
         }
         Ok(())

@@ -13,9 +13,8 @@ pub(super) fn translate<'a>(name: &[u8], args: &[&'a [u8]]) -> Option<Vec<Words<
     let command = |name: &'static str, rest: &[&'a [u8]]| [&[name.as_bytes(), key], rest].concat();
     Some(vec![match name {
         b"hsetex" => command("HSETEX", &without_conditions(rest)?),
-        b"hgetdel" => command("HDEL", counted(rest, "fields", &[])?),
+        b"hgetdel" => command("HDEL", fields(rest)?),
         b"delifeq" => command("DEL", &[]),
-        b"xdelex" => command("XDEL", counted(rest, "ids", &["keepref"])?),
         b"set" => {
             let is_condition = |&at: &usize| is_any(args[at], &["ifeq", "ifne", "ifdeq", "ifdne"]);
             let at = (3..args.len()).find(is_condition)?;
@@ -50,16 +49,10 @@ fn without_conditions<'a>(args: &[&'a [u8]]) -> Option<Words<'a>> {
     Some(options.chain(list).copied().collect())
 }
 
-/// The list behind `keyword count`, if all other words are in `ignored`.
-fn counted<'a, 'b>(
-    args: &'b [&'a [u8]],
-    keyword: &str,
-    ignored: &[&str],
-) -> Option<&'b [&'a [u8]]> {
-    let at = args.iter().position(|word| is_word(word, keyword))?;
-    let len = list_len(args.get(at + 1)?, 1)?;
-    let (list, after) = args[at + 2..].split_at_checked(len)?;
-    args[..at].iter().chain(after).all(|word| is_any(word, ignored)).then_some(list)
+/// The list in `FIELDS count field…`.
+fn fields<'a, 'b>(args: &'b [&'a [u8]]) -> Option<&'b [&'a [u8]]> {
+    let [word, count, list @ ..] = args else { return None };
+    (is_word(word, "fields") && list_len(count, 1)? == list.len()).then_some(list)
 }
 
 /// Redis replicates `MAXLEN ~ n LIMIT m` as `MAXLEN = k LIMIT m`, and replicas ignore the limit.
@@ -69,9 +62,10 @@ fn exact_trim<'a>(args: &[&'a [u8]]) -> Option<Words<'a>> {
         let (len, keeps) = match *rest {
             [word, b"=" | b"~", _, ..] if is_any(word, &["maxlen", "minid"]) => (3, true),
             [word, _, ..] if is_any(word, &["maxlen", "minid"]) => (2, true),
-            [word, ..] if is_word(word, "nomkstream") => (1, true),
+            [word, ..] if is_any(word, &["nomkstream", "keepref", "delref", "acked"]) => (1, true),
+            [word, _, _, ..] if is_word(word, "idmp") => (3, true),
+            [word, _, ..] if is_word(word, "idmpauto") => (2, true),
             [word, _, ..] if is_word(word, "limit") => (2, false),
-            [word, ..] if is_word(word, "keepref") => (1, false),
             _ => break,
         };
         if keeps {
@@ -111,12 +105,11 @@ mod tests {
             ("hsetex h FIELDS 2 f 3", ""),
             ("hsetex", ""),
             ("hgetdel h FIELDS 1 f", "HDEL h f"),
-            ("xdelex s IDS 1 1", "XDEL s 1"),
-            ("xdelex s ACKED IDS 1 1", ""),
             ("set a 2 IFEQ 1 KEEPTTL", "set a 2 KEEPTTL"),
             ("set a IFEQ NX", ""),
             ("msetex 2 a 1 b NX NX PXAT 9", "SET a 1 PXAT 9;SET b NX PXAT 9"),
-            ("xadd s KEEPREF MAXLEN = 1 LIMIT 3 1 LIMIT v", "xadd s MAXLEN = 1 1 LIMIT v"),
+            ("xadd s ACKED MAXLEN = 1 LIMIT 3 1 LIMIT v", "xadd s ACKED MAXLEN = 1 1 LIMIT v"),
+            ("xadd s IDMP LIMIT 2 MAXLEN 1 LIMIT 3 1 f v", "xadd s IDMP LIMIT 2 MAXLEN 1 1 f v"),
             ("xadd s 1-1 LIMIT 3", ""),
             ("xtrim s LIMIT 5 MINID = 7", "xtrim s MINID = 7"),
         ] {
