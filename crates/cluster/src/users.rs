@@ -366,6 +366,12 @@ impl Selector {
             (b"resetchannels", _) => self.channels.clear(),
             // Valkey writes it for users that may select any database, as all may here.
             (b"alldbs", _) => {}
+            (lower, _) if lower.starts_with(b"db=") || lower == b"resetdbs" => {
+                return Err(
+                    "A user cannot be restricted to some databases; restrict its keys, or use \
+                            -select +select|N -swapdb -move -copy -flushall",
+                );
+            }
             (b"allcommands", _) => self.add_command(true, "@all"),
             (b"nocommands", _) => self.add_command(false, "@all"),
             (_, [b'~', pattern @ ..]) => self.add_keys(pattern, true, true)?,

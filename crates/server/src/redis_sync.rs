@@ -179,7 +179,7 @@ impl RedisSyncThread {
                 self.reply(client, Err("The node is stopping after SHUTDOWN SAVE".into()));
             }
             Request::SyncTask { client, task: SyncTask::Follow(source) } => {
-                let reply = self.follow(source);
+                let reply = self.follow(source, false);
                 self.reply(client, reply);
             }
             Request::SyncTask { client, task: SyncTask::Unfollow { force } } => {

@@ -130,6 +130,12 @@ impl Follower {
             && !self.shared.state().is_stopped
     }
 
+    /// Whether it is still following, and not a Redis Cluster.
+    pub(super) fn has_one_link(&self) -> bool {
+        let state = self.shared.state();
+        !state.is_stopped && state.topology.is_none()
+    }
+
     /// Whether a server has taken over from the source, which is not a Redis Cluster.
     pub(super) fn may_continue_at(&self, source: &Source) -> bool {
         let (begun, address) = (Instant::now(), address_of(&source.host, source.port));

@@ -13,7 +13,12 @@ use std::time::Duration;
 const IN_FLIGHT: Duration = Duration::from_secs(5);
 
 impl RedisSyncThread {
-    pub(super) fn follow(&mut self, source: Source) -> Result<&'static str, String> {
+    /// `is_elected` says that Sentinel has made it the primary. Its data then counts, whatever is here.
+    pub(super) fn follow(
+        &mut self,
+        source: Source,
+        is_elected: bool,
+    ) -> Result<&'static str, String> {
         let mut node = Trusted::connect(&self.inboxes)?;
         recorded::await_last_replicaof(&mut node)?;
         // The checks below hold only under this authority, so the change depends on it.
@@ -27,16 +32,21 @@ impl RedisSyncThread {
             return Ok("OK Already connected to specified master");
         }
         let followed = target::followed(&mut node)?;
+        if is_elected && followed.is_none() {
+            return Err("the cutover has come first".into());
+        }
         let is_same = !known.is_outdated
             && followed
                 .as_ref()
                 .is_some_and(|it| (&it.host, it.port) == (&source.host, source.port));
         let is_successor = || match links {
+            // The server then decides whether a partial resync is enough.
+            Some(links) if is_elected => links.has_one_link(),
             Some(links) => links.may_continue_at(&source),
             None => follow::may_continue_at(&self.inboxes, &known.record, &source),
         };
         let keeps_position = !source.replaces && (links.is_none() && is_same || is_successor());
-        if !keeps_position && !is_same {
+        if !(keeps_position || is_same || is_elected) {
             check_empty(&mut node, &source)?;
         }
         let handed_over = self.state.follower.take().map(|it| it.hand_over(keeps_position));
@@ -80,11 +90,10 @@ impl RedisSyncThread {
         self.start(source, inheritance).map(|()| "OK")
     }
 
-    /// Follows another server if this node still follows one, and the new one has all that is here.
+    /// Follows the primary that Sentinel names. Until this node does, Sentinel does not demote the old one.
     pub(super) fn move_source(&mut self, source: Source) {
         let address = address_of(&source.host, source.port);
-        let followed = Trusted::connect(&self.inboxes).and_then(|mut it| target::followed(&mut it));
-        if let Err(why) = followed.and_then(|it| it.map(|_| self.follow(source)).transpose()) {
+        if let Err(why) = self.follow(source, true) {
             tracing::warn!("cannot follow the new primary {}: {why}", printable(&address));
         }
     }

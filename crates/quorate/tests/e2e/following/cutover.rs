@@ -296,9 +296,7 @@ fn a_node_that_was_away_checks_the_last_replicaof() {
         nodes[2].signal(Signal::CONT);
         let reply = away.read().unwrap();
         assert!(reply.is_error(), "{reply:?}");
-        eventually("it has returned", || {
-            away.line("DBSIZE").text().starts_with("LOADING").then_some(())
-        });
+        eventually("it has returned", || away.line("DBSIZE").number());
     }
 }
 

@@ -44,8 +44,9 @@ fn fail_over(version: &str, node: &Node) {
     let sentinel = Redis::sentinel(version, first.address);
     let mut watcher = sentinel.client();
     eventually("Sentinel has asked all replicas", || {
-        let fields =
-            Vec::from_iter(watcher.line("SENTINEL MASTER m").items().iter().map(|it| it.text()));
+        let fields = Vec::from_iter(
+            watcher.line("SENTINEL MASTER m").items().iter().map(crate::support::Value::text),
+        );
         // It does not list the node to readers, once it has the node's INFO.
         let listed = watcher.line("SENTINEL REPLICAS m").items().len();
         (fields.chunks(2).any(|it| it == ["num-slaves", "4"]) && listed == 3).then_some(())
@@ -97,6 +98,42 @@ fn fail_over(version: &str, node: &Node) {
 }
 
 #[test]
+#[ignore = "needs Redis 8.8.0"]
+fn sentinel_moves_a_node_that_is_ahead_of_the_new_primary() {
+    let ([old, new], place) = ([(); 2].map(|()| Redis::start_version(REDIS, &FAST)), Place::new());
+    let node = place.start("a", &["--workers", "1"]);
+    let (mut source, mut promoted, mut client) = (old.client(), new.client(), node.client());
+    for replica in [&mut promoted, &mut client] {
+        ok(replica, &replicaof(old.address));
+        catch_up(&mut source, replica);
+    }
+    ok(&mut promoted, "REPLICAOF NO ONE; XADD s IDMP p 1 * f v");
+    ok(&mut source, "SET lost 1");
+    catch_up(&mut source, &mut client);
+    ok(&mut client, &format!("MULTI; SLAVEOF 127.0.0.1 {}; EXEC", new.address.port()));
+    eventually("it has moved", || (info(&mut promoted, "connected_slaves") == "1").then_some(()));
+    catch_up(&mut promoted, &mut client);
+    // Redis also replicates the retries that add nothing.
+    ok(&mut promoted, "XADD s IDMP p 1 * f v; XADD s IDMPAUTO p * f w; XADD s IDMPAUTO p * f w");
+    assert_equal(&mut promoted, &mut client);
+}
+
+#[test]
+#[ignore = "needs redis-server"]
+fn a_replica_that_has_just_left_and_does_not_answer_prevents_the_cutover() {
+    let ([old, new], place) = ([(); 2].map(|()| Redis::start_args(&FAST)), Place::new());
+    let node = place.start("a", &["--workers", "1"]);
+    let (mut source, mut client) = (old.client(), node.client());
+    for replica in [&mut new.client(), &mut client] {
+        ok(replica, &replicaof(old.address));
+        catch_up(&mut source, replica);
+    }
+    drop(new);
+    eventually("it has left", || (info(&mut source, "connected_slaves") == "1").then_some(()));
+    assert_incomplete(&mut client, "cannot be asked");
+}
+
+#[test]
 #[ignore = "needs redis-server"]
 fn a_promoted_replica_prevents_the_cutover_from_the_old_primary() {
     let ([old, new], place) = ([(); 2].map(|()| Redis::start_args(&FAST)), Place::new());
@@ -108,7 +145,8 @@ fn a_promoted_replica_prevents_the_cutover_from_the_old_primary() {
     }
     ok(&mut promoted, "REPLICAOF NO ONE; SET k 1");
     assert_incomplete(&mut client, "has been promoted");
-    drop(new);
+    ok(&mut promoted, &replicaof(old.address));
+    catch_up(&mut source, &mut promoted);
     ok(&mut source, "CONFIG SET min-replicas-to-write 999");
     ok(&mut client, "REPLICAOF NO ONE");
 }

@@ -38,7 +38,7 @@ fn goal(probe: &Probe) -> Result<u64, String> {
         (Probe::Info(_), ..) => Err("does not state its offset".into()),
         (Probe::Refused(why), ..) => Err(format!("answers, but not with its offset ({why})")),
         (Probe::CutOff(primary), ..) => Err(format!("has no link to its primary {primary}")),
-        (Probe::Stopped | Probe::Unreachable, ..) => {
+        (Probe::Unreachable, ..) => {
             Err("is unreachable, so its last writes cannot be checked".into())
         }
     }
@@ -186,8 +186,7 @@ mod tests {
     #[test]
     fn a_server_without_an_offset_of_its_own_is_not_taken_to_be_level() {
         let replica = Probe::Info("master_host:top\nmaster_port:1\nmaster_repl_offset:100".into());
-        for probe in [Probe::Refused("NOPERM".into()), Probe::Stopped, Probe::Unreachable, replica]
-        {
+        for probe in [Probe::Refused("NOPERM".into()), Probe::Unreachable, replica] {
             assert!(lack("source", &probe, &link()).is_some());
         }
     }

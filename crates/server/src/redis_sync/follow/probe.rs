@@ -21,19 +21,14 @@ pub(super) enum Probe {
     Refused(String),
     /// It is a replica without a link to this primary, which runs but cannot be compared with it.
     CutOff(String),
-    /// Nothing listens at its address.
-    Stopped,
+
     Unreachable,
 }
 
 impl Probe {
     pub(super) fn of(address: &str, login: &Login) -> Self {
-        let mut server = match Server::dial(address, login, PROBE_TIMEOUT) {
-            Ok(server) => server,
-            Err(error) if error.kind() == std::io::ErrorKind::ConnectionRefused => {
-                return Self::Stopped;
-            }
-            Err(_) => return Self::Unreachable,
+        let Ok(mut server) = Server::connect(address, login, PROBE_TIMEOUT) else {
+            return Self::Unreachable;
         };
         match server.log_in(login).and_then(|()| server.call(&["INFO", "replication"])) {
             Ok(Value::Bulk(text)) => Self::Info(String::from_utf8_lossy(&text).into_owned()),
@@ -59,7 +54,7 @@ impl Probe {
                 _ if own.field("master_link_status") != Some("down") => break,
                 Self::Refused(why) => format!("does not state its offset ({why})"),
                 Self::Info(_) => "has another replication history now".into(),
-                Self::CutOff(_) | Self::Stopped | Self::Unreachable => break,
+                Self::CutOff(_) | Self::Unreachable => break,
             };
             return Self::CutOff(format!("{address}, which {why}"));
         }
@@ -74,7 +69,7 @@ impl Probe {
     }
 
     pub(super) fn has_answered(&self) -> bool {
-        !matches!(self, Self::Stopped | Self::Unreachable)
+        !matches!(self, Self::Unreachable)
     }
 
     /// Whether the server continues the history with this replication id.

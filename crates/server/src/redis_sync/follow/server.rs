@@ -29,15 +29,12 @@ pub(super) struct Server {
 impl Server {
     /// `timeout` is the timeout of each read and write.
     pub(super) fn connect(address: &str, login: &Login, timeout: Duration) -> Result<Self, String> {
-        Self::dial(address, login, timeout).map_err(|error| error.to_string())
-    }
-
-    pub(super) fn dial(address: &str, login: &Login, timeout: Duration) -> std::io::Result<Self> {
-        let tls = tls(&login.tls, address).map_err(std::io::Error::other)?;
-        let socket = connect_now(address, CONNECT_TIMEOUT.min(timeout))?;
-        socket.set_nodelay(true)?;
-        socket.set_read_timeout(Some(timeout))?;
-        socket.set_write_timeout(Some(timeout))?;
+        let tls = tls(&login.tls, address)?;
+        let failed = |error: std::io::Error| error.to_string();
+        let socket = connect_now(address, CONNECT_TIMEOUT.min(timeout)).map_err(failed)?;
+        socket.set_nodelay(true).map_err(failed)?;
+        socket.set_read_timeout(Some(timeout)).map_err(failed)?;
+        socket.set_write_timeout(Some(timeout)).map_err(failed)?;
         Ok(Self {
             address: address.to_owned(),
             channel: Arc::new(Channel::new(socket, tls)),

@@ -48,6 +48,8 @@ pub(super) fn begin(shared: &Shared, server: &mut Server) -> Result<(), String> 
     };
     let own = address_of(&host.unwrap_or_default(), shared.own.1);
     let mut state = shared.state();
+    // It may have been a replica of the last source.
+    state.replicas.retain(|it| it.address != server.address);
     if source.primary().is_none() {
         note_replicas(&mut state.replicas, &source, &own, now_s());
     }
@@ -112,7 +114,6 @@ pub(super) fn check_replicas(
 fn doubt(primary: &Probe, replica: &SourceReplica, probe: &Probe, now_s: u64) -> Option<String> {
     let SourceReplica { address, absent_since_s } = replica;
     match probe {
-        Probe::Stopped => None,
         // A server that has restarted empty has no offset.
         Probe::Info(_) => {
             let has_forked = probe.field("master_replid").is_some_and(|id| !primary.continues(id));
@@ -158,7 +159,6 @@ mod tests {
             (info("before", 5, ""), 1, false),
             (info("restarted", 0, ""), 1, false),
             (info("promoted", 9, "master_replid2:x"), 1, true),
-            (Probe::Stopped, 999, false),
             (Probe::Unreachable, 0, true),
             (Probe::Refused("NOAUTH".into()), 999, true),
             (Probe::Unreachable, 1, false),
