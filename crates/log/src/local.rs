@@ -243,7 +243,7 @@ impl Log for LocalLog {
         self.base + 1
     }
 
-    fn retain(&mut self, bytes_max: usize) {
+    fn retain(&mut self, bytes_max: usize, _: usize) {
         self.retained_bytes_max = bytes_max;
     }
 

@@ -264,7 +264,7 @@ fn carry_out(worker: &mut Stack<impl ReplicaHost>, shard: ShardId, out: &mut Out
     let config = &worker.cx.config;
     let is_rationed = may_compact && local.archived.needed_after().is_none();
     let share = if is_rationed { config.limits.follower_bytes / shards } else { usize::MAX };
-    local.log.retain(config.retained_bytes.min(share));
+    local.log.retain(config.retained_bytes.min(share), config.limits.catch_up_bytes);
     if may_compact {
         local.log.compact(durable.min(reported_index));
     } else {

@@ -264,6 +264,16 @@ fn execute_blocking(
         conn.parked = Some(Parked::Closing);
         return ControlFlow::Break(());
     }
+    // The request, and each key's waiter at its shard.
+    let bytes = args.iter().map(|arg| crate::clients::memory::cost(arg, 4)).sum();
+    conn.memory.blocked = 0;
+    if let Err(text) = conn.charges().admit(&worker.cx.settings.memory, bytes)
+        && timeout::of(spec, args).is_some()
+    {
+        refuse(worker, conn, text.as_bytes());
+        return ControlFlow::Continue(());
+    }
+    conn.memory.blocked = bytes;
     let flow = match shorten_timeout(spec, args, now - conn.arrival) {
         Some(args) => execute_or_queue(worker, conn, command, &args.slices()),
         None => execute_or_queue(worker, conn, command, args),

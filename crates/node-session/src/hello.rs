@@ -5,8 +5,7 @@ use quorate_data::parse::{integer, is_word};
 use quorate_resp::{ErrorReply, Proto, error_reply};
 
 /// The error for a client name that CLIENT LIST could not show.
-pub const BAD_NAME: &str =
-    "ERR Client names cannot contain spaces, newlines or special characters.";
+const BAD_NAME: &str = "ERR Client names cannot contain spaces, newlines or special characters.";
 
 /// `HELLO [2|3 [AUTH user password] [SETNAME name]]`.
 #[derive(Debug, Default)]
@@ -37,9 +36,7 @@ impl<'a> Hello<'a> {
                     more
                 }
                 [name, more @ ..] if is_word(option, "setname") => {
-                    if !is_printable(name) {
-                        return Err(BAD_NAME.into());
-                    }
+                    check_name(name)?;
                     hello.name = Some(*name);
                     more
                 }
@@ -62,4 +59,20 @@ impl<'a> Hello<'a> {
 /// Whether every byte is a visible ASCII character.
 pub fn is_printable(text: &[u8]) -> bool {
     text.iter().all(u8::is_ascii_graphic)
+}
+
+/// The bytes of a client's name, and of its library's name and version. `CLIENT LIST` has those of all clients.
+/// At the bound: an error.
+const NAME_BYTES_MAX: usize = 1 << 10;
+
+pub fn check_name(name: &[u8]) -> Result<(), ErrorReply> {
+    check_length(name)?;
+    if is_printable(name) { Ok(()) } else { Err(BAD_NAME.into()) }
+}
+
+pub fn check_length(name: &[u8]) -> Result<(), ErrorReply> {
+    if name.len() > NAME_BYTES_MAX {
+        return Err(error_reply!("ERR The name is longer than {NAME_BYTES_MAX} bytes"));
+    }
+    Ok(())
 }

@@ -352,6 +352,11 @@ impl Link {
         out
     }
 
+    /// Returns the bytes that wait for the link's window.
+    pub fn queued_bytes(&self) -> usize {
+        self.flow.queued_bytes()
+    }
+
     /// Like [`Link::seal`], but appends the frames to `out`.
     pub fn seal_into(&mut self, now: Millis, message_batch: &[u8], out: &mut Vec<u8>) {
         assert!(self.is_up(), "message batches are sent over links that are up");

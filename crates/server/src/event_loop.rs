@@ -406,7 +406,7 @@ impl Shared {
             Effect::SaveAndStop { conn, reply_id } => self.save_and_stop(conn, reply_id),
             Effect::Cut(table) => self.ask_redis_sync(redis_sync::Request::Table(table)),
             Effect::MoveSource(source) => {
-                self.ask_redis_sync(redis_sync::Request::MoveSource(source))
+                self.ask_redis_sync(redis_sync::Request::MoveSource(source));
             }
             Effect::SourceChanged => self.ask_redis_sync(redis_sync::Request::SourceChanged),
             Effect::NoCut(cut, why) => self.ask_redis_sync(redis_sync::Request::NoCut(cut, why)),

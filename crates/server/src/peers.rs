@@ -30,6 +30,7 @@ use crate::watch::MessageBatches;
 use crate::wire::Wire;
 use crate::{call, membership};
 use parking_lot::{Mutex, MutexGuard, RwLock};
+use quorate_base::budget::{Budget, Charge};
 use quorate_base::ids::NodeId;
 use quorate_base::{Millis, Prng};
 use quorate_client::dial::{self, Name};
@@ -81,9 +82,9 @@ pub(crate) type Places = BTreeMap<NodeId, Vec<String>>;
 /// Watches the current [`Places`].
 pub(crate) type Roster = watch::Receiver<Arc<Places>>;
 
-/// The outboxes of all peers.
+/// The outboxes of all peers, and the budget that their bytes count against.
 #[derive(Default)]
-pub(crate) struct Outboxes(RwLock<BTreeMap<NodeId, Arc<Outbox>>>);
+pub(crate) struct Outboxes(RwLock<BTreeMap<NodeId, Arc<Outbox>>>, Option<Arc<Budget>>);
 
 #[derive(Default)]
 struct Outbox {
@@ -99,11 +100,31 @@ struct Outgoing {
     session: Option<u64>,
     message_batches: VecDeque<Vec<u8>>,
     bytes: usize,
+    /// What the session has taken, and its link has yet to send.
+    paced_bytes: usize,
+    charge: Option<Charge>,
     /// The last session ended because the outbox overflowed.
     overflowed: bool,
 }
 
 impl Outboxes {
+    pub(crate) fn within(budget: Arc<Budget>) -> Self {
+        Self(RwLock::default(), Some(budget))
+    }
+
+    /// Workers produce replies faster than a link carries them, and must wait once those fill the memory.
+    fn charge(&self, outgoing: &mut Outgoing) {
+        outgoing.charge =
+            self.1.as_ref().and_then(|it| it.hold(outgoing.bytes + outgoing.paced_bytes));
+    }
+
+    fn note_paced(&self, outbox: &Outbox, session: u64, bytes: usize) {
+        let mut outgoing = outbox.outgoing();
+        if outgoing.session == Some(session) {
+            outgoing.paced_bytes = bytes;
+            self.charge(&mut outgoing);
+        }
+    }
     /// Sends a message batch in this session, or drops it if that has ended.
     pub(crate) fn send(&self, to: NodeId, session: u64, message_batch: Vec<u8>) {
         let Some(outbox) = self.known(to) else { return };
@@ -118,6 +139,7 @@ impl Outboxes {
         } else {
             outgoing.bytes += message_batch.len();
             outgoing.message_batches.push_back(message_batch);
+            self.charge(&mut outgoing);
         }
         drop(outgoing);
         outbox.wake.notify_one();

@@ -311,7 +311,10 @@ impl Node {
         let (inboxes, receivers) = Inboxes::new(workers);
         let inboxes = inboxes.within(node_config.budget.write_bytes_max() / usize::from(workers));
         let listed = config.description.as_ref().map_or(0, |it| it.members.len());
-        let (observed, outboxes) = (Arc::new(Observed::new(listed)), Arc::default());
+        let (observed, outboxes) = (
+            Arc::new(Observed::new(listed)),
+            Arc::new(peers::Outboxes::within(Arc::clone(&node_config.budget))),
+        );
         let (membership_sender, membership_requests) = channel();
         let (redis_sync_sender, redis_sync_requests) = channel();
         let (journal_sender, journal_requests) = queue::queue(journal::Request::is_awaited);

@@ -57,6 +57,9 @@ pub struct Limits {
     pub unflushed_bytes: usize,
     /// The flushed entries that all logs together keep in memory for lagging followers.
     pub follower_bytes: usize,
+    /// The entries that a worker keeps in memory for followers that receive a snapshot or a long entry.
+    /// At the bound: they catch up from the journal, or need another snapshot.
+    pub catch_up_bytes: usize,
     /// The size from which a collection is renamed, copied or trimmed in pages.
     pub paged_bytes: usize,
     pub journal_bytes: usize,
@@ -77,6 +80,7 @@ impl Limits {
     /// The limits of the node's own tests.
     pub const SMALL: Self = Self {
         unflushed_bytes: usize::MAX,
+        catch_up_bytes: 1 << 30,
         follower_bytes: usize::MAX,
         paged_bytes: usize::MAX,
         journal_bytes: 4 << 20,
@@ -98,6 +102,7 @@ impl Default for Limits {
     fn default() -> Self {
         Self {
             unflushed_bytes: usize::MAX,
+            catch_up_bytes: 1 << 30,
             follower_bytes: usize::MAX,
             paged_bytes: usize::MAX,
             journal_bytes: JOURNAL_BYTES_MAX,

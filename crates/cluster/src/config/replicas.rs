@@ -67,7 +67,7 @@ impl Config {
                 Box::new(LocalLog::open(shard, name, restored)?)
             }
         };
-        log.retain(self.retained_bytes);
+        log.retain(self.retained_bytes, self.limits.catch_up_bytes);
         Ok(log)
     }
 

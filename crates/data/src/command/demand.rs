@@ -19,7 +19,8 @@ pub(crate) type ByteRanges = fn(&[&[u8]], usize) -> Option<Vec<std::ops::Range<u
 /// A key that a value refers to, and a field if it should be a hash.
 pub(crate) type Reference<'a> = (Vec<u8>, Option<&'a [u8]>);
 
-pub(crate) type Referred = for<'a> fn(&mut Db, &[&'a [u8]]) -> Result<Vec<Reference<'a>>, Error>;
+pub(crate) type Referred =
+    for<'a> fn(&mut Db, &[&'a [u8]], u64) -> Result<Vec<Reference<'a>>, Error>;
 
 /// What a command uses of the keys that it names.
 #[derive(Clone, Copy, Debug)]

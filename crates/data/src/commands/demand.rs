@@ -28,7 +28,7 @@ use quorate_base::Prng;
 use quorate_base::hash::hash64;
 use std::collections::BTreeSet;
 
-const TOO_LARGE: Error = Error::failure(
+pub(super) const TOO_LARGE: Error = Error::failure(
     "OOM this command needs more data at once than the memory limit of the process or machine \
      allows; use a command for fewer keys or elements",
 );
@@ -360,7 +360,7 @@ pub fn request(
         && let Demand::Referring(referred_keys) = spec.demand
     {
         // The command reports any error.
-        let keys = referred_keys(db, args).unwrap_or_default();
+        let keys = referred_keys(db, args, settings.load_bytes_max).unwrap_or_default();
         let (wait, key) = keys
             .iter()
             .map(|(key, field)| (request_referred(db, key, *field), &key[..]))

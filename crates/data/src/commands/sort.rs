@@ -22,6 +22,9 @@ pub(crate) const COMMANDS: &[Spec] = &[SORT, SORT_RO];
 const SCORE_PREFIX: &[u8] = b"s";
 const SCORE_PREFIX_BYTES: usize = 1 + 8;
 
+/// The memory of a key that is read ahead for a pattern, besides its name.
+const REFERENCE_BYTES: u64 = 256;
+
 /// A BY or GET pattern.
 #[derive(Clone, Copy)]
 enum Pattern<'a> {
@@ -133,6 +136,20 @@ impl<'a> Options<'a> {
         }
     }
 
+    /// The bytes that the patterns add to the names of all keys for this many elements, with `each` more
+    /// for each key.
+    fn name_bytes(&self, elements: usize, each: u64) -> u64 {
+        let of = |pattern: &Pattern<'_>| match pattern {
+            Pattern::Key { before, after, field, .. } => {
+                (before.len() + after.len() + field.map_or(0, <[u8]>::len)) as u64 + each
+            }
+            Pattern::Element | Pattern::Nothing => 0,
+        };
+        let (by, gets): (u64, u64) = (self.by.iter().map(of).sum(), self.gets.iter().map(of).sum());
+        (by * elements as u64)
+            .saturating_add(gets.saturating_mul(self.window(elements).len() as u64))
+    }
+
     /// The ranks that LIMIT leaves of `len`.
     fn window(&self, len: usize) -> std::ops::Range<usize> {
         let Some((start, count)) = self.limit else { return 0..len };
@@ -194,6 +211,9 @@ fn sort_ro(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
 
 fn run(ctx: &mut Ctx<'_>, key: &[u8], options: &Options<'_>) -> Result<(), Error> {
     let (all, kind) = elements(ctx.db, key)?;
+    if options.name_bytes(all.len(), 1) > ctx.settings.load_bytes_max {
+        return Err(super::demand::TOO_LARGE);
+    }
     let selected = select(ctx.db, all, kind, options)?;
     match options.store {
         Some(to) => store(ctx, to, &selected, options),
@@ -202,8 +222,13 @@ fn run(ctx: &mut Ctx<'_>, key: &[u8], options: &Options<'_>) -> Result<(), Error
 }
 
 /// Returns the keys that the patterns of a SORT refer to, once its own key is loaded. With a LIMIT,
-/// those of GET follow only when those of BY are loaded too.
-fn referred_keys<'a>(db: &mut Db, args: &[&'a [u8]]) -> Result<Vec<Reference<'a>>, Error> {
+/// those of GET follow only when those of BY are loaded too. If they would take over `bytes_max`,
+/// the command reads them itself.
+fn referred_keys<'a>(
+    db: &mut Db,
+    args: &[&'a [u8]],
+    bytes_max: u64,
+) -> Result<Vec<Reference<'a>>, Error> {
     let options = Options::parse(args[1], &args[2..], true)?;
     if keys(args, &mut KeyPositions::new())
         || !db.is_at_hand(args[1], |it, place| it.gap(place, args[1], Depth::Elements))
@@ -212,6 +237,11 @@ fn referred_keys<'a>(db: &mut Db, args: &[&'a [u8]]) -> Result<Vec<Reference<'a>
         return Ok(Vec::new());
     }
     let (mut all, kind) = elements(db, args[1])?;
+    let content_bytes: usize = all.iter().map(Sub::len).sum();
+    let each = REFERENCE_BYTES + (content_bytes / all.len().max(1)) as u64;
+    if options.name_bytes(all.len(), each) > bytes_max {
+        return Ok(Vec::new());
+    }
     let mut keys = Vec::from_iter(all.iter().filter_map(|it| options.by?.key(it)));
     if options.limit.is_some() {
         if options.gets.is_empty()

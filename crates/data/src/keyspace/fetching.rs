@@ -285,7 +285,7 @@ impl Keyspace {
         let is_long = match &gap {
             Gap::Range(range, _) => range.count > BRIEF_ELEMENTS && coll.is_some_and(Coll::is_big),
             Gap::Length | Gap::Size(_) => true,
-            Gap::Count(_) | Gap::Search(..) | Gap::Check(_) => pin.is_continued,
+            Gap::Count(_) | Gap::Search(..) | Gap::Check(_) | Gap::Asked(..) => pin.is_continued,
             Gap::Pages(pages) => pages.len() > 1,
             Gap::Record(_) | Gap::Blocks(_) | Gap::Names(_) => false,
         };
@@ -402,6 +402,9 @@ impl Keyspace {
     /// Returns the next read towards `gap`, or `None` if filling it would take more than `bytes_max`.
     /// The loaded elements may be the largest ones, so the others are measured before a refusal.
     pub(crate) fn within(&self, place: u64, key: &[u8], gap: Gap, bytes_max: u64) -> Option<Gap> {
+        if let Gap::Asked(_, loaded_bytes) = gap {
+            return (loaded_bytes <= bytes_max).then_some(gap);
+        }
         let (&Gap::Range(_, elements), Some(coll)) =
             (&gap, self.index.get(place, key).and_then(Entry::coll))
         else {

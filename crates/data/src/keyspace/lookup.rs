@@ -70,7 +70,7 @@ impl Lookup {
 
     /// Whether all that it reads stays in memory.
     pub(crate) fn is_of_range(&self) -> bool {
-        matches!(self.gap, Gap::Range(..) | Gap::Pages(_))
+        matches!(self.gap, Gap::Range(..) | Gap::Pages(_) | Gap::Asked(..))
     }
 
     /// Extends a read of elements.
@@ -100,6 +100,7 @@ impl Lookup {
             Gap::Blocks(_) => self.blocks(table, &record_key(place, key), limit)?,
             Gap::Range(..)
             | Gap::Names(_)
+            | Gap::Asked(..)
             | Gap::Pages(_)
             | Gap::Count(_)
             | Gap::Search(..)
@@ -192,10 +193,18 @@ impl Elements {
     ) -> Result<(), TableError> {
         match gap {
             Gap::Range(range, _) => self.scan(table, place, (range, EXTRA_PAIRS), limit)?,
-            Gap::Names(names) => {
+            Gap::Names(names) | Gap::Asked(names, _) => {
+                let mut bytes = 0;
                 for sub in names {
+                    if matches!(gap, Gap::Asked(..)) && bytes > limit.saturating_mul(PAIR_BYTES) {
+                        (*limit, self.is_cut) = (0, true);
+                        break;
+                    }
                     match table.get(&element_key(place, self.generation, sub))? {
-                        Some(val) => drop(self.pairs.put(sub, &val, 0)),
+                        Some(val) => {
+                            bytes += sub.len() + val.len();
+                            self.pairs.put(sub, &val, 0);
+                        }
                         None => self.ranges.push((sub.clone(), End::after(sub))),
                     }
                 }

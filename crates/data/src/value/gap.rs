@@ -17,6 +17,8 @@ pub(crate) enum Gap {
     /// Blocks of a long string, by number.
     Blocks(Vec<usize>),
     Names(Vec<Sub>),
+    /// Names of a command, which are read in steps. With the bytes of those that it already has.
+    Asked(Vec<Sub>, u64),
     /// With the least number of elements that the command will have in memory.
     Range(Range, usize),
     /// Short ranges far apart.

@@ -3,7 +3,7 @@
 use super::pieces::is_piece;
 use super::reads::Question;
 use super::restore::{State, encode_state};
-use super::{LONG_RETAINED_BYTES_MAX, RaftLog, Written, members, wire};
+use super::{RaftLog, Written, members, wire};
 use crate::{Body, Entry, Log, Outputs, Record};
 use quorate_base::Index;
 use quorate_base::mutation::{Mutation, PaceBug, active};
@@ -250,7 +250,7 @@ impl RaftLog {
         let needed_after = if self.alone { allowed } else { self.floor };
         let needed_after = needed_after.min(self.archived.unwrap_or(Index::MAX));
         let retained_max = if self.is_sending_pieces() {
-            self.retained_bytes_max.max(LONG_RETAINED_BYTES_MAX)
+            self.retained_bytes_max.max(self.long_retained_bytes_max)
         } else {
             self.retained_bytes_max
         };

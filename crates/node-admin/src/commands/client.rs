@@ -17,7 +17,7 @@ use quorate_node_session::clients::departure;
 use quorate_node_session::clients::description::client_line;
 use quorate_node_session::clients::interruptions::Interrupted;
 use quorate_node_session::conn::{Conn, ReplyMode};
-use quorate_node_session::hello::{BAD_NAME, is_printable};
+use quorate_node_session::hello::{check_length, check_name, is_printable};
 use quorate_protocol::blocking::Cancellation;
 use quorate_protocol::ids::ConnId;
 use quorate_protocol::message::{
@@ -84,12 +84,11 @@ const SETNAME: ServerSpec =
     command("setname", 3, ANY, setname).doc("name", "Names this connection.");
 
 fn setname(_: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
-    if is_printable(args[2]) {
-        conn.name = args[2].to_vec();
-        conn.reply().ok();
-    } else {
-        conn.error(BAD_NAME);
+    if let Err(text) = check_name(args[2]) {
+        return conn.error(&text);
     }
+    conn.name = args[2].to_vec();
+    conn.reply().ok();
 }
 
 const SETINFO: ServerSpec = command("setinfo", 4, ANY, setinfo)
@@ -104,7 +103,9 @@ fn setinfo(_: &mut WorkerState, conn: &mut Conn, args: &[&[u8]]) {
             return conn.error(&format!("ERR Unrecognized option '{option}'"));
         }
     };
-    if is_printable(args[3]) {
+    if let Err(text) = check_length(args[3]) {
+        conn.error(&text);
+    } else if is_printable(args[3]) {
         *field = args[3].to_vec();
         conn.reply().ok();
     } else {

@@ -65,7 +65,7 @@ impl Log for NoLog {
         Index::MAX
     }
 
-    fn retain(&mut self, _: usize) {}
+    fn retain(&mut self, _: usize, _: usize) {}
 
     fn keep_for_archive(&mut self, _: Option<Index>) {}
 

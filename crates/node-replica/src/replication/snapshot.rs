@@ -22,7 +22,7 @@
 //!
 //! The leader retains the entries after the checkpoint until the follower has caught up; otherwise
 //! a busy shard would need one snapshot after another. It releases them if the follower stalls or
-//! falls further behind, or if they exceed [`KEPT_BYTES_MAX`]. It keeps them when the link breaks,
+//! falls further behind, or if they exceed `Limits::catch_up_bytes`. It keeps them when the link breaks,
 //! because their size alone can cause that.
 
 pub mod transfer;
@@ -31,7 +31,7 @@ use crate::replication::replica::Phase;
 use crate::shards::Shards;
 use quorate_base::ids::NodeId;
 use quorate_base::{Index, Millis, ShardId};
-use quorate_cluster::SHARD_BYTES_MAX;
+
 use quorate_data::table::{Checkpoint, Table, TableError, read_pairs};
 use quorate_log::Log;
 use quorate_node_context::links::Links;
@@ -55,11 +55,6 @@ const STALLED_MS: Millis = 10_000;
 /// A replica requests another snapshot after receiving nothing for this long. A leader that is
 /// still sending the first one continues it.
 const SILENCE_MS: Millis = 2_000;
-
-/// Log bytes that a worker retains for followers that receive snapshots: the size of a shard,
-/// beyond which another snapshot is cheaper.
-/// At the bound: the follower may need another snapshot.
-const KEPT_BYTES_MAX: usize = SHARD_BYTES_MAX as usize;
 
 /// A snapshot on its way to a follower, which then catches up.
 pub struct Sending {

@@ -13,6 +13,9 @@
 //! While the budget is crowded, a client that holds little is served as usual. One with unread replies waits.
 //! Those with an unfinished command take turns, since nothing is freed unless some command is completed.
 //! Stalled holders are closed, largest first, until the budget is calm.
+//!
+//! The size of another node's reply is known only when it arrives, and the link cannot wait. If such replies
+//! overrun the budget, their largest holders are closed at once.
 
 use crate::clients::lifecycle::on_disconnected;
 use crate::conn::{BACKLOG_BYTES_MAX, BLOCKED_BACKLOG_BYTES_MAX, Conn, Parked};
@@ -225,6 +228,8 @@ pub fn check_buffers(worker: &mut Stack<impl SessionHost>) {
     }
     clients.buffers.looked = now;
     memory.look();
+    shed_replies(worker);
+    let (memory, clients) = (&worker.cx.settings.memory, &mut worker.sessions.clients);
     let is_crowded = memory.level() != Level::Calm;
     // A client may have stalled before the budget became crowded.
     let ids = if is_crowded {
@@ -260,6 +265,28 @@ pub fn check_buffers(worker: &mut Stack<impl SessionHost>) {
         && std::mem::take(&mut worker.sessions.clients.buffers.stopped)
     {
         worker.sessions.clients.release_held();
+    }
+}
+
+fn shed_replies(worker: &mut Stack<impl SessionHost>) {
+    let is_overrun = |memory: &Account| {
+        let budget = memory.budget();
+        memory.level() != Level::Calm && budget.used(Use::Output) > 2 * budget.read_bytes_max()
+    };
+    if !is_overrun(&worker.cx.settings.memory) {
+        return;
+    }
+    // Those that wait for no more replies only keep what they have, which is fine while it fits.
+    let is_exhausted = worker.cx.settings.memory.level() == Level::Exhausted;
+    let clients = &worker.sessions.clients;
+    let mut holders = clients.ids(|it| {
+        it.buffers.output > CROWDED_BYTES_MAX
+            && (is_exhausted || it.output.owed() > 0 && !it.is_blocking())
+    });
+    holders.sort_by_key(|id| clients.conn(*id).map(|it| it.buffers.output));
+    while let Some(id) = holders.pop().filter(|_| is_overrun(&worker.cx.settings.memory)) {
+        cut_off(worker, id, "replies arrive from other nodes faster than the clients read them");
+        worker.cx.settings.memory.look();
     }
 }
 

@@ -49,6 +49,9 @@ pub fn on_connected(
 pub fn put_back(worker: &mut Stack<impl HasSessions>, mut client: Box<Client>) {
     let conn = &mut client.conn;
     notifier(worker).deliver_held_messages(conn);
+    if conn.parked.is_none() {
+        conn.memory.blocked = 0;
+    }
     conn.charges().note(&worker.cx.settings.memory);
     worker.sessions.clients.buffers.note(
         &worker.cx.settings.memory,

@@ -1,5 +1,5 @@
-//! Charges client state to the memory budget: subscriptions, tracking prefixes, watched keys and queued
-//! transactions. Unlike buffers, it stays until its client gives it up, so a client that asks for too much
+//! Charges client state to the memory budget: subscriptions, tracking prefixes, watched keys, blocked
+//! commands and queued transactions. Unlike buffers, it stays until its client gives it up, so a client that asks for too much
 //! gets `OOM` instead of waiting.
 
 use quorate_base::budget::{Account, Budget, Use};
@@ -11,9 +11,9 @@ const NAME_OVERHEAD_BYTES: usize = 96;
 pub(crate) const CONNECTION_BYTES: usize = 3 << 10;
 
 const CLIENT_FULL: &str = "OOM This connection has too many subscriptions, watched keys, \
-     tracking prefixes or queued commands for the memory of this node";
+     tracking prefixes, or queued or blocking commands for the memory of this node";
 const NODE_FULL: &str = "OOM The clients of this node together have too many subscriptions, watched \
-                         keys, tracking prefixes or queued commands for its memory";
+                         keys, tracking prefixes, or queued or blocking commands for its memory";
 
 /// The bytes that one client is charged.
 #[derive(Debug, Default)]
@@ -22,6 +22,8 @@ pub struct Charges {
     pub prefixes: usize,
     pub(crate) watched: usize,
     pub(crate) queued: usize,
+    /// The arguments of the command that it waits in.
+    pub(crate) blocked: usize,
     /// The sum as its worker last noted it.
     noted: usize,
 }
@@ -55,7 +57,7 @@ impl Charges {
     /// Brings the account up to date.
     #[inline]
     pub(crate) fn note(&mut self, memory: &Account) {
-        let bytes = self.subscriptions + self.prefixes + self.watched + self.queued;
+        let bytes = self.subscriptions + self.prefixes + self.watched + self.queued + self.blocked;
         memory.change(Use::State, std::mem::replace(&mut self.noted, bytes), bytes);
     }
 

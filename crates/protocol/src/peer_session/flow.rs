@@ -144,6 +144,10 @@ impl Flow {
         may_leave
     }
 
+    pub(super) fn queued_bytes(&self) -> usize {
+        self.queued_bytes
+    }
+
     /// Queues a message batch, except for its urgent messages, which it returns.
     pub(super) fn enqueue(&mut self, message_batch: &[u8]) -> Vec<u8> {
         let (urgent, bulk) = peer::split_urgent(message_batch);

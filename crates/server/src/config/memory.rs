@@ -89,6 +89,9 @@ impl Memory {
         Limits {
             unflushed_bytes: (data_bytes / 4 + (8 << 20)) / workers,
             follower_bytes: data_bytes / 8,
+            catch_up_bytes: (self.budget().read_bytes_max() / workers)
+                .max(write_bytes)
+                .min(most.catch_up_bytes),
             paged_bytes: write_bytes / 2,
             // Short writes are charged only at the end of their turn.
             turn_bytes: most.turn_bytes.min(write_bytes / 4 / workers),

@@ -199,6 +199,10 @@ impl<'a> Session<'a> {
         self.line().gather(now)?;
         self.ping_and_verify(now)?;
         self.line().write()?;
+        if let Some(up) = &self.up {
+            let paced_bytes = self.line.lock().link.queued_bytes();
+            self.shared.outboxes.note_paced(&up.outbox, up.session, paced_bytes);
+        }
 
         let deadline = self.line().link.next_deadline().min(now + 2 * VERIFY_MS);
         self.rests_until = deadline.max(now);

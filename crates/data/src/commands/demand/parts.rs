@@ -20,13 +20,22 @@ use std::ops::Bound::{Excluded, Included};
 /// At the bound: the whole collection is loaded.
 const DRAWN_MAX: u64 = 10_000;
 
+/// The memory of a named element besides its content, with that of its name in the request.
+const ELEMENT_BYTES: usize = 96;
+
 impl Probe<'_> {
     pub(in crate::commands) fn names(&self, names: impl Iterator<Item = Sub>) -> Result<(), Gap> {
-        let unknown =
-            Vec::from_iter(names.filter(|sub| self.keyspace.may_store(self.place, self.coll, sub)));
+        let (mut unknown, mut loaded_bytes) = (Vec::new(), 0);
+        for sub in names {
+            match self.coll.elements.get(&sub) {
+                Some(val) => loaded_bytes += (sub.len() + val.len() + ELEMENT_BYTES) as u64,
+                None if self.keyspace.may_store(self.place, self.coll, &sub) => unknown.push(sub),
+                None => {}
+            }
+        }
         match (unknown.is_empty(), self.coll.is_big() || self.coll.elements.is_empty()) {
             (true, _) => Ok(()),
-            (false, true) => Err(Gap::Names(unknown)),
+            (false, true) => Err(Gap::Asked(unknown, loaded_bytes)),
             // A small collection is worth loading at its second miss.
             (false, false) => Err(self.coll.gap_to_whole()),
         }

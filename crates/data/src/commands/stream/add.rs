@@ -28,6 +28,19 @@ use std::borrow::Cow;
 /// The most entries that trimming with `~` removes at once, whatever the node size.
 const LIMIT_MAX: u64 = 1_000_000;
 
+const EXAMINED_MIN: usize = 10_000;
+
+/// The bytes of a producer's name, and of its id for an entry. Each is part of three elements' names.
+/// At the bound: an error.
+const PRODUCER_BYTES_MAX: usize = 16 << 10;
+
+pub(super) fn check_producer(name: &[u8], iid: &[u8]) -> Result<(), Error> {
+    if name.len().max(iid.len()) > PRODUCER_BYTES_MAX {
+        return Err(Error::text("ERR a producer ID or an idempotent ID has at most 16 KiB"));
+    }
+    Ok(())
+}
+
 /// What to trim a stream to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Keep {
@@ -64,6 +77,11 @@ impl Trim {
             .filter_map(|it| it.last.next())
             .filter(|_| self.policy == Policy::OnlyAcknowledged);
         (unread.chain(end).min(), count.min(self.limit.unwrap_or(u64::MAX)) as usize)
+    }
+
+    /// How many of the oldest entries it looks at. With `~`, a backlog of pending ones must not slow every `XADD`.
+    pub(super) fn examined_max(self) -> usize {
+        self.limit.map_or(usize::MAX, |limit| (limit as usize).max(EXAMINED_MIN))
     }
 
     pub(super) fn spares(self, stream: View<'_>, groups: &[Group], id: Id) -> bool {
@@ -113,7 +131,7 @@ fn xadd(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
         id = Some(NewId::parse(word)?);
         Ok(())
     })?;
-    // A followed server has chosen the id, and found no earlier attempt.
+    // A followed server has looked for an earlier attempt, and sends `*` only if it found one.
     let is_retryable = options.producer.is_some() && !ctx.db.is_following();
     if is_retryable && args.get(options.end).is_some_and(|id| *id != b"*") {
         return Err(Error::text(
@@ -127,7 +145,8 @@ fn xadd(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     if id == NewId::Given(Id::MIN) {
         return Err(ZERO);
     }
-    if options.no_mkstream && View::open(ctx.db, args[1])?.is_none() {
+    let is_duplicate = options.producer.is_some() && !is_retryable && args[options.end] == b"*";
+    if is_duplicate || options.no_mkstream && View::open(ctx.db, args[1])?.is_none() {
         ctx.reply.null();
         return Ok(());
     }
@@ -325,7 +344,10 @@ fn parse_producer<'a>(words: &[&'a [u8]]) -> Option<(Result<Producer<'a>, Error>
     let producer = match (name, iid) {
         ([], _) => Err(empty("producer")),
         (_, Some([])) => Err(empty("idempotent")),
-        _ => Ok(Producer { name, iid: iid.unwrap_or_default().into() }),
+        _ => {
+            let iid = iid.unwrap_or_default();
+            check_producer(name, iid).map(|()| Producer { name, iid: iid.into() })
+        }
     };
     Some((producer, 1 + usize::from(iid.is_some())))
 }
@@ -342,16 +364,27 @@ fn trim_each(
     let groups = Vec::from_iter(view.groups().map(|it| it.1));
     let (end, most) = trim.reach(&groups, stream.header.len + u64::from(new.is_some()));
     let is_within = |id: &Id| end.is_none_or(|end| *id < end);
-    let candidates = view.entries(Id::MIN, Id::MAX).map(|it| it.0).take_while(is_within);
+    let candidates = view
+        .entries(Id::MIN, Id::MAX)
+        .take(trim.examined_max())
+        .map(|it| it.0)
+        .take_while(is_within);
     let ids = Vec::from_iter(candidates.filter(|id| !trim.spares(view, &groups, *id)).take(most));
-    let referring = if trim.policy == Policy::DeleteReferences { &groups[..] } else { &[] };
+    let last = ids.last().filter(|_| trim.policy == Policy::DeleteReferences);
+    let references = Vec::from_iter(
+        last.iter()
+            .flat_map(|&&last| {
+                groups.iter().flat_map(move |group| {
+                    view.pending(group, Id::MIN, last).map(move |it| (group, it.0))
+                })
+            })
+            .filter(|(_, id)| ids.binary_search(id).is_ok()),
+    );
     settings.check_logged(
-        ids.len() * (element_bytes(&[0; ENTRY_SUB_BYTES], b"") + referring.len() * PENDING_BYTES),
+        ids.len() * element_bytes(&[0; ENTRY_SUB_BYTES], b"") + references.len() * PENDING_BYTES,
     )?;
-    for &id in &ids {
-        referring.iter().for_each(|group| _ = acknowledge(stream, group, id));
-        stream.remove(id);
-    }
+    references.into_iter().for_each(|(group, id)| _ = acknowledge(stream, group, id));
+    ids.iter().for_each(|id| _ = stream.remove(*id));
     Ok((ids.len() as u64, ids.len() < most && new.as_ref().is_some_and(is_within)))
 }
 

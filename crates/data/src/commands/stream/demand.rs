@@ -10,7 +10,9 @@ use crate::command::demand::Probe;
 use crate::parse;
 use crate::types::stream::id::Id;
 use crate::types::stream::producers;
-use crate::types::stream::{Consumer, Group, Pending, View, entry_sub, owned_sub, pending_sub};
+use crate::types::stream::{
+    Consumer, Group, PENDING_BYTES, Pending, View, entry_sub, owned_sub, pending_sub,
+};
 use crate::value::entry::Kind;
 use crate::value::gap::Gap;
 use crate::value::range::{End, Range};
@@ -82,13 +84,24 @@ fn trimmed_each(it: &Probe<'_>, trim: Trim) -> Result<(), Gap> {
     loop {
         it.range(&entries(Id::MIN, end, len))?;
         let page = Vec::from_iter(view.entries(Id::MIN, end).take(len).map(|it| it.0));
-        groups.iter().try_for_each(|group| deliveries(it, group, &page))?;
+        let Some(&last) = page.last() else { return Ok(()) };
+        for group in &groups {
+            pending_range(it, group, None, [Id::MIN, last])?;
+            if trim.policy == Policy::DeleteReferences {
+                deliveries(
+                    it,
+                    group,
+                    &Vec::from_iter(view.pending(group, Id::MIN, last).map(|it| it.0)),
+                )?;
+            }
+        }
         if page.len() < len
+            || len >= trim.examined_max()
             || page.iter().filter(|id| !trim.spares(view, &groups, **id)).count() >= most
         {
             return Ok(());
         }
-        len = len.saturating_mul(2);
+        len = len.saturating_mul(8).min(trim.examined_max());
     }
 }
 
@@ -121,7 +134,10 @@ pub(super) fn read(it: &Probe<'_>, is_grouped: bool) -> Result<(), Gap> {
         // A key that is named again continues where its first read ended.
         (None, _) => {
             let count = request.count.saturating_mul(request.keys.len());
-            request.claim_ms.map_or(Ok(()), |min_idle_ms| idle(it, &group, min_idle_ms, count))?;
+            let claimed = count.min(it.settings.records_max(PENDING_BYTES)).max(1);
+            request
+                .claim_ms
+                .map_or(Ok(()), |min_idle_ms| idle(it, &group, min_idle_ms, claimed))?;
             undelivered(it, &group, count)
         }
         (Some(start), Some(consumer)) => {
@@ -228,7 +244,7 @@ fn group_removed(it: &Probe<'_>) -> Result<(), Gap> {
 pub(super) fn consumer_removed(it: &Probe<'_>) -> Result<(), Gap> {
     let (Some(group), Some(name)) = (named_group(it)?, it.args.get(4)) else { return Ok(()) };
     let Some(consumer) = View::new(it.coll).consumer(&group, name) else { return Ok(()) };
-    // Ranges load in steps and within the size limit, which named elements do not.
+
     if View::new(it.coll).owned_count(&consumer)? >= SEARCHED_MAX {
         return pending_range(it, &group, Some(&consumer), ALL);
     }

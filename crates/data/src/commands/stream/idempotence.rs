@@ -140,6 +140,7 @@ fn xidmprecord(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     } else if args[3].is_empty() {
         return Err(Error::text("ERR idempotent ID must be non-empty"));
     }
+    super::add::check_producer(args[2], args[3])?;
     let producer = Producer { name: args[2], iid: args[3].into() };
     let view = View::open(ctx.db, args[1])?.ok_or(Error::NoSuchKey)?;
     view.entry(id).ok_or(Error::text("ERR No such message in stream"))?;

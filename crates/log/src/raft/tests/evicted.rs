@@ -18,7 +18,7 @@ impl Group {
         group.logs[0].campaign();
         group.run(TICK_MS);
         group.write(0, 1);
-        group.logs.iter_mut().for_each(|log| log.retain(0));
+        group.logs.iter_mut().for_each(|log| log.retain(0, usize::MAX));
         group
     }
 

@@ -8,7 +8,7 @@ use crate::maintenance::read_ahead::Reader;
 use crate::repair::{hand_over_at_random, on_failed_opening, report_damage, suspend};
 use crate::replication::replica::Phase;
 use crate::replication::snapshot::{
-    ASK_MS, Installing, KEPT_BYTES_MAX, Sending, Tail, WINDOW, keep_tails, note_network_progress,
+    ASK_MS, Installing, Sending, Tail, WINDOW, keep_tails, note_network_progress,
 };
 use crate::shards::damage::Damage;
 use crate::shards::shard::log_kind;
@@ -319,7 +319,8 @@ pub(crate) fn compact_behind_snapshots(
 ) {
     let replicas = worker.replicas.shards.iter().filter_map(|local| local.replica.as_ref());
     let senders = replicas.filter(|replica| !replica.sending.is_empty()).count();
-    let (now, bytes_max) = (worker.cx.turn.now.mono, KEPT_BYTES_MAX / senders.max(1));
+    let (now, bytes_max) =
+        (worker.cx.turn.now.mono, worker.cx.config.limits.catch_up_bytes / senders.max(1));
     let local = &mut worker.replicas.shards[shard];
     let replica = local.replica.as_mut().expect("shards of a cluster have replicas");
     let upto = keep_tails(&mut replica.sending, &*local.log, now, unneeded, bytes_max);

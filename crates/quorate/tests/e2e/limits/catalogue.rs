@@ -92,6 +92,8 @@ fn variants(words: &[&str]) -> Vec<Vec<String>> {
     }
     if words.len() > 1 {
         all.extend(LONG_BYTES.map(|len| with(words.len() - 1, &"x".repeat(len))));
+        // As a pattern, it is matched with or added to every element.
+        all.push(with(words.len() - 1, &format!("*{}", "x".repeat(1 << 20))));
     }
     for count in (1..=2).filter(|count| *count < words.len()) {
         let end = words[words.len() - count..].iter().cycle().take(REPEATS);

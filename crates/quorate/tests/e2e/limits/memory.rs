@@ -110,3 +110,63 @@ fn subscribers_share_a_message() {
         }
     });
 }
+
+#[test]
+#[ignore = "long"]
+fn named_elements_are_loaded_up_to_the_read_limit() {
+    on_one_node_and_three(|capped| {
+        let (mut client, value) = (capped.client(1), "v".repeat(50_000));
+        for n in 1..=4_000 {
+            client.call(&["HSET", "h", &n.to_string(), &value]);
+            client.call(&["XADD", "s", &n.to_string(), "f", &value]);
+        }
+        client.line("XGROUP CREATE s g 0");
+        (0..40).for_each(|_| _ = client.line("XREADGROUP GROUP g c COUNT 100 STREAMS s >"));
+        let fields = |count| String::from_iter((1..=count).map(|n| format!(" {n}")));
+        for line in [
+            format!("HMGET h{}", fields(4_000)),
+            "XREADGROUP GROUP g c STREAMS s 0".into(),
+            "XREADGROUP GROUP g d CLAIM 0 STREAMS s >".into(),
+        ] {
+            assert!(is_oom(&client.line(&line)), "{}", &line[..30]);
+        }
+        assert_eq!(client.line(&format!("HMGET h{}", fields(400))).items().len(), 400);
+    });
+}
+
+#[test]
+#[ignore = "long"]
+fn what_waiting_clients_hold_is_bounded() {
+    on_one_node_and_three(|capped| {
+        let mut client = capped.client(0);
+        assert!(client.call(&["CLIENT", "SETNAME", &"n".repeat(MIB)]).is_error());
+        assert!(
+            client.call(&["XADD", "s", "IDMP", "p", &"i".repeat(MIB), "*", "f", "v"]).is_error()
+        );
+        let keys = |nth| String::from_iter((0..10_000).map(|n| format!(" {nth}:{n}")));
+        let mut blocked = Vec::from_iter((0..200).map(|nth| capped.client(nth)));
+        for (nth, client) in blocked.iter_mut().enumerate() {
+            client.queue(&Vec::from_iter(format!("BLPOP{} 5", keys(nth)).split(' ')));
+            client.flush().expect("the node reads");
+        }
+        let replies = Vec::from_iter(blocked.iter_mut().map(|it| it.read().expect("it answers")));
+        assert!(replies.iter().any(is_oom) && replies.iter().all(|it| is_oom(it) || it.is_null()));
+    });
+}
+
+#[test]
+#[ignore = "long"]
+fn replies_that_nobody_reads_do_not_fill_the_node_that_passes_them_on() {
+    on_one_node_and_three(|capped| {
+        capped.client(0).call(&["SET", "v", &"v".repeat(4 * MIB)]);
+        let mut deaf = Vec::from_iter((0..90).map(|nth| capped.client(nth)));
+        for client in &mut deaf {
+            (0..30).for_each(|_| client.queue(&["GET", "v"]));
+            client.flush().expect("the node reads");
+        }
+        crate::support::eventually("a node closes one", || {
+            capped.nodes.iter().any(|it| it.stderr().contains("was closed")).then_some(())
+        });
+        std::thread::sleep(std::time::Duration::from_secs(5));
+    });
+}
