@@ -264,8 +264,9 @@ fn execute_blocking(
         conn.parked = Some(Parked::Closing);
         return ControlFlow::Break(());
     }
-    // The request, and each key's waiter at its shard.
-    let bytes = args.iter().map(|arg| crate::clients::memory::cost(arg, 4)).sum();
+    // The request, and each key's waiter at its shard. Many keys also need a transaction across shards.
+    let places = if args.len() > 16 { 12 } else { 4 };
+    let bytes = args.iter().map(|arg| crate::clients::memory::cost(arg, places)).sum();
     conn.memory.blocked = 0;
     if let Err(text) = conn.charges().admit(&worker.cx.settings.memory, bytes)
         && timeout::of(spec, args).is_some()

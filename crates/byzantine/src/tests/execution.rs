@@ -140,15 +140,35 @@ fn the_corpus_has_the_digest_of_rules_2() {
 /// new rules.
 #[test]
 fn rules_1_has_the_commands_and_options_of_its_first_release() {
-    const LATER: [(&str, &str); 3] = [("set", "IFNE"), ("set", "IFDEQ"), ("set", "IFDNE")];
-    for (name, option) in LATER {
-        let line = format!("{name} l:k v {option} 0123456789abcdef");
-        Space::new(1, 1 << 20).check(&line, "-ERR syntax error|");
+    // Each with a call that has it at `?`.
+    const LATER: [(&str, &str, &str); 7] = [
+        ("set", "IFNE IFDEQ IFDNE", "l:k v ? 0123456789abcdef"),
+        ("bitop", "DIFF DIFF1 ANDOR ONE", "? l:k l:a l:b"),
+        ("xadd", "KEEPREF DELREF ACKED IDMP IDMPAUTO", "l:k ? p 1 * f v"),
+        ("xtrim", "KEEPREF DELREF ACKED", "l:k MAXLEN 1 ?"),
+        ("xreadgroup", "CLAIM", "GROUP g c ? 1 STREAMS l:k >"),
+        ("zunion zinter", "COUNT", "1 l:k AGGREGATE ?"),
+        ("zunionstore zinterstore", "COUNT", "l:to 1 l:k AGGREGATE ?"),
+    ];
+    let mut later = BTreeSet::new();
+    for (names, options, call) in LATER {
+        for (name, option) in
+            names.split(' ').flat_map(|name| options.split(' ').map(move |it| (name, it)))
+        {
+            let reply =
+                Space::new(1, 1 << 20).call(&format!("{name} {}", call.replace('?', option)));
+            assert!(
+                reply.starts_with("-ERR syntax error|")
+                    || reply.starts_with("-ERR Invalid stream ID"),
+                "{name} {option}: {reply}"
+            );
+            later.insert((name, option));
+        }
     }
     let (allowed, mut digest) = (rules::allowed(1), Hasher::new(Domain::State));
     for spec in allowed.iter().flat_map(|it| std::iter::once(it.spec).chain(it.spec.subs)) {
         let words = spec.syntax.split(|it: char| !it.is_ascii_alphabetic());
-        let words = words.filter(|it| !LATER.contains(&(spec.name, it)));
+        let words = words.filter(|it| !later.contains(&(spec.name, *it)));
         let options = BTreeSet::from_iter(words.filter(|it| it.starts_with(char::is_uppercase)));
         digest.add(format!("{} {} {options:?}", spec.name, spec.arity).as_bytes());
     }

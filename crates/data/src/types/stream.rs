@@ -329,8 +329,11 @@ impl<'a> Editor<'a> {
         for (name, consumer) in consumers {
             self.remove_consumer(group, &name, &consumer);
         }
-        for (id, given_back) in Vec::from_iter(self.view().pending(group, Id::MIN, Id::MAX)) {
-            self.release(group, id, &given_back);
+        // Even an empty search would add to the cost, on which the releases of a byzantine space must agree.
+        if self.header.given_back > 0 {
+            for (id, given_back) in Vec::from_iter(self.view().pending(group, Id::MIN, Id::MAX)) {
+                self.release(group, id, &given_back);
+            }
         }
         self.coll.remove(&group_sub(name));
     }

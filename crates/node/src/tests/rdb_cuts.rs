@@ -208,7 +208,13 @@ fn only_its_source_changes_what_a_follower_has() {
     node.turn(node.worker_of(source), vec![Event::Trusted { conn: source }]);
     node.check(client, "MULTI", "+OK|");
     node.check(client, "SET early 1", "+QUEUED|");
-    let facts = SourceFacts { host: "old".into(), port: 6379, offset: 7, ..Default::default() };
+    let facts = SourceFacts {
+        host: "old".into(),
+        port: 6379,
+        id: "a".into(),
+        offset: 7,
+        ..Default::default()
+    };
     follow(&mut node, Some(&facts));
     let refused = "READONLY You can't write against a read only replica.|";
     node.check(client, "EXEC", &format!("-EXECABORT Transaction discarded because of: {refused}"));

@@ -287,7 +287,7 @@ fn the_base_of_an_append_only_directory_needs_a_flag() {
 fn the_check_reports_what_the_import_does() {
     let (_data, node) = node();
     let (_dir, path) = file(&[
-        b"\xf7\x81\x1c\x45\x21\x81\x9a\x5e\x04\x00\x02\x02\x00",
+        b"\xf7\x81\x1c\x45\x21\x81\x9a\x5e\x04\x00\x02\x02\x05\x01x\x00",
         b"\x00\x05\0db1x\x01v",
         // An empty stream of Redis 5 that claims three entries.
         b"\x0f\x03old\x00\x03\x05\x00\x00",

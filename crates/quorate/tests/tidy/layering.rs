@@ -200,7 +200,7 @@ const POLICIES: &[Policy] = &[
             "node-control",
             "node-session",
         ],
-        outer: &["serde"],
+        outer: &["serde", "strsim"],
         rules: Rules::Pure,
     },
     Policy {
@@ -255,6 +255,8 @@ const POLICIES: &[Policy] = &[
         name: "client",
         inner: &["base", "resp", "connection", "log", "data", "cluster", "plan"],
         outer: &[
+            "lz4_flex",
+            "ruzstd",
             "clap",
             "encoding_rs",
             "percent-encoding",

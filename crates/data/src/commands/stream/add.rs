@@ -226,7 +226,9 @@ fn xtrim(ctx: &mut Ctx<'_>, args: &[&[u8]]) -> Result<(), Error> {
     let trim = options.trim.ok_or(STRATEGY)?;
     let trimming = Trimming::new(ctx.db.keyspace_of(args[1]), ctx.settings);
     let mut removed = 0;
-    if View::open(ctx.db, args[1])?.is_some_and(|it| trim.consults_groups(it)) {
+    if trim.policy != Policy::KeepReferences
+        && View::open(ctx.db, args[1])?.is_some_and(|it| trim.consults_groups(it))
+    {
         let mut stream = Editor::open(ctx.db, args[1])?;
         (removed, _) = trim_each(&mut stream, trim, None, ctx.settings)?;
         stream.close();

@@ -143,7 +143,7 @@ fn what_waiting_clients_hold_is_bounded() {
         assert!(
             client.call(&["XADD", "s", "IDMP", "p", &"i".repeat(MIB), "*", "f", "v"]).is_error()
         );
-        let keys = |nth| String::from_iter((0..10_000).map(|n| format!(" {nth}:{n}")));
+        let keys = |nth| String::from_iter((0..5_000).map(|n| format!(" {nth}:{n}")));
         let mut blocked = Vec::from_iter((0..200).map(|nth| capped.client(nth)));
         for (nth, client) in blocked.iter_mut().enumerate() {
             client.queue(&Vec::from_iter(format!("BLPOP{} 5", keys(nth)).split(' ')));

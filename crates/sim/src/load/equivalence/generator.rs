@@ -236,6 +236,16 @@ impl Generator {
                 _ => args.push(word.into()),
             }
         }
+        // The reference cannot repeat these: it gets the cluster's id in place of `*`, and has other idle times.
+        for (command, option, len) in
+            [("xadd", "IDMP", 3), ("xadd", "IDMPAUTO", 2), ("xreadgroup", "CLAIM", 2)]
+        {
+            if let Some(at) =
+                args.iter().position(|arg| name == command && arg == option.as_bytes())
+            {
+                args.drain(at..at + len);
+            }
+        }
         Call { name, args }
     }
 
