@@ -368,6 +368,7 @@ const POLICIES: &[Policy] = &[
             "rustls",
             "serde",
             "serde_json",
+            "socket2",
             "strsim",
             "tempfile",
             "thiserror",
