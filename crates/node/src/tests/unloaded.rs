@@ -23,7 +23,7 @@ const MODULES: [&str; 10] = [
 ];
 
 /// The tests that count on keys in memory.
-const ABOUT_MEMORY: [&str; 0] = [];
+const ABOUT_MEMORY: [&str; 1] = ["a_script_whose_answer_is_lost_is_no_second_execution"];
 
 impl Node {
     pub(crate) fn before_input(&mut self) {
